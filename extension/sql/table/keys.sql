@@ -52,6 +52,15 @@ BEGIN
 END
 $$;
 
+-- Whether a change of type that keeps the stored values can make an index reject them. Distinct keys stay distinct
+-- under a deterministic collation, but an operator, an expression or a predicate can have other results.
+CREATE OR REPLACE FUNCTION coldfront._may_gain_duplicates(p_index regclass) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT indisexclusion OR indpred IS NOT NULL OR indexprs IS NOT NULL
+           OR EXISTS (SELECT FROM pg_collation WHERE oid = ANY (indcollation) AND NOT collisdeterministic)
+      FROM pg_index WHERE indexrelid = p_index;
+$$;
+
 -- Rejects an index that cannot be enforced on cold rows. For a unique index or an exclusion constraint, returns the
 -- query that finds a violation.
 CREATE OR REPLACE FUNCTION coldfront._check_index(p_index regclass) RETURNS text

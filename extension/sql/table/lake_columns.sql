@@ -95,20 +95,13 @@ BEGIN
         v_changes := v_changes || jsonb_build_object('add', jsonb_build_object(
             'name', v_column.name, 'type', coldfront._iceberg_type(coldfront._declared_type(p_model, v_column.name))));
     END LOOP;
-    FOR v_column IN SELECT h.name, h.type, n.storage, c.type AS old_type, o.storage AS old_storage,
-                           h."collation" IS DISTINCT FROM c."collation" AS other_order
+    FOR v_column IN SELECT h.name, h.type, n.storage, c.type AS old_type, o.storage AS old_storage
                       FROM coldfront._columns(p_model) AS h
                       JOIN coldfront._storage_of(p_model) AS n USING (name)
                       JOIN coldfront._columns(p_cold) AS c USING (name)
                       JOIN coldfront._storage_of(p_cold) AS o USING (name)
-                     WHERE h.type <> c.type OR h."collation" IS DISTINCT FROM c."collation" LOOP
-        IF v_column.other_order THEN
-            RAISE EXCEPTION 'coldfront: cannot change the collation of column "%" of % '
-                            'because cold rows are ordered by the current one',
-                v_column.name, p_name
-                USING ERRCODE = '0A000', HINT = 'Use a COLLATE clause in the queries that need a different collation.';
-        END IF;
-        IF NOT coldfront._is_promotion(v_column.old_type, v_column.type) THEN
+                     WHERE h.type <> c.type LOOP
+        IF NOT coldfront._stores_alike(v_column.old_type, v_column.type) THEN
             RAISE EXCEPTION
                 'coldfront: cannot change column "%" of % from % to % because its cold rows would have to be rewritten',
                 v_column.name, p_name, v_column.old_type, v_column.type
@@ -150,7 +143,27 @@ CREATE OR REPLACE FUNCTION coldfront._is_promotion(p_from text, p_to text) RETUR
       FROM t;
 $$;
 
--- Gives the foreign table the columns and types of p_model.
+-- Returns the type on which a domain is based, or any other type itself.
+CREATE OR REPLACE FUNCTION coldfront._base_type(p_type text) RETURNS text
+    LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+BEGIN
+    RETURN coalesce((SELECT coldfront._base_type(format_type(typbasetype, typtypmod)) FROM pg_type
+                      WHERE oid = p_type::regtype AND typtype = 'd'), p_type);
+END
+$$;
+
+-- Like _is_promotion(), but a domain counts as its base type. A domain over character(n) is stored with its padding,
+-- and the storage of lists and structs depends on more than their types.
+CREATE OR REPLACE FUNCTION coldfront._stores_alike(p_from text, p_to text) RETURNS boolean
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p_from = p_to
+        OR (f = t OR coldfront._is_promotion(f, t))
+           AND EXISTS (SELECT FROM pg_type WHERE oid = f::regtype AND typcategory NOT IN ('A', 'C')
+                                             AND typname NOT IN ('bpchar', 'vector', 'halfvec'))
+      FROM coldfront._base_type(p_from) AS f, coldfront._base_type(p_to) AS t;
+$$;
+
+-- Gives the foreign table the columns, types and collations of p_model.
 CREATE OR REPLACE FUNCTION coldfront._alter_foreign_columns(p_model regclass, p_cold regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
@@ -164,7 +177,7 @@ BEGIN
     FOR v_column IN SELECT h.name, h.type, h."collation", c.type AS old_type
                       FROM coldfront._columns(p_model) AS h
                       LEFT JOIN coldfront._columns(p_cold) AS c USING (name)
-                     WHERE h.type IS DISTINCT FROM c.type
+                     WHERE (h.type, h."collation") IS DISTINCT FROM (c.type, c."collation")
                      ORDER BY h."position" LOOP
         v_actions := v_actions || format(
             CASE WHEN v_column.old_type IS NULL THEN 'ADD COLUMN %I %s%s' ELSE 'ALTER COLUMN %I TYPE %s%s' END,

@@ -56,15 +56,17 @@ BEGIN
 END
 $$;
 
--- Returns true if the Iceberg table can keep a column whose type and collation become these.
+-- Returns true if the Iceberg table can keep a column whose type and collation become these. The other servers of a
+-- mesh follow only promotions, and the columns of an adopted table may be stored as other types.
 CREATE OR REPLACE FUNCTION coldfront._keeps_values(p_table regclass, p_column name, p_type oid, p_modifier integer,
                                                    p_collation oid)
     RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT attcollation = p_collation
-       AND ((atttypid, atttypmod) = (p_type, p_modifier)
-            OR coldfront._is_promotion(format_type(atttypid, atttypmod), format_type(p_type, p_modifier)))
-      FROM pg_attribute
+    SELECT CASE WHEN EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims')
+                     OR (coldfront._table(coldfront._entry_of(p_table))).is_adopted
+                THEN attcollation = p_collation AND (f = t OR coldfront._is_promotion(f, t))
+                ELSE coldfront._stores_alike(f, t) END
+      FROM pg_attribute, format_type(atttypid, atttypmod) AS f, format_type(p_type, p_modifier) AS t
      WHERE attrelid = p_table AND attname = p_column;
 $$;
 
@@ -197,4 +199,23 @@ CREATE OR REPLACE FUNCTION coldfront._check_columns(p_table oid, p_columns small
                       ' UNION ALL ' ORDER BY conname)
       FROM pg_constraint
      WHERE conrelid = p_table AND contype = 'c' AND convalidated AND conkey && (p_columns || 0::smallint);
+$$;
+
+-- Returns the query that raises the error of a domain which a column has just got, or NULL if there is none.
+-- The foreign table still has the former types.
+CREATE OR REPLACE FUNCTION coldfront._check_new_domains(p_table regclass) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE new_type (name, declared, part) AS (
+        SELECT a.attname, format_type(a.atttypid, a.atttypmod), a.atttypid
+          FROM pg_attribute AS a
+          JOIN pg_attribute AS c ON c.attname = a.attname AND c.atttypid <> a.atttypid
+         WHERE a.attrelid = p_table AND NOT a.attisdropped
+           AND c.attrelid = coldfront._foreign_table((coldfront._entry_of(p_table)).foreign_table)
+         UNION ALL
+        SELECT name, declared, typbasetype FROM new_type JOIN pg_type ON oid = part AND typtype = 'd')
+    SELECT format('SELECT NULL::text FROM ONLY %s WHERE num_nulls(%s) < 0', p_table,
+                  string_agg(DISTINCT format('%I::%s::%s', name, coldfront._base_type(declared), declared), ', '))
+      FROM new_type JOIN pg_type AS t ON t.oid = part
+     WHERE typnotnull OR EXISTS (SELECT FROM pg_constraint WHERE contypid = part)
+    HAVING count(*) > 0;
 $$;

@@ -30,7 +30,7 @@ pub enum Change {
     Dropped,
     /// The statement works on the heap part alone.
     Detached,
-    /// The statement rewrites only the heap part, because the lake can widen its columns in place.
+    /// The statement rewrites only the heap part, because the lake can keep the values of its columns.
     Widened,
     ColumnAdded(i16),
     /// The column, which had this name, was changed or dropped.

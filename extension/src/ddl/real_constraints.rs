@@ -77,13 +77,16 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
     }
 }
 
-/// Validates the CHECK constraints of widened columns, for which PostgreSQL has seen only the heap part.
-pub(super) fn check_widened(table: pg_sys::Oid, changes: &[Change]) {
+/// Validates the domains and CHECK constraints of widened columns, for which PostgreSQL has seen only the heap part.
+pub(super) fn check_widened(table: pg_sys::Oid, changes: &[Change], check_domains: Option<String>) {
     let altered = changes.iter().filter_map(|change| match change {
         Change::ColumnAltered(column, _) => Some(*column),
         _ => None,
     });
     xact::see_last_command();
+    if let Some(query) = check_domains {
+        find_violation(table, &query);
+    }
     let query = call::<String>(table, "SELECT coldfront._check_columns($1, $2)", &[altered.collect::<Vec<_>>().into()]);
     if let Some(name) = query.and_then(|query| find_violation(table, &query)) {
         let relation = catalog::schema_and_name(table).1;

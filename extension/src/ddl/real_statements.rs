@@ -207,7 +207,7 @@ unsafe fn before_alter(plan: &mut Plan) {
     }
 }
 
-/// PostgreSQL keeps the rows for some changes of type that Iceberg cannot follow, such as to a domain or to another collation.
+/// PostgreSQL keeps the rows for some changes of type that Iceberg cannot follow, such as from `numeric(12,2)` to `numeric`.
 /// A conversion that is not a bare column makes it rewrite them.
 unsafe fn force_rewrites(plan: &mut Plan) {
     // SAFETY: the statement is an AlterTableStmt, which is changed only in a copy.

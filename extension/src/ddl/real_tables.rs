@@ -98,9 +98,7 @@ pub extern "C-unwind" fn settle(position: usize) {
         // SAFETY: the lookup accepts any OID.
         let table = unsafe { pg_sys::IndexGetRelation(index, true) };
         if widened.contains(&table) {
-            // Distinct keys stay distinct, but an expression or a predicate can have other results for the wider type.
-            let query = "SELECT indpred IS NOT NULL OR indexprs IS NOT NULL FROM pg_catalog.pg_index \
-                 WHERE indexrelid OPERATOR(pg_catalog.=) $1";
+            let query = "SELECT coldfront._may_gain_duplicates($1::pg_catalog.regclass)";
             xact::with_snapshot(|| {
                 if call(index, query, &[]) == Some(true) {
                     check_index(table, index, "could not create");
@@ -142,6 +140,9 @@ fn settle_table(table: pg_sys::Oid) {
         _ => None,
     });
     let is_bound = !config::is_binary_upgrade() && Table::foreign_table_of(table).is_some();
+    let is_widened = is_real && is_bound && changes.contains(&Change::Widened);
+    let query = "SELECT coldfront._check_new_domains($1::pg_catalog.regclass)";
+    let check_domains = is_widened.then(|| call::<String>(table, query, &[])).flatten();
     match created {
         _ if !is_real => call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]),
         Some(options) if !options.has_cold_rows => bind(table, options),
@@ -157,8 +158,8 @@ fn settle_table(table: pg_sys::Oid) {
         None if is_bound => mirror(table, &changes),
         _ => None,
     };
-    if is_real && is_bound && changes.contains(&Change::Widened) {
-        check_widened(table, &changes);
+    if is_widened {
+        check_widened(table, &changes, check_domains);
     }
     call::<()>(table, include_str!("../../sql/pg_catalog/query/mark_table.sql"), &[is_real.into()]);
     xact::see_last_command();

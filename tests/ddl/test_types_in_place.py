@@ -1,0 +1,61 @@
+"""A change of collation or of domain leaves the data files alone, and still validates the cold rows as a heap table does."""
+
+import pytest
+import test_deferred_defaults
+from probe import fails
+from test_deferred_defaults import Twins
+
+pytestmark = pytest.mark.coldfront
+bare, t = test_deferred_defaults.bare, test_deferred_defaults.t
+
+
+def change(t: Twins, sql: str) -> None:
+    """A rewrite would leave the rows in the heap part, and the drain would write them again."""
+    before = t.iceberg().current_snapshot()
+    t.alter(sql)
+    t.drain()
+    assert t.iceberg().current_snapshot() == before, sql
+    t.agree()
+
+
+def rejected(t: Twins, sql: str, state: str) -> None:
+    for table in "h", "t":
+        fails(t.db, sql.replace("{0}", table), state)
+    t.agree()
+
+
+def test_collations(t: Twins) -> None:
+    t.create()
+    t.db.execute("""CREATE COLLATION words (provider = icu, locale = 'en-US');
+                    CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false)""")
+    t.both('ALTER TABLE {0} ALTER v TYPE text COLLATE "C", ADD UNIQUE (v), ADD CONSTRAINT {0}_c CHECK (v <> \'V3\' AND (id < 10 OR v < \'a\'))',
+           "INSERT INTO {0} VALUES (10, 'V1'), (11, 'B')")  # fmt: skip
+    t.drain()
+    rejected(t, "ALTER TABLE {0} ALTER v TYPE text COLLATE words", "23514")
+    t.both("ALTER TABLE {0} DROP CONSTRAINT {0}_c")
+    rejected(t, "ALTER TABLE {0} ALTER v TYPE text COLLATE caseless", "23505")
+    t.both("DELETE FROM {0} WHERE id = 10")
+    t.drain()
+    for collation in "words", '"C"', "caseless":
+        change(t, f"ALTER v TYPE varchar COLLATE {collation}")
+        t.agree("SELECT min(v), max(v), count(*) FILTER (WHERE v < 'a') FROM {0}", "SELECT id FROM {0} WHERE v = 'V2'")
+    rejected(t, "INSERT INTO {0} VALUES (12, 'V2')", "23505")
+
+
+def test_domains(t: Twins) -> None:
+    t.create()
+    t.db.execute("""CREATE DOMAIN small AS int CHECK (VALUE < 9); CREATE DOMAIN inner_small AS small; CREATE DOMAIN big AS bigint CHECK (VALUE > 0);
+                    CREATE DOMAIN required AS text NOT NULL; CREATE DOMAIN short AS varchar(1); CREATE DOMAIN label AS text COLLATE "C";
+                    CREATE DOMAIN padded AS char(4)""")
+    t.both("UPDATE {0} SET v = NULL WHERE id = 1")
+    t.drain()
+    for sql, state in ("id TYPE small", "23514"), ("id TYPE inner_small", "23514"), ("v TYPE required", "23502"), ("v TYPE short", "22001"):
+        rejected(t, f"ALTER TABLE {{0}} ALTER {sql}", state)
+    for sql in "id TYPE amount", "id TYPE big", "id TYPE bigint", "v TYPE label", "v TYPE text USING v::text":
+        change(t, f"ALTER {sql}")
+        t.agree("SELECT id, v FROM {0} WHERE id > 7 OR v = 'v2' ORDER BY 1")
+    # These two store other strings.
+    for sql in "v TYPE char(4)", "v TYPE padded":
+        t.alter(f"ALTER {sql}")
+        t.drain()
+        t.agree()
