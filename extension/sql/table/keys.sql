@@ -24,7 +24,7 @@ DECLARE
     v_key       record;
     v_rows      text;
 BEGIN
-    IF ((v_index.indisunique OR v_index.indisexclusion) AND v_index.indisready) IS NOT TRUE THEN
+    IF (v_index.indisunique OR v_index.indisexclusion) IS NOT TRUE THEN
         RETURN NULL;
     END IF;
     SELECT format('(%s)=', string_agg(name, ', ' ORDER BY n)) AS names, string_agg(item, ', ' ORDER BY n) AS items,
@@ -91,6 +91,17 @@ BEGIN
             v_index.indrelid::regclass, v_what
             USING ERRCODE = '0A000', HINT = 'A key can consist of any columns and of expressions on them.';
     END IF;
-    RETURN coldfront._duplicates_query(p_index, false);
+    RETURN CASE WHEN v_index.indisready THEN coldfront._duplicates_query(p_index, false) END;
 END
+$$;
+
+-- Returns that query for an index that is being built concurrently, unless a valid index has the same key, as it does
+-- during REINDEX.
+CREATE OR REPLACE FUNCTION coldfront._concurrent_duplicates_query(p_index regclass) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT max(q) FROM coldfront._duplicates_query(p_index, false) AS q, pg_index AS n
+     WHERE n.indexrelid = p_index
+       AND NOT EXISTS (SELECT FROM pg_index AS o
+                        WHERE o.indrelid = n.indrelid AND o.indisvalid
+                          AND coldfront._duplicates_query(o.indexrelid, false) = q);
 $$;

@@ -8,8 +8,11 @@ use crate::{
     delta,
     engine::session,
     error::{Error, OrRaise},
-    pg::{catalog, locks, node, privilege, xact},
-    table,
+    pg::{catalog, locks, node, xact},
+    table::{
+        self,
+        validation::duplicates::{self, find_violation},
+    },
 };
 
 pub(super) const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catalog.regclass)";
@@ -45,35 +48,24 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
     if delta::of(foreign_table).is_none_or(|delta| is_undrained && !delta::bulk::has_written(delta)) {
         return;
     }
-    let is_exclusion = catalog::with_relation(table, pg_sys::NoLock, |table| {
+    let is_concurrent = catalog::with_relation(table, pg_sys::NoLock, |table| {
         // SAFETY: both relations are open.
         catalog::with_relation(index, pg_sys::AccessShareLock, |index| unsafe {
             // An earlier release may have accepted the index of a dump.
             if !restore::is_restoring() {
                 table::validation::index_rows::check(table, index).or_raise();
             }
-            (*(*index).rd_index).indisexclusion
+            !(*(*index).rd_index).indisready && (*index).rd_createSubid != 0
         })
     });
-    let Some(query) = query else { return };
     // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.
-    locks::rows_xact(&cold.to_string(), true);
-    if let Some(key) = find_violation(table, &query) {
-        let (sqlstate, kind, fault, without_key) = match is_exclusion {
-            true => ("23P01", "exclusion constraint", "conflicts with another key", "Key conflicts exist."),
-            false => ("23505", "unique index", "is duplicated", "Duplicate keys exist."),
-        };
-        Error::Refused {
-            sqlstate,
-            message: format!("{problem} {kind} \"{}\"", catalog::schema_and_name(index).1),
-            detail: Some(if privilege::sees_all_of(table) {
-                format!("Key {key} {fault}.")
-            } else {
-                without_key.into()
-            }),
-            hint: None,
-        }
-        .raise();
+    if let Some(query) = query {
+        locks::rows_xact(&cold.to_string(), true);
+        duplicates::reject(table, index, &query, problem).or_raise();
+    } else if is_concurrent && let Some(query) = duplicates::concurrent_query(index).or_raise() {
+        // The last scan repeats this, but its failure leaves an invalid index that rejects further duplicates.
+        duplicates::reject(table, index, &query, problem).or_raise();
+        call::<bool>(foreign_table, "SELECT coldfront._lock_changes($2, $1)", &[cold.to_string().into()]);
     }
 }
 
@@ -96,15 +88,6 @@ pub(super) fn check_widened(table: pg_sys::Oid, changes: &[Change], check_domain
         )
         .raise();
     }
-}
-
-/// Runs a query that evaluates the owner's expressions on all rows of a table.
-fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
-    privilege::as_restricted_owner(catalog::owner(table), || {
-        privilege::without_forced_row_security(|| {
-            privilege::with_safe_search_path(|| xact::ignoring_isolation(|| xact::latest_value(query)))
-        })
-    })
 }
 
 /// Whether a restore that has loaded the registry, or has yet to, is running this statement. It may have no access to the

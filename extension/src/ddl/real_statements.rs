@@ -23,6 +23,7 @@ use crate::{
     error::{Error, OrRaise},
     gucs,
     legacy::older_views,
+    mesh,
     pg::{catalog, compat, config, locks, node, privilege, xact},
     table,
 };
@@ -89,10 +90,9 @@ pub unsafe fn handle(plan: &mut Plan) {
                 before_alter(plan);
             }
             Tag::T_IndexStmt => {
-                // A drain could move a duplicate out of the sight of a concurrent build.
                 let index = &*statement.cast::<pg_sys::IndexStmt>();
                 settle_bulk_writes(index.relation);
-                if index.unique && index.concurrent && owned(index.relation).is_some() {
+                if index.unique && index.concurrent && owned(index.relation).is_some() && !can_build_concurrently() {
                     pgrx::notice!(
                         "coldfront: writes to {} wait until the unique index is complete",
                         catalog::text((*index.relation).relname)
@@ -107,6 +107,15 @@ pub unsafe fn handle(plan: &mut Plan) {
             _ => {}
         }
     }
+}
+
+/// A concurrent build cannot wait for the writers on other servers. PostgreSQL would reject it in a transaction block or a
+/// function, where earlier releases have accepted it.
+fn can_build_concurrently() -> bool {
+    // SAFETY: the function only reads the state of the transaction.
+    let is_in_block =
+        unsafe { pg_sys::IsInTransactionBlock(xact::is_running(pg_sys::CommandTag::CMDTAG_CREATE_INDEX)) };
+    !is_in_block && !mesh::is_member()
 }
 
 /// Runs SET ACCESS METHOD iceberg on the view of a registered relation. Returns false for any other statement.

@@ -63,6 +63,12 @@ pub fn request_relations(
     lock_queue::acquire(&Request { tags: &tags, mode, queue_time, take: &take, may_queue })
 }
 
+/// Waits for the transactions that may be writing to a relation, without blocking later ones.
+pub fn await_writers(relation: pg_sys::Oid) {
+    // SAFETY: the lock tag is fully initialized.
+    unsafe { pg_sys::WaitForLockers(relation_tag(relation), pg_sys::ShareLock as i32, false) };
+}
+
 fn relation_tag(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
     pg_sys::LOCKTAG {
         // SAFETY: the variable is process-local.

@@ -246,6 +246,12 @@ pub fn latest_value(query: &str) -> Option<String> {
     })
 }
 
+/// Whether the client's current statement is of this kind.
+pub fn is_running(command: pg_sys::CommandTag::Type) -> bool {
+    // SAFETY: the portal of a running statement is valid.
+    unsafe { pg_sys::ActivePortal.as_ref() }.is_some_and(|portal| portal.commandTag == command)
+}
+
 /// Whether this process applies the changes of a subscription, or copies one of its tables.
 pub fn is_subscription_worker() -> bool {
     unsafe extern "C-unwind" {

@@ -202,7 +202,8 @@ pub unsafe extern "C-unwind" fn insert(
             && (*info).ii_Expressions.is_null();
         // PostgreSQL checks a key WITHOUT OVERLAPS like an exclusion constraint, by a search after the insertion.
         let is_checked_here = check != IndexUniqueCheck::UNIQUE_CHECK_NO && !(*(*index).rd_index).indisexclusion;
-        let probes = is_checked_here && real_tables::is_real(table) && !keeps_key;
+        // The last scan of a concurrent build inserts existing rows, which a drain may have copied to the lake meanwhile.
+        let probes = is_checked_here && real_tables::is_real(table) && !keeps_key && !(*info).ii_Concurrent;
         let is_tentative = check == IndexUniqueCheck::UNIQUE_CHECK_PARTIAL;
         let probe = |is_repeat| {
             let is_unique = !probes || is_free(table, index, values, nulls, is_tentative, is_repeat);

@@ -5,7 +5,10 @@ use std::ffi::c_void;
 use pgrx::{pg_guard, pg_sys};
 
 use super::{
-    fetches, index_routine, inserts, originals::heap, row_locks, sequential, serializable, validation::index_rows,
+    fetches, index_routine, inserts,
+    originals::heap,
+    row_locks, sequential, serializable,
+    validation::{duplicates, index_rows},
     writes,
 };
 use crate::{
@@ -167,5 +170,6 @@ unsafe extern "C-unwind" fn validate_index(
         index_rows::before_last_scan(table, index).or_raise();
         let validate = || heap!(index_validate_scan(table, index, info, snapshot, state));
         internals::as_heap(table, || pg_sys::ffi::pg_guard_ffi_boundary(validate));
+        duplicates::after_last_scan(table, index).or_raise();
     }
 }

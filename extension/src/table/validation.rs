@@ -1,5 +1,6 @@
 //! Validates the keys of a real table against rows that did not pass through the executor.
 
+pub mod duplicates;
 pub mod index_rows;
 
 use std::ptr::null_mut;

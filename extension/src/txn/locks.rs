@@ -88,6 +88,9 @@ fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<(
     // Take the locks in the same order as a drain.
     locks::rows_xact(&table.to_string(), is_shared);
     locks::files_xact(&table.to_string(), false);
+    // A concurrent build of a unique index changes the identities of rows under the first lock alone.
+    // SAFETY: a transaction is in progress.
+    unsafe { pgrx::pg_sys::AcceptInvalidationMessages() };
     // The delta names rows by file and position, and the compactor may have replaced the files of a cached state.
     table_context::refresh_heads();
     if is_shared {

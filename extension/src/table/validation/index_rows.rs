@@ -190,7 +190,7 @@ pub unsafe fn check(table: Relation, index: Relation) -> Result<()> {
     // SAFETY: the relations are open, and the executor's state outlives everything that is allocated in it.
     unsafe {
         // REINDEX CONCURRENTLY creates a copy of an index, which accepts the same rows as a valid original.
-        let is_copy = !(*(*index).rd_index).indisready && is_running(CMDTAG_REINDEX) && !has_failed_index(table);
+        let is_copy = !(*(*index).rd_index).indisready && xact::is_running(CMDTAG_REINDEX) && !has_failed_index(table);
         let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_empty_tier() && !is_copy) else { return Ok(()) };
         CHECKED.set(Some(((*index).rd_id, LakeState::of(&lake)?)));
         privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
@@ -269,11 +269,6 @@ unsafe fn has_failed_index(table: Relation) -> bool {
     }
 }
 
-fn is_running(command: pg_sys::CommandTag::Type) -> bool {
-    // SAFETY: the portal of a running statement is valid.
-    unsafe { pg_sys::ActivePortal.as_ref() }.is_some_and(|portal| portal.commandTag == command)
-}
-
 /// Has an invalid index checked like a new one if REINDEX is about to make it valid.
 ///
 /// # Safety
@@ -281,7 +276,7 @@ fn is_running(command: pg_sys::CommandTag::Type) -> bool {
 pub unsafe fn before_build(index: Relation, info: *mut pg_sys::IndexInfo) {
     // SAFETY: both arguments are valid.
     unsafe {
-        if !(*(*index).rd_index).indisvalid && !(*info).ii_Concurrent && is_running(CMDTAG_REINDEX) {
+        if !(*(*index).rd_index).indisvalid && !(*info).ii_Concurrent && xact::is_running(CMDTAG_REINDEX) {
             table_changes::note((*index).rd_id, Change::IndexCreated);
         }
     }
