@@ -65,7 +65,13 @@ pub fn raise(lake: &Lake, rows: Rows, column: &Output, greatest: &mut Option<Gre
     let above =
         |(literal, _): &Greatest| format!("{name} > CAST({} AS {})", quote::literal(literal), ty.storage_type());
     let condition = greatest.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), above);
-    let top = format!("SELECT {name} FROM {} WHERE {condition} ORDER BY 1 DESC LIMIT 1", lake.cold.table);
+    // ALTER TABLE measures anew under its lock. The manifests have the maximum, unless deleted rows have to be left out.
+    let is_in_manifests = greatest.is_none() && !matches!(rows, Rows::Live) && *ty != ColumnType::Uuid;
+    let source = match is_in_manifests {
+        true => format!("(SELECT max({name}) AS {name} FROM {})", lake.cold.table),
+        false => lake.cold.table.to_string(),
+    };
+    let top = format!("SELECT {name} FROM {source} WHERE {condition} ORDER BY 1 DESC LIMIT 1");
     let sql = format!("{}, CAST({name} AS VARCHAR) FROM ({top})", fdw::select_list(outputs, false));
     scan(lake, rows, &sql, |found| {
         let (converted, literals) = (batch::convert(outputs, false, found)?, found.column(1).as_string::<i32>());
