@@ -252,7 +252,7 @@ BEGIN
 END
 $$;
 
--- Returns false instead of waiting if the real table of a delta is locked.
+-- Returns true instead of waiting if the real table of a delta is locked.
 CREATE OR REPLACE FUNCTION coldfront._heap_part_has_pages(p_delta oid) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_heap_part_has_pages_wrapper';
 
@@ -261,8 +261,8 @@ CREATE OR REPLACE FUNCTION coldfront._heap_part_has_pages(p_delta oid) RETURNS b
 CREATE OR REPLACE FUNCTION coldfront._due_drains() RETURNS SETOF text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    -- The worker calls this function regularly, so it also applies pending replicated definitions and conversions.
-    PERFORM coldfront._merge_relations(), coldfront._convert_restored_views();
+    -- The worker calls this function until no view is left to convert.
+    PERFORM coldfront._convert_restored_views();
     RETURN QUERY
         SELECT format('%I.%I', schema_name, table_name)
           FROM coldfront.tiered_views, coldfront._delta(foreign_table) AS delta
@@ -271,15 +271,24 @@ BEGIN
 END
 $$;
 
--- Reports all deltas for the metrics. See Delta in common/core/src/frame.rs.
-CREATE OR REPLACE FUNCTION coldfront._delta_report(OUT relation text, OUT rows bigint,
-                                                   OUT bytes bigint, OUT since double precision,
-                                                   OUT holders bigint, OUT drains bigint, OUT seconds double precision)
+-- Reports deltas for the metrics. See Delta in common/core/src/frame.rs.
+CREATE OR REPLACE FUNCTION coldfront._report_deltas(p_deltas oid[], OUT relation text, OUT rows bigint,
+                                                    OUT bytes bigint, OUT since double precision,
+                                                    OUT holders bigint, OUT drains bigint, OUT seconds double precision)
     RETURNS SETOF record
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT v.schema_name || '.' || v.table_name, d.rows, d.bytes, extract(epoch FROM d.since)::double precision,
            CASE WHEN d.rows > 0 THEN cardinality(coldfront._drain_held_up_by(v.iceberg_table))::bigint END,
            d.drains, d.seconds
-      FROM coldfront.tiered_views AS v, coldfront._delta_status(coldfront._delta(v.foreign_table)) AS d
-     WHERE coldfront._write_path(v.foreign_table) = 'wal';
+      FROM pg_class AS c
+      JOIN coldfront.tiered_views AS v ON v.foreign_table = c.relname, coldfront._delta_status(c.oid) AS d
+     WHERE c.oid = ANY (p_deltas) AND (coldfront._table(v)).write_path = 'wal';
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._delta_report(OUT relation text, OUT rows bigint,
+                                                   OUT bytes bigint, OUT since double precision,
+                                                   OUT holders bigint, OUT drains bigint, OUT seconds double precision)
+    RETURNS SETOF record
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM coldfront._report_deltas(ARRAY(SELECT coldfront._delta(foreign_table) FROM coldfront.tiered_views));
 $$;

@@ -9,18 +9,17 @@ CREATE OR REPLACE FUNCTION coldfront._note_compacted(p_ref text, p_version text)
         ON CONFLICT (iceberg_table) DO UPDATE SET version = excluded.version;
 $$;
 
--- Returns a value that changes whenever this database commits to a table.
-CREATE OR REPLACE FUNCTION coldfront._table_version(p_ref text) RETURNS text
-    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_name text[] := parse_ident(p_ref);
-BEGIN
-    IF coldfront._lake_is_embedded() THEN
-        RETURN (SELECT metadata_location FROM coldfront_catalog.iceberg_tables
-                 WHERE (catalog_name, table_namespace, table_name) = (v_name[1], v_name[2], v_name[3]));
-    END IF;
-    RETURN (SELECT extract(epoch FROM committed_at) FROM coldfront.lake_state WHERE iceberg_table = p_ref);
-END
+-- Returns for each table a value that changes whenever this database commits to it.
+CREATE OR REPLACE FUNCTION coldfront._table_versions() RETURNS TABLE (iceberg_table text, version text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT v.iceberg_table, t.metadata_location
+      FROM coldfront.tiered_views AS v
+      JOIN coldfront_catalog.iceberg_tables AS t
+        ON ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v.iceberg_table)
+     WHERE (SELECT coldfront._lake_is_embedded())
+    UNION ALL
+    SELECT iceberg_table, extract(epoch FROM committed_at)::text FROM coldfront.lake_state
+     WHERE NOT (SELECT coldfront._lake_is_embedded());
 $$;
 
 -- Returns true if automatic maintenance may change a table, which it never may in a copy. An adopted table has the
@@ -65,11 +64,14 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT v.iceberg_table, array_agg(t.task), coalesce(n.version, '')
+      -- An idle server runs this query too, so it calls no function for a table without a due task.
+      WITH due AS MATERIALIZED (
+        SELECT v.iceberg_table, array_agg(t.task) AS tasks, coalesce(n.version, '') AS version,
+               min(r.finished_at) AS last_run
           FROM coldfront.tiered_views AS v
           LEFT JOIN coldfront.maintenance_config AS c USING (schema_name, table_name)
           LEFT JOIN coldfront.compacted_version AS seen ON seen.iceberg_table = v.iceberg_table
-         CROSS JOIN coldfront._table_version(v.iceberg_table) AS n (version)
+          LEFT JOIN coldfront._table_versions() AS n ON n.iceberg_table = v.iceberg_table
          CROSS JOIN LATERAL (SELECT coalesce(extract(epoch FROM c.snapshot_age)::float8, v_window) / 7,
                                     CASE WHEN seen.version = coalesce(n.version, '') THEN v_day ELSE 0 END)
                     AS p (expiry, compaction)
@@ -80,14 +82,18 @@ BEGIN
                                     ('orphans', c.orphans_schedule, v_day)) AS t (task, schedule, period)
           LEFT JOIN coldfront.maintenance_run AS r
             ON (r.schema_name, r.table_name, r.task) = (v.schema_name, v.table_name, t.task)
-         WHERE coldfront._is_self_maintained(v) AND t.schedule IS DISTINCT FROM ''
+         WHERE c.enabled IS NOT FALSE AND t.schedule IS DISTINCT FROM ''
            AND extract(epoch FROM now() - coalesce(r.finished_at, v.created_at))
                >= least(v_day,
                         greatest(CASE WHEN r.failed THEN 10 * v_nap ELSE t.period END,
                                  -- A task that takes long pauses for longer, and a new table is left alone at first.
                                  coalesce(4 * extract(epoch FROM r.finished_at - r.started_at), v_nap)))
-         GROUP BY v.iceberg_table, n.version
-         ORDER BY min(r.finished_at) NULLS FIRST;
+         GROUP BY v.iceberg_table, n.version)
+      SELECT d.iceberg_table, d.tasks, d.version
+        FROM due AS d
+       WHERE (SELECT coldfront._is_self_maintained(v) FROM coldfront.tiered_views AS v
+               WHERE v.iceberg_table = d.iceberg_table)
+       ORDER BY d.last_run NULLS FIRST;
 END
 $$;
 
@@ -228,8 +234,18 @@ $$;
 -- It never does so in a copy of the database.
 CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name name, table_name name)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    -- Most tables can be ruled out without looking at their partitions.
+    WITH candidate AS MATERIALIZED (
+        SELECT c.*
+          FROM coldfront.partition_config AS c
+          LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name)
+         WHERE c.is_automatic AND c.enabled
+           AND (EXISTS (SELECT FROM coldfront.row_pass WHERE phase <> 'done')
+                OR (now() - l.finished_at < (SELECT least(10 * setting::integer, 3600) * interval '1 second'
+                                               FROM pg_settings
+                                              WHERE name = 'coldfront.maintenance_naptime')) IS NOT TRUE))
     SELECT schema_name, table_name
-      FROM coldfront.partition_config AS c
+      FROM candidate AS c
       LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name)
       LEFT JOIN coldfront.archive_failure AS f USING (schema_name, table_name),
            LATERAL (SELECT bool_or(NOT coldfront._is_this_database(k.noted_by)) AS is_copy,
@@ -241,7 +257,7 @@ CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name na
            LATERAL (SELECT 10 * setting::integer * interval '1 second'
                       FROM pg_settings
                      WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
-     WHERE c.is_automatic AND c.enabled AND s.is_copy IS NOT TRUE
+     WHERE s.is_copy IS NOT TRUE
        AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
        -- A pass by rows reads the whole hot tier, so it takes at most a hundredth of the time.
        AND (now() - l.finished_at

@@ -18,6 +18,7 @@ thread_local! {
     static COPY: Cell<Option<Rc<[Rc<Entry>]>>> = const { Cell::new(None) };
     /// The relation from which the copy was read, until that is invalidated.
     static SOURCE: Cell<Option<pg_sys::Oid>> = const { Cell::new(None) };
+    static WAS_WRITTEN: Cell<bool> = const { Cell::new(false) };
 }
 
 /// A row of the registry. Its methods look the names up on each call, because DDL can give them to other relations.
@@ -126,9 +127,15 @@ pub unsafe extern "C-unwind" fn note_write(table: *const c_char) {
     // SAFETY: the name is a C string, and the invalidation is only queued.
     unsafe {
         if CStr::from_ptr(table) == c"tiered_views" {
+            WAS_WRITTEN.set(true);
             oid().inspect(|registry| pg_sys::CacheInvalidateRelcacheByRelid(*registry));
         }
     }
+}
+
+/// Whether a statement has written to the registry since the last call.
+pub fn take_was_written() -> bool {
+    WAS_WRITTEN.take()
 }
 
 /// Calls [`note_write`] for the targets of an executor. This is needed after it has run, and also before, because a

@@ -41,14 +41,14 @@ pub fn to_drain(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
     Table::real_table_of(foreign_table).filter(|table| !table_changes::is_changing(*table))
 }
 
-/// Whether a table has storage that may hold rows. Returns false if it is locked exclusively, so that a long ALTER TABLE
-/// does not delay the drains of other tables.
+/// Whether a table has storage that may hold rows. Returns true at once if it is locked exclusively, so that a long
+/// ALTER TABLE does not delay the drains of other tables.
 pub fn has_pages(table: pg_sys::Oid) -> bool {
     let lock = pg_sys::AccessShareLock as i32;
     // SAFETY: the relation is open while it is measured, and closing it releases the lock that was taken first.
     unsafe {
-        pg_sys::ConditionalLockRelationOid(table, lock)
-            && pg_sys::try_relation_open(table, pg_sys::NoLock as i32).as_mut().is_some_and(|opened| {
+        !pg_sys::ConditionalLockRelationOid(table, lock)
+            || pg_sys::try_relation_open(table, pg_sys::NoLock as i32).as_mut().is_some_and(|opened| {
                 let pages = pg_sys::RelationGetNumberOfBlocksInFork(opened, pg_sys::ForkNumber::MAIN_FORKNUM);
                 pg_sys::relation_close(opened, lock);
                 pages > 0

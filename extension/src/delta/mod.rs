@@ -51,6 +51,7 @@ pub mod stale_snapshot;
 pub mod stubs;
 pub mod tokens;
 mod tombstones;
+pub mod written;
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;

@@ -5,7 +5,7 @@ use coldfront_core::{
     sqlstate,
 };
 use pgrx::{
-    Spi,
+    Spi, pg_sys,
     spi::{self, SpiHeapTupleData},
 };
 
@@ -15,24 +15,33 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Collects the report. This locks every delta, so the transaction should end before the report is sent.
-pub fn collect_metrics() -> Result<Option<Deltas>> {
-    let deltas = read().map_err(|error| {
+/// Collects the report on some deltas, or on all. This locks them, so the transaction should end before it is sent.
+pub fn collect_metrics(only: Option<&[pg_sys::Oid]>) -> Result<Option<Deltas>> {
+    let deltas = read(only).map_err(|error| {
         Error::value(sqlstate::INTERNAL, format!("coldfront: could not read the state of the deltas: {error}"))
     })?;
+    if !deltas.is_empty() {
+        shmem::note_metrics();
+    }
     // Send an empty report after the last delta is dropped, but no report if the database never had one.
-    Ok((!deltas.is_empty() || shmem::is_used_here()).then_some(Deltas { deltas }))
+    Ok((!deltas.is_empty() || shmem::is_used_here()).then_some(Deltas { deltas, is_partial: only.is_some() }))
 }
 
-pub fn send_metrics(deltas: &Deltas) -> Result<()> {
+/// Returns true if the engine lacks a complete report, as it does after a restart.
+pub fn send_metrics(deltas: &Deltas) -> Result<bool> {
     // Do not wait for a restarting engine; it will receive the next report.
     session::ensure_connected_within(0)?;
     session::with(|s| s.report_deltas(deltas))
 }
 
-fn read() -> spi::Result<Vec<Delta>> {
+fn read(only: Option<&[pg_sys::Oid]>) -> spi::Result<Vec<Delta>> {
     Spi::connect(|client| {
-        client.select("SELECT * FROM coldfront._delta_report()", None, &[])?.map(|row| delta(&row)).collect()
+        let rows = match only {
+            Some([]) => return Ok(Vec::new()),
+            Some(some) => client.select("SELECT * FROM coldfront._report_deltas($1)", None, &[some.to_vec().into()]),
+            None => client.select("SELECT * FROM coldfront._delta_report()", None, &[]),
+        };
+        rows?.map(|row| delta(&row)).collect()
     })
 }
 

@@ -1,6 +1,9 @@
 //! Shared-memory state of the deltas: how much was written since the last drain, and whether a COMMIT is waiting for
 //! the next one. It is reset at server start, and determines only when to drain, never what.
 //!
+//! The drain worker visits only the deltas that are listed here as written. Whenever that list may be incomplete, as it is
+//! after a start or an overflow, the worker *sweeps* the database, which means that it visits all tables.
+//!
 //! These functions cannot fail, and may be called after the transaction has ended.
 
 use std::time::Duration;
@@ -15,6 +18,10 @@ use crate::{
 
 /// Maximum number of deltas tracked at a time, across all databases.
 const DELTAS_MAX: usize = 512;
+/// The interval of the sweeps that find rows which were written in an unforeseen way.
+const SWEEP_INTERVAL_US: i64 = 300_000_000;
+/// Stands for the database in place of a delta. It is "written" if a commit to a REST catalog may await its confirmation.
+pub const DATABASE: pg_sys::Oid = pg_sys::InvalidOid;
 
 static STATE: PgLwLock<SharedState> =
     // SAFETY: no other shared memory object has this name.
@@ -42,6 +49,8 @@ struct Delta {
     database: u32,
     relation: u32,
     amount: Amount,
+    /// Sequence number of the latest write, or zero if a worker has found the delta empty since.
+    written: u64,
     /// Commit time of the oldest undrained row, or zero if there is none.
     since: i64,
     /// Sequence numbers of the latest request that was made, fulfilled and abandoned, respectively.
@@ -59,6 +68,11 @@ struct Delta {
     recovery: u64,
     /// When to repeat the recovery, or zero.
     recheck_at: i64,
+    /// In that entry too, the sequence number of an unfulfilled [`request_sweep`], and the time of the last sweep.
+    sweep: u64,
+    swept_at: i64,
+    /// The engine has been given metrics of the database's deltas.
+    has_metrics: bool,
     failing: DrainFailures,
 }
 
@@ -88,6 +102,11 @@ impl Delta {
     fn has_waiters(&self) -> bool {
         self.wanted > self.drained.max(self.abandoned)
     }
+
+    /// Orders entries by the work that their loss causes.
+    fn worth(&self) -> (bool, bool, bool) {
+        (self.database != 0 && self.relation == 0, self.written > 0 || self.needs_summary, self.database != 0)
+    }
 }
 
 impl SharedState {
@@ -107,10 +126,37 @@ impl SharedState {
                 self.used += 1;
                 self.used - 1
             }
-            None => self.deltas.iter().position(|delta| !delta.is_urgent())?,
+            None => {
+                (0..DELTAS_MAX).filter(|at| !self.deltas[*at].is_urgent()).min_by_key(|at| self.deltas[*at].worth())?
+            }
         };
-        self.deltas[at] = Delta { database, relation, ..Delta::default() };
+        let evicted = std::mem::replace(&mut self.deltas[at], Delta { database, relation, ..Delta::default() });
+        if evicted.written > 0 {
+            self.request_sweep(evicted.database);
+        }
+        if relation == 0 {
+            self.request_sweep(database);
+        }
         Some(&mut self.deltas[at])
+    }
+
+    /// Like [`Self::find_or_insert`], and makes sure that the next worker visits the delta.
+    fn written(&mut self, relation: u32) -> Option<&mut Delta> {
+        self.last += 1;
+        let ordinal = self.last;
+        match self.find_or_insert(relation) {
+            Some(delta) => delta.written = ordinal,
+            None => self.request_sweep(database()),
+        }
+        self.find(relation)
+    }
+
+    /// A database without an entry is swept anyway.
+    fn request_sweep(&mut self, database: u32) {
+        self.last += 1;
+        if let Some(entry) = self.deltas.iter_mut().find(|entry| (entry.database, entry.relation) == (database, 0)) {
+            (entry.sweep, entry.written) = (self.last, self.last);
+        }
     }
 }
 
@@ -166,7 +212,7 @@ pub fn committed(written: &[(pg_sys::Oid, Amount)]) -> u64 {
     state.last += 1;
     let mut is_urgent = false;
     for (relation, amount) in written {
-        if let Some(delta) = state.find_or_insert(relation.to_u32()) {
+        if let Some(delta) = state.written(relation.to_u32()) {
             if delta.since == 0 {
                 delta.since = now();
             }
@@ -180,6 +226,51 @@ pub fn committed(written: &[(pg_sys::Oid, Amount)]) -> u64 {
         wake(launcher);
     }
     ordinal
+}
+
+/// Makes the next worker visit a delta.
+pub fn note_written(relation: pg_sys::Oid) {
+    STATE.exclusive().written(relation.to_u32());
+}
+
+/// Returns the deltas of this database that may have rows.
+pub fn written_here() -> Vec<pg_sys::Oid> {
+    let state = STATE.share();
+    let here = state.deltas[..state.used].iter().filter(|delta| delta.database == database() && delta.relation != 0);
+    here.filter(|delta| delta.written > 0).map(|delta| delta.relation.into()).collect()
+}
+
+pub fn may_have_pending_commits() -> bool {
+    STATE.exclusive().find(0).is_none_or(|entry| entry.written > 0)
+}
+
+/// Records that a visit which began at [`next_ordinal`] `began` has found nothing to do.
+pub fn note_idle(relation: pg_sys::Oid, began: u64) {
+    if let Some(delta) = STATE.exclusive().find(relation.to_u32()).filter(|delta| delta.written <= began) {
+        delta.written = 0;
+    }
+}
+
+/// Makes the next worker visit all tables of this database.
+pub fn request_sweep() {
+    STATE.exclusive().request_sweep(database());
+}
+
+pub fn is_sweep_due() -> bool {
+    let mut state = STATE.exclusive();
+    let Some(entry) = state.find_or_insert(0) else { return true };
+    if entry.sweep == 0 && (0..SWEEP_INTERVAL_US).contains(&(now() - entry.swept_at)) {
+        return false;
+    }
+    state.request_sweep(database());
+    true
+}
+
+/// Records a sweep that began at [`next_ordinal`] `began`, and has listed every delta that is not empty.
+pub fn end_sweep(began: u64) {
+    if let Some(entry) = STATE.exclusive().find(0).filter(|entry| entry.sweep <= began) {
+        (entry.sweep, entry.swept_at) = (0, now());
+    }
 }
 
 /// Returns a sequence number that stands for all commits so far.
@@ -196,7 +287,7 @@ pub fn is_drained(relation: pg_sys::Oid, ordinal: u64) -> bool {
 
 /// Makes the next drain commit its mark even if it finds no rows, as happens if they are deleted first.
 pub fn promise_mark(relation: pg_sys::Oid, ordinal: u64) {
-    if let Some(delta) = STATE.exclusive().find_or_insert(relation.to_u32()) {
+    if let Some(delta) = STATE.exclusive().written(relation.to_u32()) {
         delta.promised = delta.promised.max(ordinal);
     }
 }
@@ -211,7 +302,7 @@ pub fn request_drain(relation: pg_sys::Oid) -> Option<u64> {
     let mut state = STATE.exclusive();
     state.last += 1;
     let (wanted, launcher) = (state.last, state.launcher);
-    state.find_or_insert(relation.to_u32())?.wanted = wanted;
+    state.written(relation.to_u32())?.wanted = wanted;
     drop(state);
     wake(launcher);
     Some(wanted)
@@ -238,10 +329,15 @@ pub fn urgent_here() -> Vec<pg_sys::Oid> {
     urgent.map(|delta| delta.relation.into()).collect()
 }
 
-/// Whether a relation of this database has been written or drained since the server started.
+pub fn note_metrics() {
+    STATE.exclusive().find_or_insert(0).into_iter().for_each(|entry| entry.has_metrics = true);
+}
+
+/// Whether a relation of this database has been written, drained or reported since the server started.
 pub fn is_used_here() -> bool {
     let state = STATE.share();
-    state.deltas[..state.used].iter().any(|delta| delta.database == database())
+    let is_used = |delta: &Delta| delta.relation != 0 || delta.has_metrics;
+    state.deltas[..state.used].iter().any(|delta| delta.database == database() && is_used(delta))
 }
 
 /// Captures a delta's state at the start of a drain. Call this before reading its rows.

@@ -73,6 +73,9 @@ pub enum Lock {
 impl Stubs {
     /// Opens a delta for `f`. `lock` is a relation lock mode.
     pub fn with<T>(delta: pg_sys::Oid, lock: u32, f: impl FnOnce(&Self) -> T) -> T {
+        if lock >= pg_sys::RowExclusiveLock {
+            super::written::note_stubs(delta);
+        }
         catalog::with_relation(delta, lock, |delta| f(&Self(delta)))
     }
 

@@ -207,10 +207,9 @@ impl Session {
         self.request_stats(table, frame::Stats { fresh: true, metadata, has, ..frame::Stats::default() })
     }
 
-    /// Sends the state of the deltas, which the engine exports as metrics.
-    pub fn report_deltas(&mut self, deltas: &frame::Deltas) -> Result<()> {
-        self.connection()?.call(Kind::Deltas, Kind::Done, deltas, Interrupts::Serve)?;
-        Ok(())
+    /// Sends the state of the deltas, which the engine exports as metrics. Returns true if it lacks a complete report.
+    pub fn report_deltas(&mut self, deltas: &frame::Deltas) -> Result<bool> {
+        decode(&self.connection()?.call(Kind::Deltas, Kind::Done, deltas, Interrupts::Serve)?)
     }
 
     fn request_stats(&mut self, table: &TableRef, asked: frame::Stats) -> Result<frame::TableStats> {

@@ -102,6 +102,10 @@ impl Transaction {
         self.prepared = true;
     }
 
+    pub fn has_prepared_commit(&self) -> bool {
+        self.prepared
+    }
+
     /// Prevents the transaction from committing.
     pub fn doom(&mut self) {
         self.is_doomed = true;

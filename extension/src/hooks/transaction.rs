@@ -37,6 +37,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         | pg_sys::XactEvent::XACT_EVENT_PREPARE => {
             let committed = event == pg_sys::XactEvent::XACT_EVENT_COMMIT;
             interrupts::end_of_transaction(committed);
+            delta::written::end_transaction(committed, event == pg_sys::XactEvent::XACT_EVENT_PREPARE);
             end(committed);
         }
         _ => {}

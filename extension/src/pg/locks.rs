@@ -235,6 +235,12 @@ pub fn relation_to_read(relation: pg_sys::Oid) {
     unsafe { pg_sys::LockRelationOid(relation, pg_sys::AccessShareLock as i32) };
 }
 
+/// Like [`relation_to_read`], but returns false instead of waiting.
+pub fn try_relation_to_read(relation: pg_sys::Oid) -> bool {
+    // SAFETY: any OID can be locked. Later users of the relation look it up again.
+    unsafe { pg_sys::ConditionalLockRelationOid(relation, pg_sys::AccessShareLock as i32) }
+}
+
 /// Takes a ROW EXCLUSIVE lock for the rest of the transaction.
 pub fn relation_to_write(relation: pg_sys::Oid) {
     // SAFETY: any OID can be locked. Later users of the relation look it up again.

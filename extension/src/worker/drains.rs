@@ -17,7 +17,7 @@ use pgrx::{
     pg_sys::{self, panic::CaughtError},
 };
 
-use super::{attempt::try_transaction, maintenance::Rounds, reload_config, start_worker};
+use super::{attempt::try_transaction, maintenance::Rounds, reload_config, start_worker, visit::Visit};
 use crate::{
     catalog::table::Table,
     delta::{self, shmem},
@@ -174,9 +174,10 @@ pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
     loop {
         reload_config();
         let had_waiters = shmem::has_waiters();
-        let outcome = drain_all();
+        let visit = Visit::begin();
+        let outcome = visit.as_ref().map_or(Outcome::Done, drain_all);
         BackgroundWorker::transaction(delta::forget_empty);
-        report_metrics();
+        visit.inspect(report_metrics);
         refresh_summaries();
         let pause = match outcome {
             _ if shmem::recovery_request().is_some() => return,
@@ -199,15 +200,15 @@ pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
     }
 }
 
-/// Drains all non-empty deltas, or only the urgent ones if periodic drains are disabled. Returns the worst outcome.
-fn drain_all() -> Outcome {
+/// Drains the non-empty deltas, or only the urgent ones if periodic drains are disabled. Returns the worst outcome.
+fn drain_all(visit: &Visit) -> Outcome {
     let mut worst = Outcome::Done;
-    for relation in BackgroundWorker::transaction(due) {
+    for &delta in &visit.deltas {
         if BackgroundWorker::sigterm_received() {
             return Outcome::Failed;
         }
+        let Some(relation) = BackgroundWorker::transaction(|| visit.inspect(delta)) else { continue };
         let name = relation.clone();
-        let delta = BackgroundWorker::transaction(|| delta_of(&relation));
         if gucs::drain_every().is_none() && !shmem::urgent_here().contains(&delta) {
             continue;
         }
@@ -225,6 +226,7 @@ fn drain_all() -> Outcome {
         .execute();
         worst = worst.max(outcome);
     }
+    visit.end();
     worst
 }
 
@@ -243,12 +245,12 @@ fn refresh_summaries() {
 }
 
 /// Sends delta metrics to the engine. Errors are ignored, because failing drains already report an engine outage.
-fn report_metrics() {
-    let send_metrics =
-        || match BackgroundWorker::transaction(|| if is_installed() { delta::collect_metrics() } else { Ok(None) })? {
-            Some(deltas) => BackgroundWorker::transaction(|| delta::send_metrics(&deltas)),
-            None => Ok(()),
-        };
+fn report_metrics(visit: &Visit) {
+    let send = |only: Option<&[pg_sys::Oid]>| match BackgroundWorker::transaction(|| delta::collect_metrics(only))? {
+        Some(deltas) => BackgroundWorker::transaction(|| delta::send_metrics(&deltas)),
+        None => Ok(false),
+    };
+    let send_metrics = || if visit.is_sweep || send(Some(&visit.deltas))? { send(None).map(drop) } else { Ok(()) };
     let sent = PgTryBuilder::new(send_metrics)
         .catch_others(|_| {
             // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
@@ -259,29 +261,6 @@ fn report_metrics() {
     if let Err(error) = sent {
         pgrx::debug1!("coldfront: could not report delta metrics: {error:?}");
     }
-}
-
-/// Whether this database has the extension in version 0.2.0 or later, which introduced deltas.
-fn is_installed() -> bool {
-    catalog::has_schema("coldfront_delta")
-}
-
-/// Relations whose delta has rows.
-fn due() -> Vec<String> {
-    if !is_installed() {
-        return Vec::new();
-    }
-    Spi::connect(|client| {
-        let rows = client.select("SELECT relation FROM coldfront._due_drains() AS relation", None, &[])?;
-        rows.map(|row| Ok(row.get::<String>(1)?.unwrap_or_default())).collect::<Result<_, pgrx::spi::Error>>()
-    })
-    .unwrap_or_default()
-}
-
-/// Returns the OID of a relation's delta, or `InvalidOid` if it has none.
-fn delta_of(relation: &str) -> pg_sys::Oid {
-    let delta = Spi::get_one_with_args::<pg_sys::Oid>(include_str!("../../sql/query/delta_of.sql"), &[relation.into()]);
-    delta.ok().flatten().unwrap_or_default()
 }
 
 fn drain(relation: &str) {

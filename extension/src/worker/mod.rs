@@ -14,6 +14,7 @@ pub mod program;
 mod recovery;
 mod supervisor;
 mod upkeep;
+mod visit;
 
 use std::time::Duration;
 

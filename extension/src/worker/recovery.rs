@@ -12,16 +12,25 @@ const RECHECK_DELAY: std::time::Duration = std::time::Duration::from_secs(180);
 pub fn run(is_after_start: bool) {
     let request = shmem::recovery_request();
     let is_recheck = request.is_none() && shmem::take_recheck();
-    let tables: Vec<(String, bool)> = attempt(|| {
+    if !is_after_start && request.is_none() && !is_recheck && !shmem::may_have_pending_commits() {
+        return;
+    }
+    let began = shmem::next_ordinal();
+    let tables: Option<Vec<(String, bool)>> = attempt(|| {
         if embedded::is_used() || catalog::relation_oid("coldfront", "lake_state") == 0 {
-            return Ok(Vec::new());
+            return Ok(Some(Vec::new()));
         }
-        Spi::connect(|client| {
+        Spi::connect(|client| -> pgrx::spi::Result<Vec<_>> {
             let arguments = [(request.is_some() || is_recheck).into(), is_after_start.into()];
             let rows = client.select("SELECT * FROM coldfront._tables_to_recover($1, $2)", None, &arguments)?;
             rows.map(|row| Ok((row.get(1)?.unwrap_or_default(), row.get(2)?.unwrap_or_default()))).collect()
         })
+        .map(Some)
     });
+    if tables.as_ref().is_some_and(Vec::is_empty) {
+        shmem::note_idle(shmem::DATABASE, began);
+    }
+    let tables = tables.unwrap_or_default();
     if !is_recheck && tables.iter().any(|(_, removes_tag)| *removes_tag) {
         shmem::schedule_recheck(RECHECK_DELAY);
     }

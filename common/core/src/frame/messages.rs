@@ -415,10 +415,14 @@ pub struct Undo {
     pub inputs_from: u64,
 }
 
-/// Every relation of the session's database that is on the write path `wal`.
+/// The relations of the session's database that are on the write path `wal`. The response is true if the engine has had
+/// only partial reports.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Deltas {
     pub deltas: Vec<Delta>,
+    /// The relations that are missing are unchanged, not dropped.
+    #[serde(default)]
+    pub is_partial: bool,
 }
 
 /// A relation's undrained rows, and its drain statistics since the server started.

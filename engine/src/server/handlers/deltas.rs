@@ -1,29 +1,31 @@
 //! `Deltas` reports PostgreSQL's statistics for relations on the write path `wal`, which the engine exports as metrics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
-use coldfront_core::frame::{Delta, Deltas, Failure, Frame};
+use coldfront_core::frame::{Delta, Deltas, Failure, Frame, Kind};
 use metrics::gauge;
 
-use super::{done, parse};
+use super::{json, parse};
 use crate::metrics as names;
 use crate::server::worker::{Response, Worker};
 
-/// The databases and relations that have metrics. A series cannot be removed, so a dropped relation reports zero.
-static SHOWN: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
+/// The relations of each database that have metrics. A series cannot be removed, so a dropped relation reports zero.
+static SHOWN: Mutex<BTreeMap<String, BTreeSet<String>>> = Mutex::new(BTreeMap::new());
 
 pub fn deltas(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
-    let Deltas { deltas } = parse(frame)?;
+    let Deltas { deltas, is_partial } = parse(frame)?;
     let database = worker.session.hello().map(|hello| hello.database.clone()).unwrap_or_default();
-    let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    let gone: Vec<_> = shown
-        .iter()
-        .filter(|(of, relation)| *of == database && deltas.iter().all(|delta| delta.relation != *relation))
-        .map(|(_, relation)| Delta { relation: relation.clone(), ..Delta::default() })
-        .collect();
+    let mut all = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if is_partial && !all.contains_key(&database) {
+        return json(Kind::Done, &true);
+    }
+    let shown = all.entry(database.clone()).or_default();
+    let mut gone = if is_partial { BTreeSet::new() } else { shown.clone() };
+    deltas.iter().for_each(|delta| _ = gone.remove(&delta.relation));
+    let gone: Vec<_> = gone.into_iter().map(|relation| Delta { relation, ..Delta::default() }).collect();
     for delta in gone.iter().chain(&deltas) {
-        shown.insert((database.clone(), delta.relation.clone()));
+        shown.insert(delta.relation.clone());
         let show = |name: &'static str, value: f64| {
             gauge!(name, "database" => database.clone(), "table" => delta.relation.clone()).set(value);
         };
@@ -34,5 +36,5 @@ pub fn deltas(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
         show(names::DELTA_DRAINS, delta.drains as f64);
         show(names::DELTA_DRAIN_SECONDS, delta.seconds);
     }
-    done(0)
+    json(Kind::Done, &false)
 }
