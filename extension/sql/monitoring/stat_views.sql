@@ -1,7 +1,7 @@
 -- Monitoring views. None of them accesses the lake.
 
--- One row for each relation that has a lifecycle or a cold tier. Cold tier statistics are from the compactor's latest
--- run.
+-- One row for each relation that has a lifecycle or a cold tier. Every commit counts the cold rows of a tiered table.
+-- The other statistics of the lake are from the compactor's latest run.
 CREATE OR REPLACE VIEW coldfront._stat_relations AS
     SELECT coalesce(v.schema_name, a.schema_name) AS schema_name, coalesce(v.table_name, a.table_name) AS table_name,
            CASE WHEN coldfront._kind(v) IN ('by_rows', 'by_partitions') THEN 'tiered'
@@ -16,7 +16,7 @@ CREATE OR REPLACE VIEW coldfront._stat_relations AS
            d.rows AS undrained_rows, d.bytes AS undrained_bytes,
            pg_catalog.clock_timestamp() - d.since AS undrained_for,
            CASE WHEN d.rows > 0 THEN coldfront._drain_held_up_by(v.iceberg_table) END AS drain_held_up_by,
-           d.drains, d.seconds AS drain_seconds, s.rows AS cold_rows, s.bytes AS cold_bytes,
+           d.drains, d.seconds AS drain_seconds, coalesce(l.rows, s.rows) AS cold_rows, s.bytes AS cold_bytes,
            s.files, s.small_files, s.delete_files, s.snapshots, s.measured_at,
            a.due AS due_partitions, a.lag AS archive_lag, a.phase AS archive_phase, m.last_run AS last_maintenance,
            nullif(pg_catalog.concat_ws('; ', a.trouble, m.trouble,
@@ -27,6 +27,7 @@ CREATE OR REPLACE VIEW coldfront._stat_relations AS
       LEFT JOIN LATERAL coldfront._delta_status(coldfront._delta(v.foreign_table)) AS d
         ON coldfront._write_path(v.foreign_table) = 'wal'
       LEFT JOIN coldfront.maintenance_state AS s ON s.schema_name = v.schema_name AND s.table_name = v.table_name
+      LEFT JOIN coldfront.lake_summary AS l ON l.iceberg_table = v.iceberg_table
       LEFT JOIN coldfront.maintenance_status() AS m ON m.schema_name = v.schema_name AND m.table_name = v.table_name
      ORDER BY 1, 2;
 

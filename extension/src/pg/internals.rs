@@ -5,6 +5,8 @@ use std::cell::RefCell;
 
 use pgrx::{IntoDatum, PgMemoryContexts, pg_sys};
 
+use super::statistics::{self, Counter};
+
 thread_local! {
     /// The open relations that [`as_heap`] is presenting as heap tables.
     static AS_HEAP: RefCell<Vec<pg_sys::Relation>> = const { RefCell::new(Vec::new()) };
@@ -76,7 +78,9 @@ pub unsafe fn delete_moved(table: pg_sys::Relation, at: *mut pg_sys::ItemPointer
         let _restore = Finally(|| (*(*table).rd_rel).relreplident = identity);
         let (command, mut failure) = (pg_sys::GetCurrentCommandId(true), pg_sys::TM_FailureData::default());
         let delete = || pg_sys::heap_delete(table, at, command, std::ptr::null_mut(), true, &raw mut failure, true);
-        super::replication::without_decoding(delete) == pg_sys::TM_Result::TM_Ok
+        let is_deleted = super::replication::without_decoding(delete) == pg_sys::TM_Result::TM_Ok;
+        statistics::count(table, Counter::Deleted, -i64::from(is_deleted));
+        is_deleted
     }
 }
 
@@ -98,7 +102,10 @@ pub unsafe fn replace_decoder(manager: usize, decode: Decode) -> Option<Decode> 
 pub unsafe fn insert_moved(table: pg_sys::Relation, tuple: pg_sys::HeapTuple) {
     let options = pg_sys::TABLE_INSERT_NO_LOGICAL as i32;
     // SAFETY: the arguments are valid.
-    unsafe { pg_sys::heap_insert(table, tuple, pg_sys::GetCurrentCommandId(true), options, std::ptr::null_mut()) };
+    unsafe {
+        pg_sys::heap_insert(table, tuple, pg_sys::GetCurrentCommandId(true), options, std::ptr::null_mut());
+        statistics::count(table, Counter::Inserted, -1);
+    }
 }
 
 /// Fetches a row from the heap storage of a table, whatever its access method is.

@@ -27,6 +27,7 @@ pub mod remote_call;
 pub mod replication;
 pub mod row;
 pub mod sequence;
+pub mod statistics;
 pub mod subxact;
 pub mod timeout;
 pub mod xact;

@@ -13,7 +13,7 @@ use super::{
     snapshot::{self, Access, Choice},
 };
 use crate::{
-    catalog::{embedded, extension_version, lake},
+    catalog::{embedded, extension_version, lake, table::Table},
     convert::KEPT_BUFFER_BYTES,
     delta::{ReadCheck, dependencies},
     engine::{
@@ -22,7 +22,10 @@ use crate::{
         version::Version,
     },
     error::Result,
-    pg::xact,
+    pg::{
+        statistics::{self, Counter},
+        xact,
+    },
     txn::joint,
     watermark,
 };
@@ -143,6 +146,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
     }
     for (table, choice) in node.tables.iter().zip(choices) {
         watermark::served(&table.name, choice.version);
+        Table::real_table_of(table.foreign_table).inspect(|real| statistics::count_for(*real, Counter::Scans, 1));
         // A real table knows more exactly what it reads.
         if let Some(delta) = table.delta.filter(|_| !node.is_nested) {
             // SAFETY: the snapshot stays registered while the node runs.

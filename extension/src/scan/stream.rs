@@ -18,6 +18,7 @@ use crate::{
     },
     error::{Error, Result},
     gucs,
+    pg::statistics::{self, Counter},
 };
 
 /// Totals over all queries of a scan node, for EXPLAIN ANALYZE.
@@ -71,6 +72,8 @@ pub struct Stream {
     /// Holds the by-reference datums of the current batch, or of all batches after [`Self::collect`].
     context: PgMemoryContexts,
     pub stats: ScanStats,
+    /// The real table whose statistics count the rows, if they are rows of one table.
+    pub counts_for: Option<pg_sys::Oid>,
 }
 
 impl Stream {
@@ -97,6 +100,7 @@ impl Stream {
             batch: None,
             context,
             stats: ScanStats::default(),
+            counts_for: None,
         }
     }
 
@@ -247,7 +251,10 @@ impl Stream {
     }
 
     fn decode_batch(&mut self, message: Vec<u8>) -> Result<RecordBatch> {
-        self.decode(message)?.ok_or_else(|| Error::EngineLost { cause: "The engine sent a batch without rows.".into() })
+        let lost = || Error::EngineLost { cause: "The engine sent a batch without rows.".into() };
+        let record = self.decode(message)?.ok_or_else(lost)?;
+        self.counts_for.inspect(|table| statistics::count_for(*table, Counter::RowsScanned, record.num_rows() as i64));
+        Ok(record)
     }
 
     fn decode(&mut self, message: Vec<u8>) -> Result<Option<RecordBatch>> {

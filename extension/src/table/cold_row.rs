@@ -16,7 +16,11 @@ use crate::{
     },
     engine::rowid,
     error::OrRaise,
-    pg::{memory::in_temporary_context, xact},
+    pg::{
+        memory::in_temporary_context,
+        statistics::{self, Counter},
+        xact,
+    },
 };
 
 /// Whether a snapshot sees a cold row that is known to be in its state of the lake. A dirty snapshot learns for whom to
@@ -151,6 +155,7 @@ impl ColdRow {
             }
             let copy = pg_sys::ExecCopySlotHeapTuple(self.slot);
             pg_sys::heap_insert(table, copy, command, pg_sys::HEAP_INSERT_NO_LOGICAL as i32, null_mut());
+            statistics::count(table, Counter::Inserted, -1);
             // TOAST rows get the current command, which therefore cannot delete them. They are not made below this size.
             let may_be_toasted = (*copy).t_len > pg_sys::BLCKSZ / 5;
             if may_be_toasted || xact::writing_command() == command {

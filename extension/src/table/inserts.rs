@@ -14,7 +14,11 @@ use crate::{
     catalog::table::Table,
     convert::storable,
     error::OrRaise,
-    pg::{internals, memory::in_temporary_context},
+    pg::{
+        internals,
+        memory::in_temporary_context,
+        statistics::{self, Counter},
+    },
     txn::row_sender::ModifyKind,
 };
 
@@ -47,7 +51,9 @@ unsafe extern "C-unwind" fn collect_rows(
                 true
             }
         };
-        std::slice::from_raw_parts(slots, count).iter().take_while(take).count()
+        let taken = std::slice::from_raw_parts(slots, count).iter().take_while(take).count();
+        statistics::count(table, Counter::Inserted, taken as i64);
+        taken
     }
 }
 

@@ -7,7 +7,11 @@ use super::{lake::Lake, statement};
 use crate::{
     catalog::real_tables,
     error::Result,
-    pg::{catalog, compat, config, xact},
+    pg::{
+        catalog, compat, config,
+        statistics::{self, Counter},
+        xact,
+    },
     txn::row_sender::ModifyKind,
 };
 
@@ -40,7 +44,9 @@ pub unsafe fn directly(
         lake.lock_to_insert(table, true)?;
         lake.count(0, 0);
         let loaded = collector.borrow_mut().load(|input, min_rows| stage(&lake.cold.table, input, rules, min_rows));
-        loaded.map_err(|error| error.on_relation(&lake.cold.relation))
+        let loaded = loaded.map_err(|error| error.on_relation(&lake.cold.relation))?;
+        statistics::count(table, Counter::Inserted, loaded.unwrap_or(0) as i64);
+        Ok(loaded)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
         table_changes::{self, Change},
     },
     error::OrRaise,
-    pg::{catalog, internals},
+    pg::{catalog, internals, statistics},
 };
 
 pub fn routine() -> *const pg_sys::TableAmRoutine {
@@ -56,9 +56,11 @@ pub fn routine() -> *const pg_sys::TableAmRoutine {
 #[pg_guard]
 unsafe extern "C-unwind" fn note_truncation(table: pg_sys::Relation) {
     // SAFETY: the table is open.
-    let table = unsafe { (*table).rd_id };
-    if catalog::relation_kind(table) != 0 {
-        table_changes::note(table, Change::Truncated);
+    unsafe {
+        if catalog::relation_kind((*table).rd_id) != 0 {
+            table_changes::note((*table).rd_id, Change::Truncated);
+            statistics::before_truncation(table);
+        }
     }
 }
 

@@ -12,7 +12,11 @@ use crate::{
     },
     engine::row_set::RowSet,
     error::Result,
-    pg::{interrupts, memory::in_temporary_context},
+    pg::{
+        interrupts,
+        memory::in_temporary_context,
+        statistics::{self, Counter},
+    },
     txn::row_sender::ModifyKind,
 };
 
@@ -50,6 +54,8 @@ pub unsafe fn delete(
         }
     }
     all.remove_all(&left);
+    // SAFETY: the table is open.
+    unsafe { statistics::count(table, Counter::Deleted, deleted.len() as i64) };
     Ok(deleted.len())
 }
 

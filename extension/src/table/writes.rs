@@ -26,7 +26,11 @@ use super::{
 use crate::{
     delta::row_identity,
     error::OrRaise,
-    pg::{internals, xact},
+    pg::{
+        internals,
+        statistics::{self, Counter},
+        xact,
+    },
     txn::row_sender::ModifyKind,
 };
 
@@ -56,6 +60,7 @@ unsafe extern "C-unwind" fn collect_change(
             new.as_mut().into_iter().for_each(|new| new.tts_tableOid = lake.table);
             let added = collector.add(id, (!new.is_null()).then_some(new));
             added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+            statistics::count(table, if new.is_null() { Counter::Deleted } else { Counter::Updated }, 1);
             true
         }
     }
@@ -134,7 +139,11 @@ unsafe extern "C-unwind" fn update_cold(
                         heap!(tuple_update(table, copy, new, later, none, none, true, failure, &mut 0, &mut 0));
                     });
                 }),
-                None => pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_insert(table, new, command, 0, null_mut()))),
+                None => {
+                    pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_insert(table, new, command, 0, null_mut())));
+                    statistics::count(table, Counter::Inserted, -1);
+                    statistics::count(table, Counter::Updated, 1);
+                }
             }
             if !stub.holders().is_empty() {
                 inherit_lock(table, new);
@@ -223,8 +232,11 @@ unsafe extern "C-unwind" fn delete_cold(
                 Ok(stub) => stub,
                 Err(result) => return result,
             };
-            if let Some((mut copy, later)) = row.copy_for_decoding(table, command) {
-                pg_sys::heap_delete(table, &raw mut copy, later, null_mut(), true, failure, moves);
+            match row.copy_for_decoding(table, command) {
+                Some((mut copy, later)) => {
+                    pg_sys::heap_delete(table, &raw mut copy, later, null_mut(), true, failure, moves);
+                }
+                None => statistics::count(table, Counter::Deleted, 1),
             }
             row.remove(table, stubs, stub, moves.then(|| (moved(), 0)), command);
             if (*table).trigdesc.as_ref().is_some_and(|triggers| triggers.trig_delete_after_row) {

@@ -7,7 +7,11 @@ use crate::{
     delta::{row_identity, stubs::Stubs},
     engine::{rowid, session, transaction::Amount},
     error::{Error, Result},
-    pg::{catalog, interrupts, xact},
+    pg::{
+        catalog, interrupts,
+        statistics::{self, Counter},
+        xact,
+    },
     txn::row_sender::ModifyKind,
 };
 
@@ -74,6 +78,8 @@ impl BulkWrite {
             // A publication that is newer than an UPDATE must not send its rows as insertions.
             let options = if self.kind == ModifyKind::Update { pg_sys::HEAP_INSERT_NO_LOGICAL as i32 } else { 0 };
             pg_sys::heap_insert(table, tuple, self.command, options, std::ptr::null_mut());
+            // The row was counted when it was collected.
+            statistics::count(table, Counter::Inserted, -1);
             (*tuple).t_self
         });
         if self.kind != ModifyKind::Insert {

@@ -4,6 +4,7 @@ use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use super::{ForeignScan, join_keys::JoinSide, whole_files::WholeFiles};
 use crate::{
+    catalog::table::Table,
     delta,
     engine::{row_set::RowSet, session},
     error::{OrRaise, Result},
@@ -91,7 +92,8 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
         let changes_before = session::with(|s| s.txn.changes_before(&plan.table, (*(*estate).es_snapshot).curcid));
         let table = ScanTable { name: plan.table.clone(), foreign_table, delta, visible_writes: None };
         let views = is_nested.then(|| vec![nested.view]);
-        let scan_node = ScanNode::new(node.cast(), (*scan_plan).fdw_exprs, plan.condition, vec![table], views);
+        let mut scan_node = ScanNode::new(node.cast(), (*scan_plan).fdw_exprs, plan.condition, vec![table], views);
+        scan_node.stream.counts_for = Table::real_table_of(foreign_table);
         let view = scan_node.views[0].clone();
         let scan = ForeignScan {
             node: scan_node,
