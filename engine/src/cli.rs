@@ -11,6 +11,7 @@ use coldfront_core::config::{
 };
 
 use crate::catalog::NEVER_EXPIRES;
+use crate::duckdb::settings::THREAD_MEMORY_MB;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,9 +27,6 @@ Exit codes:
 
 /// The default of `--memory-limit-mb`. It allows moderate sorts and joins on a machine shared with PostgreSQL.
 const MEMORY_LIMIT_MB: u64 = 2048;
-/// The memory per thread from which the default thread count is derived. A thread that updates wide rows holds a 100 MB
-/// input page, an output page and its pending rows.
-const THREAD_MEMORY_MB: u64 = 512;
 /// Default of `--spill-limit-mb`.
 const SPILL_LIMIT_MB: u64 = 20 * 1024;
 

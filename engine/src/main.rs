@@ -111,6 +111,8 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
         memory_limit_mb: settings.memory_limit_mb,
         threads: settings.threads,
         spill_limit_mb: settings.spill_limit_mb,
+        is_role_memory: false,
+        temp_file_kb: None,
     };
     let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
     let (wake, woken) = std::sync::mpsc::channel();

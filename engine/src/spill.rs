@@ -1,7 +1,8 @@
 //! Spill files for parked result streams and spooled inputs that do not fit in memory.
 //!
 //! A spill file is unlinked as soon as it is open, so a crash leaves none behind. All files of the process share one
-//! size limit. DuckDB limits its own spill directories, which are not counted here.
+//! size limit, and those of a session may have another. DuckDB limits its own spill directories, which are not counted
+//! here.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -19,6 +20,8 @@ use crate::metrics as names;
 pub enum SpillError {
     #[error("the spill directory {directory} reached its limit of {limit_mb} MiB")]
     Full { directory: PathBuf, limit_mb: u64 },
+    #[error("temporary file size exceeds \"temp_file_limit\" ({limit_kb}kB)")]
+    SessionFull { limit_kb: u64 },
     #[error("the disk that holds the spill directory {directory} is full")]
     Disk { directory: PathBuf, source: io::Error },
     #[error("could not use the spill directory {directory}")]
@@ -32,12 +35,21 @@ pub struct Spill {
     limit_bytes: u64,
     used_bytes: AtomicU64,
     next: AtomicU64,
+    /// The whole directory, if this is the share of a session.
+    whole: Option<Arc<Spill>>,
 }
 
 impl Spill {
     pub fn new(directory: PathBuf, limit_mb: u64) -> Arc<Self> {
         let limit_bytes = limit_mb.saturating_mul(1024 * 1024);
-        Arc::new(Self { directory, limit_bytes, used_bytes: AtomicU64::new(0), next: AtomicU64::new(0) })
+        Arc::new(Self { directory, limit_bytes, used_bytes: AtomicU64::new(0), next: AtomicU64::new(0), whole: None })
+    }
+
+    /// Returns a share of the directory with a limit of its own.
+    pub fn for_session(self: &Arc<Self>, limit_kb: u64) -> Arc<Self> {
+        let (directory, limit_bytes) = (self.directory.clone(), limit_kb.saturating_mul(1024));
+        let (used_bytes, next) = Default::default();
+        Arc::new(Self { directory, limit_bytes, used_bytes, next, whole: Some(self.clone()) })
     }
 
     pub fn directory(&self) -> &Path {
@@ -50,7 +62,8 @@ impl Spill {
 
     /// Opens an empty file.
     pub fn file(self: &Arc<Self>) -> Result<SpillFile, SpillError> {
-        let path = self.directory.join(format!("stream-{}", self.next.fetch_add(1, Ordering::Relaxed)));
+        let number = self.whole.as_ref().unwrap_or(self).next.fetch_add(1, Ordering::Relaxed);
+        let path = self.directory.join(format!("stream-{number}"));
         let open = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = open.map_err(|source| self.error(source))?;
         std::fs::remove_file(&path).map_err(|source| self.error(source))?;
@@ -66,19 +79,26 @@ impl Spill {
     }
 
     fn reserve(&self, bytes: u64) -> Result<(), SpillError> {
-        let before = self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before.saturating_add(bytes) > self.limit_bytes {
-            self.release(bytes);
-            return Err(SpillError::Full { directory: self.directory.clone(), limit_mb: self.limit_mb() });
-        }
-        counter!(names::SPILLED_BYTES_TOTAL).increment(bytes);
-        gauge!(names::SPILL_BYTES).increment(bytes as f64);
-        Ok(())
+        let fits = self.used_bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) <= self.limit_bytes;
+        let outcome = match &self.whole {
+            Some(whole) if fits => whole.reserve(bytes),
+            Some(_) => Err(SpillError::SessionFull { limit_kb: self.limit_bytes / 1024 }),
+            None if fits => {
+                counter!(names::SPILLED_BYTES_TOTAL).increment(bytes);
+                gauge!(names::SPILL_BYTES).increment(bytes as f64);
+                Ok(())
+            }
+            None => Err(SpillError::Full { directory: self.directory.clone(), limit_mb: self.limit_mb() }),
+        };
+        outcome.inspect_err(|_| _ = self.used_bytes.fetch_sub(bytes, Ordering::Relaxed))
     }
 
     fn release(&self, bytes: u64) {
         self.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        gauge!(names::SPILL_BYTES).decrement(bytes as f64);
+        match &self.whole {
+            Some(whole) => whole.release(bytes),
+            None => gauge!(names::SPILL_BYTES).decrement(bytes as f64),
+        }
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use coldfront_core::frame::SessionLimits;
+
 /// How much of a streamed result DuckDB buffers before it returns the first row. The default of 1 MB delays the rows of
 /// a selective scan. A much smaller value reduces throughput, and a tiny one makes DuckDB hang.
 const STREAM_BUFFER: &str = "256KB";
@@ -11,6 +13,10 @@ const CACHE_SHARE: u64 = 8;
 /// The cache does not reduce DuckDB's memory below this.
 const DUCKDB_MIN_MB: u64 = 512;
 
+/// The memory per thread from which the default thread count is derived. A thread that updates wide rows holds a 100 MB
+/// input page, an output page and its pending rows.
+pub const THREAD_MEMORY_MB: u64 = 512;
+
 /// SQL that every new connection runs.
 pub fn connection_sql() -> String {
     format!("SET streaming_buffer_size = '{STREAM_BUFFER}'")
@@ -19,8 +25,8 @@ pub fn connection_sql() -> String {
 /// SQL that an instance runs once, after its extensions are loaded. The engine's cache replaces that of DuckDB.
 pub const INSTANCE_SQL: &str = "SET GLOBAL TimeZone = 'UTC'; SET GLOBAL enable_external_file_cache = false";
 
-/// The directories and resource limits of every instance.
-#[derive(Debug, Clone)]
+/// The directories and resource limits of an instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
     pub extension_dir: PathBuf,
     /// Directory under which each instance gets a spill directory of its own.
@@ -28,9 +34,26 @@ pub struct Limits {
     pub memory_limit_mb: u64,
     pub threads: u32,
     pub spill_limit_mb: u64,
+    /// Whether the memory limit is that of a role.
+    pub is_role_memory: bool,
+    /// PostgreSQL's `temp_file_limit`, if it is below the spill limit.
+    pub temp_file_kb: Option<u64>,
 }
 
 impl Limits {
+    /// Returns the limits of a session's instance, which are never above these.
+    pub fn for_session(&self, session: &SessionLimits) -> Self {
+        let memory_mb = session.memory_mb.filter(|mb| *mb < self.memory_limit_mb);
+        let fitting_threads = memory_mb.and_then(|mb| u32::try_from(mb / THREAD_MEMORY_MB).ok());
+        Self {
+            memory_limit_mb: memory_mb.unwrap_or(self.memory_limit_mb),
+            threads: session.threads.or(fitting_threads).unwrap_or(u32::MAX).clamp(1, self.threads),
+            is_role_memory: memory_mb.is_some(),
+            temp_file_kb: session.temp_file_kb.filter(|kb| kb / 1024 < self.spill_limit_mb),
+            ..self.clone()
+        }
+    }
+
     pub fn cache_memory_mb(&self) -> u64 {
         self.memory_limit_mb / CACHE_SHARE
     }
@@ -48,7 +71,10 @@ impl Limits {
             ("memory_limit", format!("{duckdb_mb}MiB")),
             ("threads", self.threads.to_string()),
             ("temp_directory", self.instance_spill_dir(number).display().to_string()),
-            ("max_temp_directory_size", format!("{}MiB", self.spill_limit_mb)),
+            (
+                "max_temp_directory_size",
+                format!("{}KiB", self.temp_file_kb.unwrap_or(self.spill_limit_mb.saturating_mul(1024))),
+            ),
         ]
     }
 

@@ -13,6 +13,7 @@ use crate::catalog::problem::ProblemKind;
 use crate::catalog::{LakeCatalog, client};
 use crate::duckdb::settings::Limits;
 use crate::duckdb::{Error, Kind};
+use crate::spill::SpillError;
 
 /// The environment in which a statement failed.
 pub struct ErrorContext<'a> {
@@ -63,6 +64,12 @@ pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
         let message = "raw SQL cannot change a table with uuid buckets or a void partition field";
         let hint = "Use an ordinary PostgreSQL statement.";
         return Failure { hint: Some(hint.into()), ..failure(sqlstate::FEATURE_NOT_SUPPORTED, message) };
+    }
+    if let Some(limit_kb) = at.limits.temp_file_kb
+        && !quotes_data
+        && (text.contains("max_temp_directory_size") || text.contains("temp_file_limit"))
+    {
+        return super::from_spill(&SpillError::SessionFull { limit_kb });
     }
     if is_disk_full(error, at) {
         return disk_full(text, at);
@@ -133,12 +140,11 @@ fn disk_full(text: &str, at: &ErrorContext<'_>) -> Failure {
 
 fn out_of_memory(text: &str, at: &ErrorContext<'_>) -> Failure {
     let message = format!("the engine's memory limit of {} MiB was reached", at.limits.memory_limit_mb);
-    let hint = "Raise coldfront.engine_memory_limit_mb, or lower coldfront.engine_threads: each thread needs memory of its own.";
-    Failure {
-        detail: Some(body(text).0.to_owned()),
-        hint: Some(hint.into()),
-        ..failure(sqlstate::OUT_OF_MEMORY, message)
-    }
+    let owner = if at.limits.is_role_memory { "role" } else { "engine" };
+    let hint = format!(
+        "Raise coldfront.{owner}_memory_limit_mb, or lower coldfront.{owner}_threads: each thread needs memory of its own."
+    );
+    Failure { detail: Some(body(text).0.to_owned()), hint: Some(hint), ..failure(sqlstate::OUT_OF_MEMORY, message) }
 }
 
 /// True if the text is about a request to the gateway.
@@ -251,6 +257,8 @@ mod tests {
             memory_limit_mb: 300,
             threads: 1,
             spill_limit_mb: 100,
+            is_role_memory: false,
+            temp_file_kb: None,
         };
         let at = ErrorContext { gateway: None, limits: &limits, since: Instant::now() };
         from_duckdb(&Error::from_text(text), &at)

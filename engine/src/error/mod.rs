@@ -61,12 +61,28 @@ pub fn from_spill(error: &SpillError) -> Failure {
             hint: Some("Raise coldfront.engine_spill_limit_mb.".into()),
             ..failure(sqlstate::DISK_FULL, error.to_string())
         },
+        SpillError::SessionFull { .. } => Failure {
+            hint: Some("Read and change fewer rows at a time, or ask a superuser to raise temp_file_limit.".into()),
+            ..failure(sqlstate::CONFIGURATION_LIMIT, error.to_string())
+        },
         SpillError::Disk { source, .. } => {
             Failure { detail: Some(source.to_string()), ..failure(sqlstate::DISK_FULL, error.to_string()) }
         }
         SpillError::Io { source, .. } => {
             Failure { detail: Some(source.to_string()), ..failure(sqlstate::IO_ERROR, error.to_string()) }
         }
+    }
+}
+
+/// The error for a session whose limits would need more memory than is left for the limits of roles.
+pub fn no_memory_for_role(wanted_mb: u64, used_mb: u64, total_mb: u64) -> Failure {
+    let message = format!("the limits of this session would exceed coldfront.role_memory_total_mb ({total_mb} MiB)");
+    Failure {
+        detail: Some(format!("It may use {wanted_mb} MiB, and sessions with other limits may use {used_mb} MiB.")),
+        hint: Some(
+            "Wait until those sessions have ended, lower coldfront.role_memory_limit_mb, or raise the total.".into(),
+        ),
+        ..failure(sqlstate::CONFIGURATION_LIMIT, message)
     }
 }
 

@@ -1,4 +1,4 @@
-//! DuckDB instances: one per PostgreSQL database and lake.
+//! DuckDB instances: one per PostgreSQL database, lake and set of limits.
 //!
 //! An instance also knows the state in which a PostgreSQL snapshot sees each table of its lake.
 
@@ -47,7 +47,7 @@ pub struct Instance {
     catalog: Result<Arc<LakeCatalog>, OpenError>,
     /// The endpoint by which DuckDB's errors refer to the catalog.
     pub gateway_endpoint: OnceLock<String>,
-    stats: StatsCache,
+    stats: Arc<StatsCache>,
     pub objects: Arc<Objects>,
     pub journals: Arc<JournalDir>,
     pub limits: Limits,
@@ -67,16 +67,18 @@ pub struct SessionConnection {
 }
 
 impl Instance {
-    /// Assigns a lake to a blank instance, without any network access.
+    /// Assigns a lake to a blank instance, without any network access. It shares what it knows of the lake with a
+    /// `sibling` that has other limits, because the commits of either must discard the cached metadata of both.
     pub fn new(
         blank: Blank,
         lake: Lake,
         head_age: Duration,
         journals: Arc<JournalDir>,
         cache: Arc<Cache>,
+        sibling: Option<&Self>,
     ) -> Arc<Self> {
         let Blank { number, database, inputs, limits } = blank;
-        let catalog = LakeCatalog::open(&lake, head_age);
+        let catalog = sibling.and_then(Self::catalog).cloned().map_or_else(|| LakeCatalog::open(&lake, head_age), Ok);
         let stores = match &catalog {
             Ok(lake) => lake.catalog().stores().clone(),
             Err(_) => Arc::new(Stores::new(&lake, Profile::Interactive)),
@@ -91,7 +93,7 @@ impl Instance {
             inputs,
             catalog,
             gateway_endpoint: OnceLock::new(),
-            stats: StatsCache::default(),
+            stats: sibling.map(|sibling| sibling.stats.clone()).unwrap_or_default(),
             journals,
             limits,
             broken: AtomicBool::default(),

@@ -1,14 +1,13 @@
-//! The pool of instances: the newest one of each database, which its sessions share, and a blank spare.
+//! The pool of instances: one for each database and set of limits, which its sessions share, and a blank spare.
 //!
 //! An older instance, whose lake configuration has changed, closes with its last session.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use coldfront_core::frame::{Failure, Lake};
+use coldfront_core::frame::{Failure, Hello, Lake};
 
 use crate::cache::Cache;
 use crate::duckdb::Error;
@@ -20,12 +19,25 @@ use crate::raw::RawSql;
 use crate::raw::gateway::Gateway;
 use crate::runtime;
 
+/// How many instances with limits of their own stay open without a session.
+const UNUSED_MAX: usize = 4;
+
 /// An open instance, with its support for raw SQL.
 #[derive(Clone)]
 pub struct Opened {
     pub instance: Arc<Instance>,
     pub raw: Arc<RawSql>,
 }
+
+impl Opened {
+    /// Whether a session has it, besides the pool.
+    fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.raw) > 1
+    }
+}
+
+/// The instances and their databases, oldest first. Those of one database have the same lake.
+type Newest = Vec<(String, Opened)>;
 
 /// All instances of the process.
 pub struct Instances {
@@ -39,7 +51,7 @@ pub struct Instances {
     next: AtomicU64,
     /// The spare instance. The lock is held while it is being opened.
     spare: Mutex<Option<Blank>>,
-    newest: Mutex<HashMap<String, Opened>>,
+    newest: Mutex<Newest>,
     /// The error of the last attempt to open an instance, if it failed.
     trouble: Mutex<Option<String>>,
 }
@@ -68,41 +80,82 @@ impl Instances {
         }
     }
 
-    /// Returns the instance for `database` and `lake`, opening it if necessary.
-    pub fn acquire(&self, database: &str, lake: &Lake) -> Result<Opened, Failure> {
-        let is_usable = |opened: &&Opened| opened.instance.lake == *lake && !opened.instance.is_broken();
-        if let Some(opened) = self.newest().get(database).filter(is_usable) {
-            return Ok(opened.clone());
+    /// Returns the instance for a session, opening it if necessary.
+    pub fn acquire(&self, hello: &Hello) -> Result<Opened, Failure> {
+        let (Hello { database, lake, .. }, limits) = (hello, self.limits.for_session(&hello.limits));
+        let mut blank = None;
+        loop {
+            let mut newest = self.newest();
+            let is_sibling = |(of, opened): &&(String, Opened)| of == database && opened.instance.lake == *lake;
+            let siblings = || newest.iter().filter(is_sibling).map(|(_, opened)| opened);
+            let found = siblings().find(|opened| opened.instance.limits == limits && !opened.instance.is_broken());
+            if !found.is_some_and(Opened::is_in_use) {
+                self.admit(&newest, &limits, hello.limits.total_memory_mb)?;
+            }
+            if let Some(found) = found {
+                return Ok(found.clone());
+            }
+            // Opening is slow, so do it without the lock. If two sessions race, both use the winner's instance.
+            let Some(blank) = blank.take() else {
+                drop(newest);
+                blank = Some(self.take_blank(&limits).map_err(|error| self.explain(&error))?);
+                continue;
+            };
+            let sibling = siblings().find(|opened| opened.instance.limits != limits).map(|opened| &*opened.instance);
+            let opened = self.assign(blank, lake, sibling).map_err(|error| self.explain(&error))?;
+            tracing::info!(instance = opened.instance.number, database, ?lake, "opened a DuckDB instance");
+            let replaced = self.insert(&mut newest, database, opened.clone());
+            drop(newest);
+            // Closing can be slow, so do it without the lock.
+            drop(replaced);
+            // The receiver is gone during shutdown.
+            let _ = self.opened.send(());
+            return Ok(opened);
         }
-        // Opening is slow, so do it without the lock. If two sessions race, both use the winner's
-        // instance.
-        let opened = self.open(lake).map_err(|error| {
-            let at = ErrorContext { gateway: None, limits: &self.limits, since: Instant::now() };
-            error::from_duckdb(&error, &at)
-        })?;
-        tracing::info!(instance = opened.instance.number, database, ?lake, "opened a DuckDB instance");
-        let mut newest = self.newest();
-        if let Some(other) = newest.get(database).filter(is_usable) {
-            return Ok(other.clone());
-        }
-        let replaced = newest.insert(database.to_owned(), opened.clone());
-        drop(newest);
-        // Closing can be slow, so do it without the lock.
-        drop(replaced);
-        // The receiver is gone during shutdown.
-        let _ = self.opened.send(());
-        Ok(opened)
     }
 
-    fn open(&self, lake: &Lake) -> Result<Opened, Error> {
-        let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let blank = spare.map_or_else(|| self.blank(), Ok)?;
-        let instance = Instance::new(blank, lake.clone(), self.head_age, self.journals.clone(), self.cache.clone());
+    /// Fails if another instance with these limits would exceed the total. An unused instance holds next to no memory.
+    fn admit(&self, newest: &Newest, limits: &Limits, total_mb: Option<u64>) -> Result<(), Failure> {
+        let counted = newest.iter().filter(|(_, opened)| opened.is_in_use() && opened.instance.limits != self.limits);
+        let used_mb: u64 = counted.map(|(_, opened)| opened.instance.limits.memory_limit_mb).sum();
+        match total_mb.filter(|total_mb| *limits != self.limits && used_mb + limits.memory_limit_mb > *total_mb) {
+            Some(total_mb) => Err(error::no_memory_for_role(limits.memory_limit_mb, used_mb, total_mb)),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds an instance. Returns those that it replaces, and the unused ones that are too many.
+    fn insert(&self, newest: &mut Newest, database: &str, new: Opened) -> Newest {
+        let is_unused = |opened: &Opened| !opened.is_in_use() && opened.instance.limits != self.limits;
+        let mut unused = newest.iter().filter(|(_, opened)| is_unused(opened)).count();
+        let is_removed = |(of, old): &mut (String, Opened)| {
+            let is_surplus = unused > UNUSED_MAX && is_unused(old);
+            unused -= usize::from(is_surplus);
+            let is_replaced = old.instance.lake != new.instance.lake || old.instance.limits == new.instance.limits;
+            is_surplus || (of == database && is_replaced)
+        };
+        let removed = newest.extract_if(.., is_removed).collect();
+        newest.push((database.to_owned(), new));
+        removed
+    }
+
+    fn explain(&self, error: &Error) -> Failure {
+        error::from_duckdb(error, &ErrorContext { gateway: None, limits: &self.limits, since: Instant::now() })
+    }
+
+    fn assign(&self, blank: Blank, lake: &Lake, sibling: Option<&Instance>) -> Result<Opened, Error> {
+        let (journals, cache) = (self.journals.clone(), self.cache.clone());
+        let instance = Instance::new(blank, lake.clone(), self.head_age, journals, cache, sibling);
         Ok(Opened { raw: RawSql::new(instance.clone(), &self.gateway)?, instance })
     }
 
-    fn blank(&self) -> Result<Blank, Error> {
-        let opened = Blank::open(&self.limits, self.next.fetch_add(1, Ordering::Relaxed));
+    fn take_blank(&self, limits: &Limits) -> Result<Blank, Error> {
+        let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).take_if(|spare| spare.limits == *limits);
+        spare.map_or_else(|| self.blank(limits), Ok)
+    }
+
+    fn blank(&self, limits: &Limits) -> Result<Blank, Error> {
+        let opened = Blank::open(limits, self.next.fetch_add(1, Ordering::Relaxed));
         *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = opened.as_ref().err().map(|e| e.message.clone());
         opened
     }
@@ -116,7 +169,7 @@ impl Instances {
     pub fn warm_up(&self) {
         let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
         if spare.is_none() {
-            match self.blank() {
+            match self.blank(&self.limits) {
                 Ok(blank) => *spare = Some(blank),
                 // The first session that needs an instance will also get this error.
                 Err(error) => tracing::error!(%error, "could not open a DuckDB instance"),
@@ -124,9 +177,9 @@ impl Instances {
         }
     }
 
-    /// The newest instance of each database.
+    /// The instances that new sessions get.
     pub fn all(&self) -> Vec<Arc<Instance>> {
-        self.newest().values().map(|opened| opened.instance.clone()).collect()
+        self.newest().iter().map(|(_, opened)| opened.instance.clone()).collect()
     }
 
     /// Waits until the disk cache has written the blocks in its queue.
@@ -134,7 +187,7 @@ impl Instances {
         runtime::handle().block_on(self.cache.disk.flush());
     }
 
-    fn newest(&self) -> MutexGuard<'_, HashMap<String, Opened>> {
+    fn newest(&self) -> MutexGuard<'_, Newest> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -49,7 +49,7 @@ fn queue(session: &Arc<Session>, frame: Frame) {
 fn take_input(session: &Arc<Session>, arriving: &mut HashMap<u64, Arc<Input>>, frame: Frame) -> io::Result<()> {
     let (number, _) = frame.input()?;
     if frame.kind == Kind::InputOpen {
-        let spill = session.engine.spill.clone();
+        let spill = session.spill().clone();
         arriving.insert(number, session.inputs.get_or_add(number, || Input::spooled(number, spill)));
     }
     let Some(input) = arriving.get(&number) else {

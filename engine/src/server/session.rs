@@ -14,6 +14,7 @@ use super::engine::Engine;
 use super::inbox::Inbox;
 use crate::input::SessionInputs;
 use crate::request::{Request, Requests};
+use crate::spill::Spill;
 
 /// How long a client may take to read the final response after a protocol violation.
 const HANG_UP_TIMEOUT: Duration = Duration::from_millis(200);
@@ -30,6 +31,8 @@ pub struct Session {
     /// A placeholder request for read-ahead, so that ending the session can cancel it.
     pub background: Arc<Request>,
     hello: OnceLock<Hello>,
+    /// The session's share of the spill directory, if it has a limit of its own.
+    spill: OnceLock<Arc<Spill>>,
     /// The credentials to mask in error responses.
     secrets: Mutex<Vec<String>>,
     socket: UnixStream,
@@ -49,6 +52,7 @@ impl Session {
             inputs: Arc::default(),
             background: Request::new(0),
             hello: OnceLock::new(),
+            spill: OnceLock::new(),
             secrets: Mutex::default(),
             socket,
             writing: Mutex::default(),
@@ -65,7 +69,14 @@ impl Session {
     /// Stores the client's hello message. Returns false if it has already sent one.
     pub fn set_hello(&self, hello: Hello) -> bool {
         self.add_secrets(hello.lake.secrets());
+        if let Some(limit_kb) = hello.limits.temp_file_kb.filter(|_| self.hello().is_none()) {
+            self.spill.get_or_init(|| self.engine.spill.for_session(limit_kb));
+        }
         self.hello.set(hello).is_ok()
+    }
+
+    pub fn spill(&self) -> &Arc<Spill> {
+        self.spill.get().unwrap_or(&self.engine.spill)
     }
 
     /// Masks these values in all later error responses.

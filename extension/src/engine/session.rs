@@ -30,6 +30,8 @@ pub struct Session {
     connection: Option<Connection>,
     /// The lake configuration sent in the handshake. A different configuration requires a new session.
     lake: Option<frame::Lake>,
+    /// The same holds for the limits.
+    limits: frame::SessionLimits,
     next_snapshot: u64,
     next_stream: u32,
     next_input: u64,
@@ -67,7 +69,10 @@ pub fn ensure_connected_within(wait_ms: i32) -> Result<()> {
 
 fn connect(wait_ms: i32) -> Result<()> {
     let in_use = with(|s| s.txn.used);
+    let limits = gucs::limits::current();
     let fresh = with(|s| match &mut s.connection {
+        // New limits wait until the engine holds nothing of the transaction.
+        Some(_) if s.limits != limits && !in_use && !s.txn.prepared => false,
         // If the engine exited while nothing depended on it, reconnect instead of failing.
         Some(connection) if !in_use => connection.is_alive(),
         Some(connection) => connection.is_healthy(),
@@ -90,11 +95,12 @@ fn connect(wait_ms: i32) -> Result<()> {
         database: xact::database_name(),
         pid: i32::try_from(std::process::id()).unwrap_or(0),
         lake: lake.clone(),
+        limits,
     };
     let connection = Connection::open(&gucs::engine_socket(), &hello, wait_ms)?;
     with(|s| {
         s.connection = Some(connection);
-        s.lake = Some(lake);
+        (s.lake, s.limits) = (Some(lake), limits);
     });
     lake::mark_in_use();
     Ok(())

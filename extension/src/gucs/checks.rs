@@ -110,13 +110,23 @@ pub unsafe extern "C-unwind" fn engine_memory_limit_mb(
     _source: pg_sys::GucSource::Type,
 ) -> bool {
     // SAFETY: the server passes a valid pointer to the proposed integer.
-    let limit = unsafe { *value };
-    match limit == 0 || limit.unsigned_abs() as u64 >= ENGINE_MEMORY_LIMIT_MIN_MB {
-        true => true,
-        false => refuse(&format!(
-            "coldfront.engine_memory_limit_mb must be at least {ENGINE_MEMORY_LIMIT_MIN_MB} MB, or 0 for the default"
-        )),
-    }
+    memory_limit("coldfront.engine_memory_limit_mb", unsafe { *value })
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn role_memory_limit_mb(
+    value: *mut c_int,
+    _extra: *mut *mut c_void,
+    _source: pg_sys::GucSource::Type,
+) -> bool {
+    // SAFETY: the server passes a valid pointer to the proposed integer.
+    memory_limit("coldfront.role_memory_limit_mb", unsafe { *value })
+}
+
+fn memory_limit(name: &str, limit_mb: c_int) -> bool {
+    limit_mb == 0
+        || u64::from(limit_mb.unsigned_abs()) >= ENGINE_MEMORY_LIMIT_MIN_MB
+        || refuse(&format!("{name} must be at least {ENGINE_MEMORY_LIMIT_MIN_MB} MB, or 0 for the default"))
 }
 
 /// Largest value of `coldfront.engine_threads`.

@@ -3,6 +3,7 @@
 //! Settings that redirect I/O are superuser-only. Credentials never live in a setting.
 
 mod checks;
+pub mod limits;
 pub mod maintenance;
 pub mod tables;
 mod values;
@@ -219,6 +220,7 @@ pub fn peer_alive_window() -> Duration {
 
 /// Defines all settings. Runs once, when the library is loaded.
 pub fn init() {
+    limits::init();
     maintenance::init();
     tables::init();
     vectors::init();

@@ -11,11 +11,23 @@ use crate::ident::TableRef;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub version: u32,
-    /// PostgreSQL database; sessions of one database and one `lake` share a DuckDB instance.
+    /// PostgreSQL database; sessions that agree on it, `lake` and `limits` share a DuckDB instance.
     pub database: String,
     /// Backend process id, for logs.
     pub pid: i32,
     pub lake: Lake,
+    #[serde(default)]
+    pub limits: SessionLimits,
+}
+
+/// Limits that apply to a session if they are below the engine's.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionLimits {
+    pub memory_mb: Option<u64>,
+    pub threads: Option<u32>,
+    pub temp_file_kb: Option<u64>,
+    /// Limits the sum of the memory limits of all instances that are in use with such limits.
+    pub total_memory_mb: Option<u64>,
 }
 
 /// The location and credentials of a lake. Different values never share an engine instance, so a corrected credential

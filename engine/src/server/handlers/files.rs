@@ -97,8 +97,7 @@ fn start_writer(
     content: Content,
     compression: Compression,
 ) -> Result<(), Failure> {
-    let input =
-        worker.session.inputs.get_or_add(number, || Input::streamed(number, worker.session.engine.spill.clone()));
+    let input = worker.session.inputs.get_or_add(number, || Input::streamed(number, worker.session.spill().clone()));
     let (store, url, mut reader) = (job.store.clone(), job.path.clone(), input.clone().reader()?);
     let mut abort = AbortOnDrop(input.clone());
     job.input = Some(input);
@@ -170,7 +169,7 @@ fn stage(worker: &mut Worker, request: &Request, number: u64, load: Load) -> Res
         written => written?,
     };
     let rows = files.iter().map(|new| new.file.record_count()).sum();
-    let staged = session.inputs.get_or_add(input, || Input::without_rows(input, session.engine.spill.clone()));
+    let staged = session.inputs.get_or_add(input, || Input::without_rows(input, session.spill().clone()));
     transaction.staged.insert(input, StagedInput::written(staged, metadata, files));
     Ok(Some(rows))
 }

@@ -74,7 +74,7 @@ fn open(worker: &mut Worker) -> Result<Opened, Failure> {
         return Ok(opened.clone());
     }
     let Some(hello) = worker.session.hello() else { return Err(error::protocol("no hello message was received")) };
-    let opened = worker.session.engine.instances.acquire(&hello.database, &hello.lake)?;
+    let opened = worker.session.engine.instances.acquire(hello)?;
     worker.session.add_secrets(opened.raw.token());
     // Any spare connection belongs to the previous instance.
     worker.scopes.drop_spare();
@@ -101,6 +101,6 @@ fn idle_transaction<'a>(
     request: &Request,
     scope: Scope,
 ) -> Result<&'a mut Transaction, Failure> {
-    worker.streams.park(scope, &mut worker.scopes, request, &worker.session.engine.spill);
+    worker.streams.park(scope, &mut worker.scopes, request, worker.session.spill());
     transaction(worker, scope)
 }

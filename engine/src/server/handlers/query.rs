@@ -30,7 +30,7 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
         worker.served.extend(lake_names::tables(&query.sql).into_iter().filter_map(numbered));
     }
     stream.is_buffering = query.delivery == Delivery::Buffered;
-    stream.spool = query.is_spooled.then(|| worker.session.engine.spill.clone());
+    stream.spool = query.is_spooled.then(|| worker.session.spill().clone());
     worker.streams.add(query.stream, stream, &mut worker.scopes);
     Ok(Response(Kind::Schema, schema))
 }
@@ -74,7 +74,7 @@ fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<O
 }
 
 fn open_raw(worker: &mut Worker, request: &Request, query: &Query) -> Result<Opened, Failure> {
-    let (opened, spill) = (open(worker)?, worker.session.engine.spill.clone());
+    let (opened, spill) = (open(worker)?, worker.session.spill().clone());
     let explain = |error| stream_failure(Some(&opened), request, &error);
     let transaction = idle_transaction(worker, request, query.scope)?;
     if query.scope != Scope::Write || write::is_query(&query.sql) {

@@ -14,7 +14,7 @@ pub fn undo(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Res
     worker.scopes.is_write_lost &= writes > 0;
     if worker.scopes.existing(Scope::Write).is_some_and(|transaction| transaction.raw.own_writes.is_some()) {
         // Rolling back DuckDB's transaction would end an older stream.
-        worker.streams.park(Scope::Write, &mut worker.scopes, request, &worker.session.engine.spill);
+        worker.streams.park(Scope::Write, &mut worker.scopes, request, worker.session.spill());
     }
     if let Some(transaction) = worker.scopes.existing(Scope::Write) {
         transaction.undo(writes as usize, inputs_from);

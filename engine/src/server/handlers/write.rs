@@ -53,7 +53,7 @@ pub fn stage(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
     // The client may not hold the table's lock yet, so other writers can still commit.
     let metadata = transaction.lake.peek(&table, &|| request.is_cancelled())?;
     let writer = transaction.lake.writer(&table, metadata, &columns, Some(number))?;
-    let input = session.inputs.get_or_add(number, || Input::streamed(number, session.engine.spill.clone()));
+    let input = session.inputs.get_or_add(number, || Input::streamed(number, session.spill().clone()));
     transaction.staged.insert(number, StagedInput::start(input, writer)?);
     json(Kind::Done, &Vec::<String>::new())
 }
