@@ -5,14 +5,15 @@
 pub(crate) mod credential;
 pub(crate) mod direct;
 pub(crate) mod identity;
+pub(crate) mod outage;
 
 use std::error::Error;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use reqwest::{Certificate, NoProxy, Proxy};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request may wait for the start of its response, and then for each further piece of it.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 /// This is shorter than the idle timeout of common proxies, so that a request rarely picks a closing connection.
@@ -36,6 +37,8 @@ pub(crate) struct Http {
     client: LazyLock<Result<reqwest::Client, String>>,
     /// Only the engine has this, and only if a proxy is configured.
     pub direct: Option<direct::DirectRoute>,
+    /// Only the engine has this too, because nobody waits for the other programs.
+    outages: Option<outage::Outages>,
 }
 
 impl Http {
@@ -46,7 +49,17 @@ impl Http {
                 build(true).map_err(|e| format!("invalid proxy or TLS configuration: {}", root_cause(&e)))
             }),
             direct: (has_proxy && profile == Profile::Interactive).then(Default::default),
+            outages: (profile == Profile::Interactive).then(Default::default),
         }
+    }
+
+    /// Returns what is known about the availability of the server of a URI.
+    pub fn server(&self, uri: &http::Uri) -> Option<Arc<outage::Server>> {
+        self.outages.as_ref()?.server(uri)
+    }
+
+    pub fn is_down(&self, uri: &http::Uri) -> bool {
+        self.server(uri).is_some_and(|server| server.is_down())
     }
 
     pub fn client(&self) -> Result<&reqwest::Client, String> {

@@ -82,7 +82,8 @@ impl OAuth {
                 result,
                 Err(TokenError::Unreachable { .. } | TokenError::Failed { status: 429 | 502..=504, .. })
             );
-            if !is_transient || !backoff.wait("token", None).await {
+            let is_down = || self.endpoint.as_str().parse().is_ok_and(|uri| http.is_down(&uri));
+            if !is_transient || is_down() || !backoff.wait("token", None).await {
                 return result;
             }
         }

@@ -42,6 +42,7 @@ pub enum TransportError {
 
 pub async fn send(http: &Http, request: HttpRequest, limit: Duration) -> Result<Response, TransportError> {
     let client = http.client().map_err(TransportError::NotSent)?;
+    let (server, is_read) = (http.server(request.uri()), request.method().is_safe());
     let request = reqwest::Request::try_from(request.map(|body| body.as_bytes().cloned().unwrap_or_default()));
     let request = request.map_err(|error| TransportError::NotSent(root_cause(&error)))?;
     let execute = async {
@@ -50,10 +51,17 @@ pub async fn send(http: &Http, request: HttpRequest, limit: Duration) -> Result<
             None => client.execute(request).await,
         }
     };
-    let mut incoming = match tokio::time::timeout(limit, execute).await {
-        Ok(Ok(response)) => response,
-        Ok(Err(error)) if error.is_connect() => return Err(TransportError::NotSent(root_cause(&error))),
-        Ok(Err(error)) => return Err(TransportError::Lost(root_cause(&error))),
+    let watched = async {
+        let Some(server) = &server else { return Ok(execute.await) };
+        server.admit().await.map_err(|silent| TransportError::NotSent(silent.to_string()))?;
+        let outcome = server.watch(client, is_read, execute, reqwest::Error::is_connect).await;
+        outcome.map_err(|silent| TransportError::Lost(silent.to_string()))
+    };
+    let mut incoming = match tokio::time::timeout(limit, watched).await {
+        Ok(Ok(Ok(response))) => response,
+        Ok(Ok(Err(error))) if error.is_connect() => return Err(TransportError::NotSent(root_cause(&error))),
+        Ok(Ok(Err(error))) => return Err(TransportError::Lost(root_cause(&error))),
+        Ok(Err(error)) => return Err(error),
         Err(_) => return Err(TransportError::Lost(format!("no response within {:.0} s", limit.as_secs_f32()))),
     };
     let truncated = |_| TransportError::Lost("the response was truncated".to_owned());

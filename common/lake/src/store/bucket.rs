@@ -6,7 +6,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use super::retry::{self, Backoff};
 use super::signer::Signer;
 use crate::error::store::{ErrorKind, classify_response, from_response, generic, summarize};
 use crate::net::credential::{Credential, NoCredential, Source};
-use crate::net::{Profile, retry_after};
+use crate::net::{CONNECT_TIMEOUT, Http, Profile, retry_after};
 
 /// How often one request is repeated with other credentials.
 const RENEWALS_MAX: u32 = 3;
@@ -48,6 +48,7 @@ type Attempt = Result<HttpResponse, http::Response<String>>;
 pub(super) struct Bucket {
     pub endpoint: Arc<Endpoint>,
     pub http: reqwest::Client,
+    pub servers: Arc<Http>,
     pub profile: Profile,
 }
 
@@ -122,13 +123,30 @@ impl Bucket {
         credential.authorize(request, "s3", &self.endpoint.scope);
     }
 
+    /// Sends a request once. During an outage, the error is of a kind after which `object_store` does not repeat it.
+    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let Some(server) = self.servers.server(request.uri()) else { return self.http.call(request).await };
+        let silent = |silent| HttpError::new(HttpErrorKind::Unknown, silent);
+        server.admit().await.map_err(silent)?;
+        let (is_read, began) = (request.method().is_safe(), Instant::now());
+        // A timeout this early is that of the connection.
+        let is_unsent = |error: &HttpError| match error.kind() {
+            HttpErrorKind::Timeout => began.elapsed() < 2 * CONNECT_TIMEOUT,
+            kind => kind == HttpErrorKind::Connect,
+        };
+        match server.watch(&self.http, is_read, self.http.call(request), is_unsent).await.map_err(silent)? {
+            Err(error) if server.is_down() => Err(HttpError::new(HttpErrorKind::Unknown, error)),
+            outcome => outcome,
+        }
+    }
+
     async fn send(&self, request: HttpRequest) -> Result<Attempt, HttpError> {
         let base_s = if self.profile == Profile::Interactive { 30 } else { 120 };
         let seconds = base_s + request.body().content_length() as u64 / SLOWEST_UPLOAD_BYTES_PER_S;
         // S3 sends status 200 before it completes an upload, and reports a failure only in the body.
         let may_fail_late = request.method() == Method::POST;
         let timed_out = |_| HttpError::new(HttpErrorKind::Timeout, std::io::Error::from(std::io::ErrorKind::TimedOut));
-        let response = tokio::time::timeout(Duration::from_secs(seconds), self.http.call(request)).await;
+        let response = tokio::time::timeout(Duration::from_secs(seconds), self.exchange(request)).await;
         let (mut head, body) = response.map_err(timed_out)??.into_parts();
         let has_failed = head.status.as_u16() >= 400;
         if !has_failed && !may_fail_late {

@@ -109,6 +109,7 @@ impl Stores {
         Ok(Some(Bucket {
             endpoint,
             http: self.http.client().map_err(StoreError::Setup)?.clone(),
+            servers: self.http.clone(),
             profile: self.profile,
         }))
     }

@@ -1,0 +1,58 @@
+"""Once the engine knows of an outage, statements that need the lake fail at once. They work again as soon as it ends."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+from probe import Running, create, fails, fill, within
+from stack import wait_until
+
+pytestmark = pytest.mark.coldfront
+STACK_SETTINGS = {"coldfront.drain_ms": "0"}
+
+
+def unread(db: psycopg.Connection, name: str) -> str:
+    create(db, "public", name, "id bigint")
+    fill(db, "public", name, "SELECT * FROM range(1000)")
+    return f"SELECT sum(id) FROM {name}"
+
+
+def fails_at_once(db: psycopg.Connection, sql: str, part: str) -> None:
+    with within(5, "ten statements"):
+        for _ in range(10):
+            error = fails(db, sql, "08001")
+            assert part in error.diag.message_primary and error.diag.message_hint
+
+
+@pytest.mark.parametrize("part", ["catalog", "store"])
+def test_a_server_that_refuses_connections(own_stack, gates, part):
+    with own_stack.connect() as db:
+        query, gate = unread(db, f"refused_{part}"), getattr(gates, part)
+        gate.close()
+        try:
+            fails(db, query, "08001")
+            fails(db, query, "08001")
+            fails_at_once(db, query, part)
+        finally:
+            gate.open()
+        assert db.execute(query).fetchone() == (499500,)
+
+
+def test_servers_that_hang(own_stack, gates):
+    """The second session bypasses the gate of the catalog, so that both outages are found at the same time."""
+    direct = f"-c coldfront.lakekeeper_endpoint={own_stack.weed.catalog_uri}"
+    with own_stack.connect() as gated, own_stack.connect(options=direct) as bypassing:
+        sessions = {"catalog": gated, "store": bypassing}
+        queries = {part: unread(db, f"silent_{part}") for part, db in sessions.items()}
+        gates.catalog.hang()
+        gates.store.hang()
+        try:
+            for running in [Running(db, queries[part]) for part, db in sessions.items()]:
+                error = running.fails("08001", timeout_s=20)
+                assert "has answered no request" in f"{error.diag.message_primary} {error.diag.message_detail}"
+            for part, db in sessions.items():
+                fails_at_once(db, queries[part], part)
+        finally:
+            gates.reset()
+        for part, db in sessions.items():
+            assert wait_until("the outage to end", lambda db=db, part=part: db.execute(queries[part]).fetchone(), 3) == (499500,)
