@@ -196,7 +196,7 @@ pub fn set_tag(
     updates.push(set_property(Tag::PROPERTY, tag.to_string()));
     match send_step(instance, &[TableCommit { updates, ..publication.request() }], is_canceled)? {
         Ok(()) => publication.reservation = Some(tags),
-        Err(cause @ LakeError::Status { status: 400 | 501, outcome: Outcome::Refused, .. }) => {
+        Err(cause) if cause.is_unsupported() => {
             tracing::warn!(table = %publication.table, %cause, "the catalog refused a tag, so the table is not reserved");
         }
         Err(cause) => return Err(error::from_step(&cause)),

@@ -192,6 +192,16 @@ impl LakeError {
         }
     }
 
+    /// Returns true if the catalog does not support the request, or one of its parameters.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Self::Status { status: 400 | 405 | 406 | 501, outcome: Outcome::Refused, .. })
+    }
+
+    /// Returns true if the catalog itself failed on the request, as opposed to a proxy or the network.
+    pub fn is_catalog_fault(&self) -> bool {
+        matches!(self, Self::Status { status: 500, .. })
+    }
+
     /// Returns true if the requested object does not exist.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Store { error: object_store::Error::NotFound { .. }, .. })

@@ -184,8 +184,7 @@ impl Client {
                     backoff.wait_before(deadline, "throttled", retry_after).await
                 }
                 (Outcome::Applied | Outcome::Unknown, _) | (_, Some(_)) => {
-                    let is_server_error = matches!(error, LakeError::Status { status: 500, .. });
-                    failures += u32::from(outcome == Outcome::Refused || is_server_error);
+                    failures += u32::from(outcome == Outcome::Refused || error.is_catalog_fault());
                     evidence == Evidence::Pending
                         && tables.iter().all(TableCommit::is_guarded)
                         && failures < FAILURES_MAX

@@ -123,7 +123,7 @@ impl Client {
     /// demands one, as S3 Tables does. After any other error, the name may already belong to a different table.
     pub async fn drop_new_table(&self, table: &TableId) -> Result<()> {
         match self.drop_table(table, false).await {
-            Err(LakeError::Status { status: 400, said, .. }) if said.to_lowercase().contains("purge") => {
+            Err(ref error @ LakeError::Status { ref said, .. }) if error.is_unsupported() && mentions_purge(said) => {
                 self.drop_table(table, true).await
             }
             result => result,
@@ -163,7 +163,7 @@ impl Client {
     /// Drops a table with its files. Returns false if the data was removed but the catalog still lists the table.
     pub async fn purge_table(&self, table: &TableId) -> Result<bool> {
         let Err(error) = self.drop_table(table, true).await else { return Ok(true) };
-        if !matches!(&error, LakeError::Status { status: 500, said, .. } if said.starts_with("failed to delete table ("))
+        if !matches!(&error, LakeError::Status { said, .. } if error.is_catalog_fault() && said.starts_with("failed to delete table ("))
         {
             return Err(error);
         }
@@ -191,8 +191,10 @@ impl Client {
             |purge: bool| self.call(Method::DELETE, format!("{path}?purgeRequested={purge}"), Bytes::new(), &what);
         match send(purge).await {
             // Glue never purges, and Polaris does so only if it is configured to.
-            Err(LakeError::Status { status: 400, said, .. } | LakeError::Forbidden { said, .. })
-                if purge && said.to_lowercase().contains("purge") =>
+            Err(ref error @ (LakeError::Status { ref said, .. } | LakeError::Forbidden { ref said, .. }))
+                if purge
+                    && mentions_purge(said)
+                    && (error.is_unsupported() || matches!(error, LakeError::Forbidden { .. })) =>
             {
                 let loaded = self.parse::<Value>(&what, &self.load(table).await?)?;
                 send(false).await?;
@@ -204,6 +206,11 @@ impl Client {
         self.acknowledged.dropped(&table.namespace, &table.name);
         Ok(())
     }
+}
+
+/// Catalogs have no error type for a purge that they demand or refuse.
+fn mentions_purge(said: &str) -> bool {
+    said.to_lowercase().contains("purge")
 }
 
 #[cfg(test)]

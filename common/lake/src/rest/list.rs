@@ -3,7 +3,6 @@
 use serde::Deserialize;
 
 use super::{Client, TableId};
-use crate::error::answer::Outcome;
 use crate::error::{LakeError, Result};
 use crate::percent;
 
@@ -39,7 +38,7 @@ impl Client {
         let path = format!("{base}/namespaces/{namespace}/tables?returnProtectionStatus=true&");
         // A short page shows whether the catalog knows the parameter. A role may drop tables that it cannot list.
         let first: serde_json::Value = match self.get(format!("{path}pageSize=1"), "tables").await {
-            Err(error) if error.outcome() == Outcome::Refused => return Ok(false),
+            Err(error) if error.is_unsupported() || matches!(error, LakeError::Forbidden { .. }) => return Ok(false),
             response => self.parse("tables", &response?)?,
         };
         if !first["protection-status"].is_array() {
@@ -60,10 +59,12 @@ impl Client {
             };
             let children = match self.all_pages(&path, "namespaces").await {
                 // Catalogs without nested namespaces reject `parent`. Any other error may hide tables.
-                Err(
-                    LakeError::Status { status: 400 | 405 | 406 | 501, outcome: Outcome::Refused, .. }
-                    | LakeError::NotFound { .. },
-                ) if !parent.is_empty() => Vec::new(),
+                Err(error)
+                    if !parent.is_empty()
+                        && (error.is_unsupported() || matches!(error, LakeError::NotFound { .. })) =>
+                {
+                    Vec::new()
+                }
                 other => other?.namespaces,
             };
             for namespace in children.into_iter().filter(|n| n.len() > parent.len() && n.starts_with(&parent)) {
