@@ -66,6 +66,20 @@ def test_other_engines_read_a_layout_whose_column_has_changed_its_type(t):
     assert t.iceberg().scan("id = '2'").to_arrow()["v"].to_pylist() == ["b"]
 
 
+@pytest.mark.parametrize("is_one_transaction", [False, True])
+def test_a_column_takes_the_former_name_of_a_partition_column(t, is_one_transaction):
+    t.create()
+    steps = ["ALTER TABLE t SET (partition_by = 'v')", "INSERT INTO t VALUES (1, 'a')", "ALTER TABLE t RENAME v TO w", "ALTER TABLE t ADD v int",
+             "INSERT INTO t VALUES (2, 'b', 7)", "ALTER TABLE t SET (partition_by = 'v')", "INSERT INTO t VALUES (3, 'b', 7)",
+             "ALTER TABLE t SET (partition_by = 'w')", "DELETE FROM t WHERE id = 3"]  # fmt: skip
+    for statement in ["; ".join(steps)] if is_one_transaction else steps:
+        t.db.execute(statement)
+    assert layout(t) == ([(2, "identity")], [])
+    t.check([(1, "a", None), (2, "b", 7)])
+    assert t.iceberg().scan("w = 'b' and v = 7").to_arrow()["id"].to_pylist() == [2]
+    assert t.rows(f"SELECT r['id']::int FROM iceberg_scan('{t.ref}') r WHERE r['w'] = 'a'") == [(1,)]
+
+
 @pytest.mark.parametrize("option", ["partition_by", "sort_by"])
 def test_dropping_a_column_of_the_layout(t, option):
     t.create("id int, v text, k int")

@@ -4,7 +4,7 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::{partition, sqlstate};
 use iceberg::TableUpdate;
-use iceberg::spec::{NestedFieldRef, PrimitiveType, Schema, TableMetadata, Transform};
+use iceberg::spec::{NestedFieldRef, PartitionField, PrimitiveType, Schema, TableMetadata, Transform};
 use serde_json::{Value, json};
 
 use crate::error::failure;
@@ -19,7 +19,7 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
         let (source, kind, transform) = resolve(table, metadata.current_schema(), text)?;
         // Iceberg requires that a field of an earlier spec keep its ID.
         let (id, name) = match earlier().find(|field| field.source_id == source.id && field.transform == transform) {
-            Some(field) => (field.field_id, field.name.clone()),
+            Some(field) => (field.field_id, free_name(field, metadata.current_schema())),
             None => {
                 last_id += 1;
                 let is_plain = transform == Transform::Identity && earlier().all(|field| field.name != source.name);
@@ -28,6 +28,28 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
         };
         fields.push(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}));
     }
+    use_spec(table, metadata, &fields)
+}
+
+/// Renames the partition fields whose names other columns take in `schema`, because Iceberg forbids such a spec. A
+/// field keeps its name when its own column is renamed.
+pub(super) fn free_names(table: &TableRef, metadata: &TableMetadata, schema: &Schema) -> Updates {
+    let present = metadata.default_partition_spec().fields();
+    let renamed = |field: &PartitionField| PartitionField { name: free_name(field, schema), ..field.clone() };
+    match present.iter().map(renamed).collect::<Vec<_>>() {
+        fields if fields == present => Ok(Vec::new()),
+        fields => use_spec(table, metadata, &fields.iter().map(|field| json!(field)).collect::<Vec<_>>()),
+    }
+}
+
+fn free_name(field: &PartitionField, schema: &Schema) -> String {
+    match schema.field_id_by_name(&field.name) {
+        Some(column) if column != field.source_id => format!("{}_{}", field.name, field.field_id),
+        _ => field.name.clone(),
+    }
+}
+
+fn use_spec(table: &TableRef, metadata: &TableMetadata, fields: &[Value]) -> Updates {
     if let Some(spec) = metadata.partition_specs_iter().find(|spec| json!(spec.fields()) == json!(fields)) {
         return Ok(vec![TableUpdate::SetDefaultSpec { spec_id: spec.spec_id() }]);
     }

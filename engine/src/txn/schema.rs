@@ -10,6 +10,7 @@ use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableMetadataBuilder, Type};
 use serde_json::{Value, json};
 
+use super::layout;
 use crate::error::failure;
 use crate::publish::change::{invalid, is_same_schema, parse};
 
@@ -72,10 +73,12 @@ pub fn alter_schema(
     // Catalogs disagree about the ID of a schema that is added for the second time.
     let is_same = |earlier: &&Arc<Schema>| is_same_schema(earlier, &schema);
     let make_current = |schema_id| TableUpdate::SetCurrentSchema { schema_id };
-    Ok(match metadata.schemas_iter().find(is_same) {
+    let mut updates = layout::free_names(table, metadata, &schema)?;
+    updates.extend(match metadata.schemas_iter().find(is_same) {
         Some(earlier) => vec![make_current(earlier.schema_id())],
         None => vec![TableUpdate::AddSchema { schema }, make_current(TableMetadataBuilder::LAST_ADDED)],
-    })
+    });
+    Ok(updates)
 }
 
 /// See "Schema Evolution" in the table specification.
