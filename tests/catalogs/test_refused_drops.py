@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import lake
 import psycopg
+import pyarrow as pa
 import pytest
 import recovery
 from catalog_proxy import CatalogProxy, commit_to, publication_of
@@ -52,11 +53,11 @@ class Case:
     def exists(self) -> bool:
         return lake.catalog(self.stack.environment()).table_exists(f"public.{self.name}")
 
-    def fail_load(self, number: int, answer: Response) -> None:
-        """Fails one of the next requests for the table's metadata."""
-        loads = itertools.count(1)
+    def fail_load(self, number: int, answer: Response, count: int = 1) -> None:
+        """Fails some of the next requests for the table's metadata."""
+        loads, failing = itertools.count(1), range(number, number + count)
         self.proxy.interfere = lambda request, moment: (
-            answer if (moment, request.method) == ("before", "GET") and request.path.endswith(f"/{self.name}") and next(loads) == number else None
+            answer if (moment, request.method) == ("before", "GET") and request.path.endswith(f"/{self.name}") and next(loads) in failing else None
         )
 
     def postpone_drain(self) -> None:
@@ -131,6 +132,61 @@ def test_one_failed_request_of_a_drop_loses_no_rows(t: Case, number: int, answer
     assert t.ids() == [1, 2]
 
 
+@pytest.mark.parametrize("status", [400, 409])
+def test_a_refusal_during_the_drain_of_a_drop_loses_no_rows(t: Case, status: int) -> None:
+    for number in itertools.count(1):
+        t.fail_load(number, error(status, "TestFault", "refused by the test"))
+        if "could not be drained" in t.fails(DROP, "22023" if status == 400 else "55000"):
+            break
+    t.proxy.reset()
+    assert t.ids() == [1, 2]
+
+
+def test_a_column_that_another_engine_renamed_loses_no_rows(t: Case) -> None:
+    recovery.iceberg_table(t.stack, t.name).update_schema().rename_column("id", "other").commit()
+    assert "drop_iceberg_table" in t.fails(DROP, "42703")
+    recovery.iceberg_table(t.stack, t.name).update_schema().rename_column("other", "id").commit()
+    t.run(DROP, WORKER, UNDROP)
+    assert t.ids() == [1, 2]
+
+
+@pytest.mark.parametrize("successor", ["owner", "table"])
+def test_a_table_of_somebody_else_stays_although_it_is_hidden_at_first(t: Case, successor: str) -> None:
+    catalog, name = lake.catalog(t.stack.environment()), f"public.{t.name}"
+    t.run(DRAIN)
+    if successor == "owner":
+        catalog.load_table(name).transaction().set_properties({"coldfront.owner": "of another database"}).commit_transaction()
+    else:
+        catalog.drop_table(name)
+        catalog.create_table(name, pa.schema([("id", pa.int32())]))
+    for drop in DROP, PURGE:
+        t.fail_load(1, ANSWERS["no table"], count=2)
+        assert "another" in t.fails(drop, "55000")
+    t.fail_load(1, ANSWERS["no table"], count=3)
+    t.run(PURGE)
+    t.proxy.reset()
+    t.run(WORKER)
+    assert t.exists()
+
+
+def test_a_hidden_owner_prevents_a_drain_and_an_adoption(t: Case) -> None:
+    table = recovery.iceberg_table(t.stack, t.name)
+    table.transaction().set_properties({"coldfront.owner": "of another database"}).commit_transaction()
+    for statement, preparation in (DRAIN, "SELECT"), (ADOPT, f"DELETE FROM {t.name} WHERE id = 2; {KEEP}"):
+        t.run(preparation)
+        for number in range(1, 7):
+            t.fail_load(number, ANSWERS["no table"])
+            fails(t.db, statement.format(t.name), "42P01", "55000")
+        t.proxy.reset()
+    assert recovery.iceberg_rows(table.refresh()) == [{"id": 1}]
+
+
+def test_a_commit_that_is_refused_for_good_names_its_repair(t: Case) -> None:
+    t.proxy.reject(publication_of(t.name), 400)
+    t.run(DRAIN)
+    assert "take_over" in t.fails(DROP, "55000")
+
+
 def test_a_hidden_table_is_not_reported_as_drained_or_created_again(t: Case) -> None:
     t.postpone_drain()
     t.rules.hidden.add(t.name)
@@ -158,6 +214,17 @@ def test_a_refused_purge_keeps_the_rows_after_an_earlier_outage(t: Case) -> None
     assert t.ids() == [1, 2, 3]
 
 
+def test_a_table_is_purged_although_its_store_refuses_files(t: Case) -> None:
+    weed = t.stack.weed
+    t.db.execute("SELECT coldfront.set_storage_secret(%s, 'wrong', %s, region => %s)", [weed.access_key, weed.s3_endpoint, weed.region])
+    try:
+        t.fails(DRAIN, "28000")
+        t.run(PURGE)
+    finally:
+        t.stack.give_secrets(t.db)
+    assert not t.exists()
+
+
 def test_a_refused_purge_reports_discarded_changes(t: Case) -> None:
     t.refuse_deletion(403)
     t.run("""INSERT INTO coldfront_delta."public.{0}" (filename, file_row_number) VALUES ('rewritten.parquet', 0)""", PURGE)
@@ -168,7 +235,10 @@ def test_a_table_that_is_gone_can_be_dropped_and_is_forgotten(case: Case) -> Non
     case.run("CREATE TABLE {0} USING iceberg AS SELECT 1 AS id")
     lake.catalog(case.stack.environment()).drop_table(f"public.{case.name}")
     case.fails(DROP, "55000")
+    notices = []
+    case.db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
     case.run(PURGE, WORKER)
+    assert "is missing or hidden" in notices[-1]
     case.fails(UNDROP, "42P01")
     assert case.kept() == []
     case.run("UPDATE coldfront.kept_table SET purged_at = now() - interval '30 days', retry_at = now() WHERE table_name = '{0}'", WORKER)
@@ -193,7 +263,9 @@ def test_a_protected_table_stays(t: Case) -> None:
     t.run(DRAIN)
     for drop in DROP, KEEP, PURGE:
         assert "protects" in t.fails(drop, "55000")
-    t.rules.reset()
+    t.proxy.answer(lambda request: "returnProtection" in request.target, ANSWERS["no table"])
+    t.fails(DROP, "42P01")
+    t.proxy.reset()
     t.run(WORKER)
     assert t.exists() and t.ids() == [1, 2]
 

@@ -76,6 +76,19 @@ def test_a_copy_in_the_same_cluster(bare: Bare, kind: str) -> None:
         db.execute(f"DROP DATABASE {table} (FORCE)")
 
 
+def test_a_copy_does_not_purge_a_table_that_was_away_during_its_drop(bare: Bare) -> None:
+    fill(bare, "away")
+    with bare.connect(dbname="postgres") as admin:
+        admin.execute(f"CREATE DATABASE away TEMPLATE {bare.pg.dbname}")
+        with bare.connect(dbname="away") as copy:
+            directory = metadata_file(copy, "away").parents[1]
+            moved = directory.rename(directory.with_name("unmounted"))
+            copy.execute("DROP TABLE away")
+            moved.rename(directory)
+            assert FOREIGN in str(fails(copy, "SELECT coldfront.purge_dropped_table('public', 'away')", "55000"))
+        admin.execute("DROP DATABASE away (FORCE)")
+
+
 def test_a_base_backup_removes_nothing_until_it_takes_over(bare: Bare) -> None:
     fill(bare, "drill")
     server = bare.pg.base_backup("drill", "--no-sync")

@@ -15,7 +15,7 @@ from conftest import SCRATCH
 from probe import Running, create, fails
 from pyiceberg.catalog import Catalog
 from stack import wait_until
-from warehouse import files, findings, maintain, sql_catalog, started
+from warehouse import files, findings, maintain, metadata_file, sql_catalog, started
 
 pytestmark = pytest.mark.coldfront
 
@@ -224,6 +224,31 @@ def test_undrop_is_refused_if_undrained_rows_were_discarded(db) -> None:
     expire(db)
     db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, p_writable => true)", [name])
     assert (total(db, name), dropped(db, "partial")) == (5050, [])
+
+
+def test_a_table_whose_directory_is_away_loses_no_rows(bare: Bare) -> None:
+    with bare.connect() as db:
+        db.execute("CREATE TABLE away USING iceberg AS SELECT 1 AS id")
+        db.execute("SELECT coldfront.drain('away')")
+        db.execute("INSERT INTO away VALUES (2)")
+        directory = metadata_file(db, "away").parents[1]
+        moved = directory.rename(directory.with_name("unmounted"))
+        assert "undrained changes" in str(fails(db, "DROP TABLE away", "55000"))
+        moved.rename(directory)
+        db.execute("SELECT coldfront.drain('away')")
+        directory.rename(moved)
+        db.execute("DROP TABLE away")
+        db.execute("CREATE TABLE away (id int) USING iceberg")
+        fails(db, "SELECT coldfront.undrop_table('public', 'away', 'back')", "55000")
+        moved.rename(directory)
+        db.execute("SELECT coldfront.undrop_table('public', 'away', 'back')")
+        assert total(db, "back") == 3
+        # A table that never comes back is forgotten at the end of the window.
+        directory.rename(moved)
+        db.execute("DROP TABLE back")
+        expire(db)
+        assert dropped(db, "back") == []
+        assert db.execute("SELECT table_name FROM coldfront_catalog.iceberg_tables WHERE table_name ~ '^away'").fetchall() == [("away",)]
 
 
 def test_an_administrator_restores_its_own_table(db) -> None:

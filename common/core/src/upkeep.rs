@@ -15,6 +15,10 @@ pub enum Upkeep {
     ProbeTable {
         table: String,
     },
+    /// Fails unless the store of a table in a REST catalog accepts a new file.
+    ProbeWrite {
+        table: String,
+    },
     /// Returns the tables for which the session's transaction needs [`crate::write::Action::CopyOnWrite`].
     TablesToCopy,
     /// Creates a namespace in a REST catalog unless it exists.

@@ -14,7 +14,8 @@ CREATE OR REPLACE FUNCTION coldfront._dropped_name(p_ref text, p_uuid text) RETU
       FROM parse_ident(p_ref) AS n, coldfront._lake_name(replace(n[3], '_' || right(p_uuid, 8), '')) AS stem;
 $$;
 
--- Returns false if the lake does not have the table.
+-- Returns false if the lake does not show the table. A REST catalog's table is removed only while it has the recorded
+-- token, so that must be one whose owner has been checked.
 CREATE OR REPLACE FUNCTION coldfront._queue_drop(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -24,7 +25,10 @@ BEGIN
           FROM coldfront._metadata_location(p_ref) AS m WHERE m IS NOT NULL;
     ELSE
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, token)
-            VALUES (p_ref, p_purge, coldfront._lake_uuid(p_ref), coldfront._lake_token(p_ref));
+        SELECT p_ref, p_purge, i.uuid,
+               coalesce(k.token, CASE WHEN NOT coldfront._is_foreign(p_ref, i.token) THEN i.token END)
+          FROM (SELECT coldfront._lake_uuid(p_ref), coldfront._lake_token(p_ref) OFFSET 0) AS i (uuid, token)
+          LEFT JOIN coldfront.kept_table AS k ON k.table_uuid = i.uuid;
     END IF;
     RETURN FOUND;
 EXCEPTION WHEN undefined_table OR invalid_schema_name THEN

@@ -50,12 +50,21 @@ CREATE OR REPLACE FUNCTION coldfront._last_token(p_ref text) RETURNS text
     SELECT tokens[cardinality(tokens)] FROM coldfront.lake_token WHERE iceberg_table = p_ref;
 $$;
 
--- Returns the token stored in the Iceberg table, or NULL if the table has none or does not exist.
+-- Returns the token stored in the Iceberg table, or NULL if it has none. A table that the catalog does not show may
+-- have any owner, so it raises an error.
 CREATE OR REPLACE FUNCTION coldfront._lake_token(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._await_relocation();
     RETURN nullif(coldfront._lake_property(p_ref, 'coldfront.owner'), '');
+END
+$$;
+
+-- Also returns NULL if the catalog does not show the table. That result must never permit a change of the table.
+CREATE OR REPLACE FUNCTION coldfront._token_if_shown(p_ref text) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN coldfront._lake_token(p_ref);
 EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
     RETURN NULL;
 END
@@ -114,6 +123,16 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._raise_other_table(p_ref text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE EXCEPTION 'coldfront: the name % now refers to another table in the Iceberg catalog', p_ref
+        USING ERRCODE = '55000',
+              HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, '
+                     'or drop the relation with p_purge = false, which keeps this Iceberg table.';
+END
+$$;
+
 -- Checks that this database owns the table, and returns the token that an export must write.
 CREATE OR REPLACE FUNCTION coldfront._next_token(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -152,7 +171,7 @@ CREATE OR REPLACE FUNCTION coldfront._disown(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_other boolean := coldfront._unbind(p_ref);
-    v_token text := CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._lake_token(p_ref) END;
+    v_token text := CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._token_if_shown(p_ref) END;
 BEGIN
     IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token)
        AND coldfront._owns_files(p_ref) THEN
@@ -169,20 +188,18 @@ $$;
 
 -- Returns true if a drop must keep the Iceberg table because it belongs to another relation or database, and raises an
 -- error if a purge was requested in that case. A drop is irreversible, so a copy may not drop the table even while its
--- token is still current.
+-- token is still current. A table that is not shown passes, and _keep_relation checks it again.
 CREATE OR REPLACE FUNCTION coldfront._drop_keeps_lake_table(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_other   boolean := coldfront._unbind(p_ref);
     -- Without its metadata file a table names no files, so any database may drop it from its own catalog.
     v_foreign boolean := NOT coldfront._is_lost(p_ref)
-        AND (v_other OR coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) OR NOT coldfront._owns_files(p_ref));
+        AND (v_other OR coldfront._is_foreign(p_ref, coldfront._token_if_shown(p_ref))
+             OR NOT coldfront._owns_files(p_ref));
 BEGIN
     IF v_other AND p_purge THEN
-        RAISE EXCEPTION 'coldfront: the name % now refers to another table in the Iceberg catalog', p_ref
-            USING ERRCODE = '55000',
-                  HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, '
-                         'or drop the relation with p_purge = false, which keeps this Iceberg table.';
+        PERFORM coldfront._raise_other_table(p_ref);
     ELSIF v_foreign AND p_purge THEN
         PERFORM coldfront._raise_foreign(p_ref);
     ELSIF v_foreign AND NOT v_other THEN

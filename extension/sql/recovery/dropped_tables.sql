@@ -280,6 +280,7 @@ CREATE OR REPLACE FUNCTION coldfront.purge_dropped_table(p_schema text, p_table 
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_kept coldfront.kept_table := coldfront._lock_kept_table(p_schema, p_table, p_uuid);
+    v_ref  text;
 BEGIN
     IF p_uuid IS NULL AND EXISTS (SELECT FROM coldfront.dropped_tables WHERE table_uuid <> v_kept.table_uuid
                                      AND (schema_name, table_name) = (p_schema, p_table)) THEN
@@ -287,8 +288,9 @@ BEGIN
             quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '42P09', HINT = 'Pass the table_uuid from coldfront.dropped_tables as p_uuid.';
     END IF;
-    PERFORM coldfront._refuse_protected(v_kept.stored_as, v_kept.schema_name, v_kept.table_name);
-    PERFORM coldfront._purge_kept_table(v_kept, coldfront._locate_kept_table(v_kept));
+    v_ref := coldfront._locate_kept_table(v_kept);
+    PERFORM coldfront._refuse_protected(v_ref, v_kept.schema_name, v_kept.table_name) WHERE v_ref IS NOT NULL;
+    PERFORM coldfront._purge_kept_table(v_kept, v_ref);
 END
 $$;
 COMMENT ON FUNCTION coldfront.purge_dropped_table IS

@@ -195,7 +195,7 @@ END
 $$;
 
 -- Records a table that is being dropped, with its undrained rows and its definition. Returns "kept", "not shown" if a
--- REST catalog may be hiding the Iceberg table, or NULL if there is nothing to keep.
+-- REST catalog may be hiding the Iceberg table or its directory may be away, or NULL if there is nothing to keep.
 CREATE OR REPLACE FUNCTION coldfront._keep_relation(p coldfront.tiered_views, p_expires boolean, p_purges boolean)
     RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -207,14 +207,26 @@ DECLARE
     v_obstacle text := CASE WHEN v_has_left THEN 'It was converted to another access method, and kept its rows.'
                             WHEN coldfront._kind(p) IN ('by_rows', 'by_partitions')
                                 THEN 'It was the cold tier of a tiered table, and lacks the hot rows.' END;
-    v_uuid     text := (SELECT uuid FROM coldfront._identify(p.iceberg_table)
-                         WHERE NOT (p_purges AND coldfront._lake_is_embedded()));
-    v_is_shown boolean := v_uuid IS NOT NULL;
+    v_uuid     text;
+    v_token    text;
+    v_is_shown boolean;
+    v_is_lost  boolean;
 BEGIN
-    IF NOT v_is_shown AND (coldfront._lake_is_embedded() OR p.table_uuid IS NULL) THEN
+    IF p_purges AND coldfront._lake_is_embedded() THEN
         RETURN NULL;
     END IF;
-    v_uuid := coalesce(v_uuid, p.table_uuid);
+    SELECT uuid, token INTO v_uuid, v_token FROM coldfront._identify(p.iceberg_table);
+    v_is_shown := v_uuid IS NOT NULL;
+    v_is_lost := NOT v_is_shown AND coldfront._metadata_location(p.iceberg_table) IS NOT NULL;
+    -- The catalog may have hidden the table from the caller's check.
+    PERFORM coldfront._raise_other_table(p.iceberg_table) WHERE v_uuid <> p.table_uuid;
+    PERFORM coldfront._refuse_foreign_token(p.iceberg_table, v_token);
+    v_uuid := coalesce(v_uuid, CASE WHEN v_is_lost OR NOT coldfront._lake_is_embedded() THEN p.table_uuid END);
+    IF v_uuid IS NULL THEN
+        PERFORM coldfront._drain_before_drop(p, false, false)
+          WHERE v_is_lost AND NOT v_has_left AND coldfront._has_changes(v_delta);
+        RETURN NULL;
+    END IF;
     PERFORM coldfront._lock_relation(v_view), coldfront._lock_relation(v_cold);
     -- A pending commit knows its table only by name, and taking the lock skips it if the table is hidden just then.
     PERFORM coldfront._publish_pending(p.iceberg_table) WHERE v_is_shown;
@@ -227,10 +239,14 @@ BEGIN
     IF NOT v_has_left AND coldfront._has_changes(v_delta) THEN
         v_obstacle := coalesce(coldfront._drain_before_drop(p, v_is_shown, p_purges), v_obstacle);
     END IF;
-    PERFORM coldfront._keep_table(p, v_uuid, coalesce(coldfront._lake_token(p.iceberg_table),
-                                                      coldfront._last_token(p.iceberg_table)), p_expires, v_obstacle);
+    PERFORM coldfront._keep_table(p, v_uuid, coalesce(v_token, coldfront._last_token(p.iceberg_table)), p_expires,
+                                  v_obstacle);
     UPDATE coldfront.kept_table SET stored_as = iceberg_table
-     WHERE table_uuid = v_uuid AND (p_purges OR NOT v_is_shown);
+     WHERE table_uuid = v_uuid AND (p_purges OR NOT (v_is_shown OR v_is_lost));
+    -- Any database may drop a lost table, but a copy must not remove the files if they come back.
+    UPDATE coldfront.kept_table AS k SET dropped_by = t.noted_by FROM coldfront.lake_token AS t
+     WHERE v_is_lost AND k.table_uuid = v_uuid AND t.iceberg_table = k.iceberg_table
+       AND NOT coldfront._is_this_database(t.noted_by);
     PERFORM coldfront._note_purge(v_uuid) WHERE p_purges;
     BEGIN
         PERFORM coldfront._save_definition(v_uuid) WHERE NOT v_has_left AND coldfront._kind(p) <> 'by_partitions';
@@ -242,31 +258,34 @@ BEGIN
             RAISE;
         END IF;
     END;
+    PERFORM coldfront._rename_lake_table(p.iceberg_table, coldfront._dropped_name(p.iceberg_table, v_uuid),
+                                         v_uuid, NULL) WHERE v_is_lost;
     RETURN CASE WHEN v_is_shown THEN 'kept' ELSE 'not shown' END;
 END
 $$;
 
--- A table can be purged even if it cannot be drained now, and dropped if it never can. This then returns why it cannot
--- be restored.
+-- A table can be purged even if it cannot be drained now, and dropped if its changes conflict with the lake or it is
+-- damaged. This then returns why it cannot be restored. Any other failure may pass, so it prevents the drop.
 CREATE OR REPLACE FUNCTION coldfront._drain_before_drop(p coldfront.tiered_views, p_is_shown boolean, p_purges boolean)
     RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    v_cold     regclass := coldfront._foreign_table(p.foreign_table);
     v_obstacle text;
 BEGIN
     IF NOT p_is_shown THEN
         RAISE EXCEPTION 'the catalog does not show the table' USING ERRCODE = '42P01';
     ELSIF p_purges THEN
-        -- A drain that fails only at COMMIT would prevent the purge. Nothing short of that shows whether the store
-        -- accepts files again, whereas the purge needs a working catalog anyway.
+        -- A drain that fails only at COMMIT would prevent the purge.
         v_obstacle := coldfront._drain_trouble(coldfront._delta(p.foreign_table));
-        IF v_obstacle !~ 'Iceberg (catalog|table)|not confirmed|another writer|canceling statement'
-           OR (v_obstacle IS NOT NULL AND coldfront._recovery_window() = '0') THEN
+        IF v_obstacle IS NOT NULL AND coldfront._recovery_window() = '0' THEN
             RAISE EXCEPTION '%', v_obstacle;
+        ELSIF v_obstacle IS NOT NULL THEN
+            PERFORM coldfront._upkeep(jsonb_build_object('task', 'probe_write', 'table', p.iceberg_table));
         END IF;
         PERFORM coldfront._require_published(p.iceberg_table);
     END IF;
-    PERFORM coldfront._drain(coldfront._foreign_table(p.foreign_table));
+    PERFORM coldfront._drain(v_cold);
     RETURN NULL;
 EXCEPTION WHEN OTHERS THEN
     v_obstacle := format('Its undrained changes were discarded, because they could not be drained: %s.', SQLERRM);
@@ -275,20 +294,22 @@ EXCEPTION WHEN OTHERS THEN
     ELSIF SQLSTATE IN ('42P01', '3F000', '42704') THEN
         RAISE EXCEPTION 'coldfront: cannot drop % because it has undrained changes and the catalog does not show %',
             coldfront._view_of(p), p.iceberg_table USING ERRCODE = '55000',
-            HINT = 'Check that the warehouse is active and that this server may see the table. If the table is gone, '
-                   'discard the changes with coldfront.drop_iceberg_table(…, true), or with DROP TABLE while '
-                   'coldfront.recovery_window is 0.';
+            HINT = CASE WHEN coldfront._lake_is_embedded() THEN 'Check that the warehouse has its directory. '
+                        ELSE 'Check that the warehouse is active and that this server may see the table. ' END
+                   || 'If the table is gone, discard the changes with coldfront.drop_iceberg_table(…, true), or with '
+                      'DROP TABLE while coldfront.recovery_window is 0.';
     ELSIF SQLSTATE = '55P03' OR SQLSTATE LIKE '40%' THEN
         RAISE;
-    -- Outages, a lack of resources and refused credentials pass. A lost file has the same SQLSTATE as an outage.
-    ELSIF SQLSTATE ~ '^(08|28|42501|53|55006|57|58)' AND SQLERRM !~ 'file .* does not exist' THEN
-        RAISE EXCEPTION 'coldfront: cannot drop % because its changes could not be drained: %',
-            coldfront._view_of(p), SQLERRM USING ERRCODE = SQLSTATE,
-            HINT = 'Try again, or discard the table with coldfront.drop_iceberg_table(…, true).';
+    -- A conflict shares its SQLSTATE with the refusals of a catalog.
+    ELSIF (CASE SQLSTATE WHEN '55000' THEN cardinality(coldfront._conflicts(v_cold)) > 0
+                         ELSE SQLSTATE = 'XX001' END) THEN
+        RAISE WARNING 'coldfront: coldfront.undrop_table() will not be able to restore %', coldfront._view_of(p)
+            USING DETAIL = v_obstacle;
+        RETURN v_obstacle;
     END IF;
-    RAISE WARNING 'coldfront: coldfront.undrop_table() will not be able to restore %', coldfront._view_of(p)
-        USING DETAIL = v_obstacle;
-    RETURN v_obstacle;
+    RAISE EXCEPTION 'coldfront: cannot drop % because its changes could not be drained: %',
+        coldfront._view_of(p), SQLERRM USING ERRCODE = SQLSTATE,
+        HINT = 'Remove the cause and try again, or discard the table with coldfront.drop_iceberg_table(…, true).';
 END
 $$;
 

@@ -324,7 +324,7 @@ BEGIN
                  WHEN v_expires THEN '; its files are kept for ' || current_setting('coldfront.recovery_window')
                  ELSE '; its files are kept until coldfront.purge_dropped_table() is called' END;
     ELSE
-        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % was already missing from the catalog',
+        RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % is missing or hidden, and was not removed',
             p_schema, p_table, v_entry.iceberg_table;
     END IF;
 END

@@ -131,7 +131,7 @@ BEGIN
     IF v_ref IS NULL THEN
         PERFORM coldfront._free_lake_name(v_new);
         PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
-        v_token := coldfront._lake_token(v_new);
+        v_token := coldfront._token_if_shown(v_new);
         IF v_token IS NOT NULL AND NOT coldfront._is_foreign(v_new, v_token) THEN
             SELECT (r ->> 'n')::bigint INTO v_rows
               FROM coldfront._scan_lake(format('SELECT count(*) AS n FROM %s', v_new)) AS r;
@@ -220,7 +220,7 @@ BEGIN
     ELSIF v_kept IS DISTINCT FROM 'not shown' AND coldfront._drop_lake_table(p_entry.iceberg_table, v_purge) THEN
         RAISE NOTICE 'coldfront: dropped the cold tier of %; the table has its hot rows only', v_name;
     ELSE
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % was already missing from the catalog',
+        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % is missing or hidden, and was not removed',
             v_name, p_entry.iceberg_table;
     END IF;
 END

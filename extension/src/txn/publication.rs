@@ -24,6 +24,8 @@ use crate::{
 /// How long a background worker, which cannot be interrupted meanwhile, waits for synchronous standbys.
 const STANDBY_WAIT: Duration = Duration::from_secs(3);
 const POLL_MS: i64 = 5;
+const REBUILD_ADVICE: &str =
+    " If the catalog will never accept the commit, rebuild it with coldfront.take_over(schema, table, 'database').";
 /// How long the pending commit of a table without a relation is kept while the catalog does not show that table.
 const NOT_SHOWN_MAX_US: i64 = 7 * 24 * 3600 * 1_000_000;
 
@@ -35,7 +37,7 @@ pub fn call<T: DeserializeOwned>(request: &Protocol) -> Result<T> {
 pub fn publish_pending(table: &TableRef) -> Result<()> {
     match publish_if_shown(table)? {
         true => Ok(()),
-        false => Err(unpublished(table, sqlstate::UNDEFINED_TABLE, "the catalog does not show the table".into())),
+        false => Err(unpublished(table, sqlstate::UNDEFINED_TABLE, "the catalog does not show the table", "")),
     }
 }
 
@@ -75,15 +77,14 @@ fn publish(table: &TableRef, mut state: State, removes_tag: bool) -> Result<Reco
     }
     state.request = lake_state::request(table, &state.pointer)?;
     recover(state).map_err(|error| match error {
-        Error::Engine(failure) if !matches!(&failure.sqlstate[..2], "08" | "40" | "57") => unpublished(
-            table,
-            if failure.sqlstate == sqlstate::IO_ERROR {
-                sqlstate::IO_ERROR
-            } else {
-                sqlstate::NOT_IN_PREREQUISITE_STATE
-            },
-            [Some(failure.message), failure.detail].into_iter().flatten().collect::<Vec<_>>().join(": "),
-        ),
+        Error::Engine(failure) if !matches!(&failure.sqlstate[..2], "08" | "40" | "57") => {
+            let (state, advice) = match &*failure.sqlstate {
+                sqlstate::IO_ERROR => (sqlstate::IO_ERROR, ""),
+                _ => (sqlstate::NOT_IN_PREREQUISITE_STATE, REBUILD_ADVICE),
+            };
+            let cause = [Some(failure.message), failure.detail].into_iter().flatten().collect::<Vec<_>>().join(": ");
+            unpublished(table, state, &cause, advice)
+        }
         other => other,
     })
 }
@@ -99,7 +100,7 @@ fn await_standbys(table: &TableRef) -> Result<()> {
     while !replication::is_confirmed(position) {
         if is_worker && began.elapsed() > STANDBY_WAIT {
             let cause = "the synchronous standbys have not confirmed the transaction";
-            return Err(unpublished(table, sqlstate::NOT_IN_PREREQUISITE_STATE, cause.into()));
+            return Err(unpublished(table, sqlstate::NOT_IN_PREREQUISITE_STATE, cause, ""));
         }
         interrupts::serve();
         interrupts::wait_latch(POLL_MS);
@@ -107,15 +108,15 @@ fn await_standbys(table: &TableRef) -> Result<()> {
     Ok(())
 }
 
-fn unpublished(table: &TableRef, sqlstate: &'static str, cause: String) -> Error {
+fn unpublished(table: &TableRef, sqlstate: &'static str, cause: &str, advice: &str) -> Error {
     Error::Refused {
         sqlstate,
         // Workers and programs report only the message.
         message: format!("coldfront: could not publish the last commit to {table} in the Iceberg catalog: {cause}"),
         detail: None,
-        hint: Some(
-            "PostgreSQL keeps the commit and publishes it once the cause is removed. Reads are not affected.".into(),
-        ),
+        hint: Some(format!(
+            "PostgreSQL keeps the commit and publishes it once the cause is removed. Reads are not affected.{advice}"
+        )),
     }
 }
 

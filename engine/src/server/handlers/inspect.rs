@@ -1,4 +1,4 @@
-//! The `Upkeep` requests that examine a table without changing it.
+//! The `Upkeep` requests that examine a table and its store without changing the table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,6 +92,15 @@ pub async fn probe_access(stores: &Stores, metadata: &TableMetadata) -> Result<(
         let read = stores.get_range(snapshot.manifest_list(), 0..1).await;
         return read.map(drop).or_else(|error| if error.is_missing() { Ok(()) } else { Err(error) });
     }
+    Ok(())
+}
+
+pub async fn probe_write(stores: &Stores, metadata: &TableMetadata) -> Result<(), LakeError> {
+    // A table bucket accepts only the names of Iceberg's own files.
+    let url = format!("{}/metadata/{}-m0.avro", metadata.location().trim_end_matches('/'), uuid::Uuid::new_v4());
+    stores.put(&url, "probe".into()).await?;
+    // A store that forbids deletion is still writable, and the file is an ordinary orphan.
+    let _ = stores.remove_all(&[url]).await;
     Ok(())
 }
 

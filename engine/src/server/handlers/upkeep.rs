@@ -37,6 +37,11 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             instance.objects.wait(&|| request.is_cancelled(), inspect::probe_access(&instance.stores, &metadata))?;
             Ok(inspect::require_lasting_files(&metadata).map(Value::from)?)
         }
+        Upkeep::ProbeWrite { table } => {
+            let metadata = instance.table_metadata(&table_id(&table)?.0, None, &|| request.is_cancelled())?;
+            let write = inspect::probe_write(&instance.stores, &metadata);
+            Ok(instance.objects.wait(&|| request.is_cancelled(), write).map(Value::from)?)
+        }
         Upkeep::TablesToCopy => {
             Ok(json!(worker.scopes.existing(Scope::Write).map(|own| own.lake.tables_to_copy()).unwrap_or_default()))
         }
