@@ -58,6 +58,8 @@ def renew(db: psycopg.Connection, fresh: psycopg.Connection, extensions: Path, s
 
     PostgreSQL updates to another version only, so it goes by way of one that is none, in a directory of its own."""
     version = fresh.execute("SELECT extversion FROM pg_extension WHERE extname = 'coldfront'").fetchone()[0]
+    if db.execute("SELECT FROM pg_proc WHERE oid = to_regprocedure('duckdb.query(text)') AND prorettype = 'jsonb'::regtype").rowcount:
+        fresh.execute("SELECT coldfront.set_typed_rows(false)")
     wanted, functions = objects(fresh), _functions(fresh)
     steps = scratch / "extension"
     steps.mkdir(parents=True, exist_ok=True)

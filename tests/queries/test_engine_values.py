@@ -1,4 +1,4 @@
-"""r['column'] of iceberg_scan() and duckdb.query() behaves as the column of a heap table, and still as jsonb."""
+"""r['column'] of iceberg_scan() and duckdb.query() behaves as the column of a heap table, or as jsonb in an older database."""
 
 from __future__ import annotations
 
@@ -35,12 +35,14 @@ CHECKED = [
     "{f} = 'NaN'", "{s} <> 'done'", "{s} LIKE 'do%'", "{s} > 'e'", "{s}::text IS NOT NULL", "{s} IS DISTINCT FROM 'done'", "{id} IS DISTINCT FROM 1",
     "{id} IS NOT DISTINCT FROM NULL::int", "{s}::varchar(2) = 'do'", "{ts} < 'infinity'", "{d} > '2030-01-01 BC'", "{at} > timestamp '2025-01-11'",
     r"{b} = '\x00000002'", "{wait} = interval '48 hours'", "{id} = 1 OR {s} LIKE 'i%'", "({s}, {d}) > ('done', '2025-01-01')",
+    "{s} <> 'null'", """{s} <> '"done"'""", """{s}::text <> '"done"'""", "{n} < '1'", "{id} <> '1'", "{doc}::json ->> 'k' = '1'",
+    "{doc}::json ->> 'k' = '1' AND {ts}::timestamptz < now()",
 ]  # fmt: skip
 AS_JSONB = [
     "SELECT * FROM $r", "SELECT r, r['s'], r['missing'], r['v'][1], r -> 'n', r ->> 'ts', r #>> '{tags,0}', r::text, r['doc']::jsonb FROM $r",
     """SELECT r || '{"a": 1}', '[1]' || r['id'], r - 'id', r ? 's', r @> '{"id": 1}', r['id'] <@ '[1]', r @@ '$.id > 2', r || r FROM $r""",
     "SELECT jsonb_typeof(r['s']), to_jsonb(r['s']), to_json(r['doc']), jsonb_build_object('a', r['s']) FROM $r",
-    "SELECT coalesce(r['none'], '0'), nullif(r['s'], 'null'), r['s']::text::jsonb FROM $r",
+    "SELECT coalesce(r['none'], '0'), nullif(r['s']::jsonb, 'null') FROM $r",
     "SELECT array_agg(r['id'] ORDER BY r['id']), jsonb_agg(r ORDER BY r), count(DISTINCT r['y']) FROM $r", "SELECT count(*) FROM $r",
     "SELECT DISTINCT r['y'] FROM $r ORDER BY 1", "SELECT r['y'], count(*) FROM $r GROUP BY ROLLUP (1)", "SELECT key, value FROM $r, jsonb_each(r)",
     "SELECT r['y'] FROM $r UNION SELECT r['id'] FROM $r ORDER BY 1 DESC", "SELECT r['y'] FROM $r UNION ALL SELECT r['id'] FROM $r",
@@ -49,17 +51,18 @@ AS_JSONB = [
     "SELECT DISTINCT ON (1) r['y'], count(*) OVER (PARTITION BY r['y']) FROM $r GROUP BY 1 ORDER BY 1 DESC LIMIT 2",
     "SELECT r['y'] FROM $r UNION SELECT r['id'] FROM $r INTERSECT SELECT r['n'] FROM $r ORDER BY 1 LIMIT 3",
     "SELECT r['id'], l.* FROM $r, LATERAL (SELECT r['s'] AS s OFFSET 0) AS l",
-    "SELECT r['v'] IS JSON ARRAY, r['s'] IS NULL, r['doc']::json, r['s']::json, pg_typeof(r), pg_typeof(r['s']), ARRAY[r['id']] = '{1}'::jsonb[] FROM $r",
-    """SELECT JSON_OBJECT('a': r['s']) @> '{"a": "done"}', JSON_ARRAY(JSON_OBJECT('r': r)), JSON_ARRAY(r RETURNING json) FROM $r""",
-    "SELECT JSON_ARRAYAGG(r ORDER BY r) FROM $r", "SELECT v IS JSON ARRAY FROM (SELECT r['v'] AS v FROM $r) AS s",
-    "SELECT r['id'], r['id']::int FROM $r GROUP BY 1 HAVING r['id'] > '2'", "SELECT r || r['id'], r['id'] || r FROM $r",
-    "WITH RECURSIVE w (v) AS (SELECT r['v'] FROM $r UNION SELECT v -> 0 FROM w) TABLE w",
+    "SELECT r['v']::jsonb IS JSON ARRAY, r['s'] IS NULL FROM $r",
+    "SELECT r['id'], r['id']::int FROM $r GROUP BY 1 HAVING r['id'] > '2'",
+    "WITH RECURSIVE w (v) AS (SELECT r['v']::jsonb FROM $r UNION SELECT v -> 0 FROM w) TABLE w",
     "WITH RECURSIVE w (v) AS (SELECT r FROM $r UNION SELECT v -> 'id' FROM w) SELECT v, v::int FROM w WHERE jsonb_typeof(v) = 'number'",
     *(f"SELECT r['id'] FROM $r WHERE {condition}" for condition in (
-        """r['s'] = '"done"'""", """r['s'] <> '"done"'""", """r['s'] IN ('"done"', 'null')""", "r['id'] < '3'", "r['id'] = to_jsonb(2)",
-        """r['s']::text = '"done"'""", "r ->> 'id' = '2'", "(r ->> 'ts')::date > '2025-01-21'", "r['v'] = '[1, 0.5]'", "r['none'] IS NULL",
+        "r['id'] = to_jsonb(2)", "r ->> 'id' = '2'", "(r ->> 'ts')::date > '2025-01-21'", "r['v'] = '[1, 0.5]'", "r['none'] IS NULL",
     )),
 ]  # fmt: skip
+# Typed rows would change the results of these expressions, or reject them.
+ONLY_JSONB = """r['n']::text = 'null' AS a, r['s']::text IN ('"done"', 'null') AS b, CASE r['s']::text WHEN '"done"' THEN 1 END AS c,
+    r['s']::text = ANY ('{"\\"done\\""}') AS d, r['s']::text = to_jsonb('done'::text)::text AS e, substr(r['s']::text, 2, 4) AS f,
+    r['n'] <> '[]' AS g, r IS JSON OBJECT AS h, JSON_OBJECT('a': r FORMAT JSON) AS i, lag(r, 1, r -> 's') OVER () AS j, r['s']::json AS k"""
 
 
 @pytest.fixture(scope="module")
@@ -110,7 +113,7 @@ def test_no_partition_is_pruned_wrongly(db, terms):
 
 
 @pytest.mark.parametrize("statement", AS_JSONB)
-def test_statements_for_jsonb_keep_their_results(db, statement):
+def test_a_row_converts_to_jsonb(db, statement):
     assert result(db, statement.replace("$r", QUERY)) == result(db, statement.replace("$r", QUERY.replace("duckdb", "coldfront")))
 
 
@@ -123,16 +126,8 @@ def test_parameters_are_inferred_as_jsonb(db, condition, value, declared):
     assert db.execute(f"EXECUTE p ('{value}')").fetchall() == [(1,)]
 
 
-def test_expressions_of_plpgsql_have_both_forms(db):
-    test = f"(SELECT r['v'] IS JSON ARRAY FROM {SCAN} WHERE r['s'] = 'done')"
-    db.execute(f"DO $$ DECLARE v boolean; BEGIN v := {test}; ASSERT v AND {test}; END $$")
-
-
-def test_a_cast_of_the_user_applies(db):
-    with db.transaction(force_rollback=True):
-        db.execute("CREATE FUNCTION late(jsonb) RETURNS date LANGUAGE plpgsql AS 'BEGIN RETURN ($1 ->> 0)::date + 5; END'")
-        db.execute("CREATE CAST (jsonb AS date) WITH FUNCTION late")
-        assert db.execute(f"SELECT r['id'] FROM {SCAN} WHERE r['d']::date = '2025-01-16'").fetchall() == [(1,)]
+def test_a_column_keeps_its_type_in_a_subquery(db):
+    assert db.execute(f"SELECT s::text FROM (SELECT r['s'] AS s FROM {SCAN} OFFSET 0) AS q WHERE s = 'done'").fetchall() == [("done",)]
 
 
 def test_a_view_of_casts_is_like_the_table(db):
@@ -174,28 +169,48 @@ def test_mistakes_are_reported(db):
         fails(db, f"SELECT {expression} FROM {SCAN}", state)
 
 
-def test_views_and_functions_survive_an_update_and_a_dump(bare, db):
-    source = "duckdb.query($$SELECT 1 AS id, 'done' AS s$$) r"
-    for name in "old", "restored":
+def test_the_choice_of_typed_rows_and_the_views_survive_an_update_and_dumps(bare, db):
+    source = "duckdb.query($$SELECT 1 AS id, 'done' AS s, NULL::int AS n$$) r"
+    where, dump = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user], str(bare.pg.data / "dump")
+    oracle = result(db, f"SELECT {ONLY_JSONB} FROM {source.replace('duckdb', 'coldfront')}")
+
+    def check(session, is_typed: bool, has_later_view: bool) -> None:
+        assert session.execute(f"SELECT r['s']::text, f() FROM {source}").fetchall() == [("done" if is_typed else '"done"',) * 2]
+        assert result(session, "TABLE before") == oracle
+        assert not has_later_view or session.execute("SELECT * FROM after, sorted, united").fetchall() == [("done", 1, 1, 1)]
+        allowed = "SELECT array_agg(f) FROM unnest(%s::text[]) AS f WHERE has_function_privilege('analyst', f || '(text)', 'EXECUTE')"
+        granted = ["iceberg_scan", "duckdb.query", "coldfront.query"]
+        assert session.execute(allowed, [[*granted, "duckdb.raw_query"]]).fetchone() == (granted,)
+
+    def check_dump(is_typed: bool, has_later_view: bool, *options: str, template: str = "template0") -> None:
+        db.execute(f"CREATE DATABASE restored TEMPLATE {template}")
+        bare.pg.tool("pg_dump", *where, *options, "-Fc", "-f", dump, "old")
+        bare.pg.tool("pg_restore", *where, "--exit-on-error", "-j2", "-d", "restored", dump)
+        with bare.connect(dbname="restored") as session:
+            check(session, is_typed, has_later_view)
+        db.execute("DROP DATABASE restored (FORCE)")
+
+    for name in "old", "prepared":
         db.execute(f"CREATE DATABASE {name}")
+    with bare.connect(dbname="prepared") as prepared:
+        prepared.execute("CREATE EXTENSION coldfront")
     with bare.connect(dbname="old") as old:
         old.execute(f"""CREATE EXTENSION coldfront VERSION '0.3.0'; CREATE ROLE analyst; GRANT EXECUTE ON FUNCTION iceberg_scan(text) TO analyst;
             GRANT EXECUTE ON FUNCTION coldfront.query TO analyst; GRANT EXECUTE ON FUNCTION duckdb.query TO PUBLIC; GRANT USAGE ON SCHEMA duckdb TO PUBLIC;
-            CREATE VIEW before AS SELECT r, r['s']::text AS s FROM {source}; CREATE VIEW scanned AS SELECT * FROM iceberg_scan('ice.a.b');
-            CREATE FUNCTION f() RETURNS SETOF jsonb LANGUAGE plpgsql AS $f$ BEGIN RETURN QUERY SELECT r['s'] FROM {source}; END $f$""")
+            CREATE VIEW public.before AS SELECT {ONLY_JSONB} FROM {source}; CREATE VIEW public.scanned AS SELECT * FROM iceberg_scan('ice.a.b');
+            CREATE FUNCTION public.f() RETURNS text LANGUAGE plpgsql AS $f$ BEGIN RETURN (SELECT r['s']::text FROM {source}); END $f$""")
+        check_dump(False, False, template="prepared")
+        check_dump(False, False, "--no-comments")
         old.execute("ALTER EXTENSION coldfront UPDATE")
-        old.execute(f"""CREATE VIEW after AS SELECT r['s']::text AS s, r['id'] FROM {source}
-                WHERE r['s'] IN ('done', '1') AND r['id'] = 1 AND r['id'] IS DISTINCT FROM 2 AND r['s'] IS JSON;
-            CREATE VIEW sorted AS SELECT DISTINCT r['id'] FROM {source} GROUP BY 1 ORDER BY 1;
-            CREATE VIEW united AS SELECT r['id'] FROM {source} UNION SELECT r['id'] FROM {source} ORDER BY 1""")
-    where, dump = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user], str(bare.pg.data / "dump")
-    bare.pg.tool("pg_dump", *where, "-Fc", "-f", dump, "old")
-    bare.pg.tool("pg_restore", *where, "--exit-on-error", "-d", "restored", dump)
-    for name in "old", "restored":
-        with bare.connect(dbname=name) as session:
-            rows = session.execute("SELECT * FROM before, f(), after, sorted, united").fetchall()
-            assert rows == [({"id": 1, "s": "done"}, '"done"', "done", "done", 1, 1, 1)]
-            session.execute("SET ROLE analyst")
-            granted = ["iceberg_scan", "duckdb.jsonb_scan", "duckdb.query", "duckdb.jsonb_query", "coldfront.query"]
-            allowed = "SELECT array_agg(f) FROM unnest(%s::text[]) AS f WHERE has_function_privilege(f || '(text)', 'EXECUTE')"
-            assert session.execute(allowed, [[*granted, "duckdb.raw_query"]]).fetchone() == (granted,)
+        check(old, False, False)
+        assert result(old, f"SELECT {ONLY_JSONB} FROM {source}") == oracle
+        old.execute("SELECT coldfront.set_typed_rows(true); COMMENT ON EXTENSION coldfront IS 'ours'")
+        old.execute(f"""CREATE VIEW public.after AS SELECT r['s']::text AS s, r['id'] FROM {source}
+                WHERE r['s'] IN ('done', '1') AND r['id'] = 1 AND r['id'] IS DISTINCT FROM 2;
+            CREATE VIEW public.sorted AS SELECT DISTINCT r['id'] FROM {source} GROUP BY 1 ORDER BY 1;
+            CREATE VIEW public.united AS SELECT r['id'] FROM {source} UNION SELECT r['id'] FROM {source} ORDER BY 1""")
+        check(old, True, True)
+        check_dump(True, True)
+        old.execute("SELECT coldfront.set_typed_rows(false)")
+        check(old, False, True)
+        check_dump(False, True)

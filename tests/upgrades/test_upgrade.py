@@ -48,7 +48,7 @@ def test_the_library_is_of_the_version_that_the_extension_installs():
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_update_makes_what_an_installation_makes(database, release):
     old, new = database(release), database()
-    old.execute("ALTER EXTENSION coldfront UPDATE")
+    old.execute("ALTER EXTENSION coldfront UPDATE; SELECT coldfront.set_typed_rows(true)")
     updated, installed = objects(old), objects(new)
     assert [line for line in updated if line not in installed] == []
     assert [line for line in installed if line not in updated] == []

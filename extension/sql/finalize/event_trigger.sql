@@ -4,3 +4,8 @@ CREATE EVENT TRIGGER coldfront_relations ON ddl_command_end
                  'ALTER FOREIGN TABLE', 'CREATE INDEX', 'ALTER INDEX', 'DROP INDEX',
                  'CREATE POLICY', 'ALTER POLICY', 'DROP POLICY', 'CREATE TRIGGER', 'ALTER TRIGGER', 'DROP TRIGGER')
     EXECUTE FUNCTION coldfront._on_relation_ddl();
+
+-- See lake/duckdb_names.sql. A restore may run with session_replication_role = replica.
+CREATE EVENT TRIGGER coldfront_comment ON ddl_command_end WHEN TAG IN ('COMMENT')
+    EXECUTE FUNCTION coldfront._on_comment();
+ALTER EVENT TRIGGER coldfront_comment ENABLE ALWAYS;

@@ -1,5 +1,5 @@
--- The rows of iceberg_scan() and duckdb.query() have the type duckdb.row, which stands in for jsonb. r['column'] is a
--- duckdb.value where it is compared or cast, and jsonb elsewhere. See extension/src/pushdown/raw_calls/syntax.rs.
+-- The typed rows of iceberg_scan() and duckdb.query() have the type duckdb.row, and r['column'] is a duckdb.value. Both
+-- convert to jsonb implicitly. See also lake/duckdb_names.sql and extension/src/pushdown/raw_calls/values.rs.
 
 CREATE OR REPLACE FUNCTION coldfront._owns_schema(p_schema text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -15,9 +15,11 @@ DECLARE
                                 'AS ''MODULE_PATHNAME'', ''coldfront_value_%s''';
     c_of_jsonb constant text := 'CREATE FUNCTION duckdb._jsonb_%1$s(%2$s) RETURNS %3$s '
                                 'LANGUAGE internal IMMUTABLE STRICT PARALLEL SAFE AS ''jsonb_%1$s''';
-    -- The planner inlines these. Their bodies are resolved now, so they do not depend on search_path.
+    -- The planner inlines these, so they qualify each name instead of pinning search_path. Their bodies are strings,
+    -- because pg_upgrade would parse any other body before it has restored the casts.
     c_inlined  constant text := 'CREATE FUNCTION duckdb._%1$s(%3$s, %4$s) RETURNS %6$s '
-                                'LANGUAGE sql STABLE STRICT PARALLEL SAFE RETURN $1::%5$s %2$s $2::%5$s; '
+                                'LANGUAGE sql STABLE STRICT PARALLEL SAFE '
+                                'AS ''SELECT $1::pg_catalog.%5$s OPERATOR(pg_catalog.%2$s) $2::pg_catalog.%5$s''; '
                                 'CREATE OPERATOR %2$s (FUNCTION = duckdb._%1$s, LEFTARG = %3$s, RIGHTARG = %4$s)';
     c_row      constant text := 'duckdb.row';
     c_value    constant text := 'duckdb.value';
@@ -79,11 +81,12 @@ BEGIN
     EXECUTE format(c_inlined, 'concat', '||', 'jsonb', c_row, 'jsonb', 'jsonb');
     FOREACH v_type IN ARRAY ARRAY['int2', 'int4', 'int8', 'numeric', 'float4', 'float8', 'bool'] LOOP
         EXECUTE format('CREATE FUNCTION duckdb._row_to_%1$s(duckdb.row) RETURNS %1$s '
-                       'LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE RETURN $1::jsonb::%1$s; '
+                       'LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE '
+                       'AS ''SELECT $1::pg_catalog.jsonb::pg_catalog.%1$s''; '
                        'CREATE CAST (duckdb.row AS %1$s) WITH FUNCTION duckdb._row_to_%1$s', v_type);
     END LOOP;
 
-    COMMENT ON TYPE duckdb.value IS 'A column of a duckdb.row that is compared or cast';
+    COMMENT ON TYPE duckdb.value IS 'A column of a duckdb.row';
     CREATE CAST (jsonb AS duckdb.value) WITH FUNCTION duckdb._to_value;
     EXECUTE format(c_native, '_or_null(duckdb.value)', c_value, 'IMMUTABLE', 'or_null');
     FOR v_type IN SELECT prefix || name FROM unnest(c_compared || '{float4,varchar,bpchar,date,timestamp}') AS name,

@@ -32,5 +32,6 @@ BEGIN
 END
 $$;
 
--- It must not fire while an update replaces the functions that it calls.
+-- These must not fire while an update replaces the functions that they call.
 DROP EVENT TRIGGER IF EXISTS coldfront_relations;
+DROP EVENT TRIGGER IF EXISTS coldfront_comment;

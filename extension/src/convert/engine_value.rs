@@ -173,7 +173,7 @@ impl Value<'_> {
         }
     }
 
-    pub fn type_oid(self) -> Oid {
+    fn type_oid(self) -> Oid {
         let noted = str::from_utf8(self.note).ok().filter(|_| self.kind == COLUMN);
         noted.and_then(|ty| ty.parse::<u32>().ok()).map(Oid::from).unwrap_or_else(|| match &*self.json_type() {
             "string" => pg_sys::TEXTOID,
@@ -183,22 +183,13 @@ impl Value<'_> {
         })
     }
 
-    /// Returns the text of a literal that stands for a value of a column's type. A literal that could be the JSON of
-    /// such a value stands for that JSON, as it does if it is compared with `jsonb`.
-    pub fn literal_of(self, column: Oid) -> Option<String> {
-        let is_json = self.kind == JSON_LITERAL
-            && (matches!(column, pg_sys::NUMERICOID | pg_sys::BOOLOID | pg_sys::JSONBOID)
-                || matches!(&*self.json_type(), "string" | "null"));
-        self.literal().filter(|_| !is_json)
-    }
-
     /// Returns `None` if a column that is compared as its own type is NULL.
     pub fn compare(self, other: Self) -> Option<Ordering> {
         if self.literal().is_some() && other.literal().is_none() {
             return other.compare(self).map(Ordering::reverse);
         }
         let ty = self.type_oid();
-        let (ty, left, right) = match other.literal_of(ty) {
+        let (ty, left, right) = match other.literal() {
             Some(literal) => (ty, parse(&self.text()?, ty), parse(&literal, ty)),
             None => (pg_sys::JSONBOID, self.datum, other.datum),
         };

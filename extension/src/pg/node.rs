@@ -265,38 +265,23 @@ unsafe extern "C-unwind" fn add(found: *mut pg_sys::Node, context: *mut c_void) 
 /// # Safety
 /// `root` is null or a valid raw parse tree.
 pub unsafe fn range_vars(root: *mut pg_sys::Node) -> Vec<*mut pg_sys::RangeVar> {
-    // SAFETY: `root` is null or a valid raw parse tree.
-    unsafe { parsed(root, pg_sys::NodeTag::T_RangeVar) }
-}
-
-/// Returns all nodes with a tag in a raw parse tree.
-///
-/// # Safety
-/// `root` is null or a valid raw parse tree, and `T` is the struct that `tag` names.
-pub unsafe fn parsed<T>(root: *mut pg_sys::Node, tag: pg_sys::NodeTag) -> Vec<*mut T> {
-    let mut found = Found { tag, nodes: Vec::new() };
+    let mut found = Vec::new();
     // SAFETY: `root` is null or a valid raw parse tree, and `found` outlives the walk.
-    unsafe { collect_parsed(root, (&raw mut found).cast()) };
-    found.nodes.into_iter().map(<*mut pg_sys::Node>::cast).collect()
-}
-
-struct Found {
-    tag: pg_sys::NodeTag,
-    nodes: Vec<*mut pg_sys::Node>,
+    unsafe { collect_range_vars(root, (&raw mut found).cast()) };
+    found
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn collect_parsed(node: *mut pg_sys::Node, context: *mut c_void) -> bool {
-    // SAFETY: `context` points to the `Found` that `parsed` owns.
+unsafe extern "C-unwind" fn collect_range_vars(node: *mut pg_sys::Node, context: *mut c_void) -> bool {
+    // SAFETY: `context` points to the vector that `range_vars` owns.
     unsafe {
         if node.is_null() {
             return false;
         }
-        let found = context.cast::<Found>();
-        if is_a(node, (*found).tag) {
-            (*found).nodes.push(node);
+        if is_a(node, pg_sys::NodeTag::T_RangeVar) {
+            (*context.cast::<Vec<*mut pg_sys::RangeVar>>()).push(node.cast());
         }
-        pg_sys::raw_expression_tree_walker_impl(node, Some(collect_parsed), context)
+        pg_sys::raw_expression_tree_walker_impl(node, Some(collect_range_vars), context)
     }
 }
 

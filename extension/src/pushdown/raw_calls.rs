@@ -6,7 +6,6 @@
 mod operands;
 mod parameters;
 pub mod request;
-mod syntax;
 mod uses;
 pub mod values;
 
@@ -31,7 +30,7 @@ use crate::{
 use operands::{depends_on_plan, text};
 
 /// The functions that return each row as one value.
-const ROW_FUNCTIONS: &[&str] = &["iceberg_scan", "query", "jsonb_scan", "jsonb_query"];
+const ROW_FUNCTIONS: &[&str] = &["iceberg_scan", "query", "jsonb_scan", "jsonb_query", "row_scan", "row_query"];
 
 /// Returns the call if the node is a call of one of these functions of the extension.
 unsafe fn own_call(found: *mut Node, names: &[&str]) -> Option<*mut pg_sys::FuncExpr> {
@@ -60,7 +59,7 @@ pub unsafe extern "C-unwind" fn push_conditions(
     unsafe {
         let [function] = node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..] else { return };
         if let Some(call) = own_call((*function).funcexpr, ROW_FUNCTIONS) {
-            // coldfront.query() always runs its query as it is written.
+            // coldfront.query(), and duckdb.query() without typed rows, always run the query as it is written.
             let is_verbatim = own_call(call.cast(), &["query"]).is_some() && (*call).funcresulttype == pg_sys::JSONBOID;
             if !is_verbatim && !(*entry).funcordinality {
                 uses::add_request(root, rel, call);

@@ -78,7 +78,7 @@ unsafe fn compare(info: FunctionCallInfo) -> Option<Ordering> {
     unsafe { value(info, 0).compare(value(info, 1)) }
 }
 
-/// Subscripts are those of `jsonb`, except that the result can keep the type of its column.
+/// Subscripts are those of `jsonb`, except that the result keeps the type of its column.
 static SUBSCRIPTS: pg_sys::SubscriptRoutines = pg_sys::SubscriptRoutines {
     transform: Some(transform),
     exec_setup: Some(set_up),
@@ -108,7 +108,7 @@ unsafe extern "C-unwind" fn transform(
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
         pg_guard_ffi_boundary(|| inner(subscript, indexes, parser, is_slice, false));
-        values::choose_type(&mut *subscript, indexes, parser);
+        values::set_type(&mut *subscript);
     }
 }
 

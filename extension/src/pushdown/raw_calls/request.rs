@@ -153,7 +153,7 @@ impl Comparison {
                 _ if engine_value::is_type(ty) => Value::new(datum),
                 _ => return self.typed_bound(column, [own, self.cast, ty], io::output_stored(datum, ty)),
             };
-            if let Some(literal) = value.literal_of(own) {
+            if let Some(literal) = value.literal() {
                 return self.typed_bound(column, [own; 3], io::output_stored(engine_value::parse(&literal, own), own));
             }
             let is_ordered = engine_value::scale(&column.ty).is_some();

@@ -8,9 +8,8 @@ use pgrx::{
 };
 
 use super::{
-    operands::{cast, constant_text, depends_on_plan, jsonb_type},
+    operands::{cast, depends_on_plan, jsonb_type},
     parameters,
-    syntax::Syntax,
 };
 use crate::{
     convert::engine_value::{Value, is_type},
@@ -25,32 +24,20 @@ thread_local! {
     static IS_USED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Gives a subscript, which has been analyzed as one of `jsonb`, the type that its place in the statement needs.
-///
-/// # Safety
-/// The arguments are those of a subscript handler's transform function.
-pub unsafe fn choose_type(
-    subscript: &mut pg_sys::SubscriptingRef,
-    indexes: *mut pg_sys::List,
-    parser: *mut pg_sys::ParseState,
-) {
+/// Gives a subscript, which has been analyzed as one of `jsonb`, the type `duckdb.value`.
+pub fn set_type(subscript: &mut pg_sys::SubscriptingRef) {
     IS_USED.set(true);
-    // SAFETY: the container is a valid expression, and the keys have the types of the cache's index.
-    unsafe {
-        if Syntax::of(parser).is_jsonb(indexes) {
-            subscript.refexpr = cast(subscript.refexpr.cast(), pg_sys::JSONBOID).cast();
-            subscript.refcontainertype = pg_sys::JSONBOID;
-        } else {
-            subscript.refrestype = pg_sys::GetSysCacheOid(
-                pg_sys::SysCacheIdentifier::TYPENAMENSP as i32,
-                pg_sys::Anum_pg_type_oid as i16,
-                c"value".as_ptr().into(),
-                schema(subscript.refcontainertype).into(),
-                pg_sys::Datum::null(),
-                pg_sys::Datum::null(),
-            );
-        }
-    }
+    // SAFETY: the keys have the types of the cache's index.
+    subscript.refrestype = unsafe {
+        pg_sys::GetSysCacheOid(
+            pg_sys::SysCacheIdentifier::TYPENAMENSP as i32,
+            pg_sys::Anum_pg_type_oid as i16,
+            c"value".as_ptr().into(),
+            schema(subscript.refcontainertype).into(),
+            pg_sys::Datum::null(),
+            pg_sys::Datum::null(),
+        )
+    };
 }
 
 fn schema(ty: Oid) -> Oid {
@@ -69,7 +56,7 @@ pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, 
             if IS_USED.get() {
                 adapt(statement);
             }
-            return convert_results(parser, statement);
+            return convert_results(statement);
         }
         let view = node::cast::<pg_sys::CreateTableAsStmt, _>(utility, Tag::T_CreateTableAsStmt)
             .map_or(null_mut(), |create| (*(*create).into).viewQuery.cast());
@@ -79,41 +66,15 @@ pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, 
     }
 }
 
-/// Whether an expression is an SQL/JSON constructor that would return `jsonb` if the rows in it had that type.
-unsafe fn constructs_jsonb(parser: *mut pg_sys::ParseState, found: *mut Node) -> bool {
-    // SAFETY: the cast follows a check of the tag, and only expressions are asked for their types.
-    unsafe {
-        let Some(it) = node::cast::<pg_sys::JsonConstructorExpr, _>(found, Tag::T_JsonConstructorExpr) else {
-            return false;
-        };
-        let arguments: Vec<*mut Node> = match node::cast::<pg_sys::Aggref, _>((*it).func, Tag::T_Aggref) {
-            Some(aggregate) => {
-                let entries = node::members::<pg_sys::TargetEntry>((*aggregate).args).into_iter();
-                entries.filter(|entry| !(**entry).resjunk).map(|entry| (*entry).expr.cast()).collect()
-            }
-            None => {
-                let window = node::cast::<pg_sys::WindowFunc, _>((*it).func, Tag::T_WindowFunc);
-                node::members(window.map_or((*it).args, |window| (*window).args))
-            }
-        };
-        pg_sys::check_stack_depth();
-        arguments.into_iter().any(|part| is_type(pg_sys::exprType(part)) || constructs_jsonb(parser, part))
-            && Syntax::of(parser).open_constructors.contains(&(*it).location)
-    }
-}
-
-unsafe fn convert_results(parser: *mut pg_sys::ParseState, query: *mut pg_sys::Query) {
+unsafe fn convert_results(query: *mut pg_sys::Query) {
     // SAFETY: the lists hold target entries, and those of a set operation are Vars in the order of its columns.
     unsafe {
         let is_select = (*query).commandType == pg_sys::CmdType::CMD_SELECT;
         for entry in
             node::members::<pg_sys::TargetEntry>(if is_select { (*query).targetList } else { (*query).returningList })
         {
-            let target = match jsonb_type(pg_sys::exprType((*entry).expr.cast())) {
-                _ if (*entry).resjunk => continue,
-                Some(target) => target,
-                None if constructs_jsonb(parser, (*entry).expr.cast()) => pg_sys::JSONBOID,
-                None => continue,
+            let Some(target) = jsonb_type(pg_sys::exprType((*entry).expr.cast())).filter(|_| !(*entry).resjunk) else {
+                continue;
             };
             let reference = (*entry).ressortgroupref;
             let clauses = |list| node::members::<pg_sys::SortGroupClause>(list).into_iter();
@@ -191,62 +152,32 @@ fn function(name: &str, ty: Oid) -> Oid {
     }
 }
 
-/// Keeps the results of forms that `jsonb` accepts too, and checks literals. A second call changes nothing.
+/// Completes IS DISTINCT FROM, and checks literals. A second call changes nothing.
 /// The planner calls this too, because the parser has no hook for rules and for BEGIN ATOMIC.
 ///
 /// # Safety
 /// The caller owns the tree.
 pub unsafe fn adapt(statement: *mut pg_sys::Query) {
     let mut compared = std::collections::HashSet::new();
-    let (mut json_casts, mut needs_types) = (Vec::new(), false);
     // SAFETY: each cast follows a check of the tag, and a DistinctExpr is an OpExpr.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
             match (*found).type_ {
-                Tag::T_FuncExpr => {
-                    let call = found.cast::<pg_sys::FuncExpr>();
-                    if let [argument, ..] = node::members::<Node>((*call).args)[..]
-                        && let Some(jsonb) = jsonb_type(pg_sys::exprType(argument))
-                    {
-                        let is_cast = (*call).funcformat == pg_sys::CoercionForm::COERCE_EXPLICIT_CAST;
-                        if (*call).funcid.to_u32() == pg_sys::F_PG_TYPEOF {
-                            (*call).args = node::list([cast(argument, jsonb)]);
-                        } else if is_cast && (*call).funcresulttype == pg_sys::JSONOID {
-                            json_casts.push((call, argument));
-                        } else if is_cast {
-                            let context = pg_sys::CoercionContext::COERCION_EXPLICIT;
-                            needs_types |= !pg_sys::can_coerce_type(
-                                1,
-                                &raw const jsonb,
-                                &raw const (*call).funcresulttype,
-                                context,
-                            );
-                        }
-                    }
-                }
                 Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_NullIfExpr => {
                     let operator = found.cast::<pg_sys::OpExpr>();
                     let [left, right] = node::members::<Node>((*operator).args)[..] else { return Step::Into };
                     compared.extend([left, right]);
                     if (*found).type_ == Tag::T_DistinctExpr && pg_sys::exprType(left) != pg_sys::exprType(right) {
                         (*operator).args = node::list([or_null(left), or_null(right)]);
-                    } else if (*operator).opresulttype == pg_sys::BOOLOID {
-                        (*operator).args = node::list([keep_quotes(left, &[right]), keep_quotes(right, &[left])]);
                     }
                 }
                 Tag::T_ScalarArrayOpExpr => {
                     let operator = found.cast::<pg_sys::ScalarArrayOpExpr>();
-                    if let [left, right] = node::members::<Node>((*operator).args)[..]
+                    if let [_, right] = node::members::<Node>((*operator).args)[..]
                         && let Some(array) = node::cast::<pg_sys::ArrayExpr, _>(right, Tag::T_ArrayExpr)
                     {
-                        let elements = node::members::<Node>((*array).elements);
-                        (*operator).args = node::list([keep_quotes(left, &elements), right]);
-                        compared.extend(elements);
+                        compared.extend(node::members::<Node>((*array).elements));
                     }
-                }
-                Tag::T_CoerceViaIO if matches!(pg_sys::exprType(found), pg_sys::JSONOID | pg_sys::JSONBOID) => {
-                    let cast = found.cast::<pg_sys::CoerceViaIO>();
-                    (*cast).arg = keep_quotes((*cast).arg.cast(), &[]).cast();
                 }
                 Tag::T_RowCompareExpr => {
                     let rows = &*found.cast::<pg_sys::RowCompareExpr>();
@@ -263,11 +194,6 @@ pub unsafe fn adapt(statement: *mut pg_sys::Query) {
             }
             Step::Into
         });
-        // Views for pg_duckdb cast a text to json to get the document in it, whereas jsonb gives a JSON string. Only a
-        // cast that jsonb lacks proves that the statement was not written for jsonb.
-        for (call, argument) in json_casts.into_iter().filter(|_| !needs_types) {
-            *call = *node::call(pg_sys::F_TO_JSON, pg_sys::JSONOID, &[cast(argument, pg_sys::JSONBOID)]).cast();
-        }
     }
 }
 
@@ -279,24 +205,6 @@ unsafe fn or_null(operand: *mut Node) -> *mut Node {
         match is_type(ty) && argument_of(operand, "_or_null").is_none() {
             true => node::call(function("_or_null", ty).to_u32(), ty, &[operand]),
             false => operand,
-        }
-    }
-}
-
-/// Lets `r['a']::text = '"word"'` and `r['a']::text::jsonb`, which were written for jsonb, still use the JSON.
-unsafe fn keep_quotes(operand: *mut Node, others: &[*mut Node]) -> *mut Node {
-    // SAFETY: all operands are valid expressions.
-    unsafe {
-        let is_quoted = |other: &*mut Node| constant_text(*other).is_some_and(|text| text.starts_with('"'));
-        let inner =
-            node::cast::<pg_sys::RelabelType, _>(operand, Tag::T_RelabelType).map_or(operand, |it| (*it).arg.cast());
-        match argument_of(inner, "_to_text").or_else(|| argument_of(inner, "_to_varchar")) {
-            Some(value) if others.iter().all(is_quoted) => {
-                let json = cast(cast(value, pg_sys::JSONBOID), pg_sys::TEXTOID);
-                pg_sys::exprSetCollation(json, pg_sys::exprCollation(operand));
-                json
-            }
-            _ => operand,
         }
     }
 }
