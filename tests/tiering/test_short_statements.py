@@ -2,6 +2,7 @@
 
 import os
 
+import lake
 import orders
 import psycopg
 import pyarrow as pa
@@ -9,7 +10,7 @@ import pytest
 from conftest import SCRATCH
 from orders import COLD, NEW, OLD, ROWS, TIERED, time_of
 from probe import Running, fails, waits_for
-from recovery import run_program
+from recovery import run_program, standby_of
 from stack import wait_until
 from warehouse import sql_catalog
 
@@ -294,3 +295,16 @@ def test_bounds_follow_every_commit(shop, own, form):
 def test_bounds_are_hidden(shop):
     with shop.session("public", "pg_read_all_data") as db:
         assert db.execute("SELECT * FROM coldfront.lake_summary").fetchall() == []
+
+
+def test_a_standby_learns_of_the_commits_of_other_programs(private_stack):
+    orders.create(private_stack, "by_rows")
+    with private_stack.connect() as db, standby_of(private_stack) as standby, standby.connect() as reader:
+        table = lake.catalog(private_stack.environment()).load_table(("by_rows", "orders"))
+        row = table.scan(row_filter="id = 2").to_arrow()
+        db.execute("ALTER SYSTEM SET coldfront.drain_ms = 100")
+        db.execute("SELECT pg_reload_conf()")
+        # A refresh that the primary has asked for may find the first row.
+        for key in 70000, 70001:
+            table.append(row.set_column(0, row.field(0), pa.array([key])).drop_columns("token"))
+            wait_until("the standby to find the row", lambda key=key: reader.execute(f"SELECT FROM by_rows.orders WHERE id = {key}").rowcount)

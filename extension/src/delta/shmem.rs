@@ -73,6 +73,8 @@ struct Delta {
     /// In that entry too, the sequence number of an unfulfilled [`request_sweep`], and the time of the last sweep.
     sweep: u64,
     swept_at: i64,
+    /// When [`take_summary_round`] last returned true, or was first called.
+    summarized_at: i64,
     /// The engine has been given metrics of the database's deltas.
     has_metrics: bool,
     failing: DrainFailures,
@@ -399,7 +401,16 @@ pub fn request_summary(relation: pg_sys::Oid) {
     STATE.exclusive().find_or_insert(relation.to_u32()).into_iter().for_each(|delta| delta.needs_summary = true);
 }
 
-/// Returns and clears those requests of this database.
+/// Returns true once in each interval, but not in the first one after a start.
+pub fn take_summary_round(interval: Duration) -> bool {
+    let mut state = STATE.exclusive();
+    let Some(entry) = state.find(0).filter(|entry| now() - entry.summarized_at >= interval.as_micros() as i64) else {
+        return false;
+    };
+    std::mem::replace(&mut entry.summarized_at, now()) != 0
+}
+
+/// Returns and clears the requests of [`request_summary`] in this database.
 pub fn take_summary_requests() -> Vec<pg_sys::Oid> {
     let mut state = STATE.exclusive();
     let here = state.deltas.iter_mut().filter(|delta| delta.database == database());

@@ -17,9 +17,14 @@ use pgrx::{
     pg_sys::{self, panic::CaughtError},
 };
 
-use super::{attempt::try_transaction, maintenance::Rounds, reload_config, start_worker, visit::Visit};
+use super::{
+    attempt::{attempt, try_transaction},
+    maintenance::Rounds,
+    reload_config, start_worker,
+    visit::Visit,
+};
 use crate::{
-    catalog::table::Table,
+    catalog::{embedded, lake_summary, table::Table},
     delta::{self, shmem},
     engine::transaction,
     error::OrRaise,
@@ -45,6 +50,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const OVERDUE_ROUNDS: u32 = 3;
 /// The longest time for which writers may queue behind an overdue drain.
 const OVERDUE_QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
+/// The number of rounds between two refreshes of all summaries.
+const SUMMARY_ROUNDS: u32 = 30;
 /// How often a lingering worker checks for waiters.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -234,8 +241,20 @@ fn drain_all(visit: &Visit) -> Outcome {
     worst
 }
 
-/// Refreshes the summaries that statements have asked for. A failure ends the round, and the statements ask again.
+/// Refreshes the summaries that statements have asked for. A standby cannot ask, so now and then all summaries are refreshed
+/// that other programs could have outdated unnoticed.
 fn refresh_summaries() {
+    let mut deltas = shmem::take_summary_requests();
+    if gucs::drain_every().is_some_and(|round| shmem::take_summary_round(round * SUMMARY_ROUNDS)) {
+        deltas.extend(
+            attempt(|| match lake_summary::is_installed() && !embedded::is_used() {
+                true => Spi::get_one::<Vec<pg_sys::Oid>>(include_str!("../../sql/query/summarized_deltas.sql")),
+                false => Ok(None),
+            })
+            .into_iter()
+            .flatten(),
+        );
+    }
     let refresh = |delta: pg_sys::Oid| {
         try_transaction(|| {
             let table = (catalog::relation_kind(delta) != 0).then(|| delta::heap_part::of_delta(delta)).flatten();
@@ -243,7 +262,7 @@ fn refresh_summaries() {
             Ok(())
         })
     };
-    if let Err(cause) = shmem::take_summary_requests().into_iter().try_for_each(refresh) {
+    for cause in deltas.into_iter().filter_map(|delta: pg_sys::Oid| refresh(delta).err()) {
         pgrx::debug1!("coldfront: could not refresh the summary of a cold tier: {cause}");
     }
 }
