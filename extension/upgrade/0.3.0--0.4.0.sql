@@ -16,7 +16,7 @@ DROP FUNCTION IF EXISTS coldfront._agree_on_grants, coldfront._attempts_void, co
     coldfront._is_behind_news, coldfront._is_left_behind, coldfront._keep_places, coldfront._let_sequences_go,
     coldfront._likeness, coldfront._local_tie, coldfront._lock_out, coldfront._news_of_relation,
     coldfront._query_of_nothing, coldfront._refuse_place;
-DROP FUNCTION IF EXISTS coldfront._cold_option, coldfront._table_version;
+DROP FUNCTION IF EXISTS coldfront._cold_option;
 DROP FUNCTION IF EXISTS coldfront._check_collations, coldfront._create_decoupled, coldfront._create_storage,
     coldfront._definition_statements, coldfront._drop_view, coldfront._make_read_only, coldfront._make_view,
     coldfront._table_statement, coldfront._keep_relation, coldfront._refuse_to_lose_rows, coldfront._repeat_drop,

@@ -22,6 +22,11 @@ CREATE OR REPLACE FUNCTION coldfront._table_versions() RETURNS TABLE (iceberg_ta
      WHERE NOT (SELECT coldfront._lake_is_embedded());
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._table_version(p_ref text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT version FROM coldfront._table_versions() WHERE iceberg_table = p_ref;
+$$;
+
 -- Returns true if automatic maintenance may change a table, which it never may in a copy. An adopted table has the
 -- option "padded", or no token if release 0.1.0 adopted it.
 CREATE OR REPLACE FUNCTION coldfront._is_self_maintained(p_entry coldfront.tiered_views) RETURNS boolean
