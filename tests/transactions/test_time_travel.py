@@ -294,7 +294,8 @@ def test_a_tiered_table_only_lists_its_snapshots(db, schema, archiver):
 def test_states_remain_available_after_they_leave_the_metadata_file(t):
     t.create()
     snapshots, time = [commit(t, INSERT)], t.rows("SELECT now()")[0][0]
-    snapshots += [commit(t, "TRUNCATE t;" * count) for count in (130, 8, 8)]
+    # A REST catalog would get a longer transaction as a single snapshot.
+    snapshots += [commit(t, "TRUNCATE t;" * count) for count in (60, 60, 10, 8, 8)]
     assert t.iceberg().snapshot_by_id(snapshots[0]) is None
     assert states(t) == snapshots
     assert t.rows(f"SELECT * FROM coldfront.as_of(NULL::t, '{time}') ORDER BY id") == ROWS
