@@ -303,7 +303,9 @@ def test_writers_that_queue_behind_its_drain_do_not_starve_the_compactor(own_sta
     reference = db.execute("SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = %s", [t.split(".")[0]]).fetchone()[0]
     with own_stack.connect() as holder, own_stack.connect() as writer, ThreadPoolExecutor() as pool:
         with holder.transaction():
-            holder.execute(f"DELETE FROM {t} WHERE id = -1")
+            # The compactor gets the lock on the rows at once, and then waits for this one in its drain.
+            db.execute(f"DELETE FROM {t} WHERE id = 2")
+            holder.execute("SELECT coldfront._claim_iceberg_lock(%s)", [reference])
             compaction = pool.submit(compactor.compact, t)
             compactor.waits_for_turn(db)
             update = Running(writer, f"UPDATE {t} SET n = 1 WHERE id = 1")
