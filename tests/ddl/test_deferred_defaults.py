@@ -76,11 +76,11 @@ class Twins:
     def compact(self) -> str:
         return Compactor(self.bare, self.bare.dir).compact(f"{self.schema}.t").stderr
 
-    def iceberg(self):
+    def iceberg(self, name: str = "t"):
         """Logs in as a superuser, whom ColdFront cannot foresee."""
         pg = self.bare.pg
         uri = f"postgresql+psycopg://{pg.user}@127.0.0.1:{pg.port}/{pg.dbname}?options=-csearch_path%3Dcoldfront_catalog"
-        return SqlCatalog("ice", uri=uri, warehouse=str(self.bare.warehouse)).load_table((self.schema, "t"))
+        return SqlCatalog("ice", uri=uri, warehouse=str(self.bare.warehouse)).load_table((self.schema, name))
 
     def stored(self, column: str) -> list:
         return self.iceberg().scan().to_arrow().sort_by("id")[column].to_pylist()
@@ -191,6 +191,17 @@ def test_an_unforeseen_client_can_append_but_not_lose_the_default(t: Twins) -> N
     t.iceberg().delete("id = 1")
     t.db.execute("DELETE FROM h WHERE id = 1")
     t.agree()
+
+
+def test_adoption_keeps_the_default_protected(t: Twins) -> None:
+    t.create()
+    t.alter("ADD n int DEFAULT 5")
+    t.db.execute("SELECT coldfront.drop_iceberg_table(%s, 't', false)", [t.schema])
+    (kept,) = t.db.execute("SELECT table_name FROM coldfront_catalog.iceberg_tables WHERE table_namespace = %s", [t.schema]).fetchone()
+    t.db.execute("SELECT coldfront.adopt_iceberg_table(%s, %s, p_writable => true)", [t.schema, kept])
+    with pytest.raises(Exception, match="until its data files have the default of n"):
+        t.iceberg(kept).delete("id = 1")
+    assert t.db.execute(f'SELECT sum(n) FROM "{kept}"').fetchone() == (45,)
 
 
 def test_a_table_that_is_left_to_other_programs(t: Twins) -> None:

@@ -197,6 +197,9 @@ BEGIN
     PERFORM coldfront._unguarded(format(
                 'ALTER FOREIGN TABLE %s OPTIONS (ADD padded ''true'') %s', coldfront._cold_name(v_foreign),
                 string_agg(format(', ALTER %I OPTIONS (ADD nested ''true'')', n), ''))) FROM unnest(v_nested) AS n;
+    PERFORM coldfront._unguarded(coldfront._default_marker(v_foreign, f ->> 'name'))
+       FROM coldfront._describe_lake_table(v_ref) AS d, jsonb_array_elements(d -> 'columns') AS f
+      WHERE d -> 'properties' ? ('coldfront.initial-default.' || (f ->> 'id')) AND f ->> 'name' = ANY (v_names);
     IF p_writable THEN
         PERFORM coldfront._construct_table(v_foreign, 'lake', coldfront._column_list(v_columns, v_checks), '{}');
     ELSE

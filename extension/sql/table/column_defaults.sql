@@ -12,6 +12,13 @@ CREATE OR REPLACE FUNCTION coldfront._has_other_clients() RETURNS boolean
                 OR EXISTS (SELECT FROM pg_auth_members WHERE roleid = 'pg_write_all_data'::regrole)));
 $$;
 
+-- Returns the statement that marks a column with such a default. It spares all other tables a question to the engine.
+CREATE OR REPLACE FUNCTION coldfront._default_marker(p_foreign_table name, p_column name) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD initial_default ''true'')',
+                  coldfront._cold_name(p_foreign_table), p_column);
+$$;
+
 -- Records the default of a new column in the table's metadata. Returns false if the rows have to be updated instead.
 CREATE OR REPLACE FUNCTION coldfront._defer_default(p_table regclass, p_column name, p_value bytea) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -30,9 +37,7 @@ BEGIN
     END IF;
     PERFORM coldfront._set_lake_property(v_entry.iceberg_table, 'coldfront.initial-default.' || (v_field ->> 'id'),
                                          encode(p_value, 'hex'));
-    -- The option spares all other tables the question to the engine.
-    EXECUTE format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD initial_default ''true'')',
-                   coldfront._foreign_table(v_entry.foreign_table), p_column);
+    EXECUTE coldfront._default_marker(v_entry.foreign_table, p_column);
     RETURN true;
 END
 $$;
@@ -75,7 +80,7 @@ BEGIN
             CASE WHEN p_next IS NULL THEN 'read' ELSE 'rewrite rows of' END,
             quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_columns
             USING ERRCODE = '55000',
-                  HINT = format('Wait for automatic maintenance, or run %s.', coldfront._compact_command(p_entry));
+                  HINT = format('Unless automatic maintenance does so, run %s.', coldfront._compact_command(p_entry));
     END IF;
 END
 $$;
