@@ -227,6 +227,27 @@ def test_a_snapshot_from_before_a_batch_is_right_or_fails(bare, admin):
         assert (value(after, recent), value(after, "SELECT count(*) FROM t")) == (151, 400)
 
 
+def test_an_earlier_restore_does_not_settle_the_other_rows(bare, admin):
+    admin.execute(LONGER)
+    wait_until("the last batch", lambda: value(admin, "SELECT settled_by FROM coldfront._restore_rows('t', coldfront._restore_bound('t'))"))
+    with session(bare) as db, session(bare, "none") as old:
+        old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+        admin.execute("DELETE FROM t WHERE id < 250")
+        admin.execute("SELECT coldfront.drain('t')")
+        db.execute("SET lock_timeout = '300ms'")
+        fails(db, UNTIER, "55P03")
+        assert value(old, "SELECT count(*) FROM t") == 400
+
+
+def test_an_invalid_key_fails_untiering_without_effects(admin):
+    admin.execute("CREATE UNIQUE INDEX doubtful ON t (nullif(id, 400)); UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'doubtful'::regclass")
+    admin.execute("UPDATE pg_index SET indisunique = false WHERE indexrelid = 'doubtful'::regclass")
+    admin.execute("ALTER TABLE t DROP CONSTRAINT t_pkey; INSERT INTO t (id, ts) VALUES (1, now())")
+    admin.execute("UPDATE pg_index SET indisunique = true WHERE indexrelid = 'doubtful'::regclass")
+    fails(admin, UNTIER, "23505")
+    assert (cold(admin), value(admin, "SELECT enabled FROM coldfront.partition_config")) == (COLD, True)
+
+
 def test_other_engines_see_the_rows_leave(stack, db, schema, archiver):
     db.execute(TABLE)
     archiver.run(f"{schema}.t")

@@ -181,6 +181,7 @@ BEGIN
         PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(NEW) AS o;
         PERFORM coldfront._check_ids(NEW, false) WHERE NEW.retention_period IS NOT NULL;
         NEW.restores_rows := coldfront._has_rows_to_restore(NEW);
+        PERFORM coldfront._unsettle_restore(coldfront._configured_table(NEW)) WHERE NEW.hot_period <> OLD.hot_period;
         RETURN NEW;
     END IF;
     v_root := coldfront._hot_table(NEW.schema_name, NEW.table_name);

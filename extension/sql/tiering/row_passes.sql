@@ -151,6 +151,8 @@ CREATE OR REPLACE FUNCTION coldfront._holder_of_old_rows(p_horizon bigint) RETUR
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT min(pid) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
        AND backend_type IS DISTINCT FROM 'autovacuum worker' AND coalesce(query, '') !~* '^VACUUM'
+       -- An ordinary role sees neither of those columns.
+       AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
        AND greatest(age(backend_xmin), age(backend_xid)) > age(p_horizon::text::xid8::xid);
 $$;
 

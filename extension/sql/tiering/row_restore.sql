@@ -45,6 +45,14 @@ BEGIN
 END
 $$;
 
+-- A restore has settled only the rows that it was meant for. Older snapshots may still have others in the lake.
+CREATE OR REPLACE FUNCTION coldfront._unsettle_restore(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.row_pass SET settled_by = NULL
+     WHERE iceberg_table IN (SELECT e.iceberg_table
+                               FROM coldfront._row_tiered_parts(p_table) AS t, coldfront._entry_of(t) AS e);
+$$;
+
 -- Locks a table exclusively, and returns true, if all its rows at or above p_from are in the heap. The lake is read
 -- before anyone has to wait. A drain may have added the new version of an updated row since the last batch.
 CREATE OR REPLACE FUNCTION coldfront._lock_if_restored(p_table regclass, p_from text) RETURNS boolean

@@ -71,9 +71,13 @@ DECLARE
 BEGIN
     PERFORM coldfront._require_file_owner(iceberg_table, coldfront._lake_token(iceberg_table))
        FROM coldfront._row_tiered_parts(p_table) AS t, coldfront._entry_of(t);
-    IF NOT FOUND THEN
+    -- A batch would enforce an invalid key only halfway through, whereas the rewrite fails without effects.
+    IF NOT FOUND OR EXISTS (SELECT FROM coldfront._row_tiered_parts(p_table) AS t JOIN pg_index ON indrelid = t
+                             WHERE indisunique AND indisready AND NOT indisvalid
+                               AND indexrelid::regclass::text NOT IN (SELECT coldfront._abandoned_indexes(t))) THEN
         RETURN false;
     END IF;
+    PERFORM coldfront._unsettle_restore(p_table);
     UPDATE coldfront.partition_config SET enabled = false
      WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
     RETURN true;
