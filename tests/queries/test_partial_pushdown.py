@@ -115,7 +115,7 @@ def readings(bare, tmp_path_factory):
 def test_the_newest_rows_come_from_the_lake_only_if_the_hot_tier_lacks_them(db, readings):
     latest = "SELECT sum(v) FROM devices, LATERAL (SELECT v FROM readings WHERE device = id ORDER BY at DESC LIMIT 1) AS latest"
     assert db.execute(latest).fetchone() == (sum(range(26992, 27001)) + 9999,)
-    assert re.search(r"Foreign Scan.* loops=1\)", plan(db, latest))
+    assert re.search(r"Iceberg Table.* loops=1\)", plan(db, latest))
     page = "SELECT v FROM readings JOIN devices ON id = device ORDER BY at DESC LIMIT 2 OFFSET 1"
     assert db.execute(page).fetchall() == [(26999,), (26998,)]
     assert engine_rows(db, page) == 0
