@@ -90,6 +90,10 @@ pub enum Kind {
     Files = 42,
     /// JSON [`Describe`]. Response: `Done`, with JSON [`Description`].
     Describe = 43,
+    /// A [`crate::index::seek::Seek`]. Response: `Done`, with a [`crate::index::seek::Reply`].
+    Seek = 44,
+    /// JSON [`crate::index::requests::Request`]. Response: `Done`, with the JSON result of the request.
+    Index = 45,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -142,6 +146,8 @@ impl TryFrom<u8> for Kind {
             History,
             Files,
             Describe,
+            Seek,
+            Index,
             Ready,
             Kind::Error,
             Schema,

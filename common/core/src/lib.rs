@@ -16,6 +16,7 @@ pub mod files;
 pub mod frame;
 pub mod history;
 pub mod ident;
+pub mod index;
 pub mod jsonpath;
 pub mod key_filter;
 pub mod lake_names;

@@ -1,0 +1,58 @@
+//! The requests that build, describe and remove indexes.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Definition, Target};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Returns a [`Coverage`].
+    Cover { target: Target, build: Build },
+    /// Adds a run of computed keys for these data files, and returns a [`Coverage`]. The complete input has a file name, a
+    /// position and a binary key for each row that the index includes, in any order. A NULL key could not be computed, so
+    /// the file then counts as covered only in states without that row.
+    Add { target: Target, files: Vec<String>, input: u64 },
+    /// Removes the other indexes of the target's table, and with the last one its row copies. The target's own
+    /// definition is ignored.
+    Retain { target: Target, kept: Vec<Definition> },
+    /// Compares the runs with their data files, removes those that differ, and returns their number. Only the checksums
+    /// of computed runs can be verified.
+    Verify { target: Target },
+}
+
+/// What the engine does about the files that an index of stored keys lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Build {
+    /// It does nothing, and the request does not count as a use.
+    No,
+    /// It indexes small files at once, and large ones in the background.
+    Start,
+    Wait,
+    /// It also copies the rows, as far as they fit.
+    WaitAndCopy,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Coverage {
+    /// The rows of the state's data files, including deleted ones.
+    pub rows: u64,
+    pub copied_rows: u64,
+    /// The data files that no run serves, with their numbers of rows.
+    pub uncovered: Vec<(String, u64)>,
+    pub is_building: bool,
+    /// Why the uncovered files will not be indexed.
+    pub obstacle: Option<String>,
+    pub bytes: u64,
+    /// In seconds since 1970.
+    pub last_used: Option<u64>,
+    /// Since the engine started.
+    pub evictions: u64,
+    pub damaged_files: u64,
+    /// The usual time of a read from the table's store.
+    pub store_latency_us: u64,
+    /// No key whose first value is not NULL lies outside of this range, as in [`super::seek::Range`]. It comes from the
+    /// manifests, so it needs no run.
+    pub bounds: Option<(Vec<u8>, Vec<u8>)>,
+    /// Set for a unique index that covers all files. A key is absent if none of the filters may contain it.
+    pub filters: Option<Vec<super::filter::Filter>>,
+}
