@@ -9,6 +9,7 @@ pub mod engine_value;
 pub mod nested;
 pub mod read;
 pub mod row;
+pub mod seek_rows;
 pub mod storable;
 pub mod target;
 pub mod text_rows;

@@ -42,6 +42,11 @@ impl Column {
         }
     }
 
+    /// Returns a value, or `None` for NULL.
+    pub fn get(&self, row: usize) -> Option<Datum> {
+        (!self.nulls.get(row).copied().unwrap_or(false)).then(|| self.datums[row])
+    }
+
     pub fn push(&mut self, datum: Datum) {
         self.datums.push(datum);
         self.nulls.push(false);

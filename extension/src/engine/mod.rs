@@ -4,6 +4,7 @@ pub mod client;
 pub mod file_job;
 pub mod heap_catalog;
 pub mod history;
+pub mod indexes;
 pub mod query;
 pub mod row_batches;
 pub mod row_set;

@@ -78,7 +78,7 @@ pub fn refresh_heads() {
 
 /// Whether the engine must discard its cached table metadata before the next request. A mesh has other writers, whatever
 /// `coldfront.topology` says.
-fn take_refresh() -> bool {
+pub(super) fn take_refresh() -> bool {
     // SAFETY: the name is a C string, and the system cache lookup runs in a transaction.
     let is_in_mesh = || unsafe { pgrx::pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) }.to_u32() != 0;
     NEEDS_REFRESH.take() || (gucs::is_single_node() && is_in_mesh())

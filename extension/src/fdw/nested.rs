@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 
 use super::scan::join_keys::SharedKeys;
-use crate::{delta::bulk::View, engine::row_set::RowSet};
+use crate::{delta::bulk::View, engine::row_set::RowSet, scan::shared};
 
 /// A scan with these settings leaves out the heap part.
 #[derive(Clone, Default)]
@@ -18,6 +18,8 @@ pub struct Nested {
     /// The rows that the statement has deleted already.
     pub excluded: RowSet,
     pub join_keys: Option<SharedKeys>,
+    /// The scans whose version of the table this one reads.
+    pub group: Option<usize>,
 }
 
 thread_local! {
@@ -33,9 +35,13 @@ impl Nested {
                 NEXT.take();
             }
         }
+        let group = self.group;
         NEXT.set(Some(self));
         let _reset = Reset;
-        start()
+        match group {
+            Some(group) => shared::nest(group, start),
+            None => start(),
+        }
     }
 
     pub(super) fn take() -> Option<Self> {

@@ -3,6 +3,7 @@
 //! Settings that redirect I/O are superuser-only. Credentials never live in a setting.
 
 mod checks;
+pub mod indexes;
 pub mod limits;
 pub mod maintenance;
 pub mod tables;
@@ -223,6 +224,7 @@ pub fn init() {
     limits::init();
     maintenance::init();
     tables::init();
+    indexes::init();
     vectors::init();
     watermarks::init();
     let checked = |name: &'static CStr,

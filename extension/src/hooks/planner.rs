@@ -14,7 +14,7 @@ use crate::{
     },
     table::{
         self,
-        paths::{ShortPlan, sizes, union_recheck},
+        paths::{ShortPlan, sizes, statistics, union_recheck},
         reads::Tiers,
     },
     tier::route,
@@ -69,8 +69,9 @@ unsafe extern "C-unwind" fn plan(
         }
         // 1. Apply OVERRIDING USER VALUE to the identity columns of views.
         identity::override_user_values(query);
-        // 2. Unless the statement is short, replace tiered tables with their tiers, and push work into those.
-        let short = if tiers == Tiers::WorthAPlan { plan_if_short(query, text, options, params) } else { None };
+        // 2. Unless the statement is short, replace its tables with their parts, and push work into the tiers.
+        let (short, is_transient) =
+            if tiers == Tiers::WorthAPlan { plan_if_short(query, text, options, params) } else { (None, false) };
         if tiers != Tiers::Replaced && short.is_none() {
             table::reads::expand(query, options, params, false);
         }
@@ -96,18 +97,20 @@ unsafe extern "C-unwind" fn plan(
             planner::call_next(query, text, options, params)
         };
         (*(*planned).planTree).total_cost += penalty;
+        (*planned).transientPlan |= is_transient;
         inlined.add_dependencies(planned);
         time_travel::end(level);
         planned
     }
 }
 
+/// Also returns whether the verdict may change soon, as it does when an index has been built.
 unsafe fn plan_if_short(
     query: *mut pg_sys::Query,
     text: *const std::ffi::c_char,
     options: i32,
     params: pg_sys::ParamListInfo,
-) -> Option<*mut pg_sys::PlannedStmt> {
+) -> (Option<*mut pg_sys::PlannedStmt>, bool) {
     #[pgrx::pg_guard]
     unsafe extern "C-unwind" fn copy(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
         // SAFETY: the query is valid.
@@ -115,7 +118,10 @@ unsafe fn plan_if_short(
     }
     let short = ShortPlan::expect();
     // SAFETY: the planner gets a copy, and no value here has a destructor that a long jump could skip.
-    unsafe { Some(planner::call_next(copy(query), text, options, params)).filter(|planned| short.is_met_by(*planned)) }
+    unsafe {
+        let planned = planner::call_next(copy(query), text, options, params);
+        (short.is_met_by(planned).then_some(planned), (*planned).transientPlan)
+    }
 }
 
 fn is_table(entry: &pg_sys::RangeTblEntry) -> bool {
@@ -192,21 +198,20 @@ unsafe extern "C-unwind" fn relation_info(
     }
 }
 
-/// Lets the planner know the selective columns of a cold partition.
+/// Gives the planner the statistics of cold rows.
 unsafe extern "C-unwind" fn statistics(
     root: *mut pg_sys::PlannerInfo,
     entry: *mut pg_sys::RangeTblEntry,
     attribute: i16,
     found: *mut pg_sys::VariableStatData,
 ) -> bool {
-    // SAFETY: PostgreSQL passes valid arguments to the hook. The relation is null, or may be a subquery above the entry.
+    // SAFETY: PostgreSQL passes valid arguments to the hook.
     unsafe {
-        let is_partition =
-            |rel: &pg_sys::RelOptInfo| !rel.parent.is_null() && rel.rtekind == pg_sys::RTEKind::RTE_RELATION;
-        if real_tables::may_be_open() && attribute > 0 && (*found).rel.as_ref().is_some_and(is_partition) {
-            (*found).isunique |= sizes::is_nearly_unique(root, (*found).rel, attribute);
-        }
         PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
+            || (real_tables::may_be_open()
+                && attribute > 0
+                && is_table(&*entry)
+                && statistics::supply(root, (*entry).relid, attribute, found))
     }
 }
 

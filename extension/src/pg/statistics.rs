@@ -14,6 +14,7 @@ pub enum Counter {
     Deleted,
     Scans,
     RowsScanned,
+    RowsFetched,
 }
 
 /// Returns `None` if `track_counts` is off.
@@ -34,6 +35,7 @@ fn total(counts: &mut PgStat_TableCounts, counter: Counter) -> &mut i64 {
         Counter::Deleted => &mut counts.tuples_deleted,
         Counter::Scans => &mut counts.numscans,
         Counter::RowsScanned => &mut counts.tuples_returned,
+        Counter::RowsFetched => &mut counts.tuples_fetched,
     }
 }
 

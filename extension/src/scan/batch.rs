@@ -34,8 +34,7 @@ impl Batch {
 
     /// Returns a value, or `None` for NULL.
     pub fn value(&self, column: usize, row: usize) -> Option<Datum> {
-        let (_, column) = &self.columns[column];
-        (!column.nulls.get(row).copied().unwrap_or(false)).then(|| column.datums[row])
+        self.columns[column].1.get(row)
     }
 
     /// Returns the ID of a row, if the plan requested row IDs.

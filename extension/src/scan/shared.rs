@@ -63,8 +63,24 @@ pub fn leave(estate: usize) {
     }
 }
 
+/// Keeps the state of a group of scans alive, for a node that has no stream of its own.
+pub struct Member(pub usize);
+
+impl Member {
+    pub fn of(group: usize) -> Self {
+        join(group);
+        Self(group)
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        leave(self.0);
+    }
+}
+
 /// Starts an executor whose scans read the same table states as those of `estate`.
-pub fn nest(estate: usize, start: impl FnOnce()) {
+pub fn nest<T>(estate: usize, start: impl FnOnce() -> T) -> T {
     struct Restore(Option<Handle>);
     impl Drop for Restore {
         fn drop(&mut self) {
@@ -72,7 +88,7 @@ pub fn nest(estate: usize, start: impl FnOnce()) {
         }
     }
     let _restore = Restore(INHERITED.replace(handle(estate)));
-    start();
+    start()
 }
 
 /// The number of the read scope that the executor's scans use now.

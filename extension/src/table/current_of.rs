@@ -17,9 +17,9 @@ use pgrx::{
 
 use super::{
     cold_scan::{ColdScan, Request},
-    ctids, cursor_places,
+    comparisons, ctids, cursor_places,
     lake::Lake,
-    lookups, old_rows, tid,
+    old_rows, tid,
 };
 use crate::{
     catalog::{real_tables, table::Table},
@@ -284,7 +284,7 @@ unsafe fn conditions(cursor: *mut pg_sys::QueryDesc, lake: &Lake) -> Vec<*mut pg
             })
         };
         let is_safe = |condition: &*mut pg_sys::Node| {
-            lookups::is_repeatable(*condition, (*plan.cast::<pg_sys::Scan>()).scanrelid)
+            comparisons::is_repeatable(*condition, (*plan.cast::<pg_sys::Scan>()).scanrelid)
                 && !expressions::comes_from_nodes(*condition)
                 && !pg_sys::contain_leaked_vars(*condition)
         };

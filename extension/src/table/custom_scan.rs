@@ -3,13 +3,16 @@
 //! order. The node itself evaluates all conditions; those that it passes to the engine only save work.
 
 mod cold_rows;
+mod explain;
 mod heap_rows;
 mod heap_sort;
+mod index_rows;
 mod key_batches;
 mod locking;
 mod merge;
 mod outer_rows;
 mod plan;
+mod requests;
 
 use std::{cell::Cell, ffi::CStr};
 
@@ -26,19 +29,14 @@ use crate::{
     error::OrRaise,
     fdw::{self, JoinSide},
     pg::{catalog, executor::ExecScan, node, xact},
-    scan::{
-        explain::Explain,
-        plan::{pack, unpack},
-        verification,
-    },
+    scan::{explain::Explain, verification},
     txn::row_sender::ModifyKind,
 };
 use cold_rows::ColdRows;
 use heap_rows::HeapRows;
 use heap_sort::HeapSort;
-use key_batches::KeyBatches;
 use merge::{Merge, Next};
-pub use plan::Plan;
+pub use plan::{Plan, SeekPlan};
 
 pub const NAME: &CStr = verification::TABLE_SCAN;
 
@@ -100,7 +98,7 @@ pub unsafe fn node(
         let scan: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
         ((*scan).scan.scanrelid, (*scan).scan.plan.targetlist, (*scan).scan.plan.qual) = (relid, targets, quals);
         ((*scan).methods, (*scan).flags) = (methods(), pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
-        ((*scan).custom_private, (*scan).custom_exprs) = (pack(private), expressions);
+        ((*scan).custom_private, (*scan).custom_exprs) = (private.pack(), expressions);
         scan.cast()
     }
 }
@@ -126,7 +124,7 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
     // SAFETY: the executor has opened the table.
     unsafe {
         let planned = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
-        let plan: Plan = unpack((*planned).custom_private);
+        let plan = Plan::unpack((*planned).custom_private);
         let (key_values, conditions) = plan.expressions(&(*node).ss);
         let child =
             node::members((*planned).custom_plans).first().map(|child| pg_sys::ExecInitNode(*child, estate, flags));
@@ -175,13 +173,10 @@ pub unsafe extern "C-unwind" fn connect(plan: *mut pg_sys::PlanState, join: *mut
             }
             Some(_) => {}
         }
-        let Some(State { cold, plan: planned, .. }) = of_node(plan).filter(|_| !join.is_null()) else {
+        let Some(State { cold, .. }) = of_node(plan).filter(|_| !join.is_null()) else {
             return pg_sys::planstate_tree_walker_impl(plan, Some(connect), join);
         };
-        // The innermost loop comes last, and changes its keys most often.
-        let relid = (*(*plan).plan.cast::<pg_sys::Scan>()).scanrelid;
-        let is_safe = |_: &KeyBatches| !planned.may_stop_early || outer_rows::has_no_side_effects(join.cast());
-        cold.batches = KeyBatches::new(join.cast(), relid, &cold.conditions).filter(is_safe).or(cold.batches.take());
+        cold.loops.push(join.cast());
         false
     }
 }
@@ -330,7 +325,7 @@ unsafe extern "C-unwind" fn rescan(node: *mut CustomScanState) {
 unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
     // SAFETY: `begin` has initialized the node.
     unsafe {
-        state(node).cold.rewind();
+        state(node).cold.end();
         old_rows::set_current(node as usize, None);
         state(node).merge.rewind();
         state(node).heap.end();
@@ -340,7 +335,7 @@ unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
 #[pg_guard]
 unsafe extern "C-unwind" fn explain(
     node: *mut CustomScanState,
-    _ancestors: *mut pg_sys::List,
+    ancestors: *mut pg_sys::List,
     es: *mut pg_sys::ExplainState,
 ) {
     // SAFETY: EXPLAIN passes its state and an initialized node.
@@ -352,7 +347,7 @@ unsafe extern "C-unwind" fn explain(
         if state.plan.has_only_hot_rows {
             return out.text(c"Tier", "hot");
         }
-        state.cold.explain((&(*node).ss, &state.plan), es);
+        explain::cold_rows((&(*node).ss, &state.plan), &state.cold, ancestors, es);
         if (*es).analyze {
             out.number(c"Engine Rows", state.cold.count);
         }

@@ -10,6 +10,7 @@
 mod cold_bounds;
 mod cold_row;
 mod cold_scan;
+mod comparisons;
 pub mod create_as;
 pub mod ctid_calls;
 pub mod ctids;
@@ -21,6 +22,7 @@ mod fetches;
 mod hot_paths;
 mod index_key;
 mod index_routine;
+pub mod indexes;
 mod inserts;
 mod key_summary;
 mod keys;

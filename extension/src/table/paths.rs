@@ -2,51 +2,24 @@
 
 mod blocks;
 mod costs;
+pub mod seeks;
+mod short_plan;
 pub mod sizes;
+pub mod statistics;
 pub mod union_recheck;
-
-use std::cell::Cell;
 
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
 };
 
-use super::{custom_scan, hot_paths, lake::Lake, lookups, sort_keys::SortKey, xmin};
-use crate::{catalog::real_tables, deparse::table_rows, fdw::QUERY_COST, pg::node};
+use super::{comparisons, custom_scan, hot_paths, lake::Lake, lookups, sort_keys::SortKey, xmin};
+use crate::{catalog::real_tables, deparse::table_rows, pg::node};
 use costs::{Costs, FEW_ROWS, Need, PAGE_ROWS_MAX, Verdict};
-
-/// Pushdown and parallel scans cannot make a plan of this cost much faster.
-const SHORT_PLAN_COST: f64 = 5.0 * QUERY_COST;
+pub use short_plan::ShortPlan;
 
 /// The cost of sorting a row of the heap part below a LIMIT.
 const SORT_COST: f64 = 0.03;
-
-thread_local! {
-    /// The numbers of scans that have been planned, of those that return a page of one table, and of those that are
-    /// expected to need a scan of the lake.
-    static PLANNED: Cell<[u64; 3]> = const { Cell::new([0; 3]) };
-}
-
-/// Tells whether a plan is short, and needs at most a few rows of the lake.
-#[derive(Clone, Copy)]
-pub struct ShortPlan([u64; 3]);
-
-impl ShortPlan {
-    /// Call this before the statement is planned.
-    pub fn expect() -> Self {
-        Self(PLANNED.get())
-    }
-
-    /// # Safety
-    /// The plan is valid.
-    pub unsafe fn is_met_by(self, planned: *mut pg_sys::PlannedStmt) -> bool {
-        let [all, pages, lake_scans] = std::array::from_fn(|at| PLANNED.get()[at] - self.0[at]);
-        // SAFETY: the plan is valid.
-        let (cost, is_parallel) = unsafe { ((*(*planned).planTree).total_cost, (*planned).parallelModeNeeded) };
-        lake_scans == 0 && !is_parallel && (cost < SHORT_PLAN_COST || (pages > 0 && pages == all))
-    }
-}
 
 /// Runs `f` if a relation is a real table. The planner has locked it.
 unsafe fn with_real_table(relation: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation)) {
@@ -94,8 +67,10 @@ pub unsafe extern "C-unwind" fn replace(
             if let Some(lake) = lake.as_ref().filter(|_| costs.verdict == Verdict::Excluded) {
                 sizes::remove_cold_rows(&mut *rel, lake, &paths);
             }
-            let is_hot_tier = lake.is_some_and(|lake| lake.keeps_hot_rows);
-            paths.into_iter().for_each(|own| add_paths((rel, table), (&costs, &conditions), own, is_hot_tier));
+            let wanted = if costs.stops_early() { costs.useful_order((*root).query_pathkeys) } else { Vec::new() };
+            paths
+                .into_iter()
+                .for_each(|own| add_paths((root, rel), (table, lake.as_deref()), (&costs, &conditions, &wanted), own));
         });
     }
 }
@@ -111,7 +86,7 @@ unsafe fn repeatable(
             !(**info).pseudoconstant && pg_sys::restriction_is_securely_promotable(*info, rel)
         };
         let clauses = conditions.into_iter().filter(is_safe).map(|info| (*info).clause.cast());
-        clauses.filter(|clause| lookups::is_repeatable(*clause, (*rel).relid)).collect()
+        clauses.filter(|clause| comparisons::is_repeatable(*clause, (*rel).relid)).collect()
     }
 }
 
@@ -143,10 +118,10 @@ unsafe fn add_hot_path(rel: *mut RelOptInfo, own: *mut pg_sys::Path) {
 
 /// Adds the scans that read the heap part as one of PostgreSQL's paths does: without order, and in the order of the query.
 unsafe fn add_paths(
-    (rel, table): (*mut RelOptInfo, pg_sys::Relation),
-    (costs, restrictions): (&Costs, &[*mut pg_sys::Node]),
+    (root, rel): (*mut PlannerInfo, *mut RelOptInfo),
+    (table, lake): (pg_sys::Relation, Option<&Lake>),
+    (costs, restrictions, wanted): (&Costs, &[*mut pg_sys::Node], &[SortKey]),
     own: *mut pg_sys::Path,
-    is_hot_tier: bool,
 ) {
     // SAFETY: `own` is a path of `rel` that is not in its list, and the other paths are new.
     unsafe {
@@ -158,9 +133,20 @@ unsafe fn add_paths(
         let add = |order: &[SortKey], sorts: bool| {
             let custom = new_path(rel, (*own).param_info);
             let path = &mut (*custom).path;
-            let cold = costs.of_scan((&conditions, &joins), path.rows, is_lookup, order.first());
+            let (rows, is_joined) = (path.rows, !joins.is_empty());
+            let mut cold = costs.of_scan((&conditions, &joins), rows, is_lookup, order);
+            // No index may tempt the planner away from a page that does without the lake.
+            if let Some(lake) = lake
+                && (cold.need == Need::Scan || (is_joined && !is_lookup && lake.upper_bound.is_none()))
+                && (is_joined || !costs.begins_with_hot_rows(wanted))
+                && let Some((_, by_index)) =
+                    (seeks::Scan { root, rel, lake, conditions: &conditions, order, rows, is_joined }).choose()
+                && by_index.need != Need::Scan
+            {
+                cold = by_index;
+            }
             // PostgreSQL has charged for the cold rows too. Any other heap part is small, so its cost only breaks ties.
-            let weight = if is_hot_tier { 1.0 } else { 0.001 };
+            let weight = if lake.is_some_and(|lake| lake.keeps_hot_rows) { 1.0 } else { 0.001 };
             let total = (*own).total_cost + if sorts { path.rows * SORT_COST } else { 0.0 };
             path.startup_cost = cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost };
             path.total_cost = cold.startup_cost + cold.run_cost + weight * total;
@@ -175,11 +161,8 @@ unsafe fn add_paths(
         if !presorted.is_empty() && (is_page || costs.verdict == Verdict::Excluded) {
             add(&presorted, false);
         }
-        if is_page && costs.verdict != Verdict::Excluded {
-            let wanted = costs.useful_order(costs.root.query_pathkeys);
-            if wanted.len() > presorted.len() {
-                add(&wanted, true);
-            }
+        if is_page && costs.verdict != Verdict::Excluded && wanted.len() > presorted.len() {
+            add(wanted, true);
         }
     }
 }
@@ -204,11 +187,12 @@ unsafe extern "C-unwind" fn plan(
     unsafe {
         let (relid, quals) = ((*rel).relid, pg_sys::extract_actual_clauses(clauses, false));
         let conditions = repeatable(rel, node::members(clauses));
-        let (entry, mut lookup) = (&**(*root).simple_rte_array.add(relid as usize), None);
+        let (entry, mut lookup, mut lake) = (&**(*root).simple_rte_array.add(relid as usize), None, None);
         let child = node::members(children).first().map(|child| hot_paths::child_plan(*child, relid));
-        if child.is_none() {
-            with_real_table(entry.relid, |table| lookup = lookups::find(table, relid, &conditions));
-        }
+        with_real_table(entry.relid, |table| {
+            lookup = child.is_none().then(|| lookups::find(table, relid, &conditions)).flatten();
+            lake = Lake::of(table).ok().flatten().filter(|_| !table_rows::has_only_hot_rows(entry));
+        });
         // A physical target list names all columns, but nothing reads the others.
         let mut used = std::ptr::null_mut();
         pg_sys::pull_varattnos((*(*rel).reltarget).exprs.cast(), relid, &raw mut used);
@@ -231,9 +215,18 @@ unsafe extern "C-unwind" fn plan(
         let order: Vec<_> = keys.map(|key| SortKey::of(&*key, relid).expect("the path has only such keys")).collect();
         let private = node::integers((*path).custom_private);
         let needs = |need: Need| private.first() == Some(&(need as i32));
-        let is_page = needs(Need::LaterRows) && pg_sys::bms_num_members((*root).all_baserels) == 1;
-        let [all, pages, lake_scans] = PLANNED.get();
-        PLANNED.set([all + 1, pages + u64::from(is_page), lake_scans + u64::from(needs(Need::Scan))]);
+        let (rows, is_joined) = ((*path).path.rows, !(*path).path.param_info.is_null());
+        let seek = lake.as_deref().and_then(|lake| match &lookup {
+            Some(lookup) => seeks::of_lookup(lake, lookup.index),
+            None if needs(Need::Nothing) => None,
+            None => Some(
+                seeks::Scan { root, rel, lake, conditions: &conditions, order: &order, rows, is_joined }.choose()?.0,
+            ),
+        });
+        let is_alone = pg_sys::bms_num_members((*root).all_baserels) == 1;
+        let is_page = needs(Need::LaterRows) && is_alone;
+        let scans_lake = needs(Need::Scan) || (seek.is_none() && lake.is_some_and(|lake| lake.upper_bound.is_none()));
+        ShortPlan::count((*rel).tuples, is_page || (needs(Need::IndexPage) && is_alone), scans_lake, seek.is_some());
         let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);
         let plan = custom_scan::Plan {
             attributes: (1..=(*rel).max_attr)
@@ -248,7 +241,8 @@ unsafe extern "C-unwind" fn plan(
                 .first()
                 .map_or(0, |_| (2.0 * (*root).limit_tuples).clamp(FEW_ROWS, 2.0 * PAGE_ROWS_MAX) as i64),
             sorts_heap_part: private.get(1) == Some(&1),
-            is_joined: !(*path).path.param_info.is_null(),
+            is_joined,
+            seek,
             is_only_a_page: is_page && (*root).query_level == 1 && (*(*root).glob).subplans.is_null(),
             may_stop_early: std::iter::successors(root.as_ref(), |level| level.parent_root.as_ref())
                 .any(|level| level.tuple_fraction > 0.0),

@@ -3,18 +3,20 @@
 //! ([`tier_expansion`]).
 //!
 //! A short statement gains nothing from that, and would lose the indexes, the order and the independence of the hot tier. If its
-//! only cold rows are those of tiered tables, it is first planned as it is. [`super::paths::ShortPlan`] judges that plan.
+//! only cold rows are those of tiered tables, or if an index may fit, it is first planned as it is.
+//! [`super::paths::ShortPlan`] judges that plan.
 
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::{lake::Lake, lookups, restore, tier_expansion};
+use super::{comparisons, lake::Lake, lookups, paths::seeks, restore, tier_expansion};
 use crate::{
     catalog::{real_tables, table_changes},
     deparse::{table_rows, whole_rows},
     error::OrRaise,
+    gucs,
     pg::{
         node::{self, Step},
         privilege,
@@ -48,7 +50,7 @@ pub unsafe fn may_have_partitioned_table(query: *mut pg_sys::Query) -> bool {
     }
 }
 
-/// With `keeps_tiers`, tiered tables are not replaced. The result tells whether any is left.
+/// With `keeps_tiers`, the tables that a short plan could read are not replaced. The result tells whether any is left.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn expand(
     statement: *mut pg_sys::Query,
@@ -58,6 +60,8 @@ pub unsafe extern "C-unwind" fn expand(
 ) -> Tiers {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
     let (mut has_kept, mut has_foreign_table) = (false, false);
+    let keeps_decoupled = keeps_tiers && !is_cursor && gucs::indexes::serve_scans();
+    let (mut has_decoupled, mut has_index) = (false, false);
     let mut union = |tiered: &Tiered| {
         has_kept |= keeps_tiers;
         (!keeps_tiers).then(|| tier_expansion::union(tiered))
@@ -94,6 +98,11 @@ pub unsafe extern "C-unwind" fn expand(
                             }
                             union(&tiered)
                         }),
+                        Some(lake) if keeps_decoupled => {
+                            (has_decoupled, has_index) =
+                                (true, has_index || seeks::may_fit(&lake, &*statement, &*query, index));
+                            None
+                        }
                         lake => lake
                             .inspect(|_| has_foreign_table = true)
                             .filter(|lake| {
@@ -121,8 +130,8 @@ pub unsafe extern "C-unwind" fn expand(
             Step::Into
         });
     }
-    match has_kept {
-        true if is_cursor || has_foreign_table => Tiers::Left,
+    match has_kept || has_decoupled {
+        true if is_cursor || has_foreign_table || (has_decoupled && !has_index) => Tiers::Left,
         true => Tiers::WorthAPlan,
         false => Tiers::Replaced,
     }
@@ -177,7 +186,7 @@ unsafe fn is_lookup(query: *mut pg_sys::Query, index: i32, table: pg_sys::Relati
     unsafe {
         let (tree, index) = (&*(*query).jointree, index as pg_sys::Index);
         let mut conditions = node::members::<pg_sys::Node>(pg_sys::make_ands_implicit(tree.quals.cast()));
-        conditions.retain(|condition| lookups::is_repeatable(*condition, index));
+        conditions.retain(|condition| comparisons::is_repeatable(*condition, index));
         matches!(node::members::<pg_sys::Node>(tree.fromlist)[..], [only] if (*only).type_ == Tag::T_RangeTblRef)
             && lookups::find(table, index, &conditions).is_some()
     }

@@ -91,14 +91,32 @@ impl Comparator {
     /// # Safety
     /// Both slots have rows of the table.
     pub unsafe fn is_before(&mut self, one: *mut pg_sys::TupleTableSlot, other: *mut pg_sys::TupleTableSlot) -> bool {
-        // SAFETY: each comparator was prepared for its attribute.
-        let compare = |support: &mut pg_sys::SortSupportData| unsafe {
-            let [(left, is_left_null), (right, is_right_null)] = [one, other].map(|row| {
+        // SAFETY: the rows have each attribute.
+        unsafe {
+            let value = |row, attribute: i16| {
                 let mut is_null = false;
-                (pg_sys::slot_getattr(row, support.ssup_attno.into(), &raw mut is_null), is_null)
-            });
-            pg_sys::ApplySortComparator(left, is_left_null, right, is_right_null, support)
+                Some(pg_sys::slot_getattr(row, attribute.into(), &raw mut is_null)).filter(|_| !is_null)
+            };
+            self.compare(|attribute| [one, other].map(|row| value(row, attribute))).is_lt()
+        }
+    }
+
+    /// # Safety
+    /// `values` returns the values of an attribute in two rows of the table.
+    pub unsafe fn compare(&mut self, values: impl Fn(i16) -> [Option<pg_sys::Datum>; 2]) -> std::cmp::Ordering {
+        let compare = |support: &mut pg_sys::SortSupportData| {
+            let ([left, right], null) = (values(support.ssup_attno), pg_sys::Datum::null());
+            // SAFETY: each comparator was prepared for its attribute.
+            unsafe {
+                pg_sys::ApplySortComparator(
+                    left.unwrap_or(null),
+                    left.is_none(),
+                    right.unwrap_or(null),
+                    right.is_none(),
+                    support,
+                )
+            }
         };
-        self.0.iter_mut().map(compare).find(|order| *order != 0).is_some_and(|order| order < 0)
+        self.0.iter_mut().map(compare).find(|order| *order != 0).unwrap_or(0).cmp(&0)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Calls block but can be interrupted. No threads are started.
 
+mod binary;
 mod socket;
 
 use std::time::{Duration, Instant};

@@ -1,37 +1,53 @@
 //! Reads the cold rows for the scan, unless their [bounds](ColdBounds) show that none can match.
 
-use std::{ptr::null_mut, rc::Rc};
+use std::{ptr::null_mut, rc::Rc, time::Instant};
 
 use pgrx::{
     PgMemoryContexts,
-    pg_sys::{self, NodeTag as Tag, ScanState, TupleTableSlot},
+    pg_sys::{self, ScanState, TupleTableSlot},
 };
 
 use super::{
     heap_rows::HeapRows,
+    index_rows::{IndexRows, Step},
     key_batches::{KeyBatches, Row},
+    outer_rows,
     plan::Plan,
+    requests::{self, locks_found_row, with_request},
 };
 use crate::{
+    catalog::embedded,
+    engine::row_set::RowSet,
     error::{OrRaise, Result},
     fdw::Nested,
-    pg::{expressions, memory::in_temporary_context, node, xact},
+    pg::{
+        expressions,
+        statistics::{self, Counter},
+        xact,
+    },
+    scan::shared::Member,
     table::{
         cold_bounds::ColdBounds,
         cold_row,
         cold_scan::{ColdScan, Order, Request},
+        comparisons,
+        indexes::reader::Counts,
         lake::Lake,
         old_rows, serializable, whole_files,
     },
     txn::joint,
 };
 
+/// More rows than this are not compared between two states of the table.
+const COMPARED_ROWS_MAX: usize = 100_000;
+
 #[derive(Default)]
 enum Phase {
     #[default]
     Start,
-    /// A query, and the lookup under which its row may be remembered for later ones.
-    Scan(Box<ColdScan>, Option<Vec<u8>>),
+    Index,
+    /// A query, and the rows that the index has returned before it.
+    Scan(Box<ColdScan>, RowSet),
     Remembered(pg_sys::Oid, u64),
     Batched(std::vec::IntoIter<Row>),
     Done,
@@ -73,7 +89,14 @@ pub struct ColdRows {
     /// The conditions for the engine.
     pub conditions: Vec<*mut pg_sys::Node>,
     pub nested: Nested,
-    pub batches: Option<KeyBatches>,
+    /// The nested loops above the scan, until one of them has been chosen for `batches`.
+    pub loops: Vec<*mut pg_sys::NestLoopState>,
+    batches: Option<KeyBatches>,
+    index: Option<Box<IndexRows>>,
+    group: Option<Member>,
+    /// The lookup under which the row may be remembered for later ones.
+    key: Option<Vec<u8>>,
+    pub has_run_query: bool,
     /// The statement has not taken the lock that changing cold rows requires, because it has found none so far.
     pub lacks_lock: bool,
     /// No cold row satisfies the conditions, whose parameters cannot change.
@@ -85,53 +108,11 @@ pub struct ColdRows {
     pub deletes_all: Option<bool>,
     /// The number of rows that the engine has returned, for EXPLAIN.
     pub count: u64,
-    /// Another writer has had the lock since the statement started. Row locks return the latest versions anyway, and no row
-    /// of a cold partition can have come from its heap part.
-    reads_latest: bool,
+    /// The registered snapshot to read with if another writer has had the lock since the statement started. Row locks return
+    /// the latest versions anyway, and no row of a cold partition can have come from its heap part.
+    latest: Option<pg_sys::Snapshot>,
     gate: Option<Gate>,
     phase: Phase,
-}
-
-/// Calls `f` with the description of a scan. The conditions get the current values of their parameters if `has_values`.
-unsafe fn with_request<T>(
-    (node, plan): (&ScanState, &Plan),
-    (conditions, has_values): (&[*mut pg_sys::Node], bool),
-    f: impl FnOnce(Request) -> T,
-) -> T {
-    // SAFETY: only copies are changed. The planner copies the values, because they are marked as constant.
-    in_temporary_context(|| unsafe {
-        let (copies, mut values) = (node::copy(node::list(conditions.iter().copied())), Vec::new());
-        node::walk(copies.cast(), &mut |found, _| {
-            if let Some(parameter) = node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
-                values.push(node::copy(parameter));
-                ((*parameter).paramkind, (*parameter).paramid) = (pg_sys::ParamKind::PARAM_EXTERN, values.len() as i32);
-            }
-            node::Step::Into
-        });
-        values.retain(|_| has_values);
-        let (parameters, estate) = (pg_sys::makeParamList(values.len() as i32), &*node.ps.state);
-        for (slot, parameter) in (*parameters).params.as_mut_slice(values.len()).iter_mut().zip(values) {
-            let state = pg_sys::ExecInitExprWithParams(parameter.cast(), estate.es_param_list_info);
-            let (value, isnull) = expressions::evaluate(state, node.ps.ps_ExprContext);
-            let (pflags, ptype) = (pg_sys::PARAM_FLAG_CONST as u16, (*parameter).paramtype);
-            *slot = pg_sys::ParamExternData { value, isnull, pflags, ptype };
-        }
-        f(Request {
-            descriptor: (*node.ss_currentRelation).rd_att,
-            needs: &|attribute| locks_found_row(plan) || plan.attributes.binary_search(&attribute).is_ok(),
-            conditions: &node::members(copies),
-            parameters,
-            snapshot: estate.es_snapshot,
-            // Foreign keys look for rows that the transaction's snapshot does not see.
-            ignores_isolation: !estate.es_crosscheck_snapshot.is_null(),
-            nested: Nested::default(),
-        })
-    })
-}
-
-/// Whether a predicate lock is taken on the row that the scan finds, which needs all its columns.
-fn locks_found_row(plan: &Plan) -> bool {
-    plan.index.is_some() && xact::is_serializable()
 }
 
 impl ColdRows {
@@ -143,6 +124,17 @@ impl ColdRows {
 
     pub fn rewind(&mut self) {
         self.switch_to(Phase::Start);
+    }
+
+    pub fn end(&mut self) {
+        self.rewind();
+        self.index.take().into_iter().for_each(|index| index.close());
+        // SAFETY: the snapshot was registered once, and nothing reads with it any more.
+        self.latest.take().into_iter().for_each(|latest| unsafe { pg_sys::UnregisterSnapshot(latest) });
+    }
+
+    pub fn index_counts(&self) -> Counts {
+        self.index.as_ref().map(|index| index.reader.counts).unwrap_or_default()
     }
 
     pub fn has_started(&self) -> bool {
@@ -170,24 +162,17 @@ impl ColdRows {
         &mut self,
         (node, plan): (&ScanState, &Plan),
         conditions: &[*mut pg_sys::Node],
-        lake: &Lake,
+        lake: &Rc<Lake>,
     ) -> Result<bool> {
-        // SAFETY: the scan slot has the table's row type, and is cleared before the scan's memory is freed.
-        unsafe {
-            let memory = (*node.ps.state).es_query_cxt;
-            let one_row = Order { keys: &[], first_batch: 1 };
-            let open =
-                |request: Request| ColdScan::sorted(lake, &Request { needs: &|_| false, ..request }, one_row, memory);
-            let mut scan = with_request((node, plan), (conditions, true), open);
-            self.lacks_lock = scan.next(node.ss_ScanTupleSlot)?.is_none();
-            pg_sys::ExecClearTuple(node.ss_ScanTupleSlot);
-            scan.close();
-        }
+        // SAFETY: the executor's snapshot is registered.
+        let found =
+            unsafe { requests::matching_rows((node, plan), (lake, (*node.ps.state).es_snapshot), conditions, 1) };
+        self.lacks_lock = found?.is_empty();
         if self.lacks_lock { Ok(false) } else { lake.lock_rows().map(|()| true) }
     }
 
     /// Takes the lock after the statement has started. Returns false if there is no row to change.
-    unsafe fn lock_late(&mut self, (node, plan): (&ScanState, &Plan), lake: &Lake) -> Result<bool> {
+    unsafe fn lock_late(&mut self, (node, plan): (&ScanState, &Plan), lake: &Rc<Lake>) -> Result<bool> {
         // SAFETY: the node is running.
         unsafe {
             if lake.locks_late() && !self.lock_if_matched((node, plan), &self.conditions.clone(), lake)? {
@@ -195,24 +180,71 @@ impl ColdRows {
             }
             lake.lock_rows()?;
             self.lacks_lock = false;
-            self.reads_latest = !xact::uses_transaction_snapshot() && !lake.is_seen_by((*node.ps.state).es_snapshot)?;
-            match self.reads_latest && !(plan.is_only_a_page && lake.locks_late()) {
-                true => {
-                    Err(joint::serialization_failure("The statement found cold rows to change after it had started."))
-                }
-                false => Ok(true),
+            let snapshot = (*node.ps.state).es_snapshot;
+            if !xact::uses_transaction_snapshot() && !lake.is_seen_by(snapshot)? {
+                let latest = *self.latest.insert(pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot()));
+                (*latest).curcid = (*snapshot).curcid;
             }
         }
+        Ok(true)
+    }
+
+    /// Whether the latest state gives the scan the rows that its snapshot would, or the new version of the one row with a key.
+    unsafe fn may_read(
+        &self,
+        (node, plan): (&ScanState, &Plan),
+        lake: &Rc<Lake>,
+        latest: pg_sys::Snapshot,
+    ) -> Result<bool> {
+        if plan.is_only_a_page || !lake.locks_late() {
+            return Ok(lake.locks_late());
+        }
+        // SAFETY: the node is running, and both snapshots are registered.
+        unsafe {
+            let rows =
+                |snapshot| requests::matching_rows((node, plan), (lake, snapshot), &self.conditions, COMPARED_ROWS_MAX);
+            let (then, now) = (rows((*node.ps.state).es_snapshot)?, rows(latest)?);
+            let relid = (*node.ps.plan.cast::<pg_sys::Scan>()).scanrelid;
+            let is_key = |it: &_| !expressions::comes_from_nodes(*it) || comparisons::equality(*it, relid).is_some();
+            Ok((then == now && now.len() < COMPARED_ROWS_MAX)
+                || ((then.len(), now.len()) == (1, 1) && self.conditions.iter().all(is_key)))
+        }
+    }
+
+    /// Prepares what all scans of the node share.
+    unsafe fn prepare(&mut self, (node, plan): (&ScanState, &Plan), lake: &Rc<Lake>) -> Result<()> {
+        // Another program may commit between two requests. A writer must not read what others have chosen before its lock.
+        if self.group.is_none() && !embedded::is_used() {
+            let group = if plan.is_for_write { std::ptr::from_ref(node) as usize } else { node.ps.state as usize };
+            (self.group, self.nested.group) = (Some(Member::of(group)), Some(group));
+        }
+        // SAFETY: the node is running on the inner side of each loop, and its snapshots stay registered until it ends.
+        unsafe {
+            let relid = (*node.ps.plan.cast::<pg_sys::Scan>()).scanrelid;
+            // The innermost loop comes last, and changes its keys most often.
+            while self.batches.is_none()
+                && let Some(join) = self.loops.pop()
+            {
+                let is_safe = |_: &KeyBatches| !plan.may_stop_early || outer_rows::has_no_side_effects(join);
+                self.batches = KeyBatches::new(join, relid, &self.conditions).filter(is_safe);
+            }
+            if self.index.is_none() && !self.has_run_query {
+                let state = (lake, self.latest.unwrap_or((*node.ps.state).es_snapshot));
+                self.index =
+                    requests::open_index((node, plan), state, &self.conditions, self.nested.clone())?.map(Box::new);
+            }
+        }
+        Ok(())
     }
 
     unsafe fn start(&mut self, (node, plan): (&ScanState, &Plan), heap: &HeapRows) -> Result<Phase> {
         if plan.has_only_hot_rows || heap.has_null_key || heap.has_found_key {
             return Ok(Phase::Done);
         }
-        // SAFETY: the node is running, and its executor's memory outlives the scan.
+        // SAFETY: the node is running.
         unsafe {
             let (table, estate) = (node.ss_currentRelation, node.ps.state);
-            let (snapshot, memory) = ((*estate).es_snapshot, (*estate).es_query_cxt);
+            let snapshot = (*estate).es_snapshot;
             if plan.index.is_none() {
                 serializable::read(table, null_mut(), snapshot);
             }
@@ -223,44 +255,105 @@ impl ColdRows {
             // The lock of a write keeps the lake as it is, but a check with a newer snapshot may see more of it.
             let may_remember =
                 plan.is_for_write && (*estate).es_crosscheck_snapshot.is_null() && !xact::is_serializable();
-            let key = heap.key(lake.own_changes()).filter(|_| may_remember);
-            if let Some(id) = key.as_deref().and_then(old_rows::by_key) {
+            self.key = may_remember.then(|| heap.key(lake.own_changes())).flatten();
+            if let Some(id) = self.key.as_deref().and_then(old_rows::by_key) {
                 let is_live = cold_row::is_visible(&lake, id, snapshot);
                 return Ok(if is_live { Phase::Remembered(lake.table, id) } else { Phase::Done });
             }
             if self.lacks_lock && !self.lock_late((node, plan), &lake)? {
                 return Ok(Phase::Done);
             }
+            if let Some(latest) = self.latest
+                && !self.may_read((node, plan), &lake, latest)?
+            {
+                return Err(joint::serialization_failure(
+                    "The statement found cold rows to change after it had started.",
+                ));
+            }
+            self.prepare((node, plan), &lake)?;
+            // A large DELETE removes whole files, which it cannot do once it has returned rows.
+            if let Some(index) = &mut self.index
+                && index.start(node, self.batches.as_ref(), self.deletes_all.is_some())?
+            {
+                return Ok(Phase::Index);
+            }
+            self.timed(|rows| rows.query((node, plan), &lake, RowSet::default()))
+        }
+    }
+
+    /// Tells the index what a query has cost in its place.
+    fn timed<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> T {
+        let (began, result) = (self.index.is_some().then(Instant::now), step(self));
+        if let Some((index, began)) = self.index.as_mut().zip(began) {
+            index.scanned_us += began.elapsed().as_micros() as u64;
+        }
+        result
+    }
+
+    /// Starts a query for the rows that have not been returned.
+    unsafe fn query(&mut self, (node, plan): (&ScanState, &Plan), lake: &Rc<Lake>, returned: RowSet) -> Result<Phase> {
+        self.has_run_query = true;
+        // SAFETY: the node is running, and its executor's memory outlives the scan.
+        unsafe {
+            let (table, estate) = (node.ss_currentRelation, node.ps.state);
+            let (snapshot, memory) = (self.latest.unwrap_or((*estate).es_snapshot), (*estate).es_query_cxt);
             let mut nested = self.nested.clone();
             if let Some(sets_count) = self.deletes_all.take() {
                 nested.excluded = with_request((node, plan), (&self.conditions, true), |request| {
-                    let request = Request { needs: &|_| false, nested: nested.clone(), ..request };
-                    ColdScan::open(&lake, &request, memory).whole_files()
+                    let request = Request { needs: &|_| false, nested: nested.clone(), snapshot, ..request };
+                    ColdScan::open(lake, &request, memory).whole_files()
                 })?;
-                let deleted = whole_files::delete(table, &lake, &mut nested.excluded, &*estate)?;
+                let deleted = whole_files::delete(table, lake, &mut nested.excluded, &*estate)?;
                 (*estate).es_processed += if sets_count { deleted } else { 0 };
             }
             let open = |conditions: &[*mut pg_sys::Node], first_batch| {
                 with_request((node, plan), (conditions, true), |request| {
-                    let (request, order) =
-                        (Request { nested: nested.clone(), ..request }, Order { keys: &plan.order, first_batch });
-                    if !self.reads_latest {
-                        return ColdScan::sorted(&lake, &request, order, memory);
-                    }
-                    xact::with_newest_snapshot(|latest| {
-                        (*latest).curcid = (*snapshot).curcid;
-                        ColdScan::sorted(&lake, &Request { snapshot: latest, ..request }, order, memory)
-                    })
+                    let order = Order { keys: &plan.order, first_batch };
+                    ColdScan::sorted(lake, &Request { nested: nested.clone(), snapshot, ..request }, order, memory)
                 })
             };
             let whole_batch =
                 |conditions: &[_]| open(conditions, if plan.order.is_empty() { 0 } else { Order::LARGEST_BATCH });
-            if let Some(batches) = &mut self.batches
+            if let Some(batches) = self.batches.as_mut().filter(|_| returned.is_empty())
                 && let Some(rows) = batches.rows((node, node.ss_ScanTupleSlot), &self.conditions, whole_batch)?
             {
                 return Ok(Phase::Batched(rows.into_iter()));
             }
-            Ok(Phase::Scan(Box::new(open(&self.conditions, plan.first_batch)), key))
+            Ok(Phase::Scan(Box::new(open(&self.conditions, plan.first_batch)), returned))
+        }
+    }
+
+    unsafe fn next_of_query(&mut self, slot: *mut TupleTableSlot) -> Result<Option<u64>> {
+        let Phase::Scan(scan, returned) = &mut self.phase else { return Ok(None) };
+        loop {
+            // SAFETY: the slot has the table's row type.
+            match unsafe { scan.next(slot) }? {
+                Some(id) if returned.contains(id) => {}
+                found => return Ok(found),
+            }
+        }
+    }
+
+    unsafe fn next_in_index(
+        &mut self,
+        (node, plan): (&ScanState, &Plan),
+        heap: &mut HeapRows,
+        slot: *mut TupleTableSlot,
+    ) -> Result<Step> {
+        let Some(index) = &mut self.index else { return Ok(Step::End) };
+        // SAFETY: the node is running, and the slot has its row type.
+        unsafe {
+            loop {
+                let step = index.next(slot)?;
+                if let Step::Row(_) = step {
+                    statistics::count(node.ss_currentRelation, Counter::RowsFetched, 1);
+                    // The node would discard any other row too, but only after it has been remembered or locked.
+                    if (plan.is_fetched_again || locks_found_row(plan)) && !heap.may_match((node, plan), slot) {
+                        continue;
+                    }
+                }
+                return Ok(step);
+            }
         }
     }
 
@@ -271,7 +364,7 @@ impl ColdRows {
     pub unsafe fn next(
         &mut self,
         (node, plan): (&ScanState, &Plan),
-        heap: &HeapRows,
+        heap: &mut HeapRows,
         slot: *mut TupleTableSlot,
     ) -> Result<Option<u64>> {
         // SAFETY: the rows of a batch have the slot's row type, and live until the next batch.
@@ -280,7 +373,16 @@ impl ColdRows {
                 self.phase = self.start((node, plan), heap)?;
             }
             match &mut self.phase {
-                Phase::Scan(scan, _) => scan.next(slot)?,
+                Phase::Index => match self.next_in_index((node, plan), heap, slot)? {
+                    Step::Row(id) => Some(id),
+                    Step::End => None,
+                    Step::GaveUp(returned) => {
+                        let lake = Lake::of(node.ss_currentRelation)?.expect("the index has just read the lake");
+                        self.phase = self.query((node, plan), &lake, returned)?;
+                        return self.next((node, plan), heap, slot);
+                    }
+                },
+                Phase::Scan(..) => self.timed(|rows| rows.next_of_query(slot))?,
                 Phase::Batched(rows) => rows.next().map(|(id, row)| {
                     pg_sys::ExecForceStoreHeapTuple(row, slot, false);
                     ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).t_self, (*row).t_tableOid);
@@ -319,24 +421,11 @@ impl ColdRows {
                 old_rows::set_current(std::ptr::from_ref(node) as usize, Some((id, slot)));
             } else if plan.is_fetched_again {
                 old_rows::remember(id, slot, plan.is_for_write)?;
-                if let Phase::Scan(_, key) = &mut self.phase {
-                    key.take().into_iter().for_each(|key| old_rows::remember_key(key, id));
+                if let Phase::Scan(..) | Phase::Index = self.phase {
+                    self.key.take().into_iter().for_each(|key| old_rows::remember_key(key, id));
                 }
             }
             Ok(())
-        }
-    }
-
-    /// # Safety
-    /// The node is initialized and has this plan, and `output` is the argument of an EXPLAIN callback.
-    pub unsafe fn explain(&self, (node, plan): (&ScanState, &Plan), output: *mut pg_sys::ExplainState) {
-        let order = Order { keys: &plan.order, first_batch: plan.first_batch };
-        // SAFETY: the node has its table open.
-        unsafe {
-            if let Ok(Some(lake)) = Lake::of(node.ss_currentRelation) {
-                let explain = |request: Request| ColdScan::explain(&lake, &request, order, output);
-                with_request((node, plan), (&self.conditions, false), explain);
-            }
         }
     }
 }

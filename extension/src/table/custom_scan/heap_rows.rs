@@ -168,7 +168,7 @@ impl HeapRows {
     /// Whether a row satisfies the conditions that may be evaluated before the node's own test.
     ///
     /// # Safety
-    /// The node is running and has this plan, and the row is a result of [`Self::next`].
+    /// The node is running and has this plan, and the slot has a row of its table.
     pub unsafe fn may_match(&mut self, (scan, plan): (&ScanState, &Plan), row: *mut pg_sys::TupleTableSlot) -> bool {
         // SAFETY: the conditions have no subplans, and their state lives as long as the executor.
         unsafe {

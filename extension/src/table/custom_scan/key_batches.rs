@@ -12,10 +12,14 @@ use pgrx::{
 use super::outer_rows::OuterRows;
 use crate::{
     error::Result,
-    pg::{expressions, interrupts, memory::in_temporary_context, node},
+    pg::{
+        expressions, interrupts,
+        memory::{self, in_temporary_context},
+        node,
+    },
     table::{
         cold_scan::ColdScan,
-        lookups::{self, Equality},
+        comparisons::{self, Equality},
     },
 };
 
@@ -41,6 +45,18 @@ pub struct KeyBatches {
     has_overflowed: bool,
 }
 
+/// If an expression is a parameter that a join sets, returns its number and the attribute of the outer row.
+unsafe fn supplied(join: *mut pg_sys::NestLoopState, value: *mut pg_sys::Node) -> Option<(usize, i16)> {
+    // SAFETY: each cast follows a check of the tag, and the value of a loop's parameter is a column of its outer side.
+    unsafe {
+        let value = &*node::cast::<pg_sys::Param, _>(comparisons::unlabeled(value), Tag::T_Param)?;
+        (value.paramkind == pg_sys::ParamKind::PARAM_EXEC).then_some(())?;
+        let all = node::members::<pg_sys::NestLoopParam>((*(*join).js.ps.plan.cast::<pg_sys::NestLoop>()).nestParams);
+        let own = all.into_iter().find(|it| (**it).paramno == value.paramid)?;
+        Some((value.paramid as usize, (*(*own).paramval).varattno))
+    }
+}
+
 impl KeyBatches {
     /// Returns `None` unless the join supplies a key of the scan.
     ///
@@ -51,20 +67,28 @@ impl KeyBatches {
         relid: pg_sys::Index,
         conditions: &[*mut pg_sys::Node],
     ) -> Option<Self> {
-        // SAFETY: each cast follows a check of the tag, and the value of a loop's parameter is a column of its outer side.
+        // SAFETY: the conditions are expressions.
         unsafe {
-            let supplied = (*(*join).js.ps.plan.cast::<pg_sys::NestLoop>()).nestParams;
-            let supplied = node::members::<pg_sys::NestLoopParam>(supplied);
             let key = |condition: &*mut pg_sys::Node| {
-                let equality = lookups::equality(*condition, relid)?;
-                let value = &*node::cast::<pg_sys::Param, _>(lookups::unlabeled(equality.value), Tag::T_Param)?;
-                (value.paramkind == pg_sys::ParamKind::PARAM_EXEC).then_some(())?;
-                let outer = (*(**supplied.iter().find(|it| (***it).paramno == value.paramid)?).paramval).varattno;
-                Some(Key { hashes: equality.batch_hashes()?, equality, parameter: value.paramid as usize, outer })
+                let equality = comparisons::equality(*condition, relid)?;
+                let (parameter, outer) = supplied(join, equality.value)?;
+                Some(Key { hashes: equality.batch_hashes()?, equality, parameter, outer })
             };
             let keys: Vec<_> = conditions.iter().filter_map(key).collect();
             let (memory, rows) = (std::ptr::null_mut(), HashMap::new());
             (!keys.is_empty()).then_some(Self { join, keys, batch: None, memory, rows, has_overflowed: false })
+        }
+    }
+
+    /// Returns the values that an expression will have in at most `count` outer rows from the current one on, if they are known.
+    ///
+    /// # Safety
+    /// The join is running its inner side, to which the expression belongs.
+    pub unsafe fn upcoming(&self, expression: *mut pg_sys::Node, count: usize) -> Option<Vec<Option<Datum>>> {
+        // SAFETY: the outer rows have the attribute of each parameter.
+        unsafe {
+            let ((_, attribute), outer) = (supplied(self.join, expression)?, OuterRows::of(self.join));
+            outer.batch().map(|_| outer.values(attribute, count))
         }
     }
 
@@ -86,10 +110,11 @@ impl KeyBatches {
                 if !self.memory.is_null() {
                     pg_sys::MemoryContextDelete(self.memory);
                 }
-                let name = c"coldfront key batch".as_ptr();
-                self.memory = pg_sys::AllocSetContextCreateInternal(estate.es_query_cxt, name, 0, 8 << 10, 1 << 20);
+                self.memory = memory::child_of(estate.es_query_cxt, c"coldfront key batch");
                 let fixed = conditions.iter().copied().filter(|condition| !expressions::comes_from_nodes(*condition));
-                let list = |key: &Key| key.equality.with_any(outer.values(key.outer));
+                let list = |key: &Key| {
+                    key.equality.with_any(outer.values(key.outer, usize::MAX).into_iter().flatten().collect())
+                };
                 let scan = in_temporary_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>()));
                 self.batch = outer.batch();
                 self.read(scan, slot)?;

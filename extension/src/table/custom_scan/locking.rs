@@ -4,6 +4,8 @@
 //! COMMITTED, the decision has to be made as the statement starts, because only then can it restart with a newer snapshot. In
 //! doubt it takes the lock. A transaction snapshot cannot be renewed anyway, so there the lock is taken with the first such row.
 
+use std::rc::Rc;
+
 use pgrx::pg_sys::{self, ScanState};
 
 use super::{
@@ -28,7 +30,7 @@ const PREVIEW_ROWS: usize = 1_000;
 /// The node is being initialized, and has this plan.
 pub unsafe fn at_start(
     (node, plan): (&ScanState, &Plan),
-    lake: &Lake,
+    lake: &Rc<Lake>,
     heap: &mut HeapRows,
     cold: &mut ColdRows,
 ) -> Result<()> {

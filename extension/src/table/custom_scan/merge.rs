@@ -106,7 +106,9 @@ impl Merge {
             }
             // With `a = b`, an index on one column is sorted by the other only among the rows that match. Any other row must not
             // let cold rows pass, so it goes to the node, which discards it.
-            if let Some(row) = self.hot.take_if(|row| is_new && !heap.may_match((node, plan), *row)) {
+            if let Some(row) =
+                self.hot.take_if(|row| is_new && self.sort.is_none() && !heap.may_match((node, plan), *row))
+            {
                 return Ok(Next::Hot(row));
             }
             if let Some((output, bound)) = self.marker_output.zip(bound)

@@ -10,6 +10,8 @@ use pgrx::{
     pg_sys::{self, Datum, NestLoopState, PlanState, TupleTableSlot},
 };
 
+use crate::pg::memory;
+
 /// Batches grow quickly, because each may cost a scan of the table.
 const FIRST_BATCH_ROWS: usize = 128;
 const GROWTH: usize = 16;
@@ -87,12 +89,11 @@ impl OuterRows {
         unsafe {
             let (outer, parent) = ((*join).js.ps.lefttree, (*(*join).js.ps.state).es_query_cxt);
             &*find(outer).unwrap_or_else(|| {
-                let name = c"coldfront outer rows".as_ptr();
                 let reader = PgMemoryContexts::For(parent).leak_and_drop_on_delete(Self {
                     join,
                     outer,
                     original: (*outer).ExecProcNodeReal,
-                    memory: pg_sys::AllocSetContextCreateInternal(parent, name, 0, 8 << 10, 1 << 20),
+                    memory: memory::child_of(parent, c"coldfront outer rows"),
                     slot: null_mut(),
                     rows: Vec::new(),
                     returned: 0,
@@ -114,11 +115,11 @@ impl OuterRows {
         (self.rows.len() > 1).then_some(self.batch)
     }
 
-    /// Returns the values of an attribute from the current row to the end of its batch, without NULLs.
+    /// Returns the values of an attribute in at most `count` rows of the batch, from the current one on.
     ///
     /// # Safety
     /// There is a batch, and its rows have the attribute.
-    pub unsafe fn values(&self, attribute: i16) -> Vec<Datum> {
+    pub unsafe fn values(&self, attribute: i16, count: usize) -> Vec<Option<Datum>> {
         // SAFETY: the values point into the rows, which outlive the slot.
         unsafe {
             let kind = &raw const pg_sys::TTSOpsMinimalTuple;
@@ -127,7 +128,7 @@ impl OuterRows {
                 let (row, mut is_null) = (pg_sys::ExecStoreMinimalTuple(*row, slot, false), false);
                 Some(pg_sys::slot_getattr(row, attribute.into(), &raw mut is_null)).filter(|_| !is_null)
             };
-            let values = self.rows[self.returned - 1..].iter().filter_map(value).collect();
+            let values = self.rows[self.returned - 1..].iter().take(count).map(value).collect();
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             values
         }

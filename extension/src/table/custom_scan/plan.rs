@@ -1,9 +1,12 @@
 //! The private data of the plan node.
 
-use pgrx::pg_sys;
+use pgrx::{IntoDatum, pg_sys};
 use serde::{Deserialize, Serialize};
 
-use crate::{pg::node, table::sort_keys::SortKey};
+use crate::{
+    pg::{io, node},
+    table::sort_keys::SortKey,
+};
 
 /// The node's expressions are the operands of `operators`, and then the engine's conditions.
 #[derive(Serialize, Deserialize)]
@@ -29,9 +32,37 @@ pub struct Plan {
     pub sorts_heap_part: bool,
     /// The number of rows of each part that a sorted scan asks for at first.
     pub first_batch: i64,
+    pub seek: Option<SeekPlan>,
+}
+
+/// The index that finds the cold rows.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct SeekPlan {
+    pub index: u32,
+    pub variant: u8,
+    pub first_rows: u32,
+    /// After this many rows, a query is probably faster.
+    pub rows_max: u32,
 }
 
 impl Plan {
+    /// Returns the node's private list. Each execution decodes it, so it is binary.
+    pub fn pack(&self) -> *mut pg_sys::List {
+        let bytes = postcard::to_extend(self, Vec::new()).ok().into_datum().expect("a plan has only plain values");
+        // SAFETY: the datum is a bytea in the memory of the plan.
+        node::list([unsafe { pg_sys::makeConst(pg_sys::BYTEAOID, -1, pg_sys::InvalidOid, -1, bytes, false, false) }])
+    }
+
+    /// # Safety
+    /// The list is a result of [`Self::pack`].
+    pub unsafe fn unpack(list: *mut pg_sys::List) -> Self {
+        // SAFETY: the list has a constant of type bytea.
+        unsafe {
+            let bytes = (*(*(*list).elements).ptr_value.cast::<pg_sys::Const>()).constvalue;
+            io::with_varlena(bytes, |bytes| postcard::from_bytes(bytes).expect("the bytes are those of a plan"))
+        }
+    }
+
     /// Returns the values of the key and the conditions.
     ///
     /// # Safety

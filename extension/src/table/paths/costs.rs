@@ -5,15 +5,15 @@ use pgrx::pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo};
 use crate::{
     fdw::QUERY_COST,
     pg::{expressions, node},
-    table::{cold_bounds::ColdBounds, lake::Lake, lookups, sort_keys::SortKey},
+    table::{cold_bounds::ColdBounds, comparisons, lake::Lake, sort_keys::SortKey},
     tier::bounds,
 };
 
 /// The cost of each row that the engine reads, and of each row that it returns.
-const READ_COST: f64 = 0.001;
-const ROW_COST: f64 = 0.025;
+pub const READ_COST: f64 = 0.001;
+pub const ROW_COST: f64 = 0.025;
 /// The cost of a key that is looked up in a batch.
-const BATCHED_KEY_COST: f64 = 2.0;
+pub const BATCHED_KEY_COST: f64 = 2.0;
 /// The cost of a key of a subquery, which needs a query of its own if its row is cold.
 const SINGLE_KEY_COST: f64 = QUERY_COST / 20.0;
 /// Pushdown could save nothing on this number of rows.
@@ -27,7 +27,9 @@ pub enum Need {
     Nothing,
     /// The scan is sorted, and the hot rows come first.
     LaterRows,
-    /// Few rows match, and they may all be hot.
+    /// An index supplies the first rows.
+    IndexPage,
+    /// Few rows match. They may all be hot, or an index finds them.
     Keys,
     Scan,
 }
@@ -83,6 +85,12 @@ impl Costs<'_> {
         !query.limitCount.is_null() && !query.hasAggs && !query.hasWindowFuncs && query.groupClause.is_null()
     }
 
+    /// Whether the query wants a page that begins with hot rows.
+    pub fn begins_with_hot_rows(&self, order: &[SortKey]) -> bool {
+        self.root.limit_tuples <= PAGE_ROWS_MAX
+            && order.first().is_some_and(|key| key.before_cold_rows(&self.bounds).is_some())
+    }
+
     /// Estimates a scan for `rows` rows. `joins` are those of its conditions that have values of other relations.
     ///
     /// # Safety
@@ -92,34 +100,32 @@ impl Costs<'_> {
         (conditions, joins): (&[*mut pg_sys::Node], &[*mut pg_sys::Node]),
         rows: f64,
         is_lookup: bool,
-        order: Option<&SortKey>,
+        order: &[SortKey],
     ) -> Estimate {
         // SAFETY: the planner's nodes are only read.
         let (tuples, is_batched, is_correlated) = unsafe {
-            let is_key = |key: lookups::Equality| {
-                (*lookups::unlabeled(key.value)).type_ == Tag::T_Var && key.batch_hashes().is_some()
+            let is_key = |key: comparisons::Equality| {
+                (*comparisons::unlabeled(key.value)).type_ == Tag::T_Var && key.batch_hashes().is_some()
             };
             (
                 (*self.rel).tuples,
-                joins.iter().any(|join| lookups::equality(*join, (*self.rel).relid).is_some_and(is_key)),
+                joins.iter().any(|join| comparisons::equality(*join, (*self.rel).relid).is_some_and(is_key)),
                 conditions.iter().any(|condition| expressions::comes_from_nodes(*condition)),
             )
         };
-        let returned = if conditions.is_empty() && order.is_none() { tuples } else { rows };
-        let fetching = returned * ROW_COST * if order.is_some() { 2.0 } else { 1.0 };
+        let returned = if conditions.is_empty() && order.is_empty() { tuples } else { rows };
+        let fetching = returned * ROW_COST * if order.is_empty() { 1.0 } else { 2.0 };
         let (is_few, is_undecided) = (is_lookup || rows <= FEW_ROWS, self.verdict == Verdict::Undecided);
-        let page = order.filter(|_| self.root.limit_tuples <= PAGE_ROWS_MAX);
+        let is_page = !order.is_empty() && self.root.limit_tuples <= PAGE_ROWS_MAX;
         let per_key = if is_correlated { SINGLE_KEY_COST } else { 0.0 };
         let (need, startup_cost, run_cost) = match self.verdict {
             Verdict::Excluded => (Need::Nothing, 0.0, 0.0),
             _ if is_batched => (if is_few { Need::Keys } else { Need::Scan }, 0.0, BATCHED_KEY_COST + fetching),
             _ if is_lookup && !joins.is_empty() => (Need::Scan, 0.0, QUERY_COST),
             _ if !joins.is_empty() => (Need::Scan, QUERY_COST + tuples * READ_COST, fetching),
-            _ if page.is_some_and(|key| key.before_cold_rows(&self.bounds).is_some()) => {
-                (Need::LaterRows, 0.0, fetching)
-            }
-            _ if is_lookup || (is_undecided && (is_few || page.is_some())) => (Need::Keys, per_key, fetching),
-            _ if order.is_some() => (Need::Scan, QUERY_COST + tuples * READ_COST, fetching),
+            _ if self.begins_with_hot_rows(order) => (Need::LaterRows, 0.0, fetching),
+            _ if is_lookup || (is_undecided && (is_few || is_page)) => (Need::Keys, per_key, fetching),
+            _ if !order.is_empty() => (Need::Scan, QUERY_COST + tuples * READ_COST, fetching),
             _ => (Need::Scan, 0.0, QUERY_COST + tuples * READ_COST + fetching),
         };
         Estimate { need, startup_cost, run_cost }

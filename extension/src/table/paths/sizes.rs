@@ -7,7 +7,7 @@ use pgrx::{
 
 use super::costs::FEW_ROWS;
 use crate::{
-    catalog::{real_tables, table::Table},
+    catalog::real_tables,
     deparse::table_rows,
     fdw::estimate,
     pg::{catalog, node},
@@ -65,28 +65,5 @@ pub unsafe fn remove_cold_rows(rel: &mut RelOptInfo, lake: &Lake, paths: &[*mut 
         for path in paths.iter().map(|path| &mut **path).filter(|path| path.param_info.is_null()) {
             (path.startup_cost, path.total_cost) = (path.startup_cost * share, path.total_cost * share);
         }
-    }
-}
-
-/// Whether a column of a cold partition, which has no statistics, has few rows for each value in the largest hot partition.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn is_nearly_unique(root: *mut PlannerInfo, rel: *mut RelOptInfo, attribute: i16) -> bool {
-    // SAFETY: both arrays have the size that the planner records, and each relation has an entry.
-    unsafe {
-        let entry = |rel: &RelOptInfo| &**(*root).simple_rte_array.add(rel.relid as usize);
-        let cold = entry(&*rel).relid;
-        let is_hot = |other: &&RelOptInfo| {
-            other.top_parent == (*rel).top_parent && other.relid != (*rel).relid && entry(other).relkind as u8 == b'r'
-        };
-        let fraction = || {
-            let all = std::slice::from_raw_parts((*root).simple_rel_array, (*root).simple_rel_array_size as usize);
-            let hot =
-                entry(all.iter().filter_map(|rel| rel.as_ref()).filter(is_hot).max_by_key(|rel| rel.pages)?).relid;
-            let name = std::ffi::CString::new(catalog::column_name(cold, attribute)).ok()?;
-            catalog::distinct_fraction(hot, catalog::column_number(hot, &name)?)
-        };
-        real_tables::is_real_table(cold)
-            && Table::of(cold).is_some_and(|table| table.has_hot_table())
-            && fraction().is_some_and(|fraction| fraction > 0.0)
     }
 }

@@ -1,0 +1,55 @@
+//! Shows how the scan reads its cold rows.
+
+use pgrx::pg_sys::{self, ScanState};
+
+use super::{cold_rows::ColdRows, plan::Plan, requests::with_request};
+use crate::{
+    pg::{catalog, node},
+    scan::explain::Explain,
+    table::{
+        cold_scan::{ColdScan, Order, Request},
+        indexes::{description::Indexes, search::Search},
+        lake::Lake,
+    },
+};
+
+/// # Safety
+/// The node is initialized and has this plan, and the last two arguments are those of an EXPLAIN callback.
+pub unsafe fn cold_rows(
+    (node, plan): (&ScanState, &Plan),
+    cold: &ColdRows,
+    ancestors: *mut pg_sys::List,
+    output: *mut pg_sys::ExplainState,
+) {
+    // SAFETY: the node has its table open, and the conditions are expressions of its plan.
+    unsafe {
+        let Ok(Some(lake)) = Lake::of(node.ss_currentRelation) else { return };
+        let out = Explain::new(output);
+        let index = plan.seek.and_then(|seek| Indexes::of(&lake)?.find(seek.index.into(), seek.variant).cloned());
+        if let Some(index) = &index {
+            let search = Search::new(&index.parts, (*node.ps.plan.cast::<pg_sys::Scan>()).scanrelid, &cold.conditions);
+            out.text(c"Cold Index", &catalog::schema_and_name(index.oid).1);
+            if !search.conditions.is_empty() {
+                let context = pg_sys::set_deparse_context_plan((*output).deparse_cxt, node.ps.plan, ancestors);
+                let all = pg_sys::make_ands_explicit(node::list(search.conditions.iter().copied()));
+                let text = pg_sys::deparse_expression(all.cast(), context, (*output).verbose, false);
+                out.text(c"Cold Index Cond", &catalog::text(text));
+            }
+            if let Some(is_backward) = search.direction(&index.parts, &plan.order).filter(|_| !plan.order.is_empty()) {
+                out.text(c"Cold Index Direction", if is_backward { "Backward" } else { "Forward" });
+            }
+            if (*output).analyze {
+                let counts = cold.index_counts();
+                out.number(c"Seeks", counts.seeks);
+                out.number(c"Rows From Copies", counts.rows_from_copies);
+                out.number(c"Rows From Pages", counts.rows_from_pages);
+                out.number(c"Uncovered Files", counts.uncovered_files);
+            }
+        }
+        if index.is_none() || cold.has_run_query {
+            let order = Order { keys: &plan.order, first_batch: plan.first_batch };
+            let explain = |request: Request| ColdScan::explain(&lake, &request, order, output);
+            with_request((node, plan), (&cold.conditions, false), explain);
+        }
+    }
+}

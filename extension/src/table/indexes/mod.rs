@@ -1,0 +1,13 @@
+//! The backend's side of the indexes of cold rows, which the engine keeps (`docs/internals/indexes.md`).
+//!
+//! A [`search`] matches conditions to the [description] of an index, [`ranges`] turns their values into ranges of keys,
+//! and a [`reader`] fetches the rows. The ranges may be too wide, so every caller tests the rows itself. The engine may
+//! decline any request, so every caller can also scan.
+
+pub mod coverage;
+pub mod description;
+pub mod encoding;
+pub mod ranges;
+pub mod reader;
+pub mod search;
+pub mod state;

@@ -1,0 +1,278 @@
+//! Fetches cold rows through an index, and removes those that a snapshot does not see.
+
+use std::{cell::RefCell, rc::Rc};
+
+use coldfront_core::{
+    frame::{Scope, Source},
+    index::seek::{self, Reply, Seek, Subject},
+};
+use pgrx::pg_sys::{self, Datum};
+
+use super::{
+    description::{ColdIndex, Indexes},
+    state::State,
+};
+use crate::{
+    convert::{read, seek_rows},
+    delta::{ReadCheck, Tombstones},
+    engine::{indexes, row_set::RowSet, rowid, version::Version},
+    error::{Error, Result},
+    gucs,
+    pg::xact,
+    scan::snapshot,
+    table::{cold_scan::Request, lake::Lake, old_rows},
+    watermark,
+};
+
+const SUBJECTS_MAX: usize = 32;
+
+/// A [`Subject`] in JSON, and what it depends on.
+struct KnownSubject {
+    index: Rc<ColdIndex>,
+    attributes: Vec<i16>,
+    source: Option<Source>,
+    size_mb: Option<u64>,
+    json: Rc<[u8]>,
+}
+
+thread_local! {
+    static SUBJECTS: RefCell<Vec<KnownSubject>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Totals for EXPLAIN ANALYZE.
+#[derive(Clone, Copy, Default)]
+pub struct Counts {
+    pub seeks: u64,
+    pub rows_from_copies: u64,
+    pub rows_from_pages: u64,
+    pub uncovered_files: u64,
+}
+
+/// The rows of a reply. Some values are in the memory context in which it was received.
+#[derive(Default)]
+pub struct Rows {
+    ids: Vec<u64>,
+    columns: Vec<(i16, read::Column)>,
+}
+
+/// What a reply has for one range.
+#[derive(Clone)]
+pub struct Found {
+    /// The numbers of the visible [`Rows`].
+    pub rows: Vec<usize>,
+    pub resume: Option<Vec<u8>>,
+}
+
+impl Rows {
+    pub fn value(&self, row: usize, attribute: i16) -> Option<Datum> {
+        let (_, column) = self.columns.iter().find(|(own, _)| *own == attribute).expect("the attribute was requested");
+        column.get(row)
+    }
+}
+
+/// After an error, PostgreSQL releases what a reader holds.
+pub struct Reader {
+    lake: Rc<Lake>,
+    indexes: Rc<Indexes>,
+    pub index: Rc<ColdIndex>,
+    state: State,
+    attributes: Vec<i16>,
+    subject: Rc<[u8]>,
+    snapshot: pg_sys::Snapshot,
+    ignores_isolation: bool,
+    is_for_write: bool,
+    with_deleted: bool,
+    is_complete: bool,
+    /// The rows that bulk writes have removed.
+    replaced: RowSet,
+    /// The delta is checked and opened with the first row.
+    tombstones: Option<Tombstones>,
+    values: Vec<Datum>,
+    nulls: Vec<bool>,
+    is_pinned: bool,
+    pub counts: Counts,
+}
+
+unsafe fn in_scope<T>(snapshot: pg_sys::Snapshot, ignores_isolation: bool, f: impl FnOnce() -> T) -> T {
+    // SAFETY: the snapshot is registered.
+    let run = || unsafe { xact::with_active(snapshot, f) };
+    if ignores_isolation { xact::ignoring_isolation(run) } else { run() }
+}
+
+fn subject(lake: &Lake, (indexes, index): (&Indexes, &Rc<ColdIndex>), state: &State, attributes: &[i16]) -> Rc<[u8]> {
+    let serialize = || {
+        let columns = attributes.iter().filter_map(|number| Some(indexes.column(*number)?.column.clone())).collect();
+        let subject = Subject { target: state.target(lake, &index.definition), columns };
+        Rc::from(serde_json::to_vec(&subject).expect("a subject has no map"))
+    };
+    if state.own_changes.is_some() || !state.staged.is_empty() {
+        return serialize();
+    }
+    let size_mb = gucs::indexes::size_mb();
+    let is_alike = |known: &KnownSubject| Rc::ptr_eq(&known.index, index) && known.attributes == attributes;
+    let is_same = |known: &&KnownSubject| is_alike(known) && known.source == state.source && known.size_mb == size_mb;
+    SUBJECTS.with_borrow(|all| all.iter().find(is_same).map(|known| known.json.clone())).unwrap_or_else(|| {
+        let (json, index, source) = (serialize(), index.clone(), state.source.clone());
+        SUBJECTS.with_borrow_mut(|all| {
+            all.retain(|known| !is_alike(known));
+            all.insert(0, KnownSubject { index, attributes: attributes.to_vec(), source, size_mb, json: json.clone() });
+            all.truncate(SUBJECTS_MAX);
+        });
+        json
+    })
+}
+
+fn malformed() -> Error {
+    Error::EngineLost { cause: "The rows that the engine found in an index could not be read.".into() }
+}
+
+impl Reader {
+    /// Returns `None` if the rows have to be scanned. The request's conditions are ignored.
+    ///
+    /// # Safety
+    /// The request has the table's row type, and its MVCC snapshot stays registered until [`Self::close`].
+    pub unsafe fn open(lake: &Rc<Lake>, (oid, variant): (pg_sys::Oid, u8), request: &Request) -> Result<Option<Self>> {
+        let Some(indexes) = Indexes::of(lake).filter(|_| gucs::indexes::have_space()) else { return Ok(None) };
+        let Some(index) = indexes.find(oid, variant).cloned() else { return Ok(None) };
+        let &Request { snapshot, ignores_isolation, ref nested, .. } = request;
+        // SAFETY: the snapshot is registered, and the descriptor is valid.
+        let (state, count) = unsafe {
+            let choose = || State::choose(lake, snapshot, &nested.view, nested.group);
+            (in_scope(snapshot, ignores_isolation, choose), (*request.descriptor).natts as i16)
+        };
+        let Some(state) = state.map_err(|error| error.on_relation(&lake.cold.relation))? else { return Ok(None) };
+        let is_needed = |number: i16| (request.needs)(number) || lake.upper_bound.is_some_and(|it| it.key == number);
+        let attributes: Vec<_> = (1..=count).filter(|it| is_needed(*it) && indexes.column(*it).is_some()).collect();
+        Ok(Some(Self {
+            subject: subject(lake, (&indexes, &index), &state, &attributes),
+            lake: lake.clone(),
+            indexes,
+            index,
+            state,
+            attributes,
+            snapshot,
+            ignores_isolation,
+            is_for_write: nested.is_for_write,
+            with_deleted: nested.with_deleted,
+            is_complete: (1..=count).all(request.needs),
+            replaced: nested.view.replaced(),
+            tombstones: None,
+            values: vec![Datum::null(); count as usize],
+            nulls: vec![true; count as usize],
+            is_pinned: false,
+            counts: Counts::default(),
+        }))
+    }
+
+    /// Whether the state can still be read after the transaction's next write.
+    pub fn can_resume(&self) -> bool {
+        self.state.own_changes.is_none()
+    }
+
+    /// Returns the rows of the request's first ranges, or `None` if they have to be scanned.
+    pub fn seek(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
+        if self.state.own_changes.is_some_and(|changes| changes != self.lake.own_changes()) {
+            return Ok(None);
+        }
+        request.snapshot = match self.state.version {
+            Version::Head => None,
+            Version::At(id) => Some(id),
+            Version::Empty => return Ok(None),
+        };
+        // SAFETY: the snapshot is registered until `close`.
+        let found = unsafe { in_scope(self.snapshot, self.ignores_isolation, || self.exchange(request)) };
+        found.map_err(|error| error.on_relation(&self.lake.cold.relation))
+    }
+
+    unsafe fn exchange(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
+        let table = &self.lake.cold.table;
+        let frame = indexes::seek(request, &self.subject, self.state.own_changes.is_some())
+            .map_err(|error| snapshot::expired(table, self.state.version, &error).unwrap_or(error))?;
+        let (reply, values): (Reply, _) = seek::decode(&frame.payload).map_err(|_| malformed())?;
+        self.counts.seeks += 1;
+        self.counts.rows_from_pages += u64::from(reply.rows_from_pages);
+        self.counts.rows_from_copies += (reply.rows.len() as u64).saturating_sub(reply.rows_from_pages.into());
+        self.counts.uncovered_files = self.counts.uncovered_files.max(reply.uncovered_files.into());
+        self.index.note_reply(reply.uncovered_files == 0);
+        let read = Version::of_snapshot(reply.snapshot);
+        // SAFETY: the snapshot is registered until `close`.
+        unsafe {
+            // A scan that takes the place of a declined request must agree with later requests.
+            if !std::mem::replace(&mut self.is_pinned, true) {
+                watermark::served(table, self.state.version);
+                self.state.pin(&self.lake, read, self.snapshot)?;
+            }
+            if reply.uncovered_files > 0 {
+                return Ok(None);
+            }
+            if self.tombstones.is_none() && !reply.rows.is_empty() {
+                self.tombstones = Some(self.open_delta(read)?);
+            }
+        }
+        let rows = self.convert(&reply, values)?;
+        let mut numbers = 0..rows.ids.len();
+        let visible = |part: seek::Part| Found {
+            rows: numbers.by_ref().take(part.rows as usize).filter(|row| self.is_visible(&rows, *row)).collect(),
+            resume: part.resume,
+        };
+        let found: Vec<_> = reply.ranges.into_iter().map(visible).collect();
+        if found.is_empty() { Err(malformed()) } else { Ok(Some((rows, found))) }
+    }
+
+    unsafe fn open_delta(&self, read: Version) -> Result<Tombstones> {
+        let Lake { foreign_table, delta, ref cold, .. } = *self.lake;
+        let has_written = self.state.own_changes.is_some_and(|changes| changes > 0);
+        let (version, scope) = if has_written { (Version::Head, Scope::Write) } else { (read, Scope::Read(0)) };
+        // SAFETY: the snapshot is registered until `close`.
+        unsafe {
+            ReadCheck::new(&cold.table, foreign_table, delta, version, scope, self.is_for_write).run(self.snapshot)?;
+            Ok(Tombstones::open(delta, self.snapshot))
+        }
+    }
+
+    fn convert(&self, reply: &Reply, values: &[u8]) -> Result<Rows> {
+        if reply.rows.is_empty() {
+            return Ok(Rows::default());
+        }
+        let stored = || self.attributes.iter().filter_map(|number| Some((*number, self.indexes.column(*number)?)));
+        let types: Vec<_> = stored().map(|(_, it)| it.column.ty).collect();
+        let arrays = seek_rows::columns(values, reply.rows.len(), &types).ok_or_else(malformed)?;
+        let columns = stored().zip(&arrays).map(|((number, it), array)| {
+            read::column(array, it.column.ty, it.typmod, &it.column.name).map(|column| (number, column))
+        });
+        let id = |(file, position): &(u32, u64)| {
+            rowid::of_file(reply.files.get(*file as usize).ok_or_else(malformed)?, *position as i64)
+        };
+        Ok(Rows { ids: reply.rows.iter().map(id).collect::<Result<_>>()?, columns: columns.collect::<Result<_>>()? })
+    }
+
+    fn is_visible(&self, rows: &Rows, row: usize) -> bool {
+        let id = rows.ids[row];
+        // SAFETY: the column has the type of the cutoff.
+        self.lake.upper_bound.is_none_or(|it| rows.value(row, it.key).is_some_and(|key| unsafe { it.exceeds(key) }))
+            && !self.replaced.contains(id)
+            && (self.with_deleted || !self.tombstones.as_ref().is_some_and(|tombstones| tombstones.has(id)))
+    }
+
+    /// Stores a row in a slot, and returns its ID.
+    ///
+    /// # Safety
+    /// The slot has the table's row type, and the memory context in which the rows were received has not been reset.
+    pub unsafe fn store(&mut self, rows: &Rows, row: usize, slot: *mut pg_sys::TupleTableSlot) -> u64 {
+        for (attribute, column) in &rows.columns {
+            let (at, value) = (*attribute as usize - 1, column.get(row));
+            (self.values[at], self.nulls[at]) = (value.unwrap_or(Datum::null()), value.is_none());
+        }
+        // SAFETY: both arrays have an entry for each attribute.
+        unsafe {
+            let (values, nulls) = (self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
+            let form = || pg_sys::heap_form_tuple((*slot).tts_tupleDescriptor, values, nulls);
+            old_rows::store(self.lake.table, rows.ids[row], slot, self.is_complete, form);
+        }
+        rows.ids[row]
+    }
+
+    pub fn close(self) {
+        self.tombstones.into_iter().for_each(Tombstones::close);
+    }
+}

@@ -1,0 +1,109 @@
+//! Chooses the state of a table in which an index is read. The rules are those of [`crate::scan::snapshot`], to whose scans
+//! the rare cases are left.
+
+use coldfront_core::{
+    frame::Source,
+    index::{Definition, Target},
+};
+use pgrx::pg_sys;
+
+use crate::{
+    catalog::{embedded, table_uuid},
+    delta::{bulk::View, stale_snapshot},
+    engine::{indexes, session, table_source, version::Version},
+    error::Result,
+    gucs,
+    pg::xact,
+    scan::shared,
+    table::lake::Lake,
+    txn::joint,
+};
+
+pub struct State {
+    pub source: Option<Source>,
+    pub version: Version,
+    /// If the table is read in the engine's write transaction, the number of statements that have changed it.
+    pub own_changes: Option<u32>,
+    pub staged: Vec<u64>,
+    /// The scans to which the version has yet to be announced.
+    group: Option<usize>,
+}
+
+impl State {
+    /// `group` identifies scans that have [joined](shared::join) each other, and must read the same version.
+    ///
+    /// # Safety
+    /// The snapshot is a registered MVCC snapshot, and is active.
+    pub unsafe fn choose(
+        lake: &Lake,
+        snapshot: pg_sys::Snapshot,
+        view: &View,
+        group: Option<usize>,
+    ) -> Result<Option<Self>> {
+        let (table, is_isolated) = (&lake.cold.table, xact::uses_transaction_snapshot());
+        let mut state =
+            Self { source: None, version: Version::Head, own_changes: None, staged: view.inputs(), group: None };
+        // SAFETY: the snapshot is registered.
+        unsafe {
+            stale_snapshot::refuse_later_snapshot(lake.foreign_table, snapshot)?;
+            indexes::connect()?;
+            let changes = lake.own_changes();
+            if changes > 0 || session::with(|s| s.txn.has_created(table)) {
+                let is_current = session::with(|s| s.txn.changes_before(table, (*snapshot).curcid)) == changes
+                    && (!is_isolated || joint::version(table, snapshot)? == Version::Head);
+                let source = table_source::source(table, is_isolated.then_some(snapshot))?;
+                return Ok(is_current.then_some(Self { source, own_changes: Some(changes), ..state }));
+            }
+            state.source = table_source::source(table, Some(snapshot))?;
+            if embedded::is_used() {
+                joint::refuse_unreadable(table, snapshot)?;
+                return Ok(state.source.is_some().then_some(state));
+            }
+            // A transaction snapshot makes one group of all scans.
+            let group = group.or(is_isolated.then_some(0));
+            let chosen = group.map(|group| shared::chosen(group, table)).transpose()?.flatten();
+            let head = session::with(|s| s.txn.head_of(table)).filter(|_| is_isolated).map(Version::of_snapshot);
+            state.group = group.filter(|_| chosen.is_none());
+            state.version = match (chosen.map_or_else(|| joint::version(table, snapshot), Ok)?, head) {
+                (Version::Head, Some(head)) => head,
+                // Only the engine knows which snapshot the other scans have read.
+                (Version::Head, None) if chosen.is_some() => return Ok(None),
+                (version, _) => version,
+            };
+        }
+        Ok((state.version != Version::Empty).then_some(state))
+    }
+
+    pub fn target(&self, lake: &Lake, index: &Definition) -> Target {
+        Target {
+            table: lake.cold.table.clone(),
+            uuid: table_uuid::uuid(&lake.cold.table),
+            source: self.source.clone(),
+            is_in_write: self.own_changes.is_some(),
+            staged: self.staged.clone(),
+            index: index.clone(),
+            size_mb: gucs::indexes::size_mb(),
+        }
+    }
+
+    /// Makes later requests and scans read the version that the first request has read.
+    ///
+    /// # Safety
+    /// The snapshot is that of [`Self::choose`].
+    pub unsafe fn pin(&mut self, lake: &Lake, read: Version, snapshot: pg_sys::Snapshot) -> Result<()> {
+        let table = &lake.cold.table;
+        if self.own_changes.is_some() {
+            return Ok(());
+        }
+        if xact::uses_transaction_snapshot() && session::with(|s| s.txn.head_of(table)).is_none() {
+            session::with(|s| s.note_head(table, read))?;
+        }
+        if !embedded::is_used() {
+            // SAFETY: the snapshot is registered.
+            unsafe { joint::refuse_unreadable(table, snapshot) }?;
+            self.version = read;
+            self.group.take().into_iter().for_each(|group| shared::choose(group, table, read));
+        }
+        Ok(())
+    }
+}
