@@ -3,7 +3,7 @@
 //! It is derived from the registry and the system caches without locking any part, so it also describes a table that
 //! DDL or a restore has built only in part. See docs/internals/architecture.md.
 
-use std::{any::Any, cell::RefCell, collections::HashMap, rc::Rc};
+use std::{any::Any, cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use pgrx::pg_sys::Oid;
 
@@ -23,7 +23,7 @@ pub fn has_view_sources(schema: &str) -> bool {
 
 thread_local! {
     /// Each description is valid until any relation changes, because a new relation can be one of its parts.
-    static KNOWN: RefCell<HashMap<Oid, (u64, Table)>> = RefCell::default();
+    static KNOWN: RefCell<BTreeMap<u32, (u64, Table)>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Table {
     /// Describes the table of a registered relation, a hot table, a real table or a foreign table.
     pub fn of(part: Oid) -> Option<Self> {
         let changes = inval::changes();
-        let former = match KNOWN.with_borrow(|all| all.get(&part).cloned()) {
+        let former = match KNOWN.with_borrow(|all| all.get(&part.to_u32()).cloned()) {
             Some((at, known)) if at == changes => return Some(known),
             stale => stale.map(|(_, former)| former),
         };
@@ -82,7 +82,7 @@ impl Table {
             }
             _ => None,
         }?;
-        KNOWN.with_borrow_mut(|all| all.insert(part, (changes, table.clone())));
+        KNOWN.with_borrow_mut(|all| all.insert(part.to_u32(), (changes, table.clone())));
         Some(table)
     }
 

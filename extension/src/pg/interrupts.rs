@@ -117,6 +117,12 @@ pub fn is_terminating() -> bool {
 
 /// Waits until the socket is ready, the latch is set or `timeout_ms` has elapsed. A negative timeout means no limit.
 pub fn wait_socket(fd: RawFd, ready: Ready, timeout_ms: i64) {
+    // PostgreSQL's wait creates and destroys an epoll instance, which takes as long as the engine's quickest responses.
+    let mut socket = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
+    // SAFETY: the argument is one valid entry.
+    if matches!(ready, Ready::Read) && unsafe { libc::poll(&raw mut socket, 1, 1) } > 0 {
+        return;
+    }
     let mut events = pg_sys::WL_LATCH_SET | pg_sys::WL_EXIT_ON_PM_DEATH;
     events |= match ready {
         Ready::Read => pg_sys::WL_SOCKET_READABLE,

@@ -1,13 +1,22 @@
 //! Looks up or replaces a row by key in one of the extension's tables, without SQL.
+//!
+//! Nearly every statement on a cold table does that several times, so the place where a row was last found is tried first.
+
+use std::{cell::RefCell, collections::BTreeMap};
 
 use pgrx::{FromDatum, IntoDatum, pg_sys};
 
-use super::{compat, xact};
+use super::{compat, io, xact};
+
+thread_local! {
+    /// By relation and by a hash of the key.
+    static PLACES: RefCell<BTreeMap<(u32, u64), (pg_sys::ItemPointerData, pg_sys::Buffer)>> = const { RefCell::new(BTreeMap::new()) };
+}
 
 /// A value to look for.
 pub struct Lookup<'a> {
     pub relation: pg_sys::Oid,
-    /// An index of the relation on the columns of the keys.
+    /// A unique index of the relation on the columns of the keys.
     pub index: pg_sys::Oid,
     /// The attribute number and the value of each key column, which must have type text.
     pub keys: &'a [(i16, &'a str)],
@@ -24,6 +33,12 @@ pub struct Found {
 pub struct Tuple(pg_sys::HeapTuple, pg_sys::TupleDesc);
 
 impl Tuple {
+    /// Whether no transaction has begun to replace or delete this version of the row.
+    pub fn is_latest(&self) -> bool {
+        // SAFETY: the tuple's buffer is pinned. A writer clears the bit before it commits.
+        u32::from(unsafe { (*(*self.0).t_data).t_infomask }) & pg_sys::HEAP_XMAX_INVALID != 0
+    }
+
     /// # Safety
     /// The column exists, and its datums have the representation of `T`.
     pub unsafe fn get<T: FromDatum>(&self, column: i16) -> Option<T> {
@@ -91,12 +106,44 @@ impl Lookup<'_> {
         }
     }
 
+    /// Returns the row at a place with its pinned buffer, if the snapshot sees it and it has the key.
+    unsafe fn fetch(
+        &self,
+        relation: pg_sys::Relation,
+        (t_self, recent): (pg_sys::ItemPointerData, pg_sys::Buffer),
+        snapshot: pg_sys::Snapshot,
+    ) -> Option<(pg_sys::HeapTupleData, pg_sys::Buffer)> {
+        let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self, ..Default::default() }, 0);
+        // SAFETY: a block that is still in its buffer exists, and the relation's lock prevents a truncation.
+        unsafe {
+            let (block, fork) = (pgrx::itemptr::item_pointer_get_both(t_self).0, pg_sys::ForkNumber::MAIN_FORKNUM);
+            pg_sys::ReadRecentBuffer((*relation).rd_locator, fork, block, recent).then_some(())?;
+            let is_visible = pg_sys::heap_fetch(relation, snapshot, &raw mut tuple, &raw mut buffer, false);
+            pg_sys::ReleaseBuffer(recent);
+            let row = is_visible.then_some(Tuple(&raw mut tuple, (*relation).rd_att))?;
+            if self.keys.iter().all(|(column, value)| row.get::<&[u8]>(*column) == Some(value.as_bytes())) {
+                return Some((tuple, buffer));
+            }
+            pg_sys::ReleaseBuffer(buffer);
+            None
+        }
+    }
+
     unsafe fn scan<T>(&self, snapshot: pg_sys::Snapshot, read: impl FnOnce(&Tuple) -> T) -> Option<T> {
         // SAFETY: the snapshot is registered or active, the relation is open during the scan, and all scan keys are
         // initialized.
         unsafe {
             let relation = pg_sys::table_open(self.relation, pg_sys::AccessShareLock as i32);
             let descriptor = (*relation).rd_att;
+            let hash =
+                self.keys.iter().fold(0, |seed: u64, (_, value)| seed.rotate_left(1) ^ io::hash(value.as_bytes()));
+            let known = PLACES.with_borrow(|all| all.get(&(self.relation.to_u32(), hash)).copied());
+            if let Some((mut tuple, buffer)) = known.and_then(|place| self.fetch(relation, place, snapshot)) {
+                let found = read(&Tuple(&raw mut tuple, descriptor));
+                pg_sys::ReleaseBuffer(buffer);
+                pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
+                return Some(found);
+            }
             let mut keys = vec![pg_sys::ScanKeyData::default(); self.keys.len()];
             for (key, (column, value)) in keys.iter_mut().zip(self.keys) {
                 pg_sys::ScanKeyInit(
@@ -112,6 +159,10 @@ impl Lookup<'_> {
             let count = i32::try_from(keys.len()).unwrap_or(0);
             let scan = pg_sys::systable_beginscan(relation, self.index, true, snapshot, count, keys.as_mut_ptr());
             let tuple = pg_sys::systable_getnext(scan);
+            if !tuple.is_null() && (*(*scan).slot).tts_ops == &raw const pg_sys::TTSOpsBufferHeapTuple {
+                let place = ((*tuple).t_self, (*(*scan).slot.cast::<pg_sys::BufferHeapTupleTableSlot>()).buffer);
+                PLACES.with_borrow_mut(|all| all.insert((self.relation.to_u32(), hash), place));
+            }
             let found = (!tuple.is_null()).then(|| read(&Tuple(tuple, descriptor)));
             pg_sys::systable_endscan(scan);
             pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);

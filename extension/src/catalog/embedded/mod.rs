@@ -14,7 +14,7 @@ use pgrx::pg_sys;
 
 use crate::gucs;
 
-pub use pointer::{newest, read};
+pub use pointer::{has_changed_since, newest, read};
 pub use publish::{create_namespace, is_publishing, publish};
 
 /// The default warehouse, relative to the data directory.

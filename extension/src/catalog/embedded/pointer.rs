@@ -10,7 +10,7 @@ use crate::{
     error::{Error, Result},
     pg::{
         catalog,
-        row::{Found, Lookup},
+        row::{Lookup, Tuple},
     },
 };
 
@@ -19,7 +19,7 @@ const LOCATION: i16 = 4;
 
 /// Returns the latest committed metadata file of a table.
 pub fn newest(table: &TableRef) -> Result<Option<String>> {
-    look_up(table, |lookup| lookup.newest())
+    look_up(table, |lookup| lookup.newest()?.value)
 }
 
 /// Returns the metadata file of a table as of a snapshot, or `None` if the table does not exist.
@@ -28,21 +28,33 @@ pub fn newest(table: &TableRef) -> Result<Option<String>> {
 /// `snapshot` is a valid snapshot that stays registered or active.
 pub unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Option<String>> {
     // SAFETY: `snapshot` stays registered or active during the lookup.
-    look_up(table, |lookup| unsafe { lookup.seen_by(snapshot) })
+    look_up(table, |lookup| unsafe { lookup.seen_by(snapshot) }?.value)
 }
 
-fn look_up(table: &TableRef, read: impl FnOnce(&Lookup<'_>) -> Option<Found>) -> Result<Option<String>> {
+/// Whether a table has another metadata file than a snapshot sees.
+///
+/// # Safety
+/// As for [`read`].
+pub unsafe fn has_changed_since(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<bool> {
+    // SAFETY: `snapshot` stays registered or active during the lookups.
+    unsafe {
+        let is_latest = look_up(table, |lookup| lookup.find(Some(snapshot), Tuple::is_latest))? == Some(true);
+        Ok(!is_latest && read(table, snapshot)? != newest(table)?)
+    }
+}
+
+fn look_up<T>(table: &TableRef, read: impl FnOnce(&Lookup<'_>) -> Option<T>) -> Result<Option<T>> {
     let lookup = Lookup {
         relation: relation("iceberg_tables")?,
         index: relation("iceberg_tables_pkey")?,
         keys: &[(1, CATALOG_ALIAS), (2, &table.namespace), (3, &table.name)],
         column: LOCATION,
     };
-    Ok(read(&lookup).and_then(|found| found.value))
+    Ok(read(&lookup))
 }
 
-fn relation(name: &str) -> Result<pg_sys::Oid> {
-    match catalog::relation_oid("coldfront_catalog", name) {
+fn relation(name: &'static str) -> Result<pg_sys::Oid> {
+    match catalog::own_relation_oid("coldfront_catalog", name) {
         0 => Err(Error::refused(
             sqlstate::UNDEFINED_OBJECT,
             format!("coldfront: the embedded catalog is missing: coldfront_catalog.{name} does not exist"),
