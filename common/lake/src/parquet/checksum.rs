@@ -125,13 +125,19 @@ fn name(url: &str) -> &str {
     url.rsplit('/').next().unwrap_or(url)
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Blocks {
     crcs: Vec<u32>,
     length: u64,
 }
 
 impl Blocks {
+    /// Returns the entry for a footer that follows these blocks, with a placeholder for the footer's own checksum.
+    fn entry(&self, url: &str) -> String {
+        let blocks: String = self.crcs.iter().map(|crc| format!("{crc:08x}")).collect();
+        format!("{blocks}{:016x}00000000{MARKER}{}", self.length, name(url))
+    }
+
     fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let filled = self.length % BLOCK_BYTES;
@@ -148,11 +154,12 @@ impl Blocks {
 /// Buffers the output of a Parquet writer and computes its checksums.
 ///
 /// Flush the writer after its last row group, add [`Sink::entry`] to its metadata, finish it, and call [`Sink::seal`].
-/// The writer must not write page indexes, which would come between the last row group and the footer.
 #[derive(Default)]
 pub(crate) struct Sink {
     buffer: Vec<u8>,
     blocks: Blocks,
+    /// The blocks up to the end of the last row group.
+    data: Blocks,
 }
 
 impl Write for Sink {
@@ -173,21 +180,46 @@ impl Sink {
         std::mem::take(&mut self.buffer)
     }
 
-    /// Returns the footer's entry, with a placeholder for the footer's own checksum.
-    pub fn entry(&self, url: &str) -> KeyValue {
-        let blocks: String = self.blocks.crcs.iter().map(|crc| format!("{crc:08x}")).collect();
-        KeyValue::new(KEY.to_owned(), format!("{blocks}{:016x}00000000{MARKER}{}", self.blocks.length, name(url)))
+    pub fn length(&self) -> u64 {
+        self.blocks.length
+    }
+
+    /// Returns a provisional entry for the footer.
+    pub fn entry(&mut self, url: &str) -> KeyValue {
+        self.data = self.blocks.clone();
+        KeyValue::new(KEY.to_owned(), self.data.entry(url))
+    }
+
+    /// Extends the entry to the offset index, which the Parquet library writes in one step with the footer.
+    fn cover_index(&mut self, url: &str, start: usize) -> Option<()> {
+        let index = self.buffer.len().checked_sub((self.blocks.length - self.data.length) as usize)?..start;
+        self.blocks = self.data.clone();
+        self.blocks.update(self.buffer.get(index)?);
+        let [old, new] = [&self.data, &self.blocks].map(|blocks| thrift_string(&blocks.entry(url)));
+        let at = start + memmem::rfind(&self.buffer[start..], &old)?;
+        self.buffer.splice(at..at + old.len(), new);
+        let trailer = self.buffer.len() - TRAILER_BYTES;
+        *self.buffer[trailer..].first_chunk_mut()? = u32::try_from(trailer - start).ok()?.to_le_bytes();
+        self.blocks.update(&self.buffer[start..]);
+        Some(())
     }
 
     /// Fills in the footer's checksum. Returns `None` if the result would not pass verification.
     pub fn seal(&mut self, url: &str) -> Option<()> {
         let start = footer_offset(self.buffer.len() as u64, &self.buffer)? as usize;
+        self.cover_index(url, start)?;
         let footer = &mut self.buffer[start..];
         let crc_at = memmem::rfind(footer, MARKER.as_bytes())?.checked_sub(CRC_DIGITS)?;
         let crc = format!("{:08x}", footer_crc(footer, crc_at));
         footer[crc_at..crc_at + CRC_DIGITS].copy_from_slice(crc.as_bytes());
         read(url, self.blocks.length, footer).ok()?.map(drop)
     }
+}
+
+/// Encodes a string as Thrift's compact protocol does.
+fn thrift_string(text: &str) -> Vec<u8> {
+    let rests = std::iter::successors(Some(text.len()), |rest| (*rest >= 0x80).then_some(rest >> 7));
+    rests.map(|rest| rest as u8 | if rest >= 0x80 { 0x80 } else { 0 }).chain(text.bytes()).collect()
 }
 
 #[cfg(test)]
@@ -232,6 +264,23 @@ mod tests {
             file[offset] ^= 1;
             assert!(verify_file("b.parquet", &file).unwrap_err().to_string().contains("b.parquet"));
             file[offset] ^= 1;
+        }
+    }
+
+    #[test]
+    fn an_offset_index_is_covered_although_it_adds_blocks() {
+        for index_bytes in [1, BLOCK_BYTES, 20 * BLOCK_BYTES] {
+            let mut sink = Sink::default();
+            sink.write_all(b"data").unwrap();
+            let footer = [thrift_string(&sink.entry(URL).value.unwrap()), CREATED_BY.into()].concat();
+            let length = (footer.len() as u32).to_le_bytes();
+            sink.write_all(&[&vec![7; index_bytes as usize][..], &footer, &length, b"PAR1"].concat()).unwrap();
+            sink.seal(URL).unwrap();
+            let mut file = sink.take();
+            assert_eq!(footer_offset(sink.length(), &file), Some(4 + index_bytes));
+            verify_file(URL, &file).unwrap();
+            file[3 + index_bytes as usize] ^= 1;
+            assert!(verify_file(URL, &file).is_err());
         }
     }
 

@@ -5,6 +5,7 @@ mod bloom;
 pub mod checksum;
 pub mod data_file;
 mod dictionary;
+pub mod pages;
 pub mod recode;
 mod row_group;
 pub mod source;

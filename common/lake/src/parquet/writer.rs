@@ -18,6 +18,7 @@ use parquet::bloom_filter::Sbbf;
 use parquet::column::writer::ColumnCloseResult;
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{ParquetMetaData, RowGroupMetaData};
+use parquet::file::page_index::offset_index::OffsetIndexMetaData;
 use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesBuilder};
 use parquet::file::reader::ChunkReader;
 use parquet::file::writer::SerializedFileWriter;
@@ -25,7 +26,7 @@ use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
 
 use super::checksum::{CREATED_BY, Sink};
 use super::row_group::RowGroup;
-use super::{adapt, bloom, dictionary, recode};
+use super::{adapt, bloom, dictionary, pages, recode};
 use crate::error::{InParquet, Result};
 use crate::io::{self, ObjectIo, Upload};
 
@@ -74,7 +75,7 @@ pub(crate) fn base_properties(compression: Compression) -> WriterPropertiesBuild
         .set_compression(compression)
         .set_data_page_size_limit(PAGE_BYTES)
         .set_created_by(CREATED_BY.to_owned())
-        // All readers prune by chunk statistics. Few use page indexes, and each index costs them a request.
+        // All readers prune by chunk statistics. Few use column indexes, and each index costs them a request.
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
 }
@@ -82,7 +83,8 @@ pub(crate) fn base_properties(compression: Compression) -> WriterPropertiesBuild
 /// Ends a file with a footer that holds its checksums.
 pub(crate) fn write_footer(file: &mut SerializedFileWriter<Sink>, url: &str) -> ParquetResult<ParquetMetaData> {
     file.flush()?;
-    file.append_key_value_metadata(file.inner().entry(url));
+    let entry = file.inner_mut().entry(url);
+    file.append_key_value_metadata(entry);
     let metadata = file.finish()?;
     file.inner_mut()
         .seal(url)
@@ -94,7 +96,7 @@ pub(crate) fn write_footer(file: &mut SerializedFileWriter<Sink>, url: &str) -> 
 #[derive(Clone)]
 pub struct Format {
     pub arrow: SchemaRef,
-    /// By default, the Parquet schema is derived from the Arrow schema.
+    /// By default, the Parquet schema is derived from the Arrow schema. It must be set to copy row groups.
     pub parquet: Option<SchemaDescriptor>,
     compression: Compression,
     /// Whether integers, timestamps and short decimals without a dictionary use DELTA_BINARY_PACKED. Ordered values then
@@ -165,6 +167,11 @@ impl Format {
         }
     }
 
+    /// Lookups need the offset index. For a copied chunk of a repeated column, it cannot be derived from the page headers.
+    fn has_offset_index(&self) -> bool {
+        self.parquet.iter().flat_map(SchemaDescriptor::columns).all(|column| column.max_rep_level() == 0)
+    }
+
     /// Creates a writer whose Bloom filters suit row groups of `rows` rows that begin with `sample`.
     fn writer<W: Write + Send>(
         &self,
@@ -173,7 +180,7 @@ impl Format {
         rows: usize,
     ) -> ParquetResult<SerializedFileWriter<W>> {
         let schema = self.parquet_schema()?;
-        let mut properties = base_properties(self.compression);
+        let mut properties = base_properties(self.compression).set_offset_index_disabled(!self.has_offset_index());
         for (leaf, column) in schema.columns().iter().enumerate() {
             let path = column.path();
             properties = properties
@@ -346,13 +353,19 @@ impl FileWriter {
                 recode::recode(column, group.num_rows() as usize, chunks, &mut out).in_parquet(&self.what)?;
                 continue;
             }
+            let locate = || -> ParquetResult<_> {
+                let (start, length) = column.byte_range();
+                let bytes = chunks.get_bytes(start, length as usize)?;
+                let page_locations = pages::locate(column, start, bytes, group.num_rows())?;
+                Ok(OffsetIndexMetaData { page_locations, unencoded_byte_array_data_bytes: None })
+            };
             let close = ColumnCloseResult {
                 bytes_written: column.compressed_size() as u64,
                 rows_written: group.num_rows() as u64,
                 metadata: column.clone(),
                 bloom_filter,
                 column_index: None,
-                offset_index: None,
+                offset_index: self.format.has_offset_index().then(locate).transpose().in_parquet(&self.what)?,
             };
             out.append_column(chunks.as_ref(), close).in_parquet(&self.what)?;
         }
@@ -389,7 +402,12 @@ impl FileWriter {
             io::discard(self.io.as_ref(), std::slice::from_ref(&self.url)).await;
         }
         stored?;
-        Ok(Written { bytes: self.bytes(), url: self.url, metadata, nan_counts: self.nan_counts.unwrap_or_default() })
+        Ok(Written {
+            bytes: self.file.inner().length(),
+            url: self.url,
+            metadata,
+            nan_counts: self.nan_counts.unwrap_or_default(),
+        })
     }
 
     async fn write_end(&mut self) -> Result<ParquetMetaData> {
