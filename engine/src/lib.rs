@@ -9,7 +9,7 @@
 //! | `server`, `cli` | the socket, sessions and request handlers; the command line |
 //! | `raw` | raw SQL, and everything else that needs DuckDB's Iceberg extension |
 //! | `txn` | the change list, savepoints and commits |
-//! | `publish`, `staging` | commits to a REST catalog; uncommitted files |
+//! | `publish`, `staging`, `index` | commits to a REST catalog; uncommitted files; indexes on cold rows |
 //! | `instance`, `scan`, `files` | a DuckDB database with its lake; reading a snapshot; the files of COPY |
 //! | `storage`, `input` | object I/O; rows from the client |
 //! | `error` | SQLSTATEs, messages and hints |
@@ -22,6 +22,7 @@ pub mod cli;
 pub mod duckdb;
 pub mod error;
 pub mod files;
+pub mod index;
 pub mod input;
 pub mod instance;
 pub mod ipc;

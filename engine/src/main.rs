@@ -9,6 +9,7 @@ use coldfront_engine::cache::{Cache, CacheSettings};
 use coldfront_engine::cli::{Cli, Settings, SettingsError};
 use coldfront_engine::duckdb::settings::Limits;
 use coldfront_engine::duckdb::{REQUIRED_VERSION, exempt_gateway_from_proxy, library_version};
+use coldfront_engine::index::{self, Store};
 use coldfront_engine::journal::JournalDir;
 use coldfront_engine::metrics;
 use coldfront_engine::raw::gateway::Gateway;
@@ -121,8 +122,10 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
         directory: settings.cache_dir.clone().unwrap_or_else(|| state.cache_dir()),
         disk_mb: settings.cache_size_mb,
     });
+    let in_cache = settings.cache_dir.as_ref().map(|cache| index::directory_in_cache(cache, &settings.state_dir));
+    let indexes = Store::start(in_cache.unwrap_or_else(|| state.index_dir()), limits.cache_memory_mb() / 4)?;
     let instances = Instances::new(limits, gateway, settings.head_age, journals, cache, wake.clone());
-    let engine = Engine::start(instances, spill, (wake, woken))?;
+    let engine = Engine::start(instances, spill, indexes, (wake, woken))?;
     Ok(Server::bind(engine, &settings.socket)?)
 }
 

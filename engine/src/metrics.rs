@@ -43,6 +43,13 @@ pub const CACHE_DISK_CAPACITY_BYTES: &str = "coldfront_engine_cache_disk_capacit
 pub const STORE_READS: &str = "coldfront_engine_store_reads_total";
 pub const STORE_READ_BYTES: &str = "coldfront_engine_store_read_bytes_total";
 
+pub const INDEX_SEEKS_TOTAL: &str = "coldfront_engine_index_seeks_total";
+pub const INDEX_DECLINED_TOTAL: &str = "coldfront_engine_index_declined_seeks_total";
+/// Label: `kind` (`run`, `copy`).
+pub const INDEX_EVICTIONS_TOTAL: &str = "coldfront_engine_index_evictions_total";
+pub const INDEX_DAMAGED_TOTAL: &str = "coldfront_engine_index_damaged_files_total";
+pub const INDEX_BYTES: &str = "coldfront_engine_index_bytes";
+
 /// The delta metrics describe relations on the write path `wal`. Labels: `database`, `table`.
 pub const DELTA_ROWS: &str = "coldfront_delta_rows";
 pub const DELTA_BYTES: &str = "coldfront_delta_bytes";
@@ -68,6 +75,10 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (CACHE_HITS, "Blocks of table files that were found in the cache, by tier"),
     (CACHE_MISSES, "Blocks of table files that had to be read from the store"),
     (CACHE_ERRORS, "Failures of the disk cache, such as damaged entries"),
+    (INDEX_SEEKS_TOTAL, "Lookups that an index on cold rows answered"),
+    (INDEX_DECLINED_TOTAL, "Lookups that were left to a scan because an index did not cover their files"),
+    (INDEX_EVICTIONS_TOTAL, "Runs and row copies removed for lack of space, by kind"),
+    (INDEX_DAMAGED_TOTAL, "Runs and row copies discarded because a file was missing or damaged"),
     (STORE_READS, "Requests that read table files from the store"),
     (STORE_READ_BYTES, "Bytes of table files that were read from the store"),
     (STAGED_REMOVED_TOTAL, "Staged objects removed because their transaction did not commit"),
@@ -94,6 +105,11 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (CACHE_HITS, &[("tier", "disk")]),
     (CACHE_MISSES, &[]),
     (CACHE_ERRORS, &[]),
+    (INDEX_SEEKS_TOTAL, &[]),
+    (INDEX_DECLINED_TOTAL, &[]),
+    (INDEX_EVICTIONS_TOTAL, &[("kind", "run")]),
+    (INDEX_EVICTIONS_TOTAL, &[("kind", "copy")]),
+    (INDEX_DAMAGED_TOTAL, &[]),
     (STORE_READS, &[]),
     (STORE_READ_BYTES, &[]),
     (ROWS_SENT_TOTAL, &[]),
@@ -110,6 +126,7 @@ pub const GAUGES: &[(&str, &str)] = &[
     (GATEWAY_REGISTRATIONS, "Lakes registered with the Iceberg gateway"),
     (CACHE_MEMORY_BYTES, "Bytes of blocks and metadata in the memory cache"),
     (CACHE_DISK_CAPACITY_BYTES, "Capacity of the disk cache, or 0 if it is not open"),
+    (INDEX_BYTES, "Bytes of indexes and row copies on disk"),
     (SESSIONS, "Connected sessions"),
     (INSTANCES, "Open DuckDB instances"),
     (SPILL_BYTES, "Bytes of parked streams and spooled inputs currently on disk"),

@@ -144,6 +144,10 @@ impl Requests {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.map().is_empty()
+    }
+
     pub fn all(&self) -> Vec<Arc<Request>> {
         self.map().values().cloned().collect()
     }

@@ -59,6 +59,10 @@ impl StateDir {
         self.root.join("pgsql_tmp_cache")
     }
 
+    pub fn index_dir(&self) -> PathBuf {
+        self.root.join("pgsql_tmp_index")
+    }
+
     pub fn journal_dir(&self) -> PathBuf {
         self.root.join("journal")
     }

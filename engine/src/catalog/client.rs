@@ -73,6 +73,12 @@ pub async fn head(lake: &LakeCatalog, id: &TableId, known: Option<&Head>, is_fre
     }
 }
 
+/// Whether [`head`] would return `known` without a request.
+pub fn is_cached(lake: &LakeCatalog, id: &TableId, known: &Head) -> bool {
+    let is_same = |cached: Bytes| std::ptr::eq(&*cached, &*known.response) || cached == known.response;
+    lake.heads.get(&key(&id.namespace, &id.name)).is_some_and(is_same) && is_usable(lake, id, known)
+}
+
 /// Renews the cached state of a table, which was `known` before.
 pub(super) async fn reload(lake: &LakeCatalog, id: &TableId, known: Bytes) -> Result<(), LakeError> {
     fetch(lake, id, parse(lake, id, None, known).ok().as_ref()).await.map(drop)

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use coldfront_core::frame::Failure;
+use coldfront_lake::metadata::NewFile;
 
 use super::{Input, Reader};
 
@@ -16,6 +17,16 @@ impl SessionInputs {
     pub fn complete(&self, number: u64) -> Result<Reader, Failure> {
         let input = self.get(number).filter(|input| !input.is_arriving());
         Ok(input.ok_or_else(|| crate::error::protocol(format!("input {number} is not complete")))?.reader()?)
+    }
+
+    /// Returns the data files to which some inputs were written.
+    pub fn files(&self, numbers: &[u64]) -> Result<Vec<NewFile>, Failure> {
+        let mut all = Vec::new();
+        for number in numbers {
+            let files = self.get(*number).and_then(|input| input.files.get().cloned());
+            all.extend(files.ok_or_else(|| crate::error::protocol(format!("input {number} has no files")))?);
+        }
+        Ok(all)
     }
 
     pub fn get(&self, number: u64) -> Option<Arc<Input>> {

@@ -23,6 +23,9 @@ use crate::storage::{self, TableIo};
 /// Parsed metadata takes about this many times the memory of its JSON.
 const PARSED_FACTOR: usize = 3;
 
+/// The last response of a REST catalog for a table, and its parsed form.
+pub type KnownHead = (Head, Arc<CatalogTable>);
+
 impl Instance {
     /// Returns the metadata of a table in the state that the client sees.
     pub fn table_metadata(
@@ -119,6 +122,22 @@ impl Instance {
         Ok(objects.cache.add_parsed(key, parsed, PARSED_FACTOR * text.len()))
     }
 
+    /// Returns the UUID in a metadata file of the embedded lake, if the file can be read.
+    pub fn embedded_uuid(&self, location: &str, is_canceled: &dyn Fn() -> bool) -> Option<String> {
+        let metadata = self.metadata_file(self.catalog()?.embedded()?, location, unknown::parse, is_canceled).ok()?;
+        Some(metadata.uuid().to_string())
+    }
+
+    pub fn known_head(&self, table: &TableRef) -> Option<Arc<KnownHead>> {
+        self.catalog().filter(|lake| lake.caches_heads())?;
+        self.objects.cache.parsed(self.objects.key.child(table.to_string()))
+    }
+
+    /// Whether a read would use this response now, without asking the catalog.
+    pub fn is_cached_head(&self, (head, table): &KnownHead) -> bool {
+        self.catalog().is_some_and(|lake| client::is_cached(lake, &table.id(), head))
+    }
+
     /// Returns a table as the REST catalog has it. `is_fresh` bypasses `coldfront.head_refresh_ms`.
     pub fn catalog_table(
         &self,
@@ -129,7 +148,7 @@ impl Instance {
         let lake = self.require_catalog()?;
         let (cache, id) = (&self.objects.cache, TableId::new(&table.namespace, &table.name));
         let key = self.objects.key.child(table.to_string());
-        let known = cache.parsed::<(Head, Arc<CatalogTable>)>(key);
+        let known = cache.parsed::<KnownHead>(key);
         let load = async { Ok(client::head(lake, &id, known.as_deref().map(|(head, _)| head), is_fresh).await) };
         let head = match self.objects.wait(is_canceled, load)? {
             Ok(head) => head,

@@ -33,7 +33,7 @@ use crate::storage::Objects;
 use crate::{metrics as names, runtime};
 pub use blank::Blank;
 use inputs::ConnectionInputs;
-pub use metadata::description;
+pub use metadata::{KnownHead, description};
 use stats::StatsCache;
 
 /// A DuckDB database that is connected to one lake.

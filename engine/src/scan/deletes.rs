@@ -102,7 +102,7 @@ impl Scan {
     /// Returns the positions of a file's deleted rows, or None if it has none.
     pub async fn deleted_rows(&self, file: &DataFile) -> Result<Option<Arc<RoaringTreemap>>> {
         let mut bitmaps: Vec<_> = self.tombstones.get(&*file.url).cloned().into_iter().collect();
-        if !self.ignores_delete_files && !self.snapshot.delete_manifests.is_empty() {
+        if !self.ignores_delete_files && self.has_delete_files() {
             self.add_deletes(file, &mut bitmaps).boxed().await?;
         }
         Ok(bitmaps.into_iter().filter(|bitmap| !bitmap.is_empty()).reduce(|mut all, bitmap| {

@@ -38,12 +38,15 @@ use cursor::Cursor;
 use deletes::{DeleteIndex, SharedGroup};
 pub use probe::{Probe, read_centroids};
 use pruning::Predicates;
+pub use pruning::comparable_field;
 use schema::FieldIds;
-use snapshot::{DataFile, Snapshot};
+pub use snapshot::DataFile;
+use snapshot::Snapshot;
+pub use statistics::scalar;
 pub use whole_files::WholeFiles;
 
 /// One step of a scan has at most this many requests in flight.
-const REQUESTS_MAX: usize = 64;
+pub const REQUESTS_MAX: usize = 64;
 
 /// Rows that are deleted in PostgreSQL but not yet in the lake, by data file.
 pub type Tombstones = HashMap<String, Arc<RoaringTreemap>>;
@@ -129,6 +132,14 @@ impl Scan {
 
     pub fn add_staged(&mut self, files: &[NewFile]) {
         self.staged.extend(files.iter().map(|new| Arc::new(DataFile::staged(&self.metadata, new))));
+    }
+
+    pub async fn all_files(&self) -> coldfront_lake::Result<Vec<Arc<DataFile>>> {
+        self.data_files(&Predicates::default()).await
+    }
+
+    pub fn has_delete_files(&self) -> bool {
+        !self.snapshot.delete_manifests.is_empty()
     }
 
     /// Returns the data files that may contain rows that pass the predicates.

@@ -134,6 +134,13 @@ impl DataFile {
         Self::new(metadata.current_schema(), spec, &new.file, metadata.last_sequence_number() + 1)
     }
 
+    /// Describes a Parquet file whose partition and statistics are unknown.
+    pub fn unlisted(url: &str, size: u64, rows: u64, sequence_number: i64) -> Self {
+        let (url, format, partition_values) = (url.into(), DataFileFormat::Parquet, Struct::empty());
+        let (spec_id, partition, constants, statistics) = Default::default();
+        Self { url, size, rows, sequence_number, format, spec_id, partition, partition_values, constants, statistics }
+    }
+
     fn new(schema: &Schema, spec: &PartitionSpec, file: &iceberg::spec::DataFile, sequence_number: i64) -> Self {
         let (partition, values) = partition_of(spec, file);
         let statistics = Statistics::of_file(file, schema, spec, &values);

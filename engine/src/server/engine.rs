@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::pool::Instances;
 use super::shared_streams::SharedStreams;
+use crate::index::Store;
 use crate::spill::Spill;
 use crate::staging;
 
@@ -22,6 +23,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Engine {
     pub instances: Instances,
     pub spill: Arc<Spill>,
+    pub indexes: Arc<Store>,
     pub shared_streams: SharedStreams,
     stopping: AtomicBool,
     background: Mutex<Option<JoinHandle<()>>>,
@@ -34,11 +36,11 @@ impl Engine {
     pub fn start(
         instances: Instances,
         spill: Arc<Spill>,
+        indexes: Arc<Store>,
         (wake, woken): (Sender<()>, Receiver<()>),
     ) -> io::Result<Arc<Self>> {
-        let (stopping, background) = (AtomicBool::default(), Mutex::default());
-        let engine =
-            Arc::new(Self { instances, spill, shared_streams: SharedStreams::default(), stopping, background, wake });
+        let (shared_streams, stopping, background) = Default::default();
+        let engine = Arc::new(Self { instances, spill, indexes, shared_streams, stopping, background, wake });
         let weak = Arc::downgrade(&engine);
         let thread = std::thread::Builder::new().name("cleanup".into()).spawn(move || clean_up(&weak, &woken))?;
         *engine.background.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);

@@ -9,6 +9,7 @@ mod file_jobs;
 mod handlers;
 mod inbox;
 pub mod listen;
+mod lookups;
 mod peer;
 pub mod pool;
 mod reader;

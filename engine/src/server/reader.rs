@@ -1,4 +1,4 @@
-//! Reads a session's frames. It handles cancellations and inputs itself, and queues everything else for the worker.
+//! Reads a session's frames. It handles cancellations, inputs and quick lookups itself, and queues the rest for the worker.
 
 use std::collections::HashMap;
 use std::io::{self, BufReader};
@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use coldfront_core::commit::Protocol;
 use coldfront_core::frame::{self, Frame, Kind};
+use coldfront_core::index::seek;
 
 use super::inbox::Job;
 use super::session::Session;
@@ -30,10 +31,22 @@ pub fn run(session: &Arc<Session>) -> io::Result<()> {
                 session.inbox.push(Job { request: None, frame, guest: None })
             }
             Kind::FetchShared => session.engine.shared_streams.forward(session, frame),
+            Kind::Seek if seek_now(session, &frame).is_some() => {}
             _ => queue(session, frame),
         }
     }
     Ok(())
+}
+
+/// Answers a `Seek` whose subject is known, if local files suffice and nothing precedes it.
+fn seek_now(session: &Session, frame: &Frame) -> Option<()> {
+    let (seek, tail) = seek::decode(&frame.payload).ok()?;
+    let known = session.lookups.get(tail).filter(|_| session.requests.is_empty())?;
+    let target = Some(&known.subject.target).filter(|target| session.engine.indexes.has_size(target.size_mb))?;
+    let (reply, request) = (known.lookup.seek_now(&*known.state_for(&seek)?, &seek)?, Request::new(frame.seq));
+    session.note_served(&request, &target.table, known.lookup.sequence);
+    session.answer(&request, Kind::Done, &reply);
+    Some(())
 }
 
 fn queue(session: &Arc<Session>, frame: Frame) {

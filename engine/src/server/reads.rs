@@ -11,7 +11,6 @@ use iceberg::spec::TableMetadata;
 use super::row_ids;
 use super::scopes::Transaction;
 use crate::duckdb::ResultStream;
-use crate::error;
 use crate::input::SessionInputs;
 use crate::request::Request;
 use crate::scan::{self, Probe, Scan, WholeFiles};
@@ -76,11 +75,7 @@ impl Transaction {
         let mut rows = Positions::new();
         used.tombstones.iter().try_for_each(|input| row_ids::add_input(&mut rows, inputs, *input))?;
         scan.tombstones = rows.into_iter().map(|(file, rows)| (file, Arc::new(rows))).collect();
-        for number in &used.staged {
-            let input = inputs.get(*number);
-            let files = input.as_ref().and_then(|input| input.files.get());
-            scan.add_staged(files.ok_or_else(|| error::protocol(format!("input {number} has no files")))?);
-        }
+        scan.add_staged(&inputs.files(&used.staged)?);
         Ok(scan)
     }
 

@@ -1,5 +1,6 @@
 //! The state of one client connection: its socket, requests, inputs and threads.
 
+use std::collections::HashMap;
 use std::io::{self, Read};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
@@ -8,10 +9,13 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use coldfront_core::frame::{self, Failure, Hello, Kind};
+use coldfront_core::ident::TableRef;
 use coldfront_core::redact;
 
 use super::engine::Engine;
 use super::inbox::Inbox;
+use super::lookups::Lookups;
+use crate::index::Owner;
 use crate::input::SessionInputs;
 use crate::request::{Request, Requests};
 use crate::spill::Spill;
@@ -30,6 +34,9 @@ pub struct Session {
     pub inputs: Arc<SessionInputs>,
     /// A placeholder request for read-ahead, so that ending the session can cancel it.
     pub background: Arc<Request>,
+    pub lookups: Lookups,
+    /// For each table, the sequence number that the session's last read saw.
+    served: Mutex<HashMap<TableRef, i64>>,
     hello: OnceLock<Hello>,
     /// The session's share of the spill directory, if it has a limit of its own.
     spill: OnceLock<Arc<Spill>>,
@@ -51,6 +58,8 @@ impl Session {
             inbox: Inbox::default(),
             inputs: Arc::default(),
             background: Request::new(0),
+            lookups: Lookups::default(),
+            served: Mutex::default(),
             hello: OnceLock::new(),
             spill: OnceLock::new(),
             secrets: Mutex::default(),
@@ -88,13 +97,34 @@ impl Session {
         self.hello.get()
     }
 
+    /// Returns the indexes of the session's database.
+    pub fn indexes(&self) -> Owner<'_> {
+        let (database, warehouse) = self.hello().map_or(("", ""), |hello| (&hello.database, &hello.lake.warehouse));
+        Owner { store: &self.engine.indexes, database, warehouse }
+    }
+
+    pub fn served(&self, table: &TableRef) -> i64 {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).get(table).copied().unwrap_or_default()
+    }
+
+    pub fn note_served(&self, request: &Request, table: &TableRef, sequence: i64) {
+        let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        // An abandoned worker must not overwrite what a later request has read.
+        if !request.is_answered() && served.get(table) != Some(&sequence) {
+            served.insert(table.clone(), sequence);
+        }
+    }
+
     /// Sends the response to a request, unless one was already sent. Disconnects the client if sending fails.
     pub fn answer(&self, request: &Request, kind: Kind, payload: &[u8]) {
         if !request.claim_answer() {
             return;
         }
+        let bytes = frame::encode(kind, request.seq, &[payload]);
+        // Once the request is closed, the reader may answer the next one, which must not overtake it.
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.requests.close(request.seq);
-        if let Err(error) = self.write(&frame::encode(kind, request.seq, &[payload])) {
+        if let Err(error) = frame::write(&mut &self.socket, &bytes) {
             tracing::debug!(session = self.number, %error, "could not send a response");
             self.disconnect();
         }
@@ -117,11 +147,6 @@ impl Session {
             detail: failure.detail.as_ref().map(mask),
             hint: failure.hint.as_ref().map(mask),
         }
-    }
-
-    fn write(&self, bytes: &[u8]) -> io::Result<()> {
-        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        frame::write(&mut (&self.socket), bytes)
     }
 
     /// Closes the socket in both directions; the reader then ends the session.

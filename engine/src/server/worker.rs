@@ -28,8 +28,6 @@ pub struct Worker {
     pub opened: Option<Opened>,
     /// The metadata locations of the tables, for the next request.
     pub places: Vec<MetadataLocation>,
-    /// For each table, the sequence number that the session's last read saw.
-    pub served: HashMap<TableRef, i64>,
     /// The newest snapshot of each table as seen by the last query that tracked it.
     pub tracked: HashMap<TableRef, Option<i64>>,
     /// A commit that PostgreSQL has not confirmed yet.
@@ -51,7 +49,6 @@ pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
         file_jobs: HashMap::new(),
         opened: None,
         places: Vec::new(),
-        served: HashMap::new(),
         tracked: HashMap::new(),
         prepared: None,
         generation,
@@ -131,6 +128,8 @@ impl Worker {
             Kind::History => handlers::history(self, request, frame),
             Kind::Vectors => handlers::vectors(self, request, frame),
             Kind::Prewarm => handlers::prewarm(self, request, frame),
+            Kind::Seek => handlers::seek(self, request, frame),
+            Kind::Index => handlers::index(self, request, frame),
             Kind::Files => handlers::files(self, request, frame),
             Kind::Exec => handlers::exec(self, request, frame),
             Kind::Write => handlers::write(self, request, frame),
@@ -171,6 +170,8 @@ fn kind_label(kind: Kind) -> &'static str {
         Kind::Vectors => "vectors",
         Kind::Exec | Kind::Write => "exec",
         Kind::Stage => "stage",
+        Kind::Seek => "seek",
+        Kind::Index => "index",
         Kind::Files => "files",
         Kind::Commit => "commit",
         Kind::Protocol => "publish",

@@ -69,7 +69,10 @@ impl Transaction {
                 }
                 Action::AlterSchema(changes) => updates.extend(txn::alter_schema(table, &context.metadata, changes)?),
                 Action::Create(_) => return Err(error::protocol("a table must be created by a request of its own")),
-                Action::Drop => self.lake.drop_table(table, false),
+                Action::Drop => {
+                    session.indexes().remove_table(&context.metadata.uuid().to_string());
+                    self.lake.drop_table(table, false)
+                }
                 Action::PartitionBy(terms) => updates.extend(txn::partition_by(table, &context.metadata, terms)?),
                 Action::SortBy(keys) => updates.extend(txn::sort_by(table, &context.metadata, keys)?),
                 Action::Metadata(update) => updates.push(serde_json::from_value(update.clone()).map_err(|cause| {

@@ -20,6 +20,8 @@ const TRAILER_BYTES: usize = 8;
 #[derive(Default)]
 pub struct Footer {
     pub checksums: Option<Checksums>,
+    /// The bytes from here on include the footer, and the offset index of a file with checksums.
+    pub start: u64,
     /// For each leaf column, the field ID and the name of the top-level column that contains it.
     pub columns: Vec<(Option<i32>, String)>,
     /// This is empty if the footer is not understood here. DuckDB may still be able to read the file.
@@ -59,7 +61,8 @@ impl Object {
         if needed > tail.len() as u64 {
             tail = self.read_bytes(size - needed..size, None).await?;
         }
-        let mut footer = Footer { checksums: checksum::read(&self.url, size, &tail)?, ..Footer::default() };
+        let checksums = checksum::read(&self.url, size, &tail)?;
+        let mut footer = Footer { checksums, start: size - needed, ..Footer::default() };
         if let Some(metadata) = decode(&tail) {
             footer.describe(&metadata, size);
         }
@@ -84,6 +87,8 @@ impl Footer {
         let mut first_row = 0u64;
         for group in metadata.row_groups() {
             let chunks: Vec<Chunk> = group.columns().iter().map(|chunk| Chunk::new(chunk, size)).collect();
+            let indexes = group.columns().iter().filter_map(ColumnChunkMetaData::offset_index_offset);
+            self.start = indexes.filter(|_| self.checksums.is_some()).map(i64::unsigned_abs).fold(self.start, u64::min);
             let start = chunks.iter().map(|chunk| chunk.bytes.start).min().unwrap_or(0);
             let end = chunks.iter().map(|chunk| chunk.bytes.end).max().unwrap_or(0);
             let rows = first_row..first_row.saturating_add(group.num_rows().unsigned_abs());

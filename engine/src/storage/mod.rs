@@ -10,6 +10,7 @@ mod table_io;
 
 use std::collections::HashMap;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -41,12 +42,32 @@ pub struct Objects {
     lake: Lake,
     /// Objects that exist only in memory, such as the manifests of uncommitted snapshots.
     held: RwLock<HashMap<String, Bytes>>,
+    latency_us: AtomicU64,
 }
 
 impl Objects {
     pub fn new(lake: &Lake, stores: Arc<Stores>, cache: Arc<Cache>, runtime: Handle) -> Arc<Self> {
         let key = Key::default().child(serde_json::to_vec(lake).unwrap_or_default());
-        Arc::new(Self { stores, cache, runtime, key, lake: lake.clone(), held: RwLock::default() })
+        Arc::new(Self {
+            stores,
+            cache,
+            runtime,
+            key,
+            lake: lake.clone(),
+            held: RwLock::default(),
+            latency_us: 0.into(),
+        })
+    }
+
+    /// Returns the usual time of a small read from the store, or zero before the first one.
+    pub fn latency_us(&self) -> u64 {
+        self.latency_us.load(Relaxed)
+    }
+
+    /// The estimate falls faster than it rises, because a read also seems slow if its thread was busy or had to retry.
+    fn note_latency(&self, elapsed: Duration) {
+        let (old, new) = (self.latency_us(), elapsed.as_micros() as u64);
+        self.latency_us.store(if old == 0 { new } else { old.midpoint(new).min(old + old / 8 + 1) }, Relaxed);
     }
 
     /// Returns cached access to the files of a table.

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
 use coldfront_lake::parquet::checksum::{BLOCK_BYTES, Checksums};
@@ -101,9 +102,15 @@ impl Object {
         indexes.all(|index| self.in_memory(index).is_some())
     }
 
+    /// Returns the key under which an index caches where the file's pages are.
+    pub fn structure_key(&self) -> Key {
+        self.key.child("pages")
+    }
+
     /// Removes a damaged file from the cache, so that it is read again after it has been restored.
     pub fn evict(&self, size: u64) {
         self.cache().remove(self.key);
+        self.cache().remove(self.structure_key());
         (0..=size / BLOCK_BYTES).for_each(|index| self.cache().remove(self.key.block(index)));
     }
 
@@ -170,11 +177,15 @@ impl Object {
         local::confine(&objects.lake, &self.url)?;
         self.io.counters.requests.fetch_add(1, Relaxed);
         counter!(names::STORE_READS).increment(1);
+        let began = Instant::now();
         let bytes = match (local::path(&self.url), range) {
             (Some(path), range) => local::read(&self.url, path, range.unwrap_or(0..u64::MAX)),
             (None, Some(range)) => objects.stores.get_range(&self.url, range).await,
             (None, None) => objects.stores.get(&self.url).await,
         }?;
+        if bytes.len() as u64 <= 2 * BLOCK_BYTES {
+            objects.note_latency(began.elapsed());
+        }
         counter!(names::STORE_READ_BYTES).increment(bytes.len() as u64);
         counter!(names::CACHE_MISSES).increment((bytes.len() as u64).div_ceil(BLOCK_BYTES));
         Ok(bytes)

@@ -18,6 +18,17 @@ pub enum Request {
     /// Compares the runs with their data files, removes those that differ, and returns their number. Only the checksums
     /// of computed runs can be verified.
     Verify { target: Target },
+    /// Indexes the output of a compaction before its commit, for all indexes of stored keys that are in use. The target's
+    /// own definition is ignored.
+    Expect { target: Target, files: Vec<FutureFile> },
+}
+
+/// A Parquet file, as its manifest entry will describe it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FutureFile {
+    pub path: String,
+    pub bytes: u64,
+    pub rows: u64,
 }
 
 /// What the engine does about the files that an index of stored keys lacks.

@@ -5,6 +5,7 @@ use coldfront_core::commit::{Plan, Protocol};
 use coldfront_core::frame::{Failure, Frame, Kind, Scope};
 
 use super::{instance, json, parse};
+use crate::index::Version;
 use crate::instance::view;
 use crate::publish;
 use crate::request::Request;
@@ -15,10 +16,17 @@ pub fn commit(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
     let plan: Option<Plan> = parse(frame)?;
     worker.streams.clear();
     worker.session.inputs.clear();
+    let mut changed = Vec::new();
     if let Some(transaction) = worker.scopes.existing(Scope::Write) {
         transaction.lake.set_locations(std::mem::take(&mut worker.places));
+        let lake = &transaction.lake;
+        for metadata in lake.changed_tables().iter().filter_map(|table| lake.peek(table, &|| false).ok()) {
+            let objects = lake.instance.objects.clone();
+            changed.push(Version { objects, metadata, snapshot: None, staged: Vec::new(), is_committed: true });
+        }
     }
     worker.prepared = worker.scopes.commit(request, plan.unwrap_or_default())?;
+    changed.into_iter().for_each(|version| worker.session.indexes().follow(version));
     json(Kind::Done, &worker.prepared.as_ref().map(Prepared::records).unwrap_or_default())
 }
 

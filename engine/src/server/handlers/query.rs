@@ -27,7 +27,9 @@ pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
     };
     if let Some(transaction) = worker.scopes.existing(query.scope) {
         let numbered = |table| transaction.lake.sequence_number(&table).map(|number| (table, number));
-        worker.served.extend(lake_names::tables(&query.sql).into_iter().filter_map(numbered));
+        for (table, sequence) in lake_names::tables(&query.sql).into_iter().filter_map(numbered) {
+            worker.session.note_served(request, &table, sequence);
+        }
     }
     stream.is_buffering = query.delivery == Delivery::Buffered;
     stream.spool = query.is_spooled.then(|| worker.session.spill().clone());

@@ -10,7 +10,7 @@ pub fn stats(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let stats: Stats = parse(frame)?;
     if stats.served {
         let table = TableRef::new(stats.namespace, stats.table);
-        let sequence = worker.served.get(&table).copied().unwrap_or_default();
+        let sequence = worker.session.served(&table);
         let snapshot = worker.tracked.get(&table).copied().flatten();
         return json(Kind::TableStats, &TableStats { sequence, snapshot, ..TableStats::default() });
     }

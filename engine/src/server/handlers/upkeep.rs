@@ -73,12 +73,19 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
         }
         Upkeep::Drop { id, table, uuid, token } => {
             let (name, table) = table_id(&table)?;
+            worker.session.indexes().remove_table(&uuid);
             let outcome =
                 once(id, || if_owned(lake, &table, &uuid, token, lake.catalog().client().purge_table(&table)));
             instance.forget_tables([&name].into_iter());
             Ok(outcome.map_err(|error| error::from_catalog(&error))?)
         }
-        Upkeep::Purge { metadata } => files()?.purge(&metadata).map(Value::from),
+        Upkeep::Purge { metadata } => {
+            // The file is gone if an earlier attempt has succeeded.
+            if let Some(uuid) = instance.embedded_uuid(&metadata, &|| request.is_cancelled()) {
+                worker.session.indexes().remove_table(&uuid);
+            }
+            files()?.purge(&metadata).map(Value::from)
+        }
         Upkeep::IsLost { metadata } => files()?.is_lost(&metadata).map(Value::from),
         Upkeep::Owner { uuid } => files()?.owner(&uuid).map(Value::from),
         Upkeep::SetOwner { uuid, owner } => files()?.set_owner(&uuid, &owner).map(Value::from),

@@ -1,0 +1,161 @@
+//! The requests that build, describe and remove indexes.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use coldfront_core::frame::Failure;
+use coldfront_core::index::Definition;
+use coldfront_core::index::requests::{Build, Coverage};
+use iceberg::spec::TableMetadata;
+
+use super::base::{Error, Result, lock};
+use super::build::Batches;
+use super::files::segment::Segment;
+use super::source::keys::Layout;
+use super::source::schema::Schema;
+use super::source::state::{LiveFile, State, Version};
+use super::target::{Owner, Target};
+use crate::request::IsCanceled;
+
+impl Owner<'_> {
+    pub fn cover(
+        self,
+        version: &Version,
+        index: &Definition,
+        build: Build,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<Coverage, Failure> {
+        self.describe_after(version, index, is_canceled, |target, state| {
+            if build != Build::No {
+                target.note_use();
+            }
+            match build {
+                Build::No => Ok(()),
+                Build::Start => target.start_build(state, is_canceled),
+                Build::Wait => target.build_all(state, is_canceled),
+                Build::WaitAndCopy => {
+                    target.build_all(state, is_canceled).and_then(|()| target.copy_all(state, is_canceled))
+                }
+            }
+        })
+    }
+
+    pub fn add(
+        self,
+        version: &Version,
+        index: &Definition,
+        files: &[String],
+        keys: Batches<'_>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<Coverage, Failure> {
+        self.describe_after(version, index, is_canceled, |target, state| {
+            target.note_use();
+            target.add_computed(state, files, keys, is_canceled)
+        })
+    }
+
+    fn describe_after(
+        self,
+        version: &Version,
+        index: &Definition,
+        is_canceled: IsCanceled<'_>,
+        work: impl FnOnce(&Target, &Arc<State>) -> Result<()>,
+    ) -> Result<Coverage, Failure> {
+        let (table, metadata) = (self.table(&version.metadata), &version.metadata);
+        let state = table.state(version, is_canceled)?;
+        let layout = Layout::new(metadata, &Schema::of(metadata), index).ok().filter(|layout| !layout.is_computed());
+        let bounds = layout.map(|layout| {
+            let all = state.files.iter().filter_map(|file| layout.bounds(&file.data)[0].take());
+            all.reduce(|all, next| (all.0.min(next.0), all.1.max(next.1))).unwrap_or_default()
+        });
+        let described = Target::new(self.store, table, metadata, index).and_then(|target| {
+            // Backends open the filters by name, so a descriptor or a cached block must not hide a missing file.
+            if target.index.runs().iter().flat_map(|run| run.files()).filter(|file| file.check_size().is_err()).count()
+                > 0
+            {
+                target.table.remove_damaged(&target.index);
+            }
+            work(&target, &state)?;
+            target.describe(&state, is_canceled)
+        });
+        let described = described.or_else(|error| {
+            let (obstacle, uncovered) = (Some(error.to_string()), state.files.iter().map(name_and_rows).collect());
+            error.tolerate(&version.objects).map(|()| Coverage { obstacle, uncovered, ..Coverage::default() })
+        })?;
+        let rows = state.files.iter().map(|file| file.data.rows).sum();
+        Ok(Coverage { rows, bounds, store_latency_us: version.objects.latency_us(), ..described })
+    }
+
+    /// Removes the other indexes of a table.
+    pub fn retain(self, metadata: &TableMetadata, kept: &[Definition]) {
+        if kept.is_empty() {
+            return self.remove_table(&metadata.uuid().to_string());
+        }
+        let schema = Schema::of(metadata);
+        let kept: Vec<_> =
+            kept.iter().filter_map(|index| Some(Layout::new(metadata, &schema, index).ok()?.id)).collect();
+        self.table(metadata).indexes().iter().filter(|index| !kept.contains(&index.id)).for_each(|index| index.clear());
+        self.store.note_more_room();
+    }
+
+    pub fn remove_table(self, uuid: &str) {
+        let Some(table) = self.store.registry().get(&self.table_id(uuid)).cloned() else { return };
+        table.clear();
+        self.store.note_more_room();
+    }
+}
+
+fn name_and_rows(file: &LiveFile) -> (String, u64) {
+    (file.data.url.to_string(), file.data.rows)
+}
+
+impl Target {
+    /// The user has asked for this, so earlier failures do not count.
+    fn build_all(&self, state: &Arc<State>, is_canceled: IsCanceled<'_>) -> Result<()> {
+        let mut contents = lock(&self.index.contents);
+        (contents.no_room, contents.unreadable, contents.was_evicted, contents.retry_ms) = Default::default();
+        drop(contents);
+        self.build(state, self.buildable(state, &*self.view(state, is_canceled)?), is_canceled)
+    }
+
+    fn copy_all(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<()> {
+        state.load_deletes(0..state.files.len(), is_canceled)?;
+        let mut files: Vec<_> = state.files.iter().collect();
+        files.sort_by_key(|file| Reverse(file.data.sequence_number));
+        for file in files {
+            match self.copy(&state.io, file, 0..file.data.rows, is_canceled) {
+                Err(Error::Full | Error::Unwritable(_)) => break,
+                Err(Error::Declined(_)) => {}
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+
+    fn describe(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<Coverage> {
+        let is_building =
+            self.index.is_building.load(Relaxed) || self.index.turns.iter().any(|turn| turn.try_lock().is_err());
+        let (view, runs) = (self.view(state, is_canceled)?, self.index.runs());
+        let mut uncovered: Vec<_> = view.uncovered.iter().map(|(number, _)| &state.files[*number]).collect();
+        uncovered.sort_by_key(|file| Reverse(file.data.sequence_number));
+        let mut partial = runs.iter().flat_map(|run| &run.members).filter(|member| !member.omitted.is_empty());
+        let lacks_keys = partial.any(|member| uncovered.iter().any(|file| file.id == member.id));
+        let obstacle = uncovered.iter().find_map(|file| self.obstacle(file));
+        let segments = view.runs.iter().flat_map(|(run, _)| &run.segments).filter(|segment| segment.outline.rows > 0);
+        let has_filters = self.layout.definition.is_unique && uncovered.is_empty();
+        let (copied_rows, contents) = (self.copied_rows(state), lock(&self.index.contents));
+        Ok(Coverage {
+            copied_rows,
+            is_building: is_building && !uncovered.is_empty(),
+            uncovered: uncovered.into_iter().map(name_and_rows).collect(),
+            obstacle: obstacle.or_else(|| lacks_keys.then(|| "the key of a row could not be computed".to_owned())),
+            bytes: runs.iter().map(|run| run.bytes()).sum(),
+            last_used: Some(self.index.used_ms.load(Relaxed) / 1000).filter(|seconds| *seconds > 0),
+            evictions: contents.evictions,
+            damaged_files: contents.damaged_files,
+            filters: if has_filters { segments.map(Segment::filter).collect() } else { None },
+            ..Coverage::default()
+        })
+    }
+}

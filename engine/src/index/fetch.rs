@@ -1,0 +1,154 @@
+//! Gets the values of the rows that a lookup has found: from their entries, from row copies, or from Parquet pages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+
+use coldfront_core::frame::BATCH_TARGET_BYTES;
+use coldfront_core::index::Column;
+use coldfront_core::index::seek::{Values, push_value};
+use coldfront_core::types::ColumnType;
+use futures::future::try_join_all;
+
+use super::base::{self, Result};
+use super::files::cursor::Cursor;
+use super::source::data_file::OpenFile;
+use super::source::schema::Field;
+use super::source::state::State;
+use super::source::values::float_list_text;
+use super::target::Target;
+use crate::request::IsCanceled;
+use crate::scan::REQUESTS_MAX;
+
+/// One request decodes at most this many rows, from about this many bytes of pages.
+const PAGE_ROWS_MAX: usize = 8192;
+const PAGE_BYTES_MAX: u64 = 64 << 20;
+
+/// A row that was found. Its ranges refer to [`Hits::bytes`].
+pub struct Hit {
+    /// The number of the data file in the state.
+    pub file: usize,
+    pub position: u64,
+    pub key: Range<usize>,
+    pub values: Option<Range<usize>>,
+    pub is_from_pages: bool,
+}
+
+#[derive(Default)]
+pub struct Hits {
+    pub rows: Vec<Hit>,
+    pub bytes: Vec<u8>,
+    /// The offsets of the values of one row.
+    offsets: Vec<usize>,
+}
+
+/// The columns that a lookup returns.
+pub struct Projection {
+    fields: Vec<Field>,
+    /// Whether each is a list of floats that is returned as text.
+    as_text: Vec<bool>,
+    /// Their positions in a row copy, and in an entry if that has them all.
+    in_copy: Vec<usize>,
+    in_entry: Option<Vec<usize>>,
+}
+
+impl Projection {
+    pub fn new(target: &Target, columns: &[Column]) -> Result<Self> {
+        let in_copy = columns.iter().map(|column| target.schema.position(column)).collect::<Result<Vec<_>>>()?;
+        let fields: Vec<_> = in_copy.iter().map(|at| target.schema.fields[*at].clone()).collect();
+        let is_text = |column: &Column| matches!(column.ty, ColumnType::AsText { .. });
+        let as_text =
+            fields.iter().zip(columns).map(|(field, column)| field.is_float_list() && is_text(column)).collect();
+        let in_entry = fields.iter().map(|field| target.layout.position(field)).collect();
+        Ok(Self { fields, as_text, in_copy, in_entry })
+    }
+
+    fn project(&self, row: &[u8], positions: &[usize], Hits { bytes, offsets, .. }: &mut Hits) -> Range<usize> {
+        let (start, mut values) = (bytes.len(), Values(row));
+        offsets.clear();
+        for (position, as_text) in positions.iter().zip(&self.as_text) {
+            while offsets.len() <= *position {
+                offsets.push(row.len() - values.0.len());
+                values.next();
+            }
+            match Values(&row[offsets[*position]..]).next().flatten() {
+                Some(list) if *as_text => push_value(bytes, Some(float_list_text(list).as_bytes())),
+                value => push_value(bytes, value),
+            }
+        }
+        start..bytes.len()
+    }
+
+    /// Adds the row at a cursor, with its values if local files have them.
+    pub fn add(&self, target: &Target, state: &State, file: usize, entry: &Cursor<'_>, hits: &mut Hits) {
+        let (key, _, position) = entry.place();
+        let values = match &self.in_entry {
+            Some(positions) if positions.is_empty() => Some(0..0),
+            Some(positions) => {
+                let mut row = Vec::with_capacity(64);
+                target.layout.decode(key, entry.payload(), &mut row);
+                Some(self.project(&row, positions, hits))
+            }
+            None => match target.table.copy_of((target.schema.id, state.files[file].id, position)) {
+                Some(copy) => {
+                    copy.used_ms.store(state.used_ms.load(Relaxed), Relaxed);
+                    // The row then comes from its pages, so any number of damaged copies cost one attempt.
+                    let found = Cursor::open(&copy.run.segments, (&[], 0, position), false, true);
+                    let found = found.inspect_err(|_| _ = target.table.remove_damaged(&target.index));
+                    found.ok().flatten().map(|row| self.project(row.payload(), &self.in_copy, hits))
+                }
+                None => None,
+            },
+        };
+        let start = hits.bytes.len();
+        hits.bytes.extend_from_slice(key);
+        hits.rows.push(Hit { file, position, key: start..hits.bytes.len(), is_from_pages: values.is_none(), values });
+    }
+
+    /// Decodes the first rows that lack their values, and at least one. All pages are requested at once.
+    pub fn decode(&self, target: &Target, state: &State, hits: &mut Hits, is_canceled: IsCanceled<'_>) -> Result<()> {
+        let (io, mut numbers) = (&state.io, BTreeSet::new());
+        let missing = hits.rows.iter().filter(|hit| hit.is_from_pages).take(PAGE_ROWS_MAX);
+        let has_room =
+            |hit: &&Hit| numbers.contains(&hit.file) || (numbers.len() < REQUESTS_MAX && numbers.insert(hit.file));
+        let missing: Vec<&Hit> = missing.take_while(has_room).collect();
+        let opening = try_join_all(numbers.iter().map(|number| OpenFile::open(io, &state.files[*number].data)));
+        let files: BTreeMap<_, _> =
+            numbers.iter().copied().zip(base::wait(&io.objects, is_canceled, opening)?).collect();
+        let groups = self.plan(&files, &missing);
+        let reads = groups.iter().map(|((file, group), positions)| files[file].fetch(*group, &self.fields, positions));
+        let decoded = base::wait(&io.objects, is_canceled, try_join_all(reads))?;
+        let (all, mut values) = (Vec::from_iter(0..self.fields.len()), BTreeMap::new());
+        for (((file, group), positions), rows) in groups.into_iter().zip(decoded) {
+            target.note_fetch(io, &state.files[file], files[&file].footer.row_groups[group].rows.clone());
+            values
+                .extend(positions.into_iter().zip(rows).map(|(at, row)| ((file, at), self.project(&row, &all, hits))));
+        }
+        for hit in hits.rows.iter_mut().filter(|hit| hit.is_from_pages) {
+            hit.values = values.get(&(hit.file, hit.position)).cloned();
+        }
+        Ok(())
+    }
+
+    /// Returns the positions to decode, by file and row group.
+    fn plan(&self, files: &BTreeMap<usize, OpenFile<'_>>, missing: &[&Hit]) -> BTreeMap<(usize, usize), Vec<u64>> {
+        let (mut groups, mut page_bytes, mut row_bytes) = (BTreeMap::<_, Vec<u64>>::new(), 0, 0);
+        for hit in missing {
+            let file = &files[&hit.file];
+            let group = file.group_of(hit.position);
+            let positions = groups.entry((hit.file, group)).or_default();
+            let [before, after] = [0, 1].map(|more| file.fetch_bytes(group, &self.fields, positions.len() + more));
+            positions.push(hit.position);
+            page_bytes += after.saturating_sub(before);
+            row_bytes += file.row_bytes(group, &self.fields);
+            if (groups.len() > 1 && page_bytes > PAGE_BYTES_MAX) || row_bytes > BATCH_TARGET_BYTES as u64 {
+                break;
+            }
+        }
+        for positions in groups.values_mut() {
+            positions.sort_unstable();
+            positions.dedup();
+        }
+        groups
+    }
+}

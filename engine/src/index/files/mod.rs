@@ -1,0 +1,8 @@
+//! The format of runs and row copies. A run consists of segments, each of which is a file with a B-tree of blocks.
+
+pub mod block;
+pub mod cursor;
+pub mod disk;
+pub mod run;
+pub mod segment;
+pub mod sort;

@@ -1,0 +1,149 @@
+//! A run has the sorted entries of all rows of some data files. Its last segment ends with a header that names the others,
+//! so the run exists once that file has its final name.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use coldfront_core::index::seek::{decode, encode};
+use serde::{Deserialize, Serialize};
+
+use super::block::Place;
+use super::cursor::{Cursor, IGNORED, Input, Merged, START};
+use super::disk::{Destination, DiskFile, TEMPORARY};
+use super::segment::{Outline, Segment, SegmentWriter};
+use crate::index::base::{self, Error, Id, Result};
+use crate::request::IsCanceled;
+
+/// The extensions of the last segment of a run, of that of a row copy, and of any other segment.
+pub const RUN: &str = "run";
+pub const COPY: &str = "rows";
+pub const PART: &str = "part";
+/// Long loops check for cancellation after this many rows.
+pub const CHECK_ROWS: u64 = 1024;
+
+/// A data file of a run.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Member {
+    pub id: Id,
+    pub rows: u64,
+    pub sequence: i64,
+    /// The file could not be read to its end, so its entries mean nothing.
+    pub is_void: bool,
+    /// The positions of the rows whose keys could not be computed.
+    pub omitted: Vec<u64>,
+}
+
+pub struct Run {
+    /// These are sorted by ID, so rows with equal keys have the same order in every run.
+    pub members: Vec<Member>,
+    /// There is at least one, and only a single one can be empty.
+    pub segments: Vec<Segment>,
+    pub is_merging: AtomicBool,
+}
+
+impl Run {
+    /// Reads the header from the last segment, and takes the others from `parts`, by identity.
+    pub fn load(last: DiskFile, parts: &mut HashMap<u64, DiskFile>) -> Result<Self> {
+        let (members, outlines): (_, Vec<Outline>) = decode(&last.trailer()?).map_err(|_| Error::Lost)?.0;
+        parts.insert(last.identity, last);
+        let find = |outline: Outline| Some(Segment { file: parts.remove(&outline.identity)?, outline });
+        let segments = outlines.into_iter().map(find).collect::<Option<_>>().ok_or(Error::Lost)?;
+        Ok(Self { members, segments, is_merging: false.into() })
+    }
+
+    pub fn files(&self) -> impl DoubleEndedIterator<Item = &DiskFile> {
+        self.segments.iter().map(|segment| &segment.file)
+    }
+
+    pub fn keep(&self) {
+        self.files().for_each(|file| file.is_kept.store(true, SeqCst));
+    }
+
+    pub fn remove(&self) {
+        self.files().rev().for_each(DiskFile::remove);
+    }
+
+    pub fn is_damaged(&self) -> bool {
+        self.files().any(|file| file.is_damaged.load(SeqCst))
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.files().map(|file| file.bytes).sum()
+    }
+
+    pub fn rows(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.outline.rows).sum()
+    }
+
+    /// Returns the sequence number of the newest data file.
+    pub fn sequence(&self) -> i64 {
+        self.members.iter().map(|member| member.sequence).max().unwrap_or(0)
+    }
+
+    pub fn last(&self) -> Place<'_> {
+        self.segments[self.segments.len() - 1].outline.last()
+    }
+
+    pub fn overlaps(&self, low: &[u8], high: &[u8]) -> bool {
+        low <= self.last().0 && &self.segments[0].outline.first_key[..] < high
+    }
+}
+
+pub struct RunWriter<'a> {
+    destination: Destination<'a>,
+    extension: &'static str,
+    has_filters: bool,
+    segments: Vec<Segment>,
+    current: SegmentWriter<'a>,
+}
+
+impl<'a> RunWriter<'a> {
+    pub fn create(destination: Destination<'a>, extension: &'static str, has_filters: bool) -> Result<Self> {
+        let current = SegmentWriter::create(destination, has_filters)?;
+        Ok(Self { destination, extension, has_filters, segments: Vec::new(), current })
+    }
+
+    /// Places must ascend.
+    pub fn push(&mut self, place: Place<'_>, payload: &[u8]) -> Result<()> {
+        if self.current.is_full() {
+            let next = SegmentWriter::create(self.destination, self.has_filters)?;
+            let (output, outline) = std::mem::replace(&mut self.current, next).end()?;
+            let file = output.finish(if self.extension == TEMPORARY { TEMPORARY } else { PART })?;
+            self.segments.push(Segment { file, outline });
+        }
+        self.current.push(place, payload)
+    }
+
+    /// Writes the rows of other runs, each with the new numbers of its members.
+    pub fn merge<'r>(
+        &mut self,
+        runs: impl Iterator<Item = (&'r Run, &'r [u32])>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<()> {
+        let (mut rows, mut count) = (Merged::new(false), 0u64);
+        for (run, numbers) in runs {
+            if let Some(cursor) = Cursor::open(&run.segments, START, false, false)? {
+                rows.add(Input { cursor, numbers });
+            }
+        }
+        while let Some(row) = rows.current() {
+            if row.place().1 != IGNORED {
+                self.push(row.place(), row.cursor.payload())?;
+            }
+            rows.step()?;
+            count += 1;
+            if count.is_multiple_of(CHECK_ROWS) {
+                base::check(is_canceled)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn finish(mut self, members: Vec<Member>) -> Result<Run> {
+        let (mut output, outline) = self.current.end()?;
+        let outlines: Vec<_> = self.segments.iter().map(|segment| &segment.outline).chain([&outline]).collect();
+        output.write_trailer(&encode(&(&members, outlines)))?;
+        self.segments.push(Segment { file: output.finish(self.extension)?, outline });
+        Ok(Run { members, segments: self.segments, is_merging: false.into() })
+    }
+}

@@ -1,0 +1,144 @@
+//! Writes one file of a run: a B-tree whose inner entries have the last place of each child, and a filter.
+
+use coldfront_core::index::filter::{self, Filter};
+use serde::{Deserialize, Serialize};
+
+use super::block::{self, BlockBuilder, Entry, Place};
+use super::disk::{Destination, DiskFile, Extent, FileWriter};
+use crate::index::base::Result;
+
+const SEGMENT_BYTES: u64 = 64 << 20;
+/// This limits the memory for the hashes of a filter.
+const SEGMENT_ROWS: u64 = if cfg!(test) { 3000 } else { 4 << 20 };
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Outline {
+    /// The identity of the file.
+    pub identity: u64,
+    pub rows: u64,
+    pub root: Extent,
+    pub height: usize,
+    pub filter: Option<Extent>,
+    pub first_key: Vec<u8>,
+    last: (Vec<u8>, u32, u64),
+}
+
+impl Outline {
+    pub fn last(&self) -> Place<'_> {
+        (&self.last.0, self.last.1, self.last.2)
+    }
+}
+
+pub struct Segment {
+    pub file: DiskFile,
+    pub outline: Outline,
+}
+
+impl Segment {
+    pub fn filter(&self) -> Option<Filter> {
+        self.outline.filter.map(|(offset, bytes)| Filter {
+            path: self.file.path.clone(),
+            offset,
+            blocks: bytes / filter::BLOCK_BYTES as u64,
+            identity: self.file.identity,
+            first: self.outline.first_key.clone(),
+            last: self.outline.last.0.clone(),
+        })
+    }
+}
+
+struct Tree<'a> {
+    output: FileWriter<'a>,
+    /// The unfinished block of each level, beginning with the leaves.
+    levels: Vec<BlockBuilder>,
+}
+
+impl Tree<'_> {
+    fn push(&mut self, level: usize, entry: Entry<'_>) -> Result<()> {
+        if level == self.levels.len() {
+            self.levels.push(BlockBuilder::default());
+        }
+        while !self.levels[level].push(entry, if level == 0 { 1 } else { 2 }) {
+            self.end_block(level)?;
+        }
+        Ok(())
+    }
+
+    fn end_block(&mut self, level: usize) -> Result<()> {
+        let (block, mut payload) = (self.levels[level].take(), Vec::new());
+        let (offset, length) = self.output.write(&block.0)?;
+        block::push_number(&mut payload, offset);
+        block::push_number(&mut payload, length);
+        let (suffix, file, position) = block.entry(block.count() - 1).place;
+        let key = [block.prefix(), suffix].concat();
+        self.push(level + 1, Entry { place: (&key, file, position), span: 0, payload: &payload })
+    }
+
+    fn write_root(&mut self) -> Result<Extent> {
+        let mut level = 0;
+        while level + 1 < self.levels.len() {
+            self.end_block(level)?;
+            level += 1;
+        }
+        self.output.write(&self.levels[level].take().0)
+    }
+}
+
+pub struct SegmentWriter<'a> {
+    tree: Tree<'a>,
+    outline: Outline,
+    /// Set while the last row is held back, because the next one may extend its span.
+    span: Option<u64>,
+    hashes: Option<Vec<u64>>,
+}
+
+impl<'a> SegmentWriter<'a> {
+    pub fn create(destination: Destination<'a>, has_filter: bool) -> Result<Self> {
+        let tree = Tree { output: FileWriter::create(destination)?, levels: Vec::new() };
+        let outline = Outline { identity: tree.output.file.identity, ..Outline::default() };
+        Ok(Self { tree, outline, span: None, hashes: has_filter.then(Vec::new) })
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.outline.rows >= SEGMENT_ROWS || self.tree.output.offset() >= SEGMENT_BYTES
+    }
+
+    pub fn push(&mut self, place: Place<'_>, payload: &[u8]) -> Result<()> {
+        match &mut self.span {
+            Some(span) if payload.is_empty() && block::is_successor(self.outline.last(), place) => *span += 1,
+            _ => {
+                self.end_span()?;
+                match payload {
+                    [] => self.span = Some(0),
+                    _ => self.tree.push(0, Entry { place, span: 0, payload })?,
+                }
+            }
+        }
+        if let Some(hashes) = &mut self.hashes {
+            hashes.push(filter::hash(place.0));
+        }
+        let Outline { rows, first_key, last, .. } = &mut self.outline;
+        if *rows == 0 {
+            *first_key = place.0.to_vec();
+        }
+        last.0.clear();
+        last.0.extend_from_slice(place.0);
+        (*rows, last.1, last.2) = (*rows + 1, place.1, place.2);
+        Ok(())
+    }
+
+    fn end_span(&mut self) -> Result<()> {
+        let Some(span) = self.span.take() else { return Ok(()) };
+        self.tree.push(0, Entry { place: self.outline.last(), span, payload: &[] })
+    }
+
+    pub fn end(mut self) -> Result<(FileWriter<'a>, Outline)> {
+        self.end_span()?;
+        if self.outline.rows > 0 {
+            (self.outline.root, self.outline.height) = (self.tree.write_root()?, self.tree.levels.len());
+            let filter = self.hashes.map(|hashes| filter::build(self.outline.identity, &hashes));
+            self.outline.filter = filter.map(|bytes| self.tree.output.write_unverified(&bytes)).transpose()?;
+        }
+        Ok((self.tree.output, self.outline))
+    }
+}

@@ -1,0 +1,88 @@
+//! Sorts entries into a run, in a fixed amount of memory.
+
+use super::block::{KEY_MAX_BYTES, Place};
+use super::disk::{Destination, TEMPORARY};
+use super::run::{CHECK_ROWS, Member, RUN, Run, RunWriter};
+use crate::index::base::{self, Error, Result};
+use crate::request::IsCanceled;
+
+const MEMORY_BYTES: usize = if cfg!(test) { 200 << 10 } else { 32 << 20 };
+
+struct Item {
+    /// The first bytes of the key, which decide most comparisons.
+    head: u128,
+    position: u64,
+    file: u32,
+    /// Where the key begins, where the payload begins, and where that ends.
+    offsets: [u32; 3],
+}
+
+impl Item {
+    fn place<'a>(&self, bytes: &'a [u8]) -> Place<'a> {
+        (&bytes[self.offsets[0] as usize..self.offsets[1] as usize], self.file, self.position)
+    }
+}
+
+pub struct Sorter<'a> {
+    destination: Destination<'a>,
+    is_canceled: IsCanceled<'a>,
+    bytes: Vec<u8>,
+    items: Vec<Item>,
+    spilled: Vec<Run>,
+}
+
+impl<'a> Sorter<'a> {
+    pub fn new(destination: Destination<'a>, is_canceled: IsCanceled<'a>) -> Self {
+        Self { destination, is_canceled, bytes: Vec::new(), items: Vec::new(), spilled: Vec::new() }
+    }
+
+    pub fn push(&mut self, (key, file, position): Place<'_>, payload: &[u8]) -> Result<()> {
+        if key.len() > KEY_MAX_BYTES || payload.len() > MEMORY_BYTES {
+            return Err(Error::Declined(format!("an entry of {} bytes is too large", key.len() + payload.len())));
+        }
+        if self.bytes.len() + self.items.len() * size_of::<Item>() >= MEMORY_BYTES {
+            self.spill()?;
+        }
+        let (mut head, length, start) = ([0; 16], key.len().min(16), self.bytes.len() as u32);
+        head[..length].copy_from_slice(&key[..length]);
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(payload);
+        let offsets = [start, start + key.len() as u32, self.bytes.len() as u32];
+        self.items.push(Item { head: u128::from_be_bytes(head), position, file, offsets });
+        Ok(())
+    }
+
+    fn drain(&mut self, writer: &mut RunWriter<'_>) -> Result<()> {
+        let bytes = &self.bytes;
+        self.items.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| a.place(bytes).cmp(&b.place(bytes))));
+        for items in self.items.chunks(CHECK_ROWS as usize) {
+            base::check(self.is_canceled)?;
+            for item in items {
+                writer.push(item.place(bytes), &bytes[item.offsets[1] as usize..item.offsets[2] as usize])?;
+            }
+        }
+        self.items.clear();
+        self.bytes.clear();
+        Ok(())
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        let mut writer = RunWriter::create(self.destination, TEMPORARY, false)?;
+        self.drain(&mut writer)?;
+        self.spilled.push(writer.finish(Vec::new())?);
+        Ok(())
+    }
+
+    pub fn finish(mut self, members: Vec<Member>, has_filters: bool) -> Result<Run> {
+        let mut writer = RunWriter::create(self.destination, RUN, has_filters)?;
+        if self.spilled.is_empty() {
+            self.drain(&mut writer)?;
+        } else {
+            self.spill()?;
+            drop((self.items, self.bytes));
+            let numbers: Vec<u32> = (0..members.len() as u32).collect();
+            writer.merge(self.spilled.iter().map(|run| (run, &numbers[..])), self.is_canceled)?;
+        }
+        writer.finish(members)
+    }
+}

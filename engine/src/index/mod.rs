@@ -1,0 +1,37 @@
+//! Indexes on cold rows, and copies of those rows, in local files (`docs/internals/indexes.md`).
+//!
+//! All these files are derived and disposable. One that is missing, stale or damaged may cost time, but never changes an
+//! answer: a request is served only if every data file that may have its rows is in an intact run.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `seek`, `coverage`, `verify`, `upkeep` | the requests, and work that follows commits or the clock |
+//! | `fetch`, `build` | the values of rows; new runs |
+//! | `copies`, `merge` | writing row copies; merging runs |
+//! | `target` | an index in one state of its table |
+//! | `store`, `registry`, `jobs` | the disk limit; the runs and copies of each table; background threads |
+//! | `source` | the files, rows and keys of a table |
+//! | `files` | the format of local files |
+
+mod base;
+mod build;
+mod copies;
+mod coverage;
+mod fetch;
+mod files;
+mod jobs;
+mod merge;
+mod registry;
+mod seek;
+mod source;
+mod store;
+mod target;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod verify;
+
+pub use seek::Lookup;
+pub use source::state::{State, Version};
+pub use store::{Store, directory_in_cache};
+pub use target::Owner;

@@ -1,0 +1,230 @@
+//! The runs, row copies and recent states of a table. No lock here is held while the lake is read.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use coldfront_core::frame::Failure;
+use coldfront_core::index::Definition;
+use metrics::counter;
+
+use super::base::{Id, lock, now_ms};
+use super::files::run::Run;
+use super::source::keys::Bounds;
+use super::source::state::{State, Version};
+use crate::metrics as names;
+use crate::request::IsCanceled;
+
+/// This many states of a table stay in memory.
+pub const STATES_MAX: usize = 8;
+
+/// Assigns each data file of a state to at most one run.
+pub struct View {
+    pub state: Id,
+    /// The runs, each with the numbers that its members have in the state.
+    pub runs: Vec<(Arc<Run>, Vec<u32>)>,
+    /// The numbers of the other files, with the keys that they may have.
+    pub uncovered: Vec<(usize, [Option<Bounds>; 2])>,
+}
+
+/// Keeps files from being indexed for a while, so that a build that fails is not repeated in a loop.
+pub struct Obstacle {
+    pub reason: String,
+    pub until_ms: u64,
+}
+
+#[derive(Default)]
+pub struct Contents {
+    /// The largest comes first.
+    runs: Vec<Arc<Run>>,
+    pub views: Vec<Arc<View>>,
+    /// Set if the index has been used since the engine started, and not been dropped.
+    pub definition: Option<Definition>,
+    pub unreadable: HashMap<Id, Obstacle>,
+    /// There is no room for the files up to this sequence number.
+    pub no_room: Option<(i64, Obstacle)>,
+    /// No background work starts before this time.
+    pub retry_ms: u64,
+    /// Such an index evicts none that is in use, or the two would take turns forever.
+    pub was_evicted: bool,
+    pub evictions: u64,
+    pub damaged_files: u64,
+}
+
+impl Contents {
+    pub fn runs(&self) -> &[Arc<Run>] {
+        &self.runs
+    }
+
+    pub fn add(&mut self, run: Run) {
+        run.keep();
+        self.runs.push(Arc::new(run));
+        self.runs.sort_by_key(|run| Reverse(run.rows()));
+        self.views.clear();
+    }
+
+    /// Takes runs out of use. The caller removes their files after it has released the lock.
+    #[must_use]
+    pub fn take(&mut self, is_taken: impl Fn(&Arc<Run>) -> bool) -> Vec<Arc<Run>> {
+        let taken: Vec<_> = self.runs.extract_if(.., |run| is_taken(run)).collect();
+        if !taken.is_empty() {
+            self.views.clear();
+        }
+        taken
+    }
+}
+
+#[derive(Default)]
+pub struct Index {
+    pub id: Id,
+    pub contents: Mutex<Contents>,
+    pub used_ms: AtomicU64,
+    /// One is held while small files are indexed, and the other for large ones.
+    pub turns: [tokio::sync::Mutex<()>; 2],
+    /// A build is queued or running in the background.
+    pub is_building: AtomicBool,
+}
+
+impl Index {
+    pub fn runs(&self) -> Vec<Arc<Run>> {
+        lock(&self.contents).runs.clone()
+    }
+
+    pub fn is_wanted(&self) -> bool {
+        lock(&self.contents).definition.is_some()
+    }
+
+    pub fn remove(&self, is_removed: impl Fn(&Arc<Run>) -> bool) -> u64 {
+        let taken = lock(&self.contents).take(is_removed);
+        taken.iter().for_each(|run| run.remove());
+        taken.len() as u64
+    }
+
+    pub fn clear(&self) {
+        let old = std::mem::take(&mut *lock(&self.contents));
+        old.runs.iter().for_each(|run| run.remove());
+    }
+}
+
+/// The rows of one row group, as a run without keys.
+pub struct RowCopy {
+    pub run: Run,
+    pub used_ms: AtomicU64,
+}
+
+/// The schema, the data file and the first position of a row copy.
+pub type CopyId = (Id, Id, u64);
+
+/// What is known about the files that a table still has.
+#[derive(Default)]
+pub struct History {
+    pub states: Vec<Arc<State>>,
+    /// The sequence number and the sorted files of the newest committed state, and the files of the last one loaded.
+    pub newest: Option<(i64, Vec<Id>)>,
+    last: Vec<Id>,
+    /// Since when the files of runs and copies have been in no state.
+    pub absent_ms: HashMap<Id, u64>,
+}
+
+impl History {
+    pub fn is_current(&self, file: Id) -> bool {
+        self.last.binary_search(&file).is_ok()
+            || self.newest.as_ref().is_none_or(|(_, ids)| ids.binary_search(&file).is_ok())
+    }
+}
+
+#[derive(Default)]
+pub struct Table {
+    pub id: Id,
+    pub indexes: Mutex<HashMap<Id, Arc<Index>>>,
+    pub copies: Mutex<BTreeMap<CopyId, Arc<RowCopy>>>,
+    /// How many requests have recently decoded pages of each row group.
+    pub fetches: Mutex<HashMap<CopyId, u64>>,
+    pub history: Mutex<History>,
+    /// The last commit whose files have yet to be indexed.
+    pub committed: Mutex<Option<Version>>,
+}
+
+impl Table {
+    /// Returns how the names of the files of an index or a schema begin.
+    pub fn prefix(&self, id: Id) -> String {
+        format!("{:032x}-{id:032x}", self.id)
+    }
+
+    pub fn index(&self, id: Id) -> Arc<Index> {
+        lock(&self.indexes).entry(id).or_insert_with(|| Arc::new(Index { id, ..Index::default() })).clone()
+    }
+
+    pub fn indexes(&self) -> Vec<Arc<Index>> {
+        lock(&self.indexes).values().cloned().collect()
+    }
+
+    pub fn state(&self, version: &Version, is_canceled: IsCanceled<'_>) -> Result<Arc<State>, Failure> {
+        let id = version.id();
+        let find = |history: &History| history.states.iter().find(|state| state.id == id).cloned();
+        let known = find(&lock(&self.history));
+        let state = known.map_or_else(|| State::load(version, is_canceled).map(Arc::new), Ok)?;
+        let (mut history, sequence) = (lock(&self.history), version.metadata.last_sequence_number());
+        let (known, ids) = (find(&history), || state.files.iter().map(|file| file.id).collect());
+        // In format version 1, all states have the same number.
+        let is_newer = |(newest, _): &(i64, _)| *newest < sequence || (*newest == sequence && known.is_none());
+        let is_current = version.is_committed && version.snapshot_id() == version.metadata.current_snapshot_id();
+        if is_current && history.newest.as_ref().is_none_or(is_newer) {
+            history.newest = Some((sequence, ids()));
+        }
+        if known.is_none() {
+            history.last = ids();
+            history.absent_ms.retain(|file, _| state.number_of(*file).is_none());
+            history.states.sort_by_cached_key(|state| Reverse(state.used_ms.load(Relaxed)));
+            history.states.truncate(STATES_MAX - 1);
+            history.states.push(state.clone());
+        }
+        let state = known.unwrap_or(state);
+        state.used_ms.store(now_ms(), Relaxed);
+        Ok(state)
+    }
+
+    pub fn copy_of(&self, (schema, file, position): CopyId) -> Option<Arc<RowCopy>> {
+        let copies = lock(&self.copies);
+        let (id, copy) = copies.range(..=(schema, file, position)).next_back()?;
+        ((id.0, id.1) == (schema, file) && position <= copy.run.last().2).then(|| copy.clone())
+    }
+
+    pub fn add_copy(&self, schema: Id, run: Run, used_ms: u64) {
+        let id = (schema, run.members[0].id, run.last().2 + 1 - run.rows());
+        lock(&self.copies).entry(id).or_insert_with(|| {
+            run.keep();
+            Arc::new(RowCopy { run, used_ms: used_ms.into() })
+        });
+        lock(&self.fetches).remove(&id);
+    }
+
+    pub fn remove_copies(&self, is_removed: impl Fn(&CopyId, &RowCopy) -> bool) -> u64 {
+        let taken: Vec<_> = lock(&self.copies).extract_if(.., |id, copy| is_removed(id, copy)).collect();
+        taken.iter().for_each(|(_, copy)| copy.run.remove());
+        taken.len() as u64
+    }
+
+    /// Removes the runs and copies that could not be read. Damaged copies are counted for the index that found them.
+    pub fn remove_damaged(&self, index: &Index) -> u64 {
+        let count = index.remove(|run| run.is_damaged()) + self.remove_copies(|_, copy| copy.run.is_damaged());
+        note_damage(index, count);
+        count
+    }
+
+    pub fn clear(&self) {
+        self.indexes().iter().for_each(|index| index.clear());
+        self.remove_copies(|_, _| true);
+        lock(&self.fetches).clear();
+        *lock(&self.history) = History::default();
+    }
+}
+
+pub fn note_damage(index: &Index, files: u64) {
+    if files > 0 {
+        lock(&index.contents).damaged_files += files;
+        counter!(names::INDEX_DAMAGED_TOTAL).increment(files);
+        tracing::warn!(files, "discarded missing or damaged index files, which are rebuilt when they are needed");
+    }
+}

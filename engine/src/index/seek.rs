@@ -1,0 +1,274 @@
+//! Answers a `Seek`. Rows are ordered by key, by the ID of their data file and by position, none of which depends on runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use coldfront_core::frame::{BATCH_TARGET_BYTES, FRAME_MAX_BYTES, Failure};
+use coldfront_core::index::seek::{self, Part, Range, Reply, Seek};
+use coldfront_core::index::{Column, Definition};
+use metrics::counter;
+
+use super::base::{self, Error, Id, Result, now_ms};
+use super::build::{self, SMALL_ROWS};
+use super::fetch::{Hit, Hits, Projection};
+use super::files::cursor::{Cursor, IGNORED, Input, Merged};
+use super::files::run::CHECK_ROWS;
+use super::registry::View;
+use super::source::keys::Bounds;
+use super::source::state::{LiveFile, State, Version};
+use super::target::{Owner, Target};
+use crate::metrics as names;
+use crate::request::IsCanceled;
+
+/// A request is repeated this often if runs vanish while it reads them.
+const ATTEMPTS: usize = 16;
+/// A thread that cannot be canceled visits at most this many ranges and entries.
+const IMMEDIATE_STEPS: u64 = 8 * CHECK_ROWS;
+
+/// An index and the columns to return, resolved once for many requests.
+pub struct Lookup {
+    /// This is `None` if the index cannot serve these columns.
+    plan: Option<(Target, Projection)>,
+    pub snapshot: Option<i64>,
+    pub sequence: i64,
+}
+
+impl Lookup {
+    /// `sequence` is only passed on to the replies.
+    pub fn new(owner: Owner<'_>, version: &Version, sequence: i64, index: &Definition, columns: &[Column]) -> Self {
+        let target = Target::new(owner.store, owner.table(&version.metadata), &version.metadata, index);
+        let plan = target.and_then(|target| Projection::new(&target, columns).map(|columns| (target, columns)));
+        Self { plan: plan.ok(), snapshot: version.snapshot_id(), sequence }
+    }
+
+    /// Returns `None` if the lookup has to be [declined](Self::decline).
+    pub fn state(&self, version: &Version, is_canceled: IsCanceled<'_>) -> Result<Option<Arc<State>>, Failure> {
+        self.plan.as_ref().map(|(target, _)| target.table.state(version, is_canceled)).transpose()
+    }
+
+    fn head(&self) -> Reply {
+        Reply { snapshot: self.snapshot, sequence: self.sequence, ..Reply::default() }
+    }
+
+    /// Returns the reply that makes the client scan.
+    pub fn decline(&self, files: usize) -> Vec<u8> {
+        counter!(names::INDEX_DECLINED_TOTAL).increment(1);
+        seek::encode(&Reply { uncovered_files: files.max(1) as u32, ..self.head() })
+    }
+
+    /// Answers a request if that takes only a little work on local files.
+    pub fn seek_now(&self, state: &State, seek: &Seek) -> Option<Vec<u8>> {
+        let (target, columns) = self.plan.as_ref()?;
+        let view = target.cached_view(state)?;
+        let is_short = (seek.ranges.len() * view.uncovered.len().max(1)) as u64 <= IMMEDIATE_STEPS;
+        if !is_short || !needed_files(state, &view, seek).is_empty() {
+            return None;
+        }
+        Search { target, columns, state, view: &view, seek, is_canceled: None }.run(self.head()).ok()
+    }
+
+    pub fn seek(&self, state: &Arc<State>, seek: &Seek, is_canceled: IsCanceled<'_>) -> Result<Vec<u8>, Failure> {
+        let Some((target, columns)) = &self.plan else { return Ok(self.decline(state.files.len())) };
+        target.note_use();
+        let attempt = || {
+            let view = cover(target, state, seek, is_canceled)?;
+            match needed_files(state, &view, seek).len() {
+                0 => Search { target, columns, state, view: &view, seek, is_canceled: Some(is_canceled) }
+                    .run(self.head()),
+                files => Ok(self.decline(files)),
+            }
+        };
+        for _ in 0..ATTEMPTS {
+            match attempt() {
+                Ok(reply) => return Ok(reply),
+                Err(Error::Lost) => _ = target.table.remove_damaged(&target.index),
+                Err(error) => return error.tolerate(&state.io.objects).map(|()| self.decline(1)),
+            }
+        }
+        Ok(self.decline(1))
+    }
+}
+
+/// Returns the uncovered files that may have rows for a request.
+fn needed_files<'a>(state: &'a State, view: &View, seek: &Seek) -> Vec<&'a LiveFile> {
+    let is_read = |(low, high): &Bounds| seek.ranges.iter().any(|range| low.max(&range.low) < high.min(&range.high));
+    let needed = view.uncovered.iter().filter(|(_, bounds)| bounds.iter().flatten().any(is_read));
+    needed.map(|(number, _)| &state.files[*number]).collect()
+}
+
+/// Indexes the files that a request needs if that is worth waiting for, and all others in the background.
+fn cover(target: &Target, state: &Arc<State>, seek: &Seek, is_canceled: IsCanceled<'_>) -> Result<Arc<View>> {
+    let view = target.view(state, is_canceled)?;
+    let files = needed_files(state, &view, seek);
+    let is_cheap = build::rows_of(&files) <= SMALL_ROWS || build::cost_us(state, &files) <= seek.scanned_us;
+    if is_cheap && files.iter().all(|file| target.can_build(file)) {
+        // Otherwise a short statement timeout could keep the index from ever being built.
+        target.build(state, files, is_canceled).inspect_err(|_| target.build_later(state, &view))?;
+    }
+    target.view(state, is_canceled).inspect(|view| target.build_later(state, view))
+}
+
+struct Search<'a> {
+    target: &'a Target,
+    columns: &'a Projection,
+    state: &'a State,
+    view: &'a View,
+    seek: &'a Seek,
+    /// Without this, the search fails instead of doing anything slow.
+    is_canceled: Option<IsCanceled<'a>>,
+}
+
+#[derive(Default)]
+struct Found {
+    hits: Hits,
+    /// For each range, the number of its hits and whether it may have more.
+    parts: Vec<(usize, bool)>,
+    /// The files whose deletes are not loaded. Their rows were counted as live, so the search has to be repeated.
+    unknown: BTreeSet<usize>,
+    steps: u64,
+}
+
+impl<'a> Search<'a> {
+    fn run(&self, head: Reply) -> Result<Vec<u8>> {
+        let now_ms = now_ms();
+        self.state.used_ms.store(now_ms, Relaxed);
+        self.target.index.used_ms.store(now_ms, Relaxed);
+        let mut found = self.find()?;
+        while !found.unknown.is_empty() {
+            self.state.load_deletes(found.unknown.into_iter(), self.may_wait()?)?;
+            found = self.find()?;
+        }
+        if found.hits.rows.iter().any(|hit| hit.is_from_pages) {
+            self.columns.decode(self.target, self.state, &mut found.hits, self.may_wait()?)?;
+        }
+        self.reply(head, &found).inspect(|_| self.target.store.seeks.increment(1))
+    }
+
+    fn may_wait(&self) -> Result<IsCanceled<'a>> {
+        self.is_canceled.ok_or(Error::Slow)
+    }
+
+    fn count_step(&self, found: &mut Found) -> Result<()> {
+        found.steps += 1;
+        if found.steps >= IMMEDIATE_STEPS && found.steps.is_multiple_of(CHECK_ROWS) {
+            base::check(self.may_wait()?)?;
+        }
+        Ok(())
+    }
+
+    fn is_full(&self, hits: &Hits) -> bool {
+        hits.rows.len() >= self.seek.rows_max as usize || hits.bytes.len() + hits.rows.len() >= BATCH_TARGET_BYTES
+    }
+
+    fn find(&self) -> Result<Found> {
+        let mut found = Found::default();
+        found.hits.bytes.reserve(256);
+        for range in &self.seek.ranges {
+            let before = found.hits.rows.len();
+            let has_more = range.low < range.high && self.read(range, &mut found)?;
+            found.parts.push((found.hits.rows.len() - before, has_more));
+            if self.is_full(&found.hits) {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns whether the range may have more rows.
+    fn read(&self, range: &Range, found: &mut Found) -> Result<bool> {
+        self.count_step(found)?;
+        let (mut rows, end) = (self.open(range)?, found.hits.rows.len() + self.seek.rows_per_range_max as usize);
+        while let Some(row) = rows.current().filter(|row| contains(range, row.place().0)) {
+            if found.hits.rows.len() >= end || self.is_full(&found.hits) {
+                return Ok(true);
+            }
+            let (_, file, position) = row.place();
+            let is_deleted =
+                if file == IGNORED { Some(true) } else { self.state.files[file as usize].is_deleted(position) };
+            if is_deleted.is_none() {
+                found.unknown.insert(file as usize);
+            }
+            if is_deleted != Some(true) {
+                self.columns.add(self.target, self.state, file as usize, &row.cursor, &mut found.hits);
+                if is_deleted.is_none() || found.hits.rows.last().is_some_and(|hit| hit.is_from_pages) {
+                    self.may_wait()?;
+                }
+            }
+            self.count_step(found)?;
+            rows.step()?;
+        }
+        Ok(false)
+    }
+
+    fn open(&self, range: &Range) -> Result<Merged<'a>> {
+        let (is_backward, resume) = (self.seek.is_backward, range.resume.as_deref().and_then(parse_resume));
+        let edge = (if is_backward { &range.high[..] } else { &range.low[..] }, 0, 0);
+        let mut rows = Merged::new(is_backward);
+        for (run, numbers) in self.view.runs.iter().filter(|(run, _)| run.overlaps(&range.low, &range.high)) {
+            let resumed = resume.map_or(edge, |(key, file, position)| {
+                match run.members.binary_search_by_key(&file, |member| member.id) {
+                    Ok(number) => (key, number as u32, position.saturating_add((!is_backward).into())),
+                    Err(number) => (key, number as u32, 0),
+                }
+            });
+            let start = if is_backward { resumed.min(edge) } else { resumed.max(edge) };
+            let cursor = Cursor::open(&run.segments, start, is_backward, true)?;
+            if let Some(cursor) = cursor.filter(|cursor| contains(range, cursor.place().0)) {
+                rows.add(Input { cursor, numbers });
+            }
+        }
+        Ok(rows)
+    }
+
+    /// The reply ends before the first row that has no values, or that does not fit.
+    fn reply(&self, mut reply: Reply, Found { hits, parts, .. }: &Found) -> Result<Vec<u8>> {
+        let (mut numbers, mut bytes) = (BTreeMap::new(), 0);
+        for hit in &hits.rows {
+            let Some(values) = hit.values.as_ref().filter(|_| bytes < BATCH_TARGET_BYTES) else { break };
+            let number = numbers.entry(hit.file).or_insert_with(|| {
+                reply.files.push(String::from(&*self.state.files[hit.file].data.url));
+                reply.files.len() as u32 - 1
+            });
+            reply.rows.push((*number, hit.position));
+            reply.rows_from_pages += u32::from(hit.is_from_pages);
+            bytes += values.len();
+        }
+        if bytes > FRAME_MAX_BYTES / 2 {
+            return Err(Error::Declined("a row is too large".to_owned()));
+        }
+        let resume = |hit: &Hit| {
+            let file = self.state.files[hit.file].id;
+            [&hits.bytes[hit.key.clone()], &file.to_le_bytes(), &hit.position.to_le_bytes()].concat()
+        };
+        let mut rest = &hits.rows[..reply.rows.len()];
+        for (&(count, has_more), range) in parts.iter().zip(&self.seek.ranges) {
+            let own = rest.split_off(..count.min(rest.len())).unwrap_or_default();
+            let (is_cut, unchanged) = (own.len() < count, || range.resume.clone().unwrap_or_default());
+            if !is_cut || !own.is_empty() {
+                let resume = (has_more || is_cut).then(|| own.last().map_or_else(unchanged, resume));
+                reply.ranges.push(Part { rows: own.len() as u32, resume });
+            }
+            if is_cut {
+                break;
+            }
+        }
+        let mut out = seek::encode(&reply);
+        out.reserve(bytes);
+        for values in hits.rows[..reply.rows.len()].iter().filter_map(|hit| hit.values.clone()) {
+            out.extend_from_slice(&hits.bytes[values]);
+        }
+        Ok(out)
+    }
+}
+
+fn contains(range: &Range, key: &[u8]) -> bool {
+    (&range.low[..]..&range.high[..]).contains(&key)
+}
+
+/// Returns the key, the file and the position of the last row that was returned, if there was one.
+fn parse_resume(bytes: &[u8]) -> Option<(&[u8], Id, u64)> {
+    let (rest, position) = bytes.split_last_chunk()?;
+    let (key, file) = rest.split_last_chunk()?;
+    Some((key, Id::from_le_bytes(*file), u64::from_le_bytes(*position)))
+}

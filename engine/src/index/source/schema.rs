@@ -1,0 +1,88 @@
+//! The columns that can be read without DuckDB.
+
+use coldfront_core::index::Column;
+use coldfront_core::types::ColumnType;
+use coldfront_lake::metadata::defaults;
+use iceberg::spec::{NestedFieldRef, PrimitiveType, TableMetadata, Type};
+
+use crate::duckdb::table_scan::Scalar;
+use crate::index::base::{Error, Id, Result, id_of};
+use crate::scan::{comparable_field, scalar};
+
+#[derive(Clone)]
+pub struct Field {
+    pub iceberg: NestedFieldRef,
+    /// The value in files that lack the column.
+    pub default: Option<Scalar>,
+    /// The statistics of all files can be compared with values of the current type.
+    pub is_comparable: bool,
+}
+
+impl Field {
+    pub fn kind(&self) -> &Type {
+        &self.iceberg.field_type
+    }
+
+    pub fn is_float_list(&self) -> bool {
+        matches!(self.kind(), Type::List(list) if *list.element_field.field_type == Type::Primitive(PrimitiveType::Float))
+    }
+
+    /// Describes all that determines the column's values, apart from their type.
+    pub fn origin(&self) -> String {
+        format!("{} {:?}", self.iceberg.id, self.default)
+    }
+
+    pub fn signature(&self) -> String {
+        format!("{} {}", self.origin(), serde_json::json!(self.kind()))
+    }
+
+    fn has_type(&self, ty: ColumnType) -> bool {
+        match (self.kind(), ty) {
+            (_, ColumnType::Nested) => false,
+            (_, ColumnType::Float4Array | ColumnType::Vector { .. }) => self.is_float_list(),
+            (Type::Primitive(PrimitiveType::Fixed(_)), ColumnType::Bytea) => true,
+            (Type::Primitive(kind), _) => kind.to_string().replace(' ', "") == ty.iceberg_type(),
+            _ => matches!(ty, ColumnType::AsText { .. }),
+        }
+    }
+}
+
+fn is_supported(metadata: &TableMetadata, kind: &Type) -> bool {
+    let is_plain = |member: &NestedFieldRef| {
+        defaults::of(metadata, member).is_none() && is_supported(metadata, &member.field_type)
+    };
+    match kind {
+        Type::Map(_) | Type::Primitive(PrimitiveType::TimestampNs | PrimitiveType::TimestamptzNs) => false,
+        Type::Primitive(_) => true,
+        Type::List(list) => is_plain(&list.element_field),
+        Type::Struct(members) => members.fields().iter().all(is_plain),
+    }
+}
+
+/// The columns of a row copy.
+pub struct Schema {
+    pub id: Id,
+    pub fields: Vec<Field>,
+}
+
+impl Schema {
+    pub fn of(metadata: &TableMetadata) -> Self {
+        let all = metadata.current_schema().as_struct().fields().iter().enumerate();
+        let describe = |(position, field): (usize, &NestedFieldRef)| Field {
+            iceberg: field.clone(),
+            default: defaults::of(metadata, field).as_ref().and_then(scalar),
+            is_comparable: comparable_field(metadata, position).is_some(),
+        };
+        let fields: Vec<_> = all.filter(|(_, field)| is_supported(metadata, &field.field_type)).map(describe).collect();
+        Self { id: id_of(fields.iter().map(Field::signature).collect::<Vec<_>>().join("\n")), fields }
+    }
+
+    pub fn position(&self, Column { name, ty }: &Column) -> Result<usize> {
+        let found = self.fields.iter().position(|field| field.iceberg.name == *name && field.has_type(*ty));
+        found.ok_or_else(|| Error::Declined(format!("column \"{name}\" has no Iceberg type that an index can read")))
+    }
+
+    pub fn field(&self, column: &Column) -> Result<Field> {
+        Ok(self.fields[self.position(column)?].clone())
+    }
+}

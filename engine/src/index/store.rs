@@ -1,0 +1,234 @@
+//! The directory of all indexes: finds its files after a restart, and keeps them within the disk limit.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+use metrics::{Counter, counter};
+
+use super::base::{Error, Id, MINUTE_MS, Result, id_of, lock, now_ms, unix_ms};
+use super::files::disk::{Disk, DiskFile, TEMPORARY};
+use super::files::run::{COPY, PART, RUN, Run};
+use super::jobs::Jobs;
+use super::registry::{Index, Obstacle, Table, note_damage};
+use crate::metrics as names;
+
+/// The setting has its default, or no request has reported it yet.
+pub(super) const DEFAULT: u64 = u64::MAX;
+const UNKNOWN: u64 = u64::MAX - 1;
+/// Whatever the setting is, half of the available space stays free, up to this size.
+const SPARE_BYTES: u64 = 2 << 30;
+/// What was used within this time is not evicted by something that it might evict in turn.
+pub const RECENT_MS: u64 = 10 * MINUTE_MS;
+
+/// Returns the directory for indexes within a configured cache directory, which a standby on the same host may share.
+pub fn directory_in_cache(cache: &Path, state: &Path) -> PathBuf {
+    let state = state.canonicalize().unwrap_or_else(|_| state.to_owned());
+    cache.join(format!("pgsql_tmp_index_{:08x}", id_of(state.as_os_str().as_encoded_bytes()) as u32))
+}
+
+/// What needs space, which determines what may be evicted for it.
+#[derive(Clone, Copy)]
+pub enum Purpose<'a> {
+    Copy,
+    Merge,
+    /// A run for files from this sequence number on.
+    Build(&'a Index, i64),
+    Shrink,
+}
+
+type Tables = HashMap<Id, Arc<Table>>;
+
+pub struct Store {
+    pub(super) disk: Arc<Disk>,
+    pub(super) jobs: Jobs,
+    pub(super) seeks: Counter,
+    tables: OnceLock<Mutex<Tables>>,
+    size_mb: AtomicU64,
+    evicting: Mutex<()>,
+}
+
+impl Store {
+    pub(super) fn new(directory: PathBuf, memory_mb: u64) -> Arc<Self> {
+        // Backends open the filters, and have another working directory.
+        let directory = std::path::absolute(&directory).unwrap_or(directory);
+        Arc::new(Self {
+            disk: Disk::new(directory, (memory_mb << 20) as usize),
+            jobs: Jobs::default(),
+            seeks: counter!(names::INDEX_SEEKS_TOTAL),
+            tables: OnceLock::new(),
+            size_mb: UNKNOWN.into(),
+            evicting: Mutex::default(),
+        })
+    }
+
+    pub(super) fn registry(&self) -> MutexGuard<'_, Tables> {
+        lock(self.tables.get_or_init(|| load(&self.disk).into()))
+    }
+
+    pub(super) fn tables(&self) -> Vec<Arc<Table>> {
+        self.registry().values().cloned().collect()
+    }
+
+    pub(super) fn table(&self, id: Id) -> Arc<Table> {
+        table_in(&mut self.registry(), id)
+    }
+
+    fn indexes(&self) -> Vec<Arc<Index>> {
+        self.tables().iter().flat_map(|table| table.indexes()).collect()
+    }
+
+    pub fn has_size(&self, size_mb: Option<u64>) -> bool {
+        self.size_mb.load(Relaxed) == size_mb.unwrap_or(DEFAULT)
+    }
+
+    /// Applies `coldfront.index_size_mb`.
+    pub fn set_size(&self, size_mb: Option<u64>) {
+        if !self.has_size(size_mb) {
+            self.size_mb.store(size_mb.unwrap_or(DEFAULT), Relaxed);
+            if size_mb == Some(0) {
+                self.tables().iter().for_each(|table| table.clear());
+            }
+            self.note_more_room();
+            self.shrink();
+        }
+    }
+
+    /// Lets what did not fit be tried again.
+    pub(super) fn note_more_room(&self) {
+        self.indexes().iter().for_each(|index| lock(&index.contents).no_room = None);
+        self.tables().iter().for_each(|table| lock(&table.fetches).clear());
+    }
+
+    pub(super) fn limit(&self) -> u64 {
+        let space = self.disk.directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok());
+        let (total, free) =
+            space.map_or((0, 0), |space| (space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize));
+        limit(self.size_mb.load(Relaxed), total, free + self.disk.used())
+    }
+
+    /// Returns how many bytes can be written without evicting a run.
+    pub(super) fn room_for_runs(&self) -> u64 {
+        self.limit().saturating_sub(self.indexes().iter().flat_map(|index| index.runs()).map(|run| run.bytes()).sum())
+    }
+
+    pub(super) fn shrink(&self) {
+        // Files that are being written cannot be evicted, but their next write fails.
+        let _ = self.make_room(0, Purpose::Shrink).map(drop);
+    }
+
+    pub(super) fn reserve(&self, bytes: u64, purpose: Purpose<'_>) -> Result<()> {
+        self.make_room(bytes, purpose).map(|_evicting| self.disk.add(bytes))
+    }
+
+    /// The room remains for as long as the guard is held.
+    pub(super) fn make_room(&self, bytes: u64, purpose: Purpose<'_>) -> Result<MutexGuard<'_, ()>> {
+        let evicting = lock(&self.evicting);
+        let rest = self.limit().checked_sub(bytes).ok_or(Error::Full)?;
+        let fits = || self.disk.used() <= rest;
+        if !fits() {
+            self.evict_copies(purpose, &fits);
+        }
+        if !fits() {
+            self.evict_runs(purpose, &fits);
+        }
+        if fits() { Ok(evicting) } else { Err(Error::Full) }
+    }
+
+    fn evict_copies(&self, purpose: Purpose<'_>, fits: &dyn Fn() -> bool) {
+        let before_ms = if matches!(purpose, Purpose::Copy) { now_ms() - RECENT_MS } else { u64::MAX };
+        let (tables, mut copies) = (self.tables(), Vec::new());
+        for table in &tables {
+            copies.extend(lock(&table.copies).iter().map(|(id, copy)| (copy.used_ms.load(Relaxed), table, *id)));
+        }
+        copies.retain(|(used_ms, ..)| *used_ms < before_ms);
+        copies.sort_unstable_by_key(|(used_ms, ..)| *used_ms);
+        for (_, table, id) in copies.into_iter().take_while(|_| !fits()) {
+            let Some(copy) = lock(&table.copies).remove(&id) else { continue };
+            copy.run.remove();
+            counter!(names::INDEX_EVICTIONS_TOTAL, "kind" => "copy").increment(1);
+        }
+    }
+
+    fn evict_runs(&self, purpose: Purpose<'_>, fits: &dyn Fn() -> bool) {
+        let (mut others, recent_ms) = (self.indexes(), now_ms() - RECENT_MS);
+        match purpose {
+            Purpose::Copy | Purpose::Merge => return,
+            Purpose::Build(own, _) => {
+                let (was_evicted, own_ms) = (lock(&own.contents).was_evicted, own.used_ms.load(Relaxed));
+                let before_ms = if was_evicted || own_ms < recent_ms { own_ms.min(recent_ms) } else { u64::MAX };
+                others.retain(|other| !std::ptr::eq(&**other, own) && other.used_ms.load(Relaxed) < before_ms);
+            }
+            Purpose::Shrink => {}
+        }
+        others.sort_by_cached_key(|index| index.used_ms.load(Relaxed));
+        others.iter().for_each(|index| _ = evict_oldest(index, i64::MAX, fits));
+        if let Purpose::Build(own, sequence) = purpose
+            && let Some(evicted) = evict_oldest(own, sequence, fits)
+        {
+            note_no_room(own, evicted);
+        }
+    }
+}
+
+/// `available` includes the space that the indexes already take.
+pub(super) fn limit(size_mb: u64, total: u64, available: u64) -> u64 {
+    match size_mb {
+        DEFAULT => (total / 10).min(available / 2),
+        _ => size_mb.saturating_mul(1 << 20).min(available - SPARE_BYTES.min(available / 2)),
+    }
+}
+
+/// Evicts runs whose files precede a sequence number, and returns the number of the newest such file.
+fn evict_oldest(index: &Index, before: i64, fits: &dyn Fn() -> bool) -> Option<i64> {
+    let (mut runs, mut newest) = (index.runs(), None);
+    runs.sort_by_cached_key(|run| run.sequence());
+    for run in runs.iter().take_while(|run| run.sequence() < before && !fits()) {
+        let count = index.remove(|other| Arc::ptr_eq(other, run));
+        counter!(names::INDEX_EVICTIONS_TOTAL, "kind" => "run").increment(count);
+        let mut contents = lock(&index.contents);
+        (contents.evictions, contents.was_evicted, newest) = (contents.evictions + count, true, Some(run.sequence()));
+    }
+    newest
+}
+
+pub(super) fn note_no_room(index: &Index, sequence: i64) {
+    let obstacle = Obstacle { reason: Error::Full.to_string(), until_ms: now_ms() + RECENT_MS };
+    lock(&index.contents).no_room = Some((sequence, obstacle));
+}
+
+fn table_in(tables: &mut Tables, id: Id) -> Arc<Table> {
+    tables.entry(id).or_insert_with(|| Arc::new(Table { id, ..Table::default() })).clone()
+}
+
+/// Reads the headers of all runs and copies. Files that none of them names are dropped, and thereby removed.
+fn load(disk: &Arc<Disk>) -> Tables {
+    let (mut tables, mut parts, mut headers) = (Tables::new(), HashMap::new(), Vec::new());
+    for entry in std::fs::read_dir(&disk.directory).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let mut ids = name.split('-').map_while(|digits| Id::from_str_radix(digits, 16).ok());
+        let (Some(table), Some(id), Ok(metadata)) = (ids.next(), ids.next(), entry.metadata()) else { continue };
+        let file = || DiskFile::new(disk, entry.path(), metadata.len());
+        match name.rsplit('.').next().unwrap_or_default() {
+            kind @ (RUN | COPY) => {
+                headers.push((table, id, kind == COPY, metadata.modified().map_or(0, unix_ms), file()))
+            }
+            PART => parts.extend([file()].map(|file| (file.identity, file))),
+            TEMPORARY => file().remove(),
+            _ => {}
+        }
+    }
+    for (table, id, is_copy, used_ms, file) in headers {
+        let table = table_in(&mut tables, table);
+        match Run::load(file, &mut parts) {
+            Ok(run) if is_copy => table.add_copy(id, run, used_ms),
+            Ok(run) => {
+                table.index(id).used_ms.fetch_max(used_ms, Relaxed);
+                lock(&table.index(id).contents).add(run);
+            }
+            Err(_) => note_damage(&table.index(id), 1),
+        }
+    }
+    tables
+}

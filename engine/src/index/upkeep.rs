@@ -1,0 +1,172 @@
+//! Indexes the new files of commits and compactions, and removes what is no longer needed.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, SystemTime};
+
+use coldfront_core::frame::Failure;
+use coldfront_core::index::requests::FutureFile;
+use iceberg::spec::TableMetadata;
+
+use super::base::{self, Id, MINUTE_MS, Result, lock, now_ms};
+use super::build::{SMALL_ROWS, rows_of};
+use super::files::run::Run;
+use super::jobs::Lane;
+use super::merge;
+use super::registry::{Index, Table};
+use super::source::data_file::OpenFile;
+use super::source::state::{LiveFile, Version};
+use super::store::{RECENT_MS, Store};
+use super::target::{Owner, Target};
+use crate::request::IsCanceled;
+use crate::scan::DataFile;
+
+/// The free space is checked at each tick, and everything else once in a sweep.
+const TICK_MS: u64 = 1000;
+const SWEEP_MS: u64 = MINUTE_MS / 2;
+/// New files are indexed for this long after the last use of an index.
+const IN_USE_MS: u64 = 24 * 60 * MINUTE_MS;
+/// Unused files are removed after this time, because the engine does not learn of every drop, as on a standby.
+const UNUSED_MS: u64 = 30 * IN_USE_MS;
+
+impl Store {
+    /// `memory_mb` is the size of the cache of blocks.
+    pub fn start(directory: PathBuf, memory_mb: u64) -> std::io::Result<Arc<Self>> {
+        let store = Self::new(directory, memory_mb);
+        let weak = Arc::downgrade(&store);
+        std::thread::Builder::new().name("index-upkeep".into()).spawn(move || {
+            for elapsed_ms in (0u64..).step_by(TICK_MS as usize) {
+                let Some(store) = weak.upgrade() else { return };
+                if elapsed_ms.is_multiple_of(SWEEP_MS) {
+                    store.sweep(now_ms());
+                }
+                if elapsed_ms.is_multiple_of(RECENT_MS) {
+                    store.tables().iter().for_each(|table| lock(&table.fetches).clear());
+                }
+                if store.disk.used() > 0 {
+                    store.shrink();
+                }
+                std::thread::sleep(Duration::from_millis(TICK_MS));
+            }
+        })?;
+        Ok(store)
+    }
+
+    pub(super) fn sweep(self: &Arc<Self>, now_ms: u64) {
+        for table in self.tables() {
+            note_absent_files(&table, now_ms);
+            let expired = merge::expired_files(&table, now_ms);
+            let is_obsolete = |run: &Run, used_ms: u64| {
+                used_ms + UNUSED_MS < now_ms
+                    || run.members.iter().all(|file| file.is_void || expired.contains(&file.id))
+            };
+            table.remove_copies(|_, copy| is_obsolete(&copy.run, copy.used_ms.load(Relaxed)));
+            for index in table.indexes() {
+                index.remove(|run| is_obsolete(run, index.used_ms.load(Relaxed)));
+                lock(&index.contents).unreadable.retain(|_, obstacle| obstacle.until_ms > now_ms);
+                if index.used_ms.load(Relaxed) + 2 * SWEEP_MS > now_ms {
+                    record_use(&index);
+                }
+                if index.is_wanted() {
+                    merge::start(self, &table, &index, now_ms);
+                }
+            }
+            lock(&table.indexes).retain(|_, index| {
+                let contents = lock(&index.contents);
+                let has_news = contents.definition.is_some() || contents.damaged_files + contents.evictions > 0;
+                Arc::strong_count(index) > 1 || has_news || !contents.runs().is_empty()
+            });
+        }
+        self.registry().retain(|_, table| {
+            Arc::strong_count(table) > 1 || !lock(&table.indexes).is_empty() || !lock(&table.copies).is_empty()
+        });
+    }
+}
+
+/// After a restart, the time of a file stands for the last use of its index. A failure only affects the order of evictions.
+fn record_use(index: &Index) {
+    if let Some(file) = index.runs().first().and_then(|run| run.files().next_back()) {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(index.used_ms.load(Relaxed));
+        let _ = std::fs::File::open(&file.path).and_then(|file| file.set_modified(time));
+    }
+}
+
+fn note_absent_files(table: &Table, now_ms: u64) {
+    let mut files: Vec<Id> = lock(&table.copies).keys().map(|id| id.1).collect();
+    for run in table.indexes().iter().flat_map(|index| index.runs()) {
+        files.extend(run.members.iter().map(|member| member.id));
+    }
+    let mut history = lock(&table.history);
+    history.states.retain(|state| state.used_ms.load(Relaxed) + MINUTE_MS > now_ms);
+    files.retain(|id| !history.is_current(*id) && history.states.iter().all(|state| state.number_of(*id).is_none()));
+    history.absent_ms = files.into_iter().map(|id| (id, *history.absent_ms.get(&id).unwrap_or(&now_ms))).collect();
+}
+
+fn targets_in_use(store: &Arc<Store>, table: &Arc<Table>, metadata: &TableMetadata) -> Vec<Target> {
+    let resolve = |index: Arc<Index>| {
+        let definition = lock(&index.contents).definition.clone()?;
+        Target::new(store, table.clone(), metadata, &definition).ok().filter(|target| target.index.id == index.id)
+    };
+    table
+        .indexes()
+        .into_iter()
+        .filter(|index| index.used_ms.load(Relaxed) + IN_USE_MS > now_ms())
+        .filter_map(resolve)
+        .collect()
+}
+
+impl Owner<'_> {
+    /// Indexes the new files of a commit in the background, while the cache still has them.
+    pub fn follow(self, version: Version) {
+        let id = self.table_id(&version.metadata.uuid().to_string());
+        let Some(table) = self.store.registry().get(&id).cloned() else { return };
+        *lock(&table.committed) = Some(version);
+        let store = self.store.clone();
+        self.store.jobs.add(Lane::Short, move || {
+            if let Err(error) = follow(&store, &table) {
+                tracing::debug!(%error, "could not index the files of a commit");
+            }
+        });
+    }
+
+    /// Indexes files that are about to replace others, and copies their rows if most rows of the table have copies.
+    pub fn expect(self, version: &Version, files: &[FutureFile], is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
+        let targets = targets_in_use(self.store, &self.table(&version.metadata), &version.metadata);
+        let Some(first) = targets.first() else { return Ok(()) };
+        let state = first.table.state(version, is_canceled)?;
+        let work = || -> Result<()> {
+            let mut complete = Vec::new();
+            for FutureFile { path, bytes, rows } in files.iter().filter(|file| file.rows > 0) {
+                let file = DataFile::unlisted(path, *bytes, *rows, version.metadata.last_sequence_number());
+                let opened = base::wait(&version.objects, is_canceled, OpenFile::open(&state.io, &file))?;
+                // Only the manifest will tell whether a missing column has a partition value.
+                if first.schema.fields.iter().all(|field| !opened.leaves(field).is_empty()) {
+                    complete.push(LiveFile::new(Arc::new(file)));
+                }
+            }
+            for target in targets.iter().filter(|target| !target.layout.is_computed()) {
+                if lock(&target.index.contents).no_room.is_none() {
+                    target.index_files(&state.io, &Vec::from_iter(&complete), is_canceled)?;
+                }
+            }
+            if 2 * first.copied_rows(&state) > rows_of(&Vec::from_iter(&state.files)) {
+                complete.iter().try_for_each(|file| first.copy(&state.io, file, 0..file.data.rows, is_canceled))?;
+            }
+            Ok(())
+        };
+        work().or_else(|error| error.tolerate(&version.objects))
+    }
+}
+
+fn follow(store: &Arc<Store>, table: &Arc<Table>) -> Result<()> {
+    let Some(version) = lock(&table.committed).take() else { return Ok(()) };
+    let targets = targets_in_use(store, table, &version.metadata);
+    let Some(first) = targets.first() else { return Ok(()) };
+    let (state, sequence) = (table.state(&version, &|| false)?, version.metadata.last_sequence_number());
+    let new: Vec<_> = state.files.iter().filter(|file| file.data.sequence_number == sequence).collect();
+    if rows_of(&new) <= SMALL_ROWS && !lock(&table.copies).is_empty() {
+        new.iter().for_each(|file| _ = first.copy_later(&state.io, file, 0..file.data.rows));
+    }
+    targets.iter().try_for_each(|target| target.start_build(&state, &|| !target.index.is_wanted()))
+}
