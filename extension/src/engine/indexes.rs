@@ -54,8 +54,9 @@ pub fn seek(request: &mut Seek, subject: &[u8], is_in_write: bool) -> Result<Fra
 }
 
 pub fn request<T: serde::de::DeserializeOwned>(request: &Request) -> Result<T> {
-    use Request::{Add, Cover, Retain, Verify};
-    let (Cover { target, .. } | Add { target, .. } | Retain { target, .. } | Verify { target }) = request;
+    use Request::{Add, Cover, Expect, Retain, Verify};
+    let (Cover { target, .. } | Add { target, .. } | Expect { target, .. } | Retain { target, .. } | Verify { target }) =
+        request;
     decode(&call(target.is_in_write, |connection| {
         connection.call(Kind::Index, Kind::Done, request, Interrupts::Serve)
     })?)
