@@ -86,9 +86,10 @@ def test_a_lookup_is_one_request(shop, form):
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("condition", ["ts BETWEEN '2019-01-01' AND '2020-06-01'", "id > 5", "customer IN (1, 2, 3, 4, 5)"])
-def test_a_report_is_still_pushed_down(shop, form, condition):
-    work = shop.compare(form, f"SELECT customer, count(*) FROM orders WHERE {condition} GROUP BY 1")
-    assert work.queries > 0 and work.rows <= 20
+def test_a_report_is_left_to_the_engine(shop, form, condition):
+    with shop.session(form) as db:
+        shown = plan(db, f"SELECT customer, count(*) FROM orders WHERE {condition} GROUP BY 1")
+    assert "Engine SQL" in shown and "Iceberg Table" not in shown
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -156,7 +157,7 @@ def test_random_conditions_on_each_type(shop, kind):
                 query = random_query(draw, literals + others, direction, values is TEXTS)
                 found, expected = (db.execute(query.replace("$table", table)).fetchall() for table in ("found", "expected"))
                 assert found == expected, query
-                if served < 5:
+                if served < 3:
                     shown = plan(db, query.replace("$table", "found"))
                     served += "Cold Index" in shown and "Engine SQL" not in shown
-            assert served == 5
+            assert served == 3

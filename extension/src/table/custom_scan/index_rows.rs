@@ -220,7 +220,7 @@ impl IndexRows {
     /// Returns false if the engine declines.
     fn fetch(&mut self) -> Result<bool> {
         let ranges = self.ranges.iter().take(RANGES_MAX.max(self.batch_rows as usize)).cloned().collect();
-        let mut request = self.request(ranges, self.batch_rows, u32::MAX);
+        let mut request = self.request(ranges, self.batch_rows.min(self.planned.rows_max), u32::MAX);
         // SAFETY: no row of the last reply is pending.
         let reply = unsafe {
             pg_sys::MemoryContextReset(self.memory);

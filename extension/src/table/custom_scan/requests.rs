@@ -105,9 +105,7 @@ pub unsafe fn matching_rows(
     // SAFETY: the scan slot has the table's row type, and owns its rows.
     in_temporary_context(|| unsafe {
         let mut is_complete = false;
-        if !conditions.is_empty()
-            && let Some(mut rows) = open_index((node, plan), (lake, snapshot), conditions, Nested::default())?
-        {
+        if let Some(mut rows) = open_index((node, plan), (lake, snapshot), conditions, Nested::default())? {
             let filter = pg_sys::ExecInitQual(node::list(conditions.iter().copied()), (&raw const node.ps).cast_mut());
             ((*context).ecxt_scantuple, is_complete) = (slot, rows.start(node, None, false)?);
             while is_complete && found.len() < count {
