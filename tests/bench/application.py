@@ -36,6 +36,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from stack import LOCAL, Postgres  # noqa: E402
 from workload import BASELINES, ROWS_MIN, STATEMENTS, Comparison, Result, Shop, Statement  # noqa: E402
+from workload.tables import TABLES  # noqa: E402
 
 DEFAULT_ROWS = 2_000_000
 # PostgreSQL considers a generic plan in the sixth run of a prepared statement.
@@ -43,6 +44,7 @@ WARM_UP = [1, 2, 3]
 BATCH = 5
 # More rounds would use up the ready jobs and the spare rows.
 ROUNDS_MAX = 10
+PREWARM = "SELECT coldfront.prewarm(schemaname || '.' || indexname) FROM pg_indexes WHERE schemaname = ANY (%s) AND tablename = ANY (%s)"
 
 
 @contextmanager
@@ -70,6 +72,9 @@ def open_shop(options: argparse.Namespace) -> Iterator[Shop]:
     os.sync()
     settings = {"fsync": "on", "coldfront.auto_maintenance": "on", **dict(setting.split("=", 1) for setting in options.set)}
     with Shop(directory, options.rows, options.on, **settings) as shop:
+        if not options.no_prewarm:
+            with shop.connect() as db:
+                db.execute(PREWARM, [list(options.on), list(TABLES)])
         yield shop
 
 
@@ -147,6 +152,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--on", action="append", choices=list(BASELINES), help="load and run only this layout and the baselines; may be repeated")
     parser.add_argument("--hot", action="store_true", help="run only the statements that need only hot rows")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="change a setting of the server; may be repeated")
+    parser.add_argument("--no-prewarm", action="store_true", help="let the statements build the indexes and the copies of cold rows")
     parser.add_argument("--explain", action="store_true", help="print PostgreSQL's plans")
     parser.add_argument("--keep", action="store_true", help="keep and reuse a copy of the loaded tables in .local/bench/application-ROWS-*")
     parser.add_argument("--list", action="store_true", help="print the statements' names and the methods by which they are hot, and exit")

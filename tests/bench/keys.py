@@ -33,7 +33,7 @@ TABLES = {
                 ALTER TABLE pgbench_branches ADD PRIMARY KEY (bid); ALTER TABLE pgbench_tellers ADD PRIMARY KEY (tid);
                 ALTER TABLE pgbench_accounts ADD PRIMARY KEY (aid)""",
 }
-WORKLOADS = {"rising": ("INSERT with a rising key", 0.5), "random": ("INSERT with a random uuid", 0.25), "tpcb": ("pgbench's TPC-B", 0.25)}
+WORKLOADS = {"rising": ("INSERT with a rising key", 0.5), "random": ("INSERT with a random uuid", 0.8), "tpcb": ("pgbench's TPC-B", 0.5)}
 
 
 def rate(bare: Bare, workload: str, method: str, clients: int) -> float:

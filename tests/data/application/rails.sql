@@ -13,6 +13,18 @@ SELECT "orders".* FROM "orders" WHERE "orders"."id" = $hot_order LIMIT $'1';
 -- Order.find(cold_order)
 SELECT "orders".* FROM "orders" WHERE "orders"."id" = $cold_order LIMIT $'1';
 
+-- name: find_narrow_cold
+-- hot: no (it needs cold rows)
+-- Event.find(cold_event)
+SELECT "events".* FROM "events" WHERE "events"."id" = $cold_event LIMIT $'1';
+
+-- name: lateral_older_of_devices
+-- hot: no (it needs cold rows)
+-- send: text
+-- Device.joins(sanitize_sql(["JOIN LATERAL (...) AS last ON true", cold_event_at])).pluck(:id, "last.value")
+SELECT "devices"."id", last.value FROM "devices" JOIN LATERAL (SELECT value FROM events WHERE device_id = devices.id AND created_at < $cold_event_at
+    ORDER BY created_at DESC LIMIT 1) AS last ON true;
+
 -- name: last
 -- hot: rows partitions (the newest rows fill the limit)
 -- Order.last

@@ -28,7 +28,7 @@ from stack import LOCAL, PG_HOME, Postgres, wait_until  # noqa: E402
 TABLES = [f"pgbench_{name}" for name in ("accounts", "branches", "tellers", "history")]
 # The part of its command line that identifies each kind of process.
 VICTIMS = {"server": "", "engine": "coldfront-engine", "apply worker": "logical replication apply"}
-BACKLOG = 5000
+BACKLOG = 40_000
 HISTORY = "SELECT count(*) FROM pgbench_history"
 
 
@@ -85,6 +85,20 @@ def switch(bare: Bare, kind: str, state: str) -> None:
         db.execute(f"ALTER SUBSCRIPTION {kind} {state}")
 
 
+def apply_rate(bare: Bare, kind: str, backlog: tuple[str, str]) -> int:
+    """Watches the position in the WAL, because counting the rows would take time from the subscriber."""
+    position, times = "SELECT bool_or(received_lsn - %s::pg_lsn >= %s) FROM pg_stat_subscription WHERE subname = %s", []
+    with bare.connect() as db:
+        switch(bare, kind, "ENABLE")
+        deadline = time.monotonic() + 600
+        for lsn, beyond in zip(backlog, (1, 0), strict=True):
+            while not db.execute(position, [lsn, beyond, kind]).fetchone()[0]:
+                assert time.monotonic() < deadline, f"the subscription {kind} has not caught up"
+                time.sleep(0.01)
+            times.append(time.monotonic())
+    return round(BACKLOG / (times[1] - times[0]))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=600)
@@ -95,7 +109,7 @@ def main() -> int:
     rng, directory = random.Random(chosen.seed), LOCAL / "tests" / f"torture-subscription-{os.getpid()}"
     os.umask(0o022)
     with Bare(directory, wal_retrieve_retry_interval="200ms", max_worker_processes="16") as bare:
-        source = Postgres(directory / "source", bare.run_dir, {}, {"shared_preload_libraries": "", "wal_level": "logical"})
+        source = Postgres(directory / "source", bare.run_dir, {}, {"shared_preload_libraries": "", "wal_level": "logical", "fsync": "off"})
         fresh_cluster.init(source)
         source.start()
         try:
@@ -118,13 +132,10 @@ def main() -> int:
             for kind in ("heap", "tiered"):
                 subscribe(bare, source, kind)
                 switch(bare, kind, "DISABLE")
-            subprocess.run(pgbench(source, source.dbname, "-n", "-t", str(BACKLOG)), check=True, capture_output=True)
-            rates = {}
-            for kind in ("heap", "iceberg", "tiered"):
-                switch(bare, kind, "ENABLE")
-                wait_until("the first change", lambda kind=kind: value(bare.pg, kind, HISTORY) > transactions, 120, bare.pg.log)
-                left = transactions + BACKLOG - value(bare.pg, kind, HISTORY)
-                rates[kind] = round(left / catch_up(bare, source, kind))
+            start = value(source, source.dbname, "SELECT pg_current_wal_flush_lsn()")
+            subprocess.run(pgbench(source, source.dbname, "-n", "-M", "prepared", "-t", str(BACKLOG)), check=True, capture_output=True)
+            end = value(source, source.dbname, "SELECT pg_current_wal_flush_lsn()")
+            rates = {kind: apply_rate(bare, kind, (start, end)) for kind in ("heap", "tiered", "iceberg")}
             bare.keep = not is_equal
         finally:
             source.kill()
