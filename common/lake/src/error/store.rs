@@ -91,12 +91,17 @@ pub(crate) fn classify_response(status: u16, summary: &str) -> ErrorKind {
             "SignatureDoesNotMatch" | "RequestTimeTooSkewed" | "AuthenticationFailed" | "InvalidAuthenticationInfo",
         )
         | (401, _) => ErrorKind::Credentials,
-        (408 | 429 | 503, _)
-        | (_, "SlowDown" | "RequestTimeout" | "OperationTimedOut" | "OperationAborted" | "KMS.ThrottlingException")
-        | (_, "Throttling" | "ThrottlingException" | "RequestLimitExceeded" | "RequestThrottled") => ErrorKind::Busy,
+        _ if matches!(status, 408 | 429 | 503) || asks_for_patience(summary) => ErrorKind::Busy,
         (403, _) => ErrorKind::Forbidden,
         _ => ErrorKind::Other,
     }
+}
+
+/// Whether the code of an error says that the store is working. A status alone may come from a proxy.
+pub(crate) fn asks_for_patience(summary: &str) -> bool {
+    let code = summary.split(':').next().unwrap_or_default();
+    ["SlowDown", "Throttl", "Busy", "TooManyRequests"].iter().any(|part| code.contains(part))
+        || matches!(code, "RequestTimeout" | "OperationTimedOut" | "OperationAborted" | "RequestLimitExceeded")
 }
 
 /// Describes the cause of an error in one line, without a URL or a credential.

@@ -59,7 +59,7 @@ impl Http {
     }
 
     pub fn is_down(&self, uri: &http::Uri) -> bool {
-        self.server(uri).is_some_and(|server| server.is_down())
+        self.server(uri).is_some_and(|server| server.is_down() || server.is_failing())
     }
 
     pub fn client(&self) -> Result<&reqwest::Client, String> {

@@ -4,8 +4,10 @@
 //!   only not repeated.
 //! * If a request is slow, a probe tells a slow server from a **silent** one. While the server is silent, only probes are
 //!   sent to it, and reads that are in flight fail. Writes keep waiting, because they may yet be applied.
+//! * A server that keeps **failing** with 5xx, as a proxy without its backend does, is treated like one that refuses. One
+//!   that asks for patience is not failing.
 //!
-//! Any response ends an outage, whatever its status.
+//! Any other response ends an outage.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -20,7 +22,9 @@ use tokio::time::{Instant, interval, sleep, timeout};
 
 /// Requests are repeated for this long after the first refusal, which covers a quick restart.
 const RESTART_TIME: Duration = Duration::from_secs(2);
-/// Refusals that are further apart belong to different outages.
+/// The same holds after the first of an unbroken series of failures.
+const FAILING_TIME: Duration = Duration::from_secs(10);
+/// Refusals and failures that are further apart belong to different outages.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(5);
 /// How long a request waits before the server is probed, and how long the probe waits.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -60,22 +64,34 @@ struct State {
     answered_at: Option<Instant>,
     /// The first and the latest failure to connect since then.
     refused: Option<(Instant, Instant)>,
+    /// The first and the latest of an unbroken series of failures.
+    failed: Option<(Instant, Instant)>,
     silent_since: Option<Instant>,
     is_probed: bool,
 }
 
-impl State {
-    fn current_refusals(&self) -> Option<(Instant, Instant)> {
-        self.refused.filter(|(_, latest)| latest.elapsed() < REFUSAL_MEMORY)
-    }
+/// Returns the start of a series of refusals or failures, unless it has ended.
+fn start_of(series: Option<(Instant, Instant)>) -> Option<Instant> {
+    series.filter(|(_, latest)| latest.elapsed() < REFUSAL_MEMORY).map(|(first, _)| first)
 }
 
 impl Server {
+    /// Records a response. `is_busy` says that it asks for the request to be sent again later.
+    pub fn note_status(&self, status: http::StatusCode, is_busy: bool) {
+        // Statuses from 520 on are those of proxies.
+        let (has_failed, now) = (!is_busy && matches!(status.as_u16(), 500 | 502..=504 | 520..), Instant::now());
+        self.update(|state| state.failed = has_failed.then_some((start_of(state.failed).unwrap_or(now), now)));
+    }
+
+    /// Whether it is pointless to repeat a request that the server has answered with a failure.
+    pub fn is_failing(&self) -> bool {
+        start_of(self.state.borrow().failed).is_some_and(|first| first.elapsed() > FAILING_TIME)
+    }
+
     /// Whether it is pointless to repeat a request that could not be sent.
     pub fn is_down(&self) -> bool {
         let state = self.state.borrow();
-        state.silent_since.is_some()
-            || state.current_refusals().is_some_and(|(first, _)| first.elapsed() > RESTART_TIME)
+        state.silent_since.is_some() || start_of(state.refused).is_some_and(|first| first.elapsed() > RESTART_TIME)
     }
 
     /// Fails if the server is silent.
@@ -104,11 +120,11 @@ impl Server {
             }
         };
         match &outcome {
-            Ok(_) => self.answered(),
+            Ok(_) => self.answered(began),
             // A host that drops packets takes its time.
             Err(error) if is_unsent(error) && began.elapsed() >= super::CONNECT_TIMEOUT => self.suspect(client),
             Err(error) if is_unsent(error) => self.update(|state| {
-                state.refused = Some((state.current_refusals().map_or(began, |(first, _)| first), Instant::now()));
+                state.refused = Some((start_of(state.refused).unwrap_or(began), Instant::now()));
             }),
             Err(_) => {}
         }
@@ -127,8 +143,11 @@ impl Server {
         });
     }
 
-    fn answered(&self) {
+    fn answered(&self, asked_at: Instant) {
         self.update(|state| {
+            // A proxy that takes long to fail does not interrupt the series.
+            let goes_on = |(_, latest): &(Instant, Instant)| asked_at < *latest + REFUSAL_MEMORY;
+            state.failed = state.failed.filter(goes_on).map(|(first, _)| (first, Instant::now()));
             (state.answered_at, state.refused, state.silent_since) = (Some(Instant::now()), None, None)
         });
     }

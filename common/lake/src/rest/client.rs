@@ -194,7 +194,7 @@ impl Client {
             renew = !has_renewed && status.is_some_and(|status| self.auth.renews_after(status));
             has_renewed |= renew;
             let repeats = match &mut backoff {
-                _ if result.is_err() && http.is_down(outgoing.uri()) => false,
+                _ if status.is_none_or(|status| status >= 500) && http.is_down(outgoing.uri()) => false,
                 Some(backoff) if !renew => backoff.should_retry(outgoing.method(), &result).await,
                 _ => renew,
             };

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Method};
 use object_store::client::HttpRequest;
 
+use crate::error::answer::{Answer, Outcome};
 use crate::net::{Http, root_cause};
 
 /// The largest response that is read: the metadata of a table with about a hundred thousand snapshots.
@@ -75,5 +76,9 @@ pub async fn send(http: &Http, request: HttpRequest, limit: Duration) -> Result<
     let mut response = Response::new(body.freeze());
     *response.status_mut() = incoming.status();
     *response.headers_mut() = std::mem::take(incoming.headers_mut());
+    if let Some(server) = server {
+        let is_busy = |answer: Answer| answer.outcome() == Outcome::Retry || answer.retry_after.is_some();
+        server.note_status(response.status(), response.status().is_server_error() && is_busy(Answer::read(&response)));
+    }
     Ok(response)
 }

@@ -26,7 +26,7 @@ use super::endpoint::{Access, Endpoint, Protocol};
 use super::object_url::EMPTY_SEGMENT_ENCODED;
 use super::retry::{self, Backoff};
 use super::signer::Signer;
-use crate::error::store::{ErrorKind, classify_response, from_response, generic, summarize};
+use crate::error::store::{ErrorKind, asks_for_patience, classify_response, from_response, generic, summarize};
 use crate::net::credential::{Credential, NoCredential, Source};
 use crate::net::{CONNECT_TIMEOUT, Http, Profile, retry_after};
 
@@ -162,6 +162,25 @@ impl Bucket {
         Ok(Err(http::Response::from_parts(head, summary.unwrap_or_default())))
     }
 
+    /// Fails like [`Self::exchange`] if the store has answered with nothing but failures for too long.
+    fn note_response(&self, request: &HttpRequest, attempt: &Attempt) -> Result<(), HttpError> {
+        let Some(server) = self.servers.server(request.uri()) else { return Ok(()) };
+        let Err(failed) = attempt else {
+            server.note_status(StatusCode::OK, false);
+            return Ok(());
+        };
+        let (status, summary) = (failed.status(), failed.body());
+        // The response to HEAD has no body that could say SlowDown, so it only continues a known outage.
+        let may_be_busy = request.method() == Method::HEAD && status == 503 && !server.is_failing();
+        server
+            .note_status(status, may_be_busy || asks_for_patience(summary) || retry_after(failed.headers()).is_some());
+        if !server.is_failing() {
+            return Ok(());
+        }
+        let cause = format!("it keeps answering with HTTP {} {summary}", status.as_u16());
+        Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(cause.trim_end())))
+    }
+
     /// Finds out why a HEAD request was rejected. Its response has no body, so the request is repeated as a GET.
     async fn explain_head(&self, mut request: HttpRequest, credential: &Credential) -> Option<String> {
         *request.method_mut() = Method::GET;
@@ -235,6 +254,7 @@ impl HttpService for Bucket {
                 Access::Keys(source) => self.send_with_keys(&mut request, &**source).await?,
                 Access::Signer(signer) => self.send_signed(&request, signer).await?,
             };
+            self.note_response(&request, &attempt)?;
             let failed = match attempt {
                 Ok(response) => return Ok(response),
                 Err(failed) => failed,
