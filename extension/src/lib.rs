@@ -77,6 +77,9 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     worker::init();
     delta::shmem::init();
     lock_bitmaps::init();
+    pg::lock_delays::init();
+    catalog::lake_summary::init();
+    engine::client::outage::init();
     scan::statistics::init();
     lake::init();
     hooks::install();

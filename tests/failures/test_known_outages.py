@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import psycopg
 import pytest
-from probe import Running, create, fails, fill, within
+from probe import Running, create, engines_of, fails, fill, kill_engine, within
 from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -56,3 +56,45 @@ def test_servers_that_hang(own_stack, gates):
             gates.reset()
         for part, db in sessions.items():
             assert wait_until("the outage to end", lambda db=db, part=part: db.execute(queries[part]).fetchone(), 3) == (499500,)
+
+
+def test_proxies_that_keep_failing(own_stack, gates):
+    direct = f"-c coldfront.lakekeeper_endpoint={own_stack.weed.catalog_uri}"
+    with own_stack.connect() as gated, own_stack.connect(options=direct) as bypassing:
+        of_catalog, of_store = unread(gated, "failing_catalog"), unread(bypassing, "failing_store")
+        gates.catalog.answer(b" HTTP/1.1", 502, times=10**6)
+        gates.store.answer(b" HTTP/1.1", 503, times=10**6)
+        try:
+            first = Running(bypassing, of_store)
+            while first.running:
+                fails(gated, of_catalog, "58030")
+            assert "HTTP 503" in str(first.fails("08001"))
+            fails_at_once(bypassing, of_store, "store")
+            with within(10, "ten statements"):
+                for _ in range(10):
+                    fails(gated, of_catalog, "58030")
+        finally:
+            gates.reset()
+        assert gated.execute(of_catalog).fetchone() == bypassing.execute(of_store).fetchone() == (499500,)
+        gates.catalog.answer(b"GET ", 502, times=2)
+        assert gated.execute(of_catalog).fetchone() == (499500,)
+
+
+def test_only_the_first_statement_waits_for_a_dead_engine(own_stack):
+    with own_stack.connect() as db, own_stack.connect() as other:
+        query = unread(db, "without_engine")
+        db.execute("ALTER SYSTEM SET coldfront.engine_autostart = off")
+        db.execute("SELECT pg_reload_conf(); SET coldfront.engine_wait_ms = 2000")
+        other.execute("SET coldfront.engine_wait_ms = 2000")
+        try:
+            wait_until("the engine to stop", lambda: not engines_of(own_stack))
+            fails(db, query, "58000")
+            with within(5, "ten statements"):
+                for _ in range(10):
+                    fails(other, query, "58000")
+        finally:
+            db.execute("ALTER SYSTEM RESET coldfront.engine_autostart")
+            db.execute("SELECT pg_reload_conf(); SET coldfront.engine_wait_ms = 60000")
+        assert db.execute(query).fetchone() == (499500,)
+        kill_engine(own_stack)
+        assert other.execute(query).fetchone() == (499500,)

@@ -6,7 +6,9 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 
 import lake
+import orders
 import psycopg
+import pyarrow as pa
 import pytest
 import recovery
 from archive import Archiver
@@ -14,6 +16,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import Running, fails, waits_for
 from stack import wait_until
+from warehouse import sql_catalog
 
 pytestmark = pytest.mark.coldfront
 
@@ -239,13 +242,68 @@ def test_an_earlier_restore_does_not_settle_the_other_rows(bare, admin):
         assert value(old, "SELECT count(*) FROM t") == 400
 
 
-def test_an_invalid_key_fails_untiering_without_effects(admin):
+def test_an_invalid_key_stops_only_a_rewrite(admin, owners_archiver):
     admin.execute("CREATE UNIQUE INDEX doubtful ON t (nullif(id, 400)); UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'doubtful'::regclass")
     admin.execute("UPDATE pg_index SET indisunique = false WHERE indexrelid = 'doubtful'::regclass")
-    admin.execute("ALTER TABLE t DROP CONSTRAINT t_pkey; INSERT INTO t (id, ts) VALUES (1, now())")
+    admin.execute("ALTER TABLE t DROP CONSTRAINT t_pkey; INSERT INTO t (id, ts) VALUES (250, now())")
     admin.execute("UPDATE pg_index SET indisunique = true WHERE indexrelid = 'doubtful'::regclass")
-    fails(admin, UNTIER, "23505")
+    fails(admin, f"DO $$BEGIN {UNTIER}; END$$", "23505")
     assert (cold(admin), value(admin, "SELECT enabled FROM coldfront.partition_config")) == (COLD, True)
+    admin.execute("CALL coldfront.tier_table('t', hot_period => '200 days', retention_period => '350 days')")
+    owners_archiver.run("s.t")
+    assert (cold(admin), value(admin, "SELECT min(id) FROM t")) == (150, 50)
+    admin.execute(UNTIER)
+    assert value(admin, "SELECT count(*) FROM t") == 352
+    fails(admin, "REINDEX INDEX doubtful", "23505")
+
+
+@pytest.mark.parametrize("untier", [UNTIER, f"DO $$BEGIN {UNTIER}; END$$"], ids=["batches", "rewrite"])
+def test_rows_of_other_programs_beyond_the_cutoff_come_back(bare, admin, untier):
+    times = [None, value(admin, "SELECT ts FROM t WHERE id = 300"), None]
+    with sql_catalog(bare.pg) as catalog:
+        table = catalog.load_table(("s", "t"))
+        columns = pa.schema([table.schema().as_arrow().field(name) for name in ("id", "ts", "n")])
+        table.append(pa.table([[501, 502, 400], times, [7, 7, 7]], schema=columns))
+    admin.execute("ALTER TABLE t ADD parent int REFERENCES t INITIALLY DEFERRED, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+    with session(bare) as db:
+        assert "another program" in str(fails(db, untier, "23505"))
+        assert value(admin, "SELECT count(*) FROM t") == 400
+        admin.execute("DELETE FROM t WHERE id = 400")
+        db.execute(untier)
+    assert_is_heap(admin)
+    assert admin.execute("SELECT id, ts FROM t WHERE twice = 14 ORDER BY 1").fetchall() == [(400, None), (501, None), (502, times[1])]
+    assert value(admin, "SELECT count(*) FROM t") == 402
+
+
+def test_the_ctid_of_a_restored_row_is_refused(admin, owners_archiver):
+    deleted, kept, restored = (f"SELECT id FROM t WHERE ctid = '{at}'" for (at,) in admin.execute("SELECT ctid FROM t WHERE id IN (198, 199, 200) ORDER BY id"))
+    admin.execute("DELETE FROM t WHERE id = 198; SELECT coldfront.drain('t')")
+    assert (admin.execute(deleted).rowcount, value(admin, restored)) == (0, 200)
+    admin.execute(LONGER)
+    owners_archiver.run("s.t")
+    fails(admin, restored, "0A000")
+    assert value(admin, kept) == 199
+
+
+def test_a_snapshot_on_a_standby_has_all_rows_or_fails(bare, admin):
+    for schema in orders.TIERED:
+        orders.create(bare, schema)
+    tables = {"s.t": 400, "by_rows.orders": orders.ROWS, "by_partitions.orders": orders.ROWS}
+    admin.execute("DROP TABLE by_partitions.items")
+    with recovery.standby_of(bare) as standby, standby.connect() as reader:
+        reader.execute("ALTER SYSTEM SET hot_standby_feedback = on")
+        reader.execute("SELECT pg_reload_conf()")
+        wait_until("feedback", lambda: value(admin, "SELECT count(backend_xmin) FROM pg_stat_replication"))
+        recovery.wait_for_replay(admin, standby)
+        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT; SAVEPOINT s")
+        admin.execute(UNTIER)
+        admin.execute("CALL coldfront.untier_table('by_rows.orders'); CALL coldfront.untier_table('by_partitions.orders')")
+        recovery.wait_for_replay(admin, standby)
+        for statement in "COPY s.t TO '/dev/null'", *(f"SELECT count(*) FROM {table}" for table in tables):
+            assert "has ended" in fails(reader, statement, "40001").diag.message_detail
+            reader.execute("ROLLBACK TO s")
+        reader.execute("TABLE by_rows.customers; COMMIT; BEGIN ISOLATION LEVEL REPEATABLE READ")
+        assert {table: value(reader, f"SELECT count(*) FROM {table}") for table in tables} == tables
 
 
 def test_other_engines_see_the_rows_leave(stack, db, schema, archiver):

@@ -150,6 +150,8 @@ async fn purge(work: &mut Work<'_>, attempt: i64) -> Result<()> {
 async fn export(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let began = Instant::now();
     let rows = copy::run(work, attempt).await?;
+    // Statements on hot rows would otherwise have to ask the lake during the verification.
+    cutover::note_snapshot(&mut work.connection, attempt).await?;
     work.count(metrics::ROWS_TOTAL, i64::try_from(rows).unwrap_or(i64::MAX));
     work.record_phase("export", began);
     tracing::info!(table = %work.table, rows, seconds = began.elapsed().as_secs_f64(), "exported");

@@ -34,23 +34,29 @@ pub async fn run(work: &mut Work<'_>, attempt: i64, progress: &Progress) -> Resu
     let mut tries = LockRetries::new(work.settings.lock_wait);
     let (mut behind, mut took) = (0, Duration::ZERO);
     loop {
-        match once(work, attempt, &tries, behind >= OPEN_TRIES && took < LOCKED_REPLAY_MAX).await? {
+        let may_replay = behind >= OPEN_TRIES && took < LOCKED_REPLAY_MAX;
+        match once(work, attempt, &tries, may_replay).await? {
             Outcome::Committed => break,
             Outcome::Locked(source) => {
                 tries.pause("cutting over", &source).await?;
-                // The replay under the lock failed, so do the next one without it.
-                behind = behind.min(OPEN_TRIES - 1);
+                // Locks that are hard to get are not given up again for a short replay.
+                if tries.failed() as usize >= OPEN_TRIES {
+                    behind = behind.max(OPEN_TRIES);
+                }
             }
             Outcome::Behind => {
                 if behind >= OPEN_TRIES {
                     tries.skip("cutting over", "changes arrive faster than they can be replayed".to_owned()).await?;
                 }
                 behind += 1;
-                let since = Instant::now();
-                replay::replay(work, attempt).await?;
-                took = since.elapsed();
-                note_snapshot(&mut work.connection, attempt).await?;
             }
+        }
+        let since = Instant::now();
+        let changes = replay::replay(work, attempt).await?;
+        took = since.elapsed();
+        // A try that failed may have replayed changes under the lock.
+        if changes > 0 || may_replay {
+            note_snapshot(&mut work.connection, attempt).await?;
         }
     }
     work.record_phase("cutover", began);
@@ -113,7 +119,8 @@ async fn flip(
     Ok(true)
 }
 
-async fn note_snapshot(connection: &mut PgConnection, attempt: i64) -> Result<()> {
+/// Records the snapshot that has the copy, and brings the summary of the cold tier up to it.
+pub async fn note_snapshot(connection: &mut PgConnection, attempt: i64) -> Result<()> {
     sqlx::query("SELECT coldfront._attempt_note_snapshot($1)")
         .bind(attempt)
         .execute(connection)

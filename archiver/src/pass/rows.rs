@@ -35,8 +35,10 @@ struct Tier<'a, 'w> {
 
 pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
     let outcome = visit_tiers(work, lifecycle).await;
-    // A long transaction can delay the other steps in every pass, and must not keep rows past their retention.
-    if matches!(outcome, Ok(()) | Err(Error::Busy { .. }))
+    // A long transaction, or another program's row that violates a key, can stop the other steps in every pass. Neither
+    // may keep rows past their retention.
+    let is_violation = |error: &Error| error.sqlstate().is_some_and(|state| state.starts_with("23"));
+    if outcome.as_ref().err().is_none_or(|error| matches!(error, Error::Busy { .. }) || is_violation(error))
         && lifecycle.reload(&mut work.connection).await?.is_some_and(|now| now.retention_period.is_some())
     {
         expire::all_rows(work).await?;

@@ -9,6 +9,7 @@ use crate::database::{DatabaseError, During};
 pub struct Claim<'a> {
     transaction: Transaction<'a, Postgres>,
     what: String,
+    reference: String,
 }
 
 impl<'a> Claim<'a> {
@@ -32,7 +33,7 @@ impl<'a> Claim<'a> {
             .execute(&mut *transaction)
             .await
             .during(&what)?;
-        Ok(Self { transaction, what })
+        Ok(Self { transaction, what, reference: reference.to_owned() })
     }
 
     /// The connection that holds it.
@@ -51,7 +52,15 @@ impl<'a> Claim<'a> {
     }
 
     /// Releases the lock.
-    pub async fn release(self) -> Result<(), DatabaseError> {
+    pub async fn release(mut self) -> Result<(), DatabaseError> {
+        // Once a session has seen the commit, statements on hot rows ask the lake until the summary covers it.
+        if let Ok(mut savepoint) = self.transaction.begin().await {
+            let refresh = sqlx::query("SELECT coldfront._refresh_summary($1)").bind(&self.reference);
+            _ = match refresh.execute(&mut *savepoint).await {
+                Ok(_) => savepoint.commit().await,
+                Err(_) => savepoint.rollback().await,
+            };
+        }
         self.transaction.commit().await.during("releasing the write lock")
     }
 }

@@ -214,6 +214,10 @@ CREATE OR REPLACE FUNCTION coldfront._lock_to_drain(p_ref text, p_foreign_table 
 CREATE OR REPLACE FUNCTION coldfront._refresh_summary(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_refresh_summary_wrapper';
 
+-- Like _refresh_summary, but removes a summary that it cannot bring up to date.
+CREATE OR REPLACE FUNCTION coldfront._summarize_export(p_ref text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_summarize_export_wrapper';
+
 CREATE OR REPLACE FUNCTION coldfront._wal_table(p_ref text) RETURNS regclass
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._foreign_table(foreign_table) FROM coldfront.tiered_views

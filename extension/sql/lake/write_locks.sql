@@ -27,8 +27,10 @@ CREATE OR REPLACE FUNCTION coldfront._share_lock(p_key bigint) RETURNS void
 
 -- Locks relations for background work, so that other sessions queue for at most coldfront.lock_queue_ms. It keeps
 -- trying for the caller's lock_timeout. With p_is_upgrade, it never queues behind a reader that might still write.
+-- It also waits for the users of p_later, which the caller is going to lock while it blocks the others.
 CREATE OR REPLACE FUNCTION coldfront._request_locks(p_relations oid[], p_mode text DEFAULT 'ACCESS EXCLUSIVE',
-                                                    p_is_upgrade boolean DEFAULT false) RETURNS void
+                                                    p_is_upgrade boolean DEFAULT false, p_later oid[] DEFAULT '{}')
+    RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_request_locks_wrapper';
 
 -- Returns the other tables that foreign keys connect with a part of a partitioned table. Adding or removing a partition

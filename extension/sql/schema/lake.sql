@@ -13,7 +13,8 @@ COMMENT ON TABLE coldfront.server_identity IS
     'The server on which this database last ran as a primary, and the servers before it';
 
 -- Transactions that moved a cutoff. Each row is kept at least until every snapshot sees its commit. The rows with
--- ordinal 0 and the column "before" come from release 0.2.0; see legacy/drains.sql.
+-- ordinal 0 and the column "before" come from release 0.2.0; see legacy/drains.sql. The namespaces pg_untiered and
+-- pg_restored name a relation by its OID.
 CREATE TABLE IF NOT EXISTS coldfront.joint_commit (
     iceberg_table text COLLATE "C" NOT NULL,
     ordinal       bigint NOT NULL,

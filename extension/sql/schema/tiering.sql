@@ -135,7 +135,9 @@ CREATE TABLE IF NOT EXISTS coldfront.lake_summary (
     rows          bigint NOT NULL,
     covers        text NOT NULL,
     since         bigint NOT NULL,
-    columns       text NOT NULL
+    columns       text NOT NULL,
+    sequence      bigint NOT NULL,
+    snapshot      bigint NOT NULL
 );
 COMMENT ON TABLE coldfront.lake_summary IS 'The row count of each cold tier, and upper bounds of its indexed columns';
 -- The bounds are values of rows, which policies may hide even from pg_read_all_data.

@@ -221,6 +221,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._attempt_abandon(p_attempt bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    PERFORM coldfront._request_locks(ARRAY(SELECT tgrelid FROM pg_trigger
+                                            WHERE tgname = 'coldfront_capture_' || p_attempt ORDER BY 1));
     EXECUTE format('DROP FUNCTION IF EXISTS coldfront_archive.capture_%s() CASCADE', p_attempt);
     EXECUTE format('DROP TABLE IF EXISTS coldfront_archive.capture_%s', p_attempt);
     DELETE FROM coldfront.archive_attempt WHERE attempt_id = p_attempt;

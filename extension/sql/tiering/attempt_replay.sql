@@ -144,6 +144,7 @@ DECLARE
 BEGIN
     PERFORM coldfront._refuse_foreign(v.iceberg_table);
     PERFORM coldfront._require_published(v.iceberg_table);
+    PERFORM coldfront._summarize_export(v.iceberg_table);
     v_id := coldfront._lake_head(v.iceberg_table);
     UPDATE coldfront.archive_attempt SET snapshot_id = v_id WHERE attempt_id = p_attempt;
     RETURN v_id;

@@ -15,7 +15,8 @@ BEGIN
     PERFORM coldfront._interrupt_autovacuum(v_table);
     PERFORM coldfront._request_locks(CASE WHEN p_hot_first THEN coldfront._relation_tree(v.root) || v_table::oid
                                           ELSE v_table::oid || coldfront._relation_tree(v.root) END
-                                     || coldfront._key_partners((v.a).leaves[1]));
+                                     || coldfront._key_partners((v.a).leaves[1]),
+                                     p_later => ARRAY[coldfront._heap_part((parse_ident(v.cold))[2]::name)::oid]);
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     RETURN v_waiting;
 END
@@ -103,11 +104,12 @@ BEGIN
                       HINT = 'The partitions were kept. Check whether the catalog was restored from a backup.';
         END IF;
     END IF;
+    PERFORM coldfront._interrupt_autovacuum(oid) FROM pg_class WHERE oid = ANY ((v.a).leaves);
+    PERFORM coldfront._request_locks(ARRAY(SELECT oid FROM pg_class WHERE oid = ANY ((v.a).leaves) ORDER BY 1));
     FOR v_leaf IN SELECT c.oid::regclass AS relation, c.relispartition
                     FROM pg_class c
                    WHERE c.oid = ANY ((v.a).leaves)
                    ORDER BY 1 LOOP
-        EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_leaf.relation);
         IF v_leaf.relispartition THEN
             RAISE EXCEPTION 'coldfront: archived partition % was attached again', v_leaf.relation
                 USING ERRCODE = '55000', HINT = 'Detach it. Its rows are already in Iceberg.';

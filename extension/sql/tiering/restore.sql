@@ -170,6 +170,7 @@ BEGIN
     row_count := v_heap.rows;
     PERFORM coldfront._lock_briefly(v_name, 'ACCESS EXCLUSIVE');
     PERFORM coldfront._set_cutoff(p_entry.schema_name, p_entry.table_name, v_lower);
+    PERFORM coldfront._note_restored_rows(coldfront._heap_part(p_entry.foreign_table));
     FOR v_part IN SELECT e ->> 'parent' AS parent, e ->> 'new' AS new, e ->> 'lo' AS lo, e ->> 'hi' AS hi
                     FROM jsonb_array_elements(v_parts) AS e LOOP
         PERFORM coldfront._attach_partition(v_part.parent::regclass, v_part.new::regclass, v_part.lo, v_part.hi);

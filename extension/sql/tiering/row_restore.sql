@@ -9,6 +9,14 @@ CREATE OR REPLACE FUNCTION coldfront._restore_batch(p_table oid, p_from text, OU
 CREATE OR REPLACE FUNCTION coldfront._note_lower_cutoff(p_ref text, p_settled_by bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_note_lower_cutoff_wrapper';
 
+-- Like _note_lower_cutoff, for the removal of the cold tier.
+CREATE OR REPLACE FUNCTION coldfront._note_untiering(p_table oid, p_settled_by bigint) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_note_untiering_wrapper';
+
+-- Records that a row which is missing from a data file of this real table may have moved, so that its ctid is refused.
+CREATE OR REPLACE FUNCTION coldfront._note_restored_rows(p_table oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_note_restored_rows_wrapper';
+
 -- Returns the cutoff to which a pass should lower that of a table or a partition, or NULL.
 CREATE OR REPLACE FUNCTION coldfront._restore_bound(p_table regclass) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -27,6 +35,11 @@ DECLARE
 BEGIN
     -- A copy of the database would take the rows away from the original.
     PERFORM coldfront._require_file_owner(v_entry.iceberg_table, NULL);
+    -- A batch skips an invalid unique index, for which this lock has to prove that nobody is building it.
+    IF EXISTS (SELECT FROM pg_index WHERE indrelid = p_table AND indisunique AND indisready AND NOT indisvalid) THEN
+        PERFORM coldfront._interrupt_autovacuum(p_table);
+        EXECUTE format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', p_table);
+    END IF;
     PERFORM coldfront._lock_for_batch(p_table);
     DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase <> 'restoring rows';
     INSERT INTO coldfront.row_pass (iceberg_table, phase, blocks, bytes_before)
@@ -109,12 +122,47 @@ BEGIN
 END
 $$;
 
+-- Inserts the rows that other programs have added to a cold tier without a time, or at or above its cutoff. No
+-- statement on the table sees them, so they are new to it and all its rules apply. The caller removes the cold tier.
+CREATE OR REPLACE FUNCTION coldfront._insert_hidden_rows(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
+    v        record := coldfront._table(v_entry);
+    v_rows   text := format('FROM %1$s WHERE %2$I IS NULL OR %2$I OPERATOR(pg_catalog.>=) %3$L',
+                            v.foreign_table, v.time_column, v.cutoff);
+    v_insert text;
+BEGIN
+    -- In a copy of the database, they would be hot rows that the original has archived since.
+    PERFORM coldfront._require_file_owner(v_entry.iceberg_table, coldfront._lake_token(v_entry.iceberg_table));
+    IF coldfront._as_owner(p_table, format('SELECT %s LIMIT 1', v_rows)) = 0 THEN
+        RETURN;
+    END IF;
+    SELECT format('INSERT INTO %1$s (%2$s) OVERRIDING SYSTEM VALUE SELECT %2$s %3$s',
+                  p_table, string_agg(quote_ident(name), ', '), v_rows)
+      INTO v_insert FROM coldfront._columns(p_table) WHERE NOT generated;
+    -- No check can wait until the table has changed its access method, and triggers expect the usual path.
+    SET CONSTRAINTS ALL IMMEDIATE;
+    SET LOCAL search_path TO DEFAULT;
+    PERFORM coldfront._as_owner(p_table, v_insert);
+EXCEPTION WHEN integrity_constraint_violation THEN
+    RAISE EXCEPTION 'coldfront: % cannot take a row that another program has written beyond its cutoff: %',
+        p_table, SQLERRM
+        USING ERRCODE = SQLSTATE,
+              DETAIL = format('This query lists such rows: SELECT * %s', v_rows),
+              HINT = 'Correct or delete the row with that program, and call coldfront.untier_table() again.';
+END
+$$;
+
 -- Makes a table a heap table again, unless more batches are needed. A superuser calls this for the owner.
 CREATE OR REPLACE FUNCTION coldfront._remove_cold_tier(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._lock_if_restored(p_table, coldfront._least_time(p_table)) THEN
         PERFORM coldfront._drop_abandoned_indexes(p_table);
+        -- The snapshots of a standby cannot be waited for.
+        PERFORM coldfront._note_untiering(p_table, settled_by) FROM coldfront.row_pass
+          WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
         PERFORM coldfront._switch_to_heap(p_table);
         PERFORM coldfront._unbind_table(p_table);
     END IF;

@@ -48,6 +48,7 @@ BEGIN
         PERFORM coldfront.drain(p_table) WHERE coldfront._write_path(v_entry.foreign_table) = 'wal';
         PERFORM coldfront._restore(v_config.schema_name, v_config.table_name, '-infinity');
         PERFORM coldfront._lock_briefly(p_table::text, 'ACCESS EXCLUSIVE'), coldfront._untier(v_entry, false);
+        PERFORM coldfront._note_untiering(p_table, pg_current_xact_id()::text::bigint);
     ELSIF v_tiers = '{}' AND v_config.hot_period IS NULL THEN
         RAISE EXCEPTION 'coldfront: % is not tiered', p_table
             USING ERRCODE = '55000',
@@ -56,7 +57,9 @@ BEGIN
     FOREACH v_table IN ARRAY v_tiers LOOP
         -- The rewrite would make the indexes of an interrupted pass valid.
         PERFORM coldfront._request_locks(ARRAY[v_table::oid]), coldfront._drop_abandoned_indexes(v_table);
+        PERFORM coldfront._insert_hidden_rows(v_table);
         EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', v_table);
+        PERFORM coldfront._note_untiering(v_table, pg_current_xact_id()::text::bigint);
     END LOOP;
     DELETE FROM coldfront.partition_config
      WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
@@ -71,10 +74,7 @@ DECLARE
 BEGIN
     PERFORM coldfront._require_file_owner(iceberg_table, coldfront._lake_token(iceberg_table))
        FROM coldfront._row_tiered_parts(p_table) AS t, coldfront._entry_of(t);
-    -- A batch would enforce an invalid key only halfway through, whereas the rewrite fails without effects.
-    IF NOT FOUND OR EXISTS (SELECT FROM coldfront._row_tiered_parts(p_table) AS t JOIN pg_index ON indrelid = t
-                             WHERE indisunique AND indisready AND NOT indisvalid
-                               AND indexrelid::regclass::text NOT IN (SELECT coldfront._abandoned_indexes(t))) THEN
+    IF NOT FOUND THEN
         RETURN false;
     END IF;
     PERFORM coldfront._unsettle_restore(p_table);
@@ -115,10 +115,16 @@ BEGIN
                 v_holder, v_tier
                 USING ERRCODE = '55P03';
         END IF;
-        PERFORM coldfront._for_owner(v_tier, '_remove_cold_tier');
-        -- If the tier is still there, the next step is another batch.
-        UPDATE coldfront.row_pass SET settled_by = NULL
-         WHERE iceberg_table = (coldfront._entry_of(v_tier)).iceberg_table;
+        BEGIN
+            PERFORM coldfront._insert_hidden_rows(v_tier), coldfront._for_owner(v_tier, '_remove_cold_tier');
+            IF coldfront._is_real(v_tier) THEN
+                RAISE transaction_integrity_constraint_violation;
+            END IF;
+        EXCEPTION WHEN transaction_integrity_constraint_violation THEN
+            -- The tier is still there, so its hidden rows stay in it, and the next step is another batch.
+            UPDATE coldfront.row_pass SET settled_by = NULL
+             WHERE iceberg_table = (coldfront._entry_of(v_tier)).iceberg_table;
+        END;
     ELSIF v_tier IS NOT NULL THEN
         v_batch := coldfront._restore_rows(v_tier, coldfront._least_time(v_tier));
         RETURN CASE WHEN v_batch.blocks_others THEN least(extract(epoch FROM clock_timestamp() - v_began), 2)

@@ -2,18 +2,23 @@
 //!
 //! A summary names the state of the lake that it covers. Its bounds count only while that is the current state, so a commit
 //! that bypasses it costs time but no correctness. Only another program's commit to a REST catalog goes unnoticed, until the
-//! next refresh.
+//! next refresh or until any session of this server [sees it](note_seen).
 
-use std::{cell::RefCell, collections::HashMap, rc::Rc};
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    rc::Rc,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+};
 
 use coldfront_core::ident::TableRef;
-use pgrx::{IntoDatum, pg_sys};
+use pgrx::{IntoDatum, PGRXSharedMemory, PgAtomic, pg_guard, pg_sys};
 use serde::{Deserialize, Serialize};
 
 use super::{embedded, lake_state};
 use crate::{
     error::Result,
-    pg::{catalog, row::Lookup, xact},
+    pg::{catalog, io, row::Lookup, xact},
 };
 
 /// Attribute numbers.
@@ -22,6 +27,8 @@ const ROWS: i16 = 2;
 const COVERS: i16 = 3;
 const SINCE: i16 = 4;
 const COLUMNS: i16 = 5;
+const SEQUENCE: i16 = 6;
+const SNAPSHOT: i16 = 7;
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Summary {
@@ -32,6 +39,15 @@ pub struct Summary {
     /// The summary also covers each earlier state from this transaction on.
     pub since: i64,
     pub columns: Vec<Column>,
+    pub head: Head,
+}
+
+/// The state in a REST catalog that a summary covers.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Head {
+    pub sequence: i64,
+    /// This is zero for a table without a snapshot, or if the snapshot may have rows that were not measured.
+    pub snapshot: i64,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +70,52 @@ pub type Found = Option<(Rc<Summary>, bool)>;
 type Moment = (u64, u32);
 
 thread_local! {
-    static KNOWN: RefCell<HashMap<TableRef, (Moment, Found)>> = RefCell::default();
+    static KNOWN: RefCell<HashMap<TableRef, (Moment, Found, u64)>> = RefCell::default();
+}
+
+const OUTDATED_MAX: usize = 1024;
+
+/// The fingerprints of summaries that the catalog has overtaken. A reader cannot store that in the table, least of all on
+/// a standby.
+struct Outdated([AtomicU64; OUTDATED_MAX]);
+
+// SAFETY: the struct is plain data without pointers into process-local memory.
+unsafe impl PGRXSharedMemory for Outdated {}
+
+// SAFETY: no other shared memory object has this name.
+static OUTDATED: PgAtomic<Outdated> = unsafe { PgAtomic::new(c"coldfront outdated summaries") };
+
+/// Requests the shared memory. Runs once, when the library is loaded.
+#[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
+pub fn init() {
+    pgrx::pg_shmem_init!(OUTDATED = Outdated([const { AtomicU64::new(0) }; OUTDATED_MAX]));
+}
+
+fn fingerprint(table: &TableRef, summary: &Summary) -> u64 {
+    let numbers = [summary.since, summary.head.sequence].map(i64::to_le_bytes);
+    io::hash(&[numbers.as_flattened(), table.namespace.as_bytes(), table.name.as_bytes()].concat())
+}
+
+fn slot(fingerprint: u64) -> &'static AtomicU64 {
+    &OUTDATED.get().0[fingerprint as usize % OUTDATED_MAX]
+}
+
+/// Makes all sessions distrust a table's summary if it is older than the sequence number that this one has seen.
+pub fn note_seen(table: &TableRef, sequence: impl FnOnce() -> Result<i64>) -> Result<()> {
+    if !embedded::is_used()
+        // A parallel query cannot take a new snapshot.
+        // SAFETY: the snapshot is static.
+        && let Some(summary) = unsafe { read(table, &raw mut pg_sys::SnapshotSelfData, None) }
+        && sequence()? > summary.head.sequence
+    {
+        let fingerprint = fingerprint(table, &summary);
+        slot(fingerprint).store(fingerprint, SeqCst);
+    }
+    Ok(())
+}
+
+fn unless_outdated(found: Found, fingerprint: u64) -> Found {
+    found.map(|(summary, is_current)| (summary, is_current && slot(fingerprint).load(SeqCst) != fingerprint))
 }
 
 /// Returns `None` until the extension has been updated.
@@ -94,8 +155,8 @@ pub fn newest(table: &TableRef) -> Result<Found> {
         return Ok(None);
     };
     let known = match KNOWN.with_borrow(|all| all.get(table).cloned()) {
-        Some((at, found)) if at == now => return Ok(found),
-        stale => stale.and_then(|(_, found)| found).map(|(summary, _)| summary),
+        Some((at, found, fingerprint)) if at == now => return Ok(unless_outdated(found, fingerprint)),
+        stale => stale.and_then(|(_, found, _)| found).map(|(summary, _)| summary),
     };
     // SAFETY: the snapshot is registered.
     let found = xact::with_newest_snapshot(|snapshot| unsafe {
@@ -103,8 +164,9 @@ pub fn newest(table: &TableRef) -> Result<Found> {
             |summary: Rc<Summary>| state_in(table, snapshot).map(|now| (summary.clone(), now == summary.covers));
         read(table, snapshot, known).map(covered).transpose()
     })?;
-    KNOWN.with_borrow_mut(|all| all.insert(table.clone(), (now, found.clone())));
-    Ok(found)
+    let fingerprint = found.as_ref().map_or(0, |(summary, _)| fingerprint(table, summary));
+    KNOWN.with_borrow_mut(|all| all.insert(table.clone(), (now, found.clone(), fingerprint)));
+    Ok(unless_outdated(found, fingerprint))
 }
 
 /// Returns `known` if the row is unchanged, so that what was derived from it stays valid.
@@ -113,7 +175,8 @@ unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot, known: Option<Rc<Su
     let stored = with_lookup(table, |lookup| unsafe {
         lookup.find(Some(snapshot), |row| {
             let columns = serde_json::from_str(row.get::<&str>(COLUMNS)?).ok()?;
-            Some(Summary { rows: row.get(ROWS)?, covers: row.get(COVERS)?, since: row.get(SINCE)?, columns })
+            let head = Head { sequence: row.get(SEQUENCE)?, snapshot: row.get(SNAPSHOT)? };
+            Some(Summary { rows: row.get(ROWS)?, covers: row.get(COVERS)?, since: row.get(SINCE)?, columns, head })
         })
     })???;
     Some(known.filter(|known| **known == stored).unwrap_or_else(|| Rc::new(stored)))
@@ -121,13 +184,15 @@ unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot, known: Option<Rc<Su
 
 /// Replaces or deletes a table's summary. The caller holds the lock on the table's commits.
 pub fn write(table: &TableRef, summary: Option<&Summary>) {
-    let values = summary.map(|Summary { rows, covers, since, columns }| {
+    let values = summary.map(|Summary { rows, covers, since, columns, head }| {
         [
             table.to_string().into_datum(),
             rows.into_datum(),
             covers.as_str().into_datum(),
             since.into_datum(),
             serde_json::to_string(columns).ok().into_datum(),
+            head.sequence.into_datum(),
+            head.snapshot.into_datum(),
         ]
     });
     // SAFETY: the values match the table's columns, and its only index is on a plain column.

@@ -28,6 +28,7 @@ impl Copies {
             let target = pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast();
             pg_sys::InitResultRelInfo(target, table, 0, null_mut(), 0);
             pg_sys::ExecOpenIndices(target, false);
+            skip_abandoned_keys(&*target);
             let stored = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsHeapTuple);
             Self { table, estate: pg_sys::CreateExecutorState(), target, stored }
         }
@@ -73,6 +74,22 @@ impl Copies {
             pg_sys::ExecDropSingleTupleTableSlot(self.stored);
             pg_sys::ExecCloseIndices(self.target);
             pg_sys::FreeExecutorState(self.estate);
+        }
+    }
+}
+
+/// Leaves the copies out of the unique indexes whose build has failed. The table may have duplicates, and only a rebuild can
+/// make such an index valid. A build that is still running needs every row, and holds the lock that is tried here.
+unsafe fn skip_abandoned_keys(target: &pg_sys::ResultRelInfo) {
+    // SAFETY: both arrays have an entry for each open index. Taking a lock brings the relation cache up to date.
+    unsafe {
+        let (table, mode) = ((*target.ri_RelationDesc).rd_id, pg_sys::ShareUpdateExclusiveLock as i32);
+        for at in 0..target.ri_NumIndices as usize {
+            let (index, info) = (*target.ri_IndexRelationDescs.add(at), &mut **target.ri_IndexRelationInfo.add(at));
+            let is_invalid = || !(*(*index).rd_index).indisvalid;
+            if info.ii_Unique && is_invalid() && pg_sys::ConditionalLockRelationOid(table, mode) && is_invalid() {
+                info.ii_ReadyForInserts = false;
+            }
         }
     }
 }

@@ -62,8 +62,6 @@ struct Delta {
     marked: u64,
     drains: i64,
     drain_us: i64,
-    /// The age of the oldest row when [`take_overdue`] last returned it.
-    overdue_at_age: i64,
     /// A statement has used a summary of the lake that may be out of date.
     needs_summary: bool,
     /// In the entry without a relation, the sequence number of an unfulfilled [`request_recovery`].
@@ -360,7 +358,7 @@ pub fn end(begun: &Drain) {
     delta.amount.rows = delta.amount.rows.saturating_sub(begun.amount.rows);
     delta.amount.bytes = delta.amount.bytes.saturating_sub(begun.amount.bytes);
     delta.since = if delta.amount.rows == 0 { 0 } else { begun.at };
-    (delta.failing, delta.overdue_at_age) = (DrainFailures::default(), 0);
+    delta.failing = DrainFailures::default();
     if begun.has_moved {
         delta.marked = delta.marked.max(begun.wanted);
         delta.drains += 1;
@@ -383,17 +381,6 @@ pub fn fail(begun: &Drain, cause: &str, is_transient: bool) -> bool {
 /// Returns the failures since the last successful drain.
 pub fn failing(relation: pg_sys::Oid) -> Option<DrainFailures> {
     STATE.exclusive().find(relation.to_u32()).map(|delta| delta.failing).filter(|failing| failing.drains > 0)
-}
-
-/// Returns the age of a delta's oldest row once it has reached `limit`, and again each time that it has doubled.
-pub fn take_overdue(relation: pg_sys::Oid, limit: Duration) -> Option<Duration> {
-    let mut state = STATE.exclusive();
-    let delta = state.find(relation.to_u32()).filter(|delta| delta.since != 0)?;
-    let age = now() - delta.since;
-    (age >= (limit.as_micros() as i64).max(2 * delta.overdue_at_age)).then(|| {
-        delta.overdue_at_age = age;
-        Duration::from_micros(age.unsigned_abs())
-    })
 }
 
 /// Makes the next drain worker refresh the summary of a delta's table.

@@ -3,6 +3,9 @@
 //! Everyone who arrives after a waiting request queues behind it, so a request behind one idle transaction stops a table.
 //! [`acquire`] therefore first waits for the current holders without a request, as CREATE INDEX CONCURRENTLY does. It asks
 //! for the lock only after holders that ended quickly, and withdraws the request unless it is granted as quickly.
+//!
+//! Longer transactions that overlap without a break would starve the work, so "quickly" grows with its [`Delay`]. Even then
+//! a request follows only holders that it has seen end, and never an idle one.
 
 use std::{
     fmt,
@@ -11,16 +14,25 @@ use std::{
 
 use pgrx::pg_sys::{self, LOCKTAG, VirtualTransactionId};
 
-use super::{compat, config, interrupts, subxact};
+use super::{compat, config, interrupts, io, lock_delays::Delay, subxact};
 
 /// The holder of a later lock may be waiting for an earlier one, and would fail after `deadlock_timeout`.
 const LATER_LOCK_TIME: Duration = Duration::from_millis(400);
+/// Starving work may make others queue for its delay divided by this number, up to the following time.
+const DELAY_DIVISOR: u32 = 10;
+const STARVING_QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
+/// If that fails, the usual limit applies for this many times as long as they have queued.
+const REST_FACTOR: u32 = 5;
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MS: i64 = 10;
 
 /// The locks that an operation needs together.
 pub struct Request<'a> {
     pub tags: &'a [LOCKTAG],
+    /// The locks that the operation takes itself while it holds these. Their holders are waited for too.
+    pub later: &'a [LOCKTAG],
     pub mode: u32,
-    /// How long other sessions may have to queue.
+    /// How long other sessions may have to queue, unless the work is starving.
     pub queue_time: Duration,
     /// Takes one lock, and returns whether it did. It may wait only if its second argument is true.
     pub take: &'a dyn Fn(&LOCKTAG, bool) -> bool,
@@ -45,19 +57,48 @@ impl fmt::Display for Blocker {
     }
 }
 
-/// Takes all locks of a request, and keeps trying for the session's `lock_timeout`.
+/// Takes all locks of a request, and keeps trying for the session's `lock_timeout`. Starving work may exceed that.
 pub fn acquire(request: &Request) -> Result<(), Blocker> {
+    let mut delay = Delay::take(key(request));
     if let [only] = request.tags
+        && holders(request.later, request.mode).is_empty()
         && (request.take)(only, false)
     {
         return Ok(());
     }
+    keep_trying(request, &mut delay).inspect_err(|_| delay.save())
+}
+
+/// Identifies a request, whatever the order of its locks is.
+fn key(request: &Request) -> u64 {
+    let hash = |tag: &LOCKTAG| {
+        let fields = [tag.locktag_field1, tag.locktag_field2, tag.locktag_field3, request.mode];
+        io::hash(fields.map(u32::to_le_bytes).as_flattened())
+    };
+    request.tags.iter().map(hash).fold(0, u64::wrapping_add)
+}
+
+fn keep_trying(request: &Request, delay: &mut Delay) -> Result<(), Blocker> {
     let deadline = config::lock_timeout().map(|limit| Instant::now() + limit);
     loop {
         let began = Instant::now();
-        holders(request).into_iter().try_for_each(|holder| wait_for(holder, deadline))?;
-        if began.elapsed() <= request.queue_time && attempt(request) {
-            return Ok(());
+        let earned = if began < delay.rests_until { Duration::ZERO } else { (began - delay.since) / DELAY_DIVISOR };
+        let limit = earned.min(STARVING_QUEUE_TIME_MAX).max(request.queue_time);
+        let ended = outlast_holders(request, delay, deadline, began + earned.min(limit));
+        // A single long transaction earns nothing, because no queue would have helped against it.
+        if delay.blocker.map_or(began, |(_, since)| since).elapsed() > STARVING_QUEUE_TIME_MAX {
+            delay.since = Instant::now();
+        }
+        ended?;
+        let took = began.elapsed();
+        if took <= limit {
+            // The next holders probably need about as long as the last ones.
+            let time = (2 * took.max(delay.queued)).clamp(request.queue_time, limit);
+            let Err(queued) = attempt(request, time) else { return Ok(()) };
+            delay.queued = queued;
+            if time > request.queue_time {
+                delay.rests_until = Instant::now() + REST_FACTOR * queued;
+            }
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(Blocker::Traffic);
@@ -65,45 +106,76 @@ pub fn acquire(request: &Request) -> Result<(), Blocker> {
     }
 }
 
-fn holders(request: &Request) -> Vec<VirtualTransactionId> {
+/// Waits for the current holders until `deadline`, or until `overtime` if the last blocker has turned out to end.
+fn outlast_holders(
+    request: &Request,
+    delay: &mut Delay,
+    deadline: Option<Instant>,
+    overtime: Instant,
+) -> Result<(), Blocker> {
+    let former = delay.blocker.take().filter(|(blocker, _)| !has_ended(*blocker, false));
+    for holder in holders(&[request.tags, request.later].concat(), request.mode) {
+        // Polling cannot give a deadlock error to a holder that waits for an earlier lock of this transaction.
+        if !(wait_for(holder, deadline) || (former.is_none() && poll(overtime, || has_ended(holder, false)))) {
+            delay.blocker = former.or(Some((holder, Instant::now())));
+            return Err(compat::process_of(holder).map_or(Blocker::PreparedTransaction, Blocker::Process));
+        }
+    }
+    Ok(())
+}
+
+fn holders(tags: &[LOCKTAG], mode: u32) -> Vec<VirtualTransactionId> {
     // SAFETY: the tag is initialized, and the result has `count` entries. Only the startup process gets a static array.
     let of = |tag: &LOCKTAG| unsafe {
         let mut count = 0;
-        let found = pg_sys::GetLockConflicts(tag, request.mode as i32, &raw mut count);
+        let found = pg_sys::GetLockConflicts(tag, mode as i32, &raw mut count);
         let holders = std::slice::from_raw_parts(found, count as usize).to_vec();
         pg_sys::pfree(found.cast());
         holders
     };
-    request.tags.iter().flat_map(of).collect()
+    tags.iter().flat_map(of).collect()
 }
 
-fn wait_for(holder: VirtualTransactionId, deadline: Option<Instant>) -> Result<(), Blocker> {
+fn has_ended(holder: VirtualTransactionId, waits: bool) -> bool {
     // SAFETY: the ID comes from the lock manager, and its transaction may have ended since.
-    let has_ended = |waits| unsafe { pg_sys::VirtualXactLock(holder, waits) };
-    let has_ended = has_ended(false)
-        || match deadline {
-            Some(deadline) => subxact::attempt(|| until(deadline, || has_ended(true))).is_some(),
-            None => has_ended(true),
-        };
-    let blocker = || compat::process_of(holder).map_or(Blocker::PreparedTransaction, Blocker::Process);
-    has_ended.then_some(()).ok_or_else(blocker)
+    unsafe { pg_sys::VirtualXactLock(holder, waits) }
 }
 
-/// Takes all locks or none. After a failure, the sessions that had to queue get as much time as they have lost.
-fn attempt(request: &Request) -> bool {
-    let (waits, end) = ((request.may_queue)(), Instant::now() + request.queue_time);
+fn wait_for(holder: VirtualTransactionId, deadline: Option<Instant>) -> bool {
+    has_ended(holder, false)
+        || match deadline {
+            Some(deadline) => subxact::attempt(|| until(deadline, || has_ended(holder, true))).is_some(),
+            None => has_ended(holder, true),
+        }
+}
+
+/// Takes all locks, or none and returns how long it has queued. Other sessions then get as much time as they have lost.
+fn attempt(request: &Request, time: Duration) -> Result<(), Duration> {
+    let (waits, began) = ((request.may_queue)(), Instant::now());
+    let end = began + time;
     let take_all = || {
         let limit = |at| if at == 0 { end } else { end.min(Instant::now() + LATER_LOCK_TIME) };
         if !request.tags.iter().enumerate().all(|(at, tag)| until(limit(at), || (request.take)(tag, waits))) {
             pgrx::error!("a lock is not available");
         }
     };
-    let is_taken = subxact::attempt(take_all).is_some();
-    while !is_taken && Instant::now() < end + request.queue_time {
-        interrupts::wait_latch(10);
+    subxact::attempt(take_all).ok_or_else(|| {
+        let queued = began.elapsed();
+        poll(Instant::now() + queued.clamp(PAUSE_MIN, STARVING_QUEUE_TIME_MAX), || false);
+        queued
+    })
+}
+
+/// Returns whether a condition has come true before `end`.
+fn poll(end: Instant, is_met: impl Fn() -> bool) -> bool {
+    while !is_met() {
+        if Instant::now() >= end {
+            return false;
+        }
+        interrupts::wait_latch(POLL_INTERVAL_MS);
         interrupts::serve();
     }
-    is_taken
+    true
 }
 
 fn until<T>(end: Instant, wait: impl FnOnce() -> T) -> T {

@@ -41,15 +41,18 @@ pub fn rows_xact(table_ref: &str, is_exclusive: bool) {
 }
 
 /// Takes the exclusive lock on a table's rows for background work, behind which others queue for at most `queue_time`.
+/// That work goes on to take the write lock.
 pub fn request_rows(table_ref: &str, queue_time: Duration) -> Result<(), Blocker> {
     let (key, mode) = (key("coldfront_rows:", table_ref), pg_sys::ExclusiveLock);
     let take = |_: &_, waits: bool| acquire_for_transaction(key, mode, !waits);
-    lock_queue::acquire(&Request { tags: &[tag(key)], mode, queue_time, take: &take, may_queue: &|| true })
+    let later = &[tag(key_of(table_ref))];
+    lock_queue::acquire(&Request { tags: &[tag(key)], later, mode, queue_time, take: &take, may_queue: &|| true })
 }
 
 /// Like [`request_rows`], for relations.
 pub fn request_relations(
     relations: &[pg_sys::Oid],
+    later: &[pg_sys::Oid],
     mode: u32,
     queue_time: Duration,
     may_queue: &dyn Fn() -> bool,
@@ -59,8 +62,8 @@ pub fn request_relations(
         waits.then(|| pg_sys::LockRelationOid(tag.locktag_field2.into(), mode as i32)).is_some()
             || pg_sys::ConditionalLockRelationOid(tag.locktag_field2.into(), mode as i32)
     };
-    let tags: Vec<_> = relations.iter().copied().map(relation_tag).collect();
-    lock_queue::acquire(&Request { tags: &tags, mode, queue_time, take: &take, may_queue })
+    let [tags, later] = &[relations, later].map(|all| all.iter().copied().map(relation_tag).collect::<Vec<_>>());
+    lock_queue::acquire(&Request { tags, later, mode, queue_time, take: &take, may_queue })
 }
 
 /// Waits for the transactions that may be writing to a relation, without blocking later ones.

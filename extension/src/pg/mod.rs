@@ -14,6 +14,7 @@ pub mod internals;
 pub mod interrupts;
 pub mod inval;
 pub mod io;
+pub mod lock_delays;
 pub mod lock_queue;
 pub mod locks;
 pub mod memory;

@@ -75,6 +75,11 @@ fn _refresh_summary(table_ref: &str) {
 }
 
 #[pg_extern]
+fn _summarize_export(table_ref: &str) {
+    summary::cover_export(&registry::parse_table_ref(table_ref)).or_raise();
+}
+
+#[pg_extern]
 fn _keep_rows_locked(table_ref: &str) {
     locks::keep_rows(table_ref);
 }

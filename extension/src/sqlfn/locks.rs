@@ -1,5 +1,7 @@
 //! The functions through which background work takes its locks. See [`crate::pg::lock_queue`].
 
+use std::time::Duration;
+
 use pgrx::{Spi, pg_extern, pg_sys};
 
 use super::tier_changes::require_ownership;
@@ -8,8 +10,11 @@ use crate::{
     delta::{bulk, layout, of, search},
     error::Error,
     gucs, mesh,
-    pg::{catalog, lock_queue::Blocker, locks, xact},
+    pg::{catalog, config, lock_queue::Blocker, locks, xact},
 };
+
+/// How long one request stays in the queue of the path `lake` if there is no `lock_timeout`.
+const TURN_TIME: Duration = Duration::from_secs(600);
 
 /// Raises the error for a lock that background work could not get within `lock_timeout`.
 pub(super) fn not_locked(relation: &str, blocker: &Blocker) -> ! {
@@ -28,9 +33,13 @@ fn _lock_to_drain(table_ref: &str, foreign_table: pg_sys::Oid) {
 
 #[pg_extern]
 fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
-    // Other writers take the lock exclusively, so they queue anyway and would never leave a gap.
-    match Table::of(foreign_table).filter(|table| table.is_on_path_wal && !mesh::is_member()) {
-        Some(table) => locks::request_rows(table_ref, gucs::maintenance::lock_queue_time())
+    // On the path lake and in a mesh, writers take the lock exclusively. They queue anyway, and would never leave a gap.
+    let queue_time = |table: &Table| match table.is_on_path_wal {
+        true => gucs::maintenance::lock_queue_time(),
+        false => config::lock_timeout().unwrap_or(TURN_TIME),
+    };
+    match Table::of(foreign_table).filter(|_| !mesh::is_member()) {
+        Some(table) => locks::request_rows(table_ref, queue_time(&table))
             .unwrap_or_else(|blocker| not_locked(&table.relation(), &blocker)),
         None => locks::rows_xact(table_ref, true),
     }
@@ -38,7 +47,7 @@ fn _lock_changes(table_ref: &str, foreign_table: pg_sys::Oid) -> bool {
 }
 
 #[pg_extern]
-fn _request_locks(relations: Vec<pg_sys::Oid>, mode: &str, is_upgrade: bool) {
+fn _request_locks(relations: Vec<pg_sys::Oid>, mode: &str, is_upgrade: bool, later: Vec<pg_sys::Oid>) {
     let Some(first) = relations.first().copied().inspect(|first| require_ownership(*first)) else { return };
     let mode = match mode {
         "SHARE ROW EXCLUSIVE" => pg_sys::ShareRowExclusiveLock,
@@ -48,6 +57,6 @@ fn _request_locks(relations: Vec<pg_sys::Oid>, mode: &str, is_upgrade: bool) {
     };
     let query = "SELECT coldfront._yield_to_writers($1::pg_catalog.regclass::pg_catalog.text) IS NULL";
     let may_queue = || !is_upgrade || Spi::get_one_with_args(query, &[first.into()]) == Ok(Some(true));
-    locks::request_relations(&relations, mode, gucs::maintenance::lock_queue_time(), &may_queue)
+    locks::request_relations(&relations, &later, mode, gucs::maintenance::lock_queue_time(), &may_queue)
         .unwrap_or_else(|blocker| not_locked(&catalog::qualified_name(first), &blocker));
 }

@@ -52,6 +52,18 @@ fn _restore_batch(table: pg_sys::Oid, from: &str) -> TableIterator<'static, (nam
     TableIterator::once((moved as i64, is_done))
 }
 
+#[pg_extern]
+fn _note_restored_rows(table: pg_sys::Oid) {
+    require_ownership(table);
+    txn::joint::note_restored_rows(table).or_raise();
+}
+
+#[pg_extern]
+fn _note_untiering(table: pg_sys::Oid, settled_by: i64) {
+    require_ownership(table);
+    restore::note_untiering(table, settled_by).or_raise();
+}
+
 /// A block or a procedure that calls another expects it to be atomic. Each of them adds an error context.
 #[pg_extern]
 fn _may_commit() -> bool {
@@ -75,7 +87,7 @@ fn _pack_rows(table: pg_sys::Oid, end_block: i64) -> Option<i64> {
     txn::refuse_read_only(&cold.relation);
     locks::relation_to_write(table);
     // Once the writers are excluded, only a drain can have the second lock. They must not wait for it too.
-    locks::request_relations(&[foreign_table], pg_sys::ExclusiveLock, queue_time, &|| true)
+    locks::request_relations(&[foreign_table], &[], pg_sys::ExclusiveLock, queue_time, &|| true)
         .and_then(|()| locks::try_rows_xact(&cold.table.to_string()).then_some(()).ok_or(Blocker::Traffic))
         .unwrap_or_else(|blocker| not_locked(&cold.relation, &blocker));
     hot_rows::pack(table, end_block.try_into().unwrap_or(u32::MAX)).or_raise().map(i64::from)

@@ -52,8 +52,8 @@ fn _is_implied(table: pg_sys::Oid, name: &str, is_check: bool, given: Vec<String
 fn _as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
     require_ownership(table);
     Spi::connect_mut(|client| {
-        // A query is analyzed first, because the owner may lack access to the schema.
-        let prepared = client.prepare_mut(statement, &[])?;
+        // A query is analyzed first, because the owner may lack access to the schema. That step adds the policies.
+        let prepared = privilege::without_forced_row_security(|| client.prepare_mut(statement, &[]))?;
         let run = || client.update(&prepared, None, &[]).map(|rows| rows.len() as i64);
         privilege::as_restricted_owner(catalog::owner(table), || privilege::without_forced_row_security(run))
     })

@@ -1,9 +1,9 @@
 //! Refuses a `ctid` whose row may have moved since a statement showed it. [`super::ctid_calls`] makes statements report the
 //! values that they show, and those with which they compare the column.
 //!
-//! A cold row stays at its place for as long as its file belongs to the table. A place in the heap part is reused after a
-//! drain, so a row that was written after the table's first drain shows its place with a [tag](coldfront_core::tagged_tid).
-//! Any session can then tell whether a value means the present occupant.
+//! A cold row stays at its place for as long as its file belongs to the table, unless it is restored. A place in the heap
+//! part is reused after a drain, so a row that was written after the table's first drain shows its place with a
+//! [tag](coldfront_core::tagged_tid). Any session can then tell whether a value means the present occupant.
 
 use std::{
     cell::RefCell,
@@ -33,10 +33,11 @@ use crate::{
         bulk::View,
         row_versions::{self, Moves},
     },
-    engine::row_set,
+    engine::row_set::{self, RowSet},
     error::{Error, Result},
     fdw::Nested,
     pg::{catalog, memory::in_temporary_context, xact},
+    txn::joint,
 };
 
 /// A session remembers this many places of a table.
@@ -48,7 +49,15 @@ const TAGS: Tags = Tags((pg_sys::BLCKSZ as u64 - 24) / 28);
 /// The data files of a table, each named by the ID of its first row.
 struct Files {
     known: HashSet<u64>,
+    /// The rows that are left in them, if the others may have been restored rather than deleted.
+    rows: Option<RowSet>,
     is_complete: bool,
+}
+
+impl Files {
+    fn have(&self, id: u64) -> bool {
+        self.rows.as_ref().map_or_else(|| self.known.contains(&row_set::split(id).0), |rows| rows.contains(id))
+    }
 }
 
 #[derive(Default)]
@@ -219,8 +228,7 @@ fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> R
     }
     loop {
         let id = tid::row(at);
-        let look_up =
-            |files: &mut Files| (id.is_some_and(|id| files.known.contains(&row_set::split(id).0)), files.is_complete);
+        let look_up = |files: &mut Files| (id.is_some_and(|id| files.have(id)), files.is_complete);
         let files = match TRANSACTION.with_borrow_mut(|own| own.files.get(lake.table).map(look_up)) {
             Some((true, _)) => return Ok(has_shown || !id.is_some_and(tid::is_contested)),
             Some((false, true)) => return Ok(false),
@@ -244,20 +252,24 @@ fn list_files(lake: &Lake, snapshot: pg_sys::Snapshot, is_complete: bool) -> Res
             ignores_isolation: false,
             nested: Nested { with_deleted: true, view, ..Nested::default() },
         };
-        let (mut scan, mut known) = (ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext), HashSet::new());
+        let (mut scan, mut rows) = (ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext), RowSet::default());
         if is_complete {
             let slot = pg_sys::table_slot_create(table, null_mut());
             while let Some(id) = scan.next(slot)? {
-                known.insert(row_set::split(id).0);
+                rows.insert(id);
             }
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             scan.close();
         } else {
-            for (first, last) in scan.whole_files()?.extents() {
+            rows = scan.whole_files()?;
+            for (first, last) in rows.extents() {
                 (first..=last).step_by(tid::PIECE_ROWS as usize).for_each(|id| _ = tid::of_row(id));
-                known.insert(first);
             }
         }
-        Ok(Files { known, is_complete })
+        Ok(Files {
+            known: rows.files().collect(),
+            rows: joint::has_restored_rows(lake.table)?.then_some(rows),
+            is_complete,
+        })
     })
 }

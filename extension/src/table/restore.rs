@@ -5,7 +5,7 @@ use std::{ptr::null_mut, time::Instant};
 
 use coldfront_core::write::{Action, RowIds};
 use pgrx::{
-    PgMemoryContexts,
+    PgList, PgMemoryContexts,
     pg_sys::{self, Relation},
 };
 
@@ -19,7 +19,7 @@ use crate::{
     engine::{row_set::RowSet, transaction::Write, write},
     error::Result,
     fdw::Nested,
-    pg::{catalog, internals, interrupts, node, privilege, xact},
+    pg::{catalog, internals, interrupts, locks, node, privilege, xact},
     txn::joint,
 };
 
@@ -36,6 +36,7 @@ pub fn batch(table: pg_sys::Oid, from: &Cutoff) -> Result<(u64, bool)> {
     let (rows, is_done) = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { copy(opened, &lake, from) })?;
     shmem::count_restore();
     if let Some(input) = rows.send()? {
+        joint::note_restored_rows(table)?;
         // Like a drain, this commit is of no use without its PostgreSQL part, so another copy of the database must not see it.
         let delete = vec![Action::Delete(RowIds::Input(input))];
         if write::apply(&lake.cold.table, delete, Write::Drained, xact::writing_command())?.deleted != rows.len() {
@@ -95,5 +96,61 @@ pub(super) fn refuse_earlier_snapshot(table: pg_sys::Oid) -> Result<()> {
     match described.filter(|described| described.keeps_hot_rows()).and_then(|described| described.foreign_table) {
         Some(foreign_table) => joint::refuse_missed_lower_cutoff(&catalog::cold_table(foreign_table).table),
         None => Ok(()),
+    }
+}
+
+/// Records that a table loses its cold tier. Snapshots that see `settled_by` find all its rows in the heap.
+pub fn note_untiering(table: pg_sys::Oid, settled_by: i64) -> Result<()> {
+    locks::relation_xact(table);
+    xact::see_last_command();
+    // A new version of its row in pg_class tells [`refuse_missed_untiering`] to look for the note.
+    // SAFETY: the exclusive lock keeps others from changing that row, and the tuple is a copy.
+    catalog::with_relation(pg_sys::RelationRelationId, pg_sys::RowExclusiveLock, |classes| unsafe {
+        let (cache, none) = (pg_sys::SysCacheIdentifier::RELOID as i32, pg_sys::Datum::null());
+        let tuple = pg_sys::SearchSysCacheCopy(cache, table.into(), none, none, none);
+        if !tuple.is_null() {
+            pg_sys::CatalogTupleUpdate(classes, &raw mut (*tuple).t_self, tuple);
+        }
+    });
+    joint::note_untiering(table, settled_by)
+}
+
+/// Fails with 40001 if a statement reads a table that has lost a cold tier in which the active snapshot has rows.
+///
+/// # Safety
+/// The arguments are the range table of a query or of COPY, and its permission nodes.
+pub unsafe fn refuse_missed_untiering(entries: *mut pg_sys::List, accesses: *mut pg_sys::List) -> Result<()> {
+    let Some(snapshot) = xact::active_snapshot() else { return Ok(()) };
+    // SAFETY: the snapshot is active, and an entry with such an index has a permission node.
+    unsafe {
+        for entry in PgList::<pg_sys::RangeTblEntry>::from_pg(entries).iter_ptr() {
+            let only_inserts = || {
+                (*entry).perminfoindex != 0
+                    && (*pg_sys::getRTEPermissionInfo(accesses, entry)).requiredPerms
+                        == pg_sys::AclMode::from(pg_sys::ACL_INSERT)
+            };
+            if matches!((*entry).relkind as u8, b'r' | b'p')
+                && may_be_redefined((*entry).relid, snapshot)
+                && !only_inserts()
+                && joint::misses_untiering((*entry).relid, snapshot)?
+            {
+                let name = catalog::qualified_name((*entry).relid);
+                return Err(joint::serialization_failure(&format!("The tiering of {name} has ended.")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether a snapshot may miss a table's row in pg_class. Every statement asks this, so it uses only the system cache.
+unsafe fn may_be_redefined(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the tuple is pinned while it is read, and the snapshot is valid.
+    unsafe {
+        let found = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
+        let Some(header) = found.as_ref().map(|tuple| &*tuple.t_data) else { return false };
+        let is_frozen = u32::from(header.t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN;
+        let xmin = header.t_choice.t_heap.t_xmin.into_inner();
+        pg_sys::ReleaseSysCache(found);
+        !is_frozen && xmin.wrapping_sub((*snapshot).xmin.into_inner()) as i32 >= 0
     }
 }

@@ -15,7 +15,8 @@ use super::{
 };
 use crate::{
     catalog::{
-        lake_summary::{self, Column, Summary},
+        embedded, lake_state,
+        lake_summary::{self, Column, Head, Summary},
         registry,
         table::Table,
         table_changes,
@@ -73,6 +74,9 @@ fn count(lake: &Lake, rows: Rows, source: &str) -> Result<i64> {
 fn measure(lake: &Lake, rows: Rows, former: &lake_summary::Found) -> Result<Summary> {
     let (table, wanted) = (&lake.cold.table, wanted_columns(lake));
     let mut summary = Summary { rows: count(lake, rows, &table.to_string())?, ..Summary::default() };
+    if !embedded::is_used() {
+        summary.head.sequence = session::with(|s| s.served_sequence(table))?;
+    }
     // An emptied table begins anew, because its sequences may too.
     let former = former.as_ref().filter(|(former, _)| summary.rows > 0 || former.rows == 0);
     summary.since = former.filter(|(_, is_current)| *is_current).map_or(0, |(former, _)| former.since);
@@ -94,6 +98,17 @@ fn measure(lake: &Lake, rows: Rows, former: &lake_summary::Found) -> Result<Summ
         summary.columns.push(column);
     }
     Ok(summary)
+}
+
+/// Returns the result of this transaction's commit to a REST catalog, which was measured on top of `base`.
+fn committed_head(table: &TableRef, base: Head) -> Result<Head> {
+    let recorded = if embedded::is_used() { None } else { lake_state::newest(table)? };
+    let Some(pointer) = recorded.map(|row| row.state.pointer) else { return Ok(base) };
+    // The engine may have rebased the commit on that of another program. Only a joint commit tells.
+    Ok(match pointer.pending {
+        Some(pending) if pending.sequence > base.sequence => base,
+        pending => Head { sequence: pointer.sequence, snapshot: pending.and(pointer.snapshot).unwrap_or(0) },
+    })
 }
 
 fn store(table: &TableRef, mut summary: Summary) {
@@ -130,7 +145,10 @@ pub fn commit_with(commit: fn() -> Result<()>) -> Result<()> {
     commit()?;
     for (table, new) in measured {
         match new {
-            Some(new) => store(&table, Summary { covers: lake_summary::state(&table)?, ..new }),
+            Some(new) => {
+                let (covers, head) = (lake_summary::state(&table)?, committed_head(&table, new.head)?);
+                store(&table, Summary { covers, head, ..new });
+            }
             None => lake_summary::write(&table, None),
         }
     }
@@ -148,17 +166,51 @@ pub fn forget(table: &TableRef) -> Result<()> {
 
 /// Measures a cold tier again, after a commit that has bypassed its summary or a new index.
 pub fn refresh(table: &TableRef) -> Result<()> {
-    let is_possible = lake_summary::is_installed() && session::with(|s| s.txn.write_count()) == 0;
-    let Some(lake) = is_possible.then(|| cold_tier(table)).flatten() else { return Ok(()) };
+    measurable(table).map_or(Ok(()), |lake| update(&lake))
+}
+
+/// Like [`refresh`], but leaves no summary that misses the rows which the archiver has committed to a REST catalog.
+pub fn cover_export(table: &TableRef) -> Result<()> {
+    if embedded::is_used() {
+        return Ok(());
+    }
+    locks::commits_xact(&table.to_string());
+    measurable(table).map_or_else(|| forget(table), |lake| update(&lake))
+}
+
+fn measurable(table: &TableRef) -> Option<Rc<Lake>> {
+    (lake_summary::is_installed() && session::with(|s| s.txn.write_count()) == 0).then(|| cold_tier(table))?
+}
+
+fn catalog_head(table: &TableRef) -> Result<Head> {
+    if embedded::is_used() {
+        return Ok(Head::default());
+    }
+    let stats = session::with(|s| s.table_stats(table, true))?;
+    Ok(Head { sequence: stats.sequence, snapshot: stats.snapshot.unwrap_or(0) })
+}
+
+fn update(lake: &Lake) -> Result<()> {
+    let table = &lake.cold.table;
     session::ensure_connected_within(0)?;
-    let observe = || lake_summary::state(table).and_then(|state| Ok((state, lake_summary::newest(table)?)));
-    let before = observe()?;
+    let head = catalog_head(table)?;
+    let (covers, former) = (lake_summary::state(table)?, lake_summary::newest(table)?);
+    if let Some((former, true)) = &former
+        && former.head == head
+        && former.columns.iter().map(|column| (column.attribute, column.ty.into())).eq(wanted_columns(lake))
+    {
+        return Ok(());
+    }
     table_context::refresh_heads();
-    let new = Summary { covers: before.0.clone(), ..measure(&lake, Rows::WithDeleted, &before.1)? };
+    let mut new = Summary { covers, ..measure(lake, Rows::WithDeleted, &former)? };
+    // A later state was measured if there has been a commit in the meantime.
+    if new.head.sequence <= head.sequence {
+        new.head = head;
+    }
     // A concurrent commit writes a summary of its own.
-    if before.1.as_ref().is_none_or(|(former, _)| **former != new)
-        && locks::try_commits_xact(&table.to_string())
-        && observe()? == before
+    if locks::try_commits_xact(&table.to_string())
+        && lake_summary::state(table)? == new.covers
+        && lake_summary::newest(table)?.unzip().0 == former.unzip().0
     {
         store(table, new);
     }

@@ -46,6 +46,35 @@ pub fn note_lower_cutoff(table: &TableRef, settled_by: i64) -> Result<()> {
     note(table, LOWER_CUTOFF, settled_by)
 }
 
+/// Names the notes about a relation, which outlast its Iceberg table. No user's schema has such a name.
+fn subject(kind: &str, relation: pg_sys::Oid) -> TableRef {
+    TableRef::new(format!("pg_{kind}"), relation.to_u32().to_string())
+}
+
+/// Like [`note_lower_cutoff`], for the end of a relation's tiering.
+pub fn note_untiering(relation: pg_sys::Oid, settled_by: i64) -> Result<()> {
+    note(&subject("untiered", relation), LOWER_CUTOFF, settled_by)
+}
+
+/// Whether a snapshot has rows of a relation in a cold tier that no longer exists.
+///
+/// # Safety
+/// `snapshot` is a valid snapshot.
+pub unsafe fn misses_untiering(relation: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Result<bool> {
+    // SAFETY: `snapshot` is valid.
+    Ok(catalog::relation_oid("coldfront", INDEX) != 0
+        && !unsafe { missed_by(&subject("untiered", relation), snapshot) }?.is_empty())
+}
+
+/// Records for good that rows have left the data files of a real table without being changed.
+pub fn note_restored_rows(real_table: pg_sys::Oid) -> Result<()> {
+    if has_restored_rows(real_table)? { Ok(()) } else { note(&subject("restored", real_table), CUTOVER, 0) }
+}
+
+pub fn has_restored_rows(real_table: pg_sys::Oid) -> Result<bool> {
+    Ok(!notes(&subject("restored", real_table))?.is_empty())
+}
+
 fn note(table: &TableRef, ordinal: i64, settled_by: i64) -> Result<()> {
     let name = table.to_string().into_datum().unwrap_or(pg_sys::Datum::null());
     let mut values: [_; COLUMNS] = [name, ordinal.into(), pg_sys::Datum::null(), settled_by.into()];

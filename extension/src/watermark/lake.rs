@@ -19,7 +19,7 @@ use super::{
     position,
 };
 use crate::{
-    catalog::{embedded, lake, registry},
+    catalog::{embedded, lake, lake_summary, registry},
     engine::{session, table_source},
     error::{Error, Result},
     pg::{interrupts, privilege, xact},
@@ -56,7 +56,10 @@ fn probe(table: &TableRef, snapshot: Option<pg_sys::Snapshot>, is_fresh: bool, j
     session::with(|s| s.send_latest_context(std::slice::from_ref(table)))?;
     // SAFETY: the only snapshot that is passed is the active one.
     let source = unsafe { table_source::source(table, snapshot) }?;
-    publication::call(&Protocol::Progress(Box::new(Probe { table: table.clone(), source, is_fresh, joint })))
+    let probe = Probe { table: table.clone(), source, is_fresh, joint };
+    let found: Progress = publication::call(&Protocol::Progress(Box::new(probe)))?;
+    lake_summary::note_seen(table, || Ok(found.visible))?;
+    Ok(found)
 }
 
 /// Whether the snapshot of a REPEATABLE READ transaction, which must be active, shows a state of a table.

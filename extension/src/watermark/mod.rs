@@ -14,13 +14,13 @@ use coldfront_core::{ident::TableRef, watermark::Watermark};
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::embedded,
+    catalog::{embedded, lake_summary},
     engine::{
         session,
         table_context::refresh_heads,
         version::{Served, Version},
     },
-    error::Result,
+    error::{OrRaise, Result},
     gucs,
     pg::xact,
 };
@@ -107,6 +107,7 @@ fn with_sql<T>(f: impl FnOnce() -> T) -> T {
 
 /// Notes in which state a statement reads a table.
 pub fn served(table: &TableRef, version: Version) {
+    lake_summary::note_seen(table, || session::with(|s| s.served_sequence(table))).or_raise();
     let position = position::reached().1;
     session::with(|s| {
         s.served.retain(|served| served.table != *table);

@@ -46,10 +46,6 @@ const LINGER: Duration = Duration::from_millis(1500);
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// How long a worker waits for the writers of one table before it turns to the next.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-/// A drain is overdue after this number of rounds.
-const OVERDUE_ROUNDS: u32 = 3;
-/// The longest time for which writers may queue behind an overdue drain.
-const OVERDUE_QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The number of rounds between two refreshes of all summaries.
 const SUMMARY_ROUNDS: u32 = 30;
 /// How often a lingering worker checks for waiters.
@@ -226,7 +222,7 @@ fn drain_all(visit: &Visit) -> Outcome {
         // Requests made after this point are served by the next drain.
         let begun = shmem::begin(delta);
         let outcome = PgTryBuilder::new(|| {
-            BackgroundWorker::transaction(|| drain(&relation, delta));
+            BackgroundWorker::transaction(|| drain(&relation));
             Outcome::Done
         })
         .catch_others(|error| {
@@ -255,6 +251,8 @@ fn refresh_summaries() {
             .flatten(),
         );
     }
+    deltas.sort_by_key(|delta| delta.to_u32());
+    deltas.dedup();
     let refresh = |delta: pg_sys::Oid| {
         try_transaction(|| {
             let table = (catalog::relation_kind(delta) != 0).then(|| delta::heap_part::of_delta(delta)).flatten();
@@ -286,17 +284,9 @@ fn report_metrics(visit: &Visit) {
     }
 }
 
-/// Returns how long writers may queue behind a drain. Transactions that overlap without a break would starve it, so an overdue
-/// drain now and then gets a tenth of its delay. It still does not queue behind a transaction that lasts longer than that.
-fn queue_time(delta: pg_sys::Oid) -> Duration {
-    let age = shmem::take_overdue(delta, gucs::drain_every().unwrap_or(IDLE) * OVERDUE_ROUNDS).unwrap_or_default();
-    (age / 10).min(OVERDUE_QUEUE_TIME_MAX).max(gucs::maintenance::lock_queue_time())
-}
-
-fn drain(relation: &str, delta: pg_sys::Oid) {
-    let queue_time = queue_time(delta);
-    let (queue_ms, lock_ms) = (queue_time.as_millis(), LOCK_TIMEOUT.max(queue_time).as_millis());
-    let done = Spi::run(&format!("SET LOCAL coldfront.lock_queue_ms = {queue_ms}; SET LOCAL lock_timeout = {lock_ms}"))
+fn drain(relation: &str) {
+    let lock_ms = LOCK_TIMEOUT.max(gucs::maintenance::lock_queue_time()).as_millis();
+    let done = Spi::run(&format!("SET LOCAL lock_timeout = {lock_ms}"))
         .and_then(|()| Spi::run_with_args("SELECT coldfront.drain($1::pg_catalog.regclass)", &[relation.into()]));
     if let Err(error) = done {
         pgrx::error!("{error}");

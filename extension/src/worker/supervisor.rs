@@ -14,7 +14,10 @@ use pgrx::{
 };
 
 use super::{children, commands};
-use crate::gucs::{starts_engine, supervises};
+use crate::{
+    engine::client::outage,
+    gucs::{starts_engine, supervises},
+};
 
 /// A service that has run this long has started successfully, which resets its backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(1);
@@ -24,6 +27,8 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// Maximum sleep time of the loop. Signals, including SIGCHLD, wake it immediately.
 const TICK: Duration = Duration::from_secs(5);
+
+const ENGINE: &str = "engine";
 
 /// A program that the supervisor keeps running.
 struct Service {
@@ -59,7 +64,7 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
         SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM | SignalWakeFlags::SIGCHLD,
     );
     let mut services = [
-        Service::new("engine", starts_engine, commands::engine, false),
+        Service::new(ENGINE, starts_engine, commands::engine, false),
         Service::new("archiver", || runs_maintenance("archiver"), || commands::serve("archiver"), true),
         Service::new("compactor", || runs_maintenance("compactor"), || commands::serve("compactor"), true),
     ];
@@ -109,7 +114,10 @@ impl Service {
             }
             State::Running { .. } => self.watch(),
             State::Waiting(_) if !enabled => self.state = State::Off,
-            State::Off if enabled => self.state = State::Waiting(Instant::now()),
+            State::Off if enabled => {
+                self.expect_quick_start();
+                self.state = State::Waiting(Instant::now());
+            }
             State::Waiting(_) | State::Off => {}
         }
         if matches!(self.state, State::Waiting(at) if Instant::now() >= at) {
@@ -129,7 +137,7 @@ impl Service {
             Ok(None) => {}
             Ok(Some(status)) => {
                 if uptime >= HEALTHY_AFTER {
-                    self.back_off = BACK_OFF_MIN;
+                    self.expect_quick_start();
                 }
                 pgrx::log!(
                     "coldfront: the {} ended ({}); it starts again in {} ms",
@@ -143,6 +151,13 @@ impl Service {
                 pgrx::warning!("coldfront: could not check the status of the {}: {error}", self.name);
                 self.retry();
             }
+        }
+    }
+
+    fn expect_quick_start(&mut self) {
+        self.back_off = BACK_OFF_MIN;
+        if self.name == ENGINE {
+            outage::end();
         }
     }
 

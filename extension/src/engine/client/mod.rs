@@ -2,19 +2,26 @@
 //!
 //! Calls block but can be interrupted. No threads are started.
 
+pub mod outage;
 mod socket;
 
-use std::time::{Duration, Instant};
+use std::{
+    io::ErrorKind,
+    time::{Duration, Instant},
+};
 
 use coldfront_core::frame::{self, Frame, Kind};
 
-use super::client::socket::{CONNECT_RETRY_MS, Socket};
+use super::client::socket::Socket;
 use crate::{
     error::{Error, Result},
     pg::interrupts,
 };
 
 pub use socket::Interrupts;
+
+/// Interval between connection attempts while the engine starts.
+const CONNECT_RETRY_MS: i64 = 20;
 
 /// A session with the engine.
 pub struct Connection {
@@ -30,23 +37,41 @@ pub struct Connection {
 impl Connection {
     /// Connects and performs the handshake. Waits up to `wait_ms` for an engine that is starting.
     pub fn open(path: &str, hello: &frame::Hello, wait_ms: i32) -> Result<Self> {
-        let deadline = Instant::now() + Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
-        loop {
-            let remaining =
-                i32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(wait_ms);
-            let mut connection = Self::without_session(path, remaining)?;
-            match connection.call(Kind::Hello, Kind::Ready, hello, Interrupts::Serve) {
-                Ok(_) => return Ok(connection),
-                // An engine that is exiting can still accept connections briefly.
-                Err(Error::EngineLost { .. }) if Instant::now() < deadline => interrupts::wait_latch(CONNECT_RETRY_MS),
-                Err(error) => return Err(error),
-            }
-        }
+        Self::connect(path, wait_ms, |new| new.call(Kind::Hello, Kind::Ready, hello, Interrupts::Serve).map(drop))
     }
 
     /// Connects without a handshake, which allows only [`Kind::FetchShared`].
     pub fn without_session(path: &str, wait_ms: i32) -> Result<Self> {
-        Ok(Self { socket: Socket::connect(path, wait_ms)?, next_seq: 1, in_flight: None, posted: None })
+        Self::connect(path, wait_ms, |_| Ok(()))
+    }
+
+    /// Gives up once any session has waited for `wait_ms` in the current [`outage`].
+    fn connect(path: &str, wait_ms: i32, greet: impl Fn(&mut Self) -> Result<()>) -> Result<Self> {
+        let (began, limit) = (Instant::now(), Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0)));
+        loop {
+            let (may_start, error) = match Socket::connect(path) {
+                Ok(socket) => {
+                    let mut connection = Self { socket, next_seq: 1, in_flight: None, posted: None };
+                    match greet(&mut connection) {
+                        // An engine that is exiting can still accept connections briefly.
+                        Err(error @ Error::EngineLost { .. }) => (true, error),
+                        answer => {
+                            outage::end();
+                            return answer.map(|()| connection);
+                        }
+                    }
+                }
+                Err(cause) => (
+                    matches!(cause.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused),
+                    Error::EngineUnavailable { socket: path.to_owned(), cause: cause.to_string() },
+                ),
+            };
+            if !may_start || outage::note_failure(began.elapsed()) >= limit {
+                return Err(error);
+            }
+            interrupts::serve();
+            interrupts::wait_latch(CONNECT_RETRY_MS);
+        }
     }
 
     /// Sends a request with a JSON payload and waits for a response of the expected kind.

@@ -20,8 +20,6 @@ use crate::{
 const CANCEL_GRACE: Duration = Duration::from_millis(1_500);
 /// How long a request under [`Interrupts::Hold`] runs before it can be asked to stop. A healthy commit ends sooner.
 const HOLD_GRACE: Duration = Duration::from_secs(1);
-/// Interval between connection attempts while the engine starts.
-pub const CONNECT_RETRY_MS: i64 = 20;
 
 /// Whether a wait can be interrupted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,23 +37,10 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub fn connect(path: &str, wait_ms: i32) -> Result<Self> {
-        let deadline = Instant::now() + Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
-        loop {
-            let error = match UnixStream::connect(path) {
-                Ok(stream) => {
-                    stream.set_nonblocking(true).map_err(|e| lost(&e))?;
-                    return Ok(Self { stream, healthy: true });
-                }
-                Err(error) => error,
-            };
-            let starting = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused);
-            if !starting || Instant::now() >= deadline {
-                return Err(Error::EngineUnavailable { socket: path.to_owned(), cause: error.to_string() });
-            }
-            interrupts::serve();
-            interrupts::wait_latch(CONNECT_RETRY_MS);
-        }
+    pub fn connect(path: &str) -> io::Result<Self> {
+        let stream = UnixStream::connect(path)?;
+        stream.set_nonblocking(true)?;
+        Ok(Self { stream, healthy: true })
     }
 
     /// Sends a whole frame; waits while the engine is busy (back-pressure).
