@@ -79,8 +79,9 @@ impl DiskFile {
     /// Frees the space at once. Whoever still reads the file gets [`Error::Lost`].
     pub fn remove(&self) {
         if !self.is_removed.swap(true, SeqCst) {
-            // A file that remains is found again at the next start.
-            let _ = fs::remove_file(&self.path);
+            let opened = OpenOptions::new().write(true).open(&self.path);
+            // A backend may still have the filter open. A file that remains is found again at the next start.
+            let _ = fs::remove_file(&self.path).and_then(|()| opened?.set_len(0));
             self.close();
             self.disk.used.fetch_sub(self.bytes, SeqCst);
             gauge!(names::INDEX_BYTES).decrement(self.bytes as f64);
