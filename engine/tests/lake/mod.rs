@@ -3,6 +3,7 @@
 
 mod errors;
 mod one_by_one;
+mod seeks;
 mod staging;
 mod tables;
 mod world;

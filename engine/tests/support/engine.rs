@@ -151,9 +151,13 @@ impl Client {
 
     /// Sends a request; returns its number.
     pub fn send<T: Serialize>(&mut self, kind: Kind, value: &T) -> u32 {
+        self.send_bytes(kind, &serde_json::to_vec(value).unwrap())
+    }
+
+    pub fn send_bytes(&mut self, kind: Kind, payload: &[u8]) -> u32 {
         let seq = self.next_seq;
         self.next_seq += 1;
-        frame::write(&mut self.socket, &frame::encode_json(kind, seq, value)).unwrap();
+        frame::write(&mut self.socket, &frame::encode(kind, seq, &[payload])).unwrap();
         seq
     }
 

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use coldfront_core::index::requests::Build;
 use coldfront_core::index::seek::Seek;
-use coldfront_core::index::{filter, key};
+use coldfront_core::index::{Column, Keys, filter, key};
+use coldfront_core::types::ColumnType;
 use parquet::basic::Compression;
 use parquet::file::properties::{WriterProperties, WriterVersion};
 
 use super::base::{MINUTE_MS, now_ms};
-use super::{merge, store};
+use super::{Lookup, merge, store};
 use world::{World, key_of, range};
 
 #[test]
@@ -111,20 +112,50 @@ fn consecutive_keys_take_almost_no_space() {
 }
 
 #[test]
-fn pages_of_other_writers_are_found() {
+fn pages_of_other_writers_are_found_before_and_after_compaction() {
     let mut world = World::new();
     for version in [WriterVersion::PARQUET_1_0, WriterVersion::PARQUET_2_0] {
         for codec in [Compression::UNCOMPRESSED, Compression::LZ4, Compression::BROTLI(Default::default())] {
             let pages = WriterProperties::builder().set_write_batch_size(7).set_data_page_row_count_limit(20);
             let groups = pages.set_dictionary_page_size_limit(500).set_max_row_group_row_count(Some(300));
+            let groups = groups.set_dictionary_enabled(codec != Compression::LZ4);
             world.properties = groups.set_writer_version(version).set_compression(codec).build();
-            world.add((0..700).map(|n| n * 37 % 101));
+            for is_compacted in [false, true] {
+                world.is_compacted = is_compacted;
+                world.add((0..700).map(|n| n * 37 % 101));
+            }
         }
     }
-    for n in 0..20 {
+    for n in 0..5 {
         let seek = Seek { ranges: vec![range(n, n + 2)], rows_max: 999, rows_per_range_max: 999, ..Seek::default() };
         world.target().table.clear();
         assert!(world.check(seek, |_| {}) > 0);
+    }
+}
+
+#[test]
+fn a_missing_column_has_its_partition_value() {
+    let mut world = World::new();
+    (1..4).for_each(|rows| world.add(0..rows));
+    world.index.keys = Keys::Stored(vec![(Column { name: "p".into(), ty: ColumnType::Int8 }, key::Order::default())]);
+    let seek = Seek { ranges: vec![range(1, 2)], rows_max: 9, rows_per_range_max: 9, ..Seek::default() };
+    assert_eq!(world.seek(&seek).1, b"\x041 0\x041 1");
+}
+
+#[test]
+fn only_a_short_lookup_in_local_files_is_answered_at_once() {
+    let mut world = World::new();
+    world.add(0..9000);
+    let columns = [Column { name: "v".into(), ty: ColumnType::Text }];
+    let lookup = Lookup::new(world.owner(), &world.version, 0, &world.index, &columns);
+    let state = lookup.state(&world.version, &|| false).unwrap().unwrap();
+    let seek =
+        |rows| Seek { ranges: vec![range(-1, rows)], rows_max: 9000, rows_per_range_max: 9000, ..Seek::default() };
+    for (build, expected) in
+        [(Build::No, [false; 3]), (Build::Wait, [true, false, false]), (Build::WaitAndCopy, [true, true, false])]
+    {
+        world.cover(build);
+        assert_eq!([0, 1, 9000].map(|rows| lookup.seek_now(&state, &seek(rows)).is_some()), expected);
     }
 }
 
@@ -175,7 +206,9 @@ fn files_that_left_the_table_are_dropped_after_a_while() {
     }
     world.check_all();
     let table = Arc::downgrade(&world.target().table);
+    let open = File::open(&world.local_files()[0]).unwrap();
     world.owner().retain(&world.version.metadata, &[]);
+    assert_eq!(open.metadata().unwrap().len(), 0, "a descriptor keeps no space");
     world.store.sweep(later_ms);
     assert_eq!((world.local_files().len(), world.store.disk.used(), table.strong_count()), (0, 0, 0));
 }

@@ -1,4 +1,5 @@
-//! A table `(k bigint, v text)` of staged files in a temporary directory, with a unique index on `k`.
+//! A table `(k bigint, v text, p bigint)` of staged files, with a unique index on `k`. The files lack `p`, whose partition
+//! value is the number of the file.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -12,10 +13,13 @@ use coldfront_core::index::seek::{self, Range, Reply, Seek, Values};
 use coldfront_core::index::{Column, Definition, Keys};
 use coldfront_core::types::ColumnType;
 use coldfront_lake::Profile;
+use coldfront_lake::io::ObjectIo;
 use coldfront_lake::metadata::NewFile;
 use coldfront_lake::parquet::adapt;
+use coldfront_lake::parquet::source::Source;
+use coldfront_lake::parquet::writer::{FileWriter, Format, zstd};
 use coldfront_lake::store::Stores;
-use iceberg::spec::{DataContentType, DataFileBuilder, DataFileFormat};
+use iceberg::spec::{DataContentType, DataFileBuilder, DataFileFormat, Literal};
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use serde_json::json;
@@ -35,6 +39,7 @@ pub struct World {
     pub index: Definition,
     pub properties: WriterProperties,
     pub has_field_ids: bool,
+    pub is_compacted: bool,
     /// The rows of all files ever written, by key, file ID and position, with the number of their file.
     rows: BTreeMap<(Vec<u8>, u128, u64), usize>,
     numbers: HashMap<String, usize>,
@@ -57,8 +62,8 @@ impl World {
         let field = |id, name, kind| json!({"id": id, "name": name, "type": kind, "required": false});
         let metadata = json!({
             "format-version": 1, "table-uuid": uuid::Uuid::new_v4(), "location": warehouse, "last-updated-ms": 1,
-            "last-column-id": 2, "partition-spec": [],
-            "schema": {"type": "struct", "fields": [field(1, "k", "long"), field(2, "v", "string")]},
+            "last-column-id": 3, "partition-spec": [{"source-id": 3, "field-id": 1000, "name": "p", "transform": "identity"}],
+            "schema": {"type": "struct", "fields": [field(1, "k", "long"), field(2, "v", "string"), field(3, "p", "long")]},
         });
         let metadata = Arc::new(serde_json::from_value(metadata).unwrap());
         let lake = Lake { warehouse, catalog_uri: EMBEDDED.into(), ..Lake::default() };
@@ -73,6 +78,7 @@ impl World {
             index: Definition { keys, included: Vec::new(), is_unique: true },
             properties: WriterProperties::default(),
             has_field_ids: true,
+            is_compacted: false,
             rows: BTreeMap::new(),
             numbers: HashMap::new(),
         }
@@ -87,19 +93,41 @@ impl World {
             batch = adapt::batch(&batch, &adapt::arrow_schema(self.version.metadata.current_schema()).unwrap(), "")
                 .unwrap();
         }
+        let batch = batch.project(&[0, 1]).unwrap();
         let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(self.properties.clone())).unwrap();
         writer.write(&batch).unwrap();
         let (bytes, path) =
             (writer.into_inner().unwrap(), format!("{}/{number}.parquet", self.directory.path().display()));
         std::fs::write(&path, &bytes).unwrap();
+        let (path, size) = match self.is_compacted {
+            true => runtime::handle().block_on(self.compact(&path)),
+            false => (path, bytes.len() as u64),
+        };
         let mut file = DataFileBuilder::default();
         file.content(DataContentType::Data).file_format(DataFileFormat::Parquet).file_path(path.clone());
-        file.record_count(keys.len() as u64).file_size_in_bytes(bytes.len() as u64).partition_spec_id(0);
+        file.record_count(keys.len() as u64).file_size_in_bytes(size).partition_spec_id(0);
+        file.partition([Some(Literal::long(number as i64))].into_iter().collect());
         let new = NewFile { file: file.build().unwrap(), spec_id: 0 };
         let id = LiveFile::new(Arc::new(DataFile::staged(&self.version.metadata, &new))).id;
         self.rows.extend(keys.values().iter().zip(0..).map(|(key, row)| ((key_of(*key), id, row), number)));
         self.numbers.insert(path, number);
         self.version.staged.push(new);
+    }
+
+    /// Copies the row groups of a file, as the compactor does.
+    async fn compact(&self, path: &str) -> (String, u64) {
+        let io: Arc<dyn ObjectIo> = Arc::new(self.version.objects.table(&self.version.metadata));
+        let source = Source::open_whole(&io, path).await.unwrap();
+        let mut format = Format::new(&self.version.metadata, source.footer.schema().clone(), zstd(), true);
+        format.parquet = Some(source.footer.parquet_schema().clone());
+        let mut writer = FileWriter::create(&io, format!("{path}.compacted"), format).unwrap();
+        for (at, group) in source.metadata().row_groups().iter().enumerate() {
+            let (chunks, filters) = source.row_group(at).await.unwrap();
+            writer.copy(group, &Arc::new(chunks), filters).await.unwrap();
+        }
+        let written = writer.finish().await.unwrap();
+        assert!(written.metadata.offset_index().unwrap()[0][1].page_locations().len() > 1);
+        (written.url, written.bytes)
     }
 
     pub fn owner(&self) -> Owner<'_> {
