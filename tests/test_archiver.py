@@ -288,7 +288,7 @@ CLAIM = "SELECT coldfront._claim_iceberg_external(iceberg_table) FROM coldfront.
 
 
 def waiting_for_claims(db) -> int:
-    return db.execute("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted").fetchone()[0]
+    return db.execute("SELECT count(*) FROM pg_locks WHERE locktype IN ('advisory', 'virtualxid') AND NOT granted").fetchone()[0]
 
 
 def test_changes_after_the_snapshot_of_an_export_are_replayed(db, stack, schema, archiver):

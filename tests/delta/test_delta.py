@@ -305,7 +305,7 @@ def test_writers_that_queue_behind_its_drain_do_not_starve_the_compactor(own_sta
         with holder.transaction():
             # The compactor gets the lock on the rows at once, and then waits for this one in its drain.
             db.execute(f"DELETE FROM {t} WHERE id = 2")
-            holder.execute("SELECT coldfront._claim_iceberg_lock(%s)", [reference])
+            holder.execute("SELECT coldfront._share_lock(hashtextextended('coldfront_commit:' || %s, 0))", [reference])
             compaction = pool.submit(compactor.compact, t)
             compactor.waits_for_turn(db)
             update = Running(writer, f"UPDATE {t} SET n = 1 WHERE id = 1")
