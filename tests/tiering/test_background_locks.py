@@ -89,7 +89,9 @@ def test_an_idle_reader_of_a_part_makes_nobody_queue(bare, db, archiver, is_deta
     assert left_overs(db, "s") == []
 
 
-@pytest.mark.parametrize(("path", "holds"), [("lake", "UPDATE s.u SET id = 2"), ("wal", "SELECT coldfront._claim_iceberg_lock(iceberg_table) FROM coldfront.tiered_views")])
+@pytest.mark.parametrize(
+    ("path", "holds"), [("lake", "UPDATE s.u SET id = 2"), ("wal", "SELECT coldfront._claim_iceberg_lock(iceberg_table) FROM coldfront.tiered_views")]
+)
 def test_a_claim_waits_for_an_idle_writer_without_a_lock(bare, db, path, holds):
     db.execute("CREATE TABLE s.u USING iceberg AS SELECT 1 AS id")
     db.execute("SELECT coldfront.drain('s.u')")
