@@ -10,8 +10,9 @@ use pgrx::{PgList, pg_guard, pg_sys};
 
 use crate::{
     catalog::table::Table,
-    error::Error,
+    error::{Error, OrRaise},
     pg::{catalog, partition, privilege},
+    table::restore,
 };
 
 const INTERNAL_SCHEMAS: [&str; 4] = ["coldfront", "coldfront_archive", "coldfront_catalog", "coldfront_delta"];
@@ -102,6 +103,7 @@ unsafe fn is_denied(access: &pg_sys::RTEPermissionInfo) -> bool {
 unsafe extern "C-unwind" fn check(tables: *mut pg_sys::List, accesses: *mut pg_sys::List, raises: bool) -> bool {
     // SAFETY: the executor passes a range table and its permission nodes. PREVIOUS does not change after the preload.
     unsafe {
+        restore::refuse_missed_untiering(tables, accesses).or_raise();
         let hint = "pg_read_all_data does not cover the lake's credentials or rows that policies hide, and \
                     pg_write_all_data does not cover the internal tables of ColdFront. Grant the privilege explicitly, \
                     or call coldfront.grant_maintenance() for the role of the archiver and the compactor.";
