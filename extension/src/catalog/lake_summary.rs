@@ -71,6 +71,8 @@ type Moment = (u64, u32);
 
 thread_local! {
     static KNOWN: RefCell<HashMap<TableRef, (Moment, Found, u64)>> = RefCell::default();
+    /// A busy server reads each summary again for every statement.
+    static PARSED: RefCell<HashMap<TableRef, (String, Vec<Column>)>> = RefCell::default();
 }
 
 const OUTDATED_MAX: usize = 1024;
@@ -120,7 +122,7 @@ fn unless_outdated(found: Found, fingerprint: u64) -> Found {
 
 /// Returns `None` until the extension has been updated.
 fn with_lookup<T>(table: &TableRef, action: impl FnOnce(&Lookup<'_>) -> T) -> Option<T> {
-    let oid = |name| Some(catalog::relation_oid("coldfront", name)).filter(|oid| *oid != 0).map(pg_sys::Oid::from);
+    let oid = |name| Some(catalog::own_relation_oid("coldfront", name)).filter(|oid| *oid != 0).map(pg_sys::Oid::from);
     let (relation, index) = (oid("lake_summary")?, oid("lake_summary_pkey")?);
     Some(action(&Lookup { relation, index, keys: &[(TABLE, &table.to_string())], column: TABLE }))
 }
@@ -174,12 +176,23 @@ unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot, known: Option<Rc<Su
     // SAFETY: the snapshot is registered, and the columns have the types that are read.
     let stored = with_lookup(table, |lookup| unsafe {
         lookup.find(Some(snapshot), |row| {
-            let columns = serde_json::from_str(row.get::<&str>(COLUMNS)?).ok()?;
+            let columns = parse_columns(table, row.get(COLUMNS)?)?;
             let head = Head { sequence: row.get(SEQUENCE)?, snapshot: row.get(SNAPSHOT)? };
             Some(Summary { rows: row.get(ROWS)?, covers: row.get(COVERS)?, since: row.get(SINCE)?, columns, head })
         })
     })???;
     Some(known.filter(|known| **known == stored).unwrap_or_else(|| Rc::new(stored)))
+}
+
+fn parse_columns(table: &TableRef, json: &str) -> Option<Vec<Column>> {
+    PARSED.with_borrow_mut(|all| {
+        if let Some((_, columns)) = all.get(table).filter(|(known, _)| known == json) {
+            return Some(columns.clone());
+        }
+        let columns: Vec<_> = serde_json::from_str(json).ok()?;
+        all.insert(table.clone(), (json.to_owned(), columns.clone()));
+        Some(columns)
+    })
 }
 
 /// Replaces or deletes a table's summary. The caller holds the lock on the table's commits.

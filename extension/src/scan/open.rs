@@ -145,7 +145,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
         }
     }
     for (table, choice) in node.tables.iter().zip(choices) {
-        watermark::served(&table.name, choice.version);
+        watermark::served(&table.name, choice.version, None);
         Table::real_table_of(table.foreign_table).inspect(|real| statistics::count_for(*real, Counter::Scans, 1));
         // A real table knows more exactly what it reads.
         if let Some(delta) = table.delta.filter(|_| !node.is_nested) {

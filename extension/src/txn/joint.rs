@@ -3,6 +3,8 @@
 //! A statement is planned with the latest cutoff, whatever its snapshot is. Each transaction that moves a cutoff
 //! therefore leaves a note in `coldfront.joint_commit`, which older snapshots find with a dirty read.
 
+use std::{cell::RefCell, collections::HashMap};
+
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{IntoDatum, pg_sys};
 
@@ -10,7 +12,7 @@ use crate::{
     catalog::{embedded, lake_state},
     engine::{session, table_source, version::Version},
     error::{Error, Result},
-    pg::catalog,
+    pg::{catalog, inval},
 };
 
 /// The index of `coldfront.joint_commit`.
@@ -24,13 +26,20 @@ const COLUMNS: usize = 4;
 const CUTOVER: i64 = 1;
 const LOWER_CUTOFF: i64 = -1;
 
+thread_local! {
+    /// The notes of each table, and the value of [`inval::changes`] when they were read.
+    static KNOWN: RefCell<HashMap<TableRef, (u64, Vec<Note>)>> = RefCell::default();
+}
+
 /// A move of the cutoff.
+#[derive(Clone)]
 struct Note {
     /// An older snapshot can still read the table if it sees this transaction.
     settled_by: pg_sys::TransactionId,
     /// The note concerns the snapshots that miss this transaction.
     xmin: pg_sys::TransactionId,
     is_lower_cutoff: bool,
+    is_committed: bool,
     /// The row's position, unless another transaction is deleting it.
     at: Option<pg_sys::ItemPointerData>,
 }
@@ -109,7 +118,7 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
         }
         refuse_unreadable(table, snapshot)?;
         let has_changed = match embedded::is_used() {
-            true => embedded::read(table, snapshot)? != embedded::newest(table)?,
+            true => embedded::has_changed_since(table, snapshot)?,
             false => lake_state::has_changed_since(table, snapshot)?,
         };
         if !has_changed {
@@ -193,8 +202,8 @@ pub fn serialization_failure(why: &str) -> Error {
     }
 }
 
-fn relation(name: &str) -> Result<pg_sys::Oid> {
-    match catalog::relation_oid("coldfront", name) {
+fn relation(name: &'static str) -> Result<pg_sys::Oid> {
+    match catalog::own_relation_oid("coldfront", name) {
         0 => Err(Error::Refused {
             sqlstate: sqlstate::INTERNAL,
             message: format!("coldfront: the extension's table coldfront.{name} is missing"),
@@ -207,7 +216,7 @@ fn relation(name: &str) -> Result<pg_sys::Oid> {
 
 /// Returns the notes of other transactions that a snapshot does not see.
 unsafe fn missed_by(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Vec<Note>> {
-    let mut notes = notes(table)?;
+    let mut notes = if embedded::is_used() { known_notes(table) } else { notes(table) }?;
     // SAFETY: the snapshot is valid, and its type is checked before `XidInMVCCSnapshot` uses it.
     notes.retain(|note| unsafe {
         (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC
@@ -216,6 +225,21 @@ unsafe fn missed_by(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Vec<
             && pg_sys::XidInMVCCSnapshot(note.xmin, snapshot)
     });
     Ok(notes)
+}
+
+/// Returns at least the notes of the cutoffs that this process knows of, because a new cutoff invalidates a relation. That
+/// suffices if the state of the lake follows the snapshot.
+fn known_notes(table: &TableRef) -> Result<Vec<Note>> {
+    let changes = inval::changes();
+    match KNOWN.with_borrow(|all| all.get(table).filter(|(at, _)| *at == changes).cloned()) {
+        Some((_, known)) => Ok(known),
+        None => notes(table).inspect(|found| {
+            // A transaction in progress may still abort, which invalidates nothing.
+            if found.iter().all(|note| note.is_committed) {
+                KNOWN.with_borrow_mut(|all| all.insert(table.clone(), (changes, found.clone())));
+            }
+        }),
+    }
 }
 
 /// Reads a table's notes, including those of transactions in progress but not those of aborted ones.
@@ -251,6 +275,7 @@ fn notes(table: &TableRef) -> Result<Vec<Note>> {
                     settled_by,
                     xmin: if is_frozen { pg_sys::FrozenTransactionId } else { xmin },
                     is_lower_cutoff,
+                    is_committed: u32::from((*header).t_infomask) & pg_sys::HEAP_XMIN_COMMITTED != 0,
                     at: (dirty.xmax == pg_sys::InvalidTransactionId).then_some(tuple.t_self),
                 });
             }

@@ -105,9 +105,10 @@ fn with_sql<T>(f: impl FnOnce() -> T) -> T {
     if restore.had_snapshot { xact::with_snapshot(f) } else { xact::as_read_committed(|| xact::with_snapshot(f)) }
 }
 
-/// Notes in which state a statement reads a table.
-pub fn served(table: &TableRef, version: Version) {
-    lake_summary::note_seen(table, || session::with(|s| s.served_sequence(table))).or_raise();
+/// Notes in which state a statement reads a table, with its sequence number if that is known.
+pub fn served(table: &TableRef, version: Version, sequence: Option<i64>) {
+    lake_summary::note_seen(table, || sequence.map_or_else(|| session::with(|s| s.served_sequence(table)), Ok))
+        .or_raise();
     let position = position::reached().1;
     session::with(|s| {
         s.served.retain(|served| served.table != *table);

@@ -199,7 +199,7 @@ impl Reader {
         unsafe {
             // A scan that takes the place of a declined request must agree with later requests.
             if !std::mem::replace(&mut self.is_pinned, true) {
-                watermark::served(table, self.state.version);
+                watermark::served(table, self.state.version, Some(reply.sequence));
                 self.state.pin(&self.lake, read, self.snapshot)?;
             }
             if reply.uncovered_files > 0 {
