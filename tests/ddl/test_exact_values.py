@@ -171,7 +171,7 @@ def test_every_write_route_keeps_the_spaces_of_a_bpchar(db, files):
         db.execute("SELECT coldfront.drain(%s)", [table])
         assert sorted(value for (value,) in db.execute(f"TABLE {table}")) == sorted(values)
         assert db.execute(f"SELECT b FROM {table} WHERE b = '2'").fetchall() == [("2  ",)]
-    # The keys that are absent make the session build its Bloom filter.
+    # The keys that are absent make the session use the Bloom filters.
     db.execute("INSERT INTO keyed SELECT 'new' || i FROM generate_series(1, 40) AS i")
     for duplicate in ("2", "3 ", "4 "):
         fails(db, f"INSERT INTO keyed VALUES ('{duplicate}')", "23505")

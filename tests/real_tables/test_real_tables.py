@@ -209,27 +209,14 @@ def test_keys_come_back_when_a_drain_is_rolled_back(connect):
     assert db.execute("DELETE FROM u").rowcount == 2
 
 
-def test_a_session_completes_the_filter_that_another_has_built(bare, connect):
+def test_a_session_completes_the_index_that_another_has_built(connect):
     first, second = connect(), connect()
     first.execute("CREATE TABLE u (id text PRIMARY KEY) USING iceberg; INSERT INTO u VALUES ('a')")
     drain(first, "u")
     first.execute("INSERT INTO u SELECT g FROM generate_series(1, 40) AS g")
     drain(first, "u")
-    (index,) = first.execute("SELECT 'u_pkey'::regclass::oid").fetchone()
-    assert list(bare.pg.data.glob(f"base/pgsql_tmp/*.{index}"))
     assert second.execute("INSERT INTO u SELECT g FROM generate_series(80, 1, -1) AS g ON CONFLICT DO NOTHING").rowcount == 40
     fails(second, "INSERT INTO u VALUES ('a')", "23505")
-
-
-def test_a_filter_grows_before_it_gets_too_many_keys(bare, connect):
-    db = connect()
-    db.execute("CREATE TABLE u (id text PRIMARY KEY) USING iceberg; INSERT INTO u VALUES ('a')")
-    for first, last in (1, 40), (41, 20000), (0, 0):
-        drain(db, "u")
-        db.execute(f"INSERT INTO u SELECT g FROM generate_series({first}, {last}) AS g")
-    (index,) = db.execute("SELECT 'u_pkey'::regclass::oid").fetchone()
-    (copy,) = bare.pg.data.glob(f"base/pgsql_tmp/*.{index}")
-    assert copy.stat().st_size >= 20000 * 2, "the filter has fewer than 16 bits for each key"
 
 
 def test_a_drain_does_not_hide_rows_from_a_deferred_check(connect):

@@ -6,6 +6,7 @@ import itertools
 import os
 from collections.abc import Iterator
 
+import psutil
 import psycopg
 import pytest
 from archive import Archiver
@@ -89,12 +90,11 @@ def tables(bare, tmp_path) -> Iterator[Tables]:
         session.close()
 
 
-def build_filter(tables: Tables, db: psycopg.Connection) -> None:
-    """Looks for enough absent keys below the greatest one that the session builds a filter, or loads one."""
+def build_filter(db: psycopg.Connection) -> None:
+    """Looks for absent keys within the bounds of the files, so that the session reads the filters."""
     with db.transaction(force_rollback=True):
         db.execute("INSERT INTO t SELECT i FROM generate_series(100, 140) AS i")
-    index = tables.value("SELECT 't_pkey'::regclass::oid")
-    assert list(tables.bare.pg.data.glob(f"base/pgsql_tmp/*.{index}"))
+    assert any("pgsql_tmp_index" in file.path for file in psutil.Process(db.info.backend_pid).open_files())
 
 
 def assert_taken(db: psycopg.Connection, *keys: int) -> None:
@@ -110,7 +110,7 @@ def test_a_rollback_brings_back_the_keys_of_known_files(tables, path, key, engin
     before = tables.snapshot()
     db.execute("DELETE FROM t WHERE id IN ('2', '900')")
     tables.drain()
-    build_filter(tables, db)
+    build_filter(db)
     if engine == "own":
         db.execute(f"SELECT coldfront.rollback_table('t', {before})")
     else:
@@ -118,7 +118,7 @@ def test_a_rollback_brings_back_the_keys_of_known_files(tables, path, key, engin
             catalog.load_table((tables.schema, "t")).manage_snapshots().rollback_to_snapshot(before).commit()
     assert_taken(db, 2, 900)
     other = tables.connect()
-    build_filter(tables, other)
+    build_filter(other)
     assert_taken(other, 2, 900)
     assert tables.value("SELECT count(*) FROM t") == 4
 
@@ -133,11 +133,11 @@ def test_an_abort_brings_back_the_keys_of_known_files(tables, path):
         with db.transaction(force_rollback=True):
             db.execute("DELETE FROM t WHERE id IN (2, 900)")
             tables.drain()
-            build_filter(tables, db)
+            build_filter(db)
         assert db.execute("INSERT INTO t VALUES (2), (900) ON CONFLICT DO NOTHING").rowcount == 0
         raise psycopg.Rollback
     other = tables.connect()
-    build_filter(tables, other)
+    build_filter(other)
     for session in db, other:
         assert_taken(session, 1, 2, 900)
 
@@ -146,7 +146,7 @@ def test_a_deleted_key_is_free_although_the_filter_has_it(tables):
     tables.create("wal", "id int PRIMARY KEY", "VALUES (1), (2), (500)")
     tables.db.execute("DELETE FROM t WHERE id = 2")
     tables.drain()
-    build_filter(tables, tables.db)
+    build_filter(tables.db)
     assert tables.db.execute("INSERT INTO t VALUES (2)").rowcount == 1
 
 

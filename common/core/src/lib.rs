@@ -18,7 +18,6 @@ pub mod history;
 pub mod ident;
 pub mod index;
 pub mod jsonpath;
-pub mod key_filter;
 pub mod lake_names;
 pub mod numeric;
 pub mod partition;

@@ -1,6 +1,6 @@
 //! Compares the behavior of a collation with that of the engine, which compares strings bytewise.
 
-use std::{cell::RefCell, collections::HashMap};
+use std::{cell::RefCell, collections::HashMap, ffi::c_void};
 
 use coldfront_core::case_mapping::{self, Case};
 use pgrx::{IntoDatum, pg_sys};
@@ -10,6 +10,7 @@ type Changes = Option<[String; 2]>;
 
 thread_local! {
     static BYTEWISE: RefCell<HashMap<u32, bool>> = RefCell::new(HashMap::new());
+    static VERSIONS: RefCell<HashMap<pg_sys::Oid, Option<String>>> = RefCell::default();
     static CASE_EXCEPTIONS: RefCell<HashMap<(u32, bool), Changes>> = RefCell::new(HashMap::new());
     static FULL_CASE_EXCEPTIONS: RefCell<HashMap<(u32, bool), Option<String>>> = RefCell::new(HashMap::new());
 }
@@ -36,6 +37,48 @@ pub fn is_bytewise(collation: pg_sys::Oid) -> bool {
     let answer = locale(collation).is_some_and(|(provider, locale)| locale_is_bytewise(provider, &locale));
     BYTEWISE.with_borrow_mut(|cache| cache.insert(key, answer));
     answer
+}
+
+pub fn is_icu(collation: pg_sys::Oid) -> bool {
+    locale(collation).is_some_and(|(provider, _)| provider == b'i')
+}
+
+/// Returns the version that the library of this process has, which may differ from the one in the catalog.
+pub fn version(collation: pg_sys::Oid) -> Option<String> {
+    VERSIONS.with_borrow(|cache| cache.get(&collation).cloned()).unwrap_or_else(|| {
+        // SAFETY: the function takes an OID, and returns text or NULL.
+        let found: Option<String> =
+            unsafe { pgrx::direct_function_call(pg_sys::pg_collation_actual_version, &[Some(collation.into())]) };
+        VERSIONS.with_borrow_mut(|cache| cache.insert(collation, found.clone()));
+        found
+    })
+}
+
+/// Returns bytes that compare as the text does, except that they do not break ties.
+///
+/// # Safety
+/// The collation [`is_icu`].
+pub unsafe fn sort_key(collation: pg_sys::Oid, text: &str) -> Vec<u8> {
+    // `utils/pg_locale.h` is not part of the generated bindings.
+    unsafe extern "C-unwind" {
+        fn pg_newlocale_from_collation(collation: pg_sys::Oid) -> *mut c_void;
+        fn pg_strnxfrm(key: *mut u8, room: usize, text: *const u8, length: usize, locale: *mut c_void) -> usize;
+    }
+    let mut key = vec![0; 2 * text.len() + 16];
+    loop {
+        let (start, room) = (key.as_mut_ptr(), key.len());
+        // SAFETY: both lengths belong to their buffers. The boundary turns an ERROR into an unwinding panic.
+        let length = unsafe {
+            pg_sys::ffi::pg_guard_ffi_boundary(|| {
+                pg_strnxfrm(start, room, text.as_ptr(), text.len(), pg_newlocale_from_collation(collation))
+            })
+        };
+        if length < room {
+            key.truncate(length);
+            return key;
+        }
+        key.resize(length + 1, 0);
+    }
 }
 
 /// Returns the [`case_mapping::Exceptions`] of `upper` or `lower` under a collation, or `None` if the conversion is not

@@ -38,3 +38,16 @@ pub fn on_relation_change(callback: fn(pg_sys::Oid)) {
         unsafe { pg_sys::CacheRegisterRelcacheCallback(Some(relation_changed), pg_sys::Datum::null()) };
     }
 }
+
+/// From now on, [`changes`] also increases when a function may have changed.
+pub fn watch_functions() {
+    static WATCHED: OnceLock<()> = OnceLock::new();
+    extern "C-unwind" fn changed(_arg: pg_sys::Datum, _cache: i32, _hash: u32) {
+        CHANGES.set(CHANGES.get().wrapping_add(1));
+    }
+    if WATCHED.set(()).is_ok() {
+        let cache = pg_sys::SysCacheIdentifier::PROCOID as i32;
+        // SAFETY: the callback is a static function that cannot fail.
+        unsafe { pg_sys::CacheRegisterSyscacheCallback(cache, Some(changed), pg_sys::Datum::null()) };
+    }
+}

@@ -128,9 +128,28 @@ pub fn try_commits_xact(table_ref: &str) -> bool {
     try_advisory_xact(key("coldfront_commit:", table_ref))
 }
 
-/// Tries to become the transaction that builds a key filter.
-pub fn try_filter_xact(name: &str) -> bool {
-    try_advisory_xact(key("coldfront_filter:", name))
+/// Returns the key of a lock that coordinates the computation of index keys.
+pub fn index_key(name: &str) -> i64 {
+    key("coldfront_index:", name)
+}
+
+/// Runs `f` under an exclusive lock, waiting if necessary.
+pub fn with_advisory<T>(key: i64, f: impl FnOnce() -> T) -> T {
+    // SAFETY: the lock tag is fully initialized. After an error, the current resource owner releases the lock.
+    unsafe {
+        pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, false, false);
+        let result = f();
+        pg_sys::LockRelease(&tag(key), pg_sys::ExclusiveLock as i32, false);
+        result
+    }
+}
+
+/// Whether another process that is in a transaction holds a lock.
+pub fn is_held(key: i64) -> bool {
+    let mut count = 0;
+    // SAFETY: the lock tag is fully initialized, and the list is new in any but the startup process.
+    unsafe { pg_sys::pfree(pg_sys::GetLockConflicts(&tag(key), pg_sys::ExclusiveLock as i32, &raw mut count).cast()) };
+    count > 0
 }
 
 /// Tries to take the lock on a table's rows exclusively, without waiting.

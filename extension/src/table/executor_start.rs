@@ -6,7 +6,7 @@ use pgrx::{
 };
 
 use super::{
-    current_of, custom_scan,
+    current_of, custom_scan, keys,
     lake::Lake,
     moves,
     statement::{Size, begin},
@@ -54,6 +54,7 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
             false => Size::Any,
         };
         begin((*description).estate as usize, estate.es_output_cid, size);
+        writers.iter().try_for_each(|writer| keys::batches::of_values(&**writer)).or_raise();
         let is_alone = writers.len() == 1;
         writers.into_iter().for_each(|writer| custom_scan::prepare_source(writer, is_alone));
     }

@@ -12,10 +12,11 @@ use super::{
     cold_row::is_visible,
     fetches,
     index_key::Key,
-    key_summary::LakeState,
     keys::{
         self,
         conditions::{self, Comparison},
+        lake_state::LakeState,
+        probe,
     },
     lake::Lake,
     originals::{ROUTINES, Routines, heap, original},
@@ -327,7 +328,7 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
             }
             lake.lock_rows().or_raise();
             if is_unique(&key) && !is_exclusion {
-                let rows = LakeState::of(&lake).and_then(|state| key.probe(&lake, state, true)).or_raise();
+                let rows = LakeState::of(&lake).and_then(|state| probe::rows(&lake, &key, state, true)).or_raise();
                 found = rows.into_iter().find(|id| is_visible(&lake, *id, (*scan).xs_snapshot));
             } else {
                 let context = pg_sys::GetMemoryChunkContext(fetch.cast());
@@ -359,7 +360,7 @@ unsafe fn searched_key(scan: IndexScanDesc) -> Key {
 
 /// Returns the conditions of a search in the index of an exclusion constraint, whose keys have any operators.
 unsafe fn searched_rows(scan: IndexScanDesc, lake: &Lake) -> Vec<*mut pg_sys::Node> {
-    keys::refuse_changing_columns(lake).or_raise();
+    probe::refuse_changing_columns(lake).or_raise();
     let comparison = |key: &pg_sys::ScanKeyData| Comparison {
         at: key.sk_attno as usize - 1,
         strategy: key.sk_strategy,

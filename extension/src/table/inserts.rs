@@ -67,7 +67,7 @@ pub(super) unsafe extern "C-unwind" fn before_write(
 ) {
     // SAFETY: the table is open, and `slots` has `count` rows of its type.
     unsafe {
-        let lake = Lake::of(table).or_raise();
+        let (lake, rows) = (Lake::of(table).or_raise(), std::slice::from_raw_parts(slots, count));
         // A hot tier accepts any row, because nothing forces it into the lake.
         let is_rewritten_hot_tier = || Table::of((*(*table).rd_rel).relrewrite).is_some_and(|t| t.keeps_hot_rows());
         let count =
@@ -75,11 +75,12 @@ pub(super) unsafe extern "C-unwind" fn before_write(
         let check = |slot: &*mut TupleTableSlot| {
             storable::check(table, *slot).inspect_err(|_| internals::blame_copied_row(table, batch, slot)).or_raise()
         };
-        let bytes = in_temporary_context(|| std::slice::from_raw_parts(slots, count).iter().map(check).sum());
+        let bytes = in_temporary_context(|| rows[..count].iter().map(check).sum());
         if let Some(lake) = lake {
             lake.lock_to_insert(table, statement::is_running()).or_raise();
             lake.count(count as u64, bytes);
             serializable::before_write(&lake);
+            keys::batches::of_slots(table, rows).or_raise();
         }
         keys::forget_unchanged();
         index_routine::prepare(table);

@@ -24,7 +24,6 @@ mod index_key;
 mod index_routine;
 pub mod indexes;
 mod inserts;
-mod key_summary;
 mod keys;
 mod lake;
 mod lake_queries;
@@ -42,7 +41,6 @@ mod row_locks;
 mod row_search;
 mod sequential;
 pub mod serializable;
-mod shared_filter;
 mod sort_keys;
 pub mod statement;
 mod successors;
@@ -68,7 +66,7 @@ pub fn end_transaction() {
     statement::forget_from(0);
     serializable::reset();
     if real_tables::may_be_open() {
-        key_summary::transaction_changed();
+        keys::lake_state::transaction_changed();
         old_rows::reset();
         tid::reset();
         xmin::forget();
@@ -84,5 +82,5 @@ pub fn abort_subtransaction(id: u32) {
     xmin::forget();
     current_of::forget();
     ctids::abort_subtransaction();
-    key_summary::transaction_changed();
+    keys::lake_state::transaction_changed();
 }

@@ -9,6 +9,7 @@ mod attempt;
 mod children;
 mod commands;
 mod drains;
+mod index;
 mod maintenance;
 pub mod program;
 mod recovery;

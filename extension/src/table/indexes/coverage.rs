@@ -1,12 +1,46 @@
 //! Asks the engine how much of the newest state of a table an index covers, and has the rest built.
+//!
+//! The engine builds the runs of stored keys. For computed keys, this module decides which process does.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use coldfront_core::index::{
     Definition, Target,
     requests::{Build, Coverage, Request},
 };
+use pgrx::pg_sys;
 
-use super::{description::ColdIndex, state::State};
-use crate::{delta::bulk::View, engine::indexes, error::Result, pg::xact, table::lake::Lake};
+use super::{
+    computation,
+    description::{ColdIndex, Computed, Indexes},
+    job::Job,
+    state::State,
+};
+use crate::{
+    catalog::real_tables,
+    delta::bulk::View,
+    engine::indexes,
+    error::{OrRaise, Result},
+    pg::{catalog, config, locks, memory::in_temporary_context, subxact, xact},
+    table::lake::Lake,
+};
+
+/// A statement computes the keys of this many rows itself, and of more once its scans have cost as much.
+const SMALL_ROWS: u64 = 100_000;
+const US_PER_ROW: u64 = 2;
+/// A step takes this many rows and files, or one larger file.
+const STEP_ROWS: u64 = 1_000_000;
+const STEP_FILES: usize = 1000;
+/// A process waits this long before it starts another worker, or repeats a computation that has failed.
+const PAUSE: Duration = Duration::from_secs(10);
+
+thread_local! {
+    /// A function of an index could read a table while its keys are being computed.
+    static IS_COMPUTING: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Returns `None` if the lake does not have the table yet.
 pub fn newest_target(lake: &Lake, index: &Definition) -> Result<Option<Target>> {
@@ -16,7 +50,120 @@ pub fn newest_target(lake: &Lake, index: &Definition) -> Result<Option<Target>> 
     Ok(xact::ignoring_isolation(|| xact::with_newest_snapshot(choose))?.map(|state| state.target(lake, index)))
 }
 
-pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
+fn ask(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
     let Some(target) = newest_target(lake, &index.definition)? else { return Ok(Coverage::default()) };
     indexes::request(&Request::Cover { target, build }).map_err(|error| error.on_relation(&lake.cold.relation))
+}
+
+pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
+    let coverage = ask(lake, index, build)?;
+    let Some(builder) = Builder::of(lake, index).filter(|_| !coverage.uncovered.is_empty()) else {
+        return Ok(coverage);
+    };
+    let has_worker = match build {
+        Build::No => return Ok(Coverage { is_building: builder.job.is_running(), ..coverage }),
+        _ if coverage.obstacle.is_some() => return Ok(coverage),
+        Build::Start if uncovered_rows(&coverage) > SMALL_ROWS => builder.job.start() || builder.job.is_running(),
+        _ => builder.complete(&coverage).map(|()| false)?,
+    };
+    let coverage = ask(lake, index, Build::No)?;
+    Ok(Coverage { is_building: has_worker && !coverage.uncovered.is_empty(), ..coverage })
+}
+
+/// Has missing keys computed after the engine has declined a request, and returns whether to repeat that. A failure here
+/// is not the statement's, because its scan may not need the same files.
+pub fn catch_up(lake: &Lake, index: &ColdIndex, scanned_us: u64) -> bool {
+    let is_recent = |time: &Cell<Option<Instant>>| time.get().is_some_and(|time| time.elapsed() < PAUSE);
+    let builder = Builder::of(lake, index).filter(|it| !IS_COMPUTING.get() && !is_recent(&it.computed.failed_at));
+    let Some(builder @ Builder { computed, job, .. }) = builder else { return false };
+    let delegate = || {
+        if !is_recent(&computed.delegated_at) && job.start() {
+            computed.delegated_at.set(Some(Instant::now()));
+        }
+        false
+    };
+    // SAFETY: the call only reads the state of the transaction, which can take no new snapshot in that mode.
+    if unsafe { pg_sys::IsInParallelMode() } {
+        return delegate();
+    }
+    let work = || {
+        let coverage = ask(lake, index, Build::Start).or_raise();
+        match uncovered_rows(&coverage) {
+            _ if coverage.obstacle.is_some() => false,
+            rows if rows > SMALL_ROWS.max(scanned_us / US_PER_ROW) => delegate(),
+            // Otherwise a short statement timeout could cancel the same work again and again.
+            _ if is_recent(&computed.interrupted_at) => delegate(),
+            _ => {
+                computed.interrupted_at.set(Some(Instant::now()));
+                builder.complete(&coverage).or_raise();
+                computed.interrupted_at.set(None);
+                true
+            }
+        }
+    };
+    let outcome = in_temporary_context(|| subxact::attempt(work));
+    computed.failed_at.set(outcome.is_none().then(Instant::now));
+    outcome.unwrap_or_else(delegate)
+}
+
+/// Takes one step of a worker's job, and returns whether another should follow. `check` may end it with an error.
+pub fn advance(job: Job, check: &dyn Fn() -> Result<()>) -> Result<bool> {
+    let table = job.table.into();
+    locks::relation_to_read(table);
+    // SAFETY: the table is open, and is a real table.
+    let open = || catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { Lake::of(opened) });
+    let Some(lake) = real_tables::is_real_table(table).then(open).transpose()?.flatten() else { return Ok(false) };
+    let index = Indexes::of(&lake).and_then(|all| all.find(job.index.into(), job.variant).cloned());
+    let Some(builder) = index.as_ref().and_then(|index| Builder::of(&lake, index)) else { return Ok(false) };
+    builder.step(check)
+}
+
+fn uncovered_rows(coverage: &Coverage) -> u64 {
+    coverage.uncovered.iter().map(|(_, rows)| rows).sum()
+}
+
+#[derive(Clone, Copy)]
+struct Builder<'a> {
+    lake: &'a Lake,
+    index: &'a ColdIndex,
+    computed: &'a Computed,
+    job: Job,
+}
+
+impl<'a> Builder<'a> {
+    fn of(lake: &'a Lake, index: &'a ColdIndex) -> Option<Self> {
+        Some(Self { lake, index, computed: index.computed.as_ref()?, job: Job::new(lake.table, index) })
+    }
+
+    /// Each step covers a file, so this ends even if others keep adding files.
+    fn complete(&self, coverage: &Coverage) -> Result<()> {
+        for _ in &coverage.uncovered {
+            if !self.step(&|| Ok(()))? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Indexes the newest of the uncovered files. Returns true if that has helped, and more remain. Computed keys have no
+    /// bounds, so one file with an obstacle makes the runs of all others useless.
+    fn step(&self, check: &dyn Fn() -> Result<()>) -> Result<bool> {
+        let &Self { lake, index, computed, job } = self;
+        let has_work = |coverage: &Coverage| coverage.obstacle.is_none() && !coverage.uncovered.is_empty();
+        let work = || -> Result<bool> {
+            let Some(target) = newest_target(lake, &index.definition)? else { return Ok(false) };
+            let before: Coverage = indexes::request(&Request::Cover { target: target.clone(), build: Build::Start })?;
+            if !has_work(&before) {
+                return Ok(false);
+            }
+            let sizes = before.uncovered.iter().map(|(_, rows)| *rows);
+            let fitting = sizes.scan(STEP_ROWS, |rest, rows| rest.checked_sub(rows).map(|left| *rest = left));
+            let files = &before.uncovered[..fitting.count().clamp(1, STEP_FILES)];
+            let after = computation::add((lake, index, computed), target, files, check)?;
+            Ok(has_work(&after) && after.uncovered.len() < before.uncovered.len())
+        };
+        // SAFETY: the variable lives as long as the process, which has a single thread.
+        unsafe { config::with_value(IS_COMPUTING.with(Cell::as_ptr), true, || job.in_turn(work)) }
+            .map_err(|error| error.on_relation(&lake.cold.relation))
+    }
 }

@@ -6,14 +6,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coldfront_core::index::{Column, Definition, Keys, key::Order};
-use pgrx::pg_sys::{self, Oid, Relation};
+use coldfront_core::index::{
+    Column, Definition, Keys,
+    key::{self, Value},
+};
+use pgrx::pg_sys::{self, Datum, Oid, Relation};
 
-use super::encoding::Encoding;
+use super::{
+    encoding::{Encoding, End},
+    expressions::{self, Expressions},
+    identity::Identity,
+    part::Part,
+};
 use crate::{
     catalog::{table::Table, table_changes},
     fdw,
-    pg::{catalog, collation, compat, node},
+    pg::{catalog, compat, inval, memory::in_temporary_context, node},
     scan::output::Output,
     table::lake::Lake,
 };
@@ -29,28 +37,35 @@ pub struct Stored {
     pub foreign_attribute: i16,
 }
 
-/// A key column.
-#[derive(Clone)]
-pub struct Part {
-    pub attribute: i16,
-    pub encoding: Encoding,
-    pub order: Order,
-    /// A B-tree operator family.
-    pub family: Oid,
-    pub collation: Oid,
-    /// The keys have the order of that family under that collation.
-    pub is_ordered: bool,
-    /// That order is the default one of the column's type.
-    pub has_default_order: bool,
-}
-
 pub struct ColdIndex {
     pub oid: Oid,
-    /// Tells apart the descriptions of one index.
+    /// Variant 0 serves equality and key checks. Variant 1 has the sort keys of ICU collations, for ranges and order.
     pub variant: u8,
     pub definition: Definition,
+    /// The key columns, up to the first that has no encoding.
     pub parts: Vec<Part>,
+    /// Rows with the same encoded key have equal values in all key columns.
+    pub is_exact: bool,
+    pub computed: Option<Computed>,
+    /// If computed keys begin with a stored column, an index of that column, whose bounds hold for them too.
+    pub stored_prefix: Option<Definition>,
+    /// The attributes of the first key column and of the predicate.
+    leading: Vec<i16>,
     declined_at: Cell<Option<Instant>>,
+}
+
+/// What PostgreSQL needs to compute the keys of an index.
+pub struct Computed {
+    /// This also owns the expressions of the parts.
+    pub expressions: Rc<Expressions>,
+    /// The columns that are read, with the attribute numbers of the real table.
+    pub inputs: Vec<Output>,
+    /// As in [`Identity`].
+    pub writers: Vec<pg_sys::TransactionId>,
+    /// When this process last failed to compute keys, began without finishing, and started a worker.
+    pub failed_at: Cell<Option<Instant>>,
+    pub interrupted_at: Cell<Option<Instant>>,
+    pub delegated_at: Cell<Option<Instant>>,
 }
 
 pub struct Indexes {
@@ -60,7 +75,51 @@ pub struct Indexes {
     pub all: Vec<Rc<ColdIndex>>,
 }
 
+impl Computed {
+    /// Whether the session computes the keys of new rows with the same expressions.
+    ///
+    /// # Safety
+    /// The index is open.
+    pub unsafe fn agrees_with(&self, index: Relation) -> bool {
+        // SAFETY: all lists are null or valid.
+        unsafe {
+            pg_sys::equal(self.expressions.keys.cast(), pg_sys::RelationGetIndexExpressions(index).cast())
+                && pg_sys::equal(self.expressions.predicate.cast(), pg_sys::RelationGetIndexPredicate(index).cast())
+        }
+    }
+}
+
 impl ColdIndex {
+    /// Replaces `key` with that of a row, or returns false if the index cannot have these values.
+    ///
+    /// # Safety
+    /// There is a value for each key column, which has its type.
+    pub unsafe fn encode(&self, key: &mut Vec<u8>, values: impl Iterator<Item = Option<Datum>>) -> bool {
+        key.clear();
+        self.parts.iter().zip(values).all(|(part, value)| match value {
+            // SAFETY: the column is binary coercible to the input type of its operator class.
+            Some(value) => unsafe {
+                part.encoding.push(key, (value, part.input), part.order, End::Lower) == Some(true)
+            },
+            None => {
+                key::push(key, Value::Null, part.order);
+                true
+            }
+        })
+    }
+
+    /// Whether the conditions of a scan imply the predicate of the runs.
+    ///
+    /// # Safety
+    /// The planner has checked the predicates of the relation's indexes.
+    pub unsafe fn has_rows_for(&self, info: &pg_sys::IndexOptInfo) -> bool {
+        let predicate = self.computed.as_ref().map(|it| it.expressions.predicate).filter(|it| !it.is_null());
+        // SAFETY: both predicates are valid.
+        predicate.is_none_or(|own| {
+            info.predOK && unsafe { expressions::is_same(own.cast(), info.indpred.cast(), (*info.rel).relid) }
+        })
+    }
+
     pub fn note_reply(&self, is_covered: bool) {
         self.declined_at.set((!is_covered).then(Instant::now));
     }
@@ -86,7 +145,7 @@ impl Indexes {
 
     /// Whether a condition on a column, or its order, could suffice for an index.
     pub fn begin_with(&self, attribute: i16) -> bool {
-        self.all.iter().any(|index| index.parts[0].attribute == attribute)
+        self.all.iter().any(|index| index.leading.contains(&attribute))
     }
 
     pub fn column(&self, attribute: i16) -> Option<&Stored> {
@@ -114,66 +173,105 @@ impl Indexes {
             let columns = (0..(*(*table).rd_att).natts).map(stored).collect::<Option<_>>()?;
             let mut indexes = Self { columns, all: Vec::new() };
             for oid in node::oids(pg_sys::RelationGetIndexList(table)) {
-                let index = catalog::with_relation(oid, pg_sys::AccessShareLock, |index| indexes.describe(index));
-                indexes.all.extend(index.map(Rc::new));
+                let describe = |index| in_temporary_context(|| indexes.describe(index));
+                let variants = catalog::with_relation(oid, pg_sys::AccessShareLock, describe);
+                indexes.all.extend(variants.into_iter().flatten().map(Rc::new));
             }
             Some(indexes)
         }
     }
 
-    unsafe fn describe(&self, index: Relation) -> Option<ColdIndex> {
-        // SAFETY: the index is open, and `indkey` has its key columns and then the included ones.
+    /// Returns the variants of an index.
+    unsafe fn describe(&self, index: Relation) -> Option<Vec<ColdIndex>> {
+        // SAFETY: the index is open, and has an expression for each key column whose attribute number is zero.
         unsafe {
             let (form, method) = (&*(*index).rd_index, (*(*index).rd_rel).relam);
             ([pg_sys::BTREE_AM_OID, pg_sys::HASH_AM_OID].contains(&method) && !form.indisexclusion).then_some(())?;
-            pg_sys::RelationGetIndexPredicate(index).is_null().then_some(())?;
-            let (keys, others) =
-                form.indkey.values.as_slice(form.indnatts as usize).split_at(form.indnkeyatts as usize);
-            let parts = keys.iter().enumerate().map(|(at, attribute)| self.part(index, at, *attribute));
-            let parts: Vec<_> = parts.collect::<Option<_>>()?;
-            let column = |attribute: i16| Some(self.column(attribute)?.column.clone());
-            let key = |part: &Part| Some((column(part.attribute)?, part.order));
-            let definition = Definition {
-                keys: Keys::Stored(parts.iter().map(key).collect::<Option<_>>()?),
-                included: others.iter().copied().map(column).collect::<Option<_>>()?,
-                is_unique: form.indisunique,
+            let expressions = Rc::new(Expressions::of(index)?);
+            let mut keys = node::members(expressions.keys).into_iter();
+            let part = |(at, attribute): (usize, &i16)| match *attribute {
+                0 => Part::of_expression(index, at, keys.next()?),
+                attribute => Part::of_column(index, at, attribute, self.column(attribute)?.column.ty),
             };
-            Some(ColdIndex { oid: (*index).rd_id, variant: 0, definition, parts, declined_at: Cell::new(None) })
+            let attributes = form.indkey.values.as_slice(form.indnkeyatts as usize);
+            let parts: Vec<_> = attributes.iter().enumerate().map_while(part).collect();
+            let has_sort_keys = method == pg_sys::BTREE_AM_OID && parts.iter().any(|it| it.with_sort_key().is_some());
+            let sorted = has_sort_keys.then(|| parts.iter().map(|it| it.with_sort_key().unwrap_or(*it)).collect());
+            let variants = std::iter::once(parts).chain(sorted).zip(0..);
+            variants.map(|(parts, variant)| self.variant(index, variant, parts, &expressions)).collect()
         }
     }
 
-    /// Describes a key column whose stored values the engine can encode.
-    unsafe fn part(&self, index: Relation, at: usize, attribute: i16) -> Option<Part> {
-        // `pg_opfamily.dat` fixes these OIDs, and `pg_index.h` the bits.
-        const TEXT_PATTERN_OPS: u32 = 2095;
-        const BPCHAR_PATTERN_OPS: u32 = 2097;
-        const DESCENDING: i16 = 1;
-        const NULLS_FIRST: i16 = 2;
-        let (encoding, ty) = Encoding::of_stored(self.column(attribute)?.column.ty)?;
-        // SAFETY: each array has an entry for each key column, and entries of the type cache are never freed.
-        let (family, collation, options, ty) = unsafe {
-            let flags = pg_sys::TYPECACHE_BTREE_OPFAMILY | pg_sys::TYPECACHE_HASH_OPFAMILY;
-            let (index, ty) = (&*index, &*pg_sys::lookup_type_cache(ty, flags as i32));
-            (*index.rd_opfamily.add(at), *index.rd_indcollation.add(at), *index.rd_indoption.add(at), ty)
+    unsafe fn variant(
+        &self,
+        index: Relation,
+        variant: u8,
+        parts: Vec<Part>,
+        expressions: &Rc<Expressions>,
+    ) -> Option<ColdIndex> {
+        let column = |attribute: i16| Some(self.column(attribute)?.column.clone());
+        let stored = |parts: &[Part]| {
+            let key = |part: &Part| Some((column(part.attribute).filter(|_| part.is_stored)?, part.order));
+            parts.iter().map(key).collect::<Option<_>>().map(Keys::Stored)
         };
-        let is_pattern = matches!(
-            (encoding, family.to_u32()),
-            (Encoding::Text, TEXT_PATTERN_OPS) | (Encoding::Bpchar, BPCHAR_PATTERN_OPS)
-        );
-        let has_default_order = match encoding {
-            Encoding::Text | Encoding::Bpchar if !collation::is_deterministic(collation) => return None,
-            Encoding::Text | Encoding::Bpchar => collation::is_bytewise(collation),
-            Encoding::Label(_) => false,
-            _ => true,
-        };
-        (is_pattern || [ty.btree_opf, ty.hash_opf].contains(&family)).then_some(Part {
-            attribute,
-            encoding,
-            order: Order { is_descending: options & DESCENDING != 0, nulls_first: options & NULLS_FIRST != 0 },
-            family: if is_pattern { family } else { ty.btree_opf },
-            collation,
-            is_ordered: is_pattern || has_default_order,
-            has_default_order,
-        })
+        // SAFETY: the index is open, and `indkey` has its key columns and then the included ones.
+        unsafe {
+            let (form, first) = (&*(*index).rd_index, parts.get(..1)?);
+            let others = &form.indkey.values.as_slice(form.indnatts as usize)[form.indnkeyatts as usize..];
+            let (keys, included, computed) = match stored(&parts).filter(|_| expressions.predicate.is_null()) {
+                Some(keys) => (keys, others.iter().copied().map(column).collect::<Option<_>>()?, None),
+                None => {
+                    self.computed(&parts, expressions).map(|(keys, computed)| (keys, Vec::new(), Some(computed)))?
+                }
+            };
+            let prefix = stored(first).filter(|_| computed.is_some());
+            let has_hash = parts.iter().any(|part| matches!(part.encoding, Encoding::Hash { .. }));
+            Some(ColdIndex {
+                oid: (*index).rd_id,
+                variant,
+                definition: Definition { keys, included, is_unique: form.indisunique && variant == 0 },
+                is_exact: !has_hash && parts.len() == form.indnkeyatts as usize,
+                computed,
+                stored_prefix: prefix.map(|keys| Definition { keys, included: Vec::new(), is_unique: false }),
+                leading: attributes(first, expressions),
+                parts,
+                declined_at: Cell::new(None),
+            })
+        }
     }
+
+    /// Returns `None` if an expression reads the whole row.
+    fn computed(&self, parts: &[Part], expressions: &Rc<Expressions>) -> Option<(Keys, Computed)> {
+        inval::watch_functions();
+        let input = |attribute| {
+            let Stored { column, typmod, .. } = self.column(attribute)?;
+            Some((
+                column.clone(),
+                Output::Column { attribute, ty: column.ty, typmod: *typmod, name: column.name.clone() },
+            ))
+        };
+        let (columns, inputs): (Vec<_>, _) =
+            attributes(parts, expressions).into_iter().map(input).collect::<Option<_>>()?;
+        // SAFETY: both lists are null or valid.
+        let trees = [expressions.keys, expressions.predicate]
+            .map(|it| unsafe { catalog::text(pg_sys::nodeToString(it.cast())) });
+        let types = attributes(parts, expressions).into_iter().filter_map(|it| self.column(it));
+        let types = types.map(|it| format!("{:?} {}", it.column.ty, it.typmod));
+        let facts: Vec<_> = parts.iter().map(Part::as_tree).chain(types).chain(trees).collect();
+        let Identity { text, writers } = Identity::of(&facts.join(" "));
+        let (expressions, [failed_at, interrupted_at, delegated_at]) = (expressions.clone(), <[_; 3]>::default());
+        let computed = Computed { expressions, inputs, writers, failed_at, interrupted_at, delegated_at };
+        Some((Keys::Computed { identity: text, inputs: columns }, computed))
+    }
+}
+
+/// Returns the attributes that some key columns and the predicate read.
+fn attributes(parts: &[Part], all: &Expressions) -> Vec<i16> {
+    let trees = parts.iter().map(|part| part.expression).chain([all.predicate.cast()]);
+    // SAFETY: each tree is null, or belongs to `all`.
+    let mut found: Vec<_> = trees.flat_map(|tree| unsafe { expressions::attributes(tree) }).collect();
+    found.extend(parts.iter().map(|part| part.attribute).filter(|attribute| *attribute != 0));
+    found.sort_unstable();
+    found.dedup();
+    found
 }

@@ -8,14 +8,17 @@ use coldfront_core::{
 };
 use pgrx::pg_sys::{self, DATEOID, Datum, Oid, TIMESTAMPOID, TIMESTAMPTZOID};
 
-use crate::{convert::column_types, pg::io};
+use crate::{
+    convert::column_types,
+    pg::{collation, io},
+};
 
 /// A time within this many days of the year 2000 can be converted to any of the three types.
 const CONVERTIBLE_DAYS: u64 = 2_000_000;
 /// No change of a time zone's offset has been as large.
 const SLACK_MICROS: i64 = 2 * DAY_MICROS;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
     /// Also booleans and times of day.
     Integer,
@@ -31,6 +34,17 @@ pub enum Encoding {
     Bpchar,
     /// The label of a value of this enum.
     Label(Oid),
+    /// The 64-bit hash of a value of the type `ty`, which its operators take as `input`.
+    Hash {
+        ty: Oid,
+        input: Oid,
+        collation: Oid,
+    },
+    /// The sort key of an ICU collation. A deterministic one breaks ties by the bytes.
+    SortKey {
+        collation: Oid,
+        is_deterministic: bool,
+    },
 }
 
 /// The end of a range of values that is being encoded.
@@ -66,7 +80,16 @@ impl Encoding {
     /// Whether at most one key can equal an operand of this type. A change of the offset lets two local times be equal to
     /// one point in time.
     pub fn has_one_key_for(self, ty: Oid) -> bool {
-        !matches!((self, ty), (Self::Time(DATEOID | TIMESTAMPOID), TIMESTAMPTZOID))
+        match self {
+            Self::Time(DATEOID | TIMESTAMPOID) => ty != TIMESTAMPTZOID,
+            Self::Hash { input, .. } => ty == input,
+            _ => true,
+        }
+    }
+
+    /// Whether encoding a value of the column may leave something in the current memory context.
+    pub fn allocates(self) -> bool {
+        matches!(self, Self::Label(_) | Self::Hash { .. })
     }
 
     /// Appends an operand to a key, and returns true. If the column cannot hold it, this appends a value that serves as an
@@ -111,6 +134,21 @@ impl Encoding {
                     io::with_text(datum, |text| push(Value::Bytes(text.trim_end_matches(' ').as_bytes())))
                 }
                 (Self::Label(own), _) => push(Value::Bytes(io::output(datum, own).as_bytes())),
+                (Self::Hash { ty: own, input, collation }, _) if ty == input => {
+                    let own = pg_sys::lookup_type_cache(own, pg_sys::TYPECACHE_HASH_EXTENDED_PROC_FINFO as i32);
+                    ((*own).hash_extended_proc != Oid::INVALID).then_some(())?;
+                    let function = &raw mut (*own).hash_extended_proc_finfo;
+                    push(Value::Integer(pg_sys::FunctionCall2Coll(function, collation, datum, 0.into()).value() as i64))
+                }
+                (Self::SortKey { collation, is_deterministic }, pg_sys::TEXTOID | pg_sys::BPCHAROID) => {
+                    io::with_text(datum, |text| {
+                        let text = if ty == pg_sys::BPCHAROID { text.trim_end_matches(' ') } else { text };
+                        push(Value::Bytes(&collation::sort_key(collation, text)));
+                        if is_deterministic {
+                            push(Value::Bytes(text.as_bytes()));
+                        }
+                    })
+                }
                 _ => return None,
             }
         }

@@ -4,9 +4,14 @@
 //! and a [`reader`] fetches the rows. The ranges may be too wide, so every caller tests the rows itself. The engine may
 //! decline any request, so every caller can also scan.
 
+mod computation;
 pub mod coverage;
 pub mod description;
 pub mod encoding;
+mod expressions;
+mod identity;
+pub mod job;
+mod part;
 pub mod ranges;
 pub mod reader;
 pub mod search;

@@ -7,8 +7,8 @@ use coldfront_core::index::{
 use pgrx::pg_sys::Datum;
 
 use super::{
-    description::Part,
     encoding::End,
+    part::Part,
     search::{self, Operand, Search, Test},
 };
 use crate::pg::io;

@@ -9,6 +9,7 @@ use coldfront_core::{
 use pgrx::pg_sys::{self, Datum};
 
 use super::{
+    coverage,
     description::{ColdIndex, Indexes},
     state::State,
 };
@@ -171,6 +172,19 @@ impl Reader {
 
     /// Returns the rows of the request's first ranges, or `None` if they have to be scanned.
     pub fn seek(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
+        let before = self.counts;
+        match self.seek_once(request)? {
+            None if self.counts.seeks > before.seeks
+                && coverage::catch_up(&self.lake, &self.index, request.scanned_us) =>
+            {
+                self.counts.uncovered_files = before.uncovered_files;
+                self.seek_once(request)
+            }
+            found => Ok(found),
+        }
+    }
+
+    fn seek_once(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
         if self.state.own_changes.is_some_and(|changes| changes != self.lake.own_changes()) {
             return Ok(None);
         }

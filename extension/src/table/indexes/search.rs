@@ -6,8 +6,9 @@
 use pgrx::pg_sys::{self, Node, NodeTag as Tag, Oid};
 
 use super::{
-    description::Part,
     encoding::{Encoding, End},
+    expressions,
+    part::Part,
 };
 use crate::{
     pg::{io, node},
@@ -123,8 +124,13 @@ pub fn prefix_of(pattern: &[u8]) -> Vec<u8> {
 }
 
 unsafe fn is_column(part: &Part, relid: pg_sys::Index, expression: *mut Node) -> bool {
-    // SAFETY: the expression is valid.
-    unsafe { comparisons::own_column(unlabeled(expression), relid) == Some(part.attribute) }
+    // SAFETY: both expressions are valid.
+    unsafe {
+        match part.attribute {
+            0 => expressions::is_same(part.expression, unlabeled(expression), relid),
+            attribute => comparisons::own_column(unlabeled(expression), relid) == Some(attribute),
+        }
+    }
 }
 
 /// Returns the B-tree strategy and the other operand if an operator compares the column.

@@ -19,7 +19,10 @@ pub struct Comparison {
 }
 
 /// Returns the column or the expression of each key column.
-unsafe fn operands(index: Relation) -> Vec<*mut Node> {
+///
+/// # Safety
+/// The index is open.
+pub unsafe fn operands(index: Relation) -> Vec<*mut Node> {
     // SAFETY: the index is open, and has an expression for each key column that is not a column of the table.
     unsafe {
         let form = &*(*index).rd_index;

@@ -102,7 +102,7 @@ impl Scan<'_> {
             let usable = node::members::<pg_sys::IndexOptInfo>((*self.rel).indexlist);
             let candidates = indexes.all.iter().filter_map(|index| {
                 let info = usable.iter().map(|info| &**info).find(|info| info.indexoid == index.oid)?;
-                (info.indpred.is_null() || info.predOK).then(|| self.candidate(index, info))?
+                index.has_rows_for(info).then(|| self.candidate(index, info))?
             });
             let best = candidates.min_by(|a, b| a.fetched.total_cmp(&b.fetched).then(b.is_page.cmp(&a.is_page)))?;
             let Candidate { index, fetched, is_page } = best;

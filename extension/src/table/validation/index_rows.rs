@@ -15,7 +15,7 @@ use crate::{
     pg::{catalog, compat, interrupts, node, privilege, xact},
     table::{
         cold_scan::{ColdScan, Request},
-        key_summary::LakeState,
+        keys::lake_state::LakeState,
         lake::Lake,
     },
 };

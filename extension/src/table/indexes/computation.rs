@@ -1,0 +1,143 @@
+//! Computes the keys of all rows of some data files, including deleted rows, and has the engine make a run of them.
+
+use std::{collections::HashMap, ptr::null_mut};
+
+use arrow_array::{RecordBatch, cast::AsArray};
+use coldfront_core::{
+    index::{
+        Target,
+        requests::{Coverage, Request},
+    },
+    quote,
+    types::ColumnType,
+};
+use pgrx::{IntoDatum, PgMemoryContexts, pg_sys};
+
+use super::{
+    description::{ColdIndex, Computed, Indexes},
+    expressions::as_owner,
+    part::Part,
+};
+use crate::{
+    convert::target,
+    engine::{indexes, row_batches::RowBatches, rowid, session},
+    error::{OrRaise, Result},
+    fdw,
+    pg::{catalog, expressions, interrupts, memory::in_temporary_context, node, subxact},
+    scan::batch,
+    table::{
+        lake::Lake,
+        lake_queries::{self, Rows},
+    },
+};
+
+/// This many rows share a subtransaction. If it fails, each half gets its own.
+const SLICE_ROWS: usize = 1024;
+/// After this many errors, all rows of a slice that fails count as failed.
+const ERRORS_MAX: usize = 20_000;
+/// The engine takes no longer keys.
+const KEY_MAX_BYTES: usize = 60_000;
+
+/// The number of a row that the index includes, and its key unless that cannot be computed.
+type Entry = (usize, Option<Vec<u8>>);
+
+struct Computation<'a> {
+    lake: &'a Lake,
+    index: &'a ColdIndex,
+    computed: &'a Computed,
+    upload: RowBatches,
+    errors: usize,
+}
+
+/// Indexes files of the newest state, which are given with their numbers of rows. `check` may end this with an error.
+pub fn add(
+    (lake, index, computed): (&Lake, &ColdIndex, &Computed),
+    target: Target,
+    files: &[(String, u64)],
+    check: &dyn Fn() -> Result<()>,
+) -> Result<Coverage> {
+    session::ensure_connected()?;
+    let upload =
+        RowBatches::new(vec![target::Target { attribute: 1, ty: ColumnType::Bytea, name: "key".into() }], true);
+    let mut work = Computation { lake, index, computed, upload, errors: 0 };
+    work.upload.open()?;
+    let names: Vec<_> = files.iter().map(|(name, _)| quote::literal(name)).collect();
+    let select = fdw::select_list(&computed.inputs, true);
+    let sql = format!("{select} FROM {} WHERE filename IN ({})", lake.cold.table, names.join(", "));
+    let mut counts = HashMap::<String, u64>::new();
+    lake_queries::scan(lake, Rows::WithDeleted, &sql, |rows| {
+        let (names, positions) = (rows.column(computed.inputs.len()), rows.column(computed.inputs.len() + 1));
+        let (ids, mut start) = (rowid::of_batch(names, positions)?, 0);
+        // Rows with consecutive IDs are in one file.
+        for slice in ids.chunk_by(|a, b| a + 1 == *b).flat_map(|ids| ids.chunks(SLICE_ROWS)) {
+            check()?;
+            *counts.entry(names.as_string::<i32>().value(start).to_owned()).or_default() += slice.len() as u64;
+            in_temporary_context(|| work.add_rows(&rows.slice(start, slice.len()), slice))?;
+            start += slice.len();
+        }
+        Ok(())
+    })?;
+    work.upload.finish()?;
+    // Meanwhile a function may have been replaced, and a commit may have removed a file.
+    let current = Indexes::of(lake).and_then(|all| all.find(index.oid, index.variant).cloned());
+    let is_unchanged = current.is_some_and(|now| {
+        now.definition == index.definition && now.computed.as_ref().is_some_and(|it| it.writers == computed.writers)
+    });
+    let complete = files.iter().filter(|(name, rows)| is_unchanged && counts.get(name).unwrap_or(&0) == rows);
+    let files = complete.map(|(name, _)| name.clone()).collect();
+    indexes::request(&Request::Add { target, files, input: work.upload.input })
+}
+
+impl Computation<'_> {
+    /// A deleted row may fail in an expression, or have a value that its type no longer accepts.
+    fn add_rows(&mut self, rows: &RecordBatch, ids: &[u64]) -> Result<()> {
+        interrupts::serve();
+        let outcome = in_temporary_context(|| subxact::attempt(|| as_owner(self.lake.table, || self.entries(rows))));
+        self.errors += usize::from(outcome.is_none());
+        if outcome.is_none() && ids.len() > 1 && self.errors < ERRORS_MAX {
+            let (first, second) = ids.split_at(ids.len() / 2);
+            self.add_rows(&rows.slice(0, first.len()), first)?;
+            return self.add_rows(&rows.slice(first.len(), second.len()), second);
+        }
+        for (row, key) in outcome.unwrap_or_else(|| (0..ids.len()).map(|row| (row, None)).collect()) {
+            let key = key.into_datum();
+            self.upload.identify(ids[row]);
+            // SAFETY: the only column is a bytea.
+            unsafe { self.upload.add_values(|_| key) }?;
+        }
+        Ok(())
+    }
+
+    fn entries(&self, rows: &RecordBatch) -> Vec<Entry> {
+        let rows = batch::convert(&self.computed.inputs, false, rows).or_raise();
+        // SAFETY: the slot has the table's row type and every input, and the executor's state outlives the expressions.
+        catalog::with_relation(self.lake.table, pg_sys::NoLock, |table| unsafe {
+            let estate = pg_sys::CreateExecutorState();
+            let slot = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsVirtual);
+            let context = pg_sys::MakePerTupleExprContext(estate);
+            (*context).ecxt_scantuple = slot;
+            let operand = |part: &Part| match part.attribute {
+                0 => part.expression.cast(),
+                attribute => node::column(1, self.lake.table, attribute).cast(),
+            };
+            let states: Vec<_> =
+                self.index.parts.iter().map(|it| pg_sys::ExecInitExpr(operand(it), null_mut())).collect();
+            let predicate = pg_sys::ExecInitQual(self.computed.expressions.predicate, null_mut());
+            let (memory, mut key) = ((*context).ecxt_per_tuple_memory, Vec::new());
+            let entry = |row| {
+                pg_sys::MemoryContextReset(memory);
+                pg_sys::ExecClearTuple(slot);
+                batch::store(&rows, row, slot);
+                pg_sys::ExecQual(predicate, context).then(|| {
+                    let values = states.iter().map(|state| expressions::evaluate(*state, context));
+                    let is_encoded = self.index.encode(&mut key, values.map(|(it, is_null)| (!is_null).then_some(it)));
+                    (row, (is_encoded && key.len() <= KEY_MAX_BYTES).then(|| key.clone()))
+                })
+            };
+            let entries = PgMemoryContexts::For(memory).switch_to(|_| (0..rows.rows).filter_map(entry).collect());
+            pg_sys::FreeExecutorState(estate);
+            pg_sys::ExecDropSingleTupleTableSlot(slot);
+            entries
+        })
+    }
+}

@@ -1,0 +1,74 @@
+//! Hands the computation of many keys to a background worker. Advisory locks show which workers are running.
+
+use pgrx::{
+    bgworkers::{BackgroundWorkerBuilder, BgWorkerStartTime},
+    pg_sys::{self, Oid},
+};
+use serde::{Deserialize, Serialize};
+
+use super::description::ColdIndex;
+use crate::pg::{catalog, locks};
+
+/// Drains and parallel queries need worker slots too. A job that finds no place is started again by the next use of its index.
+const WORKERS_MAX: usize = 2;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Job {
+    database: u32,
+    pub table: u32,
+    pub index: u32,
+    pub variant: u8,
+    /// The transaction that is creating the index.
+    pub creator: Option<u32>,
+}
+
+fn places() -> impl Iterator<Item = i64> {
+    (0..WORKERS_MAX).map(|number| locks::index_key(&format!("place {number}")))
+}
+
+impl Job {
+    pub fn new(table: Oid, index: &ColdIndex) -> Self {
+        // SAFETY: the variable is set once, when the process connects to its database.
+        let database = unsafe { pg_sys::MyDatabaseId }.to_u32();
+        Self { database, table: table.to_u32(), index: index.oid.to_u32(), variant: index.variant, creator: None }
+    }
+
+    fn lock(&self, purpose: &str) -> i64 {
+        locks::index_key(&format!("{purpose} {} {} {}", self.database, self.index, self.variant))
+    }
+
+    /// Runs `f` when no other process is computing keys of the index.
+    pub fn in_turn<T>(&self, f: impl FnOnce() -> T) -> T {
+        locks::with_advisory(self.lock("turn"), f)
+    }
+
+    pub fn is_running(&self) -> bool {
+        locks::is_held(self.lock("worker")) || locks::is_held(self.lock("turn"))
+    }
+
+    /// Makes this process the job's worker until it exits, unless the job has one or there are too many.
+    pub fn claim(&self) -> bool {
+        locks::try_session(self.lock("worker")) && places().any(locks::try_session)
+    }
+
+    /// Returns whether a worker was registered.
+    pub fn start(mut self) -> bool {
+        if locks::is_held(self.lock("worker")) || places().all(locks::is_held) {
+            return false;
+        }
+        // SAFETY: the index is open, and a transaction that has created it has an ID.
+        self.creator = catalog::with_relation(self.index.into(), pg_sys::AccessShareLock, |index| unsafe {
+            ((*index).rd_createSubid != 0).then(|| pg_sys::GetTopTransactionIdIfAny().into_inner())
+        });
+        BackgroundWorkerBuilder::new("coldfront index")
+            .set_library("coldfront")
+            .set_function("coldfront_index_main")
+            .set_type("coldfront index")
+            .enable_spi_access()
+            .set_start_time(BgWorkerStartTime::ConsistentState)
+            .set_argument(Some(self.database.into()))
+            .set_extra(&serde_json::to_string(&self).expect("a job has only numbers"))
+            .load_dynamic()
+            .is_ok()
+    }
+}

@@ -1,0 +1,79 @@
+//! Tells whether the lake has changed between two key checks.
+
+use std::{
+    cell::{Cell, RefCell},
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+use pgrx::pg_sys;
+
+use crate::{
+    catalog::{embedded, lake_state},
+    error::Result,
+    pg::xact,
+    table::lake::Lake,
+};
+
+/// A commit of another program to a REST catalog is noticed after this time.
+const REST_REFRESH_US: i64 = 1_000_000;
+
+/// A fingerprint of the newest state of an Iceberg table, as this transaction sees it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct LakeState(u64);
+
+#[derive(Clone, Copy)]
+struct Committed {
+    foreign_table: pg_sys::Oid,
+    /// The number of transactions that the server had completed.
+    completed: u64,
+    is_embedded: bool,
+    hash: u64,
+}
+
+thread_local! {
+    /// Counts the ends of transactions and the aborts of subtransactions.
+    static ROLLBACKS: Cell<u64> = const { Cell::new(0) };
+    static COMMITTED: RefCell<Vec<Committed>> = const { RefCell::new(Vec::new()) };
+}
+
+pub fn transaction_changed() {
+    ROLLBACKS.set(ROLLBACKS.get() + 1);
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Only a commit changes this state, so the statements of a quiet server look it up once.
+fn committed(lake: &Lake) -> Result<Committed> {
+    // SAFETY: the static snapshot is read at once.
+    let completed = unsafe { (*pg_sys::GetLatestSnapshot()).snapXactCompletionCount };
+    let known = COMMITTED.with_borrow_mut(|all| {
+        all.retain(|known| known.completed == completed);
+        all.iter().find(|known| known.foreign_table == lake.foreign_table).copied()
+    });
+    if let Some(known) = known {
+        return Ok(known);
+    }
+    let (table, is_embedded) = (&lake.cold.table, embedded::is_used());
+    let hash = match is_embedded {
+        true => hash_of(embedded::newest(table)?),
+        false => hash_of(lake_state::newest(table)?.map(|row| (row.rows_changed_by, row.state.pointer.stamp()))),
+    };
+    let found = Committed { foreign_table: lake.foreign_table, completed, is_embedded, hash };
+    COMMITTED.with_borrow_mut(|all| all.push(found));
+    Ok(found)
+}
+
+impl LakeState {
+    pub const UNKNOWN: Self = Self(0);
+
+    pub fn of(lake: &Lake) -> Result<Self> {
+        let (Committed { is_embedded, hash, .. }, changes) = (committed(lake)?, lake.own_changes());
+        // On the path `lake`, other servers may have had the table's write lock since the last transaction.
+        let own = (changes > 0 || (lake.is_on_path_lake && !is_embedded)).then(|| (changes, ROLLBACKS.get()));
+        Ok(Self(hash_of((hash, own, lake.upper_bound, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
+    }
+}

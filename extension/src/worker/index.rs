@@ -1,0 +1,63 @@
+//! Computes the keys of an index for its uncovered files, also on a standby. Each step is a transaction, which gives way to
+//! any statement that waits for one of its relations.
+
+use std::{
+    cell::Cell,
+    panic::AssertUnwindSafe,
+    time::{Duration, Instant},
+};
+
+use pgrx::{bgworkers::BackgroundWorker, pg_guard, pg_sys};
+
+use super::attempt::try_transaction;
+use crate::{
+    error::{Error, OrRaise},
+    pg::{locks, xact},
+    table::indexes::{coverage, job::Job},
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const WAITER: &str = "SELECT pid::text FROM pg_locks \
+    WHERE locktype IN ('relation', 'object') \
+    AND CASE WHEN NOT granted THEN pg_backend_pid() = ANY (pg_blocking_pids(pid)) END";
+
+#[pg_guard]
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn coldfront_index_main(database: pg_sys::Datum) {
+    unsafe extern "C-unwind" {
+        fn die(signal: i32);
+    }
+    // SAFETY: this is the handler of every backend, which lets a shutdown interrupt the owner's functions.
+    unsafe {
+        libc::signal(libc::SIGTERM, die as *const () as libc::sighandler_t);
+        pg_sys::BackgroundWorkerUnblockSignals();
+    }
+    super::connect(database);
+    let job: Job = serde_json::from_str(BackgroundWorker::get_extra()).expect("the launcher has written the job");
+    if !BackgroundWorker::transaction(|| job.claim()) {
+        return;
+    }
+    if let Some(creator) = job.creator {
+        BackgroundWorker::transaction(|| xact::wait_for(creator.into()));
+    }
+    while step(job) {}
+}
+
+/// Returns whether another step should follow.
+fn step(job: Job) -> bool {
+    let (checked_at, gives_way) = (Cell::new(Instant::now()), Cell::new(false));
+    let check = || {
+        if checked_at.get().elapsed() > CHECK_INTERVAL {
+            gives_way.set(xact::latest_value(WAITER).is_some());
+            checked_at.set(Instant::now());
+        }
+        if gives_way.get() { Err(Error::value("55006", "coldfront: a statement waits for the build")) } else { Ok(()) }
+    };
+    let work = || Ok(!locks::is_database_locked() && coverage::advance(job, &check).or_raise());
+    try_transaction(AssertUnwindSafe(work)).unwrap_or_else(|cause| {
+        if !gives_way.get() {
+            pgrx::warning!("coldfront: could not compute the keys of the index with OID {}: {cause}", job.index);
+        }
+        gives_way.get()
+    })
+}

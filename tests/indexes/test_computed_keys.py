@@ -1,0 +1,182 @@
+"""Indexes whose keys PostgreSQL computes give the answers of a heap, and are discarded when those keys could change."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+from conftest import SCRATCH
+from key_twins import Twins, icu_server
+from probe import Running
+from recovery import base_backup, discard
+from waiting import wait_until
+
+pytestmark = pytest.mark.coldfront
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with icu_server(SCRATCH / f"computed-keys-{os.getpid()}") as made:
+        yield made
+
+
+@pytest.fixture
+def twins(bare) -> Iterator[Twins]:
+    with closing(Twins(bare)) as made:
+        yield made
+
+
+NAMES = "SELECT i, (ARRAY['a', 'B', 'ä', 'Z', 'A', '_b', U&'a\\0308'])[i % 7 + 1] || i / 7 FROM generate_series(1, 3000) AS i"
+FUNCTION = "CREATE OR REPLACE FUNCTION {}(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN {}; END$$"
+
+
+def test_an_expression_serves_lookups_joins_and_new_files(twins):
+    twins.create("id int, name varchar(20)", NAMES, "CREATE INDEX ON @ (lower(name))", "CREATE INDEX ON @ ((id / 10) DESC, id)")
+    twins.change("ANALYZE @")
+    assert len(twins.served("SELECT * FROM @ WHERE lower(name) = 'a7' ORDER BY id")) == 2
+    twins.change("UPDATE @ SET name = 'A7' WHERE id = 1", "DELETE FROM @ WHERE id = 49", "INSERT INTO @ VALUES (0, NULL)")
+    for condition in "lower(name) IN ('a7', 'z9')", "lower(name) IS NULL", "lower(name) LIKE 'z42%'", "id / 10 = 4 AND id > 45", "id / 10 BETWEEN 3 AND 4":
+        assert twins.served(f"SELECT * FROM @ WHERE {condition} ORDER BY id")
+    assert twins.served("SELECT v, (SELECT id FROM @ WHERE lower(name) = v) FROM unnest('{b3, z4, none}'::text[]) AS v")
+    assert twins.same("SELECT * FROM @ WHERE upper(name) = 'A7' ORDER BY id")
+
+
+@pytest.mark.parametrize("column", ["citext", "text COLLATE any_case"])
+def test_a_hash_serves_equality(twins, column):
+    twins.create(f"id int, name {column}", NAMES, "CREATE INDEX ON @ (name, id)")
+    assert len(twins.served("SELECT * FROM @ WHERE name = 'A7' ORDER BY id DESC LIMIT 5")) == 2
+    assert twins.served("SELECT * FROM @ WHERE name IN ('Ä7', 'z9') ORDER BY id")
+    assert twins.same("SELECT * FROM @ WHERE name > 'b' ORDER BY name, id LIMIT 9")
+
+
+def test_a_partial_index_serves_a_job_queue(twins):
+    rows = "SELECT i, i % 7, CASE WHEN i % 100 = 0 THEN 'ready' ELSE 'done' END FROM generate_series(1, 3000) AS i"
+    twins.create("id int PRIMARY KEY, priority int, state text", rows, "CREATE INDEX ON @ (priority, id) WHERE state = 'ready'")
+    first = "SELECT id FROM @ WHERE state = 'ready' ORDER BY priority, id LIMIT 1 FOR UPDATE SKIP LOCKED"
+    assert twins.served(first) == [(700,)]
+    other = twins.connect()
+    with other.transaction():
+        for table in "th":
+            other.execute(first.replace("@", table))
+        assert twins.served(first) == [(1400,)]
+    for _ in range(3):
+        for _ in range(10):
+            assert twins.same(f"UPDATE @ SET state = 'done' WHERE id = ({first}) RETURNING id")
+        twins.change()
+    assert twins.served(first) == []
+    assert twins.same("SELECT id FROM @ WHERE priority = 3 ORDER BY id LIMIT 2") == [(3,), (10,)]
+
+
+@pytest.mark.parametrize(("column", "order"), [("text", ""), ("char(9)", ""), ('varchar COLLATE "sv-x-icu"', "DESC"), ("text COLLATE any_case", "")])
+def test_sort_keys_serve_ranges_and_order(twins, column, order):
+    twins.create(f"id int, name {column}", f"{NAMES} UNION ALL VALUES (0, NULL), (-1, '')", f"CREATE INDEX ON @ (name {order}, id {order})")
+    for condition in "true", "name > 'ä1'", "name <= 'ä1'", "name >= 'A20' AND name < 'z'", "(name, id) > ('a3', 21)":
+        for direction in "ASC", "DESC":
+            assert twins.served(f"SELECT * FROM @ WHERE {condition} ORDER BY name {direction}, id {direction} LIMIT 30")
+    assert twins.same('SELECT * FROM @ ORDER BY name COLLATE "C", id LIMIT 30')
+
+
+def test_runs_survive_renames_a_concurrent_reindex_and_a_restart(bare, twins):
+    twins.db.execute(FUNCTION.format("f", "RETURN -n"))
+    twins.create("id int, name text", NAMES, "CREATE UNIQUE INDEX @_key ON @ (f(id), lower(name))")
+    assert twins.served("SELECT * FROM @ WHERE f(id) = -7")
+    twins.db.execute("ALTER FUNCTION f RENAME TO g")
+    twins.change("ALTER TABLE @ RENAME id TO number", "ALTER INDEX @_key RENAME TO @_other", "REINDEX INDEX CONCURRENTLY @_other")
+    bare.pg.stop()
+    bare.pg.start()
+    twins.db = twins.connect()
+    assert twins.is_served("SELECT * FROM @ WHERE g(number) = -7") and "Seeks: 1\n" in twins.plan
+
+
+@pytest.mark.parametrize("body", ["plpgsql", "inlined", "nested"])
+def test_a_changed_function_discards_the_runs(twins, body):
+    inlined = "CREATE OR REPLACE FUNCTION {}(n int) RETURNS int IMMUTABLE {}"
+    define, name = inlined if body == "inlined" else FUNCTION, "inner_f" if body == "nested" else "f"
+    twins.db.execute(FUNCTION.format("f", f"RETURN {twins.schema}.inner_f(n)"))
+    twins.db.execute(define.format(name, "RETURN n + 1"))
+    twins.create("id int, name text", NAMES, "CREATE UNIQUE INDEX ON @ (f(id))")
+    assert twins.served("SELECT id FROM @ WHERE f(id) = 8") == [(7,)]
+    assert twins.same("INSERT INTO @ VALUES (5000), (5001)") == 2
+    twins.change()
+    twins.connect().execute(f"{define.format(name, 'RETURN -n')}; REINDEX TABLE h")
+    assert twins.same("INSERT INTO @ VALUES (7)") == "23505"
+    assert twins.served("SELECT id FROM @ WHERE f(id) = -8") == [(8,)]
+
+
+def test_a_changed_collation_version_discards_the_runs(twins):
+    twins.db.execute("CREATE COLLATION changing (provider = icu, locale = 'und')")
+    twins.create("id int, name text COLLATE changing", NAMES, "CREATE INDEX ON @ (name)")
+    last = "SELECT name FROM @ ORDER BY name DESC LIMIT 3"
+    before, admin = twins.served(last), twins.connect(role="none")
+    # Another locale stands in for another library. The identity has only the collation's OID and actual version.
+    column = "colllocale" if admin.info.server_version >= 170000 else "colliculocale"
+    admin.execute(f"UPDATE pg_collation SET {column} = 'sv' WHERE collname = 'changing'")
+    twins.db = twins.connect()
+    twins.db.execute("REINDEX TABLE h")
+    assert twins.served(last) != before
+
+
+def test_a_rollback_brings_back_computed_keys(twins):
+    twins.create("id int, name text", NAMES, "CREATE UNIQUE INDEX ON @ (md5(name))")
+    before = twins.snapshot()
+    twins.db.execute("DELETE FROM t WHERE id = 7")
+    twins.change()
+    with twins.db.transaction(force_rollback=True):
+        twins.db.execute("INSERT INTO t VALUES (0, 'a1')")
+    twins.db.execute(f"SELECT coldfront.rollback_table('t', {before})")
+    assert twins.same("INSERT INTO @ VALUES (0, 'a1')") == "23505"
+    assert twins.served("SELECT id FROM @ WHERE md5(name) = md5('a1')") == [(7,)]
+
+
+def test_an_expression_may_fail_for_deleted_rows(twins):
+    twins.create("code text", "SELECT CASE WHEN i % 500 = 0 THEN 'none' ELSE i::text END FROM generate_series(1, 3000) AS i")
+    twins.same("DELETE FROM @ WHERE code = 'none'")
+    twins.same("CREATE UNIQUE INDEX ON @ ((code::int))")
+    assert twins.same("INSERT INTO @ VALUES ('07')") == "23505"
+    with twins.counting() as work:
+        assert twins.same("INSERT INTO @ VALUES ('0499'), ('500'), ('0501') ON CONFLICT DO NOTHING") == 1
+    assert work["declined"] == work["queries"] == 4, "the keys were computed again"
+    twins.change()
+    assert len(twins.served("SELECT * FROM @ WHERE code::int IN (499, 500, 501) ORDER BY 1")) == 3
+
+
+def test_keys_are_computed_as_the_owner_and_without_the_settings_of_the_reader(twins):
+    guard = "IF n = 9 AND (current_user <> 'app' OR current_setting('search_path') ~ 'mine') THEN RAISE 'wrong context'; END IF"
+    twins.db.execute(FUNCTION.format("f", f"{guard}; RAISE NOTICE '%', n; RETURN -n"))
+    twins.create("id int", "SELECT generate_series(1, 300)", "CREATE UNIQUE INDEX ON @ (f(id))", "CREATE UNIQUE INDEX ON @ ((int4send(id)::text))")
+    twins.db, notices = twins.connect(role="none"), set()
+    twins.db.add_notice_handler(lambda notice: notices.add(notice.message_primary))
+    twins.db.execute(f"SET search_path = mine, {twins.schema}; SET bytea_output = escape; SET default_transaction_read_only = on")
+    assert twins.is_served("SELECT * FROM @ WHERE f(id) = -7") and notices == {"7"}
+    as_text = "SELECT * FROM @ WHERE int4send(id)::text = '\\x00000007'"
+    twins.db.execute(as_text.replace("@", "t"))
+    twins.db = twins.connect()
+    assert twins.same(as_text) == [(7,)]
+
+
+def test_a_worker_computes_large_files_and_gives_way(bare, twins):
+    twins.db.execute(FUNCTION.format("f", "IF current_setting('tests.slow', true) = 'on' AND n % 1000 = 0 THEN PERFORM pg_sleep(0.2); END IF; RETURN -n"))
+    twins.create("id int", "SELECT generate_series(1, 101000)", "CREATE UNIQUE INDEX ON @ (f(id))")
+    lookup, admin, standby = "SELECT * FROM @ WHERE f(id) = -7", twins.connect(role="none"), base_backup(bare, "-R")
+    admin.execute("ALTER DATABASE icu SET tests.slow = on")
+    assert not twins.is_served(lookup)
+    sleeping = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'coldfront index' AND wait_event = 'PgSleep'"
+    wait_until("the worker", lambda: admin.execute(sleeping).fetchone())
+    admin.execute("ALTER DATABASE icu RESET tests.slow")
+    Running(twins.connect(), "BEGIN; LOCK t; COMMIT").works()
+    (worker,) = wait_until("the worker to start over", lambda: admin.execute(sleeping).fetchone())
+    assert admin.execute(f"SELECT pg_terminate_backend({worker}, 30000)").fetchone()[0]
+    standby.settings["coldfront.engine_metrics_listen"] = ""
+    try:
+        standby.start()
+        with standby.connect() as db:
+            wait_until("the replay", lambda: not db.execute("SELECT 1 FROM pg_db_role_setting WHERE setconfig::text ~ 'slow'").fetchone())
+        for server in bare, standby:
+            twins.db = twins.connect(server=server)
+            assert not twins.is_served(lookup)
+            wait_until("the index", lambda: twins.is_served(lookup))
+            assert twins.same(lookup) == [(7,)]
+    finally:
+        discard(standby)
