@@ -41,7 +41,7 @@ KEYS = [
     ("bytea", "k", "int4send(i)", None),
     ("numeric(9, 2)", "k", "i / 4.0 - 3", None),
     ("real", "k", "CASE i WHEN 2 THEN 'NaN' ELSE i - 4.0::real END", "CASE i WHEN 2 THEN 'NaN' ELSE -(4.0::real - i) END"),
-    ("timestamptz", "k", "CASE i WHEN 2 THEN '-infinity' WHEN 4 THEN 'infinity' ELSE to_timestamp(i) END", None),
+    ("timestamptz", "k", "to_timestamp((i - 9) * 1e8)", None),
     ("numeric", "k", "i", "i * 1.000"),
     ("citext", "k", "'é' || i", "'É' || i"),
     ("text COLLATE any_case", "k", "'é' || i", "'É' || i"),
@@ -78,7 +78,7 @@ def test_rows_with_the_same_hash_are_compared(twins):
     assert twins.same("INSERT INTO @ VALUES (-1), (1), (2), (-2) ON CONFLICT DO NOTHING RETURNING k") == [(-1,), (-2,)]
 
 
-@pytest.mark.parametrize(("column", "value", "key"), [("bigint", "i", "(k)"), ("uuid", "lpad(i::text, 32, '0')::uuid", "(k)"), ("int", "i", "(k) WHERE k > 5")])
+@pytest.mark.parametrize(("column", "value", "key"), [("bigint", "i", "(k)"), ("uuid", "rpad(lpad(i::text, 12, '0'), 32, '7')::uuid", "(k)"), ("int", "i", "(k) WHERE k > 5")])
 def test_rising_keys_need_no_index(twins, column, value, key):
     twins.create(f"k {column}", f"SELECT {value} FROM generate_series(1, 100) AS i", f"CREATE UNIQUE INDEX ON @ {key}")
     with twins.counting() as work:

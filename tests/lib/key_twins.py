@@ -22,10 +22,12 @@ numbers = itertools.count()
 @contextmanager
 def icu_server(directory: Path) -> Iterator[Bare]:
     settings = {"drain_ms": "1h", "drain_rows": "10000000", "auto_maintenance": "off", "engine_metrics_listen": f"127.0.0.1:{free_port()}"}
+    # A standby cannot read a warehouse in the data directory of its primary.
+    settings["warehouse"] = str(directory / "pg/lake")
     with Bare(directory, fsync="off", autovacuum="off", **{f"coldfront.{name}": value for name, value in settings.items()}) as bare:
         with bare.connect() as db:
             db.execute("CREATE DATABASE icu TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'")
-        with bare.connect(dbname="icu") as db:
+        with bare.connect(dbname="icu", options="-c search_path=public") as db:
             db.execute("""CREATE EXTENSION coldfront; CREATE EXTENSION citext; CREATE ROLE app IN ROLE coldfront_admin;
                 CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
                 CREATE TYPE mood AS ENUM ('sad', 'fine', 'glad')""")

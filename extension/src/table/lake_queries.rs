@@ -1,4 +1,4 @@
-//! Queries on the newest state of a table's data files, from which its summaries are built.
+//! Queries on the newest state of a table's data files, from which its summary and its computed keys are built.
 
 use arrow_array::{RecordBatch, cast::AsArray};
 use coldfront_core::{frame::Scope, quote, types::ColumnType};
@@ -16,7 +16,6 @@ use crate::{
 
 #[derive(Clone, Copy)]
 pub enum Rows {
-    Live,
     WithDeleted,
     /// Like `WithDeleted`, in the state that the transaction is about to commit.
     Committing,
@@ -29,12 +28,8 @@ pub fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&RecordBatc
         interrupts::serve();
         in_temporary_context(|| take(batch)).map(|()| true)
     };
-    let read = match rows {
-        Rows::Live => query::scan,
-        Rows::WithDeleted | Rows::Committing => query::scan_with_deleted,
-    };
     // SAFETY: the snapshot is registered during the query.
-    let run = |snapshot| unsafe { xact::with_active(snapshot, || read(sql, scope, &mut take)) };
+    let run = |snapshot| unsafe { xact::with_active(snapshot, || query::scan_with_deleted(sql, scope, &mut take)) };
     xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))
 }
 
@@ -65,8 +60,8 @@ pub fn raise(lake: &Lake, rows: Rows, column: &Output, greatest: &mut Option<Gre
     let above =
         |(literal, _): &Greatest| format!("{name} > CAST({} AS {})", quote::literal(literal), ty.storage_type());
     let condition = greatest.as_ref().map_or_else(|| format!("{name} IS NOT NULL"), above);
-    // ALTER TABLE measures anew under its lock. The manifests have the maximum, unless deleted rows have to be left out.
-    let is_in_manifests = greatest.is_none() && !matches!(rows, Rows::Live) && *ty != ColumnType::Uuid;
+    // ALTER TABLE measures anew under its lock. The manifests have the maximum.
+    let is_in_manifests = greatest.is_none() && *ty != ColumnType::Uuid;
     let source = match is_in_manifests {
         true => format!("(SELECT max({name}) AS {name} FROM {})", lake.cold.table),
         false => lake.cold.table.to_string(),

@@ -114,8 +114,8 @@ impl ColdIndex {
     /// The planner has checked the predicates of the relation's indexes.
     pub unsafe fn has_rows_for(&self, info: &pg_sys::IndexOptInfo) -> bool {
         let predicate = self.computed.as_ref().map(|it| it.expressions.predicate).filter(|it| !it.is_null());
-        // SAFETY: both predicates are valid.
         predicate.is_none_or(|own| {
+            // SAFETY: both predicates are valid.
             info.predOK && unsafe { expressions::is_same(own.cast(), info.indpred.cast(), (*info.rel).relid) }
         })
     }

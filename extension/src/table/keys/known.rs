@@ -164,7 +164,7 @@ impl Known {
     }
 
     pub fn is_out_of_bounds(&self) -> bool {
-        let excludes = |(low, high): &(_, _)| self.key[0] == NOT_NULL && !(low..high).contains(&&self.key);
+        let excludes = |(low, high): &(Vec<u8>, Vec<u8>)| self.key[0] == NOT_NULL && !(low..high).contains(&&self.key);
         self.has_no_rows || self.bounds.as_ref().is_some_and(excludes)
     }
 

@@ -176,7 +176,7 @@ impl Probe<'_> {
                     ids.push(self.keep(id)?);
                 }
                 scan.close();
-                Ok(())
+                Result::Ok(())
             })?;
             known.absent_image = (ids.is_empty() && with_deleted).then(|| image(key));
         }
