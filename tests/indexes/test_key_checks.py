@@ -31,6 +31,8 @@ def twins(bare) -> Iterator[Twins]:
 
 EVEN = "SELECT 2 * i FROM generate_series(1, 2000) AS i"
 ALL = "INSERT INTO @ SELECT generate_series(1, {}) ON CONFLICT DO NOTHING"
+# As in version 7, the first half rises. The bounds of a file ignore the second.
+RISING_UUID = "rpad(lpad(i::text, 12, '0'), 32, '7')::uuid"
 # A column, its key, its values, and other spellings of the same keys.
 KEYS = [
     ("smallint", "k DESC", "i - 20", None),
@@ -78,7 +80,7 @@ def test_rows_with_the_same_hash_are_compared(twins):
     assert twins.same("INSERT INTO @ VALUES (-1), (1), (2), (-2) ON CONFLICT DO NOTHING RETURNING k") == [(-1,), (-2,)]
 
 
-@pytest.mark.parametrize(("column", "value", "key"), [("bigint", "i", "(k)"), ("uuid", "rpad(lpad(i::text, 12, '0'), 32, '7')::uuid", "(k)"), ("int", "i", "(k) WHERE k > 5")])
+@pytest.mark.parametrize(("column", "value", "key"), [("bigint", "i", "(k)"), ("uuid", RISING_UUID, "(k)"), ("int", "i", "(k) WHERE k > 5")])
 def test_rising_keys_need_no_index(twins, column, value, key):
     twins.create(f"k {column}", f"SELECT {value} FROM generate_series(1, 100) AS i", f"CREATE UNIQUE INDEX ON @ {key}")
     with twins.counting() as work:
