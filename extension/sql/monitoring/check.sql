@@ -35,13 +35,14 @@ BEGIN
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
     FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'tables', 'files',
-                                  'restore', 'limits', 'roles', 'publications', 'replication', 'mesh',
+                                  'indexes', 'restore', 'limits', 'roles', 'publications', 'replication', 'mesh',
                                   'durability', 'topology', 'space', 'clock'] LOOP
         BEGIN
             RETURN QUERY
                 EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',
                                v_part, '_check_' || v_part,
-                               CASE WHEN v_part IN ('lake', 'tables', 'files') THEN quote_nullable(v_wait) END);
+                               CASE WHEN v_part IN ('lake', 'tables', 'files', 'indexes')
+                                    THEN quote_nullable(v_wait) END);
             GET DIAGNOSTICS v_rows = ROW_COUNT;
             IF v_part = 'lake' AND v_rows > 0 THEN
                 v_wait := NULL;
@@ -53,7 +54,7 @@ BEGIN
     END LOOP;
 END
 $$;
-COMMENT ON FUNCTION coldfront.check IS
+COMMENT ON FUNCTION coldfront.check(interval) IS
     'Reports configuration problems and the commands that fix them; returns no rows if there are none';
 
 -- The lake is either embedded, or a REST catalog, which needs both settings.

@@ -18,6 +18,7 @@ pub mod files;
 pub mod former_names;
 pub mod guard;
 pub mod identity;
+pub mod indexes;
 mod late_locks;
 mod layout;
 mod like;

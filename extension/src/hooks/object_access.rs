@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables::may_be_open,
-    ddl::{guard, real_tables, types},
+    ddl::{guard, indexes, real_tables, types},
     delta::bulk,
 };
 
@@ -23,11 +23,17 @@ unsafe extern "C-unwind" fn object_access(
     unsafe {
         if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::RelationRelationId && sub_object == 0 {
             guard::relation_dropped(object, argument);
+            indexes::relation_dropped(object);
             bulk::discard(object);
         } else if access == pg_sys::ObjectAccessType::OAT_TRUNCATE {
             bulk::discard(object);
         } else if class == pg_sys::RelationRelationId && sub_object != 0 {
             types::column_changed(object);
+        } else if access == pg_sys::ObjectAccessType::OAT_POST_CREATE
+            && class == pg_sys::RelationRelationId
+            && may_be_open()
+        {
+            indexes::relation_created(object, argument);
         }
         // CASCADE can drop a column of a table that nothing has opened yet.
         if class == pg_sys::RelationRelationId && (sub_object != 0 || may_be_open()) {

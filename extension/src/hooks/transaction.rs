@@ -6,7 +6,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::table_changes,
-    ddl::real_tables,
+    ddl::{indexes, real_tables},
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
     error::{OrRaise, Result},
@@ -22,6 +22,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
             super::subscriber::prepare_worker();
             settle_real_tables();
+            indexes::before_commit();
             bulk::consumers::verify().or_raise();
             table::serializable::before_commit();
             drops::prepare_with(pre_commit).or_raise()
@@ -79,6 +80,7 @@ fn end(committed: bool) {
     subxact::reset();
     bulk::forget_from(0);
     table::end_transaction();
+    indexes::end_transaction(committed);
     rowid::reset();
 }
 

@@ -4,10 +4,10 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::{registry, table_changes},
-    ddl::{base_names, copy_cold, dispatch, files, part_access, real_tables, views},
+    ddl::{base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, views},
     delta::tokens,
     pg::node,
-    table,
+    table::{self, indexes::events},
 };
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
@@ -51,6 +51,8 @@ unsafe extern "C-unwind" fn process_utility(
             tokens::committed_prepared();
         }
         let position = table_changes::position();
+        let first_event = events::position();
+        let is_reindex = pgrx::is_a((*statement).utilityStmt, pg_sys::NodeTag::T_ReindexStmt);
         let is_load = node::cast::<pg_sys::CopyStmt, _>((*statement).utilityStmt, pg_sys::NodeTag::T_CopyStmt)
             .is_some_and(|copy| (*copy).is_from);
         let settle = || {
@@ -81,6 +83,10 @@ unsafe extern "C-unwind" fn process_utility(
             settle();
             if may_change_access {
                 part_access::after(redirected);
+            }
+            if events::position() > first_event && context != pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
+            {
+                indexes::after_statement(first_event, is_reindex);
             }
         };
         if plan.is_null() {

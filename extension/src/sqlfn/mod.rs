@@ -11,6 +11,7 @@ mod engine_values;
 mod handler;
 mod heap_part;
 mod history;
+mod indexes;
 mod locks;
 mod publication;
 mod replication;

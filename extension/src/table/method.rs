@@ -5,7 +5,9 @@ use std::ffi::c_void;
 use pgrx::{pg_guard, pg_sys};
 
 use super::{
-    fetches, index_routine, inserts,
+    fetches, index_routine,
+    indexes::events::{self, Event},
+    inserts,
     originals::heap,
     row_locks, sequential, serializable,
     validation::{duplicates, index_rows},
@@ -140,6 +142,7 @@ unsafe extern "C-unwind" fn build_index(
     // SAFETY: the arguments are passed on unchanged, and the boundary turns an ERROR into an unwinding panic.
     unsafe {
         index_rows::before_build(index, info);
+        events::note(Event::Filled((*index).rd_id));
         let build = || {
             heap!(index_build_range_scan(
                 table,

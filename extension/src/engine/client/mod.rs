@@ -3,6 +3,7 @@
 //! Calls block but can be interrupted. No threads are started.
 
 mod binary;
+pub mod deadline;
 mod socket;
 
 use std::time::{Duration, Instant};

@@ -116,7 +116,8 @@ impl Socket {
                     if mode == Interrupts::Serve && interrupts::others_pending() {
                         self.serve_others();
                     }
-                    if mode == Interrupts::Serve && interrupts::pending() && cancelled_at.is_none() {
+                    let must_stop = || interrupts::pending() || super::deadline::has_passed();
+                    if mode == Interrupts::Serve && must_stop() && cancelled_at.is_none() {
                         cancelled_at = Some(Instant::now());
                         self.try_send(&frame::encode(Kind::Cancel, seq, &[]));
                     }

@@ -7,7 +7,9 @@
 pub mod coverage;
 pub mod description;
 pub mod encoding;
+pub mod events;
 pub mod ranges;
 pub mod reader;
 pub mod search;
 pub mod state;
+pub mod upkeep;

@@ -1,0 +1,53 @@
+-- The part of coldfront.check() that concerns the indexes of cold rows.
+
+-- p_wait is NULL if the lake is unavailable. An index that nobody has used is no problem.
+CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'warning', format('index %I of %I.%I %s', i.index_name, i.schema_name, i.table_name, f.problem), f.remedy
+      FROM coldfront._index_reports(p_wait) AS i,
+           jsonb_to_record(i.report) AS r (state text, percent_covered numeric, last_used bigint, reason text,
+                                           lacks_space boolean, evictions bigint, damaged_files bigint),
+           LATERAL (SELECT format('covers %s%% of the cold rows: %s', r.percent_covered,
+                                  coalesce(r.reason, 'it was evicted for lack of space')),
+                           concat(CASE WHEN r.lacks_space OR r.reason IS NULL
+                                       THEN E'ALTER SYSTEM SET coldfront.index_size_mb = ''<a larger size>'';\n'
+                                            'SELECT pg_reload_conf();\n' END,
+                                  format('SELECT coldfront.prewarm(%L);', i.indexrelid::regclass))
+                     WHERE r.last_used IS NOT NULL
+                       AND (r.reason IS NOT NULL OR (r.evictions > 0 AND r.state IN ('partial', 'not built')))
+                    UNION ALL
+                    SELECT format('had missing or damaged files (%s since the engine started), so check the disk',
+                                  r.damaged_files),
+                           format('REINDEX INDEX CONCURRENTLY %s;', i.indexrelid::regclass)
+                     WHERE r.damaged_files > 0) AS f (problem, remedy);
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._verify_index(p_index oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_verify_index_wrapper';
+
+-- This is a second function because users' views and grants may depend on the released one.
+CREATE OR REPLACE FUNCTION coldfront.check(p_wait interval, p_verify_indexes boolean)
+    RETURNS TABLE (severity text, part text, problem text, remedy text)
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
+DECLARE
+    v_index record;
+BEGIN
+    FOR v_index IN SELECT * FROM coldfront._cold_indexes() JOIN coldfront._index_reports(p_wait) USING (indexrelid)
+                    WHERE p_verify_indexes LOOP
+        BEGIN
+            IF v_index.report ->> 'state' = 'unknown' THEN
+                RAISE EXCEPTION '%', v_index.report ->> 'reason' USING HINT = 'SELECT * FROM coldfront.index_status;';
+            END IF;
+            PERFORM coldfront._verify_index(v_index.leaf);
+        EXCEPTION WHEN OTHERS THEN
+            GET STACKED DIAGNOSTICS remedy = PG_EXCEPTION_HINT;
+            RETURN QUERY SELECT 'error', 'indexes',
+                                format('could not verify index %s: %s', v_index.indexrelid::regclass, SQLERRM), remedy;
+        END;
+    END LOOP;
+    RETURN QUERY SELECT * FROM coldfront.check(p_wait);
+END
+$$;
+COMMENT ON FUNCTION coldfront.check(interval, boolean) IS
+    'Like check(interval), and can first compare the indexes of cold rows with the data files';

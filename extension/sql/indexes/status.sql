@@ -1,0 +1,54 @@
+-- How much of the cold rows each index covers.
+
+-- Lists the indexes of real tables. Users know that of a cold partition by its parent, which is then indexrelid.
+CREATE OR REPLACE FUNCTION coldfront._cold_indexes()
+    RETURNS TABLE (schema_name name, table_name name, index_name name, indexrelid oid, leaf oid)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT v.schema_name, v.table_name, c.relname, c.oid, i.indexrelid
+      FROM coldfront.tiered_views AS v
+     CROSS JOIN coldfront._table(v) AS t
+      JOIN pg_index AS i ON i.indrelid = t.real_table AND i.indislive
+      LEFT JOIN pg_inherits AS h ON h.inhrelid = i.indexrelid AND t.kind = 'by_partitions'
+      JOIN pg_class AS c ON c.oid = coalesce(h.inhparent, i.indexrelid)
+     ORDER BY 1, 2, 3;
+$$;
+
+-- Returns the report of extension/src/sqlfn/indexes.rs. A failure becomes the state "unknown".
+CREATE OR REPLACE FUNCTION coldfront._describe_index(p_index oid, p_wait_ms integer) RETURNS jsonb
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_describe_index_wrapper';
+
+-- SECURITY DEFINER serves monitoring roles, which have no privileges on the tables. The expressions of an index are
+-- loaded as its owner.
+CREATE OR REPLACE FUNCTION coldfront._index_reports(p_wait interval)
+    RETURNS TABLE (schema_name name, table_name name, index_name name, indexrelid oid, report jsonb)
+    LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
+DECLARE
+    v_leaf  oid;
+    v_began timestamptz;
+    -- After one request has timed out, the remaining indexes get the same report.
+    v_is_late boolean := false;
+BEGIN
+    FOR schema_name, table_name, index_name, indexrelid, v_leaf IN SELECT * FROM coldfront._cold_indexes() LOOP
+        IF NOT v_is_late THEN
+            v_began := clock_timestamp();
+            report := coldfront._describe_index(v_leaf, (extract(epoch FROM p_wait) * 1000)::integer);
+            v_is_late := report ->> 'state' = 'unknown' AND clock_timestamp() >= v_began + p_wait;
+        END IF;
+        RETURN NEXT;
+    END LOOP;
+END
+$$;
+
+CREATE OR REPLACE VIEW coldfront.index_status AS
+    SELECT i.schema_name, i.table_name, i.index_name, r.state, r.percent_covered, r.percent_copied, r.bytes,
+           pg_catalog.to_timestamp(r.last_used) AS last_used,
+           CASE WHEN r.reason IS NOT NULL OR r.state IN ('ready', 'building') THEN r.reason
+                WHEN r.evictions > 0 THEN 'it was evicted for lack of space'
+                ELSE 'no statement has needed the missing rows yet' END AS reason,
+           r.evictions, r.damaged_files, i.indexrelid
+      FROM coldfront._index_reports('5 seconds') AS i,
+           pg_catalog.jsonb_to_record(i.report)
+           AS r (state text, percent_covered numeric(4, 1), percent_copied numeric(4, 1), bytes bigint,
+                 last_used float8, reason text, evictions bigint, damaged_files bigint);
+COMMENT ON VIEW coldfront.index_status IS 'How much of the cold rows each index covers on this server';
+GRANT SELECT ON coldfront.index_status TO coldfront_admin, pg_monitor;

@@ -1,0 +1,151 @@
+//! Lets the engine's indexes follow CREATE INDEX, DROP INDEX and REINDEX.
+//!
+//! No statement fails for their sake. The first lookup builds what is missing, and unused files expire.
+
+use std::{cell::RefCell, collections::BTreeMap, ffi::c_void, time::Duration};
+
+use coldfront_core::index::requests::Build;
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Oid},
+};
+
+use super::{guard, new_tables::is_new};
+use crate::{
+    catalog::{real_tables::is_real_table, table::Table},
+    gucs,
+    pg::{catalog, config, partition, xact},
+    table::{
+        self,
+        indexes::{
+            events::{self, Event},
+            upkeep::{self, IndexedTable, attempt},
+        },
+    },
+};
+
+/// CREATE INDEX waits for this many cold rows.
+const WAIT_ROWS_MAX: u64 = 10_000_000;
+/// The time in which the engine has to list the files of a table, and in which it has to remove runs.
+const LISTING_LIMIT: Duration = Duration::from_secs(5);
+const REMOVAL_LIMIT: Duration = Duration::from_secs(1);
+
+thread_local! {
+    /// The tables that have lost an index. Their runs stay until COMMIT, so that a rollback costs no build.
+    static SHRUNK: RefCell<Vec<Oid>> = const { RefCell::new(Vec::new()) };
+}
+
+/// PostgreSQL marks the indexes that ALTER TABLE rebuilds, and those that a new partition inherits, as internal.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn relation_created(relation: Oid, argument: *mut c_void) {
+    // SAFETY: the argument of OAT_POST_CREATE is null or has this type.
+    if unsafe { argument.cast::<pg_sys::ObjectAccessPostCreate>().as_ref() }.is_some_and(|it| !it.is_internal) {
+        events::note(Event::Created(relation));
+    }
+}
+
+#[pg_guard]
+pub extern "C-unwind" fn relation_dropped(relation: Oid) {
+    upkeep::table_of(relation).into_iter().for_each(|table| events::note(Event::DroppedFrom(table)));
+}
+
+/// Acts on the events that a utility statement has added after a position.
+#[pg_guard]
+pub extern "C-unwind" fn after_statement(position: usize, is_reindex: bool) {
+    let events = events::take_from(position);
+    if !xact::can_use_engine() || guard::is_suspended() || table::is_loading_dump() || config::is_binary_upgrade() {
+        return;
+    }
+    xact::see_last_command();
+    let (mut created, mut rebuilt) = (Vec::new(), BTreeMap::<u32, Vec<Oid>>::new());
+    for event in events {
+        match event {
+            Event::Created(index) if !is_reindex && upkeep::table_of(index).is_some() => created.push(index),
+            Event::DroppedFrom(table) if !is_reindex => SHRUNK.with_borrow_mut(|all| all.push(table)),
+            Event::Filled(index) if is_reindex && !is_archiver() => {
+                upkeep::table_of(index).inspect(|table| rebuilt.entry(table.to_u32()).or_default().push(index));
+            }
+            _ => {}
+        }
+    }
+    remove(rebuilt);
+    // The partitions of a table share the limit, and the first failure.
+    let mut rows_left = WAIT_ROWS_MAX;
+    for index in created {
+        if let Err(cause) = build(index, &mut rows_left) {
+            pgrx::notice!("coldfront: index \"{}\" does not cover all cold rows yet: {cause}", name_of(index));
+            break;
+        }
+    }
+}
+
+/// The archiver rebuilds indexes only to shrink those of the hot rows.
+fn is_archiver() -> bool {
+    // SAFETY: the setting is null or a C string.
+    unsafe { catalog::text(pg_sys::application_name) }.starts_with("coldfront-archiver")
+}
+
+/// Users know the index of a cold partition by that of its tiered table.
+fn name_of(index: Oid) -> String {
+    let parent =
+        upkeep::table_of(index).filter(|it| Table::is_cold_partition(*it)).and_then(|_| partition::parent(index));
+    catalog::schema_and_name(parent.unwrap_or(index)).1
+}
+
+fn build(index: Oid, rows_left: &mut u64) -> Result<(), String> {
+    let Some(table) = attempt(None, || IndexedTable::of_index(index))? else { return Ok(()) };
+    let (name, relation) = (name_of(index), table.name());
+    let Some(described) = table.first_variant(index) else {
+        pgrx::notice!(
+            "coldfront: index \"{name}\" cannot cover the cold rows of {relation}, so queries will scan them"
+        );
+        return Ok(());
+    };
+    // A worker that repeats the DDL of a mesh must not hold up replication.
+    if !gucs::indexes::have_space() || xact::is_background_worker() || upkeep::table_of(index).is_some_and(is_new) {
+        return Ok(());
+    }
+    let found = attempt(Some(LISTING_LIMIT), || table.cover(described, Build::No))?;
+    let how = match found.uncovered.iter().map(|(_, rows)| rows).sum() {
+        0 => return Ok(()),
+        rows if rows > *rows_left => Build::Start,
+        rows => {
+            *rows_left -= rows;
+            Build::Wait
+        }
+    };
+    let found = attempt(None, || table.cover(described, how))?;
+    if how == Build::Start && found.obstacle.is_none() && !found.uncovered.is_empty() {
+        pgrx::notice!(
+            "coldfront: the cold rows of {relation} are added to index \"{name}\" in the background; \
+             see coldfront.index_status"
+        );
+    }
+    found.obstacle.map_or(Ok(()), Err)
+}
+
+/// Removes the runs of the dropped indexes of each table, and of those that are listed for it. The first failure ends this,
+/// so that an outage costs at most one limit.
+fn remove(tables: BTreeMap<u32, Vec<Oid>>) {
+    let outcome =
+        tables.into_iter().filter(|(table, _)| is_real_table((*table).into())).try_for_each(|(table, listed)| {
+            attempt(Some(REMOVAL_LIMIT), || {
+                IndexedTable::open(table.into())?.map_or(Ok(()), |table| table.remove(&listed))
+            })
+        });
+    if let Err(cause) = outcome {
+        pgrx::debug1!("coldfront: could not remove the files of an index: {cause}");
+    }
+}
+
+pub fn before_commit() {
+    remove(SHRUNK.take().into_iter().map(|table| (table.to_u32(), Vec::new())).collect());
+}
+
+pub fn end_transaction(committed: bool) {
+    SHRUNK.take();
+    // SAFETY: the pointer is only compared. It is set while a concurrent statement commits one of its steps.
+    if !committed || unsafe { pg_sys::ActivePortal }.is_null() {
+        events::take_from(0);
+    }
+}

@@ -1,0 +1,64 @@
+//! The functions behind `coldfront.index_status`, and behind `prewarm()` and `check()` for indexes.
+
+use std::time::Duration;
+
+use coldfront_core::index::requests::{Build, Coverage};
+use pgrx::{JsonB, pg_extern, pg_sys::Oid};
+use serde_json::{Value, json};
+
+use crate::{
+    error::{OrRaise, Result},
+    table::indexes::upkeep::{IndexedTable, attempt},
+};
+
+#[pg_extern]
+fn _describe_index(index: Oid, wait_ms: i32) -> JsonB {
+    let limit = Duration::from_millis(wait_ms.unsigned_abs().into());
+    JsonB(attempt(Some(limit), || report(index, Build::No)).unwrap_or_else(|cause| unknown(&cause)))
+}
+
+#[pg_extern]
+fn _prewarm_index(index: Oid) -> JsonB {
+    JsonB(report(index, Build::WaitAndCopy).or_raise())
+}
+
+#[pg_extern]
+fn _verify_index(index: Oid) {
+    if let Some(table) = IndexedTable::of_index(index).or_raise() {
+        table.variants(index).try_for_each(|variant| table.verify(variant)).or_raise();
+    }
+}
+
+fn unknown(reason: &str) -> Value {
+    json!({"state": "unknown", "reason": reason})
+}
+
+/// The state is that of the first variant, because the others are built only if a query wants them.
+fn report(index: Oid, build: Build) -> Result<Value> {
+    let Some(table) = IndexedTable::of_index(index)? else { return Ok(unknown("the table is being changed")) };
+    let all: Vec<_> = table.variants(index).map(|variant| table.cover(variant, build)).collect::<Result<_>>()?;
+    let Some(first) = all.first() else {
+        return Ok(json!({"state": "unsupported", "reason": "this kind of index cannot cover cold rows"}));
+    };
+    let covered = first.rows.saturating_sub(first.uncovered.iter().map(|(_, rows)| rows).sum());
+    let state = match covered {
+        _ if all.iter().any(|it| it.is_building) => "building",
+        _ if first.uncovered.is_empty() => "ready",
+        0 => "not built",
+        _ => "partial",
+    };
+    // Rounding down reserves 100 for all rows.
+    let percent = |rows: u64| (1000 * rows).checked_div(first.rows).unwrap_or(1000) as f64 / 10.0;
+    let sum = |field: fn(&Coverage) -> u64| all.iter().map(field).sum::<u64>();
+    Ok(json!({
+        "state": state,
+        "percent_covered": percent(covered),
+        "percent_copied": percent(first.copied_rows),
+        "bytes": sum(|it| it.bytes),
+        "last_used": all.iter().filter_map(|it| it.last_used).max(),
+        "reason": all.iter().find_map(|it| it.obstacle.as_ref()),
+        "lacks_space": all.iter().any(|it| it.lacks_space),
+        "evictions": sum(|it| it.evictions),
+        "damaged_files": sum(|it| it.damaged_files),
+    }))
+}
