@@ -46,7 +46,7 @@ endif
 .PHONY: test-long
 test-long: install ## run the integration tests that take too long for CI
 	@$(INTEGRATION_TESTS) -m long tests
-twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|heap CATALOG=rest|embedded
+twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|heap CATALOG=rest|embedded INDEXES=pages|copies
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))
@@ -60,7 +60,7 @@ torture-embedded: install ## kill a server while it commits to the heap and the 
 	@.local/venv/bin/python tests/torture/commits/torture_commits.py --catalog embedded --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
 torture-delta: install ## kill the server, engine, drains and store during wal-path writes, with a standby and a backup; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/delta/torture_delta.py --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED))
-torture-keys: install ## kill processes while 16 writers upsert the same keys of a real table; ROUNDS= SEED=
+torture-keys: install ## kill processes and damage indexes while 16 writers upsert the same keys of a real table; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/keys/torture_keys.py --rounds $(or $(ROUNDS),300) $(if $(SEED),--seed $(SEED))
 torture-subscription: install ## replicate pgbench to Iceberg tables while the subscriber is killed; SECONDS= KILLS= RATE= SEED=
 	@.local/venv/bin/python tests/torture/subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))

@@ -36,6 +36,7 @@ class Gate:
     address: str = "127.0.0.1"  # on which it listens
     _faults: list[Fault] = field(default_factory=list)
     _pairs: set[socket.socket] = field(default_factory=set)
+    _waiting: set[socket.socket] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _listener: socket.socket | None = None
     _hanging: threading.Event = field(default_factory=threading.Event)
@@ -93,6 +94,11 @@ class Gate:
     @property
     def faults_left(self) -> int:
         return sum(fault.times for fault in self._faults)
+
+    @property
+    def waiting(self) -> int:
+        """The number of connections on which data waits for the end of a hang."""
+        return len(self._waiting)
 
     def _cut(self) -> None:
         with self._lock:
@@ -168,10 +174,10 @@ class Gate:
         self.held.set()
 
     def _wait_while_hanging(self, client: socket.socket) -> None:
-        while self._hanging.is_set():
-            if client.fileno() < 0:
-                return
+        self._waiting.add(client)
+        while self._hanging.is_set() and client.fileno() >= 0:
             threading.Event().wait(0.05)
+        self._waiting.discard(client)
 
     def _take(self, data: bytes) -> Fault | None:
         with self._lock:

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from psycopg.conninfo import make_conninfo
 
+import indexing
 import modes
 from script import Script, ScriptError, Statement, parse
 from session import Outcome, Session
@@ -45,6 +46,8 @@ class Totals:
     skipped: int = 0
     statements: int = 0
     refused: int = 0
+    used_indexes: int = 0
+    indexes: str | None = None
     show: bool = False
     lists_refusals: bool = False
     failures: list[str] = field(default_factory=list)
@@ -55,6 +58,7 @@ class Totals:
         self.skipped += other.skipped
         self.statements += other.statements
         self.refused += other.refused
+        self.used_indexes += other.used_indexes
         self.failures += other.failures
 
 
@@ -107,9 +111,13 @@ def run_script(script: Script, mode: modes.Heap, timeout_s: float, keep: bool, t
     try:
         heap.set_up(script)
         other.set_up(script)
+        for side in (heap, other) if totals.indexes else ():
+            indexing.create(side.mode, side.admin, script, totals.indexes == "copies")
         for statement in script.body:
             step(script, statement, heap, other, totals)
         final_state(script, heap, other)
+        if totals.indexes:
+            totals.used_indexes += indexing.count_used(mode, other.admin)
         if not keep:
             heap.tear_down(script)
             other.tear_down(script)
@@ -186,7 +194,7 @@ def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals
 
 
 def run_mode(mode: modes.Heap, files: list[Path], arguments: argparse.Namespace) -> Totals:
-    totals = Totals(show=arguments.show, lists_refusals=arguments.refusals)
+    totals = Totals(show=arguments.show, lists_refusals=arguments.refusals, indexes=arguments.indexes)
     for path in files:
         run_file(path, mode, arguments, totals)
     return totals
@@ -197,6 +205,7 @@ def arguments_of(argv: list[str]) -> argparse.Namespace:
     parser.add_argument("--mode", default="all", choices=["all", *modes.MODES])
     parser.add_argument("--dir", type=Path, default=HERE)
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds a statement may take (default 120)")
+    parser.add_argument("--indexes", choices=["pages", "copies"], help="index each column, and read the rows from this source at first")
     parser.add_argument("--keep", action="store_true", help="leave the relations of the last file behind")
     parser.add_argument("--show", action="store_true", help="print what each statement gave")
     parser.add_argument("--refusals", action="store_true", help="print the statements that were refused where a script allows it")
@@ -229,6 +238,8 @@ def main(argv: list[str]) -> int:
     lock.close()
     if totals.refused:
         say(f"{totals.refused} statements were refused where a script allows it")
+    if arguments.indexes:
+        say(f"{totals.used_indexes} indexes of cold rows were used")
     if totals.failures:
         say("failed: " + ", ".join(totals.failures))
     say(f"{totals.statements} statements compared")
