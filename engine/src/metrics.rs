@@ -48,6 +48,8 @@ pub const INDEX_DECLINED_TOTAL: &str = "coldfront_engine_index_declined_seeks_to
 /// Label: `kind` (`run`, `copy`).
 pub const INDEX_EVICTIONS_TOTAL: &str = "coldfront_engine_index_evictions_total";
 pub const INDEX_DAMAGED_TOTAL: &str = "coldfront_engine_index_damaged_files_total";
+pub const INDEX_BUILDS_TOTAL: &str = "coldfront_engine_index_builds_total";
+pub const INDEX_MERGES_TOTAL: &str = "coldfront_engine_index_merges_total";
 pub const INDEX_BYTES: &str = "coldfront_engine_index_bytes";
 
 /// The delta metrics describe relations on the write path `wal`. Labels: `database`, `table`.
@@ -77,6 +79,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (CACHE_ERRORS, "Failures of the disk cache, such as damaged entries"),
     (INDEX_SEEKS_TOTAL, "Lookups that an index on cold rows answered"),
     (INDEX_DECLINED_TOTAL, "Lookups that were left to a scan because an index did not cover their files"),
+    (INDEX_BUILDS_TOTAL, "Runs built from data files"),
+    (INDEX_MERGES_TOTAL, "Runs that have replaced other runs"),
     (INDEX_EVICTIONS_TOTAL, "Runs and row copies removed for lack of space, by kind"),
     (INDEX_DAMAGED_TOTAL, "Runs and row copies discarded because a file was missing or damaged"),
     (STORE_READS, "Requests that read table files from the store"),
@@ -109,6 +113,8 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (INDEX_DECLINED_TOTAL, &[]),
     (INDEX_EVICTIONS_TOTAL, &[("kind", "run")]),
     (INDEX_EVICTIONS_TOTAL, &[("kind", "copy")]),
+    (INDEX_BUILDS_TOTAL, &[]),
+    (INDEX_MERGES_TOTAL, &[]),
     (INDEX_DAMAGED_TOTAL, &[]),
     (STORE_READS, &[]),
     (STORE_READ_BYTES, &[]),

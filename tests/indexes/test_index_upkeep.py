@@ -6,6 +6,7 @@ import pytest
 import twin_tables
 from archive import Archiver
 from cold_indexes import Twins, files, is_served, prewarm, status, usage
+from compact import Compactor
 from conftest import SCRATCH
 from probe import fails, fill, wait_for_engine, within
 from stack import wait_until
@@ -129,6 +130,20 @@ def test_the_archiver_keeps_the_runs(bare, db):
     Archiver(bare, bare.dir).run("by_rows.t")
     after = status(db, "by_rows.t_pkey")
     assert after.indexrelid != before.indexrelid and after.bytes >= before.bytes
+
+
+def test_the_output_of_a_compaction_is_indexed_before_its_commit(bare, db):
+    t = table(db, "merged")
+    t.write("INSERT INTO @ VALUES (0, 0)")
+    t.both("CREATE INDEX @_n ON @ (n)")
+    prewarm(db, "merged_n")
+    compactor, before = Compactor(bare, bare.dir), files(bare.pg, "*.copy")
+    compactor.pause_at("claimed", "run", "--table", "public.merged", "--task", "compact", "--min-input-files", "2").kill()
+    assert files(bare.pg, "*.copy") > before
+    wait_until("the compactor's sessions to end", lambda: not db.execute("SELECT FROM pg_stat_activity WHERE application_name ~ 'compactor'").rowcount)
+    compactor.compact("public.merged", "--min-input-files", "2")
+    assert status(db, "merged_n")[3:6] == ("ready", 100, 100)
+    t.compare_indexed("SELECT * FROM @ ORDER BY n LIMIT 2")
 
 
 def test_privileges(bare, db):

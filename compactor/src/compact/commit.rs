@@ -11,12 +11,17 @@ use coldfront_lake::write;
 use iceberg::spec::Operation;
 
 use super::{Done, Ready, State};
+use crate::db::During;
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::work::Work;
 
 /// Commits the rewrites in `ready` that are still valid, and discards the rest. Also removes dangling delete files.
 pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>, done: &mut Done) -> Result<()> {
+    let mut connection = work.claims().await?;
+    if let Err(error) = index_files(work, &mut connection, &ready).await {
+        tracing::debug!(%error, "could not index the new files; leaving them to the first lookup");
+    }
     // The deletes of a long rewrite are read before writers have to wait.
     let mut is_fresh = work.is_fresh(&state.head);
     if !is_fresh {
@@ -25,7 +30,6 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
         ready = catch_up(work, state, ready, done).await?;
         is_fresh = state.head.metadata.current_snapshot_id() == planned;
     }
-    let mut connection = work.claims().await?;
     let mut claim = match work.claim(&mut connection).await {
         Ok(claim) => claim,
         Err(error) => {
@@ -74,6 +78,18 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
             }
         }
     }
+}
+
+/// Has the engine add the new files to the indexes that are in use, so that lookups need not scan them after the commit.
+async fn index_files(work: &Work<'_>, connection: &mut sqlx::PgConnection, ready: &[Ready]) -> Result<()> {
+    let files = || ready.iter().flat_map(|ready| &ready.files);
+    let query = sqlx::query("SELECT coldfront._index_future_files($1, $2, $3, $4)")
+        .bind(&work.relation.reference)
+        .bind(files().map(|file| file.file_path().to_owned()).collect::<Vec<_>>())
+        .bind(files().map(|file| file.file_size_in_bytes() as i64).collect::<Vec<_>>())
+        .bind(files().map(|file| file.record_count() as i64).collect::<Vec<_>>());
+    query.execute(connection).await.during("indexing the new files")?;
+    Ok(())
 }
 
 /// Returns the rewrites that can be applied to `state`, and discards the others.

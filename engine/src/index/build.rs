@@ -177,6 +177,7 @@ impl Target {
             let mut contents = lock(&self.index.contents);
             if contents.definition.is_some() {
                 contents.add(run);
+                metrics::counter!(crate::metrics::INDEX_BUILDS_TOTAL).increment(1);
             }
         }
         Ok(())

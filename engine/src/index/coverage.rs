@@ -149,6 +149,7 @@ impl Target {
             copied_rows,
             is_building: is_building && !uncovered.is_empty(),
             uncovered: uncovered.into_iter().map(name_and_rows).collect(),
+            lacks_space: obstacle == Some(Error::Full.to_string()),
             obstacle: obstacle.or_else(|| lacks_keys.then(|| "the key of a row could not be computed".to_owned())),
             bytes: runs.iter().map(|run| run.bytes()).sum(),
             last_used: Some(self.index.used_ms.load(Relaxed) / 1000).filter(|seconds| *seconds > 0),

@@ -89,6 +89,7 @@ impl Merge {
                 // Otherwise the index was dropped or evicted meanwhile.
                 if !replaced.is_empty() {
                     contents.add(merged);
+                    metrics::counter!(crate::metrics::INDEX_MERGES_TOTAL).increment(1);
                 }
                 drop(contents);
                 replaced.iter().for_each(|run| run.remove());

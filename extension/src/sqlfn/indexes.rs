@@ -1,14 +1,18 @@
-//! The functions behind `coldfront.index_status`, and behind `prewarm()` and `check()` for indexes.
+//! The functions through which `index_status`, `prewarm()`, `check()` and the compactor reach the indexes of cold rows.
 
 use std::time::Duration;
 
-use coldfront_core::index::requests::{Build, Coverage};
+use coldfront_core::{
+    index::requests::{Build, Coverage},
+    sqlstate,
+};
 use pgrx::{JsonB, pg_extern, pg_sys::Oid};
 use serde_json::{Value, json};
 
 use crate::{
-    error::{OrRaise, Result},
-    table::indexes::upkeep::{IndexedTable, attempt},
+    catalog::registry::parse_table_ref,
+    error::{Error, OrRaise, Result},
+    table::indexes::upkeep::{self, IndexedTable, attempt},
 };
 
 #[pg_extern]
@@ -27,6 +31,13 @@ fn _verify_index(index: Oid) {
     if let Some(table) = IndexedTable::of_index(index).or_raise() {
         table.variants(index).try_for_each(|variant| table.verify(variant)).or_raise();
     }
+}
+
+#[pg_extern]
+fn _expect_files(table_ref: &str, files: JsonB) {
+    let invalid =
+        |cause| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid list of files: {cause}"));
+    upkeep::expect(parse_table_ref(table_ref), serde_json::from_value(files.0).map_err(invalid).or_raise()).or_raise();
 }
 
 fn unknown(reason: &str) -> Value {

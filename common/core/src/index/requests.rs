@@ -53,6 +53,8 @@ pub struct Coverage {
     pub is_building: bool,
     /// Why the uncovered files will not be indexed.
     pub obstacle: Option<String>,
+    /// The obstacle is the disk limit.
+    pub lacks_space: bool,
     pub bytes: u64,
     /// In seconds since 1970.
     pub last_used: Option<u64>,

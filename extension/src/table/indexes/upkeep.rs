@@ -3,9 +3,10 @@
 use std::{rc::Rc, time::Duration};
 
 use coldfront_core::{
+    ident::TableRef,
     index::{
-        Definition, Keys,
-        requests::{Build, Coverage, Request},
+        Definition, Keys, Target,
+        requests::{Build, Coverage, FutureFile, Request},
     },
     sqlstate,
 };
@@ -16,12 +17,16 @@ use super::{
     description::{ColdIndex, Indexes},
 };
 use crate::{
-    catalog::real_tables::is_real_table,
-    engine::{client::deadline, indexes, session},
+    catalog::{real_tables::is_real_table, table_uuid},
+    engine::{client::deadline, indexes, session, table_source},
     error::{Error, OrRaise, Result},
+    gucs,
     pg::{catalog, interrupts, locks, privilege, subxact, xact},
     table::lake::Lake,
 };
+
+/// For the requests that concern a whole table.
+const ANY_INDEX: Definition = Definition { keys: Keys::Stored(Vec::new()), included: Vec::new(), is_unique: false };
 
 /// Runs work whose failure the statement survives, and returns the message of that failure. A limit does not apply after a
 /// write to the lake, which a canceled request could abort.
@@ -40,6 +45,14 @@ pub fn attempt<T>(limit: Option<Duration>, work: impl FnOnce() -> Result<T>) -> 
 pub fn table_of(index: Oid) -> Option<Oid> {
     // SAFETY: the lookup accepts any OID.
     Some(unsafe { pg_sys::IndexGetRelation(index, true) }).filter(|table| is_real_table(*table))
+}
+
+/// Indexes files that a commit is about to add.
+pub fn expect(table: TableRef, files: Vec<FutureFile>) -> Result<()> {
+    session::ensure_connected_within(0)?;
+    let (uuid, source, size_mb) = (table_uuid::uuid(&table), table_source::newest(&table)?, gucs::indexes::size_mb());
+    let target = Target { table, uuid, source, is_in_write: false, staged: Vec::new(), index: ANY_INDEX, size_mb };
+    indexes::request(&Request::Expect { target, files })
 }
 
 pub struct IndexedTable {
@@ -104,8 +117,7 @@ impl IndexedTable {
         let removed: Vec<_> = removed.iter().flat_map(|index| self.variants(*index)).map(|it| &it.definition).collect();
         let kept =
             self.indexes.all.iter().map(|it| &it.definition).filter(|it| !removed.contains(it)).cloned().collect();
-        let ignored = Definition { keys: Keys::Stored(Vec::new()), included: Vec::new(), is_unique: false };
-        let target = coverage::newest_target(&self.lake, &ignored)?;
+        let target = coverage::newest_target(&self.lake, &ANY_INDEX)?;
         target.map_or(Ok(()), |target| indexes::request(&Request::Retain { target, kept }))
     }
 }
