@@ -137,9 +137,9 @@ def test_the_output_of_a_compaction_is_indexed_before_its_commit(bare, db):
     t.write("INSERT INTO @ VALUES (0, 0)")
     t.both("CREATE INDEX @_n ON @ (n)")
     prewarm(db, "merged_n")
-    compactor, before = Compactor(bare, bare.dir), files(bare.pg, "*.copy")
+    compactor, before = Compactor(bare, bare.dir), files(bare.pg, "*.rows")
     compactor.pause_at("claimed", "run", "--table", "public.merged", "--task", "compact", "--min-input-files", "2").kill()
-    assert files(bare.pg, "*.copy") > before
+    assert files(bare.pg, "*.rows") > before
     wait_until("the compactor's sessions to end", lambda: not db.execute("SELECT FROM pg_stat_activity WHERE application_name ~ 'compactor'").rowcount)
     compactor.compact("public.merged", "--min-input-files", "2")
     assert status(db, "merged_n")[3:6] == ("ready", 100, 100)

@@ -36,7 +36,7 @@ pub fn attempt<T>(limit: Option<Duration>, work: impl FnOnce() -> Result<T>) -> 
         let late = || Error::value(sqlstate::IO_ERROR, "the engine or the lake did not respond in time");
         if deadline::has_passed() { late() } else { error }
     };
-    let limit = limit.filter(|_| session::with(|s| s.txn.writes == 0));
+    let limit = limit.filter(|_| session::with(|s| !s.txn.needs_commit()));
     let run = || deadline::within(limit, || work().map_err(unless_late)).or_raise();
     subxact::attempt_write(|| xact::with_snapshot(run)).map_err(|message| message.replacen("coldfront: ", "", 1))
 }
