@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import subprocess
 import time
 from contextlib import contextmanager
+from urllib.parse import quote
 
 import lake
 import pyarrow
 import pytest
-from catalog_proxy import CatalogProxy
-from probe import create, fails
+from catalog_proxy import CatalogProxy, publication_of
+from compact import Compactor
+from probe import create, fails, kill_engine
 from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -70,3 +73,26 @@ def test_a_single_node_asks_only_after_its_own_writes(own_stack):
             assert loads(proxy, "s") == before
         append(own_stack, "s", 4)
         assert db.execute("UPDATE s SET id = id + 1").rowcount == 4
+
+
+def test_a_writer_on_a_single_node_sees_a_compaction_that_arrives_late(own_stack, tmp_path):
+    """With the cached snapshot, the update would name a file that has left the table, and could never be drained."""
+    with engine_with(own_stack, "coldfront.topology", "single-node") as (db, proxy):
+        db.execute("CREATE TABLE late (id int PRIMARY KEY, n int) USING iceberg")
+        for number in (1, 2):
+            db.execute(f"INSERT INTO late VALUES ({number}, 0); SELECT coldfront.drain('late')")
+        compactor = Compactor(own_stack, tmp_path, quote(f"-c coldfront.lakekeeper_endpoint={proxy.url}"))
+        trap = proxy.trap(publication_of("late"), "before")
+        command = compactor.command("run", "--table", "public.late", "--task", "compact", "--min-input-files", "2")
+        with subprocess.Popen(command, env=compactor.environment()) as process:
+            trap.wait()
+            process.kill()
+        kill_engine(own_stack)
+        # This waits for the compactor's locks, and then caches the state before the compaction.
+        assert value(db, "SELECT n FROM late WHERE id = 1 FOR UPDATE") == 0
+        trap.release()
+        table = lake.catalog(own_stack.environment()).load_table(("public", "late"))
+        wait_until("the compaction", lambda: table.refresh().current_snapshot().summary.operation.value == "replace")
+        db.execute("UPDATE late SET n = 1 WHERE id = 2")
+        assert value(db, "SELECT coldfront.drain('late')") == 1
+        assert db.execute("TABLE late ORDER BY id").fetchall() == [(1, 0), (2, 1)]

@@ -25,7 +25,11 @@ STACK_SETTINGS = {**SETTINGS, "hot_standby_feedback": "on", "deadlock_timeout": 
 KEYS = 24
 # The work that must have been done before a race ends.
 GOALS = {"insert": 3, "duplicate": 3, "delete": 3, "referenced": 1, "refer": 3, "orphan": 1, "lock": 5, "served": 10, "upkeep": 4}
-LOOKUPS = ["SELECT * FROM @ WHERE id = {}", "SELECT * FROM @ WHERE id >= {} ORDER BY id LIMIT 5", "SELECT * FROM @ WHERE n <= {} ORDER BY n DESC, id DESC LIMIT 5"]
+LOOKUPS = [
+    "SELECT * FROM @ WHERE id = {}",
+    "SELECT * FROM @ WHERE id >= {} ORDER BY id LIMIT 5",
+    "SELECT * FROM @ WHERE n <= {} ORDER BY n DESC, id DESC LIMIT 5",
+]
 
 
 @pytest.fixture(scope="module", params=["embedded", "rest"])

@@ -1,5 +1,7 @@
 //! Moves the rows of a delta to data files, exactly once and in one Iceberg snapshot.
 
+use std::collections::HashSet;
+
 use coldfront_core::{
     commit::Running,
     frame::{Kind, Scope},
@@ -32,7 +34,7 @@ use crate::{
     error::{Error, Result},
     pg::{
         catalog::{self, ColdTable},
-        interrupts, locks, xact,
+        interrupts, io, locks, xact,
     },
     txn::{self, joint, row_sender::RowSender},
 };
@@ -43,6 +45,7 @@ struct Sent {
     moved: u64,
     /// The number of rows in data files that they update or delete.
     replaced: u64,
+    changed_files: u64,
     actions: Vec<Action>,
     /// The transactions whose rows the drain did not see.
     running: Running,
@@ -112,9 +115,10 @@ fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_c
     let mut begun = shmem::begin(delta);
     let table = heap_part::to_drain(foreign_table);
     // SAFETY: `delta` belongs to the foreign table.
-    let Sent { moved, replaced, mut actions, running, versions } =
+    let Sent { moved, replaced, changed_files, mut actions, running, versions } =
         unsafe { move_rows(cold.clone(), delta, table, batch, is_commit) }?;
     base_snapshots::clear(&cold.table);
+    begun.changed_files = changed_files;
     let has_rows = moved + replaced > 0;
     begun.has_moved = has_rows || shmem::owes_mark(delta);
     if begun.has_moved {
@@ -227,13 +231,14 @@ unsafe fn move_rows(
         };
         let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
         let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
-        let (mut replaced, mut updated) = (0, Vec::new());
+        let (mut replaced, mut updated, mut files) = (0, Vec::new(), HashSet::new());
         while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
             interrupts::serve();
             pg_sys::slot_getallattrs(slot);
             if layout::is_change(slot) {
                 gone.add(slot)?;
                 replaced += 1;
+                files.insert(io::with_text(*(*slot).tts_values.add(layout::FILE), str::to_owned));
                 updated.extend(hot_tier.and_then(|_| layout::successor(slot)));
             }
             if layout::is_row(slot) {
@@ -254,7 +259,7 @@ unsafe fn move_rows(
         pg_sys::table_close(delta, pg_sys::NoLock as i32);
         let mut actions = Vec::from_iter(sender.end_input()?);
         actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
-        Ok(Sent { moved, replaced, actions, running, versions })
+        Ok(Sent { moved, replaced, changed_files: files.len() as u64, actions, running, versions })
     }
 }
 

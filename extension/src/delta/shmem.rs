@@ -20,6 +20,8 @@ use crate::{
 const DELTAS_MAX: usize = 512;
 /// The interval of the sweeps that find rows which were written in an unforeseen way.
 const SWEEP_INTERVAL_US: i64 = 300_000_000;
+/// Changing this many data files takes a drain about as long as moving the default of `coldfront.drain_rows`.
+const FILES_PER_THRESHOLD: u64 = 16;
 /// Stands for the database in place of a delta. It is "written" if a commit to a REST catalog may await its confirmation.
 pub const DATABASE: pg_sys::Oid = pg_sys::InvalidOid;
 
@@ -37,6 +39,8 @@ struct SharedState {
     last: u64,
     /// Address of the drain launcher's latch in shared memory.
     launcher: usize,
+    /// When the launcher last began a periodic round.
+    round_at: i64,
     used: usize,
     deltas: [Delta; DELTAS_MAX],
 }
@@ -60,6 +64,8 @@ struct Delta {
     /// The latest commit for which a token needs a mark in the lake, and the latest one that a mark covers.
     promised: u64,
     marked: u64,
+    /// As in the last [`Drain`]. Updates wait for a drain, so one that changes many files must be rare.
+    changed_files: u64,
     drains: i64,
     drain_us: i64,
     /// A statement has used a summary of the lake that may be out of date.
@@ -98,7 +104,11 @@ pub struct Counters {
 
 impl Delta {
     fn is_urgent(&self) -> bool {
-        self.has_waiters() || self.amount.is_much() || self.recovery > 0
+        self.has_waiters() || self.amount.is_much(self.threshold_factor()) || self.recovery > 0
+    }
+
+    fn threshold_factor(&self) -> u64 {
+        self.changed_files.div_ceil(FILES_PER_THRESHOLD).max(1)
     }
 
     fn has_waiters(&self) -> bool {
@@ -171,6 +181,7 @@ pub fn init() {
             restores: 0,
             last: 0,
             launcher: 0,
+            round_at: 0,
             used: 0,
             deltas: [Delta::default(); DELTAS_MAX]
         }
@@ -331,6 +342,19 @@ pub fn urgent_here() -> Vec<pg_sys::Oid> {
     urgent.map(|delta| delta.relation.into()).collect()
 }
 
+pub fn note_round() {
+    STATE.exclusive().round_at = now();
+}
+
+/// Whether a delta is costly to drain, and neither its size nor a periodic round calls for that. A worker that has started
+/// for another table then leaves it alone.
+pub fn can_wait(relation: pg_sys::Oid) -> bool {
+    let mut state = STATE.exclusive();
+    let this_round = state.round_at + 1..=now();
+    let is_costly = |delta: &&mut Delta| delta.threshold_factor() > 1;
+    state.find(relation.to_u32()).filter(is_costly).is_some_and(|it| !it.is_urgent() && this_round.contains(&it.since))
+}
+
 pub fn note_metrics() {
     STATE.exclusive().find_or_insert(0).into_iter().for_each(|entry| entry.has_metrics = true);
 }
@@ -347,7 +371,16 @@ pub fn begin(relation: pg_sys::Oid) -> Drain {
     let mut state = STATE.exclusive();
     let (amount, wanted) = (state.find(relation.to_u32()).map(|delta| delta.amount).unwrap_or_default(), state.last);
     let (subxact, relation) = (xact::current_subxact(), relation.to_u32());
-    Drain { subxact, has_moved: false, relation, at: now(), amount, wanted, own_writes: Amount::default() }
+    Drain {
+        subxact,
+        has_moved: false,
+        changed_files: 0,
+        relation,
+        at: now(),
+        amount,
+        wanted,
+        own_writes: Amount::default(),
+    }
 }
 
 /// Records that a drain has committed.
@@ -361,6 +394,7 @@ pub fn end(begun: &Drain) {
     delta.failing = DrainFailures::default();
     if begun.has_moved {
         delta.marked = delta.marked.max(begun.wanted);
+        delta.changed_files = begun.changed_files;
         delta.drains += 1;
         delta.drain_us += now() - begun.at;
     }

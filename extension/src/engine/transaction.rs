@@ -269,11 +269,11 @@ impl Amount {
         self.bytes += other.bytes;
     }
 
-    /// Whether it is time to drain, however young the rows are.
-    pub fn is_much(self) -> bool {
+    /// Whether it is time to drain, however young the rows are. The factor applies to `coldfront.drain_rows`.
+    pub fn is_much(self, factor: u64) -> bool {
         let is_over = |most: Option<u64>, amount| most.is_some_and(|most| amount >= most);
         gucs::drain_every().is_some()
-            && (is_over(gucs::drain_rows(), self.rows) || is_over(gucs::drain_bytes(), self.bytes))
+            && (is_over(gucs::drain_rows(), self.rows / factor) || is_over(gucs::drain_bytes(), self.bytes))
     }
 }
 
@@ -284,6 +284,8 @@ pub struct Drain {
     pub subxact: u32,
     /// Whether the drain has changed the Iceberg table.
     pub has_moved: bool,
+    /// The number of data files in which it has updated or deleted rows.
+    pub changed_files: u64,
     pub relation: u32,
     pub at: i64,
     pub amount: Amount,

@@ -92,6 +92,7 @@ fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<(
     // SAFETY: a transaction is in progress.
     unsafe { pgrx::pg_sys::AcceptInvalidationMessages() };
     // The delta names rows by file and position, and the compactor may have replaced the files of a cached state.
+    // That holds on a single node too: the catalog may apply a compaction after its session has ended, unknown to this server.
     table_context::refresh_heads();
     if is_shared {
         lock_to_change(table, relation)?;

@@ -100,6 +100,7 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
         let is_time = until_next_round(last).is_zero();
         if is_time {
             last = Instant::now();
+            shmem::note_round();
         }
         let is_due = is_urgent || (is_time && gucs::drain_every().is_some());
         if !is_due && queue.is_empty() {
@@ -216,7 +217,7 @@ fn drain_all(visit: &Visit) -> Outcome {
         }
         let Some(relation) = BackgroundWorker::transaction(|| visit.inspect(delta)) else { continue };
         let name = relation.clone();
-        if gucs::drain_every().is_none() && !shmem::urgent_here().contains(&delta) {
+        if shmem::can_wait(delta) || (gucs::drain_every().is_none() && !shmem::urgent_here().contains(&delta)) {
             continue;
         }
         // Requests made after this point are served by the next drain.
