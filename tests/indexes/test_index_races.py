@@ -34,8 +34,10 @@ LOOKUPS = [
 
 @pytest.fixture(scope="module", params=["embedded", "rest"])
 def site(request):
-    is_rest = request.param == "rest"
-    with nullcontext(request.getfixturevalue("own_stack")) if is_rest else Bare(SCRATCH / f"index-races-{os.getpid()}", **STACK_SETTINGS) as made:
+    is_rest, directory = request.param == "rest", SCRATCH / f"index-races-{os.getpid()}"
+    # The standby cannot read a warehouse in the primary's data directory.
+    settings = {**STACK_SETTINGS, "coldfront.warehouse": str(directory / "pg/lake")}
+    with nullcontext(request.getfixturevalue("own_stack")) if is_rest else Bare(directory, **settings) as made:
         yield made
 
 

@@ -14,8 +14,6 @@ from cold_indexes import SETTINGS, Twins, is_served, prewarm, status, text_rows,
 from compact import Compactor
 from conftest import SCRATCH
 from exchange import NAMES
-from pyiceberg.schema import Schema
-from pyiceberg.types import IntegerType, NestedField
 
 pytestmark = pytest.mark.coldfront
 # The types and values that `type_matrix` lacks.
@@ -127,22 +125,17 @@ def test_a_key_with_a_deferred_default(t):
     t.compare_indexed("SELECT * FROM @ ORDER BY k, id LIMIT 20")
 
 
-def adopt(t: Twins, keys) -> None:
-    t.db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, p_writable => true)", [t.name])
-    t.db.execute(f"ALTER TABLE {t.name} SET ACCESS METHOD iceberg")
-    t.db.execute(f"CREATE TABLE {t.heap} ({type_matrix.DEFINITION})")
+def index_with_twin(t: Twins, keys) -> None:
     type_matrix.insert(t.db, t.heap, [type_matrix.row(key) for key in keys])
     t.both("CREATE UNIQUE INDEX @_pkey ON @ (id)")
 
 
 @pytest.fixture
 def theirs(own_stack):
-    """Yields the twins, and an empty table of PyIceberg that they can adopt."""
-    schema = Schema(NestedField(1, "id", IntegerType()), *(NestedField(n, c.name, c.iceberg) for n, c in enumerate(type_matrix.COLUMNS, 2)))
-    catalog, name = lake.catalog(own_stack.environment()), f"indexed_{next(numbers)}"
-    catalog.create_namespace_if_not_exists("public")
+    """Yields empty twins, and PyIceberg's handle for the real table."""
     with own_stack.connect() as db:
-        yield Twins(db, name), catalog.create_table(("public", name), schema)
+        t = Twins(db, f"t{next(numbers)}").create(type_matrix.DEFINITION)
+        yield t, lake.catalog(own_stack.environment()).load_table(("public", t.name))
 
 
 def arrow_rows(table, keys) -> pa.Table:
@@ -156,9 +149,9 @@ def test_files_and_deletes_of_pyiceberg(theirs):
         sizes = {"write.parquet.row-group-limit": "7", "write.parquet.page-row-limit": "2", "write.parquet.page-size-bytes": "1"}
         table.transaction().set_properties({"write.parquet.compression-codec": codec, **sizes}).commit_transaction()
         table.append(arrow_rows(table, range(number, 60, len(codecs))))
-    adopt(t, range(60))
+    index_with_twin(t, range(60))
     compare_sources(t)
-    t.both("DELETE FROM @ WHERE id = 12")
+    t.write("DELETE FROM @ WHERE id = 14")
     table.refresh().delete("id = 7")
     foreign.delete_equal(table, pa.table({"i4": pa.array([128, None], pa.int32())}), {"i4": 3})
     table.append(arrow_rows(table, [2]))
@@ -174,7 +167,7 @@ def test_a_file_without_field_ids_is_scanned(theirs):
         pq.write_table(pa.table({"id": pa.array([4, 9], pa.int32())}), file)
     table.add_files([path])
     table.append(arrow_rows(table, [1, 5]))
-    adopt(t, [1, 4, 5, 9])
+    index_with_twin(t, [1, 4, 5, 9])
     t.both("INSERT INTO @ (id) VALUES (4), (5), (6) ON CONFLICT DO NOTHING")
     t.compare(PAGE)
     assert t.usage(PAGE)["Uncovered Files"] > 0 and status(t.db, f"{t.name}_pkey").reason

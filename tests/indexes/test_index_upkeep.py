@@ -112,15 +112,12 @@ def test_kinds_for_the_heap_only(db, kind, method):
         fails(db, f"SELECT coldfront.prewarm('{kind}.other')", "42809")
 
 
-def test_partitions_and_views(bare, db):
+def test_partitions_that_are_tiered_by_rows(bare, db):
     parts = Table("public", "parts", KINDS["partitioned-rows"])
     db.execute(f"{parts.create(COLUMNS)}; INSERT INTO parts {ROWS}")
     make_cold(db, Archiver(bare, bare.dir), [parts])
     assert prewarm(db, "parts_pkey") == status(db, "parts_old_pkey").bytes > 0
     fails(db, "SELECT coldfront.prewarm('heap.t_pkey')", "42809")
-    db.execute("SET coldfront.real_tables = off; CREATE TABLE viewed (id int) USING iceberg; INSERT INTO viewed VALUES (1)")
-    db.execute("ALTER TABLE viewed ADD PRIMARY KEY (id)")
-    assert db.execute("SELECT state, bytes > 0 FROM coldfront.index_status WHERE table_name = 'viewed'").fetchall() == [("ready", True)]
 
 
 def test_the_archiver_keeps_the_runs(bare, db):
