@@ -39,6 +39,8 @@ from stack import LOCAL, PG_HOME, free_port, wait_until  # noqa: E402
 WRITERS, KEYS = 16, 1000
 METRICS = f"127.0.0.1:{free_port()}"
 SETTINGS = {"coldfront.drain_ms": "200ms", "coldfront.auto_maintenance": "off", "wal_level": "replica", "coldfront.engine_metrics_listen": METRICS}
+# On a busy machine, drains would otherwise give way to the writers for most of the time between two kills.
+SETTINGS |= {"coldfront.lock_queue_ms": "3s"}
 # Small buffers and WAL keep restarts short.
 SETTINGS |= {"shared_buffers": "32MB", "max_wal_size": "64MB"}
 # The part of its command line that identifies each kind of process.
@@ -50,8 +52,7 @@ INSERT = "WITH done AS (INSERT INTO t SELECT id, 1 FROM unnest(%s::integer[]) AS
 WRONG = """SELECT id, rows, n, total FROM (SELECT id, count(*) AS rows, sum(n) AS n FROM t GROUP BY id) AS found
              FULL JOIN (SELECT id, sum(n) AS total FROM ledger GROUP BY id) AS recorded USING (id)
             WHERE rows > 1 OR coalesce(n, 0) <> coalesce(total, 0)"""
-# Each lookup has a second form that no index serves. One statement runs both, so they have the same snapshot.
-LOOKUPS = ["{id} = {key}", "{id} >= {key} ORDER BY {id} LIMIT 20", "{n} <= {key} / 50 ORDER BY {n} DESC, {id} DESC LIMIT 20"]
+LOOKUPS = ["id = {}", "id >= {} ORDER BY id LIMIT 20", "n <= {} / 50 ORDER BY n DESC, id DESC LIMIT 20"]
 # The index of this table exceeds 1 MiB, so that limit evicts every index that was used before it.
 BALLAST = """CREATE TABLE ballast (id integer, v text) USING iceberg; CREATE INDEX ballast_id ON ballast (id) INCLUDE (v);
              INSERT INTO ballast SELECT i, string_agg(md5(i || '/' || j), '') FROM generate_series(1, 900) AS i, generate_series(1, 50) AS j GROUP BY i"""
@@ -95,12 +96,15 @@ class Load:
                 self.acknowledged.append(name)
 
     def read(self, db: psycopg.Connection, rng: random.Random) -> None:
-        lookup, key = rng.choice(LOOKUPS), rng.randrange(KEYS)
-        forms = [lookup.format(id="id" + hidden, n="n" + hidden, key=key) for hidden in ("", " + 0")]
-        indexed, scanned = (f"ARRAY(SELECT (id, n) FROM (SELECT * FROM t WHERE {form}) AS found)::text" for form in forms)
-        counts = cold_indexes.usage(db, f"SELECT set_config('torture.indexed', {indexed}, false), set_config('torture.scanned', {scanned}, false)")
-        found, expected = db.execute("SELECT current_setting('torture.indexed'), current_setting('torture.scanned')").fetchone()
-        assert found == expected, f"{forms[0]}: the index has {found}, and the scan {expected}"
+        lookup = rng.choice(LOOKUPS).format(rng.randrange(KEYS))
+        rows = f"ARRAY(SELECT (id, n) FROM (SELECT * FROM t WHERE {lookup}) AS found)::text"
+        db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        # The setting keeps the result of the execution that EXPLAIN describes.
+        counts = cold_indexes.usage(db, f"SELECT set_config('torture.found', {rows}, true)")
+        db.execute("SET LOCAL coldfront.cold_indexes = off")
+        found, expected = db.execute(f"SELECT current_setting('torture.found'), {rows}", prepare=False).fetchone()
+        db.execute("COMMIT")
+        assert found == expected, f"{lookup}: the index has {found}, and the scan {expected}"
         self.counts["served" if cold_indexes.is_served(counts) else "declined"] += 1
 
     def disturb(self, db: psycopg.Connection, rng: random.Random) -> None:
