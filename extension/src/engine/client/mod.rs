@@ -3,6 +3,7 @@
 //! Calls block but can be interrupted. No threads are started.
 
 mod binary;
+pub mod deadline;
 pub mod outage;
 mod socket;
 
