@@ -1,9 +1,16 @@
 //! Short-lived memory contexts.
 
-use pgrx::PgMemoryContexts;
+use pgrx::{PgMemoryContexts, pg_sys};
 
 /// Runs `f` in a memory context of its own. The executor calls these callbacks in one that lasts for the whole statement.
 pub fn in_temporary_context<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: the callers return no pointer into the context.
-    unsafe { PgMemoryContexts::new("coldfront row").switch_to(|_| f()) }
+    // SAFETY: the callers return no pointer into the context. After an error, its parent frees it.
+    unsafe {
+        // `PgMemoryContexts::new` would leave a copy of the name in the parent, once for each row.
+        let (parent, name) = (pg_sys::CurrentMemoryContext, c"coldfront row".as_ptr());
+        let context = pg_sys::AllocSetContextCreateInternal(parent, name, 0, 8 << 10, 8 << 20);
+        let result = PgMemoryContexts::For(context).switch_to(|_| f());
+        pg_sys::MemoryContextDelete(context);
+        result
+    }
 }
