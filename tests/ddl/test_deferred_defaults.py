@@ -204,6 +204,35 @@ def test_adoption_keeps_the_default_protected(t: Twins) -> None:
     assert t.db.execute(f'SELECT sum(n) FROM "{kept}"').fetchone() == (45,)
 
 
+@pytest.mark.parametrize("drop", ["DROP TABLE t", "SELECT coldfront.drop_iceberg_table(current_schema, 't', false)"], ids=["expiring", "kept"])
+def test_a_dropped_table(t: Twins, drop: str) -> None:
+    t.create()
+    t.alter("ADD n int DEFAULT 5")
+    t.db.execute(drop)
+    (kept,) = t.db.execute("SELECT table_name FROM coldfront_catalog.iceberg_tables WHERE table_namespace = %s", [t.schema]).fetchone()
+    for name, next_name in (kept, "renamed"), ("renamed", kept):
+        with pytest.raises(Exception, match="until its data files have the default of n"):
+            t.iceberg(name).delete("id = 1")
+        t.iceberg(name).catalog.rename_table((t.schema, name), (t.schema, next_name))
+    t.db.execute("SELECT coldfront.adopt_iceberg_table(%s, %s, p_writable => true)", [t.schema, kept])
+    t.db.execute("SELECT coldfront.release_iceberg_table(%s, %s)", [t.schema, kept])
+    t.iceberg(kept).delete("id = 1")
+    assert t.iceberg(kept).scan().to_arrow()["n"].to_pylist() == [5] * 8
+
+
+def test_the_property_and_older_files_are_protected(t: Twins) -> None:
+    t.create()
+    t.alter("ADD n int DEFAULT 5")
+    with pytest.raises(Exception, match="default of n"):
+        t.iceberg().transaction().remove_properties("coldfront.initial-default.3").commit_transaction()
+    old = t.iceberg().current_snapshot().snapshot_id
+    t.compact()
+    t.iceberg().manage_snapshots().create_branch(old, "audit").commit()
+    with pytest.raises(Exception, match="default of n"):
+        t.iceberg().delete("id = 1", branch="audit")
+    t.agree()
+
+
 def test_a_table_that_is_left_to_other_programs(t: Twins) -> None:
     t.create()
     t.alter("ADD n int DEFAULT 5")

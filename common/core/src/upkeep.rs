@@ -85,7 +85,7 @@ pub enum Upkeep {
     PendingDefaults {
         table: String,
         metadata: Option<String>,
-        /// A later metadata file. If its new snapshots only append rows, no column is returned.
+        /// A later metadata file. With it, the columns whose default its commit could lose are returned instead.
         next: Option<String>,
     },
     /// Returns the files that are missing or have the wrong size. `metadata` is null with a REST catalog.

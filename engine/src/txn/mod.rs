@@ -9,6 +9,7 @@ mod commit;
 mod copy_on_write;
 mod embedded;
 mod layout;
+pub mod pending_defaults;
 mod restore;
 mod rows;
 mod schema;

@@ -50,18 +50,21 @@ CREATE OR REPLACE FUNCTION coldfront._may_have_pending_defaults(p_entry coldfron
 $$;
 
 -- Lists the columns that other programs read as NULL in some rows that have the default, or returns NULL.
--- If p_next is given, it does so only if the commit of that metadata file could store those NULLs.
-CREATE OR REPLACE FUNCTION coldfront._pending_defaults(p_entry coldfront.tiered_views, p_next text) RETURNS text
+-- If p_next is given, it lists those whose default the commit of that metadata file could lose.
+CREATE OR REPLACE FUNCTION coldfront._unwritten_defaults(p_ref text, p_next text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF NOT coldfront._may_have_pending_defaults(p_entry) THEN
-        RETURN NULL;
-    END IF;
     RETURN (SELECT string_agg(quote_ident(name), ', ')
               FROM jsonb_array_elements_text(coldfront._upkeep(jsonb_build_object(
-                       'task', 'pending_defaults', 'table', p_entry.iceberg_table, 'next', p_next,
-                       'metadata', coldfront._metadata_location(p_entry.iceberg_table)))) AS name);
+                       'task', 'pending_defaults', 'table', p_ref, 'next', p_next,
+                       'metadata', coldfront._metadata_location(p_ref)))) AS name);
 END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._pending_defaults(p_entry coldfront.tiered_views, p_next text) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unwritten_defaults(p_entry.iceberg_table, p_next)
+     WHERE coldfront._may_have_pending_defaults(p_entry);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._compact_command(p_entry coldfront.tiered_views) RETURNS text
@@ -80,6 +83,8 @@ BEGIN
             CASE WHEN p_next IS NULL THEN 'read' ELSE 'rewrite rows of' END,
             quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_columns
             USING ERRCODE = '55000',
+                  DETAIL = 'Older files and snapshots get it from a table property coldfront.initial-default.*, '
+                           'which must not be changed.',
                   HINT = format('Unless automatic maintenance does so, run %s.', coldfront._compact_command(p_entry));
     END IF;
 END
@@ -127,14 +132,43 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._is_publishing() RETURNS boolean
     LANGUAGE c AS 'MODULE_PATHNAME', '_is_publishing_wrapper';
 
+-- Whether an Iceberg table without a registry entry may have such defaults. That is a dropped table or, once a client
+-- has renamed a table that may have them, any table in the warehouse. The commits of other tables need no engine.
+CREATE OR REPLACE FUNCTION coldfront._may_have_kept_defaults(p_ref text, p_location text) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN coldfront._lake_is_embedded() AND EXISTS (
+        SELECT FROM (SELECT stored_as FROM coldfront.kept_table WHERE purged_at IS NULL AND lake IS NULL
+                      UNION ALL
+                     SELECT iceberg_table FROM coldfront.tiered_views AS v
+                      WHERE coldfront._may_have_pending_defaults(v)) AS t (ref)
+         WHERE ref = p_ref
+            OR coldfront._metadata_location(ref) IS NULL AND strpos(p_location, coldfront._embedded_warehouse()) > 0);
+END
+$$;
+
 -- Keeps a client that has appeared later, or that logs in as a superuser, from losing a default.
 CREATE OR REPLACE FUNCTION coldfront._protect_defaults() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_ref     text;
+    v_columns text;
 BEGIN
-    IF NOT coldfront._is_publishing()
-       AND current_setting('application_name') !~ '^coldfront-(archiver|compactor)' THEN
-        PERFORM coldfront._refuse_pending_defaults(v, NEW.metadata_location) FROM coldfront.tiered_views AS v
-          WHERE OLD.catalog_name = 'ice' AND iceberg_table = coldfront._table_ref(OLD.table_namespace, OLD.table_name);
+    IF coldfront._is_publishing() OR OLD.catalog_name <> 'ice' OR OLD.iceberg_type = 'VIEW'
+       OR current_setting('application_name') ~ '^coldfront-(archiver|compactor)' THEN
+        RETURN NEW;
+    END IF;
+    v_ref := coldfront._table_ref(OLD.table_namespace, OLD.table_name);
+    PERFORM coldfront._refuse_pending_defaults(v, NEW.metadata_location) FROM coldfront.tiered_views AS v
+      WHERE iceberg_table = v_ref;
+    IF NOT FOUND AND coldfront._may_have_kept_defaults(v_ref, OLD.metadata_location) THEN
+        v_columns := coldfront._unwritten_defaults(v_ref, NEW.metadata_location);
+    END IF;
+    IF v_columns IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: other programs cannot rewrite rows of % until its data files have the default of %',
+            v_ref, v_columns
+            USING ERRCODE = '55000',
+                  HINT = 'Adopt the table as writable and call coldfront.release_iceberg_table(), which writes it.';
     END IF;
     RETURN NEW;
 END

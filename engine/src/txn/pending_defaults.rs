@@ -1,0 +1,51 @@
+//! Finds the [defaults] that data files still lack, and the commits of other programs that could lose them.
+
+use std::collections::BTreeSet;
+
+use coldfront_lake::LakeError;
+use coldfront_lake::metadata::defaults;
+use coldfront_lake::read::Reader;
+use futures::TryStreamExt;
+use iceberg::spec::{DataContentType, Operation, SnapshotRef, TableMetadata};
+
+/// Returns the IDs of the columns whose default a data file of a snapshot may lack.
+pub async fn in_snapshot(
+    reader: &Reader,
+    metadata: &TableMetadata,
+    snapshot: Option<&SnapshotRef>,
+) -> Result<BTreeSet<i32>, LakeError> {
+    let (ids, mut lacking) = (defaults::field_ids(metadata), BTreeSet::new());
+    let Some(snapshot) = snapshot.filter(|_| !ids.is_empty()) else { return Ok(lacking) };
+    let mut manifests = reader.each_manifest(reader.manifests(metadata, snapshot).await?);
+    while let Some((_, content)) = manifests.try_next().await? {
+        let files = content.entries.iter().filter(|entry| entry.is_alive()).map(|entry| &entry.data_file);
+        for file in files.filter(|file| file.content_type() == DataContentType::Data) {
+            lacking.extend(ids.iter().filter(|id| defaults::may_lack(file, **id)));
+        }
+    }
+    Ok(lacking)
+}
+
+/// Returns the IDs of the columns whose default `next` removes, or may have replaced with stored NULLs.
+pub async fn endangered(
+    reader: &Reader,
+    metadata: &TableMetadata,
+    next: &TableMetadata,
+) -> Result<BTreeSet<i32>, LakeError> {
+    let is_changed = |id: &i32| defaults::property(next, *id) != defaults::property(metadata, *id);
+    let mut ids: BTreeSet<_> = defaults::field_ids(metadata).into_iter().filter(is_changed).collect();
+    for added in next.snapshots().filter(|snapshot| metadata.snapshot_by_id(snapshot.snapshot_id()).is_none()) {
+        let parent = |child: &&SnapshotRef| {
+            let id = child.parent_snapshot_id()?;
+            metadata.snapshot_by_id(id).or(next.snapshot_by_id(id))
+        };
+        // A branch or a rollback can start from files that the compactor has replaced since.
+        let mut ancestors = std::iter::successors(Some(added), parent).take(next.snapshots().len() + 1);
+        let base = ancestors.find_map(|ancestor| metadata.snapshot_by_id(ancestor.snapshot_id()));
+        // An append without a known ancestor replaces the table's contents.
+        if added.summary().operation != Operation::Append || base.is_none() {
+            ids.extend(in_snapshot(reader, metadata, base.or(metadata.current_snapshot())).await?);
+        }
+    }
+    Ok(ids)
+}
