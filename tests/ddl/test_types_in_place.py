@@ -1,4 +1,4 @@
-"""A change of collation or of domain leaves the data files alone, and still validates the cold rows as a heap table does."""
+"""A change of type that keeps the stored values leaves the data files alone, and still validates the cold rows as a heap table does."""
 
 import pytest
 import test_deferred_defaults
@@ -10,7 +10,6 @@ bare, t = test_deferred_defaults.bare, test_deferred_defaults.t
 
 
 def change(t: Twins, sql: str) -> None:
-    """A rewrite would leave the rows in the heap part, and the drain would write them again."""
     before = t.iceberg().current_snapshot()
     t.alter(sql)
     t.drain()
@@ -59,3 +58,44 @@ def test_domains(t: Twins) -> None:
         t.alter(f"ALTER {sql}")
         t.drain()
         t.agree()
+
+
+def test_changes_that_keep_a_heap(t: Twins) -> None:
+    t.create()
+    t.db.execute("""CREATE DOMAIN list AS int[]; CREATE TYPE pair AS (a int, b text); CREATE DOMAIN couple AS pair;
+                    CREATE DOMAIN reals AS real[]""")
+    moment = "2020-01-02 03:04:05.678"
+    cases = [
+        ("timestamp(1)", "timestamp(4)", moment), ("timestamptz(0)", "timestamptz", moment), ("timestamp", "timestamp(6)", moment),
+        ("time(1)", "time", moment), ("timetz(1)", "timetz(2)", moment), ("interval day", "interval hour", "3 days"),
+        ("interval(1)", "interval", "1.25 s"), ("varbit(3)", "varbit(5)", "10"), ("bit(2)", "varbit", "10"),
+        ("numeric(40,2)", "numeric", "1.5"), ("text", "bpchar", "a "), ("varchar(3)[]", "varchar[]", "{a}"),
+        ("int[]", "list", "{1}"), ("int[][]", "list", "{{1},{2}}"), ("list", "int[]", "{1}"), ("pair", "couple", "(1,a)"),
+        ("real[]", "reals", "{1.5}"),
+    ]  # fmt: skip
+    t.alter(", ".join(f"ADD c{n} {old} DEFAULT '{value}'" for n, (old, _, value) in enumerate(cases)))
+    file = t.db.execute("SELECT pg_relation_filenode('h')").fetchone()
+    change(t, ", ".join(f"ALTER c{n} TYPE {new}" for n, (_, new, _) in enumerate(cases)))
+    assert t.db.execute("SELECT pg_relation_filenode('h')").fetchone() == file
+    t.both("INSERT INTO {0} VALUES (10)")
+    t.drain()
+    t.agree()
+    t.agree(*(f"SELECT count(DISTINCT c{n}), count(*) FILTER (WHERE c{n} = '{value}'::{new}) FROM {{0}}" for n, (_, new, value) in enumerate(cases)))
+
+
+def test_similar_changes_that_store_other_values(t: Twins) -> None:
+    t.create()
+    for old, new, value in (
+        ("timestamp", "timestamp(0)", "2020-01-02 03:04:05.678"), ("char(3)", "bpchar", "a"), ("bpchar", "text", "a "),
+        ("cidr", "inet", "10.0.0.1/32"), ("int", "oid", "-1"), ("numeric(9,2)[]", "numeric[]", "{1.5}"), ("char(3)[]", "bpchar[]", "{a}"),
+    ):  # fmt: skip
+        t.alter(f"DROP v, ADD v {old} DEFAULT '{value}'")
+        assert t.alter(f"ALTER v TYPE {new}") > 0, old
+        t.agree()
+
+
+def test_another_equality_of_strings(t: Twins) -> None:
+    t.create()
+    t.both("ALTER TABLE {0} ADD UNIQUE (v)", "INSERT INTO {0} VALUES (10, 'v1 ')")
+    t.drain()
+    rejected(t, "ALTER TABLE {0} ALTER v TYPE bpchar", "23505")

@@ -6,6 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ident::TableRef, vector::Training};
 
+/// A table property that tells a writer that its rows come from the table's own files. It is never committed. If the archiver
+/// wrote those files, its value is the name of their key column, and otherwise it is empty.
+pub const REWRITE_PROPERTY: &str = "coldfront.rewrite";
+
 /// One statement's change to one table. It is applied completely or not at all, and adds at most one snapshot.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Write {

@@ -68,7 +68,7 @@ BEGIN
 END
 $$;
 
--- Restores a layout. The heap part has all rows if p_retyped is not empty.
+-- Restores a layout. The Iceberg table is empty if p_retyped is not empty.
 CREATE OR REPLACE FUNCTION coldfront._resume_layout(p_table regclass, p_layout jsonb, p_retyped text[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -76,7 +76,6 @@ DECLARE
     v_terms   text[] := coldfront._layout_terms(p_layout -> 'partition_by', p_retyped, true);
     v_columns record;
     v_column  record;
-    v_check   text;
 BEGIN
     -- A list or a struct has no order in Iceberg, so such a key is stored as text, as in CREATE TABLE.
     FOR v_column IN SELECT name, declared FROM coldfront._stored_columns(p_table)
@@ -98,7 +97,28 @@ BEGIN
             USING ERRCODE = '0A000', DETAIL = regexp_replace(SQLERRM, '^coldfront: ', ''),
                   HINT = 'Change or reset partition_by and sort_by, before or in the same statement.';
     END;
-    FOREACH v_check IN ARRAY coldfront._partition_checks(v_terms, v_columns.names, v_columns.types) LOOP
+END
+$$;
+
+-- Returns the partition terms that name one of the columns of a foreign table.
+CREATE OR REPLACE FUNCTION coldfront._partition_terms_of(p_cold regclass, p_columns text[]) RETURNS text[]
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (SELECT coldfront._layout_terms(coldfront._dumped_layout(relname) -> 'partition_by', p_columns, true)
+              FROM pg_class WHERE oid = p_cold);
+END
+$$;
+
+-- Adds the constraints that the partition terms need for columns with new types.
+CREATE OR REPLACE FUNCTION coldfront._add_partition_checks(p_table regclass, p_retyped text[]) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cold  regclass := coldfront._foreign_table((coldfront._entry_of(p_table)).foreign_table);
+    v_check text;
+BEGIN
+    FOREACH v_check IN ARRAY (SELECT coldfront._partition_checks(coldfront._partition_terms_of(v_cold, p_retyped),
+                                                                 array_agg(name::text), array_agg(type))
+                                FROM coldfront._stored_columns(p_table)) LOOP
         EXECUTE format('ALTER TABLE %s ADD CHECK (%s)', p_table, v_check);
     END LOOP;
 END

@@ -50,6 +50,17 @@ BEGIN
 END
 $$;
 
+-- Waits for all readers and writers of a table's cold rows.
+CREATE OR REPLACE FUNCTION coldfront._lock_to_redefine(p coldfront.tiered_views) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_cold regclass := coldfront._foreign_table(p.foreign_table);
+BEGIN
+    PERFORM coldfront._lock_relation(v_cold), coldfront._lock_changes(p.iceberg_table, v_cold),
+            coldfront._claim_iceberg_lock(p.iceberg_table);
+END
+$$;
+
 -- Drops the delta of a real table, after which its foreign table can be written directly. The stubs name rows by their
 -- positions, which such writes change. With p_ends_snapshots, older snapshots can no longer read the table.
 CREATE OR REPLACE FUNCTION coldfront._drop_stubs(p coldfront.tiered_views, p_drains boolean, p_ends_snapshots boolean)
@@ -57,8 +68,7 @@ CREATE OR REPLACE FUNCTION coldfront._drop_stubs(p coldfront.tiered_views, p_dra
 DECLARE
     v_cold regclass := coldfront._foreign_table(p.foreign_table);
 BEGIN
-    PERFORM coldfront._lock_relation(v_cold), coldfront._lock_changes(p.iceberg_table, v_cold),
-            coldfront._claim_iceberg_lock(p.iceberg_table);
+    PERFORM coldfront._lock_to_redefine(p);
     -- A token may wait for a drain of this delta.
     PERFORM coldfront._drain(v_cold) WHERE p_drains OR coldfront._owes_mark(coldfront._delta(p.foreign_table));
     -- An older snapshot would miss the stubs, which on the path "lake" never outlast a transaction.
@@ -108,6 +118,10 @@ BEGIN
                 USING ERRCODE = '0A000',
                       HINT = 'Add a column of the new type, copy the values with UPDATE, and drop the old column.';
         END IF;
+        -- Not every string type has the transforms of text.
+        PERFORM coldfront._table_definition(ARRAY[v_column.name::text], ARRAY[v_column.type],
+                                            coldfront._partition_terms_of(p_cold, ARRAY[v_column.name::text]), '{}')
+          WHERE v_column.storage = 'VARCHAR' AND NOT coldfront._is_promotion(v_column.old_type, v_column.type);
         IF v_column.storage <> v_column.old_storage THEN
             v_changes := v_changes || jsonb_build_object('promote', jsonb_build_object(
                 'name', v_column.name, 'type', coldfront._iceberg_type(v_column.type)));
@@ -152,15 +166,14 @@ BEGIN
 END
 $$;
 
--- Like _is_promotion(), but a domain counts as its base type. A domain over character(n) is stored with its padding,
--- and the storage of lists and structs depends on more than their types.
+CREATE OR REPLACE FUNCTION coldfront._is_relabeling(p_from text, p_to text) RETURNS boolean
+    LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_is_relabeling_wrapper';
+
+-- Returns true if the data files of one type can be read as another. A domain counts as its base type.
 CREATE OR REPLACE FUNCTION coldfront._stores_alike(p_from text, p_to text) RETURNS boolean
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT p_from = p_to
-        OR (f = t OR coldfront._is_promotion(f, t))
-           AND EXISTS (SELECT FROM pg_type WHERE oid = f::regtype AND typcategory NOT IN ('A', 'C')
-                                             AND typname NOT IN ('bpchar', 'vector', 'halfvec'))
-      FROM coldfront._base_type(p_from) AS f, coldfront._base_type(p_to) AS t;
+    SELECT p_from = p_to OR coldfront._is_promotion(coldfront._base_type(p_from), coldfront._base_type(p_to))
+        OR coldfront._is_relabeling(p_from, p_to);
 $$;
 
 -- Gives the foreign table the columns, types and collations of p_model.

@@ -1,5 +1,5 @@
 -- Real tables, which use the access method iceberg. Each has a registry entry, a foreign table and a delta, whichever
--- write path it uses. extension/src/ddl/real_tables.rs calls these functions as a superuser, so they must not evaluate
+-- write path it uses. extension/src/ddl/ calls these functions as a superuser, so they must not evaluate
 -- expressions that the table's owner has written.
 
 CREATE OR REPLACE FUNCTION coldfront._iceberg_method(internal) RETURNS table_am_handler
@@ -70,8 +70,25 @@ CREATE OR REPLACE FUNCTION coldfront._keeps_values(p_table regclass, p_column na
      WHERE attrelid = p_table AND attname = p_column;
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._has_other_event_triggers() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_event_trigger JOIN pg_proc AS p ON p.oid = evtfoid
+                    WHERE evtenabled <> 'D' AND pronamespace <> 'coldfront'::regnamespace);
+$$;
+
+-- Returns the columns that get a new Iceberg field when a table is rewritten, or NULL. The foreign table still has the
+-- former types.
+CREATE OR REPLACE FUNCTION coldfront._retyped_columns(p_table regclass) RETURNS name[]
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT array_agg(name)
+      FROM coldfront._stored_columns(p_table) AS t
+      JOIN coldfront._columns(coldfront._foreign_table((coldfront._entry_of(p_table)).foreign_table)) AS c USING (name)
+     WHERE t."collation" IS DISTINCT FROM c."collation"
+        OR t.type <> c.type AND NOT coldfront._is_promotion(c.type, t.type);
+$$;
+
 -- Applies a statement's changes of columns to the lake. p_renames maps former names to new ones.
--- If p_is_obsolete is true, the heap part has all rows. Returns true if the delta was dropped, so that the caller can
+-- If p_is_obsolete is true, the lake is emptied. Returns true if the delta was dropped, so that the caller can
 -- fill the new columns through the foreign table.
 CREATE OR REPLACE FUNCTION coldfront._mirror_table(p_table regclass, p_renames jsonb, p_added text[],
                                                    p_dropped text[], p_is_obsolete boolean)
@@ -93,15 +110,12 @@ BEGIN
     PERFORM coldfront._follow_time_column(p_table, p_renames, p_dropped);
     PERFORM coldfront._rename_cold_column(v_entry, key::name, value::name) FROM jsonb_each_text(p_renames);
     PERFORM coldfront._note_indexed_columns(p_table, NULL) WHERE p_renames <> '{}';
-    SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added)
-                                     OR (p_is_obsolete AND t.name IS NOT NULL AND is_other
-                                         AND NOT (coldfront._is_promotion(c.type, t.type)
-                                                  AND t."collation" IS NOT DISTINCT FROM c."collation"))),
-           bool_or(is_other)
+    v_replaced := coldfront._retyped_columns(p_table) WHERE p_is_obsolete;
+    SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added) OR c.name = ANY (v_replaced)),
+           bool_or((t.type, t."collation") IS DISTINCT FROM (c.type, c."collation"))
       INTO v_replaced, v_differs
       FROM coldfront._stored_columns(p_table) AS t
-      FULL JOIN coldfront._columns(v_cold) AS c USING (name),
-           LATERAL (SELECT (t.type, t."collation") IS DISTINCT FROM (c.type, c."collation")) AS d (is_other);
+      FULL JOIN coldfront._columns(v_cold) AS c USING (name);
     v_differs := v_differs OR cardinality(p_added || p_dropped) > 0;
     PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
     PERFORM coldfront._invalidate_attempts(v_entry.schema_name, v_entry.table_name)

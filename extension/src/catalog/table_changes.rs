@@ -32,6 +32,10 @@ pub enum Change {
     Detached,
     /// The statement rewrites only the heap part, because the lake can keep the values of its columns.
     Widened,
+    /// A column gets a type that the lake stores differently, even if PostgreSQL keeps its values.
+    Converted,
+    /// The lake has the earlier changes already, although their statement is still running.
+    Mirrored,
     ColumnAdded(i16),
     /// The column, which had this name, was changed or dropped.
     ColumnAltered(i16, String),
@@ -73,9 +77,13 @@ pub fn changed_since(position: usize) -> Option<pg_sys::Oid> {
     })
 }
 
-/// Returns the changes of a table in order.
+/// Returns the changes of a table that the lake lacks, in order.
 pub fn of(table: pg_sys::Oid) -> Vec<Change> {
-    NOTED.with_borrow(|all| all.iter().filter(|noted| noted.table == table).map(|noted| noted.change.clone()).collect())
+    NOTED.with_borrow(|all| {
+        let last = all.iter().rposition(|noted| noted.table == table && noted.change == Change::Mirrored);
+        let pending = all.iter().skip(last.map_or(0, |at| at + 1));
+        pending.filter(|noted| noted.table == table).map(|noted| noted.change.clone()).collect()
+    })
 }
 
 pub fn is_changing(table: pg_sys::Oid) -> bool {

@@ -1,6 +1,6 @@
 //! Resolves the type names and partition terms that define a table.
 
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 
 use coldfront_core::{partition, sqlstate, types::ColumnType, write::Column};
 use pgrx::{PgSqlErrorCode, PgTryBuilder, pg_sys};
@@ -22,7 +22,9 @@ pub struct Resolved {
 }
 
 /// Parses a type name into its OID and typmod.
-fn parse(text: &str, c_text: &CStr) -> Result<(pg_sys::Oid, i32)> {
+pub fn parse(text: &str) -> Result<(pg_sys::Oid, i32)> {
+    let c_text = CString::new(text)
+        .map_err(|_| Error::value(sqlstate::INVALID_PARAMETER, "coldfront: type name contains a NUL character"))?;
     PgTryBuilder::new(|| {
         let (mut type_oid, mut typmod) = (pg_sys::InvalidOid, -1);
         // SAFETY: the C string and the output pointers are valid. An unknown type raises an error.
@@ -53,11 +55,9 @@ pub fn resolve(text: &str) -> Result<Resolved> {
             dimensions: dimensions?,
         });
     }
-    let c_text = CString::new(text)
-        .map_err(|_| Error::value(sqlstate::INVALID_PARAMETER, "coldfront: type name contains a NUL character"))?;
     // SAFETY: `parse` returns the OID of an existing type, whose formatted name is a palloc'd C string.
     let (type_oid, typmod, declared) = unsafe {
-        let (type_oid, typmod) = parse(text, &c_text)?;
+        let (type_oid, typmod) = parse(text)?;
         (
             type_oid,
             typmod,

@@ -8,6 +8,7 @@ mod domains;
 pub mod engine_value;
 pub mod nested;
 pub mod read;
+pub mod relabel;
 pub mod row;
 pub mod storable;
 pub mod target;

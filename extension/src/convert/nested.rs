@@ -11,6 +11,7 @@ use super::column_types::{Attribute, attributes, base_type, column_type, enumera
 use crate::pg::locks;
 
 /// The type that a new column has in the lake.
+#[derive(PartialEq)]
 pub enum Storage {
     Scalar(ColumnType),
     List(Box<Storage>),

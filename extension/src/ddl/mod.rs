@@ -21,6 +21,7 @@ pub mod identity;
 mod late_locks;
 mod layout;
 mod like;
+mod mirror;
 pub mod new_tables;
 mod owner;
 pub mod part_access;

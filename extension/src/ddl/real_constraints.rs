@@ -6,7 +6,7 @@ use super::{call::call, new_tables::is_new, restore};
 use crate::{
     catalog::{table::Table, table_changes::Change},
     delta,
-    engine::session,
+    engine::{session, transaction::Write},
     error::{Error, OrRaise},
     pg::{catalog, locks, node, xact},
     table::{
@@ -21,6 +21,12 @@ pub(super) const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catal
 pub(super) fn indexes(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     // SAFETY: the relation is open.
     catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { node::oids(pg_sys::RelationGetIndexList(opened)) })
+}
+
+/// Whether a locked table has an index whose build has failed. A change of type can make it valid.
+pub(super) fn has_invalid_index(table: pg_sys::Oid) -> bool {
+    // SAFETY: the index exists, because its table is locked.
+    indexes(table).into_iter().any(|index| unsafe { !pg_sys::get_index_isvalid(index) })
 }
 
 /// Validates all indexes and foreign keys of a table whose cold rows were replaced.
@@ -44,7 +50,10 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
         return;
     };
     let cold = catalog::cold_table(foreign_table).table;
-    let is_undrained = is_new(table) && session::with(|s| s.txn.drains().is_empty());
+    let is_undrained = is_new(table)
+        && session::with(|s| {
+            s.txn.dirty().iter().all(|it| it.table != cold || it.write == Write::Unseen) && s.txn.drains().is_empty()
+        });
     if delta::of(foreign_table).is_none_or(|delta| is_undrained && !delta::bulk::has_written(delta)) {
         return;
     }

@@ -9,7 +9,7 @@ use super::{
     layout::Layout,
     new_tables::OPTIONS,
     plan::{Plan, edit},
-    real_constraints::is_being_restored,
+    real_constraints::{has_invalid_index, is_being_restored},
     real_tables::require_shared_rows,
     restore,
 };
@@ -19,6 +19,7 @@ use crate::{
         table::Table,
         table_changes::{self, Change, Options},
     },
+    convert::relabel,
     delta::{self, bulk},
     error::{Error, OrRaise},
     gucs,
@@ -173,7 +174,7 @@ unsafe fn before_alter(plan: &mut Plan) {
             skip_validation(plan, catalog::resolve(original.relation));
         }
         OPTIONS.take();
-        force_rewrites(plan);
+        prepare_type_changes(plan);
         let Some(table) = table else { return };
         let alter = edit::<pg_sys::AlterTableStmt>(plan);
         let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds);
@@ -216,9 +217,8 @@ unsafe fn before_alter(plan: &mut Plan) {
     }
 }
 
-/// PostgreSQL keeps the rows for some changes of type that Iceberg cannot follow, such as from `numeric(12,2)` to `numeric`.
-/// A conversion that is not a bare column makes it rewrite them.
-unsafe fn force_rewrites(plan: &mut Plan) {
+/// Notes whether the cold rows can stay as they are, or must be converted.
+unsafe fn prepare_type_changes(plan: &mut Plan) {
     // SAFETY: the statement is an AlterTableStmt, which is changed only in a copy.
     unsafe {
         let changes_of_type = |alter: &pg_sys::AlterTableStmt| {
@@ -239,7 +239,7 @@ unsafe fn force_rewrites(plan: &mut Plan) {
             // The other commands may fill or validate rows during the same scan.
             let is_widening = |command: *mut pg_sys::AlterTableCmd| match (*command).subtype {
                 At::AT_AlterColumnType => {
-                    force_rewrite(table, &*command) || {
+                    prepare_type_change(table, &*command) || {
                         require_shared_rows(table, pg_sys::InvalidOid);
                         false
                     }
@@ -250,14 +250,15 @@ unsafe fn force_rewrites(plan: &mut Plan) {
             };
             if node::members(alter.cmds).into_iter().map(is_widening).fold(true, |all, one| all & one) {
                 real_parts(table, pg_sys::AccessExclusiveLock)
+                    .filter(|part| !has_invalid_index(*part))
                     .for_each(|part| table_changes::note(part, Change::Widened));
             }
         }
     }
 }
 
-/// Returns true if the lake can follow the change without new rows.
-unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> bool {
+/// Returns true if the lake can follow the change without new rows, and keys compare as before.
+unsafe fn prepare_type_change(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> bool {
     // SAFETY: the command belongs to a copy of the statement, and its definition is a ColumnDef with a type name.
     unsafe {
         let (column, name) = (command.def.cast::<pg_sys::ColumnDef>(), catalog::text(command.name));
@@ -265,21 +266,23 @@ unsafe fn force_rewrite(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> 
         pg_sys::typenameTypeIdAndMod(std::ptr::null_mut(), (*column).typeName, &raw mut ty, &raw mut typmod);
         let collation = pg_sys::GetColumnDefCollation(std::ptr::null_mut(), column, ty);
         let query = "SELECT coldfront._keeps_values($1::pg_catalog.regclass, $2::pg_catalog.name, $3, $4, $5)";
-        if call(table, query, &[name.as_str().into(), ty.into(), typmod.into(), collation.into()]) != Some(false) {
-            return is_plain_conversion((*column).raw_default, &name, (ty, typmod));
+        let (former, using) =
+            (pg_sys::get_atttype(table, pg_sys::get_attnum(table, command.name)), (*column).raw_default);
+        let is_plain = is_plain_conversion(using, &name, (ty, typmod));
+        match call(table, query, &[name.as_str().into(), ty.into(), typmod.into(), collation.into()]) {
+            // PostgreSQL reports the missing column.
+            None => return true,
+            Some(true) => return is_plain && !relabel::may_change_equality(former, ty),
+            Some(false) => {}
         }
-        let value = (*column).raw_default.as_mut().map_or_else(
-            || {
-                let reference: *mut pg_sys::ColumnRef = node::make(Tag::T_ColumnRef);
-                ((*reference).fields, (*reference).location) = (node::list([pg_sys::makeString(command.name)]), -1);
-                reference.cast()
-            },
-            std::ptr::from_mut,
-        );
-        // COALESCE would make a literal a text, and a literal causes a rewrite anyway.
-        if (*value).type_ != Tag::T_A_Const && !is_generated(table, command) {
+        real_parts(table, pg_sys::AccessExclusiveLock).for_each(|part| table_changes::note(part, Change::Converted));
+        // Unless PostgreSQL rewrites the table, the cold rows get the assignment cast. COALESCE makes it rewrite for any
+        // other conversion. It would turn a literal into a text, but a literal causes a rewrite anyway.
+        let has_cast =
+            pg_sys::can_coerce_type(1, &raw const former, &raw const ty, pg_sys::CoercionContext::COERCION_ASSIGNMENT);
+        if !(using.is_null() || (is_plain && has_cast) || (*using).type_ == Tag::T_A_Const) {
             let wrapped: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
-            ((*wrapped).args, (*wrapped).location) = (node::list([value]), -1);
+            ((*wrapped).args, (*wrapped).location) = (node::list([using]), -1);
             (*column).raw_default = wrapped.cast();
         }
         false
@@ -301,12 +304,6 @@ unsafe fn is_plain_conversion(using: *mut pg_sys::Node, column: &str, new_type: 
                     [name] if (*name).type_ == Tag::T_String && catalog::text((*name).sval) == column)
             })
     }
-}
-
-unsafe fn is_generated(table: pg_sys::Oid, command: &pg_sys::AlterTableCmd) -> bool {
-    // SAFETY: the command names a column.
-    let number = catalog::column_number(table, unsafe { std::ffi::CStr::from_ptr(command.name) });
-    number.is_some_and(|number| catalog::is_generated(table, number))
 }
 
 unsafe fn skip_validation(plan: &mut Plan, table: pg_sys::Oid) {

@@ -3,13 +3,13 @@
 //! through its partitioned parent or by CASCADE.
 
 use coldfront_core::sqlstate;
-use pgrx::{JsonB, pg_guard, pg_sys};
+use pgrx::{pg_guard, pg_sys};
 
 use super::{
     call::call,
-    column_defaults::{self, ColumnDefault},
     guard,
     layout::Layout,
+    mirror,
     new_tables::{self, is_new},
     real_constraints::{self, CHECK_INDEX, check_index, check_widened},
     restore, tier_roles,
@@ -20,10 +20,11 @@ use crate::{
         table::Table,
         table_changes::{self, Change, Options},
     },
-    delta::{count_heap_part, stale_snapshot},
+    delta::count_heap_part,
+    engine::rewrite,
     error::{Error, OrRaise},
     gucs, mesh,
-    pg::{catalog, compat, config, io, locks, xact},
+    pg::{catalog, config, xact},
 };
 
 /// Notes a change of a relation, or of its column `attribute`.
@@ -40,6 +41,7 @@ pub unsafe extern "C-unwind" fn object_accessed(
     // The system caches do not show the change yet.
     let change = match (access, attribute as i16) {
         (OAT_POST_CREATE, 0) => return relation_created(relation),
+        (OAT_DROP, 0) => return rewrite::table_of(relation).map_or((), mirror::end_rewrite),
         _ if !real_tables::is_real_table(relation) => return,
         (OAT_POST_CREATE, added) => Change::ColumnAdded(added),
         (OAT_POST_ALTER | OAT_DROP, altered @ 1..) => {
@@ -70,6 +72,9 @@ fn relation_created(relation: pg_sys::Oid) {
         // SAFETY: the rewrite has locked the table.
         let file = unsafe { catalog::with_relation(table, pg_sys::NoLock, |opened| (*(*opened).rd_rel).relfilenode) };
         table_changes::note(table, Change::Rewritten(file));
+        if is_real {
+            mirror::begin_rewrite(table, relation);
+        }
     } else if is_real {
         table_changes::note(table, Change::Created(new_tables::take_options()));
     } else if class.relkind as u8 == b'i' {
@@ -155,7 +160,7 @@ fn settle_table(table: pg_sys::Oid) {
             "Restore it as a member of coldfront_admin.",
         )
         .raise(),
-        None if is_bound => mirror(table, &changes),
+        None if is_bound => mirror::apply(table),
         _ => None,
     };
     if is_widened {
@@ -176,63 +181,4 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
         call::<String>(index, CHECK_INDEX, &[]);
     }
     count_heap_part(table)
-}
-
-fn mirror(table: pg_sys::Oid, changes: &[Change]) -> Option<()> {
-    let foreign_table = Table::foreign_table_of(table)?;
-    let (mut renames, mut added, mut dropped, mut defaults) =
-        (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
-    // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
-    let is_obsolete = unsafe {
-        catalog::with_relation(table, pg_sys::NoLock, |opened| {
-            for at in 0..(*(*opened).rd_att).natts {
-                let attribute = &*compat::attribute((*opened).rd_att, at);
-                let name = catalog::text(attribute.attname.data.as_ptr());
-                match table_changes::name_in_lake(changes, attribute.attnum, name.clone()) {
-                    former if attribute.attisdropped => dropped.extend(former.filter(|former| *former != name)),
-                    Some(former) if former != name => drop(renames.insert(former, name.into())),
-                    Some(_) => {}
-                    None => {
-                        let mut is_null = true;
-                        let value = pg_sys::getmissingattr((*opened).rd_att, at + 1, &raw mut is_null);
-                        if !is_null {
-                            let (type_oid, typmod) = (attribute.atttypid, attribute.atttypmod);
-                            let value = io::copy(value, attribute);
-                            defaults.push(ColumnDefault { name: name.clone(), value, type_oid, typmod });
-                        }
-                        added.push(name);
-                    }
-                }
-            }
-            table_changes::is_lake_obsolete(opened)
-        })
-    };
-    if is_obsolete || changes.iter().any(Change::affects_columns) {
-        // An open cursor reads the foreign table, so PostgreSQL's own check has missed it.
-        locks::relation_to_read(foreign_table);
-        // SAFETY: the foreign table is locked.
-        unsafe {
-            catalog::with_relation(foreign_table, pg_sys::NoLock, |opened| {
-                pg_sys::CheckTableNotInUse(opened, c"alter or truncate".as_ptr())
-            })
-        };
-        stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
-    }
-    let arguments = [JsonB(renames.into()).into(), added.into(), dropped.into(), is_obsolete.into()];
-    let has_no_delta =
-        call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4, $5)", &arguments)?;
-    if has_no_delta {
-        if !is_obsolete {
-            column_defaults::apply(table, foreign_table, defaults);
-        }
-        call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);
-        count_heap_part(table);
-    }
-    for change in changes {
-        if let Change::Options(Options { partition_by, sort_by, .. }) = change.clone() {
-            let entry = Table::find_as(table, b"r")?;
-            Layout { partition_by, sort_by }.apply(&entry.schema, &entry.table);
-        }
-    }
-    Some(())
 }

@@ -5,6 +5,7 @@ pub mod file_job;
 pub mod heap_catalog;
 pub mod history;
 pub mod query;
+pub mod rewrite;
 pub mod row_batches;
 pub mod row_set;
 pub mod rowid;

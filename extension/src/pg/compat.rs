@@ -473,6 +473,9 @@ pub struct CopyFromStart {
 /// Whether the executor begins a bitmap scan of a table while it starts, instead of when it needs the first row.
 pub const BEGINS_BITMAP_SCANS_AT_START: bool = cfg!(feature = "pg16");
 
+/// Whether the setting `event_triggers` exists.
+pub const CAN_DISABLE_EVENT_TRIGGERS: bool = !cfg!(feature = "pg16");
+
 /// Runs `f` with the search path that the expressions of an index have while it is built. PostgreSQL 17 restricted it.
 pub fn with_search_path_of_index_builds<T>(f: impl FnOnce() -> T) -> T {
     if cfg!(feature = "pg16") { f() } else { super::privilege::with_safe_search_path(f) }

@@ -25,7 +25,28 @@ pub fn attempt_write<T>(action: impl FnOnce() -> T) -> Result<T, String> {
     run(action, None)
 }
 
+/// Runs `action` in a subtransaction that is always rolled back. Its errors are raised again.
+pub fn rehearse<T>(action: impl FnOnce() -> T) -> T {
+    in_subtransaction(action, false).unwrap_or_else(|error| match *error {
+        CaughtError::PostgresError(report) => CaughtError::ErrorReport(report).rethrow(),
+        other => other.rethrow(),
+    })
+}
+
 fn run<T>(action: impl FnOnce() -> T, uncaught: Option<PgSqlErrorCode>) -> Result<T, String> {
+    match in_subtransaction(action, true).map_err(|error| *error) {
+        Ok(value) => Ok(value),
+        Err(CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)) => {
+            match [Some(PgSqlErrorCode::ERRCODE_QUERY_CANCELED), uncaught].contains(&Some(report.sql_error_code())) {
+                true => CaughtError::ErrorReport(report).rethrow(),
+                false => Err(report.message().to_owned()),
+            }
+        }
+        Err(panic) => panic.rethrow(),
+    }
+}
+
+fn in_subtransaction<T>(action: impl FnOnce() -> T, keeps_changes: bool) -> Result<T, Box<CaughtError>> {
     // SAFETY: the subtransaction ends on both paths, and each restores the caller's memory context and resource owner,
     // as an EXCEPTION block of PL/pgSQL does.
     unsafe {
@@ -35,21 +56,11 @@ fn run<T>(action: impl FnOnce() -> T, uncaught: Option<PgSqlErrorCode>) -> Resul
         let outcome =
             PgTryBuilder::new(AssertUnwindSafe(|| Ok(action()))).catch_others(|error| Err(Box::new(error))).execute();
         match outcome {
-            Ok(_) => pg_sys::ReleaseCurrentSubTransaction(),
-            Err(_) => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
+            Ok(_) if keeps_changes => pg_sys::ReleaseCurrentSubTransaction(),
+            _ => pg_sys::RollbackAndReleaseCurrentSubTransaction(),
         }
         pg_sys::CurrentMemoryContext = context;
         pg_sys::CurrentResourceOwner = owner;
-        match outcome.map_err(|error| *error) {
-            Ok(value) => Ok(value),
-            Err(CaughtError::PostgresError(report) | CaughtError::ErrorReport(report)) => {
-                match [Some(PgSqlErrorCode::ERRCODE_QUERY_CANCELED), uncaught].contains(&Some(report.sql_error_code()))
-                {
-                    true => CaughtError::ErrorReport(report).rethrow(),
-                    false => Err(report.message().to_owned()),
-                }
-            }
-            Err(panic) => panic.rethrow(),
-        }
+        outcome
     }
 }

@@ -5,13 +5,21 @@ use pgrx::{JsonB, iter::TableIterator, name, pg_extern};
 use serde_json::json;
 
 use crate::{
-    convert::declared::{columns, name_column, partition_terms, resolve, typed},
+    convert::{
+        declared::{columns, name_column, parse, partition_terms, resolve, typed},
+        relabel,
+    },
     error::OrRaise,
 };
 
 #[pg_extern]
 fn _iceberg_storage_type(declared: &str) -> String {
     resolve(declared).or_raise().storage.sql()
+}
+
+#[pg_extern]
+fn _is_relabeling(from: &str, to: &str) -> bool {
+    relabel::keeps_stored_values(parse(from).or_raise(), parse(to).or_raise())
 }
 
 /// Returns the Iceberg type of a PostgreSQL type, in the format of table metadata.

@@ -1,4 +1,4 @@
-//! Validates the keys of a real table against rows that did not pass through the executor.
+//! Validates the keys of a real table against rows that did not pass through the executor, and reads such rows for DDL.
 
 pub mod duplicates;
 pub mod index_rows;
@@ -8,10 +8,49 @@ use std::ptr::null_mut;
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
+use super::{
+    cold_scan::{ColdScan, Request},
+    lake::Lake,
+};
 use crate::{
     error::{Error, Result},
+    fdw::Nested,
     pg::{catalog, interrupts, memory::in_temporary_context, node, xact},
 };
+
+/// Visits the cold rows of a locked table, with the columns and types that a running ALTER TABLE has given it.
+pub fn for_each_cold_row(
+    table: pg_sys::Oid,
+    mut visit: impl FnMut(*mut pg_sys::TupleTableSlot) -> Result<()>,
+) -> Result<()> {
+    // SAFETY: the table is open, the snapshot is registered, and the slot has the row type of the request.
+    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+        let lake = Lake::of(opened)?.ok_or_else(|| {
+            let message = format!("coldfront: cannot read the cold rows of {}", catalog::qualified_name(table));
+            Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, "Complete the restore first.")
+        })?;
+        xact::with_newest_snapshot(|snapshot| {
+            let slot = pg_sys::table_slot_create(opened, null_mut());
+            let request = Request {
+                descriptor: (*slot).tts_tupleDescriptor,
+                needs: &|_| true,
+                conditions: &[],
+                parameters: null_mut(),
+                snapshot,
+                ignores_isolation: true,
+                nested: Nested::default(),
+            };
+            let mut rows = ColdScan::open(&lake, &request, pg_sys::CurrentMemoryContext);
+            while rows.next(slot)?.is_some() {
+                interrupts::serve();
+                in_temporary_context(|| visit(slot))?;
+            }
+            rows.close();
+            pg_sys::ExecDropSingleTupleTableSlot(slot);
+            Ok(())
+        })
+    })
+}
 
 /// Raises PostgreSQL's error if the rows violate a foreign key from or to the table or one of its parents.
 pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {

@@ -223,12 +223,7 @@ unsafe fn scan(
             _ => large_rows(table, &columns),
         };
         let Some(conditions) = conditions else { return Ok(()) };
-        let mut used = null_mut();
-        for expressions in [(*info).ii_Expressions, (*info).ii_Predicate] {
-            pg_sys::pull_varattnos(expressions.cast(), 1, &raw mut used);
-        }
-        let is_used =
-            |number: i16| pg_sys::bms_is_member(i32::from(number) - pg_sys::FirstLowInvalidHeapAttributeNumber, used);
+        let is_used = in_expressions(info);
         let request = Request {
             descriptor: (*table).rd_att,
             needs: &|number| columns.contains(&number) || is_used(number) || is_used(0),
@@ -259,6 +254,18 @@ unsafe fn scan(
     }
 }
 
+/// Returns a test for whether the expressions or the predicate of an index use an attribute. Zero is the whole row.
+unsafe fn in_expressions(info: *mut pg_sys::IndexInfo) -> impl Fn(i16) -> bool {
+    let mut used = null_mut();
+    // SAFETY: the description is valid, and the caller uses the set within the current memory context.
+    unsafe {
+        for expressions in [(*info).ii_Expressions, (*info).ii_Predicate] {
+            pg_sys::pull_varattnos(expressions.cast(), 1, &raw mut used);
+        }
+        move |number| pg_sys::bms_is_member(i32::from(number) - pg_sys::FirstLowInvalidHeapAttributeNumber, used)
+    }
+}
+
 /// Whether an open table has an invalid index other than the copies that this transaction has created.
 unsafe fn has_failed_index(table: Relation) -> bool {
     // SAFETY: each relation is open while it is read.
@@ -269,14 +276,20 @@ unsafe fn has_failed_index(table: Relation) -> bool {
     }
 }
 
-/// Has an invalid index checked like a new one if REINDEX is about to make it valid.
+/// Has an invalid index checked like a new one if REINDEX or a rewrite is about to make it valid. The same goes for an
+/// index on whole rows, which a rewrite changes without creating the index again.
 ///
 /// # Safety
 /// PostgreSQL is building the open index.
 pub unsafe fn before_build(index: Relation, info: *mut pg_sys::IndexInfo) {
     // SAFETY: both arguments are valid.
     unsafe {
-        if !(*(*index).rd_index).indisvalid && !(*info).ii_Concurrent && xact::is_running(CMDTAG_REINDEX) {
+        let is_rewritten = table_changes::of((*(*index).rd_index).indrelid).iter().any(Change::affects_columns);
+        let needs_check = match (*(*index).rd_index).indisvalid {
+            true => is_rewritten && in_expressions(info)(0),
+            false => !(*info).ii_Concurrent && (is_rewritten || xact::is_running(CMDTAG_REINDEX)),
+        };
+        if needs_check {
             table_changes::note((*index).rd_id, Change::IndexCreated);
         }
     }

@@ -1,0 +1,58 @@
+//! Recognizes the changes of type that alter neither PostgreSQL's values nor those in the lake.
+
+use coldfront_core::types::ColumnType;
+use pgrx::pg_sys::{self, NodeTag as Tag, Oid};
+
+use super::{
+    column_types::{base_type, column_type},
+    nested::Storage,
+};
+use crate::pg::node;
+
+/// A type and its modifier.
+pub type Type = (Oid, i32);
+
+/// Whether a column keeps its values in a heap table, and the lake stores them in the same way for both types.
+pub fn keeps_stored_values(from: Type, to: Type) -> bool {
+    let (Ok(old), Ok(new)) = (column_type(from.0, from.1), column_type(to.0, to.1)) else { return false };
+    // The modifier of an array determines how its elements are stored.
+    let is_same = old == new && Storage::of(from.0, from.1) == Storage::of(to.0, to.1);
+    let (from, to) = (base_type(from.0, from.1), base_type(to.0, to.1));
+    // Other types can share their values but not their text, as cidr and inet do.
+    let is_verbatim = |ty: ColumnType, base: Oid| ty != ColumnType::Bpchar && matches!(category(base), b'S' | b'V');
+    (is_same || (is_verbatim(old, from.0) && is_verbatim(new, to.0))) && is_relabeling(from, to)
+}
+
+/// Whether strings that differ in one type may be equal in the other, as in `text` and `citext`.
+pub fn may_change_equality(from: Oid, to: Oid) -> bool {
+    let [from, to] = [from, to].map(|ty| base_type(ty, -1).0);
+    from != to
+        && category(to) == b'S'
+        && ![from, to].iter().all(|ty| [pg_sys::TEXTOID, pg_sys::VARCHAROID].contains(ty))
+}
+
+fn category(ty: Oid) -> u8 {
+    // SAFETY: the type exists.
+    unsafe { pg_sys::TypeCategory(ty) as u8 }
+}
+
+/// Like ALTER TABLE, this lets the planner remove a conversion that cannot change any value.
+fn is_relabeling(from: Type, to: Type) -> bool {
+    use pg_sys::{CoercionContext::COERCION_ASSIGNMENT, CoercionForm::COERCE_IMPLICIT_CAST};
+    // SAFETY: the cast of a column needs no parser state, and each pointer cast follows a check of the tag.
+    unsafe {
+        let (column, state) =
+            (pg_sys::makeVar(1, 1, from.0, from.1, pg_sys::InvalidOid, 0).cast(), std::ptr::null_mut());
+        let (context, form) = (COERCION_ASSIGNMENT, COERCE_IMPLICIT_CAST);
+        let cast = pg_sys::coerce_to_target_type(state, column, from.0, to.0, to.1, context, form, -1);
+        // Planning would inline a user's cast function, and run the calls in it with the caller's privileges.
+        if cast.is_null() || !pg_sys::IsBinaryCoercible(from.0, to.0) {
+            return false;
+        }
+        let mut value = pg_sys::expression_planner(cast.cast());
+        while let Some(label) = node::cast::<pg_sys::RelabelType, _>(value, Tag::T_RelabelType) {
+            value = (*label).arg;
+        }
+        (*value).type_ == Tag::T_Var
+    }
+}

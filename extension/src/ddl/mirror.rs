@@ -1,0 +1,150 @@
+//! Applies the noted changes of a real table to its Iceberg table, its foreign table and its delta.
+
+use std::rc::Rc;
+
+use pgrx::{JsonB, pg_sys};
+
+use super::{
+    call::call,
+    column_defaults::{self, ColumnDefault},
+    layout::Layout,
+};
+use crate::{
+    catalog::{
+        table::Table,
+        table_changes::{self, Change, Options},
+    },
+    delta::{count_heap_part, stale_snapshot},
+    engine::rewrite::{self, Rewrite},
+    error::OrRaise,
+    mesh,
+    pg::{catalog, compat, config, io, locks, xact},
+    table::validation::for_each_cold_row,
+};
+
+fn is_lake_obsolete(table: pg_sys::Oid) -> bool {
+    // SAFETY: the statement has locked the table, which is open.
+    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { table_changes::is_lake_obsolete(opened) })
+}
+
+/// Keeps the cold rows out of the transient table that PostgreSQL has created to rewrite a table.
+pub(super) fn begin_rewrite(table: pg_sys::Oid, transient: pg_sys::Oid) {
+    let changes = table_changes::of(table);
+    // VACUUM FULL and CLUSTER change no column.
+    let reads_cold_rows = changes.iter().any(Change::affects_columns)
+        && !(changes.contains(&Change::Widened) || is_lake_obsolete(table) || config::is_binary_upgrade());
+    if reads_cold_rows && can_skip_event_triggers(table) {
+        open_files(table, Some(transient), &changes);
+    }
+}
+
+/// The statements of [`redefine`] must not run event triggers while the table's rows do not match its columns. A mesh then
+/// learns of the change from the trigger of ALTER TABLE, which the ALTER TYPE of a typed table does not fire.
+fn can_skip_event_triggers(table: pg_sys::Oid) -> bool {
+    // SAFETY: the statement has locked the table, which is open.
+    let row_type = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { (*(*opened).rd_rel).reloftype });
+    let query = "SELECT coldfront._has_other_event_triggers() WHERE $1 IS NOT NULL";
+    (row_type == pg_sys::InvalidOid || !mesh::is_member())
+        && (compat::CAN_DISABLE_EVENT_TRIGGERS || call(table, query, &[]) == Some(false))
+}
+
+fn without_event_triggers<T>(f: impl FnOnce() -> T) -> T {
+    if compat::CAN_DISABLE_EVENT_TRIGGERS { config::with_setting(c"event_triggers", c"off", f) } else { f() }
+}
+
+fn open_files(table: pg_sys::Oid, transient: Option<pg_sys::Oid>, changes: &[Change]) -> Option<Rc<Rewrite>> {
+    let cold = catalog::cold_table(Table::foreign_table_of(table)?);
+    // The scan takes its snapshot after these locks, so it reads the state that the new files will replace.
+    call::<()>(table, "SELECT coldfront._lock_to_redefine(coldfront._entry_of($1::pg_catalog.regclass))", &[]);
+    let rehearsal = || _ = without_event_triggers(|| redefine(table, changes, true));
+    Some(xact::with_snapshot(|| rewrite::begin(table, transient, cold, rehearsal)).or_raise())
+}
+
+/// Completes a rewrite as its transient table is dropped, because PostgreSQL goes on to validate the foreign keys.
+pub(super) fn end_rewrite(table: pg_sys::Oid) {
+    xact::with_snapshot(|| without_event_triggers(|| apply(table)));
+    xact::see_last_command();
+}
+
+pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
+    let (changes, mut is_obsolete) = (table_changes::of(table), is_lake_obsolete(table));
+    let is_rewritten =
+        (is_obsolete || changes.contains(&Change::Converted)) && changes.iter().any(Change::affects_columns);
+    // PostgreSQL keeps its rows for some changes that Iceberg cannot follow, such as from `numeric(12,2)` to `numeric`.
+    if is_rewritten && !is_obsolete {
+        let rewrite = open_files(table, None, &changes)?;
+        // SAFETY: the rows have the table's current row type.
+        for_each_cold_row(table, |row| unsafe { rewrite.add(row) }).or_raise();
+        is_obsolete = true;
+    }
+    let query = "SELECT coldfront._retyped_columns($1::pg_catalog.regclass)::pg_catalog.text[]";
+    let retyped = is_rewritten.then(|| call::<Vec<String>>(table, query, &[])).flatten();
+    let has_no_delta = redefine(table, &changes, is_obsolete)?;
+    if is_rewritten {
+        rewrite::finish(table).or_raise();
+    }
+    if has_no_delta {
+        call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);
+        count_heap_part(table);
+    }
+    if is_rewritten {
+        table_changes::note(table, Change::Mirrored);
+    }
+    call(table, "SELECT coldfront._add_partition_checks($1::pg_catalog.regclass, $2)", &[retyped?.into()])
+}
+
+/// Changes the definitions, and empties an obsolete Iceberg table. It reads no row of the heap part, which may still have
+/// the former types. Returns whether it has dropped the delta.
+fn redefine(table: pg_sys::Oid, changes: &[Change], is_obsolete: bool) -> Option<bool> {
+    let foreign_table = Table::foreign_table_of(table)?;
+    let (mut renames, mut added, mut dropped, mut defaults) =
+        (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
+    // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
+    unsafe {
+        catalog::with_relation(table, pg_sys::NoLock, |opened| {
+            for at in 0..(*(*opened).rd_att).natts {
+                let attribute = &*compat::attribute((*opened).rd_att, at);
+                let name = catalog::text(attribute.attname.data.as_ptr());
+                match table_changes::name_in_lake(changes, attribute.attnum, name.clone()) {
+                    former if attribute.attisdropped => dropped.extend(former.filter(|former| *former != name)),
+                    Some(former) if former != name => drop(renames.insert(former, name.into())),
+                    Some(_) => {}
+                    None => {
+                        let mut is_null = true;
+                        let value = pg_sys::getmissingattr((*opened).rd_att, at + 1, &raw mut is_null);
+                        if !is_null {
+                            let (type_oid, typmod) = (attribute.atttypid, attribute.atttypmod);
+                            let value = io::copy(value, attribute);
+                            defaults.push(ColumnDefault { name: name.clone(), value, type_oid, typmod });
+                        }
+                        added.push(name);
+                    }
+                }
+            }
+        })
+    };
+    if is_obsolete || changes.iter().any(Change::affects_columns) {
+        // An open cursor reads the foreign table, so PostgreSQL's own check has missed it.
+        locks::relation_to_read(foreign_table);
+        // SAFETY: the foreign table is locked.
+        unsafe {
+            catalog::with_relation(foreign_table, pg_sys::NoLock, |opened| {
+                pg_sys::CheckTableNotInUse(opened, c"alter or truncate".as_ptr())
+            })
+        };
+        stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
+    }
+    let arguments = [JsonB(renames.into()).into(), added.into(), dropped.into(), is_obsolete.into()];
+    let has_no_delta =
+        call(table, "SELECT coldfront._mirror_table($1::pg_catalog.regclass, $2, $3, $4, $5)", &arguments)?;
+    if has_no_delta && !is_obsolete {
+        column_defaults::apply(table, foreign_table, defaults);
+    }
+    for change in changes {
+        if let Change::Options(Options { partition_by, sort_by, .. }) = change.clone() {
+            let entry = Table::find_as(table, b"r")?;
+            Layout { partition_by, sort_by }.apply(&entry.schema, &entry.table);
+        }
+    }
+    Some(has_no_delta)
+}

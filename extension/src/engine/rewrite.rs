@@ -1,0 +1,147 @@
+//! Sends the cold rows of a table that ALTER TABLE is rewriting to new data files.
+//!
+//! PostgreSQL scans the table, converts and checks each row, and inserts it into a transient table. Once the scan has
+//! left the heap part, those insertions end up here. Each row goes either to the files or to the transient table, and both
+//! replace the former contents, so that choice never affects which rows the table has.
+
+use std::{
+    cell::RefCell,
+    rc::{Rc, Weak},
+};
+
+use coldfront_core::{
+    sqlstate,
+    write::{Action, REWRITE_PROPERTY, Rows},
+};
+use pgrx::{PgMemoryContexts, pg_sys};
+
+use super::{row_batches::RowBatches, transaction::Write, write};
+use crate::{
+    catalog::tier_tree::Cutoff,
+    convert::{storable, target::targets},
+    error::{Error, Result},
+    pg::{catalog, subxact, xact},
+};
+
+pub struct Rewrite {
+    table: pg_sys::Oid,
+    /// Without one, the heap part stays as it is, and the caller adds the cold rows itself.
+    transient: Option<pg_sys::Oid>,
+    cold: catalog::ColdTable,
+    /// Set for a table that is tiered by rows.
+    cutoff: Option<Cutoff>,
+    progress: RefCell<Progress>,
+}
+
+struct Progress {
+    batches: RowBatches,
+    has_reached_cold_rows: bool,
+    rows: u64,
+}
+
+thread_local! {
+    /// The memory context of its subtransaction owns each rewrite, so a rollback ends it.
+    static RUNNING: RefCell<Vec<Weak<Rewrite>>> = RefCell::default();
+}
+
+fn find(is_wanted: impl Fn(&Rewrite) -> bool) -> Option<Rc<Rewrite>> {
+    RUNNING.with_borrow(|all| all.iter().rev().filter_map(Weak::upgrade).find(|rewrite| is_wanted(rewrite)))
+}
+
+/// Starts a rewrite. The caller holds the table's write lock.
+///
+/// The files need the new definition of the Iceberg table, but the scan still needs the former one. `redefine` is
+/// therefore rolled back as soon as the engine has started its writer, and must be repeated before [`finish`].
+pub fn begin(
+    table: pg_sys::Oid,
+    transient: Option<pg_sys::Oid>,
+    cold: catalog::ColdTable,
+    redefine: impl FnOnce(),
+) -> Result<Rc<Rewrite>> {
+    // SAFETY: the table is open.
+    let columns = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { targets(opened, |_| true) })?;
+    // The input outlives the rollback, because its number is older.
+    let (mut batches, cutoff) = (RowBatches::new(columns, false), Cutoff::of_rows(table));
+    let archived_by = Cutoff::of(table).map(|cutoff| catalog::column_name(table, cutoff.key));
+    subxact::rehearse(|| {
+        redefine();
+        let mark = Action::SetProperties([(REWRITE_PROPERTY.into(), archived_by.unwrap_or_default())].into());
+        write::apply(&cold.table, vec![mark], Write::Unseen, xact::writing_command())?;
+        write::stage(&cold.table, input(&batches))
+    })?;
+    batches.open()?;
+    let progress = RefCell::new(Progress { batches, has_reached_cold_rows: false, rows: 0 });
+    let rewrite = Rc::new(Rewrite { table, transient, cold, cutoff, progress });
+    RUNNING.with_borrow_mut(|all| {
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Rc::downgrade(&rewrite));
+    });
+    PgMemoryContexts::CurTransactionContext.leak_and_drop_on_delete(rewrite.clone());
+    Ok(rewrite)
+}
+
+impl Rewrite {
+    /// # Safety
+    /// The slot has the table's new row type.
+    pub unsafe fn add(&self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+        let Progress { batches, rows, .. } = &mut *self.progress.borrow_mut();
+        // SAFETY: the batches have the columns of that row type.
+        unsafe { batches.convert(row) }.map_err(|error| error.on_relation(&self.cold.relation))?;
+        *rows += 1;
+        if batches.complete_row() {
+            // The request is repeated so that a failed upload ends the statement early.
+            write::stage(&self.cold.table, input(batches))?;
+            batches.send()?;
+        }
+        Ok(())
+    }
+}
+
+fn input(batches: &RowBatches) -> Rows {
+    Rows { input: batches.input, columns: batches.targets().iter().map(|column| column.name.clone()).collect() }
+}
+
+/// Notes that a sequential scan has returned the whole heap part of a table.
+pub fn reach_cold_rows(table: pg_sys::Oid) {
+    if let Some(rewrite) = find(|rewrite| rewrite.table == table) {
+        rewrite.progress.borrow_mut().has_reached_cold_rows = true;
+    }
+}
+
+/// Returns true if a row that is being inserted has gone to the files of a rewrite instead.
+///
+/// # Safety
+/// The table is open, and the slot has its row type.
+pub unsafe fn divert(table: pg_sys::Relation, row: *mut pg_sys::TupleTableSlot) -> Result<bool> {
+    // SAFETY: a transient table has the row type of the table that it replaces.
+    unsafe {
+        let Some(rewrite) = find(|rewrite| rewrite.transient == Some((*table).rd_id)) else { return Ok(false) };
+        // A hot tier takes the rows whose new values the cold tier cannot have.
+        let stays_cold = |cutoff: Cutoff| cutoff.is_above(row) && storable::check(table, row).is_ok();
+        if !(rewrite.progress.borrow().has_reached_cold_rows && rewrite.cutoff.is_none_or(stays_cold)) {
+            return Ok(false);
+        }
+        rewrite.add(row).map(|()| true)
+    }
+}
+
+/// Returns the table whose rewrite fills this transient table.
+pub fn table_of(transient: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    find(|rewrite| rewrite.transient == Some(transient)).map(|rewrite| rewrite.table)
+}
+
+/// Adds the files of a table's rewrite, if it has one, to the emptied and redefined Iceberg table. The engine verifies
+/// that they were written for its columns.
+pub fn finish(table: pg_sys::Oid) -> Result<()> {
+    let Some(rewrite) = find(|rewrite| rewrite.table == table) else { return Ok(()) };
+    RUNNING.with_borrow_mut(|all| all.retain(|other| other.as_ptr() != Rc::as_ptr(&rewrite)));
+    let Progress { batches, rows, .. } = &mut *rewrite.progress.borrow_mut();
+    batches.finish()?;
+    let (actions, relation) = (vec![Action::Insert(input(batches))], &rewrite.cold.relation);
+    let written = write::apply(&rewrite.cold.table, actions, Write::Rows, xact::writing_command())?.inserted;
+    if written != *rows {
+        let message = format!("coldfront: could not rewrite {relation}: the engine stored {written} of {rows} rows");
+        return Err(Error::refused(sqlstate::INTERNAL, message, "Retry the transaction."));
+    }
+    Ok(())
+}
