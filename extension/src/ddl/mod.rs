@@ -22,6 +22,7 @@ pub mod indexes;
 mod late_locks;
 mod layout;
 mod like;
+mod mirror;
 pub mod new_tables;
 mod owner;
 pub mod part_access;

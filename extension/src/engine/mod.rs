@@ -6,6 +6,7 @@ pub mod heap_catalog;
 pub mod history;
 pub mod indexes;
 pub mod query;
+pub mod rewrite;
 pub mod row_batches;
 pub mod row_set;
 pub mod rowid;

@@ -13,6 +13,7 @@ use super::{index_routine, keys, lake::Lake, originals::heap, serializable, stat
 use crate::{
     catalog::table::Table,
     convert::storable,
+    engine::rewrite,
     error::OrRaise,
     pg::{
         internals,
@@ -34,7 +35,9 @@ unsafe extern "C-unwind" fn collect_rows(
 ) -> usize {
     // SAFETY: the table is open, and `slots` has `count` rows of its type.
     unsafe {
-        let Some(lake) = Lake::of(table).or_raise() else { return 0 };
+        let Some(lake) = Lake::of(table).or_raise() else {
+            return usize::from(count == 1 && rewrite::divert(table, *slots).or_raise());
+        };
         let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise()
         else {
             return 0;

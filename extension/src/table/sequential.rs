@@ -14,6 +14,7 @@ use super::{
 use crate::{
     catalog::table_changes::{self, Change},
     delta::bulk::View,
+    engine::rewrite,
     error::{Error, OrRaise},
     fdw::Nested,
     pg::compat,
@@ -137,6 +138,7 @@ pub unsafe extern "C-unwind" fn next(
                     return true;
                 }
             }
+            rewrite::reach_cold_rows((*(*scan).rs_rd).rd_id);
             let request = Request {
                 descriptor: (*slot).tts_tupleDescriptor,
                 needs: &|_| true,
