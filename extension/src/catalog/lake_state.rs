@@ -12,7 +12,7 @@ use pgrx::{IntoDatum, pg_sys};
 use super::{extension_version, server_identity, table_uuid};
 use crate::{
     error::{Error, Result},
-    pg::{catalog, row::Lookup, xact},
+    pg::{own_relations, row::Lookup, xact},
 };
 
 /// Attribute numbers.
@@ -32,12 +32,12 @@ pub struct Row {
 }
 
 fn with_lookup<T>(table: &TableRef, column: i16, action: impl FnOnce(&Lookup<'_>) -> T) -> Result<T> {
-    let relation = catalog::own_relation_oid("coldfront", "lake_state");
+    let relation = own_relations::oid("coldfront", "lake_state");
     if relation == 0 {
         extension_version::check()?;
         return Err(Error::value(sqlstate::UNDEFINED_OBJECT, "coldfront: the extension is not installed"));
     }
-    let index = catalog::own_relation_oid("coldfront", "lake_state_pkey").into();
+    let index = own_relations::oid("coldfront", "lake_state_pkey").into();
     Ok(action(&Lookup { relation: relation.into(), index, keys: &[(TABLE, &table.to_string())], column }))
 }
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{embedded, lake_state};
 use crate::{
     error::Result,
-    pg::{catalog, io, row::Lookup, xact},
+    pg::{catalog, io, own_relations, row::Lookup, xact},
 };
 
 /// Attribute numbers.
@@ -122,7 +122,7 @@ fn unless_outdated(found: Found, fingerprint: u64) -> Found {
 
 /// Returns `None` until the extension has been updated.
 fn with_lookup<T>(table: &TableRef, action: impl FnOnce(&Lookup<'_>) -> T) -> Option<T> {
-    let oid = |name| Some(catalog::own_relation_oid("coldfront", name)).filter(|oid| *oid != 0).map(pg_sys::Oid::from);
+    let oid = |name| Some(own_relations::oid("coldfront", name)).filter(|oid| *oid != 0).map(pg_sys::Oid::from);
     let (relation, index) = (oid("lake_summary")?, oid("lake_summary_pkey")?);
     Some(action(&Lookup { relation, index, keys: &[(TABLE, &table.to_string())], column: TABLE }))
 }

@@ -12,7 +12,7 @@ use pgrx::pg_sys;
 use super::registry;
 use crate::error::Error;
 use crate::pg::{
-    catalog,
+    catalog, own_relations,
     row::{Found, Lookup},
 };
 
@@ -40,7 +40,7 @@ pub fn registered_at(table: &TableRef) -> Option<i64> {
 fn look_up<T>(table: &TableRef, column: &CStr, read: impl FnOnce(&Lookup<'_>) -> Option<T>) -> Option<T> {
     let relation = registry::oid()?;
     let column = catalog::column_number(relation, column)?;
-    let index = catalog::own_relation_oid("coldfront", "tiered_views_iceberg_table_key").into();
+    let index = own_relations::oid("coldfront", "tiered_views_iceberg_table_key").into();
     read(&Lookup { relation, index, keys: &[(REFERENCE, &table.to_string())], column })
 }
 

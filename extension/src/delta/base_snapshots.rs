@@ -7,7 +7,7 @@ use coldfront_core::ident::TableRef;
 use pgrx::{IntoDatum, pg_sys};
 
 use super::{layout, search};
-use crate::pg::{catalog, predicate};
+use crate::pg::{own_relations, predicate};
 
 /// Maximum number of bases per table; further ones are recorded as unknown. Even a statement that changes no row adds a
 /// base.
@@ -55,7 +55,7 @@ pub fn clear(table: &TableRef) {
 }
 
 fn with_relation<T>(lock: u32, f: impl FnOnce(pg_sys::Relation) -> T) -> Option<T> {
-    let oid = Some(catalog::own_relation_oid("coldfront", "delta_base")).filter(|oid| *oid != 0)?;
+    let oid = Some(own_relations::oid("coldfront", "delta_base")).filter(|oid| *oid != 0)?;
     // SAFETY: the relation is closed here, or by PostgreSQL after an error.
     unsafe {
         let relation = pg_sys::table_open(oid.into(), lock as i32);
@@ -73,7 +73,7 @@ unsafe fn rows(
     snapshot: pg_sys::Snapshot,
 ) -> Vec<(Option<i64>, pg_sys::ItemPointerData)> {
     let name = table.to_string().into_datum().unwrap_or(pg_sys::Datum::null());
-    let index = catalog::own_relation_oid("coldfront", "delta_base_iceberg_table");
+    let index = own_relations::oid("coldfront", "delta_base_iceberg_table");
     let mut found = Vec::new();
     // SAFETY: the key outlives the scan, and the relation has a text column and a bigint column.
     unsafe {

@@ -24,26 +24,6 @@ pub fn relation_oid(schema: &str, name: &str) -> u32 {
     }
 }
 
-/// Like [`relation_oid`], for the extension's own relations, which statements look up often.
-pub fn own_relation_oid(schema: &'static str, name: &'static str) -> u32 {
-    type Known = (u64, Vec<([&'static str; 2], u32)>);
-    thread_local! {
-        static KNOWN: std::cell::RefCell<Known> = const { std::cell::RefCell::new((0, Vec::new())) };
-    }
-    let changes = super::inval::changes();
-    let find = |(at, all): &mut Known| {
-        if std::mem::replace(at, changes) != changes {
-            all.clear();
-        }
-        all.iter().find(|(known, _)| *known == [name, schema]).map(|(_, oid)| *oid)
-    };
-    KNOWN.with_borrow_mut(find).unwrap_or_else(|| {
-        let oid = relation_oid(schema, name);
-        KNOWN.with_borrow_mut(|(_, all)| all.extend((oid != 0).then_some(([name, schema], oid))));
-        oid
-    })
-}
-
 /// Returns the attribute number of a user column, if it exists.
 pub fn column_number(relation: pg_sys::Oid, name: &CStr) -> Option<i16> {
     // SAFETY: names are passed as valid C strings, and a transaction is in progress.

@@ -9,8 +9,7 @@ pub fn in_temporary_context<T>(f: impl FnOnce() -> T) -> T {
     // SAFETY: the callers return no pointer into the context. After an error, its parent frees it.
     unsafe {
         // `PgMemoryContexts::new` would leave a copy of the name in the parent, once for each row.
-        let (parent, name) = (pg_sys::CurrentMemoryContext, c"coldfront row".as_ptr());
-        let context = pg_sys::AllocSetContextCreateInternal(parent, name, 0, 8 << 10, 8 << 20);
+        let context = child_of(pg_sys::CurrentMemoryContext, c"coldfront row");
         let result = PgMemoryContexts::For(context).switch_to(|_| f());
         pg_sys::MemoryContextDelete(context);
         result

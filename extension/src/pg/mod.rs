@@ -19,6 +19,7 @@ pub mod lock_queue;
 pub mod locks;
 pub mod memory;
 pub mod node;
+pub mod own_relations;
 pub mod partition;
 pub mod planner;
 pub mod predicate;

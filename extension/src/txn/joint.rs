@@ -12,7 +12,7 @@ use crate::{
     catalog::{embedded, lake_state},
     engine::{session, table_source, version::Version},
     error::{Error, Result},
-    pg::{catalog, inval},
+    pg::{catalog, inval, own_relations},
 };
 
 /// The index of `coldfront.joint_commit`.
@@ -203,7 +203,7 @@ pub fn serialization_failure(why: &str) -> Error {
 }
 
 fn relation(name: &'static str) -> Result<pg_sys::Oid> {
-    match catalog::own_relation_oid("coldfront", name) {
+    match own_relations::oid("coldfront", name) {
         0 => Err(Error::Refused {
             sqlstate: sqlstate::INTERNAL,
             message: format!("coldfront: the extension's table coldfront.{name} is missing"),

@@ -9,7 +9,7 @@ use pgrx::pg_sys;
 use crate::{
     error::{Error, Result},
     pg::{
-        catalog,
+        own_relations,
         row::{Lookup, Tuple},
     },
 };
@@ -54,7 +54,7 @@ fn look_up<T>(table: &TableRef, read: impl FnOnce(&Lookup<'_>) -> Option<T>) -> 
 }
 
 fn relation(name: &'static str) -> Result<pg_sys::Oid> {
-    match catalog::own_relation_oid("coldfront_catalog", name) {
+    match own_relations::oid("coldfront_catalog", name) {
         0 => Err(Error::refused(
             sqlstate::UNDEFINED_OBJECT,
             format!("coldfront: the embedded catalog is missing: coldfront_catalog.{name} does not exist"),
