@@ -266,6 +266,8 @@ def test_rows_of_other_programs_beyond_the_cutoff_come_back(bare, admin, untier)
         table.append(pa.table([[501, 502, 400], times, [7, 7, 7]], schema=columns))
     admin.execute("ALTER TABLE t ADD parent int REFERENCES t INITIALLY DEFERRED, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
     with session(bare) as db:
+        for change in "ADD r float DEFAULT random()", "SET ACCESS METHOD heap":
+            assert "another program" in str(fails(admin, f"ALTER TABLE t {change}", "55000"))
         assert "another program" in str(fails(db, untier, "23505"))
         assert value(admin, "SELECT count(*) FROM t") == 400
         admin.execute("DELETE FROM t WHERE id = 400")

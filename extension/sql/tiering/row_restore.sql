@@ -122,15 +122,45 @@ BEGIN
 END
 $$;
 
--- Inserts the rows that other programs have added to a cold tier without a time, or at or above its cutoff. No
--- statement on the table sees them, so they are new to it and all its rules apply. The caller removes the cold tier.
+-- Returns the clauses that select the rows which other programs have added to a cold tier without a time, or at or
+-- above its cutoff. No statement on the table sees them.
+CREATE OR REPLACE FUNCTION coldfront._hidden_rows(p_table regclass) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v record := coldfront._table(coldfront._entry_of(p_table));
+BEGIN
+    RETURN format('FROM %1$s WHERE %2$I IS NULL OR %2$I OPERATOR(pg_catalog.>=) %3$L',
+                  v.foreign_table, v.time_column, v.cutoff);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._refuse_hidden_rows(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_found boolean;
+BEGIN
+    -- untier_table() leaves its note after it has inserted them.
+    IF NOT EXISTS (SELECT FROM coldfront.joint_commit
+                    WHERE iceberg_table = format('"ice"."pg_untiered"."%s"', p_table::oid)
+                      AND settled_by = pg_current_xact_id()::text::bigint) THEN
+        EXECUTE format('SELECT true %s LIMIT 1', coldfront._hidden_rows(p_table)) INTO v_found;
+    END IF;
+    IF v_found THEN
+        RAISE EXCEPTION 'coldfront: cannot rewrite %, because another program has written rows beyond its cutoff',
+            p_table
+            USING ERRCODE = '55000',
+                  DETAIL = format('This query lists such rows: SELECT * %s', coldfront._hidden_rows(p_table)),
+                  HINT = 'Correct or delete the rows with that program, or call coldfront.untier_table().';
+    END IF;
+END
+$$;
+
+-- Hidden rows are new to the table, so all its rules apply. The caller removes the cold tier.
 CREATE OR REPLACE FUNCTION coldfront._insert_hidden_rows(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
-    v        record := coldfront._table(v_entry);
-    v_rows   text := format('FROM %1$s WHERE %2$I IS NULL OR %2$I OPERATOR(pg_catalog.>=) %3$L',
-                            v.foreign_table, v.time_column, v.cutoff);
+    v_rows   text := coldfront._hidden_rows(p_table);
     v_insert text;
 BEGIN
     -- In a copy of the database, they would be hot rows that the original has archived since.

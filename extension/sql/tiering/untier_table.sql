@@ -58,8 +58,8 @@ BEGIN
         -- The rewrite would make the indexes of an interrupted pass valid.
         PERFORM coldfront._request_locks(ARRAY[v_table::oid]), coldfront._drop_abandoned_indexes(v_table);
         PERFORM coldfront._insert_hidden_rows(v_table);
-        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', v_table);
         PERFORM coldfront._note_untiering(v_table, pg_current_xact_id()::text::bigint);
+        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', v_table);
     END LOOP;
     DELETE FROM coldfront.partition_config
      WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);

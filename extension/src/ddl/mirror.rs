@@ -35,6 +35,8 @@ pub(super) fn begin_rewrite(table: pg_sys::Oid, transient: pg_sys::Oid) {
         && !(changes.contains(&Change::Widened) || is_lake_obsolete(table) || config::is_binary_upgrade());
     if reads_cold_rows && can_skip_event_triggers(table) {
         open_files(table, Some(transient), &changes);
+    } else if reads_cold_rows {
+        refuse_hidden_rows(table);
     }
 }
 
@@ -52,10 +54,18 @@ fn without_event_triggers<T>(f: impl FnOnce() -> T) -> T {
     if compat::CAN_DISABLE_EVENT_TRIGGERS { config::with_setting(c"event_triggers", c"off", f) } else { f() }
 }
 
+/// A rewrite would lose the rows that other programs have written beyond the cutoff.
+pub(super) fn refuse_hidden_rows(table: pg_sys::Oid) {
+    if Table::of(table).is_some_and(|described| described.keeps_hot_rows()) {
+        call::<()>(table, "SELECT coldfront._refuse_hidden_rows($1::pg_catalog.regclass)", &[]);
+    }
+}
+
 fn open_files(table: pg_sys::Oid, transient: Option<pg_sys::Oid>, changes: &[Change]) -> Option<Rc<Rewrite>> {
     let cold = catalog::cold_table(Table::foreign_table_of(table)?);
     // The scan takes its snapshot after these locks, so it reads the state that the new files will replace.
     call::<()>(table, "SELECT coldfront._lock_to_redefine(coldfront._entry_of($1::pg_catalog.regclass))", &[]);
+    refuse_hidden_rows(table);
     let rehearsal = || _ = without_event_triggers(|| redefine(table, changes, true));
     Some(xact::with_snapshot(|| rewrite::begin(table, transient, cold, rehearsal)).or_raise())
 }

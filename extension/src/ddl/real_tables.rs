@@ -71,6 +71,9 @@ fn relation_created(relation: pg_sys::Oid) {
     if rewritten.is_some_and(real_tables::is_real_table) {
         // SAFETY: the rewrite has locked the table.
         let file = unsafe { catalog::with_relation(table, pg_sys::NoLock, |opened| (*(*opened).rd_rel).relfilenode) };
+        if !is_real {
+            mirror::refuse_hidden_rows(table);
+        }
         table_changes::note(table, Change::Rewritten(file));
         if is_real {
             mirror::begin_rewrite(table, relation);
