@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -75,9 +76,11 @@ class Shop(Bare):
     def totals(self) -> tuple[int, int, int]:
         with urllib.request.urlopen(f"http://{self.metrics}/metrics") as answer:
             # A backend does not wait for the requests that end its reads, so they could count for the next statement.
-            lines = [line for line in answer.read().decode().splitlines() if not any(f'kind="{kind}"' in line for kind in ("rollback", "undo", "settle"))]
-        names = "statements_total", 'statements_total{kind="query"', "rows_sent_total"
-        return tuple(sum(int(line.split()[-1]) for line in lines if line.startswith(f"coldfront_engine_{name}")) for name in names)
+            # Seeks have counters of their own, which include those that no worker has handled.
+            skipped = "rollback", "undo", "settle", "seek"
+            lines = [line for line in answer.read().decode().splitlines() if not any(f'kind="{kind}"' in line for kind in skipped)]
+        names = "(statements|index_seeks|index_declined_seeks)_total", 'statements_total{kind="query"', "rows_sent_total"
+        return tuple(sum(int(line.split()[-1]) for line in lines if re.match(f"coldfront_engine_{name}", line)) for name in names)
 
     @contextmanager
     def counting(self) -> Iterator[Work]:

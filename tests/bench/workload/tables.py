@@ -6,6 +6,7 @@ it can refer to such a key.
 
 from __future__ import annotations
 
+import re
 import subprocess
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -120,8 +121,8 @@ class Shop(Database):
         A backend does not wait for the rollback that ends its reads, so that could be counted for the next statement.
         """
         with urllib.request.urlopen(f"http://{self.metrics}/metrics", timeout=60) as response:
-            lines = [line for line in response.read().decode().splitlines() if line.startswith("coldfront_engine_statements_total")]
-        return sum(int(line.split()[-1]) for line in lines if 'kind="rollback"' not in line and 'kind="deltas"' not in line)
+            lines = [line for line in response.read().decode().splitlines() if re.match(r"coldfront_engine_(statements|index_\w*seeks)_total", line)]
+        return sum(int(line.split()[-1]) for line in lines if not re.search('kind="(rollback|deltas|seek)"', line))
 
     def load(self) -> None:
         with self.connect(dbname="postgres") as admin:
