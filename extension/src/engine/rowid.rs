@@ -59,14 +59,14 @@ pub fn is_in_file(id: u64) -> bool {
     id & IS_DELTA == 0
 }
 
-fn pack(file: u64, position: i64) -> Result<u64> {
+pub fn pack(file: u64, position: i64) -> Result<u64> {
     if position >> POSITION_BITS != 0 {
         return Err(too_large(format!("a data file has more than {} rows", 1u64 << POSITION_BITS)));
     }
     Ok(file << POSITION_BITS | position as u64)
 }
 
-fn number_of(name: &str) -> Result<u64> {
+pub fn number_of(name: &str) -> Result<u64> {
     FILES.with_borrow_mut(|files| {
         if let Some(number) = files.numbers.get(name) {
             return Ok(*number);

@@ -41,7 +41,11 @@ pub unsafe fn cast<T, N>(node: *mut N, tag: pg_sys::NodeTag) -> Option<*mut T> {
 /// `list` is null or a list of pointers to `T`.
 pub unsafe fn members<T>(list: *mut pg_sys::List) -> Vec<*mut T> {
     // SAFETY: `list` is NIL or a list of pointers to `T`.
-    unsafe { PgList::<T>::from_pg(list).iter_ptr().collect() }
+    unsafe {
+        let cells =
+            list.as_ref().map_or(&[][..], |list| std::slice::from_raw_parts(list.elements, list.length as usize));
+        cells.iter().map(|cell| cell.ptr_value.cast()).collect()
+    }
 }
 
 /// Builds a pointer list.

@@ -21,7 +21,7 @@ use pgrx::{
     pg_sys::{self, CustomScanState, NodeTag as Tag, TupleTableSlot},
 };
 
-use super::{lake::Lake, old_rows, statement, tid};
+use super::{hot_paths, lake::Lake, old_rows, statement, tid};
 use crate::{
     catalog::table_changes,
     convert::target::targets,
@@ -126,8 +126,7 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
         let planned = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
         let plan = Plan::unpack((*planned).custom_private);
         let (key_values, conditions) = plan.expressions(&(*node).ss);
-        let child =
-            node::members((*planned).custom_plans).first().map(|child| pg_sys::ExecInitNode(*child, estate, flags));
+        let child = node::members((*planned).custom_plans).first().map(|child| hot_paths::begin(*child, estate, flags));
         (*node).custom_ps = node::list(child);
         let (mut heap, mut cold) = (HeapRows::new(node.cast(), &plan, key_values, child), ColdRows::default());
         (cold.conditions, cold.nested.is_for_write) = (conditions, plan.is_for_write);

@@ -28,11 +28,12 @@ pub unsafe fn as_child(path: *mut pg_sys::Path) -> Option<*mut pg_sys::Path> {
     }
 }
 
-/// Reduces the plan of such a path to finding rows. The parent evaluates the conditions, each only once.
+/// Reduces the plan of such a path to finding rows. The parent evaluates the conditions, so the child keeps
+/// them only with `filters`, for which they must be repeatable.
 ///
 /// # Safety
 /// The plan is new, and scans the range table entry `relid`.
-pub unsafe fn child_plan(mut plan: *mut pg_sys::Plan, relid: pg_sys::Index) -> *mut pg_sys::Plan {
+pub unsafe fn child_plan(mut plan: *mut pg_sys::Plan, relid: pg_sys::Index, filters: bool) -> *mut pg_sys::Plan {
     // SAFETY: a Result here has the conditions that are independent of rows, and the scan as its child.
     unsafe {
         while (*plan).type_ == Tag::T_Result {
@@ -42,8 +43,21 @@ pub unsafe fn child_plan(mut plan: *mut pg_sys::Plan, relid: pg_sys::Index) -> *
         let attribute = pg_sys::SelfItemPointerAttributeNumber as i16;
         let output = pg_sys::makeVar(relid as i32, attribute, pg_sys::TIDOID, -1, pg_sys::InvalidOid, 0);
         (*plan).targetlist = node::list([pg_sys::makeTargetEntry(output.cast(), 1, std::ptr::null_mut(), false)]);
-        (*plan).qual = std::ptr::null_mut();
+        if !filters {
+            (*plan).qual = std::ptr::null_mut();
+        }
         plan
+    }
+}
+
+/// # Safety
+/// The plan is a result of [`child_plan`], and the other arguments are those of its parent.
+pub unsafe fn begin(plan: *mut pg_sys::Plan, estate: *mut pg_sys::EState, flags: i32) -> *mut pg_sys::PlanState {
+    // SAFETY: a scan without a projection returns its scan slot, and nothing reads the output.
+    unsafe {
+        let child = pg_sys::ExecInitNode(plan, estate, flags);
+        (*child).ps_ProjInfo = std::ptr::null_mut();
+        child
     }
 }
 

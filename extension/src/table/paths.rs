@@ -63,14 +63,17 @@ pub unsafe extern "C-unwind" fn replace(
             }
             blocks::refuse(root, rel, &*entry);
             let conditions = repeatable(rel, restrictions);
-            let costs = Costs::new(root, rel, lake.as_deref(), &conditions);
+            let is_lookup = lookups::find(table, (*rel).relid, &conditions).is_some();
+            // A lookup in a hot tier has one plan, whatever the bounds say.
+            let bounded = lake.as_deref().filter(|lake| !(is_lookup && lake.keeps_hot_rows));
+            let costs = Costs::new(root, rel, bounded, &conditions);
             if let Some(lake) = lake.as_ref().filter(|_| costs.verdict == Verdict::Excluded) {
                 sizes::remove_cold_rows(&mut *rel, lake, &paths);
             }
             let wanted = if costs.stops_early() { costs.useful_order((*root).query_pathkeys) } else { Vec::new() };
-            paths
-                .into_iter()
-                .for_each(|own| add_paths((root, rel), (table, lake.as_deref()), (&costs, &conditions, &wanted), own));
+            paths.into_iter().for_each(|own| {
+                add_paths((root, rel), (table, lake.as_deref()), (&costs, &conditions, &wanted), is_lookup, own)
+            });
         });
     }
 }
@@ -121,6 +124,7 @@ unsafe fn add_paths(
     (root, rel): (*mut PlannerInfo, *mut RelOptInfo),
     (table, lake): (pg_sys::Relation, Option<&Lake>),
     (costs, restrictions, wanted): (&Costs, &[*mut pg_sys::Node], &[SortKey]),
+    is_lookup: bool,
     own: *mut pg_sys::Path,
 ) {
     // SAFETY: `own` is a path of `rel` that is not in its list, and the other paths are new.
@@ -128,7 +132,7 @@ unsafe fn add_paths(
         let joins =
             repeatable(rel, (*own).param_info.as_ref().map_or_else(Vec::new, |it| node::members(it.ppi_clauses)));
         let conditions = [restrictions, &joins].concat();
-        let is_lookup = lookups::find(table, (*rel).relid, &conditions).is_some();
+        let is_lookup = is_lookup || (!joins.is_empty() && lookups::find(table, (*rel).relid, &conditions).is_some());
         let child = (!is_lookup).then(|| hot_paths::as_child(own)).flatten();
         let add = |order: &[SortKey], sorts: bool| {
             let custom = new_path(rel, (*own).param_info);
@@ -188,7 +192,12 @@ unsafe extern "C-unwind" fn plan(
         let (relid, quals) = ((*rel).relid, pg_sys::extract_actual_clauses(clauses, false));
         let conditions = repeatable(rel, node::members(clauses));
         let (entry, mut lookup, mut lake) = (&**(*root).simple_rte_array.add(relid as usize), None, None);
-        let child = node::members(children).first().map(|child| hot_paths::child_plan(*child, relid));
+        // A page may discard many rows, which is cheapest where they are found. A writer reads its child ahead of time.
+        let filters = !(*path).path.pathkeys.is_null()
+            && (*root).rowMarks.is_null()
+            && (*root).all_result_relids.is_null()
+            && conditions.len() == node::members::<pg_sys::Node>(quals).len();
+        let child = node::members(children).first().map(|child| hot_paths::child_plan(*child, relid, filters));
         with_real_table(entry.relid, |table| {
             lookup = child.is_none().then(|| lookups::find(table, relid, &conditions)).flatten();
             lake = Lake::of(table).ok().flatten().filter(|_| !table_rows::has_only_hot_rows(entry));

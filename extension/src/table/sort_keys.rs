@@ -52,17 +52,17 @@ impl SortKey {
         (self.is_descending && !(self.nulls_first && bound.has_nulls)).then_some(bound)
     }
 
-    /// Whether a row sorts before all cold rows.
+    /// Whether a row sorts no later than a result of [`Self::before_cold_rows`].
     ///
     /// # Safety
     /// The slot has a row of the table.
-    pub unsafe fn precedes_cold_rows(&self, row: *mut pg_sys::TupleTableSlot, bounds: &ColdBounds) -> bool {
+    pub unsafe fn precedes(&self, row: *mut pg_sys::TupleTableSlot, bound: &ColumnBound) -> bool {
+        let mut is_null = false;
         // SAFETY: the attribute has the type of its bound.
-        self.before_cold_rows(bounds).is_some_and(|bound| unsafe {
-            let mut is_null = false;
+        unsafe {
             let value = pg_sys::slot_getattr(row, self.attribute.into(), &raw mut is_null);
             if is_null { self.nulls_first } else { !bound.above.exceeds(value) }
-        })
+        }
     }
 }
 

@@ -15,7 +15,11 @@ use super::{cold_rows::ColdRows, heap_rows::HeapRows, heap_sort::HeapSort, plan:
 use crate::{
     error::Result,
     pg::node,
-    table::{cold_bounds::ColdBounds, lake::Lake, sort_keys::Comparator},
+    table::{
+        cold_bounds::{ColdBounds, ColumnBound},
+        lake::Lake,
+        sort_keys::Comparator,
+    },
 };
 
 /// No table has this OID, which identifies the slot of a marker.
@@ -42,8 +46,8 @@ pub struct Merge {
     pub sort: Option<HeapSort>,
     /// The slot of the next cold row, and the comparator.
     opened: Option<(*mut TupleTableSlot, Comparator)>,
-    /// The bounds that need no summary.
-    cutoff: Option<ColdBounds>,
+    /// What sorts before all cold rows, once it has been looked up.
+    bound: Option<Option<ColumnBound>>,
     /// The zero-based output by which a Merge Append above sorts first.
     marker_output: Option<usize>,
     marker: Option<*mut TupleTableSlot>,
@@ -94,15 +98,16 @@ impl Merge {
             }
             let (key, mut bound) = (&plan.order[0], None);
             if !cold.has_started() {
-                if self.cutoff.is_none() {
-                    self.cutoff = Lake::of(node.ss_currentRelation)?.map(|lake| ColdBounds::of_cutoff(&lake));
+                if self.bound.is_none() {
+                    // The cutoff needs no summary.
+                    let cutoff = Lake::of(node.ss_currentRelation)?.map(|lake| ColdBounds::of_cutoff(&lake));
+                    let bound = cutoff.and_then(|cutoff| key.before_cold_rows(&cutoff));
+                    self.bound = Some(bound.or_else(|| key.before_cold_rows(&cold.gate(node).bounds)));
                 }
-                let bounds = self.cutoff.as_ref().filter(|cutoff| key.before_cold_rows(cutoff).is_some());
-                let bounds = bounds.unwrap_or_else(|| &cold.gate(node).bounds);
-                if let Some(row) = self.hot.take_if(|row| key.precedes_cold_rows(*row, bounds)) {
+                bound = self.bound.flatten();
+                if let Some(row) = self.hot.take_if(|row| bound.is_some_and(|bound| key.precedes(*row, &bound))) {
                     return Ok(Next::Hot(row));
                 }
-                bound = key.before_cold_rows(bounds);
             }
             // With `a = b`, an index on one column is sorted by the other only among the rows that match. Any other row must not
             // let cold rows pass, so it goes to the node, which discards it.

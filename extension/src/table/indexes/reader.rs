@@ -254,8 +254,9 @@ impl Reader {
         let columns = stored().zip(&arrays).map(|((number, it), array)| {
             read::column(array, it.column.ty, it.typmod, &it.column.name).map(|column| (number, column))
         });
+        let files: Vec<_> = reply.files.iter().map(|name| rowid::number_of(name)).collect::<Result<_>>()?;
         let id = |(file, position): &(u32, u64)| {
-            rowid::of_file(reply.files.get(*file as usize).ok_or_else(malformed)?, *position as i64)
+            rowid::pack(*files.get(*file as usize).ok_or_else(malformed)?, *position as i64)
         };
         Ok(Rows { ids: reply.rows.iter().map(id).collect::<Result<_>>()?, columns: columns.collect::<Result<_>>()? })
     }
