@@ -89,7 +89,7 @@ def test_a_lookup_is_one_request(shop, form):
 def test_a_report_is_left_to_the_engine(shop, form, condition):
     with shop.session(form) as db:
         shown = plan(db, f"SELECT customer, count(*) FROM orders WHERE {condition} GROUP BY 1")
-    assert "Engine SQL" in shown and "Iceberg Table" not in shown
+    assert "Engine SQL" in shown and "Cold Index" not in shown
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -102,15 +102,15 @@ def test_a_query_takes_over_from_a_wrong_estimate(shop, form, rest):
     assert "Cold Index" in shown and "Engine SQL" in shown
 
 
-def test_a_write_with_keys_from_a_subquery_outlasts_other_writers(shop):
+def test_a_write_with_keys_from_a_subquery_fails_only_if_its_own_rows_change(shop):
     orders.create(shop, "late", "by_partitions")
     with shop.session("late") as first, shop.session("late") as second, shop.connect() as watcher:
-        for changed, expected in (5, 30), (29, 131):
+        for changed, expected in (5, 30), (29, 130):
             with first.transaction():
                 first.execute(f"UPDATE orders SET invoice = invoice + 100 WHERE id = {changed}")
                 waiting = Running(second, "UPDATE orders SET invoice = invoice + 1 WHERE id = (SELECT id FROM picks WHERE n = 1)")
                 waits_for(watcher, waiting.pid, "Lock")
-            waiting.works()
+            waiting.works() if changed == 5 else waiting.fails("40001")
             assert second.execute("SELECT invoice FROM orders WHERE id = 29").fetchall() == [(expected,)]
 
 

@@ -30,7 +30,6 @@ use crate::{
         cold_bounds::ColdBounds,
         cold_row,
         cold_scan::{ColdScan, Order, Request},
-        comparisons,
         indexes::reader::Counts,
         lake::Lake,
         old_rows, serializable, whole_files,
@@ -189,7 +188,8 @@ impl ColdRows {
         Ok(true)
     }
 
-    /// Whether the latest state gives the scan the rows that its snapshot would, or the new version of the one row with a key.
+    /// Whether the latest state gives the scan the rows that its snapshot would. Nothing links the two versions of a
+    /// changed row, so its conditions could not be checked again as in a heap.
     unsafe fn may_read(
         &self,
         (node, plan): (&ScanState, &Plan),
@@ -204,10 +204,7 @@ impl ColdRows {
             let rows =
                 |snapshot| requests::matching_rows((node, plan), (lake, snapshot), &self.conditions, COMPARED_ROWS_MAX);
             let (then, now) = (rows((*node.ps.state).es_snapshot)?, rows(latest)?);
-            let relid = (*node.ps.plan.cast::<pg_sys::Scan>()).scanrelid;
-            let is_key = |it: &_| !expressions::comes_from_nodes(*it) || comparisons::equality(*it, relid).is_some();
-            Ok((then == now && now.len() < COMPARED_ROWS_MAX)
-                || ((then.len(), now.len()) == (1, 1) && self.conditions.iter().all(is_key)))
+            Ok(then == now && now.len() < COMPARED_ROWS_MAX)
         }
     }
 
