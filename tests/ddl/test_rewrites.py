@@ -160,6 +160,14 @@ def test_savepoints_and_snapshots(t: Twins) -> None:
     lake_agrees(t, "id, n, price")
 
 
+def test_an_older_snapshot_sees_no_half_of_a_rewritten_table(t: Twins) -> None:
+    create(t, "partitions", 10)
+    with t.bare.connect() as reader:
+        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+        rewrite(t, "ALTER n TYPE int USING n + 100")
+        fails(reader, f"TABLE {t.schema}.t", "40001")
+
+
 def test_a_default_can_read_its_table(t: Twins) -> None:
     t.create()
     t.both("CREATE FUNCTION {0}_sum() RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT sum(id) FROM {0}); END'")

@@ -20,6 +20,7 @@ use crate::{
     mesh,
     pg::{catalog, compat, config, io, locks, xact},
     table::validation::for_each_cold_row,
+    txn::joint,
 };
 
 fn is_lake_obsolete(table: pg_sys::Oid) -> bool {
@@ -92,6 +93,9 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     let has_no_delta = redefine(table, &changes, is_obsolete)?;
     if is_rewritten {
         rewrite::finish(table).or_raise();
+        // An older snapshot would see the former cold rows, but none of the rewritten heap's.
+        let cold = catalog::cold_table(Table::foreign_table_of(table)?);
+        joint::note_cutover(&cold.table, xact::current_id()).or_raise();
     }
     if has_no_delta {
         call::<()>(table, "SELECT coldfront._create_stubs($1::pg_catalog.regclass), coldfront._forget_plans($1)", &[]);

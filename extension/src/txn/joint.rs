@@ -98,6 +98,7 @@ fn note(table: &TableRef, ordinal: i64, settled_by: i64) -> Result<()> {
         }
         let tuple = pg_sys::heap_form_tuple((*relation).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr());
         pg_sys::CatalogTupleInsert(relation, tuple);
+        pg_sys::CacheInvalidateRelcache(relation);
         pg_sys::table_close(relation, pg_sys::NoLock as i32);
         Ok(())
     }
@@ -227,7 +228,7 @@ unsafe fn missed_by(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Vec<
     Ok(notes)
 }
 
-/// Returns at least the notes of the cutoffs that this process knows of, because a new cutoff invalidates a relation. That
+/// Returns at least the notes of the cutoffs that this process knows of, because a note invalidates a relation. That
 /// suffices if the state of the lake follows the snapshot.
 fn known_notes(table: &TableRef) -> Result<Vec<Note>> {
     let changes = inval::changes();
