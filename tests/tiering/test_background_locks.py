@@ -104,3 +104,29 @@ def test_a_claim_waits_for_an_idle_writer_without_a_lock(bare, db, path, holds):
         idle.rollback()
         claim.works()
     assert locks == 0
+
+
+def test_monitoring_keeps_no_lock_that_a_migration_could_need(db):
+    db.execute("CREATE TABLE s.u (id int) USING iceberg; CREATE TABLE s.r (ts timestamptz)")
+    db.execute("CALL coldfront.tier_table('s.r', 'ts', '1 day')")
+    held = """SELECT c.oid::regclass::text FROM pg_locks AS l JOIN pg_class AS c ON c.oid = l.relation
+               WHERE l.pid = pg_backend_pid() AND c.relnamespace::regnamespace::text IN ('s', 'coldfront_delta', 'coldfront_cold')"""
+    with db.transaction():
+        assert db.execute("SELECT FROM coldfront.stat_relations WHERE schema_name = 's'").rowcount == 2
+        assert db.execute(held).fetchall() == []
+
+
+def test_an_earlier_failure_lets_nobody_queue_behind_an_idle_transaction(bare, db):
+    request, read = "SET lock_timeout = '3s'; SELECT coldfront._request_locks(ARRAY['s.h'::regclass::oid])", "LOCK s.h IN ACCESS SHARE MODE"
+    db.execute("CREATE TABLE s.h ()")
+    with bare.connect(autocommit=False) as first, bare.connect(autocommit=False) as idle, bare.connect() as work:
+        work.execute("SET coldfront.lock_queue_ms = 1")
+        first.execute(read)
+        Running(work, request).fails("55P03")
+        again = Running(work, request)
+        waits_for(db, again.pid, "Lock")
+        idle.execute(read)
+        first.commit()
+        while db.execute("SELECT FROM pg_stat_activity WHERE pid = %s AND state = 'active'", [again.pid]).rowcount:
+            db.execute(f"{read} NOWAIT; SELECT pg_sleep(0.002)")
+        again.fails("55P03")

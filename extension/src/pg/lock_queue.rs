@@ -5,7 +5,8 @@
 //! for the lock only after holders that ended quickly, and withdraws the request unless it is granted as quickly.
 //!
 //! Longer transactions that overlap without a break would starve the work, so "quickly" grows with its [`Delay`]. Even then
-//! a request follows only holders that it has seen end, and never an idle one.
+//! a longer request is made only after two generations of holders have ended in time, which an idle transaction prevents. One
+//! that becomes idle just then can cost one such wait.
 
 use std::{
     fmt,
@@ -80,6 +81,7 @@ fn key(request: &Request) -> u64 {
 
 fn keep_trying(request: &Request, delay: &mut Delay) -> Result<(), Blocker> {
     let deadline = config::lock_timeout().map(|limit| Instant::now() + limit);
+    let mut has_seen_traffic = false;
     loop {
         let began = Instant::now();
         let earned = if began < delay.rests_until { Duration::ZERO } else { (began - delay.since) / DELAY_DIVISOR };
@@ -91,9 +93,13 @@ fn keep_trying(request: &Request, delay: &mut Delay) -> Result<(), Blocker> {
         }
         ended?;
         let took = began.elapsed();
+        let is_second_generation = std::mem::replace(&mut has_seen_traffic, took <= limit);
         if took <= limit {
             // The next holders probably need about as long as the last ones.
             let time = (2 * took.max(delay.queued)).clamp(request.queue_time, limit);
+            if time > request.queue_time && !is_second_generation {
+                continue;
+            }
             let Err(queued) = attempt(request, time) else { return Ok(()) };
             delay.queued = queued;
             if time > request.queue_time {

@@ -6,7 +6,7 @@ use crate::{
     catalog::registry,
     delta::{self, base_snapshots, drain, epochs, has_rows, heap_part, of, search, shmem},
     error::OrRaise,
-    pg::locks,
+    pg::{locks, subxact},
     table::summary,
 };
 
@@ -50,7 +50,8 @@ fn _delta_status(
         name!(seconds, f64),
     ),
 > {
-    let (amount, counters) = (search::amount(delta), shmem::counters(delta));
+    // A view that kept the locks of one table while it waits for the next would deadlock with migrations.
+    let (amount, counters) = (subxact::rehearse(|| search::amount(delta)), shmem::counters(delta));
     // For rows that predate the server start, the start time gives a lower bound on their age.
     let since = (amount.rows > 0).then(|| counters.since.unwrap_or_else(shmem::server_start));
     let since = since.and_then(|at| TimestampWithTimeZone::try_from(at).ok());
