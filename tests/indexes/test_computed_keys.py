@@ -143,12 +143,12 @@ def test_an_expression_may_fail_for_deleted_rows(twins):
 
 
 def test_keys_are_computed_as_the_owner_and_without_the_settings_of_the_reader(twins):
-    guard = "IF n = 9 AND (current_user <> 'app' OR current_setting('search_path') ~ 'mine') THEN RAISE 'wrong context'; END IF"
+    guard = "IF n = 9 AND (current_user <> 'app' OR 'information_schema' = ANY (current_schemas(false))) THEN RAISE 'wrong context'; END IF"
     twins.db.execute(FUNCTION.format("f", f"{guard}; RAISE NOTICE '%', n; RETURN -n"))
     twins.create("id int", "SELECT generate_series(1, 300)", "CREATE UNIQUE INDEX ON @ (f(id))", "CREATE UNIQUE INDEX ON @ ((int4send(id)::text))")
     twins.db, notices = twins.connect(role="none"), set()
     twins.db.add_notice_handler(lambda notice: notices.add(notice.message_primary))
-    twins.db.execute(f"SET search_path = mine, {twins.schema}; SET bytea_output = escape; SET default_transaction_read_only = on")
+    twins.db.execute(f"SET search_path = information_schema, {twins.schema}; SET bytea_output = escape; SET default_transaction_read_only = on")
     assert twins.is_served("SELECT * FROM @ WHERE f(id) = -7") and notices == {"7"}
     as_text = "SELECT * FROM @ WHERE int4send(id)::text = '\\x00000007'"
     twins.db.execute(as_text.replace("@", "t"))
@@ -156,18 +156,91 @@ def test_keys_are_computed_as_the_owner_and_without_the_settings_of_the_reader(t
     assert twins.same(as_text) == [(7,)]
 
 
+@pytest.mark.parametrize(
+    ("key", "body", "setting", "has_runs"),
+    [
+        ("f(id)", "RETURN to_timestamp(n * 86400)::date - date '1970-01-01'", "TimeZone = 'America/New_York'", True),
+        ("f(id)", "RETURN hashtext(int4send(n)::text)", "bytea_output = escape", True),
+        ("f(id)", "RETURN n + length(current_setting('application_name'))", "application_name = another_reader", False),
+        ("hashtext(point(id / 7.0, 0)::text)", "RETURN n", "extra_float_digits = -10", False),
+    ],
+)
+def test_the_settings_of_a_reader_do_not_reach_the_keys_of_others(twins, key, body, setting, has_runs):
+    twins.db.execute(f"SET TimeZone = 'UTC'; {FUNCTION.format('f', body)}")
+    twins.create("id int", "SELECT generate_series(1, 600)", f"CREATE UNIQUE INDEX ON @ ({key})")
+    (value,) = twins.db.execute(f"SELECT {key} FROM h WHERE id = 8").fetchone()
+    lookup = f"SELECT id FROM @ WHERE {key} = {value}"
+    # As behind a pooler, the next client gets the same session.
+    with twins.db.transaction(force_rollback=True):
+        twins.db.execute(f"SET LOCAL {setting}")
+        assert twins.is_served(lookup) == has_runs
+        twins.db.execute("INSERT INTO t VALUES (1000), (1001)")
+    assert twins.same("INSERT INTO @ VALUES (600), (1)") == twins.same("INSERT INTO @ VALUES (600)") == "23505"
+    assert twins.same(lookup) == [(8,)] and twins.is_served(lookup) == has_runs
+
+
+@pytest.mark.parametrize(("column", "value", "label"), [("e", "{}", "s"), ("d[]", "ARRAY[{}]", "s[1]::e"), ("c", "ROW({})::c", "(s).label")])
+def test_labels_that_are_rolled_back_leave_no_wrong_keys(twins, column, value, label):
+    twins.db.execute("CREATE TYPE e AS ENUM ('a', 'b', 'c'); CREATE DOMAIN d AS e; CREATE TYPE c AS (label e)")
+    rows = f"SELECT i, {value.format('chr(97 + i % 3)::e')} FROM generate_series(1, 600) AS i"
+    twins.create(f"id int, s {column}", rows, f"CREATE UNIQUE INDEX ON @ (id) WHERE {label} = 'a'")
+    with twins.db.transaction(force_rollback=True):
+        for old, new in ("a", "x"), ("b", "a"), ("x", "b"):
+            twins.db.execute(f"ALTER TYPE e RENAME VALUE '{old}' TO '{new}'")
+        assert twins.same(f"SELECT id FROM @ WHERE {label} = 'b' AND id = 3") == [(3,)]
+    assert twins.served(f"SELECT id FROM @ WHERE {label} = 'a' AND id = 3") == [(3,)]
+    assert twins.same("INSERT INTO @ SELECT * FROM h WHERE id = 6") == "23505"
+
+
+def test_prewarm_computes_the_keys_that_have_failed(twins):
+    twins.db.execute(FUNCTION.format("f", "RETURN -n"))
+    twins.create("id int", "SELECT generate_series(1, 300)", "CREATE UNIQUE INDEX @_key ON @ (f(id))")
+    lookup = "SELECT * FROM @ WHERE f(id) = -7"
+    twins.db.execute("REVOKE ALL ON FUNCTION f FROM public, app; SET ROLE none")
+    assert not twins.is_served(lookup)
+    twins.db.execute("GRANT ALL ON FUNCTION f TO public; SELECT coldfront.prewarm('t_key')")
+    assert twins.served(lookup) == [(7,)]
+
+
+@pytest.mark.parametrize("key", ["(true)", "(0)", "(1)", "(2), g"])
+def test_a_key_can_be_a_constant(twins, key):
+    twins.create("id int, g int", "VALUES (1, 0), (2, 0)")
+    assert twins.same(f"CREATE UNIQUE INDEX ON @ ({key})") == "23505"
+    twins.change("DELETE FROM @ WHERE id = 2", f"CREATE UNIQUE INDEX ON @ ({key})")
+    assert twins.same("INSERT INTO @ VALUES (3, 0)") == "23505"
+
+
+def test_the_engine_searches_for_duplicates(twins):
+    twins.create("id int PRIMARY KEY, name text", NAMES)
+    admin = twins.connect(role="none")
+    first, rows = admin.execute("SELECT coldfront._duplicates_query('t_pkey', false), coldfront._duplicates_query('t_pkey', true)").fetchone()
+    assert "GROUP BY" in str(admin.execute(f"EXPLAIN VERBOSE {first}").fetchall())
+    assert admin.execute(rows).fetchall() == []
+
+
+def test_the_status_includes_sort_keys_once_they_are_used(twins):
+    twins.create("id int, name text", NAMES, "CREATE INDEX ON @ (name)")
+    status = f"SELECT state FROM coldfront.index_status WHERE schema_name = '{twins.schema}'"
+    equal, ordered = "SELECT * FROM @ WHERE name = 'a7'", "SELECT * FROM @ ORDER BY name LIMIT 3"
+    assert twins.served(ordered) and twins.db.execute(status).fetchall() == [("ready",)]
+    twins.change("INSERT INTO @ VALUES (0, 'a7')")
+    assert twins.is_served(equal) and twins.db.execute(status).fetchall() == [("partial",)]
+    assert twins.served(ordered) and twins.db.execute(status).fetchall() == [("ready",)]
+
+
 def test_a_worker_computes_large_files_and_gives_way(bare, twins):
-    twins.db.execute(FUNCTION.format("f", "IF current_setting('tests.slow', true) = 'on' AND n % 1000 = 0 THEN PERFORM pg_sleep(0.2); END IF; RETURN -n"))
+    sleep = "PERFORM pg_sleep(0.2) FROM pg_db_role_setting WHERE setconfig::text ~ 'slow' AND current_query() IS NULL"
+    twins.db.execute(FUNCTION.format("f", f"IF n % 1000 = 0 THEN {sleep}; END IF; RETURN -n"))
     twins.create("id int", "SELECT generate_series(1, 101000)", "CREATE UNIQUE INDEX ON @ (f(id))")
     lookup, admin, standby = "SELECT * FROM @ WHERE f(id) = -7", twins.connect(role="none"), base_backup(bare, "-R")
     admin.execute("ALTER DATABASE icu SET tests.slow = on")
     assert not twins.is_served(lookup)
     sleeping = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'coldfront index' AND wait_event = 'PgSleep'"
     wait_until("the worker", lambda: admin.execute(sleeping).fetchone())
-    admin.execute("ALTER DATABASE icu RESET tests.slow")
     Running(twins.connect(), "BEGIN; LOCK t; COMMIT").works()
     (worker,) = wait_until("the worker to start over", lambda: admin.execute(sleeping).fetchone())
     assert admin.execute(f"SELECT pg_terminate_backend({worker}, 30000)").fetchone()[0]
+    admin.execute("ALTER DATABASE icu RESET tests.slow")
     standby.settings["coldfront.engine_metrics_listen"] = ""
     try:
         standby.start()
@@ -175,6 +248,7 @@ def test_a_worker_computes_large_files_and_gives_way(bare, twins):
             wait_until("the replay", lambda: not db.execute("SELECT 1 FROM pg_db_role_setting WHERE setconfig::text ~ 'slow'").fetchone())
         for server in bare, standby:
             twins.db = twins.connect(server=server)
+            twins.db.execute("SET TimeZone = 'Asia/Tokyo'; SET DateStyle = 'ISO, DMY'; SET extra_float_digits = 3")
             assert not twins.is_served(lookup)
             wait_until("the index", lambda: twins.is_served(lookup))
             assert twins.same(lookup) == [(7,)]

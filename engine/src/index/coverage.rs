@@ -11,7 +11,9 @@ use iceberg::spec::TableMetadata;
 
 use super::base::{Error, Result, lock};
 use super::build::Batches;
+use super::files::run::Run;
 use super::files::segment::Segment;
+use super::registry::View;
 use super::source::keys::Layout;
 use super::source::schema::Schema;
 use super::source::state::{LiveFile, State, Version};
@@ -110,12 +112,20 @@ fn name_and_rows(file: &LiveFile) -> (String, u64) {
     (file.data.url.to_string(), file.data.rows)
 }
 
+/// Whether a file is uncovered because the run omits some of its rows.
+fn lacks_keys(run: &Run, state: &State, view: &View) -> bool {
+    let mut partial = run.members.iter().filter(|member| !member.omitted.is_empty());
+    partial.any(|member| view.uncovered.iter().any(|(number, _)| state.files[*number].id == member.id))
+}
+
 impl Target {
     /// The user has asked for this, so earlier failures do not count.
     fn build_all(&self, state: &Arc<State>, is_canceled: IsCanceled<'_>) -> Result<()> {
         let mut contents = lock(&self.index.contents);
         (contents.no_room, contents.unreadable, contents.was_evicted, contents.retry_ms) = Default::default();
         drop(contents);
+        let view = self.view(state, is_canceled)?;
+        self.index.remove(|run| lacks_keys(run, state, &view));
         self.build(state, self.buildable(state, &*self.view(state, is_canceled)?), is_canceled)
     }
 
@@ -139,8 +149,7 @@ impl Target {
         let (view, runs) = (self.view(state, is_canceled)?, self.index.runs());
         let mut uncovered: Vec<_> = view.uncovered.iter().map(|(number, _)| &state.files[*number]).collect();
         uncovered.sort_by_key(|file| Reverse(file.data.sequence_number));
-        let mut partial = runs.iter().flat_map(|run| &run.members).filter(|member| !member.omitted.is_empty());
-        let lacks_keys = partial.any(|member| uncovered.iter().any(|file| file.id == member.id));
+        let lacks_keys = runs.iter().any(|run| lacks_keys(run, state, &view));
         let obstacle = uncovered.iter().find_map(|file| self.obstacle(file));
         let segments = view.runs.iter().flat_map(|(run, _)| &run.segments).filter(|segment| segment.outline.rows > 0);
         let has_filters = self.layout.definition.is_unique && uncovered.is_empty();

@@ -46,9 +46,12 @@ BEGIN
                                    ELSE format('%L || ROW(%s)::text', v_key.names, v_key.own) END,
                       v_key.meet, CASE WHEN NOT p_lists_rows THEN 'LIMIT 1' END);
     END IF;
-    RETURN format(CASE WHEN p_lists_rows THEN 'SELECT unnest(array_agg(ctid)) FROM %3$s GROUP BY %2$s HAVING %4$s'
-                       ELSE 'SELECT %L || ROW(%s)::text FROM %s GROUP BY %2$s HAVING %4$s LIMIT 1' END,
-                  v_key.names, v_key.items, v_rows, 'count(*) > 1');
+    -- GROUP BY would take a constant for the number of a column, so it gets aliases.
+    RETURN format(CASE WHEN p_lists_rows
+                       THEN 'SELECT unnest(array_agg(n)) FROM (SELECT ctid, %3$s FROM %4$s) AS k (n, %2$s) %5$s'
+                       ELSE 'SELECT %L || ROW(%s)::text FROM (SELECT %s FROM %s) AS k (%2$s) %5$s LIMIT 1' END,
+                  v_key.names, v_key.aliases, v_key.items, v_rows,
+                  format('GROUP BY %s HAVING count(*) > 1', v_key.aliases));
 END
 $$;
 

@@ -47,12 +47,18 @@ pub fn with_all_relation_kinds<T>(f: impl FnOnce() -> T) -> T {
 
 /// Runs `f` with another value of a setting, even one that only a superuser may change.
 pub fn with_setting<T>(name: &CStr, value: &CStr, f: impl FnOnce() -> T) -> T {
+    with_settings([(name, value)], f)
+}
+
+pub fn with_settings<'a, T>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>, f: impl FnOnce() -> T) -> T {
     use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_SUSET, GucSource::PGC_S_SESSION};
-    let (name, value) = (name.as_ptr(), value.as_ptr());
     // SAFETY: the nesting level is closed here, or by the abort that follows an error.
     unsafe {
         let level = pg_sys::NewGUCNestLevel();
-        pg_sys::set_config_option(name, value, PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+        for (name, value) in values {
+            let (name, value) = (name.as_ptr(), value.as_ptr());
+            pg_sys::set_config_option(name, value, PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+        }
         let result = f();
         pg_sys::AtEOXact_GUC(true, level);
         result

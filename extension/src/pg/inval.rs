@@ -15,6 +15,11 @@ pub fn changes() -> u64 {
     CHANGES.get()
 }
 
+/// Makes this process derive its facts about relations again.
+pub fn note_change() {
+    CHANGES.set(CHANGES.get().wrapping_add(1));
+}
+
 /// Processes the invalidations that other processes have sent, as taking a lock does.
 pub fn accept() {
     // SAFETY: a transaction is in progress.
@@ -23,7 +28,7 @@ pub fn accept() {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn relation_changed(_arg: pg_sys::Datum, relation: pg_sys::Oid) {
-    CHANGES.set(CHANGES.get().wrapping_add(1));
+    note_change();
     super::internals::keep_heap_routine();
     if let Some(callback) = CALLBACK.get() {
         callback(relation);
@@ -39,15 +44,16 @@ pub fn on_relation_change(callback: fn(pg_sys::Oid)) {
     }
 }
 
-/// From now on, [`changes`] also increases when a function may have changed.
-pub fn watch_functions() {
+/// From now on, [`changes`] also increases when a function or an enum may have changed.
+pub fn watch_functions_and_enums() {
     static WATCHED: OnceLock<()> = OnceLock::new();
     extern "C-unwind" fn changed(_arg: pg_sys::Datum, _cache: i32, _hash: u32) {
-        CHANGES.set(CHANGES.get().wrapping_add(1));
+        note_change();
     }
     if WATCHED.set(()).is_ok() {
-        let cache = pg_sys::SysCacheIdentifier::PROCOID as i32;
-        // SAFETY: the callback is a static function that cannot fail.
-        unsafe { pg_sys::CacheRegisterSyscacheCallback(cache, Some(changed), pg_sys::Datum::null()) };
+        for cache in [pg_sys::SysCacheIdentifier::PROCOID, pg_sys::SysCacheIdentifier::ENUMOID] {
+            // SAFETY: the callback is a static function that cannot fail.
+            unsafe { pg_sys::CacheRegisterSyscacheCallback(cache as i32, Some(changed), pg_sys::Datum::null()) };
+        }
     }
 }

@@ -44,27 +44,29 @@ fn unknown(reason: &str) -> Value {
     json!({"state": "unknown", "reason": reason})
 }
 
-/// The state is that of the first variant, because the others are built only if a query wants them.
+/// The state is that of the least covered variant in use, because each is built only if a statement wants it.
 fn report(index: Oid, build: Build) -> Result<Value> {
     let Some(table) = IndexedTable::of_index(index)? else { return Ok(unknown("the table is being changed")) };
     let all: Vec<_> = table.variants(index).map(|variant| table.cover(variant, build)).collect::<Result<_>>()?;
-    let Some(first) = all.first() else {
+    let missing = |it: &Coverage| it.uncovered.iter().map(|(_, rows)| rows).sum::<u64>();
+    let in_use = all.iter().filter(|it| it.last_used.is_some());
+    let Some(least) = in_use.max_by_key(|it| missing(it)).or(all.first()) else {
         return Ok(json!({"state": "unsupported", "reason": "this kind of index cannot cover cold rows"}));
     };
-    let covered = first.rows.saturating_sub(first.uncovered.iter().map(|(_, rows)| rows).sum());
+    let covered = least.rows.saturating_sub(missing(least));
     let state = match covered {
         _ if all.iter().any(|it| it.is_building) => "building",
-        _ if first.uncovered.is_empty() => "ready",
+        _ if least.uncovered.is_empty() => "ready",
         0 => "not built",
         _ => "partial",
     };
     // Rounding down reserves 100 for all rows.
-    let percent = |rows: u64| (1000 * rows).checked_div(first.rows).unwrap_or(1000) as f64 / 10.0;
+    let percent = |rows: u64| (1000 * rows).checked_div(least.rows).unwrap_or(1000) as f64 / 10.0;
     let sum = |field: fn(&Coverage) -> u64| all.iter().map(field).sum::<u64>();
     Ok(json!({
         "state": state,
         "percent_covered": percent(covered),
-        "percent_copied": percent(first.copied_rows),
+        "percent_copied": percent(least.copied_rows),
         "bytes": sum(|it| it.bytes),
         "last_used": all.iter().filter_map(|it| it.last_used).max(),
         "reason": all.iter().find_map(|it| it.obstacle.as_ref()),

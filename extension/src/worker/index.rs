@@ -13,7 +13,7 @@ use super::attempt::try_transaction;
 use crate::{
     error::{Error, OrRaise},
     pg::{locks, xact},
-    table::indexes::{coverage, job::Job},
+    table::indexes::{coverage, job::Job, settings::Settings},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,8 +32,11 @@ pub extern "C-unwind" fn coldfront_index_main(database: pg_sys::Datum) {
         libc::signal(libc::SIGTERM, die as *const () as libc::sighandler_t);
         pg_sys::BackgroundWorkerUnblockSignals();
     }
-    super::connect(database);
     let job: Job = serde_json::from_str(BackgroundWorker::get_extra()).expect("the launcher has written the job");
+    // SAFETY: only this worker has the handle. It frees the segment first, because connecting may fail.
+    let settings = job.settings.map(|handle| unsafe { Settings::take(handle) });
+    super::connect(database);
+    settings.iter().for_each(Settings::adopt);
     if !BackgroundWorker::transaction(|| job.claim()) {
         return;
     }

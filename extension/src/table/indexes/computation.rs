@@ -17,6 +17,7 @@ use super::{
     description::{ColdIndex, Computed, Indexes},
     expressions::as_owner,
     part::Part,
+    settings::Settings,
 };
 use crate::{
     convert::target,
@@ -92,7 +93,8 @@ impl Computation<'_> {
     /// A deleted row may fail in an expression, or have a value that its type no longer accepts.
     fn add_rows(&mut self, rows: &RecordBatch, ids: &[u64]) -> Result<()> {
         interrupts::serve();
-        let outcome = in_temporary_context(|| subxact::attempt(|| as_owner(self.lake.table, || self.entries(rows))));
+        let compute = || Settings::apply(self.computed.settings.as_ref(), || self.entries(rows));
+        let outcome = in_temporary_context(|| subxact::attempt(|| as_owner(self.lake.table, compute)));
         self.errors += usize::from(outcome.is_none());
         if outcome.is_none() && ids.len() > 1 && self.errors < ERRORS_MAX {
             let (first, second) = ids.split_at(ids.len() / 2);

@@ -63,7 +63,7 @@ pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
     let has_worker = match build {
         Build::No => return Ok(Coverage { is_building: builder.job.is_running(), ..coverage }),
         _ if coverage.obstacle.is_some() => return Ok(coverage),
-        Build::Start if uncovered_rows(&coverage) > SMALL_ROWS => builder.job.start() || builder.job.is_running(),
+        Build::Start if uncovered_rows(&coverage) > SMALL_ROWS => builder.start_worker() || builder.job.is_running(),
         _ => builder.complete(&coverage).map(|()| false)?,
     };
     let coverage = ask(lake, index, Build::No)?;
@@ -75,9 +75,9 @@ pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
 pub fn catch_up(lake: &Lake, index: &ColdIndex, scanned_us: u64) -> bool {
     let is_recent = |time: &Cell<Option<Instant>>| time.get().is_some_and(|time| time.elapsed() < PAUSE);
     let builder = Builder::of(lake, index).filter(|it| !IS_COMPUTING.get() && !is_recent(&it.computed.failed_at));
-    let Some(builder @ Builder { computed, job, .. }) = builder else { return false };
+    let Some(builder @ Builder { computed, .. }) = builder else { return false };
     let delegate = || {
-        if !is_recent(&computed.delegated_at) && job.start() {
+        if !is_recent(&computed.delegated_at) && builder.start_worker() {
             computed.delegated_at.set(Some(Instant::now()));
         }
         false
@@ -133,6 +133,10 @@ struct Builder<'a> {
 impl<'a> Builder<'a> {
     fn of(lake: &'a Lake, index: &'a ColdIndex) -> Option<Self> {
         Some(Self { lake, index, computed: index.computed.as_ref()?, job: Job::new(lake.table, index) })
+    }
+
+    fn start_worker(&self) -> bool {
+        self.job.start(self.computed.settings.as_ref())
     }
 
     /// Each step covers a file, so this ends even if others keep adding files.

@@ -17,6 +17,7 @@ use super::{
     expressions::{self, Expressions},
     identity::Identity,
     part::Part,
+    settings::Settings,
 };
 use crate::{
     catalog::{table::Table, table_changes},
@@ -62,6 +63,7 @@ pub struct Computed {
     pub inputs: Vec<Output>,
     /// As in [`Identity`].
     pub writers: Vec<pg_sys::TransactionId>,
+    pub settings: Option<Settings>,
     /// When this process last failed to compute keys, began without finishing, and started a worker.
     pub failed_at: Cell<Option<Instant>>,
     pub interrupted_at: Cell<Option<Instant>>,
@@ -120,6 +122,11 @@ impl ColdIndex {
         })
     }
 
+    /// Whether the session has changed a setting that is part of the identity.
+    pub fn is_outdated(&self) -> bool {
+        self.computed.as_ref().and_then(|it| it.settings.as_ref()).is_some_and(|it| !it.are_current())
+    }
+
     pub fn note_reply(&self, is_covered: bool) {
         self.declined_at.set((!is_covered).then(Instant::now));
     }
@@ -133,6 +140,15 @@ impl ColdIndex {
 impl Indexes {
     /// Returns `None` while a statement is changing the locked table.
     pub fn of(lake: &Lake) -> Option<Rc<Self>> {
+        let known = Self::cached(lake)?;
+        if !known.all.iter().any(|index| index.is_outdated()) {
+            return Some(known);
+        }
+        inval::note_change();
+        Self::cached(lake)
+    }
+
+    fn cached(lake: &Lake) -> Option<Rc<Self>> {
         let described = Table::of(lake.table).filter(|_| !table_changes::is_changing(lake.table))?;
         // SAFETY: the table is open.
         described
@@ -220,9 +236,9 @@ impl Indexes {
             let others = &form.indkey.values.as_slice(form.indnatts as usize)[form.indnkeyatts as usize..];
             let (keys, included, computed) = match stored(&parts).filter(|_| expressions.predicate.is_null()) {
                 Some(keys) => (keys, others.iter().copied().map(column).collect::<Option<_>>()?, None),
-                None => {
-                    self.computed(&parts, expressions).map(|(keys, computed)| (keys, Vec::new(), Some(computed)))?
-                }
+                None => self
+                    .computed(form.indrelid, &parts, expressions)
+                    .map(|(keys, computed)| (keys, Vec::new(), Some(computed)))?,
             };
             let prefix = stored(first).filter(|_| computed.is_some());
             let has_hash = parts.iter().any(|part| matches!(part.encoding, Encoding::Hash { .. }));
@@ -240,9 +256,9 @@ impl Indexes {
         }
     }
 
-    /// Returns `None` if an expression reads the whole row.
-    fn computed(&self, parts: &[Part], expressions: &Rc<Expressions>) -> Option<(Keys, Computed)> {
-        inval::watch_functions();
+    /// Returns `None` if an expression reads the whole row, or an arbitrary setting.
+    fn computed(&self, table: Oid, parts: &[Part], expressions: &Rc<Expressions>) -> Option<(Keys, Computed)> {
+        inval::watch_functions_and_enums();
         let input = |attribute| {
             let Stored { column, typmod, .. } = self.column(attribute)?;
             Some((
@@ -255,12 +271,15 @@ impl Indexes {
         // SAFETY: both lists are null or valid.
         let trees = [expressions.keys, expressions.predicate]
             .map(|it| unsafe { catalog::text(pg_sys::nodeToString(it.cast())) });
-        let types = attributes(parts, expressions).into_iter().filter_map(|it| self.column(it));
-        let types = types.map(|it| format!("{:?} {}", it.column.ty, it.typmod));
+        let types = attributes(parts, expressions).into_iter().filter_map(|attribute| {
+            // SAFETY: the lookup accepts any attribute.
+            let ty = unsafe { pg_sys::get_atttype(table, attribute) }.to_u32();
+            self.column(attribute).map(|it| format!("{:?} {} :vartype {ty}", it.column.ty, it.typmod))
+        });
         let facts: Vec<_> = parts.iter().map(Part::as_tree).chain(types).chain(trees).collect();
-        let Identity { text, writers } = Identity::of(&facts.join(" "));
+        let Identity { text, writers, settings } = Identity::of(&facts.join(" "))?;
         let (expressions, [failed_at, interrupted_at, delegated_at]) = (expressions.clone(), <[_; 3]>::default());
-        let computed = Computed { expressions, inputs, writers, failed_at, interrupted_at, delegated_at };
+        let computed = Computed { expressions, inputs, writers, settings, failed_at, interrupted_at, delegated_at };
         Some((Keys::Computed { identity: text, inputs: columns }, computed))
     }
 }

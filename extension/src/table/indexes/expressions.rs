@@ -58,7 +58,9 @@ pub unsafe fn attributes(tree: *mut Node) -> Vec<i16> {
 
 /// The output functions of some types count as immutable, although they follow `extra_float_digits` or `bytea_output`.
 unsafe fn depends_on_settings(tree: *mut Node) -> bool {
-    let varies = |ty| [pg_sys::FLOAT4OID, pg_sys::FLOAT8OID, pg_sys::BYTEAOID].contains(&ty);
+    use pg_sys::{BOXOID, CIRCLEOID, LINEOID, LSEGOID, PATHOID, POINTOID, POLYGONOID};
+    let geometric = [POINTOID, LINEOID, LSEGOID, BOXOID, PATHOID, POLYGONOID, CIRCLEOID];
+    let varies = |ty| [pg_sys::FLOAT4OID, pg_sys::FLOAT8OID, pg_sys::BYTEAOID].contains(&ty) || geometric.contains(&ty);
     // SAFETY: the tree is null or valid, and the cast follows a check of the tag.
     unsafe {
         node::walk(tree, &mut |found, _| match node::cast::<pg_sys::CoerceViaIO, _>(

@@ -6,7 +6,7 @@ use pgrx::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::description::ColdIndex;
+use super::{description::ColdIndex, settings::Settings};
 use crate::pg::{catalog, locks};
 
 /// Drains and parallel queries need worker slots too. A job that finds no place is started again by the next use of its index.
@@ -20,6 +20,8 @@ pub struct Job {
     pub variant: u8,
     /// The transaction that is creating the index.
     pub creator: Option<u32>,
+    /// The [shared](Settings::share) settings of the session that wants the keys.
+    pub settings: Option<pg_sys::dsm_handle>,
 }
 
 fn places() -> impl Iterator<Item = i64> {
@@ -30,7 +32,14 @@ impl Job {
     pub fn new(table: Oid, index: &ColdIndex) -> Self {
         // SAFETY: the variable is set once, when the process connects to its database.
         let database = unsafe { pg_sys::MyDatabaseId }.to_u32();
-        Self { database, table: table.to_u32(), index: index.oid.to_u32(), variant: index.variant, creator: None }
+        Self {
+            database,
+            table: table.to_u32(),
+            index: index.oid.to_u32(),
+            variant: index.variant,
+            creator: None,
+            settings: None,
+        }
     }
 
     fn lock(&self, purpose: &str) -> i64 {
@@ -52,7 +61,7 @@ impl Job {
     }
 
     /// Returns whether a worker was registered.
-    pub fn start(mut self) -> bool {
+    pub fn start(mut self, settings: Option<&Settings>) -> bool {
         if locks::is_held(self.lock("worker")) || places().all(locks::is_held) {
             return false;
         }
@@ -60,7 +69,11 @@ impl Job {
         self.creator = catalog::with_relation(self.index.into(), pg_sys::AccessShareLock, |index| unsafe {
             ((*index).rd_createSubid != 0).then(|| pg_sys::GetTopTransactionIdIfAny().into_inner())
         });
-        BackgroundWorkerBuilder::new("coldfront index")
+        self.settings = settings.and_then(Settings::share);
+        if settings.is_some() && self.settings.is_none() {
+            return false;
+        }
+        let worker = BackgroundWorkerBuilder::new("coldfront index")
             .set_library("coldfront")
             .set_function("coldfront_index_main")
             .set_type("coldfront index")
@@ -68,7 +81,11 @@ impl Job {
             .set_start_time(BgWorkerStartTime::ConsistentState)
             .set_argument(Some(self.database.into()))
             .set_extra(&serde_json::to_string(&self).expect("a job has only numbers"))
-            .load_dynamic()
-            .is_ok()
+            .load_dynamic();
+        if let (Err(_), Some(handle)) = (&worker, self.settings) {
+            // SAFETY: no worker has the handle.
+            drop(unsafe { Settings::take(handle) });
+        }
+        worker.is_ok()
     }
 }

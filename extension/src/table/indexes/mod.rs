@@ -16,5 +16,6 @@ mod part;
 pub mod ranges;
 pub mod reader;
 pub mod search;
+pub mod settings;
 pub mod state;
 pub mod upkeep;

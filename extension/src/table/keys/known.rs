@@ -102,7 +102,7 @@ impl Known {
         let entry = entry(unsafe { (*index).rd_id }.to_u32());
         // A function of the index may write to the table during a probe.
         let Ok(mut known) = entry.try_borrow_mut() else { return f(&mut Self::default()) };
-        if known.described_at != Some(inval::changes()) {
+        if known.described_at != Some(inval::changes()) || known.index.as_ref().is_some_and(|it| it.is_outdated()) {
             // SAFETY: the index is open.
             in_temporary_context(|| unsafe { known.describe(lake, index) });
         }
