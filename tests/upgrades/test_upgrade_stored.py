@@ -140,7 +140,9 @@ def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
         assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
         # That release marked the widened key, and then pushed down no predicate on it.
         assert db.execute("SELECT count(*) FROM pg_attribute WHERE 'widened=true' = ANY (attfdwoptions)").fetchone() == (1,)
-        plan = "\n".join(line for (line,) in db.execute("EXPLAIN (ANALYZE, VERBOSE) SELECT v FROM kept.keyed WHERE id > 5000000000"))
+        with db.transaction():
+            db.execute("SET LOCAL coldfront.cold_indexes = off")
+            plan = "\n".join(line for (line,) in db.execute("EXPLAIN (ANALYZE, VERBOSE) SELECT v FROM kept.keyed WHERE id > 5000000000"))
         assert "Engine Files: 1\n" in plan and "Engine Files Pruned: 0" not in plan, plan
         for relation in ("kept.by_rows", "kept.keyed"):
             fails(db, f"INSERT INTO {relation} (id) VALUES (100)", "23505")
