@@ -251,7 +251,9 @@ def main() -> int:
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories
     print(f"torture: seed {arguments.seed}", flush=True)
     failed = 0
-    with Stack(LOCAL / "tests" / f"torture-{os.getpid()}", settings={"fsync": "off"}) as stack:
+    # The workers' transactions overlap without a break. With the default, each cutover would first have to starve.
+    settings = {"fsync": "off", "coldfront.lock_queue_ms": "2s"}
+    with Stack(LOCAL / "tests" / f"torture-{os.getpid()}", settings=settings) as stack:
         for number in range(arguments.rounds):
             try:
                 play(stack, number, random.Random(f"{arguments.seed}/{number}"), arguments.victims, arguments.verbose)
