@@ -102,6 +102,12 @@ def test_a_query_takes_over_from_a_wrong_estimate(shop, form, rest):
     assert "Cold Index" in shown and "Engine SQL" in shown
 
 
+def test_a_keyset_that_no_index_applies_is_pushed_down(shop):
+    keyset = f"ts < (SELECT {time_of(90)}) OR (ts = (SELECT {time_of(90)}) AND id <= (SELECT 90))"
+    with shop.session("iceberg") as db:
+        assert "Cold Index" not in plan(db, f"SELECT id FROM orders WHERE {keyset} ORDER BY ts DESC, id DESC LIMIT 5")
+
+
 def test_a_write_with_keys_from_a_subquery_fails_only_if_its_own_rows_change(shop):
     orders.create(shop, "late", "by_partitions")
     with shop.session("late") as first, shop.session("late") as second, shop.connect() as watcher:

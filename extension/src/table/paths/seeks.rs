@@ -164,6 +164,9 @@ impl Scan<'_> {
             let share = |conditions: &[*mut Node]| statistics::cold_share(self.root, relid, conditions);
             let mut others = self.conditions.to_vec();
             others.retain(|it| !search.conditions.contains(it) && !pg_sys::list_member(info.indpred, it.cast()));
+            // Nothing tells how many rows a keyset from subqueries skips if the index cannot apply it.
+            let is_unbounded = search.conditions.is_empty() && info.indpred.is_null();
+            (!(is_unbounded && others.iter().any(|it| expressions::comes_from_nodes(*it)))).then_some(())?;
             let (listed, bounds) = search.conditions.split_at(search.listed.len());
             let names_rows = info.unique
                 && listed.len() == index.parts.len()
