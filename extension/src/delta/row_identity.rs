@@ -21,9 +21,10 @@ pub unsafe fn of(table: Relation, row: *mut TupleTableSlot) -> Identity {
         let set = pg_sys::RelationGetIndexAttrBitmap(table, IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY);
         pg_sys::slot_getallattrs(row);
         let attribute = |at: i32| &*compat::attribute((*table).rd_att, at);
-        let all = || (0..(*(*table).rd_att).natts).filter(|at| !attribute(*at).attisdropped);
-        let keys =
-            || all().filter(|at| pg_sys::bms_is_member(at + 1 - pg_sys::FirstLowInvalidHeapAttributeNumber, set));
+        let next = |last: &i32| Some(pg_sys::bms_next_member(set, *last)).filter(|member| *member >= 0);
+        let keys = || {
+            std::iter::successors(next(&-1), next).map(|member| member + pg_sys::FirstLowInvalidHeapAttributeNumber - 1)
+        };
         let is_null = |at: i32| *(*row).tts_isnull.add(at as usize);
         let value = |at: i32| (attribute(at).atttypid, (!is_null(at)).then(|| *(*row).tts_values.add(at as usize)));
         let key = io::image(keys().map(value));

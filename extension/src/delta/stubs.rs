@@ -79,6 +79,12 @@ impl Stubs {
         catalog::with_relation(delta, lock, |delta| f(&Self(delta)))
     }
 
+    /// A cheap test that the delta has no stub, not even an invisible one.
+    pub fn has_no_pages(&self) -> bool {
+        // SAFETY: the delta is open.
+        unsafe { pg_sys::RelationGetNumberOfBlocksInFork(self.0, pg_sys::ForkNumber::MAIN_FORKNUM) == 0 }
+    }
+
     /// Returns the stub of a row as a snapshot sees it. A dirty snapshot then tells for whom to wait.
     ///
     /// # Safety
@@ -284,8 +290,8 @@ impl Stubs {
     }
 
     fn next_number(&self) -> i64 {
-        // SAFETY: the delta is open, and owns one sequence.
-        let numbers = unsafe { crate::pg::node::oids(pg_sys::getOwnedSequences((*self.0).rd_id)) }[0];
+        // SAFETY: the delta is open.
+        let numbers = sequence::owned_by(unsafe { (*self.0).rd_id }).expect("a delta owns a sequence");
         -(timeline_bits() | sequence::next(numbers))
     }
 

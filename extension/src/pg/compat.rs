@@ -9,8 +9,14 @@ use pgrx::pg_sys;
 pub unsafe fn attribute(descriptor: pg_sys::TupleDesc, at: i32) -> pg_sys::Form_pg_attribute {
     // SAFETY: `descriptor` is valid and has more than `at` attributes.
     unsafe {
+        // This is `TupleDescAttr`, whose binding would set up an error handler for each call.
         #[cfg(feature = "pg18")]
-        return pg_sys::TupleDescAttr(descriptor, at);
+        return (*descriptor)
+            .compact_attrs
+            .as_mut_ptr()
+            .add((*descriptor).natts as usize)
+            .cast::<pg_sys::FormData_pg_attribute>()
+            .add(at as usize);
         #[cfg(not(feature = "pg18"))]
         return (*descriptor).attrs.as_mut_ptr().add(at as usize);
     }

@@ -9,6 +9,22 @@ unsafe extern "C-unwind" {
         next: pg_sys::ExecScanAccessMtd,
         recheck: pg_sys::ExecScanRecheckMtd,
     ) -> *mut pg_sys::TupleTableSlot;
+    fn slot_getsomeattrs_int(slot: *mut pg_sys::TupleTableSlot, count: i32);
+}
+
+/// Like `slot_getattr`, but without a guard, whose cost matters for each row of a scan.
+///
+/// # Safety
+/// The slot has a row with this attribute. The caller holds no value with a destructor, because an error jumps out.
+pub unsafe fn value_of(slot: *mut pg_sys::TupleTableSlot, attribute: i16) -> Option<pg_sys::Datum> {
+    // SAFETY: the arrays are read only as far as the row is deformed.
+    unsafe {
+        if (*slot).tts_nvalid < attribute {
+            slot_getsomeattrs_int(slot, attribute.into());
+        }
+        let at = attribute as usize - 1;
+        (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at))
+    }
 }
 
 /// Undoes `ExecutorStart` and gives the statement a current snapshot, as if it had just arrived. That snapshot also

@@ -3,32 +3,48 @@
 //! REINDEX CONCURRENTLY creates a second index on the same columns, and leaves it behind if it is interrupted. Such an
 //! index may be searched only when it is valid, and must receive new entries as soon as it is ready.
 
+use std::rc::Rc;
+
 use pgrx::{PgList, pg_sys};
+
+use super::{catalog, inval::Cache, node};
+
+struct Index {
+    oid: pg_sys::Oid,
+    attributes: Vec<i16>,
+    is_valid: bool,
+    is_ready: bool,
+    is_unique: bool,
+}
 
 /// The indexes on exactly these columns, counted from zero, whose state is accepted.
 ///
 /// # Safety
 /// `relation` is open.
-unsafe fn on_columns(
-    relation: pg_sys::Relation,
-    columns: &[usize],
-    accepts: fn(&pg_sys::FormData_pg_index) -> bool,
-) -> Vec<pg_sys::Oid> {
-    // SAFETY: each index is open while its catalog row is read, whose `indkey` has `indnatts` entries.
-    unsafe {
-        let matches = |index: &pg_sys::Oid| {
-            let index = pg_sys::index_open(*index, pg_sys::AccessShareLock as i32);
-            let form = &*(*index).rd_index;
-            let keys = form.indkey.values.as_slice(form.indnatts as usize);
-            let matches = accepts(form) && keys.iter().copied().eq(columns.iter().map(|at| *at as i16 + 1));
-            pg_sys::index_close(index, pg_sys::NoLock as i32);
-            matches
-        };
-        let list = pg_sys::RelationGetIndexList(relation);
-        let found = PgList::<pg_sys::Oid>::from_pg(list).iter_oid().filter(matches).collect();
-        pg_sys::list_free(list);
-        found
+unsafe fn on_columns(relation: pg_sys::Relation, columns: &[usize], accepts: fn(&Index) -> bool) -> Vec<pg_sys::Oid> {
+    thread_local! {
+        static KNOWN: Cache<u32, Rc<[Index]>> = const { Cache::new() };
     }
+    // SAFETY: each index is open while its catalog row is read, whose `indkey` has `indnatts` entries.
+    let all = KNOWN.with(|known| unsafe {
+        let describe = |oid| {
+            catalog::with_relation(oid, pg_sys::AccessShareLock, |index| {
+                let form = &*(*index).rd_index;
+                let attributes = form.indkey.values.as_slice(form.indnatts as usize).to_vec();
+                Index {
+                    oid,
+                    attributes,
+                    is_valid: form.indisvalid,
+                    is_ready: form.indisready,
+                    is_unique: form.indisunique,
+                }
+            })
+        };
+        let list = || Some(node::oids(pg_sys::RelationGetIndexList(relation)).into_iter().map(describe).collect());
+        known.get((*relation).rd_id.to_u32(), list).unwrap_or_default()
+    });
+    let has_columns = |index: &Index| index.attributes.iter().copied().eq(columns.iter().map(|at| *at as i16 + 1));
+    all.iter().filter(|index| accepts(index) && has_columns(index)).map(|index| index.oid).collect()
 }
 
 /// A unique index on these columns that may be searched.
@@ -37,7 +53,7 @@ unsafe fn on_columns(
 /// `relation` is open.
 pub unsafe fn valid_unique(relation: pg_sys::Relation, columns: &[usize]) -> Option<pg_sys::Oid> {
     // SAFETY: the relation is open.
-    unsafe { on_columns(relation, columns, |index| index.indisvalid && index.indisunique) }.pop()
+    unsafe { on_columns(relation, columns, |index| index.is_valid && index.is_unique) }.pop()
 }
 
 /// Any index on these columns that may be searched.
@@ -46,7 +62,7 @@ pub unsafe fn valid_unique(relation: pg_sys::Relation, columns: &[usize]) -> Opt
 /// `relation` is open.
 pub unsafe fn valid(relation: pg_sys::Relation, columns: &[usize]) -> Option<pg_sys::Oid> {
     // SAFETY: the relation is open.
-    unsafe { on_columns(relation, columns, |index| index.indisvalid) }.pop()
+    unsafe { on_columns(relation, columns, |index| index.is_valid) }.pop()
 }
 
 /// Adds an entry for a row to each index on these columns.
@@ -62,7 +78,7 @@ pub unsafe fn insert(
     let mut nulls = vec![false; values.len()];
     // SAFETY: each index has exactly the columns of `values`; its lock stays until the transaction ends.
     unsafe {
-        for index in on_columns(relation, columns, |index| index.indisready) {
+        for index in on_columns(relation, columns, |index| index.is_ready) {
             let index = pg_sys::index_open(index, pg_sys::RowExclusiveLock as i32);
             let check = match (*(*index).rd_index).indisunique {
                 true => pg_sys::IndexUniqueCheck::UNIQUE_CHECK_YES,

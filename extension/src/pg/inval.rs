@@ -1,6 +1,10 @@
 //! Relation cache invalidation, so that cached facts never outlive the catalog rows they came from.
 
-use std::{cell::Cell, sync::OnceLock};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    sync::OnceLock,
+};
 
 use pgrx::{pg_guard, pg_sys};
 
@@ -18,6 +22,31 @@ pub fn changes() -> u64 {
 /// Makes this process derive its facts about relations again.
 pub fn note_change() {
     CHANGES.set(CHANGES.get().wrapping_add(1));
+}
+
+/// Values that are derived from the definitions of relations, and forgotten when any of those changes.
+pub struct Cache<K, V>(RefCell<(u64, BTreeMap<K, V>)>);
+
+impl<K: Ord, V: Clone> Cache<K, V> {
+    pub const fn new() -> Self {
+        Self(RefCell::new((0, BTreeMap::new())))
+    }
+
+    /// A result of `None` is not kept, nor is one during whose computation a relation has changed.
+    pub fn get(&self, key: K, compute: impl FnOnce() -> Option<V>) -> Option<V> {
+        let before = changes();
+        if self.0.borrow().0 != before {
+            self.0.replace((before, BTreeMap::new()));
+        }
+        let known = self.0.borrow().1.get(&key).cloned();
+        known.or_else(|| {
+            let value = compute()?;
+            if changes() == before {
+                self.0.borrow_mut().1.insert(key, value.clone());
+            }
+            Some(value)
+        })
+    }
 }
 
 /// Processes the invalidations that other processes have sent, as taking a lock does.

@@ -319,7 +319,7 @@ pub unsafe fn copy(value: Datum, attribute: &pg_sys::FormData_pg_attribute) -> D
 /// # Safety
 /// Each value has the type that accompanies it, which is not `cstring`.
 pub unsafe fn image(values: impl Iterator<Item = (pg_sys::Oid, Option<Datum>)>) -> Vec<u8> {
-    let mut image = Vec::new();
+    let mut image = Vec::with_capacity(48);
     for (ty, value) in values {
         image.push(u8::from(value.is_some()));
         let mut add = |bytes: &[u8]| {

@@ -227,7 +227,8 @@ pub unsafe fn is_deep(root: *mut pg_sys::Node) -> bool {
 }
 
 unsafe fn walk_levels(root: *mut pg_sys::Node, visit: &mut dyn FnMut(*mut pg_sys::Node, u32, u32) -> Step) -> bool {
-    let mut open = vec![(root, 0, 0)];
+    let (mut open, mut below) = (Vec::with_capacity(32), Vec::<*mut pg_sys::Node>::with_capacity(16));
+    open.push((root, 0, 0));
     while let Some((found, queries, level)) = open.pop() {
         if found.is_null() {
             continue;
@@ -237,7 +238,6 @@ unsafe fn walk_levels(root: *mut pg_sys::Node, visit: &mut dyn FnMut(*mut pg_sys
             Step::Past => continue,
             Step::Into => {}
         }
-        let mut below = Vec::<*mut pg_sys::Node>::new();
         let context = (&raw mut below).cast();
         // SAFETY: the tag is checked before the cast, and `context` points to the vector that `add` expects.
         let queries = unsafe {
@@ -246,18 +246,18 @@ unsafe fn walk_levels(root: *mut pg_sys::Node, visit: &mut dyn FnMut(*mut pg_sys
                     pg_sys::query_tree_walker_impl(query, Some(add), context, 0);
                     queries + 1
                 }
+                None if matches!((*found).type_, pg_sys::NodeTag::T_Var | pg_sys::NodeTag::T_Const) => continue,
                 None => {
                     pg_sys::expression_tree_walker_impl(found, Some(add), context);
                     queries
                 }
             }
         };
-        open.extend(below.into_iter().rev().map(|node| (node, queries, level + 1)));
+        open.extend(below.drain(..).rev().map(|node| (node, queries, level + 1)));
     }
     false
 }
 
-#[pg_guard]
 unsafe extern "C-unwind" fn add(found: *mut pg_sys::Node, context: *mut c_void) -> bool {
     // SAFETY: the context is the vector of `walk_levels`.
     unsafe { (*context.cast::<Vec<*mut pg_sys::Node>>()).push(found) };

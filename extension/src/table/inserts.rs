@@ -78,7 +78,7 @@ pub(super) unsafe extern "C-unwind" fn before_write(
         let check = |slot: &*mut TupleTableSlot| {
             storable::check(table, *slot).inspect_err(|_| internals::blame_copied_row(table, batch, slot)).or_raise()
         };
-        let bytes = in_temporary_context(|| rows[..count].iter().map(check).sum());
+        let bytes = if count == 0 { 0 } else { in_temporary_context(|| rows.iter().map(check).sum()) };
         if let Some(lake) = lake {
             lake.lock_to_insert(table, statement::is_running()).or_raise();
             lake.count(count as u64, bytes);

@@ -4,11 +4,16 @@ use std::{cell::RefCell, collections::BTreeMap};
 
 use pgrx::pg_sys::{self, Relation};
 
+unsafe extern "C" {
+    /// Declared without pgrx's guard, because it cannot fail and is called for every row.
+    pub(super) fn GetHeapamTableAmRoutine() -> *const pg_sys::TableAmRoutine;
+}
+
 /// Calls one of heap's callbacks. Its errors pass through by a long jump with all their fields, so the caller must not hold
 /// a value with a destructor.
 macro_rules! heap {
     ($callback:ident($($argument:expr),* $(,)?)) => {
-        (*pgrx::pg_sys::GetHeapamTableAmRoutine()).$callback.expect("heap has every required callback")($($argument),*)
+        (*$crate::table::originals::GetHeapamTableAmRoutine()).$callback.expect("heap has every required callback")($($argument),*)
     };
 }
 pub(super) use heap;

@@ -58,17 +58,22 @@ pub unsafe extern "C-unwind" fn depart(
     new: *mut TupleTableSlot,
     wait: LockWaitPolicy::Type,
 ) -> Departure {
+    // SAFETY: the table is open, and `at` is valid.
+    let (lake, place) = unsafe { (Lake::of(table).or_raise(), *at) };
+    let unnoticed = Departure {
+        is_blocked: false,
+        is_followed: false,
+        ends_key_locks: false,
+        hash: 0,
+        is_keyless: false,
+        at: place,
+    };
+    // A tombstone is as old as its successor, so none can appear for this row later. Most updates need not lock the delta.
+    let has_no_tombstone =
+        |lake: &Lake| new.is_null() && Stubs::with(lake.delta, pg_sys::RowShareLock, Stubs::has_no_pages);
+    let Some(lake) = lake.filter(|lake| !has_no_tombstone(lake)) else { return unnoticed };
     // SAFETY: the table is open, and `at` is a row of its heap part.
     in_temporary_context(|| unsafe {
-        let unnoticed = Departure {
-            is_blocked: false,
-            is_followed: false,
-            ends_key_locks: false,
-            hash: 0,
-            is_keyless: false,
-            at: *at,
-        };
-        let Some(lake) = Lake::of(table).or_raise() else { return unnoticed };
         let slot = pg_sys::table_slot_create(table, null_mut());
         let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, slot));
         let old = pg_sys::ffi::pg_guard_ffi_boundary(fetch).then(|| row_identity::of(table, slot));
@@ -109,7 +114,7 @@ pub unsafe extern "C-unwind" fn depart(
 pub unsafe extern "C-unwind" fn end_key_locks(table: Relation, from: Departure, wait: LockWaitPolicy::Type) -> bool {
     let exclude = |stubs: &Stubs| from.tombstones(stubs).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
     // SAFETY: the table is open.
-    let lake = unsafe { Lake::of(table) }.or_raise().filter(|_| from.ends_key_locks);
+    let lake = from.ends_key_locks.then(|| unsafe { Lake::of(table) }.or_raise()).flatten();
     lake.is_none_or(|lake| in_temporary_context(|| Stubs::with(lake.delta, pg_sys::RowShareLock, exclude)))
 }
 

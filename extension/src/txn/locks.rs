@@ -86,8 +86,9 @@ pub fn lock_rows_alone(table: &TableRef, relation: &str) -> Result<()> {
 
 fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<()> {
     // Take the locks in the same order as a drain.
-    locks::rows_xact(&table.to_string(), is_shared);
-    locks::files_xact(&table.to_string(), false);
+    let name = table.to_string();
+    locks::rows_xact(&name, is_shared);
+    locks::files_xact(&name, false);
     // A concurrent build of a unique index changes the identities of rows under the first lock alone.
     // SAFETY: a transaction is in progress.
     unsafe { pgrx::pg_sys::AcceptInvalidationMessages() };

@@ -7,7 +7,7 @@ use std::{
 
 use pgrx::{PGRXSharedMemory, PgAtomic, pg_guard, pg_sys};
 
-use crate::pg::catalog;
+use crate::pg::own_relations;
 
 /// A bitmap of this size is never TOASTed, so it occupies the last bytes of its tuple.
 pub(super) const BITMAP_BYTES: usize = 1024;
@@ -42,7 +42,7 @@ pub(super) fn key(delta: pg_sys::Oid, file: &str, position: Option<i64>) -> pg_s
 
 /// Returns the table, which is missing until the extension has been updated from release 0.2.0.
 pub(super) fn lock_table() -> Option<pg_sys::Oid> {
-    Some(catalog::relation_oid("coldfront", "bulk_lock")).filter(|oid| *oid != 0).map(Into::into)
+    Some(own_relations::oid("coldfront", "bulk_lock")).filter(|oid| *oid != 0).map(Into::into)
 }
 
 /// Returns the byte and the mask of a row's bit.
@@ -59,7 +59,7 @@ pub(super) unsafe fn bit(tuple: &pg_sys::HeapTupleData, row: u64) -> (*mut u8, u
 pub fn holder(delta: pg_sys::Oid, file: &str, position: i64) -> Option<pg_sys::TransactionId> {
     // Either a bulk write notices this increment, or it has set its bit before the search below.
     requests(delta).fetch_add(1, SeqCst);
-    let (table, index) = (lock_table()?, catalog::relation_oid("coldfront", "bulk_lock_key").into());
+    let (table, index) = (lock_table()?, own_relations::oid("coldfront", "bulk_lock_key").into());
     // SAFETY: a zeroed snapshot with its type set is what InitDirtySnapshot creates. A scan pins its current tuple.
     unsafe {
         let relation = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);

@@ -4,7 +4,7 @@
 //! The engine is asked to cancel and given a short time to respond before the interrupt is processed.
 
 use std::{
-    io::{self, ErrorKind, Read, Write},
+    io::{self, BufReader, ErrorKind, Read, Write},
     os::{fd::AsRawFd, unix::net::UnixStream},
     time::{Duration, Instant},
 };
@@ -32,7 +32,8 @@ pub enum Interrupts {
 }
 
 pub struct Socket {
-    stream: UnixStream,
+    /// The buffer lets one system call receive a short frame.
+    stream: BufReader<UnixStream>,
     healthy: bool,
 }
 
@@ -40,14 +41,14 @@ impl Socket {
     pub fn connect(path: &str) -> io::Result<Self> {
         let stream = UnixStream::connect(path)?;
         stream.set_nonblocking(true)?;
-        Ok(Self { stream, healthy: true })
+        Ok(Self { stream: BufReader::new(stream), healthy: true })
     }
 
     /// Sends a whole frame; waits while the engine is busy (back-pressure).
     pub fn send(&mut self, bytes: &[u8]) -> Result<()> {
         let mut rest = bytes;
         while !rest.is_empty() {
-            match self.stream.write(rest) {
+            match self.stream.get_ref().write(rest) {
                 Ok(n) => rest = &rest[n..],
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
@@ -60,7 +61,7 @@ impl Socket {
                         self.serve_others();
                         continue;
                     }
-                    interrupts::wait_socket(self.stream.as_raw_fd(), interrupts::Ready::Write, -1);
+                    interrupts::wait_socket(self.stream.get_ref().as_raw_fd(), interrupts::Ready::Write, -1);
                 }
                 Err(e) => return Err(self.fail(&e)),
             }
@@ -73,7 +74,7 @@ impl Socket {
         if !self.healthy {
             return false;
         }
-        self.healthy = matches!(self.stream.write(bytes), Ok(n) if n == bytes.len());
+        self.healthy = matches!(self.stream.get_ref().write(bytes), Ok(n) if n == bytes.len());
         self.healthy
     }
 
@@ -118,7 +119,7 @@ impl Socket {
                         self.try_send(&frame::encode(Kind::Cancel, seq, &[]));
                     }
                     let timeout = if cancelled_at.or(held_since).is_some() { 50 } else { -1 };
-                    interrupts::wait_socket(self.stream.as_raw_fd(), interrupts::Ready::Read, timeout);
+                    interrupts::wait_socket(self.stream.get_ref().as_raw_fd(), interrupts::Ready::Read, timeout);
                 }
                 Err(e) => return Err(self.fail(&e)),
             }
