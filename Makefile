@@ -81,6 +81,11 @@ fuzz: install ## compare random statements and queries on cold tables with a hea
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
 bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|indexes|idle
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
+ifeq ($(WHAT)$(BENCH_QUERIES),application)
+	@.local/venv/bin/python tests/bench/keys.py tpcb
+	@.local/venv/bin/python tests/torture/subscription/torture_subscription.py --seconds 5 --kills 0
+	@.local/venv/bin/python tests/bench/indexes.py
+endif
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables, and run TPC-H on Trino (downloads Trino, 1 GB)
 	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/interop/test_interop.py tests/interop/with_*.py

@@ -145,7 +145,7 @@ def parse_options() -> argparse.Namespace:
     parser, env = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter), os.environ.get
     parser.add_argument("words", nargs="*", metavar="WORD", help="run the statements whose names contain a word (default: BENCH_QUERIES, with commas, or all)")
     rows = round(DEFAULT_ROWS * float(env("BENCH_SCALE", 1)))
-    parser.add_argument("--rows", type=int, default=rows, help="rows of the five large tables together (default: 2 million times BENCH_SCALE)")
+    parser.add_argument("--rows", type=int, default=rows, help="rows of the large tables together (default: 2 million times BENCH_SCALE)")
     parser.add_argument("--rounds", type=int, default=env("BENCH_ROUNDS", "5"), help=f"timed turns of {BATCH} runs (default: BENCH_ROUNDS or 5)")
     parser.add_argument("--budget", type=float, default=5, help="seconds after which a statement gets no more turns on a layout (default: 5)")
     parser.add_argument("--timeout", type=float, default=env("BENCH_TIMEOUT", "120"), help="seconds for one step (default: BENCH_TIMEOUT or 120)")

@@ -66,6 +66,9 @@ TABLES = {
         "token": ("varchar(32) NOT NULL", "md5(i::text)"),
         "amount": ("numeric(12,2) NOT NULL", f"{below(9, 90_000)} * 0.01"),
     }),
+    "documents": Table(0.05, {
+        "body": ("text NOT NULL", "(SELECT string_agg(md5(i || '/' || j), '') FROM generate_series(1, 25) AS j)"),
+    }),
 }  # fmt: skip
 
 # These stay heap tables in all layouts.
@@ -88,6 +91,7 @@ CREATE INDEX ON orders (customer_id, created_at);
 CREATE INDEX ON items (order_id);
 CREATE INDEX ON events (created_at);
 CREATE INDEX ON events (device_id, created_at);
+CREATE INDEX ON documents (created_at);
 CREATE INDEX ON jobs (created_at);
 CREATE INDEX ON jobs (priority, id) WHERE state = 'ready';
 CREATE INDEX ON invoices (tenant_id, created_at);
@@ -99,7 +103,7 @@ def with_keys(sql: str, layout: str) -> str:
 
 
 class Shop(Database):
-    """A cluster whose five large tables have `rows` rows together, in the heap, in `layouts` and in their baselines."""
+    """A cluster whose large tables have about `rows` rows together, in the heap, in `layouts` and in their baselines."""
 
     def __init__(self, directory: Path, rows: int, layouts: tuple[str, ...] = tuple(BASELINES), keep: bool = False, **settings: str) -> None:
         assert rows >= ROWS_MIN, "the hot tier would be too small for the statements that are marked as hot"

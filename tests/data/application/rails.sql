@@ -13,6 +13,11 @@ SELECT "orders".* FROM "orders" WHERE "orders"."id" = $hot_order LIMIT $'1';
 -- Order.find(cold_order)
 SELECT "orders".* FROM "orders" WHERE "orders"."id" = $cold_order LIMIT $'1';
 
+-- name: find_wide_cold
+-- hot: no (it needs cold rows)
+-- Document.find(cold_document)
+SELECT "documents".* FROM "documents" WHERE "documents"."id" = $cold_document LIMIT $'1';
+
 -- name: find_narrow_cold
 -- hot: no (it needs cold rows)
 -- Event.find(cold_event)

@@ -3,6 +3,7 @@
     torture_subscription.py [--seconds N] [--kills N] [--rate N] [--seed S]
 
 It then measures how fast a backlog is applied to heap tables, to Iceberg tables and to tiered tables whose rows are hot.
+Those need a time column, so their baseline "dated" is the heap tables with the same column.
 """
 
 from __future__ import annotations
@@ -54,8 +55,10 @@ def subscribe(bare: Bare, source: Postgres, kind: str) -> None:
         for table in TABLES:
             if kind == "iceberg":
                 db.execute(f"ALTER TABLE {table} SET ACCESS METHOD iceberg")
-            elif kind == "tiered":
-                db.execute(f"ALTER TABLE {table} ADD seen timestamptz DEFAULT now(); CALL coldfront.tier_table('{table}', 'seen', '1 day')")
+            elif kind in ("dated", "tiered"):
+                db.execute(f"ALTER TABLE {table} ADD seen timestamptz DEFAULT now()")
+            if kind == "tiered":
+                db.execute(f"CALL coldfront.tier_table('{table}', 'seen', '1 day')")
         address = f"host=127.0.0.1 port={source.port} user={source.user} dbname={source.dbname}"
         db.execute(f"CREATE SUBSCRIPTION {kind} CONNECTION '{address}' PUBLICATION everything")
         wait_until("the initial copy", lambda: db.execute("SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel").fetchone()[0], 300, bare.pg.log)
@@ -108,7 +111,7 @@ def main() -> int:
     chosen = parser.parse_args()
     rng, directory = random.Random(chosen.seed), LOCAL / "tests" / f"torture-subscription-{os.getpid()}"
     os.umask(0o022)
-    with Bare(directory, wal_retrieve_retry_interval="200ms", max_worker_processes="16") as bare:
+    with Bare(directory, wal_level="replica", wal_retrieve_retry_interval="200ms", max_worker_processes="16") as bare:
         source = Postgres(directory / "source", bare.run_dir, {}, {"shared_preload_libraries": "", "wal_level": "logical", "fsync": "off"})
         fresh_cluster.init(source)
         source.start()
@@ -129,13 +132,13 @@ def main() -> int:
             lag, transactions = catch_up(bare, source, "iceberg"), value(source, source.dbname, HISTORY)
             is_equal = load.returncode == 0 and content(source, source.dbname) == content(bare.pg, "iceberg")
             switch(bare, "iceberg", "DISABLE")
-            for kind in ("heap", "tiered"):
+            for kind in ("heap", "dated", "tiered"):
                 subscribe(bare, source, kind)
                 switch(bare, kind, "DISABLE")
             start = value(source, source.dbname, "SELECT pg_current_wal_flush_lsn()")
             subprocess.run(pgbench(source, source.dbname, "-n", "-M", "prepared", "-t", str(BACKLOG)), check=True, capture_output=True)
             end = value(source, source.dbname, "SELECT pg_current_wal_flush_lsn()")
-            rates = {kind: apply_rate(bare, kind, (start, end)) for kind in ("heap", "tiered", "iceberg")}
+            rates = {kind: apply_rate(bare, kind, (start, end)) for kind in ("heap", "dated", "tiered", "iceberg")}
             bare.keep = not is_equal
         finally:
             source.kill()
