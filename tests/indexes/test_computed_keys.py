@@ -43,6 +43,26 @@ def test_an_expression_serves_lookups_joins_and_new_files(twins):
     assert twins.same("SELECT * FROM @ WHERE upper(name) = 'A7' ORDER BY id")
 
 
+@pytest.mark.parametrize("key", ["lower(name)", "(id % 100)"])
+def test_an_expression_serves_its_order(twins, key):
+    twins.create("id int, name varchar(20)", f"{NAMES} UNION ALL VALUES (NULL::int, NULL)", f"CREATE INDEX ON @ ({key}, id)", "CREATE INDEX ON @ ((-id), id)")
+    twins.same("UPDATE @ SET name = upper(name) WHERE id % 9 = 0")
+    for order in f"{key}, id", f"{key} DESC, id DESC":
+        assert twins.served(f"SELECT id FROM @ ORDER BY {order} LIMIT 40")
+    assert twins.served(f"SELECT min({key}), max({key}) FROM @")
+    twins.db.execute("SET coldfront.cold_indexes = off; SET enable_sort = off")
+    assert twins.same(f"SELECT id FROM @ WHERE id % 50 = (random() * 0)::int ORDER BY {key}, id LIMIT 40 FOR UPDATE")
+
+
+@pytest.mark.parametrize("index", ["(lower(name)) INCLUDE (id)", "(name) INCLUDE (id) WHERE id % 2 = 1"])
+def test_included_columns_need_no_data_file(twins, index):
+    twins.create("id int, name text, other int", NAMES, f"CREATE INDEX ON @ {index}")
+    condition = "lower(name) = 'a7' AND name = 'a7' AND id % 2 = 1"
+    assert twins.served(f"SELECT id, name FROM @ WHERE {condition}") == [(49, "a7")]
+    assert "Rows From Pages: 0" in twins.plan
+    assert twins.served(f"SELECT other FROM @ WHERE {condition}") and "Rows From Pages: 0" not in twins.plan
+
+
 @pytest.mark.parametrize("column", ["citext", "text COLLATE any_case"])
 def test_a_hash_serves_equality(twins, column):
     twins.create(f"id int, name {column}", NAMES, "CREATE INDEX ON @ (name, id)")

@@ -90,6 +90,24 @@ def test_check_finds_damage_that_no_query_has_met(bare, t):
     assert findings(t, True) == []
 
 
+def test_a_scan_skips_the_covered_files_without_matches(bare, t):
+    rows = "SELECT i, md5(i::text) FROM generate_series({}, {}) AS i"
+    others = set(bare.pg.data.rglob("*.parquet"))
+    part = Twins(t.db, "part").create("id int, k text", rows.format(1, 500))
+    (path,) = set(bare.pg.data.rglob("*.parquet")) - others
+    part.write(f"INSERT INTO @ {rows.format(501, 1000)}")
+    # No run can have so long a key.
+    part.write(f"INSERT INTO @ {rows.format(901, 1500)} UNION ALL SELECT 0, repeat('x', 70000)")
+    part.both("CREATE INDEX ON @ (k)")
+    assert [len(part.compare(f"SELECT * FROM @ WHERE k = md5('{key}')")) for key in (7, 600, 950, 1200, 9999)] == [1, 1, 2, 1, 0]
+    hidden = path.rename(path.with_suffix(".hidden"))
+    kill_engine(bare)
+    assert part.usage("SELECT * FROM @ WHERE k = md5('950')")["Uncovered Files"] == 1
+    assert len(part.compare("SELECT * FROM @ WHERE k = md5('950')")) == 2
+    hidden.rename(path)
+    part.both("DROP TABLE @")
+
+
 def test_a_tiny_limit(bare, t):
     prewarm(t.db, "t_k_key")
     set_size(t.db, 1)

@@ -102,6 +102,29 @@ def test_a_query_takes_over_from_a_wrong_estimate(shop, form, rest):
     assert "Cold Index" in shown and "Engine SQL" in shown
 
 
+def test_a_large_table_keeps_its_index_beside_a_scan(shop):
+    with shop.connect() as db:
+        db.execute("""CREATE TABLE large USING iceberg AS SELECT i AS id, -i AS v FROM generate_series(1, 200000) AS i; CREATE UNIQUE INDEX ON large (id);
+                      CREATE TABLE medium USING iceberg AS SELECT i AS id FROM generate_series(1, 15000) AS i""")
+        db.execute("SELECT coldfront.drain('large'), coldfront.drain('medium')")
+    with shop.connect() as db:
+        query = "SELECT v, (SELECT sum(id) FROM medium) FROM large WHERE id IN (7, 150000) ORDER BY v"
+        assert db.execute(query).fetchall() == [(-150000, 112507500), (-7, 112507500)]
+        assert "Cold Index" in plan(db, query) and "sum(" in plan(db, query).split("Engine SQL")[1]
+
+
+def test_a_page_with_parameters_keeps_its_generic_plan(shop):
+    found = {}
+    for form in "heap", "by_rows":
+        with shop.session(form) as db:
+            db.execute("PREPARE page AS SELECT id FROM orders WHERE customer = $1 ORDER BY ts DESC LIMIT $2 OFFSET $3")
+            db.execute("PREPARE filtered AS SELECT id FROM orders WHERE length(note) > $1 ORDER BY id DESC LIMIT $2 OFFSET $3")
+            pages = ["3, 5, 0"] * 5 + ["4, 20, 90", "5, NULL, 0", "99, 1, 0"]
+            found[form] = [db.execute(f"EXECUTE {name}({page})").fetchall() for name in ("page", "filtered") for page in pages]
+            generic = dict(db.execute("SELECT name, generic_plans FROM pg_prepared_statements"))
+    assert found["heap"] == found["by_rows"] and generic == {"page": 3, "filtered": 0}
+
+
 def test_a_keyset_that_no_index_applies_is_pushed_down(shop):
     keyset = f"ts < (SELECT {time_of(90)}) OR (ts = (SELECT {time_of(90)}) AND id <= (SELECT 90))"
     with shop.session("iceberg") as db:

@@ -2,7 +2,7 @@
 //! or runs out of space keeps its earlier steps.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -232,6 +232,24 @@ impl Target {
         })
     }
 
+    /// Passes on the included columns of the rows at some ascending positions, for an index of computed keys.
+    fn read_payloads(
+        &self,
+        io: &TableIo,
+        file: &LiveFile,
+        positions: &[u64],
+        is_canceled: IsCanceled<'_>,
+        mut consume: impl FnMut(u64, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let file = base::wait(&io.objects, is_canceled, OpenFile::open(io, &file.data))?;
+        for part in positions.chunk_by(|a, b| file.group_of(*a) == file.group_of(*b)) {
+            let reading = file.fetch(file.group_of(part[0]), &self.layout.fields, part);
+            let rows = base::wait(&io.objects, is_canceled, reading)?;
+            part.iter().zip(rows).try_for_each(|(position, row)| consume(*position, &row))?;
+        }
+        Ok(())
+    }
+
     /// Adds a run of the keys that PostgreSQL has computed. Files that the state lacks are ignored.
     pub fn add_computed(
         &self,
@@ -253,6 +271,7 @@ impl Target {
                 let [names, positions, keys] = batch.columns() else { return Err(invalid().into()) };
                 let names = names.as_string_opt::<i32>().ok_or_else(invalid)?;
                 let positions = positions.as_primitive_opt::<Int64Type>().ok_or_else(invalid)?;
+                let mut pending = BTreeMap::<usize, BTreeMap<u64, &[u8]>>::new();
                 for ((name, position), key) in
                     names.iter().zip(positions).zip(keys.as_binary_opt::<i32>().ok_or_else(invalid)?)
                 {
@@ -262,9 +281,19 @@ impl Target {
                         position.map(i64::cast_unsigned).filter(|at| *at < member.rows).ok_or_else(invalid)?;
                     match key.filter(|key| key.len() <= KEY_MAX_BYTES) {
                         _ if member.is_void => {}
-                        Some(key) => sorter.push((key, number as u32, position), &[])?,
+                        Some(key) if self.layout.fields.is_empty() => {
+                            sorter.push((key, number as u32, position), &[])?
+                        }
+                        Some(key) => _ = pending.entry(number).or_default().insert(position, key),
                         None if member.omitted.len() < OMITTED_MAX => member.omitted.push(position),
                         None => self.give_up(member, Error::Declined("too many keys could not be computed".into()))?,
+                    }
+                }
+                for (number, keys) in pending {
+                    let positions: Vec<u64> = keys.keys().copied().collect();
+                    let push = |at: u64, payload: &[u8]| sorter.push((keys[&at], number as u32, at), payload);
+                    if let Err(error) = self.read_payloads(&state.io, files[number], &positions, is_canceled, push) {
+                        self.give_up(&mut members[number], error)?;
                     }
                 }
             }

@@ -25,6 +25,8 @@ use crate::request::IsCanceled;
 const ATTEMPTS: usize = 16;
 /// A thread that cannot be canceled visits at most this many ranges and entries.
 const IMMEDIATE_STEPS: u64 = 8 * CHECK_ROWS;
+/// A longer list of files would cost a scan more than it saves.
+const LISTED_FILES_MAX: usize = 1000;
 
 /// An index and the columns to return, resolved once for many requests.
 pub struct Lookup {
@@ -52,9 +54,13 @@ impl Lookup {
     }
 
     /// Returns the reply that makes the client scan.
-    pub fn decline(&self, files: usize) -> Vec<u8> {
+    pub fn decline(&self, uncovered: usize) -> Vec<u8> {
+        self.leave_to_scan(uncovered, Vec::new())
+    }
+
+    fn leave_to_scan(&self, uncovered: usize, files: Vec<String>) -> Vec<u8> {
         counter!(names::INDEX_DECLINED_TOTAL).increment(1);
-        seek::encode(&Reply { uncovered_files: files.max(1) as u32, ..self.head() })
+        seek::encode(&Reply { uncovered_files: uncovered.max(1) as u32, files, ..self.head() })
     }
 
     /// Answers a request if that takes only a little work on local files.
@@ -73,10 +79,10 @@ impl Lookup {
         target.note_use();
         let attempt = || {
             let view = cover(target, state, seek, is_canceled)?;
-            match needed_files(state, &view, seek).len() {
-                0 => Search { target, columns, state, view: &view, seek, is_canceled: Some(is_canceled) }
-                    .run(self.head()),
-                files => Ok(self.decline(files)),
+            let search = Search { target, columns, state, view: &view, seek, is_canceled: Some(is_canceled) };
+            match &needed_files(state, &view, seek)[..] {
+                [] => search.run(self.head()),
+                uncovered => Ok(self.leave_to_scan(uncovered.len(), search.files_to_scan(uncovered)?)),
             }
         };
         for _ in 0..ATTEMPTS {
@@ -143,6 +149,28 @@ impl<'a> Search<'a> {
             self.columns.decode(self.target, self.state, &mut found.hits, self.may_wait()?)?;
         }
         self.reply(head, &found).inspect(|_| self.target.store.seeks.increment(1))
+    }
+
+    /// Returns the uncovered files and those in which the runs have matches, or nothing if that takes long to find out.
+    fn files_to_scan(&self, uncovered: &[&LiveFile]) -> Result<Vec<String>> {
+        let (mut matching, mut steps) = (BTreeSet::new(), self.seek.ranges.len() as u64);
+        for range in self.seek.ranges.iter().filter(|range| range.low < range.high) {
+            let mut rows = self.open(range)?;
+            while let Some(row) = rows.current().filter(|row| contains(range, row.place().0)) {
+                matching.insert(row.place().1);
+                steps += 1;
+                if steps > IMMEDIATE_STEPS {
+                    return Ok(Vec::new());
+                }
+                rows.step()?;
+            }
+        }
+        matching.remove(&IGNORED);
+        if self.view.runs.is_empty() || uncovered.len() + matching.len() > LISTED_FILES_MAX {
+            return Ok(Vec::new());
+        }
+        let covered = matching.into_iter().map(|number| self.state.files[number as usize].data.url.to_string());
+        Ok(uncovered.iter().map(|file| file.data.url.to_string()).chain(covered).collect())
     }
 
     fn may_wait(&self) -> Result<IsCanceled<'a>> {

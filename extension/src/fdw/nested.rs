@@ -17,6 +17,8 @@ pub struct Nested {
     pub view: View,
     /// The rows that the statement has deleted already.
     pub excluded: RowSet,
+    /// Unless this is empty, no other data file has a matching row. The query must have neither ORDER BY nor LIMIT.
+    pub files: Vec<String>,
     pub join_keys: Option<SharedKeys>,
     /// The scans whose version of the table this one reads.
     pub group: Option<usize>,

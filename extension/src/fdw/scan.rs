@@ -47,6 +47,8 @@ struct ForeignScan {
     cache: RescanCache,
     whole_files: whole_files::WholeFiles,
     join_keys: Option<SharedKeys>,
+    /// As in [`super::Nested`].
+    files: Vec<String>,
     /// The stream was opened as the statement started, and no row has been read yet.
     is_early: bool,
     /// A real table may change or lock the rows.
@@ -82,7 +84,7 @@ impl Scan for ForeignScan {
         if self.whole_files.is_asking {
             return Ok(Request { sql, delivery: Delivery::WholeFiles, ..Request::default() });
         }
-        let sql = if for_cache.is_none() { sql + &self.join_conditions() } else { sql };
+        let sql = if for_cache.is_none() { sql + &self.late_conditions() } else { sql };
         let is_plain_read = !self.access().uses_write_scope() && for_cache.is_none();
         let shortcut = match &plan.shortcut {
             // The engine caches the shortcut's test per snapshot, which does not cover uncommitted rows. The rows of a
@@ -309,10 +311,12 @@ impl ForeignScan {
     }
 
     /// Returns the conditions to append to the scan's query.
-    fn join_conditions(&self) -> String {
+    fn late_conditions(&self) -> String {
         let mut sql = String::new();
-        let Some(keys) = self.join_keys.as_ref().filter(|_| self.has_join_keys()) else { return sql };
-        for condition in keys.borrow().conditions() {
+        let keys = self.join_keys.as_ref().filter(|_| self.has_join_keys()).map(|keys| keys.borrow());
+        let files: Vec<_> = self.files.iter().map(|file| coldfront_core::quote::literal(file)).collect();
+        let is_listed = (!files.is_empty()).then(|| format!("filename IN ({})", files.join(", ")));
+        for condition in keys.iter().flat_map(|keys| keys.conditions()).chain(is_listed) {
             let is_first =
                 sql.is_empty() && matches!(self.plan.sql.0.last(), Some(Piece::Table(_) | Piece::Past { .. }));
             sql += &format!(" {} {condition}", if is_first { "WHERE" } else { "AND" });

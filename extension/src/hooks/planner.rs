@@ -14,7 +14,10 @@ use crate::{
     },
     table::{
         self,
-        paths::{ShortPlan, sizes, statistics, union_recheck},
+        paths::{
+            short_plan::{self, ShortPlan, Verdict},
+            sizes, statistics, union_recheck,
+        },
         reads::Tiers,
     },
     tier::route,
@@ -65,15 +68,17 @@ unsafe extern "C-unwind" fn plan(
         if may_have_real_table {
             table::ctid_calls::prepare(query);
             // They also treat a real table that is only read like a view on its foreign table.
-            tiers = table::reads::expand(query, options, params, true);
+            tiers = table::reads::expand(query, options, params, true, std::ptr::null_mut());
         }
         // 1. Apply OVERRIDING USER VALUE to the identity columns of views.
         identity::override_user_values(query);
         // 2. Unless the statement is short, replace its tables with their parts, and push work into the tiers.
-        let (short, is_transient) =
-            if tiers == Tiers::WorthAPlan { plan_if_short(query, text, options, params) } else { (None, false) };
+        let scans = may_have_real_table.then(ShortPlan::expect);
+        let trial = (tiers == Tiers::WorthAPlan).then(|| plan_as_it_is(query, text, options, params));
+        let short = trial.as_ref().and_then(|(planned, verdict)| verdict.is_short.then_some(*planned));
         if tiers != Tiers::Replaced && short.is_none() {
-            table::reads::expand(query, options, params, false);
+            let indexed = trial.as_ref().map_or(std::ptr::null_mut(), |(_, verdict)| verdict.indexed_tables);
+            table::reads::expand(query, options, params, false, indexed);
         }
         let penalty = route::prepare(query, params);
         if may_have_real_table && options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 {
@@ -96,21 +101,24 @@ unsafe extern "C-unwind" fn plan(
         } else {
             planner::call_next(query, text, options, params)
         };
+        if let Some(scans) = scans.filter(|_| trial.is_none() || short.is_some()) {
+            scans.price_page(planned);
+        }
         (*(*planned).planTree).total_cost += penalty;
-        (*planned).transientPlan |= is_transient;
+        // The verdict may change soon, as it does when an index has been built.
+        (*planned).transientPlan |= trial.as_ref().is_some_and(|(planned, _)| (**planned).transientPlan);
         inlined.add_dependencies(planned);
         time_travel::end(level);
         planned
     }
 }
 
-/// Also returns whether the verdict may change soon, as it does when an index has been built.
-unsafe fn plan_if_short(
+unsafe fn plan_as_it_is(
     query: *mut pg_sys::Query,
     text: *const std::ffi::c_char,
     options: i32,
     params: pg_sys::ParamListInfo,
-) -> (Option<*mut pg_sys::PlannedStmt>, bool) {
+) -> (*mut pg_sys::PlannedStmt, Verdict) {
     #[pgrx::pg_guard]
     unsafe extern "C-unwind" fn copy(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
         // SAFETY: the query is valid.
@@ -120,7 +128,7 @@ unsafe fn plan_if_short(
     // SAFETY: the planner gets a copy, and no value here has a destructor that a long jump could skip.
     unsafe {
         let planned = planner::call_next(copy(query), text, options, params);
-        (short.is_met_by(planned).then_some(planned), (*planned).transientPlan)
+        (planned, short_plan::judge(short, planned))
     }
 }
 

@@ -1,8 +1,10 @@
 //! Reads the cold rows of a real table by running a query on its foreign table in a nested executor. Snapshots, tombstones
 //! and the pushdown of conditions are therefore those of every other scan.
 
+use std::ffi::c_void;
+
 use pgrx::{
-    PgMemoryContexts,
+    PgMemoryContexts, pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
@@ -13,7 +15,7 @@ use crate::{
     engine::{row_set::RowSet, rowid},
     error::Result,
     fdw::{self, Nested},
-    pg::{catalog, compat, config, node, planner, xact},
+    pg::{catalog, compat, config, memory, node, planner, xact},
 };
 
 /// What a scan reads, and why.
@@ -29,6 +31,16 @@ pub struct Request<'a> {
     /// The snapshot may be newer than the transaction's.
     pub ignores_isolation: bool,
     pub nested: Nested,
+}
+
+/// Runs `f` with the snapshot of a request.
+///
+/// # Safety
+/// The snapshot is registered.
+pub unsafe fn in_scope<T>(snapshot: pg_sys::Snapshot, ignores_isolation: bool, f: impl FnOnce() -> T) -> T {
+    // SAFETY: the snapshot is registered.
+    let run = || unsafe { xact::with_active(snapshot, f) };
+    if ignores_isolation { xact::ignoring_isolation(run) } else { run() }
 }
 
 /// A sorted scan asks for its first rows, and for more of them each time that those are used up.
@@ -109,8 +121,7 @@ impl ColdScan {
     unsafe fn start(lake: &Lake, request: &Request, order: Order, parent: pg_sys::MemoryContext, flags: i32) -> Self {
         // SAFETY: the query is new and lives in the scan's context. The boundary turns an ERROR into an unwinding panic.
         unsafe {
-            let context =
-                pg_sys::AllocSetContextCreateInternal(parent, c"coldfront cold scan".as_ptr(), 0, 8 << 10, 1 << 20);
+            let context = memory::child_of(parent, c"coldfront cold scan");
             let count = (*request.descriptor).natts as usize;
             let mut scan = Self {
                 table: lake.table,
@@ -197,6 +208,51 @@ impl ColdScan {
         query
     }
 
+    fn output_of(&self, attribute: i16) -> Option<usize> {
+        Some(1 + self.attributes.iter().position(|at| *at == attribute as usize - 1)?)
+    }
+
+    /// Makes the query compute an expression of the table's attributes, and returns its position.
+    unsafe fn add_output(&self, query: *mut pg_sys::Query, request: &Request, expression: *mut pg_sys::Node) -> usize {
+        #[pg_guard]
+        unsafe extern "C-unwind" fn translate(found: *mut pg_sys::Node, columns: *mut c_void) -> *mut pg_sys::Node {
+            // SAFETY: the list has an expression for each attribute, and no reference is to a whole row.
+            unsafe {
+                match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+                    Some(var) => node::copy(node::members(columns.cast())[(*var).varattno as usize - 1]),
+                    None => pg_sys::expression_tree_mutator_impl(found, Some(translate), columns),
+                }
+            }
+        }
+        // SAFETY: the query has an output for each of `attributes`, and the other values have the types of their columns.
+        unsafe {
+            let outputs = node::members::<pg_sys::TargetEntry>((*query).targetList);
+            let column = |at: usize| match self.output_of(at as i16 + 1) {
+                Some(output) => (*outputs[output]).expr,
+                None => {
+                    let (it, value, is_null) =
+                        (&*compat::attribute(request.descriptor, at as i32), self.values[at], self.nulls[at]);
+                    pg_sys::makeConst(
+                        it.atttypid,
+                        it.atttypmod,
+                        it.attcollation,
+                        it.attlen.into(),
+                        value,
+                        is_null,
+                        it.attbyval,
+                    )
+                    .cast()
+                }
+            };
+            table_rows::select(
+                query,
+                translate(expression, node::list((0..self.values.len()).map(column)).cast()).cast(),
+                "",
+            );
+            outputs.len()
+        }
+    }
+
     /// Adds ORDER BY and LIMIT to the query, and returns the parameters for its executor.
     unsafe fn sort(&mut self, query: *mut pg_sys::Query, request: &Request, order: Order) -> pg_sys::ParamListInfo {
         if order.first_batch == 0 {
@@ -204,11 +260,13 @@ impl ColdScan {
         }
         // SAFETY: the query has an output for each of `attributes`, and the list has room for the limit.
         unsafe {
-            let outputs = node::members::<pg_sys::TargetEntry>((*query).targetList);
             // A column that the lake lacks has the same value in all rows.
             (*query).sortClause = node::list(order.keys.iter().filter_map(|key| {
-                let at = 1 + self.attributes.iter().position(|at| *at == key.attribute as usize - 1)?;
-                let output = outputs[at];
+                let at = match key.expression() {
+                    Some(expression) => self.add_output(query, request, expression),
+                    None => self.output_of(key.attribute)?,
+                };
+                let output = node::members::<pg_sys::TargetEntry>((*query).targetList)[at];
                 (*output).ressortgroupref = at as pg_sys::Index;
                 Some(compat::sort_clause(at as pg_sys::Index, key.operator.into(), key.nulls_first))
             }));
@@ -228,8 +286,7 @@ impl ColdScan {
 
     unsafe fn in_scope<T>(&self, snapshot: pg_sys::Snapshot, f: impl FnOnce() -> T) -> T {
         // SAFETY: the context lives until `close`, and the snapshot is registered.
-        let run = || unsafe { PgMemoryContexts::For(self.context).switch_to(|_| xact::with_active(snapshot, f)) };
-        if self.ignores_isolation { xact::ignoring_isolation(run) } else { run() }
+        unsafe { PgMemoryContexts::For(self.context).switch_to(|_| in_scope(snapshot, self.ignores_isolation, f)) }
     }
 
     unsafe fn fetch(&mut self) -> Option<(u64, *mut pg_sys::TupleTableSlot)> {

@@ -246,8 +246,20 @@ pub(super) unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_al
     }
 }
 
-#[pg_guard]
+/// A page may skip thousands of hot rows, which therefore pass no guard.
 unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
+    // SAFETY: `begin` has initialized the node. No value with a destructor is alive, so an error may jump out.
+    unsafe {
+        let (State { plan, heap, cold, merge, .. }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
+        let Some(row) = merge.next_early_row(plan, heap, cold) else { return next_of_either_part(node) };
+        (*(*slot).tts_ops).copyslot.expect("every slot can take a copy")(slot, row);
+        ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).tts_tid, (*row).tts_tableOid);
+        slot
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn next_of_either_part(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
     // SAFETY: `begin` has initialized the node, whose slot can hold a heap tuple in a buffer.
     unsafe {
         let (State { plan, heap, cold, merge, marker }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);

@@ -64,12 +64,12 @@ pub unsafe fn begin(plan: *mut pg_sys::Plan, estate: *mut pg_sys::EState, flags:
 /// Returns the slot with the child's next row.
 ///
 /// # Safety
-/// The child was planned by [`child_plan`].
+/// The child was planned by [`child_plan`]. An error jumps out.
 pub unsafe fn next(child: *mut pg_sys::PlanState) -> Option<*mut pg_sys::TupleTableSlot> {
-    // SAFETY: the child is a scan, whose slot has the row that it has just found. The boundary turns an ERROR into a panic.
+    // SAFETY: the child is a scan, whose slot has the row that it has just found.
     unsafe {
         let fetch = (*child).ExecProcNode.expect("an initialized node has a function");
-        let output = pg_sys::ffi::pg_guard_ffi_boundary(|| fetch(child));
+        let output = fetch(child);
         let is_found = !output.is_null() && u32::from((*output).tts_flags) & pg_sys::TTS_FLAG_EMPTY == 0;
         is_found.then(|| (*child.cast::<pg_sys::ScanState>()).ss_ScanTupleSlot)
     }

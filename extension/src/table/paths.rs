@@ -3,7 +3,7 @@
 mod blocks;
 mod costs;
 pub mod seeks;
-mod short_plan;
+pub mod short_plan;
 pub mod sizes;
 pub mod statistics;
 pub mod union_recheck;
@@ -16,7 +16,7 @@ use pgrx::{
 use super::{comparisons, custom_scan, hot_paths, lake::Lake, lookups, sort_keys::SortKey, xmin};
 use crate::{catalog::real_tables, deparse::table_rows, pg::node};
 use costs::{Costs, FEW_ROWS, Need, PAGE_ROWS_MAX, Verdict};
-pub use short_plan::ShortPlan;
+use short_plan::PlannedScan;
 
 /// The cost of sorting a row of the heap part below a LIMIT.
 const SORT_COST: f64 = 0.03;
@@ -165,8 +165,9 @@ unsafe fn add_paths(
         if !presorted.is_empty() && (is_page || costs.verdict == Verdict::Excluded) {
             add(&presorted, false);
         }
-        if is_page && costs.verdict != Verdict::Excluded && wanted.len() > presorted.len() {
-            add(wanted, true);
+        let columns = wanted.iter().take_while(|key| key.is_column()).count();
+        if is_page && costs.verdict != Verdict::Excluded && columns > presorted.len() {
+            add(&wanted[..columns], true);
         }
     }
 }
@@ -197,6 +198,9 @@ unsafe extern "C-unwind" fn plan(
             && (*root).rowMarks.is_null()
             && (*root).all_result_relids.is_null()
             && conditions.len() == node::members::<pg_sys::Node>(quals).len();
+        let is_exact = node::members::<pg_sys::Plan>(children)
+            .first()
+            .is_some_and(|child| (**child).type_ == Tag::T_IndexScan && (**child).qual.is_null());
         let child = node::members(children).first().map(|child| hot_paths::child_plan(*child, relid, filters));
         with_real_table(entry.relid, |table| {
             lookup = child.is_none().then(|| lookups::find(table, relid, &conditions)).flatten();
@@ -206,6 +210,9 @@ unsafe extern "C-unwind" fn plan(
         let mut used = std::ptr::null_mut();
         pg_sys::pull_varattnos((*(*rel).reltarget).exprs.cast(), relid, &raw mut used);
         pg_sys::pull_varattnos(quals.cast(), relid, &raw mut used);
+        let keys = node::members::<pg_sys::PathKey>((*path).path.pathkeys).into_iter();
+        let order: Vec<_> = keys.map(|key| SortKey::of(&*key, &*rel).expect("the path has only such keys")).collect();
+        order.iter().filter_map(SortKey::expression).for_each(|key| pg_sys::pull_varattnos(key, 1, &raw mut used));
         let is_used =
             |attribute: i32| pg_sys::bms_is_member(attribute - pg_sys::FirstLowInvalidHeapAttributeNumber, used);
         let mark = node::members::<pg_sys::PlanRowMark>((*root).rowMarks)
@@ -220,8 +227,6 @@ unsafe extern "C-unwind" fn plan(
         if uses_version {
             xmin::note_use();
         }
-        let keys = node::members::<pg_sys::PathKey>((*path).path.pathkeys).into_iter();
-        let order: Vec<_> = keys.map(|key| SortKey::of(&*key, relid).expect("the path has only such keys")).collect();
         let private = node::integers((*path).custom_private);
         let needs = |need: Need| private.first() == Some(&(need as i32));
         let (rows, is_joined) = ((*path).path.rows, !(*path).path.param_info.is_null());
@@ -235,7 +240,16 @@ unsafe extern "C-unwind" fn plan(
         let is_alone = pg_sys::bms_num_members((*root).all_baserels) == 1;
         let is_page = needs(Need::LaterRows) && is_alone;
         let scans_lake = needs(Need::Scan) || (seek.is_none() && lake.is_some_and(|lake| lake.upper_bound.is_none()));
-        ShortPlan::count((*rel).tuples, is_page || (needs(Need::IndexPage) && is_alone), scans_lake, seek.is_some());
+        let (named, sorts_heap_part) = ((*rel).top_parent.as_ref().unwrap_or(&*rel), private.get(1) == Some(&1));
+        PlannedScan {
+            table: (**(*root).simple_rte_array.add(named.relid as usize)).relid,
+            tuples: (*rel).tuples,
+            is_page: is_page || (needs(Need::IndexPage) && is_alone),
+            is_exact_page: is_page && is_exact && !sorts_heap_part && seek.is_some(),
+            scans_lake,
+            has_index: seek.is_some(),
+        }
+        .count();
         let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);
         let plan = custom_scan::Plan {
             attributes: (1..=(*rel).max_attr)
@@ -249,7 +263,7 @@ unsafe extern "C-unwind" fn plan(
             first_batch: order
                 .first()
                 .map_or(0, |_| (2.0 * (*root).limit_tuples).clamp(FEW_ROWS, 2.0 * PAGE_ROWS_MAX) as i64),
-            sorts_heap_part: private.get(1) == Some(&1),
+            sorts_heap_part,
             is_joined,
             seek,
             is_only_a_page: is_page && (*root).query_level == 1 && (*(*root).glob).subplans.is_null(),

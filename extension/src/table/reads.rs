@@ -4,7 +4,7 @@
 //!
 //! A short statement gains nothing from that, and would lose the indexes, the order and the independence of the hot tier. If its
 //! only cold rows are those of tiered tables, or if an index may fit, it is first planned as it is.
-//! [`super::paths::ShortPlan`] judges that plan.
+//! [`super::paths::short_plan`] judges that plan.
 
 use pgrx::{
     pg_guard,
@@ -51,12 +51,14 @@ pub unsafe fn may_have_partitioned_table(query: *mut pg_sys::Query) -> bool {
 }
 
 /// With `keeps_tiers`, the tables that a short plan could read are not replaced. The result tells whether any is left.
+/// The tables whose OIDs are in `indexed` are never replaced.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn expand(
     statement: *mut pg_sys::Query,
     options: i32,
     params: pg_sys::ParamListInfo,
     keeps_tiers: bool,
+    indexed: *mut pg_sys::List,
 ) -> Tiers {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
     let (mut has_kept, mut has_foreign_table) = (false, false);
@@ -70,7 +72,9 @@ pub unsafe extern "C-unwind" fn expand(
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
             let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) else { return Step::Into };
+            let mut has_subquery = (*query).hasSubLinks || !(*query).cteList.is_null();
             for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
+                has_subquery |= !(*entry).subquery.is_null();
                 has_foreign_table |= (*entry).relkind as u8 == b'f';
                 let is_inserted =
                     (*query).commandType == pg_sys::CmdType::CMD_INSERT && (*query).resultRelation == index;
@@ -83,7 +87,8 @@ pub unsafe extern "C-unwind" fn expand(
                 }
                 let table = pg_sys::table_open((*entry).relid, pg_sys::NoLock as i32);
                 let is_wanted = || {
-                    is_plain_read(query, &*entry, index)
+                    !node::oids(indexed).contains(&(*entry).relid)
+                        && is_plain_read(query, &*entry, index)
                         && (query != statement || is_cursor || !is_lookup(query, index, table))
                 };
                 let rows = if real_tables::is_real(table) {
@@ -123,11 +128,12 @@ pub unsafe extern "C-unwind" fn expand(
                 };
                 if let Some(rows) = rows {
                     table_rows::replace(entry, rows);
+                    has_subquery = true;
                 }
                 pg_sys::table_close(table, pg_sys::NoLock as i32);
             }
             whole_rows::protect(query);
-            Step::Into
+            if has_subquery { Step::Into } else { Step::Past }
         });
     }
     match has_kept || has_decoupled {

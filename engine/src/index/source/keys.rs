@@ -20,7 +20,7 @@ pub type Bounds = (Vec<u8>, Vec<u8>);
 pub struct Layout {
     pub id: Id,
     pub definition: Definition,
-    /// The key columns and then those of the payload. An index of computed keys has neither.
+    /// The key columns and then those of the payload. An index of computed keys has only the latter.
     pub fields: Vec<Field>,
     keys: Vec<(T, Order)>,
 }
@@ -43,7 +43,6 @@ impl Layout {
                 let lossy = columns.iter().map(|(column, _)| column).filter(|column| is_lossy(column.ty));
                 let payload = definition.included.iter().chain(lossy.filter(|_| !definition.included.is_empty()));
                 fields.extend(payload.filter_map(|column| schema.field(column).ok()));
-                lines.extend(fields[keys.len()..].iter().map(Field::signature));
             }
             Keys::Computed { identity, inputs } => {
                 lines.push(format!("computed {identity:?}"));
@@ -53,8 +52,10 @@ impl Layout {
                     let describe = |cause| other.map(|field| serde_json::json!(**field).to_string()).ok_or(cause);
                     lines.push(schema.field(column).map(|field| field.signature()).or_else(describe)?);
                 }
+                fields.extend(definition.included.iter().filter_map(|column| schema.field(column).ok()));
             }
         }
+        lines.extend(fields[keys.len()..].iter().map(Field::signature));
         Ok(Self { id: id_of(lines.join("\n")), definition: definition.clone(), fields, keys })
     }
 

@@ -107,6 +107,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             cache: RescanCache::Counting(0),
             whole_files: WholeFiles::excluding(nested.excluded),
             join_keys: nested.join_keys,
+            files: nested.files,
             is_early: false,
             is_for_write: nested.is_for_write,
             shared_key: None,

@@ -303,6 +303,10 @@ impl ColdRows {
                 let deleted = whole_files::delete(table, lake, &mut nested.excluded, &*estate)?;
                 (*estate).es_processed += if sets_count { deleted } else { 0 };
             }
+            // A batch has other keys, and a sorted query prunes by its order.
+            if let Some(index) = self.index.as_mut().filter(|_| self.batches.is_none() && plan.order.is_empty()) {
+                nested.files = std::mem::take(&mut index.files_to_scan);
+            }
             let open = |conditions: &[*mut pg_sys::Node], first_batch| {
                 with_request((node, plan), (conditions, true), |request| {
                     let order = Order { keys: &plan.order, first_batch };

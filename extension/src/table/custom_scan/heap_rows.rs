@@ -155,7 +155,7 @@ impl HeapRows {
                     self.has_found_key |= is_found && !(xact::uses_transaction_snapshot() && is_own(slot));
                     is_found.then_some(slot)
                 }
-                Phase::Child(child) => hot_paths::next(child),
+                Phase::Child(child) => pg_sys::ffi::pg_guard_ffi_boundary(|| hot_paths::next(child)),
                 Phase::Start | Phase::Done => None,
             }
         };
@@ -163,6 +163,11 @@ impl HeapRows {
             self.switch_to(Phase::Done);
         }
         found
+    }
+
+    /// Returns the child if it has supplied the last row.
+    pub fn running_child(&self) -> Option<*mut pg_sys::PlanState> {
+        if let Phase::Child(child) = self.phase { Some(child) } else { None }
     }
 
     /// Whether a row satisfies the conditions that may be evaluated before the node's own test.

@@ -56,6 +56,8 @@ pub struct IndexRows {
     pub reader: Reader,
     /// The time of the queries that have taken the place of the index.
     pub scanned_us: u64,
+    /// After it has given up, the only files that can have the remaining rows, if those are known.
+    pub files_to_scan: Vec<String>,
     planned: SeekPlan,
     search: Search,
     operands: Vec<(*mut pg_sys::Node, *mut pg_sys::ExprState)>,
@@ -93,10 +95,11 @@ impl IndexRows {
                     operands: search.operands().map(|it| (it.value, compile(it))).collect(),
                     reader,
                     scanned_us: 0,
+                    files_to_scan: Vec::new(),
                     planned,
                     search,
                     is_backward: direction.unwrap_or_default(),
-                    sort: direction.is_none().then(|| Comparator::new(&plan.order, parent)),
+                    sort: direction.is_none().then(|| Comparator::new(&plan.order, node.ps.state)),
                     memory: memory::child_of(parent, c"coldfront index rows"),
                     prefetch_memory: None,
                     prefetched: Prefetched::default(),
@@ -128,6 +131,11 @@ impl IndexRows {
     /// # Safety
     /// The node is running.
     pub unsafe fn start(&mut self, node: &ScanState, batches: Option<&KeyBatches>, needs_all: bool) -> Result<bool> {
+        self.files_to_scan.clear();
+        // The rows of a reply are in no slot, which an expression would need.
+        if self.sort.as_ref().is_some_and(Comparator::has_expressions) {
+            return Ok(false);
+        }
         let needs_all = needs_all || self.sort.is_some() || !self.reader.can_resume();
         // SAFETY: a slot has its own copy of a row, so nothing refers to the last reply.
         unsafe {
@@ -153,7 +161,7 @@ impl IndexRows {
             }
             if let Some(sort) = self.sort.as_mut().filter(|_| self.ranges.is_empty()) {
                 let values = |pair: [usize; 2], attribute| pair.map(|row| self.rows.value(row, attribute));
-                self.pending.make_contiguous().sort_by(|a, b| sort.compare(|attribute| values([*a, *b], attribute)));
+                self.pending.make_contiguous().sort_by(|a, b| sort.compare(|attribute, _| values([*a, *b], attribute)));
             }
         }
         Ok(!needs_all || self.ranges.is_empty())
@@ -226,6 +234,9 @@ impl IndexRows {
             pg_sys::MemoryContextReset(self.memory);
             PgMemoryContexts::For(self.memory).switch_to(|_| self.reader.seek(&mut request))?
         };
+        if reply.is_none() && request.ranges.len() == self.ranges.len() {
+            self.files_to_scan = std::mem::take(&mut self.reader.files_to_scan);
+        }
         Ok(reply.map(|(rows, found)| self.take(rows.into(), found)).is_some())
     }
 

@@ -14,11 +14,12 @@ use pgrx::{
 use super::{cold_rows::ColdRows, heap_rows::HeapRows, heap_sort::HeapSort, plan::Plan};
 use crate::{
     error::Result,
-    pg::node,
+    pg::{executor, node},
     table::{
         cold_bounds::{ColdBounds, ColumnBound},
+        hot_paths,
         lake::Lake,
-        sort_keys::Comparator,
+        sort_keys::{self, Comparator},
     },
 };
 
@@ -43,6 +44,8 @@ pub struct Merge {
     hot: Option<*mut TupleTableSlot>,
     cold: Option<u64>,
     has_no_more_hot_rows: bool,
+    /// [`Self::next_early_row`] has fetched the next row of the heap part, or found that there is none.
+    is_fetched: bool,
     pub sort: Option<HeapSort>,
     /// The slot of the next cold row, and the comparator.
     opened: Option<(*mut TupleTableSlot, Comparator)>,
@@ -57,6 +60,7 @@ pub struct Merge {
 impl Merge {
     pub fn rewind(&mut self) {
         (self.hot, self.cold, self.has_no_more_hot_rows, self.has_marked) = (None, None, false, false);
+        self.is_fetched = false;
         self.sort.iter_mut().for_each(HeapSort::rewind);
     }
 
@@ -78,6 +82,30 @@ impl Merge {
         }
     }
 
+    /// Returns the child's next row if it precedes all cold rows. Otherwise [`Self::next`] has to follow.
+    ///
+    /// # Safety
+    /// The node is running, and has this plan. An error jumps out.
+    pub unsafe fn next_early_row(
+        &mut self,
+        plan: &Plan,
+        heap: &HeapRows,
+        cold: &ColdRows,
+    ) -> Option<*mut TupleTableSlot> {
+        let (bound, child) = (self.bound.as_ref()?.as_ref()?, heap.running_child()?);
+        (self.hot.is_none() && !self.has_no_more_hot_rows && self.sort.is_none() && !cold.has_started())
+            .then_some(())?;
+        // SAFETY: the child returns rows of the table, and the attribute has the type of its bound.
+        let early = unsafe {
+            let key = &plan.order[0];
+            self.hot = hot_paths::next(child);
+            self.has_no_more_hot_rows = self.hot.is_none();
+            self.hot.take_if(|row| key.precedes(executor::value_of(*row, key.attribute), bound))
+        };
+        self.is_fetched = early.is_none();
+        early
+    }
+
     /// # Safety
     /// The node is running, and has this plan.
     pub unsafe fn next(
@@ -88,8 +116,9 @@ impl Merge {
     ) -> Result<Next> {
         // SAFETY: each side has a slot of its own, in which a row stays until the next one is fetched.
         unsafe {
-            let is_new = self.hot.is_none() && !self.has_no_more_hot_rows;
-            if is_new {
+            let needs_row = self.hot.is_none() && !self.has_no_more_hot_rows;
+            let is_new = std::mem::take(&mut self.is_fetched) || needs_row;
+            if needs_row {
                 self.hot = match &mut self.sort {
                     Some(sort) => sort.next((node, plan), heap, &cold.nested.view),
                     None => heap.next(node, &cold.nested.view),
@@ -105,7 +134,9 @@ impl Merge {
                     self.bound = Some(bound.or_else(|| key.before_cold_rows(&cold.gate(node).bounds)));
                 }
                 bound = self.bound.flatten();
-                if let Some(row) = self.hot.take_if(|row| bound.is_some_and(|bound| key.precedes(*row, &bound))) {
+                if let Some(row) = self.hot.take_if(|row| {
+                    bound.is_some_and(|bound| key.precedes(sort_keys::value_of(*row, key.attribute), &bound))
+                }) {
                     return Ok(Next::Hot(row));
                 }
             }
@@ -123,7 +154,7 @@ impl Merge {
             }
             let (slot, comparator) = self.opened.get_or_insert_with(|| {
                 let slot = new_slot(node, (*node.ss_currentRelation).rd_att, &pg_sys::TTSOpsHeapTuple);
-                (slot, Comparator::new(&plan.order, (*node.ps.state).es_query_cxt))
+                (slot, Comparator::new(&plan.order, node.ps.state))
             });
             if self.cold.is_none() {
                 self.cold = cold.next((node, plan), heap, *slot)?;

@@ -234,12 +234,14 @@ impl Indexes {
         unsafe {
             let (form, first) = (&*(*index).rd_index, parts.get(..1)?);
             let others = &form.indkey.values.as_slice(form.indnatts as usize)[form.indnkeyatts as usize..];
-            let (keys, included, computed) = match stored(&parts).filter(|_| expressions.predicate.is_null()) {
-                Some(keys) => (keys, others.iter().copied().map(column).collect::<Option<_>>()?, None),
-                None => self
-                    .computed(form.indrelid, &parts, expressions)
-                    .map(|(keys, computed)| (keys, Vec::new(), Some(computed)))?,
+            let (keys, computed) = match stored(&parts).filter(|_| expressions.predicate.is_null()) {
+                Some(keys) => (keys, None),
+                None => self.computed(form.indrelid, &parts, expressions).map(|(keys, it)| (keys, Some(it)))?,
             };
+            // A scan tests its conditions again, and cannot get their columns from a computed key.
+            let inputs = (computed.is_some() && !others.is_empty()).then(|| attributes(&parts, expressions));
+            let inputs = inputs.into_iter().flatten().filter(|input| !others.contains(input));
+            let included = others.iter().copied().chain(inputs).map(column).collect::<Option<_>>()?;
             let prefix = stored(first).filter(|_| computed.is_some());
             let has_hash = parts.iter().any(|part| matches!(part.encoding, Encoding::Hash { .. }));
             Some(ColdIndex {

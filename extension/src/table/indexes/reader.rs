@@ -19,9 +19,12 @@ use crate::{
     engine::{indexes, row_set::RowSet, rowid, version::Version},
     error::{Error, Result},
     gucs,
-    pg::xact,
     scan::snapshot,
-    table::{cold_scan::Request, lake::Lake, old_rows},
+    table::{
+        cold_scan::{Request, in_scope},
+        lake::Lake,
+        old_rows,
+    },
     watermark,
 };
 
@@ -92,12 +95,8 @@ pub struct Reader {
     nulls: Vec<bool>,
     is_pinned: bool,
     pub counts: Counts,
-}
-
-unsafe fn in_scope<T>(snapshot: pg_sys::Snapshot, ignores_isolation: bool, f: impl FnOnce() -> T) -> T {
-    // SAFETY: the snapshot is registered.
-    let run = || unsafe { xact::with_active(snapshot, f) };
-    if ignores_isolation { xact::ignoring_isolation(run) } else { run() }
+    /// If the last request was declined, the only files of the state that can have its rows, or nothing.
+    pub files_to_scan: Vec<String>,
 }
 
 fn subject(lake: &Lake, (indexes, index): (&Indexes, &Rc<ColdIndex>), state: &State, attributes: &[i16]) -> Rc<[u8]> {
@@ -162,6 +161,7 @@ impl Reader {
             nulls: vec![true; count as usize],
             is_pinned: false,
             counts: Counts::default(),
+            files_to_scan: Vec::new(),
         }))
     }
 
@@ -185,6 +185,7 @@ impl Reader {
     }
 
     fn seek_once(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
+        self.files_to_scan.clear();
         if self.state.own_changes.is_some_and(|changes| changes != self.lake.own_changes()) {
             return Ok(None);
         }
@@ -217,6 +218,10 @@ impl Reader {
                 self.state.pin(&self.lake, read, self.snapshot)?;
             }
             if reply.uncovered_files > 0 {
+                // A scan reads the same files only in a committed state.
+                if self.can_resume() && self.state.staged.is_empty() {
+                    self.files_to_scan = reply.files;
+                }
                 return Ok(None);
             }
             if self.tombstones.is_none() && !reply.rows.is_empty() {

@@ -102,7 +102,10 @@ impl Search {
         for key in order {
             let (_, part) = varying.next()?;
             let is_backward = key.is_descending != part.order.is_descending;
+            // SAFETY: both expressions are null or valid.
+            let is_same = |wanted| unsafe { expressions::is_same(part.expression, wanted, 1) };
             let fits = part.has_default_order
+                && key.expression().is_none_or(is_same)
                 && (part.attribute, part.collation.to_u32()) == (key.attribute, key.collation)
                 && is_backward == (key.nulls_first != part.order.nulls_first)
                 && is_backward == *direction.get_or_insert(is_backward);

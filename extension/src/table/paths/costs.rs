@@ -140,7 +140,7 @@ impl Costs<'_> {
         unsafe {
             let wanted = node::members::<pg_sys::PathKey>(self.root.query_pathkeys);
             let keys = node::members::<pg_sys::PathKey>(keys).into_iter().zip(wanted);
-            keys.map_while(|(own, wanted)| SortKey::of(&*own, (*self.rel).relid).filter(|_| own == wanted)).collect()
+            keys.map_while(|(own, wanted)| (own == wanted).then(|| SortKey::of(&*own, &*self.rel))?).collect()
         }
     }
 }

@@ -158,7 +158,9 @@ impl Scan<'_> {
         unsafe {
             let (relid, tuples) = ((*self.rel).relid, (*self.rel).tuples);
             let search = Search::new(&index.parts, relid, self.conditions);
-            let wanted = search.direction(&index.parts, self.order).and(self.wanted_rows());
+            let direction = search.direction(&index.parts, self.order);
+            (direction.is_some() || self.order.iter().all(SortKey::is_column)).then_some(())?;
+            let wanted = direction.and(self.wanted_rows());
             let has_order = wanted.is_some() && !self.order.is_empty();
             (has_order || !search.conditions.is_empty() || !info.indpred.is_null()).then_some(())?;
             let share = |conditions: &[*mut Node]| statistics::cold_share(self.root, relid, conditions);

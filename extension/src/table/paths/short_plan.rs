@@ -1,10 +1,14 @@
-//! Tells whether a plan is short, and needs at most a few rows of the lake.
+//! Judges the plan that a statement has without pushdown.
 
-use std::cell::Cell;
+use std::{cell::RefCell, collections::VecDeque};
 
-use pgrx::pg_sys;
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag},
+};
 
-use crate::fdw::QUERY_COST;
+use super::costs::ROW_COST;
+use crate::{fdw::QUERY_COST, pg::node};
 
 /// Pushdown and parallel scans cannot make a plan of this cost much faster.
 const SHORT_PLAN_COST: f64 = 5.0 * QUERY_COST;
@@ -12,54 +16,101 @@ const SHORT_PLAN_COST: f64 = 5.0 * QUERY_COST;
 const PUSHED_ROW_COST: f64 = 0.005;
 /// A table of this size may be scanned to supply the keys for an index of a larger one.
 const SMALL_TABLE_ROWS: f64 = 10_000.0;
+/// The cost of a cold row that PostgreSQL has to join or aggregate itself.
+const UNPUSHED_ROW_COST: f64 = 2.0 * ROW_COST;
+/// A plan with more scans of real tables is not short.
+const SCANS_MAX: usize = 256;
 
-/// Totals of the scans that this process has planned.
-#[derive(Clone, Copy, Default)]
-pub struct ShortPlan {
-    scans: u64,
-    pages: u64,
-    small_lake_scans: u64,
-    lake_scans: u64,
-    /// The rows of the tables that are read through an index.
-    indexed_rows: f64,
+pub struct PlannedScan {
+    /// The table as the statement names it.
+    pub table: pg_sys::Oid,
+    pub tuples: f64,
+    /// The scan is the only relation of its query, and stops early.
+    pub is_page: bool,
+    /// It is a page that begins with hot rows, and an index returns exactly its rows.
+    pub is_exact_page: bool,
+    pub scans_lake: bool,
+    pub has_index: bool,
 }
 
 thread_local! {
-    static PLANNED: Cell<ShortPlan> = Cell::default();
+    /// The number of scans that this process has planned, and the last of them, newest first.
+    static PLANNED: RefCell<(usize, VecDeque<PlannedScan>)> = const { RefCell::new((0, VecDeque::new())) };
+}
+
+impl PlannedScan {
+    pub fn count(self) {
+        PLANNED.with_borrow_mut(|(count, last)| {
+            *count += 1;
+            last.truncate(SCANS_MAX - 1);
+            last.push_front(self);
+        });
+    }
+}
+
+/// The number of scans before the plan.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct ShortPlan(usize);
+
+#[repr(C)]
+pub struct Verdict {
+    /// The plan needs at most a few rows of the lake.
+    pub is_short: bool,
+    /// The OIDs of the tables that should keep their indexes if the others are replaced.
+    pub indexed_tables: *mut pg_sys::List,
 }
 
 impl ShortPlan {
     /// Call this before the statement is planned.
     pub fn expect() -> Self {
-        PLANNED.get()
+        Self(PLANNED.with_borrow(|(count, _)| *count))
     }
 
-    /// Counts the scan of a table with `tuples` rows. A page is the only relation of its query.
-    pub fn count(tuples: f64, is_page: bool, scans_lake: bool, has_index: bool) {
-        let mut totals = PLANNED.get();
-        totals.scans += 1;
-        totals.pages += u64::from(is_page);
-        match scans_lake {
-            true if tuples <= SMALL_TABLE_ROWS => totals.small_lake_scans += 1,
-            true => totals.lake_scans += 1,
-            false if has_index => totals.indexed_rows += tuples.round(),
-            false => {}
-        }
-        PLANNED.set(totals);
-    }
-
+    /// Lets the plan cache keep the generic plan of a page whose LIMIT is a parameter. PostgreSQL assumes a tenth of the
+    /// table, and would plan each execution, although no other plan is better for any size of the page.
+    ///
     /// # Safety
     /// The plan is valid.
-    pub unsafe fn is_met_by(self, planned: *mut pg_sys::PlannedStmt) -> bool {
-        let now = PLANNED.get();
-        let (pages, small_scans) = (now.pages - self.pages, now.small_lake_scans - self.small_lake_scans);
-        let indexed_rows = now.indexed_rows - self.indexed_rows;
-        // SAFETY: the plan is valid.
-        let (cost, is_parallel) = unsafe { ((*(*planned).planTree).total_cost, (*planned).parallelModeNeeded) };
-        now.lake_scans == self.lake_scans
-            && (small_scans == 0 || indexed_rows > SMALL_TABLE_ROWS)
-            && !is_parallel
-            && (cost < SHORT_PLAN_COST + indexed_rows * PUSHED_ROW_COST
-                || (pages > 0 && pages + small_scans == now.scans - self.scans))
+    pub unsafe fn price_page(self, planned: *mut pg_sys::PlannedStmt) {
+        if !PLANNED.with_borrow(|(count, last)| *count == self.0 + 1 && last[0].is_exact_page) {
+            return;
+        }
+        // SAFETY: each cast follows a check of the tag, and a Limit and a LockRows have a child.
+        unsafe {
+            let Some(limit) = node::cast::<pg_sys::Limit, _>((*planned).planTree, Tag::T_Limit) else { return };
+            let below = (*limit).plan.lefttree;
+            let scan = if (*below).type_ == Tag::T_LockRows { (*below).lefttree } else { below };
+            let is_unknown = |count: *mut pg_sys::Node| count.as_ref().is_some_and(|it| it.type_ != Tag::T_Const);
+            if (*scan).type_ == Tag::T_CustomScan
+                && [(*limit).limitCount, (*limit).limitOffset].into_iter().any(is_unknown)
+            {
+                ((*limit).plan.startup_cost, (*limit).plan.total_cost) = ((*scan).startup_cost, (*scan).startup_cost);
+            }
+        }
     }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn judge(since: ShortPlan, planned: *mut pg_sys::PlannedStmt) -> Verdict {
+    // SAFETY: the plan is valid.
+    let (cost, is_parallel) = unsafe { ((*(*planned).planTree).total_cost, (*planned).parallelModeNeeded) };
+    PLANNED.with_borrow(|(count, last)| {
+        let (scans, is_complete) = (|| last.iter().take(count - since.0), count - since.0 <= SCANS_MAX);
+        let scanned = || scans().filter(|scan| scan.scans_lake);
+        let indexed = || scans().filter(|scan| scan.has_index && !scan.scans_lake);
+        let indexed_rows: f64 = indexed().map(|scan| scan.tuples.round()).sum();
+        let budget = SHORT_PLAN_COST + indexed_rows * PUSHED_ROW_COST;
+        let has_only_pages = scans().any(|scan| scan.is_page) && scans().all(|scan| scan.is_page != scan.scans_lake);
+        let is_short = is_complete
+            && scanned().all(|scan| scan.tuples <= SMALL_TABLE_ROWS && indexed_rows > SMALL_TABLE_ROWS)
+            && !is_parallel
+            && (cost < budget || has_only_pages);
+        // A table that stays may keep the work on all others from being pushed down, so it has to save more than that.
+        let loss = scanned().map(|scan| scan.tuples).sum::<f64>() * UNPUSHED_ROW_COST;
+        let stays = |scan: &&PlannedScan| {
+            !is_short && cost < budget + loss && scan.tuples > SMALL_TABLE_ROWS.max(loss / PUSHED_ROW_COST)
+        };
+        Verdict { is_short, indexed_tables: node::oid_list(indexed().filter(stays).map(|scan| scan.table)) }
+    })
 }
