@@ -113,22 +113,25 @@ def test_a_large_table_keeps_its_index_beside_a_scan(shop):
         assert "Cold Index" in plan(db, query) and "sum(" in plan(db, query).split("Engine SQL")[1]
 
 
-def test_a_page_with_parameters_keeps_its_generic_plan(shop):
+@pytest.mark.parametrize("tiered", TIERED)
+def test_a_page_with_parameters_keeps_its_generic_plan(shop, tiered):
     found = {}
-    for form in "heap", "by_rows":
+    for form in "heap", tiered:
         with shop.session(form) as db:
             db.execute("PREPARE page AS SELECT id FROM orders WHERE customer = $1 ORDER BY ts DESC LIMIT $2 OFFSET $3")
             db.execute("PREPARE filtered AS SELECT id FROM orders WHERE length(note) > $1 ORDER BY id DESC LIMIT $2 OFFSET $3")
             pages = ["3, 5, 0"] * 5 + ["4, 20, 90", "5, NULL, 0", "99, 1, 0"]
             found[form] = [db.execute(f"EXECUTE {name}({page})").fetchall() for name in ("page", "filtered") for page in pages]
             generic = dict(db.execute("SELECT name, generic_plans FROM pg_prepared_statements"))
-    assert found["heap"] == found["by_rows"] and generic == {"page": 3, "filtered": 0}
+    assert found["heap"] == found[tiered] and generic == {"page": 3, "filtered": 0}
 
 
 def test_a_keyset_that_no_index_applies_is_pushed_down(shop):
     keyset = f"ts < (SELECT {time_of(90)}) OR (ts = (SELECT {time_of(90)}) AND id <= (SELECT 90))"
     with shop.session("iceberg") as db:
         assert "Cold Index" not in plan(db, f"SELECT id FROM orders WHERE {keyset} ORDER BY ts DESC, id DESC LIMIT 5")
+        joined = "SELECT o.id FROM orders AS o, (SELECT id FROM orders WHERE id = 90) AS c WHERE o.id <= c.id ORDER BY o.id DESC LIMIT 5"
+        assert shop.compare("iceberg", joined).rows < 200
 
 
 def test_a_write_with_keys_from_a_subquery_fails_only_if_its_own_rows_change(shop):

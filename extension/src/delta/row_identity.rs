@@ -6,6 +6,11 @@ use pgrx::pg_sys::{self, IndexAttrBitmapKind, Relation, TupleTableSlot};
 
 use crate::pg::{compat, io};
 
+unsafe extern "C" {
+    /// `utils/datum.h`. It compares the stored bytes, and cannot fail for valid values.
+    fn datumIsEqual(one: pg_sys::Datum, other: pg_sys::Datum, is_by_value: bool, length: i32) -> bool;
+}
+
 pub struct Identity {
     /// The bytes of the columns to which a foreign key could refer.
     pub key: Vec<u8>,
@@ -21,10 +26,7 @@ pub unsafe fn of(table: Relation, row: *mut TupleTableSlot) -> Identity {
         let set = pg_sys::RelationGetIndexAttrBitmap(table, IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY);
         pg_sys::slot_getallattrs(row);
         let attribute = |at: i32| &*compat::attribute((*table).rd_att, at);
-        let next = |last: &i32| Some(pg_sys::bms_next_member(set, *last)).filter(|member| *member >= 0);
-        let keys = || {
-            std::iter::successors(next(&-1), next).map(|member| member + pg_sys::FirstLowInvalidHeapAttributeNumber - 1)
-        };
+        let keys = || members(set);
         let is_null = |at: i32| *(*row).tts_isnull.add(at as usize);
         let value = |at: i32| (attribute(at).atttypid, (!is_null(at)).then(|| *(*row).tts_values.add(at as usize)));
         let key = io::image(keys().map(value));
@@ -32,6 +34,39 @@ pub unsafe fn of(table: Relation, row: *mut TupleTableSlot) -> Identity {
         let hash = if is_unique { io::hash(&key) } else { of_values(row) };
         Identity { key, hash: hash as i64 }
     }
+}
+
+/// A cheap test that a new version has the identity of the stored row at a place. It may fail to notice that.
+///
+/// # Safety
+/// The table is open, `at` is a row of its heap part, and the slot has its row type.
+pub unsafe fn is_kept(table: Relation, at: pg_sys::ItemPointerData, new: *mut TupleTableSlot) -> bool {
+    let (mut old, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
+    // SAFETY: the set holds attributes of the table, and the buffer is pinned while the row is read.
+    unsafe {
+        let set = pg_sys::RelationGetIndexAttrBitmap(table, IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY);
+        let (old, any) = (&raw mut old, &raw mut pg_sys::SnapshotAnyData);
+        let is_same = |at: i32| {
+            let (column, mut was_null, mut is_null) = (&*compat::attribute((*table).rd_att, at), false, false);
+            let before = pg_sys::heap_getattr(old, at + 1, (*table).rd_att, &mut was_null);
+            let after = pg_sys::slot_getattr(new, at + 1, &raw mut is_null);
+            !was_null && !is_null && datumIsEqual(before, after, column.attbyval, column.attlen.into())
+        };
+        let is_found = !set.is_null() && pg_sys::heap_fetch(table, any, old, &raw mut buffer, false);
+        let is_kept = is_found && members(set).all(is_same);
+        if is_found {
+            pg_sys::ReleaseBuffer(buffer);
+        }
+        pg_sys::bms_free(set);
+        is_kept
+    }
+}
+
+/// Returns the zero-based attributes in a set, which outlives the result.
+unsafe fn members(set: *const pg_sys::Bitmapset) -> impl Iterator<Item = i32> {
+    // SAFETY: the set is null or valid.
+    let next = move |last: &i32| Some(unsafe { pg_sys::bms_next_member(set, *last) }).filter(|member| *member >= 0);
+    std::iter::successors(next(&-1), next).map(|member| member + pg_sys::FirstLowInvalidHeapAttributeNumber - 1)
 }
 
 /// Returns the hash of all columns.

@@ -72,15 +72,20 @@ pub unsafe extern "C-unwind" fn depart(
     let has_no_tombstone =
         |lake: &Lake| new.is_null() && Stubs::with(lake.delta, pg_sys::RowShareLock, Stubs::has_no_pages);
     let Some(lake) = lake.filter(|lake| !has_no_tombstone(lake)) else { return unnoticed };
+    // The drain of a hot tier finds the newest version of a cold row only through its tombstone.
+    // SAFETY: `new` has the table's row type.
+    let returns_to_lake =
+        lake.keeps_hot_rows && !new.is_null() && lake.upper_bound.is_some_and(|cutoff| unsafe { cutoff.is_above(new) });
     // SAFETY: the table is open, and `at` is a row of its heap part.
+    if !new.is_null() && !returns_to_lake && unsafe { row_identity::is_kept(table, place, new) } {
+        return unnoticed;
+    }
+    // SAFETY: as above.
     in_temporary_context(|| unsafe {
         let slot = pg_sys::table_slot_create(table, null_mut());
         let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, slot));
         let old = pg_sys::ffi::pg_guard_ffi_boundary(fetch).then(|| row_identity::of(table, slot));
         pg_sys::ExecDropSingleTupleTableSlot(slot);
-        // The drain of a hot tier finds the newest version of a cold row only through its tombstone.
-        let returns_to_lake =
-            lake.keeps_hot_rows && !new.is_null() && lake.upper_bound.is_some_and(|cutoff| cutoff.is_above(new));
         let new = (!new.is_null()).then(|| row_identity::of(table, new));
         let is_followed = |old: &row_identity::Identity| {
             returns_to_lake || old.key.is_empty() || new.as_ref().is_none_or(|new| new.hash != old.hash)

@@ -134,8 +134,15 @@ impl Scan<'_> {
     unsafe fn wanted_rows(&self) -> Option<f64> {
         // SAFETY: the planner's state has a query.
         let (root, query) = unsafe { (&*self.root, &*(*self.root).parse) };
-        let needs_all =
-            self.is_joined || summarizes(query) || (self.order.is_empty() && !root.query_pathkeys.is_null());
+        // Nothing tells how many rows a keyset from another relation skips. Equalities are not in this list.
+        // SAFETY: the list holds RestrictInfo nodes.
+        let is_filtered_by_join = unsafe {
+            node::members::<pg_sys::RestrictInfo>((*self.rel).joininfo).iter().any(|it| (**it).is_pushed_down)
+        };
+        let needs_all = self.is_joined
+            || is_filtered_by_join
+            || summarizes(query)
+            || (self.order.is_empty() && !root.query_pathkeys.is_null());
         match root.limit_tuples {
             _ if needs_all => None,
             known @ 0.0.. => Some(known.max(1.0)),

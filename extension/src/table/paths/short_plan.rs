@@ -82,12 +82,25 @@ impl ShortPlan {
             let below = (*limit).plan.lefttree;
             let scan = if (*below).type_ == Tag::T_LockRows { (*below).lefttree } else { below };
             let is_unknown = |count: *mut pg_sys::Node| count.as_ref().is_some_and(|it| it.type_ != Tag::T_Const);
-            if (*scan).type_ == Tag::T_CustomScan
-                && [(*limit).limitCount, (*limit).limitOffset].into_iter().any(is_unknown)
-            {
+            if only_reads_indexes(scan) && [(*limit).limitCount, (*limit).limitOffset].into_iter().any(is_unknown) {
                 ((*limit).plan.startup_cost, (*limit).plan.total_cost) = ((*scan).startup_cost, (*scan).startup_cost);
             }
         }
+    }
+}
+
+/// Whether a plan passes on the rows of a page and of the indexes of hot partitions, and discards none.
+unsafe fn only_reads_indexes(plan: *mut pg_sys::Plan) -> bool {
+    // SAFETY: each cast follows a check of the tag.
+    unsafe {
+        let children = match (*plan).type_ {
+            Tag::T_CustomScan => return true,
+            Tag::T_IndexScan | Tag::T_IndexOnlyScan => return (*plan).qual.is_null(),
+            Tag::T_Append => (*plan.cast::<pg_sys::Append>()).appendplans,
+            Tag::T_MergeAppend => (*plan.cast::<pg_sys::MergeAppend>()).mergeplans,
+            _ => return false,
+        };
+        node::members(children).into_iter().all(|child| only_reads_indexes(child))
     }
 }
 
