@@ -130,3 +130,15 @@ def test_an_earlier_failure_lets_nobody_queue_behind_an_idle_transaction(bare, d
         while db.execute("SELECT FROM pg_stat_activity WHERE pid = %s AND state = 'active'", [again.pid]).rowcount:
             db.execute(f"{read} NOWAIT; SELECT pg_sleep(0.002)")
         again.fails("55P03")
+
+
+def test_no_transaction_gets_between_the_two_steps_of_a_claim(bare, db):
+    """The program would wait for it while it keeps all writers out."""
+    db.execute("CREATE TABLE s.u (id int) USING iceberg")
+    call = "SELECT coldfront.{}(iceberg_table) FROM coldfront.tiered_views WHERE table_name = 'u'".format
+    with bare.connect(options="-c lock_timeout=30s") as program, bare.connect(autocommit=False) as other:
+        program.execute(call("_drain_before_claim"))
+        waiting = Running(other, call("_claim_iceberg_lock"))
+        waits_for(db, waiting.pid, "Lock")
+        program.execute(call("_claim_iceberg_external"))
+        waiting.works()

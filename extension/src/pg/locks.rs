@@ -9,8 +9,8 @@ use super::lock_queue::{self, Blocker, Request};
 thread_local! {
     /// Counts the locks that [`share_places`] has taken.
     static PLACES: Cell<usize> = const { Cell::new(0) };
-    /// The key of the lock that [`keep_rows`] has taken, and whether its first transaction is still running.
-    static KEPT: Cell<Option<(i64, bool)>> = const { Cell::new(None) };
+    /// The keys of the locks that [`keep_rows`] has taken, and whether its first transaction is still running.
+    static KEPT: Cell<Option<([i64; 2], bool)>> = const { Cell::new(None) };
 }
 
 /// An advisory lock without a database, because the databases of a cluster may share a lake.
@@ -40,13 +40,29 @@ pub fn rows_xact(table_ref: &str, is_exclusive: bool) {
     );
 }
 
-/// Takes the exclusive lock on a table's rows for background work, behind which others queue for at most `queue_time`.
-/// That work goes on to take the write lock.
+/// The locks that background work needs together, because it would stall all writers if it waited for the second.
+fn rows_and_write_lock(table_ref: &str) -> [i64; 2] {
+    [key("coldfront_rows:", table_ref), key_of(table_ref)]
+}
+
+/// Takes the exclusive lock on a table's rows and its local write lock for background work, behind which others queue for
+/// at most `queue_time`.
 pub fn request_rows(table_ref: &str, queue_time: Duration) -> Result<(), Blocker> {
-    let (key, mode) = (key("coldfront_rows:", table_ref), pg_sys::ExclusiveLock);
-    let take = |_: &_, waits: bool| acquire_for_transaction(key, mode, !waits);
-    let later = &[tag(key_of(table_ref))];
-    lock_queue::acquire(&Request { tags: &[tag(key)], later, mode, queue_time, take: &take, may_queue: &|| true })
+    let (keys, mode) = (rows_and_write_lock(table_ref), pg_sys::ExclusiveLock);
+    // SAFETY: the lock tag is fully initialized. The subtransaction of an attempt that fails releases the lock.
+    let take = |tag: &pg_sys::LOCKTAG, waits: bool| unsafe {
+        pg_sys::LockAcquire(tag, mode as i32, false, !waits) != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+    };
+    lock_queue::acquire(&Request {
+        tags: &keys.map(tag),
+        later: &[],
+        mode,
+        queue_time,
+        take: &take,
+        may_queue: &|| true,
+    })?;
+    keys.into_iter().for_each(advisory_xact);
+    Ok(())
 }
 
 /// Like [`request_rows`], for relations.
@@ -95,21 +111,25 @@ pub fn places_taken() -> usize {
     PLACES.get()
 }
 
-/// Takes the exclusive lock on a table's rows until the session's next transaction has ended, or this one aborts.
+/// Keeps the locks of [`request_rows`] until the session's next transaction has ended, or this one aborts.
 pub fn keep_rows(table_ref: &str) {
     if KEPT.get().is_none() {
-        let key = key("coldfront_rows:", table_ref);
-        // SAFETY: the lock tag is fully initialized, and `end_transaction` or the backend's exit releases the lock.
-        unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
-        KEPT.set(Some((key, true)));
+        let keys = rows_and_write_lock(table_ref);
+        // Any wait, and so any error, comes before the first lock of the session.
+        keys.into_iter().for_each(advisory_xact);
+        for key in keys {
+            // SAFETY: the lock tag is fully initialized, and `end_transaction` or the backend's exit releases the lock.
+            unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
+        }
+        KEPT.set(Some((keys, true)));
     }
 }
 
-/// Releases the lock of [`keep_rows`] when its time has come. Cannot fail.
+/// Releases the locks of [`keep_rows`] when their time has come. Cannot fail.
 pub fn end_transaction(committed: bool) {
     match KEPT.take() {
-        Some((key, true)) if committed => KEPT.set(Some((key, false))),
-        Some((key, _)) => _ = release_session(key),
+        Some((keys, true)) if committed => KEPT.set(Some((keys, false))),
+        Some((keys, _)) => _ = keys.map(release_session),
         None => {}
     }
 }
