@@ -72,6 +72,9 @@ def open_shop(options: argparse.Namespace) -> Iterator[Shop]:
     os.sync()
     settings = {"fsync": "on", "coldfront.auto_maintenance": "on", **dict(setting.split("=", 1) for setting in options.set)}
     with Shop(directory, options.rows, options.on, **settings) as shop:
+        if options.write_path and "partitions" in options.on:
+            with shop.connect() as db:
+                db.execute("SELECT coldfront.set_write_path('partitions', name, %s) FROM unnest(%s::text[]) AS name", [options.write_path, list(TABLES)])
         if not options.no_prewarm:
             with shop.connect() as db:
                 db.execute(PREWARM, [list(options.on), list(TABLES)])
@@ -152,6 +155,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--on", action="append", choices=list(BASELINES), help="load and run only this layout and the baselines; may be repeated")
     parser.add_argument("--hot", action="store_true", help="run only the statements that need only hot rows")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="change a setting of the server; may be repeated")
+    parser.add_argument("--write-path", choices=["lake", "wal"], help="change the write path of the tables that are tiered by partitions")
     parser.add_argument("--no-prewarm", action="store_true", help="let the statements build the indexes and the copies of cold rows")
     parser.add_argument("--explain", action="store_true", help="print PostgreSQL's plans")
     parser.add_argument("--keep", action="store_true", help="keep and reuse a copy of the loaded tables in .local/bench/application-ROWS-*")

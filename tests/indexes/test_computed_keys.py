@@ -29,7 +29,7 @@ def twins(bare) -> Iterator[Twins]:
 
 
 NAMES = "SELECT i, (ARRAY['a', 'B', 'ä', 'Z', 'A', '_b', U&'a\\0308'])[i % 7 + 1] || i / 7 FROM generate_series(1, 3000) AS i"
-FUNCTION = "CREATE OR REPLACE FUNCTION {}(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN {}; END$$"
+FUNCTION = "CREATE OR REPLACE FUNCTION {}(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = pg_catalog AS $$BEGIN {}; END$$"
 
 
 def test_an_expression_serves_lookups_joins_and_new_files(twins):
@@ -54,7 +54,7 @@ def test_an_expression_serves_its_order(twins, key):
     assert twins.same(f"SELECT id FROM @ WHERE id % 50 = (random() * 0)::int ORDER BY {key}, id LIMIT 40 FOR UPDATE")
 
 
-@pytest.mark.parametrize("index", ["(lower(name)) INCLUDE (id)", "(name) INCLUDE (id) WHERE id % 2 = 1"])
+@pytest.mark.parametrize("index", ["(lower(name)) INCLUDE (id, name)", "(name) INCLUDE (id) WHERE id % 2 = 1"])
 def test_included_columns_need_no_data_file(twins, index):
     twins.create("id int, name text, other int", NAMES, f"CREATE INDEX ON @ {index}")
     condition = "lower(name) = 'a7' AND name = 'a7' AND id % 2 = 1"
@@ -161,6 +161,16 @@ def test_an_expression_may_fail_for_deleted_rows(twins):
     assert work["declined"] == work["queries"] == 4, "the keys were computed again"
     twins.change()
     assert len(twins.served("SELECT * FROM @ WHERE code::int IN (499, 500, 501) ORDER BY 1")) == 3
+
+
+def test_a_function_with_source_text_needs_its_own_search_path(twins):
+    # citext has a replace() of its own, which ignores the case.
+    twins.db.execute("CREATE FUNCTION host_of(e citext) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN replace(e, 'WWW.', ''); END$$")
+    twins.create("id int, e citext", "SELECT i, 'www.s' || i FROM generate_series(1, 500) AS i", "CREATE UNIQUE INDEX ON @ (host_of(e))")
+    for compare in twins.same, twins.served:
+        assert compare("SELECT id FROM @ WHERE host_of(e) = 's7'") == [(7,)]
+        assert twins.same("INSERT INTO @ VALUES (0, 'www.s8')") == "23505"
+        twins.db.execute("ALTER FUNCTION host_of SET search_path = public")
 
 
 def test_keys_are_computed_as_the_owner_and_without_the_settings_of_the_reader(twins):

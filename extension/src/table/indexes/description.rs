@@ -238,9 +238,14 @@ impl Indexes {
                 Some(keys) => (keys, None),
                 None => self.computed(form.indrelid, &parts, expressions).map(|(keys, it)| (keys, Some(it)))?,
             };
-            // A scan tests its conditions again, and cannot get their columns from a computed key.
+            // A scan tests its conditions again, and cannot get their columns from a computed key. The input of an
+            // expression such as `md5(body)` may be far larger than an entry.
+            let is_small = |input| {
+                parts.iter().any(|part| part.attribute == input)
+                    || pg_sys::get_typlen(pg_sys::get_atttype(form.indrelid, input)) > 0
+            };
             let inputs = (computed.is_some() && !others.is_empty()).then(|| attributes(&parts, expressions));
-            let inputs = inputs.into_iter().flatten().filter(|input| !others.contains(input));
+            let inputs = inputs.into_iter().flatten().filter(|input| !others.contains(input) && is_small(*input));
             let included = others.iter().copied().chain(inputs).map(column).collect::<Option<_>>()?;
             let prefix = stored(first).filter(|_| computed.is_some());
             let has_hash = parts.iter().any(|part| matches!(part.encoding, Encoding::Hash { .. }));

@@ -10,6 +10,7 @@ use super::settings::Settings;
 use crate::pg::{catalog, collation, compat, io, node};
 
 // `pg_language.dat` and `pg_proc.dat` fix these OIDs.
+const INTERNAL_LANGUAGE: u32 = 12;
 const C_LANGUAGE: u32 = 13;
 const CURRENT_SETTING: [u32; 2] = [2077, 3294];
 
@@ -24,7 +25,10 @@ pub struct Identity {
 #[derive(Default)]
 struct Facts {
     text: String,
-    functions: BTreeSet<u32>,
+    /// Each function comes with the value that `has_fixed_path` had at its call.
+    functions: BTreeSet<(u32, bool)>,
+    /// The current function, or one of its callers, sets `search_path`.
+    has_fixed_path: bool,
     collations: BTreeSet<u32>,
     types: BTreeSet<u32>,
     may_follow_settings: bool,
@@ -47,7 +51,7 @@ pub fn has_user_objects(tree: &str) -> bool {
 }
 
 impl Identity {
-    /// `tree` is in the form of `nodeToString`. Returns `None` if the keys may depend on any setting at all.
+    /// `tree` is in the form of `nodeToString`. Returns `None` if the keys may depend on `search_path`, or on any setting at all.
     pub fn of(tree: &str) -> Option<Self> {
         // Functions such as those of citext use the default collation, whatever their arguments have.
         let mut facts = Facts { collations: [pg_sys::DEFAULT_COLLATION_OID.to_u32()].into(), ..Facts::default() };
@@ -124,12 +128,12 @@ impl Facts {
 
     fn add_function(&mut self, oid: u32) {
         self.reads_any_setting |= CURRENT_SETTING.contains(&oid);
-        if oid < FirstNormalObjectId || !self.functions.insert(oid) {
+        if oid < FirstNormalObjectId || !self.functions.insert((oid, self.has_fixed_path)) {
             return;
         }
         let cache = SysCacheIdentifier::PROCOID as i32;
         // SAFETY: the tuple is pinned until it is released, and each column has a variable length.
-        let [source, body, library, settings] = unsafe {
+        let (language, [source, body, library, settings]) = unsafe {
             pg_sys::check_stack_depth();
             let Some(tuple) = pg_sys::SearchSysCache1(cache, oid.into()).as_mut() else { return };
             let form = &*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_proc>();
@@ -144,9 +148,17 @@ impl Facts {
                 let value = pg_sys::SysCacheGetAttr(cache, tuple, column as i16, &raw mut is_null);
                 if is_null { String::new() } else { io::with_varlena(value, |it| String::from_utf8_lossy(it).into()) }
             });
+            let language = form.prolang.to_u32();
             pg_sys::ReleaseSysCache(tuple);
-            texts
+            (language, texts)
         };
+        // Keys are computed without the session's search path, under which a name in source text could mean something else.
+        let had_fixed_path = self.has_fixed_path;
+        if settings.contains("search_path=") {
+            self.has_fixed_path = !settings.contains("$user");
+        }
+        let resolves_names = body.is_empty() && ![INTERNAL_LANGUAGE, C_LANGUAGE].contains(&language);
+        self.reads_any_setting |= resolves_names && !self.has_fixed_path;
         self.text += &format!("{:?}", (&source, library, settings));
         self.add_tree(&body);
         // PostgreSQL does not record what source text calls, so all functions count that it seems to name.
@@ -157,6 +169,7 @@ impl Facts {
             };
             name.iter().flat_map(|name| functions_named(name)).for_each(|callee| self.add_function(callee));
         }
+        self.has_fixed_path = had_fixed_path;
     }
 }
 
