@@ -126,6 +126,11 @@ def test_a_page_with_parameters_keeps_its_generic_plan(shop, tiered):
     assert found["heap"] == found[tiered] and generic == {"page": 3, "filtered": 0}
 
 
+@pytest.mark.parametrize(("form", "times"), [*((form, "ts < '2020-06-01'") for form in FORMS), ("by_partitions", "true")])
+def test_a_search_among_cold_rows_is_pushed_down(shop, form, times):
+    assert shop.compare(form, f"SELECT id FROM orders WHERE {times} AND note ILIKE '%abcd120%' ORDER BY ts DESC LIMIT 20").rows <= 20
+
+
 def test_a_keyset_that_no_index_applies_is_pushed_down(shop):
     keyset = f"ts < (SELECT {time_of(90)}) OR (ts = (SELECT {time_of(90)}) AND id <= (SELECT 90))"
     with shop.session("iceberg") as db:

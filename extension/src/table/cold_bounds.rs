@@ -103,6 +103,24 @@ impl ColdBounds {
         self.has_no_rows() || self.of_column(attribute, ty).is_some_and(lacks)
     }
 
+    /// Like [`Self::needs`], for the rows at or above the cutoff.
+    ///
+    /// # Safety
+    /// The conditions refer to the table as `relid`.
+    pub unsafe fn hot_rows_need(
+        &self,
+        relid: pg_sys::Index,
+        conditions: &[*mut pg_sys::Node],
+    ) -> Option<*mut pg_sys::Node> {
+        let cutoff = self.cutoff.filter(|_| !conditions.is_empty())?;
+        // SAFETY: the new reference has the type of the cutoff, and the conditions are only read.
+        unsafe {
+            let column = pg_sys::makeVar(relid as i32, cutoff.key, cutoff.ty(), -1, pg_sys::InvalidOid, 0);
+            Bound::of_clause(cutoff.condition(column.cast(), false).cast())?
+                .needs(node::list(conditions.iter().copied()).cast())
+        }
+    }
+
     /// Returns an expression without columns that must be true for any cold row to satisfy the conditions.
     ///
     /// # Safety

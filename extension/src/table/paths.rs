@@ -239,7 +239,14 @@ unsafe extern "C-unwind" fn plan(
         });
         let is_alone = pg_sys::bms_num_members((*root).all_baserels) == 1;
         let is_page = needs(Need::LaterRows) && is_alone;
-        let scans_lake = needs(Need::Scan) || (seek.is_none() && lake.is_some_and(|lake| lake.upper_bound.is_none()));
+        // Such a page will probably go on to the lake, where a whole query can apply more conditions than a scan. The union
+        // of the tiers reads the hot partitions first too.
+        let is_search = is_page
+            && seek.is_none()
+            && rows < (*root).limit_tuples
+            && lake.as_ref().and_then(|lake| lake.cutoff).is_some_and(|cutoff| cutoff.key == order[0].attribute);
+        let scans_lake =
+            needs(Need::Scan) || is_search || (seek.is_none() && lake.is_some_and(|lake| lake.upper_bound.is_none()));
         let (named, sorts_heap_part) = ((*rel).top_parent.as_ref().unwrap_or(&*rel), private.get(1) == Some(&1));
         PlannedScan {
             table: (**(*root).simple_rte_array.add(named.relid as usize)).relid,

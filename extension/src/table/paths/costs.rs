@@ -53,6 +53,8 @@ pub struct Costs<'a> {
     rel: *mut RelOptInfo,
     bounds: ColdBounds,
     pub verdict: Verdict,
+    /// The query has a LIMIT, and its conditions exclude the rows at or above the cutoff.
+    is_cold_page: bool,
 }
 
 impl Costs<'_> {
@@ -74,7 +76,11 @@ impl Costs<'_> {
                     Some(needed) if (*needed).type_ != Tag::T_Const => Verdict::Undecided,
                     _ => Verdict::Possible,
                 };
-            Self { root: &*root, rel, bounds, verdict }
+            let is_cold_page = !(*(*root).parse).limitCount.is_null()
+                && bounds
+                    .hot_rows_need((*rel).relid, conditions)
+                    .is_some_and(|it| bounds::is_not_true(pg_sys::estimate_expression_value(root, it)));
+            Self { root: &*root, rel, bounds, verdict, is_cold_page }
         }
     }
 
@@ -87,7 +93,8 @@ impl Costs<'_> {
 
     /// Whether the query wants a page that begins with hot rows.
     pub fn begins_with_hot_rows(&self, order: &[SortKey]) -> bool {
-        self.root.limit_tuples <= PAGE_ROWS_MAX
+        !self.is_cold_page
+            && self.root.limit_tuples <= PAGE_ROWS_MAX
             && order.first().is_some_and(|key| key.before_cold_rows(&self.bounds).is_some())
     }
 
