@@ -27,19 +27,27 @@ def peak_mib(bare: Bare) -> float:
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{engine.pid}/status").read_text())[1]) / 1024
 
 
+def build(bare: Bare, memory_limit_mb: int) -> tuple[float, float]:
+    """Returns the time and the peak memory. The cache takes an eighth of the limit, and fills with the files that are read."""
+    with bare.connect() as db:
+        db.execute(f"ALTER SYSTEM SET coldfront.engine_memory_limit_mb = {memory_limit_mb}")
+    bare.pg.stop()
+    shutil.rmtree(bare.pg.data / "coldfront/pgsql_tmp_index")
+    bare.pg.start()
+    with bare.connect() as db:
+        began = time.perf_counter()
+        db.execute("SELECT coldfront.prewarm('by_id')")
+        return time.perf_counter() - began, peak_mib(bare)
+
+
 def measure(rows: int, files: int) -> dict[str, float]:
     with Bare(LOCAL / "bench" / f"indexes-{os.getpid()}-{rows}", **{"coldfront.auto_maintenance": "off"}) as bare:
         with bare.connect() as db:
             db.execute("CREATE TABLE t (id bigint, part integer, v integer) USING iceberg WITH (partition_by = 'part')")
             db.execute(f"INSERT INTO t SELECT {KEY.format('i')}, i * {files} / {rows}, i % 1000 FROM (SELECT generate_series(0::bigint, {rows - 1})) AS s (i)")
             db.execute("CREATE INDEX by_id ON t (id); ANALYZE t")
-        bare.pg.stop()
-        shutil.rmtree(bare.pg.data / "coldfront/pgsql_tmp_index")
-        bare.pg.start()
-        with bare.connect() as db:
-            began = time.perf_counter()
-            db.execute("SELECT coldfront.prewarm('by_id')")
-            found = {"build, s": time.perf_counter() - began, "build, MiB": peak_mib(bare)}
+        found = {"build with an 8 MiB cache, MiB": build(bare, 64)[1]}
+        found["build, s"], found["build, MiB"] = build(bare, 0)
         script = bare.run_dir / "lookup.sql"
         script.write_text(f"\\set id {KEY.format(f'random(0, {rows - 1})')}\nSELECT * FROM t WHERE id = :id \\gset\n")
         address = f"host=127.0.0.1 port={bare.pg.port} user={bare.pg.user} dbname={bare.pg.dbname}"
