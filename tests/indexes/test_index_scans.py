@@ -131,6 +131,13 @@ def test_a_search_among_cold_rows_is_pushed_down(shop, form, times):
     assert shop.compare(form, f"SELECT id FROM orders WHERE {times} AND note ILIKE '%abcd120%' ORDER BY ts DESC LIMIT 20").rows <= 20
 
 
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("rest", ["AND ts < '2020-06-01' ORDER BY ts DESC", "ORDER BY ts"])
+def test_many_lateral_pages_use_the_index(shop, form, rest):
+    query = f"SELECT sum(o.id) FROM generate_series(1, 900) AS c, LATERAL (SELECT id FROM orders WHERE customer = c {rest} LIMIT 1) AS o"
+    assert shop.compare(form, query).queries == 0
+
+
 def test_a_keyset_that_no_index_applies_is_pushed_down(shop):
     keyset = f"ts < (SELECT {time_of(90)}) OR (ts = (SELECT {time_of(90)}) AND id <= (SELECT 90))"
     with shop.session("iceberg") as db:

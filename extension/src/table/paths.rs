@@ -141,7 +141,9 @@ unsafe fn add_paths(
             let mut cold = costs.of_scan((&conditions, &joins), rows, is_lookup, order);
             // No index may tempt the planner away from a page that does without the lake.
             if let Some(lake) = lake
-                && (cold.need == Need::Scan || (is_joined && !is_lookup && lake.upper_bound.is_none()))
+                && (cold.need == Need::Scan
+                    || (cold.need == Need::Keys && !order.is_empty())
+                    || (is_joined && !is_lookup && lake.upper_bound.is_none()))
                 && (is_joined || !costs.begins_with_hot_rows(wanted))
                 && let Some((_, by_index)) =
                     (seeks::Scan { root, rel, lake, conditions: &conditions, order, rows, is_joined }).choose()

@@ -131,7 +131,9 @@ impl Costs<'_> {
             _ if is_lookup && !joins.is_empty() => (Need::Scan, 0.0, QUERY_COST),
             _ if !joins.is_empty() => (Need::Scan, QUERY_COST + tuples * READ_COST, fetching),
             _ if self.begins_with_hot_rows(order) => (Need::LaterRows, 0.0, fetching),
-            _ if is_lookup || (is_undecided && (is_few || is_page)) => (Need::Keys, per_key, fetching),
+            _ if is_lookup || (is_undecided && (is_few || is_page) && !self.is_cold_page) => {
+                (Need::Keys, per_key, fetching)
+            }
             _ if !order.is_empty() => (Need::Scan, QUERY_COST + tuples * READ_COST, fetching),
             _ => (Need::Scan, 0.0, QUERY_COST + tuples * READ_COST + fetching),
         };
