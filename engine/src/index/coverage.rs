@@ -86,7 +86,7 @@ impl Owner<'_> {
             error.tolerate(&version.objects).map(|()| Coverage { obstacle, uncovered, ..Coverage::default() })
         })?;
         let rows = state.files.iter().map(|file| file.data.rows).sum();
-        Ok(Coverage { rows, bounds, store_latency_us: version.objects.latency_us(), ..described })
+        Ok(Coverage { rows, bounds, ..described })
     }
 
     /// Removes the other indexes of a table.

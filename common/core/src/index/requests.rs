@@ -61,8 +61,6 @@ pub struct Coverage {
     /// Since the engine started.
     pub evictions: u64,
     pub damaged_files: u64,
-    /// The usual time of a read from the table's store.
-    pub store_latency_us: u64,
     /// No key whose first value is not NULL lies outside of this range, as in [`super::seek::Range`]. It comes from the
     /// manifests, so it needs no run.
     pub bounds: Option<(Vec<u8>, Vec<u8>)>,

@@ -53,6 +53,7 @@ pub struct Reply {
     pub uncovered_files: u32,
     /// The outcome of the first ranges of the request, and at least of one.
     pub ranges: Vec<Part>,
+    /// The files of the rows. If some files are uncovered, this is empty or has all files that the scan needs.
     pub files: Vec<String>,
     /// The index in `files` and the position of each row that no delete file removes.
     pub rows: Vec<(u32, u64)>,
