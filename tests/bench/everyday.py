@@ -1,5 +1,6 @@
 """Times the queries of tests/lib/everyday.sql in DuckDB on local Parquet files, on indexed heap tables, on decoupled
-tables, and on tiered tables with a quarter of their rows hot. The lake is the embedded one.
+tables, and on tables that are tiered by partitions ("tiered") and by rows, with a quarter of their rows hot.
+The lake is the embedded one.
 
 Every answer is compared with the heap's. The program prints a line for each query, writes JSON under .local/bench/,
 and ends with the geometric means. It exits with 1 after a wrong answer or an error, or if the heap timed out and left
@@ -40,8 +41,8 @@ from stack import LOCAL  # noqa: E402
 from tpcds import open_duckdb  # noqa: E402
 
 DEFAULT_ROWS = 5_000_000
-SYSTEMS = ("duckdb", "heap", "decoupled", "tiered")
-RATIOS = (("decoupled", "duckdb"), ("decoupled", "heap"), ("tiered", "heap"))
+SYSTEMS = ("duckdb", "heap", "decoupled", "tiered", "by_rows")
+RATIOS = (("decoupled", "duckdb"), ("decoupled", "heap"), ("tiered", "heap"), ("by_rows", "heap"))
 # DuckDB reads the other types under PostgreSQL's names.
 DUCKDB_TYPES = {"numeric": "decimal(18,6)", "jsonb": "json", "inet": "text", "log_level": "text", "order_status": "text"}
 MACROS = """

@@ -25,8 +25,8 @@ import psycopg
 from archive import Archiver
 from bare import INSTALL, Bare
 
-# Each is a schema with the three large tables. Everything else is in public.
-LAYOUTS = ("heap", "decoupled", "tiered")
+# Each is a schema with the three large tables. Everything else is in public. "tiered" is tiered by partitions.
+LAYOUTS = ("heap", "decoupled", "tiered", "by_rows")
 MONTHS = [f"2024-{month:02}-01" for month in range(1, 13)] + ["2025-01-01"]
 CUTOFF = "2024-10-01"
 MONTHLY_ROWS_MIN = 10_000
@@ -121,10 +121,14 @@ class Table:
     shared: str
     columns: dict[str, tuple[str, str]]
     indexes: list[str]
+    generated: tuple[str, ...] = ()
 
     @property
     def definition(self) -> str:
-        return ", ".join(f"{name} {kind}" for name, (kind, _) in self.columns.items())
+        return ", ".join([*(f"{name} {kind}" for name, (kind, _) in self.columns.items()), *self.generated])
+
+    def copy(self, name: str, layout: str) -> str:
+        return f"INSERT INTO {layout}.{name} SELECT {', '.join(self.columns)} FROM heap.{name}"
 
     def select(self, count: int) -> str:
         """Rows arrive in the order of their times, which are distinct."""
@@ -188,6 +192,7 @@ LOGS = Table(
                              f" 'cache', {one_of(37, 'hit,hit,miss')}, 'bytes', {below(38, 90_000, 2)}, 'retries', nullif({below(39, 4, 3)}, 0)))"),
     },
     indexes=["UNIQUE INDEX ON {} (id, ts)", "INDEX ON {} (ts)", "INDEX ON {} (service, ts)", "INDEX ON {} (trace_id)"],
+    generated=("cache text GENERATED ALWAYS AS (context ->> 'cache') STORED",),
 )  # fmt: skip
 
 ORDER_LINE = "jsonb_build_object('sku', 'sku' || {}, 'qty', 1 + {})"
@@ -285,6 +290,8 @@ class Database(Bare):
                     self.load_decoupled(db, name, table)
                 if "tiered" in self.layouts:
                     self.load_tiered(db, name, table)
+                if "by_rows" in self.layouts:
+                    self.load_by_rows(db, name, table)
             db.execute("VACUUM ANALYZE")
             db.execute("CHECKPOINT")
 
@@ -296,7 +303,7 @@ class Database(Bare):
 
     def load_decoupled(self, db: psycopg.Connection, name: str, table: Table) -> None:
         db.execute(f"CREATE TABLE decoupled.{name} ({table.definition}) USING iceberg WITH (partition_by = 'month({table.time_column})')")
-        db.execute(f"INSERT INTO decoupled.{name} TABLE heap.{name}")
+        db.execute(table.copy(name, "decoupled"))
         db.execute("SELECT coldfront.drain(%s)", [f"decoupled.{name}"])
         db.execute(f"ANALYZE decoupled.{name}")
 
@@ -306,19 +313,35 @@ class Database(Bare):
         bounds = MONTHS if self.rows >= MONTHLY_ROWS_MIN else [MONTHS[0], *MONTHS[MONTHS.index(CUTOFF) :]]
         for first, end in pairwise(bounds):
             db.execute(f"CREATE TABLE tiered.{name}_{first[5:7]} PARTITION OF tiered.{name} FOR VALUES FROM ('{first}') TO ('{end}')")
-        db.execute(f"INSERT INTO tiered.{name} TABLE heap.{name}")
+        db.execute(table.copy(name, "tiered"))
         db.execute(f"VACUUM tiered.{name}")
         (days,) = db.execute("SELECT current_date - %s::date - 15", [CUTOFF]).fetchone()
-        archiver = Archiver(self, self.dir)
-        archiver.call("register", "--table", f"tiered.{name}", "--period", "monthly", "--hot-period", f"{days} days", "--premake", "0")
-        # Archiver.run() has a timeout that is too short for millions of rows.
-        done = subprocess.run(archiver.command("run", "--table", f"tiered.{name}"), env=archiver.environment(), capture_output=True, text=True)
-        assert done.returncode == 0, done.stderr
+        Archiver(self, self.dir).call("register", "--table", f"tiered.{name}", "--period", "monthly", "--hot-period", f"{days} days", "--premake", "0")
+        self.run_archiver(f"tiered.{name}")
         (hot,) = db.execute(f"SELECT count(*) FROM tiered._{name}").fetchone()
         assert 0.24 < hot / (self.rows * table.share) < 0.26, f"{name} has {hot} hot rows, which is not a quarter"
         for index in table.indexes:
             db.execute("CREATE " + index.format(f"tiered._{name}"))
         db.execute(f'ANALYZE coldfront_cold."tiered.{name}"')
+
+    def load_by_rows(self, db: psycopg.Connection, name: str, table: Table) -> None:
+        relation = f"by_rows.{name}"
+        db.execute(f"CREATE TABLE {relation} ({table.definition})")
+        db.execute(table.copy(name, "by_rows"))
+        for index in table.indexes:
+            db.execute("CREATE " + index.format(relation))
+        (hot_period,) = db.execute("SELECT now() - %s::timestamptz", [CUTOFF]).fetchone()
+        db.execute("CALL coldfront.tier_table(%s, time_column => %s, hot_period => %s)", [relation, table.time_column, hot_period])
+        self.run_archiver(relation)
+        (cold,) = db.execute("SELECT lake_rows FROM coldfront.table_size(%s)", [relation]).fetchone()
+        assert 0.74 < cold / (self.rows * table.share) < 0.76, f"{name} has {cold} cold rows, which is not three quarters"
+        db.execute(f"ANALYZE {relation}")
+
+    def run_archiver(self, relation: str) -> None:
+        """Archiver.run() has a timeout that is too short for millions of rows."""
+        archiver = Archiver(self, self.dir)
+        done = subprocess.run(archiver.command("run", "--table", relation), env=archiver.environment(), capture_output=True, text=True)
+        assert done.returncode == 0, done.stderr
 
 
 @dataclass(frozen=True)

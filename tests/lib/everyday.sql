@@ -409,3 +409,85 @@ SELECT region, count(*), avg(usage_user) FROM telemetry WHERE ts >= '2024-08-01'
 
 -- name: function_plpgsql_volatile
 SELECT id, ts, mask_address(client_ip) AS client, message FROM logs WHERE status = 500 AND ts < '2024-10-15' ORDER BY duration_ms DESC, id LIMIT 50;
+
+-- Reports that analysts write.
+
+-- name: report_first_messages
+SELECT id, message FROM logs ORDER BY message, id LIMIT 100;
+-- duckdb: BY message => BY message COLLATE en_us
+
+-- name: report_page_of_paths
+SELECT path, id, status FROM logs WHERE path < '/api/v2/products' ORDER BY path DESC, id LIMIT 50 OFFSET 50;
+-- duckdb: path < => path COLLATE en_us <
+-- duckdb: BY path => BY path COLLATE en_us
+
+-- name: report_text_range_by_group
+SELECT service, min(message), max(path), count(*) FROM logs GROUP BY 1 ORDER BY 1;
+-- duckdb: (message) => (message COLLATE en_us)
+-- duckdb: (path) => (path COLLATE en_us)
+
+-- name: report_first_city_of_customers
+SELECT city, count(*) FROM (SELECT city, row_number() OVER (PARTITION BY customer_id ORDER BY city, id) AS n FROM orders) AS ranked WHERE n <= 3 GROUP BY 1;
+-- duckdb: BY city => BY city COLLATE en_us
+
+-- name: report_median_energy
+SELECT region, percentile_cont(0.5) WITHIN GROUP (ORDER BY energy_kwh) AS median FROM telemetry GROUP BY 1 ORDER BY 1;
+
+-- name: report_energy_percentiles
+SELECT date_trunc('month', ts) AS month, percentile_disc(0.5) WITHIN GROUP (ORDER BY energy_kwh) AS p50,
+  percentile_disc(0.99) WITHIN GROUP (ORDER BY energy_kwh) AS p99 FROM telemetry GROUP BY 1 ORDER BY 1;
+
+-- name: report_usual_values
+SELECT is_gift, round(mode() WITHIN GROUP (ORDER BY tax), 6) AS tax, mode() WITHIN GROUP (ORDER BY city) AS city FROM orders GROUP BY 1 ORDER BY 1;
+
+-- name: report_rank_of_paths
+SELECT * FROM (SELECT path, count(*) AS calls, rank() OVER (ORDER BY count(*) DESC) AS place FROM logs GROUP BY path) AS ranked WHERE place <= 10;
+
+-- name: report_favorite_products
+SELECT product_id, count(*) AS fans FROM (SELECT product_id, row_number() OVER (PARTITION BY customer_id ORDER BY sum(total) DESC, product_id) AS n
+  FROM orders GROUP BY customer_id, product_id) AS ranked WHERE n = 1 GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 20;
+
+-- name: report_trace_sizes
+SELECT failures, count(*) FROM (SELECT trace_id, count(*) FILTER (WHERE status >= 400) AS failures FROM logs GROUP BY 1) AS traces GROUP BY 1 ORDER BY 1;
+
+-- name: report_sessions
+SELECT date_trunc('month', ts) AS month, count(*) FILTER (WHERE previous IS NULL OR ts > previous + interval '30 minutes') AS sessions
+FROM (SELECT ts, lag(ts) OVER (PARTITION BY user_id ORDER BY ts) AS previous FROM logs WHERE user_id IS NOT NULL) AS steps GROUP BY 1 ORDER BY 1;
+
+-- name: report_above_device_average
+SELECT t.region, count(*) FROM telemetry t JOIN (SELECT device_id, avg(usage_user) AS usual FROM telemetry GROUP BY 1) AS a USING (device_id)
+WHERE t.usage_user > 1.5 * a.usual GROUP BY 1 ORDER BY 1;
+
+-- name: report_large_orders
+SELECT currency, count(*), sum(total) FROM orders WHERE total > 2 * (SELECT avg(total) FROM orders) GROUP BY 1 ORDER BY 1;
+
+-- name: report_monthly_retention
+WITH active AS (SELECT DISTINCT customer_id, date_trunc('month', created_at) AS month FROM orders)
+SELECT a.month, count(*) AS customers, count(b.customer_id) AS returned
+FROM active a LEFT JOIN active b ON b.customer_id = a.customer_id AND b.month = a.month + interval '1 month' GROUP BY 1 ORDER BY 1;
+
+-- name: report_collected_ids
+SELECT service, cardinality(array_agg(id)) AS ids FROM logs WHERE method <> 'GET' GROUP BY 1 ORDER BY 1;
+-- duckdb: cardinality => len
+
+-- name: report_purchase_histories
+SELECT customer_id, array_agg(product_id ORDER BY created_at) AS products, string_agg(city, ', ' ORDER BY city) AS cities
+FROM orders WHERE quantity > 3 GROUP BY 1 ORDER BY 1;
+-- duckdb: BY city => BY city COLLATE en_us
+
+-- name: report_last_thirty_days
+SELECT region, count(*), avg(usage_user), sum(energy_kwh) FROM telemetry WHERE ts >= $now - interval '30 days' GROUP BY 1 ORDER BY 1;
+
+-- name: report_share_of_month
+SELECT date_trunc('month', created_at) AS month, currency, sum(total) / sum(sum(total)) OVER (PARTITION BY date_trunc('month', created_at)) AS share
+FROM orders GROUP BY 1, 2 ORDER BY 1, 2;
+
+-- The member "cache" has a generated column, which DuckDB reads by its name.
+
+-- name: report_member_as_key
+SELECT context ->> 'cache' AS outcome, count(*), avg(duration_ms) FROM logs GROUP BY 1 ORDER BY 1;
+-- duckdb: context ->> 'cache' => cache
+
+-- name: report_member_as_filter
+SELECT s.team, count(l.id) AS misses FROM services s LEFT JOIN logs l ON l.service = s.name AND l.context ->> 'cache' = 'miss' GROUP BY 1 ORDER BY 1;
+-- duckdb: context ->> 'cache' => cache

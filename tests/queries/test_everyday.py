@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import ExitStack
 from decimal import Decimal
 
 import everyday
@@ -19,14 +20,13 @@ ROWS = 6000
 
 @pytest.fixture(scope="module")
 def sessions() -> Iterator[dict[str, psycopg.Connection]]:
-    with everyday.Database(SCRATCH / f"everyday-{os.getpid()}", ROWS) as database:
-        with database.session("heap") as heap, database.session("decoupled") as decoupled, database.session("tiered") as tiered:
-            yield {"heap": heap, "decoupled": decoupled, "tiered": tiered}
+    with everyday.Database(SCRATCH / f"everyday-{os.getpid()}", ROWS) as database, ExitStack() as opened:
+        yield {layout: opened.enter_context(database.session(layout)) for layout in everyday.LAYOUTS}
 
 
 # One test runs all queries, so that only one worker loads the tables.
 @pytest.mark.coldfront
-@pytest.mark.parametrize("layout", ["decoupled", "tiered"])
+@pytest.mark.parametrize("layout", everyday.LAYOUTS[1:])
 def test_every_query_returns_the_answer_of_the_heap(sessions: dict[str, psycopg.Connection], layout: str) -> None:
     faults = []
     for query in everyday.QUERIES.values():
