@@ -13,6 +13,7 @@ done
 command -v systemd-analyze >/dev/null || wanted+=(systemd)
 command -v javac >/dev/null || wanted+=(default-jdk-headless)
 [ -e /usr/share/java/postgresql.jar ] || wanted+=(libpostgresql-jdbc-java)
+[ -e /usr/share/i18n/locales/en_US ] || wanted+=(locales)
 install_packages "${wanted[@]}"
 
 # The build for PostgreSQL 18.

@@ -147,8 +147,9 @@ def test_workers_evaluate_a_function_whose_inputs_rarely_repeat(db):
     assert engine_rows(db, "SELECT band(frequent), count(*) FROM m GROUP BY 1") == 10
 
 
-def test_a_subquery_with_a_linguistic_order_leaves_the_rest_pushed_down(db):
-    top = 'SELECT g, avg(id) FROM t GROUP BY g ORDER BY count(*), g::text COLLATE "en-x-icu" LIMIT 2'
+def test_a_subquery_with_an_unsupported_order_leaves_the_rest_pushed_down(db):
+    db.execute("CREATE COLLATION tailored (provider = icu, locale = 'en', rules = '&z < a')")
+    top = "SELECT g, avg(id) FROM t GROUP BY g ORDER BY count(*), g::text COLLATE tailored LIMIT 2"
     query = f"SELECT g, count(*) FROM t JOIN ({top}) AS top USING (g) GROUP BY 1"
     assert sorted(db.execute(query)) == [(0, 1000), (1, 1000)]
     assert engine_rows(db, query) == 12

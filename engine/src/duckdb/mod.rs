@@ -7,6 +7,7 @@
 #![deny(unsafe_op_in_unsafe_fn)]
 
 mod bridge;
+mod collator;
 mod connection;
 mod convert;
 mod database;

@@ -399,6 +399,8 @@ BEGIN
         v_ref := coldfront._alternative_name(v_ref, v_kept.table_uuid);
     END IF;
     PERFORM coldfront._claim_iceberg_lock(v_ref), coldfront._restore_definition(v_kept, v_name, v_ref);
+    -- The saved definition does not say who has written to the table.
+    PERFORM coldfront._distrust_generated_columns(v_ref);
     -- A REST catalog cannot roll back, so it is changed only after everything that may be refused.
     PERFORM coldfront._restore_lake_name(v_kept.iceberg_table, v_kept.table_uuid, v_ref);
     -- The drop discarded the record of which stamps are this database's.

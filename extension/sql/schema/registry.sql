@@ -18,6 +18,10 @@ CREATE TABLE IF NOT EXISTS coldfront.tiered_views (
 );
 -- The vector columns that have a cluster column in the Iceberg table.
 ALTER TABLE coldfront.tiered_views ADD COLUMN IF NOT EXISTS vec_columns text[] NOT NULL DEFAULT '{}';
+-- Whether a query may read a generated column in place of its expression. NULL allows that in the embedded lake, until
+-- another writer is noticed. Earlier releases noticed none, so their tables start with false.
+ALTER TABLE coldfront.tiered_views ADD COLUMN IF NOT EXISTS trusts_generated_columns boolean DEFAULT false;
+ALTER TABLE coldfront.tiered_views ALTER trusts_generated_columns DROP DEFAULT;
 COMMENT ON TABLE coldfront.tiered_views IS 'Relations that store some or all of their rows in Iceberg';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.tiered_views', '');
 GRANT SELECT ON coldfront.tiered_views TO PUBLIC;

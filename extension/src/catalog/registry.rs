@@ -31,6 +31,8 @@ pub struct Entry {
     pub foreign_name: String,
     pub(super) hot_table: Option<String>,
     pub(super) is_writable: bool,
+    /// Whether all writers compute the generated columns. `None` says that no other writer has been noticed.
+    pub trusts_generated_columns: Option<bool>,
 }
 
 impl Entry {
@@ -43,7 +45,18 @@ impl Entry {
             let (schema, table, foreign_name, hot_table) = (name(1)?, name(2)?, name(4)?, name(5));
             let iceberg_table = catalog::text(pg_sys::text_to_cstring(column(3)?.cast_mut_ptr()));
             let is_writable = column(7)?.value() != 0;
-            Some(Rc::new(Self { schema, table, iceberg_table, foreign_name, hot_table, is_writable }))
+            let trust = oid().and_then(|registry| catalog::column_number(registry, c"trusts_generated_columns"));
+            let trusts_generated_columns =
+                trust.map_or(Some(false), |number| column(number).map(|flag| flag.value() != 0));
+            Some(Rc::new(Self {
+                schema,
+                table,
+                iceberg_table,
+                foreign_name,
+                hot_table,
+                is_writable,
+                trusts_generated_columns,
+            }))
         }
     }
 

@@ -7,7 +7,7 @@ use super::{
     compare,
     expression::{Decimals, Expr, Origin, Shippable, TOO_LONG, not_shippable},
     function_table::{self, Entries},
-    functions, number,
+    functions, linguistic, number,
     statement::Statement,
     template::Template,
 };
@@ -22,6 +22,8 @@ const VARIANCE_PRECISION_MAX: u8 = 12;
 pub struct Clauses {
     is_distinct: bool,
     order: Option<Template>,
+    /// Nothing can depend on the order in which the rows arrive.
+    allows_any_order: bool,
     /// The condition of the FILTER clause.
     filter: Option<Template>,
     /// The window definition.
@@ -30,7 +32,7 @@ pub struct Clauses {
 
 impl Clauses {
     pub fn is_ordered(&self) -> bool {
-        self.order.is_some()
+        self.order.is_some() || self.allows_any_order
     }
 
     /// The text between the function's name and its arguments.
@@ -53,25 +55,13 @@ struct Call {
     shape: Shape,
     argument: Option<Expr>,
     clauses: Clauses,
+    /// The linguistic collation of `min` or `max`.
+    collator: Option<Template>,
 }
 
 impl Call {
     fn render(&self, function: &str, argument: &Template) -> Template {
         Template::format(&format!("{function}{}{{}}{{}}", self.clauses.opening()), &[argument, &self.clauses.closing()])
-    }
-
-    fn check_order(&self, function: pg_sys::Oid, collation: pg_sys::Oid) -> Shippable<()> {
-        match &self.argument {
-            Some(argument)
-                if matches!(self.shape, Shape::Extreme(_)) && !functions::is_orderable(argument.ty, collation) =>
-            {
-                not_shippable(format!(
-                    "the aggregate {} with a collation that is not bytewise",
-                    compare::function_name(function)
-                ))
-            }
-            _ => Ok(()),
-        }
     }
 }
 
@@ -87,7 +77,11 @@ impl Statement {
                 return not_shippable("an aggregate that belongs to an outer query");
             }
             let entries = Entries::of_function((*node).aggfnoid);
-            if entries.has_sql() { self.listed_aggregate(node, &entries, at) } else { compute(&self.call(node, at)?) }
+            let result = match entries.has_sql() {
+                true => self.listed_aggregate(node, &entries, at),
+                false => self.call(node, at).and_then(|call| compute(&call)),
+            };
+            result.or_else(|why| self.ordered_set(&*node, at).ok_or(why))
         }
     }
 
@@ -99,7 +93,8 @@ impl Statement {
         // SAFETY: `node` is a valid call in the query at level `at`.
         unsafe {
             let is_array = (*node).aggfnoid.to_u32() == pg_sys::F_ARRAY_AGG_ANYNONARRAY;
-            (is_array && (*node).agglevelsup == 0 && (*node).aggdistinct.is_null()).then_some(())?;
+            (is_array && (*node).agglevelsup == 0 && (*node).aggdistinct.is_null() && !(*node).aggorder.is_null())
+                .then_some(())?;
             self.listed_aggregate(node, &Entries::named("first(anyelement)"), at).ok()
         }
     }
@@ -121,6 +116,7 @@ impl Statement {
             }
             let mut clauses =
                 Clauses { is_distinct, filter: self.filter((*node).aggfilter, at)?, ..Clauses::default() };
+            clauses.allows_any_order = entries.needs_order() && !is_distinct && self.reads_large_union(at);
             // PostgreSQL removes duplicates by sorting.
             let order = if is_distinct && entries.needs_order() { (*node).aggdistinct } else { (*node).aggorder };
             for clause in node::members::<pg_sys::SortGroupClause>(order) {
@@ -131,6 +127,9 @@ impl Statement {
                     if super::query::direction(clause, expression)? != "ASC" {
                         return not_shippable(format!("the aggregate {} in descending order", name()));
                     }
+                } else if is_distinct && linguistic::applies(key.ty, pg_sys::exprCollation(expression)) {
+                    // With DISTINCT, the engine sorts only by the argument itself.
+                    return not_shippable(linguistic::REASON);
                 } else if !key.is_known() {
                     let term = self.sort_term(clause, expression, key, false)?;
                     clauses.order =
@@ -195,9 +194,8 @@ impl Statement {
                 return not_shippable(TOO_LONG);
             }
             let filter = self.filter((*node).aggfilter, at)?;
-            let call = Call { shape, argument, clauses: Clauses { filter, over: Some(over), ..Clauses::default() } };
-            call.check_order((*node).winfnoid, (*node).inputcollid)?;
-            Ok(call)
+            let collator = self.order_of_extreme(&shape, argument.as_ref(), (*node).inputcollid)?;
+            Ok(Call { shape, argument, clauses: Clauses { filter, over: Some(over), ..Clauses::default() }, collator })
         }
     }
 
@@ -244,9 +242,28 @@ impl Statement {
                 return not_shippable(TOO_LONG);
             }
             let filter = self.filter((*node).aggfilter, at)?;
-            let call = Call { shape, argument, clauses: Clauses { is_distinct, filter, ..Clauses::default() } };
-            call.check_order((*node).aggfnoid, (*node).inputcollid)?;
-            Ok(call)
+            let collator = self.order_of_extreme(&shape, argument.as_ref(), (*node).inputcollid)?;
+            Ok(Call { shape, argument, clauses: Clauses { is_distinct, filter, ..Clauses::default() }, collator })
+        }
+    }
+
+    fn order_of_extreme(
+        &mut self,
+        shape: &Shape,
+        argument: Option<&Expr>,
+        collation: pg_sys::Oid,
+    ) -> Shippable<Option<Template>> {
+        match (shape, argument) {
+            // The result for `char(n)` would lack its length, so partial pushdown serves it better.
+            (Shape::Extreme(_), Some(value))
+                if value.ty == ColumnType::Text && linguistic::applies(value.ty, collation) =>
+            {
+                self.collator(collation).map(Some)
+            }
+            (Shape::Extreme(name), Some(value)) if !functions::is_orderable(value.ty, collation) => {
+                not_shippable(format!("the aggregate {name} on an unsupported type or collation"))
+            }
+            _ => Ok(None),
         }
     }
 
@@ -282,7 +299,7 @@ impl Statement {
         shape.map_or_else(|| not_shippable(format!("the aggregate {}", signature(function))), Ok)
     }
 
-    unsafe fn filter(&mut self, condition: *mut pg_sys::Expr, at: usize) -> Shippable<Option<Template>> {
+    pub(super) unsafe fn filter(&mut self, condition: *mut pg_sys::Expr, at: usize) -> Shippable<Option<Template>> {
         // SAFETY: a non-null `condition` is a valid expression of the query at level `at`.
         (!condition.is_null()).then(|| unsafe { self.condition(condition.cast(), at) }).transpose()
     }
@@ -308,6 +325,10 @@ fn sum_and_count(call: &Call) -> Shippable<(Expr, Expr)> {
 fn compute(call: &Call) -> Shippable<Expr> {
     let star = Template::text("*");
     let argument = call.argument.as_ref().map_or(&star, |argument| &argument.sql);
+    if let (Shape::Extreme(function), Some(input), Some(collator)) = (&call.shape, &call.argument, &call.collator) {
+        let arguments = Template::format("{}, {}", &[argument, collator]);
+        return Ok(Expr::computed(call.render(&format!("coldfront_{function}"), &arguments), input.ty));
+    }
     match (&call.shape, &call.argument) {
         // The text of a computed interval is expensive to build.
         (Shape::Count, Some(Expr { origin: Origin::Micros { micros, .. }, .. })) if !call.clauses.is_distinct => {

@@ -69,6 +69,7 @@ impl Statement {
         unsafe {
             let query = self.levels[at].query;
             let expression = (*pg_sys::get_sortgroupclause_tle(clause, (*query).targetList)).expr.cast();
+            let key = self.leading_key(clause, expression, &key, at).unwrap_or(key);
             // DISTINCT reads all its input before the sort begins.
             self.sort_term(clause, expression, key, self.has_outer_join && (*query).distinctClause.is_null())
         }
@@ -89,7 +90,7 @@ impl Statement {
         unsafe {
             let key = match self.enum_labels(key.ty)? {
                 Some(labels) => Expr::computed(super::enumeration::rank(&labels, &key.sql), ColumnType::Int4),
-                None => key,
+                None => self.string_key(&key, pg_sys::exprCollation(expression)).unwrap_or(key),
             };
             if !functions::is_orderable(key.ty, pg_sys::exprCollation(expression)) {
                 return not_shippable("ORDER BY on an unsupported type, or with a collation that is not bytewise");

@@ -222,7 +222,7 @@ unsafe fn has_null_pair(condition: *mut pg_sys::BoolExpr) -> bool {
 unsafe fn input_order(query: *mut Query, result: Order) -> Order {
     // SAFETY: the query is valid, and its join tree holds nodes.
     unsafe {
-        // An aggregate that depends on the order of its input is shippable only with its own ORDER BY.
+        // An aggregate that depends on the order of a subquery is shippable only with its own ORDER BY.
         if (*query).hasAggs {
             return Order::Ignored;
         }

@@ -14,6 +14,9 @@ use crate::{
     tier::{self, Tiered},
 };
 
+/// PostgreSQL may read a heap table of this size in parallel, and then in no particular order.
+const LARGE_ROWS: f64 = 100_000.0;
+
 /// The tiers of a table that a query reads.
 #[derive(Debug, Clone)]
 pub struct Tiers {
@@ -105,6 +108,16 @@ impl Statement {
             }
             _ => None,
         })
+    }
+
+    /// Whether the query at level `at` reads both tiers of a large table, and no subquery, which could order its rows.
+    pub fn reads_large_union(&self, at: usize) -> bool {
+        let sources = || self.levels.get(at).into_iter().flat_map(|level| level.sources.iter().flatten());
+        let is_large = |tiers: &Tiers| {
+            tiers.has_cold && !tiers.is_all_cold() && tier::aggregation::cold_rows(&tiers.table) >= LARGE_ROWS
+        };
+        !sources().any(|source| matches!(source, Source::Query { .. }))
+            && sources().any(|source| matches!(source, Source::Tiers(tiers) if is_large(tiers)))
     }
 
     /// Returns the restrictions of the view as conditions on the hot table.

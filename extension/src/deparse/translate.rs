@@ -195,6 +195,9 @@ impl Statement {
             }
             let (function, left, right) = self.operands(expression, at)?;
             let operands = [left, right];
+            if let Some(result) = self.compare_strings(function, &operands, collation) {
+                return Ok(result);
+            }
             self.coded_function(function, &operands, collation).unwrap_or_else(|| {
                 let [left, right] = operands;
                 compare::comparison(function, collation, left, right)

@@ -89,6 +89,8 @@ fn read_batches(
             // Only the engine knows which tables the statement wrote to.
             s.txn.raw_writes += 1;
             s.txn.writes += 1;
+            // Plans may rely on generated columns, which raw SQL does not compute.
+            crate::pg::inval::discard_plans();
         }
         decoder.decode(&mut Buffer::from_vec(frame.payload)).map_err(unreadable)?;
         Ok(stream)

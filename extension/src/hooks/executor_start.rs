@@ -14,6 +14,7 @@ use crate::{
     engine::{session, version::Version},
     error::OrRaise,
     pg::{executor, locks, node, xact},
+    pushdown::generated,
     scan::verification,
     table::{create_as, custom_scan, executor_start},
     txn::joint,
@@ -37,6 +38,9 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         }
         if (*(*description).plannedstmt).parallelModeNeeded {
             restrict_parallelism(description);
+        }
+        if !(*(*description).plannedstmt).invalItems.is_null() {
+            generated::recheck((*description).plannedstmt);
         }
         let unconnected = custom_scan::unconnected();
         loop {

@@ -9,7 +9,7 @@ use crate::{
     legacy::older_views,
     pg::{compat, node, planner},
     pushdown::{
-        self, Candidates, cursor, custom_path, placeholder, raw_calls,
+        self, Candidates, cursor, custom_path, generated, placeholder, raw_calls,
         table_functions::{self, Inlined},
     },
     table::{
@@ -61,6 +61,7 @@ unsafe extern "C-unwind" fn plan(
             false => (Inlined::NONE, 0),
         };
         let may_have_real_table = real_tables::may_be_open() || table::reads::may_have_partitioned_table(query);
+        let relied_on = if may_have_real_table { generated::substitute(query) } else { std::ptr::null_mut() };
         let mut tiers = Tiers::Replaced;
         if may_have_real_table {
             table::ctid_calls::prepare(query);
@@ -99,6 +100,9 @@ unsafe extern "C-unwind" fn plan(
         (*(*planned).planTree).total_cost += penalty;
         (*planned).transientPlan |= is_transient;
         inlined.add_dependencies(planned);
+        if !relied_on.is_null() {
+            generated::add_dependencies(planned, relied_on);
+        }
         time_travel::end(level);
         planned
     }

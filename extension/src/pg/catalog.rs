@@ -278,14 +278,26 @@ pub fn extension_function(name: &CStr, arguments: &[pg_sys::Oid]) -> Option<pg_s
 /// Returns the share of a column's rows that have distinct values, if ANALYZE found that their number grows with the
 /// table, and zero if it found a fixed number.
 pub fn distinct_fraction(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
+    n_distinct(relation, attribute).map(|distinct| (-distinct).max(0.0))
+}
+
+/// Returns `reltuples`, or zero if it is unknown.
+pub fn analyzed_rows(relation: pg_sys::Oid) -> f64 {
+    // SAFETY: the relation is open while its row of `pg_class` is read.
+    with_relation(relation, pg_sys::AccessShareLock, |opened| unsafe { (*(*opened).rd_rel).reltuples }.max(0.0).into())
+}
+
+/// Returns ANALYZE's estimate of the number of values in a column, or their negated share of the rows.
+pub fn n_distinct(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
+    let is_inherited = relation_kind(relation) == b'p';
     let cache = pg_sys::SysCacheIdentifier::STATRELATTINH as i32;
     // SAFETY: the tuple is pinned until it is released.
     unsafe {
-        let tuple = pg_sys::SearchSysCache3(cache, relation.into(), attribute.into(), false.into());
+        let tuple = pg_sys::SearchSysCache3(cache, relation.into(), attribute.into(), is_inherited.into());
         (!tuple.is_null()).then(|| {
             let distinct = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_statistic>()).stadistinct;
             pg_sys::ReleaseSysCache(tuple);
-            (-distinct).max(0.0)
+            distinct
         })
     }
 }

@@ -11,6 +11,7 @@ type Changes = Option<[String; 2]>;
 thread_local! {
     static BYTEWISE: RefCell<HashMap<u32, bool>> = RefCell::new(HashMap::new());
     static VERSIONS: RefCell<HashMap<pg_sys::Oid, Option<String>>> = RefCell::default();
+    static ENGINE_NAMES: RefCell<HashMap<pg_sys::Oid, Option<String>>> = RefCell::default();
     static CASE_EXCEPTIONS: RefCell<HashMap<(u32, bool), Changes>> = RefCell::new(HashMap::new());
     static FULL_CASE_EXCEPTIONS: RefCell<HashMap<(u32, bool), Option<String>>> = RefCell::new(HashMap::new());
 }
@@ -51,6 +52,34 @@ pub fn version(collation: pg_sys::Oid) -> Option<String> {
             unsafe { pgrx::direct_function_call(pg_sys::pg_collation_actual_version, &[Some(collation.into())]) };
         VERSIONS.with_borrow_mut(|cache| cache.insert(collation, found.clone()));
         found
+    })
+}
+
+/// Returns the name by which the engine opens a deterministic collation without custom rules: its library, version and locale.
+pub fn engine_name(collation: pg_sys::Oid) -> Option<String> {
+    let find = || match locale(collation).filter(|_| is_deterministic(collation))? {
+        (b'c', name) => Some(format!("libc:{}:{name}", version(collation)?)),
+        (b'i', _) => {
+            let (_, rules) =
+                property(collation, [pg_sys::Anum_pg_database_daticurules, pg_sys::Anum_pg_collation_collicurules])?;
+            let (_, name) = property(collation, super::compat::ICU_LOCALE_ATTRIBUTES).filter(|_| rules.is_empty())?;
+            Some(format!("icu{}:{}:{name}", icu_release()?, version(collation)?))
+        }
+        _ => None,
+    };
+    ENGINE_NAMES.with_borrow(|cache| cache.get(&collation).cloned()).unwrap_or_else(|| {
+        let found = find();
+        ENGINE_NAMES.with_borrow_mut(|cache| cache.insert(collation, found.clone()));
+        found
+    })
+}
+
+/// ICU appends its release to the names of its functions. Before release 55, PostgreSQL interprets parts of a locale itself.
+fn icu_release() -> Option<u8> {
+    (55..=u8::MAX).rev().find(|release| {
+        let name = format!("ucol_open_{release}\0");
+        // SAFETY: the name ends with a NUL, and the address is not used.
+        !unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr().cast()) }.is_null()
     })
 }
 
@@ -166,6 +195,11 @@ fn database() -> pg_sys::Oid {
 
 /// Returns the provider and the `LC_COLLATE` locale of a collation.
 fn locale(collation: pg_sys::Oid) -> Option<(u8, String)> {
+    property(collation, [pg_sys::Anum_pg_database_datcollate, pg_sys::Anum_pg_collation_collcollate])
+}
+
+/// Returns the provider of a collation, and a text attribute of `pg_database` for the default one or else of `pg_collation`.
+fn property(collation: pg_sys::Oid, [of_database, of_collation]: [u32; 2]) -> Option<(u8, String)> {
     let is_default = collation == pg_sys::DEFAULT_COLLATION_OID;
     let (cache, key) = match is_default {
         true => (pg_sys::SysCacheIdentifier::DATABASEOID as i32, pg_sys::Datum::from(database())),
@@ -179,10 +213,10 @@ fn locale(collation: pg_sys::Oid) -> Option<(u8, String)> {
         }
         let (provider, attribute) = if is_default {
             let form = pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_database>();
-            ((*form).datlocprovider, pg_sys::Anum_pg_database_datcollate)
+            ((*form).datlocprovider, of_database)
         } else {
             let form = pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_collation>();
-            ((*form).collprovider, pg_sys::Anum_pg_collation_collcollate)
+            ((*form).collprovider, of_collation)
         };
         let locale = attribute_text(cache, tuple, attribute as i16);
         pg_sys::ReleaseSysCache(tuple);

@@ -2,6 +2,13 @@
 
 use pgrx::pg_sys;
 
+/// The attributes of `pg_database` and `pg_collation` that hold an ICU locale.
+#[cfg(feature = "pg16")]
+pub const ICU_LOCALE_ATTRIBUTES: [u32; 2] =
+    [pg_sys::Anum_pg_database_daticulocale, pg_sys::Anum_pg_collation_colliculocale];
+#[cfg(not(feature = "pg16"))]
+pub const ICU_LOCALE_ATTRIBUTES: [u32; 2] = [pg_sys::Anum_pg_database_datlocale, pg_sys::Anum_pg_collation_colllocale];
+
 /// Returns the attribute with a zero-based index.
 ///
 /// # Safety

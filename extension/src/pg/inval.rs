@@ -20,6 +20,12 @@ pub fn note_change() {
     CHANGES.set(CHANGES.get().wrapping_add(1));
 }
 
+/// Makes this process plan its prepared statements again.
+pub fn discard_plans() {
+    // SAFETY: the function only marks cached plans as invalid, and cannot fail.
+    unsafe { pg_sys::ResetPlanCache() };
+}
+
 /// Processes the invalidations that other processes have sent, as taking a lock does.
 pub fn accept() {
     // SAFETY: a transaction is in progress.

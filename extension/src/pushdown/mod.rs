@@ -16,11 +16,13 @@ pub mod custom_path;
 mod fallback;
 mod fallback_plan;
 mod fallback_query;
+pub mod generated;
 mod heap_rows;
 pub mod placeholder;
 mod preaggregate;
 pub mod raw_calls;
 mod root;
+mod root_order;
 mod scan;
 mod search;
 pub mod table_functions;
@@ -35,7 +37,7 @@ use crate::{
     deparse::{heap, statement::Options, time_travel},
     gucs,
     pg::{catalog, node, planner, xact},
-    tier::{self, Tiered},
+    tier::{self, Tiered, aggregation},
 };
 use preaggregate::compares_columns;
 
@@ -126,6 +128,8 @@ struct Pass {
     params: pg_sys::ParamListInfo,
     may_send_heaps: bool,
     allows_fallible: bool,
+    /// Aggregations of tiered tables were left whole for the engine, and must be distributed if it cannot run them.
+    has_whole_aggregations: bool,
     /// The statement should return its first rows quickly.
     is_cursor: bool,
     /// Pages of the heap tables whose rows the replaced queries send to the engine.
@@ -181,7 +185,18 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
             relocation::await_relocation();
         }
         REASONS.with_borrow_mut(Vec::clear);
-        if !gucs::whole_queries() || !xact::can_use_engine() || !reads_cold(query) || node::is_deep(query.cast()) {
+        if !xact::can_use_engine() || !reads_cold(query) {
+            return std::ptr::null_mut();
+        }
+        let may_push = gucs::whole_queries() && !node::is_deep(query.cast());
+        if tier::may_read(query) {
+            (*pass).has_whole_aggregations =
+                may_push && gains_from_hot_rows(query) && !aggregation::may_skip_cold_tier(query, (*pass).params);
+            if !(*pass).has_whole_aggregations {
+                aggregation::split_all(query);
+            }
+        }
+        if !may_push {
             return std::ptr::null_mut();
         }
         let original = if reads(query, is_heap) { node::copy(query) } else { std::ptr::null_mut() };
@@ -201,6 +216,16 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
             REASONS.set(reasons);
         }
         original
+    }
+}
+
+/// Whether a query should be tried with whole aggregations of its tiered tables. That is the case if one has many groups, or
+/// if the query reads other cold rows too, which the engine can join only with aggregates that it computes itself.
+unsafe fn gains_from_hot_rows(query: *mut pg_sys::Query) -> bool {
+    // SAFETY: only a copy of the valid query is modified.
+    unsafe {
+        let split = node::copy(query);
+        aggregation::split_all(split) && (reads_cold_outside_split(split) || aggregation::has_large(query))
     }
 }
 
@@ -322,11 +347,14 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
             Some(divided) => divided,
             None => (query, query, whole.ok().filter(|pushed| is_worthwhile(query, pushed, place))?),
         };
-        let pages = pushed.heaps.iter().map(|heap| fallback_plan::pages_to_send(heap, pass.params));
-        pass.heap_pages = pages.fold(pass.heap_pages, u32::saturating_add);
+        // The comparison with a local plan would miss the cost of many groups.
+        if !(pass.has_whole_aggregations && pushed.heaps.len() == 1 && aggregation::has_large(query)) {
+            let pages = pushed.heaps.iter().map(|heap| fallback_plan::pages_to_send(heap, pass.params));
+            pass.heap_pages = pages.fold(pass.heap_pages, u32::saturating_add);
+            pass.sends_only_hot_rows |= pushed.sources == 1 && pushed.sends_hot_rows;
+        }
         pass.inlined_functions = pg_sys::list_concat(pass.inlined_functions, pushed.inlined_functions);
         pass.joins_heaps |= pushed.sources > 1 && !pushed.heaps.is_empty();
-        pass.sends_only_hot_rows |= pushed.sources == 1 && pushed.sends_hot_rows;
         // A subquery that stays in PostgreSQL may read cold tables itself.
         let mut context = (&raw mut *pass, is_fence);
         pushed.values.iter().for_each(|value| _ = sub_selects(*value, (&raw mut context).cast()));
@@ -343,8 +371,14 @@ unsafe fn visit(query: *mut pg_sys::Query, pass: &mut Pass, place: Position, is_
     unsafe {
         let is_fence = is_fence || may_recheck(query);
         let is_candidate = place != Position::Tiers && (*query).commandType == pg_sys::CmdType::CMD_SELECT;
+        if pass.has_whole_aggregations && (is_fence || !pass.may_send_heaps || !gains_from_hot_rows(query)) {
+            aggregation::split_all(query);
+        }
         if is_candidate && reads_cold_outside_split(query) && push_down(query, pass, place, is_fence).is_some() {
             return;
+        }
+        if pass.has_whole_aggregations {
+            aggregation::split(query);
         }
         // A branch of a set operation and the source of an INSERT are not joined with other tables.
         let prevents_pull_up = !(*query).setOperations.is_null() || (*query).commandType == pg_sys::CmdType::CMD_INSERT;

@@ -14,7 +14,7 @@ use crate::{
     convert,
     deparse::{
         constants::{self, Known},
-        expression::{Decimals, Expr, NotShippable, Shippable, has_wrong_bounds, not_shippable},
+        expression::{Decimals, Expr, NotShippable, Shippable, not_shippable},
         functions,
         heap::Heap,
         joins,
@@ -38,6 +38,9 @@ use crate::{
 
 /// The range table index of the placeholder for the engine's rows.
 pub const ROWS: i32 = 1;
+
+/// Returns only the rows that may come first in an order that PostgreSQL applies.
+const CANDIDATES: &str = "SELECT * EXCLUDE (_cf_out) FROM ({}, {} AS _cf_out{}) AS f WHERE _cf_out IS NOT TRUE";
 
 /// A query that has been translated for the engine.
 pub struct PushedQuery {
@@ -175,6 +178,7 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
         if items.is_empty() {
             sql.push("TRUE");
         }
+        let (select_list, from) = (sql.clone(), body.clone());
         sql.append(body);
         if let Some(search) = &search {
             sql.append(statement.order_by(query, at, None, Some(&search.key))?);
@@ -187,7 +191,12 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
                     // PostgreSQL applies LIMIT again, and skips the rows of OFFSET.
                     sql.append(statement.limit(query, false)?);
                 }
-                Err(_) => keeps_order = true,
+                Err(_) => {
+                    keeps_order = true;
+                    if let Some(test) = statement.is_outranked(at) {
+                        sql = Template::format(CANDIDATES, &[&select_list, &test, &from]);
+                    }
+                }
             }
         }
         let has_sets = !(*query).groupingSets.is_null();
@@ -275,53 +284,6 @@ unsafe fn are_groupable(query: *mut pg_sys::Query) -> bool {
             convert::column_type(pg_sys::exprType(expression), typmod)
                 .is_ok_and(|ty| functions::is_groupable(ty, pg_sys::exprCollation(expression)))
         })
-    }
-}
-
-impl Statement {
-    /// Returns the ORDER BY clause of the outermost query. With DISTINCT, the sort
-    /// keys must be output columns, so they are written as column numbers. `first` replaces the first key.
-    unsafe fn order_by(
-        &mut self,
-        query: *mut pg_sys::Query,
-        at: usize,
-        distinct: Option<&[(*mut pg_sys::Node, usize)]>,
-        first: Option<&Template>,
-    ) -> Shippable<Template> {
-        // SAFETY: the sort clauses refer to the target list of the same valid query.
-        unsafe {
-            let (mut sql, mut terms) = (Template::default(), 0);
-            if let Some(first) = first {
-                (sql, terms) = (Template::format(" ORDER BY {}", &[first]), 1);
-            }
-            for clause in node::members::<pg_sys::SortGroupClause>((*query).sortClause).into_iter().skip(terms) {
-                let entry = pg_sys::get_sortgroupclause_tle(clause, (*query).targetList);
-                let expression: *mut pg_sys::Node = (*entry).expr.cast();
-                if constants::is_known(expression) {
-                    if pg_sys::contain_volatile_functions(expression) {
-                        return not_shippable("a volatile function");
-                    }
-                    continue;
-                }
-                let mut key = self.expression(expression, at)?;
-                // A grouping key is a Var even if it is constant. The engine would read it as a column number.
-                if key.is_known() {
-                    continue;
-                }
-                if let Some(columns) = distinct {
-                    let selected = columns.iter().find(|(known, _)| pg_sys::equal((*known).cast(), expression.cast()));
-                    // A floating-point key must not be a bare output column.
-                    let Some((_, column)) = selected.filter(|_| !has_wrong_bounds(key.ty)) else {
-                        return not_shippable("DISTINCT");
-                    };
-                    key = Expr::computed(Template::text(&(column + 1).to_string()), key.ty);
-                }
-                sql.push(if terms == 0 { " ORDER BY " } else { ", " });
-                terms += 1;
-                sql.append(self.order(clause, at, key)?);
-            }
-            Ok(sql)
-        }
     }
 }
 

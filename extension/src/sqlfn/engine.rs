@@ -68,6 +68,9 @@ fn _exec_iceberg_with_claim(table_ref: &str, sql: &str) -> i64 {
     txn::lock_table(&table);
     let sql = &heap_catalog::resolve(sql).or_raise();
     let changed = write::exec(sql, &table).map_err(|e| explain_existing(e, &table)).or_raise();
+    if embedded::is_used() {
+        embedded::publish::note_raw_write(&table).or_raise();
+    }
     i64::try_from(changed).unwrap_or(i64::MAX)
 }
 

@@ -28,7 +28,7 @@ use crate::{
 pub unsafe fn distribute(query: *mut Query) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
-        let is_grouped = (*query).hasAggs || !(*query).groupClause.is_null() || !(*query).havingQual.is_null();
+        let is_grouped = is_grouped(&*query);
         let has_limit = limit::has_plain_limit(query);
         let reduces = is_grouped
             || !((*query).hasWindowFuncs || (*query).hasTargetSRFs)
@@ -81,8 +81,12 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
     }
 }
 
+pub fn is_grouped(query: &Query) -> bool {
+    query.hasAggs || !query.groupClause.is_null() || !query.havingQual.is_null()
+}
+
 /// Whether the first groups of the result are among the first groups of each tier.
-unsafe fn is_sorted_by_groups(query: *mut Query) -> bool {
+pub(super) unsafe fn is_sorted_by_groups(query: *mut Query) -> bool {
     // SAFETY: both lists hold SortGroupClause nodes.
     unsafe {
         let covers = |one, other| {
@@ -154,7 +158,7 @@ unsafe fn foreign_tables(query: *mut Query) -> usize {
 
 /// Finds the view of a tiered table such that each row of the query's input derives from exactly one of its rows. Returns
 /// the query that reads the view, and its range table index.
-unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
+pub(super) unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
     // SAFETY: a join tree holds RangeTblRef and JoinExpr nodes, and each cast follows a check of the tag.
     unsafe {
         let mut items = node::members::<Node>((*(*query).jointree).fromlist);

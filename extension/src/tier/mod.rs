@@ -3,6 +3,7 @@
 //! PostgreSQL itself routes the writes of a tiered table to its partitions. A read arrives here as the union of both tiers:
 //! [`bounds`] prunes them, and [`reads`] and [`distribute`] push work into them.
 
+pub mod aggregation;
 pub mod bounds;
 pub mod combine;
 mod computed_keys;
@@ -20,6 +21,6 @@ mod values;
 
 pub use key_order::may_read_sequentially;
 pub use quals::and_then;
-pub use reads::{reads_only_hot_rows, table_of_cold_tier};
+pub use reads::{may_read, reads_only_hot_rows, table_of_cold_tier};
 pub use route::is_view;
 pub use tiered_table::{Side, Tiered, is_split, sides, tables_beneath};

@@ -1,9 +1,10 @@
 //! Prunes the tiers that a read does not need, and repeats `ORDER BY … LIMIT n` on a single tiered table in each tier.
-//! [`distribute`] handles aggregates, DISTINCT and joins.
+//! [`distribute`] handles DISTINCT ON and joins. Aggregations wait for pushdown, which knows whether it can send the hot rows.
 
 use pgrx::{is_a, pg_guard, pg_sys};
 
 use super::{
+    aggregation::is_aggregation,
     bounds::{self, Bound},
     distribute::distribute,
     key_order,
@@ -12,7 +13,10 @@ use super::{
     tiered_table::{self, sides},
     values::Values,
 };
-use crate::{catalog::vectors, pg::node};
+use crate::{
+    catalog::vectors,
+    pg::{collation, node},
+};
 
 /// A cheap test of whether a query might read a tiered table.
 ///
@@ -81,7 +85,9 @@ pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
             let context: *const Values = values;
             pg_sys::query_tree_walker_impl(query, Some(sub_links), context.cast_mut().cast(), flags as i32);
         }
-        distribute(query);
+        if !is_aggregation(&*query) {
+            distribute(query);
+        }
     }
 }
 
@@ -138,8 +144,13 @@ unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &ti
         if !is_plain || !(*query).rowMarks.is_null() || node::is_deep(query.cast()) {
             return None;
         }
-        // The cold tier of a vector search should read only the columns that are used.
-        vectors::sorting_distance(query).and_then(|_| distribute(query)).or_else(|| split_limit(query, varno, tiered))
+        // A foreign scan cannot apply these orders, and a pushed-down tier should read only the columns that are used.
+        let keys =
+            node::members::<pg_sys::Node>(pg_sys::get_sortgrouplist_exprs((*query).sortClause, (*query).targetList));
+        let is_linguistic = |collation| collation != pg_sys::InvalidOid && !collation::is_bytewise(collation);
+        let needs_pushdown = vectors::sorting_distance(query).is_some()
+            || keys.into_iter().any(|key| is_linguistic(pg_sys::exprCollation(key)));
+        needs_pushdown.then(|| distribute(query)).flatten().or_else(|| split_limit(query, varno, tiered))
     }
 }
 

@@ -43,6 +43,9 @@ pub fn pre_commit() -> Result<()> {
     let tables: Vec<TableRef> = publication::call(&Protocol::ChangedTables)?;
     let names = tables.iter().map(|table| format!("{}.{}", table.namespace, table.name)).collect::<Vec<_>>().join(", ");
     let is_joint = rules::is_joint(changes_postgres, tables.len()) && !xact::is_on_standby();
+    if embedded::is_used() && session::with(|s| s.txn.has_raw_writes()) {
+        xact::with_snapshot(|| tables.iter().try_for_each(embedded::publish::note_raw_write))?;
+    }
     let plan = (!embedded::is_used()).then(|| xact::with_snapshot(|| plan(&tables, is_joint))).transpose()?;
     NEEDS_RECOVERY.set(is_joint && plan.is_some());
     let Committed { moved, states, .. } = session::with(|s| prepare(s, plan.as_ref())).map_err(|error| {

@@ -3,6 +3,7 @@
 //! The exported functions have unmangled names, which are unique because of the prefix `cf_`. C++ passes only objects that it
 //! received from here and has not freed, so they arrive as references and boxes. Calls that can fail catch panics.
 
+mod collation;
 mod file_system;
 mod scan;
 pub(super) mod transaction;

@@ -71,6 +71,7 @@ struct RustWriter;
 struct RustScan;
 struct RustCursor;
 struct RustFile;
+struct RustCollator;
 
 extern "C" {
 Route cf_fs_route(const RustFileSystem *, Text path);
@@ -105,6 +106,9 @@ bool cf_file_has_deletes(const RustFile *);
 size_t cf_file_live_rows(const RustFile *, idx_t first, size_t count, sel_t *rows);
 void cf_file_explain(Call *, const RustFile *, Text error);
 void cf_file_free(RustFile *);
+
+const RustCollator *cf_collator_find(Text name);
+int32_t cf_collator_compare(const RustCollator *, Text left, Text right);
 }
 
 template <class T>

@@ -8,6 +8,7 @@
 #include "duckdb/catalog/catalog_entry/table_function_catalog_entry.hpp"
 #include "duckdb/main/extension/extension_loader.hpp"
 #include "duckdb/optimizer/optimizer_extension.hpp"
+#include "extremes.hpp"
 #include "transaction.hpp"
 
 using namespace coldfront;
@@ -21,6 +22,8 @@ extern "C" bool cf_install(duckdb_database database, RustFileSystem *file_system
 		instance.GetFileSystem().RegisterSubSystem(make_uniq<ObservedFileSystem>(rust, instance));
 		ExtensionLoader loader(instance, "coldfront");
 		loader.RegisterFunction(ScanFunction(loader.GetTableFunction("parquet_scan").functions.GetFunctionByOffset(0)));
+		loader.RegisterFunction(Extreme<-1>::Named("coldfront_min"));
+		loader.RegisterFunction(Extreme<1>::Named("coldfront_max"));
 		OptimizerExtension optimizer;
 		optimizer.optimize_function = [](OptimizerExtensionInput &input, unique_ptr<LogicalOperator> &plan) {
 			ReplaceAggregates(input.context, plan);

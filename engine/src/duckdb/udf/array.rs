@@ -5,7 +5,11 @@ use std::borrow::Cow;
 
 use coldfront_lake::nested::literal::{self, Elements};
 
-use super::{checked, scalar::function, unsupported};
+use super::{
+    checked,
+    scalar::{WithNulls, function},
+    unsupported,
+};
 use crate::duckdb::{Connection, Error};
 
 const SHAPE: &str = "an array with several dimensions or another lower bound";
@@ -35,10 +39,27 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_array_elements", |array: &str| -> Vec<Option<Cow<str>>> {
         elements(array).map(Iterator::collect::<Vec<_>>)
     });
-    function!(c, c"coldfront_array_quote", |element: &str| -> String {
-        Ok(format!("\"{}\"", element.replace('\\', "\\\\").replace('"', "\\\"")))
-    });
+    function!(c, c"coldfront_array_quote", |element: &str| -> String { Ok(quoted(element)) });
+    function!(c, c"coldfront_array_text", |list: WithNulls<&str>| -> String { Ok(text(&list.0)) });
     Ok(())
+}
+
+/// Returns an array in PostgreSQL's input format.
+pub(super) fn text(elements: &[Option<&str>]) -> String {
+    let mut out = String::from("{");
+    for (at, element) in elements.iter().enumerate() {
+        out.push_str(if at == 0 { "" } else { "," });
+        match element {
+            None => out.push_str("NULL"),
+            Some(text) if text.contains(['\\', '"']) => out.push_str(&quoted(text)),
+            Some(text) => out.extend(["\"", text, "\""]),
+        }
+    }
+    out + "}"
+}
+
+fn quoted(element: &str) -> String {
+    format!("\"{}\"", element.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 pub(super) fn elements(array: &str) -> Result<Elements<'_>, String> {

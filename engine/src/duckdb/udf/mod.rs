@@ -4,6 +4,7 @@
 //! then runs the query itself.
 
 mod array;
+mod collation;
 mod distance;
 mod exact;
 mod float;
@@ -17,6 +18,7 @@ mod nested;
 mod network;
 mod number_order;
 mod number_text;
+mod ordered_set;
 mod parse;
 mod quotient;
 mod scalar;
@@ -30,6 +32,7 @@ use super::{Connection, Error};
 pub(super) fn register(connection: &Connection) -> Result<(), Error> {
     let modules = [
         array::register,
+        collation::register,
         distance::register,
         exact::register,
         float::register,
@@ -41,6 +44,7 @@ pub(super) fn register(connection: &Connection) -> Result<(), Error> {
         nested::register,
         network::register,
         number_text::register,
+        ordered_set::register,
         parse::register,
         substring::register,
         text::register,

@@ -35,7 +35,7 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
 }
 
 /// Splits a plain decimal number into its sign, its integer digits and its fractional digits.
-fn parts(text: &str) -> Result<(&str, &str, &str), String> {
+pub(super) fn parts(text: &str) -> Result<(&str, &str, &str), String> {
     let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let is_plain = !whole.is_empty() && whole.bytes().chain(fraction.bytes()).all(|digit| digit.is_ascii_digit());

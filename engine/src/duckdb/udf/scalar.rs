@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ffi::{CStr, CString, c_void};
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
 
 use libduckdb_sys as ffi;
 
@@ -145,6 +146,21 @@ macro_rules! string {
 
 string!(&str, String, Cow<'_, str>);
 
+impl SqlType for Rc<[u8]> {
+    fn logical() -> ffi::duckdb_logical_type {
+        plain(ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB)
+    }
+}
+
+impl Output for Rc<[u8]> {
+    unsafe fn write(self, vector: ffi::duckdb_vector, _: *mut c_void, row: usize) {
+        // SAFETY: the vector holds blobs, and DuckDB copies this one.
+        unsafe {
+            ffi::duckdb_vector_assign_string_element_len(vector, row as u64, self.as_ptr().cast(), self.len() as u64)
+        }
+    }
+}
+
 impl Argument for &str {
     unsafe fn read(_: ffi::duckdb_vector, data: *mut c_void, row: usize) -> Self {
         // SAFETY: the vector holds strings. DuckDB validates UTF-8 wherever a string enters it.
@@ -193,6 +209,26 @@ impl<T: Argument> Argument for Vec<T> {
             let entry = *data.cast::<ffi::duckdb_list_entry>().add(row);
             let elements = Column::<T>::new(ffi::duckdb_list_vector_get_child(vector));
             (entry.offset..entry.offset + entry.length).filter_map(|at| elements.get(at as usize)).collect()
+        }
+    }
+}
+
+/// A list that keeps its NULL elements.
+pub struct WithNulls<T>(pub Vec<Option<T>>);
+
+impl<T: SqlType> SqlType for WithNulls<T> {
+    fn logical() -> ffi::duckdb_logical_type {
+        Vec::<T>::logical()
+    }
+}
+
+impl<T: Argument> Argument for WithNulls<T> {
+    unsafe fn read(vector: ffi::duckdb_vector, data: *mut c_void, row: usize) -> Self {
+        // SAFETY: the entries of a flat list vector are ranges of its flat child vector.
+        unsafe {
+            let entry = *data.cast::<ffi::duckdb_list_entry>().add(row);
+            let elements = Column::<T>::new(ffi::duckdb_list_vector_get_child(vector));
+            Self((entry.offset..entry.offset + entry.length).map(|at| elements.get(at as usize)).collect())
         }
     }
 }
@@ -308,6 +344,18 @@ pub fn add(
     result: fn() -> ffi::duckdb_logical_type,
     callback: Callback,
 ) -> Result<(), Error> {
+    add_with_state(connection, name, parameters, result, callback, None)
+}
+
+/// Like [`add`]. With `begin`, which creates a state for each call and thread, the function is volatile.
+pub fn add_with_state(
+    connection: &Connection,
+    name: &CStr,
+    parameters: &[fn() -> ffi::duckdb_logical_type],
+    result: fn() -> ffi::duckdb_logical_type,
+    callback: Callback,
+    begin: ffi::duckdb_scalar_function_init_t,
+) -> Result<(), Error> {
     // SAFETY: the function object and the types are created, used and destroyed here; the callback has the signature of
     // the API.
     let state = unsafe {
@@ -322,6 +370,10 @@ pub fn add(
         ffi::duckdb_scalar_function_set_return_type(function, ty);
         ffi::duckdb_destroy_logical_type(&mut ty);
         ffi::duckdb_scalar_function_set_function(function, Some(callback));
+        if begin.is_some() {
+            ffi::duckdb_scalar_function_set_init(function, begin);
+            ffi::duckdb_scalar_function_set_volatile(function);
+        }
         let state = ffi::duckdb_register_scalar_function(connection.handle(), function);
         ffi::duckdb_destroy_scalar_function(&mut function);
         state

@@ -10,6 +10,7 @@ use coldfront_core::{
 use pgrx::{Spi, datum::DatumWithOid, spi};
 
 use crate::{
+    catalog::registry,
     error::{Error, Result},
     pg::{config, privilege, xact},
 };
@@ -51,6 +52,15 @@ pub fn publish(moved: &[Moved]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Records that raw SQL, which computes no generated columns, may have written to a table.
+pub fn note_raw_write(table: &TableRef) -> Result<()> {
+    let name = table.to_string();
+    match registry::entry(|entry| entry.iceberg_table == name && entry.trusts_generated_columns.is_none()) {
+        Some(_) => run("SELECT coldfront._distrust_generated_columns($1)", &[name.into()]).map(drop),
+        None => Ok(()),
+    }
 }
 
 /// Creates a namespace if it does not exist.

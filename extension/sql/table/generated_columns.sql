@@ -1,0 +1,45 @@
+-- Other programs and raw SQL do not compute generated columns. After they have written to a table, queries must
+-- evaluate the expressions again. See extension/src/pushdown/generated.rs.
+
+-- A table without generated columns stays trusted, because adding one computes it for all rows.
+CREATE OR REPLACE FUNCTION coldfront._distrust_generated_columns(p_ref text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- Even an UPDATE without rows would make all sessions read the registry again.
+    IF EXISTS (SELECT FROM coldfront.tiered_views AS v, coldfront._table(v) AS t, pg_attribute AS a
+                WHERE v.iceberg_table = p_ref AND v.trusts_generated_columns IS NULL
+                  AND a.attrelid = t.real_table AND a.attgenerated <> '') THEN
+        UPDATE coldfront.tiered_views SET trusts_generated_columns = false WHERE iceberg_table = p_ref;
+    END IF;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._note_other_writer() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT coldfront._is_publishing() AND NEW.catalog_name = 'ice'
+       AND current_setting('application_name') !~ '^coldfront-(archiver|compactor)' THEN
+        PERFORM coldfront._distrust_generated_columns(coldfront._table_ref(NEW.table_namespace, NEW.table_name));
+    END IF;
+    RETURN NEW;
+END
+$$;
+CREATE OR REPLACE TRIGGER note_other_writer BEFORE UPDATE ON coldfront_catalog.iceberg_tables FOR EACH ROW
+    WHEN (NEW.previous_metadata_location::text OPERATOR(pg_catalog.=) OLD.metadata_location::text)
+    EXECUTE FUNCTION coldfront._note_other_writer();
+
+CREATE OR REPLACE FUNCTION coldfront.trust_generated_columns(p_relation regclass, p_trusted boolean DEFAULT true)
+    RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._reject_on_standby();
+    UPDATE coldfront.tiered_views SET trusts_generated_columns = p_trusted
+     WHERE iceberg_table = (SELECT iceberg_table FROM coldfront._entry_of(p_relation));
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: relation % is not registered', p_relation
+            USING ERRCODE = '42P01', HINT = 'Registered relations are listed in coldfront.tiered_views.';
+    END IF;
+END
+$$;
+COMMENT ON FUNCTION coldfront.trust_generated_columns IS
+    'Declares whether all writers of a table compute its generated columns';

@@ -1,0 +1,195 @@
+//! Replaces the expression of a stored generated column with that column, which is smaller than its sources and has
+//! statistics, file bounds and indexes. [`columns`] decides which columns are known to hold their expressions.
+//!
+//! The required privileges stay those of the query as it was written, from which the column's values follow.
+
+mod columns;
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Node, NodeTag as Tag, Query, Var},
+};
+
+use crate::{
+    catalog::registry,
+    deparse::{inspect::own_nodes, operators},
+    error::{Error, OrRaise},
+    pg::{
+        catalog, compat,
+        node::{self, Step},
+    },
+};
+use columns::Generated;
+
+/// Marks the items among a plan's dependencies that hold the OID of a table. No system cache has a negative number.
+const TRUSTED_TABLE: i32 = -0xCF;
+
+/// Rewrites a statement whose tables have not been replaced with their parts yet. Returns the OIDs of the tables whose
+/// columns it now relies on.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn substitute(statement: *mut Query) -> *mut pg_sys::List {
+    let mut tables = Vec::new();
+    // SAFETY: the planner owns the tree, and the walk reads the parts of a query after they have been replaced.
+    unsafe {
+        let entries = node::members::<pg_sys::RangeTblEntry>((*statement).rtable);
+        let is_nested = (*statement).hasSubLinks
+            || !(*statement).cteList.is_null()
+            || entries.iter().any(|entry| !(**entry).subquery.is_null());
+        // Short statements are spared the walk.
+        node::walk(statement.cast(), &mut |found, _| {
+            tables.extend(node::cast(found, Tag::T_Query).into_iter().flat_map(|query| rewrite(query)));
+            if is_nested { Step::Into } else { Step::Past }
+        });
+    }
+    node::oid_list(tables)
+}
+
+/// Makes a plan depend on the registry, and records the result of [`substitute`] in it.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn add_dependencies(planned: *mut pg_sys::PlannedStmt, tables: *mut pg_sys::List) {
+    // SAFETY: the plan and the items are new, and `tables` holds OIDs.
+    unsafe {
+        (*planned).relationOids = pg_sys::list_concat((*planned).relationOids, node::oid_list(registry::oid()));
+        for table in node::oids(tables) {
+            let item: *mut pg_sys::PlanInvalItem = node::make(Tag::T_PlanInvalItem);
+            ((*item).cacheId, (*item).hashValue) = (TRUSTED_TABLE, table.to_u32());
+            (*planned).invalItems = pg_sys::lappend((*planned).invalItems, item.cast());
+        }
+    }
+}
+
+/// Refuses a plan that has missed its invalidation, as it can because another writer takes no lock on the table.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn recheck(planned: *mut pg_sys::PlannedStmt) {
+    // SAFETY: the plan is valid, and the list holds nodes of this type.
+    let items = unsafe { node::members::<pg_sys::PlanInvalItem>((*planned).invalItems).into_iter().map(|item| *item) };
+    let mut tables = items.filter(|item| item.cacheId == TRUSTED_TABLE).map(|item| pg_sys::Oid::from(item.hashValue));
+    if let Some(table) = tables.find(|table| !columns::is_trusted(*table)) {
+        let message = format!(
+            "coldfront: the plan relies on generated columns of {}, to which another program has written meanwhile",
+            catalog::qualified_name(table)
+        );
+        Err::<(), _>(Error::refused(sqlstate::SERIALIZATION_FAILURE, message, "Retry the transaction.")).or_raise();
+    }
+}
+
+struct Rewrite {
+    /// Each column, with the range table index of the table or subquery that has it.
+    columns: Vec<(i32, Generated)>,
+    /// The grouping keys, while the current expression is evaluated once for each group.
+    keys: Option<*mut pg_sys::List>,
+    /// The consumer of the current expression does not distinguish -0 from 0, as which the lake stores it.
+    ignores_sign: bool,
+    tables: Vec<pg_sys::Oid>,
+}
+
+unsafe fn rewrite(query: *mut Query) -> Vec<pg_sys::Oid> {
+    // SAFETY: the query is valid, and each part is replaced with one of the same type.
+    unsafe {
+        let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable);
+        let of_entry = |index| columns::of(query, index).into_iter().map(move |column| (index, column));
+        let mut columns: Vec<_> = (1..=entries.len() as i32).flat_map(of_entry).collect();
+        if columns.is_empty() || node::is_deep(query.cast()) {
+            return Vec::new();
+        }
+        if !(*query).groupingSets.is_null() {
+            // Two keys must not become the same, because a grouping set may have only one of them.
+            let used = own_nodes::<Var>(query.cast(), Tag::T_Var);
+            columns.retain(|(index, column)| {
+                !used.iter().any(|var| ((**var).varno, (**var).varattno) == (*index, column.position))
+            });
+        }
+        let mut state = Rewrite { columns, keys: None, ignores_sign: false, tables: Vec::new() };
+        let context = (&raw mut state).cast();
+        (*query).jointree = mutate((*query).jointree.cast(), context).cast();
+        for keys in entries.into_iter().filter_map(|entry| compat::group_expressions(entry)) {
+            for (at, key) in node::members(keys).into_iter().enumerate() {
+                (*(*keys).elements.add(at)).ptr_value = mutate(key, context).cast();
+            }
+        }
+        // Before PostgreSQL 18, the select list repeats the keys, and may compute with them.
+        let keys = pg_sys::get_sortgrouplist_exprs((*query).groupClause, (*query).targetList);
+        (*context.cast::<Rewrite>()).keys = (!keys.is_null()).then_some(keys);
+        (*query).targetList = mutate((*query).targetList.cast(), context).cast();
+        (*query).havingQual = mutate((*query).havingQual, context);
+        state.tables
+    }
+}
+
+impl Rewrite {
+    /// Returns the column that holds an expression.
+    unsafe fn column_for(&mut self, found: *mut Node) -> Option<*mut Var> {
+        // SAFETY: the expressions are valid, and only copies are modified.
+        unsafe {
+            self.columns.iter().filter(|(_, column)| (*column.expression).type_ == (*found).type_).find_map(
+                |(index, column)| {
+                    let source = &**own_nodes::<Var>(found, Tag::T_Var).first()?;
+                    let expected = node::copy(column.expression);
+                    for var in own_nodes::<Var>(expected, Tag::T_Var) {
+                        ((*var).varno, (*var).varnullingrels) = (*index, source.varnullingrels);
+                    }
+                    let is_same = pg_sys::equal(expected.cast(), found.cast())
+                    // An outer join makes the column NULL, whatever the expression makes of NULL.
+                    && (source.varnullingrels.is_null() || !pg_sys::contain_nonstrict_functions(expected))
+                    && (self.ignores_sign || !matches!(pg_sys::exprType(found), pg_sys::FLOAT4OID | pg_sys::FLOAT8OID));
+                    (is_same && column.is_usable()).then(|| {
+                        self.tables.push(column.table);
+                        let var = node::var_like(*index, column.position, found);
+                        (*var).varnullingrels = pg_sys::bms_copy(source.varnullingrels);
+                        var
+                    })
+                },
+            )
+        }
+    }
+}
+
+/// Whether a node only compares or aggregates floating-point operands.
+unsafe fn ignores_sign(found: *mut Node) -> bool {
+    // SAFETY: each cast follows a check of the tag.
+    unsafe {
+        match (*found).type_ {
+            Tag::T_OpExpr => operators::operator(pg_sys::get_opcode((*found.cast::<pg_sys::OpExpr>()).opno)).is_some(),
+            Tag::T_Aggref => {
+                let call = &*found.cast::<pg_sys::Aggref>();
+                call.aggfnoid.to_u32() < pg_sys::FirstGenbkiObjectId
+                    && matches!(call.aggtype, pg_sys::INT8OID | pg_sys::FLOAT4OID | pg_sys::FLOAT8OID)
+            }
+            tag => tag == Tag::T_NullTest,
+        }
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn mutate(found: *mut Node, context: *mut std::ffi::c_void) -> *mut Node {
+    let state = context.cast::<Rewrite>();
+    // SAFETY: the context is the `Rewrite` of this walk, and the cast follows a check of the tag.
+    unsafe {
+        if found.is_null() {
+            return found;
+        }
+        let outer = ((*state).keys, (*state).ignores_sign);
+        // All occurrences of a key must be rewritten alike.
+        if outer.0.is_some_and(|keys| pg_sys::list_member(keys, found.cast())) {
+            ((*state).keys, (*state).ignores_sign) = (None, false);
+        }
+        let out = if let Some(column) = (*state).keys.is_none().then(|| (*state).column_for(found)).flatten() {
+            column.cast()
+        } else if let Some(call) = node::cast::<pg_sys::Aggref, _>(found, Tag::T_Aggref) {
+            let call = &mut *node::copy(call);
+            call.aggdirectargs = mutate(call.aggdirectargs.cast(), context).cast();
+            ((*state).keys, (*state).ignores_sign) = (None, ignores_sign(found));
+            (call.args, call.aggfilter) =
+                (mutate(call.args.cast(), context).cast(), mutate(call.aggfilter.cast(), context).cast());
+            std::ptr::from_mut(call).cast()
+        } else {
+            if !matches!((*found).type_, Tag::T_List | Tag::T_TargetEntry) {
+                (*state).ignores_sign = ignores_sign(found);
+            }
+            pg_sys::expression_tree_mutator_impl(found, Some(mutate), context)
+        };
+        ((*state).keys, (*state).ignores_sign) = outer;
+        out
+    }
+}
