@@ -49,6 +49,12 @@ impl<K: Ord, V: Clone> Cache<K, V> {
     }
 }
 
+/// Makes this process plan its prepared statements again.
+pub fn discard_plans() {
+    // SAFETY: the function only marks cached plans as invalid, and cannot fail.
+    unsafe { pg_sys::ResetPlanCache() };
+}
+
 /// Processes the invalidations that other processes have sent, as taking a lock does.
 pub fn accept() {
     // SAFETY: a transaction is in progress.
