@@ -14,6 +14,7 @@ use crate::settings::Settings;
 const TABLES: &str = "
 SELECT v.schema_name::text, v.table_name::text, v.iceberg_table, coalesce(c.enabled, v.is_writable) AS enabled,
        pg_catalog.to_jsonb(v) ->> 'table_uuid' AS table_uuid, -- older registries have none
+       v.hot_table IS NOT NULL AS is_tiered_by_partitions,
        c.target_file_bytes, c.small_file_bytes, c.min_input_files, c.delete_ratio, c.delete_files, c.sort_by,
        c.manifests_max, extract(epoch FROM c.snapshot_age)::float8 AS snapshot_age_s, c.snapshots_min,
        extract(epoch FROM c.orphan_age)::float8 AS orphan_age_s,
@@ -66,6 +67,7 @@ fn relation(row: &PgRow) -> std::result::Result<Relation, sqlx::Error> {
         uuid: row.try_get("table_uuid")?,
         enabled: row.try_get("enabled")?,
         configured: Configured {
+            is_tiered_by_partitions: row.try_get("is_tiered_by_partitions")?,
             target_file_bytes: bytes(row.try_get("target_file_bytes")?),
             small_file_bytes: bytes(row.try_get("small_file_bytes")?),
             min_input_files: count(row.try_get("min_input_files")?),

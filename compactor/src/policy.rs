@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coldfront_lake::metadata::is_tiered_by_rows;
 use coldfront_lake::order::ascending;
 use coldfront_lake::{history, vectors, write};
 use iceberg::spec::{SortField, TableMetadata};
@@ -22,6 +23,7 @@ const ORPHAN_AGE_MIN_S: f64 = 3600.0;
 /// A table's row in coldfront.maintenance_config, and snapshots that other parts of ColdFront still need.
 #[derive(Debug, Clone, Default)]
 pub struct Configured {
+    pub is_tiered_by_partitions: bool,
     pub target_file_bytes: Option<u64>,
     pub small_file_bytes: Option<u64>,
     pub min_input_files: Option<usize>,
@@ -56,6 +58,9 @@ pub struct Policy {
     /// Whether large files are rewritten only in proportion to the changes. Frequent runs need this, since every
     /// replaced file is kept for the recovery window.
     pub limits_rewrites: bool,
+    /// Whether files of the size that the archiver writes stay as they are. Merging them would double the size of a newly
+    /// tiered table for the recovery window.
+    pub keeps_archived_files: bool,
     pub target_file_bytes: u64,
     pub small_file_bytes: u64,
     pub min_input_files: usize,
@@ -116,8 +121,12 @@ impl Policy {
         let min_input_files = args.min_input_files.or(configured.min_input_files).unwrap_or(MIN_INPUT_FILES).max(2);
         // After a point-in-time recovery, the files of the abandoned timeline look like orphans.
         let automatic_orphan_age_s = args.is_automatic.then_some(configured.recovery_window_s.max(ORPHAN_AGE_S));
+        let is_tiered = configured.is_tiered_by_partitions || is_tiered_by_rows(metadata);
+        let has_own_layout =
+            configured.sort_by.is_some() || configured.small_file_bytes.or(configured.target_file_bytes).is_some();
         Ok(Self {
             limits_rewrites: args.is_automatic,
+            keeps_archived_files: args.is_automatic && is_tiered && !has_own_layout,
             target_file_bytes: target,
             small_file_bytes: small,
             min_input_files,

@@ -76,7 +76,7 @@ def test_flipped_bits_give_no_wrong_row(bare, load):
     assert detected > 0.9 * FLIPS
 
 
-@pytest.mark.parametrize("rows", [100, 90_000])
+@pytest.mark.parametrize("rows", [100, 140_000])
 def test_the_compactor_does_not_give_damaged_rows_a_new_checksum(bare, load, rows):
     """The larger file is uploaded in parts and read in ranges."""
     name = f"damaged_{rows}"

@@ -16,8 +16,9 @@ use crate::lifecycle::Lifecycle;
 use crate::metrics;
 use crate::work::Work;
 
-/// The bounds of the rows to look for in one batch. The server ends a batch early if it takes too long.
-const BATCH_ROWS: (i64, i64) = (5_000, 500_000);
+/// The bounds of the rows to look for in one batch. The server ends a batch early if it takes too long. Each batch
+/// becomes a file, and the largest just fits into two row groups.
+const BATCH_ROWS: (i64, i64) = (5_000, 490_000);
 /// An automatic pass then lets the compactor and the other databases have their turn.
 const AUTOMATIC_TIME: Duration = Duration::from_secs(600);
 /// Rows that are inserted or locked meanwhile can keep the last pages in use.
@@ -137,7 +138,7 @@ impl Tier<'_, '_> {
     }
 
     async fn move_rows(&mut self) -> Result<bool> {
-        let (phase_began, mut limit) = (Instant::now(), BATCH_ROWS.0);
+        let (phase_began, mut limit) = (Instant::now(), BATCH_ROWS.1);
         let (progress, mut shown) = (Progress::start(format!("{}: moving rows", self.name), 100), 0);
         loop {
             let (began, batch) = (Instant::now(), "SELECT * FROM coldfront._move_rows($1, $2)");
@@ -151,7 +152,9 @@ impl Tier<'_, '_> {
             if !self.rest(began, blocks_others).await? {
                 return Ok(false);
             }
-            limit = (moved + moved / 2).clamp(BATCH_ROWS.0, BATCH_ROWS.1);
+            if moved > 0 {
+                limit = (moved * if blocks_others { 2 } else { 4 }).clamp(BATCH_ROWS.0, BATCH_ROWS.1);
+            }
         }
         self.work.record_phase("export", phase_began);
         let (is_many,) = self.step("recording the progress", "SELECT coldfront._has_moved_many($1)", 0, None).await?;

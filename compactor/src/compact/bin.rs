@@ -16,7 +16,7 @@ use coldfront_lake::{InArrow, InParquet, LakeError, io, vectors, write};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataFile, TableMetadata, Transform};
 use parquet::arrow::ArrowSchemaConverter;
-use parquet::basic::{Compression, ConvertedType, LogicalType, Type as Physical};
+use parquet::basic::{Compression, ConvertedType, Encoding, LogicalType, Type as Physical};
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
 
@@ -213,9 +213,9 @@ impl Rewriter<'_> {
         // The readers of a table that another engine writes may not support delta encoding.
         let is_ours =
             ["coldfront", "DuckDB"].iter().any(|name| file.created_by().is_some_and(|by| by.starts_with(name)));
-        let with_schema = |arrow| {
-            Format::new(self.metadata, arrow, codec(first), is_ours).clustered_by(vectors::order(self.metadata))
-        };
+        let codec = if is_ours { zstd() } else { codec(first) };
+        let with_schema =
+            |arrow| Format::new(self.metadata, arrow, codec, is_ours).clustered_by(vectors::order(self.metadata));
         if let Some(arrow) = current {
             return Ok(with_schema(Arc::clone(arrow)));
         }
@@ -232,7 +232,10 @@ impl Rewriter<'_> {
             nulls.is_some_and(|nulls| nulls < chunk.num_values().unsigned_abs())
         };
         let chunks = first.metadata().row_groups().first().map(RowGroupMetaData::columns).unwrap_or_default();
-        let is_without = |leaf: &usize| recode::is_plain_numbers(&chunks[*leaf]) && has_values(&chunks[*leaf]);
+        let is_numbers = |chunk: &ColumnChunkMetaData| {
+            recode::is_plain_numbers(chunk) || chunk.encodings().any(|used| used == Encoding::DELTA_BINARY_PACKED)
+        };
+        let is_without = |leaf: &usize| is_numbers(&chunks[*leaf]) && has_values(&chunks[*leaf]);
         let mut format = with_schema(arrow);
         format.parquet = Some(file.schema_descr().clone());
         format.without_dictionary = (0..chunks.len()).filter(is_without).collect();

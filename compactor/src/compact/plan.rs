@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use coldfront_lake::order::OrderKey;
+use coldfront_lake::parquet::writer::ROW_GROUP_ROWS;
 
 use crate::policy::Policy;
 use coldfront_lake::deletes::{Applied, Deletes};
@@ -20,6 +21,12 @@ const SORTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const SIZE_RATIO_MAX: u64 = 4;
 /// With [`Policy::limits_rewrites`], each delete file justifies rewriting this much.
 const BYTES_PER_DELETE_FILE: u64 = 256 * 1024;
+
+/// With [`Policy::keeps_archived_files`], a file with this many rows or bytes is never merged.
+const FULL_FILE: (u64, u64) = (ROW_GROUP_ROWS as u64, 4 * 1024 * 1024);
+/// Files of this size are then merged only if their partition has [`MEDIUM_FILES_MIN`] of them.
+const MEDIUM_FILE: (u64, u64) = (8192, 512 * 1024);
+const MEDIUM_FILES_MIN: usize = 32;
 
 /// Data files of one partition that are merged into one file or a few.
 #[derive(Debug)]
@@ -94,8 +101,22 @@ fn drop_outsized(inputs: &mut Vec<Input>, policy: &Policy) {
     }
 }
 
+/// Leaves out the files that are large enough to be read efficiently.
+fn drop_archived(inputs: &mut Vec<Input>, policy: &Policy) {
+    let reaches = |input: &Input, (rows, bytes): (u64, u64)| {
+        (input.file.records >= rows || input.file.bytes >= bytes) && !needs_rewrite(input, policy)
+    };
+    inputs.retain(|input| !reaches(input, FULL_FILE));
+    if inputs.iter().filter(|input| reaches(input, MEDIUM_FILE)).count() < MEDIUM_FILES_MIN {
+        inputs.retain(|input| !reaches(input, MEDIUM_FILE));
+    }
+}
+
 /// Packs files in the order of the sort columns, or else by age, so that the new files have narrow bounds for pruning.
 fn pack(partition: &Arc<Partition>, mut inputs: Vec<Input>, policy: &Policy) -> Vec<Bin> {
+    if policy.keeps_archived_files {
+        drop_archived(&mut inputs, policy);
+    }
     if policy.limits_rewrites {
         drop_outsized(&mut inputs, policy);
     }
@@ -143,6 +164,7 @@ mod tests {
     fn policy() -> Policy {
         Policy {
             limits_rewrites: false,
+            keeps_archived_files: false,
             target_file_bytes: 100,
             small_file_bytes: 75,
             min_input_files: 3,
@@ -211,6 +233,17 @@ mod tests {
         assert!(firsts.clone().is_sorted());
         assert_eq!(firsts.count(), 60);
         assert!(key(&Datum::double(-1.5)) < key(&Datum::float(0.5)));
+    }
+
+    #[test]
+    fn archived_files_are_merged_only_for_a_reason() {
+        let left = |count: usize, bytes: u64, deleted: u64| {
+            let mut inputs = (0..count).map(|_| input(bytes, deleted)).collect();
+            drop_archived(&mut inputs, &policy());
+            inputs.len()
+        };
+        assert_eq!([left(5, 1000, 0), left(31, 1 << 20, 0), left(32, 1 << 20, 0)], [5, 0, 32]);
+        assert_eq!([left(100, 4 << 20, 0), left(1, 4 << 20, 5)], [0, 1]);
     }
 
     #[test]

@@ -200,5 +200,8 @@ CREATE OR REPLACE FUNCTION coldfront._upkeep_tasks(p_relocates boolean) RETURNS 
                    ('_purge_expired_tables', EXISTS (SELECT FROM coldfront._expired_tables())),
                    ('_finish_drops', EXISTS (SELECT FROM coldfront.pending_drop WHERE lake = coldfront._lake_key())))
            AS t (task, is_due)
-     WHERE is_due;
+     WHERE is_due
+    UNION ALL
+    SELECT DISTINCT format('SELECT coldfront._shrink_indexes(%L)', table_id::oid) FROM coldfront._emptied_indexes()
+     WHERE current_setting('coldfront.auto_maintenance')::boolean;
 $$;

@@ -21,11 +21,12 @@ CREATE OR REPLACE FUNCTION coldfront._table_definition(p_names text[], p_types t
                                                        p_keys text[]) RETURNS jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_table_definition_wrapper';
 
--- Tables of earlier releases lack the second property, and so keep their history.
+-- Tables of earlier releases lack the last two properties, and so keep their history and their encodings.
 CREATE OR REPLACE FUNCTION coldfront._create_lake_table(p_ref text, p_definition jsonb) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_action(p_ref, 'create', p_definition || jsonb_build_object('properties',
-        jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true')));
+        jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true',
+                           'coldfront.parquet.delta-encoding', 'auto')));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._column_types(p_names text[], p_types text[])

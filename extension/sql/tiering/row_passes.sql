@@ -85,8 +85,9 @@ BEGIN
 END
 $$;
 
+-- A volatile function would begin a new command in the middle of the drain that calls it.
 CREATE OR REPLACE FUNCTION coldfront._blocks_others() RETURNS boolean
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)));
 $$;
 

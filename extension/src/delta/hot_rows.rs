@@ -16,12 +16,15 @@ use crate::{
     catalog::tier_tree::Cutoff,
     convert::storable,
     error::Result,
-    pg::{catalog, internals, interrupts, privilege},
+    pg::{catalog, internals, interrupts, privilege, xact},
     txn::row_sender::RowSender,
 };
 
 /// The statements that change rows below the cutoff wait while a batch is moved.
 pub const BATCH_TIME: Duration = Duration::from_millis(200);
+/// A batch for which nobody waits goes on for this long, so that its file needs no compaction.
+const UNDISTURBED_BATCH_TIME: Duration = Duration::from_secs(2);
+const WAITERS_INTERVAL: Duration = Duration::from_millis(50);
 /// All statements that change rows wait while the heap is packed.
 const PACK_TIME: Duration = Duration::from_millis(80);
 /// One search reads at most 1 GiB, because its snapshot holds back VACUUM.
@@ -170,18 +173,25 @@ pub(super) unsafe fn drain(
         for at in updated.values().copied().filter(|at| fetch(*at) && is_due(table, cutoff, row)) {
             take(at)?;
         }
-        let began = Instant::now();
+        let (began, mut granted) = (Instant::now(), BATCH_TIME);
         for at in batch {
             if !updated.contains_key(&key(&at)) && fetch(at) && cutoff.is_above(row) {
                 take(at)?;
             }
-            if began.elapsed() > BATCH_TIME {
-                break;
+            if began.elapsed() > granted {
+                granted = began.elapsed() + WAITERS_INTERVAL;
+                if granted > UNDISTURBED_BATCH_TIME || blocks_others() {
+                    break;
+                }
             }
         }
         pg_sys::ExecDropSingleTupleTableSlot(row);
         Ok(moved.len() as u64)
     }
+}
+
+fn blocks_others() -> bool {
+    xact::latest_value("SELECT '' WHERE coldfront._blocks_others()").is_some()
 }
 
 /// Moves rows from the blocks before `end` to free space nearer the start of the table, last block first, so that VACUUM can

@@ -36,3 +36,8 @@ pub struct NewFile {
 pub fn now_ms() -> i64 {
     chrono::Utc::now().timestamp_millis()
 }
+
+/// Whether the table is the cold tier of one that is tiered by rows. The archiver's batches reach it as drains.
+pub fn is_tiered_by_rows(metadata: &TableMetadata) -> bool {
+    metadata.properties().contains_key("coldfront.cutoff")
+}

@@ -5,6 +5,7 @@ mod bloom;
 pub mod checksum;
 pub mod data_file;
 mod dictionary;
+mod noise;
 pub mod pages;
 pub mod recode;
 mod row_group;

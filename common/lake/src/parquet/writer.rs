@@ -26,7 +26,7 @@ use parquet::schema::types::{ColumnDescriptor, SchemaDescriptor};
 
 use super::checksum::{CREATED_BY, Sink};
 use super::row_group::RowGroup;
-use super::{adapt, bloom, dictionary, pages, recode};
+use super::{adapt, bloom, dictionary, noise, pages, recode};
 use crate::error::{InParquet, Result};
 use crate::io::{self, ObjectIo, Upload};
 
@@ -47,7 +47,7 @@ const STREAM_MIN_BYTES: u64 = 4 * 1024 * 1024;
 /// The limit on the rows that are held back to choose Bloom filters.
 const SAMPLE_BYTES: usize = 4 * 1024 * 1024;
 /// If this table property is `false`, integers and timestamps are not delta-encoded, which Iceberg for Spark cannot read
-/// before version 1.10.
+/// before version 1.10. If it is `auto`, they are in the large files of statements too.
 const DELTA_PROPERTY: &str = "coldfront.parquet.delta-encoding";
 /// A JSON array with the names of the columns by which the table's owner looks up rows.
 const INDEXED_PROPERTY: &str = "coldfront.indexed-columns";
@@ -55,6 +55,11 @@ const BLOOM_PROPERTY_PREFIX: &str = "write.parquet.bloom-filter-enabled.column."
 
 pub fn zstd() -> Compression {
     Compression::ZSTD(ZstdLevel::default())
+}
+
+/// Tables of earlier releases and of other programs lack the property, so that their readers keep working.
+pub(crate) fn wants_delta_encoding(metadata: &TableMetadata) -> bool {
+    metadata.properties().get(DELTA_PROPERTY).is_some_and(|value| value.eq_ignore_ascii_case("auto"))
 }
 
 fn compression(metadata: &TableMetadata) -> Option<Compression> {
@@ -99,6 +104,8 @@ pub struct Format {
     /// By default, the Parquet schema is derived from the Arrow schema. It must be set to copy row groups.
     pub parquet: Option<SchemaDescriptor>,
     compression: Compression,
+    /// Whether columns of [`noise`] get Snappy instead. A codec that the table prescribes applies to all columns.
+    spares_noise: bool,
     /// Whether integers, timestamps and short decimals without a dictionary use DELTA_BINARY_PACKED. Ordered values then
     /// take almost no space, and all values are decoded faster than they could be decompressed.
     delta_encoding: bool,
@@ -124,6 +131,7 @@ impl Format {
             arrow,
             parquet: None,
             compression: compression(metadata).unwrap_or(codec),
+            spares_noise: codec == zstd() && compression(metadata).is_none(),
             delta_encoding: metadata.properties().get(DELTA_PROPERTY).and_then(flag).unwrap_or(delta_encoding),
             without_dictionary: Vec::new(),
             bloom_filters: bloom_filters.collect(),
@@ -188,6 +196,9 @@ impl Format {
                 .set_column_dictionary_enabled(path.clone(), !self.without_dictionary.contains(&leaf));
             if self.delta_encoding && matches!(column.physical_type(), Type::INT32 | Type::INT64) {
                 properties = properties.set_column_encoding(path.clone(), Encoding::DELTA_BINARY_PACKED);
+            }
+            if self.spares_noise && noise::is_noise(sample, schema.get_column_root_idx(leaf)) {
+                properties = properties.set_column_compression(path.clone(), Compression::SNAPPY);
             }
             let configured = adapt::column_id(column).and_then(|id| self.bloom_filters.get(&id).copied());
             let is_indexed = adapt::column_id(column).is_some_and(|id| self.indexed_fields.contains(&id));

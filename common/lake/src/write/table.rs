@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
+use arrow_schema::SchemaRef;
 use iceberg::spec::{SortField, Struct, TableMetadata};
 use parquet::basic::Compression;
 use tokio::task::JoinSet;
@@ -20,7 +21,7 @@ use super::spill::Spill;
 use super::{CONCURRENT_UPLOADS, Partition};
 use crate::error::{InArrow, LakeError, Result};
 use crate::io::ObjectIo;
-use crate::metadata::{NewFile, writable};
+use crate::metadata::{NewFile, is_tiered_by_rows, writable};
 use crate::order::{OrderKey, ascending};
 use crate::parquet::writer::{self, FileWriter, Format, ROW_GROUP_BYTES, ROW_GROUP_ROWS};
 use crate::parquet::{adapt, data_file};
@@ -28,6 +29,8 @@ use crate::vectors;
 
 const FILE_SIZE_PROPERTY: &str = "write.target-file-size-bytes";
 const DEFAULT_FILE_BYTES: u64 = 256 * 1024 * 1024;
+/// Below this size, setting up Zstandard for each column would delay a commit, and the compactor soon merges the file.
+const LARGE_RUN_BYTES: usize = 64 * 1024;
 /// The longest run of a table with a sort order. Sorting needs about 50 bytes for each row.
 const SORTED_RUN_ROWS: usize = 5 * ROW_GROUP_ROWS;
 /// Beyond this number of open files, the least recently used one is closed.
@@ -47,8 +50,7 @@ pub struct Options {
     pub memory_bytes: usize,
     /// The ID of a column by which each row group is sorted if the table has no sort order.
     pub cluster_by: Option<i32>,
-    /// Favours small files, with Zstandard and delta encoding. The default is Snappy without delta encoding, which is
-    /// faster to write and which every engine can read. Table properties override both.
+    /// Uses Zstandard and delta encoding even for a few rows. Table properties override both.
     pub archival: bool,
 }
 
@@ -62,7 +64,7 @@ pub struct TableWriter {
     io: Arc<dyn ObjectIo>,
     metadata: Arc<TableMetadata>,
     options: Options,
-    format: Format,
+    schema: SchemaRef,
     partitioner: Partitioner,
     order: Vec<SortField>,
     /// Whether `order` holds throughout each file.
@@ -111,15 +113,13 @@ struct OpenFile {
 
 impl TableWriter {
     pub fn new(io: Arc<dyn ObjectIo>, metadata: Arc<TableMetadata>, options: Options) -> Result<Self> {
-        let codec = if options.archival { writer::zstd() } else { Compression::SNAPPY };
         let (mut order, clusters) = (keys::table_order(&metadata), ClusterSorter::new(&metadata, &options));
         let sorts_files = !order.is_empty();
         let sort_order_id =
             metadata.default_sort_order_id().try_into().ok().filter(|_| sorts_files && clusters.is_none());
         order.extend(options.cluster_by.map(ascending).filter(|_| !sorts_files));
         Ok(Self {
-            format: Format::new(&metadata, adapt::arrow_schema(metadata.current_schema())?, codec, options.archival)
-                .clustered_by(vectors::order(&metadata)),
+            schema: adapt::arrow_schema(metadata.current_schema())?,
             partitioner: Partitioner::new(metadata.default_partition_spec(), metadata.current_schema())?,
             io,
             metadata,
@@ -146,7 +146,7 @@ impl TableWriter {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        let schema = &self.format.arrow;
+        let schema = &self.schema;
         if let Some(field) =
             batch.schema_ref().fields().iter().find(|field| schema.fields().find(field.name()).is_none())
         {
@@ -263,8 +263,7 @@ impl TableWriter {
                 none => none.insert(Spill::create(directory).in_arrow(SPILLING)?),
             };
             for Queue { rows, .. } in self.queues.iter_mut().filter(|queue| !queue.rows.batches.is_empty()) {
-                rows.spilled
-                    .push(spill.write(&self.format.arrow, &std::mem::take(&mut rows.batches)).in_arrow(SPILLING)?);
+                rows.spilled.push(spill.write(&self.schema, &std::mem::take(&mut rows.batches)).in_arrow(SPILLING)?);
                 self.queued_bytes -= std::mem::take(&mut rows.memory_bytes);
             }
         } else if let Some(longest) = (0..self.queues.len()).max_by_key(|queue| self.queues[*queue].rows.memory_bytes) {
@@ -300,7 +299,7 @@ impl TableWriter {
                 if self.open.len() >= OPEN_FILES_MAX {
                     self.close_file(self.open[0].queue).await?;
                 }
-                let format = self.format.clone().for_rows(&run.batches)?;
+                let format = self.format(&run.batches)?;
                 FileWriter::create(&self.io, writable::new_file_url(&self.metadata, ""), format)?
             }
         };
@@ -314,6 +313,18 @@ impl TableWriter {
             self.close_file(queue).await?;
         }
         Ok(())
+    }
+
+    /// Returns the format of a file that begins with these rows.
+    fn format(&self, rows: &[RecordBatch]) -> Result<Format> {
+        let (metadata, archival) = (&self.metadata, self.options.archival);
+        let is_large = rows.iter().map(adapt::slice_bytes).sum::<usize>() >= LARGE_RUN_BYTES;
+        let codec = if archival || is_large { writer::zstd() } else { Compression::SNAPPY };
+        let delta_encoding =
+            archival || (is_large && (writer::wants_delta_encoding(metadata) || is_tiered_by_rows(metadata)));
+        Format::new(metadata, Arc::clone(&self.schema), codec, delta_encoding)
+            .clustered_by(vectors::order(metadata))
+            .for_rows(rows)
     }
 
     fn take_file(&mut self, queue: usize) -> Option<OpenFile> {
