@@ -48,6 +48,8 @@ pub struct Lifecycle {
     pub makes_partitions: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_automatic: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sort_by: Option<String>,
 }
 
 fn default_premake() -> i32 {
@@ -66,12 +68,13 @@ fn default_enabled() -> bool {
     true
 }
 
-/// Selects the columns in table order, casting PostgreSQL-specific types to text.
+/// Selects the columns in table order, casting PostgreSQL-specific types to text. Release 0.3.0 has no `sort_by`.
 const SELECT: &str = "\
 SELECT schema_name::text, table_name::text, period, hot_period::text, retention_period::text, premake, part_mode, \
 id_scheme, (id_epoch AT TIME ZONE 'UTC')::text || '+00', sub_partition_source, expiration, enabled, \
-time_column::text, makes_partitions, is_automatic \
-FROM coldfront.partition_config ORDER BY schema_name, table_name";
+time_column::text, makes_partitions, is_automatic, \
+(SELECT string_agg(key, ', ') FROM jsonb_array_elements_text(nullif(to_jsonb(c) -> 'sort_by', 'null')) AS key) \
+FROM coldfront.partition_config AS c ORDER BY schema_name, table_name";
 
 impl Lifecycle {
     pub async fn all(connection: &mut PgConnection) -> Result<Vec<Self>> {
@@ -107,6 +110,7 @@ impl Lifecycle {
             time_column: row.try_get(12)?,
             makes_partitions: row.try_get(13)?,
             is_automatic: row.try_get(14)?,
+            sort_by: row.try_get(15)?,
         })
     }
 
@@ -117,7 +121,7 @@ impl Lifecycle {
     /// Returns all columns with their values as SQL literals.
     fn assignments(&self) -> Vec<(&'static str, String)> {
         let text = |value: &Option<String>| value.as_deref().map_or_else(|| "NULL".to_owned(), literal);
-        vec![
+        let mut all = vec![
             ("schema_name", literal(&self.schema)),
             ("table_name", literal(&self.table)),
             ("period", literal(&self.period)),
@@ -133,7 +137,12 @@ impl Lifecycle {
             ("time_column", text(&self.time_column)),
             ("makes_partitions", self.makes_partitions.to_string()),
             ("is_automatic", self.is_automatic.to_string()),
-        ]
+        ];
+        let table = format!("format('%I.%I', {}, {})::regclass", literal(&self.schema), literal(&self.table));
+        all.extend(
+            self.sort_by.iter().map(|keys| ("sort_by", format!("coldfront._sort_keys({table}, {})", literal(keys)))),
+        );
+        all
     }
 
     /// Returns an INSERT that replaces any existing row.

@@ -89,6 +89,9 @@ def main() -> int:
     with everyday.Database(LOCAL / "bench" / f"space-{os.getpid()}", args.rows, ("heap",), **SETTINGS) as database, database.connect() as db:
         db.execute("SET statement_timeout = 0")
         results = [*formats(db, args.rounds), tier(db, "by_rows", False), tier(db, "by_partitions", True)]
+        results.append(tier(db, "by_rows_sorted", False, ", sort_by => 'device_id, ts'"))
+        device = "SELECT count(*), max(usage_user), max(usage_system), sum(bytes_sent) FROM {} WHERE device_id = 7"
+        results.append(result("time of a report on one device, sorted", "unsorted", time_ratio(db, device, ("by_rows_sorted", "by_rows"), args.rounds), None))
     report(results, "space")
     return 0
 

@@ -332,7 +332,11 @@ impl Sink<'_> {
     }
 
     async fn write_sorted(&mut self, format: &Format, batches: Vec<RecordBatch>) -> Result<()> {
-        for mut batch in write::sort(batches, &self.rewriter.policy.sort_order(self.rewriter.metadata)?)?.batches {
+        let order = self.rewriter.policy.sort_order(self.rewriter.metadata)?;
+        let run = write::sort(batches, &order)?;
+        let group_rows = run.group_rows(self.rewriter.metadata, &order);
+        for mut batch in run.batches {
+            self.output(format)?.set_group_rows(group_rows).await?;
             self.origins.take_from(&mut batch);
             self.write(format, &batch).await?;
         }

@@ -36,6 +36,8 @@ ALTER TABLE coldfront.partition_config
     ADD COLUMN IF NOT EXISTS is_automatic boolean NOT NULL DEFAULT false,
     -- Set when a change of the lifecycle calls for a lower cutoff. Neither an upgrade nor the clock brings rows back.
     ADD COLUMN IF NOT EXISTS restores_rows boolean NOT NULL DEFAULT false,
+    -- The sort order that a new cold tier gets. Each key begins with its column in double quotes.
+    ADD COLUMN IF NOT EXISTS sort_by text[],
     DROP CONSTRAINT IF EXISTS partition_config_id_scheme_check,
     ADD CONSTRAINT partition_config_id_scheme_check
         CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds'));

@@ -39,7 +39,8 @@ $$;
 
 -- Iceberg cannot drop a column that its layout names, and a column changes its type by being dropped and added. This
 -- function takes the terms of such columns out of the layout. It returns the layout for _resume_layout(), or NULL if
--- there are none. p_lost lists the columns that CASCADE has dropped, whose terms go with them.
+-- there are none. p_lost lists the columns that CASCADE has dropped, whose terms go with them. So do the sort keys of a
+-- tiered table, whose application does not know of them.
 CREATE OR REPLACE FUNCTION coldfront._suspend_layout(p coldfront.tiered_views, p_retyped text[], p_dropped text[],
                                                      p_lost text[])
     RETURNS jsonb LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -51,8 +52,10 @@ BEGIN
     IF p_retyped || p_dropped = '{}' THEN
         RETURN NULL;
     END IF;
-    FOR v_option IN SELECT key, to_jsonb(coldfront._layout_terms(value, p_lost, false)) AS kept
-                      FROM jsonb_each(coldfront._dumped_layout(p.foreign_table))
+    FOR v_option IN SELECT key, to_jsonb(coldfront._layout_terms(value, gone, false)) AS kept
+                      FROM jsonb_each(coldfront._dumped_layout(p.foreign_table)),
+                           coalesce(CASE WHEN key = 'sort_by' AND coldfront._kind(p) IN ('by_rows', 'by_partitions')
+                                         THEN p_dropped END, p_lost) AS gone
                      WHERE coldfront._layout_terms(value, p_retyped || p_dropped, true) <> '{}' LOOP
         v_term := (coldfront._layout_terms(v_option.kept, p_dropped, true))[1];
         IF v_term IS NOT NULL THEN

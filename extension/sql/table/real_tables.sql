@@ -108,6 +108,7 @@ BEGIN
     PERFORM coldfront._check_real_columns(p_table),
             coldfront._mirror_owner(v_entry.schema_name, v_entry.table_name, p_table);
     PERFORM coldfront._follow_time_column(p_table, p_renames, p_dropped);
+    PERFORM coldfront._follow_sort_columns(p_table, p_renames, p_dropped);
     PERFORM coldfront._rename_cold_column(v_entry, key::name, value::name) FROM jsonb_each_text(p_renames);
     PERFORM coldfront._note_indexed_columns(p_table, NULL) WHERE p_renames <> '{}';
     v_replaced := coldfront._retyped_columns(p_table) WHERE p_is_obsolete;

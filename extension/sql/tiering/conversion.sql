@@ -97,6 +97,7 @@ BEGIN
     v_key := coldfront._range_key(v_root);
     v_columns := coldfront._placeholder_query(v_root);
     PERFORM coldfront._create_cold_tier(p_schema, p_table, v_root, v_config.period, v_ref, v_foreign);
+    PERFORM coldfront._sort_cold_tier(v_root, v_ref, v_config.sort_by);
 
     PERFORM coldfront._interrupt_autovacuum(v_root);
     PERFORM coldfront._request_locks(coldfront._relation_tree(v_root));

@@ -217,6 +217,7 @@ BEGIN
     IF v_is_new THEN
         PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(v_config) AS o;
         PERFORM coldfront._add_cold_tier(p_table, v_config.time_column, v_cutoff);
+        PERFORM coldfront._sort_cold_tier(p_table, (coldfront._entry_of(p_table)).iceberg_table, v_config.sort_by);
         PERFORM coldfront._switch_access_method(p_table);
     END IF;
     v_entry := coldfront._entry_of(p_table);

@@ -132,9 +132,9 @@ BEGIN
     SELECT p.*
         ON CONFLICT (schema_name, table_name) DO UPDATE
        SET (period, hot_period, retention_period, premake, part_mode, id_scheme, enabled, time_column,
-            makes_partitions, is_automatic)
+            makes_partitions, is_automatic, sort_by)
            = (p.period, p.hot_period, p.retention_period, p.premake, p.part_mode, p.id_scheme, p.enabled,
-              p.time_column, p.makes_partitions, p.is_automatic);
+              p.time_column, p.makes_partitions, p.is_automatic, p.sort_by);
     -- The next visit of the background worker begins a pass.
     DELETE FROM coldfront.last_pass WHERE (schema_name, table_name) = (p.schema_name, p.table_name);
 END
@@ -176,7 +176,7 @@ $$;
 CREATE OR REPLACE PROCEDURE coldfront.tier_table(
     relation regclass, time_column name DEFAULT NULL, hot_period interval DEFAULT NULL,
     retention_period interval DEFAULT NULL, time_unit text DEFAULT NULL, method text DEFAULT NULL,
-    period text DEFAULT NULL, premake integer DEFAULT NULL, dry_run boolean DEFAULT false)
+    period text DEFAULT NULL, premake integer DEFAULT NULL, dry_run boolean DEFAULT false, sort_by text DEFAULT NULL)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config    coldfront.partition_config := coldfront._own_lifecycle(relation);
@@ -191,6 +191,7 @@ DECLARE
     v_whole     coldfront._obstacle[] := '{}';
     v_obstacles coldfront._obstacle[];
     v_summary   text;
+    v_proposal  text;
 BEGIN
     IF v_method NOT IN ('partitions', 'rows') THEN
         RAISE EXCEPTION 'coldfront: invalid method "%"', method
@@ -208,6 +209,7 @@ BEGIN
       INTO v_config.time_column, v_config.hot_period, v_config.retention_period, v_config.id_scheme,
            v_config.period, v_config.premake, v_config.makes_partitions;
     v_config := coldfront._complete_lifecycle(v_config);
+    v_config.sort_by := coalesce(coldfront._sort_keys(relation, sort_by), v_config.sort_by);
     v_column := v_config.time_column;
     v_has_times := NOT EXISTS (
         SELECT FROM coldfront._obstacle_of(format('SELECT coldfront._time_type(%L, %L)', relation, v_column)));
@@ -251,12 +253,19 @@ BEGIN
     END IF;
     v_summary := concat(v_summary, coldfront._describe_expiry(v_config));
     IF dry_run IS NOT FALSE THEN
-        RAISE NOTICE 'coldfront: % would be tiered by %', relation, concat(v_method, v_summary);
+        v_summary := format('coldfront: %s would be tiered by %s%s', relation, v_method, v_summary);
+        v_proposal := coldfront._propose_sort_order(relation, v_column) WHERE v_has_times AND v_config.sort_by IS NULL;
+        IF v_proposal IS NULL THEN
+            RAISE NOTICE '%', v_summary;
+        ELSE
+            RAISE NOTICE '%', v_summary USING HINT = format('Its indexes suggest sort_by => %L.', v_proposal);
+        END IF;
         RETURN;
     END IF;
     PERFORM coldfront._store_lifecycle(v_config);
     PERFORM coldfront._warn_of_publications(NULL, relation);
     PERFORM coldfront._for_owner(oid, '_advance_row_cutoff') FROM pg_class WHERE oid = relation AND relkind = 'r';
+    PERFORM coldfront._change_sort_order(relation, v_config.sort_by) WHERE v_former IS NOT NULL AND sort_by IS NOT NULL;
     RAISE NOTICE 'coldfront: % is tiered by %', relation, concat(v_method, v_summary)
         USING HINT = CASE WHEN current_setting('coldfront.auto_maintenance')::boolean
                           THEN 'The rows move in the background. See coldfront.tiering_progress.'

@@ -226,6 +226,7 @@ pub struct FileWriter {
     /// The first rows of the next row group, which is started when there are enough to choose its Bloom filters.
     sample: Sample,
     row_group: Option<RowGroup>,
+    group_rows_max: usize,
     /// The cluster of the last row, and the size of the clustered rows in the current row group.
     cluster: (Option<i32>, usize),
     /// Unknown once a row group has been copied.
@@ -262,6 +263,7 @@ impl FileWriter {
             upload: None,
             sample,
             row_group: None,
+            group_rows_max: ROW_GROUP_ROWS,
             cluster: (None, 0),
             nan_counts,
         })
@@ -270,6 +272,13 @@ impl FileWriter {
     /// Estimates the size of the file so far.
     pub fn bytes(&self) -> u64 {
         (self.file.bytes_written() + self.row_group.as_ref().map_or(0, RowGroup::encoded)) as u64
+    }
+
+    /// Changes the number of rows in the following row groups.
+    pub async fn set_group_rows(&mut self, rows: usize) -> Result<()> {
+        // A row group begins only after its sample is complete.
+        let rows = rows.max(bloom::SAMPLE_ROWS);
+        if std::mem::replace(&mut self.group_rows_max, rows) == rows { Ok(()) } else { self.end_row_group().await }
     }
 
     pub async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
@@ -292,7 +301,7 @@ impl FileWriter {
     async fn append(&mut self, batch: &RecordBatch) -> Result<()> {
         let mut offset = 0;
         while offset < batch.num_rows() {
-            let room = ROW_GROUP_ROWS - self.row_group.as_ref().map_or(self.sample.rows, |group| group.rows);
+            let room = self.group_rows_max - self.row_group.as_ref().map_or(self.sample.rows, |group| group.rows);
             let rows = batch.slice(offset, room.min(batch.num_rows() - offset));
             offset += rows.num_rows();
             if let Some(group) = &mut self.row_group {
@@ -302,13 +311,13 @@ impl FileWriter {
                 self.sample.bytes += adapt::slice_bytes(&rows);
                 self.sample.batches.push(rows);
                 if self.sample.rows >= bloom::SAMPLE_ROWS || self.sample.bytes >= SAMPLE_BYTES {
-                    self.begin_row_group(ROW_GROUP_ROWS).await.in_parquet(&self.what)?;
+                    self.begin_row_group(self.group_rows_max).await.in_parquet(&self.what)?;
                 }
             }
             if self
                 .row_group
                 .as_ref()
-                .is_some_and(|group| group.rows >= ROW_GROUP_ROWS || group.memory() >= ROW_GROUP_BYTES)
+                .is_some_and(|group| group.rows >= self.group_rows_max || group.memory() >= ROW_GROUP_BYTES)
             {
                 self.end_row_group().await?;
             }

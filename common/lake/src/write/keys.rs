@@ -18,6 +18,7 @@ use iceberg::spec::{
 use super::transform;
 use crate::error::{InArrow, InIceberg, LakeError, Result};
 use crate::parquet::adapt;
+use crate::parquet::writer::ROW_GROUP_ROWS;
 use crate::vectors;
 
 const PARTITIONING: &str = "could not compute the partition of a row";
@@ -140,6 +141,25 @@ pub struct Run {
     pub batches: Vec<RecordBatch>,
     pub first_key: Vec<u8>,
     pub last_key: Vec<u8>,
+}
+
+impl Run {
+    /// A run that is sorted by a tenant or a device has all of them, so only its row groups can be skipped. Each row group
+    /// repeats its dictionaries and costs a scan some time, which limits their number.
+    const GROUPS: usize = 16;
+    const GROUP_ROWS_MIN: usize = 8192;
+
+    /// Returns the number of rows in each row group, given the order of the run.
+    pub fn group_rows(&self, metadata: &TableMetadata, order: &[SortField]) -> usize {
+        let first = order.first().zip(self.batches.first());
+        let leading = first.and_then(|(key, batch)| adapt::column(batch, key.source_id));
+        // Files that are sorted by time hardly overlap, and vectors have row groups of their own.
+        if leading.is_none_or(|(values, _)| values.data_type().is_temporal()) || vectors::order(metadata).is_some() {
+            return ROW_GROUP_ROWS;
+        }
+        let rows: usize = self.batches.iter().map(RecordBatch::num_rows).sum();
+        rows.div_ceil((rows / Self::GROUP_ROWS_MIN).clamp(1, Self::GROUPS)).min(ROW_GROUP_ROWS)
+    }
 }
 
 /// Sorts non-empty batches. Rows that are already in order are not copied.

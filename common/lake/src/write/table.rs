@@ -303,7 +303,9 @@ impl TableWriter {
                 FileWriter::create(&self.io, writable::new_file_url(&self.metadata, ""), format)?
             }
         };
+        let group_rows = if self.sorts_files { run.group_rows(&self.metadata, &self.order) } else { ROW_GROUP_ROWS };
         let writer = &mut self.open.push_mut(OpenFile { queue, writer, last_key: run.last_key }).writer;
+        writer.set_group_rows(group_rows).await?;
         for batch in run.batches {
             writer.write(&batch).await?;
         }
