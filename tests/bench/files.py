@@ -22,6 +22,12 @@ import tpch
 from stack import Stack
 
 CHECK = "SELECT count(*), sum(l_extendedprice), max(l_comment), sum(length(l_comment)), min(l_shipdate) FROM {}"
+CONSTRAINTS = {
+    "coldfront": "",
+    "checked": ", CHECK (l_orderkey > 0)",
+    "computed": ", CHECK (l_extendedprice * (1 - l_discount) >= 0)",
+    "keyed": ", CHECK (l_quantity > 0), CHECK (l_shipdate <= l_receiptdate), PRIMARY KEY (l_orderkey, l_linenumber)",
+}
 
 
 def seconds(client, statement: str) -> float:
@@ -39,28 +45,34 @@ def main() -> int:
     with Stack(LOCAL / "bench" / f"files-{os.getpid()}") as stack, stack.connect() as db:
         lake.s3(stack.environment()).create_bucket(Bucket="files")
         db.execute("SET statement_timeout = 0; CREATE SCHEMA lake; SET search_path = lake")
-        create = f"CREATE TABLE {{}} ({tpch.TABLES['lineitem']}) USING {{}}"
-        db.execute(create.format("shape", "iceberg"))
+        create = f"CREATE TABLE {{}} ({tpch.TABLES['lineitem']}{{}}) USING {{}}"
+        db.execute(create.format("shape", "", "iceberg"))
         generator = tpcds.open_generator("tpch")
         generator.execute(f"CALL dbgen(sf = {args.scale})")
         client = attach(stack, client=generator)
         for part in range(4):
             client.execute(f"COPY (FROM memory.main.lineitem WHERE l_orderkey % 4 = {part}) TO 's3://files/{part}.parquet'")
-        files, times = "s3://files/*.parquet", {"duckdb": [], "coldfront": []}
+        files, times = "s3://files/*.parquet", {name: [] for name in ("duckdb", *CONSTRAINTS)}
         expected = client.execute(CHECK.format(f"'{files}'")).fetchone()
         for round_ in range(args.rounds):
             client.execute(f"CREATE TABLE theirs{round_} AS FROM memory.main.lineitem LIMIT 0")
-            db.execute(create.format(f"ours{round_}", "iceberg"))
             times["duckdb"].append(seconds(client, f"INSERT INTO theirs{round_} FROM '{files}'"))
-            times["coldfront"].append(seconds(db, f"COPY ours{round_} FROM '{files}'"))
-            for table in f"theirs{round_}", f"ours{round_}":
+            for name, constraints in CONSTRAINTS.items():
+                db.execute(create.format(f"{name}{round_}", constraints, "iceberg"))
+                times[name].append(seconds(db, f"COPY {name}{round_} FROM '{files}'"))
+            for table in (f"{name}{round_}" for name in ("theirs", *CONSTRAINTS)):
                 assert client.execute(CHECK.format(table)).fetchone() == expected, f"DuckDB reads other rows from {table}"
-        # A constraint makes every row pass through the session.
-        db.execute(create.format("checked", "iceberg") + "; ALTER TABLE checked ADD CHECK (l_orderkey > 0); " + create.format("heap", "heap"))
-        times |= {table: [seconds(db, f"COPY {table} FROM '{files}'")] for table in ("checked", "heap")}
+        db.execute(create.format("heap", "", "heap"))
+        times["heap"] = [seconds(db, f"COPY heap FROM '{files}'")]
     medians = {name: statistics.median(values) for name, values in times.items()}
     print(f"{expected[0]} rows:", ", ".join(f"{name} {value:.2f} s" for name, value in medians.items()))
-    cases = [("coldfront", "an Iceberg table", 1.25), ("checked", "one with a CHECK constraint", None), ("heap", "a heap table", None)]
+    cases = [
+        ("coldfront", "an Iceberg table", 1.25),
+        ("checked", "one with a CHECK constraint", 2),
+        ("computed", "one with arithmetic in a constraint", 2),
+        ("keyed", "one with constraints and a primary key", 2),
+        ("heap", "a heap table", None),
+    ]
     common = {"against": "DuckDB (lower is better)", "rows": expected[0], "seconds": times}
     report([{"what": f"Parquet into {what}", "ratio": medians[name] / medians["duckdb"], "goal": goal, **common} for name, what, goal in cases], "files")
     return 0

@@ -1,22 +1,40 @@
-//! Lets the engine write the data files for a COPY from Parquet, if PostgreSQL would do nothing with the single rows.
+//! Lets the engine write the data files for a COPY from Parquet, if PostgreSQL would only check the single rows.
+//!
+//! Constraints are verified afterward, in a subtransaction. Any doubt undoes it and leaves the files to the ordinary COPY,
+//! which alone reports errors and waits for concurrent writers.
+
+mod checks;
+mod unique;
 
 use coldfront_core::{files::Rule, ident::TableRef, types::ColumnType};
 use pgrx::pg_sys::{self, Relation};
 
 use super::{lake::Lake, statement};
 use crate::{
-    catalog::real_tables,
-    error::Result,
-    pg::{
-        catalog, compat, config,
-        statistics::{self, Counter},
-        xact,
+    catalog::{real_tables, table_changes},
+    convert::target::targets,
+    delta::{
+        self,
+        bulk::{self, Collector, Storage, consumers},
     },
-    txn::row_sender::ModifyKind,
+    engine::session,
+    error::{OrRaise, Result},
+    gucs,
+    pg::{
+        catalog, compat, config, index,
+        statistics::{self, Counter},
+        subxact, xact,
+    },
+    txn::row_sender::{ModifyKind, WritePlan},
 };
+use checks::Checks;
 
 /// The highest precision of a time or a timestamp.
 const MICROSECONDS: i32 = 6;
+/// Verification reads the existing rows too. With more of them for each new row, the ordinary COPY is faster. The second
+/// limit applies if the engine only has to compare columns.
+const OLD_ROWS_MAX: u64 = 20;
+const OLD_COMPARED_ROWS_MAX: u64 = 200;
 
 /// Calls `stage` with the Iceberg table, an input number, the rules for all columns and the smallest number of rows.
 /// Returns the number of rows, or `None` if the ordinary COPY must load them.
@@ -36,30 +54,86 @@ pub unsafe fn directly(
         let Some(rules) = (real_tables::is_real(table) && !examines_rows(table)).then(|| rules(table)).flatten() else {
             return Ok(None);
         };
-        let Some(lake) = Lake::of(table)? else { return Ok(None) };
-        let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, xact::writing_command(), false)?
-        else {
+        let Some(lake) = Lake::of(table)?.filter(|lake| !lake.keeps_hot_rows) else { return Ok(None) };
+        let Some(threshold) = (if lake.is_on_path_lake { Some(1) } else { gucs::bulk_rows() }) else { return Ok(None) };
+        if table_changes::is_changing(lake.table) || !consumers::permit_bypass(lake.table, lake.is_on_path_lake) {
             return Ok(None);
-        };
+        }
         lake.lock_to_insert(table, true)?;
         lake.count(0, 0);
-        let loaded = collector.borrow_mut().load(|input, min_rows| stage(&lake.cold.table, input, rules, min_rows));
+        let load = |min_rows: u64| {
+            let mut collector = collector(table, &lake, min_rows.max(threshold))?;
+            let loaded = collector.load(|input, min_rows| stage(&lake.cold.table, input, rules, min_rows))?;
+            collector.close().map(|()| loaded)
+        };
+        let loaded = if Checks::are_needed(table) { load_and_verify(table, &lake, load) } else { load(0) };
         let loaded = loaded.map_err(|error| error.on_relation(&lake.cold.relation))?;
-        statistics::count(table, Counter::Inserted, loaded.unwrap_or(0) as i64);
+        match loaded {
+            Some(rows) => statistics::count(table, Counter::Inserted, rows as i64),
+            None => statement::restart_load(),
+        }
         Ok(loaded)
     }
+}
+
+unsafe fn collector(table: Relation, lake: &Lake, min_rows: u64) -> Result<Collector> {
+    // SAFETY: the table is open.
+    let (columns, cold) = (unsafe { targets(table, |_| true) }?, lake.cold.clone());
+    let plan = WritePlan { table: cold.table, relation: cold.relation, kind: ModifyKind::Insert, columns };
+    let &Lake { foreign_table, delta, table: heap_part, is_on_path_lake, .. } = lake;
+    let storage = Storage { foreign_table, delta, heap_part, is_on_path_lake };
+    Ok(Collector::new(storage, plan, xact::writing_command(), min_rows))
+}
+
+/// `load` gets the smallest number of rows.
+unsafe fn load_and_verify(
+    table: Relation,
+    lake: &Lake,
+    load: impl FnOnce(u64) -> Result<Option<u64>>,
+) -> Result<Option<u64>> {
+    // SAFETY: the table is open.
+    let has_keys = unsafe { index::has_unique(table) };
+    // SAFETY: the table is open.
+    if has_keys && !unsafe { unique::may_exclude_writers(table, lake) } {
+        return Ok(None);
+    }
+    // SAFETY: the table is open, and the subtransaction leaves its memory to the statement.
+    let outcome = subxact::attempt_write(|| unsafe {
+        let Some(checks) = Checks::of(table) else { return Ok(None) };
+        let is_new = session::with(|s| s.txn.has_created(&lake.cold.table));
+        let cold_rows = if is_new { 0 } else { session::with(|s| s.seen_stats(&lake.cold.table)).or_raise().rows };
+        let ratio = if checks.only_compare() && !has_keys { OLD_COMPARED_ROWS_MAX } else { OLD_ROWS_MAX };
+        let Some(rows) = load((cold_rows + delta::rows(lake.delta) as u64) / ratio)? else { return Ok(None) };
+        xact::see_last_command();
+        checks
+            .verify(table, lake)
+            .and_then(|()| if has_keys { unique::verify(table, lake) } else { Ok(()) })
+            .or_raise();
+        Result::Ok(Some(rows))
+    });
+    let loaded = outcome.unwrap_or_else(|reason| {
+        // The reason can quote a value that the user may not read.
+        let message = format!("coldfront: COPY checks the rows for {} one by one: {reason}", lake.cold.relation);
+        pgrx::ereport!(pgrx::PgLogLevel::LOG_SERVER_ONLY, pgrx::PgSqlErrorCode::ERRCODE_SUCCESSFUL_COMPLETION, message);
+        Ok(None)
+    })?;
+    if has_keys && loaded.is_some() {
+        // The key checks of later statements do not see pending writes.
+        xact::with_snapshot(|| bulk::settle(lake.delta))?;
+    }
+    Ok(loaded)
 }
 
 unsafe fn examines_rows(table: Relation) -> bool {
     // SAFETY: the table is open.
     unsafe {
-        let has_checks = (*(*table).rd_att).constr.as_ref().is_some_and(|constraints| constraints.num_check > 0);
         let has_triggers = (*table).trigdesc.as_ref().is_some_and(|triggers| {
             triggers.trig_insert_before_row
+                || triggers.trig_insert_after_row
                 || triggers.trig_insert_before_statement
                 || triggers.trig_insert_after_statement
         });
-        has_checks || has_triggers || (*(*table).rd_rel).relispartition
+        has_triggers || (*(*table).rd_rel).relispartition
     }
 }
 

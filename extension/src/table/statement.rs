@@ -79,6 +79,11 @@ pub extern "C-unwind" fn begin_load(key: usize) {
     begin(key, unsafe { pg_sys::GetCurrentCommandId(false) }, Size::Any);
 }
 
+/// Lets the running COPY collect its rows although a direct load that was given up has used command IDs.
+pub(super) fn restart_load() {
+    RUNNING.with_borrow_mut(|all| all.last_mut().map(|running| running.command = xact::writing_command()));
+}
+
 pub(super) fn begin(key: usize, command: u32, size: Size) {
     let running = Running { key, command, subxact: xact::current_subxact(), size, targets: Vec::new() };
     RUNNING.with_borrow_mut(|all| all.push(running));

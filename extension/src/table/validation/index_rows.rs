@@ -154,7 +154,7 @@ impl Method {
 }
 
 /// Returns the conditions for the rows that may be too large for an index on plain columns, or `None` if no row is.
-unsafe fn large_rows(table: Relation, columns: &[i16]) -> Option<Vec<*mut pg_sys::Node>> {
+pub(in crate::table) unsafe fn large_rows(table: Relation, columns: &[i16]) -> Option<Vec<*mut pg_sys::Node>> {
     // SAFETY: the table is open and has the columns, and the functions get arguments of their types.
     unsafe {
         let share = VALUES_SAFE_BYTES / columns.len() as i32;

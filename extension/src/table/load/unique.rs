@@ -1,0 +1,90 @@
+//! Verifies the unique keys of a direct load.
+//!
+//! Other transactions cannot see its keys before it commits, so they must not write from the verification until then. The
+//! load never queues for these locks. Unless its transaction excludes writers anyway, it takes them only if COMMIT follows
+//! at once, because a later statement could otherwise cause a deadlock that a heap table would not have.
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    pg_sys::{self, Relation},
+    spi::quote_literal,
+};
+
+use crate::{
+    delta::search,
+    error::{Error, Result},
+    pg::{interrupts, locks, node, privilege, xact},
+    table::{lake::Lake, validation::duplicates::find_violation},
+};
+
+const WRITERS_LOCK: i32 = pg_sys::ShareRowExclusiveLock as i32;
+/// The load looks this often for a moment without other writers.
+const POLLS: u32 = 250;
+const POLL_MS: i64 = 2;
+
+/// # Safety
+/// The table is open, and is the target of the running COPY.
+pub unsafe fn may_exclude_writers(table: Relation, lake: &Lake) -> bool {
+    // SAFETY: the table is open, and a transaction is in progress.
+    unsafe {
+        let is_whole_transaction = !pg_sys::IsTransactionBlock()
+            && xact::is_running(pg_sys::CommandTag::CMDTAG_COPY)
+            && !xact::is_in_trigger();
+        // An outer statement may be in the middle of its own key checks.
+        (*table).rd_refcnt == 1 && (is_whole_transaction || is_only_writer(table, lake))
+    }
+}
+
+unsafe fn is_only_writer(table: Relation, lake: &Lake) -> bool {
+    // SAFETY: the table is open.
+    lake.is_on_path_lake || unsafe { pg_sys::CheckRelationLockedByMe(table, WRITERS_LOCK, true) }
+}
+
+/// Fails unless all keys are distinct, and will be until the transaction ends.
+///
+/// # Safety
+/// The table is open, and the current command sees the load.
+pub unsafe fn verify(table: Relation, lake: &Lake) -> Result<()> {
+    // SAFETY: the table is open.
+    let (indexes, was_alone) =
+        unsafe { (node::oids(pg_sys::RelationGetIndexList(table)), is_only_writer(table, lake)) };
+    let query = |index: &pg_sys::Oid| call(&format!("_duplicates_query('{}', false)", index.to_u32()));
+    let queries: Vec<String> = indexes.iter().filter_map(query).collect();
+    let look = || match queries.iter().any(|query| find_violation(lake.table, query).is_some()) {
+        true => Err(Error::value("23505", "a key is duplicated")),
+        false => Ok(()),
+    };
+    let version = || call(&format!("_table_version({})", quote_literal(lake.cold.table.to_string())));
+    let before = version();
+    // Writers have to wait for the search only if it must be repeated, because it may have missed their rows.
+    look()?;
+    if !lake.is_on_path_lake && !lock(lake) {
+        return Err(Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, "other transactions are changing the table"));
+    }
+    if was_alone || (!search::has(lake.table, |_| true) && version() == before) { Ok(()) } else { look() }
+}
+
+/// Returns the result of one of the extension's functions, under the latest snapshot.
+fn call(function: &str) -> Option<String> {
+    let query = format!("SELECT result FROM coldfront.{function} AS result WHERE result IS NOT NULL");
+    privilege::as_bootstrap_superuser(|| privilege::with_safe_search_path(|| xact::latest_value(&query)))
+}
+
+/// Excludes writers, and takes the locks that adding the files needs. The lock on the foreign table makes COMMIT drain the
+/// transaction's other changes too.
+fn lock(lake: &Lake) -> bool {
+    // SAFETY: any OID can be locked.
+    let take = |relation, mode| unsafe { pg_sys::ConditionalLockRelationOid(relation, mode) };
+    let poll = |_| {
+        take(lake.table, WRITERS_LOCK) || {
+            interrupts::wait_for_claim(POLL_MS);
+            interrupts::serve();
+            false
+        }
+    };
+    let name = lake.cold.table.to_string();
+    (0..POLLS).any(poll)
+        && take(lake.foreign_table, pg_sys::ExclusiveLock as i32)
+        && locks::try_rows_xact(&name)
+        && locks::try_advisory_xact(locks::key_of(&name))
+}
