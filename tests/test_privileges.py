@@ -142,7 +142,7 @@ def test_an_application_reaches_nothing_behind_the_relation(app, superuser):
         fails(app, statement, DENIED)
 
 
-READABLE = ["archive_watermark", "maintenance_config", "partition_config", "tiered_views"]
+READABLE = ["archive_watermark", "maintenance_config", "partition_config", "rollup_view", "stat_rollups", "tiered_views"]
 
 
 def test_what_public_may_run_is_a_short_list(superuser):
@@ -171,7 +171,11 @@ def test_what_public_may_run_is_a_short_list(superuser):
     pure += ["_shown_ctid(tid,oid,internal)", "_checked_ctid(anyelement,oid,internal)", "_untagged_ctid(anyelement,oid,internal)"]  # SQL cannot call them.
     operands = "real[],real[]", "real[],anyelement", "real[],text", "text,real[]"
     pure += ["to_vector(text)", *(f"{name}({pair})" for name in ("cosine_distance", "l2_distance", "negative_inner_product") for pair in operands)]
-    assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history])] + [("snowflake.nextval()",)]
+    rollups = [
+        "create_rollup(text,text)", "refresh_rollup(regclass)", "_refresh_order(oid)", "_refresh_step(oid,bigint)", "_is_nonatomic()", "_rollup_status(oid)",
+        "_live_buckets(regclass)", "_in_buckets(anyelement,bytea)", "_rollup_rows()", "_note_row(anyelement,bigint)",
+    ]  # fmt: skip
+    assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups])] + [("snowflake.nextval()",)]
     readable = superuser.execute(
         "SELECT c.oid::regclass::text FROM pg_class c WHERE c.relnamespace IN ('coldfront'::regnamespace, 'coldfront_cold'::regnamespace,"
         " 'duckdb'::regnamespace) AND c.relkind IN ('r', 'v', 'f', 'S', 'm', 'p') AND (has_table_privilege('p_nobody', c.oid, 'SELECT')"

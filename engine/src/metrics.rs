@@ -59,6 +59,11 @@ pub const DELTA_OLDEST: &str = "coldfront_delta_oldest_timestamp_seconds";
 pub const DELTA_HOLDERS: &str = "coldfront_delta_holders";
 pub const DELTA_DRAINS: &str = "coldfront_delta_drains";
 pub const DELTA_DRAIN_SECONDS: &str = "coldfront_delta_drain_seconds";
+/// The metrics of rollups have the labels `database` and `rollup`.
+pub const ROLLUP_STALE_SINCE: &str = "coldfront_rollup_stale_since_timestamp_seconds";
+pub const ROLLUP_REFRESHED: &str = "coldfront_rollup_refreshed_timestamp_seconds";
+pub const ROLLUP_PROGRESS: &str = "coldfront_rollup_progress_ratio";
+pub const ROLLUP_FAILED: &str = "coldfront_rollup_failed";
 
 /// Counters with their help texts.
 pub const COUNTERS: &[(&str, &str)] = &[
@@ -146,6 +151,10 @@ pub const LABELLED_GAUGES: &[(&str, &str)] = &[
     (DELTA_HOLDERS, "Open transactions that block the next drain"),
     (DELTA_DRAINS, "Drains since the server started"),
     (DELTA_DRAIN_SECONDS, "Time spent in drains since the server started"),
+    (ROLLUP_STALE_SINCE, "Time of the oldest change that awaits a refresh, or 0 if there is none"),
+    (ROLLUP_REFRESHED, "Time at which a refresh last stored buckets"),
+    (ROLLUP_PROGRESS, "Completed share of the latest refresh"),
+    (ROLLUP_FAILED, "Whether the latest automatic refresh failed"),
 ];
 
 /// Histograms with their help texts; all in seconds.

@@ -13,7 +13,7 @@
 //! | `ddl`, `worker` | utility statements; background workers |
 //! | `legacy` | the views and functions of earlier releases |
 //! | `table` | the table access method of real tables |
-//! | `fdw` | the callbacks of the foreign data wrapper |
+//! | `fdw`, `rollup` | the callbacks of the foreign data wrapper; rollups |
 //! | `pushdown` | the custom scan that runs an entire query in the engine |
 //! | `scan` | execution code that the foreign scan and the custom scan share |
 //! | `deparse` | shippability rules and the translation to engine SQL |
@@ -41,6 +41,7 @@ mod legacy;
 mod mesh;
 mod pg;
 mod pushdown;
+mod rollup;
 mod scan;
 mod sqlfn;
 mod table;

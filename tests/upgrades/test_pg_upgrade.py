@@ -23,6 +23,8 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
             db.execute("CREATE TABLE t (id bigint) USING iceberg; INSERT INTO t SELECT generate_series(1, 1000)")
             db.execute("SELECT coldfront.drain('t')")
             db.execute("INSERT INTO t VALUES (5000)")
+            db.execute("CALL coldfront.create_rollup('hundreds', 'SELECT id / 100 AS hundred, sum(id) FROM t GROUP BY 1')")
+            db.execute("CALL coldfront.refresh_rollup('hundreds')")
             db.execute("CREATE ROLE auditor IN ROLE pg_read_all_data; ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
             db.execute("CREATE TABLE keyed (gone text, id integer PRIMARY KEY) USING iceberg")
             db.execute("CREATE TABLE child (id integer REFERENCES keyed); INSERT INTO keyed (id) VALUES (1), (2), (3); INSERT INTO child VALUES (1)")
@@ -54,7 +56,9 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
                 assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 505500)
                 assert db.execute("INSERT INTO keyed VALUES (1), (2), (4) ON CONFLICT DO NOTHING RETURNING id").fetchall() == [(2,)]
                 assert db.execute("SELECT count(*), sum(id) FROM keyed").fetchone() == (4, 10)
+                db.execute("CALL coldfront.refresh_rollup('hundreds')")
                 db.execute("UPDATE t SET id = id + 1")
+                assert db.execute("SELECT sum(sum) FROM hundreds").fetchone() == (506501,)
                 assert db.execute("SELECT coldfront.drain('t')").fetchone()[0] > 0
                 assert db.execute("SELECT count(*), sum(id) FROM t").fetchone() == (1001, 506501)
                 statistics = "SELECT FROM pg_stats WHERE tablename = 'public.t' AND attname = 'id'"

@@ -94,6 +94,8 @@ pub enum Kind {
     Seek = 44,
     /// JSON [`crate::index::requests::Request`]. Response: `Done`, with the JSON result of the request.
     Index = 45,
+    /// JSON [`crate::rollup::Request`]. Response: `Done`, with the JSON result of the request.
+    Rollups = 46,
 
     /// JSON [`Ready`].
     Ready = 65,
@@ -148,6 +150,7 @@ impl TryFrom<u8> for Kind {
             Describe,
             Seek,
             Index,
+            Rollups,
             Ready,
             Kind::Error,
             Schema,

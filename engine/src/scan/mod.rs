@@ -5,6 +5,7 @@
 //! remaining files are fetched ahead of DuckDB. Unknown statistics never prune a file.
 
 mod aggregate;
+pub mod changed_times;
 mod cursor;
 mod deletes;
 mod file;

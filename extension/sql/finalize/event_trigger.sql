@@ -9,3 +9,9 @@ CREATE EVENT TRIGGER coldfront_relations ON ddl_command_end
 CREATE EVENT TRIGGER coldfront_comment ON ddl_command_end WHEN TAG IN ('COMMENT')
     EXECUTE FUNCTION coldfront._on_comment();
 ALTER EVENT TRIGGER coldfront_comment ENABLE ALWAYS;
+
+-- See rollups/views.sql.
+CREATE EVENT TRIGGER coldfront_rollup_drop ON sql_drop EXECUTE FUNCTION coldfront._on_rollup_drop();
+ALTER EVENT TRIGGER coldfront_rollup_drop ENABLE ALWAYS;
+CREATE EVENT TRIGGER coldfront_rollup_change ON ddl_command_end WHEN TAG IN ('ALTER VIEW', 'ALTER TABLE')
+    EXECUTE FUNCTION coldfront._on_rollup_change();

@@ -370,6 +370,8 @@ DECLARE
     v_name    name := (SELECT relname FROM pg_class WHERE oid = p_table);
     v_foreign regclass := to_regclass(coldfront._cold_name(v_name));
 BEGIN
+    -- A rollup can be refreshed while the restore is still running.
+    PERFORM coldfront._invalidate_rollups(NULL);
     IF p_table = v_foreign THEN
         PERFORM coldfront._begin_restore(v_foreign);
         RETURN NULL;

@@ -249,6 +249,7 @@ BEGIN
     PERFORM coldfront._inherit_cold_rows(p_schema, p_table);
     v_entry := coldfront._registered(p_schema, p_table);
     v_ref := v_entry.iceberg_table;
+    PERFORM coldfront._invalidate_rollups(v_ref);
     IF coldfront._kind(v_entry) = 'read_only' THEN
         -- Another program writes this table, so its token is left unchanged.
         PERFORM coldfront._unbind(v_ref);

@@ -35,3 +35,5 @@ $$;
 -- These must not fire while an update replaces the functions that they call.
 DROP EVENT TRIGGER IF EXISTS coldfront_relations;
 DROP EVENT TRIGGER IF EXISTS coldfront_comment;
+DROP EVENT TRIGGER IF EXISTS coldfront_rollup_drop;
+DROP EVENT TRIGGER IF EXISTS coldfront_rollup_change;

@@ -1,8 +1,9 @@
 -- Retention. Expired rows are deleted. For a table that is not tiered, expired partitions are dropped or detached.
 
--- Returns the smallest key to retain, or NULL if there is no retention period. It is rounded down, so that only whole
--- periods expire.
-CREATE OR REPLACE FUNCTION coldfront._expiry(p_schema text, p_table text) RETURNS text
+-- Returns the smallest key within the retention period, or NULL if there is none. It is rounded down, so that only
+-- whole periods expire. The last column is its _key_number(), if the table has rollups.
+CREATE OR REPLACE FUNCTION coldfront._retention_start(p_schema text, p_table text, OUT relation regclass,
+                                                      OUT key_column text, OUT key text, OUT number bigint)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
 DECLARE
     v_config coldfront.partition_config;
@@ -11,18 +12,35 @@ BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     PERFORM coldfront._check_ids(v_config, true) WHERE v_config.retention_period IS NOT NULL;
     IF v_config.time_column IS NULL THEN
-        v_type := (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type;
+        SELECT k.key_column, k.key_type INTO key_column, v_type
+          FROM coldfront._range_key(coldfront._hot_table(p_schema, p_table)) AS k;
     ELSE
+        key_column := v_config.time_column;
         v_type := coldfront._time_type(coldfront._configured_table(v_config), v_config.time_column);
     END IF;
-    RETURN coldfront._key_at(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
+    relation := to_regclass(format('%I.%I', p_schema, p_table));
+    key := coldfront._key_at(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
                              v_type, v_config);
+    number := coldfront._key_number(key, v_type) WHERE relation IN (SELECT source FROM coldfront.rollup_view);
 END
+$$;
+
+-- Returns the smallest key to retain, or NULL if there is no retention period. Only whole buckets of rollups expire.
+CREATE OR REPLACE FUNCTION coldfront._expiry(p_schema text, p_table text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+    SELECT coalesce(coldfront._rollups_need(relation, key_column, number), key)
+      FROM coldfront._retention_start(p_schema, p_table);
+$$;
+
+-- A transaction calls this before it removes expired rows.
+CREATE OR REPLACE FUNCTION coldfront._freeze_rollups(p_schema text, p_table text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._freeze_buckets(relation, key_column, number) FROM coldfront._retention_start(p_schema, p_table);
 $$;
 
 -- Returns the smallest cold key to retain. Rows at or above the cutoff are excluded, because they are hot or being
 -- archived.
-CREATE OR REPLACE FUNCTION coldfront._cold_expiry(p_schema text, p_table text) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._first_cold_key(p_schema text, p_table text) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_type   text := (coldfront._range_key(coldfront._hot_table(p_schema, p_table))).key_type;
@@ -34,6 +52,14 @@ BEGIN
        INTO v_expiry USING coldfront._expiry(p_schema, p_table), p_schema, p_table;
     RETURN v_expiry;
 END
+$$;
+
+-- Returns the key below which the archiver may remove whole files by itself. That would not freeze the buckets of a
+-- rollup, so such a table is left to _expire_cold.
+CREATE OR REPLACE FUNCTION coldfront._cold_expiry(p_schema text, p_table text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._first_cold_key(p_schema, p_table)
+     WHERE NOT EXISTS (SELECT FROM coldfront.rollup_view WHERE source = format('%I.%I', p_schema, p_table)::regclass);
 $$;
 
 -- Whether a foreign key refers to a table or to one of its partitions, so that its rows cannot be removed without
@@ -57,7 +83,7 @@ BEGIN
     IF v_config.time_column IS NULL THEN
         v_key := coldfront._range_key(coldfront._hot_table(v_config.schema_name, v_config.table_name));
         v_rows := format('%s WHERE %I < %L::%s', coldfront._heap_part((coldfront._entry_of(p_table)).foreign_table),
-                         v_key.key_column, coldfront._cold_expiry(v_config.schema_name, v_config.table_name),
+                         v_key.key_column, coldfront._first_cold_key(v_config.schema_name, v_config.table_name),
                          v_key.key_type);
     ELSE
         -- The children of a table that is not partitioned are not part of its lifecycle.
@@ -68,6 +94,7 @@ BEGIN
             RETURN 0;
         END IF;
     END IF;
+    PERFORM coldfront._freeze_rollups(v_config.schema_name, v_config.table_name);
     IF coldfront._is_referenced(v_config.schema_name, v_config.table_name) THEN
         PERFORM set_config('session_replication_role', 'origin', true);
         -- A security-restricted operation cannot defer a trigger.
@@ -114,7 +141,7 @@ BEGIN
     -- Usually nothing has expired, so check first without the write lock. Check again once it is held, because the
     -- retention period may have changed during a long wait.
     FOR v_claimed IN 0 .. 1 LOOP
-        v_expiry := coldfront._cold_expiry(p_schema, p_table);
+        v_expiry := coldfront._first_cold_key(p_schema, p_table);
         IF v_expiry IS NULL THEN
             RETURN 0;
         END IF;
@@ -157,6 +184,7 @@ BEGIN
             p_leaf::regclass, quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000';
     END IF;
+    PERFORM coldfront._freeze_rollups(p_schema, p_table);
     PERFORM coldfront._request_locks(ARRAY[inhparent, inhrelid] || coldfront._key_partners(p_leaf))
        FROM pg_inherits WHERE inhrelid = p_leaf;
     EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',

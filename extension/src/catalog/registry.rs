@@ -129,6 +129,9 @@ pub unsafe extern "C-unwind" fn note_write(table: *const c_char) {
         if CStr::from_ptr(table) == c"tiered_views" {
             WAS_WRITTEN.set(true);
             oid().inspect(|registry| pg_sys::CacheInvalidateRelcacheByRelid(*registry));
+        } else if CStr::from_ptr(table) == c"rollup_view" {
+            // Each process reads the list of rollups again after any invalidation.
+            oid().inspect(|registry| pg_sys::CacheInvalidateRelcacheByRelid(*registry));
         }
     }
 }

@@ -90,6 +90,10 @@ impl Transaction {
         self.writes
     }
 
+    pub fn has_raw_writes(&self) -> bool {
+        self.raw_writes > 0
+    }
+
     /// Whether the engine holds changes that COMMIT must send to the lake.
     pub fn needs_commit(&self) -> bool {
         self.used && self.writes > 0

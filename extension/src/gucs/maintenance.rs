@@ -7,6 +7,11 @@ use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 static AUTO_MAINTENANCE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static NAPTIME_S: GucSetting<i32> = GucSetting::<i32>::new(60);
 static LOCK_QUEUE_MS: GucSetting<i32> = GucSetting::<i32>::new(100);
+static ROLLUP_BATCH_ROWS: GucSetting<i32> = GucSetting::<i32>::new(2_000_000);
+
+pub fn rollup_batch_rows() -> i64 {
+    ROLLUP_BATCH_ROWS.get().into()
+}
 
 pub fn lock_queue_time() -> Duration {
     Duration::from_millis(LOCK_QUEUE_MS.get().unsigned_abs().into())
@@ -31,9 +36,19 @@ pub(super) fn init() {
         GucContext::Suset,
         GucFlags::UNIT_MS,
     );
+    GucRegistry::define_int_guc(
+        c"coldfront.rollup_batch_rows",
+        c"Sets about how many source rows the refresh of a rollup aggregates in one transaction.",
+        c"A bucket is never split.",
+        &ROLLUP_BATCH_ROWS,
+        1,
+        i32::MAX,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
     GucRegistry::define_bool_guc(
         c"coldfront.auto_maintenance",
-        c"Starts the archiver and the compactor when tables need them.",
+        c"Refreshes rollups, and starts the archiver and the compactor when tables need them.",
         c"A compactor that the operator runs takes precedence.",
         &AUTO_MAINTENANCE,
         GucContext::Sighup,

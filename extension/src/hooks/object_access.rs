@@ -7,6 +7,7 @@ use crate::{
     catalog::real_tables::may_be_open,
     ddl::{guard, indexes, real_tables, types},
     delta::bulk,
+    rollup,
 };
 
 static mut PREVIOUS: pg_sys::object_access_hook_type = None;
@@ -26,6 +27,7 @@ unsafe extern "C-unwind" fn object_access(
             indexes::relation_dropped(object);
             bulk::discard(object);
         } else if access == pg_sys::ObjectAccessType::OAT_TRUNCATE {
+            rollup::writes::note_truncation(object);
             bulk::discard(object);
         } else if class == pg_sys::RelationRelationId && sub_object != 0 {
             types::column_changed(object);

@@ -12,6 +12,7 @@ use crate::{
         self, Candidates, cursor, custom_path, placeholder, raw_calls,
         table_functions::{self, Inlined},
     },
+    rollup,
     table::{
         self,
         paths::{ShortPlan, sizes, statistics, union_recheck},
@@ -60,6 +61,10 @@ unsafe extern "C-unwind" fn plan(
             }
             false => (Inlined::NONE, 0),
         };
+        // The view of a rollup has a sublink, which satisfies the second test.
+        if rollup::registry::may_have_any() && table::reads::may_have_partitioned_table(query) {
+            rollup::plan::defer_queries(query);
+        }
         let may_have_real_table = real_tables::may_be_open() || table::reads::may_have_partitioned_table(query);
         let mut tiers = Tiers::Replaced;
         if may_have_real_table {
@@ -166,6 +171,7 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
             custom_path::replace_paths(root, rel, entry);
         } else if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION {
             raw_calls::push_conditions(root, rel, entry);
+            rollup::plan::pass_conditions(rel, entry);
         } else if real_tables::may_be_open() && is_table(&*entry) {
             table::paths::replace(root, rel, entry);
         } else if union_recheck::may_be_needed(&*root, &*entry) {

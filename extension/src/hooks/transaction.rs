@@ -12,7 +12,7 @@ use crate::{
     error::{OrRaise, Result},
     mesh,
     pg::{interrupts, locks},
-    table,
+    rollup, table,
     txn::{commit, drops, subxact},
 };
 
@@ -23,6 +23,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             super::subscriber::prepare_worker();
             settle_real_tables();
             indexes::before_commit();
+            rollup::writes::before_commit().or_raise();
             bulk::consumers::verify().or_raise();
             table::serializable::before_commit();
             drops::prepare_with(pre_commit).or_raise()
@@ -31,6 +32,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             settle_real_tables();
             bulk::consumers::verify().or_raise();
             table::serializable::before_commit();
+            rollup::pending::flush(true);
             commit::pre_prepare().and_then(|()| bulk::materialize_all()).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_COMMIT
@@ -81,6 +83,7 @@ fn end(committed: bool) {
     bulk::forget_from(0);
     table::end_transaction();
     indexes::end_transaction(committed);
+    rollup::writes::end_transaction();
     rowid::reset();
 }
 

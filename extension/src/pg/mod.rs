@@ -32,5 +32,6 @@ pub mod sequence;
 pub mod statistics;
 pub mod subxact;
 pub mod timeout;
+pub mod tuples;
 pub mod xact;
 pub mod zone;

@@ -13,6 +13,7 @@ use crate::{
     gucs,
     legacy::older_sql,
     pg::{catalog, locks, privilege, xact},
+    rollup,
     txn::{self, joint},
 };
 
@@ -67,6 +68,7 @@ fn _exec_iceberg_with_claim(table_ref: &str, sql: &str) -> i64 {
     lake::require_configured().or_raise();
     txn::lock_table(&table);
     let sql = &heap_catalog::resolve(sql).or_raise();
+    rollup::writes::note_table(Some(&table));
     let changed = write::exec(sql, &table).map_err(|e| explain_existing(e, &table)).or_raise();
     i64::try_from(changed).unwrap_or(i64::MAX)
 }
@@ -98,6 +100,9 @@ fn _write_lake_table(table_ref: &str, actions: JsonB) -> i64 {
     txn::refuse_read_only(table_ref);
     lake::require_configured().or_raise();
     txn::lock_table(&table);
+    if kind == Write::Rows {
+        rollup::writes::note_table(Some(&table));
+    }
     let written = write::apply(&table, actions, kind, xact::writing_command());
     i64::try_from(written.map_err(|error| explain_existing(error, &table)).or_raise().deleted).unwrap_or(i64::MAX)
 }

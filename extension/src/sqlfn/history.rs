@@ -13,7 +13,7 @@ use crate::{
     engine::{history, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
     pg::{catalog, locks, privilege, xact},
-    txn,
+    rollup, txn,
 };
 
 #[pg_extern]
@@ -65,6 +65,7 @@ fn _rollback_table(
     privilege::as_bootstrap_superuser(|| {
         run(include_str!("../../sql/query/prepare_rollback.sql"), &[entry.iceberg_table.as_str().into()]);
     });
+    rollup::writes::note_table(Some(&table));
     let restore =
         Restore { snapshot: state.snapshot_id.into(), copy_files: copy_files.unwrap_or(!embedded::is_used()) };
     let written = write::apply(&table, vec![Action::Restore(restore)], Write::Rows, xact::writing_command());

@@ -15,6 +15,7 @@ mod indexes;
 mod locks;
 mod publication;
 mod replication;
+mod rollups;
 mod row_hash;
 mod row_tiers;
 mod secrets;

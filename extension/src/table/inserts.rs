@@ -9,7 +9,7 @@ use pgrx::{
     pg_sys::{self, Relation, TupleTableSlot},
 };
 
-use super::{index_routine, keys, lake::Lake, originals::heap, serializable, statement};
+use super::{index_routine, keys, lake::Lake, originals::heap, rollups, serializable, statement};
 use crate::{
     catalog::table::Table,
     convert::storable,
@@ -99,6 +99,7 @@ pub unsafe extern "C-unwind" fn insert(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
+        rollups::note_new(table, &raw const slot, 1);
         if collect_rows(table, &raw const slot, 1, command, null_mut()) == 0 {
             before_write(table, &raw const slot, 1, null_mut());
             heap!(tuple_insert(table, slot, command, options, bulk));
@@ -117,6 +118,7 @@ pub unsafe extern "C-unwind" fn insert_speculative(
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
         before_write(table, &raw const slot, 1, null_mut());
+        rollups::note_new(table, &raw const slot, 1);
         heap!(tuple_insert_speculative(table, slot, command, options, bulk, token));
     }
 }
@@ -131,6 +133,7 @@ pub unsafe extern "C-unwind" fn insert_many(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
+        rollups::note_new(table, slots, count as usize);
         let (batch, taken) = (slots, collect_rows(table, slots, count as usize, command, slots));
         if let (slots, count @ 1..) = (slots.add(taken), count - taken as i32) {
             before_write(table, slots, count as usize, batch);

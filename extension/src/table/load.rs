@@ -27,6 +27,11 @@ pub unsafe fn directly(
     table: Relation,
     stage: impl FnOnce(&TableRef, u64, Vec<Rule>, u64) -> Result<Option<u64>>,
 ) -> Result<Option<u64>> {
+    // A rollup needs the time of each row.
+    // SAFETY: the table is open.
+    if crate::rollup::writes::watches(unsafe { (*table).rd_id }).is_some() {
+        return Ok(None);
+    }
     // The backend has no copy of the rows, which PREPARE TRANSACTION and DDL above READ COMMITTED would need.
     if xact::uses_transaction_snapshot() || config::number_of_other(c"max_prepared_transactions") != Some(0) {
         return Ok(None);

@@ -37,6 +37,7 @@ pub mod paths;
 mod per_snapshot;
 pub mod reads;
 pub mod restore;
+mod rollups;
 mod row_locks;
 mod row_search;
 mod sequential;

@@ -17,11 +17,12 @@ use crate::{
         memory::in_temporary_context,
         statistics::{self, Counter},
     },
+    rollup,
     txn::row_sender::ModifyKind,
 };
 
 /// Returns the number of rows that it has deleted, and removes from `all` those that it leaves to the executor, because
-/// another transaction has changed or locked them, or because logical decoding needs them.
+/// another transaction has changed or locked them, or because logical decoding or a rollup needs them.
 ///
 /// # Safety
 /// `table` is open, `lake` belongs to it, and nothing needs the values of the rows.
@@ -31,7 +32,10 @@ pub unsafe fn delete(
     all: &mut RowSet,
     estate: &pg_sys::EState,
 ) -> Result<u64> {
-    if all.is_empty() || !consumers::permit_bypass(lake.table, lake.is_on_path_lake) {
+    if all.is_empty()
+        || rollup::writes::wants_rows(lake.table, all.len())
+        || !consumers::permit_bypass(lake.table, lake.is_on_path_lake)
+    {
         *all = RowSet::default();
         return Ok(0);
     }

@@ -19,7 +19,7 @@ use super::{
     lake::Lake,
     old_rows,
     originals::heap,
-    statement,
+    rollups, statement,
     successors::{depart, follow, moved},
     tid,
 };
@@ -81,6 +81,8 @@ pub unsafe extern "C-unwind" fn update(
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback.
     unsafe {
+        rollups::note_old(table, at);
+        rollups::note_new(table, &raw const new, 1);
         if tid::is_cold(*at) && crosscheck.is_null() && collect_change(table, at, new, command) {
             (*mode, *indexes) = (LockTupleMode::LockTupleExclusive, pg_sys::TU_UpdateIndexes::TU_None);
             return TM_Result::TM_Ok;
@@ -181,6 +183,7 @@ pub unsafe extern "C-unwind" fn delete(
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback.
     unsafe {
+        rollups::note_old(table, at);
         if tid::is_cold(*at) && crosscheck.is_null() && !moves && collect_change(table, at, null_mut(), command) {
             TM_Result::TM_Ok
         } else if tid::is_cold(*at) {

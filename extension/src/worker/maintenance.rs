@@ -1,5 +1,7 @@
-//! Automatic maintenance. Every `coldfront.maintenance_naptime`, a worker visits each database in turn and runs the
-//! archiver and the compactor if they are due. The launcher of drains starts these workers, which saves a permanent worker slot.
+//! Automatic maintenance. Every `coldfront.maintenance_naptime`, a worker visits each database in turn, refreshes its
+//! rollups, and runs the archiver and the compactor if they are due.
+//!
+//! The launcher of drains starts these workers, which saves a permanent worker slot.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +11,7 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::{attempt::try_transaction, program, start_worker};
+use super::{attempt::try_transaction, program, rollups, start_worker};
 use crate::{
     catalog::relocation::{is_installed, is_running},
     gucs::maintenance::{is_enabled, naptime},
@@ -79,7 +81,11 @@ fn maintain() -> Result<(), String> {
     }
     // A crash may have interrupted the previous run.
     program::lock_role()?;
-    let mut outcome = Ok(());
+    let refreshed = rollups::refresh_all();
+    if refreshed == Ok(false) {
+        return Ok(());
+    }
+    let mut outcome = refreshed.map(drop);
     for (name, due, record_failure) in PROGRAMS {
         if ask(due)?
             && let Err(cause) = program::run(name, is_enabled)

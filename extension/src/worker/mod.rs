@@ -13,6 +13,7 @@ mod index;
 mod maintenance;
 pub mod program;
 mod recovery;
+mod rollups;
 mod supervisor;
 mod upkeep;
 mod visit;

@@ -301,6 +301,9 @@ impl ColdRows {
                     ColdScan::open(lake, &request, memory).whole_files()
                 })?;
                 let deleted = whole_files::delete(table, lake, &mut nested.excluded, &*estate)?;
+                if deleted > 0 {
+                    crate::rollup::writes::note_matches(node, &self.conditions);
+                }
                 (*estate).es_processed += if sets_count { deleted } else { 0 };
             }
             let open = |conditions: &[*mut pg_sys::Node], first_batch| {

@@ -1,0 +1,71 @@
+-- Creates, reads and drops rollups. See docs/internals/rollups.md.
+
+-- The query is parsed with the caller's search path.
+CREATE OR REPLACE PROCEDURE coldfront.create_rollup(name text, query text)
+    LANGUAGE c AS 'MODULE_PATHNAME', 'create_rollup_wrapper';
+COMMENT ON PROCEDURE coldfront.create_rollup IS
+    'Creates a view that always equals an aggregate query, and computes only the buckets that have changed';
+
+CREATE OR REPLACE FUNCTION coldfront._register_rollup(p_view oid, p_stored oid, p_source oid) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._remove_grants(p_stored);
+    INSERT INTO coldfront.rollup_view (rollup, stored_table, source) VALUES (p_view, p_stored, p_source);
+    INSERT INTO coldfront.rollup_change VALUES (p_view, -9223372036854775808, 9223372036854775807, now());
+$$;
+
+-- The views of rollups name the next two functions. This one returns NULL if all buckets are stored.
+CREATE OR REPLACE FUNCTION coldfront._live_buckets(p_stored regclass) RETURNS bytea
+    LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'coldfront_live_buckets';
+
+-- With the lowest possible cost, it runs before any condition of a user, which therefore never sees a stale row.
+CREATE OR REPLACE FUNCTION coldfront._in_buckets(p_bucket anyelement, p_buckets bytea) RETURNS boolean
+    LANGUAGE c IMMUTABLE PARALLEL SAFE LEAKPROOF COST 1e-45 AS 'MODULE_PATHNAME', 'coldfront_in_buckets';
+
+-- Only the planner can call this. See extension/src/rollup/plan.rs.
+CREATE OR REPLACE FUNCTION coldfront._rollup_rows() RETURNS SETOF record
+    LANGUAGE c STABLE ROWS 100 AS 'MODULE_PATHNAME', 'coldfront_rollup_rows';
+
+-- Drops the stored table with its view. A recorded dependency would not survive a dump.
+CREATE OR REPLACE FUNCTION coldfront._on_rollup_drop() RETURNS event_trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_rollup coldfront.rollup_view;
+BEGIN
+    FOR v_rollup IN SELECT r.* FROM pg_event_trigger_dropped_objects() AS d
+                      JOIN coldfront.rollup_view AS r ON d.object_type = 'view' AND r.rollup = d.objid LOOP
+        DELETE FROM coldfront.rollup_view WHERE rollup = v_rollup.rollup;
+        DELETE FROM coldfront.rollup_change WHERE rollup = v_rollup.rollup;
+        IF EXISTS (SELECT FROM pg_class WHERE oid = v_rollup.stored_table) THEN
+            EXECUTE format('DROP TABLE %s', v_rollup.stored_table);
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- The state of a dropped rollup stays until the maintenance worker, which has to reset its metrics, calls this.
+CREATE OR REPLACE FUNCTION coldfront._forget_dropped_rollups() RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH gone AS (DELETE FROM coldfront.rollup_state WHERE rollup NOT IN (SELECT rollup FROM coldfront.rollup_view)
+                  RETURNING rollup),
+         late AS (DELETE FROM coldfront.rollup_change WHERE rollup IN (TABLE gone))
+    SELECT EXISTS (TABLE gone);
+$$;
+
+-- Gives the stored table to the new owner of its view.
+CREATE OR REPLACE FUNCTION coldfront._on_rollup_change() RETURNS event_trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_stored regclass;
+    v_owner  regrole;
+BEGIN
+    IF NOT EXISTS (SELECT FROM coldfront.rollup_view) THEN
+        RETURN;
+    END IF;
+    FOR v_stored, v_owner IN SELECT s.oid, v.relowner FROM pg_event_trigger_ddl_commands() AS c
+                               JOIN coldfront.rollup_view AS r ON c.object_type = 'view' AND r.rollup = c.objid
+                               JOIN pg_class AS v ON v.oid = r.rollup
+                               JOIN pg_class AS s ON s.oid = r.stored_table AND s.relowner <> v.relowner LOOP
+        EXECUTE format('ALTER TABLE %s OWNER TO %s', v_stored, v_owner);
+    END LOOP;
+END
+$$;

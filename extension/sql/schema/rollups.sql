@@ -1,0 +1,33 @@
+-- Rollups. Buckets are recorded as the keys of extension/src/rollup/key.rs, and the library reads columns by position.
+
+CREATE TABLE IF NOT EXISTS coldfront.rollup_view (
+    rollup       regclass PRIMARY KEY,
+    stored_table regclass NOT NULL,
+    source       regclass NOT NULL,
+    frozen_below bigint
+) USING heap;
+COMMENT ON TABLE coldfront.rollup_view IS 'The views that are rollups';
+SELECT pg_catalog.pg_extension_config_dump('coldfront.rollup_view', '');
+GRANT SELECT ON coldfront.rollup_view TO PUBLIC;
+
+-- Dumps omit the next two tables. Without a row here, all buckets that are not frozen are stale.
+CREATE TABLE IF NOT EXISTS coldfront.rollup_state (
+    rollup       oid PRIMARY KEY,
+    -- A JSON list of the Records in extension/src/rollup/log.rs.
+    parts        text STORAGE MAIN NOT NULL DEFAULT '[]',
+    progress     double precision NOT NULL DEFAULT 0,
+    refreshed_at timestamptz,
+    error        text
+) USING heap;
+COMMENT ON TABLE coldfront.rollup_state IS 'The tables and Iceberg snapshots that the last refresh of each rollup saw';
+
+CREATE TABLE IF NOT EXISTS coldfront.rollup_change (
+    rollup    oid NOT NULL,
+    low       bigint NOT NULL,
+    high      bigint NOT NULL,
+    logged_at timestamptz NOT NULL
+) USING heap;
+-- A publication of all tables includes it, and has to replicate its deletes.
+ALTER TABLE coldfront.rollup_change REPLICA IDENTITY FULL;
+CREATE INDEX IF NOT EXISTS rollup_change_rollup ON coldfront.rollup_change (rollup);
+COMMENT ON TABLE coldfront.rollup_change IS 'Ranges of buckets whose stored rows are stale';

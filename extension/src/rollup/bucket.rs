@@ -1,0 +1,223 @@
+//! The function that maps a time to its bucket, applied to ranges in both directions.
+//!
+//! It is a chain of built-in steps with constant arguments, so any role may evaluate it. No step decreases as its input
+//! grows, except around a change of a time zone's offset. Bounds that lie there are moved outward.
+
+use coldfront_core::ranges::{HIGHEST, LOWEST, NULL, Range, Ranges};
+use pgrx::pg_sys::{self, Datum, NodeTag as Tag, Oid};
+
+use super::key::{EPOCH_DAYS, KeyType};
+use crate::pg::{memory::in_temporary_context, node};
+
+const SECOND_US: i64 = 1_000_000;
+const HOUR_S: i64 = 3600;
+
+pub struct Bucket {
+    /// The attribute number of the time column in the source.
+    pub column: i16,
+    pub input: KeyType,
+    pub output: KeyType,
+    steps: Vec<Step>,
+}
+
+struct Step {
+    input: KeyType,
+    output: KeyType,
+    operation: Operation,
+    /// Null unless the step depends on a zone. PostgreSQL never frees one.
+    zone: *const pg_sys::pg_tz,
+}
+
+enum Operation {
+    Divide(i64),
+    Multiply(i64),
+    Call(Oid, Vec<Argument>),
+}
+
+enum Argument {
+    Input,
+    Value(Datum),
+    /// The aligned bytes of a text or an interval.
+    Reference(Vec<u64>),
+}
+
+/// Returns the function and the arguments of a call or an operator.
+///
+/// # Safety
+/// `expression` is a valid node.
+pub unsafe fn call_of(expression: *mut pg_sys::Node) -> Option<(u32, *mut pg_sys::List)> {
+    // SAFETY: each cast follows a check of the tag.
+    unsafe {
+        let operator = node::cast::<pg_sys::OpExpr, _>(expression, Tag::T_OpExpr);
+        let function = node::cast::<pg_sys::FuncExpr, _>(expression, Tag::T_FuncExpr);
+        (operator.map(|it| ((*it).opfuncid.to_u32(), (*it).args)))
+            .or(function.map(|it| ((*it).funcid.to_u32(), (*it).args)))
+    }
+}
+
+#[derive(Clone, Copy)]
+pub enum Function {
+    Divide,
+    Multiply,
+    /// The positions of the input and of the zone.
+    Other(usize, Option<usize>),
+}
+
+impl Function {
+    pub fn of(function: u32) -> Option<Self> {
+        use pg_sys::*;
+        Some(match function {
+            F_INT2DIV | F_INT24DIV | F_INT28DIV | F_INT42DIV | F_INT4DIV | F_INT48DIV | F_INT82DIV | F_INT84DIV
+            | F_INT8DIV => Self::Divide,
+            F_INT2MUL | F_INT24MUL | F_INT28MUL | F_INT42MUL | F_INT4MUL | F_INT48MUL | F_INT82MUL | F_INT84MUL
+            | F_INT8MUL => Self::Multiply,
+            F_DATE_TIMESTAMP | F_TIMESTAMP_DATE => Self::Other(0, None),
+            F_DATE_TRUNC_TEXT_TIMESTAMP
+            | F_DATE_BIN_INTERVAL_TIMESTAMP_TIMESTAMP
+            | F_DATE_BIN_INTERVAL_TIMESTAMPTZ_TIMESTAMPTZ => Self::Other(1, None),
+            F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT => Self::Other(1, Some(2)),
+            F_TIMEZONE_TEXT_TIMESTAMP | F_TIMEZONE_TEXT_TIMESTAMPTZ => Self::Other(1, Some(0)),
+            _ => return None,
+        })
+    }
+}
+
+impl Bucket {
+    /// # Safety
+    /// `expression` belongs to a query of one relation.
+    pub unsafe fn of(expression: *mut pg_sys::Node) -> Option<Self> {
+        // SAFETY: each cast follows a check of the tag, and the functions have the arguments that are accessed.
+        unsafe {
+            pg_sys::check_stack_depth();
+            let output = KeyType::of(pg_sys::exprType(expression))?;
+            if let Some(column) = super::conditions::column(expression) {
+                return Some(Self { column: (*column).varattno, input: output, output, steps: Vec::new() });
+            }
+            let (id, arguments) = call_of(expression)?;
+            let (function, arguments) = (Function::of(id)?, node::members::<pg_sys::Node>(arguments));
+            let constant = |at: usize| {
+                node::cast::<pg_sys::Const, _>(arguments[at], Tag::T_Const).map(|it| &*it).filter(|it| !it.constisnull)
+            };
+            let factor = || constant(1).map(|it| KeyType(it.consttype).key(Some(it.constvalue))).filter(|it| *it > 0);
+            let (operation, input, zone) = match function {
+                Function::Divide => (Operation::Divide(factor()?), 0, None),
+                Function::Multiply => (Operation::Multiply(factor()?), 0, None),
+                Function::Other(input, zone) => {
+                    let argument = |at| if at == input { Some(Argument::Input) } else { Some(copy(constant(at)?)) };
+                    let all = (0..arguments.len()).map(argument).collect::<Option<_>>()?;
+                    (Operation::Call(id.into(), all), input, zone.and_then(constant))
+                }
+            };
+            let zone = zone.map_or(std::ptr::null(), |name| {
+                pg_sys::DecodeTimezoneNameToTz(pg_sys::text_to_cstring(name.constvalue.cast_mut_ptr())).cast_const()
+            });
+            let mut bucket = Self::of(arguments[input])?;
+            bucket.steps.push(Step { input: bucket.output, output, operation, zone });
+            Some(Self { output, ..bucket })
+        }
+    }
+
+    pub fn is_plain_column(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Returns at least the buckets of these times.
+    pub fn of_times(&self, times: &Ranges) -> Ranges {
+        self.steps.iter().fold(times.clone(), |ranges, step| map(&ranges, |range| step.image(range)))
+    }
+
+    /// Returns at least the times of these buckets. Each bound is ordinary or absent.
+    pub fn times_of(&self, buckets: &Ranges) -> Ranges {
+        let times = self.steps.iter().rev().fold(buckets.clone(), |all, step| map(&all, |range| step.preimage(range)));
+        map(&times, |range| {
+            let (low, high) = self.input.bounds(range);
+            (low.unwrap_or(LOWEST), high.unwrap_or(HIGHEST))
+        })
+    }
+}
+
+unsafe fn copy(constant: &pg_sys::Const) -> Argument {
+    if constant.constbyval {
+        return Argument::Value(constant.constvalue);
+    }
+    // SAFETY: a constant is never toasted, and the words have room for its bytes.
+    unsafe {
+        let start = constant.constvalue.cast_mut_ptr::<u8>();
+        let length = usize::try_from(constant.constlen).unwrap_or_else(|_| pgrx::varsize_any(start.cast()));
+        let mut words = vec![0_u64; length.div_ceil(size_of::<u64>())];
+        std::ptr::copy_nonoverlapping(start, words.as_mut_ptr().cast(), length);
+        Argument::Reference(words)
+    }
+}
+
+fn map(ranges: &Ranges, convert: impl Fn(Range) -> Range) -> Ranges {
+    in_temporary_context(|| ranges.iter().map(|range| if range.0 == NULL { range } else { convert(range) }).collect())
+}
+
+impl Step {
+    fn apply(&self, key: i64) -> i64 {
+        let (function, arguments) = match &self.operation {
+            Operation::Divide(divisor) => return key / divisor,
+            Operation::Multiply(factor) => return key.saturating_mul(*factor).max(LOWEST),
+            Operation::Call(function, arguments) => (*function, arguments),
+        };
+        let datum = |at: usize| match &arguments[at] {
+            Argument::Input => Datum::from(key),
+            Argument::Value(value) => *value,
+            Argument::Reference(words) => words.as_ptr().into(),
+        };
+        // SAFETY: the built-in function gets the arguments of a parsed call, and an ordinary value of its input type.
+        self.output.key(Some(unsafe {
+            match arguments.len() {
+                1 => pg_sys::OidFunctionCall1Coll(function, Oid::INVALID, datum(0)),
+                2 => pg_sys::OidFunctionCall2Coll(function, Oid::INVALID, datum(0), datum(1)),
+                _ => pg_sys::OidFunctionCall3Coll(function, Oid::INVALID, datum(0), datum(1), datum(2)),
+            }
+        }))
+    }
+
+    fn image(&self, range: Range) -> Range {
+        let (low, high) = self.input.bounds(range);
+        (
+            low.map_or(LOWEST, |low| self.apply(self.unsteady_around(low).0)),
+            high.map_or(HIGHEST, |high| self.apply(self.unsteady_around(high).1)),
+        )
+    }
+
+    fn preimage(&self, (low, high): Range) -> Range {
+        let (least, greatest) = self.input.ordinary();
+        // Returns two adjacent keys between which the result stops being below a limit, or else one end of all keys.
+        let crossing = |is_below: &dyn Fn(i64) -> bool| {
+            let (mut below, mut above) = (least, greatest);
+            while below + 1 < above {
+                let middle = below.midpoint(above);
+                if is_below(self.apply(middle)) { below = middle } else { above = middle }
+            }
+            (below, above)
+        };
+        (
+            if self.apply(least) >= low { LOWEST } else { self.unsteady_around(crossing(&|key| key < low).1).0 },
+            if self.apply(greatest) <= high { HIGHEST } else { self.unsteady_around(crossing(&|key| key <= high).0).1 },
+        )
+    }
+
+    /// Returns the period around a time in which the step may decrease, which is usually that time alone.
+    fn unsteady_around(&self, time: i64) -> Range {
+        let epoch = EPOCH_DAYS * 24 * HOUR_S;
+        let earlier = time.div_euclid(SECOND_US) + epoch - 48 * HOUR_S;
+        let (mut before, mut after, mut change) = (0, 0, 0);
+        // SAFETY: the zone is loaded, and the other pointers refer to local variables.
+        let has_change = !self.zone.is_null()
+            && unsafe {
+                pg_sys::pg_next_dst_boundary(&earlier, &mut before, &mut 0, &mut change, &mut after, &mut 0, self.zone)
+            } == 1;
+        if !has_change {
+            return (time, time);
+        }
+        let change = change - epoch + if self.input.0 == pg_sys::TIMESTAMPOID { before } else { 0 };
+        // The hours of the two offsets need not be aligned.
+        let margin = 2 * (before - after).abs() + HOUR_S;
+        let [start, end] = [change - margin, change + margin].map(|second| second.saturating_mul(SECOND_US));
+        if (start..=end).contains(&time) { (start, end) } else { (time, time) }
+    }
+}

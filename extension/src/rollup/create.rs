@@ -1,0 +1,241 @@
+//! Checks the query of a new rollup, and creates its stored table and its [view](super::definition).
+
+use std::ptr::{null, null_mut};
+
+use coldfront_core::{quote, ranges::Ranges, sqlstate};
+use pgrx::{
+    IntoDatum,
+    pg_sys::{self, Node, NodeTag as Tag, Oid, Query},
+};
+
+use super::{
+    bucket::{self, Bucket, Function},
+    definition, registry, sql,
+};
+use crate::{
+    catalog::{
+        own_tables,
+        table::{Kind, Table},
+    },
+    error::{Error, Result},
+    pg::{
+        catalog, compat, config,
+        node::{self, Step},
+        partition, privilege, zone,
+    },
+};
+
+/// What is wrong, and a hint.
+type Refusal = (String, &'static str);
+type Checked<T> = std::result::Result<T, Refusal>;
+
+pub fn create(name: &str, text: &str) -> Result<()> {
+    let refuse = |(cause, hint): Refusal| {
+        let message = format!("coldfront: cannot create rollup {name} because {cause}");
+        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint)
+    };
+    // SAFETY: the nodes come from the parser, and a query without an obstacle has one relation with its permissions.
+    unsafe {
+        let target =
+            pg_sys::makeRangeVarFromNameList(pg_sys::stringToQualifiedNameList(node::c_string(name), null_mut()));
+        let schema = pg_sys::RangeVarGetCreationNamespace(target);
+        if pg_sys::isAnyTempNamespace(schema) {
+            return Err(refuse(("it would be temporary".into(), "Name an ordinary schema.")));
+        }
+        let query = parse(text).map_err(refuse)?;
+        let access = &*node::members::<pg_sys::RTEPermissionInfo>((*query).rteperminfos)[0];
+        // A rollup slows the writers of its source, and holds back its retention.
+        sql::require_owner(access.relid);
+        check_source(access).map_err(refuse)?;
+        let zone = fix_zone(query).map_err(refuse)?;
+        fold_constants(query);
+        check_functions(query).map_err(refuse)?;
+        let bucket = choose_bucket(query, access.relid).map_err(refuse)?;
+        build(schema, &catalog::text((*target).relname), query, (access.relid, bucket))?;
+        if let Some(zone) = zone {
+            pgrx::notice!("coldfront: rollup {name} always uses the time zone {zone}");
+        }
+    }
+    Ok(())
+}
+
+unsafe fn parse(text: &str) -> Checked<*mut Query> {
+    let text = node::c_string(text);
+    let no_select = || ("its query is not a single SELECT".to_owned(), "Pass one SELECT with GROUP BY.");
+    // SAFETY: the parser returns a list of raw statements.
+    unsafe {
+        let [raw] = node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text))[..] else { return Err(no_select()) };
+        let query = pg_sys::parse_analyze_fixedparams(raw, text, null(), 0, null_mut());
+        let query = compat::flatten_groups(query).filter(|it| (**it).commandType == pg_sys::CmdType::CMD_SELECT);
+        let query = query.ok_or_else(no_select)?;
+        definition::obstacle(query).map_or(Ok(query), |(what, hint)| Err((format!("its query has {what}"), hint)))
+    }
+}
+
+unsafe fn check_source(access: &pg_sys::RTEPermissionInfo) -> Checked<()> {
+    let (source, name) = (access.relid, catalog::qualified_name(access.relid));
+    // SAFETY: the parser has locked the relation, and has listed the columns that the query reads.
+    let (is_permanent, has_other_column) = unsafe {
+        let is_other = |column| column <= 0 || pg_sys::get_attgenerated(source, column) as u8 == b'v';
+        let columns = privilege::column_numbers(access.selectedCols);
+        (pg_sys::get_rel_persistence(source) as u8 == b'p', columns.into_iter().any(is_other))
+    };
+    let is_supported = match catalog::relation_kind(source) {
+        // ColdFront writes its own tables without triggers, as PostgreSQL does its catalogs.
+        b'r' | b'p' => is_permanent && source.to_u32() >= pg_sys::FirstNormalObjectId && !own_tables::is_own(source),
+        b'v' => {
+            registry::chain(source).is_some()
+                || Table::of(source).is_some_and(|table| matches!(table.kind, Kind::Decoupled | Kind::ReadOnly))
+        }
+        _ => false,
+    };
+    Err(if !is_supported {
+        (format!("the changes of {name} cannot be tracked"), "Read a permanent table or another rollup.")
+    } else if partition::parent(source).is_some() {
+        (format!("{name} is a partition"), "Read the partitioned table.")
+    } else if has_other_column {
+        ("its query reads a system column, a virtual column or a whole row".into(), "Name stored columns.")
+    } else if privilege::has_row_security(source, privilege::current_user()) {
+        (format!("row security restricts what its owner sees of {name}"), "Use a role with BYPASSRLS, or a view.")
+    } else {
+        return Ok(());
+    })
+}
+
+/// Makes `date_trunc` and the casts between times name the session's zone, and returns that if any does.
+unsafe fn fix_zone(query: *mut Query) -> Checked<Option<String>> {
+    use pg_sys::{TIMESTAMPOID, TIMESTAMPTZOID};
+    let mut is_used = false;
+    // SAFETY: each call is replaced with one of the same result type, whose arguments have the declared types.
+    unsafe {
+        let name = catalog::text(pg_sys::pg_get_timezone_name(pg_sys::session_timezone));
+        let zone = || {
+            let text = name.as_str().into_datum().expect("a text is not NULL");
+            pg_sys::makeConst(pg_sys::TEXTOID, -1, pg_sys::DEFAULT_COLLATION_OID, -1, text, false, false).cast::<Node>()
+        };
+        let local = |time| node::call(pg_sys::F_TIMEZONE_TEXT_TIMESTAMPTZ, TIMESTAMPOID, &[zone(), time]);
+        let absolute = |time| node::call(pg_sys::F_TIMEZONE_TEXT_TIMESTAMP, TIMESTAMPTZOID, &[zone(), time]);
+        let cast = |function, ty, value| {
+            let call = node::call(function, ty, &[value]);
+            (*call.cast::<pg_sys::FuncExpr>()).funcformat = pg_sys::CoercionForm::COERCE_EXPLICIT_CAST;
+            call
+        };
+        node::walk(query.cast(), &mut |found, _| {
+            let Some(call) = node::cast::<pg_sys::FuncExpr, _>(found, Tag::T_FuncExpr) else { return Step::Into };
+            let fixed = match ((*call).funcid.to_u32(), &node::members::<Node>((*call).args)[..]) {
+                (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ, &[unit, time]) => {
+                    node::call(pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT, TIMESTAMPTZOID, &[unit, time, zone()])
+                }
+                (pg_sys::F_DATE_TIMESTAMPTZ, &[time]) => cast(pg_sys::F_DATE_TIMESTAMP, pg_sys::DATEOID, local(time)),
+                (pg_sys::F_TIMESTAMP_TIMESTAMPTZ, &[time]) => local(time),
+                (pg_sys::F_TIMESTAMPTZ_TIMESTAMP, &[time]) => absolute(time),
+                (pg_sys::F_TIMESTAMPTZ_DATE, &[day]) => absolute(cast(pg_sys::F_TIMESTAMP_DATE, TIMESTAMPOID, day)),
+                _ => return Step::Into,
+            };
+            (*call, is_used) = (*fixed.cast::<pg_sys::FuncExpr>(), true);
+            Step::Into
+        });
+        if is_used && zone::text(Some(&name)) != zone::text(None) {
+            let hint = "Name a zone such as Europe/Paris in the query.";
+            return Err((format!("the session's time zone {name} is also an abbreviation with other rules"), hint));
+        }
+        Ok(is_used.then_some(name))
+    }
+}
+
+/// Evaluates the arguments of bucket functions, such as `60 * 60`, which writers must not have to do.
+unsafe fn fold_constants(query: *mut Query) {
+    // SAFETY: the cells of an argument list hold expressions, and each is replaced with one of the same type.
+    unsafe {
+        node::walk(query.cast(), &mut |found, _| {
+            let call = bucket::call_of(found).filter(|(function, _)| Function::of(*function).is_some());
+            let Some((_, arguments)) = call else { return Step::Into };
+            for cell in std::slice::from_raw_parts_mut((*arguments).elements, (*arguments).length as usize) {
+                let folded = pg_sys::eval_const_expressions(null_mut(), cell.ptr_value.cast());
+                if (*folded).type_ == Tag::T_Const {
+                    cell.ptr_value = folded.cast();
+                }
+            }
+            Step::Into
+        });
+    }
+}
+
+unsafe fn check_functions(query: *mut Query) -> Checked<()> {
+    let hint = "Use it in the queries that read the rollup, or name a time zone if it depends on one.";
+    // SAFETY: the tree is valid, and its functions exist.
+    unsafe {
+        let mut functions = definition::functions(query).into_iter().flat_map(definition::with_support);
+        let what = match functions.find(|function| pg_sys::func_volatile(*function) as u8 != b'i') {
+            Some(function) => format!("function {}", catalog::text(pg_sys::get_func_name(function))),
+            None if pg_sys::contain_mutable_functions(query.cast()) => "an expression of its query".to_owned(),
+            None => return Ok(()),
+        };
+        Err((format!("{what} is not immutable"), hint))
+    }
+}
+
+/// Returns the number of the output column that serves as the bucket.
+unsafe fn choose_bucket(query: *mut Query, source: Oid) -> Checked<i16> {
+    let finer = registry::find(source).map(|rollup| rollup.definition.bucket_column);
+    let fits = |bucket: &Bucket| match finer {
+        Some(column) => bucket.column == column,
+        None => !bucket.is_plain_column() || bucket.input.0 == pg_sys::DATEOID,
+    };
+    // SAFETY: the query has one relation, and its groups have been flattened.
+    let buckets =
+        unsafe { definition::grouping_keys(query).into_iter().filter_map(|(at, key)| Some((at, Bucket::of(key)?))) };
+    let best = buckets.filter(|(_, it)| fits(it)).min_by_key(|(_, it)| (it.input.is_integer(), it.is_plain_column()));
+    let (number, bucket) = best.ok_or_else(|| {
+        let hint = match finer {
+            Some(_) => {
+                "Select and group by the bucket of the rollup that it reads, or by a coarser one of that column."
+            }
+            None => {
+                "Select and group by date_trunc(), date_bin(), a cast to date or an integer division of one column."
+            }
+        };
+        ("its query does not group by a bucket".to_owned(), hint)
+    })?;
+    // An invalid unit or stride must fail now, and not at the COMMIT of a writer.
+    bucket.times_of(&Ranges::of((0, 0)));
+    bucket.of_times(&Ranges::of(bucket.input.ordinary()));
+    Ok(number)
+}
+
+unsafe fn build(schema: Oid, name: &str, query: *mut Query, (source, bucket): (Oid, i16)) -> Result<()> {
+    let exact = [(c"DateStyle", c"ISO"), (c"IntervalStyle", c"postgres"), (c"extra_float_digits", c"3")];
+    // SAFETY: the schema exists, the query is valid, and the functions return C strings.
+    let (schema, stored_name, text) = unsafe {
+        let stored =
+            pg_sys::ChooseRelationName(node::c_string(&format!("_{name}")), null(), c"stored".as_ptr(), schema, false);
+        let text =
+            privilege::with_safe_search_path(|| config::with_settings(exact, || pg_sys::pg_get_querydef(query, false)));
+        (catalog::text(pg_sys::get_namespace_name(schema)), catalog::text(stored), catalog::text(text))
+    };
+    let [view, stored] = [name, &stored_name].map(|name| format!("{}.{}", quote::ident(&schema), quote::ident(name)));
+    sql::run(&format!("CREATE TABLE {stored} USING heap AS {text} WITH NO DATA"), &[]);
+    let stored_id = Oid::from(catalog::relation_oid(&schema, &stored_name));
+    let names: Vec<_> = catalog::column_names(stored_id).iter().map(|name| quote::ident(name)).collect();
+    let (key, numbered) =
+        (&names[bucket as usize - 1], (1..=names.len()).map(|at| format!("c{at}")).collect::<Vec<_>>());
+    let (names, numbered, literal) = (names.join(", "), numbered.join(", "), stored_id.to_u32());
+    for statement in [
+        format!("CREATE INDEX ON {stored} ({key})"),
+        // A publication of all tables includes it, and has to replicate its deletes.
+        format!("ALTER TABLE {stored} REPLICA IDENTITY FULL"),
+        format!(
+            "CREATE VIEW {view} ({names}) AS SELECT {numbered} \
+             FROM (SELECT *, true FROM {stored} UNION ALL SELECT *, false FROM ({text}) AS live) AS parts ({numbered}, is_stored) \
+             WHERE is_stored <> coldfront._in_buckets(c{bucket}, (SELECT coldfront._live_buckets('{literal}')))"
+        ),
+    ] {
+        sql::run(&statement, &[]);
+    }
+    let view = Oid::from(catalog::relation_oid(&schema, name));
+    sql::run_privileged(
+        "SELECT coldfront._register_rollup($1, $2, $3)",
+        &[view.into(), stored_id.into(), source.into()],
+    );
+    registry::require(view).map(drop)
+}

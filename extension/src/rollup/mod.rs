@@ -1,0 +1,25 @@
+//! Rollups: views that store the result of an aggregate query by bucket, and compute the stale buckets when they are read.
+//! See `docs/internals/rollups.md`.
+//!
+//! Every set of stale buckets may be too large, which costs time, but must never be too small.
+
+mod batch;
+mod bucket;
+mod conditions;
+pub mod create;
+mod definition;
+pub mod key;
+mod lake;
+pub mod live;
+mod log;
+mod parts;
+pub mod pending;
+pub mod plan;
+pub mod refresh;
+pub mod registry;
+pub mod retention;
+mod sql;
+pub mod stale;
+pub mod status;
+mod triggers;
+pub mod writes;

@@ -1,0 +1,166 @@
+//! Decides which buckets a statement computes instead of reading their stored rows.
+
+use std::{cell::RefCell, collections::HashMap, rc::Rc};
+
+use coldfront_core::{
+    ident::TableRef,
+    ranges::{EVERYTHING, Ranges},
+    rollup::Until,
+};
+use pgrx::pg_sys::{self, Oid};
+
+use super::{
+    lake,
+    log::{self, Record},
+    parts::{self, Part},
+    pending,
+    registry::{self, Rollup},
+};
+use crate::{
+    catalog::embedded,
+    engine::session,
+    error::Result,
+    pg::{catalog, inval, privilege},
+};
+
+/// Each range costs a query.
+const RANGES_MAX: usize = 8;
+
+#[derive(Clone, Default)]
+pub struct Live {
+    pub buckets: Ranges,
+    /// The states of tables in a REST catalog to which the other buckets belong.
+    pub pins: Vec<(TableRef, Until)>,
+}
+
+impl Live {
+    pub fn of(buckets: Ranges) -> Self {
+        Self { buckets, pins: Vec::new() }
+    }
+
+    /// Returns the number of ranges, their bounds and the pins. This form exists only during a statement.
+    pub fn encode(&self) -> Vec<u8> {
+        let bounds = self.buckets.iter().flat_map(<[i64; 2]>::from);
+        let numbers = [self.buckets.iter().len() as i64].into_iter().chain(bounds).flat_map(i64::to_ne_bytes);
+        numbers.chain(serde_json::to_vec(&self.pins).expect("pins are plain data")).collect()
+    }
+
+    /// Splits the encoded form, and accepts any bytes.
+    pub fn ranges_in(encoded: &[u8]) -> (impl Iterator<Item = (i64, i64)>, &[u8]) {
+        let (count, rest) = encoded.split_first_chunk().unwrap_or((&[0; 8], &[]));
+        let length = usize::from_ne_bytes(*count).saturating_mul(16).min(rest.len());
+        let pairs = rest[..length].as_chunks::<8>().0.as_chunks::<2>().0;
+        (pairs.iter().map(|[low, high]| (i64::from_ne_bytes(*low), i64::from_ne_bytes(*high))), &rest[length..])
+    }
+
+    pub fn decode(encoded: &[u8]) -> Self {
+        let (ranges, pins) = Self::ranges_in(encoded);
+        Self { buckets: ranges.collect(), pins: serde_json::from_slice(pins).unwrap_or_default() }
+    }
+}
+
+thread_local! {
+    /// The rollup that is being computed, for a refresh or for a statement.
+    static COMPUTING: RefCell<Option<(Oid, Live)>> = const { RefCell::new(None) };
+}
+
+/// Runs `f`, in which these are the live buckets of a rollup, and the rollups below it use the same pins.
+pub fn computing<T>(view: Oid, live: Live, f: impl FnOnce() -> T) -> T {
+    struct Restore(Option<(Oid, Live)>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            COMPUTING.set(self.0.take());
+        }
+    }
+    let _restore = Restore(COMPUTING.replace(Some((view, live))));
+    f()
+}
+
+/// Returns the live buckets for the active snapshot. Unless the planner hook has vouched for the call, any role may have
+/// made it, and must not learn which times have changed.
+pub fn live(stored: Oid, is_vouched: bool) -> Result<Live> {
+    // ATTACH PARTITION takes no lock that a reader would notice.
+    inval::accept();
+    let everything = Ranges::of(EVERYTHING);
+    let chain = registry::all().iter().find(|it| it.stored == stored).and_then(|it| registry::chain(it.view));
+    let Some(chain) = chain.filter(|chain| !is_restricted(chain) && may_call_functions(chain)) else {
+        return Ok(Live::of(everything));
+    };
+    let view = registry::last(&chain).view;
+    let outer = match COMPUTING.with_borrow(Clone::clone) {
+        Some((computed, live)) if computed == view => return Ok(live),
+        other => other.map(|(_, live)| live.pins).unwrap_or_default(),
+    };
+    // A parallel worker does not know the changes of its transaction, and only COMMIT learns what raw SQL has written.
+    // SAFETY: the function only reads the transaction's state.
+    if !is_vouched || unsafe { pg_sys::IsInParallelMode() } || session::with(|s| s.txn.has_raw_writes()) {
+        return Ok(Live::of(log::without_frozen(view, everything)));
+    }
+    let (Live { mut buckets, pins }, _) = survey(&chain, &parts::of(&chain), &log::records(view), Some(&outer))?;
+    buckets.extend(log::buckets_of(&log::changes(view)).iter().chain(pending::buckets(&chain).iter()));
+    buckets = log::without_frozen(view, buckets);
+    buckets.coarsen(RANGES_MAX);
+    Ok(Live { buckets, pins })
+}
+
+/// Whether row security applies to a view's query or to its stored rows, which then are not its result.
+pub(super) fn is_restricted(chain: &[Rc<Rollup>]) -> bool {
+    chain.iter().any(|rollup| {
+        // SAFETY: the options of a view are null or ViewOptions.
+        let user = catalog::with_relation(rollup.view, pg_sys::AccessShareLock, |view| unsafe {
+            let is_invoker =
+                (*view).rd_options.cast::<pg_sys::ViewOptions>().as_ref().is_some_and(|it| it.security_invoker);
+            if is_invoker { privilege::current_user() } else { (*(*view).rd_rel).relowner }
+        });
+        [rollup.definition.source, rollup.stored].into_iter().any(|table| privilege::has_row_security(table, user))
+    })
+}
+
+fn may_call_functions(chain: &[Rc<Rollup>]) -> bool {
+    let (class, mode) = (pg_sys::ProcedureRelationId, pg_sys::ACL_EXECUTE.into());
+    // SAFETY: the functions exist, because the locked views depend on them.
+    chain.iter().flat_map(|rollup| &rollup.definition.functions).all(|function| unsafe {
+        pg_sys::object_aclcheck(class, *function, privilege::current_user(), mode) == pg_sys::AclResult::ACLCHECK_OK
+    })
+}
+
+/// Returns the changes since `recorded` that are not in the log, and the records of the present. Without `pins`, the lake is
+/// not asked.
+pub(super) fn survey(
+    chain: &[Rc<Rollup>],
+    parts: &[Part],
+    recorded: &[Record],
+    pins: Option<&[(TableRef, Until)]>,
+) -> Result<(Live, Vec<Record>)> {
+    let (mut live, mut records) = (Live::default(), Vec::new());
+    let mut times = vec![Ranges::default(); chain.len() + 1];
+    let mut former: HashMap<_, _> = recorded.iter().map(|it| ((it.relation, it.version), it)).collect();
+    if recorded.is_empty() {
+        live.buckets.add(EVERYTHING);
+    }
+    for part in parts {
+        let (relation, version, level) = (part.relation.to_u32(), part.version, part.input.level);
+        let (known, mut mark) = (version.and_then(|_| former.remove(&(relation, version))), None);
+        if known.is_none() {
+            times[level].add(part.times);
+        }
+        // A trigger on the embedded catalog logs the commits of other writers.
+        if let Some((table, pins)) = part.lake.as_ref().zip(pins).filter(|_| !embedded::is_used()) {
+            let pin = pins.iter().find(|(pinned, _)| pinned == table).map(|(_, until)| *until);
+            match lake::since(&part.input, table, known.and_then(|known| known.mark.clone()), pin)? {
+                Some(changed) => {
+                    times[level].extend(changed.times.iter());
+                    live.pins.push((table.clone(), Until { snapshot: changed.mark.snapshot }));
+                    mark = Some(changed.mark);
+                }
+                None => times[level].add(EVERYTHING),
+            }
+        }
+        records.push(Record { relation, version, level, times: part.times, mark });
+    }
+    former.into_values().for_each(|gone| times[gone.level.min(chain.len())].add(gone.times));
+    for (level, times) in times.iter().enumerate().filter(|(_, times)| !times.is_empty()) {
+        live.buckets.extend(registry::buckets(&chain[level..], times).iter());
+    }
+    Ok((live, records))
+}

@@ -1,0 +1,94 @@
+//! The triggers that note the changes of heap tables, such as hot partitions.
+//!
+//! Their WHEN conditions do the work and return false, so that no event is queued. They are internal, which keeps them out of
+//! dumps, and are dropped with their rollup.
+
+use std::ptr::null_mut;
+
+use coldfront_core::quote;
+use pgrx::pg_sys::{self, ObjectAddress, Oid};
+
+use super::{pending::Target, sql};
+use crate::catalog::real_tables;
+use crate::pg::{
+    catalog, node, privilege,
+    tuples::{self, RowVersion},
+    xact,
+};
+
+const EVENTS: [(&str, &str); 2] = [("INSERT OR UPDATE", "NEW"), ("UPDATE OR DELETE", "OLD")];
+const ALWAYS: u8 = b'A';
+
+/// PostgreSQL appends the OID to the name of an internal trigger.
+fn prefix(target: Target, column: i16) -> String {
+    format!("coldfront_rollup_{}_{column}", target.number().unsigned_abs())
+}
+
+/// Returns each trigger, and its version if it always fires.
+fn existing(table: Oid, target: Target, column: i16) -> Vec<(Oid, Option<RowVersion>)> {
+    let (prefix, catalog) =
+        (prefix(target, column) + "_", (pg_sys::TriggerRelationId, pg_sys::TriggerRelidNameIndexId.into()));
+    // SAFETY: the index begins with the table, and the rows are those of pg_trigger.
+    let found = unsafe {
+        tuples::matching(catalog, (pg_sys::Anum_pg_trigger_tgrelid as i16, table), null_mut(), |row| {
+            let trigger = &*pg_sys::GETSTRUCT(row.tuple).cast::<pg_sys::FormData_pg_trigger>();
+            (trigger.tgisinternal && catalog::text(trigger.tgname.data.as_ptr()).starts_with(&prefix))
+                .then(|| (trigger.oid, (trigger.tgenabled as u8 == ALWAYS).then(|| row.version())))
+        })
+    };
+    found.into_iter().flatten().collect()
+}
+
+/// Returns `None` unless all triggers are in place.
+pub fn versions(table: Oid, target: Target, column: i16) -> Option<Vec<RowVersion>> {
+    let all: Option<Vec<_>> = existing(table, target, column).into_iter().map(|(_, version)| version).collect();
+    all.filter(|all| all.len() == EVENTS.len())
+}
+
+/// Returns the lock that [`repair`] needs, unless a table has the right triggers. One that has become a real table needs
+/// none, and they would keep a DELETE from removing whole files.
+pub fn lock_to_repair(table: Oid, target: Target, column: i16) -> Option<u32> {
+    let is_real = real_tables::is_real_table(table);
+    if catalog::relation_kind(table) != b'r' || (!is_real && versions(table, target, column).is_some()) {
+        None
+    } else if existing(table, target, column).is_empty() {
+        (!is_real).then_some(pg_sys::ShareRowExclusiveLock)
+    } else {
+        Some(pg_sys::AccessExclusiveLock)
+    }
+}
+
+/// Gives a table that the caller has locked the right triggers.
+pub fn repair(table: Oid, target: Target, column: i16) {
+    if lock_to_repair(table, target, column).is_none() {
+        return;
+    }
+    let (Target::Source(view) | Target::Stored(view)) = target;
+    let address = |class, object| ObjectAddress { classId: class, objectId: object, objectSubId: 0 };
+    for (trigger, _) in existing(table, target, column) {
+        let (behavior, flags) = (pg_sys::DropBehavior::DROP_RESTRICT, pg_sys::PERFORM_DELETION_INTERNAL as i32);
+        // SAFETY: the trigger exists, because its table is locked.
+        unsafe { pg_sys::performDeletion(&address(pg_sys::TriggerRelationId, trigger), behavior, flags) };
+    }
+    for (events, row) in EVENTS.into_iter().filter(|_| !real_tables::is_real_table(table)) {
+        // The trigger's function is never called.
+        let text = node::c_string(&format!(
+            "CREATE TRIGGER {} AFTER {events} ON {} FOR EACH ROW WHEN (coldfront._note_row({row}.{}, '{}')) \
+             EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+            prefix(target, column),
+            sql::name(table),
+            quote::ident(&catalog::column_name(table, column)),
+            target.number()
+        ));
+        // SAFETY: the text is one CREATE TRIGGER statement.
+        privilege::with_safe_search_path(|| unsafe {
+            let statement = (*node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text))[0]).stmt.cast();
+            let (no, when, fires) = (Oid::INVALID, null_mut(), ALWAYS as _);
+            let new =
+                pg_sys::CreateTriggerFiringOn(statement, text, table, no, no, no, no, no, when, true, false, fires);
+            let owner = address(pg_sys::RelationRelationId, view);
+            pg_sys::recordDependencyOn(&new, &owner, pg_sys::DependencyType::DEPENDENCY_AUTO);
+        });
+        xact::see_last_command();
+    }
+}

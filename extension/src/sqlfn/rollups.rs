@@ -1,0 +1,182 @@
+//! The SQL functions of rollups. See `sql/rollups/`.
+
+use coldfront_core::{
+    ident::TableRef,
+    ranges::{EVERYTHING, HIGHEST, Ranges},
+    sqlstate,
+};
+use pgrx::{
+    IntoDatum, JsonB, pg_extern, pg_guard,
+    pg_sys::{self, Datum, FunctionCallInfo, Oid},
+};
+
+use super::tier_changes::require_ownership;
+use crate::{
+    catalog::{embedded, registry::parse_table_ref},
+    error::{Error, OrRaise},
+    pg::{catalog, io, privilege},
+    rollup::{
+        create,
+        key::KeyType,
+        live,
+        pending::{self, Target},
+        refresh, retention,
+        stale::{self, Live},
+        status, writes,
+    },
+};
+
+fn required<T>(argument: Option<T>) -> T {
+    let missing = || Error::value(sqlstate::INVALID_PARAMETER, "coldfront: the arguments of a rollup must not be null");
+    argument.ok_or_else(missing).or_raise()
+}
+
+#[pg_extern]
+fn create_rollup(name: Option<&str>, query: Option<&str>) {
+    create::create(required(name), required(query)).or_raise();
+}
+
+#[pg_extern]
+fn _refresh_order(view: Option<Oid>) -> Vec<Oid> {
+    refresh::order(required(view)).or_raise()
+}
+
+#[pg_extern]
+fn _refresh_step(view: Oid, highest: Option<i64>) -> Option<i64> {
+    require_ownership(view);
+    refresh::step(view, highest.unwrap_or(HIGHEST)).or_raise()
+}
+
+/// Unlike `_may_commit()`, this also holds in a nested call, and with the extended query protocol.
+#[pg_extern]
+fn _is_nonatomic() -> bool {
+    // SAFETY: both functions only read the state of this process.
+    unsafe { pg_sys::SPI_inside_nonatomic_context() && !pg_sys::IsSubTransaction() }
+}
+
+#[pg_extern]
+fn _rollups_need(table: Oid, column: &str, expiry: i64) -> Option<String> {
+    retention::first_needed(table, column, expiry)
+}
+
+#[pg_extern]
+fn _freeze_buckets(table: Oid, column: &str, expiry: i64) {
+    require_ownership(table);
+    retention::freeze(table, column, expiry).or_raise();
+}
+
+#[pg_extern]
+fn _invalidate_rollups(table_ref: Option<&str>) {
+    writes::note_table(table_ref.map(parse_table_ref).as_ref());
+}
+
+#[pg_extern]
+fn _note_catalog_commit(table_ref: &str, before: Option<&str>, after: Option<&str>) {
+    // Another program's table may have a name that no relation could have.
+    let Ok(table) = TableRef::parse(table_ref) else { return };
+    match before.zip(after).filter(|_| embedded::is_used()) {
+        Some((before, after)) => writes::note_commit(&table, before, after),
+        None => writes::note_table(Some(&table)),
+    }
+}
+
+#[pg_extern]
+fn _rollup_status(view: Oid) -> Option<JsonB> {
+    (catalog::relation_kind(view) == b'v').then_some(())?;
+    if !privilege::is_administrator() && !privilege::has_role(c"pg_monitor") {
+        require_ownership(view);
+    }
+    status::describe(view).or_raise().map(JsonB)
+}
+
+macro_rules! version_1 {
+    ($($name:ident),*) => {$(
+        #[unsafe(no_mangle)]
+        pub extern "C" fn $name() -> &'static pg_sys::Pg_finfo_record {
+            &super::VERSION_1
+        }
+    )*};
+}
+
+version_1!(pg_finfo_coldfront_note_row, pg_finfo_coldfront_in_buckets);
+version_1!(pg_finfo_coldfront_live_buckets, pg_finfo_coldfront_rollup_rows);
+
+unsafe fn argument(call: FunctionCallInfo, at: usize) -> Option<Datum> {
+    // SAFETY: the call has `nargs` arguments.
+    unsafe { (*call).args.as_slice((*call).nargs as usize).get(at).filter(|it| !it.isnull).map(|it| it.value) }
+}
+
+/// Returns the key of a call's first argument, whose type is remembered in `fn_extra`.
+unsafe fn first_key(call: FunctionCallInfo) -> i64 {
+    #[pg_guard]
+    unsafe extern "C-unwind" fn base_type(function: *mut pg_sys::FmgrInfo) -> Oid {
+        // SAFETY: the function is called from an expression.
+        let ty = KeyType::of(unsafe { pg_sys::getBaseType(pg_sys::get_fn_expr_argtype(function, 0)) });
+        ty.ok_or_else(|| Error::value(sqlstate::INVALID_PARAMETER, "coldfront: this type has no buckets")).or_raise().0
+    }
+    // SAFETY: `fn_extra` belongs to the called function, and is never dereferenced.
+    unsafe {
+        let function = (*call).flinfo;
+        if (*function).fn_extra.is_null() {
+            (*function).fn_extra = std::ptr::without_provenance_mut(base_type(function).to_u32() as usize);
+        }
+        KeyType(((*function).fn_extra.addr() as u32).into()).key(argument(call, 0))
+    }
+}
+
+/// This function and the next run for each row, so they have no guard, and hold no value with a destructor.
+#[unsafe(no_mangle)]
+pub unsafe extern "C-unwind" fn coldfront_note_row(call: FunctionCallInfo) -> Datum {
+    // SAFETY: the arguments are a time and a bigint.
+    if let (key, Some(target)) = unsafe { (first_key(call), argument(call, 1)) } {
+        pending::note(Target::of_number(target.value() as i64), (key, key));
+    }
+    false.into()
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C-unwind" fn coldfront_in_buckets(call: FunctionCallInfo) -> Datum {
+    unsafe extern "C-unwind" {
+        /// Declared without pgrx's guard.
+        fn pg_detoast_datum_packed(value: *mut pg_sys::varlena) -> *mut pg_sys::varlena;
+    }
+    // SAFETY: the arguments are a bucket and a bytea.
+    unsafe {
+        let Some(buckets) = argument(call, 1) else { return false.into() };
+        let (key, encoded) = (first_key(call), pg_detoast_datum_packed(buckets.cast_mut_ptr()));
+        Live::ranges_in(pgrx::varlena_to_byte_slice(encoded)).0.any(|(low, high)| (low..=high).contains(&key)).into()
+    }
+}
+
+#[unsafe(no_mangle)]
+#[pg_guard]
+pub unsafe extern "C-unwind" fn coldfront_live_buckets(call: FunctionCallInfo) -> Datum {
+    // SAFETY: the arguments are OIDs, of which only the planner hook can add the second.
+    unsafe {
+        let stored = required(argument(call, 1).or(argument(call, 0))).value() as u32;
+        let live = stale::live(stored.into(), (*call).nargs > 1).or_raise();
+        (!live.buckets.is_empty()).then(|| live.encode()).into_datum().unwrap_or_else(|| pgrx::pg_return_null(call))
+    }
+}
+
+#[unsafe(no_mangle)]
+#[pg_guard]
+pub unsafe extern "C-unwind" fn coldfront_rollup_rows(call: FunctionCallInfo) -> Datum {
+    // SAFETY: only the planner hook can pass arguments, which are those that `rollup::plan` describes.
+    unsafe {
+        let (view, count) = (required(argument(call, 0)).value() as u32, (*call).nargs as usize);
+        pg_sys::InitMaterializedSRF(call, pg_sys::MAT_SRF_USE_EXPECTED_DESC);
+        let live = match argument(call, 1) {
+            Some(encoded) => io::with_varlena(encoded, Live::decode),
+            None if count > 1 => return Datum::null(),
+            None => Live::of(Ranges::of(EVERYTHING)),
+        };
+        let comparison = |at| {
+            let text = pg_sys::text_to_cstring(required(argument(call, at)).cast_mut_ptr());
+            (pg_sys::stringToNode(text).cast(), argument(call, at + 1))
+        };
+        let comparisons = (2..count).step_by(2).map(comparison).collect();
+        live::compute(view.into(), live, comparisons, &*(*call).resultinfo.cast::<pg_sys::ReturnSetInfo>()).or_raise();
+        Datum::null()
+    }
+}

@@ -1,0 +1,57 @@
+//! Refreshes all rollups of a database, for the maintenance worker.
+
+use std::time::{Duration, Instant};
+
+use coldfront_core::{ranges::HIGHEST, rollup::Status};
+use pgrx::{JsonB, Spi, bgworkers::BackgroundWorker, pg_sys::Oid};
+
+use super::attempt::try_transaction;
+use crate::{
+    error::OrRaise,
+    rollup::{refresh, registry, status},
+};
+
+/// After this time, a rollup waits for the next round, so that other work has its turn.
+const TURN: Duration = Duration::from_secs(60);
+
+/// Returns false if the worker has been told to stop.
+pub fn refresh_all() -> Result<bool, String> {
+    let views = try_transaction(|| {
+        let mut chains = registry::chains();
+        chains.sort_by_key(Vec::len);
+        Ok(registry::table().map(|_| chains.iter().map(|chain| registry::last(chain).view).collect::<Vec<Oid>>()))
+    })?;
+    let Some(views) = views else { return Ok(true) };
+    for view in views.iter().copied() {
+        let (began, mut next) = (Instant::now(), Ok(Some(HIGHEST)));
+        while let Ok(Some(highest)) = next
+            && began.elapsed() < TURN
+        {
+            if BackgroundWorker::sigterm_received() {
+                return Ok(false);
+            }
+            next = try_transaction(|| Ok(refresh::step(view, highest).or_raise()));
+        }
+        let error = next.err().inspect(|cause| pgrx::warning!("coldfront: could not refresh a rollup: {cause}"));
+        try_transaction(|| {
+            let arguments = [view.into(), error.as_deref().into()];
+            // Unlike `Spi::run`, this assigns no transaction ID if nothing changes.
+            Spi::connect(|client| client.select("SELECT coldfront._note_refresh($1, $2)", None, &arguments).map(drop))
+        })?;
+    }
+    let forget = "SELECT coldfront._forget_dropped_rollups()";
+    let has_dropped = try_transaction(|| Spi::connect(|client| client.select(forget, None, &[])?.first().get_one()))?;
+    if has_dropped == Some(true) || !views.is_empty() {
+        try_transaction(report)?;
+    }
+    Ok(true)
+}
+
+fn report() -> pgrx::spi::Result<()> {
+    let query = include_str!("../../sql/query/rollup_metrics.sql");
+    let found = Spi::connect(|client| client.select(query, None, &[])?.first().get_one::<JsonB>())?;
+    let all: Vec<Status> = found.and_then(|all| serde_json::from_value(all.0).ok()).unwrap_or_default();
+    // Metrics are no reason to postpone other maintenance.
+    let _ = status::send_metrics(all);
+    Ok(())
+}

@@ -1,0 +1,148 @@
+"""Rollups with other engines, standbys, subscriptions, dumps and the maintenance worker."""
+
+from __future__ import annotations
+
+import os
+from datetime import UTC, datetime
+from urllib.request import urlopen
+
+import lake
+import pyarrow as pa
+import pytest
+import recovery
+from bare import Bare
+from conftest import SCRATCH
+from foreign import delete_equal
+from ports import free_port
+from rollup_tables import COLUMNS, DAILY, SETTINGS, Source, computed_rows, create, status
+from waiting import wait_until
+
+pytestmark = pytest.mark.coldfront
+
+STACK_SETTINGS = SETTINGS
+ROW = {"id": -1, "ts": datetime(2020, 11, 11, 11, tzinfo=UTC), "k": 1, "v": 1}
+
+
+@pytest.fixture(scope="module")
+def bare():
+    settings = {"wal_level": "logical", "coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}", "coldfront.maintenance_naptime": "1s"}
+    with Bare(SCRATCH / f"rollup-operations-{os.getpid()}", **SETTINGS, **settings) as server:
+        yield server
+
+
+@pytest.fixture(params=["bare", "own_stack"])
+def site(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.mark.parametrize("kind", ["lake", "rows"])
+def test_commits_of_another_engine(site, kind):
+    with site.connect() as db, site.connect() as earlier:
+        t = Source(site, db, kind)
+        db.execute(f"UPDATE {t} SET v = 0 WHERE id = 5")
+        recovery.drain(db, str(t))
+        assert computed_rows(db, f"TABLE {t.daily}") == 3
+        t.refresh()
+        earlier.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE {t.daily}")
+        table = recovery.iceberg_table(site, str(t))
+        first = table.current_snapshot().snapshot_id
+        recovery.append(table, ROW)
+        assert computed_rows(db, f"TABLE {t.daily}") == 3
+        t.check()
+        assert t.differences(earlier) == []
+        earlier.execute("COMMIT")
+        for change in (
+            lambda: table.delete("id = -1"),
+            lambda: delete_equal(table, pa.table({"id": [7]}), {"id": 1}),
+            lambda: table.refresh().manage_snapshots().rollback_to_snapshot(first).commit(),
+        )[: 3 if kind == "lake" else 1]:
+            before = db.execute(f"SELECT sum(n) FROM {t.monthly}").fetchone()
+            change()
+            assert db.execute(f"SELECT sum(n) FROM {t.monthly}").fetchone() != before
+            t.check()
+        assert computed_rows(db, f"TABLE {t.daily}") == 0
+
+
+def test_a_table_that_only_another_engine_writes(own_stack):
+    catalog, rows = lake.catalog(own_stack.environment()), pa.Table.from_pylist([ROW])
+    catalog.create_namespace_if_not_exists("public")
+    table = catalog.create_table("public.theirs", rows.schema)
+    with own_stack.connect() as db:
+        db.execute("SELECT coldfront.adopt_iceberg_table('public', 'theirs')")
+        create(db, "theirs_daily", DAILY.format("theirs"))
+        for count in 1, 2:
+            table.append(rows)
+            assert db.execute("SELECT n, total FROM theirs_daily").fetchall() == [(count, count)]
+            db.execute("CALL coldfront.refresh_rollup('theirs_daily')")
+            assert computed_rows(db, "TABLE theirs_daily") == 0
+
+
+def test_standby_and_promotion(own_stack):
+    with own_stack.connect() as db:
+        t = Source(own_stack, db, "partitions-lake")
+        with recovery.standby_of(own_stack) as standby, standby.connect() as reader:
+            assert computed_rows(reader, f"TABLE {t.daily}") == 0
+            db.execute(f"UPDATE {t} SET v = 0 WHERE id IN (5, 905)")
+            recovery.wait_for_replay(db, standby)
+            assert computed_rows(reader, f"TABLE {t.daily}") == 6
+            assert t.differences(reader) == []
+            recovery.promote(standby)
+            t.db = reader
+            t.check("DELETE FROM $t WHERE id = 800")
+
+
+@pytest.mark.parametrize("options", [[], ["--include-foreign-data=coldfront"]], ids=["references", "cold_rows"])
+def test_dump_keeps_frozen_buckets(bare, options):
+    copy, dump = f"copy_{len(options)}", str(bare.run_dir / "dump")
+    address = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user]
+    with bare.connect() as db:
+        t = Source(bare, db, "partitions-wal")
+        db.execute(f"UPDATE coldfront.partition_config SET retention_period = now() - '2020-12-01' WHERE table_name = '{t}'")
+        t.archiver.run(str(t.table))
+        db.execute(f"DELETE FROM {t} WHERE id = 400")
+        db.execute(f"CREATE DATABASE {copy}")
+    bare.pg.tool("pg_dump", *address, "-Fc", "-f", dump, *options, bare.pg.dbname)
+    for clean in [], ["--clean", "--if-exists"]:
+        bare.pg.tool("pg_restore", *address, "-d", copy, *clean, dump)
+        with bare.connect(dbname=copy) as db:
+            counts = f"SELECT sum(n), (SELECT count(*) FROM {t}) FROM {t.monthly}"
+            assert db.execute(counts).fetchone() == (999, 694)
+            t.refresh(db)
+            db.execute(f"DELETE FROM {t} WHERE id = 900")
+            assert db.execute(counts).fetchone() == (998, 693)
+            assert 0 < computed_rows(db, f"TABLE {t.daily}") <= 3
+
+
+def test_subscription(bare):
+    with bare.connect() as db:
+        t = Source(bare, db, "partitions-wal")
+        db.execute("CREATE DATABASE origin")
+        with bare.connect(dbname="origin") as origin:
+            origin.execute(f"CREATE TABLE public.{t} ({COLUMNS}); ALTER TABLE {t} REPLICA IDENTITY FULL; CREATE PUBLICATION p FOR TABLE {t}")
+            origin.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+            db.execute(f"CREATE SUBSCRIPTION s CONNECTION '{origin.info.dsn}' PUBLICATION p WITH (create_slot = false, copy_data = false)")
+            for statement, count in (f"INSERT INTO {t} VALUES (-1, '2020-11-11'), (-2, '2021-02-02')", 1002), (f"DELETE FROM {t}", 1000), (f"TRUNCATE {t}", 0):
+                origin.execute(statement)
+                wait_until(statement, lambda count=count: db.execute(f"SELECT count(*) FROM {t}").fetchone() == (count,))
+                t.check()
+            db.execute("DROP SUBSCRIPTION s")
+
+
+def test_automatic_refresh_and_metrics(bare):
+    def metric(name: str, rollup: str) -> float | None:
+        lines = urlopen(f"http://{bare.pg.settings['coldfront.engine_metrics_listen']}/metrics").read().decode().splitlines()
+        return next((float(line.split()[-1]) for line in lines if line.startswith(f"coldfront_rollup_{name}") and f'.{rollup}"' in line), None)
+
+    with bare.connect() as db:
+        t = Source(bare, db)
+        failing = t.add("failing", "SELECT id / 10, sum(1 / v) FROM {} GROUP BY 1")
+        db.execute(f"DELETE FROM {t} WHERE id = 5")
+        assert status(db, t.monthly, "lag > '0'")
+        db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+        db.execute("SELECT pg_reload_conf()")
+        wait_until("the metrics", lambda: metric("failed", failing) == 1 and metric("progress", t.monthly) == 1)
+        assert (status(db, t.monthly), status(db, failing, "trouble")) == ([], "division by zero")
+        assert metric("stale_since", failing) > metric("stale_since", t.monthly) == 0
+        assert t.differences(names=[t.daily, t.monthly]) == []
+        db.execute(f"DROP VIEW {failing}")
+        wait_until("the reset of the metrics", lambda: metric("failed", failing) == 0)
