@@ -105,6 +105,20 @@ def write(demo: Demo) -> None:
     demo.run("SELECT count(*) FROM flights")
 
 
+def roll_up(demo: Demo) -> None:
+    demo.say("A rollup stores a report by day; the server refreshes it every minute")
+    demo.run("CALL coldfront.create_rollup('flights_daily', $$\n"
+             "    SELECT time_hour::date AS day, origin, count(*) AS flights, max(dep_delay) AS worst_delay_min\n"
+             "    FROM flights GROUP BY 1, 2 $$)")  # fmt: skip
+    demo.run("CALL coldfront.refresh_rollup('flights_daily')")
+    report = "SELECT * FROM flights_daily WHERE day = '2013-07-04' ORDER BY origin"
+    demo.run(report)
+    demo.say("It is exact even before the next refresh, because a read computes the days that have changed")
+    demo.run("UPDATE flights SET dep_delay = 60 WHERE time_hour::date = '2013-07-04' AND origin = 'JFK' AND dep_delay > 60")
+    demo.run("SELECT rollup, stale_buckets::text FROM coldfront.stat_rollups")
+    demo.run(report)
+
+
 def show_files(demo: Demo) -> None:
     demo.say("Other Iceberg clients can open the table through its metadata file")
     demo.run("SELECT coldfront.drain('flights')")
@@ -117,6 +131,7 @@ def main(data: Path) -> None:
         create_and_load(demo, data)
         read(demo)
         write(demo)
+        roll_up(demo)
         show_files(demo)
         tiered.create_and_load(demo, COLUMNS, data)
         tiered.archive(demo)
