@@ -135,10 +135,6 @@ impl Transaction {
         self.unseen.push(table);
     }
 
-    pub fn has_raw_writes(&self) -> bool {
-        self.raw_writes > 0
-    }
-
     /// Whether the transaction's changes to the lake depend on a cutoff.
     pub fn has_unseen(&self) -> bool {
         !self.unseen.is_empty()
