@@ -318,3 +318,16 @@ def test_other_engines_see_the_rows_leave(stack, db, schema, archiver):
     assert sorted(row["id"] for row in recovery.iceberg_rows(table)) == list(range(1, COLD - 99))
     db.execute(UNTIER)
     assert (db.execute(ROWS).fetchall(), value(db, "SELECT coldfront._is_real('t')")) == (rows, False)
+
+
+def test_batches_commit_with_the_extended_protocol_too(bare, admin):
+    with session(bare) as db, session(bare, "none") as old:
+        old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+        db.execute("SET lock_timeout = '300ms'")
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            db.execute(UNTIER, prepare=True)
+        assert cold(admin) == 0
+        old.execute("COMMIT")
+        db.execute("RESET lock_timeout")
+        db.execute(UNTIER, prepare=True)
+    assert_is_heap(admin)

@@ -47,7 +47,7 @@ fn _refresh_step(view: Oid, highest: Option<i64>) -> Option<i64> {
     refresh::step(view, highest.unwrap_or(HIGHEST)).or_raise()
 }
 
-/// Unlike `_may_commit()`, this also holds in a nested call, and with the extended query protocol.
+/// Unlike `_may_commit()`, this also holds in a nested call.
 #[pg_extern]
 fn _is_nonatomic() -> bool {
     // SAFETY: both functions only read the state of this process.
