@@ -30,7 +30,19 @@ HOT_WRITES = [
     "DELETE FROM orders WHERE id = 9506",
     "SELECT note FROM orders WHERE id = 9507 FOR UPDATE",
 ]
+# The condition on the time is not in the outermost WHERE clause, or the table is not in the outermost FROM clause.
+REPORTS = [
+    'SELECT sum(r) FROM (SELECT rank() OVER (ORDER BY note COLLATE "en-x-icu") AS r FROM orders WHERE ts > {0}) AS ranked',
+    "WITH recent AS (SELECT id FROM orders WHERE ts > {0}) SELECT mode() WITHIN GROUP (ORDER BY id DESC) FROM recent",
+    'SELECT min(note COLLATE "en-x-icu") FROM (SELECT note, ts FROM orders) AS v WHERE ts > {0}',
+    "SELECT o.id, count(*) FROM customers AS c JOIN orders AS o ON o.customer = c.id AND ts > {0} GROUP BY o.id, c.id ORDER BY 1",
+    "SELECT count(o.id) FROM customers AS c LEFT JOIN orders AS o ON o.customer = c.id AND ts > {0}",
+    "SELECT count(*) FROM orders AS a JOIN orders AS b USING (id) WHERE a.ts > {0} AND b.ts > {0}",
+    "SELECT count(*) FROM orders WHERE ts > {0} AND id > (SELECT avg(id) FROM orders WHERE ts > {0})",
+]
 ONLY_HOT = [
+    *(("", report.format("now() - interval '1 day'")) for report in REPORTS),
+    *((GENERIC + report.format("$1"), "EXECUTE q(now())") for report in REPORTS),
     *(("", statement) for statement in HOT_WRITES),
     ("", NEWEST),
     ("", f"{NEWEST} FOR UPDATE SKIP LOCKED"),

@@ -37,7 +37,7 @@ use crate::{
     deparse::{heap, statement::Options, time_travel},
     gucs,
     pg::{catalog, node, planner, xact},
-    tier::{self, Tiered, aggregation},
+    tier::{self, Tiered, aggregation, late_pruning},
 };
 use preaggregate::compares_columns;
 
@@ -191,7 +191,7 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
         let may_push = gucs::whole_queries() && !node::is_deep(query.cast());
         if tier::may_read(query) {
             (*pass).has_whole_aggregations =
-                may_push && gains_from_hot_rows(query) && !aggregation::may_skip_cold_tier(query, (*pass).params);
+                may_push && gains_from_hot_rows(query) && !late_pruning::may_skip_any(query, (*pass).params);
             if !(*pass).has_whole_aggregations {
                 aggregation::split_all(query);
             }
@@ -347,6 +347,14 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
             Some(divided) => divided,
             None => (query, query, whole.ok().filter(|pushed| is_worthwhile(query, pushed, place))?),
         };
+        // Without a condition of its own, the scan would contact the engine even if only hot rows are needed.
+        if pushed.condition.is_none()
+            && (pushed.sends_hot_rows || pushed.reads_tier)
+            && late_pruning::may_skip_all(query, pass.params)
+        {
+            record_reason(query, "a condition that may exclude the cold tier");
+            return None;
+        }
         // The comparison with a local plan would miss the cost of many groups.
         if !(pass.has_whole_aggregations && pushed.heaps.len() == 1 && aggregation::has_large(query)) {
             let pages = pushed.heaps.iter().map(|heap| fallback_plan::pages_to_send(heap, pass.params));

@@ -6,17 +6,14 @@
 use pgrx::pg_sys::{self, NodeTag as Tag, Query};
 
 use super::{
-    bounds::{self, Bound},
     distribute::{self, distribute, is_grouped},
     limit, quals,
     tiered_table::{self, Tiered},
-    values::Values,
 };
 use crate::catalog::lake_summary;
 use crate::pg::{
     catalog, compat,
     node::{self, Step},
-    subxact,
 };
 
 /// PostgreSQL combines fewer groups than this in a few milliseconds.
@@ -32,7 +29,7 @@ pub fn is_aggregation(query: &Query) -> bool {
 }
 
 /// Returns a query and its subqueries, each before those that it contains.
-unsafe fn queries(query: *mut Query) -> Vec<*mut Query> {
+pub(super) unsafe fn queries(query: *mut Query) -> Vec<*mut Query> {
     let mut all = Vec::new();
     // SAFETY: the tree is valid, and the cast follows a check of the tag.
     unsafe {
@@ -115,28 +112,5 @@ unsafe fn n_distinct(query: *mut Query, key: *mut pg_sys::Node, tiered: &Tiered)
         }
         let output = *node::members::<pg_sys::TargetEntry>((*entry).subquery.as_ref()?.targetList).get(at)?;
         n_distinct((*entry).subquery, (*output).expr.cast(), tiered)
-    }
-}
-
-/// Whether the values of parameters or of functions such as `now()` may exclude the cold tier of a table. A distributed
-/// query then does without the engine.
-///
-/// # Safety
-/// `query` is a valid query tree, and `params` are those of its statement.
-pub unsafe fn may_skip_cold_tier(query: *mut Query, params: pg_sys::ParamListInfo) -> bool {
-    // SAFETY: a query with a range table has a join tree, and only copies of its conditions are folded.
-    unsafe {
-        let may_skip = |reader: *mut Query, entry: &pg_sys::RangeTblEntry, index| {
-            (entry.relkind as u8 == b'v' && !entry.subquery.is_null() && tiered_table::is_union(entry.subquery))
-                .then_some(())?;
-            let tiered = Tiered::of(entry.relid)?;
-            let needed = Bound::of_clause(tiered.condition(&tiered.cold, index))?.needs((*(*reader).jointree).quals)?;
-            let now = subxact::attempt(|| Values::new(params).fold_now(needed));
-            now.is_none_or(|now| (*now).type_ != Tag::T_Const || bounds::is_not_true(now)).then_some(())
-        };
-        queries(query).into_iter().any(|reader| {
-            let mut entries = node::members::<pg_sys::RangeTblEntry>((*reader).rtable).into_iter().zip(1..);
-            entries.any(|(entry, index)| may_skip(reader, &*entry, index).is_some())
-        })
     }
 }

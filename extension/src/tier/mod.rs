@@ -9,6 +9,7 @@ pub mod combine;
 mod computed_keys;
 mod distribute;
 mod key_order;
+pub mod late_pruning;
 pub mod limit;
 mod mixed_writes;
 pub mod partial;
