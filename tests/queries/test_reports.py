@@ -210,6 +210,7 @@ def test_a_generated_column_that_could_differ_is_not_used(db):
         "SELECT coalesce(b.props ->> 'tier', 'none'), count(*) FROM t AS a LEFT JOIN t AS b ON b.id = a.id * 2 GROUP BY 1",
         "SELECT DISTINCT coalesce(props ->> 'tier', 'none') FROM (SELECT b.* FROM t AS a LEFT JOIN t AS b ON b.id = a.id * 2) AS v",
         "SELECT props ->> 'padded', (props ->> 'load')::float8 FROM t WHERE id < 9 ORDER BY id",
+        "SELECT min((props ->> 'load')::float8)::text FROM t WHERE id < 4",
         "SELECT props ->> 'plan', count(*) FROM t GROUP BY props ORDER BY 1, 2",
         "SELECT (props ->> 'seats')::integer FROM t GROUP BY props ->> 'seats' ORDER BY 1",
         "SELECT plan, props ->> 'plan', count(*) FROM t GROUP BY GROUPING SETS (1, 2) ORDER BY 1, 2, 3",

@@ -145,7 +145,7 @@ impl Rewrite {
     }
 }
 
-/// Whether a node only compares or aggregates floating-point operands.
+/// Whether a node only compares, counts or averages floating-point operands. Other aggregates can return -0.
 unsafe fn ignores_sign(found: *mut Node) -> bool {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
@@ -154,7 +154,8 @@ unsafe fn ignores_sign(found: *mut Node) -> bool {
             Tag::T_Aggref => {
                 let call = &*found.cast::<pg_sys::Aggref>();
                 call.aggfnoid.to_u32() < pg_sys::FirstGenbkiObjectId
-                    && matches!(call.aggtype, pg_sys::INT8OID | pg_sys::FLOAT4OID | pg_sys::FLOAT8OID)
+                    && (call.aggtype == pg_sys::INT8OID
+                        || [pg_sys::F_AVG_FLOAT4, pg_sys::F_AVG_FLOAT8].contains(&call.aggfnoid.to_u32()))
             }
             tag => tag == Tag::T_NullTest,
         }
