@@ -15,6 +15,7 @@ from conftest import SCRATCH
 from foreign import delete_equal
 from ports import free_port
 from rollup_tables import COLUMNS, DAILY, SETTINGS, Source, computed_rows, create, status
+from table_kinds import HOT_SINCE
 from waiting import wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -75,6 +76,20 @@ def test_a_table_that_only_another_engine_writes(own_stack):
             assert db.execute("SELECT n, total FROM theirs_daily").fetchall() == [(count, count)]
             db.execute("CALL coldfront.refresh_rollup('theirs_daily')")
             assert computed_rows(db, "TABLE theirs_daily") == 0
+
+
+def test_a_partition_is_created_and_archived_between_refreshes(own_stack):
+    with own_stack.connect() as db:
+        t = Source(own_stack, db, "partitions-wal")
+        t.check("DROP TABLE $t_new")
+        db.execute(f"CREATE TABLE {t}_brief PARTITION OF {t} FOR VALUES FROM ('2021-01-01') TO ('2021-02-01')")
+        db.execute(f"INSERT INTO {t} VALUES (0, '2021-01-10', 1, 1)")
+        db.execute(f"UPDATE coldfront.partition_config SET hot_period = {HOT_SINCE.format('2021-02-01')} WHERE table_name = '{t}'")
+        t.archiver.run(str(t.table))
+        assert db.execute(f"SELECT to_regclass('{t}_brief')").fetchone() == (None,)
+        assert t.differences() == []
+        assert computed_rows(db, f"TABLE {t.daily}") == 1
+        t.check()
 
 
 def test_standby_and_promotion(own_stack):

@@ -17,9 +17,13 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._live_buckets(p_stored regclass) RETURNS bytea
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'coldfront_live_buckets';
 
--- With the lowest possible cost, it runs before any condition of a user, which therefore never sees a stale row.
+CREATE OR REPLACE FUNCTION coldfront._in_buckets_cost(internal) RETURNS internal
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_in_buckets_cost';
+
+-- With its negative cost, it runs before any condition of a user, which therefore never sees a stale row.
 CREATE OR REPLACE FUNCTION coldfront._in_buckets(p_bucket anyelement, p_buckets bytea) RETURNS boolean
-    LANGUAGE c IMMUTABLE PARALLEL SAFE LEAKPROOF COST 1e-45 AS 'MODULE_PATHNAME', 'coldfront_in_buckets';
+    LANGUAGE c IMMUTABLE PARALLEL SAFE LEAKPROOF SUPPORT coldfront._in_buckets_cost
+    AS 'MODULE_PATHNAME', 'coldfront_in_buckets';
 
 -- Only the planner can call this. See extension/src/rollup/plan.rs.
 CREATE OR REPLACE FUNCTION coldfront._rollup_rows() RETURNS SETOF record

@@ -8,6 +8,11 @@ static AUTO_MAINTENANCE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static NAPTIME_S: GucSetting<i32> = GucSetting::<i32>::new(60);
 static LOCK_QUEUE_MS: GucSetting<i32> = GucSetting::<i32>::new(100);
 static ROLLUP_BATCH_ROWS: GucSetting<i32> = GucSetting::<i32>::new(2_000_000);
+static ROLLUP_TIMEOUT_MS: GucSetting<i32> = GucSetting::<i32>::new(600_000);
+
+pub fn rollup_timeout_ms() -> i32 {
+    ROLLUP_TIMEOUT_MS.get()
+}
 
 pub fn rollup_batch_rows() -> i64 {
     ROLLUP_BATCH_ROWS.get().into()
@@ -45,6 +50,16 @@ pub(super) fn init() {
         i32::MAX,
         GucContext::Userset,
         GucFlags::default(),
+    );
+    GucRegistry::define_int_guc(
+        c"coldfront.rollup_timeout",
+        c"Sets the time after which automatic maintenance cancels one batch of a rollup.",
+        c"All other maintenance waits for that batch.",
+        &ROLLUP_TIMEOUT_MS,
+        1,
+        i32::MAX,
+        GucContext::Suset,
+        GucFlags::UNIT_MS,
     );
     GucRegistry::define_bool_guc(
         c"coldfront.auto_maintenance",

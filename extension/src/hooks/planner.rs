@@ -204,7 +204,7 @@ unsafe extern "C-unwind" fn relation_info(
     }
 }
 
-/// Gives the planner the statistics of cold rows.
+/// Gives the planner the statistics of cold rows, and withholds those of hidden rows.
 unsafe extern "C-unwind" fn statistics(
     root: *mut pg_sys::PlannerInfo,
     entry: *mut pg_sys::RangeTblEntry,
@@ -213,7 +213,8 @@ unsafe extern "C-unwind" fn statistics(
 ) -> bool {
     // SAFETY: PostgreSQL passes valid arguments to the hook.
     unsafe {
-        PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
+        (rollup::registry::may_have_any() && rollup::plan::has_hidden_rows((*entry).relid))
+            || PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
             || (real_tables::may_be_open()
                 && attribute > 0
                 && is_table(&*entry)

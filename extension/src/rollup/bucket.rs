@@ -91,7 +91,8 @@ impl Bucket {
             pg_sys::check_stack_depth();
             let output = KeyType::of(pg_sys::exprType(expression))?;
             if let Some(column) = super::conditions::column(expression) {
-                return Some(Self { column: (*column).varattno, input: output, output, steps: Vec::new() });
+                let plain = Self { column: (*column).varattno, input: output, output, steps: Vec::new() };
+                return (pg_sys::getBaseType((*column).vartype) == output.0).then_some(plain);
             }
             let (id, arguments) = call_of(expression)?;
             let (function, arguments) = (Function::of(id)?, node::members::<pg_sys::Node>(arguments));
@@ -108,9 +109,12 @@ impl Bucket {
                     (Operation::Call(id.into(), all), input, zone.and_then(constant))
                 }
             };
-            let zone = zone.map_or(std::ptr::null(), |name| {
-                pg_sys::DecodeTimezoneNameToTz(pg_sys::text_to_cstring(name.constvalue.cast_mut_ptr())).cast_const()
-            });
+            let zone = match zone.map(|name| pg_sys::text_to_cstring(name.constvalue.cast_mut_ptr())) {
+                None => std::ptr::null(),
+                // Every session runs this, and a mere abbreviation may be unknown there, or mean another zone.
+                Some(name) if pg_sys::pg_tzset(name).is_null() => return None,
+                Some(name) => pg_sys::DecodeTimezoneNameToTz(name).cast_const(),
+            };
             let mut bucket = Self::of(arguments[input])?;
             bucket.steps.push(Step { input: bucket.output, output, operation, zone });
             Some(Self { output, ..bucket })

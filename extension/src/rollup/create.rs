@@ -192,7 +192,8 @@ unsafe fn choose_bucket(query: *mut Query, source: Oid) -> Checked<i16> {
                 "Select and group by the bucket of the rollup that it reads, or by a coarser one of that column."
             }
             None => {
-                "Select and group by date_trunc(), date_bin(), a cast to date or an integer division of one column."
+                "Select and group by date_trunc(), date_bin(), a cast to date or an integer division of one column. \
+                 Give a time zone by its full name."
             }
         };
         ("its query does not group by a bucket".to_owned(), hint)

@@ -49,8 +49,10 @@ impl Shape {
             let select = (*nth::<pg_sys::SubLink>((*in_buckets).args, 1, Tag::T_SubLink)?).subselect.cast::<Query>();
             let target = nth::<TargetEntry>((*select).targetList, 0, Tag::T_TargetEntry)?;
             let live_buckets = node::cast::<pg_sys::FuncExpr, _>((*target).expr, Tag::T_FuncExpr)?;
+            // The query is planned by itself, so it must not refer to its surroundings.
             let subquery = |query: *mut Query, at| {
-                nth::<RangeTblEntry>((*query).rtable, at, Tag::T_RangeTblEntry).filter(|it| !(**it).subquery.is_null())
+                nth::<RangeTblEntry>((*query).rtable, at, Tag::T_RangeTblEntry)
+                    .filter(|it| !(**it).subquery.is_null() && !(**it).lateral)
             };
             let branch = (*subquery((*subquery(view, 0)?).subquery, 1)?).subquery;
             let shape = Self { branch, live: subquery(branch, 0)?, in_buckets, live_buckets, bucket_column };

@@ -13,7 +13,7 @@ use pgrx::{
 use super::{
     conditions::Comparison,
     definition::{self, Shape},
-    registry,
+    registry, stale,
 };
 use crate::pg::{
     catalog,
@@ -27,18 +27,26 @@ fn rows_function() -> Option<Oid> {
     catalog::extension_function(c"_rollup_rows", &[])
 }
 
+/// Whether a table stores rows of a rollup that row security hides. A user's operator must not see its statistics.
+#[pg_guard]
+pub extern "C-unwind" fn has_hidden_rows(table: Oid) -> bool {
+    registry::chain_of_stored(table).is_some_and(|chain| stale::is_restricted(&chain))
+}
+
 #[pg_guard]
 pub unsafe extern "C-unwind" fn defer_queries(statement: *mut Query) {
     // SAFETY: the planner owns the tree, and the cast follows a check of the tag.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
             let Some(query) = node::cast::<Query, _>(found, Tag::T_Query) else { return Step::Into };
-            for entry in node::members::<RangeTblEntry>((*query).rtable).into_iter().map(|entry| &*entry) {
+            for entry in node::members::<RangeTblEntry>((*query).rtable).into_iter().map(|entry| &mut *entry) {
                 if (entry.rtekind, entry.relkind as u8) == (RTEKind::RTE_SUBQUERY, b'v')
                     && let Some(rollup) = registry::find(entry.relid)
                     && let Some(shape) = Shape::of(entry.subquery).filter(|it| (*it.branch).rowMarks.is_null())
                     && let Some(function) = rows_function()
                 {
+                    // This also covers the statistics of indexes, and those of a tiered stored table.
+                    entry.security_barrier |= has_hidden_rows(rollup.stored);
                     let constant = |relation: Oid| node::bigint(relation.to_u32().into());
                     for call in [shape.in_buckets, shape.live_buckets] {
                         (*call).args = pg_sys::lappend((*call).args, constant(rollup.stored).cast());

@@ -36,12 +36,17 @@ pub fn order(view: Oid) -> Result<Vec<Oid>> {
 
 /// Stores some buckets up to `highest`, and returns that value for the next step. Later changes cannot prolong a refresh.
 pub fn step(view: Oid, highest: i64) -> Result<Option<i64>> {
-    let chain = lock(view)?;
-    let (parts, recorded) = (parts::of(&chain), log::at_present(|| log::records(view)));
-    if repair_triggers(&parts)? {
+    if repair_triggers(&parts::of(&lock(view)?))? {
         // The caller can now release the locks, which block writers.
         return Ok(Some(highest));
     }
+    step_without_repairs(view, highest)
+}
+
+/// Like [`step`], for a transaction that goes on. The buckets of a part without triggers are stored, but stay stale.
+pub(super) fn step_without_repairs(view: Oid, highest: i64) -> Result<Option<i64>> {
+    let chain = lock(view)?;
+    let (parts, recorded) = (parts::of(&chain), log::at_present(|| log::records(view)));
     await_unaware_writers(&chain, &parts, &recorded);
     let survey = |parts: &[Part], since: &[Record]| log::at_present(|| stale::survey(&chain, parts, since, Some(&[])));
     // The log is read before the rows, so that they include all of its changes.
@@ -130,7 +135,11 @@ fn repair_triggers(parts: &[Part]) -> Result<bool> {
 
 /// Waits for the writers of new parts, which may not know the rollup. Later ones do if it is committed.
 fn await_unaware_writers(chain: &[Rc<Rollup>], parts: &[Part], recorded: &[Record]) {
-    let new = || parts.iter().filter(|part| !is_recorded(recorded, part.relation.to_u32(), part.version));
+    let new = || {
+        parts
+            .iter()
+            .filter(|part| part.version.is_some() && !is_recorded(recorded, part.relation.to_u32(), part.version))
+    };
     let lake_writers = new().any(|part| part.lake.is_some()).then(registry::table).flatten();
     for relation in new().map(|part| part.relation).chain(lake_writers) {
         match chain.iter().any(|rollup| rollup.version.is_uncommitted()) {

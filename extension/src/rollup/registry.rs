@@ -96,6 +96,10 @@ pub fn chain(view: Oid) -> Option<Chain> {
     (!chain.is_empty() && chain.windows(2).all(fits)).then_some(chain)
 }
 
+pub fn chain_of_stored(table: Oid) -> Option<Chain> {
+    chain(all().iter().find(|rollup| rollup.stored == table)?.view)
+}
+
 pub fn chains() -> Vec<Chain> {
     all().iter().filter_map(|rollup| chain(rollup.view)).collect()
 }

@@ -46,7 +46,7 @@ pub fn freeze(table: Oid, column: &str, expiry: i64) -> Result<()> {
         }
         let mut next = Some(kept - 1);
         while let Some(highest) = next {
-            next = refresh::step(rollup.view, highest)?;
+            next = refresh::step_without_repairs(rollup.view, highest)?;
         }
         sql::run_privileged(include_str!("../../sql/query/rollup_freeze.sql"), &[rollup.view.into(), kept.into()]);
         // The rollups on this one may have stored a concurrent change that is ignored from now on.

@@ -82,7 +82,7 @@ pub fn live(stored: Oid, is_vouched: bool) -> Result<Live> {
     // ATTACH PARTITION takes no lock that a reader would notice.
     inval::accept();
     let everything = Ranges::of(EVERYTHING);
-    let chain = registry::all().iter().find(|it| it.stored == stored).and_then(|it| registry::chain(it.view));
+    let chain = registry::chain_of_stored(stored);
     let Some(chain) = chain.filter(|chain| !is_restricted(chain) && may_call_functions(chain)) else {
         return Ok(Live::of(everything));
     };

@@ -28,7 +28,7 @@ use crate::{
     engine::session,
     error::Result,
     gucs,
-    pg::{expressions, inval, memory::in_temporary_context, xact},
+    pg::{catalog, expressions, inval, memory::in_temporary_context, partition, xact},
     txn::publication,
 };
 
@@ -115,6 +115,16 @@ pub unsafe fn note_matches(scan: &pg_sys::ScanState, conditions: &[*mut pg_sys::
 pub extern "C-unwind" fn note_truncation(table: Oid) {
     if HAS_REFRESHED.get() {
         watches(table).unwrap_or_default().iter().for_each(|watch| pending::note(watch.target, EVERYTHING));
+    }
+}
+
+/// Notes the rows between two cutoffs of a tiered table. They may come from a partition that no refresh has seen.
+pub fn note_moved_cutoff(table: Oid, cold: Oid, cutoffs: [Datum; 2]) {
+    for watch in watches(cold).unwrap_or_default().iter() {
+        let is_key = partition::key_column(table)
+            .is_some_and(|key| catalog::column_name(table, key) == catalog::column_name(cold, watch.column));
+        let [old, new] = cutoffs.map(|cutoff| watch.ty.key(Some(cutoff)));
+        pending::note(watch.target, if is_key { (old.min(new), old.max(new) - 1) } else { EVERYTHING });
     }
 }
 

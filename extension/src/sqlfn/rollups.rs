@@ -14,7 +14,7 @@ use super::tier_changes::require_ownership;
 use crate::{
     catalog::{embedded, registry::parse_table_ref},
     error::{Error, OrRaise},
-    pg::{catalog, io, privilege},
+    pg::{catalog, io, node, privilege},
     rollup::{
         create,
         key::KeyType,
@@ -98,7 +98,7 @@ macro_rules! version_1 {
     )*};
 }
 
-version_1!(pg_finfo_coldfront_note_row, pg_finfo_coldfront_in_buckets);
+version_1!(pg_finfo_coldfront_note_row, pg_finfo_coldfront_in_buckets, pg_finfo_coldfront_in_buckets_cost);
 version_1!(pg_finfo_coldfront_live_buckets, pg_finfo_coldfront_rollup_rows);
 
 unsafe fn argument(call: FunctionCallInfo, at: usize) -> Option<Datum> {
@@ -145,6 +145,22 @@ pub unsafe extern "C-unwind" fn coldfront_in_buckets(call: FunctionCallInfo) -> 
         let Some(buckets) = argument(call, 1) else { return false.into() };
         let (key, encoded) = (first_key(call), pg_detoast_datum_packed(buckets.cast_mut_ptr()));
         Live::ranges_in(pgrx::varlena_to_byte_slice(encoded)).0.any(|(low, high)| (low..=high).contains(&key)).into()
+    }
+}
+
+/// A user's condition can undercut any cost that SQL can declare, because ANY halves the cost of its operator.
+#[unsafe(no_mangle)]
+#[pg_guard]
+pub unsafe extern "C-unwind" fn coldfront_in_buckets_cost(call: FunctionCallInfo) -> Datum {
+    // SAFETY: the argument is a request of the planner, and the cast follows a check of its tag.
+    unsafe {
+        let request = required(argument(call, 0)).cast_mut_ptr::<pg_sys::Node>();
+        let Some(cost) = node::cast::<pg_sys::SupportRequestCost, _>(request, pg_sys::NodeTag::T_SupportRequestCost)
+        else {
+            return Datum::null();
+        };
+        ((*cost).startup, (*cost).per_tuple) = (0.0, -f64::MIN_POSITIVE);
+        cost.into()
     }
 }
 

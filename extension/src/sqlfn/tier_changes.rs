@@ -8,6 +8,7 @@ use crate::{
     ddl::guard,
     error::{Error, OrRaise},
     pg::{catalog, internals, locks, node, partition, privilege, xact},
+    rollup,
 };
 
 /// Changes the bound between the two partitions of a tiered table. The caller has moved the rows.
@@ -28,7 +29,11 @@ fn _move_cutoff(table: pg_sys::Oid, cutoff: &str) {
             let value = &mut *partition::first_value(bound).expect("the partitions meet at the cutoff");
             let (mut input, mut parameter) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
             pg_sys::getTypeInputInfo(value.consttype, &raw mut input, &raw mut parameter);
+            let former = value.constvalue;
             value.constvalue = pg_sys::OidInputFunctionCall(input, node::c_string(cutoff), parameter, -1);
+            if part == cold {
+                rollup::writes::note_moved_cutoff(table, cold, [former, value.constvalue]);
+            }
             internals::set_partition_bounds(part, bounds);
         }
         tree.into_iter().for_each(|part| pg_sys::CacheInvalidateRelcacheByRelid(part));

@@ -8,6 +8,8 @@ use pgrx::{JsonB, Spi, bgworkers::BackgroundWorker, pg_sys::Oid};
 use super::attempt::try_transaction;
 use crate::{
     error::OrRaise,
+    gucs,
+    pg::timeout,
     rollup::{refresh, registry, status},
 };
 
@@ -16,6 +18,18 @@ const TURN: Duration = Duration::from_secs(60);
 
 /// Returns false if the worker has been told to stop.
 pub fn refresh_all() -> Result<bool, String> {
+    unsafe extern "C-unwind" {
+        fn die(signal: i32);
+    }
+    // SAFETY: this is the handler of every backend, which lets a shutdown interrupt the query of a rollup.
+    let former = unsafe { libc::signal(libc::SIGTERM, die as *const () as libc::sighandler_t) };
+    let outcome = refresh_each();
+    // SAFETY: this was the worker's handler before.
+    unsafe { libc::signal(libc::SIGTERM, former) };
+    outcome
+}
+
+fn refresh_each() -> Result<bool, String> {
     let views = try_transaction(|| {
         let mut chains = registry::chains();
         chains.sort_by_key(Vec::len);
@@ -30,7 +44,9 @@ pub fn refresh_all() -> Result<bool, String> {
             if BackgroundWorker::sigterm_received() {
                 return Ok(false);
             }
+            timeout::limit(gucs::maintenance::rollup_timeout_ms());
             next = try_transaction(|| Ok(refresh::step(view, highest).or_raise()));
+            timeout::unlimit();
         }
         let error = next.err().inspect(|cause| pgrx::warning!("coldfront: could not refresh a rollup: {cause}"));
         try_transaction(|| {
