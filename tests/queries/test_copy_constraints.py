@@ -152,7 +152,7 @@ def test_concurrent_writers(bare, twins):
         # An open transaction blocks no writer that it would not block on a heap.
         twins.agree("BEGIN", twins.copy(301, 600))
         other.execute("INSERT INTO t VALUES (6)")
-        twins.agree("COMMIT", "BEGIN", "LOCK t IN SHARE ROW EXCLUSIVE MODE", twins.copy(601, 900))
+        twins.agree("COMMIT", "BEGIN", "LOCK t IN EXCLUSIVE MODE", twins.copy(601, 900))
         insert = Running(other, "INSERT INTO t VALUES (700)")
         waits_for(twins.heap, insert.pid, "Lock")
         twins.agree("COMMIT")
@@ -172,3 +172,22 @@ def test_a_duplicate_that_arrives_during_the_search(bare, twins, drains):
         other.execute("COMMIT")
         load.fails("23505")
     twins.heap.execute("INSERT INTO t VALUES (5)")
+
+
+def test_a_load_blocks_no_row_lock_that_its_table_lock_admits(bare, twins):
+    twins.agree(f"CREATE TABLE t ({COLUMNS}, PRIMARY KEY (id))", "CREATE TABLE child (id int REFERENCES t) USING heap", twins.copy())
+    twins.agree("BEGIN", "LOCK t IN SHARE ROW EXCLUSIVE MODE", twins.copy(301, 600))
+    for schema in f"{twins.schema}_heap", twins.schema:
+        with bare.connect(options=f"-c search_path={schema} -c lock_timeout=2s") as other:
+            other.execute("INSERT INTO child VALUES (1); SELECT FROM t WHERE id = 2 FOR UPDATE")
+    twins.agree("COMMIT")
+
+
+def test_a_slow_search_is_not_repeated_while_writers_wait(twins):
+    twins.agree(f"CREATE TABLE t ({COLUMNS}, PRIMARY KEY (id))", "INSERT INTO t VALUES (0)")
+    original = twins.heap.execute("SELECT pg_get_functiondef('coldfront._duplicates_query'::regproc)").fetchone()[0]
+    twins.heap.execute(original.replace("BEGIN", "BEGIN RETURN 'SELECT 1 WHERE pg_sleep(0.6) IS NULL';", 1))
+    try:
+        assert twins.agree(twins.copy()) == 300 and not twins.has_bypassed_heap()
+    finally:
+        twins.heap.execute(original)

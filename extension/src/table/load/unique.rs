@@ -1,8 +1,10 @@
 //! Verifies the unique keys of a direct load.
 //!
 //! Other transactions cannot see its keys before it commits, so they must not write from the verification until then. The
-//! load never queues for these locks. Unless its transaction excludes writers anyway, it takes them only if COMMIT follows
-//! at once, because a later statement could otherwise cause a deadlock that a heap table would not have.
+//! load never queues for these locks. Unless its transaction excludes writers and row locks anyway, it takes them only if
+//! COMMIT follows at once, because a later statement could otherwise cause a deadlock that a heap table would not have.
+
+use std::time::{Duration, Instant};
 
 use coldfront_core::sqlstate;
 use pgrx::{
@@ -21,6 +23,8 @@ const WRITERS_LOCK: i32 = pg_sys::ShareRowExclusiveLock as i32;
 /// The load looks this often for a moment without other writers.
 const POLLS: u32 = 250;
 const POLL_MS: i64 = 2;
+/// A search that has taken longer is not repeated while writers wait.
+const REPEATED_SEARCH_MAX: Duration = Duration::from_millis(500);
 
 /// # Safety
 /// The table is open, and is the target of the running COPY.
@@ -35,9 +39,10 @@ pub unsafe fn may_exclude_writers(table: Relation, lake: &Lake) -> bool {
     }
 }
 
+/// A weaker lock admits row locks, such as those of foreign keys, which would have to wait for the load's transaction.
 unsafe fn is_only_writer(table: Relation, lake: &Lake) -> bool {
     // SAFETY: the table is open.
-    lake.is_on_path_lake || unsafe { pg_sys::CheckRelationLockedByMe(table, WRITERS_LOCK, true) }
+    lake.is_on_path_lake || unsafe { pg_sys::CheckRelationLockedByMe(table, pg_sys::ExclusiveLock as i32, true) }
 }
 
 /// Fails unless all keys are distinct, and will be until the transaction ends.
@@ -55,13 +60,18 @@ pub unsafe fn verify(table: Relation, lake: &Lake) -> Result<()> {
         false => Ok(()),
     };
     let version = || call(&format!("_table_version({})", quote_literal(lake.cold.table.to_string())));
-    let before = version();
+    let busy = || Err(Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, "other transactions are changing the table"));
+    let (began, before) = (Instant::now(), version());
     // Writers have to wait for the search only if it must be repeated, because it may have missed their rows.
     look()?;
+    let may_repeat = began.elapsed() <= REPEATED_SEARCH_MAX;
     if !lake.is_on_path_lake && !lock(lake) {
-        return Err(Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, "other transactions are changing the table"));
+        return busy();
     }
-    if was_alone || (!search::has(lake.table, |_| true) && version() == before) { Ok(()) } else { look() }
+    if was_alone || (!search::has(lake.table, |_| true) && version() == before) {
+        return Ok(());
+    }
+    if may_repeat { look() } else { busy() }
 }
 
 /// Returns the result of one of the extension's functions, under the latest snapshot.
