@@ -156,7 +156,7 @@ BEGIN
       WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced', 'initial_default');
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._create_lake_table(v_ref, coldfront._table_definition(
-        v_names, v_types, '{}', ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))));
+        v_names, v_types, '{}', ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))), false);
     RETURN v_ref;
 END
 $$;

@@ -21,12 +21,14 @@ CREATE OR REPLACE FUNCTION coldfront._table_definition(p_names text[], p_types t
                                                        p_keys text[]) RETURNS jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_table_definition_wrapper';
 
--- Tables of earlier releases lack the last two properties, and so keep their history and their encodings.
-CREATE OR REPLACE FUNCTION coldfront._create_lake_table(p_ref text, p_definition jsonb) RETURNS void
+-- Tables of earlier releases lack the last two properties, and so keep their history and their encodings. A dump
+-- has no properties, so a restored table may have readers that cannot decode the new encoding.
+CREATE OR REPLACE FUNCTION coldfront._create_lake_table(p_ref text, p_definition jsonb, p_is_new boolean DEFAULT true)
+    RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_action(p_ref, 'create', p_definition || jsonb_build_object('properties',
-        jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true',
-                           'coldfront.parquet.delta-encoding', 'auto')));
+        jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true')
+        || CASE WHEN p_is_new THEN jsonb_build_object('coldfront.parquet.delta-encoding', 'auto') ELSE '{}' END));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._column_types(p_names text[], p_types text[])
