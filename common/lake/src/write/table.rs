@@ -21,7 +21,7 @@ use super::spill::Spill;
 use super::{CONCURRENT_UPLOADS, Partition};
 use crate::error::{InArrow, LakeError, Result};
 use crate::io::ObjectIo;
-use crate::metadata::{NewFile, is_tiered_by_rows, writable};
+use crate::metadata::{NewFile, writable};
 use crate::order::{OrderKey, ascending};
 use crate::parquet::writer::{self, FileWriter, Format, ROW_GROUP_BYTES, ROW_GROUP_ROWS};
 use crate::parquet::{adapt, data_file};
@@ -322,8 +322,7 @@ impl TableWriter {
         let (metadata, archival) = (&self.metadata, self.options.archival);
         let is_large = rows.iter().map(adapt::slice_bytes).sum::<usize>() >= LARGE_RUN_BYTES;
         let codec = if archival || is_large { writer::zstd() } else { Compression::SNAPPY };
-        let delta_encoding =
-            archival || (is_large && (writer::wants_delta_encoding(metadata) || is_tiered_by_rows(metadata)));
+        let delta_encoding = archival || (is_large && writer::wants_delta_encoding(metadata));
         Format::new(metadata, Arc::clone(&self.schema), codec, delta_encoding)
             .clustered_by(vectors::order(metadata))
             .for_rows(rows)
