@@ -6,6 +6,7 @@ import os
 
 import pyarrow.parquet as pq
 import pytest
+import recovery
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
@@ -59,8 +60,19 @@ def test_codecs_and_encodings(bare, db):
     # The table of an earlier release may have readers that do not know the encoding.
     db.execute(change, ["metadata", '{"action": "remove-properties", "removals": ["coldfront.parquet.delta-encoding"]}'])
     assert write(10_000) == ("ZSTD ZSTD SNAPPY ZSTD", False)
+    # That includes one that is tiered by rows, which has this property.
+    db.execute(change, ["set_properties", '{"coldfront.cutoff": "2020-01-01"}'])
+    assert write(10_000) == ("ZSTD ZSTD SNAPPY ZSTD", False)
     db.execute(change, ["set_properties", '{"write.parquet.compression-codec": "zstd"}'])
     assert write(500)[0] == "ZSTD ZSTD ZSTD ZSTD"
+
+
+def test_a_restored_table_does_not_gain_delta_encoding(db):
+    db.execute("CREATE TABLE dumped (id int) USING iceberg")
+    setting = "SELECT coldfront._lake_property({}, 'coldfront.parquet.delta-encoding') FROM coldfront._entry_of('dumped')"
+    assert value(db, setting.format("iceberg_table")) == "auto"
+    with db.transaction(force_rollback=True):
+        assert value(db, setting.format("coldfront._create_restored_table(('coldfront_cold.' || quote_ident(foreign_table))::regclass, '{}')")) is None
 
 
 def test_deltas_that_overflow(bare, db):
@@ -101,12 +113,30 @@ def test_indexes_return_their_space_when_nobody_uses_the_table(bare, db):
     assert not db.execute("SELECT coldfront._emptied_indexes()").fetchall()
     before = db.execute(runs).fetchall()
     with bare.connect() as other, other.transaction():
-        other.execute("INSERT INTO keyed VALUES ('z')")
+        other.execute("LOCK keyed IN ACCESS SHARE MODE")
         db.execute("ALTER TABLE keyed RESET (vacuum_truncate)")
         wait_until("attempts that give way", lambda: value(db, attempts) >= 2)
         assert value(db, size) > 1 << 20
-        other.execute("DELETE FROM keyed WHERE id = 'z'")
     wait_until("the space", lambda: value(db, size) <= 16384)
     assert not db.execute("SELECT coldfront._emptied_indexes()").fetchall()
     assert db.execute(runs).fetchall() == before
     assert db.execute("INSERT INTO keyed VALUES (repeat(md5('1'), 10)), ('z') ON CONFLICT DO NOTHING").rowcount == 1
+
+
+def test_a_snapshot_on_a_standby_keeps_its_index_entries(bare, db):
+    db.execute("CREATE TABLE mirrored (id text PRIMARY KEY) USING iceberg WITH (vacuum_truncate = off)")
+    db.execute("INSERT INTO mirrored SELECT repeat(md5(i::text), 10) FROM generate_series(1, 4000) AS i")
+    db.execute("SELECT coldfront.drain('mirrored')")
+    wait_until("the truncation", lambda: db.execute("VACUUM (TRUNCATE, ANALYZE) mirrored") and value(db, "SELECT pg_relation_size('mirrored') = 0"))
+    with recovery.standby_of(bare) as standby, standby.connect() as reader:
+        with bare.connect() as other, other.transaction():
+            # The row lock postpones drains.
+            other.execute("SELECT FROM mirrored LIMIT 1 FOR UPDATE")
+            db.execute("INSERT INTO mirrored VALUES ('z')")
+            recovery.wait_for_replay(db, standby)
+            reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SET enable_seqscan = off; SELECT")
+        db.execute("SELECT coldfront.drain('mirrored')")
+        db.execute("ALTER TABLE mirrored RESET (vacuum_truncate)")
+        db.execute("SELECT coldfront._shrink_indexes('mirrored'::regclass)")
+        recovery.wait_for_replay(db, standby)
+        assert reader.execute("SELECT id FROM mirrored WHERE id = 'z'").fetchall() == [("z",)]
