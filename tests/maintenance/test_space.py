@@ -20,7 +20,9 @@ ROWS = "SELECT i::bigint AS id, 'row ' || i AS note, random() AS noise, (i / 4.0
 
 @pytest.fixture(scope="module")
 def bare():
-    with Bare(SCRATCH / f"space-{os.getpid()}", fsync="off", autovacuum="off", track_functions="pl", **SETTINGS) as made:
+    place = SCRATCH / f"space-{os.getpid()}"
+    shared_with_standby = {"coldfront.warehouse": str(place / "pg/warehouse")}
+    with Bare(place, fsync="off", autovacuum="off", track_functions="pl", **SETTINGS, **shared_with_standby) as made:
         yield made
 
 
