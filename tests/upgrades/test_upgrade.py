@@ -126,3 +126,10 @@ def test_an_updated_server_publishes_only_columns_that_its_peers_have(database):
     before = db.execute(published).fetchall()
     db.execute("ALTER EXTENSION coldfront UPDATE")
     assert db.execute(published).fetchall() == before
+
+
+def test_a_procedure_with_a_new_argument_keeps_its_privileges(database):
+    db = database("0.3.0")
+    db.execute("GRANT EXECUTE ON PROCEDURE coldfront.tier_table TO pg_checkpoint WITH GRANT OPTION")
+    db.execute("ALTER EXTENSION coldfront UPDATE")
+    assert db.execute("SELECT has_function_privilege('pg_checkpoint', 'coldfront.tier_table'::regproc, 'EXECUTE WITH GRANT OPTION')").fetchone() == (True,)
