@@ -315,3 +315,12 @@ def test_an_ordinary_role_owns_a_rollup(db):
     assert db.execute('SELECT sum(n) FROM app."Own days"').fetchone() == (999,)
     assert len(status(db, '"Own days"')) == 1
     db.execute('DROP VIEW "Own days"; DROP TABLE own; DROP SCHEMA app')
+
+
+def test_no_row_expires_if_the_retention_changes_meanwhile(bare, db):
+    t = Source(bare, db, "partitions-wal")
+    retain = "UPDATE coldfront.partition_config SET retention_period = make_interval(days => current_date - date '{}')".format
+    db.execute(retain("2020-12-01"))
+    (expiry,) = db.execute(f"SELECT coldfront._expiry('public', '{t}')").fetchone()
+    db.execute(retain("2020-11-01"))
+    fails(db, f"SELECT coldfront._freeze_rollups('public', '{t}', '{expiry}')", "40001")

@@ -32,10 +32,18 @@ CREATE OR REPLACE FUNCTION coldfront._expiry(p_schema text, p_table text) RETURN
       FROM coldfront._retention_start(p_schema, p_table);
 $$;
 
--- A transaction calls this before it removes expired rows.
-CREATE OR REPLACE FUNCTION coldfront._freeze_rollups(p_schema text, p_table text) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._freeze_buckets(relation, key_column, number) FROM coldfront._retention_start(p_schema, p_table);
+-- A transaction calls this before it removes the rows that it has found expired, given p_expiry. With a longer
+-- retention period, it would freeze too few buckets.
+CREATE OR REPLACE FUNCTION coldfront._freeze_rollups(p_schema text, p_table text, p_expiry text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._freeze_buckets(relation, key_column, number) FROM coldfront._retention_start(p_schema, p_table);
+    IF p_expiry IS DISTINCT FROM coldfront._expiry(p_schema, p_table) THEN
+        RAISE EXCEPTION 'coldfront: the retention of %.% changed while its rows were expiring',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '40001', HINT = 'No row was removed. The next pass uses the new setting.';
+    END IF;
+END
 $$;
 
 -- Returns the smallest cold key to retain. Rows at or above the cutoff are excluded, because they are hot or being
@@ -77,6 +85,7 @@ CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS b
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
+    v_expiry text := coldfront._expiry(v_config.schema_name, v_config.table_name);
     v_key    record;
     v_rows   text;
 BEGIN
@@ -88,13 +97,13 @@ BEGIN
     ELSE
         -- The children of a table that is not partitioned are not part of its lifecycle.
         v_rows := format('%s %s WHERE %I < %L', (SELECT 'ONLY' FROM pg_class WHERE oid = p_table AND relkind = 'r'),
-                         p_table, v_config.time_column, coldfront._expiry(v_config.schema_name, v_config.table_name));
+                         p_table, v_config.time_column, v_expiry);
         -- A DELETE without rows would still fire the statement's triggers, and wait for a drain.
         IF coldfront._as_owner(p_table, format('SELECT FROM %s LIMIT 1', v_rows)) = 0 THEN
             RETURN 0;
         END IF;
     END IF;
-    PERFORM coldfront._freeze_rollups(v_config.schema_name, v_config.table_name);
+    PERFORM coldfront._freeze_rollups(v_config.schema_name, v_config.table_name, v_expiry);
     IF coldfront._is_referenced(v_config.schema_name, v_config.table_name) THEN
         PERFORM set_config('session_replication_role', 'origin', true);
         -- A security-restricted operation cannot defer a trigger.
@@ -177,6 +186,8 @@ $$;
 -- Drops or detaches one expired partition. The caller sets a short lock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._expire_partition(p_schema text, p_table text, p_leaf oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_expiry text := coldfront._expiry(p_schema, p_table);
 BEGIN
     IF NOT EXISTS (SELECT FROM coldfront._expired_partitions(p_schema, p_table) AS e WHERE e.leaf = p_leaf)
        OR EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table) THEN
@@ -184,7 +195,7 @@ BEGIN
             p_leaf::regclass, quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000';
     END IF;
-    PERFORM coldfront._freeze_rollups(p_schema, p_table);
+    PERFORM coldfront._freeze_rollups(p_schema, p_table, v_expiry);
     PERFORM coldfront._request_locks(ARRAY[inhparent, inhrelid] || coldfront._key_partners(p_leaf))
        FROM pg_inherits WHERE inhrelid = p_leaf;
     EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
