@@ -39,6 +39,10 @@ class Mismatch(Exception):
     pass
 
 
+class Unserializable(Mismatch):
+    """Above READ COMMITTED, a background drain can cause this at any time. It counts only if it happens in each attempt."""
+
+
 @dataclass
 class Totals:
     passed: int = 0
@@ -148,7 +152,8 @@ def step(script: Script, statement: Statement, heap: Side, other: Side, totals: 
     if totals.show:
         say(f"{script.path.name}:{statement.line}: {statement.text}\n    " + got.describe().replace("\n", "\n    "))
     if not expected.same_as(got, statement.unordered):
-        raise Mismatch(report(script, statement, "differs", expected, got, other))
+        may_be_drain = got.error == "40001" and any("ISOLATION LEVEL" in it.text for it in script.body)
+        raise (Unserializable if may_be_drain else Mismatch)(report(script, statement, "differs", expected, got, other))
 
 
 def stand_in(code: str) -> str:
@@ -172,7 +177,7 @@ def report(script: Script, statement: Statement, what: str, expected: Outcome | 
     return "\n".join(lines)
 
 
-def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals: Totals) -> None:
+def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals: Totals, attempts: int = 3) -> None:
     started = time.monotonic()
     name = f"{path.name} [{mode.name}]"
     try:
@@ -185,6 +190,9 @@ def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals
         totals.skipped += 1
         say(f"skipped {name}: {refused}")
     except (Mismatch, ScriptError, modes.SetUpError, ConnectionError) as error:
+        if isinstance(error, Unserializable) and attempts > 1:
+            say(f"again   {name}\n{error}")
+            return run_file(path, mode, arguments, totals, attempts - 1)
         totals.failed += 1
         totals.failures.append(name)
         say(f"FAILED  {name}\n{error}")
