@@ -80,6 +80,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     lock_bitmaps::init();
     pg::lock_delays::init();
     catalog::lake_summary::init();
+    catalog::sightings::init();
     engine::client::outage::init();
     scan::statistics::init();
     lake::init();

@@ -43,6 +43,20 @@ def test_a_commit_that_one_session_has_seen_counts_for_all(own_stack, db, gates,
     assert db.execute(f"SELECT FROM orders WHERE id = {key}").rowcount == 1
 
 
+@pytest.mark.parametrize("look", ["SELECT sum(id) FROM keyed", "SELECT coldfront.at_least('keyed', {})"])
+def test_a_key_that_a_session_has_seen_is_taken_at_once(own_stack, db, look):
+    db.execute("DROP TABLE IF EXISTS keyed")
+    db.execute("CREATE TABLE keyed (id bigint PRIMARY KEY) USING iceberg; INSERT INTO keyed VALUES (0)")
+    db.execute("SELECT coldfront.drain('keyed')")
+    table = lake.catalog(own_stack.environment()).load_table(("by_rows", "keyed"))
+    with own_stack.connect(options="-c search_path=by_rows") as other:
+        # Each refusal renews the session's cache of absent keys just before the next commit.
+        for key in range(1, 6):
+            table.append(pa.table({"id": [key]}, schema=table.schema().as_arrow()))
+            other.execute(look.format(table.metadata.last_sequence_number))
+            fails(db, f"INSERT INTO keyed VALUES ({key})", "23505")
+
+
 def test_own_commits_keep_the_summary_and_need_no_refresh(own_stack, db, gates):
     def assert_is_current() -> None:
         assert_is_trusted(db, gates)

@@ -2,7 +2,7 @@
 //!
 //! A summary names the state of the lake that it covers. Its bounds count only while that is the current state, so a commit
 //! that bypasses it costs time but no correctness. Only another program's commit to a REST catalog goes unnoticed, until the
-//! next refresh or until any session of this server [sees it](note_seen).
+//! next refresh or until any session of this server [sees it](super::sightings).
 
 use std::{
     cell::RefCell,
@@ -103,11 +103,10 @@ fn slot(fingerprint: u64) -> &'static AtomicU64 {
 }
 
 /// Makes all sessions distrust a table's summary if it is older than the sequence number that this one has seen.
-pub fn note_seen(table: &TableRef, sequence: impl FnOnce() -> Result<i64>) -> Result<()> {
-    if !embedded::is_used()
-        // A parallel query cannot take a new snapshot.
-        // SAFETY: the snapshot is static.
-        && let Some(summary) = unsafe { read(table, &raw mut pg_sys::SnapshotSelfData, None) }
+pub(super) fn note_seen(table: &TableRef, sequence: impl FnOnce() -> Result<i64>) -> Result<()> {
+    // A parallel query cannot take a new snapshot.
+    // SAFETY: the snapshot is static.
+    if let Some(summary) = unsafe { read(table, &raw mut pg_sys::SnapshotSelfData, None) }
         && sequence()? > summary.head.sequence
     {
         let fingerprint = fingerprint(table, &summary);

@@ -12,6 +12,7 @@ pub mod real_tables;
 pub mod registry;
 pub mod relocation;
 pub mod server_identity;
+pub mod sightings;
 pub mod table;
 pub mod table_changes;
 pub mod table_uuid;

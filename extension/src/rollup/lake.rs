@@ -9,7 +9,7 @@ use coldfront_core::{
 
 use super::parts::Input;
 use crate::{
-    catalog::{lake, lake_summary},
+    catalog::{lake, sightings},
     engine::{
         client::{Interrupts, decode},
         session, table_source,
@@ -56,7 +56,7 @@ pub fn since(input: &Input, table: &TableRef, mark: Option<Mark>, pin: Option<Un
     let source = unsafe { table_source::source(table, xact::active_snapshot()) }?;
     let changed = ask(input, table, source, mark, until)?;
     // A query that trusted an older summary would skip the new rows.
-    lake_summary::note_seen(table, || Ok(changed.sequence))?;
+    sightings::note(table, || Ok(changed.sequence))?;
     Ok(Some(changed))
 }
 

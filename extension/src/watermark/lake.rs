@@ -19,7 +19,7 @@ use super::{
     position,
 };
 use crate::{
-    catalog::{embedded, lake, lake_summary, registry},
+    catalog::{embedded, lake, registry, sightings},
     engine::{session, table_source},
     error::{Error, Result},
     pg::{interrupts, privilege, xact},
@@ -58,7 +58,7 @@ fn probe(table: &TableRef, snapshot: Option<pg_sys::Snapshot>, is_fresh: bool, j
     let source = unsafe { table_source::source(table, snapshot) }?;
     let probe = Probe { table: table.clone(), source, is_fresh, joint };
     let found: Progress = publication::call(&Protocol::Progress(Box::new(probe)))?;
-    lake_summary::note_seen(table, || Ok(found.visible))?;
+    sightings::note(table, || Ok(found.visible))?;
     Ok(found)
 }
 

@@ -14,7 +14,7 @@ use coldfront_core::{ident::TableRef, watermark::Watermark};
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{embedded, lake_summary},
+    catalog::{embedded, sightings},
     engine::{
         session,
         table_context::refresh_heads,
@@ -107,8 +107,7 @@ fn with_sql<T>(f: impl FnOnce() -> T) -> T {
 
 /// Notes in which state a statement reads a table, with its sequence number if that is known.
 pub fn served(table: &TableRef, version: Version, sequence: Option<i64>) {
-    lake_summary::note_seen(table, || sequence.map_or_else(|| session::with(|s| s.served_sequence(table)), Ok))
-        .or_raise();
+    sightings::note(table, || sequence.map_or_else(|| session::with(|s| s.served_sequence(table)), Ok)).or_raise();
     let position = position::reached().1;
     session::with(|s| {
         s.served.retain(|served| served.table != *table);

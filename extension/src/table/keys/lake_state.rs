@@ -8,14 +8,10 @@ use std::{
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{embedded, lake_state},
+    catalog::{embedded, lake_state, sightings},
     error::Result,
-    pg::xact,
     table::lake::Lake,
 };
-
-/// A commit of another program to a REST catalog is noticed after this time.
-const REST_REFRESH_US: i64 = 1_000_000;
 
 /// A fingerprint of the newest state of an Iceberg table, as this transaction sees it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -74,6 +70,6 @@ impl LakeState {
         let (Committed { is_embedded, hash, .. }, changes) = (committed(lake)?, lake.own_changes());
         // On the path `lake`, other servers may have had the table's write lock since the last transaction.
         let own = (changes > 0 || (lake.is_on_path_lake && !is_embedded)).then(|| (changes, ROLLBACKS.get()));
-        Ok(Self(hash_of((hash, own, lake.upper_bound, (!is_embedded).then(|| xact::now() / REST_REFRESH_US)))))
+        Ok(Self(hash_of((hash, own, lake.upper_bound, (!is_embedded).then(|| sightings::stamp(&lake.cold.table))))))
     }
 }
