@@ -260,7 +260,7 @@ pub fn init() {
     );
     string(
         c"coldfront.engine_path",
-        c"Sets the path of the engine's executable. By default, it is in the same directory as postgres.",
+        c"Sets the path of the engine's executable. By default, it is found relative to the library or to postgres.",
         &ENGINE_PATH,
         GucContext::Postmaster,
     );

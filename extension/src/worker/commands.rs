@@ -1,9 +1,9 @@
 //! Builds the command lines of the supervised programs.
 
 use std::{
-    ffi::CStr,
+    ffi::{CStr, OsStr},
     fs, io,
-    os::unix::fs::DirBuilderExt,
+    os::unix::{ffi::OsStrExt, fs::DirBuilderExt},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -92,7 +92,21 @@ pub fn auto(name: &str, database: &str, host: &str, role: &str) -> Command {
     command
 }
 
+/// Finds a file of a relocatable installation, whose root is above the directory of this library.
+fn in_own_tree(relative: &str) -> Option<PathBuf> {
+    // SAFETY: the struct consists of nullable pointers. On success, it has the name of a library that stays loaded.
+    let library = unsafe {
+        let mut found: libc::Dl_info = std::mem::zeroed();
+        (libc::dladdr(in_own_tree as *const _, &raw mut found) != 0).then(|| CStr::from_ptr(found.dli_fname))?
+    };
+    let library = fs::canonicalize(OsStr::from_bytes(library.to_bytes())).ok()?;
+    Some(library.parent()?.parent()?.join(relative)).filter(|path| path.exists())
+}
+
 fn in_bindir(program: &str) -> PathBuf {
+    if let Some(path) = in_own_tree(&format!("bin/{program}")) {
+        return path;
+    }
     // SAFETY: my_exec_path is a NUL-terminated array that the server fills at start.
     let server = unsafe { CStr::from_ptr((&raw const pg_sys::my_exec_path).cast()) };
     PathBuf::from(server.to_string_lossy().into_owned()).with_file_name(program)
@@ -102,6 +116,9 @@ fn extension_dir() -> PathBuf {
     let configured = gucs::engine_extension_dir();
     if !configured.is_empty() {
         return configured.into();
+    }
+    if let Some(path) = in_own_tree("share/coldfront/duckdb") {
+        return path;
     }
     let mut share = [0; pg_sys::MAXPGPATH as usize];
     // SAFETY: both buffers have MAXPGPATH bytes.
