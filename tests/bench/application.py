@@ -34,6 +34,7 @@ from statistics import geometric_mean, median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
+from cold_indexes import PREWARM  # noqa: E402
 from stack import LOCAL, Postgres  # noqa: E402
 from workload import BASELINES, ROWS_MIN, STATEMENTS, Comparison, Result, Shop, Statement  # noqa: E402
 from workload.tables import TABLES  # noqa: E402
@@ -44,7 +45,6 @@ WARM_UP = [1, 2, 3]
 BATCH = 5
 # More rounds would use up the ready jobs and the spare rows.
 ROUNDS_MAX = 10
-PREWARM = "SELECT coldfront.prewarm(schemaname || '.' || indexname) FROM pg_indexes WHERE schemaname = ANY (%s) AND tablename = ANY (%s)"
 
 
 @contextmanager

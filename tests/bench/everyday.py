@@ -1,6 +1,6 @@
 """Times the queries of tests/lib/everyday.sql in DuckDB on local Parquet files, on indexed heap tables, on decoupled
 tables, and on tables that are tiered by partitions ("tiered") and by rows, with a quarter of their rows hot.
-The lake is the embedded one.
+All tables have the same indexes, which are prewarmed. The lake is the embedded one.
 
 Every answer is compared with the heap's. The program prints a line for each query, writes JSON under .local/bench/,
 and ends with the geometric means. It exits with 1 after a wrong answer or an error, or if the heap timed out and left
@@ -36,6 +36,7 @@ import pyarrow
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
+from cold_indexes import PREWARM  # noqa: E402
 from everyday import DIMENSION_NAMES, QUERIES, TABLES, TYPES, Answer, Database, Query, answer, difference, plan  # noqa: E402
 from stack import LOCAL  # noqa: E402
 from tpcds import open_duckdb  # noqa: E402
@@ -179,6 +180,8 @@ def run(database: Database, options: argparse.Namespace) -> list[dict]:
         runners: dict[str, Runner] = {name: partial(in_postgres, session) for name, session in sessions.items()}
         for session in sessions.values():
             session.execute(f"SET statement_timeout = {int(options.timeout * 1000)}")
+        with database.connect() as db:
+            db.execute(PREWARM, [[name for name in sessions if name != "heap"], list(TABLES)])
         if "duckdb" in options.on:
             runners["duckdb"] = partial(in_duckdb, opened.enter_context(open_parquet_copy(database)), options.timeout)
         print(f"milliseconds on {options.rows} rows, best of {options.rounds}")

@@ -39,6 +39,10 @@ def status(db: psycopg.Connection, index: str):
     return row
 
 
+# The parameters are the schemas and the tables.
+PREWARM = "SELECT coldfront.prewarm(schemaname || '.' || indexname) FROM pg_indexes WHERE schemaname = ANY (%s) AND tablename = ANY (%s)"
+
+
 def prewarm(db: psycopg.Connection, index: str) -> int:
     return db.execute("SELECT coldfront.prewarm(%s)", [index]).fetchone()[0]
 

@@ -305,6 +305,8 @@ class Database(Bare):
         db.execute(f"CREATE TABLE decoupled.{name} ({table.definition}) USING iceberg WITH (partition_by = 'month({table.time_column})')")
         db.execute(table.copy(name, "decoupled"))
         db.execute("SELECT coldfront.drain(%s)", [f"decoupled.{name}"])
+        for index in table.indexes:
+            db.execute("CREATE " + index.format(f"decoupled.{name}"))
         db.execute(f"ANALYZE decoupled.{name}")
 
     def load_tiered(self, db: psycopg.Connection, name: str, table: Table) -> None:
@@ -321,7 +323,7 @@ class Database(Bare):
         (hot,) = db.execute(f"SELECT count(*) FROM tiered._{name}").fetchone()
         assert 0.24 < hot / (self.rows * table.share) < 0.26, f"{name} has {hot} hot rows, which is not a quarter"
         for index in table.indexes:
-            db.execute("CREATE " + index.format(f"tiered._{name}"))
+            db.execute("CREATE " + index.format(f"tiered.{name}"))
         db.execute(f'ANALYZE coldfront_cold."tiered.{name}"')
 
     def load_by_rows(self, db: psycopg.Connection, name: str, table: Table) -> None:
