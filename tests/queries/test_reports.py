@@ -156,6 +156,14 @@ def test_ordered_sets_of_any_numeric(db):
     assert db.execute("SELECT percentile_disc(1) WITHIN GROUP (ORDER BY n)::text FROM odd").fetchone() == ("NaN",)
 
 
+def test_ordered_sets_in_descending_order(db):
+    for key in "n", "id / 7::float8", "CASE WHEN id % 10 = 0 THEN 'NaN' ELSE id::float8 END":
+        calls = ", ".join(f"percentile_cont({fraction}) WITHIN GROUP (ORDER BY {key} DESC)" for fraction in ("0.37", "'{0,0.05,NULL,0.9,1}'::float8[]"))
+        assert_reduced(db, f"SELECT g, {calls} FROM t GROUP BY 1 ORDER BY 1")
+    for key in "at", "id % 100", 's COLLATE "C"':
+        assert_reduced(db, f"SELECT percentile_disc(0.3) WITHIN GROUP (ORDER BY {key} DESC), mode() WITHIN GROUP (ORDER BY {key} DESC) FROM t")
+
+
 RANKS = "SELECT sum(r) FROM (SELECT rank() OVER (ORDER BY sum(g)) AS r FROM t WHERE {} GROUP BY id, g) AS ranked"
 
 
@@ -170,6 +178,29 @@ def test_many_groups_and_self_joins_of_tiered_tables_run_in_the_engine(db):
 
 def test_the_first_strings_of_a_tier_need_no_other_columns(db):
     assert not any("props" in found for found in compared_plans(db, "SELECT id FROM t ORDER BY word, id LIMIT 3"))
+
+
+def test_a_search_of_a_tier_needs_no_other_columns(db):
+    search = "SELECT {} FROM t WHERE word ILIKE '%z%' ORDER BY g, id LIMIT 3"
+    assert not any('"props"' in found for found in compared_plans(db, search.format("id")))
+    compared_plans(db, search.format("to_jsonb(t) - 'load'"))
+
+
+def test_a_numeric_keeps_its_scale_when_it_loses_its_precision(db):
+    amount = "(id % 90 * 0.25)::numeric(6,2)::numeric"
+    assert_reduced(db, f"SELECT g, sum({amount}), max(coalesce(nullif({amount}, 0), 99)), min(({amount})::text COLLATE \"C\") FROM t GROUP BY 1 ORDER BY 1")
+    compared_plans(db, f"SELECT x FROM (SELECT {amount} AS x FROM t UNION SELECT (g + 50)::numeric(5,1)::numeric FROM t) AS u ORDER BY 1")
+
+
+def test_a_report_on_recent_rows_has_parallel_workers(bare, db):
+    db.execute("CREATE TABLE recent (id integer, at date NOT NULL)")
+    db.execute("INSERT INTO recent SELECT i, CASE i % 10 WHEN 0 THEN date '2020-01-01' ELSE '2100-01-01' END FROM generate_series(1, 20000) AS i")
+    db.execute("CALL coldfront.tier_table('recent', time_column => 'at', hot_period => '30 days')")
+    Archiver(bare, bare.dir).run("public.recent")
+    db.execute("ANALYZE recent; SET parallel_setup_cost = 0; SET min_parallel_table_scan_size = 0")
+    query = "SELECT id % 2, count(*) FROM recent WHERE at > current_date GROUP BY 1 ORDER BY 1"
+    assert db.execute(query).fetchall() == [(0, 8000), (1, 10000)]
+    assert "Parallel Seq Scan" in plan(db, query)
 
 
 def test_a_large_tiered_table_is_collected_in_the_engine(bare, db):

@@ -22,6 +22,8 @@ const VARIANCE_PRECISION_MAX: u8 = 12;
 pub struct Clauses {
     is_distinct: bool,
     order: Option<Template>,
+    /// This is ASC or DESC for an ordered-set aggregate.
+    pub direction: &'static str,
     /// Nothing can depend on the order in which the rows arrive.
     allows_any_order: bool,
     /// The condition of the FILTER clause.
@@ -124,9 +126,7 @@ impl Statement {
                 let key = self.expression(expression, at)?;
                 if (*node).aggkind as u8 != b'n' {
                     // The SQL of an ordered-set aggregate sorts the values itself.
-                    if super::query::direction(clause, expression)? != "ASC" {
-                        return not_shippable(format!("the aggregate {} in descending order", name()));
-                    }
+                    clauses.direction = super::query::direction(clause, expression)?;
                 } else if is_distinct && linguistic::applies(key.ty, pg_sys::exprCollation(expression)) {
                     // With DISTINCT, the engine sorts only by the argument itself.
                     return not_shippable(linguistic::REASON);

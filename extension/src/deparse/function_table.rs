@@ -217,6 +217,7 @@ impl Entry {
                         (Some("local"), _) => datetime::local(argument).sql,
                         (Some("zone"), _) => Template(vec![Piece::Zone(None)]),
                         (Some("text"), _) => number::output(argument).expect("the entry has accepted the argument"),
+                        (Some("direction"), _) => Template::text(call.clauses.map_or("", |clauses| clauses.direction)),
                         (Some("labels"), Some(labels)) => labels.clone(),
                         (Some("rank"), Some(labels)) => enumeration::rank(labels, &plain(argument)),
                         (Some(part), _) => interval::part(argument, part),

@@ -125,6 +125,8 @@ impl Statement {
             match ((*relabel).resulttype, inner.ty) {
                 (pg_sys::TEXTOID | pg_sys::VARCHAROID, ColumnType::Text) => Ok(inner),
                 (pg_sys::BPCHAROID, ColumnType::Bpchar) => Ok(inner),
+                // A value keeps its scale when its type loses the precision.
+                (pg_sys::NUMERICOID, ColumnType::Numeric { .. }) => Ok(inner),
                 // An `inet` does not show the mask of a single host.
                 (pg_sys::INETOID, ColumnType::AsText { type_oid }) if type_oid == pg_sys::CIDROID.to_u32() => {
                     let sql = Template::format(r"regexp_replace({}, '^([0-9.]+)/32$|/128$', '\1')", &[&inner.sql]);

@@ -311,3 +311,20 @@ pub fn planner_state(params: pg_sys::ParamListInfo) -> *mut pg_sys::PlannerInfo 
         root
     }
 }
+
+/// Replaces the outputs that are not read by NULL, as PostgreSQL does for a subquery.
+///
+/// # Safety
+/// `query` is valid, and is not a set operation.
+pub unsafe fn omit_outputs(query: *mut pg_sys::Query, is_read: impl Fn(i16) -> bool) {
+    // SAFETY: no clause refers to an entry without a reference number.
+    unsafe {
+        for entry in members::<pg_sys::TargetEntry>((*query).targetList) {
+            if (*entry).ressortgroupref == 0 && !is_read((*entry).resno) {
+                let value = (*entry).expr.cast();
+                let (ty, typmod) = (pg_sys::exprType(value), pg_sys::exprTypmod(value));
+                (*entry).expr = pg_sys::makeNullConst(ty, typmod, pg_sys::exprCollation(value)).cast();
+            }
+        }
+    }
+}

@@ -97,7 +97,7 @@ unsafe extern "C-unwind" fn plan(
             pg_sys::pull_varattnos(expressions.cast(), (*rel).relid, &raw mut read);
         }
         let query = node::members::<pg_sys::Query>((*function).funccolnames)[1];
-        fallback_query::omit_columns(query, |column| {
+        node::omit_outputs(query, |column| {
             pg_sys::bms_is_member(i32::from(column) - pg_sys::FirstLowInvalidHeapAttributeNumber, read)
         });
         let query = fallback_query::restrict(root, query, (*out).scan.plan.qual, (*rel).relid as i32);

@@ -76,23 +76,6 @@ unsafe fn as_subquery(inner: *mut pg_sys::Query, columns: *mut pg_sys::List) -> 
     }
 }
 
-/// Replaces the columns that the plan does not read by NULL, as PostgreSQL does for a subquery.
-///
-/// # Safety
-/// `query` was made by [`query`].
-pub unsafe fn omit_columns(query: *mut pg_sys::Query, is_read: impl Fn(i16) -> bool) {
-    // SAFETY: no clause refers to an entry without a reference number.
-    unsafe {
-        for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
-            if (*entry).ressortgroupref == 0 && !is_read((*entry).resno) {
-                let value = (*entry).expr.cast();
-                let (ty, typmod) = (pg_sys::exprType(value), pg_sys::exprTypmod(value));
-                (*entry).expr = pg_sys::makeNullConst(ty, typmod, pg_sys::exprCollation(value)).cast();
-            }
-        }
-    }
-}
-
 /// Adds the conditions that PostgreSQL applies above the scan of relation `relid`. Without pushdown, the planner could
 /// have applied them first, so that they keep an expression of the query from failing.
 ///

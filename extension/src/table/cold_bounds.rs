@@ -113,12 +113,8 @@ impl ColdBounds {
         conditions: &[*mut pg_sys::Node],
     ) -> Option<*mut pg_sys::Node> {
         let cutoff = self.cutoff.filter(|_| !conditions.is_empty())?;
-        // SAFETY: the new reference has the type of the cutoff, and the conditions are only read.
-        unsafe {
-            let column = pg_sys::makeVar(relid as i32, cutoff.key, cutoff.ty(), -1, pg_sys::InvalidOid, 0);
-            Bound::of_clause(cutoff.condition(column.cast(), false).cast())?
-                .needs(node::list(conditions.iter().copied()).cast())
-        }
+        // SAFETY: the conditions are only read.
+        unsafe { side_of(cutoff, relid, false)?.needs(node::list(conditions.iter().copied()).cast()) }
     }
 
     /// Returns an expression without columns that must be true for any cold row to satisfy the conditions.
@@ -126,7 +122,7 @@ impl ColdBounds {
     /// # Safety
     /// The conditions refer to the table as `relid`.
     pub unsafe fn needs(&self, relid: pg_sys::Index, conditions: &[*mut pg_sys::Node]) -> Option<*mut pg_sys::Node> {
-        // SAFETY: each new reference has the type of its bound, and the conditions are only read.
+        // SAFETY: the conditions are only read.
         unsafe {
             if self.has_no_rows() {
                 return Some(pg_sys::makeBoolConst(false, false));
@@ -136,11 +132,19 @@ impl ColdBounds {
             let needs = |ColumnBound { above, .. }| {
                 let member = i32::from(above.key) - pg_sys::FirstLowInvalidHeapAttributeNumber;
                 pg_sys::bms_is_member(member, used).then_some(())?;
-                let column = pg_sys::makeVar(relid as i32, above.key, above.ty(), -1, pg_sys::InvalidOid, 0);
-                Bound::of_clause(above.condition(column.cast(), true).cast())?.needs(all)
+                side_of(above, relid, true)?.needs(all)
             };
             let needed = node::list(self.columns().filter_map(needs));
             (!needed.is_null()).then(|| pg_sys::make_ands_explicit(needed).cast())
         }
+    }
+}
+
+/// Describes the rows of `relid` on one side of a cutoff.
+fn side_of(cutoff: Cutoff, relid: pg_sys::Index, is_below: bool) -> Option<Bound> {
+    // SAFETY: the new reference has the type of the cutoff.
+    unsafe {
+        let column = pg_sys::makeVar(relid as i32, cutoff.key, cutoff.ty(), -1, pg_sys::InvalidOid, 0);
+        Bound::of_clause(cutoff.condition(column.cast(), is_below).cast())
     }
 }

@@ -13,13 +13,17 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
 };
 
-use super::{comparisons, custom_scan, hot_paths, lake::Lake, lookups, sort_keys::SortKey, xmin};
+use super::{
+    cold_bounds::ColdBounds, comparisons, custom_scan, hot_paths, lake::Lake, lookups, sort_keys::SortKey, xmin,
+};
 use crate::{catalog::real_tables, deparse::table_rows, pg::node};
 use costs::{Costs, FEW_ROWS, Need, PAGE_ROWS_MAX, Verdict};
 use short_plan::PlannedScan;
 
 /// The cost of sorting a row of the heap part below a LIMIT.
 const SORT_COST: f64 = 0.03;
+/// An aggregation of this many rows is worth being planned a second time.
+const REPORT_ROWS: f64 = 5_000.0;
 
 /// Runs `f` if a relation is a real table. The planner has locked it.
 unsafe fn with_real_table(relation: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation)) {
@@ -247,6 +251,17 @@ unsafe extern "C-unwind" fn plan(
             && seek.is_none()
             && rows < (*root).limit_tuples
             && lake.as_ref().and_then(|lake| lake.cutoff).is_some_and(|cutoff| cutoff.key == order[0].attribute);
+        // The union of the tiers has parallel workers for hot rows, and also skips the lake if the cutoff excludes it.
+        let is_hot_report = needs(Need::Nothing)
+            && is_alone
+            && rows >= REPORT_ROWS
+            && (*root).query_level == 1
+            && (*(*root).parse).hasAggs
+            && (*(*root).parse).cteList.is_null()
+            && lake.as_ref().is_some_and(|lake| {
+                lake.keeps_hot_rows
+                    && Verdict::of(root, ColdBounds::of_cutoff(lake).needs(relid, &conditions)) == Verdict::Excluded
+            });
         let scans_lake =
             needs(Need::Scan) || is_search || (seek.is_none() && lake.is_some_and(|lake| lake.upper_bound.is_none()));
         let (named, sorts_heap_part) = ((*rel).top_parent.as_ref().unwrap_or(&*rel), private.get(1) == Some(&1));
@@ -256,6 +271,7 @@ unsafe extern "C-unwind" fn plan(
             is_page: is_page || (needs(Need::IndexPage) && is_alone),
             is_exact_page: is_page && is_exact && !sorts_heap_part && seek.is_some(),
             scans_lake,
+            is_hot_report,
             has_index: seek.is_some(),
         }
         .count();

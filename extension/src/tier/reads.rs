@@ -280,8 +280,13 @@ unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_tab
         let entry = quals::entry(copied, varno);
         let limit = rows_needed(copied);
         let first_tier = key_order::first_tier(copied, varno, tiered);
+        let mut used = std::ptr::null_mut();
+        pg_sys::pull_varattnos((*copied).targetList.cast(), varno as pg_sys::Index, &raw mut used);
+        let is_used = |at: i16| pg_sys::bms_is_member(i32::from(at) - pg_sys::FirstLowInvalidHeapAttributeNumber, used);
         for side in sides((*entry).subquery) {
             let mut mapper = TierMapper::new(varno, side);
+            // A tier that is pushed down would read all of its outputs.
+            node::omit_outputs(side, |at| is_used(0) || is_used(at));
             let condition = mapper.expression((*(*copied).jointree).quals)?;
             let mut order = Vec::new();
             for (i, clause) in node::members::<pg_sys::SortGroupClause>((*copied).sortClause).into_iter().enumerate() {

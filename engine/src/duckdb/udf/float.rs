@@ -41,11 +41,11 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_sample", |x: f64| -> f64 {
         checked(x == 0.0 || (1.0 / MODERATE..=MODERATE).contains(&x.abs()), x, RANGE)
     });
-    function!(c, c"coldfront_percentile", |values: Vec<f64>, fraction: f64| -> f64 {
-        percentile(&mut { values }, fraction)
+    function!(c, c"coldfront_percentile", |values: Vec<f64>, fraction: f64, is_descending: bool| -> f64 {
+        percentile(&mut { values }, fraction, is_descending)
     });
-    function!(c, c"coldfront_percentiles", |values: Vec<f64>, fractions: &str| -> String {
-        percentiles(values, fractions)
+    function!(c, c"coldfront_percentiles", |values: Vec<f64>, fractions: &str, is_descending: bool| -> String {
+        percentiles(values, fractions, is_descending)
     });
     Ok(())
 }
@@ -96,9 +96,9 @@ fn width_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<i32, String> 
 }
 
 /// `percentile_cont` of an array of fractions. Both arrays are in PostgreSQL's text format.
-fn percentiles(mut values: Vec<f64>, fractions: &str) -> Result<Option<String>, String> {
+fn percentiles(mut values: Vec<f64>, fractions: &str, is_descending: bool) -> Result<Option<String>, String> {
     let element = |fraction: Option<Cow<str>>| match fraction.map(|text| text.parse().unwrap_or(f64::NAN)) {
-        Some(fraction) => Ok(format!("{:?}", percentile(&mut values, fraction)?.unwrap_or_default())),
+        Some(fraction) => Ok(format!("{:?}", percentile(&mut values, fraction, is_descending)?.unwrap_or_default())),
         None => Ok("NULL".to_owned()),
     };
     let elements: Vec<String> = array::elements(fractions)?.map(element).collect::<Result<_, String>>()?;
@@ -106,13 +106,14 @@ fn percentiles(mut values: Vec<f64>, fractions: &str) -> Result<Option<String>, 
 }
 
 /// `percentile_cont`, with the interpolation formula of PostgreSQL.
-fn percentile(values: &mut [f64], fraction: f64) -> Result<Option<f64>, String> {
+fn percentile(values: &mut [f64], fraction: f64, is_descending: bool) -> Result<Option<f64>, String> {
     checked((0.0..=1.0).contains(&fraction), (), "this percentile")?;
     if values.is_empty() {
         return Ok(None);
     }
-    // NaN sorts last, whatever its sign is.
-    let order = |a: &f64, b: &f64| a.partial_cmp(b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()));
+    // NaN is the greatest value, whatever its sign is.
+    let ascending = |a: &f64, b: &f64| a.partial_cmp(b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()));
+    let order = |a: &f64, b: &f64| if is_descending { ascending(b, a) } else { ascending(a, b) };
     let position = fraction * (values.len() - 1) as f64;
     let (_, &mut low, above) = values.select_nth_unstable_by(position as usize, order);
     let high = above.iter().copied().min_by(order).filter(|_| position.fract() != 0.0);

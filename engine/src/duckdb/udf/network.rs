@@ -1,5 +1,6 @@
 //! Functions on `inet` values, which are stored as text.
 
+use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{checked, scalar::function, unsupported};
@@ -15,6 +16,7 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
     Ok(())
 }
 
+#[derive(Clone, Copy)]
 struct Inet {
     /// The address, beginning at the most significant bit.
     bits: u128,
@@ -23,7 +25,7 @@ struct Inet {
 }
 
 fn parse(text: &str) -> Result<Inet, String> {
-    let (address, mask) = text.split_once('/').map_or((text, None), |(address, mask)| (address, Some(mask)));
+    let (address, mask) = text.split_once(['/']).map_or((text, None), |(address, mask)| (address, Some(mask)));
     let (bits, width) = match address.parse() {
         Ok(IpAddr::V4(address)) => (u128::from(address.to_bits()) << 96, 32),
         Ok(IpAddr::V6(address)) => (address.to_bits(), 128),
@@ -35,15 +37,29 @@ fn parse(text: &str) -> Result<Inet, String> {
     }
 }
 
+/// Like [`parse`], for an argument that is usually the same in every row.
+fn parse_repeated(text: &str) -> Result<Inet, String> {
+    thread_local! {
+        static LAST: RefCell<(String, Option<Inet>)> = const { RefCell::new((String::new(), None)) };
+    }
+    LAST.with_borrow_mut(|(known, parsed)| match *parsed {
+        Some(inet) if known == text => Ok(inet),
+        _ => parse(text).inspect(|inet| {
+            text.clone_into(known);
+            *parsed = Some(*inet);
+        }),
+    })
+}
+
 fn depth(one: &str, other: &str) -> Result<i32, String> {
-    let (one, other) = (parse(one)?, parse(other)?);
+    let (one, other) = (parse(one)?, parse_repeated(other)?);
     let overlaps = one.is_v4 == other.is_v4 && (one.bits ^ other.bits).leading_zeros() >= one.mask.min(other.mask);
     Ok(if overlaps { one.mask as i32 - other.mask as i32 } else { -1000 })
 }
 
 /// Compares the families, the common parts of the networks, the masks and then the whole addresses.
 fn order(one: &str, other: &str) -> Result<i32, String> {
-    let (one, other) = (parse(one)?, parse(other)?);
+    let (one, other) = (parse(one)?, parse_repeated(other)?);
     let key = |inet: &Inet| (!inet.is_v4, prefix(inet.bits, one.mask.min(other.mask)), inet.mask, inet.bits);
     Ok(key(&one).cmp(&key(&other)) as i32)
 }

@@ -16,7 +16,7 @@ const SYNTAX: &str = "this form of a number";
 pub(super) fn register(c: &Connection) -> Result<(), Error> {
     function!(c, c"coldfront_decimal", |text: &str| -> Decimal { decimal(text).map(Decimal) });
     function!(c, c"coldfront_scale", |text: &str| -> i32 {
-        Ok(text.find('.').map_or(0, |at| text.len() - at - 1) as i32)
+        Ok(text.bytes().rev().position(|byte| byte == b'.').unwrap_or(0) as i32)
     });
     function!(c, c"coldfront_rescale", |text: &str, scale: i32| -> String { rescale(text, scale) });
     function!(c, c"coldfront_parse_numeric", |text: &str| -> Cow<str> { numeric(text) });
@@ -37,8 +37,9 @@ pub(super) fn register(c: &Connection) -> Result<(), Error> {
 /// Splits a plain decimal number into its sign, its integer digits and its fractional digits.
 pub(super) fn parts(text: &str) -> Result<(&str, &str, &str), String> {
     let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let is_plain = !whole.is_empty() && whole.bytes().chain(fraction.bytes()).all(|digit| digit.is_ascii_digit());
+    let (whole, rest) = digits.split_at(digits.bytes().take_while(u8::is_ascii_digit).count());
+    let fraction = rest.strip_prefix('.').unwrap_or(rest);
+    let is_plain = !whole.is_empty() && fraction.bytes().all(|digit| digit.is_ascii_digit());
     checked(is_plain, (sign, whole, fraction), SYNTAX)
 }
 

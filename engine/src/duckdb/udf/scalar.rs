@@ -136,9 +136,9 @@ macro_rules! string {
             }
         }
         impl Output for $ty {
-            unsafe fn write(self, vector: ffi::duckdb_vector, _: *mut c_void, row: usize) {
-                // SAFETY: the vector holds strings, and DuckDB copies this one.
-                unsafe { ffi::duckdb_vector_assign_string_element_len(vector, row as u64, self.as_ptr().cast(), self.len() as u64) }
+            unsafe fn write(self, vector: ffi::duckdb_vector, data: *mut c_void, row: usize) {
+                // SAFETY: the vector holds strings, and this one is valid UTF-8.
+                unsafe { write_bytes(self.as_bytes(), vector, data, row) }
             }
         }
     )+};
@@ -153,11 +153,35 @@ impl SqlType for Rc<[u8]> {
 }
 
 impl Output for Rc<[u8]> {
-    unsafe fn write(self, vector: ffi::duckdb_vector, _: *mut c_void, row: usize) {
-        // SAFETY: the vector holds blobs, and DuckDB copies this one.
-        unsafe {
-            ffi::duckdb_vector_assign_string_element_len(vector, row as u64, self.as_ptr().cast(), self.len() as u64)
+    unsafe fn write(self, vector: ffi::duckdb_vector, data: *mut c_void, row: usize) {
+        // SAFETY: the vector holds blobs.
+        unsafe { write_bytes(&self, vector, data, row) }
+    }
+}
+
+/// A string of up to this many bytes is stored in the vector itself, padded with zeros.
+const INLINED_BYTES: usize = 12;
+
+/// Stores a string or a blob without validating it again.
+///
+/// # Safety
+/// `data` belongs to the flat `vector`, which has room for `row`, and the bytes are valid for its type.
+unsafe fn write_bytes(bytes: &[u8], vector: ffi::duckdb_vector, data: *mut c_void, row: usize) {
+    let length = bytes.len();
+    // SAFETY: a short value fits into the element, and DuckDB copies a long one.
+    unsafe {
+        if length > INLINED_BYTES {
+            return ffi::duckdb_unsafe_vector_assign_string_element_len(
+                vector,
+                row as u64,
+                bytes.as_ptr().cast(),
+                length as u64,
+            );
         }
+        let mut string: ffi::duckdb_string_t = std::mem::zeroed();
+        string.value.inlined.length = length as u32;
+        bytes.as_ptr().copy_to_nonoverlapping(string.value.inlined.inlined.as_mut_ptr().cast(), length);
+        data.cast::<ffi::duckdb_string_t>().add(row).write(string);
     }
 }
 
@@ -171,8 +195,6 @@ impl Argument for &str {
 /// # Safety
 /// `data` belongs to a flat vector of strings or blobs that outlives the result, and `row` is not NULL.
 pub unsafe fn bytes<'a>(data: *mut c_void, row: usize) -> &'a [u8] {
-    /// A string of up to this many bytes is stored in the vector itself.
-    const INLINED_BYTES: usize = 12;
     // SAFETY: both variants begin with the length, which tells them apart.
     unsafe {
         let string = &(*data.cast::<ffi::duckdb_string_t>().add(row)).value;

@@ -42,6 +42,21 @@ pub enum Verdict {
     Possible,
 }
 
+impl Verdict {
+    /// # Safety
+    /// `needed` is a result of [`ColdBounds::needs`] in this planner run.
+    pub unsafe fn of(root: *mut PlannerInfo, needed: Option<*mut pg_sys::Node>) -> Self {
+        // SAFETY: the planner's nodes are only read.
+        unsafe {
+            match needed.map(|it| pg_sys::estimate_expression_value(root, it)) {
+                Some(needed) if bounds::is_not_true(needed) => Self::Excluded,
+                Some(needed) if (*needed).type_ != Tag::T_Const => Self::Undecided,
+                _ => Self::Possible,
+            }
+        }
+    }
+}
+
 pub struct Estimate {
     pub need: Need,
     pub startup_cost: f64,
@@ -70,16 +85,9 @@ impl Costs<'_> {
         let bounds = lake.and_then(|lake| ColdBounds::newest(lake).ok()).unwrap_or_default();
         // SAFETY: the planner's nodes are only read.
         unsafe {
-            let verdict =
-                match bounds.needs((*rel).relid, conditions).map(|it| pg_sys::estimate_expression_value(root, it)) {
-                    Some(needed) if bounds::is_not_true(needed) => Verdict::Excluded,
-                    Some(needed) if (*needed).type_ != Tag::T_Const => Verdict::Undecided,
-                    _ => Verdict::Possible,
-                };
+            let verdict = Verdict::of(root, bounds.needs((*rel).relid, conditions));
             let is_cold_page = !(*(*root).parse).limitCount.is_null()
-                && bounds
-                    .hot_rows_need((*rel).relid, conditions)
-                    .is_some_and(|it| bounds::is_not_true(pg_sys::estimate_expression_value(root, it)));
+                && Verdict::of(root, bounds.hot_rows_need((*rel).relid, conditions)) == Verdict::Excluded;
             Self { root: &*root, rel, bounds, verdict, is_cold_page }
         }
     }

@@ -30,6 +30,8 @@ pub struct PlannedScan {
     /// It is a page that begins with hot rows, and an index returns exactly its rows.
     pub is_exact_page: bool,
     pub scans_lake: bool,
+    /// The statement aggregates many hot rows of a table that is tiered by rows.
+    pub is_hot_report: bool,
     pub has_index: bool,
 }
 
@@ -118,6 +120,7 @@ pub unsafe extern "C-unwind" fn judge(since: ShortPlan, planned: *mut pg_sys::Pl
         let is_short = is_complete
             && scanned().all(|scan| scan.tuples <= SMALL_TABLE_ROWS && indexed_rows > SMALL_TABLE_ROWS)
             && !is_parallel
+            && !(count - since.0 == 1 && last[0].is_hot_report)
             && (cost < budget || has_only_pages);
         // A table that stays may keep the work on all others from being pushed down, so it has to save more than that.
         let loss = scanned().map(|scan| scan.tuples).sum::<f64>() * UNPUSHED_ROW_COST;
