@@ -55,7 +55,7 @@ def formats(db, rounds: int) -> list[dict]:
             db.execute(f"CREATE TABLE {age}_{name} ({table.definition}) USING iceberg")
             if age == "old":
                 db.execute("SELECT coldfront._lake_action(%s, 'set_properties', %s)", [f'"ice"."public"."old_{name}"', json.dumps(FORMER)])
-            db.execute(f"INSERT INTO {age}_{name} TABLE heap.{name}; SELECT coldfront.drain('{age}_{name}')")
+            db.execute(f"INSERT INTO {age}_{name} SELECT {', '.join(table.columns)} FROM heap.{name}; SELECT coldfront.drain('{age}_{name}')")
             sizes[age] += lake_bytes(db, f"{age}_{name}")
         # No statistics can answer this, and little but decoding takes time.
         scan = "SELECT r::text FROM coldfront._scan_lake('SELECT max(hash({})) AS h FROM \"ice\".\"public\".\"{{}}\"') AS r"
