@@ -240,7 +240,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randint(0, 2**31))
     parser.add_argument("--mode", choices=list(MODES), help="all of them if left out")
     parser.add_argument("--key", choices=KEYS, help="type of the partition column; if left out, all for a tiered table")
-    parser.add_argument("--catalog", choices=["rest", "embedded"], default="rest", help="for the statements and the rollups; queries always use the embedded lake")
+    parser.add_argument("--catalog", choices=["rest", "embedded"], help="if left out, rest for the statements and both for the rollups; queries always use the embedded lake")
     parser.add_argument("--verbose", action="store_true")
     queries.add_arguments(parser)
     rounds.add_arguments(parser)
