@@ -1,7 +1,8 @@
-"""Rollups with other engines, standbys, subscriptions, dumps and the maintenance worker."""
+"""Rollups with other engines, standbys, backups, a mesh, subscriptions, dumps and the maintenance worker."""
 
 from __future__ import annotations
 
+import copy
 import os
 from datetime import UTC, datetime
 from urllib.request import urlopen
@@ -13,8 +14,9 @@ import recovery
 from bare import Bare
 from conftest import SCRATCH
 from foreign import delete_equal
+from mesh import Mesh
 from ports import free_port
-from rollup_tables import COLUMNS, DAILY, SETTINGS, Source, computed_rows, create, status
+from rollup_tables import COLUMNS, DAILY, MONTHLY, SETTINGS, Source, computed_rows, create, status
 from table_kinds import HOT_SINCE
 from waiting import wait_until
 
@@ -26,8 +28,12 @@ ROW = {"id": -1, "ts": datetime(2020, 11, 11, 11, tzinfo=UTC), "k": 1, "v": 1}
 
 @pytest.fixture(scope="module")
 def bare():
-    settings = {"wal_level": "logical", "coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}", "coldfront.maintenance_naptime": "1s"}
-    with Bare(SCRATCH / f"rollup-operations-{os.getpid()}", **SETTINGS, **settings) as server:
+    settings = SETTINGS | {
+        "max_prepared_transactions": "0",
+        "coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}",
+        "coldfront.maintenance_naptime": "1s",
+    }
+    with Bare(SCRATCH / f"rollup-operations-{os.getpid()}", **settings) as server:
         yield server
 
 
@@ -108,24 +114,79 @@ def test_standby_and_promotion(own_stack):
 
 @pytest.mark.parametrize("options", [[], ["--include-foreign-data=coldfront"]], ids=["references", "cold_rows"])
 def test_dump_keeps_frozen_buckets(bare, options):
-    copy, dump = f"copy_{len(options)}", str(bare.run_dir / "dump")
+    target, dump = f"copy_{len(options)}", str(bare.run_dir / "dump")
     address = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user]
     with bare.connect() as db:
         t = Source(bare, db, "partitions-wal")
         db.execute(f"UPDATE coldfront.partition_config SET retention_period = now() - '2020-12-01' WHERE table_name = '{t}'")
         t.archiver.run(str(t.table))
         db.execute(f"DELETE FROM {t} WHERE id = 400")
-        db.execute(f"CREATE DATABASE {copy}")
+        db.execute(f"CREATE DATABASE {target}")
     bare.pg.tool("pg_dump", *address, "-Fc", "-f", dump, *options, bare.pg.dbname)
     for clean in [], ["--clean", "--if-exists"]:
-        bare.pg.tool("pg_restore", *address, "-d", copy, *clean, dump)
-        with bare.connect(dbname=copy) as db:
+        bare.pg.tool("pg_restore", *address, "-d", target, *clean, dump)
+        with bare.connect(dbname=target) as db:
             counts = f"SELECT sum(n), (SELECT count(*) FROM {t}) FROM {t.monthly}"
             assert db.execute(counts).fetchone() == (999, 694)
             t.refresh(db)
             db.execute(f"DELETE FROM {t} WHERE id = 900")
             assert db.execute(counts).fetchone() == (998, 693)
             assert 0 < computed_rows(db, f"TABLE {t.daily}") <= 3
+
+
+@pytest.mark.parametrize("keep", ["lake", "database"])
+def test_take_over_by_a_backup(own_stack, keep):
+    with own_stack.connect() as db:
+        t = Source(own_stack, db, "lake")
+        backup = recovery.base_backup(own_stack)
+        t.check("DELETE FROM $t WHERE id < 10")
+    try:
+        backup.start()
+        with backup.connect() as t.db:
+            t.check("SELECT", f"SELECT coldfront.take_over('public', '$t', '{keep}')", "DELETE FROM $t WHERE id = 500")
+            assert t.db.execute(f"SELECT sum(n) FROM {t.monthly}").fetchone() == ({"lake": 989, "database": 999}[keep],)
+            assert computed_rows(t.db, f"TABLE {t.daily}") == 0
+    finally:
+        recovery.discard(backup)
+
+
+@pytest.fixture(scope="module")
+def mesh():
+    with Mesh(SCRATCH / f"rollup-mesh-{os.getpid()}", 2, **SETTINGS) as servers:
+        yield servers
+
+
+@pytest.mark.parametrize("kind", ["lake", "wal", "view-wal", "partitions-lake"])
+def test_each_server_of_a_mesh_has_exact_rollups(mesh, kind):
+    with mesh.connect(0) as first, mesh.connect(1) as second:
+        t = Source(mesh.stack, first, kind)
+        wait_until("the table", lambda: second.execute(f"SELECT to_regclass('{t}')").fetchone()[0])
+        twin = copy.copy(t)
+        twin.db, twin.rollups = second, {}
+        twin.add("monthly", MONTHLY, twin.add("daily", DAILY))
+        twin.check()
+        # Only the first server can write to a tiered table.
+        for writer, reader in [(t, twin), (twin, t)][: 1 if t.table.kind.tiering else 2]:
+            for statement in "INSERT INTO $t VALUES (-1, '2020-11-11', 1, 1)", "UPDATE $t SET ts = '2020-10-10' WHERE id = -1", "DELETE FROM $t WHERE id = -1":
+                writer.check(statement)
+                assert reader.differences() == []
+                recovery.drain(writer.db, str(t))
+                row = f"SELECT ts FROM {t} WHERE id = -1"
+                wait_until(statement, lambda row=row: first.execute(row).fetchall() == second.execute(row).fetchall())
+                assert writer.differences() == []
+                reader.check()
+                assert computed_rows(reader.db, f"TABLE {t.daily}") == 0
+
+
+def test_copy_is_direct_if_it_doubles_the_table(bare):
+    with bare.connect() as db:
+        t, path = Source(bare, db), bare.run_dir / "rows.parquet"
+        db.execute(f"SET coldfront.bulk_rows = 2; ALTER TABLE {t} ADD CHECK (k >= 0)")
+        for count, stale in (500, ["NULL"]), (5000, ["NULL", "[,]"]):
+            db.execute(f"COPY (SELECT g::bigint AS id, NULL::timestamptz AS ts, g AS k, g AS v FROM generate_series(1, {count}) AS g) TO '{path}'")
+            db.execute(f"COPY {t} FROM '{path}'")
+            assert status(db, t.daily) == stale
+            t.check()
 
 
 def test_subscription(bare):

@@ -114,8 +114,13 @@ pub unsafe fn note_matches(scan: &pg_sys::ScanState, conditions: &[*mut pg_sys::
 #[pg_guard]
 pub extern "C-unwind" fn note_truncation(table: Oid) {
     if HAS_REFRESHED.get() {
-        watches(table).unwrap_or_default().iter().for_each(|watch| pending::note(watch.target, EVERYTHING));
+        note_any_rows(table);
     }
+}
+
+/// Notes that a table gains or loses rows whose times are unknown.
+pub fn note_any_rows(table: Oid) {
+    watches(table).unwrap_or_default().iter().for_each(|watch| pending::note(watch.target, EVERYTHING));
 }
 
 /// Notes the rows between two cutoffs of a tiered table. They may come from a partition that no refresh has seen.

@@ -25,6 +25,7 @@ use crate::{
         statistics::{self, Counter},
         subxact, xact,
     },
+    rollup,
     txn::row_sender::{ModifyKind, WritePlan},
 };
 use checks::Checks;
@@ -45,11 +46,6 @@ pub unsafe fn directly(
     table: Relation,
     stage: impl FnOnce(&TableRef, u64, Vec<Rule>, u64) -> Result<Option<u64>>,
 ) -> Result<Option<u64>> {
-    // A rollup needs the time of each row.
-    // SAFETY: the table is open.
-    if crate::rollup::writes::watches(unsafe { (*table).rd_id }).is_some() {
-        return Ok(None);
-    }
     // The backend has no copy of the rows, which PREPARE TRANSACTION and DDL above READ COMMITTED would need.
     if xact::uses_transaction_snapshot() || config::number_of_other(c"max_prepared_transactions") != Some(0) {
         return Ok(None);
@@ -66,6 +62,8 @@ pub unsafe fn directly(
         }
         lake.lock_to_insert(table, true)?;
         lake.count(0, 0);
+        // The times of the rows stay unknown. Recomputing a whole rollup pays only if most of its rows are new.
+        let threshold = threshold.max(rollup::writes::watches(lake.table).map_or(Ok(0), |_| old_rows(&lake))?);
         let load = |min_rows: u64| {
             let mut collector = collector(table, &lake, min_rows.max(threshold))?;
             let loaded = collector.load(|input, min_rows| stage(&lake.cold.table, input, rules, min_rows))?;
@@ -74,11 +72,20 @@ pub unsafe fn directly(
         let loaded = if Checks::are_needed(table) { load_and_verify(table, &lake, load) } else { load(0) };
         let loaded = loaded.map_err(|error| error.on_relation(&lake.cold.relation))?;
         match loaded {
-            Some(rows) => statistics::count(table, Counter::Inserted, rows as i64),
+            Some(rows) => {
+                statistics::count(table, Counter::Inserted, rows as i64);
+                rollup::writes::note_any_rows(lake.table);
+            }
             None => statement::restart_load(),
         }
         Ok(loaded)
     }
+}
+
+fn old_rows(lake: &Lake) -> Result<u64> {
+    let is_new = session::with(|s| s.txn.has_created(&lake.cold.table));
+    let cold_rows = if is_new { 0 } else { session::with(|s| s.seen_stats(&lake.cold.table))?.rows };
+    Ok(cold_rows + delta::rows(lake.delta) as u64)
 }
 
 unsafe fn collector(table: Relation, lake: &Lake, min_rows: u64) -> Result<Collector> {
@@ -105,10 +112,8 @@ unsafe fn load_and_verify(
     // SAFETY: the table is open, and the subtransaction leaves its memory to the statement.
     let outcome = subxact::attempt_write(|| unsafe {
         let Some(checks) = Checks::of(table) else { return Ok(None) };
-        let is_new = session::with(|s| s.txn.has_created(&lake.cold.table));
-        let cold_rows = if is_new { 0 } else { session::with(|s| s.seen_stats(&lake.cold.table)).or_raise().rows };
         let ratio = if checks.only_compare() && !has_keys { OLD_COMPARED_ROWS_MAX } else { OLD_ROWS_MAX };
-        let Some(rows) = load((cold_rows + delta::rows(lake.delta) as u64) / ratio)? else { return Ok(None) };
+        let Some(rows) = load(old_rows(lake).or_raise() / ratio)? else { return Ok(None) };
         xact::see_last_command();
         checks
             .verify(table, lake)
