@@ -172,8 +172,8 @@ def test_what_public_may_run_is_a_short_list(superuser):
     operands = "real[],real[]", "real[],anyelement", "real[],text", "text,real[]"
     pure += ["to_vector(text)", *(f"{name}({pair})" for name in ("cosine_distance", "l2_distance", "negative_inner_product") for pair in operands)]
     rollups = [
-        "create_rollup(text,text)", "refresh_rollup(regclass)", "_refresh_order(oid)", "_refresh_step(oid,bigint)", "_is_nonatomic()", "_rollup_status(oid)",
-        "_live_buckets(regclass)", "_in_buckets(anyelement,bytea)", "_rollup_rows()", "_note_row(anyelement,bigint)",
+        "create_rollup(text,text)", "refresh_rollup(regclass)", "_refresh_order(oid)", "_refresh_step(oid,bigint)", "_may_commit(boolean)", "_rollup_status(oid)",
+        "_live_buckets(regclass)", "_in_buckets(anyelement,bytea)", "_rollup_rows()", "_note_row()", "_shows_statistics(oid,boolean)",
     ]  # fmt: skip
     assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups])] + [("snowflake.nextval()",)]
     readable = superuser.execute(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 
 import pytest
 from bare import Bare
 from conftest import SCRATCH
 from probe import fails
-from rollup_tables import COLUMNS, DAILY, ROWS, SETTINGS, Source, create, status
+from rollup_tables import COLUMNS, DAILY, ROWS, SETTINGS, Source, computed_rows, create, status
 from table_kinds import HEAP, HOT_SINCE
 from waiting import wait_until
 
@@ -73,12 +74,35 @@ def test_buckets_that_a_writer_could_not_compute_are_refused(db):
         db.execute("ROLLBACK TO s")
 
 
-def test_a_mistake_in_a_replaced_view_affects_only_that_view(bare, db):
+@pytest.mark.parametrize(
+    "bucket",
+    [
+        "date_trunc('day', ts, 'Nowhere')",
+        "date_trunc('fortnight', ts, 'UTC')",
+        "date_trunc('timezone', ts, 'UTC')",
+        "date_bin('0', ts, '2020-01-01Z')",
+        "date_bin('1 month', ts, '2020-01-01Z')",
+        "date_bin('1 day', ts, 'infinity')",
+        "date_bin('9000000 days', ts, '2030-01-01Z')",
+    ],
+)
+def test_a_mistake_in_a_replaced_view_affects_only_that_view(bare, db, bucket):
     t = Source(bare, db, HEAP)
     (text,) = db.execute(f"SELECT pg_get_viewdef('{t.daily}')").fetchone()
-    db.execute(f"BEGIN; CREATE OR REPLACE VIEW {t.daily} AS {text.replace('UTC', 'Nowhere')}")
-    assert db.execute("SELECT EXISTS (TABLE pg_roles)").fetchone() == (True,)
+    db.execute(f"CREATE OR REPLACE VIEW {t.daily} AS " + re.sub(r"date_trunc\(.*?\)", bucket, text))
+    assert db.execute(f"DELETE FROM {t} WHERE id = 5").rowcount == 1
     assert status(db, t.daily, "trouble") == "the view was replaced"
+    db.execute(f"CREATE OR REPLACE VIEW {t.daily} AS {text}")
+    t.check()
+    db.execute(f"DROP TABLE {t} CASCADE")
+
+
+def test_a_function_reads_the_stored_rows(bare, db):
+    t = Source(bare, db, HEAP)
+    db.execute(f"CREATE FUNCTION pg_temp.days() RETURNS SETOF {t.daily} LANGUAGE sql STABLE AS 'TABLE {t.daily}'")
+    assert computed_rows(db, "SELECT * FROM pg_temp.days()") == 0
+    assert db.execute(f"DELETE FROM {t} USING pg_temp.days() AS d WHERE ts = d.day").rowcount == 200
+    t.check()
 
 
 def test_a_replaced_view_with_an_outer_reference_is_an_ordinary_view(bare, db):

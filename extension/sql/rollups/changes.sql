@@ -1,7 +1,7 @@
 -- Tells rollups about the changes that do not pass through the access method.
 
--- The condition of the triggers on heap tables. It returns false.
-CREATE OR REPLACE FUNCTION coldfront._note_row(p_time anyelement, p_target bigint) RETURNS boolean
+-- The condition of the triggers on heap tables, which alone can pass arguments. It returns false.
+CREATE OR REPLACE FUNCTION coldfront._note_row() RETURNS boolean
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_note_row';
 
 -- Notes that any row of an Iceberg table may change in this transaction. NULL stands for all tables.

@@ -7,9 +7,6 @@ CREATE OR REPLACE FUNCTION coldfront._refresh_order(p_view oid) RETURNS oid[]
 CREATE OR REPLACE FUNCTION coldfront._refresh_step(p_view oid, p_highest bigint) RETURNS bigint
     LANGUAGE c AS 'MODULE_PATHNAME', '_refresh_step_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._is_nonatomic() RETURNS boolean
-    LANGUAGE c AS 'MODULE_PATHNAME', '_is_nonatomic_wrapper';
-
 -- A procedure that commits cannot set search_path, so this one qualifies all names and uses no operator.
 CREATE OR REPLACE PROCEDURE coldfront.refresh_rollup(rollup regclass)
     LANGUAGE plpgsql AS $$
@@ -19,7 +16,7 @@ DECLARE
 BEGIN
     FOREACH v_view IN ARRAY coldfront._refresh_order(rollup) LOOP
         LOOP
-            IF coldfront._is_nonatomic() THEN
+            IF coldfront._may_commit(p_when_nested => true) THEN
                 COMMIT;
                 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
             END IF;

@@ -29,6 +29,10 @@ CREATE OR REPLACE FUNCTION coldfront._in_buckets(p_bucket anyelement, p_buckets 
 CREATE OR REPLACE FUNCTION coldfront._rollup_rows() RETURNS SETOF record
     LANGUAGE c STABLE ROWS 100 AS 'MODULE_PATHNAME', 'coldfront_rollup_rows';
 
+-- The planner adds this condition to the catalogs of statistics. See extension/src/rollup/access.rs.
+CREATE OR REPLACE FUNCTION coldfront._shows_statistics(p_object oid, p_is_extended boolean) RETURNS boolean
+    LANGUAGE c STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', '_shows_statistics_wrapper';
+
 -- Drops the stored table with its view. A recorded dependency would not survive a dump.
 CREATE OR REPLACE FUNCTION coldfront._on_rollup_drop() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

@@ -1,8 +1,8 @@
 -- The procedure that ends tiering.
 
--- Whether the calling procedure is the client's whole statement, outside of a transaction block.
-CREATE OR REPLACE FUNCTION coldfront._may_commit() RETURNS boolean
-    LANGUAGE c AS 'MODULE_PATHNAME', '_may_commit_wrapper';
+-- Whether the calling procedure can commit and, without p_when_nested, is the client's whole statement.
+CREATE OR REPLACE FUNCTION coldfront._may_commit(p_when_nested boolean DEFAULT false) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_may_commit_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._archiver_key(p_table regclass) RETURNS bigint
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$

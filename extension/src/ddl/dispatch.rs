@@ -8,7 +8,7 @@ use super::{
     analyze, copy, dump, files, former_names, guard, late_locks, like,
     owner::NewOwner,
     plan::{Drops, Plan},
-    real_statements, rename, replication, tiered_tables, triggers, types, using_iceberg, views,
+    real_statements, rename, replication, rollups, tiered_tables, triggers, types, using_iceberg, views,
 };
 use crate::{
     engine::session,
@@ -104,6 +104,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
     }
     // SAFETY: casts follow tag checks.
     unsafe {
+        rollups::refuse_hidden((*statement).utilityStmt);
         plan.replication = replication::before((*statement).utilityStmt);
         if dump::handle(&mut plan) {
             return plan;

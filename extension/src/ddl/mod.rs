@@ -33,6 +33,7 @@ pub mod real_tables;
 mod rename;
 pub mod replication;
 pub mod restore;
+mod rollups;
 mod tier_roles;
 mod tiered_tables;
 mod triggers;

@@ -12,6 +12,7 @@ use crate::{
     catalog::table::Table,
     error::{Error, OrRaise},
     pg::{catalog, partition, privilege},
+    rollup,
     table::restore,
 };
 
@@ -109,6 +110,7 @@ unsafe extern "C-unwind" fn check(tables: *mut pg_sys::List, accesses: *mut pg_s
                     or call coldfront.grant_maintenance() for the role of the archiver and the compactor.";
         let (entries, list) = (PgList::from_pg(tables), PgList::<pg_sys::RTEPermissionInfo>::from_pg(accesses));
         let denied = (entries.iter_ptr().find_map(|entry| bypass_of_policies(entry, accesses)))
+            .or_else(|| list.iter_ptr().find_map(|access| rollup::access::denial_of(&*access)))
             .or_else(|| list.iter_ptr().find(|access| is_denied(&**access)).map(|access| denial(&*access, hint)));
         match (denied, PREVIOUS) {
             (Some(error), _) if raises => error.raise(),

@@ -60,12 +60,16 @@ unsafe extern "C-unwind" fn plan(
         let (inlined, level) = match time_travel::may_have_calls(query) {
             true => {
                 raw_calls::prepare(query, params);
-                (table_functions::inline(query, params), time_travel::begin(query))
+                (table_functions::inline(query, params, rollup::plan::reads_rollup), time_travel::begin(query))
             }
             false => (Inlined::NONE, 0),
         };
-        // The view of a rollup has a sublink, which satisfies the second test.
-        if rollup::registry::may_have_any() && table::reads::may_have_partitioned_table(query) {
+        // The view of a rollup has a sublink, which satisfies the second test. Its stored table can be a real table.
+        let may_scan =
+            || (*query).commandType != pg_sys::CmdType::CMD_INSERT || !(*(*query).jointree).fromlist.is_null();
+        if rollup::registry::may_have_any()
+            && (table::reads::may_have_partitioned_table(query) || (real_tables::may_be_open() && may_scan()))
+        {
             rollup::plan::defer_queries(query);
         }
         let may_have_real_table = real_tables::may_be_open() || table::reads::may_have_partitioned_table(query);
@@ -208,6 +212,11 @@ unsafe extern "C-unwind" fn relation_info(
         // Another planner hook may not have called ours.
         stay_last();
         let entry = *(*root).simple_rte_array.add((*rel).relid as usize);
+        if rollup::access::has_statistics(relation) {
+            rollup::access::filter_statistics(root, relation, rel);
+        } else if rollup::registry::may_have_any() {
+            rollup::access::check_entry((*root).parse, entry);
+        }
         if time_travel::point(entry).is_some() {
             compat::forget_not_null(&mut *rel);
         } else if real_tables::may_be_open() && is_table(&*entry) {
@@ -216,7 +225,7 @@ unsafe extern "C-unwind" fn relation_info(
     }
 }
 
-/// Gives the planner the statistics of cold rows, and withholds those of hidden rows.
+/// Gives the planner the statistics of cold rows.
 unsafe extern "C-unwind" fn statistics(
     root: *mut pg_sys::PlannerInfo,
     entry: *mut pg_sys::RangeTblEntry,
@@ -225,8 +234,7 @@ unsafe extern "C-unwind" fn statistics(
 ) -> bool {
     // SAFETY: PostgreSQL passes valid arguments to the hook.
     unsafe {
-        (rollup::registry::may_have_any() && rollup::plan::has_hidden_rows((*entry).relid))
-            || PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
+        PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
             || (real_tables::may_be_open()
                 && attribute > 0
                 && is_table(&*entry)

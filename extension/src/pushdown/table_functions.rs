@@ -40,9 +40,16 @@ impl Inlined {
 /// The depth to which the functions in the bodies of functions are inlined. The planner guards against recursion.
 const NESTING_MAX: u32 = 4;
 
+/// Tells whether a higher layer needs to see the body of a function.
+type Test = unsafe extern "C-unwind" fn(*mut pg_sys::Query) -> bool;
+
 /// Replaces each such call by a subquery.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn inline(statement: *mut pg_sys::Query, params: pg_sys::ParamListInfo) -> Inlined {
+pub unsafe extern "C-unwind" fn inline(
+    statement: *mut pg_sys::Query,
+    params: pg_sys::ParamListInfo,
+    needs: Test,
+) -> Inlined {
     // SAFETY: the planner owns the tree.
     unsafe {
         let calls = find_calls(statement, false);
@@ -50,7 +57,7 @@ pub unsafe extern "C-unwind" fn inline(statement: *mut pg_sys::Query, params: pg
             return Inlined::NONE;
         }
         let root = node::planner_state(params);
-        calls.into_iter().for_each(|call| inline_call(root, call, 0));
+        calls.into_iter().for_each(|call| inline_call(root, call, needs, 0));
         Inlined((*root).glob)
     }
 }
@@ -77,7 +84,7 @@ unsafe fn find_calls(statement: *mut pg_sys::Query, is_in_write: bool) -> Vec<Ca
     calls
 }
 
-unsafe fn inline_call(root: *mut pg_sys::PlannerInfo, (entry, is_in_write): Call, depth: u32) {
+unsafe fn inline_call(root: *mut pg_sys::PlannerInfo, (entry, is_in_write): Call, needs: Test, depth: u32) {
     // SAFETY: the planner owns the entry, and the body is new.
     unsafe {
         // An error is left to the planner, which skips the calls in a branch that it has removed.
@@ -88,10 +95,10 @@ unsafe fn inline_call(root: *mut pg_sys::PlannerInfo, (entry, is_in_write): Call
         });
         let Some(body) = body.filter(|body| !body.is_null()) else { return };
         if depth < NESTING_MAX {
-            find_calls(body, is_in_write).into_iter().for_each(|call| inline_call(root, call, depth + 1));
+            find_calls(body, is_in_write).into_iter().for_each(|call| inline_call(root, call, needs, depth + 1));
         }
         // A use of ctid must be rewritten like those of the statement itself.
-        let is_needed = node::mentions_ctid(body.cast());
+        let is_needed = node::mentions_ctid(body.cast()) || needs(body);
         if is_needed || (!is_in_write && reads(body, has_cold_rows)) {
             ((*entry).rtekind, (*entry).subquery) = (pg_sys::RTEKind::RTE_SUBQUERY, body);
             // The planner needs the function's result type to identify the rows of a write.

@@ -6,11 +6,13 @@
 use coldfront_core::ranges::{HIGHEST, LOWEST, NULL, Range, Ranges};
 use pgrx::pg_sys::{self, Datum, NodeTag as Tag, Oid};
 
-use super::key::{EPOCH_DAYS, KeyType};
-use crate::pg::{memory::in_temporary_context, node};
+use super::key::{DAY_US, EPOCH_DAYS, KeyType};
+use crate::pg::{catalog, memory::in_temporary_context, node};
 
 const SECOND_US: i64 = 1_000_000;
 const HOUR_S: i64 = 3600;
+/// A longer bucket around an ordinary time could begin before the first timestamp.
+const STRIDE_MAX_DAYS: i64 = 400_000;
 
 pub struct Bucket {
     /// The attribute number of the time column in the source.
@@ -104,6 +106,7 @@ impl Bucket {
                 Function::Divide => (Operation::Divide(factor()?), 0, None),
                 Function::Multiply => (Operation::Multiply(factor()?), 0, None),
                 Function::Other(input, zone) => {
+                    is_total(id, constant)?.then_some(())?;
                     let argument = |at| if at == input { Some(Argument::Input) } else { Some(copy(constant(at)?)) };
                     let all = (0..arguments.len()).map(argument).collect::<Option<_>>()?;
                     (Operation::Call(id.into(), all), input, zone.and_then(constant))
@@ -138,6 +141,31 @@ impl Bucket {
             (low.unwrap_or(LOWEST), high.unwrap_or(HIGHEST))
         })
     }
+}
+
+/// Whether a function accepts every ordinary time with these constants. An error would fail the COMMIT of a writer.
+unsafe fn is_total<'a>(function: u32, constant: impl Fn(usize) -> Option<&'a pg_sys::Const>) -> Option<bool> {
+    // SAFETY: the constants have the types that the function declares, and are not NULL.
+    Some(unsafe {
+        match function {
+            pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMP | pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT => {
+                let name = catalog::text(pg_sys::text_to_cstring(constant(0)?.constvalue.cast_mut_ptr()));
+                let mut unit = 0;
+                pg_sys::DecodeUnits(0, node::c_string(&name.to_ascii_lowercase()), &raw mut unit)
+                    == pg_sys::UNITS as i32
+                    && (pg_sys::DTK_SECOND..=pg_sys::DTK_MICROSEC).contains(&(unit as u32))
+            }
+            pg_sys::F_DATE_BIN_INTERVAL_TIMESTAMP_TIMESTAMP | pg_sys::F_DATE_BIN_INTERVAL_TIMESTAMPTZ_TIMESTAMPTZ => {
+                let stride = constant(0)?.constvalue.cast_mut_ptr::<pg_sys::Interval>().read_unaligned();
+                let stride_us = i64::from(stride.day).checked_mul(DAY_US)?.checked_add(stride.time)?;
+                let (least, greatest) = KeyType(pg_sys::TIMESTAMPOID).ordinary();
+                stride.month == 0
+                    && (1..=STRIDE_MAX_DAYS * DAY_US).contains(&stride_us)
+                    && (least..=greatest).contains(&(constant(2)?.constvalue.value() as i64))
+            }
+            _ => true,
+        }
+    })
 }
 
 unsafe fn copy(constant: &pg_sys::Const) -> Argument {

@@ -2,7 +2,7 @@
 
 use std::ptr::{null, null_mut};
 
-use coldfront_core::{quote, ranges::Ranges, sqlstate};
+use coldfront_core::{quote, sqlstate};
 use pgrx::{
     IntoDatum,
     pg_sys::{self, Node, NodeTag as Tag, Oid, Query},
@@ -186,22 +186,18 @@ unsafe fn choose_bucket(query: *mut Query, source: Oid) -> Checked<i16> {
     let buckets =
         unsafe { definition::grouping_keys(query).into_iter().filter_map(|(at, key)| Some((at, Bucket::of(key)?))) };
     let best = buckets.filter(|(_, it)| fits(it)).min_by_key(|(_, it)| (it.input.is_integer(), it.is_plain_column()));
-    let (number, bucket) = best.ok_or_else(|| {
+    best.map(|(number, _)| number).ok_or_else(|| {
         let hint = match finer {
             Some(_) => {
                 "Select and group by the bucket of the rollup that it reads, or by a coarser one of that column."
             }
             None => {
                 "Select and group by date_trunc(), date_bin(), a cast to date or an integer division of one column. \
-                 Give a time zone by its full name."
+                 Give a valid unit, a positive stride without months, and the full name of a time zone."
             }
         };
         ("its query does not group by a bucket".to_owned(), hint)
-    })?;
-    // An invalid unit or stride must fail now, and not at the COMMIT of a writer.
-    bucket.times_of(&Ranges::of((0, 0)));
-    bucket.of_times(&Ranges::of(bucket.input.ordinary()));
-    Ok(number)
+    })
 }
 
 unsafe fn build(schema: Oid, name: &str, query: *mut Query, (source, bucket): (Oid, i16)) -> Result<()> {

@@ -23,6 +23,8 @@ use crate::pg::{
 
 /// The nodes of such a view, before or after rewriting.
 pub struct Shape {
+    /// The entry for the first branch of the union.
+    pub stored: *mut RangeTblEntry,
     /// The second branch of the union.
     pub branch: *mut Query,
     /// Its entry for the query.
@@ -54,8 +56,9 @@ impl Shape {
                 nth::<RangeTblEntry>((*query).rtable, at, Tag::T_RangeTblEntry)
                     .filter(|it| !(**it).subquery.is_null() && !(**it).lateral)
             };
-            let branch = (*subquery((*subquery(view, 0)?).subquery, 1)?).subquery;
-            let shape = Self { branch, live: subquery(branch, 0)?, in_buckets, live_buckets, bucket_column };
+            let union = (*subquery(view, 0)?).subquery;
+            let (stored, branch) = (subquery(union, 0)?, (*subquery(union, 1)?).subquery);
+            let shape = Self { stored, branch, live: subquery(branch, 0)?, in_buckets, live_buckets, bucket_column };
             let expected = catalog::extension_function(c"_live_buckets", &[pg_sys::REGCLASSOID]);
             (Some((*live_buckets).funcid) == expected && is_in_buckets((*in_buckets).funcid)).then_some(shape)
         }

@@ -5,7 +5,7 @@ use pgrx::pg_sys::{self, DATEOID, Datum, INT2OID, INT4OID, INT8OID, Oid, TIMESTA
 
 use crate::pg::io;
 
-const DAY_US: i64 = 86_400_000_000;
+pub const DAY_US: i64 = 86_400_000_000;
 /// From 1970 to 2000.
 pub const EPOCH_DAYS: i64 = 10_957;
 /// About 3500 BC to 190,000 AD, in which no bucket function overflows.

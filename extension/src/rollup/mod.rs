@@ -3,6 +3,7 @@
 //!
 //! Every set of stale buckets may be too large, which costs time, but must never be too small.
 
+pub mod access;
 mod batch;
 mod bucket;
 mod conditions;

@@ -1,7 +1,7 @@
 //! Replaces the query in a rollup's view with a call of `_rollup_rows()`, which plans it when its buckets are known.
 //!
-//! The view is correct without this step. The calls get more arguments than their functions declare, so no SQL can imitate
-//! them.
+//! Without this step, the view is correct, or fails if its stored rows are hidden.
+//! The calls get more arguments than their functions declare, so no SQL can imitate them.
 
 use std::ptr::null_mut;
 
@@ -11,9 +11,10 @@ use pgrx::{
 };
 
 use super::{
+    access,
     conditions::Comparison,
     definition::{self, Shape},
-    registry, stale,
+    registry,
 };
 use crate::pg::{
     catalog,
@@ -27,10 +28,16 @@ fn rows_function() -> Option<Oid> {
     catalog::extension_function(c"_rollup_rows", &[])
 }
 
-/// Whether a table stores rows of a rollup that row security hides. A user's operator must not see its statistics.
+/// Whether the body of a function has to be inlined for [`defer_queries`].
 #[pg_guard]
-pub extern "C-unwind" fn has_hidden_rows(table: Oid) -> bool {
-    registry::chain_of_stored(table).is_some_and(|chain| stale::is_restricted(&chain))
+pub unsafe extern "C-unwind" fn reads_rollup(body: *mut Query) -> bool {
+    // SAFETY: the tree is valid, and the cast follows a check of the tag.
+    unsafe {
+        node::walk(body.cast(), &mut |found, _| match node::cast::<Query, _>(found, Tag::T_Query) {
+            Some(query) if Shape::of(query).is_some() => Step::Found,
+            _ => Step::Into,
+        })
+    }
 }
 
 #[pg_guard]
@@ -40,17 +47,25 @@ pub unsafe extern "C-unwind" fn defer_queries(statement: *mut Query) {
         node::walk(statement.cast(), &mut |found, _| {
             let Some(query) = node::cast::<Query, _>(found, Tag::T_Query) else { return Step::Into };
             for entry in node::members::<RangeTblEntry>((*query).rtable).into_iter().map(|entry| &mut *entry) {
+                access::check_entry(query, entry);
                 if (entry.rtekind, entry.relkind as u8) == (RTEKind::RTE_SUBQUERY, b'v')
                     && let Some(rollup) = registry::find(entry.relid)
                     && let Some(shape) = Shape::of(entry.subquery).filter(|it| (*it.branch).rowMarks.is_null())
                     && let Some(function) = rows_function()
                 {
-                    // This also covers the statistics of indexes, and those of a tiered stored table.
-                    entry.security_barrier |= has_hidden_rows(rollup.stored);
+                    // Without a stored table, all buckets are live for as long as the plan lasts.
+                    let stored = if access::is_restricted(rollup.view) {
+                        (*shape.stored).subquery = without_rows((*shape.stored).subquery);
+                        Oid::INVALID
+                    } else {
+                        rollup.stored
+                    };
                     let constant = |relation: Oid| node::bigint(relation.to_u32().into());
                     for call in [shape.in_buckets, shape.live_buckets] {
-                        (*call).args = pg_sys::lappend((*call).args, constant(rollup.stored).cast());
+                        (*call).args = pg_sys::lappend((*call).args, constant(stored).cast());
                     }
+                    // A rollup below this one must lose its hidden table before the permissions are copied.
+                    defer_queries((*shape.live).subquery);
                     keep_permissions(shape.branch, (*shape.live).subquery);
                     let call = node::call(function.to_u32(), pg_sys::RECORDOID, &[constant(rollup.view)]);
                     replace_with_call(&mut *shape.live, call.cast());
@@ -58,6 +73,24 @@ pub unsafe extern "C-unwind" fn defer_queries(statement: *mut Query) {
             }
             Step::Into
         });
+    }
+}
+
+/// Returns a query with the same columns that reads nothing.
+unsafe fn without_rows(query: *mut Query) -> *mut Query {
+    // SAFETY: the query is valid, and all nodes of the result are new.
+    unsafe {
+        let targets = node::members::<pg_sys::TargetEntry>((*query).targetList);
+        let nulls = targets.into_iter().map(|it| &*it).filter(|it| !it.resjunk).map(|target| {
+            let old = target.expr.cast::<Node>();
+            let null =
+                pg_sys::makeNullConst(pg_sys::exprType(old), pg_sys::exprTypmod(old), pg_sys::exprCollation(old));
+            pg_sys::makeTargetEntry(null.cast(), target.resno, target.resname, false)
+        });
+        let empty: *mut Query = node::make(Tag::T_Query);
+        ((*empty).commandType, (*empty).targetList) = (pg_sys::CmdType::CMD_SELECT, node::list(nulls));
+        (*empty).jointree = pg_sys::makeFromExpr(null_mut(), pg_sys::makeBoolConst(false, false));
+        empty
     }
 }
 

@@ -9,7 +9,7 @@ use coldfront_core::{
 use pgrx::pg_sys::{self, Oid};
 
 use super::{
-    batch,
+    access, batch,
     log::{self, Record},
     parts::{self, Part},
     pending,
@@ -98,7 +98,7 @@ fn lock(view: Oid) -> Result<Chain> {
     }
     log::lock();
     let chain = registry::require(view)?;
-    if as_owner(view, || stale::is_restricted(&chain)) {
+    if as_owner(view, || access::is_restricted(view)) {
         let hint = "Give the rollup an owner with BYPASSRLS. Until then, each read runs its query.";
         return refused(sqlstate::INSUFFICIENT_PRIVILEGE, "because row security restricts its owner", hint);
     }

@@ -23,6 +23,14 @@ use crate::{
 /// `ev_action` in `pg_rewrite`.
 const RULE_ACTION: i16 = 8;
 
+/// A row of the registry. Its view may have been replaced with one that is no rollup.
+#[derive(Clone, Copy)]
+pub struct Entry {
+    pub view: Oid,
+    pub stored: Oid,
+    pub source: Oid,
+}
+
 pub struct Rollup {
     pub view: Oid,
     pub stored: Oid,
@@ -35,6 +43,7 @@ pub struct Rollup {
 pub type Chain = Vec<Rc<Rollup>>;
 
 thread_local! {
+    static ENTRIES: RefCell<Vec<Entry>> = const { RefCell::new(Vec::new()) };
     static KNOWN: RefCell<Rc<[Rc<Rollup>]>> = RefCell::new(Rc::new([]));
     /// The value of [`inval::changes`] for which they were read, and whether there are any.
     static READ_AT: Cell<Option<(u64, bool)>> = const { Cell::new(None) };
@@ -51,21 +60,32 @@ pub fn table() -> Option<Oid> {
     (table != Oid::INVALID && !config::is_binary_upgrade() && own_tables::is_own(table)).then_some(table)
 }
 
-pub fn all() -> Rc<[Rc<Rollup>]> {
+fn update() {
     let changes = inval::changes();
     if READ_AT.get().is_none_or(|(at, _)| at != changes) {
-        let all: Rc<[_]> = in_temporary_context(read).into();
-        READ_AT.set(Some((changes, !all.is_empty())));
-        KNOWN.set(all);
+        in_temporary_context(|| {
+            let entry = |row: &tuples::Row| Entry { view: row.oid(1), stored: row.oid(2), source: row.oid(3) };
+            let entries = table().map(|table| tuples::all(table, entry)).unwrap_or_default();
+            KNOWN.set(read(&entries).into());
+            READ_AT.set(Some((changes, !entries.is_empty())));
+            ENTRIES.set(entries);
+        });
     }
+}
+
+pub fn entry(test: impl Fn(&Entry) -> bool) -> Option<Entry> {
+    update();
+    ENTRIES.with_borrow(|all| all.iter().copied().find(test))
+}
+
+pub fn all() -> Rc<[Rc<Rollup>]> {
+    update();
     KNOWN.with_borrow(Rc::clone)
 }
 
-fn read() -> Vec<Rc<Rollup>> {
-    let Some(table) = table() else { return Vec::new() };
-    let rows = tuples::all(table, |row| [1, 2, 3].map(|column| row.oid(column)));
+fn read(entries: &[Entry]) -> Vec<Rc<Rollup>> {
     let former = KNOWN.with_borrow(Rc::clone);
-    let load = |[view, stored, source]: [Oid; 3]| {
+    let load = |&Entry { view, stored, source }| {
         let keys = [view.into(), c"_RETURN".as_ptr().into()];
         // SAFETY: the keys are those of the cache, and the action of a view is a list of one query.
         let rollup = unsafe {
@@ -82,7 +102,7 @@ fn read() -> Vec<Rc<Rollup>> {
         // CREATE OR REPLACE VIEW must not attach a rollup to the table of another owner.
         rollup?.filter(|rollup| rollup.definition.source == source)
     };
-    rows.into_iter().filter_map(load).collect()
+    entries.iter().filter_map(load).collect()
 }
 
 pub fn find(view: Oid) -> Option<Rc<Rollup>> {

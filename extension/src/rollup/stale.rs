@@ -10,7 +10,7 @@ use coldfront_core::{
 use pgrx::pg_sys::{self, Oid};
 
 use super::{
-    lake,
+    access, lake,
     log::{self, Record},
     parts::{self, Part},
     pending,
@@ -20,7 +20,7 @@ use crate::{
     catalog::embedded,
     engine::session,
     error::Result,
-    pg::{catalog, inval, privilege},
+    pg::{inval, privilege},
 };
 
 /// Each range costs a query.
@@ -83,7 +83,9 @@ pub fn live(stored: Oid, is_vouched: bool) -> Result<Live> {
     inval::accept();
     let everything = Ranges::of(EVERYTHING);
     let chain = registry::chain_of_stored(stored);
-    let Some(chain) = chain.filter(|chain| !is_restricted(chain) && may_call_functions(chain)) else {
+    let Some(chain) =
+        chain.filter(|chain| !access::is_restricted(registry::last(chain).view) && may_call_functions(chain))
+    else {
         return Ok(Live::of(everything));
     };
     let view = registry::last(&chain).view;
@@ -101,19 +103,6 @@ pub fn live(stored: Oid, is_vouched: bool) -> Result<Live> {
     buckets = log::without_frozen(view, buckets);
     buckets.coarsen(RANGES_MAX);
     Ok(Live { buckets, pins })
-}
-
-/// Whether row security applies to a view's query or to its stored rows, which then are not its result.
-pub(super) fn is_restricted(chain: &[Rc<Rollup>]) -> bool {
-    chain.iter().any(|rollup| {
-        // SAFETY: the options of a view are null or ViewOptions.
-        let user = catalog::with_relation(rollup.view, pg_sys::AccessShareLock, |view| unsafe {
-            let is_invoker =
-                (*view).rd_options.cast::<pg_sys::ViewOptions>().as_ref().is_some_and(|it| it.security_invoker);
-            if is_invoker { privilege::current_user() } else { (*(*view).rd_rel).relowner }
-        });
-        [rollup.definition.source, rollup.stored].into_iter().any(|table| privilege::has_row_security(table, user))
-    })
 }
 
 fn may_call_functions(chain: &[Rc<Rollup>]) -> bool {

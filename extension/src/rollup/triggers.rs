@@ -5,7 +5,6 @@
 
 use std::ptr::null_mut;
 
-use coldfront_core::quote;
 use pgrx::pg_sys::{self, ObjectAddress, Oid};
 
 use super::{pending::Target, sql};
@@ -16,7 +15,8 @@ use crate::pg::{
     xact,
 };
 
-const EVENTS: [(&str, &str); 2] = [("INSERT OR UPDATE", "NEW"), ("UPDATE OR DELETE", "OLD")];
+/// The events, and the range table index of NEW or OLD.
+const EVENTS: [(&str, i32); 2] = [("INSERT OR UPDATE", 2), ("UPDATE OR DELETE", 1)];
 const ALWAYS: u8 = b'A';
 
 /// PostgreSQL appends the OID to the name of an internal trigger.
@@ -70,24 +70,31 @@ pub fn repair(table: Oid, target: Target, column: i16) {
         // SAFETY: the trigger exists, because its table is locked.
         unsafe { pg_sys::performDeletion(&address(pg_sys::TriggerRelationId, trigger), behavior, flags) };
     }
+    let note_row = privilege::as_bootstrap_superuser(|| catalog::extension_function(c"_note_row", &[]))
+        .expect("an extension with rollups has this function");
     for (events, row) in EVENTS.into_iter().filter(|_| !real_tables::is_real_table(table)) {
         // The trigger's function is never called.
         let text = node::c_string(&format!(
-            "CREATE TRIGGER {} AFTER {events} ON {} FOR EACH ROW WHEN (coldfront._note_row({row}.{}, '{}')) \
+            "CREATE TRIGGER {} AFTER {events} ON {} FOR EACH ROW \
              EXECUTE FUNCTION suppress_redundant_updates_trigger()",
             prefix(target, column),
             sql::name(table),
-            quote::ident(&catalog::column_name(table, column)),
-            target.number()
         ));
         // SAFETY: the text is one CREATE TRIGGER statement.
         privilege::with_safe_search_path(|| unsafe {
             let statement = (*node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text))[0]).stmt.cast();
-            let (no, when, fires) = (Oid::INVALID, null_mut(), ALWAYS as _);
+            // Writers need the privilege to call the function. It declares no arguments, so that no SQL can pass any.
+            let arguments = [node::column(row, table, column).cast(), node::bigint(target.number())];
+            let when = node::call(note_row.to_u32(), pg_sys::BOOLOID, &arguments);
+            let (no, fires) = (Oid::INVALID, ALWAYS as _);
             let new =
                 pg_sys::CreateTriggerFiringOn(statement, text, table, no, no, no, no, no, when, true, false, fires);
-            let owner = address(pg_sys::RelationRelationId, view);
-            pg_sys::recordDependencyOn(&new, &owner, pg_sys::DependencyType::DEPENDENCY_AUTO);
+            let time = ObjectAddress { objectSubId: column.into(), ..address(pg_sys::RelationRelationId, table) };
+            for needed in
+                [address(pg_sys::RelationRelationId, view), address(pg_sys::ProcedureRelationId, note_row), time]
+            {
+                pg_sys::recordDependencyOn(&new, &needed, pg_sys::DependencyType::DEPENDENCY_AUTO);
+            }
         });
         xact::see_last_command();
     }

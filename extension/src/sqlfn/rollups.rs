@@ -16,7 +16,7 @@ use crate::{
     error::{Error, OrRaise},
     pg::{catalog, io, node, privilege},
     rollup::{
-        create,
+        access, create,
         key::KeyType,
         live,
         pending::{self, Target},
@@ -47,11 +47,9 @@ fn _refresh_step(view: Oid, highest: Option<i64>) -> Option<i64> {
     refresh::step(view, highest.unwrap_or(HIGHEST)).or_raise()
 }
 
-/// Unlike `_may_commit()`, this also holds in a nested call.
 #[pg_extern]
-fn _is_nonatomic() -> bool {
-    // SAFETY: both functions only read the state of this process.
-    unsafe { pg_sys::SPI_inside_nonatomic_context() && !pg_sys::IsSubTransaction() }
+fn _shows_statistics(object: Oid, is_extended: bool) -> bool {
+    access::shows_statistics(object, is_extended)
 }
 
 #[pg_extern]
@@ -127,8 +125,8 @@ unsafe fn first_key(call: FunctionCallInfo) -> i64 {
 /// This function and the next run for each row, so they have no guard, and hold no value with a destructor.
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_note_row(call: FunctionCallInfo) -> Datum {
-    // SAFETY: the arguments are a time and a bigint.
-    if let (key, Some(target)) = unsafe { (first_key(call), argument(call, 1)) } {
+    // SAFETY: only the triggers of rollups can pass arguments, which are a time and a bigint.
+    if let Some((key, target)) = unsafe { argument(call, 1).map(|target| (first_key(call), target)) } {
         pending::note(Target::of_number(target.value() as i64), (key, key));
     }
     false.into()

@@ -67,7 +67,7 @@ fn _note_untiering(table: pg_sys::Oid, settled_by: i64) {
 /// A block or a procedure that calls another expects it to be atomic. Each of them adds an error context, but so does the
 /// extended query protocol.
 #[pg_extern]
-fn _may_commit() -> bool {
+fn _may_commit(when_nested: bool) -> bool {
     unsafe extern "C-unwind" {
         /// The binding is a wrapper with another address.
         fn ParamsErrorCallback(argument: *mut std::ffi::c_void);
@@ -78,7 +78,7 @@ fn _may_commit() -> bool {
         let contexts = std::iter::successors(pg_sys::error_context_stack.as_ref(), |inner| inner.previous.as_ref());
         let callers =
             contexts.filter_map(|context| context.callback).filter(|it| !std::ptr::fn_addr_eq(*it, of_protocol));
-        pg_sys::SPI_inside_nonatomic_context() && callers.count() == 1
+        pg_sys::SPI_inside_nonatomic_context() && !pg_sys::IsSubTransaction() && (when_nested || callers.count() == 1)
     }
 }
 

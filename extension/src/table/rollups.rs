@@ -7,7 +7,7 @@ use pgrx::{
     pg_sys::{self, ItemPointer, Relation, TupleTableSlot},
 };
 
-use super::{old_rows, tid};
+use super::{old_rows, sort_keys, tid};
 use crate::{
     error::OrRaise,
     pg::{internals, memory::in_temporary_context},
@@ -62,12 +62,6 @@ pub unsafe fn note_old(table: Relation, at: ItemPointer) {
 }
 
 unsafe fn note_slot(watches: &[Watch], slot: *mut TupleTableSlot) {
-    // SAFETY: the slot has a row with this column, which is deformed before it is read.
-    writes::note_row(watches, |column| unsafe {
-        if (*slot).tts_nvalid < column {
-            pg_sys::slot_getsomeattrs_int(slot, column.into());
-        }
-        let at = column as usize - 1;
-        (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at))
-    });
+    // SAFETY: the slot has a row with this column.
+    writes::note_row(watches, |column| unsafe { sort_keys::value_of(slot, column) });
 }

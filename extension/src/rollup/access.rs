@@ -1,0 +1,150 @@
+//! Hides the stored rows of a rollup from each role that could not compute them from the source.
+//!
+//! Privileges and policies on the stored table cannot do this, because its owner could change them. The rule follows the
+//! registry, so it also holds after the view has been replaced.
+
+use std::ptr::null_mut;
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Oid},
+};
+
+use super::registry::{self, Entry};
+use crate::{
+    catalog::table::Table,
+    delta::heap_part,
+    error::Error,
+    pg::{catalog, inval, node, partition, privilege},
+};
+
+/// `pg_statistic_ext_data`, for which pgrx has no binding.
+const EXTENDED_STATISTICS: u32 = 3429;
+
+/// Returns the rollup whose rows are in a relation: its stored table, a partition or a part of that, or an index.
+fn rollup_in(relation: Oid) -> Option<Entry> {
+    thread_local! {
+        static KNOWN: inval::Cache<u32, Option<Entry>> = const { inval::Cache::new() };
+    }
+    let whole = |part: &Oid| match catalog::relation_kind(*part) {
+        // SAFETY: the lookup accepts any OID.
+        b'i' | b'I' => Some(unsafe { pg_sys::IndexGetRelation(*part, true) }),
+        b'f' if catalog::is_cold_schema(*part) => Table::real_table_of(*part),
+        b'r' if catalog::schema_and_name(*part).0 == "coldfront_delta" => heap_part::of_delta(*part),
+        _ => partition::parent(*part),
+    };
+    if relation.to_u32() < pg_sys::FirstNormalObjectId || registry::entry(|_| true).is_none() {
+        return None;
+    }
+    let find = || std::iter::successors(Some(relation), whole).find_map(|at| registry::entry(|it| it.stored == at));
+    KNOWN.with(|known| known.get(relation.to_u32(), || Some(find())))?
+}
+
+fn below(rollup: &Entry) -> Option<Entry> {
+    registry::entry(|finer| finer.view == rollup.source)
+}
+
+/// Returns the role whose privileges and policies apply to the query of a view.
+fn role_of(view: Oid) -> Oid {
+    // SAFETY: the options of a view are null or ViewOptions.
+    catalog::with_relation(view, pg_sys::AccessShareLock, |view| unsafe {
+        let options = (*view).rd_options.cast::<pg_sys::ViewOptions>().as_ref();
+        match options.is_some_and(|it| it.security_invoker) {
+            true => privilege::current_user(),
+            false => (*(*view).rd_rel).relowner,
+        }
+    })
+}
+
+/// Whether row security applies to a view's query or to its stored rows, which then are not its result.
+pub(super) fn is_restricted(view: Oid) -> bool {
+    std::iter::successors(registry::entry(|it| it.view == view), below).any(|rollup| {
+        let user = role_of(rollup.view);
+        [rollup.source, rollup.stored].into_iter().any(|table| privilege::has_row_security(table, user))
+    })
+}
+
+fn may_select_source(rollup: &Entry, user: Oid) -> bool {
+    let (select, allowed) = (pg_sys::ACL_SELECT.into(), pg_sys::AclResult::ACLCHECK_OK);
+    // SAFETY: the source is checked to exist, and the view depends on the columns.
+    unsafe {
+        let has_column = |column: &i16| pg_sys::pg_attribute_aclcheck(rollup.source, *column, user, select) == allowed;
+        // A replaced view can outlive the source, whose rules end with it.
+        catalog::relation_kind(rollup.source) == 0
+            || pg_sys::pg_class_aclcheck(rollup.source, user, select) == allowed
+            || registry::find(rollup.view).is_some_and(|it| it.definition.columns.iter().all(has_column))
+    }
+}
+
+fn may_compute(rollup: &Entry, user: Oid) -> bool {
+    match below(rollup) {
+        None => may_select_source(rollup, user) && !privilege::has_row_security(rollup.source, user),
+        Some(finer) => {
+            may_compute(&finer, user) || (may_select_source(rollup, user) && may_compute(&finer, role_of(finer.view)))
+        }
+    }
+}
+
+/// Returns the error for a relation with stored rows that are hidden from a role.
+pub fn denial(relation: Oid, user: Oid) -> Option<Error> {
+    let rollup = rollup_in(relation).filter(|rollup| !may_compute(rollup, user))?;
+    let [name, view, source] = [relation, rollup.view, rollup.source].map(catalog::qualified_name);
+    Some(Error::refused(
+        sqlstate::INSUFFICIENT_PRIVILEGE,
+        format!("coldfront: permission denied for relation {name}, which stores rollup {view}"),
+        format!("The role needs SELECT on {source}, and row security must not restrict it there."),
+    ))
+}
+
+/// Like [`denial`], for a relation of a statement. A restore inserts before it has granted any privilege.
+pub fn denial_of(access: &pg_sys::RTEPermissionInfo) -> Option<Error> {
+    (registry::may_have_any() && access.requiredPerms & !pg_sys::AclMode::from(pg_sys::ACL_INSERT) != 0)
+        .then_some(())?;
+    // Not every change of a role invalidates the plans that were made for it.
+    denial(access.relid, privilege::checked_user(access)).inspect(|_| inval::discard_plans())
+}
+
+/// Whether the current user may see a row of `pg_statistic` or `pg_statistic_ext_data` that begins with `object`.
+pub fn shows_statistics(object: Oid, is_extended: bool) -> bool {
+    // SAFETY: the lookup accepts any OID.
+    let relation = if is_extended { unsafe { pg_sys::StatisticsGetRelation(object, true) } } else { object };
+    denial(relation, privilege::current_user()).is_none()
+}
+
+pub fn has_statistics(relation: Oid) -> bool {
+    relation == pg_sys::StatisticRelationId || relation.to_u32() == EXTENDED_STATISTICS
+}
+
+/// Adds [`shows_statistics`] to a scan of either catalog, even without rollups, because the plan may outlast that state.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn filter_statistics(
+    root: *mut pg_sys::PlannerInfo,
+    relation: Oid,
+    rel: *mut pg_sys::RelOptInfo,
+) {
+    let find = |_| catalog::extension_function(c"_shows_statistics", &[pg_sys::OIDOID, pg_sys::BOOLOID]);
+    let Some(function) = registry::table().and_then(find) else { return };
+    // SAFETY: the planner is building this base relation, whose first column is an OID.
+    unsafe {
+        let object = node::column((*rel).relid as i32, relation, 1);
+        let is_extended = pg_sys::makeBoolConst(relation != pg_sys::StatisticRelationId, false);
+        let (test, none) = (node::call(function.to_u32(), pg_sys::BOOLOID, &[object.cast(), is_extended]), null_mut());
+        let filter = pg_sys::make_restrictinfo(root, test.cast(), true, false, false, false, 0, none, none, none);
+        (*rel).baserestrictinfo = pg_sys::lappend((*rel).baserestrictinfo, filter.cast());
+        (*rel).baserestrict_min_security = 0;
+    }
+}
+
+/// Refuses a hidden relation before the planner passes its statistics to a user's operators.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn check_entry(query: *mut pg_sys::Query, entry: *mut pg_sys::RangeTblEntry) {
+    // SAFETY: an entry of the query with such an index has a node in its list.
+    unsafe {
+        if (*entry).perminfoindex != 0
+            && let Some(error) = denial_of(&*pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry))
+        {
+            error.raise();
+        }
+    }
+}
