@@ -92,7 +92,7 @@ class Round:
         self.count(name)
 
     def spread(self) -> str:
-        return f"SELECT * FROM ({ROWS}) AS r (id, ts, k, v) WHERE id % 5 = {self.random.randrange(5)}"
+        return f"SELECT id::bigint, ts, k, v FROM ({ROWS}) AS r (id, ts, k, v) WHERE id % 5 = {self.random.randrange(5)}"
 
     def copy(self) -> None:
         with self.t.db.cursor().copy(f"COPY {self.t} FROM STDIN") as copy:
@@ -102,9 +102,7 @@ class Round:
         """Loads more rows than the table has, as the direct path requires."""
         self.join()
         path = self.site.run_dir / "rows.parquet"
-        self.run(f"DELETE FROM {self.t} WHERE id % 7 > 0")
-        self.drain()
-        self.run(f"VACUUM {self.t.table.storage}")
+        self.run(f"TRUNCATE {self.t}")
         self.t.refresh()
         self.run(f"COPY ({self.spread()}) TO '{path}'")
         self.run(f"SET LOCAL coldfront.bulk_rows = 10; COPY {self.t} FROM '{path}'")
