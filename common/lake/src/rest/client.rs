@@ -18,6 +18,7 @@ use super::auth::{Authenticator, parse_url};
 use super::commit::Postponement;
 use super::config::KnownConfig;
 use super::delegation::StagedRequests;
+use super::failures;
 use super::lifecycle::EarlyTables;
 use super::oauth::TokenError;
 use super::options::Options;
@@ -166,7 +167,8 @@ impl Client {
         if let Some(local) = &self.local {
             return Ok(local(request.clone()).await);
         }
-        self.send_authorized(self.outgoing(request)?, self.token_for(request), request.limit, Some(backoff)).await
+        let (outgoing, token) = (self.outgoing(request)?, self.token_for(request));
+        failures::counted(Box::pin(self.send_authorized(outgoing, token, request.limit, Some(backoff)))).await
     }
 
     /// Uses a table's `token` unless it is rejected, and otherwise the credentials for the catalog.

@@ -9,6 +9,7 @@ mod client;
 mod commit;
 pub mod config;
 mod delegation;
+mod failures;
 pub mod history;
 mod lifecycle;
 mod list;
@@ -28,6 +29,7 @@ pub use transport::{Request, Response};
 
 /// The names of the counters that this module increments.
 pub mod metric {
+    pub const FAILURES_TOTAL: &str = "coldfront_gateway_upstream_failures_total";
     pub const RETRIES_TOTAL: &str = "coldfront_gateway_upstream_retries_total";
     pub const TOKEN_REQUESTS_TOTAL: &str = "coldfront_gateway_token_requests_total";
     pub const COMMITS_TOTAL: &str = "coldfront_gateway_commits_total";
