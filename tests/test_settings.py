@@ -9,7 +9,7 @@ pytestmark = pytest.mark.coldfront
 
 PASSWORD = "pass" + "word-of-this-test"
 WRONG = [
-    ("engine_memory_limit_mb", "63MB", "at least 64"), ("engine_threads", "1025", "1024"), ("engine_metrics_listen", "0.0.0.0:9187", "loopback"),
+    ("engine_memory_limit_mb", "63MB", "at least 64"), ("engine_threads", "1025", "1024"), ("engine_metrics_listen", "0.0.0.0", "with a port"),
     ("engine_metrics_listen", "9187", "port"), ("supervise", "engine, archivist", "archiver"), ("local_pg_dsn", f"garbage:{PASSWORD}", "postgres://"),
     ("lakekeeper_endpoint", f"http://user:{PASSWORD}@h/catalog", "user name"), ("lakekeeper_endpoint", "ftp://h/catalog", "http://"),
     ("lakekeeper_endpoint", "http://h/catalog/v1/", "/v1"), ("lakekeeper_endpoint", "http://h/catalog?x=1", "http://"),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
-use coldfront_core::address::{AddressError, loopback};
+use coldfront_core::address::AddressError;
 use coldfront_core::config::{
     ConfigError, ENGINE_CACHE_SIZE_MB, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig,
 };
@@ -46,7 +46,7 @@ pub struct Cli {
     /// Configuration file (TOML, table [engine]) [default: $COLDFRONT_CONFIG]
     #[arg(long, env = "COLDFRONT_ENGINE_CONFIG")]
     config: Option<PathBuf>,
-    /// Loopback address of /metrics and /healthz, for instance 127.0.0.1:9187
+    /// Address of /metrics and /healthz, for instance 127.0.0.1:9187
     #[arg(long, env = "COLDFRONT_ENGINE_METRICS_LISTEN")]
     metrics_listen: Option<String>,
     /// DuckDB memory limit per instance, in MiB [default: 2048]
@@ -143,7 +143,9 @@ impl Cli {
                 "COLDFRONT_ENGINE_EXTENSION_DIR",
                 "extension_dir",
             ))?,
-            metrics_listen: listen.map(|l| loopback(&l).map_err(SettingsError::MetricsListen)).transpose()?,
+            metrics_listen: listen
+                .map(|l| l.parse().map_err(|_| SettingsError::MetricsListen(AddressError::NotListen)))
+                .transpose()?,
             memory_limit_mb,
             threads,
             spill_limit_mb: self.spill_limit_mb.or(file.spill_limit_mb).unwrap_or(SPILL_LIMIT_MB),

@@ -69,7 +69,8 @@ pub unsafe extern "C-unwind" fn engine_metrics_listen(
 ) -> bool {
     // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
     let Some(text) = (unsafe { text(value) }) else { return true };
-    accept_if_ok("coldfront.engine_metrics_listen", address::loopback(&text).map(drop))
+    let parsed = text.parse::<std::net::SocketAddr>().map_err(|_| address::AddressError::NotListen);
+    accept_if_ok("coldfront.engine_metrics_listen", parsed.map(drop))
 }
 
 #[pg_guard]

@@ -151,7 +151,7 @@ pub fn engine_extension_dir() -> String {
     text(&ENGINE_EXTENSION_DIR)
 }
 
-/// Loopback address for the engine's `/metrics` and `/healthz`, or empty to disable them.
+/// Address for the engine's `/metrics` and `/healthz`, or empty to disable them.
 pub fn engine_metrics_listen() -> String {
     text(&ENGINE_METRICS_LISTEN)
 }
@@ -272,7 +272,7 @@ pub fn init() {
     );
     checked(
         c"coldfront.engine_metrics_listen",
-        c"Sets the loopback address for the engine's /metrics and /healthz.",
+        c"Sets the address for the engine's /metrics and /healthz.",
         &ENGINE_METRICS_LISTEN,
         GucContext::Sighup,
         Some(checks::engine_metrics_listen),
