@@ -21,6 +21,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use coldfront_core::allocator;
 use coldfront_program::error::ProgramError;
+use coldfront_program::monitoring;
 
 use cli::{Cli, Command};
 use error::Result;
@@ -62,7 +63,7 @@ async fn dispatch(command: &Command, settings: &Settings) -> Result<ExitCode> {
         Command::Restore(args) => commands::restore::run(args, settings).await?,
         Command::TakeOver(args) => commands::take_over::run(args, settings).await?,
         Command::Run(args) => return pass::run(args, settings).await,
-        Command::Auto => pass::auto(settings).await?,
+        Command::Auto => monitoring::print_after(&metrics::ALL, Box::pin(pass::auto(settings))).await??,
         Command::Serve => serve::run(settings).await?,
     }
     Ok(ExitCode::SUCCESS)

@@ -1,5 +1,6 @@
 //! The names and help texts of the archiver's metrics. All except [`PASSES_TOTAL`] have the label `table`.
 
+use coldfront_telemetry::maintenance::{ARCHIVER_FAILURES, GAUGES};
 use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
 
 pub const ROWS_TOTAL: &str = "coldfront_archiver_rows_total";
@@ -7,11 +8,9 @@ pub const BYTES_TOTAL: &str = "coldfront_archiver_bytes_total";
 pub const CHANGES_TOTAL: &str = "coldfront_archiver_replayed_changes_total";
 pub const EXPIRED_ROWS_TOTAL: &str = "coldfront_archiver_expired_rows_total";
 pub const PARTITIONS_TOTAL: &str = "coldfront_archiver_partitions_total";
-pub const FAILURES_TOTAL: &str = "coldfront_archiver_failures_total";
+pub const FAILURES_TOTAL: &str = ARCHIVER_FAILURES.0;
 /// This metric also has the label `phase`.
 pub const PHASE_SECONDS: &str = "coldfront_archiver_phase_seconds";
-pub const LAG_SECONDS: &str = "coldfront_archiver_lag_seconds";
-pub const LAST_SUCCESS: &str = "coldfront_archiver_last_success_timestamp_seconds";
 pub const PASSES_TOTAL: &str = "coldfront_archiver_passes_total";
 
 pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS, buckets: TASK_BUCKETS };
@@ -32,11 +31,7 @@ const COUNTERS: &[Described] = &[
     (CHANGES_TOTAL, "Row changes captured during an export and replayed in Iceberg"),
     (EXPIRED_ROWS_TOTAL, "Cold rows deleted because they were past retention"),
     (PARTITIONS_TOTAL, "Partitions processed, by action (label done: made, archived, expired)"),
-    (FAILURES_TOTAL, "Failed passes over a table; without the label, passes that failed before reaching any table"),
+    ARCHIVER_FAILURES,
     (PASSES_TOTAL, "Passes over all tables"),
-];
-const GAUGES: &[Described] = &[
-    (LAG_SECONDS, "How long the oldest hot partition has been past its hot period"),
-    (LAST_SUCCESS, "Unix time of the last successful pass over the table"),
 ];
 const HISTOGRAMS: &[Described] = &[(PHASE_SECONDS, "Duration of each phase of a pass, in seconds")];

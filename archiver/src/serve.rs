@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use chrono::Utc;
 use coldfront_program::error::ProgramError;
+use coldfront_program::monitoring;
 use coldfront_program::outage::Outage;
 use coldfront_program::schedule::{self, Schedule, Tz};
 use coldfront_program::standby::{self, StandbyMonitor};
+use coldfront_telemetry::maintenance::ARCHIVER;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::Run;
-use crate::db;
+use crate::db::{self, During};
 use crate::error::{Error, Result};
 use crate::lifecycle::Lifecycle;
 use crate::metrics;
@@ -24,7 +26,7 @@ pub async fn run(settings: &Settings) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ProgramError::Runtime)?;
     let (outage, mut monitor, mut retry) = (Outage::default(), StandbyMonitor::default(), None);
     if let Some(listen) = settings.metrics_listen {
-        outage.serve_http(listen, &metrics::ALL).map_err(ProgramError::from)?;
+        outage.serve_http(listen, &metrics::ALL, metrics::FAILURES_TOTAL).map_err(ProgramError::from)?;
     }
     loop {
         let Some(next) = schedule::next(&schedule, zone, Utc::now()) else {
@@ -39,7 +41,10 @@ pub async fn run(settings: &Settings) -> Result<()> {
             }
         };
         let pass = async {
-            tokio::time::sleep(wait).await;
+            let ((), exported) = tokio::join!(tokio::time::sleep(wait), export_gauges(settings));
+            if let Err(error) = exported {
+                tracing::warn!("could not update the metrics: {}", error.chain());
+            }
             once(settings, &outage, &mut monitor).await
         };
         // The next pass completes an interrupted one, so shutdown does not have to wait.
@@ -50,6 +55,18 @@ pub async fn run(settings: &Settings) -> Result<()> {
         }
     }
     tracing::info!("stopping");
+    Ok(())
+}
+
+/// Runs at the start and after each pass, so that a table has its series even if no pass ever succeeds.
+async fn export_gauges(settings: &Settings) -> Result<()> {
+    if settings.metrics_listen.is_some() {
+        let gauges: Vec<monitoring::Gauge> = sqlx::query_as("SELECT * FROM coldfront._archiver_gauges(false)")
+            .fetch_all(&mut db::connect(settings).await?)
+            .await
+            .during("reading the state of the tables")?;
+        monitoring::export(ARCHIVER, &gauges);
+    }
     Ok(())
 }
 

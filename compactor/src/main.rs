@@ -28,6 +28,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use coldfront_program::error::ProgramError;
+use coldfront_program::monitoring;
 
 use cli::{Cli, Command};
 use error::Result;
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
         runtime.block_on(async {
             match &cli.command {
                 Command::Run(args) => return run::run(args, &settings).await,
-                Command::Auto => auto::run(&settings).await?,
+                Command::Auto => monitoring::print_after(&metrics::ALL, Box::pin(auto::run(&settings))).await??,
                 Command::Verify(args) => return verify::run(args, &settings).await,
                 Command::DiscardFile(args) => verify::discard::run(args, &settings).await?,
                 Command::Serve => serve::run(&settings).await?,

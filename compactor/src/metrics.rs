@@ -1,9 +1,10 @@
 //! The names and help texts of the compactor's metrics. All have the labels `table` and `task`.
 
+use coldfront_telemetry::maintenance::{COMPACTOR_FAILURES, GAUGES};
 use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
 
 pub const RUNS_TOTAL: &str = "coldfront_compactor_runs_total";
-pub const FAILURES_TOTAL: &str = "coldfront_compactor_failures_total";
+pub const FAILURES_TOTAL: &str = COMPACTOR_FAILURES.0;
 pub const FILES_REWRITTEN_TOTAL: &str = "coldfront_compactor_files_rewritten_total";
 pub const FILES_WRITTEN_TOTAL: &str = "coldfront_compactor_files_written_total";
 pub const ROWS_TOTAL: &str = "coldfront_compactor_rows_total";
@@ -14,15 +15,13 @@ pub const SNAPSHOTS_EXPIRED_TOTAL: &str = "coldfront_compactor_snapshots_expired
 pub const OBJECTS_REMOVED_TOTAL: &str = "coldfront_compactor_objects_removed_total";
 pub const BYTES_REMOVED_TOTAL: &str = "coldfront_compactor_bytes_removed_total";
 pub const REQUESTS_TOTAL: &str = "coldfront_compactor_requests_total";
-pub const DAMAGED_FILES: &str = "coldfront_compactor_damaged_files";
 pub const TASK_SECONDS: &str = "coldfront_compactor_task_seconds";
-pub const LAST_SUCCESS: &str = "coldfront_compactor_last_success_timestamp_seconds";
 
 pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS, buckets: TASK_BUCKETS };
 
 const COUNTERS: &[Described] = &[
     (RUNS_TOTAL, "Runs of a task over a table"),
-    (FAILURES_TOTAL, "Failed runs; without labels, rounds that were aborted"),
+    COMPACTOR_FAILURES,
     (FILES_REWRITTEN_TOTAL, "Data files that compaction replaced"),
     (FILES_WRITTEN_TOTAL, "Data files that compaction wrote"),
     (ROWS_TOTAL, "Rows that compaction wrote"),
@@ -33,9 +32,5 @@ const COUNTERS: &[Described] = &[
     (OBJECTS_REMOVED_TOTAL, "Objects removed from the store"),
     (BYTES_REMOVED_TOTAL, "Bytes of objects that the orphan task removed"),
     (REQUESTS_TOTAL, "Requests to the catalog and the object store"),
-];
-const GAUGES: &[Described] = &[
-    (LAST_SUCCESS, "Unix time of the task's last successful run"),
-    (DAMAGED_FILES, "Missing or damaged files that the last verification found"),
 ];
 const HISTOGRAMS: &[Described] = &[(TASK_SECONDS, "Duration of a task, in seconds")];

@@ -24,12 +24,14 @@ use crate::work::{Locations, Outcome, Work};
 use crate::{claim, compact, db, expire, manifests, metrics, old_metadata, orphans, state};
 
 const RECORD: &str = "
-INSERT INTO coldfront.maintenance_run AS r (schema_name, table_name, task, started_at, finished_at, outcome, failed)
-SELECT v.schema_name, v.table_name, $3, now() - $4 * interval '1 second', now(), $5, $6
+INSERT INTO coldfront.maintenance_run AS r
+       (schema_name, table_name, task, started_at, finished_at, outcome, failed, succeeded_at)
+SELECT v.schema_name, v.table_name, $3, now() - $4 * interval '1 second', now(), $5, $6, CASE WHEN $7 THEN now() END
   FROM coldfront.tiered_views AS v WHERE v.schema_name = $1 AND v.table_name = $2 FOR KEY SHARE SKIP LOCKED
 ON CONFLICT (schema_name, table_name, task) DO UPDATE
    SET started_at = EXCLUDED.started_at, finished_at = EXCLUDED.finished_at,
-       outcome = EXCLUDED.outcome, failed = EXCLUDED.failed";
+       outcome = EXCLUDED.outcome, failed = EXCLUDED.failed,
+       succeeded_at = coalesce(EXCLUDED.succeeded_at, r.succeeded_at)";
 
 /// Connection, lake and catalog of a run.
 pub struct Session<'a> {
@@ -150,8 +152,6 @@ impl Session<'_> {
                 for (name, count) in &outcome.counts {
                     ::metrics::counter!(*name, &labels).increment(*count);
                 }
-                let now = chrono::Utc::now().timestamp_millis() as f64 / 1000.0;
-                ::metrics::gauge!(metrics::LAST_SUCCESS, &labels).set(now);
                 if !dry_run {
                     tracing::info!(table = %relation, task = task.name(), seconds, requests, "{}", outcome.text);
                 }
@@ -169,12 +169,21 @@ impl Session<'_> {
         if dry_run {
             output::line(format_args!("{relation}: {}: {text}", task.name()));
         } else {
-            self.record(relation, task, seconds, &text, failed).await?;
+            self.record(relation, task, seconds, &text, failed, outcome.is_ok()).await?;
         }
         Ok(outcome.is_ok())
     }
 
-    async fn record(&mut self, relation: &Relation, task: Task, seconds: f64, text: &str, failed: bool) -> Result<()> {
+    /// A postponed run has neither failed nor succeeded.
+    async fn record(
+        &mut self,
+        relation: &Relation,
+        task: Task,
+        seconds: f64,
+        text: &str,
+        failed: bool,
+        succeeded: bool,
+    ) -> Result<()> {
         sqlx::query(RECORD)
             .bind(&relation.schema)
             .bind(&relation.table)
@@ -182,6 +191,7 @@ impl Session<'_> {
             .bind(seconds)
             .bind(text)
             .bind(failed)
+            .bind(succeeded)
             .execute(&mut self.connection)
             .await
             .during(format!("recording the run over {relation}"))?;

@@ -7,13 +7,15 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use coldfront_core::config::CompactorSchedule;
 use coldfront_program::error::ProgramError;
+use coldfront_program::monitoring;
 use coldfront_program::outage::Outage;
 use coldfront_program::schedule::{self, Schedule, Tz};
 use coldfront_program::standby::{self, StandbyMonitor};
+use coldfront_telemetry::maintenance::COMPACTOR;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{PolicyArgs, Task};
-use crate::db::Relation;
+use crate::db::{During, Relation};
 use crate::error::{Error, Result};
 use crate::metrics;
 use crate::run::Session;
@@ -46,7 +48,7 @@ pub async fn run(settings: &Settings) -> Result<()> {
     let mut damage = Monitor::new(settings, zone)?;
     let outage = Outage::default();
     if let Some(listen) = settings.metrics_listen {
-        outage.serve_http(listen, &metrics::ALL).map_err(ProgramError::from)?;
+        outage.serve_http(listen, &metrics::ALL, metrics::FAILURES_TOTAL).map_err(ProgramError::from)?;
     }
     let work = async {
         let (mut due, mut session, mut monitor) = (Due::new(settings, zone), None, StandbyMonitor::default());
@@ -104,8 +106,11 @@ async fn round<'a>(
         None => session.insert(Session::open(settings).await?),
     };
     if monitor.is_standby(&mut session.connection).await? {
+        monitoring::export(COMPACTOR, &[]);
         return Ok(None);
     }
+    // This comes first, so that a table has its series even if no round ever ends.
+    export_gauges(session, damage).await?;
     for relation in session.relations().await?.iter().filter(|relation| relation.enabled) {
         let tasks: Vec<Task> = Task::ALL.into_iter().filter(|task| due.take(relation, *task, Utc::now())).collect();
         if !tasks.is_empty() {
@@ -116,6 +121,22 @@ async fn round<'a>(
     }
     damage.round(session).await?;
     Ok(Some(done))
+}
+
+async fn export_gauges(session: &mut Session<'_>, damage: &Monitor) -> Result<()> {
+    if session.settings.metrics_listen.is_none() {
+        return Ok(());
+    }
+    let is_scheduled = |task: &Task| of_task(&session.settings.schedule, *task).is_some_and(|text| !text.is_empty());
+    let tasks: Vec<_> = Task::ALL.into_iter().filter(is_scheduled).map(|task| task.name().to_owned()).collect();
+    let mut gauges: Vec<monitoring::Gauge> = sqlx::query_as("SELECT * FROM coldfront._compactor_gauges($1)")
+        .bind(tasks)
+        .fetch_all(&mut session.connection)
+        .await
+        .during("reading the state of the tables")?;
+    damage.add_gauges(&mut gauges);
+    monitoring::export(COMPACTOR, &gauges);
+    Ok(())
 }
 
 /// Tracks when each task of each table was last checked.

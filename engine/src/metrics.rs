@@ -3,13 +3,17 @@
 //! To add a metric, define a constant and add it to the list for its type.
 
 use coldfront_core::frame::FallbackCause;
+use coldfront_core::sqlstate;
+use coldfront_telemetry::maintenance;
 use coldfront_telemetry::metrics::{Metrics, REQUEST_BUCKETS, Recorder, RecorderError};
 
 /// Labels: `method`, `route`, `status`.
 pub const GATEWAY_REQUESTS_TOTAL: &str = "coldfront_gateway_requests_total";
 /// Labels: `method`, `route`.
 pub const GATEWAY_REQUEST_SECONDS: &str = "coldfront_gateway_request_seconds";
-/// Label: `cause` (`connect`, `lost`, `status`, `token`).
+/// Label: `cause`.
+pub const GATEWAY_UPSTREAM_FAILURES_TOTAL: &str = coldfront_lake::rest::metric::FAILURES_TOTAL;
+/// Label: `cause` (`connect`, `lost`, `status`, `throttled`, `token`).
 pub const GATEWAY_UPSTREAM_RETRIES_TOTAL: &str = coldfront_lake::rest::metric::RETRIES_TOTAL;
 /// Label: `outcome` (`ok`, `failed`).
 pub const GATEWAY_TOKEN_REQUESTS_TOTAL: &str = coldfront_lake::rest::metric::TOKEN_REQUESTS_TOTAL;
@@ -32,6 +36,9 @@ pub const INSTANCES: &str = "coldfront_engine_instances";
 pub const PARKED_STREAMS_TOTAL: &str = "coldfront_engine_parked_streams_total";
 pub const SPILLED_BYTES_TOTAL: &str = "coldfront_engine_spilled_bytes_total";
 pub const SPILL_BYTES: &str = "coldfront_engine_spill_bytes";
+pub const SPILL_LIMIT_BYTES: &str = "coldfront_engine_spill_limit_bytes";
+/// Label: `database`.
+pub const REPORT_DUE: &str = "coldfront_engine_report_due_timestamp_seconds";
 pub const STAGED_REMOVED_TOTAL: &str = "coldfront_engine_staged_objects_removed_total";
 
 /// Label: `tier` (`memory`, `disk`).
@@ -57,6 +64,9 @@ pub const DELTA_ROWS: &str = "coldfront_delta_rows";
 pub const DELTA_BYTES: &str = "coldfront_delta_bytes";
 pub const DELTA_OLDEST: &str = "coldfront_delta_oldest_timestamp_seconds";
 pub const DELTA_HOLDERS: &str = "coldfront_delta_holders";
+pub const DELTA_DRAINS_TOTAL: &str = "coldfront_delta_drains_total";
+pub const DELTA_DRAIN_SECONDS_TOTAL: &str = "coldfront_delta_drain_seconds_total";
+/// Earlier releases exported the two counters only as these gauges.
 pub const DELTA_DRAINS: &str = "coldfront_delta_drains";
 pub const DELTA_DRAIN_SECONDS: &str = "coldfront_delta_drain_seconds";
 /// The metrics of rollups have the labels `database` and `rollup`.
@@ -68,6 +78,7 @@ pub const ROLLUP_FAILED: &str = "coldfront_rollup_failed";
 /// Counters with their help texts.
 pub const COUNTERS: &[(&str, &str)] = &[
     (GATEWAY_REQUESTS_TOTAL, "Requests served by the Iceberg gateway"),
+    (GATEWAY_UPSTREAM_FAILURES_TOTAL, "Requests to the Iceberg catalog that failed, by cause"),
     (GATEWAY_UPSTREAM_RETRIES_TOTAL, "Retried requests to the Iceberg catalog"),
     (GATEWAY_TOKEN_REQUESTS_TOTAL, "Access tokens requested from an OAuth2 endpoint"),
     (GATEWAY_COMMITS_TOTAL, "Iceberg commits handled by the gateway, by outcome"),
@@ -91,6 +102,10 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (STORE_READS, "Requests that read table files from the store"),
     (STORE_READ_BYTES, "Bytes of table files that were read from the store"),
     (STAGED_REMOVED_TOTAL, "Staged objects removed because their transaction did not commit"),
+    (DELTA_DRAINS_TOTAL, "Drains since the server started"),
+    (DELTA_DRAIN_SECONDS_TOTAL, "Time spent in drains since the server started"),
+    maintenance::ARCHIVER_FAILURES,
+    maintenance::COMPACTOR_FAILURES,
 ];
 
 /// Counters whose labels are known in advance. They are initialised to zero, because `rate()` misses the event that
@@ -102,6 +117,15 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
     (GATEWAY_UPSTREAM_RETRIES_TOTAL, &[("cause", "lost")]),
     (GATEWAY_UPSTREAM_RETRIES_TOTAL, &[("cause", "status")]),
     (GATEWAY_UPSTREAM_RETRIES_TOTAL, &[("cause", "token")]),
+    (GATEWAY_UPSTREAM_RETRIES_TOTAL, &[("cause", "throttled")]),
+    (GATEWAY_UPSTREAM_FAILURES_TOTAL, &[("cause", "connect")]),
+    (GATEWAY_UPSTREAM_FAILURES_TOTAL, &[("cause", "lost")]),
+    (GATEWAY_UPSTREAM_FAILURES_TOTAL, &[("cause", "status")]),
+    (GATEWAY_UPSTREAM_FAILURES_TOTAL, &[("cause", "throttled")]),
+    (GATEWAY_UPSTREAM_FAILURES_TOTAL, &[("cause", "credentials")]),
+    (GATEWAY_UPSTREAM_FAILURES_TOTAL, &[("cause", "abandoned")]),
+    (STATEMENTS_TOTAL, &[("kind", "commit"), ("outcome", sqlstate::RESOLUTION_UNKNOWN)]),
+    (STATEMENTS_TOTAL, &[("kind", "publish"), ("outcome", sqlstate::RESOLUTION_UNKNOWN)]),
     (GATEWAY_COMMITS_TOTAL, &[("outcome", "committed")]),
     (GATEWAY_COMMITS_TOTAL, &[("outcome", "refused")]),
     (GATEWAY_COMMITS_TOTAL, &[("outcome", "not_sent")]),
@@ -141,16 +165,18 @@ pub const GAUGES: &[(&str, &str)] = &[
     (SESSIONS, "Connected sessions"),
     (INSTANCES, "Open DuckDB instances"),
     (SPILL_BYTES, "Bytes of parked streams and spooled inputs currently on disk"),
+    (SPILL_LIMIT_BYTES, "The limit on the bytes of parked streams and spooled inputs on disk"),
 ];
 
 /// Gauges whose labels are known only at run time.
 pub const LABELLED_GAUGES: &[(&str, &str)] = &[
+    (REPORT_DUE, "Unix time at which the database should next report the state of its maintenance"),
     (DELTA_ROWS, "Rows waiting to be drained to the lake"),
     (DELTA_BYTES, "Bytes of rows waiting to be drained"),
     (DELTA_OLDEST, "Commit time of the oldest row waiting to be drained, or 0 if there is none"),
     (DELTA_HOLDERS, "Open transactions that block the next drain"),
-    (DELTA_DRAINS, "Drains since the server started"),
-    (DELTA_DRAIN_SECONDS, "Time spent in drains since the server started"),
+    (DELTA_DRAINS, "Deprecated name of coldfront_delta_drains_total"),
+    (DELTA_DRAIN_SECONDS, "Deprecated name of coldfront_delta_drain_seconds_total"),
     (ROLLUP_STALE_SINCE, "Time of the oldest change that awaits a refresh, or 0 if there is none"),
     (ROLLUP_REFRESHED, "Time at which a refresh last stored buckets"),
     (ROLLUP_PROGRESS, "Completed share of the latest refresh"),
@@ -165,7 +191,7 @@ pub const HISTOGRAMS: &[(&str, &str)] = &[
 
 /// Starts recording, and exports every series that is known in advance with the value zero.
 pub fn install() -> Result<Recorder, RecorderError> {
-    let gauges = &[GAUGES, LABELLED_GAUGES].concat();
+    let gauges = &[GAUGES, LABELLED_GAUGES, maintenance::GAUGES].concat();
     let recorder =
         Metrics { counters: COUNTERS, gauges, histograms: HISTOGRAMS, buckets: REQUEST_BUCKETS }.install()?;
     // A missing gauge would look like an engine that is down.

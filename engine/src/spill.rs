@@ -42,6 +42,7 @@ pub struct Spill {
 impl Spill {
     pub fn new(directory: PathBuf, limit_mb: u64) -> Arc<Self> {
         let limit_bytes = limit_mb.saturating_mul(1024 * 1024);
+        gauge!(names::SPILL_LIMIT_BYTES).set(limit_bytes as f64);
         Arc::new(Self { directory, limit_bytes, used_bytes: AtomicU64::new(0), next: AtomicU64::new(0), whole: None })
     }
 

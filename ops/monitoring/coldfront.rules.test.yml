@@ -74,3 +74,19 @@ tests:
             exp_annotations:
               summary: "2 files of app.events are missing or damaged"
               runbook: files-are-missing-or-damaged
+  # Neither a daily visit that comes late nor a failure that the next pass repairs is worth an alert.
+  - interval: 5m
+    input_series:
+      - series: 'coldfront_compactor_last_success_timestamp_seconds{table="app.events", task="compact"}'
+        values: "0x320"
+      - series: 'coldfront_archiver_failed{table="app.events"}'
+        values: "0 1 1 1 0x10"
+      - series: 'coldfront_archiver_failures_total{table="app.events"}'
+        values: "0 1x14"
+    alert_rule_test:
+      - eval_time: 26h
+        alertname: ColdfrontCompactorIdle
+      - eval_time: 19m
+        alertname: ColdfrontArchiverFails
+      - eval_time: 40m
+        alertname: ColdfrontArchiverFails

@@ -1,5 +1,6 @@
 # Prometheus alerts for the engine, the archiver and the compactor, which must be scraped as job "coldfront".
 # The response to each alert is described in docs/operations/runbooks.md under the name that `runbook` gives.
+# `make test-alerts` provokes each alert. Write an age as a multiple of 60, 3600 or 86400, so that it can shorten it.
 groups:
   - name: coldfront
     rules:
@@ -11,15 +12,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding: the engine, the archiver or the compactor is not running"
           runbook: a-program-is-down
+      - alert: ColdfrontWorkersStalled
+        # The alerts on drains and automatic maintenance depend on the reports of background workers.
+        expr: time() - coldfront_engine_report_due_timestamp_seconds > 10 * 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The background workers have stopped reporting on database {{ $labels.database }}"
+          runbook: background-workers-do-not-run
       - alert: ColdfrontCommitInDoubt
-        expr: increase(coldfront_gateway_commits_total{outcome="unknown"}[15m]) > 0
+        # Only the second counter has the commits that were canceled while the catalog was silent.
+        expr: >-
+          increase(coldfront_gateway_commits_total{outcome="unknown"}[15m]) > 0
+          or on (instance) increase(coldfront_engine_statements_total{outcome="08007"}[15m]) > 0
         labels:
           severity: critical
         annotations:
           summary: "The outcome of a catalog commit is unknown (SQLSTATE 08007); check the affected table"
           runbook: a-commit-in-doubt
       - alert: ColdfrontCatalogUnreachable
-        expr: sum by (instance) (rate(coldfront_gateway_upstream_retries_total{cause=~"connect|lost"}[5m])) > 0
+        expr: sum by (instance) (rate(coldfront_gateway_upstream_failures_total{cause!="credentials"}[5m])) > 0
         for: 5m
         labels:
           severity: critical
@@ -27,16 +40,17 @@ groups:
           summary: "Requests from {{ $labels.instance }} to the Iceberg catalog are failing"
           runbook: the-catalog-is-lost
       - alert: ColdfrontCredentialsRefused
-        expr: increase(coldfront_gateway_token_requests_total{outcome="failed"}[10m]) > 0
+        expr: increase(coldfront_gateway_upstream_failures_total{cause="credentials"}[5m]) > 0
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "The catalog's token endpoint is rejecting requests from {{ $labels.instance }}"
+          summary: "The catalog or its token endpoint is rejecting the credentials of {{ $labels.instance }}"
           runbook: wrong-credentials
       - alert: ColdfrontLakeFails
-        # 08: no connection, 28 and 42501: credentials, 53: memory and disk, 58: the engine, the store or the catalog.
-        expr: sum by (instance, outcome) (rate(coldfront_engine_statements_total{outcome=~"08...|28...|42501|53...|58..."}[5m])) > 0
+        # 08: no connection, 28 and 42501: credentials, 53: memory and disk, 58: the engine, the store or the catalog,
+        # XX001: a damaged file.
+        expr: sum by (instance, outcome) (rate(coldfront_engine_statements_total{outcome=~"08...|28...|42501|53...|58...|XX001"}[5m])) > 0
         for: 5m
         labels:
           severity: critical
@@ -44,7 +58,7 @@ groups:
           summary: "Statements on cold tables are failing with SQLSTATE {{ $labels.outcome }}"
           runbook: statements-on-cold-tables-fail
       - alert: ColdfrontSpillGrows
-        expr: coldfront_engine_spill_bytes > 10e9
+        expr: coldfront_engine_spill_bytes > 10e9 or coldfront_engine_spill_bytes > coldfront_engine_spill_limit_bytes / 2
         for: 10m
         labels:
           severity: warning
@@ -53,7 +67,7 @@ groups:
           runbook: a-disk-is-full
       - alert: ColdfrontDrainsLag
         # Keep this threshold well above `coldfront.drain_ms`.
-        expr: time() - (coldfront_delta_oldest_timestamp_seconds > 0) > 600
+        expr: time() - (coldfront_delta_oldest_timestamp_seconds > 0) > 10 * 60
         for: 5m
         labels:
           severity: warning
@@ -61,7 +75,8 @@ groups:
           summary: "{{ $labels.table }} has had undrained rows for {{ $value | humanizeDuration }}"
           runbook: rows-do-not-reach-the-lake
       - alert: ColdfrontArchiverFails
-        expr: increase(coldfront_archiver_failures_total[6h]) > 1
+        expr: coldfront_archiver_failed == 1 or increase(coldfront_archiver_failures_total{table=""}[15m]) > 0
+        for: 30m
         labels:
           severity: warning
         annotations:
@@ -77,13 +92,15 @@ groups:
           runbook: the-archiver-fails-or-lags
       - alert: ColdfrontArchiverIdle
         expr: time() - coldfront_archiver_last_success_timestamp_seconds > 2 * 86400
+        for: 1h
         labels:
           severity: critical
         annotations:
-          summary: "No pass over {{ $labels.table }} has succeeded for {{ $value | humanizeDuration }}; it will run out of partitions for new rows"
+          summary: "No pass over {{ $labels.table }} has succeeded for {{ $value | humanizeDuration }}; it may run out of partitions for new rows"
           runbook: the-archiver-fails-or-lags
       - alert: ColdfrontCompactorFails
-        expr: increase(coldfront_compactor_failures_total[6h]) > 1
+        expr: coldfront_compactor_failed == 1 or increase(coldfront_compactor_failures_total{table=""}[15m]) > 0
+        for: 30m
         labels:
           severity: warning
         annotations:
@@ -97,7 +114,9 @@ groups:
           summary: "{{ $value }} files of {{ $labels.table }} are missing or damaged"
           runbook: files-are-missing-or-damaged
       - alert: ColdfrontCompactorIdle
-        expr: time() - coldfront_compactor_last_success_timestamp_seconds{task="compact"} > 86400
+        # Automatic maintenance visits an unchanged table once a day.
+        expr: time() - coldfront_compactor_last_success_timestamp_seconds{task="compact"} > 2 * 86400
+        for: 1h
         labels:
           severity: warning
         annotations:

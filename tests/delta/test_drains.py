@@ -286,7 +286,7 @@ def test_metrics(own_stack, db, t, setting):
     found = waits_for(rows=0, drains=1)
     assert (found["bytes"], found["holders"], found["oldest_timestamp_seconds"]) == (0, 0, 0) and found["drain_seconds"] > 0
     drop(own_stack, *t.split("."))
-    waits_for(rows=0, drains=0)
+    wait_until("the removal of the series", lambda: not shown())
     with own_stack.connect() as again:
         create(again, *t.split("."), "id bigint")
 

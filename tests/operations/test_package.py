@@ -166,6 +166,9 @@ def metrics(server: Stack, ports: dict[str, int]) -> dict[str, set[str]]:
         wait_until("a pass of the archiver", lambda: ends in scrape(ports["archiver"]), 60, server.pg.log)
         wait_until("a snapshot to expire", lambda: "coldfront_compactor_snapshots_expired_total{" in scrape(ports["compactor"]), 120, server.pg.log)
         wait_until("a visit of the process that drains", lambda: "coldfront_delta_rows{" in scrape(ports["engine"]), 60, server.pg.log)
+        db.execute("ALTER SYSTEM SET coldfront.maintenance_naptime = 1")
+        db.execute("SELECT pg_reload_conf()")
+        wait_until("a report on maintenance", lambda: "coldfront_engine_report_due" in scrape(ports["engine"]), 60, server.pg.log)
         assert db.execute("SELECT count(*) FROM m.events").fetchone() == (15,)
         # Only raw SQL sends requests to the gateway.
         assert db.execute("SELECT count(*) FROM coldfront.query('FROM ice.m.cold')").fetchone() == (2,)
@@ -206,7 +209,8 @@ def test_alerts_and_dashboard_ask_for_what_there_is(metrics: dict[str, set[str]]
     assert len(asked) > 40
     for title, name, labels in asked:
         assert name in metrics, f"{title}: no program has {name}"
-        assert labels - {"le"} <= metrics[name], f"{title}: {name} has the labels {metrics[name]}, not {labels}"
+        # Only the series of automatic maintenance, and not those of the services, name their database.
+        assert labels - {"le", "database"} <= metrics[name], f"{title}: {name} has the labels {metrics[name]}, not {labels}"
 
 
 @pytest.fixture

@@ -160,4 +160,4 @@ def test_automatic_refresh_and_metrics(bare):
         assert metric("stale_since", failing) > metric("stale_since", t.monthly) == 0
         assert t.differences(names=[t.daily, t.monthly]) == []
         db.execute(f"DROP VIEW {failing}")
-        wait_until("the reset of the metrics", lambda: metric("failed", failing) == 0)
+        wait_until("the removal of the metrics", lambda: metric("failed", failing) is None)

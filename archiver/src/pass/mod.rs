@@ -109,8 +109,6 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
     }
     match outcome {
         Ok(Outcome::Done) => {
-            ::metrics::gauge!(metrics::LAST_SUCCESS, "table" => name.clone())
-                .set(chrono::Utc::now().timestamp() as f64);
             tracing::info!(table = name, "done");
             true
         }

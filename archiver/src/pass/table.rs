@@ -9,7 +9,6 @@ use crate::db::{self, During, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
-use crate::metrics;
 use crate::settings::Settings;
 use crate::work::Work;
 
@@ -23,12 +22,6 @@ pub async fn run(lifecycle: &Lifecycle, settings: &Settings) -> Result<Outcome> 
         Ok(None) => Ok(skipped(&work)),
         Err(error) => Err(error),
     };
-    // Report the lag after a failure too, because that is when it grows.
-    if lifecycle.hot_period.is_some()
-        && let Err(error) = report_lag(&mut work).await
-    {
-        tracing::warn!(table = %work.table, "could not determine the lag: {}", error.chain());
-    }
     lock.release(&mut work.connection).await;
     outcome
 }
@@ -135,20 +128,6 @@ pub async fn next_cutoff(work: &mut Work<'_>, after: Option<&str>) -> Result<Opt
         .await
         .during("looking for due partitions")?;
     Ok(next)
-}
-
-async fn report_lag(work: &mut Work<'_>) -> Result<()> {
-    let lag: Option<f64> = sqlx::query_scalar(
-        "SELECT extract(epoch FROM coalesce(lag, interval '0'))::float8 FROM coldfront.archive_status() \
-         WHERE schema_name = $1 AND table_name = $2",
-    )
-    .bind(&work.table.schema)
-    .bind(&work.table.name)
-    .fetch_optional(&mut work.connection)
-    .await
-    .during("reading the lag")?;
-    ::metrics::gauge!(metrics::LAG_SECONDS, "table" => work.table.to_string()).set(lag.unwrap_or(0.0));
-    Ok(())
 }
 
 async fn purge_invisible(work: &mut Work<'_>) -> Result<()> {

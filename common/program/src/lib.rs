@@ -10,6 +10,7 @@ pub mod embedded;
 pub mod error;
 mod keepalive;
 pub mod lake;
+pub mod monitoring;
 pub mod outage;
 pub mod output;
 pub mod pause;

@@ -25,14 +25,17 @@ struct Failure {
 
 impl Outage {
     /// Starts recording `metrics`, and starts the HTTP server with this state as its health check.
-    pub fn serve_http(&self, address: SocketAddr, metrics: &Metrics) -> Result<(), HttpError> {
+    pub fn serve_http(&self, address: SocketAddr, metrics: &Metrics, failures: &'static str) -> Result<(), HttpError> {
         let outage = self.clone();
         let health = move || {
             let error = outage.error();
             let body = format!("{}\n", error.as_deref().unwrap_or("ok"));
             Health { is_healthy: error.is_none(), content_type: "text/plain; charset=utf-8", body }
         };
-        http::start(address, IfInUse::Fail, metrics.install()?, health).map(drop)
+        let recorder = metrics.install()?;
+        // `rate()` misses the event that creates a series.
+        ::metrics::counter!(failures).increment(0);
+        http::start(address, IfInUse::Fail, recorder, health).map(drop)
     }
 
     /// Logs an error and counts it as the metric `failures` without labels. Returns the pause before the next try.

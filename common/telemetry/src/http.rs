@@ -67,7 +67,7 @@ pub fn start(
         (Err(error), _) => return Err(failed(error)),
     };
     let render =
-        move || async move { ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], recorder.0.render()) };
+        move || async move { ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], recorder.render()) };
     let check = move || async move {
         let Health { is_healthy, content_type, body } = health();
         let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

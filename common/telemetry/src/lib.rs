@@ -2,4 +2,6 @@
 
 pub mod http;
 pub mod log;
+pub mod maintenance;
 pub mod metrics;
+pub mod reported;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
+use crate::reported;
+
 /// A metric's name and help text.
 pub type Described = (&'static str, &'static str);
 
@@ -26,7 +28,14 @@ pub struct Metrics<'a> {
 
 /// A handle to the recorded values, which the HTTP server renders.
 #[derive(Clone)]
-pub struct Recorder(pub(crate) PrometheusHandle);
+pub struct Recorder(PrometheusHandle);
+
+impl Recorder {
+    /// Returns all series in Prometheus's text format.
+    pub fn render(&self) -> String {
+        self.0.render() + reported::series().render().as_str()
+    }
+}
 
 #[derive(Debug, thiserror::Error)]
 #[error("could not install the metrics recorder")]
@@ -40,9 +49,11 @@ impl Metrics<'_> {
             .install_recorder()?;
         for (name, help) in self.counters {
             ::metrics::describe_counter!(*name, *help);
+            reported::series().describe(name, "counter", help);
         }
         for (name, help) in self.gauges {
             ::metrics::describe_gauge!(*name, *help);
+            reported::series().describe(name, "gauge", help);
         }
         for (name, help) in self.histograms {
             ::metrics::describe_histogram!(*name, *help);

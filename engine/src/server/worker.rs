@@ -142,7 +142,7 @@ impl Worker {
             Kind::Undo => handlers::undo(self, request, frame),
             Kind::Upkeep => handlers::upkeep(self, request, frame),
             Kind::Describe => handlers::describe(self, request, frame),
-            Kind::Deltas => handlers::deltas(self, frame),
+            Kind::Deltas => handlers::report(self, frame),
             other => Err(error::protocol(format!("{other:?} is not a request"))),
         }
     }

@@ -235,6 +235,15 @@ BEGIN
 END
 $$;
 
+-- Returns true if a cold tier of the table belongs to the database that this one was copied from.
+CREATE OR REPLACE FUNCTION coldfront._is_copied_lifecycle(p_schema name, p_table name) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(bool_or(NOT coldfront._is_this_database(k.noted_by)), false)
+      FROM coldfront._leaf_tables(to_regclass(format('%I.%I', p_schema, p_table))) AS t,
+           coldfront._entry_of(t) AS e
+      JOIN coldfront.lake_token AS k USING (iceberg_table);
+$$;
+
 -- Returns the tables over which the background worker should run the archiver.
 -- It never does so in a copy of the database.
 CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name name, table_name name)
@@ -253,22 +262,21 @@ CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name na
       FROM candidate AS c
       LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name)
       LEFT JOIN coldfront.archive_failure AS f USING (schema_name, table_name),
-           LATERAL (SELECT bool_or(NOT coldfront._is_this_database(k.noted_by)) AS is_copy,
-                           bool_or(p.phase <> 'done') AS is_unfinished, sum(p.finished_at - p.started_at) AS took
+           LATERAL (SELECT bool_or(p.phase <> 'done') AS is_unfinished, sum(p.finished_at - p.started_at) AS took
                       FROM coldfront._leaf_tables(to_regclass(format('%I.%I', schema_name, table_name))) AS t,
                            coldfront._entry_of(t) AS e
-                      JOIN coldfront.lake_token AS k USING (iceberg_table)
-                      LEFT JOIN coldfront.row_pass AS p USING (iceberg_table)) AS s,
+                      JOIN coldfront.row_pass AS p USING (iceberg_table)) AS s,
            LATERAL (SELECT 10 * setting::integer * interval '1 second'
                       FROM pg_settings
                      WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
-     WHERE s.is_copy IS NOT TRUE
+     WHERE NOT coldfront._is_copied_lifecycle(schema_name, table_name)
        AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
-       -- A pass by rows reads the whole hot tier, so it takes at most a hundredth of the time.
+       -- A pass by rows reads the whole hot tier, so it takes at most a hundredth of the time, but runs
+       -- daily, which the alerts rely on.
        AND (now() - l.finished_at
             < CASE WHEN f.error IS NOT NULL THEN pause
                    WHEN s.is_unfinished THEN '0'
-                   ELSE least(greatest(pause, 100 * s.took),
+                   ELSE least(greatest(pause, 100 * s.took), '1 day',
                               ('1 ' || coldfront._period_unit(c.period))::interval) END) IS NOT TRUE
      ORDER BY l.finished_at NULLS FIRST;
 $$;

@@ -64,6 +64,8 @@ CREATE TABLE IF NOT EXISTS coldfront.maintenance_run (
     PRIMARY KEY (schema_name, table_name, task),
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
 );
+ALTER TABLE coldfront.maintenance_run ADD COLUMN IF NOT EXISTS succeeded_at timestamptz;
+UPDATE coldfront.maintenance_run SET succeeded_at = finished_at WHERE succeeded_at IS NULL AND NOT failed;
 
 SELECT pg_catalog.pg_extension_config_dump('coldfront.maintenance_config', '');
 GRANT SELECT ON coldfront.maintenance_config TO PUBLIC;

@@ -104,6 +104,8 @@ CREATE TABLE IF NOT EXISTS coldfront.row_pass (
 ALTER TABLE coldfront.row_pass
     -- Set when no more rows are left to restore. A snapshot that sees this transaction finds all of them in the heap.
     ADD COLUMN IF NOT EXISTS settled_by bigint,
+    -- The cutoff with which a pass last finished moving rows.
+    ADD COLUMN IF NOT EXISTS moved_below text,
     DROP CONSTRAINT IF EXISTS row_pass_phase_check,
     ADD CONSTRAINT row_pass_phase_check
         CHECK (phase IN ('restoring rows', 'moving rows', 'shrinking the heap', 'rebuilding indexes', 'done'));
@@ -129,6 +131,10 @@ CREATE TABLE IF NOT EXISTS coldfront.last_pass (
     PRIMARY KEY (schema_name, table_name),
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.partition_config ON UPDATE CASCADE ON DELETE CASCADE
 );
+ALTER TABLE coldfront.last_pass ADD COLUMN IF NOT EXISTS succeeded_at timestamptz;
+UPDATE coldfront.last_pass SET succeeded_at = finished_at
+ WHERE succeeded_at IS NULL
+   AND (schema_name, table_name) NOT IN (SELECT schema_name, table_name FROM coldfront.archive_failure);
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.last_pass TO coldfront_admin;
 
 -- See extension/src/catalog/lake_summary.rs. The rows are derived from the lake, so they are not dumped.

@@ -3,10 +3,11 @@
 -- Records the outcome of a pass over a table. p_error is NULL if the pass succeeded.
 CREATE OR REPLACE FUNCTION coldfront._note_pass(p_schema text, p_table text, p_error text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.last_pass
-    SELECT schema_name, table_name FROM coldfront.partition_config
+    INSERT INTO coldfront.last_pass AS l (schema_name, table_name, succeeded_at)
+    SELECT schema_name, table_name, CASE WHEN p_error IS NULL THEN now() END FROM coldfront.partition_config
      WHERE schema_name = p_schema AND table_name = p_table
-        ON CONFLICT (schema_name, table_name) DO UPDATE SET finished_at = EXCLUDED.finished_at;
+        ON CONFLICT (schema_name, table_name) DO UPDATE
+       SET finished_at = EXCLUDED.finished_at, succeeded_at = coalesce(EXCLUDED.succeeded_at, l.succeeded_at);
     DELETE FROM coldfront.archive_failure WHERE schema_name = p_schema AND table_name = p_table;
     INSERT INTO coldfront.archive_failure (schema_name, table_name, error)
     -- Monitoring roles read this. The detail of a violated constraint has the values of a row, so only the
@@ -15,6 +16,57 @@ CREATE OR REPLACE FUNCTION coldfront._note_pass(p_schema text, p_table text, p_e
       FROM coldfront.partition_config AS c
      WHERE c.schema_name = p_schema AND c.table_name = p_table AND p_error IS NOT NULL
     ON CONFLICT (schema_name, table_name) DO UPDATE SET failed_at = EXCLUDED.failed_at, error = EXCLUDED.error;
+$$;
+
+-- Returns how long rows of a table that is tiered by rows have been due, or NULL if none are. Finding the oldest hot
+-- row could take a scan, so this assumes that it lies at the cutoff of the last complete pass. Before that pass, it
+-- asks the planner's statistics.
+CREATE OR REPLACE FUNCTION coldfront._row_lag(p_config coldfront.partition_config) RETURNS interval
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+DECLARE
+    v_root   regclass := to_regclass(format('%I.%I', p_config.schema_name, p_config.table_name));
+    v_unit   text := coldfront._period_unit(p_config.period);
+    v_passed timestamptz := (SELECT succeeded_at FROM coldfront.last_pass
+                              WHERE (schema_name, table_name) = (p_config.schema_name, p_config.table_name));
+    v_tier   record;
+    v_keys   text[];
+    v_since  interval;
+    v_lag    interval;
+BEGIN
+    FOR v_tier IN
+        SELECT n.nspname, c.relname, format_type(a.atttypid, NULL) AS key_type, e.created_at,
+               -- Neither a restore nor an earlier release has recorded a cutoff.
+               coalesce(p.moved_below, CASE WHEN p.phase <> 'moving rows' THEN (coldfront._table(e)).cutoff END)
+               AS moved_below
+          FROM coldfront._leaf_tables(v_root) AS t
+          JOIN pg_class AS c ON c.oid = t
+          JOIN pg_namespace AS n ON n.oid = c.relnamespace
+          JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (c.oid, p_config.time_column),
+               coldfront._entry_of(t) AS e
+          LEFT JOIN coldfront.row_pass AS p USING (iceberg_table)
+    LOOP
+        v_keys := ARRAY[v_tier.moved_below];
+        IF v_tier.moved_below IS NULL THEN
+            v_lag := greatest(v_lag, now() - v_tier.created_at);
+            SELECT (histogram_bounds::text::text[])[:2] || most_common_vals::text::text[] INTO v_keys FROM pg_stats
+             WHERE (schemaname, tablename, attname) = (v_tier.nspname, v_tier.relname, p_config.time_column);
+        END IF;
+        BEGIN
+            -- A row is due once its whole period is past the hot period.
+            SELECT now() - p_config.hot_period - (date_trunc(v_unit, min(moment)) + ('1 ' || v_unit)::interval)
+              INTO v_since
+              FROM unnest(v_keys) AS k, coldfront._time_of(k, v_tier.key_type, p_config) AS moment
+             WHERE isfinite(moment);
+        EXCEPTION WHEN data_exception THEN
+            -- A column of numbers can have values that stand for no time.
+            CONTINUE;
+        END;
+        -- If a later pass has left a partition a heap table, its statistics are out of date.
+        CONTINUE WHEN v_tier.created_at IS NULL AND v_since > now() - v_passed;
+        v_lag := greatest(v_lag, v_since);
+    END LOOP;
+    RETURN CASE WHEN v_lag > '0' THEN v_lag END;
+END
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.archive_status()
@@ -43,6 +95,7 @@ BEGIN
                    coldfront._entry_of(t) AS e
               LEFT JOIN coldfront.row_pass AS p USING (iceberg_table);
             due := 0;
+            lag := coldfront._row_lag(v_config);
             RETURN NEXT;
             CONTINUE;
         END IF;

@@ -40,13 +40,15 @@ CREATE OR REPLACE FUNCTION coldfront._begin_row_pass(p_table regclass) RETURNS t
 DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
     v_cutoff text := (coldfront._table(v_entry)).cutoff;
+    v_moved  text;
 BEGIN
     PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name);
     -- A restored copy of this database needs the cutoff to take the table over.
     IF coldfront._published_cutoff(v_entry.iceberg_table) IS DISTINCT FROM v_cutoff THEN
         PERFORM coldfront._set_lake_property(v_entry.iceberg_table, 'coldfront.cutoff', v_cutoff);
     END IF;
-    DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase IN ('restoring rows', 'done');
+    DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase IN ('restoring rows', 'done')
+    RETURNING coalesce(moved_below, v_cutoff) INTO v_moved;
     UPDATE coldfront.partition_config AS c SET restores_rows = false
       FROM coldfront._row_lifecycle(p_table) AS l
      WHERE (c.schema_name, c.table_name) = (l.schema_name, l.table_name)
@@ -56,9 +58,9 @@ BEGIN
        SET phase = 'moving rows', next_block = 0,
            blocks = pg_relation_size(p_table) / current_setting('block_size')::integer
      WHERE iceberg_table = v_entry.iceberg_table AND phase <> 'moving rows';
-    INSERT INTO coldfront.row_pass (iceberg_table, blocks, bytes_before)
+    INSERT INTO coldfront.row_pass (iceberg_table, blocks, bytes_before, moved_below)
     VALUES (v_entry.iceberg_table, pg_relation_size(p_table) / current_setting('block_size')::integer,
-            pg_total_relation_size(p_table))
+            pg_total_relation_size(p_table), v_moved)
         ON CONFLICT DO NOTHING;
     RETURN (SELECT phase FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table);
 END
@@ -121,7 +123,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.row_pass AS p
-       SET (phase, finished_at)
+       SET moved_below = CASE p.phase WHEN 'moving rows' THEN (coldfront._table(coldfront._entry_of(p_table))).cutoff
+                                      ELSE p.moved_below END,
+           (phase, finished_at)
            = (SELECT n, CASE WHEN n = 'done' THEN clock_timestamp() END
                 FROM coalesce(CASE WHEN p.phase = 'moving rows' AND p.rows_moved > greatest(c.reltuples, 1000)
                                        THEN 'shrinking the heap'

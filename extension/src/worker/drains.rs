@@ -19,8 +19,9 @@ use pgrx::{
 
 use super::{
     attempt::{attempt, try_transaction},
-    maintenance::Rounds,
-    reload_config, start_worker,
+    metrics, reload_config,
+    rounds::Rounds,
+    start_worker,
     visit::Visit,
 };
 use crate::{
@@ -81,9 +82,11 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
     let mut queue: VecDeque<pg_sys::Oid> = VecDeque::new();
     // True if no worker could be started since the last round began.
     let mut is_stalled = false;
-    let mut maintenance = Rounds::new();
+    let mut rounds =
+        [Rounds::new("metrics", metrics::are_wanted), Rounds::new("maintenance", gucs::maintenance::is_enabled)];
     loop {
-        let mut pause = until_next_round(last).min(maintenance.advance(|| BackgroundWorker::transaction(databases)));
+        let pauses = rounds.iter_mut().map(|job| job.advance(|| BackgroundWorker::transaction(databases)));
+        let mut pause = pauses.fold(until_next_round(last), Duration::min);
         if is_urgent || !queue.is_empty() {
             pause = pause.min(BACKOFF / 10);
         }

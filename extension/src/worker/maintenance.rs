@@ -1,61 +1,20 @@
 //! Automatic maintenance. Every `coldfront.maintenance_naptime`, a worker visits each database in turn, refreshes its
 //! rollups, and runs the archiver and the compactor if they are due.
-//!
-//! The launcher of drains starts these workers, which saves a permanent worker slot.
-
-use std::time::{Duration, Instant};
 
 use pgrx::{
     Spi,
-    bgworkers::{BackgroundWorker, DynamicBackgroundWorker, SignalWakeFlags},
+    bgworkers::{BackgroundWorker, SignalWakeFlags},
     pg_guard, pg_sys,
 };
 
-use super::{attempt::try_transaction, program, rollups, start_worker};
-use crate::{
-    catalog::relocation::{is_installed, is_running},
-    gucs::maintenance::{is_enabled, naptime},
-};
+use super::{attempt::try_transaction, metrics, program, rollups};
+use crate::{catalog::relocation::is_installed, gucs::maintenance::is_enabled};
 
 /// Each program, the query that has a row if it is due, and the statement that records that it could not run.
 const PROGRAMS: [(&str, &str, &str); 2] = [
     ("archiver", "SELECT 1 FROM coldfront._due_passes()", "SELECT coldfront._fail_due_passes($1)"),
     ("compactor", "SELECT 1 FROM coldfront._due_maintenance()", "SELECT coldfront._fail_due_maintenance($1)"),
 ];
-
-pub struct Rounds {
-    began: Instant,
-    /// The databases that the current round has yet to visit.
-    remaining: Vec<pg_sys::Oid>,
-    worker: Option<DynamicBackgroundWorker>,
-}
-
-impl Rounds {
-    pub fn new() -> Self {
-        Self { began: Instant::now(), remaining: Vec::new(), worker: None }
-    }
-
-    /// Starts the next worker if it is due. Returns how long the caller may sleep; the end of a worker wakes it.
-    pub fn advance(&mut self, databases: impl FnOnce() -> Vec<pg_sys::Oid>) -> Duration {
-        if !is_enabled() || self.worker.as_ref().is_some_and(is_running) {
-            return naptime();
-        }
-        if self.remaining.is_empty() {
-            if let Some(rest) = naptime().checked_sub(self.began.elapsed()) {
-                return rest;
-            }
-            (self.began, self.remaining) = (Instant::now(), databases());
-        } else {
-            let existing = databases();
-            self.remaining.retain(|database| existing.contains(database));
-        }
-        self.worker = self.remaining.last().and_then(|database| start_worker("maintenance", *database));
-        if self.worker.is_some() {
-            self.remaining.pop();
-        }
-        naptime()
-    }
-}
 
 #[pg_guard]
 #[unsafe(no_mangle)]
@@ -90,6 +49,7 @@ fn maintain() -> Result<(), String> {
         if ask(due)?
             && let Err(cause) = program::run(name, is_enabled)
         {
+            metrics::count_failure(name);
             try_transaction(|| Spi::run_with_args(record_failure, &[cause.as_str().into()]))?;
             outcome = Err(cause);
         }

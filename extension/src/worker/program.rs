@@ -11,7 +11,7 @@ use std::{
 use coldfront_core::account;
 use pgrx::{Spi, bgworkers::BackgroundWorker, pg_sys};
 
-use super::{attempt::try_transaction, children, commands, reload_config};
+use super::{attempt::try_transaction, children, commands, metrics, reload_config};
 use crate::pg::{auth, locks};
 
 pub const ROLE: &str = "coldfront_auto_maintenance";
@@ -29,11 +29,15 @@ pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
             set_login(Some(&verifier))?;
             command.env("PGPASSWORD", password);
         }
+        let output = metrics::capture(&mut command);
         let ended = children::spawn(&mut command).map(|child| watch(child, is_wanted));
         if matches!(ended, Ok(None)) {
             end_sessions(name)?;
         }
         lock_role()?;
+        if let (Some(output), Ok(Some(_))) = (output, &ended) {
+            metrics::forward(name, output);
+        }
         match ended.map_err(|error| format!("could not start coldfront-{name}: {error}"))? {
             Some(status) if status.code() == Some(EXIT_UNREACHABLE) => {}
             Some(status) if !status.success() => {

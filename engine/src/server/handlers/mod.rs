@@ -2,7 +2,6 @@
 
 mod close;
 mod commit;
-mod deltas;
 mod describe;
 mod embedded;
 mod exec;
@@ -14,6 +13,7 @@ mod index;
 mod inspect;
 mod prewarm;
 mod query;
+mod report;
 mod rollback;
 mod rollups;
 mod stats;
@@ -24,7 +24,6 @@ mod write;
 
 pub use close::close_stream;
 pub use commit::{commit, protocol};
-pub use deltas::deltas;
 pub use describe::describe;
 pub use embedded::{settle, table_context};
 pub use exec::exec;
@@ -35,6 +34,7 @@ pub use history::history;
 pub use index::{index, seek};
 pub use prewarm::prewarm;
 pub use query::{fetch, fetch_shared, progress, query, share};
+pub use report::report;
 pub use rollback::rollback;
 pub use rollups::rollups;
 pub use stats::stats;

@@ -1,12 +1,9 @@
 //! `Rollups` finds the changes that other writers have made to a table, or sets the metrics of rollups.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
-
 use coldfront_core::frame::{Failure, Frame, Kind, Source};
 use coldfront_core::ranges::{EVERYTHING, Ranges};
 use coldfront_core::rollup::{self, Changed, Changes, Mark, Status};
-use metrics::gauge;
+use coldfront_telemetry::reported::{self, Sample};
 
 use super::{done, instance, json, parse};
 use crate::metrics as names;
@@ -14,14 +11,11 @@ use crate::request::Request;
 use crate::scan::changed_times;
 use crate::server::worker::{Response, Worker};
 
-/// The rollups of each database that have metrics. A series cannot be removed, so a dropped rollup reports zero.
-static SHOWN: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new());
-
 pub fn rollups(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     match parse(frame)? {
         rollup::Request::Changes(asked) => json(Kind::Done, &changes(worker, request, &asked)?),
         rollup::Request::Report(all) => {
-            report(&worker.session.hello().map(|hello| hello.database.clone()).unwrap_or_default(), all);
+            report(&worker.session.hello().map(|hello| hello.database.clone()).unwrap_or_default(), &all);
             done(0)
         }
     }
@@ -49,17 +43,15 @@ fn changes(worker: &mut Worker, request: &Request, asked: &Changes) -> Result<Ch
     Ok(Changed { mark, sequence: metadata.current_snapshot().map_or(0, |head| head.sequence_number()), times })
 }
 
-fn report(database: &str, all: Vec<Status>) {
-    let current: Vec<_> = all.iter().map(|status| status.rollup.clone()).collect();
-    let former = SHOWN.lock().unwrap_or_else(PoisonError::into_inner).insert(database.to_owned(), current.clone());
-    let gone = former.into_iter().flatten().filter(|rollup| !current.contains(rollup));
-    for status in gone.map(|rollup| Status { rollup, ..Status::default() }).chain(all) {
-        let show = |name: &'static str, value: f64| {
-            gauge!(name, "database" => database.to_owned(), "rollup" => status.rollup.clone()).set(value);
-        };
-        show(names::ROLLUP_STALE_SINCE, status.stale_since);
-        show(names::ROLLUP_REFRESHED, status.refreshed_at);
-        show(names::ROLLUP_PROGRESS, status.progress);
-        show(names::ROLLUP_FAILED, u8::from(status.has_failed).into());
-    }
+fn report(database: &str, all: &[Status]) {
+    let samples = all.iter().flat_map(|status| {
+        [
+            (names::ROLLUP_STALE_SINCE, status.stale_since),
+            (names::ROLLUP_REFRESHED, status.refreshed_at),
+            (names::ROLLUP_PROGRESS, status.progress),
+            (names::ROLLUP_FAILED, u8::from(status.has_failed).into()),
+        ]
+        .map(|(name, value)| Sample::new(name, &[("rollup", &status.rollup)], Some(value)))
+    });
+    reported::series().replace(database, "rollup", &samples.collect::<Vec<_>>());
 }

@@ -1,0 +1,108 @@
+//! Gives the engine the metrics of automatic maintenance, whose programs end too soon to be scraped.
+//!
+//! The maintenance worker forwards the counters of each run. The gauges come from the database, through a worker of
+//! their own, because they matter most when maintenance hangs or is disabled.
+
+use std::{
+    fs::File,
+    io::{self, Seek},
+    os::fd::FromRawFd,
+    process::{Command, Stdio},
+};
+
+use coldfront_core::frame::{self, Kind};
+use pgrx::{
+    JsonB, Spi,
+    bgworkers::{BackgroundWorker, SignalWakeFlags},
+    pg_guard, pg_sys,
+};
+use serde_json::{Value, json};
+
+use super::attempt::try_transaction;
+use crate::{
+    catalog::relocation::is_installed,
+    engine::client::{Connection, Interrupts},
+    error::OrRaise,
+    gucs,
+    pg::xact,
+};
+
+const HAS_EXTENSION: &str = "SELECT to_jsonb(EXISTS (SELECT FROM pg_extension WHERE extname = 'coldfront'))";
+
+/// The configuration of an engine that runs as a service is unknown here.
+pub fn are_wanted() -> bool {
+    !gucs::engine_metrics_listen().is_empty() || !gucs::supervises("engine")
+}
+
+#[pg_guard]
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn coldfront_metrics_main(database: pg_sys::Datum) {
+    BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
+    super::connect(database);
+    crate::pg::config::override_setting(c"lock_timeout", c"2s");
+    let read = |query: fn() -> pgrx::spi::Result<Value>| {
+        try_transaction(query).inspect_err(|cause| pgrx::warning!("coldfront: could not collect metrics: {cause}")).ok()
+    };
+    // Without the extension, a schema of its name could belong to anybody.
+    let state = read(|| match ask(HAS_EXTENSION)? {
+        Value::Bool(true) if is_installed() => ask(include_str!("../../sql/query/maintenance_metrics.sql")),
+        _ => Ok(Value::Null),
+    });
+    // Every database reports these, because the last one with the extension may have been dropped.
+    if let Some(databases) = read(|| ask(include_str!("../../sql/query/monitored_databases.sql"))) {
+        send(&json!({"databases": databases, "state": state}));
+    }
+}
+
+fn ask(query: &str) -> pgrx::spi::Result<Value> {
+    let found = Spi::connect(|client| client.select(query, None, &[])?.first().get_one::<JsonB>())?;
+    Ok(found.map_or(Value::Null, |found| found.0))
+}
+
+/// Redirects the metrics that a program prints to a file in memory. A pipe would block the program once it is full.
+pub fn capture(command: &mut Command) -> Option<File> {
+    command.stdout(Stdio::null());
+    // SAFETY: the name is NUL-terminated, and nothing else owns a new descriptor.
+    let file = unsafe {
+        let descriptor = libc::memfd_create(c"coldfront-metrics".as_ptr(), libc::MFD_CLOEXEC);
+        (descriptor >= 0).then(|| File::from_raw_fd(descriptor))
+    }?;
+    command.stdout(file.try_clone().ok()?);
+    Some(file)
+}
+
+/// Lets the engine add the metrics of a program that has ended.
+pub fn forward(program: &str, mut output: File) {
+    if let Ok(metrics) = output.rewind().and_then(|()| io::read_to_string(output)) {
+        send(&json!({"program": program, "metrics": metrics}));
+    }
+}
+
+/// Counts a run that failed as a whole, which the program may have had no chance to do.
+pub fn count_failure(program: &str) {
+    let name = format!("coldfront_{program}_failures_total");
+    send(&json!({"program": program, "metrics": format!("# TYPE {name} counter\n{name} 1\n")}));
+}
+
+/// Uses a session without a lake, whose configuration may be missing or be what fails.
+fn send(report: &Value) {
+    if !are_wanted() {
+        return;
+    }
+    let sent = try_transaction(|| {
+        let hello = frame::Hello {
+            version: frame::PROTOCOL_VERSION,
+            database: xact::database_name(),
+            pid: std::process::id().cast_signed(),
+            lake: frame::Lake::default(),
+            limits: frame::SessionLimits::default(),
+        };
+        let mut connection = Connection::open(&gucs::engine_socket(), &hello, 0).or_raise();
+        connection.call(Kind::Deltas, Kind::Done, report, Interrupts::Serve).or_raise();
+        Ok(())
+    });
+    // An engine that is down has an alert of its own.
+    if let Err(cause) = sent {
+        pgrx::debug1!("coldfront: could not report metrics: {cause}");
+    }
+}

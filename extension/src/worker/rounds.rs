@@ -1,0 +1,46 @@
+//! Starts a worker for each database in turn, every `coldfront.maintenance_naptime`.
+//!
+//! The launcher of drains does this, which saves a permanent worker slot.
+
+use std::time::{Duration, Instant};
+
+use pgrx::{bgworkers::DynamicBackgroundWorker, pg_sys};
+
+use super::start_worker;
+use crate::{catalog::relocation::is_running, gucs::maintenance::naptime};
+
+pub struct Rounds {
+    job: &'static str,
+    is_enabled: fn() -> bool,
+    began: Instant,
+    /// The databases that the current round has yet to visit.
+    remaining: Vec<pg_sys::Oid>,
+    worker: Option<DynamicBackgroundWorker>,
+}
+
+impl Rounds {
+    pub fn new(job: &'static str, is_enabled: fn() -> bool) -> Self {
+        Self { job, is_enabled, began: Instant::now(), remaining: Vec::new(), worker: None }
+    }
+
+    /// Starts the next worker if it is due. Returns how long the caller may sleep; the end of a worker wakes it.
+    pub fn advance(&mut self, databases: impl FnOnce() -> Vec<pg_sys::Oid>) -> Duration {
+        if !(self.is_enabled)() || self.worker.as_ref().is_some_and(is_running) {
+            return naptime();
+        }
+        if self.remaining.is_empty() {
+            if let Some(rest) = naptime().checked_sub(self.began.elapsed()) {
+                return rest;
+            }
+            (self.began, self.remaining) = (Instant::now(), databases());
+        } else {
+            let existing = databases();
+            self.remaining.retain(|database| existing.contains(database));
+        }
+        self.worker = self.remaining.last().and_then(|database| start_worker(self.job, *database));
+        if self.worker.is_some() {
+            self.remaining.pop();
+        }
+        naptime()
+    }
+}
