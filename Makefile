@@ -46,6 +46,9 @@ endif
 .PHONY: test-long
 test-long: install ## run the integration tests that take too long for CI
 	@$(INTEGRATION_TESTS) -m long tests
+.PHONY: test-alerts
+test-alerts: install ## provoke every alert in Prometheus, beside a healthy server that must raise none (five minutes); ONLY=scenario
+	@ops/dev/test-tools.sh && .local/venv/bin/python tests/alerts/alerts.py $(ONLY)
 twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|heap CATALOG=rest|embedded INDEXES=pages|copies
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=

@@ -12,16 +12,17 @@ from ports import free_port
 from stack import REPO, wait_until
 
 MONITORING = REPO / "ops/monitoring"
+RULES = MONITORING / "coldfront.rules.yml"
 
 
 class Prometheus:
     """It has the alerts as its rules, and runs until the end of a `with`."""
 
-    def __init__(self, directory: Path, targets: list[int], every_s: int = 1) -> None:
+    def __init__(self, directory: Path, targets: list[int], every_s: int = 1, rules: Path = RULES) -> None:
         self.port, self.log = free_port(), directory / "prometheus.log"
         scrape = {"job_name": "coldfront", "static_configs": [{"targets": [f"127.0.0.1:{port}" for port in targets]}]}
         config = {"global": {"scrape_interval": f"{every_s}s", "evaluation_interval": f"{every_s}s"}, "scrape_configs": [scrape],
-                  "rule_files": [str(MONITORING / "coldfront.rules.yml")]}  # fmt: skip
+                  "rule_files": [str(rules)]}  # fmt: skip
         (directory / "prometheus.yml").write_text(json.dumps(config))
         options = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/prometheus", f"--web.listen-address=127.0.0.1:{self.port}"]
         with self.log.open("w") as log:
