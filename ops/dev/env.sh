@@ -6,7 +6,18 @@ DOWNLOADS=$CACHE/downloads
 LOCAL=$(readlink -f "$ROOT/.local" || echo "$ROOT/.local")
 PG_HOME=$LOCAL/pg18
 DUCKDB_VERSION=1.5.5
-DUCKDB_PLATFORM=linux_amd64
+# MACHINE is the kernel's name for the architecture, and ARCH is Debian's. A cross build sets CARGO_BUILD_TARGET.
+MACHINE=${CARGO_BUILD_TARGET:-$(uname -m)}
+MACHINE=${MACHINE%%-*}
+case $MACHINE in
+x86_64) ARCH=amd64 ;;
+aarch64) ARCH=arm64 ;;
+*) ARCH= ;;
+esac
+OBJCOPY=${CARGO_BUILD_TARGET:+$MACHINE-linux-gnu-}objcopy
+DUCKDB_PLATFORM=linux_$ARCH
+# The engine's other extensions, such as icu and json, are part of libduckdb.so.
+DUCKDB_EXTENSIONS=(httpfs avro iceberg)
 PROFILE=${PROFILE:-debug}
 case $PROFILE in
 debug) CARGO_PROFILE=() ;;
@@ -21,7 +32,7 @@ esac
 PG_VERSION=18.6
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$CACHE/target}
 export PGRX_PG_CONFIG_PATH=$CACHE/sdk/conda-postgresql-$PG_VERSION/bin/pg_config
-export DUCKDB_LIB_DIR=$CACHE/sdk/duckdb-$DUCKDB_VERSION
+export DUCKDB_LIB_DIR=$CACHE/sdk/duckdb-$DUCKDB_VERSION${CARGO_BUILD_TARGET:+-$ARCH}
 
 # Clones share compiled dependencies. Cargo hashes the path of this wrapper into the workspace's own crates, which keeps
 # those separate for each clone. Clippy compiles and lints in one pass, so builds, tests and lints share their results. Its
@@ -33,6 +44,8 @@ use_compiler_wrapper() {
     ln -sfn "$(command -v $wrapper)" "$LOCAL/compile/$wrapper"
     export RUSTC_WORKSPACE_WRAPPER=$LOCAL/compile/$wrapper CLIPPY_ARGS=--cap-lints=warn__CLIPPY_HACKERY__
 }
+
+extension_version() { sed -n "s/^default_version *= *'\(.*\)'/\1/p" "$ROOT/extension/coldfront.control"; }
 
 need_deps() {
     [ -x "$LOCAL/venv/bin/python" ] && [ -x "$PG_HOME/bin/postgres" ] || {

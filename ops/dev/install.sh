@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
-# Installs the build in .local/pg18. Files are replaced by renaming, because a running server may have them mapped.
+# install.sh [DIRECTORY] installs the build in that directory, or in .local/pg18.
+# Files are replaced by renaming, because a running server may have them mapped.
 set -euo pipefail
 umask 022
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/env.sh"
 need_deps
 
-built=$CARGO_TARGET_DIR/$PROFILE
-library_dir=$("$PG_HOME/bin/pg_config" --pkglibdir)
-extension_dir=$("$PG_HOME/bin/pg_config" --sharedir)/extension
-version=$(sed -n "s/^default_version *= *'\(.*\)'/\1/p" "$ROOT/extension/coldfront.control")
+built=$CARGO_TARGET_DIR/${CARGO_BUILD_TARGET:+$CARGO_BUILD_TARGET/}$PROFILE
+prefix=${1:-$PG_HOME}
+extension_dir=$prefix/share/extension
+version=$(extension_version)
 
 # put MODE FROM TO: installs a file unless it is unchanged.
 put() {
@@ -18,12 +19,12 @@ put() {
         exit 1
     }
     cmp -s "$2" "$3" && return
-    install -m "$1" "$2" "$3.new"
+    install -D -m "$1" "$2" "$3.new"
     mv -f "$3.new" "$3"
     echo "install: $3"
 }
 
-put 755 "$built/libcoldfront.so" "$library_dir/coldfront.so"
+put 755 "$built/libcoldfront.so" "$prefix/lib/coldfront.so"
 put 644 "$ROOT/extension/coldfront.control" "$extension_dir/coldfront.control"
 
 script=$(mktemp)
@@ -49,13 +50,12 @@ for release in "$ROOT"/extension/releases/*.sql; do
 done
 
 for program in coldfront-engine coldfront-archiver coldfront-compactor; do
-    put 755 "$built/$program" "$PG_HOME/bin/$program"
+    put 755 "$built/$program" "$prefix/bin/$program"
 done
-put 644 "$DUCKDB_LIB_DIR/libduckdb.so" "$PG_HOME/lib/libduckdb.so"
+put 644 "$DUCKDB_LIB_DIR/libduckdb.so" "$prefix/lib/libduckdb.so"
 
 from=$LOCAL/duckdb/extensions/v$DUCKDB_VERSION/$DUCKDB_PLATFORM
-to=$PG_HOME/share/coldfront/duckdb/v$DUCKDB_VERSION/$DUCKDB_PLATFORM
-mkdir -p "$to"
-for file in "$from"/*.duckdb_extension; do
-    put 644 "$file" "$to/$(basename "$file")"
+to=$prefix/share/coldfront/duckdb/v$DUCKDB_VERSION/$DUCKDB_PLATFORM
+for name in "${DUCKDB_EXTENSIONS[@]}"; do
+    put 644 "$from/$name.duckdb_extension" "$to/$name.duckdb_extension"
 done

@@ -6,7 +6,7 @@ has_libclang() { compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null || /s
 # Reports all missing prerequisites at once, each with the command that installs it. If only Debian packages are
 # missing and the user is root, they are installed instead.
 require_prerequisites() {
-    [ "$(uname -sm)" = "Linux x86_64" ] || die "these scripts require Linux on x86_64, not $(uname -sm)"
+    [ "$(uname -s)" = Linux ] && [ -n "$ARCH" ] || die "these scripts require Linux on x86_64 or aarch64, not $(uname -sm)"
     local lines=() packages=() sudo='sudo ' rust found
     [ "$(id -u)" != 0 ] || sudo=
     missing() { lines+=("$(printf '  %-22s %s' "$1" "$2")"); }

@@ -26,7 +26,7 @@ def test_the_first_raw_statement_loads_iceberg_and_duckdb_is_always_confined():
         outside.write_text("not in the warehouse")
         db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
         for is_loaded in (False, True):
-            for file in (outside, next((PG_HOME / "share/coldfront").rglob("postgres_scanner.duckdb_extension"))):
+            for file in (outside, next((PG_HOME / "share/coldfront").rglob("httpfs.duckdb_extension"))):
                 fails(db, f"SELECT coldfront._scan_lake($$SELECT size FROM read_blob('{file}')$$)", "42501")
             loaded = "SELECT count(*) > 0 FROM coldfront._scan_lake($$FROM duckdb_functions() SELECT 1 AS n WHERE function_name = 'iceberg_scan'$$)"
             assert db.execute(loaded).fetchone() == (is_loaded,)
