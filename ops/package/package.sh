@@ -1,117 +1,176 @@
 #!/usr/bin/env bash
-# package.sh [18|17|16] builds two Debian packages and a tar archive of both, using Debian's PostgreSQL layout. The
-# package `coldfront` contains the programs, which all server versions share, and postgresql-NN-coldfront contains the
-# extension. The files come from `make install`; ops/dev/smoke.sh builds and tests the library for versions other than
-# 18. The output is compressed only with PROFILE=release. The last three lines printed are the file names.
+# package.sh [18|17|16] builds packages from the tree of tree.sh, and prints their file names. One package has the
+# programs, which all server versions share, and another has the extension. ops/dev/smoke.sh builds and tests the library
+# for versions other than 18, unless INSTALLED names an installation that has it.
+#
+#   FORMATS       any of tar, deb, rpm and symbols, which adds debug packages to deb and rpm; the default is all but rpm
+#   COMPRESSION   none, fast or best; the default is best with PROFILE=release, and otherwise none
+#   PORTABLE      no accepts binaries that Enterprise Linux 9 cannot run; the default is yes with PROFILE=release
 set -euo pipefail
 umask 022
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/../dev/env.sh"
 need_deps
+HERE=$ROOT/ops/package
+
+fail() {
+    echo "package: $*" >&2
+    exit 1
+}
+wants() { [[ " $FORMATS " = *" $1 "* ]]; }
+
+FORMATS=${FORMATS:-tar deb symbols}
+[ "$PROFILE" != release ] || : "${COMPRESSION:=best}" "${PORTABLE:=yes}"
+for format in $FORMATS; do
+    [[ $format =~ ^(tar|deb|rpm|symbols)$ ]] || fail "FORMATS may contain tar, deb, rpm and symbols, not '$format'"
+done
+! wants rpm || command -v rpmbuild >/dev/null || fail "rpmbuild is missing; install the package rpm on Debian, or rpm-build on Enterprise Linux"
+case ${COMPRESSION:-none} in
+none) compress=(cat) suffix=tar rpm_payload=w.ufdio ;;
+fast) compress=(gzip -1n) suffix=tar.gz rpm_payload=w1.zstdio ;;
+# The programs share most of their code, and each DuckDB extension repeats much of libduckdb.so. Only one stream whose
+# dictionary spans several files finds those repeats.
+best) compress=(xz --threads=1 --lzma2=preset=9,dict=192MiB,pb=0) suffix=tar.xz rpm_payload=w9.xzdio ;;
+*) fail "COMPRESSION must be none, fast or best, not '$COMPRESSION'" ;;
+esac
 
 postgresql=${1:-18}
-case $postgresql in
-18) library=$PG_HOME/lib/coldfront.so ;;
-*)
+version=$(extension_version)
+if [ "$postgresql" != 18 ] && [ -z "${INSTALLED:-}" ]; then
     "$ROOT/ops/dev/smoke.sh" "$postgresql" >&2
-    library=$CARGO_TARGET_DIR/pg$postgresql/$PROFILE/libcoldfront.so
-    ;;
-esac
-OUT=${OUT:-$LOCAL/package}
-version=$(sed -n "s/^default_version *= *'\(.*\)'/\1/p" "$ROOT/extension/coldfront.control")
-
-# put MODE FROM… TO: TO is a directory below the root of the package, which is `tree`.
-put() {
-    local mode=$1 to="$tree/${*: -1}"
-    shift
-    mkdir -p "$to"
-    install -m "$mode" "${@:1:$#-1}" "$to"
-}
-# Large files that will not be modified are hard-linked if possible.
-put_large() {
-    mkdir -p "$tree/${*: -1}"
-    cp --link "${@:1:$#-1}" "$tree/${*: -1}" 2>/dev/null || put 644 "$@"
-}
-link() { # TARGET PLACE
-    mkdir -p "$(dirname "$tree/$2")"
-    ln -s "$1" "$tree/$2"
-}
-begin() { # KIND: a directory in ops/package/
-    tree=$OUT/$1
-    rm -rf "$tree"
-    mkdir -p "$tree/DEBIAN"
-}
-# package KIND FILE…: builds a package. The binaries FILE… determine the required libc version.
-package() {
-    local kind=$1 name file glibc part
-    shift
-    glibc=$(objdump --dynamic-syms "$@" | grep -o 'GLIBC_2\.[0-9]*' | sort --unique --version-sort | tail -1)
-    for part in "$ROOT/ops/package/$kind"/*; do
-        sed -e "s/@VERSION@/$version-1/g" -e "s/@POSTGRESQL@/$postgresql/g" -e "s/@SIZE@/$(du -sk --exclude=DEBIAN "$tree" | cut -f1)/" \
-            -e "s/@LIBRARIES@/libc6 (>= ${glibc#GLIBC_}), libgcc-s1, libstdc++6/" "$part" >"$tree/DEBIAN/$(basename "$part")"
-    done
-    chmod 755 "$tree"/DEBIAN/p*
-    name=$(sed -n 's/^Package: //p' "$tree/DEBIAN/control")
-    file=$OUT/${name}_$version-1_amd64.deb
-    rm -f "$OUT/${name}"_*.deb # Remove older versions too, because docker/Dockerfile installs every package here.
-    dpkg-deb --root-owner-group "$compression" --build "$tree" "$file" >/dev/null
-    echo "$file"
-}
-
-begin coldfront
-programs=$tree home=usr/lib/coldfront doc=usr/share/doc/coldfront
-# The engine finds libduckdb.so in ../lib.
-for program in engine archiver compactor; do
-    put 755 "$PG_HOME/bin/coldfront-$program" $home/bin
-    link "../lib/coldfront/bin/coldfront-$program" "usr/bin/coldfront-$program"
-done
-strip --strip-unneeded "$tree/$home"/bin/*
-put_large "$PG_HOME/lib/libduckdb.so" $home/lib
-# These must not be stripped, because DuckDB verifies their signatures.
-extensions=duckdb/v$DUCKDB_VERSION/$DUCKDB_PLATFORM
-put_large "$PG_HOME/share/coldfront/$extensions"/*.duckdb_extension "$home/$extensions"
-
-put 644 "$ROOT"/ops/systemd/*.service usr/lib/systemd/system
-put 644 "$ROOT/ops/systemd/coldfront.toml" etc/coldfront
-put 644 "$ROOT/ops/package/coldfront.conf" etc/postgresql-common/createcluster.d
-put 644 "$ROOT/README.md" $doc
-put 644 "$ROOT"/docs/*.md $doc/docs
-for section in guides operations reference internals images; do
-    put 644 "$ROOT/docs/$section"/* "$doc/docs/$section"
-done
-put 644 "$ROOT"/ops/monitoring/coldfront.rules.yml "$ROOT/ops/monitoring/coldfront.json" $doc/examples
-install -m 644 "$ROOT/LICENSE" "$tree/$doc/copyright"
-gzip -9n <"$ROOT/CHANGELOG.md" >"$tree/$doc/changelog.gz"
-chmod 644 "$tree/$doc/changelog.gz"
-find "$tree/etc" -type f -printf '/etc/%P\n' | sort >"$tree/DEBIAN/conffiles"
-
-begin postgresql
-server=usr/lib/postgresql/$postgresql share=usr/share/postgresql/$postgresql
-install -D -m 644 "$library" "$tree/$server/lib/coldfront.so"
-strip --strip-unneeded "$tree/$server/lib/coldfront.so"
-put 644 "$PG_HOME/share/extension/coldfront.control" "$PG_HOME/share/extension/coldfront--$version.sql" "$share/extension"
-for script in "$ROOT"/extension/upgrade/*.sql; do
-    put 644 "$PG_HOME/share/extension/coldfront--$(basename "$script")" "$share/extension"
-done
-for script in "$ROOT"/extension/releases/*.sql; do
-    put 644 "$PG_HOME/share/extension/$(basename "$script")" "$share/extension"
-done
-# The server looks for its programs beside itself, and for DuckDB's extensions in its share directory.
-for program in engine archiver compactor; do
-    link "../../../coldfront/bin/coldfront-$program" "$server/bin/coldfront-$program"
-done
-link ../../../../lib/coldfront/duckdb "$share/coldfront/duckdb"
-link coldfront "usr/share/doc/postgresql-$postgresql-coldfront"
-
-archive=$OUT/coldfront-$version-postgresql-$postgresql-linux-x86_64.tar
-rm -f "$archive"*
-tar --exclude=./DEBIAN --owner=root:0 --group=root:0 --sort=name --create --file "$archive" --directory "$programs" . --directory "$tree" .
-compression=-Znone
-if [ "$PROFILE" = release ]; then
-    xz --threads=0 "$archive"
-    archive=$archive.xz compression=-Zxz
+    LIBRARY=$CARGO_TARGET_DIR/pg$postgresql/$PROFILE/libcoldfront.so
 fi
-echo "$archive"
-tree=$programs package coldfront "$programs/$home"/bin/* "$programs/$home"/lib/*.so
-package postgresql "$tree/$server/lib/coldfront.so"
-rm -rf "$programs" "$tree"
+export INSTALLED=${INSTALLED:-$PG_HOME}
+export LIBRARY=${LIBRARY:-$INSTALLED/lib/coldfront.so}
+
+OUT=$(realpath --canonicalize-missing "${OUT:-$LOCAL/package}")
+mkdir -p "$OUT"
+work=$(mktemp -d "$OUT/work.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+tree=$work/coldfront-$version
+"$HERE/tree.sh" "$tree"
+binaries=("$tree"/{bin/*,lib/*,share/coldfront/duckdb/*/*/*})
+[ "${PORTABLE:-no}" = no ] || "$HERE/portable.sh" "${binaries[@]}" ||
+    fail "build on Debian 12, or set PORTABLE=no to make packages for systems as new as this one"
+
+put() { # DIRECTORY FROM…: links files of the tree into the directory.
+    mkdir -p "$1"
+    cp --archive --link --target-directory "$@"
+}
+link() { # ROOT TARGET PLACE
+    mkdir -p "$(dirname "$1/$3")"
+    ln --symbolic --relative "$1/$2" "$1/$3"
+}
+pack() { # DIRECTORY MEMBER: writes a compressed archive. Sorting by name keeps similar binaries together.
+    tar --format=gnu --owner=root:0 --group=root:0 --sort=name --hard-dereference --create --directory "$@" | "${compress[@]}"
+}
+# publish FILE PATTERN: replaces all versions of a finished package, because docker/Dockerfile selects them by a pattern.
+publish() {
+    find "$OUT" -maxdepth 1 -name "$2" -delete
+    mv "$1" "$OUT"
+    echo "$OUT/${1##*/}"
+}
+
+stage_programs() { # ROOT
+    local program examples=$tree/share/doc/coldfront/examples
+    put "$1/usr/lib/coldfront" "$tree/bin" "$tree/share/coldfront/duckdb"
+    put "$1/usr/lib/coldfront/lib" "$tree/lib/libduckdb.so"
+    for program in bin/coldfront-{engine,archiver,compactor}; do
+        link "$1" usr/lib/coldfront/$program usr/$program
+    done
+    put "$1/usr/share" "$tree/share/doc"
+    install -D -m 644 --target-directory "$1/usr/lib/systemd/system" "$examples"/*.service
+    install -D -m 644 --target-directory "$1/etc/coldfront" "$examples/coldfront.toml"
+}
+
+stage_extension() { # ROOT SERVER SHARE: SERVER is the directory above PostgreSQL's bin and lib.
+    local program
+    put "$1/$2/lib" "$tree/lib/coldfront.so"
+    put "$1/$3" "$tree/share/extension"
+    for program in bin/coldfront-{engine,archiver,compactor}; do
+        link "$1" usr/lib/coldfront/$program "$2/$program"
+    done
+    link "$1" usr/lib/coldfront/duckdb "$3/coldfront/duckdb"
+}
+
+stage_symbols() { # ROOT BINARY…: debuggers and Rust's backtraces find these files by the build ID.
+    local binary id file
+    for binary in "${@:2}"; do
+        id=$(LC_ALL=C readelf --notes "$binary" | sed -n 's/.*Build ID: //p')
+        [ -n "$id" ] || fail "$binary has no build ID; link it with --build-id, or omit symbols from FORMATS"
+        file=$1/usr/lib/debug/.build-id/${id:0:2}/${id:2}.debug
+        mkdir -p "${file%/*}"
+        "$OBJCOPY" --only-keep-debug "$binary" "$file"
+        chmod 644 "$file"
+    done
+}
+
+# deb ROOT KIND NAME: KIND is a directory of control files. This uses ar, because dpkg-deb cannot set the dictionary size.
+deb() {
+    local parts=$1.parts part name file
+    mkdir -p "$parts/control"
+    for part in "$HERE/$2"/*; do
+        sed -e "s/@NAME@/$3/g; s/@VERSION@/$version-1/g; s/@POSTGRESQL@/$postgresql/g; s/@ARCH@/$ARCH/" \
+            -e "s/@SIZE@/$(du -sk "$1" | cut -f1)/; s/@LIBRARIES@/$libraries/" "$part" >"$parts/control/${part##*/}"
+        [ "${part##*/}" = control ] || chmod 755 "$parts/control/${part##*/}"
+    done
+    [ ! -d "$1/etc" ] || find "$1/etc" -type f -printf '/etc/%P\n' | sort >"$parts/control/conffiles"
+    echo 2.0 >"$parts/debian-binary"
+    tar --format=gnu --owner=root:0 --group=root:0 --create --gzip --file "$parts/control.tar.gz" --directory "$parts/control" .
+    pack "$1" . >"$parts/data.$suffix"
+    name=$(sed -n 's/^Package: //p' "$parts/control/control")
+    file=$work/${name}_$version-1_$ARCH.deb
+    ar qcSD "$file" "$parts"/{debian-binary,control.tar.gz,data.$suffix}
+    rm -r "$parts"
+    publish "$file" "${name}_*_$ARCH.deb"
+}
+
+build_debs() {
+    local extension=postgresql-$postgresql-coldfront glibc libraries
+    glibc=$(readelf --wide --version-info "${binaries[@]}" | grep -o 'GLIBC_2\.[0-9]*' | sort --unique --version-sort | tail -1)
+    libraries="libc6 (>= ${glibc#GLIBC_}), libgcc-s1, libstdc++6 (>= 11)"
+    stage_programs "$work/programs"
+    install -D -m 644 --target-directory "$work/programs/etc/postgresql-common/createcluster.d" "$HERE/coldfront.conf"
+    deb "$work/programs" coldfront coldfront
+    stage_extension "$work/extension" "usr/lib/postgresql/$postgresql" "usr/share/postgresql/$postgresql"
+    link "$work/extension" usr/share/doc/coldfront "usr/share/doc/$extension"
+    deb "$work/extension" postgresql "$extension"
+    if wants symbols; then
+        deb "$work/programs-symbols" symbols coldfront
+        deb "$work/extension-symbols" symbols "$extension"
+    fi
+}
+
+build_rpms() {
+    local root=$work/rpm kind file name options=()
+    stage_programs "$root"
+    # PGDG's packages have another home directory, and a unit for each version.
+    sed -i -e 's|/var/lib/postgresql|/var/lib/pgsql|g' -e "s|postgresql\.service|$(echo postgresql-{16,17,18}.service)|" \
+        "$root"/usr/lib/systemd/system/*
+    stage_extension "$root" "usr/pgsql-$postgresql" "usr/pgsql-$postgresql/share"
+    if wants symbols; then
+        options=(--with symbols)
+        for kind in programs extension; do
+            put "$root" "$work/$kind-symbols/usr"
+            find "$work/$kind-symbols" -type f -printf '/%P\n' >"$work/$kind-symbols.list"
+        done
+    fi
+    rpmbuild -bb --quiet --target "$MACHINE-linux" "${options[@]}" --define "_topdir $work" --define "_binary_payload $rpm_payload" \
+        --define "coldfront_version $version" --define "postgresql $postgresql" "$HERE/coldfront.spec" >&2
+    for file in "$work/RPMS/$MACHINE"/*.rpm; do
+        name=${file##*/}
+        publish "$file" "${name%-*-*}-[0-9]*.$MACHINE.rpm"
+    done
+}
+
+if wants tar; then
+    platform=postgresql-$postgresql-linux-$MACHINE
+    pack "$work" "${tree##*/}" >"$tree-$platform.$suffix"
+    publish "$tree-$platform.$suffix" "coldfront-*-$platform.tar*"
+fi
+if wants symbols; then
+    stage_symbols "$work/programs-symbols" "$INSTALLED"/bin/coldfront-{engine,archiver,compactor}
+    stage_symbols "$work/extension-symbols" "$LIBRARY"
+fi
+if wants deb; then build_debs; fi
+if wants rpm; then build_rpms; fi

@@ -1,0 +1,92 @@
+# RPMs for the PostgreSQL packages of PGDG. package.sh stages the files and defines the versions.
+%bcond_with symbols
+%global server /usr/pgsql-%{postgresql}
+
+# The binaries are already stripped, and any change to DuckDB's extensions would invalidate their signatures.
+%global __os_install_post %{nil}
+%global debug_package %{nil}
+%global _build_id_links none
+# libduckdb.so is private to the engine.
+%global __provides_exclude_from .*
+%global __requires_exclude ^libduckdb
+
+Name: coldfront
+Version: %{coldfront_version}
+Release: 1
+Summary: Programs for storing PostgreSQL tables in Apache Iceberg
+License: PostgreSQL
+Requires: ca-certificates
+Requires(pre): shadow-utils
+
+%description
+This package contains the ColdFront query engine, archiver and compactor,
+with systemd units, an example configuration and the documentation.
+
+%package -n coldfront_%{postgresql}
+Summary: PostgreSQL tables whose old rows live in Apache Iceberg
+Requires: postgresql%{postgresql}-server, coldfront = %{version}-%{release}
+
+%description -n coldfront_%{postgresql}
+Stores old partitions of a table, or all of its rows, in Apache Iceberg.
+This package contains the extension for PostgreSQL %{postgresql}.
+
+%install
+mkdir -p "%{buildroot}"
+cp -al "%{_topdir}"/rpm/* "%{buildroot}"
+
+%pre
+# The systemd units run the archiver and the compactor as this user.
+getent passwd _coldfront >/dev/null ||
+    useradd --system --user-group --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin _coldfront
+
+%post
+[ ! -d /run/systemd/system ] || systemctl --system daemon-reload || :
+
+%preun
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+    systemctl disable --now coldfront-archiver coldfront-compactor coldfront-engine || :
+fi
+
+%postun
+[ ! -d /run/systemd/system ] || systemctl --system daemon-reload || :
+
+%post -n coldfront_%{postgresql}
+if [ "$1" -gt 1 ]; then
+    echo "coldfront: restart PostgreSQL %{postgresql}, then run in each database that uses it: ALTER EXTENSION coldfront UPDATE;"
+fi
+
+%files
+%dir /etc/coldfront
+%config(noreplace) /etc/coldfront/coldfront.toml
+/usr/bin/coldfront-*
+/usr/lib/coldfront
+/usr/lib/systemd/system/coldfront-*
+%doc /usr/share/doc/coldfront
+
+%files -n coldfront_%{postgresql}
+%{server}/bin/coldfront-*
+%{server}/lib/coldfront.so
+%{server}/share/coldfront
+%{server}/share/extension/coldfront*
+
+%if %{with symbols}
+%package debuginfo
+Summary: Debug symbols for coldfront
+AutoReqProv: no
+Requires: coldfront = %{version}-%{release}
+
+%description debuginfo
+These files add function names and line numbers to backtraces and profiles.
+
+%files debuginfo -f %{_topdir}/programs-symbols.list
+
+%package -n coldfront_%{postgresql}-debuginfo
+Summary: Debug symbols for coldfront_%{postgresql}
+AutoReqProv: no
+Requires: coldfront_%{postgresql} = %{version}-%{release}
+
+%description -n coldfront_%{postgresql}-debuginfo
+These files add function names and line numbers to backtraces and profiles.
+
+%files -n coldfront_%{postgresql}-debuginfo -f %{_topdir}/extension-symbols.list
+%endif
