@@ -131,6 +131,7 @@ build_debs() {
     libraries="libc6 (>= ${glibc#GLIBC_}), libgcc-s1, libstdc++6 (>= 11)"
     stage_programs "$work/programs"
     install -D -m 644 --target-directory "$work/programs/etc/postgresql-common/createcluster.d" "$HERE/coldfront.conf"
+    cp -r --no-preserve=mode "$ROOT/ops/systemd/postgresql@.service.d" "$work/programs/usr/lib/systemd/system"
     deb "$work/programs" coldfront coldfront
     stage_extension "$work/extension" "usr/lib/postgresql/$postgresql" "usr/share/postgresql/$postgresql"
     link "$work/extension" usr/share/doc/coldfront "usr/share/doc/$extension"
@@ -144,9 +145,8 @@ build_debs() {
 build_rpms() {
     local root=$work/rpm kind file name options=()
     stage_programs "$root"
-    # PGDG's packages have another home directory, and a unit for each version.
-    sed -i -e 's|/var/lib/postgresql|/var/lib/pgsql|g' -e "s|postgresql\.service|$(echo postgresql-{16,17,18}.service)|" \
-        "$root"/usr/lib/systemd/system/*
+    # PGDG's packages give the server another home directory.
+    sed -i 's|/var/lib/postgresql|/var/lib/pgsql|g' "$root"/usr/lib/systemd/system/*
     stage_extension "$root" "usr/pgsql-$postgresql" "usr/pgsql-$postgresql/share"
     if wants symbols; then
         options=(--with symbols)

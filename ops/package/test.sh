@@ -1,78 +1,53 @@
 #!/usr/bin/env bash
-# Tests the packages in a fresh Debian system, as root. It installs them, runs tests/smoke.sql and tests/main_job.sql,
-# upgrades them and purges them. Then it runs the main job again, with the programs that `cargo install --git` builds
-# from the last commit. `test.sh 18 17 16` installs three PostgreSQL versions side by side, and uses the first for
-# Cargo's programs. The server packages are built here from .local/pgNN, in Debian's layout.
+# Tests the Debian packages in a fresh system, as root. It follows the guides to a tiered table, runs tests/smoke.sql and
+# tests/main_job.sql, and upgrades and purges the packages. Unless PACKAGES names a directory of finished packages, it
+# then runs the main job again, with the programs that `cargo install --git` builds from the last commit.
+# `test.sh 18 17 16` installs three PostgreSQL versions side by side, and uses the first for the guides and for Cargo.
 set -euo pipefail
-# shellcheck source=ops/dev/env.sh
-source "$(dirname "$0")/../dev/env.sh"
-# shellcheck source=ops/dev/try.sh
-source "$ROOT/ops/dev/try.sh"
-need_deps
-[ "$(id -u)" = 0 ] || { echo "this test must run as root to create a Debian system" >&2; exit 1; }
-command -v debootstrap >/dev/null || { apt-get update -q && apt-get install -y -q debootstrap; } >/dev/null
-
+bindir() { echo "/usr/lib/postgresql/$1/bin"; }
+# shellcheck source=ops/package/system.sh
+source "$(dirname "$0")/system.sh"
 versions=("${@:-18}")
-export OUT=${OUT:-$LOCAL/package}
-# The name of the cached system depends on its packages.
-included=ca-certificates,libxml2,libgssapi-krb5-2,libreadline8,libzstd1,liblz4-1,libssl3,tzdata
-base=$CACHE/debian-bookworm-$(sha256sum <<<$included | cut -c1-8).tar
-system=$(mktemp -d "${TMPDIR:-/var/tmp}/coldfront-package.XXXXXX")
-chmod 755 "$system"
-leave() {
-    local file
-    # An interrupted test leaves its server running.
-    for file in "$system"/srv/*/*/data/postmaster.pid; do
-        [ -f "$file" ] || continue
-        file=${file#"$system"}
-        as_postgres "$(cut -d/ -f3 <<<"$file")" pg_ctl -D "${file%/*}" -m immediate -w stop >/dev/null || true
+
+install_server() { # VERSION: Debian 12 has none of the versions, so its package is made here.
+    local tree=$system/postgres
+    copy_server "$1" "$tree" "usr/lib/postgresql/$1" "usr/share/postgresql/$1"
+    mkdir "$tree/DEBIAN"
+    printf '%s\n' "Package: postgresql-$1" "Version: $1" "Architecture: $ARCH" 'Maintainer: none <none@localhost>' "Description: PostgreSQL $1, for a test" >"$tree/DEBIAN/control"
+    dpkg-deb --root-owner-group -Znone --build "$tree" "$tree.deb" >/dev/null
+    inside dpkg -i /postgres.deb >/dev/null
+    rm -r "$tree" "$tree.deb"
+}
+
+code() { # GUIDE HEADING LANGUAGE: prints the section's code blocks.
+    sed -n "/^## $2\$/,/^## /p" "$ROOT/docs/guides/$1" | sed -n '/^```'"$3"'$/,/^```$/{/^```/!p}'
+}
+
+follow_guides() { # VERSION: all of ColdFront's settings keep their defaults.
+    local started=$SECONDS psql=(as_postgres "$1" psql -qXAt -v ON_ERROR_STOP=1 -h /run/postgresql)
+    inside pg_createcluster "$1" main --datadir "/srv/$1/guides/data" -o listen_addresses= -o unix_socket_directories=/run/postgresql --start >/dev/null
+    inside sh -ec "$(code install.md 'Debian packages' sh | sed -n "/^apt-get/s/-18-/-$1-/p")" >"$OUT/apt.log"
+    code install.md 'Configure the server' ini | grep -v warehouse >>"$system/etc/postgresql/$1/main/postgresql.conf"
+    inside pg_ctlcluster "$1" main restart
+    { code install.md 'Configure the server' sql && code tiering.md Start sql; } | "${psql[@]}" >/dev/null
+    until [ "$("${psql[@]}" -c "SELECT phase = 'done' AND rows_moved > 0 FROM coldfront.tiering_progress")" = t ]; do
+        ((SECONDS - started < 300)) || fail "the guides did not lead to a tiered table in five minutes"
+        sleep 1
     done
-    umount "$system/proc" 2>/dev/null || true
-    rm -rf --one-file-system "$system"
-}
-trap leave EXIT
-
-mkdir -p "$OUT"
-if [ ! -f "$base" ]; then
-    debootstrap --variant=minbase --include=$included bookworm "$system" >"$OUT/debootstrap.log"
-    tar --directory "$system" --create --file "$base.new" .
-    mv "$base.new" "$base"
-else
-    tar --directory "$system" --extract --file "$base"
-fi
-mountpoint -q "$system/proc" || mount -t proc proc "$system/proc"
-
-# server_package VERSION: packages PostgreSQL itself. It looks for time zones under its original prefix, so that path
-# becomes a link to the new one.
-server_package() {
-    local from=$LOCAL/pg$1 tree=$system/postgres lib=usr/lib/postgresql/$1 share=usr/share/postgresql/$1
-    mkdir -p "$tree/DEBIAN" "$tree/$lib" "$tree/$share" "$tree/$LOCAL"
-    printf '%s\n' "Package: postgresql-$1" "Version: $1" 'Architecture: amd64' 'Maintainer: none <none@localhost>' "Description: PostgreSQL $1, for a test" >"$tree/DEBIAN/control"
-    tar --directory "$from" --exclude='*coldfront*' --exclude='libduckdb.so' --exclude='*.a' --create bin lib | tar --directory "$tree/$lib" --extract
-    tar --directory "$from/share" --exclude='*coldfront*' --create . | tar --directory "$tree/$share" --extract
-    ln -s "/$share" "$tree/$lib/share"
-    ln -s "/$lib" "$tree/$from"
-    dpkg-deb --root-owner-group -Znone --build "$tree" "$system/postgresql-$1.deb" >/dev/null
-    rm -rf "$tree"
-}
-
-inside() { chroot "$system" /usr/bin/env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 "$@"; }
-as_postgres() { # VERSION COMMAND…
-    inside setpriv --reuid=postgres --regid=postgres --clear-groups env PATH="/usr/lib/postgresql/$1/bin:/usr/bin:/bin" "${@:2}"
-}
-run_script() { # VERSION SCRIPT NAME: runs tests/SCRIPT on a new server.
-    inside install -d -o postgres "/srv/$1/$3"
-    try_script "$ROOT/tests/$2" "/srv/$1/$3" as_postgres "$1"
+    echo "package: the guides lead to a tiered table with cold rows in $((SECONDS - started)) s"
+    [ -n "$(find "$system/var/lib/postgresql/coldfront/main" -name '*.parquet')" ] || fail "the cluster's warehouse is empty"
+    inside pg_dropcluster --stop "$1" main
+    rm -r "$system/var/lib/postgresql/coldfront"
 }
 
 for version in "${versions[@]}"; do
-    "$ROOT/ops/package/package.sh" "$version" | grep '\.deb$' | xargs cp --target-directory "$system"
-    server_package "$version"
+    add_packages deb "$version"
+    install_server "$version"
 done
+follow_guides "${versions[0]}"
 install_them() { (cd "$system" && inside dpkg -i ./*.deb) >"$OUT/dpkg.log" 2>&1 || { cat "$OUT/dpkg.log" >&2; exit 1; }; }
 install_them
 inside getent passwd _coldfront >/dev/null
-inside useradd --system postgres
 for version in "${versions[@]}"; do
     run_script "$version" smoke.sql smoke
     echo "package: PostgreSQL $version in Debian creates, changes and reads cold tables"
@@ -89,11 +64,11 @@ extension=$system/tmp/extension
 dpkg-deb --extract "$system/postgresql-$version-coldfront"_*.deb "$extension"
 rm "$system"/*.deb
 
-ours=("${versions[@]/%/-coldfront}")
-inside dpkg --purge "${ours[@]/#/postgresql-}" coldfront >>"$OUT/dpkg.log" 2>&1
+inside apt-get purge --yes coldfront >>"$OUT/dpkg.log" 2>&1
 left=$(cd "$system" && find usr etc var/lib -name '*coldfront*' -not -path 'var/lib/dpkg/*')
 [ -z "$left" ] || { echo "files remain after the purge: $left" >&2; exit 1; }
 echo "package: upgraded and purged"
+[ -z "${PACKAGES:-}" ] || exit 0
 
 # The rest follows "Install the programs with Cargo" in docs/guides/install.md. Only the extension comes from a package.
 cargo_root=$(mktemp -d "${TMPDIR:-/var/tmp}/coldfront-cargo.XXXXXX")

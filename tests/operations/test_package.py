@@ -13,13 +13,14 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+import moved_postgres
 import pytest
 import stack as stack_module
 from archive import make
 from conftest import SCRATCH
 from probe import create
 from prometheus import MONITORING, Prometheus
-from stack import LOCAL, PG_HOME, REPO, Stack, wait_until
+from stack import REPO, Stack, wait_until
 from strictyaml import load
 
 pytestmark = pytest.mark.coldfront
@@ -30,20 +31,18 @@ CONFIG = "etc/coldfront/coldfront.toml"
 
 @pytest.fixture(scope="module")
 def root() -> Iterator[Path]:
-    """Both packages, unpacked over a server that lies where Debian puts it."""
+    """The packages, unpacked over a server that lies where Debian puts it."""
     made = SCRATCH / f"package-{os.getpid()}"
     shutil.rmtree(made, ignore_errors=True)
     (made / "out").mkdir(parents=True)
-    (made / "out/coldfront_0.0.1-1_amd64.deb").touch()
-    done = subprocess.run([REPO / "ops/package/package.sh"], capture_output=True, text=True, env={**os.environ, "OUT": str(made / "out")})
-    assert done.returncode == 0, done.stdout + done.stderr
-    archive, *packages = done.stdout.split()[-3:]
-    assert {str(path) for path in (made / "out").glob("*.deb")} == set(packages), "packages of an older version stay"
+    arch = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
+    (made / f"out/coldfront_0.0.1-1_{arch}.deb").touch()
+    options = {"OUT": str(made / "out"), "FORMATS": "deb symbols", "COMPRESSION": "none"}
+    packages = subprocess.check_output([REPO / "ops/package/package.sh"], text=True, env=os.environ | options).splitlines()
+    assert {str(path) for path in (made / "out").iterdir()} == set(packages), "packages of an older version stay"
     root = made / "root"
     for package in packages:
         subprocess.run(["dpkg-deb", "--extract", package, root], check=True)
-    listed = subprocess.run(["tar", "-tf", archive], capture_output=True, text=True, check=True).stdout.splitlines()
-    assert {line.rstrip("/") for line in listed} == {"."} | {f"./{path.relative_to(root)}" for path in root.rglob("*")}
     shutil.rmtree(made / "out")
     yield root
     shutil.rmtree(made)
@@ -75,14 +74,8 @@ def config(root: Path, ports: dict[str, int]) -> Path:
 @pytest.fixture(scope="module")
 def server(root: Path, files: list[str], ports: dict[str, int], config: Path) -> Iterator[Stack]:
     """`files` is what the package has: PostgreSQL's own come now."""
-    ours = {path for path in files if path.startswith((SERVER, SHARE))}
-    for path in PG_HOME.rglob("*"):
-        place = path.relative_to(PG_HOME)
-        to = f"{SHARE}/{place.relative_to('share')}" if place.parts[0] == "share" else f"{SERVER}/{place}"
-        if not path.is_dir() and "coldfront" not in str(place) and to not in ours:
-            (root / to).parent.mkdir(parents=True, exist_ok=True)
-            os.link(path, root / to, follow_symlinks=False)
     (root / SERVER / "share").symlink_to(root / SHARE)
+    moved_postgres.install(root / SERVER)
     settings = {
         "fsync": "off", "coldfront.engine_metrics_listen": f"127.0.0.1:{ports['engine']}",
         "coldfront.supervise": "engine, archiver, compactor", "coldfront.config_file": str(config),
@@ -104,13 +97,39 @@ def test_what_is_in_it(root: Path, files: list[str]) -> None:
         *(f"{SERVER}/bin/{unit}" for unit in UNITS), f"{SERVER}/lib/coldfront.so"}  # fmt: skip
     assert {path for path in files if path.startswith(PROGRAMS) and "/duckdb/" not in path} == {
         *(f"{PROGRAMS}/bin/{unit}" for unit in UNITS), f"{PROGRAMS}/lib/libduckdb.so"}  # fmt: skip
-    assert {path for path in files if path.startswith("usr/lib/systemd")} == {f"usr/lib/systemd/system/{unit}.service" for unit in UNITS}
-    assert sum(path.endswith(".duckdb_extension") for path in files) == len(list((LOCAL / "duckdb/extensions").rglob("*.duckdb_extension")))
+    assert {path for path in files if path.startswith("usr/lib/systemd")} == {
+        *(f"usr/lib/systemd/system/{unit}.service" for unit in UNITS), "usr/lib/systemd/system/postgresql@.service.d/coldfront.conf"}  # fmt: skip
+    assert {Path(path).stem for path in files if path.endswith(".duckdb_extension")} == {"avro", "httpfs", "iceberg"}
     assert CONFIG in files
     assert "\ncoldfront.warehouse = " in (root / "etc/postgresql-common/createcluster.d/coldfront.conf").read_text()
     for unit in UNITS:
         said = subprocess.run([root / "usr/bin" / unit, "--version"], capture_output=True, text=True)
         assert said.stdout == f"{unit} {version}\n", said
+
+
+@pytest.mark.parametrize("binary", [f"{SERVER}/lib/coldfront.so", *(f"{PROGRAMS}/bin/{unit}" for unit in UNITS)])
+def test_the_symbols_are_in_a_file_of_their_own(root: Path, binary: str) -> None:
+    headers = subprocess.check_output(["readelf", "--sections", "--notes", root / binary], text=True)
+    symbols = root / re.search(r"Build ID: (..)(\w+)", headers).expand(r"usr/lib/debug/.build-id/\1/\2.debug")
+    for section in (".symtab", ".debug_line"):
+        assert section not in headers
+        assert section in subprocess.check_output(["readelf", "--sections", symbols], text=True)
+
+
+@pytest.mark.parametrize(("library", "version", "lacking"), [
+    ("libc.so.6", "GLIBC_2.4", None), ("libc.so.6", "GLIBC_2.34", None), ("libc.so.6", "GLIBC_2.35", "GLIBC_2.35"),
+    ("libc.so.6", "GLIBC_ABI_DT_RELR", "GLIBC_ABI_DT_RELR"), ("libstdc++.so.6", "GLIBCXX_3.4.30", "GLIBCXX_3.4.30"),
+    ("libstdc++.so.6", "CXXABI_1.3.14", "CXXABI_1.3.14"), ("libgcc_s.so.1", "GCC_12.0.0", "GCC_12.0.0"),
+    ("libicuuc.so.72", "GLIBC_2.4", "libicuuc.so.72"),
+])  # fmt: skip
+def test_a_binary_may_need_only_what_enterprise_linux_9_has(tmp_path: Path, library: str, version: str, lacking: str | None) -> None:
+    (tmp_path / "versions").write_text(version + " { f; };")
+    (tmp_path / "f.c").write_text("void f(void) {}")
+    (tmp_path / "g.c").write_text("void f(void); void g(void) { f(); }")
+    for arguments in (["f.so", "f.c", f"-Wl,-soname={library},--version-script=versions"], ["g.so", "g.c", "f.so"]):
+        subprocess.run(["cc", "-shared", "-fPIC", "-nostdlib", "-o", *arguments], cwd=tmp_path, check=True)
+    done = subprocess.run([REPO / "ops/package/portable.sh", tmp_path / "g.so"], capture_output=True, text=True)
+    assert (done.returncode, re.findall(r"needs (\S+),", done.stderr)) == ((1, [lacking]) if lacking else (0, []))
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
