@@ -20,11 +20,16 @@ build: deps ## build the extension and the programs
 install: build ## install the extension and the programs in .local/pg18
 	@ops/dev/install.sh
 .PHONY: package
-package: install ## build Debian packages and a tar archive in .local/package; VERSION=18|17|16 PROFILE=release
+package: install ## build packages in .local/package; VERSION=18|17|16 PROFILE=release FORMATS="tar deb rpm symbols" COMPRESSION=none|fast|best
 	@ops/package/package.sh $(VERSION)
 .PHONY: test-package
 test-package: install ## test the packages and the programs from Cargo in a fresh Debian system, as root; VERSION="18 17 16" installs them side by side
 	@ops/package/test.sh $(VERSION)
+.PHONY: test-rpm test-arm64
+test-rpm: install ## test the RPMs with the library versions of Enterprise Linux 9, as root; VERSION=18|17|16
+	@ops/package/test-rpm.sh $(VERSION)
+test-arm64: deps ## cross-build the Debian packages for arm64, and run a smoke test under qemu-user
+	@ops/dev/arm64.sh
 up: install ## start the local stack (PostgreSQL, S3 and a REST catalog) and write .local/env
 	@ops/dev/stack.sh up
 down: ## stop the stack
