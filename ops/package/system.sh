@@ -61,7 +61,7 @@ fail() {
     echo "package: $*" >&2
     exit 1
 }
-inside() { chroot "$system" /usr/bin/env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 "$@"; }
+inside() { chroot "$system" /usr/bin/env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive "$@"; }
 as_postgres() { # VERSION COMMAND…
     inside setpriv --reuid=postgres --regid=postgres --clear-groups env PATH="$(bindir "$1"):/usr/bin:/bin" "${@:2}"
 }

@@ -26,7 +26,8 @@ code() { # GUIDE HEADING LANGUAGE: prints the section's code blocks.
 follow_guides() { # VERSION: all of ColdFront's settings keep their defaults.
     local started=$SECONDS psql=(as_postgres "$1" psql -qXAt -v ON_ERROR_STOP=1 -h /run/postgresql)
     inside pg_createcluster "$1" main --datadir "/srv/$1/guides/data" -o listen_addresses= -o unix_socket_directories=/run/postgresql --start >/dev/null
-    inside sh -ec "$(code install.md 'Debian packages' sh | sed -n "/^apt-get/s/-18-/-$1-/p")" >"$OUT/apt.log"
+    inside sh -ec "$(code install.md 'Debian packages' sh | sed -n "/^apt-get/s/-18-/-$1-/p")" >"$OUT/apt.log" 2>&1 ||
+        fail "the installation failed; see $OUT/apt.log"
     code install.md 'Configure the server' ini | grep -v warehouse >>"$system/etc/postgresql/$1/main/postgresql.conf"
     inside pg_ctlcluster "$1" main restart
     { code install.md 'Configure the server' sql && code tiering.md Start sql; } | "${psql[@]}" >/dev/null
