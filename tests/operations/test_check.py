@@ -342,3 +342,11 @@ def test_what_grant_maintenance_gives_is_enough(setup: Setup) -> None:
             program.call("run", "--table", name)
         assert cutoff(db, "c", "more") is not None and content(db, name) == before
     setup.is_healthy()
+
+
+def test_grant_maintenance_covers_a_table_that_is_tiered_by_rows(setup: Setup) -> None:
+    with setup.stack.connect() as db, db.transaction(force_rollback=True):
+        db.execute("CREATE ROLE clerk; CREATE ROLE porter; CREATE TABLE c.notes (at timestamptz NOT NULL); ALTER TABLE c.notes OWNER TO clerk")
+        db.execute("CALL coldfront.tier_table('c.notes', time_column => 'at', hot_period => '1 month')")
+        db.execute("SELECT coldfront.grant_maintenance('porter')")
+        assert db.execute("SELECT pg_has_role('porter', 'clerk', 'USAGE')").fetchone() == (True,)

@@ -12,7 +12,8 @@ CREATE OR REPLACE FUNCTION coldfront._managed_relations(p_tables regclass[] DEFA
             SELECT to_regclass(format('%I.%I', p.schema_name, p.table_name))
               FROM coldfront.partition_config AS p
              WHERE NOT EXISTS (SELECT FROM coldfront.tiered_views AS v
-                                WHERE v.schema_name = p.schema_name AND v.table_name = p.table_name)
+                                WHERE v.schema_name = p.schema_name AND v.table_name = p.table_name
+                                  AND v.hot_table IS NOT NULL)
             UNION
             SELECT unnest(p_tables)) AS m (root)
      CROSS JOIN LATERAL (SELECT relid, level FROM pg_partition_tree(m.root)
