@@ -42,7 +42,11 @@ services:
   bucket:
     image: chrislusf/seaweedfs:4.48
     depends_on: {seaweedfs: {condition: service_healthy}}
-    entrypoint: ["sh", "-c", "echo 's3.bucket.create -name warehouse' | weed shell -master=seaweedfs:9333"]
+    entrypoint: ["sh", "-euc"]
+    command:
+      - |
+        run() { echo "$$1" | weed shell -master=seaweedfs:9333; }
+        run s3.bucket.list | grep -Eq '^ *warehouse[[:space:]]' || run 's3.bucket.create -name warehouse'
 
   warehouse:
     image: curlimages/curl:8.15.0
