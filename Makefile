@@ -89,6 +89,9 @@ endif
 .PHONY: interop
 interop: install ## let Trino, PyIceberg and ColdFront read and change each other's tables, and run TPC-H on Trino (downloads Trino, 1 GB)
 	@ops/dev/trino.sh && .local/venv/bin/python -m pytest -q tests/interop/test_interop.py tests/interop/with_*.py
+.PHONY: test-image
+test-image: install ## build and run the images, the Compose services, the units and the CloudNativePG manifest, as root; CRDS= validates that manifest
+	@ops/image/build.sh && ops/image/test.sh
 .PHONY: clients
 clients: install ## run dbt, Django, Alembic and pandas on real tables, and pg_partman on a tiered one
 	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py

@@ -9,7 +9,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends clang dpkg-dev 
 COPY --from=mambaorg/micromamba:2 /bin/micromamba /usr/local/bin/
 COPY . /src
 WORKDIR /src
-RUN make package PROFILE=release
+RUN make package PROFILE=release FORMATS=deb COMPRESSION=none
 
 FROM scratch AS built
 COPY --from=compile /src/.local/package/*.deb /
