@@ -8,7 +8,7 @@ import lake
 import psycopg
 import pytest
 from extension_objects import objects
-from probe import fails
+from probe import Running, fails, waits_for
 from pyiceberg.schema import Schema
 from pyiceberg.types import LongType, NestedField
 from stack import REPO, StackError
@@ -61,6 +61,22 @@ def test_a_database_that_was_not_updated_says_what_to_run(stack, database, relea
     assert release in str(error) and "ALTER EXTENSION coldfront UPDATE" in error.diag.message_hint
     stack.install_extension(dbname=db.info.dbname)  # as `make up` does
     db.execute("SELECT coldfront.ensure_attached()")
+
+
+@pytest.mark.parametrize("first", ["tiered_views", "partition_config", "stat_relations"])
+def test_an_update_does_not_deadlock_with_a_reader_of_the_extension(stack, database, first):
+    old = database(RELEASES[-1])
+    with stack.connect(dbname=old.info.dbname) as reader, stack.connect() as watcher:
+        with reader.transaction():
+            reader.execute(f"LOCK coldfront.{first} IN ACCESS SHARE MODE")
+            update = Running(old, "ALTER EXTENSION coldfront UPDATE")
+            waits_for(watcher, update.pid, "Lock")
+            reader.execute("LOCK coldfront.tiered_views, coldfront.partition_config, coldfront.stat_relations IN ACCESS SHARE MODE")
+        update.works()
+        with reader.transaction():
+            reader.execute(f"LOCK coldfront.{first} IN ACCESS SHARE MODE")
+            # An update that has nothing to do takes no lock.
+            old.execute("SET lock_timeout = '5s'; ALTER EXTENSION coldfront UPDATE")
 
 
 def test_make_up_updates_what_another_build_of_the_version_made(stack, database):

@@ -7,7 +7,7 @@ use pgrx::{Spi, pg_sys};
 use crate::error::{Error, Result};
 
 /// The required extension version, which is that of the library.
-const NEEDED: &str = env!("CARGO_PKG_VERSION");
+pub const NEEDED: &str = env!("CARGO_PKG_VERSION");
 
 /// Fails if a different version of the extension is installed in this database. Runs SQL.
 pub fn check() -> Result<()> {

@@ -14,6 +14,7 @@ pub mod dispatch;
 mod drops;
 pub mod dump;
 mod enum_labels;
+mod extension_update;
 pub mod files;
 pub mod former_names;
 pub mod guard;
