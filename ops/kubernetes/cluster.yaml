@@ -37,8 +37,6 @@ spec:
     parameters:
       shared_buffers: 1GB
       coldfront.warehouse: s3://my-bucket/coldfront
-      # pg_rewind cannot copy a socket, and skips names with this prefix.
-      coldfront.engine_socket: coldfront/pgsql_tmp_engine.sock
       # The operator's own exporter has port 9187.
       coldfront.engine_metrics_listen: 0.0.0.0:9190
       # The engine shares the pod's memory, processors and volume with PostgreSQL.

@@ -26,7 +26,8 @@ pub use watermarks::*;
 
 static WAREHOUSE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static LAKEKEEPER_ENDPOINT: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
-static ENGINE_SOCKET: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"coldfront/engine.sock"));
+const DEFAULT_SOCKET: &std::ffi::CStr = c"coldfront/engine.sock";
+static ENGINE_SOCKET: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(DEFAULT_SOCKET));
 static ENGINE_AUTOSTART: GucSetting<bool> = GucSetting::<bool>::new(true);
 static ENGINE_PATH: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ENGINE_EXTENSION_DIR: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
@@ -93,7 +94,14 @@ pub fn lakekeeper_endpoint() -> String {
 
 /// Path of the engine's Unix socket; a relative path starts at the data directory.
 pub fn engine_socket() -> String {
-    text(&ENGINE_SOCKET)
+    match text(&ENGINE_SOCKET) {
+        // pg_rewind fails on the socket that a crash leaves, unless it has this prefix. An engine that someone else
+        // starts has been given the released name.
+        path if path.as_bytes() == DEFAULT_SOCKET.to_bytes() && starts_engine() => {
+            "coldfront/pgsql_tmp_engine.sock".into()
+        }
+        path => path,
+    }
 }
 
 /// Whether the supervisor starts the engine.
