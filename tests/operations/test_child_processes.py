@@ -91,3 +91,36 @@ def test_no_signal_leaves_a_core_file(bare):
     wait_until("the programs to end with the server's processes", lambda: all(map(is_gone, running)), 30, bare.pg.log)
     program(bare, "engine")
     assert list(bare.pg.data.glob("core*")) == []
+
+
+@pytest.fixture
+def stopping():
+    with Bare(SCRATCH / f"smart-{os.getpid()}", **{"coldfront.maintenance_naptime": "1s"}) as server:
+        yield server
+
+
+def test_a_smart_shutdown_does_not_wait_for_a_supervised_program(stopping):
+    pg = stopping.pg
+    with pg.connect() as db:
+        config = pg.data / "busy.toml"
+        config.write_text(f'[compactor]\ndsn = "postgres://{pg.user}@127.0.0.1:{pg.port}/{pg.dbname}"\nschedule.compact = "* * * * * *"\n')
+        config.chmod(0o644)
+        configure(db, f"config_file = '{config}'")
+        configure(db, "supervise = 'engine, compactor'")
+        sessions = "SELECT FROM pg_stat_activity WHERE application_name = 'coldfront-compactor'"
+        wait_until("the compactor to connect", lambda: db.execute(sessions).rowcount, 30, pg.log)
+    pg.daemon.process().send_signal(signal.SIGTERM)
+    wait_until("the server to end", lambda: pg.daemon.process() is None, 30, pg.log)
+
+
+def test_a_smart_shutdown_keeps_the_engine_and_postpones_maintenance(stopping):
+    pg = stopping.pg
+    with pg.connect() as db:
+        db.execute("CREATE TABLE t (id int) USING iceberg; SELECT coldfront.set_write_path('public', 't', 'lake')")
+        pg.daemon.process().send_signal(signal.SIGTERM)
+        wait_until("the shutdown to begin", lambda: "stopping" in (pg.data / "postmaster.pid").read_text())
+        configure(db, "auto_maintenance = on")
+        wait_until("maintenance to be due", lambda: db.execute("SELECT FROM coldfront._due_maintenance()").rowcount)
+        db.execute("SELECT pg_sleep(3); INSERT INTO t VALUES (1)")
+        assert db.execute("SELECT count(*) FROM coldfront.maintenance_run").fetchone() == (0,)
+    assert "could not log in" not in pg.log.read_text()

@@ -64,6 +64,14 @@ pub fn init() {
         .load();
 }
 
+/// Whether a shutdown has begun. A smart one signals the workers only after all clients have left, including the programs.
+fn is_shutting_down() -> bool {
+    const STATUS_LINE: usize = 7;
+    std::fs::read("postmaster.pid").is_ok_and(|file| {
+        file.split(|byte| *byte == b'\n').nth(STATUS_LINE).is_some_and(|status| status.starts_with(b"stopping"))
+    })
+}
+
 fn reload_config() {
     if BackgroundWorker::sighup_received() {
         // SAFETY: this runs in the worker's main loop, outside any transaction or signal handler.

@@ -11,7 +11,7 @@ use std::{
 use coldfront_core::account;
 use pgrx::{Spi, bgworkers::BackgroundWorker, pg_sys};
 
-use super::{attempt::try_transaction, children, commands, metrics, reload_config};
+use super::{attempt::try_transaction, children, commands, is_shutting_down, metrics, reload_config};
 use crate::pg::{auth, locks};
 
 pub const ROLE: &str = "coldfront_auto_maintenance";
@@ -76,7 +76,12 @@ fn watch(mut child: Child, is_wanted: fn() -> bool) -> Option<ExitStatus> {
         // Commands on other databases wait until every process has absorbed their signal barrier.
         pg_sys::check_for_interrupts!();
         reload_config();
-        if let Ok(Some(status)) = child.try_wait() {
+        let ended = child.try_wait();
+        // A program that the shutdown has turned away has not failed.
+        if is_shutting_down() {
+            break;
+        }
+        if let Ok(Some(status)) = ended {
             return Some(status);
         }
         if !is_wanted() || BackgroundWorker::transaction(locks::is_database_locked) {

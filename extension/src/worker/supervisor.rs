@@ -13,7 +13,7 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::{children, commands};
+use super::{children, commands, is_shutting_down};
 use crate::{
     engine::client::outage,
     gucs::{starts_engine, supervises},
@@ -86,7 +86,7 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
 /// programs, so it starts them only after promotion, within one tick.
 fn runs_maintenance(name: &str) -> bool {
     // SAFETY: reads shared memory, to which the worker is attached.
-    supervises(name) && !unsafe { pg_sys::RecoveryInProgress() }
+    supervises(name) && !unsafe { pg_sys::RecoveryInProgress() } && !is_shutting_down()
 }
 
 impl Service {
