@@ -212,8 +212,6 @@ fetch_test_deps() {
     python_packages --requirement "$HERE/requirements.txt"
     say "SeaweedFS"
     seaweedfs
-    # The benchmark of the archiver compares it with this extension.
-    duckdb_extensions "$LOCAL/duckdb/extensions" postgres_scanner
     rm -rf "$LOCAL/unpack"
     stamp >"$LOCAL/deps.stamp"
 }

@@ -16,8 +16,8 @@ aarch64) ARCH=arm64 ;;
 esac
 OBJCOPY=${CARGO_BUILD_TARGET:+$MACHINE-linux-gnu-}objcopy
 DUCKDB_PLATFORM=linux_$ARCH
-# The engine's other extensions, such as icu and json, are part of libduckdb.so.
-DUCKDB_EXTENSIONS=(httpfs avro iceberg)
+# The engine's other extensions, such as icu and json, are part of libduckdb.so. Only raw SQL loads postgres_scanner.
+DUCKDB_EXTENSIONS=(httpfs avro iceberg postgres_scanner)
 PROFILE=${PROFILE:-debug}
 case $PROFILE in
 debug) CARGO_PROFILE=() ;;

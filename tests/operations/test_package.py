@@ -99,7 +99,7 @@ def test_what_is_in_it(root: Path, files: list[str]) -> None:
         *(f"{PROGRAMS}/bin/{unit}" for unit in UNITS), f"{PROGRAMS}/lib/libduckdb.so"}  # fmt: skip
     assert {path for path in files if path.startswith("usr/lib/systemd")} == {
         *(f"usr/lib/systemd/system/{unit}.service" for unit in UNITS), "usr/lib/systemd/system/postgresql@.service.d/coldfront.conf"}  # fmt: skip
-    assert {Path(path).stem for path in files if path.endswith(".duckdb_extension")} == {"avro", "httpfs", "iceberg"}
+    assert {Path(path).stem for path in files if path.endswith(".duckdb_extension")} == {"avro", "httpfs", "iceberg", "postgres_scanner"}
     assert CONFIG in files
     assert "\ncoldfront.warehouse = " in (root / "etc/postgresql-common/createcluster.d/coldfront.conf").read_text()
     for unit in UNITS:
