@@ -37,7 +37,7 @@ services:
       CATALOG_SECRET: change-this-key
     configs: [{source: programs, target: /etc/coldfront/compose.toml}]
     volumes: ["data:/var/lib/postgresql"]
-    # Prometheus and Grafana share this container's network, because /metrics listens only on loopback addresses.
+    # Prometheus and Grafana share this container's network, because /metrics listens on loopback addresses.
     ports: ["127.0.0.1:5432:5432", "127.0.0.1:9090:9090", "127.0.0.1:3000:3000"]
     stop_grace_period: 1m
 
