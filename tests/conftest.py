@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,6 +30,7 @@ Postgres.DEFAULTS["coldfront.auto_maintenance"] = "off"
 # Collections would otherwise traverse the objects of all test modules again and again.
 gc.set_threshold(50_000)
 LONG = [line for line in Path(__file__).with_name("long_tests.txt").read_text().splitlines() if line and not line.startswith("#")]
+DAY_S, MIDNIGHT_MARGIN_S = 86400, 120
 _numbers = itertools.count(1)
 
 
@@ -56,6 +58,14 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if item.get_closest_marker("coldfront"):
             item.add_marker(pytest.mark.skip(reason="coldfront is not installed: run `make install`"))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup():
+    """Cutoffs move at midnight UTC, so no test begins just before it: its rows and its pass would belong to different days."""
+    left_s = DAY_S - time.time() % DAY_S
+    if left_s < MIDNIGHT_MARGIN_S:
+        time.sleep(left_s + 1)
 
 
 @pytest.fixture(scope="session")

@@ -27,12 +27,12 @@ DEFAULTS = {
     "jsonb": """'{"a": [1]}'""", "mood": "'ok'", "amount": "3",
 }  # fmt: skip
 ROWS = "INSERT INTO {0} SELECT i, 'v' || i FROM generate_series(1, 9) AS i"
-PENDING = "SELECT remedy FROM coldfront.check() WHERE problem ~ ('default of .* in ' || current_schema || '\\.t ')"
+PENDING = "SELECT remedy FROM coldfront.check('1 min') WHERE problem ~ ('default of .* in ' || current_schema || '\\.t ')"
 
 
 @pytest.fixture(scope="module")
 def bare() -> Iterator[Bare]:
-    with Bare(SCRATCH / f"deferred-defaults-{os.getpid()}", fsync="off", **{"coldfront.drain_ms": "0"}) as made:
+    with Bare(SCRATCH / f"deferred-defaults-{os.getpid()}", fsync="off", autovacuum="off", **{"coldfront.drain_ms": "0"}) as made:
         with made.connect() as db:
             db.execute("CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN amount AS int; CREATE ROLE shop")
         yield made

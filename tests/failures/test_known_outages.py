@@ -55,7 +55,8 @@ def test_servers_that_hang(own_stack, gates):
         finally:
             gates.reset()
         for part, db in sessions.items():
-            assert wait_until("the outage to end", lambda db=db, part=part: db.execute(queries[part]).fetchone(), 3) == (499500,)
+            with within(3, "the end of the outage"):
+                assert wait_until("the outage to end", lambda db=db, part=part: db.execute(queries[part]).fetchone()) == (499500,)
 
 
 def test_proxies_that_keep_failing(own_stack, gates):
@@ -97,4 +98,9 @@ def test_only_the_first_statement_waits_for_a_dead_engine(own_stack):
             db.execute("SELECT pg_reload_conf(); SET coldfront.engine_wait_ms = 60000")
         assert db.execute(query).fetchone() == (499500,)
         kill_engine(own_stack)
+        # The outage is forgotten, so a statement waits again. The restart may take longer than that.
+        waiting = Running(other, query).join()
+        if waiting.error:
+            assert waiting.error.sqlstate == "58000" and waiting.ended - waiting.began >= 2
+        other.execute("SET coldfront.engine_wait_ms = 60000")
         assert other.execute(query).fetchone() == (499500,)

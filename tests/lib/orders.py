@@ -68,7 +68,9 @@ class Shop(Bare):
     def __init__(self, directory: Path) -> None:
         self.metrics = f"127.0.0.1:{free_port()}"
         settings = {"auto_maintenance": "off", "drain_ms": "0", "engine_wait_ms": "60s", "engine_metrics_listen": self.metrics}
-        super().__init__(directory, fsync="off", **{f"coldfront.{name}": value for name, value in settings.items()})
+        # A worker reports metrics to the engine at this interval even without maintenance, and ANALYZE samples cold rows.
+        settings["maintenance_naptime"] = "1d"
+        super().__init__(directory, fsync="off", autovacuum="off", **{f"coldfront.{name}": value for name, value in settings.items()})
 
     def session(self, schema: str, role: str = "shop", **options: object) -> psycopg.Connection:
         return self.connect(options=f"-c search_path={schema} -c role={role}", prepare_threshold=None, **options)

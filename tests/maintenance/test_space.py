@@ -88,9 +88,13 @@ def test_the_compactor_leaves_the_files_of_passes(bare, db, tmp_path):
     db.execute("CREATE TABLE once (id bigint, ts date)")
     db.execute("CALL coldfront.tier_table('once', 'ts', '30 days'); UPDATE coldfront.partition_config SET is_automatic = false")
     Archiver(bare, tmp_path).run("public.once")
+    # A batch for which the compactor waits ends early, with a small file.
+    db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name, enabled) VALUES ('public', 'once', false)")
+    db.execute("SELECT coldfront._stop_auto_maintenance()")
     for _ in range(6):
         db.execute("INSERT INTO once SELECT generate_series(1, 9000), '2020-01-01'")
         db.execute("SELECT coldfront._drain_rows('once'::regclass, rows) FROM coldfront._due_rows('once'::regclass, 0, 9000)")
+    db.execute("DELETE FROM coldfront.maintenance_config WHERE table_name = 'once'")
     visited = "SELECT count(*) FROM coldfront.compacted_version NATURAL JOIN coldfront._table_versions() WHERE iceberg_table ~ 'once'"
     wait_until("the compactor", lambda: value(db, visited))
     written = sum(pq.read_metadata(path).num_rows for path in data_files(db, "once"))

@@ -70,9 +70,11 @@ def db(bare):
 def test_runs_add_up_and_end_with_their_table(db):
     table = r'"a"",b\} c"'
     create(db, table)
-    set_maintenance(db, "on")
     for passes, days in enumerate((70, 20), 1):
         tier(db, table, days)
+        # A late report that does not know the table yet would remove its counters.
+        wait_until("a report with the table", lambda: metric("archiver_failed", table) == 0)
+        set_maintenance(db, "on")
         wait_until("the rows", lambda passes=passes: metric("archiver_rows_total", table) == passes)
     assert metric("archiver_phase_seconds_bucket", table, phase="export", le="+Inf") >= 2
     wait_until("the compactor", lambda: metric("compactor_runs_total", r'a",b\} c', task="compact"))
@@ -89,6 +91,8 @@ def test_the_lag_and_the_failures_of_passes_by_rows(bare, db):
             set_maintenance(db, "on")
             wait_until("the failure", lambda: metric("archiver_failed", "t") == 1 and metric("archiver_failures_total", "t"))
             assert (days - 1) * DAY <= metric("archiver_lag_seconds", "t") < (days + 1) * DAY
+            # The next attempt would succeed.
+            set_maintenance(db, "off")
         finally:
             bare.warehouse.chmod(0o700)
 
@@ -100,6 +104,7 @@ def test_the_lag_and_the_failures_of_passes_by_rows(bare, db):
     assert metric("archiver_last_success_timestamp_seconds", "t") == registered
 
     tier(db, "t", 70)
+    set_maintenance(db, "on")
     wait_until("a success", lambda: metric("archiver_failed", "t") == metric("archiver_lag_seconds", "t") == 0)
     set_maintenance(db, "off")
     engine = engine_of(bare.pg.daemon.process())
@@ -137,9 +142,10 @@ def test_each_database_has_its_series_until_it_is_dropped(bare, db):
     with bare.connect(dbname="other") as other:
         other.execute("CREATE EXTENSION coldfront")
         other.execute("CREATE TABLE public.o USING iceberg AS SELECT 1 AS id")
+    # A late report that does not know the table yet would remove the counter of its only run.
+    wait_until("the gauges", lambda: metric("compactor_damaged_files", "o", "other", task="verify") == 0)
     set_maintenance(db, "on")
     wait_until("a run", lambda: metric("compactor_runs_total", "o", "other", task="compact") and metric("delta_drains_total", "o", "other"))
-    wait_until("the gauges", lambda: metric("compactor_damaged_files", "o", "other", task="verify") == 0)
     assert 'database="postgres"' not in scrape()
     db.execute("DROP DATABASE other WITH (FORCE)")
     wait_until("the removal of the series", lambda: 'database="other"' not in scrape())

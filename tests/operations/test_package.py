@@ -181,8 +181,10 @@ def metrics(server: Stack, ports: dict[str, int]) -> dict[str, set[str]]:
         db.execute("INSERT INTO m.recent VALUES (1)")
         make(db, "m", "events", [-2, -1, 0], rows=5)
         db.execute("INSERT INTO coldfront.partition_config (schema_name, table_name, period, hot_period) VALUES ('m', 'events', 'monthly', '1 month')")
-        ends = 'coldfront_archiver_last_success_timestamp_seconds{table="m.events"}'
-        wait_until("a pass of the archiver", lambda: ends in scrape(ports["archiver"]), 60, server.pg.log)
+        # Until a pass succeeds, the series has the time of the registration.
+        ends = re.compile(r'coldfront_archiver_last_success_timestamp_seconds\{table="m.events"\} (\S+)')
+        (registered,) = db.execute("SELECT extract(epoch FROM created_at)::float8 FROM coldfront.partition_config").fetchone()
+        wait_until("a pass of the archiver", lambda: float(ends.search(scrape(ports["archiver"]))[1]) > registered, 60, server.pg.log)
         wait_until("a snapshot to expire", lambda: "coldfront_compactor_snapshots_expired_total{" in scrape(ports["compactor"]), 120, server.pg.log)
         wait_until("a visit of the process that drains", lambda: "coldfront_delta_rows{" in scrape(ports["engine"]), 60, server.pg.log)
         db.execute("ALTER SYSTEM SET coldfront.maintenance_naptime = 1")

@@ -64,24 +64,26 @@ def tier_and_compact(server: Bare, db: psycopg.Connection) -> None:
     db.execute("CREATE TABLE t (id int PRIMARY KEY, at timestamptz NOT NULL)")
     db.execute("INSERT INTO t SELECT i, CASE WHEN i <= 900 THEN '2020-01-01' ELSE now() END FROM generate_series(1, 1000) AS i")
     db.execute("CALL coldfront.tier_table('t', time_column => 'at', hot_period => '90 days')")
-    wait_for("SELECT FROM coldfront.tiering_progress WHERE phase = 'done' AND rows_moved = 900")
+    # The next pass resets rows_moved.
+    wait_for("""SELECT FROM coldfront.tiering_progress WHERE phase = 'done' AND (SELECT count(*) FROM coldfront_cold."public.t") = 900""")
     db.execute("DELETE FROM t WHERE id <= 400")
     db.execute("SELECT coldfront.drain('t')")
     wait_for("SELECT FROM coldfront.snapshots('t') WHERE operation = 'replace'")
     assert db.execute("SELECT id FROM t ORDER BY id").fetchall() == [(i,) for i in range(401, 1001)]
     assert db.execute("SELECT count(*) FROM coldfront.query('FROM ice.public.t')").fetchone() == (500,)
-    assert db.execute("SELECT problem FROM coldfront.check() WHERE severity = 'error'").fetchall() == []
+    assert db.execute("SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'").fetchall() == []
 
 
 def test_search_paths(opt: Path, server: Bare) -> None:
     server.pg.settings.update(re.fullmatch(r"(\w+) = '(.*)'", line).groups() for line in guide_lines(r"\w+_path = ", opt))
-    with server, server.connect() as db:
-        db.execute("DROP EXTENSION coldfront")
-        db.execute("CREATE EXTENSION coldfront VERSION '0.3.0'")
-        # This is what the databases of the releases have stored.
-        db.execute("UPDATE pg_proc SET probin = '$libdir/coldfront' WHERE probin LIKE '%coldfront'")
-        db.execute("ALTER EXTENSION coldfront UPDATE")
-        tier_and_compact(server, db)
+    with server, server.connect() as admin:
+        admin.execute("CREATE DATABASE released")
+        with server.connect(dbname="released", options="-c search_path=public") as db:
+            db.execute("CREATE EXTENSION coldfront VERSION '0.3.0'")
+            # This is what the databases of the releases have stored.
+            db.execute("UPDATE pg_proc SET probin = '$libdir/coldfront' WHERE probin LIKE '%coldfront'")
+            db.execute("ALTER EXTENSION coldfront UPDATE")
+            tier_and_compact(server, db)
 
 
 def test_links(opt: Path, server: Bare) -> None:

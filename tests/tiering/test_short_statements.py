@@ -295,6 +295,9 @@ def test_bounds_follow_every_commit(shop, own, form):
         wait_until("a worker to refresh the summary", lambda: is_known_absent(70001))
         db.execute("ALTER SYSTEM RESET coldfront.drain_ms")
         db.execute("SELECT pg_reload_conf()")
+        # The requests of a late worker would count in the next test.
+        stopped = "SELECT count(*) = 0 AND current_setting('coldfront.drain_ms') = '0' FROM pg_stat_activity WHERE backend_type = 'coldfront drain'"
+        wait_until("the workers to stop", lambda: db.execute(stopped).fetchone()[0])
         assert_is_greatest(db, 70000)
 
         with shop.session(schema) as old:
