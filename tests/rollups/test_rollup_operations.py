@@ -17,7 +17,7 @@ from foreign import delete_equal
 from mesh import Mesh
 from ports import free_port
 from rollup_tables import COLUMNS, DAILY, MONTHLY, SETTINGS, Source, computed_rows, create, status
-from table_kinds import HOT_SINCE
+from table_kinds import HEAP, HOT_SINCE
 from waiting import wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -132,6 +132,21 @@ def test_dump_keeps_frozen_buckets(bare, options):
             db.execute(f"DELETE FROM {t} WHERE id = 900")
             assert db.execute(counts).fetchone() == (998, 693)
             assert 0 < computed_rows(db, f"TABLE {t.daily}") <= 3
+
+
+def test_a_restore_drops_a_stored_table_only_to_replace_it(bare):
+    dump, address = str(bare.run_dir / "dump"), ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user, "-d", "cleaned"]
+    with bare.connect() as db:
+        db.execute("CREATE DATABASE cleaned")
+    with bare.connect(dbname="cleaned", options="-c search_path=public") as db:
+        db.execute("CREATE EXTENSION IF NOT EXISTS coldfront")
+        t = Source(bare, db, HEAP)
+        db.execute(f"ALTER TABLE _{t.daily}_stored SET ACCESS METHOD iceberg")
+        bare.pg.tool("pg_dump", *address, "-Fc", "-f", dump)
+        for options in ["--if-exists"], [], ["-t", t.monthly]:
+            bare.pg.tool("pg_restore", *address, "--clean", *options, dump)
+            assert db.execute(f"SELECT sum(n) FROM _{t.monthly}_stored").fetchone() == (1000,)
+            assert t.differences() == []
 
 
 @pytest.mark.parametrize("keep", ["lake", "database"])

@@ -149,3 +149,15 @@ def test_only_a_write_makes_buckets_stale(db, t):
     db.execute(f"SELECT coldfront._note_row(); INSERT INTO {t} VALUES (0, NULL); RESET ROLE")
     assert status(db, t.daily) == ["NULL"]
     assert db.execute(f"SELECT count(pg_get_triggerdef(oid)) FROM pg_trigger WHERE tgrelid = '{t}'::regclass").fetchone() == (2,)
+
+
+def test_a_role_that_may_not_call_the_functions_of_rollups(bare, db):
+    t, functions = Source(bare, db), "FUNCTION coldfront._live_buckets, coldfront._in_buckets, coldfront._shows_statistics"
+    db.execute(f"GRANT INSERT ON {t} TO guest; REVOKE EXECUTE ON {functions} FROM PUBLIC")
+    try:
+        with bare.connect(options="-c role=guest") as guest:
+            guest.execute(f"INSERT INTO {t} VALUES (0, '2020-10-10', 1, 1)")
+            t.check()
+            fails(guest, "TABLE pg_stats", "42501")
+    finally:
+        db.execute(f"GRANT EXECUTE ON {functions} TO PUBLIC; DROP TABLE {t} CASCADE")

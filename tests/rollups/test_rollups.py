@@ -9,7 +9,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import Running, fails, waits_for
 from rollup_tables import COLUMNS, DAILY, ROWS, SETTINGS, Source, computed_rows, create, status
-from table_kinds import HEAP, KINDS, Table, make_cold, settle
+from table_kinds import HEAP, HOT_SINCE, KINDS, Table, make_cold, settle
 
 pytestmark = pytest.mark.coldfront
 
@@ -168,6 +168,7 @@ def test_refusals(db, t):
         DAILY.format(f"{t} WHERE ts < now()"): "now is not immutable",
         DAILY.format(f"{t} WHERE k IN (SELECT 1)"): "a subquery",
         DAILY.format(f"{t} WHERE tableoid > 0"): "system column",
+        daily.replace("count(*)", "xmlagg(xmlforest(ts))"): "XML",
         daily + " LIMIT 3": "LIMIT",
         daily + "; SELECT 1": "single SELECT",
         daily.replace("count(*)", "rank() OVER ()"): "window",
@@ -277,6 +278,19 @@ def test_retention_freezes_whole_buckets(bare, db, kind):
     assert t.differences(names=[t.daily], where="day >= '2020-12-01'") == []
     db.execute(f"DELETE FROM _{t.daily}_stored WHERE day < '2020-11-01'")
     assert db.execute(f"SELECT min(month)::date::text FROM {t.monthly}").fetchone() == ("2020-11-01",)
+
+
+def test_retention_of_a_stored_table_freezes_coarser_rollups(bare, db):
+    t = Source(bare, db, "rows")
+    stored = f"_{t.daily}_stored"
+    db.execute(f"CALL coldfront.tier_table('{stored}', 'day', {HOT_SINCE.format('2021-01-01')})")
+    t.archiver.run(f"public.{stored}")
+    for table, day in (t, "2020-12-01"), (stored, "2020-11-15"):
+        db.execute(f"UPDATE coldfront.partition_config SET retention_period = {HOT_SINCE.format(day)} WHERE table_name = '{table}'")
+        t.archiver.run(f"public.{table}")
+    t.refresh()
+    assert db.execute(f"SELECT sum(n) FROM {t.monthly}").fetchone() == (1000,)
+    assert db.execute(f"SELECT min(day)::date::text FROM {t.daily}").fetchone() == ("2020-11-01",)
 
 
 def test_a_role_sees_what_a_view_would_show(db, t):

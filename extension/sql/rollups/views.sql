@@ -13,6 +13,12 @@ CREATE OR REPLACE FUNCTION coldfront._register_rollup(p_view oid, p_stored oid, 
     INSERT INTO coldfront.rollup_change VALUES (p_view, -9223372036854775808, 9223372036854775807, now());
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._unregister_rollup(p_view regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM coldfront.rollup_view WHERE rollup = p_view;
+    DELETE FROM coldfront.rollup_change WHERE rollup = p_view;
+$$;
+
 -- The views of rollups name the next two functions. This one returns NULL if all buckets are stored.
 CREATE OR REPLACE FUNCTION coldfront._live_buckets(p_stored regclass) RETURNS bytea
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'coldfront_live_buckets';
@@ -41,8 +47,7 @@ DECLARE
 BEGIN
     FOR v_rollup IN SELECT r.* FROM pg_event_trigger_dropped_objects() AS d
                       JOIN coldfront.rollup_view AS r ON d.object_type = 'view' AND r.rollup = d.objid LOOP
-        DELETE FROM coldfront.rollup_view WHERE rollup = v_rollup.rollup;
-        DELETE FROM coldfront.rollup_change WHERE rollup = v_rollup.rollup;
+        PERFORM coldfront._unregister_rollup(v_rollup.rollup);
         IF EXISTS (SELECT FROM pg_class WHERE oid = v_rollup.stored_table) THEN
             EXECUTE format('DROP TABLE %s', v_rollup.stored_table);
         END IF;

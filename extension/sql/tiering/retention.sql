@@ -1,5 +1,13 @@
 -- Retention. Expired rows are deleted. For a table that is not tiered, expired partitions are dropped or detached.
 
+-- Whether a rollup reads a table, or the rollup that the table stores.
+CREATE OR REPLACE FUNCTION coldfront._has_rollups(p_table regclass) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.rollup_view AS r
+                     LEFT JOIN coldfront.rollup_view AS finer ON finer.rollup = r.source
+                    WHERE p_table IN (r.source, finer.stored_table));
+$$;
+
 -- Returns the smallest key within the retention period, or NULL if there is none. It is rounded down, so that only
 -- whole periods expire. The last column is its _key_number(), if the table has rollups.
 CREATE OR REPLACE FUNCTION coldfront._retention_start(p_schema text, p_table text, OUT relation regclass,
@@ -21,7 +29,7 @@ BEGIN
     relation := to_regclass(format('%I.%I', p_schema, p_table));
     key := coldfront._key_at(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
                              v_type, v_config);
-    number := coldfront._key_number(key, v_type) WHERE relation IN (SELECT source FROM coldfront.rollup_view);
+    number := coldfront._key_number(key, v_type) WHERE coldfront._has_rollups(relation);
 END
 $$;
 
@@ -67,7 +75,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._cold_expiry(p_schema text, p_table text) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._first_cold_key(p_schema, p_table)
-     WHERE NOT EXISTS (SELECT FROM coldfront.rollup_view WHERE source = format('%I.%I', p_schema, p_table)::regclass);
+     WHERE NOT coldfront._has_rollups(format('%I.%I', p_schema, p_table)::regclass);
 $$;
 
 -- Whether a foreign key refers to a table or to one of its partitions, so that its rows cannot be removed without

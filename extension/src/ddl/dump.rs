@@ -24,7 +24,8 @@ use crate::{
     delta::heap_part,
     error::{Error, OrRaise},
     gucs,
-    pg::{catalog, config, node},
+    pg::{catalog, config, node, privilege},
+    rollup,
 };
 
 thread_local! {
@@ -238,6 +239,9 @@ unsafe fn drop_object(plan: &mut Plan) -> bool {
                     call("_unregister_for_restore", relation);
                 } else if let Some(entry) = Table::find_as(relation, b"r").filter(|entry| is_spared(entry.cold())) {
                     guard::while_suspended(|| call("_drop_for_restore", entry.cold()));
+                } else if rollup::registry::entry(|rollup| rollup.view == relation).is_some() {
+                    // The stored table has its own DROP if it is restored too. Otherwise its frozen buckets must stay.
+                    privilege::as_bootstrap_superuser(|| call("_unregister_rollup", relation));
                 }
                 CLEANED.set(relation);
                 true

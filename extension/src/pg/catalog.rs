@@ -258,6 +258,15 @@ pub fn aggregate_functions(aggregate: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sy
 
 /// Finds a function of the extension, if the installed version has it and the user may call it.
 pub fn extension_function(name: &CStr, arguments: &[pg_sys::Oid]) -> Option<pg_sys::Oid> {
+    let (class, mode) = (pg_sys::ProcedureRelationId, pg_sys::ACL_EXECUTE.into());
+    // SAFETY: the function exists.
+    installed_function(name, arguments).filter(|function| unsafe {
+        pg_sys::object_aclcheck(class, *function, pg_sys::GetUserId(), mode) == pg_sys::AclResult::ACLCHECK_OK
+    })
+}
+
+/// Like [`extension_function`], whatever the user's privileges are.
+pub fn installed_function(name: &CStr, arguments: &[pg_sys::Oid]) -> Option<pg_sys::Oid> {
     // SAFETY: the keys have the types of the cache's index, and the lookups accept any value.
     unsafe {
         let function = pg_sys::GetSysCacheOid(
@@ -268,10 +277,7 @@ pub fn extension_function(name: &CStr, arguments: &[pg_sys::Oid]) -> Option<pg_s
             pg_sys::get_namespace_oid(c"coldfront".as_ptr(), true).into(),
             pg_sys::Datum::null(),
         );
-        let (class, mode) = (pg_sys::ProcedureRelationId, pg_sys::ACL_EXECUTE.into());
-        (function != pg_sys::InvalidOid
-            && pg_sys::object_aclcheck(class, function, pg_sys::GetUserId(), mode) == pg_sys::AclResult::ACLCHECK_OK)
-            .then_some(function)
+        (function != pg_sys::InvalidOid).then_some(function)
     }
 }
 

@@ -123,7 +123,12 @@ pub unsafe extern "C-unwind" fn filter_statistics(
     relation: Oid,
     rel: *mut pg_sys::RelOptInfo,
 ) {
-    let find = |_| catalog::extension_function(c"_shows_statistics", &[pg_sys::OIDOID, pg_sys::BOOLOID]);
+    let (name, arguments) = (c"_shows_statistics", [pg_sys::OIDOID, pg_sys::BOOLOID]);
+    // A role that may not call the function gets an error, unless there is no rollup to hide.
+    let find = |_| match registry::entry(|_| true) {
+        Some(_) => catalog::installed_function(name, &arguments),
+        None => catalog::extension_function(name, &arguments),
+    };
     let Some(function) = registry::table().and_then(find) else { return };
     // SAFETY: the planner is building this base relation, whose first column is an OID.
     unsafe {

@@ -169,9 +169,24 @@ unsafe fn check_functions(query: *mut Query) -> Checked<()> {
         let what = match functions.find(|function| pg_sys::func_volatile(*function) as u8 != b'i') {
             Some(function) => format!("function {}", catalog::text(pg_sys::get_func_name(function))),
             None if pg_sys::contain_mutable_functions(query.cast()) => "an expression of its query".to_owned(),
+            None if formats_as_xml(query) => "the conversion of a value to XML".to_owned(),
             None => return Ok(()),
         };
         Err((format!("{what} is not immutable"), hint))
+    }
+}
+
+/// PostgreSQL treats XML constructors as immutable, although they format most types by the session's settings.
+unsafe fn formats_as_xml(query: *mut Query) -> bool {
+    use pg_sys::{BOOLOID, DATEOID, INT2OID, INT4OID, INT8OID, NUMERICOID, TEXTOID, UNKNOWNOID, VARCHAROID, XMLOID};
+    let fixed = [BOOLOID, DATEOID, INT2OID, INT4OID, INT8OID, NUMERICOID, TEXTOID, UNKNOWNOID, VARCHAROID, XMLOID];
+    // SAFETY: the cast follows a check of the tag, and both lists hold expressions.
+    unsafe {
+        let varies = |list| node::members::<Node>(list).into_iter().any(|it| !fixed.contains(&pg_sys::exprType(it)));
+        node::walk(query.cast(), &mut |found, _| match node::cast::<pg_sys::XmlExpr, _>(found, Tag::T_XmlExpr) {
+            Some(call) if varies((*call).args) || varies((*call).named_args) => Step::Found,
+            _ => Step::Into,
+        })
     }
 }
 

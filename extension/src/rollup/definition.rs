@@ -59,14 +59,14 @@ impl Shape {
             let union = (*subquery(view, 0)?).subquery;
             let (stored, branch) = (subquery(union, 0)?, (*subquery(union, 1)?).subquery);
             let shape = Self { stored, branch, live: subquery(branch, 0)?, in_buckets, live_buckets, bucket_column };
-            let expected = catalog::extension_function(c"_live_buckets", &[pg_sys::REGCLASSOID]);
+            let expected = catalog::installed_function(c"_live_buckets", &[pg_sys::REGCLASSOID]);
             (Some((*live_buckets).funcid) == expected && is_in_buckets((*in_buckets).funcid)).then_some(shape)
         }
     }
 }
 
 pub fn is_in_buckets(function: Oid) -> bool {
-    Some(function) == catalog::extension_function(c"_in_buckets", &[pg_sys::ANYELEMENTOID, pg_sys::BYTEAOID])
+    Some(function) == catalog::installed_function(c"_in_buckets", &[pg_sys::ANYELEMENTOID, pg_sys::BYTEAOID])
 }
 
 pub struct Definition {

@@ -20,9 +20,11 @@ fn start(ranges: &Ranges) -> i64 {
 
 /// Returns each rollup by this column, and its first bucket that has not expired. `expiry` counts from 1970.
 fn rollups(table: Oid, column: &str, expiry: i64) -> Vec<(Rc<Rollup>, i64)> {
+    // Coarser rollups read a stored table through its view, whose columns have the same numbers.
+    let sources = [Some(table), registry::entry(|finer| finer.stored == table).map(|finer| finer.view)];
     let first_kept = |rollup: &Rc<Rollup>| {
         let bucket = &rollup.definition.bucket;
-        (rollup.definition.source == table && catalog::column_name(table, bucket.column) == column)
+        (sources.contains(&Some(rollup.definition.source)) && catalog::column_name(table, bucket.column) == column)
             .then(|| (rollup.clone(), start(&bucket.of_times(&Ranges::of((bucket.input.of_lake(expiry), HIGHEST))))))
     };
     registry::all().iter().filter_map(first_kept).collect()

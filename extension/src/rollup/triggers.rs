@@ -70,8 +70,7 @@ pub fn repair(table: Oid, target: Target, column: i16) {
         // SAFETY: the trigger exists, because its table is locked.
         unsafe { pg_sys::performDeletion(&address(pg_sys::TriggerRelationId, trigger), behavior, flags) };
     }
-    let note_row = privilege::as_bootstrap_superuser(|| catalog::extension_function(c"_note_row", &[]))
-        .expect("an extension with rollups has this function");
+    let note_row = catalog::installed_function(c"_note_row", &[]).expect("an extension with rollups has this function");
     for (events, row) in EVENTS.into_iter().filter(|_| !real_tables::is_real_table(table)) {
         // The trigger's function is never called.
         let text = node::c_string(&format!(
