@@ -154,7 +154,9 @@ def test_concurrent_writers(bare, twins):
         other.execute("INSERT INTO t VALUES (6)")
         twins.agree("COMMIT", "BEGIN", "LOCK t IN EXCLUSIVE MODE", twins.copy(601, 900))
         insert = Running(other, "INSERT INTO t VALUES (700)")
-        waits_for(twins.heap, insert.pid, "Lock")
+        # Within a transaction, pg_stat_activity would keep showing its first state.
+        with bare.connect() as watcher:
+            waits_for(watcher, insert.pid, "Lock")
         twins.agree("COMMIT")
         insert.fails("23505")
     twins.heap.execute("INSERT INTO t VALUES (5), (6)")
