@@ -32,6 +32,8 @@ def bare():
         "max_prepared_transactions": "0",
         "coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}",
         "coldfront.maintenance_naptime": "1s",
+        # An automatic refresh would wait for ANALYZE, and could fail with a lock timeout.
+        "autovacuum": "off",
     }
     with Bare(SCRATCH / f"rollup-operations-{os.getpid()}", **settings) as server:
         yield server
