@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import psycopg
 import pytest
-from probe import Running, create, engines_of, fails, fill, kill_engine, within
+from probe import Running, create, engines_of, fails, fill, kill_engine, waits_for, within
 from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -79,6 +79,22 @@ def test_proxies_that_keep_failing(own_stack, gates):
         assert gated.execute(of_catalog).fetchone() == bypassing.execute(of_store).fetchone() == (499500,)
         gates.catalog.answer(b"GET ", 502, times=2)
         assert gated.execute(of_catalog).fetchone() == (499500,)
+
+
+def test_a_statement_outlasts_a_restart_by_the_setting(own_stack):
+    with own_stack.connect() as db, own_stack.connect() as other:
+        query = unread(db, "restarted")
+        other.execute("SET coldfront.engine_wait_ms = 60000")
+        db.execute("ALTER SYSTEM SET coldfront.engine_autostart = off")
+        db.execute("SELECT pg_reload_conf()")
+        try:
+            wait_until("the engine to stop", lambda: not engines_of(own_stack))
+            waiting = Running(other, query)
+            waits_for(db, waiting.pid)
+        finally:
+            db.execute("ALTER SYSTEM RESET coldfront.engine_autostart")
+            db.execute("SELECT pg_reload_conf()")
+        assert waiting.works().fetchone() == (499500,)
 
 
 def test_only_the_first_statement_waits_for_a_dead_engine(own_stack):

@@ -94,14 +94,13 @@ pub fn lakekeeper_endpoint() -> String {
 
 /// Path of the engine's Unix socket; a relative path starts at the data directory.
 pub fn engine_socket() -> String {
-    match text(&ENGINE_SOCKET) {
-        // pg_rewind fails on the socket that a crash leaves, unless it has this prefix. An engine that someone else
-        // starts has been given the released name.
-        path if path.as_bytes() == DEFAULT_SOCKET.to_bytes() && starts_engine() => {
-            "coldfront/pgsql_tmp_engine.sock".into()
-        }
-        path => path,
-    }
+    text(&ENGINE_SOCKET)
+}
+
+/// Returns the socket of a supervised engine. pg_rewind fails on one that a crash has left, unless it has this prefix.
+/// The default keeps its name for the engines that operators start.
+pub fn supervised_socket(configured: &str) -> &str {
+    if configured.as_bytes() == DEFAULT_SOCKET.to_bytes() { "coldfront/pgsql_tmp_engine.sock" } else { configured }
 }
 
 /// Whether the supervisor starts the engine.

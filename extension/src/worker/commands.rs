@@ -14,7 +14,7 @@ use crate::gucs;
 
 /// Builds the command for `coldfront-engine`, which keeps its state in the directory of its socket.
 pub fn engine() -> io::Result<Command> {
-    let socket = PathBuf::from(gucs::engine_socket());
+    let socket = PathBuf::from(gucs::supervised_socket(&gucs::engine_socket()));
     let home = socket.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("coldfront"));
     if !home.exists() {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(home)?;

@@ -17,6 +17,7 @@ use coldfront_core::frame::{self, Frame, Kind};
 use super::client::socket::Socket;
 use crate::{
     error::{Error, Result},
+    gucs,
     pg::interrupts,
 };
 
@@ -51,7 +52,9 @@ impl Connection {
     fn connect(path: &str, wait_ms: i32, greet: impl Fn(&mut Self) -> Result<()>) -> Result<Self> {
         let (began, limit) = (Instant::now(), Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0)));
         loop {
-            let (may_start, error) = match Socket::connect(path) {
+            // Both names are tried, because a reload can turn supervision on or off during the wait.
+            let connected = Socket::connect(gucs::supervised_socket(path)).or_else(|_| Socket::connect(path));
+            let (may_start, error) = match connected {
                 Ok(socket) => {
                     let mut connection = Self { socket, next_seq: 1, in_flight: None, posted: None };
                     match greet(&mut connection) {
