@@ -116,7 +116,13 @@ def waits_for(watcher: psycopg.Connection, pid: int, kind: str | tuple[str, ...]
     """Wait until a backend waits for the engine (or, with "Lock", for a lock)."""
     kinds = [kind] if isinstance(kind, str) else list(kind)
     sql = "SELECT state = 'active' AND wait_event_type = ANY(%s) FROM pg_stat_activity WHERE pid = %s"
-    wait_until(f"backend {pid} to wait for {kind}", lambda: (watcher.execute(sql, [kinds, pid]).fetchone() or [None])[0], timeout_s)
+
+    def is_waiting():
+        # A watcher in a transaction would otherwise keep seeing its first result.
+        watcher.execute("SELECT pg_stat_clear_snapshot()")
+        return (watcher.execute(sql, [kinds, pid]).fetchone() or [None])[0]
+
+    wait_until(f"backend {pid} to wait for {kind}", is_waiting, timeout_s)
 
 
 @contextmanager

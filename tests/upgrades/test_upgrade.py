@@ -11,7 +11,7 @@ from extension_objects import objects
 from probe import Running, fails, waits_for
 from pyiceberg.schema import Schema
 from pyiceberg.types import LongType, NestedField
-from stack import REPO, StackError
+from stack import REPO, StackError, wait_until
 
 pytestmark = pytest.mark.coldfront
 RELEASES = sorted(path.stem.removeprefix("coldfront--") for path in (REPO / "extension/releases").glob("*.sql"))
@@ -63,20 +63,35 @@ def test_a_database_that_was_not_updated_says_what_to_run(stack, database, relea
     db.execute("SELECT coldfront.ensure_attached()")
 
 
-@pytest.mark.parametrize("first", ["tiered_views", "partition_config", "stat_relations"])
-def test_an_update_does_not_deadlock_with_a_reader_of_the_extension(stack, database, first):
-    old = database(RELEASES[-1])
-    with stack.connect(dbname=old.info.dbname) as reader, stack.connect() as watcher:
+@pytest.mark.parametrize("statement", ["ALTER EXTENSION coldfront UPDATE", "DROP EXTENSION coldfront"])
+@pytest.mark.parametrize("first", ["partition_config", "stat_relations"])
+def test_a_change_of_the_extension_does_not_deadlock_with_a_reader(stack, database, statement, first):
+    db = database(RELEASES[-1] if "UPDATE" in statement else None)
+    with stack.connect(dbname=db.info.dbname) as reader, stack.connect() as watcher:
         with reader.transaction():
             reader.execute(f"LOCK coldfront.{first} IN ACCESS SHARE MODE")
-            update = Running(old, "ALTER EXTENSION coldfront UPDATE")
-            waits_for(watcher, update.pid, "Lock")
+            change = Running(db, statement)
+            waits_for(watcher, change.pid, "Lock")
             reader.execute("LOCK coldfront.tiered_views, coldfront.partition_config, coldfront.stat_relations IN ACCESS SHARE MODE")
-        update.works()
+        change.works()
+
+
+def test_an_update_that_has_nothing_to_do_locks_nothing(database):
+    db = database()
+    with db.transaction():
+        db.execute("ALTER EXTENSION coldfront UPDATE")
+        assert not db.execute("SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'AccessExclusiveLock'").rowcount
+
+
+def test_an_update_finally_joins_the_queue(stack, database):
+    db = database(RELEASES[-1])
+    with stack.connect(dbname=db.info.dbname) as reader:
         with reader.transaction():
-            reader.execute(f"LOCK coldfront.{first} IN ACCESS SHARE MODE")
-            # An update that has nothing to do takes no lock.
-            old.execute("SET lock_timeout = '5s'; ALTER EXTENSION coldfront UPDATE")
+            reader.execute("LOCK coldfront.tiered_views IN ACCESS SHARE MODE")
+            update = Running(db, "ALTER EXTENSION coldfront UPDATE")
+            queued = "SELECT FROM pg_locks WHERE pid = %s AND locktype = 'relation' AND NOT granted"
+            wait_until("the update to queue", lambda: reader.execute(queued, [update.pid]).rowcount, 60)
+        update.works()
 
 
 def test_make_up_updates_what_another_build_of_the_version_made(stack, database):

@@ -5,7 +5,7 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, copy, dump, extension_update, files, former_names, guard, late_locks, like,
+    analyze, copy, dump, extension_locks, files, former_names, guard, late_locks, like,
     owner::NewOwner,
     plan::{Drops, Plan},
     real_statements, rename, replication, rollups, tiered_tables, triggers, types, using_iceberg, views,
@@ -146,8 +146,9 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         } else if is_a(node, pg_sys::NodeTag::T_DropStmt) {
             guard::refuse_drop_of_tier(node.cast());
             using_iceberg::before_drop(&mut plan);
+            extension_locks::before_drop(&*node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_AlterExtensionStmt) {
-            extension_update::lock_members(&*node.cast());
+            extension_locks::before_update(&*node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_AlterDomainStmt) {
             plan.domain = types::AlteredDomain::new(node.cast());
         } else if is_a(node, pg_sys::NodeTag::T_AlterTableStmt) {

@@ -14,7 +14,7 @@ pub mod dispatch;
 mod drops;
 pub mod dump;
 mod enum_labels;
-mod extension_update;
+mod extension_locks;
 pub mod files;
 pub mod former_names;
 pub mod guard;

@@ -1,0 +1,65 @@
+//! Locks all tables and views of the extension together before it is updated or dropped.
+//!
+//! Those statements would lock them one by one, and deadlock with a worker or a session that reads them in another order.
+
+use std::time::Duration;
+
+use pgrx::{Spi, pg_sys};
+
+use super::copy;
+use crate::{
+    catalog::extension_version,
+    pg::{catalog, config, locks, node, privilege, xact},
+};
+
+const NAME: &str = "coldfront";
+/// A session that queues behind an attempt must get its turn before the default `deadlock_timeout`.
+const QUEUE_TIME: Duration = Duration::from_millis(500);
+/// After this time the statement queues for each lock as usual, so that overlapping transactions cannot starve it.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// Readers lock a view before its tables. The result is null if the extension already has the version `$1`.
+const MEMBERS: &str = "
+    SELECT array_agg(c.oid ORDER BY c.relkind DESC, c.oid)
+      FROM pg_extension AS e
+      JOIN pg_depend AS d ON (d.refclassid, d.refobjid, d.deptype) = (e.tableoid, e.oid, 'e')
+      JOIN pg_class AS c ON (c.tableoid, c.oid) = (d.classid, d.objid)
+     WHERE e.extname = 'coldfront' AND e.extversion IS DISTINCT FROM $1 AND c.relkind IN ('r', 'v')";
+
+/// # Safety
+/// The statement comes from the parser.
+pub(super) unsafe fn before_update(statement: &pg_sys::AlterExtensionStmt) {
+    // SAFETY: the statement has a name, and its only possible option is the new version.
+    let (name, version) = unsafe {
+        let option = node::members::<pg_sys::DefElem>(statement.options).pop();
+        (catalog::text(statement.extname), option.map(|option| catalog::text(pg_sys::defGetString(option))))
+    };
+    if name == NAME {
+        lock_members(version.as_deref().or(Some(extension_version::NEEDED)));
+    }
+}
+
+/// # Safety
+/// The statement comes from the parser.
+pub(super) unsafe fn before_drop(statement: &pg_sys::DropStmt) {
+    // SAFETY: a statement that drops extensions names them by String nodes.
+    let names = || unsafe { copy::names(statement.objects) };
+    if statement.removeType == pg_sys::ObjectType::OBJECT_EXTENSION && names().iter().any(|name| name == NAME) {
+        lock_members(None);
+    }
+}
+
+fn lock_members(new_version: Option<&str>) {
+    // PostgreSQL is going to refuse the statement of any other role, and on a standby.
+    if !privilege::is_superuser() || xact::is_on_standby() {
+        return;
+    }
+    let members = privilege::with_safe_search_path(|| {
+        Spi::connect(|client| {
+            client.select(MEMBERS, None, &[new_version.into()])?.first().get_one::<Vec<pg_sys::Oid>>()
+        })
+    });
+    let Some(members) = members.unwrap_or_else(|error| pgrx::error!("{error}")) else { return };
+    config::with_lock_timeout(config::lock_timeout().unwrap_or(PATIENCE).min(PATIENCE), || {
+        _ = locks::request_relations(&members, &[], pg_sys::AccessExclusiveLock, QUEUE_TIME, &|| true);
+    });
+}
