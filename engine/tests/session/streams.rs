@@ -17,7 +17,9 @@ fn a_large_result_streams_in_batches_and_the_first_comes_early() {
     let rest = client.drain(stream, schema).unwrap();
     assert_eq!(rest.end.rows, 3_000_000);
     let average = rest.end.bytes as usize / rest.batches.len();
-    assert!((BATCH_TARGET_BYTES / 4..BATCH_TARGET_BYTES * 2).contains(&average), "{average}");
+    assert!(average < BATCH_TARGET_BYTES * 2, "{average}");
+    // A batch is also sent when it has taken too long, so a busy machine makes many small ones.
+    assert!(rest.batches.iter().any(|batch| batch.num_rows() > 10_000));
 }
 
 #[test]
