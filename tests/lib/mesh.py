@@ -132,7 +132,10 @@ class Mesh:
         """Stops a server and its engine where they are; `resume` takes what this returns."""
         family = self.family(server)
         for process in family:
-            process.suspend()
+            try:
+                process.suspend()
+            except psutil.NoSuchProcess:
+                pass
         return family
 
     @staticmethod
