@@ -1,4 +1,4 @@
--- These statements adapt the objects of 0.2.0. The installation script of 0.3.0 runs after them.
+-- These statements adapt the objects of 0.2.0. An earlier release may lack some of those objects.
 
 DROP FUNCTION IF EXISTS coldfront._new_lake_name(text, text), coldfront._refuse_used_ref(text), coldfront._lake_misplaced(text),
     coldfront._copied_to_identity(regclass), coldfront._mirror_lake(text, text, regclass, regclass);

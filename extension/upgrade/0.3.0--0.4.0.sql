@@ -1,4 +1,4 @@
--- These statements adapt the objects of 0.3.0. The installation script of 0.4.0 runs after them.
+-- These statements adapt the objects of 0.3.0. An earlier release may lack some of those objects.
 
 -- tier_table() gains an argument, and keeps its privileges. The installation script supplies the body.
 DO $$
@@ -24,10 +24,16 @@ DROP FUNCTION IF EXISTS coldfront._token_option, coldfront._new_table_options, c
     coldfront._lake_definition, coldfront._partition_clause, coldfront._is_stored_as, coldfront._add_lake_column,
     coldfront._alter_foreign_columns(regclass, regclass, name[]);
 
--- An update from an older release has just changed the registry, and a table with pending trigger events
--- cannot be altered.
-SET CONSTRAINTS coldfront.publish_relation IMMEDIATE;
-SET CONSTRAINTS coldfront.publish_relation DEFERRED;
+-- An update to 0.3.0 may have just changed the registry, and a table with pending trigger events cannot be altered.
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_catalog.pg_trigger
+                WHERE tgrelid = 'coldfront.tiered_views'::pg_catalog.regclass AND tgname = 'publish_relation') THEN
+        SET CONSTRAINTS coldfront.publish_relation IMMEDIATE;
+        SET CONSTRAINTS coldfront.publish_relation DEFERRED;
+    END IF;
+END
+$$;
 
 -- These functions have new names. The triggers that fired above still needed the old ones.
 DROP FUNCTION IF EXISTS coldfront._agree_on_grants, coldfront._attempts_void, coldfront._bring_back,

@@ -27,26 +27,24 @@ put() {
 put 755 "$built/libcoldfront.so" "$prefix/lib/coldfront.so"
 put 644 "$ROOT/extension/coldfront.control" "$extension_dir/coldfront.control"
 
-script=$(mktemp)
-trap 'rm -f "$script"' EXIT
-put_sql() { # FILE FROM…
-    local file=$1
-    shift
-    cat -- "$@" >"$script"
-    put 644 "$script" "$extension_dir/$file"
-}
-# An update script consists of the version's migration statements followed by the installation script.
+scripts=$(mktemp -d)
+trap 'rm -rf "$scripts"' EXIT
 mapfile -t parts < <(grep '^[^#]' "$ROOT/extension/sql/order.txt")
-parts=("${parts[@]/#/"$ROOT/extension/sql/"}")
-put_sql "coldfront--$version.sql" "${parts[@]}"
-for update in "$ROOT"/extension/upgrade/*.sql; do
-    # An update to a released version ends with the frozen script of that version.
-    target=("$ROOT/extension/releases/coldfront--${update##*--}")
-    [ "${update##*--}" != "$version.sql" ] || target=("${parts[@]}")
-    put_sql "coldfront--$(basename "$update")" "$update" "${target[@]}"
+cat -- "${parts[@]/#/"$ROOT/extension/sql/"}" >"$scripts/$version"
+
+# Each release has one migration, named FROM--TO. The loop goes from the newest to the oldest.
+later=()
+for step in $(basename -s .sql "$ROOT"/extension/upgrade/*.sql | sort --version-sort --reverse); do
+    release=${step%--*} migration=$ROOT/extension/upgrade/$step.sql
+    gzip -dc "$ROOT/tests/data/coldfront--$release.sql.gz" >"$scripts/$release"
+    # The update to the current version runs no frozen script, so that it always has the newest conversions.
+    later=("$migration" "${later[@]}")
+    cat -- "${later[@]}" "$scripts/$version" >"$scripts/$release--$version"
+    # PostgreSQL takes the shortest path, so only UPDATE TO an older version uses the steps between releases.
+    cat -- "$migration" "$scripts/${step#*--}" >"$scripts/$step"
 done
-for release in "$ROOT"/extension/releases/*.sql; do
-    put_sql "$(basename "$release")" "$release"
+for script in "$scripts"/*; do
+    put 644 "$script" "$extension_dir/coldfront--${script##*/}.sql"
 done
 
 for program in coldfront-engine coldfront-archiver coldfront-compactor; do

@@ -30,9 +30,12 @@ for name in "${DUCKDB_EXTENSIONS[@]}"; do
 done
 
 # The scripts are named one by one, because the installation may still have those of another branch.
-put share/extension "$from"/share/extension/coldfront{.control,"--$(extension_version).sql"} "$ROOT"/extension/releases/*.sql
-for script in "$ROOT"/extension/upgrade/*.sql; do
-    put share/extension "$from/share/extension/coldfront--${script##*/}"
+version=$(extension_version)
+put share/extension "$from"/share/extension/coldfront{.control,"--$version.sql"}
+for step in $(basename -s .sql "$ROOT"/extension/upgrade/*.sql); do
+    for name in "${step%--*}" "$step" "${step%--*}--$version"; do
+        put share/extension "$from/share/extension/coldfront--$name.sql"
+    done
 done
 
 doc=share/doc/coldfront

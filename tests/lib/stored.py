@@ -18,6 +18,11 @@ from stack import LOCAL, REPO, Daemon, Stack, StackError, service_account
 
 # Undrained changes stay where they are until a test drains them.
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0"}
+# The versions that have been released, oldest first.
+RELEASES = sorted(
+    (path.name.removeprefix("coldfront--").removesuffix(".sql.gz") for path in (REPO / "tests/data").glob("coldfront--*.sql.gz")),
+    key=lambda version: [int(part) for part in version.split(".")],
+)
 
 
 def archive(kind: str, version: str) -> Path:
@@ -61,6 +66,9 @@ def fixed_directory(version: str) -> Iterator[Path]:
 def _unpack(kind: str, version: str, directory: Path) -> Path:
     with tarfile.open(archive(kind, version)) as packed:
         packed.extractall(directory, filter="tar")  # This filter keeps the modes that PostgreSQL requires.
+    # The engine removes the files of an index whose time of modification shows 30 days without use.
+    for path in directory.glob("*/pg*/coldfront/pgsql_tmp_index/**/*"):
+        os.utime(path)
     if account := service_account():
         for path in [*directory.glob("*/pg*"), *directory.glob("*/pg*/**/*")]:
             os.chown(path, account.pw_uid, account.pw_gid)

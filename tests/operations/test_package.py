@@ -21,6 +21,7 @@ from conftest import SCRATCH
 from probe import create
 from prometheus import MONITORING, Prometheus
 from stack import REPO, Stack, wait_until
+from stored import RELEASES
 from strictyaml import load
 
 pytestmark = pytest.mark.coldfront
@@ -90,7 +91,7 @@ def test_what_is_in_it(root: Path, files: list[str]) -> None:
     control = (REPO / "extension/coldfront.control").read_text()
     version = re.search(r"default_version = '(.*)'", control)[1]
     extension = {f"{SHARE}/extension/{name}" for name in (
-        "coldfront.control", f"coldfront--{version}.sql", *(path.name for path in (REPO / "extension/releases").glob("*.sql")),
+        "coldfront.control", f"coldfront--{version}.sql", *(f"coldfront--{old}{to}.sql" for old in RELEASES for to in ("", f"--{version}")),
         *(f"coldfront--{path.name}" for path in (REPO / "extension/upgrade").glob("*.sql")))}  # fmt: skip
     assert {path for path in files if path.startswith(f"{SHARE}/extension")} == extension
     assert {path for path in files if path.startswith(SERVER)} == {

@@ -17,6 +17,7 @@ from conftest import SCRATCH
 from examples import Block, Terminal, blocks, examples, matches
 from mesh import Mesh
 from stack import REPO, wait_until
+from stored import RELEASES
 
 pytestmark = pytest.mark.coldfront
 
@@ -160,14 +161,13 @@ def run_on_servers(page, terminals: dict[str, Terminal]) -> None:
 def test_older_releases_are_named_only_where_they_matter():
     """Apart from the page on upgrading, a release may only date a stored format or the measurements."""
     current = re.search(r"default_version = '(.+)'", (REPO / "extension/coldfront.control").read_text())[1]
-    older = {script.stem.removeprefix("coldfront--") for script in (REPO / "extension/releases").glob("*.sql")} - {current}
-    pattern = "|".join(rf"\b{re.escape(words)}\b" for words in [*older, f"before {current}"])
+    pattern = "|".join(rf"\b{re.escape(words)}\b" for words in [*RELEASES, f"before {current}"])
     mentions = {str(page.relative_to(REPO)): len(re.findall(pattern, page.read_text())) for page in [README, *(REPO / "docs").rglob("*.md")]}
     assert mentions.pop("docs/operations/upgrading.md") > 0
     allowed = {
         "docs/reference/files.md": 1,  # Files without checksums
         "docs/reference/system-columns.md": 1,  # Rows without a recorded version
-        "docs/reference/performance.md": 1,  # The release that was measured
+        "docs/reference/performance.md": 2,  # The releases that were measured
     }
     assert [page for page, count in mentions.items() if count > allowed.get(page, 0)] == []
 

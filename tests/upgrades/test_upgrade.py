@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 
 import lake
@@ -12,9 +13,9 @@ from probe import Running, fails, waits_for
 from pyiceberg.schema import Schema
 from pyiceberg.types import LongType, NestedField
 from stack import REPO, StackError, wait_until
+from stored import RELEASES
 
 pytestmark = pytest.mark.coldfront
-RELEASES = sorted(path.stem.removeprefix("coldfront--") for path in (REPO / "extension/releases").glob("*.sql"))
 
 
 @pytest.fixture
@@ -43,6 +44,24 @@ def test_the_library_is_of_the_version_that_the_extension_installs():
     control = re.search(r"default_version = '(.*)'", (REPO / "extension/coldfront.control").read_text())
     cargo = re.search(r'^version = "(.*)"', (REPO / "Cargo.toml").read_text(), re.MULTILINE)
     assert control.group(1) == cargo.group(1)
+
+
+def test_each_release_reaches_the_current_version_in_one_step(stack):
+    with stack.connect() as db:
+        (current,) = db.execute("SELECT default_version FROM pg_available_extensions WHERE name = 'coldfront'").fetchone()
+        paths = {(source, target): path for source, target, path in db.execute("SELECT * FROM pg_extension_update_paths('coldfront')")}
+    assert [paths[release, current] for release in RELEASES] == [f"{release}--{current}" for release in RELEASES]
+    # UPDATE TO an older release passes through those in between.
+    for first, last in itertools.combinations(range(len(RELEASES)), 2):
+        assert paths[RELEASES[first], RELEASES[last]] == "--".join(RELEASES[first : last + 1])
+
+
+def test_an_update_can_stop_at_each_release(database):
+    old, new = database(RELEASES[0]), database()
+    for release in RELEASES[1:]:
+        old.execute(f"ALTER EXTENSION coldfront UPDATE TO '{release}'")
+    old.execute("ALTER EXTENSION coldfront UPDATE; SELECT coldfront.set_typed_rows(true)")
+    assert set(objects(old)) ^ set(objects(new)) == set()
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -16,6 +16,16 @@ CREATE TABLE IF NOT EXISTS coldfront.tiered_views (
     table_uuid      text,
     PRIMARY KEY (schema_name, table_name)
 );
+-- An earlier update in this transaction may have left trigger events pending, which would prevent ALTER TABLE.
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_catalog.pg_trigger
+                WHERE tgrelid = 'coldfront.tiered_views'::pg_catalog.regclass AND tgname = 'publish_relation') THEN
+        SET CONSTRAINTS coldfront.publish_relation IMMEDIATE;
+        SET CONSTRAINTS coldfront.publish_relation DEFERRED;
+    END IF;
+END
+$$;
 -- The vector columns that have a cluster column in the Iceberg table.
 ALTER TABLE coldfront.tiered_views ADD COLUMN IF NOT EXISTS vec_columns text[] NOT NULL DEFAULT '{}';
 -- Whether a query may read a generated column in place of its expression. NULL allows that in the embedded lake, until
