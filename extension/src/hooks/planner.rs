@@ -238,7 +238,7 @@ unsafe extern "C-unwind" fn statistics(
             || (real_tables::may_be_open()
                 && attribute > 0
                 && is_table(&*entry)
-                && statistics::supply(root, (*entry).relid, attribute, found))
+                && statistics::supply(root, entry, attribute, found))
     }
 }
 

@@ -78,6 +78,15 @@ pub unsafe fn values_of(test: &Test) -> f64 {
     }
 }
 
+/// Returns the planner's relation for a range table entry, if it has built one.
+unsafe fn relation_of<'a>(root: *mut PlannerInfo, entry: *mut pg_sys::RangeTblEntry) -> Option<&'a RelOptInfo> {
+    // SAFETY: both arrays have the size that the planner records.
+    unsafe {
+        let at = (1..(*root).simple_rel_array_size as usize).find(|at| *(*root).simple_rte_array.add(*at) == entry)?;
+        (*(*root).simple_rel_array.add(at)).as_ref()
+    }
+}
+
 unsafe fn largest_hot_partition(root: *mut PlannerInfo, cold: &RelOptInfo) -> Option<pg_sys::Oid> {
     // SAFETY: both arrays have the size that the planner records, and each relation has an entry.
     unsafe {
@@ -92,31 +101,37 @@ unsafe fn largest_hot_partition(root: *mut PlannerInfo, cold: &RelOptInfo) -> Op
 
 /// Gives a column of a real table the statistics of its foreign table, and returns whether it did. A hot tier keeps its own,
 /// and a cold partition without any borrows those of the largest hot partition.
+///
+/// `found` is only written, because `brincostestimate()` passes it without initializing any field.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn supply(
     root: *mut PlannerInfo,
-    table: pg_sys::Oid,
+    entry: *mut pg_sys::RangeTblEntry,
     attribute: i16,
     found: *mut pg_sys::VariableStatData,
 ) -> bool {
     unsafe extern "C-unwind" {
         fn ReleaseSysCache(tuple: pg_sys::HeapTuple);
     }
+    // SAFETY: the entry is a relation in the range table of `root`.
+    let table = unsafe { (*entry).relid };
     let described = real_tables::is_real_table(table).then(|| Table::of(table)).flatten();
     let Some(described) = described.filter(|it| IS_FOR_COLD_ROWS.get() || !it.keeps_hot_rows()) else { return false };
-    // SAFETY: the relation is null, or may be a subquery above the table. The planner releases the tuple.
+    // SAFETY: the planner has locked the table, and releases the tuple. `found` is valid for writes.
     unsafe {
         let name = std::ffi::CStr::from_ptr(pg_sys::get_attname(table, attribute, false));
         let column = |other| {
             let has_same_type = |it: &i16| pg_sys::get_atttype(other, *it) == pg_sys::get_atttype(table, attribute);
             catalog::column_number(other, name).filter(has_same_type).map(|number| (other, number))
         };
-        let is_partition = |rel: &&RelOptInfo| !rel.parent.is_null() && rel.rtekind == pg_sys::RTEKind::RTE_RELATION;
-        let cold = (*found).rel.as_ref().filter(is_partition).filter(|_| described.has_hot_table());
+        let cold = described.has_hot_table().then(|| relation_of(root, entry)).flatten();
+        let cold = cold.filter(|rel| !rel.parent.is_null());
         let hot = cold.and_then(|cold| column(largest_hot_partition(root, cold)?));
         if described.has_hot_table() && !IS_FOR_COLD_ROWS.get() {
             let fraction = hot.and_then(|(hot, number)| catalog::distinct_fraction(hot, number));
-            (*found).isunique |= fraction.is_some_and(|fraction| fraction > 0.0);
+            if fraction.is_some_and(|fraction| fraction > 0.0) {
+                (*found).isunique = true;
+            }
             return false;
         }
         described.foreign_table.and_then(column).into_iter().chain(hot).any(|(other, number)| {
