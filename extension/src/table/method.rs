@@ -141,8 +141,11 @@ unsafe extern "C-unwind" fn build_index(
 ) -> f64 {
     // SAFETY: the arguments are passed on unchanged, and the boundary turns an ERROR into an unwinding panic.
     unsafe {
-        index_rows::before_build(index, info);
-        events::note(Event::Filled((*index).rd_id));
+        // BRIN also calls this to summarize a range of pages, even in autovacuum, where no statement consumes the event.
+        if blocks == pg_sys::InvalidBlockNumber {
+            index_rows::before_build(index, info);
+            events::note(Event::Filled((*index).rd_id));
+        }
         let build = || {
             heap!(index_build_range_scan(
                 table,
