@@ -7,7 +7,8 @@ use crate::{
     pg::{catalog, compat, node},
 };
 
-/// Returns a query on a relation with an empty select list. It needs no privileges.
+/// Returns a query on a relation with an empty select list. It needs no privileges, so its permission entry lasts only
+/// until [`crate::pg::planner::call_next`] has planned it.
 pub fn empty_query(relation: pg_sys::Oid) -> *mut pg_sys::Query {
     let lock = pg_sys::AccessShareLock as i32;
     // SAFETY: the relation is open while its entry is built, and stays locked. All nodes are new.

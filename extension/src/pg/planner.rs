@@ -1,6 +1,6 @@
 //! Calls PostgreSQL's planner through any previously installed hook.
 
-use pgrx::pg_sys;
+use pgrx::{PgList, pg_guard, pg_sys};
 
 unsafe extern "C-unwind" {
     /// Declared without pgrx's guard, so that errors pass through unchanged (`optimizer/planner.h`).
@@ -35,5 +35,31 @@ pub unsafe fn call_next(
     params: pg_sys::ParamListInfo,
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the arguments are valid for the planner, and `NEXT` does not change after the preload.
-    unsafe { NEXT.unwrap_or(standard_planner)(query, text, options, params) }
+    unsafe {
+        let planned = NEXT.unwrap_or(standard_planner)(query, text, options, params);
+        remove_empty_permissions(planned);
+        planned
+    }
+}
+
+/// Removes the permission entries that require nothing, as those of a table's parts do. The planner needs an entry for
+/// each relation that it scans, but the executor expects each entry to require a privilege.
+#[pg_guard]
+unsafe extern "C-unwind" fn remove_empty_permissions(planned: *mut pg_sys::PlannedStmt) {
+    // SAFETY: the plan has its own copies of all entries, and each permission entry belongs to one range table entry.
+    unsafe {
+        let all = PgList::<pg_sys::RTEPermissionInfo>::from_pg((*planned).permInfos);
+        if all.iter_ptr().all(|access| (*access).requiredPerms != 0) {
+            return;
+        }
+        let mut kept = PgList::new();
+        for entry in PgList::<pg_sys::RangeTblEntry>::from_pg((*planned).rtable).iter_ptr() {
+            let own = ((*entry).perminfoindex as usize).checked_sub(1).and_then(|at| all.get_ptr(at));
+            (*entry).perminfoindex = own.filter(|access| (**access).requiredPerms != 0).map_or(0, |access| {
+                kept.push(access);
+                kept.len() as pg_sys::Index
+            });
+        }
+        (*planned).permInfos = kept.into_pg();
+    }
 }
