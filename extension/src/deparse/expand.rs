@@ -20,11 +20,6 @@ unsafe fn comparison(operator: Oid, collation: Oid, left: *mut Node, right: *mut
     }
 }
 
-unsafe fn connective(kind: BoolExprType::Type, operands: impl IntoIterator<Item = *mut Node>) -> *mut Node {
-    // SAFETY: the operands are conditions.
-    unsafe { pg_sys::makeBoolExpr(kind, node::list(operands), -1).cast() }
-}
-
 /// Turns `x op ANY (array)` into an OR, and ALL into an AND. `folded` replaces the array if that depends on no row.
 ///
 /// # Safety
@@ -57,7 +52,7 @@ pub unsafe fn any_or_all(test: *mut pg_sys::ScalarArrayOpExpr, folded: Option<*m
             raising::may_raise(comparison((*test).opno, (*test).inputcollid, placeholder, *element), Values::Examined)
         };
         let kind = if (*test).useOr { BoolExprType::OR_EXPR } else { BoolExprType::AND_EXPR };
-        (!elements.iter().any(can_fail)).then(|| connective(kind, elements.iter().map(each)))
+        (!elements.iter().any(can_fail)).then(|| node::connective(kind, elements.iter().map(each)))
     }
 }
 
@@ -93,8 +88,8 @@ pub unsafe fn row_comparison(test: *mut pg_sys::RowCompareExpr) -> Option<*mut N
             }
             .map(|strategy| pg_sys::get_opfamily_member(family, one, other, strategy as i16));
             (![strict, weak].contains(&pg_sys::InvalidOid)).then(|| {
-                let decided = connective(BoolExprType::OR_EXPR, [column(at, strict), rest]);
-                connective(BoolExprType::AND_EXPR, [column(at, weak), decided])
+                let decided = node::connective(BoolExprType::OR_EXPR, [column(at, strict), rest]);
+                node::connective(BoolExprType::AND_EXPR, [column(at, weak), decided])
             })
         })
     }
@@ -117,7 +112,7 @@ pub unsafe fn extreme_numeric(extreme: *mut pg_sys::MinMaxExpr) -> Option<*mut N
             ((*is_null).arg, (*is_null).nulltesttype) = (next.cast(), pg_sys::NullTestType::IS_NULL);
             let stays = [is_null.cast(), comparison(operator, pg_sys::InvalidOid, best, next)];
             let branch: *mut pg_sys::CaseWhen = node::make(Tag::T_CaseWhen);
-            ((*branch).expr, (*branch).result) = (connective(BoolExprType::OR_EXPR, stays).cast(), best.cast());
+            ((*branch).expr, (*branch).result) = (node::connective(BoolExprType::OR_EXPR, stays).cast(), best.cast());
             let case: *mut pg_sys::CaseExpr = node::make(Tag::T_CaseExpr);
             ((*case).casetype, (*case).args, (*case).defresult) =
                 (pg_sys::NUMERICOID, node::list([branch]), next.cast());

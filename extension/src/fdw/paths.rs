@@ -129,7 +129,7 @@ unsafe fn condition(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo
         if needed.is_empty() {
             return None;
         }
-        let folded = pg_sys::eval_const_expressions(root, pg_sys::make_andclause(node::list(needed)).cast());
+        let folded = pg_sys::eval_const_expressions(root, node::connective(pg_sys::BoolExprType::AND_EXPR, needed));
         let is_true =
             node::cast::<pg_sys::Const, _>(folded, pg_sys::NodeTag::T_Const).is_some() && !bounds::is_not_true(folded);
         (!is_true).then_some(folded)

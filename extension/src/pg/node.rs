@@ -57,6 +57,19 @@ pub fn list<T>(items: impl IntoIterator<Item = *mut T>) -> *mut pg_sys::List {
     out.into_pg()
 }
 
+/// Combines one or more conditions with AND or OR. The executor expects at least two operands in such a node.
+pub fn connective<T>(
+    kind: pg_sys::BoolExprType::Type,
+    conditions: impl IntoIterator<Item = *mut T>,
+) -> *mut pg_sys::Node {
+    let conditions: Vec<_> = conditions.into_iter().collect();
+    match conditions[..] {
+        [only] => only.cast(),
+        // SAFETY: the function only stores the list in a new node.
+        _ => unsafe { pg_sys::makeBoolExpr(kind, list(conditions), -1).cast() },
+    }
+}
+
 /// Builds an integer list.
 pub fn int_list(items: impl IntoIterator<Item = i32>) -> *mut pg_sys::List {
     // SAFETY: the list starts as NIL and receives elements of only one kind.

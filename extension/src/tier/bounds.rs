@@ -103,7 +103,7 @@ impl Bound {
                     pg_sys::BoolExprType::AND_EXPR => self.all(parts.flatten().collect()),
                     pg_sys::BoolExprType::OR_EXPR => {
                         let parts: Option<Vec<_>> = parts.collect();
-                        parts.map(|parts| pg_sys::make_orclause(node::list(parts)).cast())
+                        parts.map(|parts| node::connective(pg_sys::BoolExprType::OR_EXPR, parts))
                     }
                     _ => None,
                 };
@@ -129,9 +129,8 @@ impl Bound {
         }
     }
 
-    unsafe fn all(&self, parts: Vec<*mut pg_sys::Node>) -> Option<*mut pg_sys::Node> {
-        // SAFETY: the parts are expressions.
-        unsafe { (!parts.is_empty()).then(|| pg_sys::make_andclause(node::list(parts)).cast()) }
+    fn all(&self, parts: Vec<*mut pg_sys::Node>) -> Option<*mut pg_sys::Node> {
+        (!parts.is_empty()).then(|| node::connective(pg_sys::BoolExprType::AND_EXPR, parts))
     }
 
     unsafe fn needs_comparison(&self, op: *mut pg_sys::OpExpr) -> Option<*mut pg_sys::Node> {

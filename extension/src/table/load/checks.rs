@@ -86,7 +86,7 @@ impl Checks {
             if self.only_compare() {
                 return Ok(());
             }
-            search(table, lake, pg_sys::make_orclause(node::list(self.computed.iter().copied())).cast(), &[])
+            search(table, lake, node::connective(pg_sys::BoolExprType::OR_EXPR, self.computed.iter().copied()), &[])
         }
     }
 }

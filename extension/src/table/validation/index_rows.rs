@@ -178,7 +178,7 @@ pub(in crate::table) unsafe fn large_rows(table: Relation, columns: &[i16]) -> O
             let less = pg_sys::Int4LessOperator.into();
             tests.push(pg_sys::make_opclause(less, pg_sys::BOOLOID, false, limit.cast(), length.cast(), none, none));
         }
-        (!tests.is_empty()).then(|| vec![pg_sys::make_orclause(node::list(tests)).cast()])
+        (!tests.is_empty()).then(|| vec![node::connective(pg_sys::BoolExprType::OR_EXPR, tests)])
     }
 }
 
