@@ -160,15 +160,32 @@ pub unsafe fn next_row(scan: pg_sys::TableScanDesc, snapshot: Snapshot, slot: *m
     }
 }
 
-/// Records a conflict with the transaction that has updated or deleted a tuple, unless that precedes this one.
+/// Records a conflict with the transaction that has updated or deleted a tuple, or is still inserting it, unless that
+/// precedes this one. `HeapCheckForSerializableConflictOut()` does this for a visible tuple, but must not get a dead one.
 ///
 /// # Safety
 /// The slot has a tuple of the open relation in a buffer, and the snapshot is valid.
 pub unsafe fn miss_change(relation: Relation, slot: *mut pg_sys::TupleTableSlot, snapshot: Snapshot) {
-    // SAFETY: the buffer is locked during the check.
+    use pg_sys::HTSV_Result::{HEAPTUPLE_DELETE_IN_PROGRESS, HEAPTUPLE_INSERT_IN_PROGRESS, HEAPTUPLE_RECENTLY_DEAD};
+    // SAFETY: the buffer is locked while the header is read. `pg_subtrans` covers all IDs from `TransactionXmin` on.
     unsafe {
-        with_locked_tuple(slot, |tuple, buffer| {
-            pg_sys::HeapCheckForSerializableConflictOut(true, relation, tuple, buffer, snapshot);
+        let horizon = pg_sys::TransactionXmin;
+        let writer = with_locked_tuple(slot, |tuple, buffer| {
+            let header = (*tuple).t_data;
+            let is_multixact = || u32::from((*header).t_infomask) & pg_sys::HEAP_XMAX_IS_MULTI != 0;
+            match pg_sys::HeapTupleSatisfiesVacuum(tuple, horizon, buffer) {
+                HEAPTUPLE_INSERT_IN_PROGRESS => Some((*header).t_choice.t_heap.t_xmin),
+                HEAPTUPLE_DELETE_IN_PROGRESS | HEAPTUPLE_RECENTLY_DEAD => Some(match is_multixact() {
+                    true => pg_sys::HeapTupleGetUpdateXid(header),
+                    false => (*header).t_choice.t_heap.t_xmax,
+                }),
+                _ => None,
+            }
         });
+        let is_recent = |id: &pg_sys::TransactionId| !pg_sys::TransactionIdPrecedes(*id, horizon);
+        let top = writer.filter(is_recent).map(|id| pg_sys::SubTransGetTopmostTransaction(id)).filter(is_recent);
+        if let Some(top) = top.filter(|id| *id != pg_sys::GetTopTransactionIdIfAny()) {
+            guarded(|| CheckForSerializableConflictOut(relation, top, snapshot));
+        }
     }
 }
