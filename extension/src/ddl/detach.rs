@@ -42,6 +42,7 @@ pub unsafe fn prepare(parent: *mut pg_sys::RangeVar, detach: &pg_sys::PartitionC
     if !is_attached() || !references(table).iter().any(|key| has_real_parts(table) || has_real_parts(key.table)) {
         return;
     }
+    locks::relation_xact(table);
     catalog::with_descendants(table, pg_sys::AccessExclusiveLock);
     let references = references(table);
     xact::with_snapshot(|| references.iter().for_each(|reference| reference.check(table)));

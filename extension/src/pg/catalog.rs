@@ -308,7 +308,7 @@ pub fn n_distinct(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
     }
 }
 
-/// Returns a table and all of its descendants, which it locks in the given mode.
+/// Returns a table and all of its descendants. It locks the descendants in the given mode, but not the table itself.
 pub fn with_descendants(table: pg_sys::Oid, lock: u32) -> Vec<pg_sys::Oid> {
     unsafe extern "C-unwind" {
         /// `catalog/pg_inherits.h`; not part of the generated bindings.
