@@ -5,6 +5,9 @@
 CREATE OR REPLACE FUNCTION coldfront._adopt_delta(p_table oid, p_former_delta oid) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_adopt_delta_wrapper';
 
+CREATE OR REPLACE FUNCTION coldfront._release_relation(p_relation oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_release_relation_wrapper';
+
 -- Returns why a view cannot be converted, or NULL.
 CREATE OR REPLACE FUNCTION coldfront._conversion_obstacle(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -28,6 +31,7 @@ $$;
 -- relation removes that file. The file is named after the model, so the table must be rewritten.
 CREATE OR REPLACE FUNCTION coldfront._take_storage(p_relation regclass, p_model regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._release_relation(p_relation), coldfront._release_relation(p_model);
     UPDATE pg_class AS c
        SET (relkind, relam, relfilenode, reltablespace, relfrozenxid, relminmxid, relreplident, relhasrules, reloptions)
            = (CASE c.oid WHEN p_model THEN 'v' ELSE m.relkind END, m.relam, m.relfilenode, m.reltablespace,

@@ -223,6 +223,20 @@ pub unsafe fn copy_position(state: pg_sys::CopyFromState) -> *mut super::compat:
     start
 }
 
+/// Makes the next invalidation discard the cache entry of a relation. PostgreSQL would rebuild it in place if this transaction
+/// has created the relation. That keeps the link to its statistics, which is only valid while its kind stays the same.
+///
+/// # Safety
+/// The relation is open. Nothing is written to its storage before it is dropped or rewritten, because the entry no longer
+/// tells that the storage is new.
+pub unsafe fn forget_creation(relation: pg_sys::Relation) {
+    // SAFETY: the entry is valid, and zero is the invalid subtransaction ID.
+    unsafe {
+        let entry = &mut *relation;
+        (entry.rd_createSubid, entry.rd_newRelfilelocatorSubid, entry.rd_firstRelfilelocatorSubid) = (0, 0, 0);
+    }
+}
+
 /// `CopyMultiInsertBuffer` in `copyfrom.c`.
 #[repr(C)]
 struct CopyBuffer {

@@ -11,7 +11,7 @@ use crate::{
     ddl::{guard, real_constraints},
     delta::{self, heap_drain, heap_part},
     error::{Error, OrRaise},
-    pg::{catalog, locks, privilege},
+    pg::{catalog, internals, locks, privilege},
 };
 
 fn lock(table: pg_sys::Oid) {
@@ -62,6 +62,19 @@ fn _has_duplicates(table: pg_sys::Oid, index: pg_sys::Oid) -> bool {
 fn _remove_heap_part_rows(table: pg_sys::Oid, rows: Vec<pg_sys::ItemPointerData>) {
     lock(table);
     heap_drain::remove_rows(table, rows).or_raise();
+}
+
+/// Prepares a relation for a change of its kind, which its cache entry must not survive.
+#[pg_extern]
+fn _release_relation(relation: pg_sys::Oid) {
+    if !privilege::is_superuser() {
+        Error::value("42501", "coldfront: must be superuser to change the kind of a relation").raise();
+    }
+    // SAFETY: the relation is open. The conversion drops or rewrites it before any row is stored.
+    catalog::with_relation(relation, pg_sys::AccessExclusiveLock, |opened| unsafe {
+        pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr());
+        internals::forget_creation(opened);
+    });
 }
 
 /// Copies the undrained rows of a former delta or base table to a new real table.
