@@ -19,11 +19,6 @@ fn is_set_to(name: &CStr, value: &CStr) -> bool {
     }
 }
 
-/// Whether the server was built with assertions.
-pub fn has_assertions() -> bool {
-    is_set_to(c"debug_assertions", c"on")
-}
-
 /// Whether the search path is empty, as it is in the sessions of pg_dump and in those that run its output.
 pub fn has_dump_settings() -> bool {
     // SAFETY: the server keeps the setting in a C string, which only the backend's single thread changes.
