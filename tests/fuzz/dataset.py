@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from archive import Archiver
 from bare import INSTALL, Bare
 from calls import USER_FUNCTIONS
+from index_methods import INSTALL_METHODS, create_indexes
 from table_kinds import HOT_SINCE
 from values import FILE_LIMIT, PAGE_LIMIT, ROW_LIMITS, literal, near
 
@@ -71,16 +72,18 @@ class Table:
     storable: bool = True
     # Rows are inserted, updated and deleted after the load, which leaves delete files or undrained rows.
     is_changed: bool = False
+    # The cold table has an index of every access method.
+    is_indexed: bool = False
 
     def declaration(self) -> str:
         return ", ".join(f"{name} {sql}" for name, (_, sql) in self.columns.items())
 
 
 SMALL_TABLES = [
-    Table("changed", COMMON, 18, rows=12, is_changed=True),
+    Table("changed", COMMON, 18, rows=12, is_changed=True, is_indexed=True),
     Table("plain", COMMON, 32, rows=8),
     Table("extreme", WIDE, 16, rows=10, edges=0.5),
-    Table("sparse", COMMON, 12, rows=7, nulls=0.8),
+    Table("sparse", COMMON, 12, rows=7, nulls=0.8, is_indexed=True),
     Table("empty", COMMON, 4),
     Table("local", HEAP, 14, rows=4, is_cold=False),
     Table("local_extreme", COMMON, 3, rows=5, edges=0.5, is_cold=False, storable=False),
@@ -98,6 +101,7 @@ def prepare(bare: Bare) -> None:
     for database in (bare.pg.dbname, LINGUISTIC):
         with bare.connect(dbname=database) as db:
             db.execute(INSTALL)
+            db.execute(INSTALL_METHODS)
             db.execute(USER_FUNCTIONS)
             db.execute("CREATE TYPE public.level AS ENUM ('low', 'medium', 'high')")
             db.execute("CREATE COLLATION public.nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)")
@@ -139,6 +143,9 @@ class Dataset:
             self.load_tiered_by_rows(table, heap, cold)
         else:
             self.load_decoupled(table, heap, cold, "wal" if storage == "wal" else "lake")
+        if table.is_indexed:
+            early, late = create_indexes(cold, "g", "s", random.Random(cold), ("brin (id)", "gin (ia, ta, j)", "spgist (ip)"))
+            self.owner.execute("; ".join(early + late))
         for name in (heap, cold):
             if table.is_changed:
                 self.owner.execute(f"INSERT INTO {name} {later}")

@@ -30,6 +30,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from archive import bound  # noqa: E402
 from bare import Bare  # noqa: E402
+from index_methods import INSTALL_METHODS, create_indexes  # noqa: E402
 from leave import leave  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
 
@@ -37,7 +38,7 @@ import queries  # noqa: E402
 import rollup_steps  # noqa: E402
 from grammar import MADE, Grammar  # noqa: E402
 from routes import rounds  # noqa: E402
-from tables import MODES, partitioned  # noqa: E402
+from tables import MODES, OTHER_INDEXES, partitioned  # noqa: E402
 
 MONTHS = range(-7, 2)
 KEYS = ["timestamptz", "timestamp", "date"]
@@ -99,9 +100,12 @@ class Fuzz:
             side.db.execute(f"CREATE SCHEMA {side.schema}; SET search_path = {side.schema}, fuzz, public; SET client_min_messages = warning")
             make(side.db, self.grammar.columns(), self.bounds)
             side.db.execute("CREATE TABLE h AS SELECT i AS id, i % 7 AS i4, 'h' || i AS t FROM generate_series(1, 60) AS i")
+        early, late = create_indexes("t", "i4", "t", random.Random(f"{seed}/{mode}/{key}/indexes"), OTHER_INDEXES)
+        self.cold.db.execute("; ".join(early))
         if not self.both(self.grammar.load(250)):
             raise SystemExit(f"fuzz: the first rows were refused: {self.failed | self.refusals}")
         self.table.loaded()
+        self.cold.db.execute("; ".join(late))
 
     # --- statements
 
@@ -279,7 +283,7 @@ def run_statements(arguments: argparse.Namespace) -> tuple[str, int]:
     settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.auto_maintenance": "off"}
     directory = LOCAL / "tests" / f"fuzz-{os.getpid()}"
     with Bare(directory, **settings) if arguments.catalog == "embedded" else Stack(directory, settings=settings) as stack:
-        stack.connect().execute(f"CREATE SCHEMA fuzz; SET search_path = fuzz; {MADE}")
+        stack.connect().execute(f"{INSTALL_METHODS}; CREATE SCHEMA fuzz; SET search_path = fuzz; {MADE}")
         for mode, key in tables:
             if arguments.mode not in (None, mode):
                 continue

@@ -14,6 +14,9 @@ import psycopg
 from archive import Archiver
 from stack import PG_HOME, Stack
 
+# The built-in operator classes for the containment operators that the grammar uses.
+OTHER_INDEXES = ("gin (ta, j)", "gist (ra)", "spgist (ip)")
+
 
 class Table:
     """`t` of the session's schema, all rows in Iceberg, each COMMIT a commit there."""

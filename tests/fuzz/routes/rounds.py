@@ -16,6 +16,7 @@ from typing import TextIO
 import psycopg
 from archive import Archiver
 from bare import Bare
+from index_methods import INSTALL_METHODS, create_indexes
 from oracle import CRASH
 from queries import INTERRUPTED, interrupt
 from stack import LOCAL
@@ -104,6 +105,10 @@ class Round:
                 self.require(side, table.create(", ".join(columns + [f"PRIMARY KEY ({key})"] * bool(key))))
                 self.require(side, f"INSERT INTO {name} ({NAMES}) VALUES {', '.join(rows)}")
                 rows.reverse()
+                if not kind.is_view:
+                    early, late = create_indexes(name, "k", "s", random.Random(f"{self.arguments.seed}/{self.number}/{name}"), ("brin (id)",))
+                    self.require(side, "; ".join(early))
+                    later.append((side, "; ".join(late)))
                 later += [(side, table.drop_column("gone"))] * has_gap + [(side, f"GRANT ALL ON {name} TO {USER}")] + [(side, f"ANALYZE {name}")] * is_analyzed
         self.require(self.twins.cold, "RESET ROLE")
         self.maintain("the first drains and archive passes", make_cold, self.twins.cold.tables)
@@ -228,7 +233,7 @@ def run(arguments: argparse.Namespace) -> Counter:
     counts, refusals, failures, number = Counter(), {}, {}, arguments.first_round
     with Bare(LOCAL / "tests" / f"fuzz-routes-{os.getpid()}", **SETTINGS) as bare, bare.pg.log.open(errors="replace") as log:
         with bare.connect() as db:
-            db.execute(f"CREATE ROLE {OWNER}; CREATE ROLE {USER}")
+            db.execute(f"{INSTALL_METHODS}; CREATE ROLE {OWNER}; CREATE ROLE {USER}")
         while counts["statements"] < arguments.routes and counts["crashes"] + counts["differed"] < FINDINGS_MAX:
             current = Round(bare, log, arguments, number)
             current.run(min(STATEMENTS_PER_ROUND, arguments.routes - counts["statements"]))
