@@ -181,26 +181,19 @@ def test_nothing_stays_of_an_export_that_fails(db, stack, schema, archiver):
     db.execute(f"INSERT INTO {name} VALUES (0, {month(-3)}, 'infinity')")
     archiver.call("register", "--table", name, "--hot-period", "1 month", "--premake", "0")
     failed = archiver.run(name, code=1)
-    assert "infinite date" in failed.stderr and '"d"' in failed.stderr
-    assert not [key for key in lake.objects(f"{schema}/", stack.environment()) if key.endswith(".parquet")]
-    assert lake.uploads(stack.environment()) == []
+    assert "infinite date" in failed.stderr and '"d"' in failed.stderr and "the failing row has id = 0" in failed.stderr
+    wait_until("the files to go", lambda: not [key for key in lake.objects(f"{schema}/", stack.environment()) if key.endswith(".parquet")])
+    wait_until("the uploads to go", lambda: lake.uploads(stack.environment()) == [])
     db.execute(f"UPDATE {name} SET d = NULL WHERE id = 0")
     archiver.run(name)
     assert db.execute(f"SELECT count(*), count(d) FROM {name}").fetchone() == (300001, 300000)
 
 
-def test_wide_rows_travel_in_small_batches(db, schema, archiver):
-    """As many at a time as fit, and at least one."""
+def test_wide_rows_arrive(db, schema, archiver):
+    """Each takes more than half of a batch."""
     name = make(db, schema, "t", [-3], "id bigint, ts timestamptz NOT NULL, v text", rows=0)
     db.execute(f"INSERT INTO {name} SELECT i, {month(-3)}, repeat(md5(i::text), 20000) FROM generate_series(1, 40) AS i")
     before = db.execute(f"SELECT id, md5(v) FROM {name} ORDER BY id").fetchall()
-    db.execute(f"BEGIN; DECLARE c NO SCROLL CURSOR FOR SELECT * FROM {name} ORDER BY id")
-    sizes = []
-    while (batch := db.execute("SELECT coldfront._fetch_arrow('c', 1000000)").fetchone()[0]) is not None:
-        sizes.append(len(batch))
-    db.execute("ROLLBACK")
-    assert len(sizes) == 20 and max(sizes) < 2_000_000, sizes
-    assert fails(db, "SELECT coldfront._fetch_arrow('nosuch', 1)", "34000")
     archive(archiver, name)
     assert db.execute(f"SELECT id, md5(v) FROM {name} ORDER BY id").fetchall() == before
 
@@ -218,7 +211,7 @@ def test_an_export_that_waits_for_nobody(db, stack, schema, archiver):
         with stack.connect() as worker:
             # Not from inside the transaction, which sees the activity of its first look only.
             waits_for(worker, vacuum.pid, "Lock")
-            fails(worker, f"SELECT coldfront._attempt_join({attempt})", "40001")
+            fails(worker, f"SELECT coldfront._attempt_copy({attempt}, 'TABLE {schema}.p99_t')", "40001")
         db.execute("ROLLBACK")
         vacuum.works()
         paused.kill()
@@ -231,19 +224,18 @@ def test_orphans_leave_a_running_export_alone(db, stack, schema, archiver, tmp_p
     compactor = Compactor(stack, tmp_path)
     name = make(db, schema, "t", [-3], rows=100)
     archiver.call("register", "--table", name, "--hot-period", "1 month", "--premake", "0")
-    paused = archiver.pause_at("exporting", "run", "--table", name)
+    paused = archiver.pause_at("appending", "run", "--table", name)
     staged = [key for key in lake.objects(f"{schema}/", stack.environment()) if key.endswith(".parquet")]
     assert staged
     assert "export" in compactor.orphans_now(name).stderr
     assert set(staged) <= set(lake.objects(f"{schema}/", stack.environment()))
     paused.kill()
-    wait_until("the export's session to end", lambda: "removed" in compactor.orphans_now(name).stderr)
-    assert not set(staged) & set(lake.objects(f"{schema}/", stack.environment()))
+    wait_until("the engine to remove the files", lambda: not set(staged) & set(lake.objects(f"{schema}/", stack.environment())))
     archiver.run(name)
     assert len(content(db, name)) == 100
 
 
-@pytest.mark.parametrize("point", ["exporting", "verifying"])
+@pytest.mark.parametrize("point", ["exporting", "appended", "verifying"])
 def test_cold_writers_go_on(db, schema, archiver, point):
     """While rows are copied, and while they are verified."""
     name = make(db, schema, "t", [-4, -3], rows=100)

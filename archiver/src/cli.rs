@@ -33,7 +33,7 @@ pub struct Cli {
     /// Number of tables to process concurrently [default: 1]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_JOBS")]
     pub jobs: Option<NonZeroUsize>,
-    /// Number of parallel export workers per table, each with its own connection [default: 2]
+    /// Number of sessions that copy the rows of a table in parallel [default: 2]
     #[arg(long, global = true, env = "COLDFRONT_ARCHIVER_EXPORT_JOBS")]
     pub export_jobs: Option<NonZeroUsize>,
     /// Seconds to keep retrying a lock on a busy table, or to wait for its writers [default: 600]

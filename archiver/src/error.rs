@@ -1,6 +1,5 @@
 //! The archiver's errors and their exit codes.
 
-use coldfront_lake::LakeError;
 use coldfront_program::database::{self, DatabaseError};
 use coldfront_program::error::{EXIT_FAILED, EXIT_USAGE, ProgramError};
 
@@ -21,16 +20,6 @@ pub enum Error {
     Busy { what: String, waited_s: u64, last: String },
     #[error("{0}")]
     Incomplete(String),
-    #[error(transparent)]
-    Lake(#[from] LakeError),
-    #[error("the registry has an invalid entry for {0}")]
-    Registry(String),
-    #[error("{0}")]
-    Protocol(String),
-    #[error("a worker task ended unexpectedly")]
-    Task(#[from] tokio::task::JoinError),
-    #[error("another part of the export failed")]
-    Stopped,
     #[error("could not read {path}")]
     Read { path: String, source: std::io::Error },
     #[error("{path} is not a lifecycle file in the format of `export`")]

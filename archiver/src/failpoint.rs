@@ -10,6 +10,7 @@ pub const OPENED: &str = "opened";
 pub const WATCHED: &str = "watched";
 pub const PURGED: &str = "purged";
 pub const EXPORTING: &str = "exporting";
+pub const APPENDING: &str = "appending";
 pub const APPENDED: &str = "appended";
 pub const EXPORTED: &str = "exported";
 pub const REPLAYED: &str = "replayed";

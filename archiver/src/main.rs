@@ -1,9 +1,7 @@
 //! The entry point of `coldfront-archiver`, which manages partitions and moves those of tiered tables to Iceberg.
 
 mod cli;
-mod cold;
 mod commands;
-mod copy;
 mod db;
 mod error;
 mod failpoint;
@@ -19,7 +17,6 @@ mod work;
 use std::process::ExitCode;
 
 use clap::Parser;
-use coldfront_core::allocator;
 use coldfront_program::error::ProgramError;
 use coldfront_program::monitoring;
 
@@ -27,19 +24,18 @@ use cli::{Cli, Command};
 use error::Result;
 use settings::Settings;
 
-/// The allocator retains freed buffers up to this size, which covers batches and column buffers.
-const KEPT_BUFFER_BYTES: i32 = 8 * 1024 * 1024;
+/// The server does the work, so the program's own tasks only relay connections and wait.
+const WORKER_THREADS: usize = 1;
 
 fn main() -> ExitCode {
     coldfront_core::core_files::prevent();
     let cli = Cli::parse();
-    allocator::keep_buffers(KEPT_BUFFER_BYTES);
     let log = coldfront_telemetry::log::start("archiver");
     let run = || -> Result<ExitCode> {
         log.map_err(ProgramError::from)?;
         let settings = cli.settings()?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2 * settings.export_jobs)
+            .worker_threads(WORKER_THREADS)
             .enable_all()
             .build()
             .map_err(ProgramError::Runtime)?;

@@ -2,7 +2,9 @@
 
 use coldfront_lake::LakeError;
 use coldfront_program::database::{self, DatabaseError};
-use coldfront_program::error::{EXIT_FAILED, ProgramError};
+use coldfront_program::error::{EXIT_ENVIRONMENT, EXIT_FAILED, ProgramError};
+
+use crate::lake::settings::LakeSettingsError;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -12,6 +14,8 @@ pub enum Error {
     Program(#[from] ProgramError),
     #[error(transparent)]
     Database(#[from] DatabaseError),
+    #[error(transparent)]
+    NoLake(#[from] LakeSettingsError),
     #[error("another compactor works on {0}")]
     Busy(String),
     #[error(transparent)]
@@ -31,6 +35,7 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Program(error) => error.exit_code(),
+            Self::NoLake(_) => EXIT_ENVIRONMENT,
             _ => EXIT_FAILED,
         }
     }

@@ -8,6 +8,7 @@ mod db;
 mod error;
 mod expire;
 mod failpoint;
+mod lake;
 mod manifests;
 mod metrics;
 mod neighbors;

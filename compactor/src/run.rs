@@ -10,14 +10,15 @@ use coldfront_lake::metadata::Loaded;
 use coldfront_lake::read::Cache;
 use coldfront_lake::store::{self, ErrorKind};
 use coldfront_lake::{LakeError, history};
-use coldfront_program::error::{EXIT_FAILED, ProgramError};
+use coldfront_program::error::EXIT_FAILED;
 use coldfront_program::table::Table;
-use coldfront_program::{embedded, lake, output, standby};
+use coldfront_program::{output, standby};
 use sqlx::PgConnection;
 
 use crate::cli::{PolicyArgs, Run, Task};
 use crate::db::{During, Relation};
 use crate::error::{Error, Result};
+use crate::lake;
 use crate::policy::Policy;
 use crate::settings::Settings;
 use crate::work::{Locations, Outcome, Work};
@@ -47,17 +48,17 @@ pub struct Session<'a> {
 impl<'a> Session<'a> {
     pub async fn open(settings: &'a Settings) -> Result<Self> {
         let mut connection = db::connect(settings).await?;
-        let lake = lake::read(&mut connection).await.map_err(ProgramError::from)?;
-        let catalog = Arc::new(embedded::catalog(&lake, &settings.connection)?);
+        let lake = lake::settings::read(&mut connection).await?;
+        let catalog = Arc::new(lake::catalog::open(&lake, &settings.connection)?);
         Ok(Self { settings, connection, lake, catalog, locations: Locations::default(), cache: Arc::default() })
     }
 
     /// Reloads the lake's settings and credentials.
     pub async fn renew(&mut self) -> Result<()> {
-        let lake = lake::read(&mut self.connection).await.map_err(ProgramError::from)?;
+        let lake = lake::settings::read(&mut self.connection).await?;
         self.locations = Locations::default();
         if lake != self.lake {
-            self.catalog = Arc::new(embedded::catalog(&lake, &self.settings.connection)?);
+            self.catalog = Arc::new(lake::catalog::open(&lake, &self.settings.connection)?);
             self.cache = Arc::default();
             self.lake = lake;
         }

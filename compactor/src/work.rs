@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use coldfront_lake::catalog::Catalog;
 use coldfront_lake::metadata::Loaded;
 use coldfront_lake::read::{Cache, Reader};
-use coldfront_program::claim::Claim;
 use coldfront_program::database;
 use sqlx::PgConnection;
 use tokio::sync::OnceCell;
@@ -14,6 +13,7 @@ use tokio::sync::OnceCell;
 use crate::compact;
 use crate::db::Relation;
 use crate::error::Result;
+use crate::lake::write_lock::Claim;
 use crate::neighbors::TableDirectory;
 use crate::settings::Settings;
 

@@ -54,8 +54,8 @@ def start(server: Container, program: str, config: str, user: str | None) -> Con
         os.chown(directory, *owner)
     if name := keys.get("StateDirectory"):
         mounts[f"/var/lib/{name}"] = machine.volume(owner, int(keys["StateDirectoryMode"], 8))
-    writable = keys["ReadWritePaths"].removeprefix("-")
-    mounts[writable] = server.mounts["/var/lib/postgresql"] / os.path.relpath(writable, "/var/lib/postgresql")
+    if writable := keys.get("ReadWritePaths", "").removeprefix("-"):
+        mounts[writable] = server.mounts["/var/lib/postgresql"] / os.path.relpath(writable, "/var/lib/postgresql")
     service = machine.run(
         server.host, "coldfront", entrypoint=shlex.split(keys["ExecStart"]), user=user, mounts=mounts, read_only=True,
         umask=int(keys["UMask"], 8), beside=server,

@@ -145,10 +145,10 @@ def test_systemd_accepts_the_units(root: Path) -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_a_unit_may_write_to_the_packaged_warehouse(unit: str) -> None:
+def test_only_units_that_access_the_lake_may_write_to_the_packaged_warehouse(unit: str) -> None:
     warehouse = re.search(r"coldfront.warehouse = '(.*)/%c'", (REPO / "ops/package/coldfront.conf").read_text())[1]
     lines = (REPO / f"ops/systemd/{unit}.service").read_text().splitlines()
-    assert f"ReadWritePaths=-{warehouse}" in lines
+    assert (f"ReadWritePaths=-{warehouse}" in lines) == (unit != "coldfront-archiver")
     assert "RemoveIPC=yes" not in lines, "the unit may run as the server's user"
 
 

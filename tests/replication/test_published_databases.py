@@ -172,6 +172,26 @@ def test_a_published_table_is_tiered_without_stopping_its_subscriber(bare, main,
             same("TABLE pt")
 
 
+@pytest.mark.parametrize(("method", "path"), [("rows", None), ("partitions", "lake"), ("partitions", "wal")])
+def test_a_subscriber_gets_the_deletion_of_every_expired_row(bare, main, method, path, tmp_path):
+    """All rows of the cold tier's files expire, so without a publication nothing would have to read them."""
+    archiver = Archiver(bare, tmp_path)
+    main.execute(f"{PARTITIONED}; {ROWS}; INSERT INTO pt SELECT i, date '2020-01-01' + i % 300, 'old' FROM generate_series(4, 3000) AS i")
+    main.execute("CREATE PUBLICATION p FOR TABLE pt WITH (publish_via_partition_root)")
+    with database(bare, PARTITIONED) as target, subscribed(bare, main, target) as same:
+        main.execute(TIER.format(f", method => '{method}'"))
+        archiver.run("public.pt")
+        if path:
+            main.execute("SELECT coldfront.set_write_path('public', 'pt', %s)", [path])
+        main.execute("UPDATE pt SET v = 'undrained' WHERE id = 1")
+        same("TABLE pt")
+        assert target.execute("SELECT count(*) FROM pt").fetchone() == (3000,)
+        main.execute("CALL coldfront.tier_table('pt', retention_period => '1 year')")
+        assert '"rows":2999' in archiver.run("public.pt").stderr
+        assert main.execute("SELECT id FROM pt").fetchall() == [(3,)]
+        same("TABLE pt")
+
+
 @pytest.mark.parametrize("tables", ["ALL TABLES", "TABLES IN SCHEMA public", "TABLE pt", "TABLE pt_new"])
 def test_a_publication_of_archived_partitions_is_reported_with_a_remedy(bare, main, tables, tmp_path):
     warning = "publication p sends the rows of the tiered table public.pt under the names of its partitions"

@@ -1,26 +1,22 @@
 //! `restore` moves cold rows back to heap partitions. Hot rows must be contiguous, so the range ends at the cutoff.
 
-use coldfront_core::quote::literal;
 use coldfront_program::output;
 use coldfront_program::table::Table;
 use sqlx::{Connection, Row};
 
 use crate::cli::Restore;
-use crate::cold;
 use crate::db::{self, During};
 use crate::error::{Error, Result};
 use crate::failpoint;
-use crate::pass::lock;
+use crate::pass::statements as sql;
+use crate::pass::{lock, owner, script};
 use crate::settings::Settings;
 
 pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
     let table = Table::parse(&args.table.table)?;
     let what = format!("restoring {table}");
     if args.print.print_sql {
-        let (schema, name) = (literal(&table.schema), literal(&table.name));
-        output::line(format_args!("SELECT coldfront._hold_lake_table({schema}, {name});"));
-        output::line(format_args!("SELECT * FROM coldfront._restore({schema}, {name}, {});", literal(&args.from)));
-        output::line(format_args!("SELECT coldfront._purge_invisible({schema}, {name});"));
+        output::line(script::of_restore(&table, &args.from));
         return Ok(());
     }
     let mut connection = db::connect(settings).await?;
@@ -30,7 +26,7 @@ pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
     if let Some(to) = &args.to {
         check_end(&mut connection, &table, to).await?;
     }
-    cold::check_owner(&mut connection, &table).await?;
+    owner::check(&mut connection, &table).await?;
     sqlx::query(
         "SELECT coldfront.drain(pg_catalog.format('%I.%I', schema_name, table_name)) FROM coldfront.tiered_views \
          WHERE schema_name = $1 AND table_name = $2 AND coldfront._write_path(foreign_table) = 'wal'",
@@ -41,22 +37,20 @@ pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
     .await
     .during(&*what)?;
     let mut transaction = connection.begin().await.during(&*what)?;
-    let row = sqlx::query(
-        "SELECT array_length(partitions, 1), row_count FROM coldfront._restore($1, $2, $3::text::timestamptz)",
-    )
-    .bind(&table.schema)
-    .bind(&table.name)
-    .bind(&args.from)
-    .fetch_one(&mut *transaction)
-    .await
-    .during(&*what)
-    .map_err(|error| super::refused(error.into()))?;
+    let row = sqlx::query(sql::RESTORE)
+        .bind(&table.schema)
+        .bind(&table.name)
+        .bind(&args.from)
+        .fetch_one(&mut *transaction)
+        .await
+        .during(&*what)
+        .map_err(|error| super::refused(error.into()))?;
     let read = || -> Result<(Option<i32>, i64), sqlx::Error> { Ok((row.try_get(0)?, row.try_get(1)?)) };
     let (partitions, rows) = read().during(&*what)?;
     failpoint::reach(failpoint::RESTORING).await;
     transaction.commit().await.during(&*what)?;
     failpoint::reach(failpoint::RESTORED).await;
-    sqlx::query("SELECT coldfront._purge_invisible($1, $2)")
+    sqlx::query(sql::PURGE_INVISIBLE)
         .bind(&table.schema)
         .bind(&table.name)
         .execute(&mut connection)

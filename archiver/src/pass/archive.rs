@@ -1,14 +1,12 @@
 //! Archives one range: capture, purge, export, replay, verify, cut over and drop. Nothing is visible before the
 //! cutover, so a failed attempt is retried by removing its rows and starting again.
 
-use coldfront_lake::LakeError;
 use coldfront_program::progress::Progress;
 use std::time::Instant;
 
-use super::cutover;
 use super::replay::{replay, verify};
-use crate::cold::{self, Rows};
-use crate::copy;
+use super::statements as sql;
+use super::{cutover, export, owner};
 use crate::db::{During, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
@@ -66,10 +64,10 @@ pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> R
     Ok(Some(Archived { partitions, kept }))
 }
 
-/// Returns true if verification failed or a concurrent change conflicted. A lock timeout does not justify a new export.
+/// Returns true if verification failed, a concurrent change conflicted or the engine was lost. A lock timeout does not
+/// justify a new export.
 fn may_repeat(error: &Error) -> bool {
-    matches!(error.sqlstate().as_deref(), Some("XX001" | "40001" | "40P01"))
-        || matches!(error, Error::Lake(LakeError::Conflict { .. }))
+    matches!(error.sqlstate().as_deref(), Some("XX001" | "40001" | "40P01" | "58000"))
 }
 
 /// Runs all steps before the cutover, and returns the ID of the verified attempt.
@@ -101,28 +99,18 @@ async fn prepare(work: &mut Work<'_>, upper: &str, progress: &Progress) -> Resul
 async fn open(work: &mut Work<'_>, upper: &str) -> Result<i64> {
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
     with_lock_retries(&mut work.connection, "starting an archive attempt", work.settings.lock_wait, async |t| {
-        sqlx::query_scalar("SELECT coldfront._attempt_open($1, $2, $3)")
-            .bind(&schema)
-            .bind(&name)
-            .bind(upper)
-            .fetch_one(&mut **t)
-            .await
+        sqlx::query_scalar(sql::OPEN_ATTEMPT).bind(&schema).bind(&name).bind(upper).fetch_one(&mut **t).await
     })
     .await
 }
 
 async fn watch(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let began = Instant::now();
-    let leaves: Vec<(sqlx::postgres::types::Oid, i64)> = sqlx::query_as(
-        "SELECT l, pg_total_relation_size(l) FROM coldfront.archive_attempt, unnest(leaves) AS l WHERE attempt_id = $1",
-    )
-    .bind(attempt)
-    .fetch_all(&mut work.connection)
-    .await
-    .during("listing partitions")?;
+    let leaves: Vec<(sqlx::postgres::types::Oid, i64)> =
+        sqlx::query_as(sql::LEAVES).bind(attempt).fetch_all(&mut work.connection).await.during("listing partitions")?;
     for (leaf, _) in &leaves {
         with_lock_retries(&mut work.connection, "capturing changes", work.settings.lock_wait, async |t| {
-            sqlx::query("SELECT coldfront._attempt_watch($1, $2)").bind(attempt).bind(*leaf).execute(&mut **t).await
+            sqlx::query(sql::WATCH).bind(attempt).bind(*leaf).execute(&mut **t).await
         })
         .await?;
     }
@@ -134,12 +122,8 @@ async fn watch(work: &mut Work<'_>, attempt: i64) -> Result<()> {
 async fn purge(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let began = Instant::now();
     let what = "removing the rows of an earlier attempt from Iceberg";
-    let mut removed = cold::remove_files(work, Rows::Attempt(attempt)).await?;
-    removed += sqlx::query_scalar::<_, i64>("SELECT coldfront._attempt_purge($1)")
-        .bind(attempt)
-        .fetch_one(&mut work.connection)
-        .await
-        .during(what)?;
+    let removed: i64 =
+        sqlx::query_scalar(sql::PURGE).bind(attempt).fetch_one(&mut work.connection).await.during(what)?;
     if removed > 0 {
         tracing::info!(table = %work.table, rows = removed, "removed what an earlier attempt left in Iceberg");
     }
@@ -149,10 +133,10 @@ async fn purge(work: &mut Work<'_>, attempt: i64) -> Result<()> {
 
 async fn export(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let began = Instant::now();
-    let rows = copy::run(work, attempt).await?;
+    let rows = export::run(work, attempt).await?;
     // Statements on hot rows would otherwise have to ask the lake during the verification.
     cutover::note_snapshot(&mut work.connection, attempt).await?;
-    work.count(metrics::ROWS_TOTAL, i64::try_from(rows).unwrap_or(i64::MAX));
+    work.count(metrics::ROWS_TOTAL, rows);
     work.record_phase("export", began);
     tracing::info!(table = %work.table, rows, seconds = began.elapsed().as_secs_f64(), "exported");
     Ok(())
@@ -161,11 +145,10 @@ async fn export(work: &mut Work<'_>, attempt: i64) -> Result<()> {
 /// Drops the partitions of an archived range. The connection must see the committed cutover.
 async fn drop_detached(work: &mut Work<'_>, attempt: i64) -> Result<Vec<String>> {
     let began = Instant::now();
-    cold::check_owner(&mut work.connection, &work.table).await?;
+    owner::check(&mut work.connection, &work.table).await?;
     let dropped: Vec<String> =
         with_lock_retries(&mut work.connection, "dropping archived partitions", work.settings.lock_wait, async |t| {
-            let dropped =
-                sqlx::query_scalar("SELECT coldfront._attempt_drop($1)").bind(attempt).fetch_one(&mut **t).await?;
+            let dropped = sqlx::query_scalar(sql::DROP_PARTITIONS).bind(attempt).fetch_one(&mut **t).await?;
             failpoint::reach(failpoint::DROPPING).await;
             Ok(dropped)
         })
@@ -183,7 +166,7 @@ async fn drop_detached(work: &mut Work<'_>, attempt: i64) -> Result<Vec<String>>
 pub async fn finish_earlier(work: &mut Work<'_>) -> Result<Vec<String>> {
     let what = "removing orphaned change captures";
     let strays = with_lock_retries(&mut work.connection, what, work.settings.lock_wait, async |t| {
-        sqlx::query("SELECT coldfront._drop_stray_captures()").execute(&mut **t).await
+        sqlx::query(sql::DROP_STRAY_CAPTURES).execute(&mut **t).await
     })
     .await;
     let mut kept: Vec<String> = strays.err().iter().map(Error::chain).collect();

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use sqlx::{Connection, PgConnection};
 
 use super::replay;
+use super::statements as sql;
 use crate::db::{self, During, LockRetries, is_retryable};
 use crate::error::{Error, Result};
 use crate::failpoint;
@@ -98,7 +99,7 @@ async fn flip(
     last: bool,
 ) -> Result<bool> {
     let what = "cutting over";
-    let waiting: i64 = sqlx::query_scalar("SELECT coldfront._attempt_lock($1, $2)")
+    let waiting: i64 = sqlx::query_scalar(sql::LOCK_TIERS)
         .bind(attempt)
         .bind(tries.failed() % 2 == 1)
         .fetch_one(&mut *transaction)
@@ -115,13 +116,13 @@ async fn flip(
         replay::apply(&mut second, attempt).await?;
         note_snapshot(&mut second, attempt).await?;
     }
-    sqlx::query("SELECT coldfront._attempt_flip($1)").bind(attempt).execute(transaction).await.during(what)?;
+    sqlx::query(sql::CUT_OVER).bind(attempt).execute(transaction).await.during(what)?;
     Ok(true)
 }
 
 /// Records the snapshot that has the copy, and brings the summary of the cold tier up to it.
 pub async fn note_snapshot(connection: &mut PgConnection, attempt: i64) -> Result<()> {
-    sqlx::query("SELECT coldfront._attempt_note_snapshot($1)")
+    sqlx::query(sql::NOTE_SNAPSHOT)
         .bind(attempt)
         .execute(connection)
         .await

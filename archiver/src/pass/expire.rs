@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::cold::{self, Rows};
+use super::statements as sql;
 use crate::db::{During, with_lock_retries};
 use crate::error::Result;
 use crate::metrics;
@@ -11,9 +11,7 @@ use crate::work::Work;
 pub async fn cold_rows(work: &mut Work<'_>) -> Result<()> {
     let began = Instant::now();
     let what = "deleting cold rows past retention";
-    let mut rows = cold::remove_files(work, Rows::Expired).await?;
-    // Delete the expired rows that share a file with newer ones.
-    rows += sqlx::query_scalar::<_, i64>("SELECT coldfront._expire_cold($1, $2)")
+    let rows: i64 = sqlx::query_scalar(sql::EXPIRE_COLD)
         .bind(&work.table.schema)
         .bind(&work.table.name)
         .fetch_one(&mut work.connection)
@@ -30,9 +28,9 @@ pub async fn cold_rows(work: &mut Work<'_>) -> Result<()> {
 /// Deletes from both tiers of a table that is tiered by rows.
 pub async fn all_rows(work: &mut Work<'_>) -> Result<()> {
     let (began, table) = (Instant::now(), &work.table);
-    let (what, query) = ("deleting rows past retention", "SELECT coldfront._expire_rows($1, $2)");
+    let what = "deleting rows past retention";
     let rows: i64 = with_lock_retries(&mut work.connection, what, work.settings.lock_wait, async |t| {
-        sqlx::query_scalar(query).bind(&table.schema).bind(&table.name).fetch_one(&mut **t).await
+        sqlx::query_scalar(sql::EXPIRE_ROWS).bind(&table.schema).bind(&table.name).fetch_one(&mut **t).await
     })
     .await?;
     if rows > 0 {
@@ -47,21 +45,15 @@ pub async fn all_rows(work: &mut Work<'_>) -> Result<()> {
 pub async fn partitions(work: &mut Work<'_>) -> Result<usize> {
     let began = Instant::now();
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
-    let expired: Vec<(sqlx::postgres::types::Oid, String)> =
-        sqlx::query_as("SELECT leaf, name FROM coldfront._expired_partitions($1, $2)")
-            .bind(&schema)
-            .bind(&name)
-            .fetch_all(&mut work.connection)
-            .await
-            .during("looking for expired partitions")?;
+    let expired: Vec<(sqlx::postgres::types::Oid, String)> = sqlx::query_as(sql::EXPIRED_PARTITIONS)
+        .bind(&schema)
+        .bind(&name)
+        .fetch_all(&mut work.connection)
+        .await
+        .during("looking for expired partitions")?;
     for (leaf, partition) in &expired {
         with_lock_retries(&mut work.connection, "expiring a partition", work.settings.lock_wait, async |t| {
-            sqlx::query("SELECT coldfront._expire_partition($1, $2, $3)")
-                .bind(&schema)
-                .bind(&name)
-                .bind(*leaf)
-                .execute(&mut **t)
-                .await
+            sqlx::query(sql::EXPIRE_PARTITION).bind(&schema).bind(&name).bind(*leaf).execute(&mut **t).await
         })
         .await?;
         tracing::info!(table = %work.table, partition, "expired");

@@ -3,10 +3,14 @@
 mod archive;
 mod cutover;
 mod expire;
+mod export;
 pub mod lock;
+pub mod owner;
 mod plan;
 mod replay;
 mod rows;
+pub mod script;
+pub mod statements;
 pub mod table;
 
 use std::process::ExitCode;
@@ -35,7 +39,7 @@ pub async fn run(args: &Run, settings: &Settings) -> Result<ExitCode> {
     let chosen = choose(args, settings).await?;
     if args.print_sql {
         for lifecycle in &chosen {
-            output::line(plan::as_sql(lifecycle));
+            output::line(script::of_pass(lifecycle));
         }
         return Ok(ExitCode::SUCCESS);
     }

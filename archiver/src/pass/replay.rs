@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use sqlx::Connection;
 
+use super::statements as sql;
 use crate::db::During;
 use crate::error::Result;
 use crate::failpoint;
@@ -27,14 +28,10 @@ pub async fn verify(work: &mut Work<'_>, attempt: i64) -> Result<()> {
     let what = "verifying the rows in Iceberg";
     let mut transaction = work.connection.begin().await.during(what)?;
     let (changes, rows, checksum): (i64, i64, String) =
-        sqlx::query_as("SELECT changes, row_count, checksum::text FROM coldfront._attempt_replay($1, true)")
-            .bind(attempt)
-            .fetch_one(&mut *transaction)
-            .await
-            .during(what)?;
+        sqlx::query_as(sql::REPLAY_AND_SUM).bind(attempt).fetch_one(&mut *transaction).await.during(what)?;
     failpoint::reach(failpoint::VERIFYING).await;
     transaction.commit().await.during(what)?;
-    sqlx::query("SELECT coldfront._attempt_verify($1, $2, $3::text::numeric)")
+    sqlx::query(sql::VERIFY)
         .bind(attempt)
         .bind(rows)
         .bind(checksum)
@@ -48,7 +45,7 @@ pub async fn verify(work: &mut Work<'_>, attempt: i64) -> Result<()> {
 
 /// Replays the captured changes on the given connection, and returns their number.
 pub async fn apply(connection: &mut sqlx::PgConnection, attempt: i64) -> Result<i64> {
-    let changes = sqlx::query_scalar("SELECT changes FROM coldfront._attempt_replay($1, false)")
+    let changes = sqlx::query_scalar(sql::REPLAY)
         .bind(attempt)
         .fetch_one(connection)
         .await

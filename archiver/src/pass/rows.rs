@@ -9,6 +9,7 @@ use sqlx::postgres::types::Oid;
 use sqlx::{AssertSqlSafe, Postgres};
 
 use super::expire;
+use super::statements as sql;
 use crate::db::{During, LockRetries, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
@@ -54,7 +55,7 @@ async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
         .execute(&mut work.connection)
         .await
         .during("preparing the pass")?;
-    let tiers: Vec<(Oid, String)> = sqlx::query_as("SELECT * FROM coldfront._row_tiers($1, $2)")
+    let tiers: Vec<(Oid, String)> = sqlx::query_as(sql::ROW_TIERS)
         .bind(&lifecycle.schema)
         .bind(&lifecycle.table)
         .fetch_all(&mut work.connection)
@@ -71,13 +72,12 @@ async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
 impl Tier<'_, '_> {
     /// Returns false if the pass has to stop early.
     async fn run(&mut self) -> Result<bool> {
-        let advance = "SELECT coldfront._for_owner($1, '_advance_row_cutoff')";
-        self.step::<(Option<String>,)>("advancing the cutoff", advance, 0, Some(failpoint::ADVANCING)).await?;
+        self.step::<(Option<String>,)>("advancing the cutoff", sql::ADVANCE_CUTOFF, 0, Some(failpoint::ADVANCING))
+            .await?;
         if !self.restore_rows().await? {
             return Ok(false);
         }
-        let (mut phase,): (String,) =
-            self.step("beginning the pass", "SELECT coldfront._begin_row_pass($1)", 0, None).await?;
+        let (mut phase,): (String,) = self.step("beginning the pass", sql::BEGIN_ROW_PASS, 0, None).await?;
         loop {
             let is_complete = match phase.as_str() {
                 "moving rows" => self.move_rows().await?,
@@ -88,7 +88,7 @@ impl Tier<'_, '_> {
             if !is_complete {
                 return Ok(false);
             }
-            (phase,) = self.step("recording the progress", "SELECT coldfront._next_row_phase($1)", 0, None).await?;
+            (phase,) = self.step("recording the progress", sql::NEXT_ROW_PHASE, 0, None).await?;
         }
     }
 
@@ -119,19 +119,18 @@ impl Tier<'_, '_> {
 
     /// Brings back the cold rows that a longer hot period covers, until the cutoff could be lowered.
     async fn restore_rows(&mut self) -> Result<bool> {
-        let (what, is_due) = ("restoring rows", "SELECT coldfront._restore_bound($1) IS NOT NULL");
-        let batch = "SELECT settled_by, blocks_others FROM coldfront._restore_rows($1, coldfront._restore_bound($1))";
-        let lower = "SELECT coldfront._for_owner($1, '_lower_row_cutoff')";
-        while self.step::<(bool,)>(what, is_due, 0, None).await?.0 {
+        let what = "restoring rows";
+        while self.step::<(bool,)>(what, sql::HAS_ROWS_TO_RESTORE, 0, None).await?.0 {
             let began = Instant::now();
             let (settled_by, blocks_others): (Option<i64>, Option<bool>) =
-                self.step(what, batch, 0, Some(failpoint::RESTORING)).await?;
+                self.step(what, sql::RESTORE_ROWS, 0, Some(failpoint::RESTORING)).await?;
             if !self.rest(began, blocks_others == Some(true)).await? {
                 return Ok(false);
             }
             if let Some(settled_by) = settled_by {
                 self.wait_for_snapshots(what, settled_by + 1).await?;
-                self.step::<(Option<String>,)>("lowering the cutoff", lower, 0, Some(failpoint::RESTORED)).await?;
+                self.step::<(Option<String>,)>("lowering the cutoff", sql::LOWER_CUTOFF, 0, Some(failpoint::RESTORED))
+                    .await?;
             }
         }
         Ok(true)
@@ -141,9 +140,9 @@ impl Tier<'_, '_> {
         let (phase_began, mut limit) = (Instant::now(), BATCH_ROWS.1);
         let (progress, mut shown) = (Progress::start(format!("{}: moving rows", self.name), 100), 0);
         loop {
-            let (began, batch) = (Instant::now(), "SELECT * FROM coldfront._move_rows($1, $2)");
+            let began = Instant::now();
             let (moved, percent, is_done, blocks_others): (i64, i64, bool, bool) =
-                self.step("moving rows", batch, limit, Some(failpoint::MOVING)).await?;
+                self.step("moving rows", sql::MOVE_ROWS, limit, Some(failpoint::MOVING)).await?;
             self.work.count(metrics::ROWS_TOTAL, moved);
             progress.advance(percent.abs_diff(std::mem::replace(&mut shown, percent)));
             if is_done {
@@ -166,8 +165,7 @@ impl Tier<'_, '_> {
 
     /// The old rows lay at the start of the table, and VACUUM returns only the space at its end.
     async fn shrink(&mut self) -> Result<bool> {
-        let (pack, size) =
-            ("SELECT coldfront._pack_rows($1, $2), coldfront._blocks_others()", "SELECT pg_relation_size($1)");
+        let size = "SELECT pg_relation_size($1)";
         self.vacuum_after_snapshots().await?;
         for _ in 0..SHRINK_ROUNDS {
             let (before,): (i64,) = self.step("measuring the table", size, 0, None).await?;
@@ -175,7 +173,8 @@ impl Tier<'_, '_> {
             while let Some(end) = next {
                 let began = Instant::now();
                 let blocks_others;
-                (next, blocks_others) = self.step("shrinking the heap", pack, end, Some(failpoint::PACKING)).await?;
+                (next, blocks_others) =
+                    self.step("shrinking the heap", sql::PACK_ROWS, end, Some(failpoint::PACKING)).await?;
                 if !self.rest(began, blocks_others).await? {
                     return Ok(false);
                 }

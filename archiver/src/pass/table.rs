@@ -3,8 +3,8 @@
 
 use std::time::Instant;
 
-use super::{Outcome, archive, expire, lock, rows};
-use crate::cold;
+use super::statements as sql;
+use super::{Outcome, archive, expire, lock, owner, rows};
 use crate::db::{self, During, with_lock_retries};
 use crate::error::{Error, Result};
 use crate::failpoint;
@@ -42,7 +42,7 @@ async fn perform(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<Outcome> 
         return Ok(Outcome::Done);
     }
     convert(work).await?;
-    cold::check_owner(&mut work.connection, &work.table).await?;
+    owner::check(&mut work.connection, &work.table).await?;
     // Report these errors at the end, because they do not prevent archiving new ranges.
     let mut errors = archive::finish_earlier(work).await?;
     let lifecycle = loop {
@@ -64,7 +64,7 @@ async fn premake(work: &mut Work<'_>) -> Result<()> {
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
     let made: Vec<String> =
         with_lock_retries(&mut work.connection, "creating partitions", work.settings.lock_wait, async |t| {
-            sqlx::query_scalar("SELECT coldfront._premake($1, $2)").bind(&schema).bind(&name).fetch_all(&mut **t).await
+            sqlx::query_scalar(sql::PREMAKE).bind(&schema).bind(&name).fetch_all(&mut **t).await
         })
         .await?;
     for partition in &made {
@@ -78,7 +78,7 @@ async fn premake(work: &mut Work<'_>) -> Result<()> {
 /// Gives the table its tiers, unless that has already been done.
 async fn convert(work: &mut Work<'_>) -> Result<()> {
     let (schema, name) = (work.table.schema.clone(), work.table.name.clone());
-    sqlx::query("SELECT coldfront._tier_prepare($1, $2)")
+    sqlx::query(sql::PREPARE_CONVERSION)
         .bind(&schema)
         .bind(&name)
         .execute(&mut work.connection)
@@ -89,11 +89,8 @@ async fn convert(work: &mut Work<'_>) -> Result<()> {
     // For a table that is already converted, this only checks the definition.
     let converted =
         with_lock_retries(&mut work.connection, "converting the table", work.settings.lock_wait, async |t| {
-            let converted: bool = sqlx::query_scalar("SELECT coldfront._tier_convert($1, $2)")
-                .bind(&schema)
-                .bind(&name)
-                .fetch_one(&mut **t)
-                .await?;
+            let converted: bool =
+                sqlx::query_scalar(sql::CONVERT).bind(&schema).bind(&name).fetch_one(&mut **t).await?;
             failpoint::reach(failpoint::CONVERTING).await;
             Ok(converted)
         })
@@ -120,7 +117,7 @@ pub async fn is_tiered(work: &mut Work<'_>) -> Result<bool> {
 
 /// End of the oldest range after `after` (the cutoff, if None) that is due.
 pub async fn next_cutoff(work: &mut Work<'_>, after: Option<&str>) -> Result<Option<String>> {
-    let next = sqlx::query_scalar("SELECT coldfront._next_cutoff($1, $2, $3)")
+    let next = sqlx::query_scalar(sql::NEXT_CUTOFF)
         .bind(&work.table.schema)
         .bind(&work.table.name)
         .bind(after)
@@ -131,7 +128,7 @@ pub async fn next_cutoff(work: &mut Work<'_>, after: Option<&str>) -> Result<Opt
 }
 
 async fn purge_invisible(work: &mut Work<'_>) -> Result<()> {
-    let removed: i64 = sqlx::query_scalar("SELECT coldfront._purge_invisible($1, $2)")
+    let removed: i64 = sqlx::query_scalar(sql::PURGE_INVISIBLE)
         .bind(&work.table.schema)
         .bind(&work.table.name)
         .fetch_one(&mut work.connection)

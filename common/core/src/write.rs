@@ -6,10 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ident::TableRef, vector::Training};
 
-/// A table property that tells a writer that its rows come from the table's own files. It is never committed. If the archiver
-/// wrote those files, its value is the name of their key column, and otherwise it is empty.
-pub const REWRITE_PROPERTY: &str = "coldfront.rewrite";
-
 /// One statement's change to one table. It is applied completely or not at all, and adds at most one snapshot.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Write {
@@ -142,6 +138,19 @@ pub enum RowIds {
 pub struct Stage {
     pub table: TableRef,
     pub rows: Rows,
+    /// Only the first request for an input needs this.
+    #[serde(default)]
+    pub origin: Origin,
+}
+
+/// Where staged rows come from, which decides how their files are written.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The rows come from the table's own files, one file after the other.
+    pub is_rewrite: bool,
+    /// The key column, if the rows belong to the cold tier of a table that is tiered by partitions. Such files are rarely
+    /// written again, so they are sorted by that column and compressed well, however small they are.
+    pub archived_by: Option<String>,
 }
 
 /// The response to a [`Write`]. An updated row counts as both inserted and deleted, and a truncated row as neither.

@@ -1,6 +1,6 @@
 //! The object I/O that the readers and writers of this crate need.
 //!
-//! The archiver and the compactor use [`Stores`] directly. The engine puts its cache and its staging journal in between.
+//! The compactor uses [`Stores`] directly. The engine puts its cache and its staging journal in between.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! What the engine, the archiver and the compactor need to read and commit Iceberg tables: the REST catalog, the object store,
+//! What the engine and the compactor need to read and commit Iceberg tables: the REST catalog, the object store,
 //! manifests, and the kinds of commit that the `iceberg` crate lacks.
 //!
 //! It is a crate of its own because a PostgreSQL backend links `coldfront-core`, and may not link any of this.

@@ -5,8 +5,6 @@ use coldfront_core::config::ConfigError;
 use coldfront_telemetry::http::HttpError;
 use coldfront_telemetry::log::FilterError;
 
-use crate::lake::LakeSettingsError;
-
 /// Work on a table failed.
 pub const EXIT_FAILED: u8 = 1;
 /// The arguments or the configuration are invalid. clap uses the same code.
@@ -46,8 +44,6 @@ pub enum ProgramError {
     Pooler,
     #[error("the server is a standby, whose tables can only be read: run this on its primary, or promote it")]
     Standby,
-    #[error(transparent)]
-    NoLake(#[from] LakeSettingsError),
     #[error("could not start")]
     Runtime(#[source] std::io::Error),
     #[error(transparent)]
@@ -68,7 +64,6 @@ impl ProgramError {
             | Self::OtherVersion { .. }
             | Self::Pooler
             | Self::Standby
-            | Self::NoLake(_)
             | Self::Runtime(_)
             | Self::Http(_) => EXIT_ENVIRONMENT,
         }

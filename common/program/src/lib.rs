@@ -1,15 +1,10 @@
-//! Code shared by the archiver and the compactor: settings, schedules, database access, the write lock, the lake's
-//! configuration, health and progress.
+//! Code shared by the archiver and the compactor: settings, schedules, database access, health and progress.
 //!
 //! It is separate from `coldfront-core` because a PostgreSQL backend must not link any of it.
 
-pub mod claim;
-mod commits;
 pub mod database;
-pub mod embedded;
 pub mod error;
 mod keepalive;
-pub mod lake;
 pub mod monitoring;
 pub mod outage;
 pub mod output;

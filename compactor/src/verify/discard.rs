@@ -11,7 +11,6 @@ use coldfront_lake::metadata::Loaded;
 use coldfront_lake::metadata::summary::Totals;
 use coldfront_lake::read::Reader;
 use coldfront_lake::verify::{self, Fault, Kind, Verdict};
-use coldfront_program::claim::Claim;
 use coldfront_program::{output, standby};
 use futures::TryStreamExt;
 use iceberg::spec::{DataContentType, DataFile, ManifestContentType, ManifestFile, Operation, Schema};
@@ -19,6 +18,7 @@ use iceberg::spec::{DataContentType, DataFile, ManifestContentType, ManifestFile
 use super::cli::Discard;
 use crate::db::{self, During, Relation};
 use crate::error::{Error, Result};
+use crate::lake::write_lock::Claim;
 use crate::run::Session;
 use crate::settings::Settings;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
-use coldfront_core::write::Restore;
+use coldfront_core::write::{Origin, Restore};
 use coldfront_core::{quote, sqlstate};
 use coldfront_lake::commit::{Change, restore};
 use coldfront_lake::history;
@@ -90,7 +90,7 @@ impl Transaction {
         let metadata = self.table_metadata(request, table)?;
         let fields = metadata.current_schema().as_struct().fields();
         let columns: Vec<String> = fields.iter().map(|field| field.name.clone()).collect();
-        let writer = self.lake.writer(table, metadata, &columns, None)?;
+        let writer = self.lake.writer(table, metadata, &columns, None, &Origin::default())?;
         let (mut rows, _) = self.read(request, inputs, sql, Delivery::Streamed)?;
         writer.write_all(|| self.connection.call(request, |_| rows.next_chunk()), &|| request.is_cancelled())
     }

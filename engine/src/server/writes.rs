@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
-use coldfront_core::write::{Action, RowIds, Rows, Write, Written};
+use coldfront_core::write::{Action, Origin, RowIds, Rows, Write, Written};
 use coldfront_core::{quote, sqlstate};
 use coldfront_lake::deletes::positions::Positions;
 use coldfront_lake::metadata::NewFile;
@@ -99,7 +99,8 @@ impl Transaction {
             return files;
         }
         let mut reader = context.session.inputs.complete(rows.input)?;
-        let writer = self.lake.writer(context.table, context.metadata.clone(), &rows.columns, None)?;
+        let writer =
+            self.lake.writer(context.table, context.metadata.clone(), &rows.columns, None, &Origin::default())?;
         writer.write_all(|| Ok(reader.next_batch()?), &|| context.request.is_cancelled())
     }
 
@@ -123,7 +124,7 @@ impl Transaction {
     /// Writes the new versions of updated rows. The columns that the input lacks are joined from the old versions.
     fn new_versions(&mut self, context: &Context<'_>, rows: &Rows, old: &Positions) -> Result<Vec<NewFile>, Failure> {
         let Context { session, request, table, metadata } = context;
-        let mut writer = self.lake.writer(table, metadata.clone(), &rows.columns, None)?;
+        let mut writer = self.lake.writer(table, metadata.clone(), &rows.columns, None, &Origin::default())?;
         let fields = metadata.current_schema().as_struct().fields().iter();
         let (changed, mut unchanged): (Vec<_>, Vec<_>) = fields.partition(|field| writer.columns.contains(&field.name));
         // A new vector must not keep the cluster of the old one.

@@ -7,7 +7,7 @@ use arrow_array::RecordBatch;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
-use coldfront_core::write::REWRITE_PROPERTY;
+use coldfront_core::write::Origin;
 use coldfront_lake::deletes::positions::Positions;
 use coldfront_lake::metadata::{Loaded, NewFile, unknown, writable};
 use coldfront_lake::read::Reader;
@@ -88,6 +88,7 @@ impl LakeTransaction {
         metadata: Arc<TableMetadata>,
         columns: &[String],
         input: Option<u64>,
+        origin: &Origin,
     ) -> Result<DataWriter, Failure> {
         self.require_writable(table, &metadata)?;
         let fields = metadata.current_schema().as_struct().fields();
@@ -104,13 +105,14 @@ impl LakeTransaction {
         let columns = columns.iter().map(spelling).collect::<Result<_, _>>()?;
         let objects = self.instance.objects.clone();
         let mut options = self.write_options();
-        if let Some(key) = metadata.properties().get(REWRITE_PROPERTY) {
+        if origin.is_rewrite {
             // The table may not fit on the local disk. Its rows arrive file by file, so they need no regrouping, except
             // for a vector index.
             options.spill_directory.take_if(|_| vectors::files(&metadata).next().is_none());
-            options.cluster_by = metadata.current_schema().field_id_by_name(key);
-            options.archival = options.cluster_by.is_some();
         }
+        options.cluster_by =
+            origin.archived_by.as_ref().and_then(|key| metadata.current_schema().field_id_by_name(key));
+        options.archival = options.cluster_by.is_some();
         let writer = TableWriter::new(self.staging.io(table, &metadata, input), metadata.clone(), options);
         Ok(DataWriter { writer: writer.map_err(|error| objects.failure(&error))?, objects, metadata, columns })
     }

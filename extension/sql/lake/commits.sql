@@ -59,7 +59,7 @@ CREATE OR REPLACE FUNCTION coldfront._accept_catalog(p_ref text) RETURNS jsonb
 CREATE OR REPLACE FUNCTION coldfront._drop_abandoned_table(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_drop_abandoned_table_wrapper';
 
--- Commits a request of the Iceberg REST specification, for the archiver and the compactor.
+-- Commits a request of the Iceberg REST specification, for the compactor.
 CREATE OR REPLACE FUNCTION coldfront._commit_to_lake(p_ref text, p_request jsonb) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_commit_to_lake_wrapper';
 

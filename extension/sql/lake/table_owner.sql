@@ -37,7 +37,7 @@ EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
 END
 $$;
 
--- Records a table's next token. An export or _hold_lake_table then writes it to the table.
+-- Records a table's next token. _hold_lake_table then writes it to the table.
 CREATE OR REPLACE FUNCTION coldfront._note_token(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO coldfront.lake_token AS t (iceberg_table, tokens) VALUES (p_ref, ARRAY[gen_random_uuid()::text])
@@ -130,15 +130,6 @@ BEGIN
         USING ERRCODE = '55000',
               HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, '
                      'or drop the relation with p_purge = false, which keeps this Iceberg table.';
-END
-$$;
-
--- Checks that this database owns the table, and returns the token that an export must write.
-CREATE OR REPLACE FUNCTION coldfront._next_token(p_ref text) RETURNS text
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM coldfront._refuse_foreign(p_ref);
-    RETURN coldfront._last_token(p_ref);
 END
 $$;
 

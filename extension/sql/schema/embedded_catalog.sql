@@ -26,6 +26,6 @@ CREATE TABLE IF NOT EXISTS coldfront_catalog.iceberg_namespace_properties (
 COMMENT ON TABLE coldfront_catalog.iceberg_namespace_properties IS 'Iceberg namespaces';
 SELECT pg_catalog.pg_extension_config_dump('coldfront_catalog.iceberg_namespace_properties', '');
 
--- The archiver and the compactor commit to these tables directly.
+-- The compactor commits to these tables directly.
 GRANT USAGE ON SCHEMA coldfront_catalog TO coldfront_admin;
 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA coldfront_catalog TO coldfront_admin;

@@ -1,15 +1,21 @@
--- Copying a range to Iceberg. Several sessions read parts of it in parallel, using the same snapshot.
+-- Copying a range to Iceberg. Several sessions insert parts of it in parallel, using the same snapshot.
 
--- Deletes the rows that an earlier attempt left in the range, and returns their number.
+-- Checks that the Iceberg table can take the range, deletes the rows that an earlier attempt left there, and returns
+-- their number.
 CREATE OR REPLACE FUNCTION coldfront._attempt_purge(p_attempt bigint) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
-    v       record := coldfront._attempt(p_attempt);
-    v_found bigint;
-    v_rows  bigint := 0;
+    v          record := coldfront._attempt(p_attempt);
+    v_obstacle text := coldfront._lake_obstacle(v.iceberg_table);
+    v_found    bigint;
+    v_rows     bigint := 0;
 BEGIN
     IF (v.a).phase = 'cut_over' THEN
         RAISE EXCEPTION 'coldfront: archive attempt % has already been cut over', p_attempt USING ERRCODE = '55000';
+    ELSIF v_obstacle IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot archive %.%, because Iceberg table % %',
+            quote_ident((v.a).schema_name), quote_ident((v.a).table_name), v.iceberg_table, v_obstacle
+            USING ERRCODE = '0A000', HINT = 'Restore the cold rows, drop the cold tier, and register the table again.';
     END IF;
     EXECUTE format('SELECT count(*) FROM %s WHERE %s', v.cold, v.range) INTO v_found;
     IF v_found > 0 THEN
@@ -22,10 +28,9 @@ BEGIN
 END
 $$;
 
--- Starts an export and returns the name of the snapshot for the reading sessions. It requires REPEATABLE READ, so that
--- one snapshot determines both the copied rows and the captured changes that they already include. Until the
--- transaction ends, a shared lock protects staged files from the compactor's orphan task, which takes that lock
--- exclusively.
+-- Starts an export and returns the name of the snapshot for the copying sessions. It requires REPEATABLE READ, so that
+-- one snapshot determines both the copied rows and the captured changes that they already include. The locks keep the
+-- rows in their pages, by which the pieces are defined.
 CREATE OR REPLACE FUNCTION coldfront._attempt_snapshot(p_attempt bigint) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -37,7 +42,6 @@ BEGIN
         RAISE EXCEPTION 'coldfront: an export must run in a REPEATABLE READ transaction' USING ERRCODE = '25001';
     END IF;
     v := coldfront._attempt(p_attempt);
-    PERFORM coldfront._share_lock(coldfront._staging_key(v.iceberg_table));
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', v_leaf);
     END LOOP;
@@ -50,25 +54,10 @@ BEGIN
 END
 $$;
 
+-- A shared lock on this key protects uncommitted files from the compactor's orphan task, which takes it exclusively.
 CREATE OR REPLACE FUNCTION coldfront._staging_key(p_ref text) RETURNS bigint
     LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT hashtextextended('coldfront_staging:' || p_ref, 0);
-$$;
-
--- Joins an export by locking its partitions in this session too. Waiting could deadlock: a queued exclusive request
--- waits for the session that holds the snapshot, which in turn waits for this one.
-CREATE OR REPLACE FUNCTION coldfront._attempt_join(p_attempt bigint) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_leaf regclass;
-BEGIN
-    FOREACH v_leaf IN ARRAY (SELECT leaves FROM coldfront.archive_attempt WHERE attempt_id = p_attempt) LOOP
-        EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE NOWAIT', v_leaf);
-    END LOOP;
-EXCEPTION WHEN lock_not_available THEN
-    -- Unlike a lock timeout, this failure is likely to be brief, so report it as retryable.
-    RAISE EXCEPTION 'coldfront: could not obtain lock on partition %', v_leaf USING ERRCODE = '40001';
-END
 $$;
 
 -- Returns queries that together read each heap row of the range once, with the columns and types of the cold tier. Each
@@ -129,19 +118,60 @@ BEGIN
 END
 $$;
 
--- Records that the range is in Iceberg. This must run in the transaction whose snapshot was copied.
-CREATE OR REPLACE FUNCTION coldfront._attempt_exported(p_attempt bigint, p_rows bigint) RETURNS void
+-- Runs a statement with the snapshot of a REPEATABLE READ transaction, and returns the number of its rows. That
+-- statement's writes to the lake, and the rest of the transaction, follow the rules of READ COMMITTED.
+CREATE OR REPLACE FUNCTION coldfront._leave_snapshot_with(p_statement text) RETURNS bigint
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_leave_snapshot_with_wrapper';
+
+-- Inserts one result of _attempt_pieces into the cold tier, and returns the number of its rows. The transaction has
+-- imported the snapshot of the export. At REPEATABLE READ it could not commit after another piece or after any other
+-- write to the table, although none of those concerns its rows, so it uses that snapshot only to read the piece.
+CREATE OR REPLACE FUNCTION coldfront._attempt_copy(p_attempt bigint, p_piece text) RETURNS bigint
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off SET work_mem = '64MB'
+    -- The write lock is taken only when the files are complete, so other pieces and cold writers need not wait for them.
+    SET coldfront.iceberg_async_parquet = on AS $$
+DECLARE
+    v      record := coldfront._attempt(p_attempt);
+    v_rows bigint;
+BEGIN
+    -- Waiting here could deadlock unnoticed: a queued exclusive request waits for the session that holds the snapshot,
+    -- which in turn waits for this one. With the same locks in this session, PostgreSQL detects any later deadlock.
+    BEGIN
+        EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE NOWAIT', array_to_string((v.a).leaves::regclass[], ', '));
+    EXCEPTION WHEN lock_not_available THEN
+        RAISE EXCEPTION 'coldfront: another session is waiting to lock a partition of %.%',
+            quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
+            USING ERRCODE = '40001', HINT = 'The range will be exported again.';
+    END;
+    PERFORM coldfront._share_lock(coldfront._staging_key(v.iceberg_table));
+    PERFORM coldfront._changes_are_unseen(v.iceberg_table);
+    v_rows := coldfront._leave_snapshot_with(format('INSERT INTO %s (%s) %s', v.cold, v.columns, p_piece));
+    IF v_rows > 0 THEN
+        -- The write lock is held now. If this session has outlived its archiver, another one may have exported and
+        -- verified the range meanwhile, and these rows would become duplicates.
+        PERFORM coldfront._require_exporting(p_attempt);
+        PERFORM coldfront._hold_lake_table((v.a).schema_name, (v.a).table_name);
+    END IF;
+    RETURN v_rows;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._require_exporting(p_attempt bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    UPDATE coldfront.archive_attempt SET phase = 'exported', row_count = p_rows
-     WHERE attempt_id = p_attempt AND phase = 'watching';
-    IF NOT FOUND THEN
+    IF NOT EXISTS (SELECT FROM coldfront.archive_attempt WHERE attempt_id = p_attempt AND phase = 'watching') THEN
         RAISE EXCEPTION 'coldfront: archive attempt % is not being exported', p_attempt USING ERRCODE = '55000';
     END IF;
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._fetch_arrow(p_cursor text, p_max_bytes int) RETURNS bytea
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_fetch_arrow_wrapper';
-COMMENT ON FUNCTION coldfront._fetch_arrow IS
-    'Returns the next rows of a cursor as an Arrow IPC stream, or NULL when there are no more';
+-- Records that the range is in Iceberg. This must run in the transaction whose snapshot was copied. Because of the write
+-- lock, a piece of an earlier export either commits before this, so that the verification finds it, or fails.
+CREATE OR REPLACE FUNCTION coldfront._attempt_exported(p_attempt bigint, p_rows bigint) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._claim_iceberg_lock(iceberg_table) FROM coldfront._attempt(p_attempt);
+    PERFORM coldfront._require_exporting(p_attempt);
+    UPDATE coldfront.archive_attempt SET phase = 'exported', row_count = p_rows WHERE attempt_id = p_attempt;
+END
+$$;

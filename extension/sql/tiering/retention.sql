@@ -70,14 +70,6 @@ BEGIN
 END
 $$;
 
--- Returns the key below which the archiver may remove whole files by itself. That would not freeze the buckets of a
--- rollup, so such a table is left to _expire_cold.
-CREATE OR REPLACE FUNCTION coldfront._cold_expiry(p_schema text, p_table text) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._first_cold_key(p_schema, p_table)
-     WHERE NOT coldfront._has_rollups(format('%I.%I', p_schema, p_table)::regclass);
-$$;
-
 -- Whether a foreign key refers to a table or to one of its partitions, so that its rows cannot be removed without
 -- PostgreSQL's checks and actions.
 CREATE OR REPLACE FUNCTION coldfront._is_referenced(p_schema text, p_table text) RETURNS boolean
@@ -87,8 +79,8 @@ CREATE OR REPLACE FUNCTION coldfront._is_referenced(p_schema text, p_table text)
                                             IN (SELECT confrelid UNION SELECT pg_partition_ancestors(confrelid)));
 $$;
 
--- Deletes the expired rows as a superuser, who can keep triggers from firing, as they do not when whole files are
--- removed. If the table is tiered by rows, its hot tier can have such rows too.
+-- Deletes the expired rows as a superuser, who can keep triggers from firing, as they do not when a partition is
+-- dropped. If the table is tiered by rows, its hot tier can have such rows too.
 CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
 DECLARE

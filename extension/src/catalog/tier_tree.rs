@@ -50,6 +50,11 @@ impl Cutoff {
         }
     }
 
+    /// Returns the name of the partition key if a real table is the cold partition of a tiered table.
+    pub fn key_name(cold: pg_sys::Oid) -> Option<String> {
+        Self::of(cold).map(|cutoff| catalog::column_name(cold, cutoff.key))
+    }
+
     /// Returns the cutoff of a table that is tiered by rows, unless a statement is changing its time column.
     pub fn of_rows(table: pg_sys::Oid) -> Option<Self> {
         let described = Table::of(table).filter(|described| described.real_table == Some(table))?;

@@ -11,11 +11,11 @@ use std::{
 
 use coldfront_core::{
     sqlstate,
-    write::{Action, REWRITE_PROPERTY, Rows},
+    write::{Action, Origin, Rows},
 };
 use pgrx::{PgMemoryContexts, pg_sys};
 
-use super::{row_batches::RowBatches, transaction::Write, write};
+use super::{row_batches::RowBatches, session, transaction::Write, write};
 use crate::{
     catalog::tier_tree::Cutoff,
     convert::{storable, target::targets},
@@ -62,12 +62,11 @@ pub fn begin(
     let columns = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { targets(opened, |_| true) })?;
     // The input outlives the rollback, because its number is older.
     let (mut batches, cutoff) = (RowBatches::new(columns, false), Cutoff::of_rows(table));
-    let archived_by = Cutoff::of(table).map(|cutoff| catalog::column_name(table, cutoff.key));
+    let archived_by = Cutoff::key_name(table);
     subxact::rehearse(|| {
         redefine();
-        let mark = Action::SetProperties([(REWRITE_PROPERTY.into(), archived_by.unwrap_or_default())].into());
-        write::apply(&cold.table, vec![mark], Write::Unseen, xact::writing_command())?;
-        write::stage(&cold.table, input(&batches))
+        session::ensure_connected()?;
+        write::stage_from(&cold.table, input(&batches), Origin { is_rewrite: true, archived_by })
     })?;
     batches.open()?;
     let progress = RefCell::new(Progress { batches, has_reached_cold_rows: false, rows: 0 });

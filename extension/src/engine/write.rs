@@ -4,7 +4,7 @@ use coldfront_core::{
     frame::{Done, Exec, Kind, Scope},
     ident::TableRef,
     upkeep::Upkeep,
-    write::{self, Action, Rows, Stage, Written},
+    write::{self, Action, Origin, Rows, Stage, Written},
 };
 
 use super::{
@@ -38,11 +38,16 @@ pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) 
 
 /// Sends a [`Stage`] request, and returns the files if they are complete.
 pub fn stage(table: &TableRef, rows: Rows) -> Result<Vec<String>> {
+    stage_from(table, rows, Origin::default())
+}
+
+/// Like [`stage`], for rows whose origin decides how their files are written.
+pub fn stage_from(table: &TableRef, rows: Rows, origin: Origin) -> Result<Vec<String>> {
     session::with(|s| {
         s.refuse_doomed()?;
         s.send_write_context(Scope::Write, &table.to_string())?;
         s.txn.last_staged_input = s.txn.last_staged_input.max(rows.input);
-        let request = Stage { table: table.clone(), rows };
+        let request = Stage { table: table.clone(), rows, origin };
         decode(&s.write_call(|c| c.call(Kind::Stage, Kind::Done, &request, Interrupts::Serve))?)
     })
 }

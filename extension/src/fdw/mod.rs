@@ -4,6 +4,7 @@
 //! row or a write sends its first batch.
 
 mod analyze;
+mod archived_rows;
 pub mod estimate;
 mod modify;
 mod modify_plan;

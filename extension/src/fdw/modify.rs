@@ -1,16 +1,17 @@
 //! The writes that go directly to the lake, in one snapshot for each statement. A restore loads cold rows this way, the
-//! archiver maintains its copy above the cutoff, and ALTER TABLE fills a new column. Users write to real tables instead, so
-//! these writes check no constraint and return no row.
+//! archiver writes and maintains its copy above the cutoff, and ALTER TABLE fills a new column. Users write to real
+//! tables instead, so these writes check no constraint and return no row.
 
 use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use super::{
+    archived_rows::ArchivedRows,
     modify_plan,
     scan::{callbacks, join_keys},
 };
 use crate::{
-    catalog::{lake, table::Table},
+    catalog::{lake, table::Table, tier_tree::Cutoff},
     delta,
     engine::{row_set::RowSet, rowid, session},
     error::{Error, OrRaise, Result},
@@ -25,6 +26,8 @@ use crate::{
 /// The state of one modification. The executor's memory context owns it.
 struct Modify {
     sender: RowSender,
+    /// This is set if the statement inserts into the cold tier of a table that is tiered by partitions.
+    archived: Option<ArchivedRows>,
     command: u32,
     /// If this is false, the error is raised late, because the trigger of a read-only view has a better one.
     is_allowed: bool,
@@ -94,8 +97,13 @@ unsafe fn start<'a>(info: *mut pg_sys::ResultRelInfo, estate: *mut pg_sys::EStat
         }
         // COPY has no plan, and does not set the executor's command ID.
         let current = xact::writing_command();
+        let mut sender = RowSender::new(plan);
+        if sender.plan.kind == ModifyKind::Insert {
+            sender.archived_by = Table::real_table_of(foreign_table).and_then(Cutoff::key_name);
+        }
         let state = Modify {
-            sender: RowSender::new(plan),
+            archived: sender.archived_by.is_some().then(ArchivedRows::new),
+            sender,
             command: if (*estate).es_plannedstmt.is_null() { current } else { (*estate).es_output_cid },
             is_allowed,
             seen: RowSet::default(),
@@ -165,7 +173,10 @@ pub unsafe extern "C-unwind" fn change(
             match kind {
                 ModifyKind::Update | ModifyKind::Delete if !state.claim(plan_slot) => return Ok(false),
                 ModifyKind::Delete => state.sender.row_added()?,
-                _ => state.sender.add(slot)?,
+                _ => match &mut state.archived {
+                    Some(archived) => archived.add(&mut state.sender, slot)?,
+                    None => state.sender.add(slot)?,
+                },
             }
             Ok(true)
         })

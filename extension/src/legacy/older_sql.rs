@@ -49,3 +49,9 @@ fn _is_behind(_table_ref: &str) -> bool {
 fn _catch_up(_table_ref: &str) {
     extension_version::check().or_raise();
 }
+
+/// The archiver of releases up to 0.4.0 read the rows of a range with this function.
+#[pg_extern]
+fn _fetch_arrow(_cursor: &str, _max_bytes: i32) -> Option<Vec<u8>> {
+    extension_version::check().map(|()| None).or_raise()
+}

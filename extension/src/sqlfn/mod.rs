@@ -1,6 +1,5 @@
 //! Implementations of SQL functions. The SQL files declare them and document them for users.
 
-mod arrow;
 mod check;
 mod delta;
 mod describe;

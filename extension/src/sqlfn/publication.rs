@@ -80,7 +80,7 @@ fn _drop_abandoned_table(table_ref: &str) {
     }
 }
 
-/// The program holds the table's write lock in another session.
+/// The compactor holds the table's write lock in another session.
 #[pg_extern]
 fn _commit_to_lake(table_ref: &str, request: JsonB) {
     let table = parse_table_ref(table_ref);
@@ -91,13 +91,11 @@ fn _commit_to_lake(table_ref: &str, request: JsonB) {
     };
     let (requirements, updates) = (list("requirements"), list("updates"));
     let operation = updates.iter().find_map(|update| update["snapshot"]["summary"]["operation"].as_str());
-    // Compaction changes no rows, and an export only adds rows beyond the cutoff.
-    let kind = if matches!(operation, Some("replace" | "append")) { Write::Unseen } else { Write::Rows };
-    if operation != Some("append") {
-        keep_positions(table_ref);
-    }
-    if operation != Some("replace") {
-        // The archiver's changes fit only a heap that has its cutoff, so they are joint commits.
+    // Compaction changes no rows.
+    let kind = if operation == Some("replace") { Write::Unseen } else { Write::Rows };
+    keep_positions(table_ref);
+    if kind == Write::Rows {
+        // Removed rows must reappear if PostgreSQL is recovered to an earlier point, so this is a joint commit.
         xact::current_id();
     }
     let actions = requirements.into_iter().map(Action::Require).chain(updates.into_iter().map(Action::Metadata));

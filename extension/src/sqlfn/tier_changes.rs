@@ -66,6 +66,16 @@ fn _as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
     .or_raise()
 }
 
+/// Runs a statement that reads the heap with the transaction's snapshot, but writes to the lake as at READ COMMITTED.
+#[pg_extern]
+fn _leave_snapshot_with(statement: &str) -> i64 {
+    let Some(rows) = xact::leave_snapshot_with(statement) else {
+        let message = "coldfront: an export must run in a REPEATABLE READ transaction";
+        Error::value(sqlstate::ACTIVE_SQL_TRANSACTION, message).raise()
+    };
+    i64::try_from(rows).unwrap_or(i64::MAX)
+}
+
 /// Lets the owner of a table call one of the functions that need a superuser.
 #[pg_extern]
 fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {

@@ -6,7 +6,7 @@
 use coldfront_core::{
     ident::TableRef,
     sqlstate,
-    write::{Action, RowIds, Rows, Written},
+    write::{Action, Origin, RowIds, Rows, Written},
 };
 use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,8 @@ pub struct RowSender {
     pub plan: WritePlan,
     /// More rows to delete, which are sent as bitmaps.
     pub whole_files: RowSet,
+    /// See [`Origin::archived_by`].
+    pub archived_by: Option<String>,
     batches: RowBatches,
     rows: u64,
     uploads_before_lock: bool,
@@ -60,7 +62,7 @@ impl RowSender {
     pub fn new(plan: WritePlan) -> Self {
         let batches = RowBatches::new(plan.columns.clone(), plan.kind != ModifyKind::Insert);
         let uploads_before_lock = plan.kind.uploads_before_lock();
-        Self { plan, whole_files: RowSet::default(), batches, rows: 0, uploads_before_lock }
+        Self { plan, whole_files: RowSet::default(), archived_by: None, batches, rows: 0, uploads_before_lock }
     }
 
     /// Creates a sender that inserts rows of the heap table `source`, without their first `skipped` columns.
@@ -99,6 +101,11 @@ impl RowSender {
         Rows { input: self.batches.input, columns }
     }
 
+    fn stage(&self) -> Result<()> {
+        let origin = Origin { is_rewrite: false, archived_by: self.archived_by.clone() };
+        write::stage_from(&self.plan.table, self.input(), origin).map(drop)
+    }
+
     /// Sends the current batch.
     fn flush(&mut self, stages: bool) -> Result<()> {
         let is_first = !self.batches.is_open();
@@ -113,7 +120,7 @@ impl RowSender {
         }
         // The request is repeated so that a failed upload ends the statement early.
         if stages {
-            write::stage(&self.plan.table, self.input())?;
+            self.stage()?;
         }
         if is_first {
             self.batches.open()?;
@@ -131,7 +138,7 @@ impl RowSender {
         }
         self.batches.end()?;
         if self.uploads_before_lock {
-            write::stage(&self.plan.table, self.input())?;
+            self.stage()?;
             txn::lock_to_change(&self.plan.table, &self.plan.relation)?;
         }
         Ok(Some(match self.plan.kind {

@@ -27,7 +27,7 @@ const NEVER_PROXIED: &str = "localhost,127.0.0.1,::1,169.254.0.0/16,fd00:ec2::/3
 pub enum Profile {
     /// A statement is waiting, so an outage is reported within seconds.
     Interactive,
-    /// The archiver and the compactor lose a lot of work when a request fails, so they wait longer.
+    /// The compactor loses a lot of work when a request fails, so it waits longer.
     Batch,
 }
 

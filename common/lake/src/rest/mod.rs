@@ -1,4 +1,4 @@
-//! The client for Iceberg REST catalogs that the engine, the archiver and the compactor share.
+//! The client for Iceberg REST catalogs that the engine and the compactor share.
 //!
 //! `client` sends one request, with authentication and with the retries that are safe. `commit` follows a commit until
 //! its outcome is known. [`crate::catalog`] builds the table operations on them.

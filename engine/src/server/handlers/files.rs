@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use coldfront_core::files::{self, Chunk, Compression, Content, Load, Place, Step};
 use coldfront_core::frame::{BATCH_TARGET_BYTES, Failure, Frame, Kind, Scope};
 use coldfront_core::sqlstate;
+use coldfront_core::write::Origin;
 use iceberg::spec::FormatVersion;
 
 use super::{instance, json, parse, transaction};
@@ -157,7 +158,7 @@ fn stage(worker: &mut Worker, request: &Request, number: u64, load: Load) -> Res
         return Ok(None);
     }
     let columns: Vec<String> = load.rules.iter().map(|rule| rule.name.clone()).collect();
-    let writer = transaction.lake.writer(&load.table, metadata.clone(), &columns, Some(input))?;
+    let writer = transaction.lake.writer(&load.table, metadata.clone(), &columns, Some(input), &Origin::default())?;
     let batches = Producer::start(move |send, is_canceled| {
         let is_complete = exact::read((&store, &files), &load, is_canceled, &mut |batch| send(batch).is_ok())?;
         if is_complete { Ok(()) } else { Err(error::protocol("the rows need a conversion")) }

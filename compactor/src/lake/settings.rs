@@ -3,7 +3,7 @@
 use coldfront_core::frame::{CatalogAuth, EMBEDDED, Lake, Storage};
 use sqlx::PgConnection;
 
-use crate::database::{DatabaseError, During};
+use coldfront_program::database::{DatabaseError, During};
 
 /// The lake's configuration is missing or could not be read.
 #[derive(Debug, thiserror::Error)]

@@ -7,13 +7,13 @@ use coldfront_core::ident::CATALOG_ALIAS;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableId};
 use coldfront_lake::embedded::catalog::Pointers;
+use coldfront_program::database;
+use coldfront_program::error::ProgramError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sqlx::PgConnection;
 use sqlx::postgres::PgConnectOptions;
 use tokio::sync::{Mutex, MutexGuard};
-
-use crate::database;
 
 /// How long a commit waits for another one to the same table. A backend holds the row at the end of its COMMIT only.
 const LOCK_WAIT: Duration = Duration::from_secs(60);
@@ -22,20 +22,20 @@ const DURABLE: &str =
     "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
 
 /// Returns the lake's catalog, which is either embedded or a REST catalog.
-pub fn catalog(lake: &Lake, options: &PgConnectOptions) -> Result<Catalog, LakeError> {
+pub fn open(lake: &Lake, options: &PgConnectOptions) -> Result<Catalog, LakeError> {
     let session = Box::new(CatalogSession { options: options.clone(), session: Mutex::default() });
     if lake.is_embedded() { Catalog::embedded(lake, session) } else { Ok(Catalog::new(lake)?.with_committer(session)) }
 }
 
 /// Accesses the database in a separate session, so that a catalog commit does not wait for the
 /// end of the transaction that prepared it.
-pub(crate) struct CatalogSession {
+pub(super) struct CatalogSession {
     options: PgConnectOptions,
     session: Mutex<Option<PgConnection>>,
 }
 
 impl CatalogSession {
-    pub(crate) async fn connect(&self) -> Result<PgConnection, crate::error::ProgramError> {
+    pub(super) async fn connect(&self) -> Result<PgConnection, ProgramError> {
         database::connect(&self.options, LOCK_WAIT).await
     }
 

@@ -1,4 +1,4 @@
-//! Hands a program's commits to the database, which records them and publishes them in the REST catalog.
+//! Hands the compactor's commits to the database, which records them and publishes them in the REST catalog.
 
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
-use crate::embedded::CatalogSession;
+use super::catalog::CatalogSession;
 
 impl Committer for CatalogSession {
     fn commit<'a>(&'a self, commit: &'a TableCommit) -> BoxFuture<'a, Result<(), LakeError>> {

@@ -3,7 +3,7 @@
 use sqlx::postgres::Postgres;
 use sqlx::{Connection, PgConnection, Transaction};
 
-use crate::database::{DatabaseError, During};
+use coldfront_program::database::{DatabaseError, During};
 
 /// A held write lock. Dropping it releases the lock.
 pub struct Claim<'a> {

@@ -1,0 +1,72 @@
+//! What the rows that the archiver inserts need in addition to those of other direct writes.
+
+use coldfront_core::{allocator, cpu_yield::CpuYield};
+use pgrx::pg_sys;
+
+use crate::{
+    convert::KEPT_BUFFER_BYTES,
+    error::{Error, Result},
+    pg::{catalog, compat, io},
+    txn::row_sender::RowSender,
+};
+
+/// Number of rows between opportunities to yield the CPU.
+const ROWS_PER_YIELD: u64 = 64;
+/// An error identifies a row by this many of its leading values, skipping those longer than this.
+const SHOWN_VALUES_MAX: usize = 8;
+const SHOWN_VALUE_MAX_BYTES: usize = 64;
+
+/// The state of one INSERT into the cold tier of a table that is tiered by partitions.
+pub struct ArchivedRows {
+    rows: u64,
+    cpu_yield: CpuYield,
+}
+
+impl ArchivedRows {
+    pub fn new() -> Self {
+        allocator::keep_buffers(KEPT_BUFFER_BYTES);
+        Self { rows: 0, cpu_yield: CpuYield::begin() }
+    }
+
+    /// Sends a row. An export is background work, so it regularly lets the application's sessions have the CPU.
+    ///
+    /// # Safety
+    /// The slot has the row type of the sender's relation.
+    pub unsafe fn add(&mut self, sender: &mut RowSender, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
+        // SAFETY: the slot has that row type, and the sender deforms all its attributes before anything can fail.
+        unsafe { sender.add(slot).map_err(|error| with_row(error, slot)) }?;
+        self.rows += 1;
+        if self.rows.is_multiple_of(ROWS_PER_YIELD) {
+            self.cpu_yield.offer();
+        }
+        Ok(())
+    }
+}
+
+/// Adds the row's leading values to the error of a value that the lake cannot store, so that an operator can find the row
+/// from the archiver's log.
+///
+/// # Safety
+/// The slot holds a row with all attributes deformed.
+unsafe fn with_row(mut error: Error, slot: *mut pg_sys::TupleTableSlot) -> Error {
+    let Error::Refused { sqlstate, message, .. } = &mut error else { return error };
+    // These are the classes of data exceptions and of exceeded limits.
+    if !(sqlstate.starts_with("22") || sqlstate.starts_with("54")) {
+        return error;
+    }
+    // SAFETY: the slot has a value of the attribute's type for each attribute of its descriptor.
+    let shown: Vec<String> = unsafe {
+        let descriptor = (*slot).tts_tupleDescriptor;
+        let show = |at: i32| {
+            let attribute = &*compat::attribute(descriptor, at);
+            let value = *(*slot).tts_values.add(at as usize);
+            let is_short = attribute.attlen != -1 || pg_sys::toast_raw_datum_size(value) <= SHOWN_VALUE_MAX_BYTES;
+            let name = catalog::text(attribute.attname.data.as_ptr());
+            is_short.then(|| format!("{name} = {}", io::output(value, attribute.atttypid)))
+        };
+        let not_null = (0..(*descriptor).natts).filter(|at| !*(*slot).tts_isnull.add(*at as usize));
+        not_null.filter_map(show).take(SHOWN_VALUES_MAX).collect()
+    };
+    message.push_str(&format!("; the failing row has {}", shown.join(", ")));
+    error
+}
