@@ -10,6 +10,10 @@ INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .loca
 # Only the command line selects a topic, so that a variable in the environment cannot shorten a full run.
 TOPIC =
 export PROFILE COLDFRONT_CACHE MODE DIR
+# These targets are repeated after small changes, so their optimized builds are incremental too. Such code is slightly
+# slower, so packages do not use it, and figures for the manual are measured with CARGO_INCREMENTAL=0.
+bench torture crowd histories: export CARGO_INCREMENTAL ?= 1
+torture-%: export CARGO_INCREMENTAL ?= 1
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
@@ -48,6 +52,12 @@ ifeq ($(TOPIC),)
 else
 	@paths=$$(ops/dev/topic.sh $(TOPIC)) && $(INTEGRATION_TESTS) -m "not long" $$paths
 endif
+.PHONY: unit
+unit: deps ## run the unit tests; ONLY= runs those whose names contain this text
+	@ops/dev/unit.sh $(ONLY)
+.PHONY: test-assertions
+test-assertions: install ## run a script under Valgrind, and the integration tests on a PostgreSQL with assertions; PART=valgrind|tests TOPIC=
+	@ops/dev/test-assertions.sh "$(PART)" $(TOPIC)
 .PHONY: test-long
 test-long: install ## run the integration tests that take too long for CI
 	@$(INTEGRATION_TESTS) -m long tests
@@ -104,7 +114,7 @@ test-image: install ## build and run the images, the Compose services, the units
 clients: install ## run dbt, Django, Alembic and pandas on real tables, and pg_partman on a tiered one
 	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py
 model: deps ## model-check the write lock and commit protocols (takes minutes)
-	@source ops/dev/env.sh && cargo test --locked --release -p coldfront-bakery --test model -p coldfront-core --test commit_model -- --ignored --nocapture
+	@source ops/dev/env.sh && use_compiler_wrapper && cargo test --locked --release --workspace --test model --test commit_model -- --ignored --nocapture
 .PHONY: smoke
 smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test and the tests of real tables
 	@ops/dev/smoke.sh $(VERSION)

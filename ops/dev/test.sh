@@ -24,7 +24,6 @@ use_compiler_wrapper
 # CI builds a clone only once, so incremental compilation would only cost time.
 [ -z "${CI:-}" ] || export CARGO_INCREMENTAL=0
 python=$LOCAL/venv/bin/python
-unit_tests() { LD_LIBRARY_PATH=$DUCKDB_LIB_DIR cargo test --locked --workspace; }
 flaky=$LOCAL/flaky
 integration_tests() { COLDFRONT_REQUIRE_EXTENSION=1 "$python" tests/lib/run.py --flaky "$flaky" -m "not long" tests; }
 
@@ -57,7 +56,7 @@ torture_compactor() { "$python" tests/torture_compactor/torture.py --rounds 6 --
 
 step "tools" ops/dev/test-tools.sh
 step "build and lint" ops/dev/lint.sh
-step "unit tests" unit_tests
+step "unit tests" ops/dev/unit.sh
 step "install" ops/dev/install.sh
 together integration_tests twin
 together fuzz torture_archiver torture_compactor
