@@ -288,6 +288,23 @@ def test_a_conversion_leaves_the_text_of_a_trigger_alone(db):
     assert value(db, """INSERT INTO "it's" VALUES ('') RETURNING note""") == f" ON {cold} FOR EACH "
 
 
+def test_a_view_is_converted_in_the_transaction_that_created_it(db):
+    """PostgreSQL keeps the cache entry of a new relation, whose kind changes here in both directions."""
+    db.execute("BEGIN; SET LOCAL coldfront.real_tables = off; CREATE TABLE fresh (id integer) USING iceberg; INSERT INTO fresh VALUES (1)")
+    db.execute("SAVEPOINT s; ALTER TABLE fresh SET ACCESS METHOD iceberg; INSERT INTO fresh VALUES (2); ROLLBACK TO s")
+    db.execute("INSERT INTO fresh VALUES (3); ALTER TABLE fresh SET ACCESS METHOD iceberg; COMMIT")
+    assert db.execute("SELECT id FROM fresh ORDER BY id").fetchall() == [(1,), (3,)]
+    assert db.execute("SELECT relkind FROM pg_class WHERE oid = 'fresh'::regclass").fetchone() == ("r",)
+
+
+def test_an_error_that_names_a_view_keeps_its_context(db):
+    db.execute("SET coldfront.real_tables = off; CREATE TABLE checked (id integer CHECK (id > 0)) USING iceberg")
+    db.execute("CREATE FUNCTION violate() RETURNS integer LANGUAGE plpgsql AS 'BEGIN INSERT INTO checked VALUES (0); RETURN 1; END'")
+    error = fails(db, "DO 'BEGIN INSERT INTO checked SELECT violate(); END'", "23514").diag
+    assert (error.table_name, error.constraint_name) == ("checked", "checked_id_check")
+    assert [error.context.count(caller) for caller in ("function violate() line 1", "function inline_code_block")] == [1, 1]
+
+
 def test_a_view_with_its_own_rule_is_not_converted(db):
     db.execute("SET coldfront.real_tables = off; CREATE TABLE kept (id integer) USING iceberg; CREATE RULE keep AS ON DELETE TO kept DO INSTEAD NOTHING")
     assert "rule keep" in str(fails(db, "ALTER TABLE kept SET ACCESS METHOD iceberg", "0A000"))
