@@ -11,7 +11,7 @@ pub const NEEDED: &str = env!("CARGO_PKG_VERSION");
 
 /// Fails if a different version of the extension is installed in this database. Runs SQL.
 pub fn check() -> Result<()> {
-    // An update from an older release runs the scripts of the versions in between.
+    // An update to an older release runs the scripts of that release.
     // SAFETY: both variables are plain values of this process, and a transaction is in progress.
     if unsafe {
         pg_sys::creating_extension

@@ -11,7 +11,6 @@ use super::{
 };
 use crate::{
     catalog::{
-        lake_summary,
         table::Table,
         table_changes::{self, Change, Options},
     },
@@ -29,17 +28,11 @@ fn is_lake_obsolete(table: pg_sys::Oid) -> bool {
     catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { table_changes::is_lake_obsolete(opened) })
 }
 
-/// The SQL of earlier releases, which has no summaries, can rewrite a table only through its heap part.
-fn is_updated() -> bool {
-    lake_summary::is_installed()
-}
-
 /// Keeps the cold rows out of the transient table that PostgreSQL has created to rewrite a table.
 pub(super) fn begin_rewrite(table: pg_sys::Oid, transient: pg_sys::Oid) {
     let changes = table_changes::of(table);
     // VACUUM FULL and CLUSTER change no column.
-    let reads_cold_rows = is_updated()
-        && changes.iter().any(Change::affects_columns)
+    let reads_cold_rows = changes.iter().any(Change::affects_columns)
         && !(changes.contains(&Change::Widened) || is_lake_obsolete(table) || config::is_binary_upgrade());
     if reads_cold_rows && can_skip_event_triggers(table) {
         open_files(table, Some(transient), &changes);
@@ -64,7 +57,7 @@ fn without_event_triggers<T>(f: impl FnOnce() -> T) -> T {
 
 /// A rewrite would lose the rows that other programs have written beyond the cutoff.
 pub(super) fn refuse_hidden_rows(table: pg_sys::Oid) {
-    if is_updated() && Table::of(table).is_some_and(|described| described.keeps_hot_rows()) {
+    if Table::of(table).is_some_and(|described| described.keeps_hot_rows()) {
         call::<()>(table, "SELECT coldfront._refuse_hidden_rows($1::pg_catalog.regclass)", &[]);
     }
 }
@@ -86,9 +79,8 @@ pub(super) fn end_rewrite(table: pg_sys::Oid) {
 
 pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     let (changes, mut is_obsolete) = (table_changes::of(table), is_lake_obsolete(table));
-    let is_rewritten = is_updated()
-        && (is_obsolete || changes.contains(&Change::Converted))
-        && changes.iter().any(Change::affects_columns);
+    let is_rewritten =
+        (is_obsolete || changes.contains(&Change::Converted)) && changes.iter().any(Change::affects_columns);
     // PostgreSQL keeps its rows for some changes that Iceberg cannot follow, such as from `numeric(12,2)` to `numeric`.
     if is_rewritten && !is_obsolete {
         let rewrite = open_files(table, None, &changes)?;

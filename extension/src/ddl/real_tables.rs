@@ -53,6 +53,14 @@ pub unsafe extern "C-unwind" fn object_accessed(
     table_changes::note(relation, change);
 }
 
+/// The definition of a real table changes only with the SQL functions of the library's own version. `pg_upgrade` merely
+/// recreates the objects of whichever version a database has.
+fn require_current_sql() {
+    if !config::is_binary_upgrade() {
+        xact::with_snapshot(extension_version::check).or_raise();
+    }
+}
+
 fn relation_created(relation: pg_sys::Oid) {
     // SAFETY: the statement that creates the relation has it open, although the catalog does not show it yet.
     let (class, is_real) = unsafe {
@@ -69,6 +77,7 @@ fn relation_created(relation: pg_sys::Oid) {
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Omit TEMPORARY, UNLOGGED and MATERIALIZED.").raise();
     }
     if rewritten.is_some_and(real_tables::is_real_table) {
+        require_current_sql();
         // SAFETY: the rewrite has locked the table.
         let file = unsafe { catalog::with_relation(table, pg_sys::NoLock, |opened| (*(*opened).rd_rel).relfilenode) };
         if !is_real {
@@ -94,6 +103,7 @@ pub extern "C-unwind" fn settle(position: usize) {
         xact::see_last_command();
         match catalog::relation_kind(relation) {
             b'r' => {
+                require_current_sql();
                 widened.extend(table_changes::of(relation).contains(&Change::Widened).then_some(relation));
                 xact::with_snapshot(|| settle_table(relation));
             }
@@ -113,6 +123,7 @@ pub extern "C-unwind" fn settle(position: usize) {
                 }
             });
         } else if real_tables::is_real_table(table) {
+            require_current_sql();
             let uncheck = || call(index, "SELECT coldfront._uncheck_key($1::pg_catalog.regclass)", &[]) == Some(true);
             xact::with_snapshot(|| {
                 if !(gucs::tables::unchecked_keys() && !restore::is_restoring() && uncheck()) {

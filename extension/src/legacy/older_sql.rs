@@ -3,7 +3,6 @@
 
 use coldfront_core::quote;
 use pgrx::{JsonB, pg_extern};
-use serde_json::{Value, json};
 
 use crate::{
     catalog::extension_version,
@@ -32,11 +31,6 @@ fn _lake_definition(names: Vec<String>, types: Vec<String>, keys: Vec<String>) -
 fn _partition_clause(terms: Vec<String>, names: Vec<String>, types: Vec<String>) -> String {
     let terms = declared::partition_terms(&terms, names, &types).join(", ");
     if terms.is_empty() { terms } else { format!(" PARTITIONED BY ({terms})") }
-}
-
-/// Translates the action with which release 0.3.0 adds a list or a struct.
-pub fn current_actions(actions: Value) -> Value {
-    actions[0].get("add_nested").map(|column| json!([{"alter_schema": [{"add": column}]}])).unwrap_or(actions)
 }
 
 /// The installation script of 0.2.0 needs this symbol and the next. Both only ask for the update.

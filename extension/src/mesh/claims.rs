@@ -7,7 +7,7 @@ use std::{
 
 use coldfront_bakery::{FailureDetector, Node};
 use coldfront_core::{ident::TableRef, quote, sqlstate};
-use pgrx::{Spi, pg_sys};
+use pgrx::Spi;
 
 use super::{
     decisions::{ClaimState, ClaimStatus, Peer},
@@ -16,9 +16,10 @@ use super::{
     this_node::is_enabled,
 };
 use crate::{
+    catalog::extension_version,
     error::{Error, Result},
     gucs,
-    pg::{catalog, config, interrupts, privilege},
+    pg::{config, interrupts, privilege},
 };
 
 /// How often a waiting writer resends its claim. A peer may have missed it, and the reply is the peer's heartbeat.
@@ -154,14 +155,10 @@ pub fn assert_definition_applied(table: &TableRef, relation: &str) -> Result<()>
         claims.iter().find(|claim| claim.table == *table).and_then(|claim| claim.apply_error.clone())
     });
     let Some(apply_error) = apply_error else { return Ok(()) };
-    let is_behind = privilege::as_bootstrap_superuser(|| {
-        // Until the extension has been updated, the function has the name that release 0.3.0 gave it.
-        let query = match catalog::extension_function(c"_is_definition_stale", &[pg_sys::TEXTOID]) {
-            Some(_) => "SELECT coldfront._is_definition_stale($1)",
-            None => "SELECT coldfront._is_behind_news($1)",
-        };
-        Spi::get_one_with_args::<bool>(query, &[table.to_string().into()])
-    });
+    extension_version::check()?;
+    let query = "SELECT coldfront._is_definition_stale($1)";
+    let is_behind =
+        privilege::as_bootstrap_superuser(|| Spi::get_one_with_args::<bool>(query, &[table.to_string().into()]));
     if !is_behind.map_err(|e| unreadable(&e))?.unwrap_or(false) {
         return Ok(());
     }

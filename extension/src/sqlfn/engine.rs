@@ -11,7 +11,6 @@ use crate::{
     engine::{heap_catalog, query::collect, session, transaction::Write, write},
     error::{Error, OrRaise, Result},
     gucs,
-    legacy::older_sql,
     pg::{catalog, locks, privilege, xact},
     rollup,
     txn::{self, joint},
@@ -97,8 +96,7 @@ fn _changes_are_unseen(table_ref: &str) {
 fn _write_lake_table(table_ref: &str, actions: JsonB) -> i64 {
     let table = parse_table_ref(table_ref);
     let invalid = |cause| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid actions: {cause}"));
-    let actions: Vec<Action> =
-        serde_json::from_value(older_sql::current_actions(actions.0)).map_err(invalid).or_raise();
+    let actions: Vec<Action> = serde_json::from_value(actions.0).map_err(invalid).or_raise();
     let kind = if actions.iter().any(Action::changes_rows) { Write::Rows } else { Write::Unseen };
     txn::refuse_read_only(table_ref);
     lake::require_configured().or_raise();
