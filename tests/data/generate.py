@@ -13,6 +13,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
+import cold_indexes
 import lake
 import psycopg
 import stored
@@ -85,6 +86,43 @@ def forms_since_0_3_0(db: psycopg.Connection, archiver: Archiver) -> None:
     db.execute("DROP TABLE kept.dropped")
 
 
+def rollup(db: psycopg.Connection, name: str, source: str, oracle: str) -> None:
+    """Creates a rollup, and a view of the same query over heap rows."""
+    query = "SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS rows, sum(n) AS total FROM {} GROUP BY 1"
+    db.execute("CALL coldfront.create_rollup(%s, %s)", [name, query.format(source)])
+    db.execute(f"CREATE VIEW {name}_was AS {query.format(oracle)}")
+    db.execute("CALL coldfront.refresh_rollup(%s)", [name])
+
+
+def forms_since_0_4_0(db: psycopg.Connection, archiver: Archiver) -> None:
+    """Adds retention by rows, rollups, built indexes and a deferred default."""
+    columns = COLUMNS.replace("id bigint", "id int PRIMARY KEY")
+    for relation, method in (("expiring", "heap"), ("ledger", "heap"), ("indexed", "iceberg"), ("defaulted", "iceberg")):
+        db.execute(f"CREATE TABLE kept.{relation} ({columns}) USING {method}; CREATE TABLE kept.{relation}_was ({columns})")
+        stored.change(db, f"kept.{relation}", insert(1, 200))
+
+    # The periods are so long that the same rows have expired whenever a test runs.
+    stored.change(db, "kept.expiring", "UPDATE {} SET ts = ts - interval '120 years' WHERE id <= 40", "UPDATE {} SET ts = '2999-01-01' WHERE id > 180")
+    db.execute("CALL coldfront.tier_table('kept.expiring', time_column => 'ts', hot_period => '30 days')")
+    archiver.run("kept.expiring")
+    db.execute("CREATE TABLE kept.expired AS SELECT * FROM kept.expiring_was WHERE id <= 40; DELETE FROM kept.expiring_was WHERE id <= 40")
+    rollup(db, "kept.expiring_daily", "kept.expiring", "(TABLE kept.expired UNION ALL TABLE kept.expiring_was) AS all_rows")
+    db.execute("CALL coldfront.tier_table('kept.expiring', retention_period => '100 years')")
+    archiver.run("kept.expiring")
+    for source in ("kept.ledger", "kept.undrained"):
+        rollup(db, f"{source}_daily", source, f"{source}_was")
+    for source in ("kept.expiring", "kept.ledger"):
+        update_and_delete(db, source, 1)
+
+    db.execute("SELECT coldfront.drain('kept.indexed'), coldfront.drain('kept.defaulted')")
+    stored.change(db, "kept.defaulted", "ALTER TABLE {} ADD added int DEFAULT 7", "UPDATE {} SET added = NULL WHERE id = 3")
+    db.execute("SELECT coldfront.drain('kept.defaulted')")
+    db.execute("CREATE INDEX indexed_by_time ON kept.indexed (ts, id); CREATE INDEX indexed_by_expression ON kept.indexed ((id * 2))")
+    for index in ("indexed_pkey", "indexed_by_time", "indexed_by_expression", "by_rows_pkey"):
+        cold_indexes.prewarm(db, f"kept.{index}")
+    update_and_delete(db, "kept.indexed", 1)
+
+
 def store_token(db: psycopg.Connection) -> None:
     db.execute("CREATE TABLE kept.token AS SELECT coldfront.last_watermark() AS token")
 
@@ -100,6 +138,8 @@ def single_server(server: Bare | Stack, version: str) -> None:
         update_and_delete(db, "kept.unfinished", 1)
         if version != "0.2.0":
             forms_since_0_3_0(db, archiver)
+        if version not in ("0.2.0", "0.3.0"):
+            forms_since_0_4_0(db, archiver)
         db.execute("SELECT coldfront.grant_app_access('app'); GRANT EXECUTE ON FUNCTION coldfront.archive_status() TO app")
         db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name) VALUES ('kept', 'direct')")
 

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+import cold_indexes
 import lake
 import psycopg
 import pytest
 import stored
 from archive import Archiver, left_overs
 from compact import Compactor
+from extension_objects import objects
 from probe import fails
+from rollup_tables import computed_rows
 from stack import wait_until
 from stored import change, differences
 
@@ -17,6 +22,8 @@ pytestmark = pytest.mark.coldfront
 TIERED = ["kept.events", "kept.unfinished"]
 RELATIONS = {"0.1.0": ["kept.every_type", *TIERED], "0.2.0": ["kept.direct", "kept.undrained", *TIERED]}
 RELATIONS["0.3.0"] = ["kept.by_rows", "kept.keyed", *RELATIONS["0.2.0"]]
+RELATIONS["0.4.0"] = ["kept.expiring", "kept.indexed", "kept.defaulted", *RELATIONS["0.3.0"]]
+ROLLUPS = ["kept.expiring_daily", "kept.ledger_daily", "kept.undrained_daily"]
 UPDATE = "ALTER EXTENSION coldfront UPDATE"
 # These pass through the hooks of the library, which must not need objects that the database does not have yet.
 HEAP_STATEMENTS = [
@@ -28,10 +35,37 @@ HEAP_STATEMENTS = [
     "GRANT SELECT ON s.t TO app", "ALTER TABLE s.t OWNER TO app", "COMMENT ON TABLE s.t IS 'x'", "VACUUM ANALYZE s.t", "TRUNCATE s.t CASCADE",
     "DROP VIEW s.w", "DROP TABLE s.q", "ALTER SCHEMA s RENAME TO r", "DROP SCHEMA r CASCADE",
 ]  # fmt: skip
+REAL_TABLE_STATEMENTS = [
+    "ALTER TABLE kept.keyed ADD x int", "ALTER TABLE kept.keyed ADD x float DEFAULT random()", "ALTER TABLE kept.keyed ALTER n TYPE text",
+    "ALTER TABLE kept.keyed RENAME v TO w", "CREATE INDEX ON kept.keyed (v)", "TRUNCATE kept.keyed", "DROP TABLE kept.keyed",
+    "ALTER TABLE kept.by_rows SET ACCESS METHOD heap", "ALTER TABLE kept.events ADD x int", "CREATE TABLE kept.new (id int) USING iceberg",
+]  # fmt: skip
 
 
 def assert_equal_to_heap(db: psycopg.Connection, relations: list[str]) -> None:
     assert {relation: differences(db, relation) for relation in relations} == dict.fromkeys(relations, [])
+
+
+def assert_has_current_objects(server, release: str) -> None:
+    """A table that a conversion creates must not become a member of the extension, because dumps would leave it out."""
+    with server.connect() as updated:
+        updated.execute("CREATE DATABASE fresh")
+        with server.connect(dbname="fresh") as fresh:
+            fresh.execute("CREATE EXTENSION IF NOT EXISTS coldfront")
+            fresh.execute("SELECT coldfront.set_typed_rows(%s)", [release not in ("0.1.0", "0.2.0", "0.3.0")])
+            assert [line for line in set(objects(updated)) ^ set(objects(fresh)) if not line.startswith("rights: ")] == []
+        updated.execute("DROP DATABASE fresh WITH (FORCE)")
+
+
+def hot_rows_of_events(db: psycopg.Connection) -> str:
+    return db.execute("SELECT format('%I >= %L', partition_column, cutoff) FROM coldfront.archive_watermark WHERE table_name = 'events'").fetchone()[0]
+
+
+def take_over(db: psycopg.Connection, relations: list[str]) -> None:
+    """An unpacked data directory is a copy, which does not own a lake outside it."""
+    db.execute("SELECT coldfront.take_over_dropped_tables()")
+    for relation in relations:
+        db.execute("SELECT coldfront.take_over(%s, %s)", relation.split("."))
 
 
 def set_drain_ms(db: psycopg.Connection, value: int) -> None:
@@ -42,8 +76,7 @@ def set_drain_ms(db: psycopg.Connection, value: int) -> None:
 def before_the_update(server, db: psycopg.Connection, release: str, archiver: Archiver) -> None:
     for statement in HEAP_STATEMENTS:
         db.execute(statement)
-    (hot,) = db.execute("SELECT format('%I >= %L', partition_column, cutoff) FROM coldfront.archive_watermark WHERE table_name = 'events'").fetchone()
-    change(db, "kept.events", f"SELECT * FROM {{}} WHERE {hot}")
+    change(db, "kept.events", f"SELECT * FROM {{}} WHERE {hot_rows_of_events(db)}")
     for relation in RELATIONS[release][:-1]:
         for statement in ("TABLE {}", "DELETE FROM {}"):
             assert UPDATE in fails(db, statement.format(relation), "55000").diag.message_hint
@@ -79,6 +112,7 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
                 server.bring_up_to_date(other)  # `make up` calls this.
             else:
                 other.execute(UPDATE)
+        assert_has_current_objects(server, release)
         assert db.execute("SELECT relkind FROM pg_class WHERE oid = 'kept.events'::regclass").fetchone() == ("p",)
         assert "COPY kept._events_cold" in server.pg.tool("pg_dump", "-d", db.info.dsn).stdout
         if release != "0.1.0":
@@ -121,25 +155,37 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
         db.execute(f"DROP TABLE {relations[0]}")
 
 
+def test_stored_views_can_be_updated_by_way_of_each_release():
+    with stored.embedded("0.2.0") as server, server.connect() as db:
+        db.execute(f"{UPDATE} TO '0.3.0'")
+        db.execute(f"{UPDATE} TO '0.4.0'; {UPDATE}")
+        assert_has_current_objects(server, "0.2.0")
+        assert_equal_to_heap(db, RELATIONS["0.2.0"])
+
+
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
 @pytest.mark.parametrize("kind", ["stack", "embedded"])
-def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
-    relations = RELATIONS["0.3.0"]
-    with getattr(stored, kind)("0.3.0") as server, server.connect() as db:
+def test_every_form_of_table_opens_whole(kind, release, tmp_path):
+    relations = RELATIONS[release]
+    with getattr(stored, kind)(release) as server, server.connect() as db:
         archiver = Archiver(server, tmp_path)
         for statement in HEAP_STATEMENTS:
             db.execute(statement)
         for relation in relations[:-1]:
             assert UPDATE in fails(db, f"TABLE {relation}", "55000").diag.message_hint
+        for statement in REAL_TABLE_STATEMENTS:
+            assert UPDATE in fails(db, statement, "55000").diag.message_hint, statement
+        hot = hot_rows_of_events(db)
+        change(db, "kept.events", f"INSERT INTO {{0}} SELECT * FROM {{0}} WHERE id = 100 AND {hot}", f"UPDATE {{}} SET v = 'between' WHERE id < 10 AND {hot}")
         db.execute(UPDATE)
-        if kind == "stack":  # The unpacked data directory is a copy, which does not own a lake outside it.
+        assert_has_current_objects(server, release)
+        if kind == "stack":
             assert_equal_to_heap(db, [*relations, "kept.adopted"])
-            db.execute("SELECT coldfront.take_over_dropped_tables()")
-            for relation in relations:
-                db.execute("SELECT coldfront.take_over(%s, %s)", relation.split("."))
+            take_over(db, relations)
         db.execute("SELECT coldfront.undrop_table('kept', 'dropped')")
         assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
-        # That release marked the widened key, and then pushed down no predicate on it.
-        assert db.execute("SELECT count(*) FROM pg_attribute WHERE 'widened=true' = ANY (attfdwoptions)").fetchone() == (1,)
+        if release == "0.3.0":  # That release marked the widened key, and then pushed down no predicate on it.
+            assert db.execute("SELECT count(*) FROM pg_attribute WHERE 'widened=true' = ANY (attfdwoptions)").fetchone() == (1,)
         with db.transaction():
             db.execute("SET LOCAL coldfront.cold_indexes = off")
             plan = "\n".join(line for (line,) in db.execute("EXPLAIN (ANALYZE, VERBOSE) SELECT v FROM kept.keyed WHERE id > 5000000000"))
@@ -158,7 +204,74 @@ def test_every_form_of_table_of_0_3_0_opens_whole(kind, tmp_path):
             assert app.execute("SELECT count(*) > 0, count(*) FILTER (WHERE id % 2 = 1) FROM kept.by_rows").fetchone() == (True, 0)
 
 
-def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema: str) -> None:
+def check_stored_indexes(server, db: psycopg.Connection, stored_runs: set[Path]) -> None:
+    db.execute("SET enable_seqscan = off")
+    for relation, condition in (("indexed", "id = 100"), ("indexed", "id * 2 = 42"), ("indexed", "ts = '2024-02-01 00:00+00'"), ("by_rows", "id = 100")):
+        query = f"SELECT * FROM kept.{relation}{{}} WHERE {condition}"
+        assert cold_indexes.is_served(cold_indexes.usage(db, query.format(""))), query
+        assert cold_indexes.text_rows(db, query.format("")) == cold_indexes.text_rows(db, query.format("_was")) != []
+    db.execute("RESET enable_seqscan")
+    # An index that was built again would have other files.
+    assert cold_indexes.files(server.pg, "*.run") == stored_runs and len(stored_runs) >= 4
+    assert db.execute("SELECT problem FROM coldfront.check('1 min', p_verify_indexes => true) WHERE problem ~ '^index '").fetchall() == []
+
+
+def check_stored_summary(db: psycopg.Connection) -> None:
+    """A false bound hides a cold row only if statements trust the stored summary."""
+    lookup = "SELECT FROM kept.expiring WHERE id = 100"
+    with db.transaction(force_rollback=True):
+        db.execute("UPDATE coldfront.lake_summary SET columns = replace(columns, '180', '50')")
+        assert db.execute(lookup).rowcount == 0
+    assert db.execute(lookup).rowcount == 1
+
+
+def check_stored_rollups(db: psycopg.Connection) -> None:
+    for rollup in ROLLUPS:
+        (buckets,) = db.execute(f"SELECT count(*) FROM {rollup}_was").fetchone()
+        assert 0 < computed_rows(db, f"TABLE {rollup}") < buckets, rollup
+    # Only the frozen buckets still count the expired rows.
+    expired = "SELECT sum(rows), (SELECT count(*) FROM kept.expiring WHERE ts < '2000-01-01') FROM kept.expiring_daily WHERE day < '2000-01-01'"
+    assert db.execute(expired).fetchone() == (40, 0)
+    assert_equal_to_heap(db, ROLLUPS)
+
+
+@pytest.mark.parametrize("kind", ["stack", "embedded"])
+def test_rollups_indexes_defaults_and_retention_keep_working(kind, tmp_path):
+    relations = ["kept.expiring", "kept.ledger", "kept.undrained", "kept.indexed", "kept.defaulted"]
+    deferred = "SELECT FROM coldfront.check('1 min') WHERE problem ~ 'default of .* in kept.defaulted '"
+    with getattr(stored, kind)("0.4.0") as server, server.connect() as db:
+        stored_runs = cold_indexes.files(server.pg, "*.run")
+        summaries = db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall()
+        # A heap table stays writable, and its rollup must learn of the change.
+        change(db, "kept.ledger", "UPDATE {} SET n = -1 WHERE id = 10")
+        db.execute(UPDATE)
+        assert db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall() == summaries
+        check_stored_indexes(server, db, stored_runs)
+        check_stored_summary(db)
+        check_stored_rollups(db)
+        assert_equal_to_heap(db, relations)
+        # A table in a REST catalog gets its default at once.
+        assert db.execute(deferred).rowcount == (kind == "embedded")
+        if kind == "stack":
+            take_over(db, RELATIONS["0.4.0"])
+
+        for relation in ("kept.indexed", "kept.expiring"):
+            fails(db, f"INSERT INTO {relation} (id, ts) VALUES (100, '2024-02-01')", "23505")
+        for relation in relations:
+            change(db, relation, "UPDATE {} SET n = 0 WHERE id = 100", "INSERT INTO {} (id, ts, n) VALUES (1000, '2024-01-25', 1)")
+        # This row belongs to a frozen bucket, which ignores it, and the next pass removes it.
+        db.execute("INSERT INTO kept.expiring (id, ts, n) SELECT id, ts, n FROM kept.expired WHERE id = 1")
+        assert_equal_to_heap(db, ROLLUPS)
+        Archiver(server, tmp_path).run("kept.expiring")
+        for rollup in ROLLUPS:
+            db.execute("CALL coldfront.refresh_rollup(%s)", [rollup])
+            assert computed_rows(db, f"TABLE {rollup}") == 0
+        Compactor(server, tmp_path).call("run", "--all")
+        assert db.execute(deferred).rowcount == 0
+        assert_equal_to_heap(db, relations + ROLLUPS)
+
+
+def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema: str, added_type: str = "bigserial") -> None:
     """Creates, alters and drops each form of table. After each step, both servers must describe them alike."""
     described = f"SELECT coldfront._describe_relation(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = '{schema}' ORDER BY table_name"
     columns = """'[{"name": "id", "type": "bigint", "not_null": true}, {"name": "v", "type": "varchar(9)", "default": "''new''"}]'"""
@@ -175,7 +288,8 @@ def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema
     tables = ["lake", "wal", "own"]
     views = [f"SELECT coldfront.create_iceberg_table('{schema}', '{path}', {columns}, NULL, '{path}')" for path in tables[:2]]
     run(*views, "CREATE TABLE own (id bigint NOT NULL, v varchar(9) DEFAULT 'new') USING iceberg")
-    run(*(f"ALTER TABLE {table} ADD n bigserial, ADD CHECK (id > 0), ADD CHECK (id < 9) NOT VALID; ALTER TABLE {table} RENAME v TO w" for table in tables))
+    additions = f"ADD n {added_type}, ADD CHECK (id > 0), ADD CHECK (id < 9) NOT VALID"
+    run(*(f"ALTER TABLE {table} {additions}; ALTER TABLE {table} RENAME v TO w" for table in tables))
     for table in tables:
         assert target.execute(f"INSERT INTO {schema}.{table} VALUES (1) RETURNING w").fetchall() == [("new",)]
         for value, sqlstate in ("0", "23514"), ("9", "23514"), ("NULL", "23502"):
@@ -184,19 +298,38 @@ def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema
     run(f"SELECT coldfront.adopt_iceberg_table('{schema}', (parse_ident(iceberg_table))[3], NULL, table_name = 'lake') FROM coldfront.dropped_tables")
 
 
-def test_a_mesh_of_0_3_0_is_updated_one_server_at_a_time():
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
+    with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
+        wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
+        first.execute(UPDATE)
+        # The second server stands in for one that still has the older library, by passing the check of the version.
+        second.execute("UPDATE pg_extension SET extversion = default_version FROM pg_available_extensions WHERE name = extname AND name = 'coldfront'")
+        replicate_ddl(first, second, "newer")
+        # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.
+        replicate_ddl(second, first, "older", "bigint" if release == "0.3.0" else "bigserial")
+
+
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
     relations = ["kept.direct", "kept.undrained"]
-    with stored.mesh("0.3.0") as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
+    with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
         wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
         first.execute(UPDATE)
         change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
-        # The library then runs DDL with the functions of 0.3.0.
-        set_version = "UPDATE pg_extension SET extversion = %s WHERE extname = 'coldfront'"
-        second.execute(set_version, first.execute("SELECT extversion FROM pg_extension WHERE extname = 'coldfront'").fetchone())
-        replicate_ddl(first, second, "newer")
-        replicate_ddl(second, first, "older")
-        second.execute(set_version, ["0.3.0"])
+        # The second server receives these definitions before it can apply them.
+        first.execute("CREATE TABLE kept.later USING iceberg AS SELECT 1 AS id")
+        change(first, "kept.direct", "ALTER TABLE {} ADD x int")
+        first.execute("ALTER TABLE kept.later ADD x int DEFAULT 2")
+        first.execute("SELECT coldfront.drain('kept.later')")
+        newest = "SELECT max(version) FROM coldfront.mesh_relations"
+        wait_until("the definitions to arrive", lambda: second.execute(newest).fetchone() == first.execute(newest).fetchone())
+        for statement in ("UPDATE kept.direct SET v = 'refused'", "ALTER TABLE kept.undrained ADD x int"):
+            assert UPDATE in fails(second, statement, "55000").diag.message_hint
         second.execute(UPDATE)
+        second.execute("SELECT coldfront._merge_relations()")
+        assert second.execute("TABLE kept.later").fetchall() == [(1, 2)]
+        assert second.execute("UPDATE kept.direct SET x = 1").rowcount == first.execute("UPDATE kept.direct_was SET x = 1").rowcount
         assert [db.execute("SELECT coldfront.drain('kept.undrained')").fetchone() for db in (first, second)] == [(20,), (20,)]
         assert_equal_to_heap(first, [*relations, "kept.events"])
         cold = second.execute("SELECT count(*), max(ts) FROM kept.events").fetchone()
