@@ -23,7 +23,30 @@ pub struct Delay {
     pub rests_until: Instant,
 }
 
-struct Delays([Option<Delay>; ENTRIES_MAX]);
+/// A [`Delay`] in shared memory, with flags instead of options. The payload of `None` is uninitialized, and Valgrind
+/// follows that for each process, so it would report the value that another process stores there later.
+#[derive(Clone, Copy)]
+struct Entry {
+    is_used: bool,
+    /// The field `blocker` of this value is not used.
+    delay: Delay,
+    has_blocker: bool,
+    blocker: (pg_sys::VirtualTransactionId, Instant),
+}
+
+impl Entry {
+    fn new(delay: Delay, is_used: bool) -> Self {
+        let blocker = delay.blocker.unwrap_or((pg_sys::VirtualTransactionId::default(), delay.since));
+        Self { is_used, delay, has_blocker: delay.blocker.is_some(), blocker }
+    }
+
+    fn take(&mut self) -> Delay {
+        self.is_used = false;
+        Delay { blocker: self.has_blocker.then_some(self.blocker), ..self.delay }
+    }
+}
+
+struct Delays([Entry; ENTRIES_MAX]);
 
 // SAFETY: the struct is plain data without pointers into process-local memory.
 unsafe impl PGRXSharedMemory for Delays {}
@@ -34,22 +57,27 @@ static DELAYS: PgLwLock<Delays> = unsafe { PgLwLock::new(c"coldfront lock delays
 /// Requests the shared memory. Runs once, when the library is loaded.
 #[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
 pub fn init() {
-    pgrx::pg_shmem_init!(DELAYS = Delays([None; ENTRIES_MAX]));
+    pgrx::pg_shmem_init!(DELAYS = Delays([Entry::new(Delay::new(0), false); ENTRIES_MAX]));
 }
 
 impl Delay {
+    fn new(key: u64) -> Self {
+        let now = Instant::now();
+        Self { key, saved_at: now, since: now, blocker: None, queued: Duration::ZERO, rests_until: now }
+    }
+
     /// Removes the history of a request and returns it, or begins one.
     pub fn take(key: u64) -> Self {
-        let known = DELAYS.exclusive().0.iter_mut().find_map(|entry| entry.take_if(|delay| delay.key == key));
-        let now = Instant::now();
-        let new = Self { key, saved_at: now, since: now, blocker: None, queued: Duration::ZERO, rests_until: now };
-        known.filter(|delay| delay.saved_at.elapsed() < MEMORY).unwrap_or(new)
+        let is_wanted = |entry: &&mut Entry| entry.is_used && entry.delay.key == key;
+        let known = DELAYS.exclusive().0.iter_mut().find(is_wanted).map(Entry::take);
+        known.filter(|delay| delay.saved_at.elapsed() < MEMORY).unwrap_or_else(|| Self::new(key))
     }
 
     /// Keeps the history for the next attempt, if necessary in place of the oldest one.
     pub fn save(self) {
-        if let Some(entry) = DELAYS.exclusive().0.iter_mut().min_by_key(|entry| entry.map(|delay| delay.saved_at)) {
-            *entry = Some(Self { saved_at: Instant::now(), ..self });
+        let rank = |entry: &&mut Entry| (entry.is_used, entry.delay.saved_at);
+        if let Some(entry) = DELAYS.exclusive().0.iter_mut().min_by_key(rank) {
+            *entry = Entry::new(Self { saved_at: Instant::now(), ..self }, true);
         }
     }
 }
