@@ -13,8 +13,7 @@ use crate::settings::Settings;
 
 const TABLES: &str = "
 SELECT v.schema_name::text, v.table_name::text, v.iceberg_table, coalesce(c.enabled, v.is_writable) AS enabled,
-       pg_catalog.to_jsonb(v) ->> 'table_uuid' AS table_uuid, -- older registries have none
-       v.hot_table IS NOT NULL AS is_tiered_by_partitions,
+       v.table_uuid, v.hot_table IS NOT NULL AS is_tiered_by_partitions,
        c.target_file_bytes, c.small_file_bytes, c.min_input_files, c.delete_ratio, c.delete_files, c.sort_by,
        c.manifests_max, extract(epoch FROM c.snapshot_age)::float8 AS snapshot_age_s, c.snapshots_min,
        extract(epoch FROM c.orphan_age)::float8 AS orphan_age_s,
