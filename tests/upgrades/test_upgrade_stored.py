@@ -271,6 +271,13 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, tmp_path):
         assert_equal_to_heap(db, relations + ROLLUPS)
 
 
+def wait_for_new_links(*servers: psycopg.Connection) -> None:
+    """An unpacked server is a copy, so its worker replaces the links. A writer would delay the creation of the new slots."""
+    for db in servers:
+        db.execute("SELECT coldfront._start_mesh_repair()")
+    wait_until("the links to be repaired", lambda: not any(db.execute("SELECT coldfront._mesh_needs_repair()").fetchone()[0] for db in servers), 60)
+
+
 def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema: str, added_type: str = "bigserial") -> None:
     """Creates, alters and drops each form of table. After each step, both servers must describe them alike."""
     described = f"SELECT coldfront._describe_relation(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = '{schema}' ORDER BY table_name"
@@ -305,6 +312,7 @@ def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
         first.execute(UPDATE)
         # The second server stands in for one that still has the older library, by passing the check of the version.
         second.execute("UPDATE pg_extension SET extversion = default_version FROM pg_available_extensions WHERE name = extname AND name = 'coldfront'")
+        wait_for_new_links(first, second)
         replicate_ddl(first, second, "newer")
         # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.
         replicate_ddl(second, first, "older", "bigint" if release == "0.3.0" else "bigserial")
@@ -316,6 +324,7 @@ def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
     with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
         wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
         first.execute(UPDATE)
+        wait_for_new_links(first)
         change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
         # The second server receives these definitions before it can apply them.
         first.execute("CREATE TABLE kept.later USING iceberg AS SELECT 1 AS id")
@@ -327,6 +336,7 @@ def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
         for statement in ("UPDATE kept.direct SET v = 'refused'", "ALTER TABLE kept.undrained ADD x int"):
             assert UPDATE in fails(second, statement, "55000").diag.message_hint
         second.execute(UPDATE)
+        wait_for_new_links(first, second)
         second.execute("SELECT coldfront._merge_relations()")
         assert second.execute("TABLE kept.later").fetchall() == [(1, 2)]
         assert second.execute("UPDATE kept.direct SET x = 1").rowcount == first.execute("UPDATE kept.direct_was SET x = 1").rowcount
