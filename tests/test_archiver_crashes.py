@@ -103,10 +103,10 @@ class Twins:
 
 
 def finish(archiver: Archiver, twins: Twins) -> None:
-    archiver.run(twins.name)
+    log = archiver.run(twins.name).stderr
     twins.agree()
     with twins.stack.connect() as db:
-        assert cutoff(db, twins.schema, "t").startswith(bound(db, -1))
+        assert cutoff(db, twins.schema, "t").startswith(bound(db, -1)), log
         assert left_overs(db, twins.schema) == []
         assert len(partitions(db, f"{twins.schema}._t")) == 2
         assert db.execute("SELECT count(*) FROM pg_class WHERE relname IN ('p99_t', 'p98_t') AND relnamespace = %s::regnamespace", [twins.schema]).fetchone() == (0,)

@@ -313,9 +313,13 @@ def test_serve_follows_schedules(stack, db, env, table, compactor, tmp_path):
     process = subprocess.Popen(compactor.command("--config", str(config), "serve"), env=compactor.environment())
     try:
         wait_until("the schedule to be followed", lambda: Shape(env, "cp", table).data_files == 1, 30)
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
-            text = answer.read().decode()
-        assert re.search(rf'coldfront_compactor_files_rewritten_total{{table="cp.{table}",task="compact"}} [1-9]', text), text
+
+        def counted() -> str | None:
+            with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as answer:
+                text = answer.read().decode()
+            return text if re.search(rf'coldfront_compactor_files_rewritten_total{{table="cp.{table}",task="compact"}} [1-9]', text) else None
+
+        text = wait_until("the rewritten files to be counted after the commit", counted, 30)
         assert f'coldfront_compactor_failures_total{{table="cp.{table}",task="compact"}} 0\n' in text, text
     finally:
         process.terminate()

@@ -8,7 +8,9 @@ import subprocess
 import time
 from pathlib import Path
 
+import psutil
 from stack import PG_HOME, Stack, wait_until
+from waiting import has_exited
 
 
 class Program:
@@ -48,10 +50,15 @@ class Paused:
 
     def __init__(self, program: Program, point: str, argv: tuple[str, ...]):
         self.log = program.directory / f"{point}-{time.monotonic_ns()}.log"
+        began = time.time()
         with open(self.log, "w") as out:
             env = program.environment(**{program.prefix + "PAUSE_AT": point})
             self.process = subprocess.Popen(program.command(*argv), stdout=out, stderr=out, env=env)
         wait_until(f"the {program.NAME} to pause at {point}", self._paused, 60, self.log)
+        idle = "SELECT pid FROM pg_stat_activity WHERE application_name = %s AND state LIKE 'idle%%' AND backend_start > to_timestamp(%s)"
+        with program.stack.pg.connect() as db:
+            pids = {pid for (pid,) in db.execute(idle, [f"coldfront-{program.NAME}", began])}
+        self.sessions = [process for process in psutil.process_iter() if process.pid in pids]
 
     def _paused(self) -> bool:
         if '"paused"' in self.log.read_text():
@@ -62,3 +69,5 @@ class Paused:
     def kill(self) -> None:
         self.process.send_signal(signal.SIGKILL)
         self.process.wait(30)
+        # Until its sessions have released their locks, the next run would leave the table to this one.
+        wait_until("the sessions of the killed program to end", lambda: all(map(has_exited, self.sessions)))
