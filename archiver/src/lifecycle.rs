@@ -68,13 +68,12 @@ fn default_enabled() -> bool {
     true
 }
 
-/// Selects the columns in table order, casting PostgreSQL-specific types to text. Release 0.3.0 has no `sort_by`.
+/// Selects the columns in table order, casting PostgreSQL-specific types to text.
 const SELECT: &str = "\
 SELECT schema_name::text, table_name::text, period, hot_period::text, retention_period::text, premake, part_mode, \
 id_scheme, (id_epoch AT TIME ZONE 'UTC')::text || '+00', sub_partition_source, expiration, enabled, \
-time_column::text, makes_partitions, is_automatic, \
-(SELECT string_agg(key, ', ') FROM jsonb_array_elements_text(nullif(to_jsonb(c) -> 'sort_by', 'null')) AS key) \
-FROM coldfront.partition_config AS c ORDER BY schema_name, table_name";
+time_column::text, makes_partitions, is_automatic, nullif(array_to_string(sort_by, ', '), '') \
+FROM coldfront.partition_config ORDER BY schema_name, table_name";
 
 impl Lifecycle {
     pub async fn all(connection: &mut PgConnection) -> Result<Vec<Self>> {

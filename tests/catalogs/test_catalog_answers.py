@@ -368,7 +368,8 @@ def test_the_programs_rebuild_a_commit_that_a_branch_overtakes(t: Case) -> None:
     t.db.execute("UPDATE coldfront.partition_config SET hot_period = '2 months'")
     for _ in range(5):
         t.db.execute(t.insert)
-    handing_over = "SELECT 1 FROM pg_stat_activity WHERE state = 'active' AND query LIKE 'SELECT coldfront._commit_to_lake%'"
+    handing_over = """SELECT 1 FROM pg_stat_activity WHERE state = 'active'
+        AND (query LIKE 'SELECT coldfront._commit_to_lake%' OR (application_name, query) = ('coldfront-archiver', 'COMMIT'))"""
     for name, program, *options in [("events", "archiver"), (t.name, "compactor", "--task", "compact")]:
         trap = t.proxy.trap(lambda request, name=name: names(request, name) and t.db.execute(handing_over).fetchone(), "before")
         with ThreadPoolExecutor() as pool:

@@ -128,7 +128,7 @@ CREATE OR REPLACE FUNCTION coldfront._leave_snapshot_with(p_statement text) RETU
 -- write to the table, although none of those concerns its rows, so it uses that snapshot only to read the piece.
 CREATE OR REPLACE FUNCTION coldfront._attempt_copy(p_attempt bigint, p_piece text) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off SET work_mem = '64MB'
-    -- The write lock is taken only when the files are complete, so other pieces and cold writers need not wait for them.
+    -- The write lock is taken only when the files are complete, so that other writers need not wait for them.
     SET coldfront.iceberg_async_parquet = on AS $$
 DECLARE
     v      record := coldfront._attempt(p_attempt);
@@ -165,8 +165,8 @@ BEGIN
 END
 $$;
 
--- Records that the range is in Iceberg. This must run in the transaction whose snapshot was copied. Because of the write
--- lock, a piece of an earlier export either commits before this, so that the verification finds it, or fails.
+-- Records that the range is in Iceberg. This must run in the transaction whose snapshot was copied. Because of the
+-- write lock, a piece of an earlier export either commits before this, so that the verification finds it, or fails.
 CREATE OR REPLACE FUNCTION coldfront._attempt_exported(p_attempt bigint, p_rows bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
