@@ -55,9 +55,9 @@ class Paused:
             env = program.environment(**{program.prefix + "PAUSE_AT": point})
             self.process = subprocess.Popen(program.command(*argv), stdout=out, stderr=out, env=env)
         wait_until(f"the {program.NAME} to pause at {point}", self._paused, 60, self.log)
-        idle = "SELECT pid FROM pg_stat_activity WHERE application_name = %s AND state LIKE 'idle%%' AND backend_start > to_timestamp(%s)"
+        own = "SELECT pid FROM pg_stat_activity WHERE application_name = %s AND backend_start > to_timestamp(%s)"
         with program.stack.pg.connect() as db:
-            pids = {pid for (pid,) in db.execute(idle, [f"coldfront-{program.NAME}", began])}
+            pids = {pid for (pid,) in db.execute(own, [f"coldfront-{program.NAME}", began])}
         self.sessions = [process for process in psutil.process_iter() if process.pid in pids]
 
     def _paused(self) -> bool:

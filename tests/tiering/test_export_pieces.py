@@ -85,6 +85,20 @@ def test_pieces_upload_without_the_write_lock_and_read_one_snapshot(stack, db, s
     assert_archived(db)
 
 
+def test_an_exclusive_lock_between_the_sessions_of_an_export_does_not_stop_it(stack, db, schema, archiver, table):
+    """The request waits for the session that has the snapshot, and the next piece would wait behind the request."""
+    with stack.connect() as other:
+        with stack.connect(autocommit=False) as writer:
+            writer.execute("SELECT coldfront._claim_iceberg_lock(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = %s", [schema])
+            archiving = start(archiver, table)
+            wait_for_two_pieces(db)
+            locking = Running(other, "DO $$BEGIN LOCK coldfront.archive_attempt; END$$")
+            waits_for(db, locking.pid, "Lock")
+        finish(archiving)
+        locking.works()
+    assert_archived(db)
+
+
 def test_a_lost_engine_restarts_the_export(stack, db, schema, archiver, table):
     with stack.connect(autocommit=False) as writer:
         writer.execute("SELECT coldfront._claim_iceberg_lock(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = %s", [schema])
@@ -133,5 +147,6 @@ def test_a_pass_runs_the_statements_that_it_prints(stack, archiver, table, tmp_p
     Archiver(stack, tmp_path, "-c%20log_statement%3Dall").run(table)
     executed = functions("\n".join(line for line in stack.pg.log.read_text()[logged:].splitlines() if "LOG:  execute" in line))
     assert set(executed) - set(printed) == {"_note_pass"}
+    # The first session begins to wait while the others copy.
     remaining = iter(executed)
-    assert all(function in remaining for function in printed), (printed, executed)
+    assert all(function in remaining for function in printed if function != "_await_export"), (printed, executed)

@@ -5,27 +5,22 @@
 //! begins by removing them. A piece blocks no heap writer, and blocks cold writers only while it commits.
 
 use std::cell::RefCell;
-use std::time::Duration;
 use std::vec;
 
 use coldfront_core::quote::literal;
-use futures::future::try_join_all;
+use futures::future::{join, try_join_all};
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
 
 use super::statements as sql;
 use crate::db::{self, During};
 use crate::error::Result;
 use crate::failpoint;
-use crate::settings::Settings;
 use crate::work::Work;
 
 const WHAT: &str = "exporting to Iceberg";
-/// How often the idle connection is used, so that firewalls and proxies do not drop it.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// The state that the sessions of an export share.
-struct Export<'a> {
-    settings: &'a Settings,
+struct Export {
     attempt: i64,
     /// The name of the exported snapshot.
     snapshot: String,
@@ -46,36 +41,42 @@ pub async fn run(work: &mut Work<'_>, attempt: i64) -> Result<i64> {
         .await
         .during(WHAT)?;
     failpoint::reach(failpoint::EXPORTING).await;
-    let sessions = settings.export_jobs.min(pieces.len());
-    let export = Export { settings, attempt, snapshot, pieces: RefCell::new(pieces.into_iter()) };
-    // The first failure closes the other sessions, which rolls their pieces back.
-    let copies = try_join_all((0..sessions).map(|_| export.copy_pieces()));
-    let rows = keeping_alive(&mut transaction, copies).await?.into_iter().sum();
+    let mut sessions = Vec::new();
+    for _ in 0..settings.export_jobs.min(pieces.len()) {
+        let mut session = db::connect(settings).await?;
+        sqlx::query(sql::JOIN_EXPORT).bind(&snapshot).execute(&mut session).await.during(WHAT)?;
+        sessions.push(session);
+    }
+    let export = Export { attempt, snapshot, pieces: RefCell::new(pieces.into_iter()) };
+    let (rows, waited) = join(export.copy_all(sessions), export.wait_for_sessions(&mut transaction)).await;
+    let rows = waited.and(rows)?;
     failpoint::reach(failpoint::APPENDED).await;
     sqlx::query(sql::END_EXPORT).bind(attempt).bind(rows).execute(&mut *transaction).await.during(WHAT)?;
     transaction.commit().await.during(WHAT)?;
     Ok(rows)
 }
 
-/// Waits for `work`, and fails if the transaction that exports the snapshot is lost meanwhile.
-async fn keeping_alive<T>(transaction: &mut PgConnection, work: impl Future<Output = Result<T>>) -> Result<T> {
-    let mut work = std::pin::pin!(work);
-    loop {
-        match tokio::time::timeout(KEEP_ALIVE, &mut work).await {
-            Ok(outcome) => return outcome,
-            Err(_) => sqlx::query("SELECT 1").execute(&mut *transaction).await.during(WHAT)?,
-        };
+impl Export {
+    /// Returns the number of copied rows. The first failure closes all sessions, which rolls their pieces back.
+    async fn copy_all(&self, sessions: Vec<PgConnection>) -> Result<i64> {
+        let copies = sessions.into_iter().map(|session| self.copy_pieces(session));
+        Ok(try_join_all(copies).await?.into_iter().sum())
     }
-}
 
-impl Export<'_> {
+    /// Waits in the server until the other sessions have closed. See `coldfront._await_export()`.
+    async fn wait_for_sessions(&self, transaction: &mut PgConnection) -> Result<()> {
+        let query = || sqlx::query_scalar::<_, bool>(sql::AWAIT_EXPORT).bind(&self.snapshot);
+        while !query().fetch_one(&mut *transaction).await.during(WHAT)? {}
+        Ok(())
+    }
+
     /// Copies pieces in one session until none is left, and returns the number of their rows.
-    async fn copy_pieces(&self) -> Result<i64> {
-        let mut connection = db::connect(self.settings).await?;
+    async fn copy_pieces(&self, mut connection: PgConnection) -> Result<i64> {
         let mut rows = 0;
         while let Some(piece) = self.next_piece() {
             rows += self.copy(&mut connection, &piece).await?;
         }
+        connection.close().await.during(WHAT)?;
         Ok(rows)
     }
 

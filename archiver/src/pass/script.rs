@@ -73,12 +73,15 @@ fn export(script: &mut Script) {
     script.add(sql::BEGIN_EXPORT, &[]);
     script.add(sql::EXPORT_SNAPSHOT, &[ATTEMPT]);
     script.add(sql::PIECES, &[ATTEMPT, ":export_jobs"]);
-    script.comment("For each piece, in another session:");
+    script.comment("In each session that copies pieces:");
+    script.add(sql::JOIN_EXPORT, &[":'snapshot'"]);
+    script.comment("For each piece:");
     script.add(sql::BEGIN_EXPORT, &[]);
     script.add(&format!("{} :'snapshot'", sql::IMPORT_SNAPSHOT), &[]);
     script.add(sql::COPY_PIECE, &[ATTEMPT, ":'piece'"]);
     script.add("COMMIT", &[]);
     script.comment("In the first session again:");
+    script.add(sql::AWAIT_EXPORT, &[":'snapshot'"]);
     script.add(sql::END_EXPORT, &[ATTEMPT, ":rows"]);
     script.add("COMMIT", &[]);
 }

@@ -23,6 +23,8 @@ pub const DROP_STRAY_CAPTURES: &str = "SELECT coldfront._drop_stray_captures()";
 pub const BEGIN_EXPORT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ";
 /// `SET` takes no parameters, so the name of the snapshot is appended as a literal.
 pub const IMPORT_SNAPSHOT: &str = "SET TRANSACTION SNAPSHOT";
+pub const JOIN_EXPORT: &str = "SELECT coldfront._join_export($1)";
+pub const AWAIT_EXPORT: &str = "SELECT coldfront._await_export($1)";
 
 // The first parameter of these statements is the ID of an archive attempt.
 pub const LEAVES: &str =

@@ -67,7 +67,7 @@ fn has_unlogged_changes(snapshot: &Snapshot, own: Option<&Pointer>) -> bool {
         let mut stamps = notes.iter().filter_map(|(key, value)| Stamp::of_entry(key, value));
         stamps.any(|(writer, stamp)| writer == own.writer && stamp.number <= own.stamp().number)
     };
-    // These tasks remove rows without a statement.
+    // These tasks remove rows without a statement. The first is that of the archiver of releases up to 0.4.0.
     matches!(notes.get("coldfront.task").map(String::as_str), Some("expire" | "discard-file"))
         || (snapshot.summary().operation != Operation::Replace && !own.is_some_and(is_recorded))
 }

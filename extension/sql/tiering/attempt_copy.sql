@@ -118,6 +118,25 @@ BEGIN
 END
 $$;
 
+-- Makes this session a part of the export that has this snapshot, until it disconnects.
+CREATE OR REPLACE FUNCTION coldfront._join_export(p_snapshot text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pg_advisory_lock_shared(hashtextextended('coldfront_export:' || p_snapshot, 0));
+$$;
+
+-- Waits for the sessions that have joined an export, and returns whether they have all ended. The session that holds
+-- the snapshot waits here rather than in the archiver, so that PostgreSQL can resolve a deadlock between them. The
+-- timeout only keeps firewalls and proxies from dropping a silent connection.
+CREATE OR REPLACE FUNCTION coldfront._await_export(p_snapshot text) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '30s' AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended('coldfront_export:' || p_snapshot, 0));
+    RETURN true;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN false;
+END
+$$;
+
 -- Runs a statement with the snapshot of a REPEATABLE READ transaction, and returns the number of its rows. That
 -- statement's writes to the lake, and the rest of the transaction, follow the rules of READ COMMITTED.
 CREATE OR REPLACE FUNCTION coldfront._leave_snapshot_with(p_statement text) RETURNS bigint
@@ -134,8 +153,8 @@ DECLARE
     v      record := coldfront._attempt(p_attempt);
     v_rows bigint;
 BEGIN
-    -- Waiting here could deadlock unnoticed: a queued exclusive request waits for the session that holds the snapshot,
-    -- which in turn waits for this one. With the same locks in this session, PostgreSQL detects any later deadlock.
+    -- An exclusive request for a partition waits for the session that holds the snapshot, and the application waits
+    -- behind that request. The export gives way to it, instead of making the request the victim of a deadlock.
     BEGIN
         EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE NOWAIT', array_to_string((v.a).leaves::regclass[], ', '));
     EXCEPTION WHEN lock_not_available THEN

@@ -109,7 +109,7 @@ BEGIN
         -- A security-restricted operation cannot defer a trigger.
         SET CONSTRAINTS ALL IMMEDIATE;
     END IF;
-    RETURN coldfront._as_owner(p_table, 'DELETE FROM ' || v_rows);
+    RETURN coldfront._as_owner_without_triggers(p_table, 'DELETE FROM ' || v_rows);
 END
 $$;
 

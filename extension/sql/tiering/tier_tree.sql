@@ -13,6 +13,10 @@ CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RE
 CREATE OR REPLACE FUNCTION coldfront._as_owner(p_table oid, p_statement text) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_wrapper';
 
+-- Like _as_owner, but with session_replication_role = replica it fires no triggers at all, however they are enabled.
+CREATE OR REPLACE FUNCTION coldfront._as_owner_without_triggers(p_table oid, p_statement text) RETURNS bigint
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_without_triggers_wrapper';
+
 -- Runs DDL that can evaluate the expressions of a table as its owner. If the owner lacks p_privilege on the schema, the
 -- current user runs it, provided that the expressions are harmless.
 CREATE OR REPLACE FUNCTION coldfront._alter_as_owner(p_table regclass, p_statement text,

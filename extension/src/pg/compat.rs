@@ -399,11 +399,17 @@ pub unsafe fn index_beginscan(
     }
 }
 
-/// Whether a publication has a table.
+/// The kinds of change that the publications of a table send.
+pub struct PublishedActions {
+    pub inserts_or_updates: bool,
+    pub deletes: bool,
+}
+
+/// Returns what the publications of a table and of its ancestors send.
 ///
 /// # Safety
 /// The table is open.
-pub unsafe fn is_published(table: pg_sys::Relation) -> bool {
+pub unsafe fn published_actions(table: pg_sys::Relation) -> PublishedActions {
     unsafe extern "C-unwind" {
         /// `utils/relcache.h`; the description begins with one flag for each action, and has fewer than 32 flags.
         fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut [bool; 32]);
@@ -411,7 +417,7 @@ pub unsafe fn is_published(table: pg_sys::Relation) -> bool {
     let mut description = [false; 32];
     // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
     unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| RelationBuildPublicationDesc(table, &raw mut description)) };
-    description[..3].contains(&true)
+    PublishedActions { inserts_or_updates: description[0] || description[1], deletes: description[2] }
 }
 
 /// Turns a virtual generated column into a stored one.

@@ -142,7 +142,7 @@ pub fn files_xact(table_ref: &str, is_exclusive: bool) {
 }
 
 /// Takes the lock that serializes a table's commits, from their check to their publication. Unlike the write lock, it
-/// also applies to raw SQL and to the archiver's and the compactor's commits.
+/// also applies to raw SQL and to the compactor's commits.
 pub fn commits_xact(table_ref: &str) {
     advisory_xact(key("coldfront_commit:", table_ref));
 }

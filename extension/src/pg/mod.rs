@@ -32,6 +32,7 @@ pub mod sequence;
 pub mod statistics;
 pub mod subxact;
 pub mod timeout;
+pub mod triggers;
 pub mod tuples;
 pub mod xact;
 pub mod zone;

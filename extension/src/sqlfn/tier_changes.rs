@@ -7,7 +7,7 @@ use crate::{
     catalog::{table::Table, tier_tree},
     ddl::guard,
     error::{Error, OrRaise},
-    pg::{catalog, internals, locks, node, partition, privilege, xact},
+    pg::{catalog, internals, locks, node, partition, privilege, triggers, xact},
     rollup,
 };
 
@@ -64,6 +64,12 @@ fn _as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
     })
     .map_err(failed)
     .or_raise()
+}
+
+/// Like [`_as_owner`], but with `session_replication_role = replica` the statement fires no triggers at all.
+#[pg_extern]
+fn _as_owner_without_triggers(table: pg_sys::Oid, statement: &str) -> i64 {
+    triggers::suppressed(|| _as_owner(table, statement))
 }
 
 /// Runs a statement that reads the heap with the transaction's snapshot, but writes to the lake as at READ COMMITTED.

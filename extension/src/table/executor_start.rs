@@ -11,7 +11,11 @@ use super::{
     moves,
     statement::{Size, begin},
 };
-use crate::{catalog::real_tables, error::OrRaise, pg::node};
+use crate::{
+    catalog::real_tables,
+    error::OrRaise,
+    pg::{node, triggers},
+};
 
 /// Takes the locks of an executor that has started. If that waits, the caller restarts it with a new snapshot.
 #[pg_guard]
@@ -48,6 +52,7 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
         // The top node is in that list too unless it sets the command tag, which the action of a rule may not.
         writers
             .extend(node::cast((*description).planstate, Tag::T_ModifyTableState).filter(|top| !writers.contains(top)));
+        triggers::remove_suppressed(estate, &writers);
         let size = match writers.iter().all(|writer| has_one_row((*(**writer).ps.lefttree).plan)) {
             _ if writers.iter().any(|writer| returns_system_column(*writer)) => Size::Uncollected,
             true => Size::OneRow,

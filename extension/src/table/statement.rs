@@ -23,7 +23,7 @@ use crate::{
     },
     error::{OrRaise, Result},
     gucs,
-    pg::xact,
+    pg::{triggers, xact},
     txn::row_sender::{ModifyKind, WritePlan},
 };
 
@@ -104,7 +104,7 @@ pub fn forget_from(subxact: u32) {
 pub(super) unsafe fn can_bypass_heap(table: Relation, kind: ModifyKind) -> bool {
     // SAFETY: the table is open.
     unsafe {
-        let has_triggers = (*table).trigdesc.as_ref().is_some_and(|triggers| match kind {
+        let has_triggers = triggers::of(table).is_some_and(|triggers| match kind {
             ModifyKind::Insert => triggers.trig_insert_after_row,
             ModifyKind::Update => triggers.trig_update_after_row,
             ModifyKind::Delete => triggers.trig_delete_after_row,
@@ -128,7 +128,7 @@ pub(super) unsafe fn collector(
 ) -> Result<Option<Rc<RefCell<Collector>>>> {
     // SAFETY: the table is open.
     let may_bypass =
-        || unsafe { can_bypass_heap(table, kind) } && consumers::permit_bypass(lake.table, lake.is_on_path_lake);
+        || unsafe { can_bypass_heap(table, kind) } && consumers::permit_bypass(lake.table, kind, lake.is_on_path_lake);
     RUNNING.with_borrow_mut(|all| {
         let Some(running) = all.last_mut().filter(|running| running.command == command) else {
             return Ok(None);

@@ -34,7 +34,7 @@ pub unsafe fn delete(
 ) -> Result<u64> {
     if all.is_empty()
         || rollup::writes::wants_rows(lake.table, all.len())
-        || !consumers::permit_bypass(lake.table, lake.is_on_path_lake)
+        || !consumers::permit_bypass(lake.table, ModifyKind::Delete, lake.is_on_path_lake)
     {
         *all = RowSet::default();
         return Ok(0);

@@ -29,7 +29,7 @@ use crate::{
     pg::{
         internals,
         statistics::{self, Counter},
-        xact,
+        triggers, xact,
     },
     txn::row_sender::ModifyKind,
 };
@@ -242,7 +242,7 @@ unsafe extern "C-unwind" fn delete_cold(
                 None => statistics::count(table, Counter::Deleted, 1),
             }
             row.remove(table, stubs, stub, moves.then(|| (moved(), 0)), command);
-            if (*table).trigdesc.as_ref().is_some_and(|triggers| triggers.trig_delete_after_row) {
+            if triggers::of(table).is_some_and(|triggers| triggers.trig_delete_after_row) {
                 old_rows::remember_keys(table, row.id, row.lake.own_changes()).or_raise();
             }
             TM_Result::TM_Ok

@@ -20,6 +20,7 @@ use crate::{
 /// A write that has bypassed the heap part, and for which a new slot would not wait.
 struct Unawaited {
     table: pg_sys::Oid,
+    kind: ModifyKind,
     relation: String,
     subxact: u32,
 }
@@ -30,24 +31,31 @@ thread_local! {
 
 /// Whether a publication or a slot expects the changes of a table, which the caller has locked.
 pub fn exist(table: pg_sys::Oid) -> bool {
-    is_published(table) || replication::may_have_slot_for_all_tables()
+    exist_for(table, ModifyKind::Update)
 }
 
-fn is_published(table: pg_sys::Oid) -> bool {
+fn exist_for(table: pg_sys::Oid, kind: ModifyKind) -> bool {
+    is_published(table, kind) || replication::may_have_slot_for_all_tables()
+}
+
+/// Any published action counts for an insert or an update, because a row that moves between partitions is sent as other
+/// actions than its statement's. A publication without deletions lets retention remove whole files.
+fn is_published(table: pg_sys::Oid, kind: ModifyKind) -> bool {
     // SAFETY: a transaction is in progress, and the table is open while it is examined.
-    unsafe {
+    let actions = unsafe {
         // A publication is created without a lock that a writer would notice.
         pg_sys::AcceptInvalidationMessages();
-        catalog::with_relation(table, pg_sys::NoLock, |table| compat::is_published(table))
-    }
+        catalog::with_relation(table, pg_sys::NoLock, |table| compat::published_actions(table))
+    };
+    actions.deletes || (kind != ModifyKind::Delete && actions.inserts_or_updates)
 }
 
 /// Whether a write that is about to change rows may bypass the heap part.
-pub fn permit_bypass(table: pg_sys::Oid, is_on_path_lake: bool) -> bool {
+pub fn permit_bypass(table: pg_sys::Oid, kind: ModifyKind, is_on_path_lake: bool) -> bool {
     if replication::is_logical() && !is_on_path_lake {
         xact::current_id();
     }
-    !exist(table)
+    !exist_for(table, kind)
 }
 
 /// Serves the consumers that have appeared during the statement of a write, which is about to be completed.
@@ -56,7 +64,7 @@ pub(super) fn end_statement(write: &BulkWrite, relation: &str) -> Result<()> {
         return Ok(());
     }
     let table = write.heap_part;
-    let is_needed = if write.is_on_path_lake { exist(table) } else { is_published(table) };
+    let is_needed = if write.is_on_path_lake { exist_for(table, write.kind) } else { is_published(table, write.kind) };
     if is_needed {
         // The write has kept neither the old versions of rows nor the rows of files.
         let is_applied = write.settled.get().is_some_and(|settled| settled.applied_by.is_some());
@@ -64,8 +72,10 @@ pub(super) fn end_statement(write: &BulkWrite, relation: &str) -> Result<()> {
             return Err(missed(relation));
         }
         write.phase.set(Phase::Local);
-    } else if !xact::has_id() && UNAWAITED.with_borrow(|all| all.iter().all(|other| other.table != table)) {
-        let unawaited = Unawaited { table, relation: relation.into(), subxact: write.subxact };
+    } else if !xact::has_id()
+        && UNAWAITED.with_borrow(|all| all.iter().all(|other| (other.table, other.kind) != (table, write.kind)))
+    {
+        let unawaited = Unawaited { table, kind: write.kind, relation: relation.into(), subxact: write.subxact };
         UNAWAITED.with_borrow_mut(|all| all.push(unawaited));
     }
     Ok(())
@@ -73,14 +83,14 @@ pub(super) fn end_statement(write: &BulkWrite, relation: &str) -> Result<()> {
 
 /// Fails if a consumer has appeared that did not wait for a write of this transaction.
 pub fn verify() -> Result<()> {
-    let writes: Vec<_> =
-        UNAWAITED.with_borrow(|all| all.iter().map(|write| (write.table, write.relation.clone())).collect());
+    let writes: Vec<_> = UNAWAITED
+        .with_borrow(|all| all.iter().map(|write| (write.table, write.kind, write.relation.clone())).collect());
     // Only a REST catalog can commit without an ID. Taking it first makes later slots wait.
     if !writes.is_empty() && embedded::is_used() {
         xact::current_id();
     }
-    match writes.into_iter().find(|(table, _)| catalog::relation_kind(*table) != 0 && exist(*table)) {
-        Some((_, relation)) => Err(missed(&relation)),
+    match writes.into_iter().find(|(table, kind, _)| catalog::relation_kind(*table) != 0 && exist_for(*table, *kind)) {
+        Some((.., relation)) => Err(missed(&relation)),
         None => Ok(()),
     }
 }
