@@ -59,8 +59,8 @@ unit: deps ## run the unit tests; ONLY= runs those whose names contain this text
 test-assertions: install ## run a script under Valgrind, and the integration tests on a PostgreSQL with assertions; PART=valgrind|tests TOPIC=
 	@ops/dev/test-assertions.sh "$(PART)" $(TOPIC)
 .PHONY: test-long
-test-long: install ## run the integration tests that take too long for CI
-	@$(INTEGRATION_TESTS) -m long tests
+test-long: install ## run all integration tests, including those that take too long for CI; TOPIC= selects a folder
+	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(INTEGRATION_TESTS) $$paths
 .PHONY: test-alerts
 test-alerts: install ## provoke every alert in Prometheus, beside a healthy server that must raise none (five minutes); ONLY=scenario
 	@ops/dev/test-tools.sh && .local/venv/bin/python tests/alerts/alerts.py $(ONLY)

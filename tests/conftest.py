@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import itertools
 import os
-import re
 import shutil
 import sys
 import time
@@ -18,6 +17,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
 
 import fresh_cluster  # noqa: E402
+import long_cases  # noqa: E402
 from archive import Archiver  # noqa: E402
 from compact import Compactor  # noqa: E402
 from gate import Gate  # noqa: E402
@@ -31,7 +31,6 @@ Postgres.DEFAULTS["coldfront.auto_maintenance"] = "off"
 Postgres.DEFAULTS["fsync"] = "off"
 # Collections would otherwise traverse the objects of all test modules again and again.
 gc.set_threshold(50_000)
-LONG = [line for line in Path(__file__).with_name("long_tests.txt").read_text().splitlines() if line and not line.startswith("#")]
 DAY_S, MIDNIGHT_MARGIN_S = 86400, 120
 _numbers = itertools.count(1)
 
@@ -42,9 +41,12 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "privileged: needs a privilege of the operating system, which cannot be installed; it may skip in CI")
 
 
-def pytest_itemcollected(item):
-    if any(re.match(pattern, f"{item.path.name}::{item.name}") for pattern in LONG):
-        item.add_marker(pytest.mark.long)
+@pytest.hookimpl(specname="pytest_collection_modifyitems", tryfirst=True)
+def pytest_mark_long_cases(items):
+    """This must run before `-m` selects by the marks."""
+    named = {f"{item.path.name}::{item.name}": item for item in items}
+    for name in long_cases.select(named, long_cases.rules(long_cases.RULES_FILE.read_text())):
+        named[name].add_marker(pytest.mark.long)
 
 
 def pytest_collection_modifyitems(config, items):

@@ -105,6 +105,7 @@ PYTHONPATH=$ROOT/tests/lib "$LOCAL/venv/bin/python" -c \
     'import sys, pathlib, moved_postgres; moved_postgres.install(pathlib.Path(sys.argv[1]).resolve())' "$home"
 install -m 755 "$built/postgres" "$home/bin/postgres"
 install -m 755 "$built/plpgsql.so" "$home/lib/plpgsql.so"
+ln -s "$PG_HOME/include" "$home/include"
 ln -s zoneinfo "$home/share/timezone"
 install -m 644 "$built/valgrind.supp" "$home/share/valgrind.supp"
 "$ROOT/ops/dev/install.sh" "$home" >/dev/null
