@@ -105,6 +105,13 @@ pub async fn pins(connection: &mut PgConnection, relation: &Relation) -> Result<
     Ok(pins.fetch_all(connection).await.during(format!("reading the pinned snapshots of {relation}"))?)
 }
 
+/// Waits until a running commit to the table has been published. The key is that of the extension's `locks::commits_xact`.
+pub async fn await_commit(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
+    let wait = sqlx::query("SELECT coldfront._share_lock(hashtextextended('coldfront_commit:' || $1, 0))");
+    wait.bind(&relation.reference).execute(connection).await.during(format!("waiting for a commit to {relation}"))?;
+    Ok(())
+}
+
 /// Fails in a copy of the database, which does not know what files the original needs. `token` is the table's owner token. It is
 /// ignored for a read-only relation, whose table another database archives to.
 pub async fn require_owner(connection: &mut PgConnection, relation: &Relation, token: Option<&String>) -> Result<()> {

@@ -207,6 +207,8 @@ async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task,
         && let Err(refusal) = db::require_owner(connection, work.relation, token(&head).as_ref()).await
     {
         // The database forgets a token when it writes the next one, which it may have done since the table was loaded.
+        // A REST catalog shows that token only when the commit has been published.
+        db::await_commit(connection, work.relation).await?;
         let before = std::mem::replace(&mut head, work.load().await?);
         if token(&before) == token(&head) {
             return Err(refusal);
