@@ -361,6 +361,23 @@ def test_a_commit_to_a_branch_in_the_embedded_lake() -> None:
         assert db.execute("SELECT sum(id) FROM t").fetchone() == (4,)
 
 
+def test_the_compactor_waits_for_the_publication_of_a_new_token(t: Case) -> None:
+    recovery.create_partitioned(t.stack.pg, "renewed", "id bigint NOT NULL, ts timestamptz NOT NULL", [-6, 0], hot_months=2)
+    t.db.execute("INSERT INTO renewed VALUES (1, now() - interval '6 months')")
+    waiting = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'coldfront-compactor' AND wait_event_type = 'Lock'"
+    trap = t.proxy.trap(lambda request: publication_of("renewed")(request) and b'"append"' in request.body, "before")
+    with ThreadPoolExecutor() as pool:
+        archiving = pool.submit(recovery.archive, t.stack.pg, "renewed")
+        try:
+            trap.wait()
+            compacting = pool.submit(recovery.run_program, t.stack.pg, "compactor", "run", "--table", "public.renewed", "--task", "compact")
+            wait_until("the compactor to wait or fail", lambda: compacting.done() or t.db.execute(waiting).fetchone())
+        finally:
+            trap.release()
+        compacting.result()
+        archiving.result()
+
+
 def test_the_programs_rebuild_a_commit_that_a_branch_overtakes(t: Case) -> None:
     recovery.create_partitioned(t.stack.pg, "events", "id bigint NOT NULL, ts timestamptz NOT NULL", [-6, -4, 0], hot_months=5)
     t.db.execute("INSERT INTO events VALUES (1, now() - interval '6 months'), (2, now() - interval '4 months')")
