@@ -59,8 +59,11 @@ unit: deps ## run the unit tests; ONLY= runs those whose names contain this text
 test-assertions: install ## run a script under Valgrind, and the integration tests on a PostgreSQL with assertions; PART=valgrind|tests TOPIC=
 	@ops/dev/test-assertions.sh "$(PART)" $(TOPIC)
 .PHONY: test-long
-test-long: install ## run all integration tests, including those that take too long for CI; TOPIC= selects a folder
+test-long: install ## run all integration tests and twin scripts, including those that take too long for CI; TOPIC= selects a folder
 	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(INTEGRATION_TESTS) $$paths
+ifeq ($(TOPIC),)
+	@$(MAKE) --no-print-directory twin
+endif
 .PHONY: test-alerts
 test-alerts: install ## provoke every alert in Prometheus, beside a healthy server that must raise none (five minutes); ONLY=scenario
 	@ops/dev/test-tools.sh && .local/venv/bin/python tests/alerts/alerts.py $(ONLY)

@@ -32,7 +32,7 @@ twin() {
     local was_up=yes status=0
     ops/dev/stack.sh status >/dev/null || was_up=
     ops/dev/stack.sh up || return
-    ops/dev/twin.sh || status=$?
+    ops/dev/twin.sh --once || status=$?
     [ -n "$was_up" ] || ops/dev/stack.sh down
     return $status
 }

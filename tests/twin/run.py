@@ -13,6 +13,7 @@ import os
 import sys
 import threading
 import time
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -177,6 +178,12 @@ def report(script: Script, statement: Statement, what: str, expected: Outcome | 
     return "\n".join(lines)
 
 
+def has_turn(path: Path, script: Script, mode: modes.Heap) -> bool:
+    """Whether --once runs a script in this mode. Few scripts are marked for tiering by rows, so those always run there too."""
+    candidates = [make.name for make in modes.ALL if make is not modes.MarkedRows and make().runs(script)]
+    return mode.name not in candidates or mode.name == candidates[zlib.crc32(path.name.encode()) % len(candidates)]
+
+
 def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals: Totals, attempts: int = 3) -> None:
     started = time.monotonic()
     name = f"{path.name} [{mode.name}]"
@@ -184,6 +191,8 @@ def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals
         script = parse(path)
         if not mode.runs(script):
             say(f"----    {name}: not for this mode")
+            return
+        if arguments.once and not has_turn(path, script, mode):
             return
         run_script(script, mode, arguments.timeout, arguments.keep, totals)
     except modes.Refused as refused:
@@ -214,6 +223,7 @@ def arguments_of(argv: list[str]) -> argparse.Namespace:
     parser.add_argument("--dir", type=Path, default=HERE)
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds a statement may take (default 120)")
     parser.add_argument("--indexes", choices=["pages", "copies"], help="index each column, and read the rows from this source at first")
+    parser.add_argument("--once", action="store_true", help="run each script in only one of its modes, which its name decides")
     parser.add_argument("--keep", action="store_true", help="leave the relations of the last file behind")
     parser.add_argument("--show", action="store_true", help="print what each statement gave")
     parser.add_argument("--refusals", action="store_true", help="print the statements that were refused where a script allows it")
