@@ -5,8 +5,18 @@
 name: coldfront
 
 services:
+  # SeaweedFS answers before it has synced, so this makes the writes to its volume synchronous.
+  sync-volume:
+    image: debian:bookworm-slim
+    command: [bash, /sync-volume.sh, /data]
+    environment: {LAKE_SYNC: "${LAKE_SYNC:-on}"}
+    configs: [{source: sync-volume, target: /sync-volume.sh}]
+    volumes: ["lake:/data"]
+    network_mode: none
+
   seaweedfs:
     image: chrislusf/seaweedfs:4.48
+    depends_on: {sync-volume: {condition: service_completed_successfully}}
     command: server -dir=/data -ip=seaweedfs -ip.bind=0.0.0.0 -master.telemetry=false -s3 -s3.port=8333 -s3.port.iceberg=8181 -s3.config=/etc/seaweedfs/s3.json
     configs: [{source: s3, target: /etc/seaweedfs/s3.json}]
     volumes: ["lake:/data"]
@@ -62,6 +72,7 @@ volumes:
   data:
 
 configs:
+  sync-volume: {file: sync-volume.sh}
   programs: {file: coldfront.toml}
   rules: {file: ../ops/monitoring/coldfront.rules.yml}
   dashboard: {file: ../ops/monitoring/coldfront.json}

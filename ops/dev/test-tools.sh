@@ -11,6 +11,7 @@ for program in pgbouncer prometheus sqlsmith openssl npm; do
     command -v $program >/dev/null || wanted+=("$program")
 done
 command -v systemd-analyze >/dev/null || wanted+=(systemd)
+command -v chattr >/dev/null || wanted+=(e2fsprogs)
 command -v javac >/dev/null || wanted+=(default-jdk-headless)
 [ -e /usr/share/java/postgresql.jar ] || wanted+=(libpostgresql-jdbc-java)
 [ -e /usr/share/i18n/locales/en_US ] || wanted+=(locales)

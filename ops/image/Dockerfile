@@ -18,7 +18,7 @@ ENV PATH=/usr/lib/postgresql/18/bin:/usr/sbin:/usr/bin:/bin
 RUN groupmod --non-unique --gid 26 postgres && usermod --uid 26 postgres
 USER postgres
 
-# The images of SeaweedFS, Prometheus and curl
+# The images of SeaweedFS, Prometheus, curl and Debian
 FROM debian-postgresql AS tools
 ENV PATH=/usr/sbin:/usr/bin:/sbin:/bin
 RUN apt-get update && apt-get install -y --no-install-recommends curl && \

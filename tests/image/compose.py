@@ -14,6 +14,7 @@ ENTRYPOINTS = {
     "chrislusf/seaweedfs": ["sh", "-c", 'exec weed "$0" -volume.max=0 -master.volumeSizeLimitMB=128 "$@"'],
     "prom/prometheus": ["prometheus", "--config.file=/etc/prometheus/prometheus.yml"],
     "curlimages/curl": ["curl"],
+    "debian": ["env"],
 }
 
 
@@ -52,8 +53,9 @@ class Project:
     def run(self, name: str) -> Container:
         service = self.model["services"][name]
         stand_in = ENTRYPOINTS.get(service["image"].partition(":")[0])
+        host = service.get("network_mode", name).removeprefix("service:")
         return self.machine.run(
-            service.get("network_mode", name).removeprefix("service:"), "tools" if stand_in else service["image"], service["command"],
+            "client" if host == "none" else host, "tools" if stand_in else service["image"], service["command"],
             entrypoint=service["entrypoint"] or stand_in, env=service.get("environment", {}), mounts=self.mounts(name),
             health_check=service.get("healthcheck", {}).get("test"),
         )  # fmt: skip

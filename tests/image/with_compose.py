@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import compose
 import purchases
 import pytest
-from container import Machine
+from container import Machine, output
 from stack import REPO, wait_until
 
 
@@ -35,6 +35,14 @@ def project():
 @pytest.mark.parametrize("file", sorted(path.name for path in REPO.glob("docker/compose.*.yml")))
 def test_compose_accepts_the_file(file):
     assert set(compose.load(file)["services"]) > set(compose.load()["services"])
+
+
+def test_the_store_writes_synchronously(project):
+    """The content of objects, its index and the filer's journal are all created after the volume was prepared."""
+    for pattern in ("*.dat", "*.idx", "*.log"):
+        files = list(project.volumes["lake"].rglob(pattern))
+        assert files, pattern
+        assert [line for line in output("lsattr", *files).splitlines() if "S" not in line.split()[0]] == []
 
 
 def test_prometheus_scrapes_the_three_programs(project):
