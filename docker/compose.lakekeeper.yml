@@ -26,6 +26,8 @@ services:
     environment: {POSTGRES_PASSWORD: postgres}
     volumes: ["catalog:/var/lib/postgresql"]
     healthcheck: {test: ["CMD", "pg_isready", "--host=127.0.0.1"], interval: 2s, start_period: 30s}
+    restart: unless-stopped
+    stop_grace_period: 1m
 
   lakekeeper-migrate:
     <<: *lakekeeper
@@ -37,6 +39,7 @@ services:
     command: ["serve"]
     depends_on: {lakekeeper-migrate: {condition: service_completed_successfully}}
     healthcheck: {test: ["CMD", "/home/nonroot/lakekeeper", "healthcheck"], interval: 2s, start_period: 30s}
+    restart: unless-stopped
 
   # These two services create the bucket and the warehouse unless they already exist.
   bucket:

@@ -2,7 +2,7 @@
 #   docker compose -f docker/compose.yml -f docker/compose.three.yml up --build --wait
 #   psql postgres://postgres:postgres@127.0.0.1:5433/app      # the second; 5434 is the third
 # One more server:
-#   docker run -d --network coldfront_default --name fourth --hostname fourth \
+#   docker run -d --network coldfront_default --name fourth --hostname fourth --restart unless-stopped --stop-timeout 60 \
 #       -e POSTGRES_PASSWORD=postgres -e POSTGRES_DB=app -e MESH_NODE=4 -e MESH_PEER=postgres coldfront
 services:
   # These settings are on the command line so that they also apply to a volume that compose.yml alone has initialized.
@@ -30,6 +30,7 @@ services:
     environment: {POSTGRES_PASSWORD: postgres, POSTGRES_DB: app, MESH_NODE: 2, MESH_HOST: second, MESH_PEER: postgres}
     volumes: ["second:/var/lib/postgresql"]
     ports: ["127.0.0.1:5433:5432"]
+    restart: unless-stopped
     stop_grace_period: 1m
 
   third:

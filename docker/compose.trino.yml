@@ -4,6 +4,7 @@
 # The catalog files are those that coldfront.trino_setup() returns for that server.
 x-node: &node
   image: trinodb/trino:434
+  restart: unless-stopped
   depends_on: {postgres: {condition: service_started}, seaweedfs: {condition: service_healthy}}
   environment:
     POSTGRES_HOST: postgres

@@ -17,13 +17,16 @@ services:
   seaweedfs:
     image: chrislusf/seaweedfs:4.48
     depends_on: {sync-volume: {condition: service_completed_successfully}}
-    command: server -dir=/data -ip=seaweedfs -ip.bind=0.0.0.0 -master.telemetry=false -s3 -s3.port=8333 -s3.port.iceberg=8181 -s3.config=/etc/seaweedfs/s3.json
+    command: server -dir=/data -ip=seaweedfs -ip.bind=0.0.0.0 -master.telemetry=false -volume.preStopSeconds=0 -s3 -s3.port=8333 -s3.port.iceberg=8181 -s3.config=/etc/seaweedfs/s3.json
     configs: [{source: s3, target: /etc/seaweedfs/s3.json}]
     volumes: ["lake:/data"]
     healthcheck:
       test: ["CMD-SHELL", "echo 's3tables.bucket -create -name lake -account admin' | weed shell >/dev/null 2>&1; echo 's3tables.bucket -list -account admin' | weed shell | grep -q lake"]
       interval: 5s
       start_period: 60s
+    restart: unless-stopped
+    # Its shutdown waits about 15 seconds for open streams, which is longer than the default grace period.
+    stop_grace_period: 1m
 
   postgres:
     image: coldfront
@@ -49,11 +52,13 @@ services:
     volumes: ["data:/var/lib/postgresql"]
     # Prometheus and Grafana share this container's network, because /metrics listens on loopback addresses.
     ports: ["127.0.0.1:5432:5432", "127.0.0.1:9090:9090", "127.0.0.1:3000:3000"]
+    restart: unless-stopped
     stop_grace_period: 1m
 
   prometheus:
     image: prom/prometheus:v3.5.0
     network_mode: service:postgres
+    restart: unless-stopped
     configs:
       - {source: prometheus, target: /etc/prometheus/prometheus.yml}
       - {source: rules, target: /etc/prometheus/coldfront.rules.yml}
@@ -61,6 +66,7 @@ services:
   grafana:
     image: grafana/grafana:12.1.0
     network_mode: service:postgres
+    restart: unless-stopped
     environment: {GF_AUTH_ANONYMOUS_ENABLED: "true", GF_ANALYTICS_REPORTING_ENABLED: "false"}
     configs:
       - {source: datasource, target: /etc/grafana/provisioning/datasources/prometheus.yml}

@@ -37,6 +37,17 @@ def test_compose_accepts_the_file(file):
     assert set(compose.load(file)["services"]) > set(compose.load()["services"])
 
 
+@pytest.mark.parametrize("file", sorted(path.name for path in REPO.glob("docker/compose.*.yml")))
+def test_services_come_back_after_a_reboot_and_have_time_to_stop(file):
+    services = compose.load(file)["services"]
+    needs = [need for service in services.values() for need in service.get("depends_on", {}).items()]
+    jobs = {name for name, need in needs if need["condition"] == "service_completed_successfully"}
+    for name, service in services.items():
+        assert service.get("restart") == (None if name in jobs else "unless-stopped"), name
+        if "volumes" in service and name not in jobs:
+            assert service["stop_grace_period"] == "1m0s", name
+
+
 def test_the_store_writes_synchronously(project):
     """The content of objects, its index and the filer's journal are all created after the volume was prepared."""
     for pattern in ("*.dat", "*.idx", "*.log"):
@@ -72,6 +83,18 @@ def test_sigterm_stops_the_supervised_programs(project):
         server.stop()
         server.start().healthy()
     with project.machine.connect("postgres") as db:
+        purchases.assert_whole(db)
+
+
+def test_the_store_stops_within_its_grace_period(project):
+    store = project.up("seaweedfs")
+    try:
+        assert store.stop(signal.SIGTERM) == 0
+    finally:
+        store.stop(signal.SIGKILL)
+        store.start().healthy()
+    with project.machine.connect("postgres") as db:
+        wait_until("the lake to answer", lambda: purchases.errors(db) == [])
         purchases.assert_whole(db)
 
 
