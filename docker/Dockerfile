@@ -27,9 +27,10 @@ COPY --chmod=755 docker/initdb.sh /docker-entrypoint-initdb.d/10-coldfront.sh
 COPY --chmod=755 docker/entrypoint.sh /usr/local/bin/coldfront-entrypoint.sh
 # Arguments after the image name replace CMD, so new clusters also preload the library through their configuration file.
 RUN echo "shared_preload_libraries = 'coldfront'" >>"/usr/share/postgresql/$PG_MAJOR/postgresql.conf.sample"
-USER postgres
 # Only the server is checked, because a lake outage is no reason to restart it. A new member of a mesh is healthy once it has joined.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD pg_isready --quiet --host=127.0.0.1 && test ! -e "$PGDATA/coldfront.join"
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
+    CMD pg_isready --quiet --host=127.0.0.1 --username=postgres && test ! -e "$PGDATA/coldfront.join"
+# There is no USER, because the official entry point needs root to take over a directory of the host. It then becomes postgres.
 # As process 1, the server would inherit every orphan, and would restart if one of them was killed.
 ENTRYPOINT ["tini", "-s", "--", "coldfront-entrypoint.sh"]
 CMD ["postgres", "-c", "shared_preload_libraries=coldfront"]

@@ -47,8 +47,15 @@ join() {
     done
 }
 
-# The server inherits this child, and would take its failure for a crash.
+if [ "${1:-}" = --join ]; then
+    join
+    exit
+fi
 if [ -n "${MESH_PEER:-}" ]; then
-    { (join) || true; } &
+    # The join runs as the server's user, which peer authentication requires.
+    as_server=()
+    [ "$(id -u)" != 0 ] || as_server=(setpriv --reuid=postgres --regid=postgres --init-groups env HOME=/var/lib/postgresql)
+    # The server inherits this child, and would take its failure for a crash.
+    { "${as_server[@]}" "$0" --join || true; } &
 fi
 exec docker-entrypoint.sh "$@"

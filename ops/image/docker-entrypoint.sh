@@ -2,7 +2,11 @@
 # Takes the steps that the documentation of the official PostgreSQL image promises for its entry point.
 set -euo pipefail
 [ "$1" = postgres ] || exec "$@"
-[ "$(id -u)" != 0 ] || exec setpriv --reuid=postgres --regid=postgres --init-groups "$0" "$@"
+mkdir -p "$PGDATA"
+if [ "$(id -u)" = 0 ]; then
+    chown -R postgres "$PGDATA"
+    exec setpriv --reuid=postgres --regid=postgres --init-groups "$0" "$@"
+fi
 
 export POSTGRES_USER=${POSTGRES_USER:-postgres}
 export POSTGRES_DB=${POSTGRES_DB:-$POSTGRES_USER}

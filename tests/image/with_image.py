@@ -25,7 +25,8 @@ def machine():
 @pytest.fixture(scope="module")
 def server(machine):
     """The first container has the image's own command. A second one, with other settings, takes over its volume."""
-    mounts = {"/var/lib/postgresql": machine.volume()}
+    # Docker creates a missing directory of the host with this owner and mode.
+    mounts = {"/var/lib/postgresql": machine.volume((0, 0), 0o755)}
     first = machine.run("server", "coldfront", env=ENV, mounts=mounts).healthy()
     with machine.connect("server") as db:
         db.execute("CREATE TABLE readings USING iceberg AS SELECT generate_series(1, 100) AS id")
@@ -52,6 +53,11 @@ def test_the_first_start_creates_the_extension_and_a_warehouse_in_the_volume(mac
         assert installed == current
         assert db.execute("SELECT sum(id) FROM readings").fetchone() == (5050,)
     assert list(server.mounts["/var/lib/postgresql"].glob("coldfront/main/**/*.parquet"))
+
+
+def test_only_the_first_process_stays_root(server):
+    [postmaster] = server.process.children()
+    assert (postmaster.name(), postmaster.uids().effective) == ("postgres", 999)
 
 
 def test_the_metrics_count_statements(machine, server):
