@@ -44,6 +44,12 @@ getent passwd _coldfront >/dev/null ||
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+    # RPM has no purge that could disable the units later.
+    for unit in coldfront-archiver coldfront-compactor coldfront-engine; do
+        if systemctl --quiet is-enabled $unit; then
+            echo "coldfront: disabling $unit; after a new installation, run: systemctl enable --now $unit"
+        fi
+    done
     systemctl disable --now coldfront-archiver coldfront-compactor coldfront-engine || :
 fi
 
