@@ -87,3 +87,14 @@ def test_a_purge_disables_the_units(system):
     system.run("coldfront/postrm", "purge")
     assert [path.name for path in (system.root / WANTS).iterdir()] == ["other.service"]
     assert list((system.root / "var/lib").iterdir()) == []
+
+
+@pytest.mark.parametrize("kept", [[], ["journal/events/data/1.parquet", "lake/public/events/data/1.parquet"]], ids=["alone", "with_a_warehouse"])
+def test_a_purge_removes_only_the_state_of_the_engine(system, kept):
+    state = system.root / "var/lib/coldfront"
+    for name in ["lock", "verified-extensions", "journal/1.jsonl", "pgsql_tmp/index/1.run", "pgsql_tmp_cache/1", *kept]:
+        (state / name).parent.mkdir(parents=True, exist_ok=True)
+        (state / name).touch()
+    printed = system.run("coldfront/postrm", "purge")
+    assert sorted(str(path.relative_to(state)) for path in state.rglob("*") if path.is_file()) == kept
+    assert state.exists() == ("keeping /var/lib/coldfront" in printed) == bool(kept)
