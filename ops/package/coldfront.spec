@@ -57,9 +57,13 @@ fi
 [ ! -d /run/systemd/system ] || systemctl --system daemon-reload || :
 
 %post -n coldfront_%{postgresql}
+[ ! -d /run/systemd/system ] || systemctl --system daemon-reload || :
 if [ "$1" -gt 1 ]; then
     echo "coldfront: restart PostgreSQL %{postgresql}, then run in each database that uses it: ALTER EXTENSION coldfront UPDATE;"
 fi
+
+%postun -n coldfront_%{postgresql}
+[ ! -d /run/systemd/system ] || systemctl --system daemon-reload || :
 
 %files
 %dir /etc/coldfront
@@ -67,6 +71,7 @@ fi
 /usr/bin/coldfront-*
 /usr/lib/coldfront
 /usr/lib/systemd/system/coldfront-*
+/usr/lib/systemd/system/patroni.service.d
 %doc /usr/share/doc/coldfront
 
 %files -n coldfront_%{postgresql}
@@ -74,6 +79,7 @@ fi
 %{server}/lib/coldfront.so
 %{server}/share/coldfront
 %{server}/share/extension/coldfront*
+/usr/lib/systemd/system/postgresql-%{postgresql}.service.d
 
 %if %{with symbols}
 %package debuginfo

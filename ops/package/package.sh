@@ -71,6 +71,10 @@ publish() {
     echo "$OUT/${1##*/}"
 }
 
+add_drop_in() { # ROOT UNIT: UNIT runs PostgreSQL.
+    install -D -m 644 --target-directory "$1/usr/lib/systemd/system/$2.service.d" "$ROOT/ops/systemd/postgresql@.service.d/coldfront.conf"
+}
+
 stage_programs() { # ROOT
     local program examples=$tree/share/doc/coldfront/examples
     put "$1/usr/lib/coldfront" "$tree/bin" "$tree/share/coldfront/duckdb"
@@ -80,6 +84,7 @@ stage_programs() { # ROOT
     done
     put "$1/usr/share" "$tree/share/doc"
     install -D -m 644 --target-directory "$1/usr/lib/systemd/system" "$examples"/*.service
+    add_drop_in "$1" patroni
     install -D -m 644 --target-directory "$1/etc/coldfront" "$examples/coldfront.toml"
 }
 
@@ -131,7 +136,7 @@ build_debs() {
     libraries="libc6 (>= ${glibc#GLIBC_}), libgcc-s1, libstdc++6 (>= 11)"
     stage_programs "$work/programs"
     install -D -m 644 --target-directory "$work/programs/etc/postgresql-common/createcluster.d" "$HERE/coldfront.conf"
-    cp -r --no-preserve=mode "$ROOT/ops/systemd/postgresql@.service.d" "$work/programs/usr/lib/systemd/system"
+    add_drop_in "$work/programs" postgresql@
     deb "$work/programs" coldfront coldfront
     stage_extension "$work/extension" "usr/lib/postgresql/$postgresql" "usr/share/postgresql/$postgresql"
     link "$work/extension" usr/share/doc/coldfront "usr/share/doc/$extension"
@@ -146,7 +151,8 @@ build_rpms() {
     local root=$work/rpm kind file name options=()
     stage_programs "$root"
     # PGDG's packages give the server another home directory.
-    sed -i 's|/var/lib/postgresql|/var/lib/pgsql|g' "$root"/usr/lib/systemd/system/*
+    sed -i 's|/var/lib/postgresql|/var/lib/pgsql|g' "$root"/usr/lib/systemd/system/*.service
+    add_drop_in "$root" "postgresql-$postgresql"
     stage_extension "$root" "usr/pgsql-$postgresql" "usr/pgsql-$postgresql/share"
     if wants symbols; then
         options=(--with symbols)

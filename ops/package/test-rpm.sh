@@ -26,6 +26,9 @@ copy_server "$version" "$system" "usr/pgsql-$version" "usr/pgsql-$version/share"
 rpm --install "$system"/*.rpm
 inside getent passwd _coldfront >/dev/null
 rpm --verify --all
+for unit in "postgresql-$version" patroni; do
+    grep -qx OOMPolicy=continue "$system/usr/lib/systemd/system/$unit.service.d/coldfront.conf" || fail "$unit.service has no drop-in"
+done
 
 echo '# changed' >>"$system/etc/coldfront/coldfront.toml"
 rpm --reinstall "$system"/*.rpm | grep 'ALTER EXTENSION coldfront UPDATE' >/dev/null || fail "the upgrade did not mention ALTER EXTENSION"

@@ -41,6 +41,6 @@ done
 doc=share/doc/coldfront
 put $doc "$ROOT/README.md"
 cp -r --no-preserve=mode "$ROOT/docs" "$tree/$doc"
-put $doc/examples "$ROOT"/ops/monitoring/coldfront.{rules.yml,json} "$ROOT"/ops/systemd/{*.service,coldfront.toml}
+put $doc/examples "$ROOT"/ops/monitoring/coldfront.{rules.yml,json} "$ROOT"/ops/systemd/{*.service,coldfront.toml,postgresql@.service.d/coldfront.conf}
 install -m 644 "$ROOT/LICENSE" "$tree/$doc/copyright"
 gzip -9n <"$ROOT/CHANGELOG.md" >"$tree/$doc/changelog.gz"

@@ -37,9 +37,10 @@ def test_systemd_accepts_the_unit(program):
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
-def test_a_debian_cluster_starts_after_the_engine():
+def test_a_debian_cluster_starts_after_the_engine_and_outlives_a_killed_program():
     done = verify("postgresql@18-main.service", SYSTEMD_UNIT_PATH=str(image("coldfront")[0] / UNITS), SYSTEMD_LOG_LEVEL="debug")
     assert "After: coldfront-engine.service" in done.stdout, done.stderr[-2000:]
+    assert "OOMPolicy: continue" in done.stdout
 
 
 def start(server: Container, program: str, config: str, user: str | None) -> Container:

@@ -54,6 +54,12 @@ def configure(db, setting: str) -> None:
     db.execute("SELECT pg_reload_conf()")
 
 
+def test_the_kernel_kills_a_program_before_the_server(bare):
+    engine = program(bare, "engine")
+    of_engine, of_supervisor = (int(Path(f"/proc/{pid}/oom_score_adj").read_text()) for pid in (engine.pid, engine.ppid()))
+    assert of_engine == 1000 and of_supervisor == int(Path("/proc/self/oom_score_adj").read_text())
+
+
 def test_a_worker_that_is_stopped_reaps_its_program(bare):
     with bare.connect() as db, bare.connect() as writer:
         db.execute("CREATE TABLE t (id int) USING iceberg; SELECT coldfront.set_write_path('public', 't', 'lake')")

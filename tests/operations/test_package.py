@@ -27,6 +27,7 @@ from strictyaml import load
 pytestmark = pytest.mark.coldfront
 SERVER, SHARE, PROGRAMS = "usr/lib/postgresql/18", "usr/share/postgresql/18", "usr/lib/coldfront"
 UNITS = ["coldfront-engine", "coldfront-archiver", "coldfront-compactor"]
+DROP_INS = [f"usr/lib/systemd/system/{server}.service.d/coldfront.conf" for server in ("postgresql@", "patroni")]
 CONFIG = "etc/coldfront/coldfront.toml"
 
 
@@ -99,7 +100,7 @@ def test_what_is_in_it(root: Path, files: list[str]) -> None:
     assert {path for path in files if path.startswith(PROGRAMS) and "/duckdb/" not in path} == {
         *(f"{PROGRAMS}/bin/{unit}" for unit in UNITS), f"{PROGRAMS}/lib/libduckdb.so"}  # fmt: skip
     assert {path for path in files if path.startswith("usr/lib/systemd")} == {
-        *(f"usr/lib/systemd/system/{unit}.service" for unit in UNITS), "usr/lib/systemd/system/postgresql@.service.d/coldfront.conf"}  # fmt: skip
+        *(f"usr/lib/systemd/system/{unit}.service" for unit in UNITS), *DROP_INS}  # fmt: skip
     assert {Path(path).stem for path in files if path.endswith(".duckdb_extension")} == {"avro", "httpfs", "iceberg", "postgres_scanner"}
     assert CONFIG in files
     assert "\ncoldfront.warehouse = " in (root / "etc/postgresql-common/createcluster.d/coldfront.conf").read_text()
@@ -142,6 +143,13 @@ def test_systemd_accepts_the_units(root: Path) -> None:
         secure = ["systemd-analyze", "security", "--offline=yes", "--threshold=20", "--no-pager", file]  # tenths: below 2 of 10
         rated = subprocess.run(secure, capture_output=True, text=True)
         assert rated.returncode == 0, rated.stdout + rated.stderr
+
+
+def test_a_lack_of_memory_ends_a_program_and_not_the_server(root: Path) -> None:
+    for drop_in in DROP_INS:
+        assert "\nOOMPolicy=continue\n" in (root / drop_in).read_text().partition("\n[Service]")[2]
+    for unit in UNITS:
+        assert "\nOOMScoreAdjust=1000\n" in (root / f"usr/lib/systemd/system/{unit}.service").read_text()
 
 
 @pytest.mark.parametrize("unit", UNITS)

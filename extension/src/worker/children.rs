@@ -32,6 +32,7 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
             if libc::getppid().cast_unsigned() != worker {
                 libc::_exit(1);
             }
+            become_first_oom_victim();
             Ok(())
         });
     }
@@ -41,6 +42,23 @@ pub fn spawn(command: &mut Command) -> io::Result<Child> {
         started.push(child.id());
     });
     Ok(child)
+}
+
+/// Makes the kernel kill this process before any of the server when memory runs out. The loss of a program fails only
+/// the transactions that use it, whereas the loss of a backend ends all sessions.
+///
+/// This runs between `fork` and `exec`, so it must not allocate. Any process may raise its score, and a program that
+/// cannot do so still starts.
+fn become_first_oom_victim() {
+    const HIGHEST: &[u8] = b"1000";
+    // SAFETY: the calls are async-signal-safe, the path is a C string, and the length is that of the buffer.
+    unsafe {
+        let file = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+        if file >= 0 {
+            libc::write(file, HIGHEST.as_ptr().cast(), HIGHEST.len());
+            libc::close(file);
+        }
+    }
 }
 
 fn is_unreaped(pid: u32) -> bool {
