@@ -9,6 +9,7 @@ use coldfront_core::address::AddressError;
 use coldfront_core::config::{
     ConfigError, ENGINE_CACHE_SIZE_MB, ENGINE_MEMORY_LIMIT_MIN_MB, ENGINE_THREADS_MAX, EngineConfig,
 };
+use coldfront_core::machine::Machine;
 
 use crate::catalog::NEVER_EXPIRES;
 use crate::duckdb::settings::THREAD_MEMORY_MB;
@@ -25,8 +26,6 @@ Exit codes:
   3  the state directory, the socket or a port cannot be used
   4  another engine uses the same state directory or socket";
 
-/// The default of `--memory-limit-mb`. It allows moderate sorts and joins on a machine shared with PostgreSQL.
-const MEMORY_LIMIT_MB: u64 = 2048;
 /// Default of `--spill-limit-mb`.
 const SPILL_LIMIT_MB: u64 = 20 * 1024;
 
@@ -49,7 +48,11 @@ pub struct Cli {
     /// Address of /metrics and /healthz, for instance 127.0.0.1:9187
     #[arg(long, env = "COLDFRONT_ENGINE_METRICS_LISTEN")]
     metrics_listen: Option<String>,
-    /// DuckDB memory limit per instance, in MiB [default: 2048]
+    /// Memory that all instances share, in MiB [default: up to a quarter of the memory of the machine or the control
+    /// group, unless the limit per instance is set]
+    #[arg(long, env = "COLDFRONT_ENGINE_MEMORY_TOTAL_MB", value_parser = clap::value_parser!(u64).range(ENGINE_MEMORY_LIMIT_MIN_MB..))]
+    memory_total_mb: Option<u64>,
+    /// DuckDB memory limit per instance, in MiB [default: the total]
     #[arg(long, env = "COLDFRONT_ENGINE_MEMORY_LIMIT_MB", value_parser = clap::value_parser!(u64).range(ENGINE_MEMORY_LIMIT_MIN_MB..))]
     memory_limit_mb: Option<u64>,
     /// DuckDB threads per instance [default: one per 512 MiB of the memory limit, up to the number of cores]
@@ -82,6 +85,8 @@ pub struct Settings {
     pub state_dir: PathBuf,
     pub extension_dir: PathBuf,
     pub metrics_listen: Option<SocketAddr>,
+    pub machine: Machine,
+    pub memory_total_mb: Option<u64>,
     pub memory_limit_mb: u64,
     pub threads: u32,
     pub spill_limit_mb: u64,
@@ -98,7 +103,7 @@ pub enum SettingsError {
     Config(#[from] ConfigError),
     #[error("metrics_listen {0}")]
     MetricsListen(AddressError),
-    #[error("memory_limit_mb must be at least {ENGINE_MEMORY_LIMIT_MIN_MB}")]
+    #[error("memory_total_mb and memory_limit_mb must be at least {ENGINE_MEMORY_LIMIT_MIN_MB}")]
     MemoryLimit,
     #[error("threads must be between 1 and {ENGINE_THREADS_MAX}")]
     Threads,
@@ -113,16 +118,20 @@ impl Cli {
         // shared file must not stop it.
         let shared = std::env::var_os("COLDFRONT_CONFIG").filter(|_| !self.die_with_parent).map(PathBuf::from);
         let file = coldfront_core::config::load(self.config.as_ref().or(shared.as_ref()).map(PathBuf::as_path))?.engine;
-        self.merge(file)
+        self.merge(file, Machine::detect())
     }
 
-    fn merge(&self, file: EngineConfig) -> Result<Settings, SettingsError> {
+    fn merge(&self, file: EngineConfig, machine: Machine) -> Result<Settings, SettingsError> {
         let listen = self.metrics_listen.clone().or(file.metrics_listen).filter(|l| !l.is_empty());
-        let memory_limit_mb = self.memory_limit_mb.or(file.memory_limit_mb).unwrap_or(MEMORY_LIMIT_MB);
+        let (memory_total_mb, memory_limit_mb) = memory_limits(
+            self.memory_total_mb.or(file.memory_total_mb),
+            self.memory_limit_mb.or(file.memory_limit_mb),
+            machine,
+        );
         if memory_limit_mb < ENGINE_MEMORY_LIMIT_MIN_MB {
             return Err(SettingsError::MemoryLimit);
         }
-        let threads = self.threads.or(file.threads).unwrap_or_else(|| default_threads(memory_limit_mb));
+        let threads = self.threads.or(file.threads).unwrap_or_else(|| default_threads(memory_limit_mb, machine));
         if !(1..=ENGINE_THREADS_MAX).contains(&threads) {
             return Err(SettingsError::Threads);
         }
@@ -146,6 +155,8 @@ impl Cli {
             metrics_listen: listen
                 .map(|l| l.parse().map_err(|_| SettingsError::MetricsListen(AddressError::NotListen)))
                 .transpose()?,
+            machine,
+            memory_total_mb,
             memory_limit_mb,
             threads,
             spill_limit_mb: self.spill_limit_mb.or(file.spill_limit_mb).unwrap_or(SPILL_LIMIT_MB),
@@ -159,15 +170,28 @@ impl Cli {
     }
 }
 
-fn default_threads(memory_limit_mb: u64) -> u32 {
-    let cores = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
-    let threads = (memory_limit_mb / THREAD_MEMORY_MB).clamp(1, cores);
-    u32::try_from(threads).unwrap_or(ENGINE_THREADS_MAX)
+/// Returns the total and the limit of each instance, from those that are configured.
+fn memory_limits(total_mb: Option<u64>, limit_mb: Option<u64>, machine: Machine) -> (Option<u64>, u64) {
+    match (total_mb, limit_mb) {
+        // A configured limit is promised to each instance, so no default total may take it away.
+        (None, Some(limit_mb)) => (None, limit_mb),
+        (total_mb, limit_mb) => {
+            let total_mb = total_mb.unwrap_or_else(|| machine.default_memory_total_mb());
+            (Some(total_mb), limit_mb.unwrap_or(total_mb).min(total_mb))
+        }
+    }
+}
+
+fn default_threads(memory_limit_mb: u64, machine: Machine) -> u32 {
+    let fitting = u32::try_from(memory_limit_mb / THREAD_MEMORY_MB).unwrap_or(u32::MAX);
+    fitting.min(machine.cores).clamp(1, ENGINE_THREADS_MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MACHINE: Machine = Machine { memory_mb: Some(16_384), cores: 6 };
 
     #[test]
     fn the_command_line_wins_over_the_file() {
@@ -179,19 +203,28 @@ mod tests {
             memory_limit_mb: Some(77),
             ..EngineConfig::default()
         };
-        let settings = cli.merge(file).unwrap();
+        let settings = cli.merge(file, MACHINE).unwrap();
         assert_eq!((settings.socket, settings.extension_dir), ("/a".into(), "/ext".into()));
         assert_eq!((settings.threads, settings.memory_limit_mb, settings.spill_limit_mb), (3, 77, SPILL_LIMIT_MB));
     }
 
     #[test]
-    fn little_memory_means_few_threads() {
-        assert_eq!((default_threads(64), default_threads(THREAD_MEMORY_MB)), (1, 1));
+    fn threads_follow_the_memory_up_to_the_cores() {
+        assert_eq!([64, 512, 2048, 1 << 20].map(|limit_mb| default_threads(limit_mb, MACHINE)), [1, 1, 4, 6]);
+    }
+
+    #[test]
+    fn only_a_configured_total_reduces_a_configured_limit() {
+        assert_eq!(memory_limits(None, None, MACHINE), (Some(4096), 4096));
+        assert_eq!(memory_limits(None, Some(9000), MACHINE), (None, 9000));
+        assert_eq!(memory_limits(Some(9000), None, MACHINE), (Some(9000), 9000));
+        assert_eq!(memory_limits(Some(1000), Some(300), MACHINE), (Some(1000), 300));
+        assert_eq!(memory_limits(Some(1000), Some(9000), MACHINE), (Some(1000), 1000));
     }
 
     #[test]
     fn what_is_missing_is_named() {
-        let error = Cli::parse_from(["x", "--socket", "/a"]).merge(EngineConfig::default()).unwrap_err();
+        let error = Cli::parse_from(["x", "--socket", "/a"]).merge(EngineConfig::default(), MACHINE).unwrap_err();
         assert!(error.to_string().contains("--state-dir"), "{error}");
     }
 }

@@ -92,6 +92,13 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
     let accepting = server.clone();
     std::thread::Builder::new().name("accept".into()).spawn(move || accepting.run())?;
     tracing::info!(socket = %settings.socket.display(), version = env!("CARGO_PKG_VERSION"), duckdb = library_version(), "ready");
+    tracing::info!(
+        memory_total_mb = settings.memory_total_mb,
+        memory_limit_mb = settings.memory_limit_mb,
+        threads = settings.threads,
+        machine_memory_mb = settings.machine.memory_mb,
+        "limits"
+    );
     runtime.block_on(async {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -109,6 +116,7 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     let limits = Limits {
         extension_dir: settings.extension_dir.clone(),
         spill_dir: state.spill_dir(),
+        memory_total_mb: settings.memory_total_mb,
         memory_limit_mb: settings.memory_limit_mb,
         threads: settings.threads,
         spill_limit_mb: settings.spill_limit_mb,
@@ -124,7 +132,7 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
     });
     let in_cache = settings.cache_dir.as_ref().map(|cache| index::directory_in_cache(cache, &settings.state_dir));
     let indexes = Store::start(in_cache.unwrap_or_else(|| state.index_dir()), limits.cache_memory_mb() / 4)?;
-    let instances = Instances::new(limits, gateway, settings.head_age, journals, cache, wake.clone());
+    let instances = Instances::new(limits, settings.machine, gateway, settings.head_age, journals, cache, wake.clone());
     let engine = Engine::start(instances, spill, indexes, (wake, woken))?;
     Ok(Server::bind(engine, &settings.socket)?)
 }

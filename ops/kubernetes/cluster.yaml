@@ -39,8 +39,8 @@ spec:
       coldfront.warehouse: s3://my-bucket/coldfront
       # The operator's own exporter has port 9187.
       coldfront.engine_metrics_listen: 0.0.0.0:9190
-      # The engine shares the pod's memory, processors and volume with PostgreSQL.
-      coldfront.engine_memory_limit_mb: "2048"
+      # The engine shares the pod's memory, processors and volume with PostgreSQL. It sizes itself by the memory limit,
+      # but cannot see the request for processors.
       coldfront.engine_threads: "2"
       coldfront.engine_spill_limit_mb: "8192"
   resources:

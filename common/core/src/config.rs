@@ -39,6 +39,8 @@ pub struct EngineConfig {
     pub extension_dir: Option<PathBuf>,
     /// Loopback address of `/metrics` and `/healthz`, e.g. `127.0.0.1:9187`.
     pub metrics_listen: Option<String>,
+    /// Memory of all instances and the cache together, in MiB.
+    pub memory_total_mb: Option<u64>,
     /// DuckDB memory limit per instance, in MiB.
     pub memory_limit_mb: Option<u64>,
     /// DuckDB threads per instance.

@@ -22,6 +22,7 @@ pub mod table_scan;
 mod udf;
 
 pub use bridge::REQUIRED_VERSION;
+pub use bridge::memory::MemoryStatus;
 pub use bridge::transaction::TransactionStatus;
 pub use connection::{Connection, Interrupter};
 pub use database::{Database, library_version};

@@ -31,6 +31,8 @@ pub struct Limits {
     pub extension_dir: PathBuf,
     /// Directory under which each instance gets a spill directory of its own.
     pub spill_dir: PathBuf,
+    /// The memory that all instances share, if there is such a limit. It is never below `memory_limit_mb`.
+    pub memory_total_mb: Option<u64>,
     pub memory_limit_mb: u64,
     pub threads: u32,
     pub spill_limit_mb: u64,
@@ -58,9 +60,13 @@ impl Limits {
         self.memory_limit_mb / CACHE_SHARE
     }
 
+    /// Returns what the total leaves to the DuckDB databases of all instances.
+    pub fn duckdb_total_bytes(&self) -> Option<u64> {
+        self.memory_total_mb.map(|total_mb| duckdb_mb(total_mb).saturating_mul(1 << 20))
+    }
+
     /// Settings for opening instance `number`.
     pub fn open_settings(&self, number: u64) -> Vec<(&'static str, String)> {
-        let duckdb_mb = (self.memory_limit_mb - self.cache_memory_mb()).max(self.memory_limit_mb.min(DUCKDB_MIN_MB));
         vec![
             // A warehouse whose name looks like an URL would be attached read-only otherwise.
             ("access_mode", "READ_WRITE".into()),
@@ -68,7 +74,7 @@ impl Limits {
             ("autoinstall_known_extensions", "false".into()),
             ("autoload_known_extensions", "false".into()),
             ("allow_persistent_secrets", "false".into()),
-            ("memory_limit", format!("{duckdb_mb}MiB")),
+            ("memory_limit", format!("{}MiB", duckdb_mb(self.memory_limit_mb))),
             ("threads", self.threads.to_string()),
             ("temp_directory", self.instance_spill_dir(number).display().to_string()),
             (
@@ -82,4 +88,9 @@ impl Limits {
     pub fn instance_spill_dir(&self, number: u64) -> PathBuf {
         self.spill_dir.join(format!("duckdb-{number}"))
     }
+}
+
+/// Returns the part of a memory limit that the cache leaves to DuckDB.
+fn duckdb_mb(limit_mb: u64) -> u64 {
+    (limit_mb - limit_mb / CACHE_SHARE).max(limit_mb.min(DUCKDB_MIN_MB))
 }

@@ -141,8 +141,12 @@ fn disk_full(text: &str, at: &ErrorContext<'_>) -> Failure {
 fn out_of_memory(text: &str, at: &ErrorContext<'_>) -> Failure {
     let message = format!("the engine's memory limit of {} MiB was reached", at.limits.memory_limit_mb);
     let owner = if at.limits.is_role_memory { "role" } else { "engine" };
+    let limit = match at.limits.memory_total_mb == Some(at.limits.memory_limit_mb) {
+        true => "memory_total_mb, which all databases share",
+        false => "memory_limit_mb",
+    };
     let hint = format!(
-        "Raise coldfront.{owner}_memory_limit_mb, or lower coldfront.{owner}_threads: each thread needs memory of its own."
+        "Raise coldfront.{owner}_{limit}, or lower coldfront.{owner}_threads: each thread needs memory of its own."
     );
     Failure { detail: Some(body(text).0.to_owned()), hint: Some(hint), ..failure(sqlstate::OUT_OF_MEMORY, message) }
 }
@@ -254,6 +258,7 @@ mod tests {
         let limits = Limits {
             extension_dir: "/x".into(),
             spill_dir: "/state/spill".into(),
+            memory_total_mb: None,
             memory_limit_mb: 300,
             threads: 1,
             spill_limit_mb: 100,

@@ -5,6 +5,7 @@
 mod blank;
 pub mod catalog_table;
 mod inputs;
+mod memory;
 mod metadata;
 mod optimizers;
 mod stats;
@@ -33,6 +34,7 @@ use crate::storage::Objects;
 use crate::{metrics as names, runtime};
 pub use blank::Blank;
 use inputs::ConnectionInputs;
+pub use memory::SharedMemory;
 pub use metadata::{KnownHead, description};
 use stats::StatsCache;
 

@@ -7,13 +7,14 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use coldfront_core::frame::{Failure, Hello, Lake};
+use coldfront_core::frame::{Failure, Hello, Lake, Sizing};
+use coldfront_core::machine::Machine;
 
 use crate::cache::Cache;
 use crate::duckdb::Error;
 use crate::duckdb::settings::Limits;
 use crate::error::{self, ErrorContext};
-use crate::instance::{Blank, Instance};
+use crate::instance::{Blank, Instance, SharedMemory};
 use crate::journal::JournalDir;
 use crate::raw::RawSql;
 use crate::raw::gateway::Gateway;
@@ -42,6 +43,8 @@ type Newest = Vec<(String, Opened)>;
 /// All instances of the process.
 pub struct Instances {
     limits: Limits,
+    machine: Machine,
+    memory: Option<Arc<SharedMemory>>,
     gateway: Gateway,
     head_age: Duration,
     journals: Arc<JournalDir>,
@@ -60,6 +63,7 @@ impl Instances {
     /// Creates an empty pool, which notifies `opened` whenever it opens an instance.
     pub fn new(
         limits: Limits,
+        machine: Machine,
         gateway: Gateway,
         head_age: Duration,
         journals: Arc<JournalDir>,
@@ -67,7 +71,9 @@ impl Instances {
         opened: Sender<()>,
     ) -> Self {
         Self {
+            memory: limits.duckdb_total_bytes().map(SharedMemory::new),
             limits,
+            machine,
             gateway,
             head_age,
             journals,
@@ -146,6 +152,9 @@ impl Instances {
     fn assign(&self, blank: Blank, lake: &Lake, sibling: Option<&Instance>) -> Result<Opened, Error> {
         let (journals, cache) = (self.journals.clone(), self.cache.clone());
         let instance = Instance::new(blank, lake.clone(), self.head_age, journals, cache, sibling);
+        if let Some(memory) = &self.memory {
+            memory.add(&instance.database);
+        }
         Ok(Opened { raw: RawSql::new(instance.clone(), &self.gateway)?, instance })
     }
 
@@ -174,6 +183,21 @@ impl Instances {
                 // The first session that needs an instance will also get this error.
                 Err(error) => tracing::error!(%error, "could not open a DuckDB instance"),
             }
+        }
+    }
+
+    /// Returns the limits. Without a total, those of the open instances add up.
+    pub fn sizing(&self) -> Sizing {
+        let sum_mb = || {
+            let limits = self.all().into_iter().map(|instance| instance.limits.memory_limit_mb);
+            limits.fold(0, u64::saturating_add).max(self.limits.memory_limit_mb)
+        };
+        Sizing {
+            memory_mb: self.limits.memory_total_mb.unwrap_or_else(sum_mb),
+            threads: self.limits.threads,
+            machine_memory_mb: self.machine.memory_mb,
+            machine_cores: self.machine.cores,
+            default_memory_total_mb: self.machine.default_memory_total_mb(),
         }
     }
 

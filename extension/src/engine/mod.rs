@@ -11,6 +11,7 @@ pub mod row_batches;
 pub mod row_set;
 pub mod rowid;
 pub mod session;
+pub mod sizing;
 pub mod table_context;
 pub mod table_source;
 pub mod transaction;

@@ -105,6 +105,16 @@ pub unsafe extern "C-unwind" fn local_pg_dsn(
 }
 
 #[pg_guard]
+pub unsafe extern "C-unwind" fn engine_memory_total_mb(
+    value: *mut c_int,
+    _extra: *mut *mut c_void,
+    _source: pg_sys::GucSource::Type,
+) -> bool {
+    // SAFETY: the server passes a valid pointer to the proposed integer.
+    memory_limit("coldfront.engine_memory_total_mb", unsafe { *value })
+}
+
+#[pg_guard]
 pub unsafe extern "C-unwind" fn engine_memory_limit_mb(
     value: *mut c_int,
     _extra: *mut *mut c_void,

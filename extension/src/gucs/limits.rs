@@ -31,7 +31,7 @@ pub(super) fn init() {
         GucRegistry::define_int_guc_with_hooks(
             c"coldfront.role_memory_limit_mb",
             c"Sets the memory in the engine that the sessions with the same limits share.",
-            c"0 uses coldfront.engine_memory_limit_mb.",
+            c"0 uses the engine's limit.",
             &MEMORY_MB,
             0,
             i32::MAX,

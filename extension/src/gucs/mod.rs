@@ -32,6 +32,7 @@ static ENGINE_AUTOSTART: GucSetting<bool> = GucSetting::<bool>::new(true);
 static ENGINE_PATH: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ENGINE_EXTENSION_DIR: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ENGINE_METRICS_LISTEN: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
+static ENGINE_MEMORY_TOTAL_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_MEMORY_LIMIT_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_THREADS: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_SPILL_LIMIT_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
@@ -177,7 +178,12 @@ pub fn allow_mixed_writes() -> bool {
     ALLOW_MIXED_WRITES.get()
 }
 
-/// Engine memory limit in MiB, or `None` for the engine's default.
+/// Memory that all of the engine's instances share in MiB, or `None` for the engine's default.
+pub fn engine_memory_total_mb() -> Option<i32> {
+    positive(ENGINE_MEMORY_TOTAL_MB.get())
+}
+
+/// Memory limit of each of the engine's instances in MiB, or `None` for the engine's default.
 pub fn engine_memory_limit_mb() -> Option<i32> {
     positive(ENGINE_MEMORY_LIMIT_MB.get())
 }
@@ -307,8 +313,16 @@ pub fn init() {
         }
     };
     number(
+        c"coldfront.engine_memory_total_mb",
+        c"Sets the maximum memory to be used by the engine for all databases together.",
+        &ENGINE_MEMORY_TOTAL_MB,
+        i32::MAX,
+        GucFlags::UNIT_MB,
+        Some(checks::engine_memory_total_mb),
+    );
+    number(
         c"coldfront.engine_memory_limit_mb",
-        c"Sets the maximum memory to be used by the engine.",
+        c"Sets the maximum memory to be used by the engine for each database.",
         &ENGINE_MEMORY_LIMIT_MB,
         i32::MAX,
         GucFlags::UNIT_MB,

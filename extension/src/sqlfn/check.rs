@@ -5,6 +5,7 @@ use std::{ffi::CString, mem::MaybeUninit, os::unix::ffi::OsStrExt, path::Path};
 use pgrx::pg_extern;
 
 use crate::{
+    engine::sizing,
     error::{Error, OrRaise, Result},
     pg::timeout,
 };
@@ -23,6 +24,12 @@ fn _limit_wait(ms: i32) {
 #[pg_extern]
 fn _unlimit_wait() {
     timeout::unlimit();
+}
+
+/// Returns the limits of the running engine as JSON.
+#[pg_extern]
+fn _engine_sizing() -> Option<String> {
+    sizing::current().or_raise().and_then(|found| serde_json::to_string(&found).ok())
 }
 
 /// Returns the available and the total bytes of the file system that contains a path. A relative path is resolved

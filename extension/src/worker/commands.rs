@@ -28,6 +28,7 @@ pub fn engine() -> io::Result<Command> {
     command.arg("--socket").arg(&socket).arg("--state-dir").arg(home).arg("--extension-dir").arg(extension_dir());
     command.arg("--die-with-parent");
     for (flag, value) in [
+        ("--memory-total-mb", gucs::engine_memory_total_mb()),
         ("--memory-limit-mb", gucs::engine_memory_limit_mb()),
         ("--threads", gucs::engine_threads()),
         ("--spill-limit-mb", gucs::engine_spill_limit_mb()),

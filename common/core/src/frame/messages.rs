@@ -169,6 +169,20 @@ pub struct Ready {
     pub version: u32,
     /// `coldfront-engine` version, for logs.
     pub engine: String,
+    #[serde(default)]
+    pub sizing: Option<Sizing>,
+}
+
+/// The engine's limits, and what its machine and control group had when it started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sizing {
+    /// The memory that the open instances may use together.
+    pub memory_mb: u64,
+    /// The threads of each instance.
+    pub threads: u32,
+    pub machine_memory_mb: Option<u64>,
+    pub machine_cores: u32,
+    pub default_memory_total_mb: u64,
 }
 
 /// Which DuckDB transaction a statement runs in.

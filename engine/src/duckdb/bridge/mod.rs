@@ -5,6 +5,7 @@
 
 mod collation;
 mod file_system;
+pub(super) mod memory;
 mod scan;
 pub(super) mod transaction;
 

@@ -9,6 +9,7 @@
 #include "duckdb/main/extension/extension_loader.hpp"
 #include "duckdb/optimizer/optimizer_extension.hpp"
 #include "extremes.hpp"
+#include "memory.hpp"
 #include "transaction.hpp"
 
 using namespace coldfront;

@@ -19,5 +19,6 @@ pub fn hello(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     if !worker.session.set_hello(hello) {
         return Err(error::protocol("duplicate hello message"));
     }
-    json(Kind::Ready, &Ready { version: PROTOCOL_VERSION, engine: env!("CARGO_PKG_VERSION").into() })
+    let sizing = Some(worker.session.engine.instances.sizing());
+    json(Kind::Ready, &Ready { version: PROTOCOL_VERSION, engine: env!("CARGO_PKG_VERSION").into(), sizing })
 }

@@ -1,0 +1,35 @@
+//! The Rust side of `../shim/memory.hpp`.
+
+use libduckdb_sys as ffi;
+
+use crate::duckdb::Database;
+
+/// The memory that a database's buffer pool accounts for.
+#[repr(C)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryStatus {
+    pub used_bytes: u64,
+    /// The limit that is in force.
+    pub limit_bytes: u64,
+    /// The value of the setting `memory_limit`.
+    pub configured_bytes: u64,
+}
+
+unsafe extern "C" {
+    fn cf_memory_status(database: ffi::duckdb_database) -> MemoryStatus;
+    fn cf_limit_memory(database: ffi::duckdb_database, bytes: u64) -> bool;
+}
+
+impl Database {
+    pub fn memory(&self) -> MemoryStatus {
+        // SAFETY: the database is open, and any thread may read the counters of its buffer pool.
+        unsafe { cf_memory_status(self.raw()) }
+    }
+
+    /// Changes the limit that is in force, also for running statements, and spills what exceeds it. Returns false, and
+    /// keeps the former limit, if too little could be spilled.
+    pub fn limit_memory(&self, bytes: u64) -> bool {
+        // SAFETY: the database is open, and its buffer pool serializes changes of the limit.
+        unsafe { cf_limit_memory(self.raw(), bytes) }
+    }
+}
