@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::frame::Lake;
 use crate::ident::TableRef;
+use crate::landmark::Landmark;
 use crate::types::ColumnType;
 
 /// The URL schemes of object stores.
@@ -54,6 +55,9 @@ pub enum Step {
 pub struct Place {
     /// A URL or an absolute path. One that is read may have wildcards.
     pub path: Option<String>,
+    /// What the backend finds where a local path leads.
+    #[serde(default)]
+    pub landmarks: Vec<Landmark>,
     /// The credentials, which the lake of a session lacks if its warehouse is a directory.
     pub lake: Lake,
     /// Whether the files of Iceberg tables may be read. They are never written.

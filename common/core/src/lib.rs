@@ -19,6 +19,7 @@ pub mod ident;
 pub mod index;
 pub mod jsonpath;
 pub mod lake_names;
+pub mod landmark;
 pub mod machine;
 pub mod numeric;
 pub mod partition;

@@ -12,6 +12,7 @@ mod json;
 mod lines;
 mod names;
 mod parquet;
+pub mod sandbox;
 pub mod store;
 mod values;
 

@@ -3,11 +3,12 @@
 //! One session per backend, opened by the first cold access and kept across transactions. The state of a
 //! transaction lives here and is reset by [`Session::end_transaction`]; nothing else may reset it.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, path::Path};
 
 use coldfront_core::{
     frame::{self, Kind},
     ident::TableRef,
+    landmark::{self, Landmark},
     sqlstate,
 };
 
@@ -96,6 +97,7 @@ fn connect(wait_ms: i32) -> Result<()> {
         pid: i32::try_from(std::process::id()).unwrap_or(0),
         lake: lake.clone(),
         limits,
+        landmark: warehouse_landmark(&lake),
     };
     let connection = Connection::open(&gucs::engine_socket(), &hello, wait_ms)?;
     with(|s| {
@@ -104,6 +106,13 @@ fn connect(wait_ms: i32) -> Result<()> {
     });
     lake::mark_in_use();
     Ok(())
+}
+
+/// An engine that the server starts has the server's mounts. Any other might put the warehouse in a private directory,
+/// whose files disappear when that engine stops.
+fn warehouse_landmark(configured: &frame::Lake) -> Option<Landmark> {
+    let is_local = configured.is_embedded() && configured.warehouse.starts_with('/');
+    if is_local && !gucs::starts_engine() { landmark::of_directory(Path::new(&configured.warehouse)) } else { None }
 }
 
 impl Session {

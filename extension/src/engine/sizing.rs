@@ -14,6 +14,7 @@ pub fn current() -> Result<Option<Sizing>> {
         pid: std::process::id().cast_signed(),
         lake: Lake::default(),
         limits: SessionLimits::default(),
+        landmark: None,
     };
     let mut connection = Connection::without_session(&gucs::engine_socket(), gucs::engine_wait_ms())?;
     let ready: Ready = decode(&connection.call(Kind::Hello, Kind::Ready, &hello, Interrupts::Serve)?)?;

@@ -96,6 +96,7 @@ fn send(report: &Value) {
             pid: std::process::id().cast_signed(),
             lake: frame::Lake::default(),
             limits: frame::SessionLimits::default(),
+            landmark: None,
         };
         let mut connection = Connection::open(&gucs::engine_socket(), &hello, 0).or_raise();
         connection.call(Kind::Deltas, Kind::Done, report, Interrupts::Serve).or_raise();

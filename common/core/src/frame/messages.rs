@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::commit::{State, View};
 use crate::ident::TableRef;
+use crate::landmark::Landmark;
 
 /// First request of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,9 @@ pub struct Hello {
     pub lake: Lake,
     #[serde(default)]
     pub limits: SessionLimits,
+    /// What the backend finds at a warehouse directory, if the engine might find something else.
+    #[serde(default)]
+    pub landmark: Option<Landmark>,
 }
 
 /// Limits that apply to a session if they are below the engine's.

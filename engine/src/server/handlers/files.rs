@@ -13,7 +13,7 @@ use iceberg::spec::FormatVersion;
 use super::{instance, json, parse, transaction};
 use crate::error::{self, failure};
 use crate::files::store::{File, FileStore};
-use crate::files::{convert, describe, exact, export};
+use crate::files::{convert, describe, exact, export, sandbox};
 use crate::input::Input;
 use crate::request::Request;
 use crate::server::file_jobs::{FileJob, Producer};
@@ -34,6 +34,7 @@ pub fn files(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
         }
         Step::Create { place, content, compression } => {
             let mut job = new_job(worker, &place)?;
+            sandbox::require_writable(&job.path, &place.landmarks)?;
             job.store.refuse_tables(place.path.as_deref().into_iter(), is_canceled)?;
             start_writer(worker, number, &mut job, content, compression)?;
             worker.file_jobs.insert(number, job);
@@ -75,6 +76,7 @@ fn job(worker: &mut Worker, number: u64) -> Result<&mut FileJob, Failure> {
 
 fn new_job(worker: &mut Worker, place: &Place) -> Result<FileJob, Failure> {
     worker.session.add_secrets(place.lake.secrets());
+    sandbox::require_visible(place.path.as_deref().unwrap_or_default(), &place.landmarks)?;
     let instance = instance(worker)?;
     let (path, temporary) = match &place.path {
         Some(path) => (path.clone(), None),

@@ -4,6 +4,7 @@ use coldfront_core::frame::{Failure, Frame, Hello, Kind, PROTOCOL_VERSION, Ready
 
 use super::{json, parse};
 use crate::error;
+use crate::files::sandbox;
 use crate::server::worker::{Response, Worker};
 
 pub fn hello(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
@@ -16,6 +17,7 @@ pub fn hello(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
         return Err(error::protocol(text));
     }
     tracing::debug!(session = worker.session.number, database = hello.database, pid = hello.pid, lake = ?hello.lake, "hello");
+    sandbox::require_visible(&hello.lake.warehouse, hello.landmark.as_slice())?;
     if !worker.session.set_hello(hello) {
         return Err(error::protocol("duplicate hello message"));
     }

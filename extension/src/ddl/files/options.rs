@@ -1,8 +1,10 @@
 //! The location and the options of a COPY, and the privileges that they need.
 
+use std::path::Path;
+
 use coldfront_core::{
     files::{Compression, Dialect, Format, Place, SCHEMES},
-    sqlstate,
+    landmark, sqlstate,
 };
 use pgrx::pg_sys::{self, DefElem};
 
@@ -212,7 +214,17 @@ impl Options {
     }
 
     pub fn place(&self) -> Result<Place> {
-        Ok(Place { path: self.path.clone(), lake: lake::for_files()?, may_read_tables: privilege::is_superuser() })
+        let landmarks = match self.path.as_deref().filter(|path| path.starts_with('/')) {
+            Some(pattern) if self.is_from => landmark::of_sources(pattern),
+            Some(file) => Path::new(file).parent().and_then(landmark::of_directory).into_iter().collect(),
+            None => Vec::new(),
+        };
+        Ok(Place {
+            path: self.path.clone(),
+            landmarks,
+            lake: lake::for_files()?,
+            may_read_tables: privilege::is_superuser(),
+        })
     }
 }
 
