@@ -1,8 +1,9 @@
-//! The memory and the cores that this process may use, according to the machine and its control groups.
+//! The memory and the cores that the machine and its control groups give this process, and when the machine started.
 //!
 //! A file that is missing or has an unknown format sets no limit, because containers hide many of them.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 /// The engine's default is this part of the memory. The rest is for PostgreSQL, the kernel's cache, and the engine's
 /// allocations that its limit does not count.
@@ -33,6 +34,12 @@ impl Machine {
         let total_mb = self.memory_mb.map_or(AMPLE_MB, |memory_mb| useful_mb.min(memory_mb / MEMORY_SHARE));
         total_mb.max(crate::config::ENGINE_MEMORY_LIMIT_MIN_MB)
     }
+}
+
+/// Returns when the machine started. Writes from before that time are lost unless they had reached the disk.
+pub fn boot_time() -> Option<SystemTime> {
+    let seconds = number_after(&std::fs::read_to_string("/proc/stat").ok()?, "btime ")?;
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
 }
 
 /// Returns the content of a file.

@@ -208,9 +208,14 @@ impl Table {
 
     /// Removes the runs and copies that could not be read. Damaged copies are counted for the index that found them.
     pub fn remove_damaged(&self, index: &Index) -> u64 {
-        let count = index.remove(|run| run.is_damaged()) + self.remove_copies(|_, copy| copy.run.is_damaged());
-        note_damage(index, count);
-        count
+        let remove = |is_removed: fn(&Run) -> bool| {
+            index.remove(|run| is_removed(run)) + self.remove_copies(|_, copy| is_removed(&copy.run))
+        };
+        let torn = remove(|run| run.is_damaged() && !run.has_unexplained_damage());
+        let damaged = remove(Run::has_unexplained_damage);
+        note_torn(torn);
+        note_damage(index, damaged);
+        torn + damaged
     }
 
     pub fn clear(&self) {
@@ -226,5 +231,12 @@ pub fn note_damage(index: &Index, files: u64) {
         lock(&index.contents).damaged_files += files;
         counter!(names::INDEX_DAMAGED_TOTAL).increment(files);
         tracing::warn!(files, "discarded missing or damaged index files, which are rebuilt when they are needed");
+    }
+}
+
+/// Such files are expected after a power failure, so neither `coldfront.check()` nor the metrics count them.
+pub fn note_torn(files: u64) {
+    if files > 0 {
+        tracing::info!(files, "discarded index files that had not reached the disk when the machine stopped");
     }
 }

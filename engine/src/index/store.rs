@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use coldfront_core::machine;
 use metrics::{Counter, counter};
 
 use super::base::{Error, Id, MINUTE_MS, Result, id_of, lock, now_ms, unix_ms};
 use super::files::disk::{Disk, DiskFile, TEMPORARY};
 use super::files::run::{COPY, PART, RUN, Run};
 use super::jobs::Jobs;
-use super::registry::{Index, Obstacle, Table, note_damage};
+use super::registry::{Index, Obstacle, Table, note_damage, note_torn};
 use crate::metrics as names;
 
 /// The setting has its default, or no request has reported it yet.
@@ -205,11 +206,12 @@ fn table_in(tables: &mut Tables, id: Id) -> Arc<Table> {
 /// Reads the headers of all runs and copies. Files that none of them names are dropped, and thereby removed.
 fn load(disk: &Arc<Disk>) -> Tables {
     let (mut tables, mut parts, mut headers) = (Tables::new(), HashMap::new(), Vec::new());
+    let boot_time = machine::boot_time();
     for entry in std::fs::read_dir(&disk.directory).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let mut ids = name.split('-').map_while(|digits| Id::from_str_radix(digits, 16).ok());
         let (Some(table), Some(id), Ok(metadata)) = (ids.next(), ids.next(), entry.metadata()) else { continue };
-        let file = || DiskFile::new(disk, entry.path(), metadata.len());
+        let file = || DiskFile::found(disk, entry.path(), &metadata, boot_time);
         match name.rsplit('.').next().unwrap_or_default() {
             kind @ (RUN | COPY) => {
                 headers.push((table, id, kind == COPY, metadata.modified().map_or(0, unix_ms), file()))
@@ -220,13 +222,14 @@ fn load(disk: &Arc<Disk>) -> Tables {
         }
     }
     for (table, id, is_copy, used_ms, file) in headers {
-        let table = table_in(&mut tables, table);
+        let (table, may_be_torn) = (table_in(&mut tables, table), file.may_be_torn.load(Relaxed));
         match Run::load(file, &mut parts) {
             Ok(run) if is_copy => table.add_copy(id, run, used_ms),
             Ok(run) => {
                 table.index(id).used_ms.fetch_max(used_ms, Relaxed);
                 lock(&table.index(id).contents).add(run);
             }
+            Err(_) if may_be_torn => note_torn(1),
             Err(_) => note_damage(&table.index(id), 1),
         }
     }

@@ -70,7 +70,7 @@ fn compare(target: &Target, state: &State, run: &Run, is_canceled: IsCanceled<'_
             Ok(())
         })?;
         if stored != expected {
-            return Err(run.segments[0].file.damaged());
+            return Err(run.segments[0].file.wrong());
         }
     }
     Ok(())

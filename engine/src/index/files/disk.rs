@@ -1,12 +1,13 @@
 //! Files of compressed blocks. A block's checksum includes the name of its file and its offset, so no other bytes can pass
 //! for it.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use foyer::{Cache, CacheBuilder};
@@ -65,6 +66,8 @@ pub struct DiskFile {
     pub bytes: u64,
     pub is_kept: AtomicBool,
     pub is_damaged: AtomicBool,
+    /// The file was not synced and predates the machine's start, so its damage says nothing about the disk.
+    pub may_be_torn: AtomicBool,
     is_removed: AtomicBool,
 }
 
@@ -72,8 +75,18 @@ impl DiskFile {
     pub fn new(disk: &Arc<Disk>, path: PathBuf, bytes: u64) -> Self {
         disk.add(bytes);
         let identity = XxHash64::oneshot(FORMAT_VERSION, path.file_stem().unwrap_or_default().as_encoded_bytes());
-        let (is_kept, is_damaged, is_removed) = Default::default();
-        Self { disk: disk.clone(), path, identity, bytes, is_kept, is_damaged, is_removed }
+        let (is_kept, is_damaged, may_be_torn, is_removed) = Default::default();
+        Self { disk: disk.clone(), path, identity, bytes, is_kept, is_damaged, may_be_torn, is_removed }
+    }
+
+    /// Takes over a file that an earlier engine wrote.
+    pub fn found(disk: &Arc<Disk>, path: PathBuf, metadata: &Metadata, boot_time: Option<SystemTime>) -> Self {
+        // The time of modification is only the second choice, because it also records the use of an index.
+        let written = metadata.created().or_else(|_| metadata.modified()).ok();
+        let predates_boot = written.zip(boot_time).is_some_and(|(written, boot_time)| written < boot_time);
+        let file = Self::new(disk, path, metadata.len());
+        file.may_be_torn.store(predates_boot && metadata.len() < SYNC_MIN_BYTES, SeqCst);
+        file
     }
 
     /// Frees the space at once. Whoever still reads the file gets [`Error::Lost`].
@@ -95,6 +108,12 @@ impl DiskFile {
     pub fn damaged(&self) -> Error {
         self.is_damaged.store(true, SeqCst);
         Error::Lost
+    }
+
+    /// Reports a file whose checksums match but whose entries are wrong, which no power failure explains.
+    pub fn wrong(&self) -> Error {
+        self.may_be_torn.store(false, SeqCst);
+        self.damaged()
     }
 
     pub fn check_size(&self) -> Result<()> {

@@ -67,6 +67,11 @@ impl Run {
         self.files().any(|file| file.is_damaged.load(SeqCst))
     }
 
+    /// Whether the run has damage that a power failure does not explain.
+    pub fn has_unexplained_damage(&self) -> bool {
+        self.files().any(|file| file.is_damaged.load(SeqCst) && !file.may_be_torn.load(SeqCst))
+    }
+
     pub fn bytes(&self) -> u64 {
         self.files().map(|file| file.bytes).sum()
     }
