@@ -317,7 +317,7 @@ def test_the_spill_directory_reaches_its_limit(pg, db):
     text = error.diag.message_primary
     assert "spill" in text and f"{SPILL_MB} MiB" in text, describe(error)
     assert "coldfront.engine_spill_limit_mb" in error.diag.message_hint, describe(error)
-    spilled = sum(f.stat().st_size for f in (pg.pg.data / "coldfront/spill").rglob("*") if f.is_file())
+    spilled = sum(f.stat().st_size for f in (pg.pg.data / "coldfront/pgsql_tmp/spill").rglob("*") if f.is_file())
     assert spilled < 1 << 20, "the space is free again"
 
 
@@ -331,7 +331,7 @@ def test_a_computation_that_does_not_fit_in_memory(pg, db):
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root")
 def test_the_disk_of_the_spill_directory_is_full(pg, gates, db):
     """A tiny file system under it, which is full before the configured limit is reached."""
-    spill = pg.pg.data / "coldfront/spill"
+    spill = pg.pg.data / "coldfront/pgsql_tmp/spill"
     account = pg.pg.account
     options = f"size=8m,mode=700,uid={account.pw_uid},gid={account.pw_gid}"
     mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(spill)], capture_output=True, text=True)

@@ -61,7 +61,7 @@ pub struct Cli {
     /// Size limit of the spill directory, in MiB [default: 20480]
     #[arg(long, env = "COLDFRONT_ENGINE_SPILL_LIMIT_MB")]
     spill_limit_mb: Option<u64>,
-    /// Directory of the disk cache [default: pgsql_tmp_cache in the state directory]
+    /// Directory of the disk cache [default: pgsql_tmp/cache in the state directory]
     #[arg(long, env = "COLDFRONT_ENGINE_CACHE_DIR")]
     cache_dir: Option<PathBuf>,
     /// Size of the disk cache, in MiB; 0 disables it [default: 1024]

@@ -1,9 +1,14 @@
 //! Locks the state directory for one engine, and removes spill files left by a crash.
+//!
+//! The directory is normally in the data directory, so whatever is large and disposable goes below [`DISPOSABLE`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+/// Backup tools and `pg_rewind` skip a directory of this name. Some of them do not skip a name that only begins with it.
+const DISPOSABLE: &str = "pgsql_tmp";
 
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -18,6 +23,8 @@ pub enum StateError {
 #[derive(Debug)]
 pub struct StateDir {
     root: PathBuf,
+    cache: PathBuf,
+    index: PathBuf,
     /// Closing the file releases the lock.
     _lock: File,
 }
@@ -38,7 +45,14 @@ impl StateDir {
             Err(TryLockError::WouldBlock) => return Err(StateError::InUse { path: root.to_owned() }),
             Err(TryLockError::Error(source)) => return Err(failed(&path)(source)),
         }
-        let state = Self { root: root.to_owned(), _lock: lock };
+        let disposable = root.join(DISPOSABLE);
+        make_directory(&disposable).map_err(failed(&disposable))?;
+        // Earlier releases kept these directly in the state directory. What cannot be removed only takes space.
+        let _ = fs::remove_dir_all(root.join("spill"));
+        let _ = fs::remove_file(root.join("verified-extensions"));
+        let cache = take_over(root.join("pgsql_tmp_cache"), disposable.join("cache"));
+        let index = take_over(root.join("pgsql_tmp_index"), disposable.join("index"));
+        let state = Self { root: root.to_owned(), cache, index, _lock: lock };
         let spill = state.spill_dir();
         match fs::remove_dir_all(&spill) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&spill)(error)),
@@ -51,20 +65,40 @@ impl StateDir {
     }
 
     pub fn spill_dir(&self) -> PathBuf {
-        self.root.join("spill")
+        self.root.join(DISPOSABLE).join("spill")
     }
 
-    /// The prefix of the name makes base backups and `pg_rewind` skip the directory.
     pub fn cache_dir(&self) -> PathBuf {
-        self.root.join("pgsql_tmp_cache")
+        self.cache.clone()
     }
 
     pub fn index_dir(&self) -> PathBuf {
-        self.root.join("pgsql_tmp_index")
+        self.index.clone()
     }
 
     pub fn journal_dir(&self) -> PathBuf {
         self.root.join("journal")
+    }
+}
+
+/// Moves a directory of an earlier release to its new place, and returns the path to use. A link or a mount point stays,
+/// because the operator has chosen that disk.
+fn take_over(old: PathBuf, new: PathBuf) -> PathBuf {
+    match fs::symlink_metadata(&old) {
+        Err(_) => return new,
+        Ok(found) if found.is_symlink() => return old,
+        Ok(_) => {}
+    }
+    match fs::rename(&old, &new) {
+        Ok(()) => new,
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
+            let _ = fs::remove_dir_all(&old);
+            new
+        }
+        Err(error) => {
+            tracing::warn!(directory = %old.display(), %error, "could not move a directory, so backups may include it");
+            old
+        }
     }
 }
 
@@ -77,11 +111,42 @@ fn make_directory(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn write(root: &Path, name: &str) {
+        let path = root.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "x").unwrap();
+    }
+
+    fn names(directory: &Path) -> Vec<String> {
+        let entries = fs::read_dir(directory).unwrap();
+        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn the_directories_of_earlier_releases_move_unless_they_have_a_successor() {
+        let root = tempfile::tempdir().unwrap();
+        for name in ["spill/old", "pgsql_tmp_index/built", "pgsql_tmp_cache/old", "pgsql_tmp/cache/new"] {
+            write(root.path(), name);
+        }
+        let state = StateDir::open(root.path()).unwrap();
+        assert_eq!(names(root.path()), ["journal", "lock", "pgsql_tmp"]);
+        assert_eq!([names(&state.index_dir()), names(&state.cache_dir())], [["built"], ["new"]]);
+    }
+
+    #[test]
+    fn a_link_to_another_disk_stays_in_use() {
+        let root = tempfile::tempdir().unwrap();
+        write(root.path(), "fast/built");
+        std::os::unix::fs::symlink("fast", root.path().join("pgsql_tmp_index")).unwrap();
+        assert_eq!(names(&StateDir::open(root.path()).unwrap().index_dir()), ["built"]);
+    }
+
     #[test]
     fn only_one_engine_gets_the_directory_and_old_spill_files_go() {
         let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join("spill")).unwrap();
-        fs::write(root.path().join("spill/left-over"), "x").unwrap();
+        write(root.path(), "pgsql_tmp/spill/left-over");
         let state = StateDir::open(root.path()).unwrap();
         assert_eq!(fs::read_dir(state.spill_dir()).unwrap().count(), 0);
         assert!(matches!(StateDir::open(root.path()), Err(StateError::InUse { .. })));

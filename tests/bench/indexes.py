@@ -32,7 +32,7 @@ def build(bare: Bare, memory_limit_mb: int) -> tuple[float, float]:
     with bare.connect() as db:
         db.execute(f"ALTER SYSTEM SET coldfront.engine_memory_limit_mb = {memory_limit_mb}")
     bare.pg.stop()
-    shutil.rmtree(bare.pg.data / "coldfront/pgsql_tmp_index")
+    shutil.rmtree(bare.pg.data / "coldfront/pgsql_tmp/index")
     bare.pg.start()
     with bare.connect() as db:
         began = time.perf_counter()

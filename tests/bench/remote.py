@@ -90,7 +90,7 @@ def compare(stack: Stack, store: DistantStore, query: str) -> float:
     for label in ("ColdFront, empty cache", "ColdFront, after a restart"):
         stack.pg.stop()
         if not times:
-            shutil.rmtree(stack.pg.data / "coldfront/pgsql_tmp_cache", ignore_errors=True)
+            shutil.rmtree(stack.pg.data / "coldfront/pgsql_tmp/cache", ignore_errors=True)
         stack.pg.start()
         with stack.connect() as db:
             # DuckDB's time does not include its start and its ATTACH either.

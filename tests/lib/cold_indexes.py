@@ -56,7 +56,7 @@ def set_size(db: psycopg.Connection, size_mb: int) -> None:
 
 
 def directory(server: Postgres) -> Path:
-    return server.data / "coldfront/pgsql_tmp_index"
+    return server.data / "coldfront/pgsql_tmp/index"
 
 
 def files(server: Postgres, pattern: str = "*") -> set[Path]:

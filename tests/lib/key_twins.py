@@ -99,7 +99,7 @@ class Twins:
         work.update(Counter(self.totals()) - before)
 
     def files(self) -> set[Path]:
-        return {path for path in (self.bare.pg.data / "coldfront/pgsql_tmp_index").rglob("*") if path.is_file()}
+        return {path for path in (self.bare.pg.data / "coldfront/pgsql_tmp/index").rglob("*") if path.is_file()}
 
     def snapshot(self) -> int:
         return self.db.execute("SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current").fetchone()[0]

@@ -67,7 +67,7 @@ def _unpack(kind: str, version: str, directory: Path) -> Path:
     with tarfile.open(archive(kind, version)) as packed:
         packed.extractall(directory, filter="tar")  # This filter keeps the modes that PostgreSQL requires.
     # The engine removes the files of an index whose time of modification shows 30 days without use.
-    for path in directory.glob("*/pg*/coldfront/pgsql_tmp_index/**/*"):
+    for path in directory.glob("*/pg*/coldfront/pgsql_tmp*/**/*"):
         os.utime(path)
     if account := service_account():
         for path in [*directory.glob("*/pg*"), *directory.glob("*/pg*/**/*")]:

@@ -16,7 +16,7 @@ def test_a_restart_does_not_admit_unsigned_extensions():
     with Bare(SCRATCH / f"signatures-{os.getpid()}") as server, server.connect() as db:
         for _ in range(2):
             assert db.execute(ALLOWS_UNSIGNED).fetchone() == ("false",)
-            assert "httpfs.duckdb_extension" in (server.pg.data / "coldfront/verified-extensions").read_text()
+            assert "httpfs.duckdb_extension" in (server.pg.data / "coldfront/pgsql_tmp/verified-extensions").read_text()
             kill_engine(server)
 
 

@@ -33,7 +33,7 @@ def load(pg, name, rows=ROWS):
 
 
 def segments(pg):
-    return sorted((pg.data / "coldfront/pgsql_tmp_cache").iterdir())
+    return sorted((pg.data / "coldfront/pgsql_tmp/cache").iterdir())
 
 
 def metric(name):
@@ -122,7 +122,7 @@ def test_a_base_backup_leaves_the_cache_out(pg, tmp_path):
         db.execute(query)
     command = [PG_HOME / "bin/pg_basebackup", "-h", "127.0.0.1", "-p", str(pg.port), "-U", pg.user, "-D", tmp_path, "-c", "fast", "-N"]
     subprocess.run(command, check=True, capture_output=True)
-    assert segments(pg) and "pgsql_tmp_cache" not in os.listdir(tmp_path / "coldfront")
+    assert segments(pg) and "pgsql_tmp" not in os.listdir(tmp_path / "coldfront")
 
 
 def test_raw_sql_writes_and_globs_other_objects(pg, own_stack):

@@ -94,7 +94,7 @@ def build_filter(db: psycopg.Connection) -> None:
     """Looks for absent keys within the bounds of the files, so that the session reads the filters."""
     with db.transaction(force_rollback=True):
         db.execute("INSERT INTO t SELECT i FROM generate_series(100, 140) AS i")
-    assert any("pgsql_tmp_index" in file.path for file in psutil.Process(db.info.backend_pid).open_files())
+    assert any("pgsql_tmp/index" in file.path for file in psutil.Process(db.info.backend_pid).open_files())
 
 
 def assert_taken(db: psycopg.Connection, *keys: int) -> None:

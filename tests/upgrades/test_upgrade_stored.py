@@ -240,6 +240,7 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, tmp_path):
     relations = ["kept.expiring", "kept.ledger", "kept.undrained", "kept.indexed", "kept.defaulted"]
     deferred = "SELECT FROM coldfront.check('1 min') WHERE problem ~ 'default of .* in kept.defaulted '"
     with getattr(stored, kind)("0.4.0") as server, server.connect() as db:
+        wait_until("the engine to move the stored indexes", cold_indexes.directory(server.pg).exists, 30, server.pg.log)
         stored_runs = cold_indexes.files(server.pg, "*.run")
         summaries = db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall()
         # A heap table stays writable, and its rollup must learn of the change.

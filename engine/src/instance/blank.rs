@@ -11,7 +11,7 @@ use crate::duckdb::{Database, Error};
 
 /// The extensions that every instance loads. The first raw statement loads those for Iceberg.
 const EXTENSIONS: &[&str] = &["httpfs", "icu", "json"];
-/// The file in the state directory that describes the extensions whose signatures DuckDB has accepted.
+/// The file beside the spill directory that describes the extensions whose signatures DuckDB has accepted.
 const VERIFIED_FILE: &str = "verified-extensions";
 
 /// An initialised DuckDB database that has no lake yet.

@@ -124,7 +124,7 @@ fn the_disk_limit_keeps_the_newest_files_of_the_last_index() {
     table.target.size_mb = Some(0);
     assert_eq!(table.seek(&points([49_999])).unwrap().0.uncovered_files, 1);
     let directory = table.engine.directory.clone();
-    table.wait_until(|_| directory.path().join("state/pgsql_tmp_index").read_dir().unwrap().count() == 0);
+    table.wait_until(|_| directory.path().join("state/pgsql_tmp/index").read_dir().unwrap().count() == 0);
 }
 
 #[test]

@@ -209,7 +209,7 @@ impl Table {
     }
 
     pub fn disk_bytes(&self) -> u64 {
-        let entries = std::fs::read_dir(self.engine.directory.path().join("state/pgsql_tmp_index")).unwrap();
+        let entries = std::fs::read_dir(self.engine.directory.path().join("state/pgsql_tmp/index")).unwrap();
         entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum()
     }
 }
