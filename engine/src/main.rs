@@ -1,7 +1,9 @@
 //! The entry point of `coldfront-engine`: argument parsing, startup and shutdown.
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
@@ -36,6 +38,9 @@ const EXIT_IN_USE: u8 = 4;
 
 /// The engine warns if it cannot open this many files.
 const OPEN_FILES_ADVISED: u64 = 16_384;
+
+/// The interval at which a supervised engine checks that its socket still exists.
+const SOCKET_INTERVAL: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     coldfront_core::core_files::prevent();
@@ -103,11 +108,21 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
+            () = await_removal(&settings.socket), if cli.die_with_parent => {
+                tracing::warn!("the socket was removed, so the engine exits to be started again");
+            }
         }
     });
     tracing::info!("stopping");
     server.stop();
     Ok(())
+}
+
+/// No new session could reach an engine whose socket a cleaner of temporary files has removed.
+async fn await_removal(socket: &Path) {
+    while socket.try_exists().unwrap_or(true) {
+        tokio::time::sleep(SOCKET_INTERVAL).await;
+    }
 }
 
 fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {

@@ -11,6 +11,7 @@ pub mod config;
 pub mod conninfo;
 pub mod core_files;
 pub mod cpu_yield;
+pub mod engine_socket;
 pub mod epoch;
 pub mod files;
 pub mod frame;

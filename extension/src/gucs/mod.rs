@@ -98,10 +98,10 @@ pub fn engine_socket() -> String {
     text(&ENGINE_SOCKET)
 }
 
-/// Returns the socket of a supervised engine. pg_rewind fails on one that a crash has left, unless it has this prefix.
-/// The default keeps its name for the engines that operators start.
-pub fn supervised_socket(configured: &str) -> &str {
-    if configured.as_bytes() == DEFAULT_SOCKET.to_bytes() { "coldfront/pgsql_tmp_engine.sock" } else { configured }
+/// With the default, a supervised engine listens outside the data directory. The path itself stays valid for an engine
+/// that an operator starts.
+pub fn is_default_socket(configured: &str) -> bool {
+    configured.as_bytes() == DEFAULT_SOCKET.to_bytes()
 }
 
 /// Whether the supervisor starts the engine.

@@ -3,19 +3,25 @@
 use std::{
     ffi::{CStr, OsStr},
     fs, io,
-    os::unix::{ffi::OsStrExt, fs::DirBuilderExt},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{DirBuilderExt, FileTypeExt},
+        net::UnixStream,
+    },
     path::{Path, PathBuf},
     process::Command,
 };
 
 use pgrx::pg_sys;
 
-use crate::gucs;
+use crate::{engine::client::address, gucs};
 
-/// Builds the command for `coldfront-engine`, which keeps its state in the directory of its socket.
+/// Builds the command for `coldfront-engine`, which keeps its state in the directory of `coldfront.engine_socket`.
 pub fn engine() -> io::Result<Command> {
-    let socket = PathBuf::from(gucs::supervised_socket(&gucs::engine_socket()));
-    let home = socket.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("coldfront"));
+    remove_stale_sockets();
+    let setting = gucs::engine_socket();
+    let socket = address::supervised(&setting);
+    let home = Path::new(&setting).parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("coldfront"));
     if !home.exists() {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(home)?;
     }
@@ -24,7 +30,7 @@ pub fn engine() -> io::Result<Command> {
     let mut command = Command::new(path);
     // An allocator preloaded for the server would free memory that the engine's own allocator handed out.
     command.env_remove("LD_PRELOAD");
-    // The working directory is the data directory, which keeps the socket's path short.
+    // The working directory is the data directory, which keeps the path of a socket in it short.
     command.arg("--socket").arg(&socket).arg("--state-dir").arg(home).arg("--extension-dir").arg(extension_dir());
     command.arg("--die-with-parent");
     for (flag, value) in [
@@ -51,6 +57,19 @@ pub fn engine() -> io::Result<Command> {
         command.arg("--metrics-listen").arg(metrics);
     }
     Ok(command)
+}
+
+/// Removes the sockets that a killed engine of an earlier release has left in the data directory, where they would make
+/// backups fail forever.
+fn remove_stale_sockets() {
+    for path in ["coldfront/engine.sock", "coldfront/pgsql_tmp_engine.sock"] {
+        if fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket())
+            && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+            && let Err(error) = fs::remove_file(path)
+        {
+            pgrx::warning!("coldfront: could not remove the stale socket \"{path}\": {error}");
+        }
+    }
 }
 
 /// Builds the command `coldfront-<name> serve`. The program connects to this server unless a DSN specifies another.

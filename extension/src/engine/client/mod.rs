@@ -2,6 +2,7 @@
 //!
 //! Calls block but can be interrupted. No threads are started.
 
+pub mod address;
 mod binary;
 pub mod deadline;
 pub mod outage;
@@ -17,7 +18,6 @@ use coldfront_core::frame::{self, Frame, Kind};
 use super::client::socket::Socket;
 use crate::{
     error::{Error, Result},
-    gucs,
     pg::interrupts,
 };
 
@@ -52,9 +52,7 @@ impl Connection {
     fn connect(path: &str, wait_ms: i32, greet: impl Fn(&mut Self) -> Result<()>) -> Result<Self> {
         let (began, limit) = (Instant::now(), Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0)));
         loop {
-            // Both names are tried, because a reload can turn supervision on or off during the wait.
-            let connected = Socket::connect(gucs::supervised_socket(path)).or_else(|_| Socket::connect(path));
-            let (may_start, error) = match connected {
+            let (may_start, error) = match address::connect(path) {
                 Ok(socket) => {
                     let mut connection = Self { socket, next_seq: 1, in_flight: None, posted: None };
                     match greet(&mut connection) {
@@ -68,7 +66,7 @@ impl Connection {
                 }
                 Err(cause) => (
                     matches!(cause.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused),
-                    Error::EngineUnavailable { socket: path.to_owned(), cause: cause.to_string() },
+                    Error::EngineUnavailable { socket: address::expected(path), cause: cause.to_string() },
                 ),
             };
             if !may_start || outage::note_failure(began.elapsed()) >= limit {

@@ -6,6 +6,7 @@
 use std::{
     io::{self, BufReader, ErrorKind, Read, Write},
     os::{fd::AsRawFd, unix::net::UnixStream},
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -38,10 +39,21 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub fn connect(path: &str) -> io::Result<Self> {
+    pub fn connect(path: &Path) -> io::Result<Self> {
         let stream = UnixStream::connect(path)?;
         stream.set_nonblocking(true)?;
         Ok(Self { stream: BufReader::new(stream), healthy: true })
+    }
+
+    /// Returns the user of the process that listens at the other end.
+    pub fn peer_uid(&self) -> Option<libc::uid_t> {
+        let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
+        let (socket, mut length) = (self.stream.get_ref().as_raw_fd(), size_of::<libc::ucred>() as libc::socklen_t);
+        // SAFETY: the socket is open, and `length` is the size of the buffer.
+        let status = unsafe {
+            libc::getsockopt(socket, libc::SOL_SOCKET, libc::SO_PEERCRED, (&raw mut peer).cast(), &raw mut length)
+        };
+        (status == 0).then_some(peer.uid)
     }
 
     /// Sends a whole frame; waits while the engine is busy (back-pressure).
