@@ -150,8 +150,6 @@ build_debs() {
 build_rpms() {
     local root=$work/rpm kind file name options=()
     stage_programs "$root"
-    # PGDG's packages give the server another home directory.
-    sed -i 's|/var/lib/postgresql|/var/lib/pgsql|g' "$root"/usr/lib/systemd/system/*.service
     add_drop_in "$root" "postgresql-$postgresql"
     stage_extension "$root" "usr/pgsql-$postgresql" "usr/pgsql-$postgresql/share"
     if wants symbols; then

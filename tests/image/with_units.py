@@ -1,4 +1,4 @@
-"""The packaged units run beside a server, with their own commands, users, directories and read-only file system.
+"""The packaged units run beside a server, with their own commands, users, directories and read-only mounts.
 
 systemd itself only verifies and orders them, so their filters of system calls and their other limits are not in force.
 """
@@ -47,16 +47,16 @@ def start(server: Container, program: str, config: str, user: str | None) -> Con
     machine, keys = server.machine, dict(re.findall(r"^(\w+)=(.*)", unit(program), re.MULTILINE))
     user = user or keys["User"]
     owner = account("coldfront", user)
-    assert (keys["ProtectSystem"], keys["PrivateTmp"]) == ("strict", "yes")
-    mounts = {**{f"{path}:ro": source for path, source in server.mounts.items()}, "/tmp": machine.volume(), f"{CONFIG}:ro": machine.file(config)}
+    assert keys["PrivateTmp"] == "yes"
+    # The server's directories are in /var and /run, and the rest of the container is read-only in either case.
+    access = {"strict": "ro", "full": "rw"}[keys["ProtectSystem"]]
+    mounts = {**{f"{path}:{access}": source for path, source in server.mounts.items()}, "/tmp": machine.volume(), f"{CONFIG}:ro": machine.file(config)}
     if name := keys.get("RuntimeDirectory"):
         directory = mounts[f"/run/{name}"] = server.mounts["/run"] / name
         directory.mkdir(int(keys["RuntimeDirectoryMode"], 8))
         os.chown(directory, *owner)
     if name := keys.get("StateDirectory"):
         mounts[f"/var/lib/{name}"] = machine.volume(owner, int(keys["StateDirectoryMode"], 8))
-    if writable := keys.get("ReadWritePaths", "").removeprefix("-"):
-        mounts[writable] = server.mounts["/var/lib/postgresql"] / os.path.relpath(writable, "/var/lib/postgresql")
     service = machine.run(
         server.host, "coldfront", entrypoint=shlex.split(keys["ExecStart"]), user=user, mounts=mounts, read_only=True,
         umask=int(keys["UMask"], 8), beside=server,
@@ -78,9 +78,7 @@ def start_server(machine: Machine, warehouse: str) -> Container:
     mounts = {"/var/lib/postgresql": machine.volume(), "/run": machine.volume()}
     output("cp", "-a", image("coldfront")[0] / "run/postgresql", mounts["/run"])
     (mounts["/run"] / "pg_hba.conf").write_text("local all all peer\nhost all all all scram-sha-256\n")
-    server = machine.run("server", "coldfront", ["postgres", *(f"-c{name}={value}" for name, value in settings.items())], env=env, mounts=mounts).healthy()
-    server.exec("mkdir", "-p", "-m", "700", "/var/lib/postgresql/coldfront")
-    return server
+    return machine.run("server", "coldfront", ["postgres", *(f"-c{name}={value}" for name, value in settings.items())], env=env, mounts=mounts).healthy()
 
 
 @pytest.mark.parametrize("warehouse, user", [("s3", None), ("directory", "postgres")])

@@ -153,11 +153,17 @@ def test_a_lack_of_memory_ends_a_program_and_not_the_server(root: Path) -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_only_units_that_access_the_lake_may_write_to_the_packaged_warehouse(unit: str) -> None:
-    warehouse = re.search(r"coldfront.warehouse = '(.*)/%c'", (REPO / "ops/package/coldfront.conf").read_text())[1]
+def test_only_units_that_access_the_lake_may_write_to_a_warehouse_anywhere(unit: str) -> None:
     lines = (REPO / f"ops/systemd/{unit}.service").read_text().splitlines()
-    assert (f"ReadWritePaths=-{warehouse}" in lines) == (unit != "coldfront-archiver")
+    assert f"ProtectSystem={'strict' if unit == 'coldfront-archiver' else 'full'}" in lines
     assert "RemoveIPC=yes" not in lines, "the unit may run as the server's user"
+
+
+@pytest.mark.parametrize("unit", UNITS)
+def test_a_unit_is_ordered_against_each_way_to_run_the_server(unit: str) -> None:
+    key = "Before" if unit == "coldfront-engine" else "After"
+    ordered = re.search(rf"^{key}=(.*)", (REPO / f"ops/systemd/{unit}.service").read_text(), flags=re.MULTILINE)[1]
+    assert {"postgresql.service", "postgresql-18.service", "patroni.service"} <= set(ordered.split())
 
 
 def test_the_example_explains_every_key(root: Path) -> None:
