@@ -15,7 +15,7 @@ services:
       - -cshared_preload_libraries=coldfront
       - -ccoldfront.warehouse=lake
       - -ccoldfront.lakekeeper_endpoint=http://lakekeeper:8181/catalog
-      - -ccoldfront.engine_metrics_listen=127.0.0.1:9187
+      - -ccoldfront.engine_metrics_listen=127.0.0.1:9190
       - -ccoldfront.supervise=engine,archiver,compactor
       - -ccoldfront.config_file=/etc/coldfront/compose.toml
     # Without an identity provider Lakekeeper asks for no credentials.

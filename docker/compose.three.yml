@@ -15,7 +15,7 @@ services:
       - -cmax_logical_replication_workers=12
       - -ccoldfront.warehouse=lake
       - -ccoldfront.lakekeeper_endpoint=http://seaweedfs:8181
-      - -ccoldfront.engine_metrics_listen=127.0.0.1:9187
+      - -ccoldfront.engine_metrics_listen=127.0.0.1:9190
       - -ccoldfront.supervise=engine,archiver,compactor
       - -ccoldfront.config_file=/etc/coldfront/compose.toml
       - -ccoldfront.loopback_dsn=host=/var/run/postgresql dbname=app user=postgres

@@ -37,7 +37,7 @@ services:
       - -cshared_preload_libraries=coldfront
       - -ccoldfront.warehouse=lake
       - -ccoldfront.lakekeeper_endpoint=http://seaweedfs:8181
-      - -ccoldfront.engine_metrics_listen=127.0.0.1:9187
+      - -ccoldfront.engine_metrics_listen=127.0.0.1:9190
       - -ccoldfront.supervise=engine,archiver,compactor
       - -ccoldfront.config_file=/etc/coldfront/compose.toml
     environment:
@@ -92,7 +92,7 @@ configs:
       rule_files: [coldfront.rules.yml]
       scrape_configs:
         - job_name: coldfront
-          static_configs: [{targets: ["127.0.0.1:9187", "127.0.0.1:9188", "127.0.0.1:9189"]}]
+          static_configs: [{targets: ["127.0.0.1:9190", "127.0.0.1:9188", "127.0.0.1:9189"]}]
   datasource:
     content: |
       apiVersion: 1

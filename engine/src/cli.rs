@@ -17,7 +17,7 @@ use crate::duckdb::settings::THREAD_MEMORY_MB;
 const EXAMPLES: &str = "\
 Examples:
   coldfront-engine --socket /run/coldfront/engine.sock --state-dir /var/lib/coldfront --extension-dir /usr/lib/coldfront/duckdb
-  coldfront-engine --config /etc/coldfront.toml --metrics-listen 127.0.0.1:9187
+  coldfront-engine --config /etc/coldfront.toml --metrics-listen 127.0.0.1:9190
 
 Exit codes:
   0  stopped by SIGTERM or SIGINT
@@ -45,7 +45,7 @@ pub struct Cli {
     /// Configuration file (TOML, table [engine]) [default: $COLDFRONT_CONFIG]
     #[arg(long, env = "COLDFRONT_ENGINE_CONFIG")]
     config: Option<PathBuf>,
-    /// Address of /metrics and /healthz, for instance 127.0.0.1:9187
+    /// Address of /metrics and /healthz, for instance 127.0.0.1:9190
     #[arg(long, env = "COLDFRONT_ENGINE_METRICS_LISTEN")]
     metrics_listen: Option<String>,
     /// Memory that all instances share, in MiB [default: up to a quarter of the memory of the machine or the control

@@ -18,7 +18,7 @@ from container import Container, Machine, account, image, output
 from stack import wait_until
 
 UNITS = "usr/lib/systemd/system"
-PORTS = {"engine": 9187, "archiver": 9188, "compactor": 9189}
+PORTS = {"engine": 9190, "archiver": 9188, "compactor": 9189}
 CONFIG = "/etc/coldfront/coldfront.toml"
 
 

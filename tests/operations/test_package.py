@@ -66,7 +66,7 @@ def config(root: Path, ports: dict[str, int]) -> Path:
     text = re.sub(r"^#(?=[a-z_-]+ = )", "", (root / CONFIG).read_text(), flags=re.MULTILINE)
     text = re.sub(r"^dsn = .*", 'dsn = "postgres:///coldfront"', text, flags=re.MULTILINE)
     text = re.sub(r'^([a-z-]+|schedule) = "0 .*"', r'\1 = "* * * * * *"', text, flags=re.MULTILINE)
-    for name, port in zip(("9187", "9188", "9189"), ports.values(), strict=True):
+    for name, port in zip(("9190", "9188", "9189"), ports.values(), strict=True):
         text = text.replace(name, str(port))
     path = root.parent / "coldfront.toml"
     path.write_text(text)
@@ -175,6 +175,10 @@ def test_the_example_explains_every_key(root: Path) -> None:
         for key in re.findall(r"pub (\w+): Option", body):
             name = key.replace("_", "-") if table.endswith("schedule") else key
             assert re.search(rf"^#?{name} = ", section, flags=re.MULTILINE), f"[{table}] lacks {name}"
+
+
+def test_the_example_leaves_the_port_of_postgres_exporter_free() -> None:
+    assert "9187" not in (REPO / "ops/systemd/coldfront.toml").read_text()
 
 
 def scrape(port: int) -> str:

@@ -13,7 +13,7 @@ pub enum AddressError {
     NotEndpoint,
     #[error("must not hold a user name or a password")]
     HasCredentials,
-    #[error("must be an address with a port, such as 127.0.0.1:9187")]
+    #[error("must be an address with a port, such as 127.0.0.1:9190")]
     NotListen,
     #[error("must be a loopback address: use a local proxy to expose it")]
     NotLoopback,

@@ -37,7 +37,7 @@ pub struct EngineConfig {
     pub state_dir: Option<PathBuf>,
     /// Directory that holds DuckDB's signed extensions.
     pub extension_dir: Option<PathBuf>,
-    /// Loopback address of `/metrics` and `/healthz`, e.g. `127.0.0.1:9187`.
+    /// Loopback address of `/metrics` and `/healthz`, e.g. `127.0.0.1:9190`.
     pub metrics_listen: Option<String>,
     /// Memory of all instances and the cache together, in MiB.
     pub memory_total_mb: Option<u64>,
