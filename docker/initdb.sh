@@ -17,14 +17,6 @@ value() { # NAME DEFAULT
 
 run() { psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --username "$POSTGRES_USER" --dbname "${POSTGRES_DB:-$POSTGRES_USER}" "$@" >/dev/null; }
 
-# The warehouse goes beside the data directory, unless that is a volume of its own and nothing else would be kept.
-# The line is put first in the file, so that any other setting overrides it.
-volume=/var/lib/postgresql
-if [ -w "$volume" ] && [ "$(stat --format %m "$volume")" = "$(stat --format %m "$PGDATA")" ]; then
-    sed -i "1i coldfront.warehouse = '$volume/coldfront/main'" "$PGDATA/postgresql.conf"
-    run --command 'SELECT pg_reload_conf()'
-fi
-
 run --command 'CREATE EXTENSION coldfront'
 if [ -n "${MESH_NODE:-}" ]; then
     # Each peer needs a worker, a WAL sender and a slot. These limits allow ten members.

@@ -1,5 +1,5 @@
-# A primary and a standby under CloudNativePG, with their warehouse in S3. docs/guides/kubernetes.md lists what to
-# create first. Replace the extension's image, the bucket and the region.
+# A primary and a standby under CloudNativePG, with the default warehouse. docs/guides/kubernetes.md lists what to
+# create first. Replace the extension's image. An existing cluster must keep the coldfront.warehouse that it has.
 apiVersion: postgresql.cnpg.io/v1
 kind: Cluster
 metadata:
@@ -11,17 +11,12 @@ spec:
     kind: ClusterImageCatalog
     name: postgresql-minimal-bookworm
     major: 18
-  envFrom:
-    - secretRef:
-        name: coldfront-s3
   bootstrap:
     initdb:
       database: app
       owner: app
       postInitApplicationSQL:
         - CREATE EXTENSION coldfront
-        # The key comes from the pod's environment, so neither the database nor its backups contain it.
-        - SELECT coldfront.set_storage_secret_identity('aws', region => 'us-east-1')
   postgresql:
     extensions:
       - name: coldfront
@@ -36,7 +31,6 @@ spec:
       dataDurability: preferred
     parameters:
       shared_buffers: 1GB
-      coldfront.warehouse: s3://my-bucket/coldfront
       # The operator's own exporter has port 9187.
       coldfront.engine_metrics_listen: 0.0.0.0:9190
       # The engine shares the pod's memory, processors and volume with PostgreSQL. It sizes itself by the memory limit,
@@ -49,6 +43,7 @@ spec:
       memory: 6Gi
     limits:
       memory: 6Gi
+  # Each instance also keeps the cold rows on this volume.
   storage:
     size: 50Gi
 ---

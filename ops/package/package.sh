@@ -117,9 +117,9 @@ deb() {
     for part in "$HERE/$2"/*; do
         sed -e "s/@NAME@/$3/g; s/@VERSION@/$version-1/g; s/@POSTGRESQL@/$postgresql/g; s/@ARCH@/$ARCH/" \
             -e "s/@SIZE@/$(du -sk "$1" | cut -f1)/; s/@LIBRARIES@/$libraries/" "$part" >"$parts/control/${part##*/}"
-        [ "${part##*/}" = control ] || chmod 755 "$parts/control/${part##*/}"
+        [[ ${part##*/} =~ ^(control|conffiles)$ ]] || chmod 755 "$parts/control/${part##*/}"
     done
-    [ ! -d "$1/etc" ] || find "$1/etc" -type f -printf '/etc/%P\n' | sort >"$parts/control/conffiles"
+    [ ! -d "$1/etc" ] || find "$1/etc" -type f -printf '/etc/%P\n' | sort >>"$parts/control/conffiles"
     echo 2.0 >"$parts/debian-binary"
     tar --format=gnu --owner=root:0 --group=root:0 --create --gzip --file "$parts/control.tar.gz" --directory "$parts/control" .
     pack "$1" . >"$parts/data.$suffix"
@@ -135,7 +135,6 @@ build_debs() {
     glibc=$(readelf --wide --version-info "${binaries[@]}" | grep -o 'GLIBC_2\.[0-9]*' | sort --unique --version-sort | tail -1)
     libraries="libc6 (>= ${glibc#GLIBC_}), libgcc-s1, libstdc++6 (>= 11)"
     stage_programs "$work/programs"
-    install -D -m 644 --target-directory "$work/programs/etc/postgresql-common/createcluster.d" "$HERE/coldfront.conf"
     add_drop_in "$work/programs" postgresql@
     deb "$work/programs" coldfront coldfront
     stage_extension "$work/extension" "usr/lib/postgresql/$postgresql" "usr/share/postgresql/$postgresql"

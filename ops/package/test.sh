@@ -28,7 +28,7 @@ follow_guides() { # VERSION: all of ColdFront's settings keep their defaults.
     inside pg_createcluster "$1" main --datadir "/srv/$1/guides/data" -o listen_addresses= -o unix_socket_directories=/run/postgresql --start >/dev/null
     inside sh -ec "$(code install.md 'Debian packages' sh | sed -n "/^apt-get/s/-18-/-$1-/p")" >"$OUT/apt.log" 2>&1 ||
         fail "the installation failed; see $OUT/apt.log"
-    code install.md 'Configure the server' ini | grep -v warehouse >>"$system/etc/postgresql/$1/main/postgresql.conf"
+    code install.md 'Configure the server' ini >>"$system/etc/postgresql/$1/main/postgresql.conf"
     inside pg_ctlcluster "$1" main restart
     { code install.md 'Configure the server' sql && code tiering.md Start sql; } | "${psql[@]}" >/dev/null
     until [ "$("${psql[@]}" -c "SELECT phase = 'done' AND rows_moved > 0 FROM coldfront.tiering_progress")" = t ]; do
@@ -36,9 +36,8 @@ follow_guides() { # VERSION: all of ColdFront's settings keep their defaults.
         sleep 1
     done
     echo "package: the guides lead to a tiered table with cold rows in $((SECONDS - started)) s"
-    [ -n "$(find "$system/var/lib/postgresql/coldfront/main" -name '*.parquet')" ] || fail "the cluster's warehouse is empty"
+    [ -n "$(find "$system/srv/$1/guides/data/coldfront/warehouse" -name '*.parquet')" ] || fail "the default warehouse is empty"
     inside pg_dropcluster --stop "$1" main
-    rm -r "$system/var/lib/postgresql/coldfront"
 }
 
 for version in "${versions[@]}"; do

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 import psycopg
@@ -13,6 +14,9 @@ from stack import REPO, wait_until
 MANIFEST = {document["kind"]: document for document in yaml.safe_load_all((REPO / "ops/kubernetes/cluster.yaml").read_text())}
 SPEC = MANIFEST["Cluster"]["spec"]
 POSTGRESQL = SPEC["postgresql"]
+GUIDE = (REPO / "docs/guides/kubernetes.md").read_text()
+# The guide's additions to the spec for a warehouse in S3.
+WITH_S3 = yaml.safe_load(re.search(r"```yaml\n(.*?)```", GUIDE, re.DOTALL)[1])
 EXTENSION = f"/extensions/{POSTGRESQL['extensions'][0]['name']}"
 METRICS_HOST, METRICS_PORT = POSTGRESQL["parameters"]["coldfront.engine_metrics_listen"].split(":")
 VOLUME, CERTIFICATE, KEY = "/var/lib/postgresql/data", "/controller/tls.crt", "/controller/tls.key"
@@ -45,7 +49,8 @@ BOOTSTRAP = """
 class Instance:
     """A persistent volume, and the pods and jobs that mount it one after another."""
 
-    def __init__(self, machine: Machine, name: str, variables: dict[str, str], certificates: Path):
+    def __init__(self, machine: Machine, name: str, spec: dict, variables: dict[str, str], certificates: Path):
+        self.spec = spec
         self.machine, self.name, self.variables, self.certificates = machine, name, variables, certificates
         self.volume, self.logs = machine.volume((0, 26), 0o770), machine.dir / name
         self.data = self.volume / "pgdata"
@@ -79,7 +84,7 @@ class Instance:
         os.chown(self.data / name, 26, 26)
 
     def configure(self, **more: str) -> None:
-        settings = DEFAULTS | POSTGRESQL["parameters"] | FIXED | FOR_THE_TEST | more
+        settings = DEFAULTS | POSTGRESQL["parameters"] | self.spec["postgresql"]["parameters"] | FIXED | FOR_THE_TEST | more
         self._write("custom.conf", "".join(f"{name} = '{value}'\n" for name, value in settings.items()))
 
     def start(self) -> None:
@@ -99,9 +104,9 @@ class Instance:
         self.configure()
         self.start()
         self.pod.exec("psql", "--set=ON_ERROR_STOP=1", input=BOOTSTRAP)
-        initdb = SPEC["bootstrap"]["initdb"]
+        initdb = SPEC["bootstrap"]["initdb"] | self.spec["bootstrap"]["initdb"]
         script = ";".join(initdb["postInitApplicationSQL"]).replace("region =>", f"endpoint => '{s3_endpoint}', region =>")
-        assert s3_endpoint in script
+        assert (s3_endpoint in script) == (self.spec is WITH_S3)
         self.pod.exec("psql", "--set=ON_ERROR_STOP=1", initdb["database"], input=script)
 
     def follow(self, primary: Instance) -> str:

@@ -46,13 +46,29 @@ def cluster_state(server) -> str:
     return re.search(r"cluster state: +(.*)", reader.log.read_text())[1]
 
 
-def test_the_first_start_creates_the_extension_and_a_warehouse_in_the_volume(machine, server):
+def test_the_first_start_creates_the_extension_and_uses_the_default_warehouse(machine, server):
     assert server.exec("cat", "/proc/1/comm") == "tini"
     with machine.connect("server") as db:
         installed, current = db.execute(VERSIONS).fetchone()
         assert installed == current
         assert db.execute("SELECT sum(id) FROM readings").fetchone() == (5050,)
-    assert list(server.mounts["/var/lib/postgresql"].glob("coldfront/main/**/*.parquet"))
+        assert db.execute("SHOW coldfront.warehouse").fetchone() == ("",)
+    assert list(server.mounts["/var/lib/postgresql"].glob("18/docker/coldfront/warehouse/**/*.parquet"))
+
+
+def test_a_volume_of_an_earlier_image_keeps_its_warehouse(machine):
+    """Those images put the setting in the first line of postgresql.conf."""
+    volume = machine.volume()
+    container = machine.run("old", "coldfront", env=ENV, mounts={"/var/lib/postgresql": volume}).healthy()
+    assert container.stop() == 0
+    configuration = volume / "18/docker/postgresql.conf"
+    configuration.write_text(f"coldfront.warehouse = '/var/lib/postgresql/coldfront/main'\n{configuration.read_text()}")
+    container.start().healthy()
+    with machine.connect("old") as db:
+        db.execute("CREATE TABLE readings USING iceberg AS SELECT 1 AS id")
+        db.execute("SELECT coldfront.drain('readings')")
+    assert container.stop() == 0
+    assert list(volume.glob("coldfront/main/**/*.parquet"))
 
 
 def test_only_the_first_process_stays_root(server):

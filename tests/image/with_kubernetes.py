@@ -20,10 +20,8 @@ import purchases
 import pytest
 import yaml
 from container import Machine, image, output
-from stack import REPO, wait_until
+from stack import wait_until
 from stored import differences
-
-GUIDE = (REPO / "docs/guides/kubernetes.md").read_text()
 
 
 def closed(schema: object) -> object:
@@ -51,18 +49,24 @@ def test_the_manifest_fits_the_published_schema(schemas, kind):
     assert not validator.is_valid(document | {"spec": document["spec"] | {"misspelled": 1}})
 
 
+def create_bucket(machine: Machine) -> dict[str, str]:
+    """Returns the variables of the guide's secret."""
+    bucket = cnpg.WITH_S3["postgresql"]["parameters"]["coldfront.warehouse"].split("/")[2]
+    compose.Project(machine).up("seaweedfs").healthy().exec("weed", "shell", input=f"s3.bucket.create -name {bucket}\n")
+    secret = {"AWS_ACCESS_KEY_ID": "coldfront", "AWS_SECRET_ACCESS_KEY": "change-this-key"}
+    assert f"secret generic {cnpg.WITH_S3['envFrom'][0]['secretRef']['name']} " in cnpg.GUIDE
+    assert re.findall(r"--from-literal=(\w+)", cnpg.GUIDE) == list(secret)
+    return secret
+
+
 class Cluster:
-    def __init__(self, machine: Machine):
-        self.machine = machine
-        bucket = cnpg.POSTGRESQL["parameters"]["coldfront.warehouse"].split("/")[2]
-        compose.Project(machine).up("seaweedfs").healthy().exec("weed", "shell", input=f"s3.bucket.create -name {bucket}\n")
-        secret = {"AWS_ACCESS_KEY_ID": "coldfront", "AWS_SECRET_ACCESS_KEY": "change-this-key"}
-        assert f"secret generic {cnpg.SPEC['envFrom'][0]['secretRef']['name']} " in GUIDE
-        assert re.findall(r"--from-literal=(\w+)", GUIDE) == list(secret)
+    def __init__(self, machine: Machine, has_bucket: bool):
+        self.machine, self.has_bucket = machine, has_bucket
+        spec, secret = (cnpg.WITH_S3, create_bucket(machine)) if has_bucket else (cnpg.SPEC, {})
         secret |= {"AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:1"}
         tls = machine.volume()
         output("openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", "/CN=streaming_replica", "-keyout", "tls.key", "-out", "tls.crt", cwd=tls)
-        self.primary, self.standby = (cnpg.Instance(machine, name, secret, tls) for name in ("coldfront-1", "coldfront-2"))
+        self.primary, self.standby = (cnpg.Instance(machine, name, spec, secret, tls) for name in ("coldfront-1", "coldfront-2"))
         self.ids, self.acknowledged = itertools.count(10_000), []
 
         self.primary.bootstrap("http://seaweedfs:8333")
@@ -134,11 +138,11 @@ class Cluster:
         self.primary.pod.exec(f"{cnpg.EXTENSION}/bin/coldfront-compactor", "--dsn=postgres:///app", "verify", "--all", "--checksums")
 
 
-@pytest.fixture(scope="module")
-def cluster():
+@pytest.fixture(scope="module", params=["default", "s3"])
+def cluster(request):
     assert cnpg.SPEC["instances"] == 2
-    with Machine("kubernetes", "seaweedfs", "coldfront-1", "coldfront-2") as machine:
-        yield Cluster(machine)
+    with Machine(f"kubernetes-{request.param}", "seaweedfs", "coldfront-1", "coldfront-2") as machine:
+        yield Cluster(machine, request.param == "s3")
 
 
 def test_everything_comes_from_the_read_only_image(cluster):
@@ -151,7 +155,8 @@ def test_everything_comes_from_the_read_only_image(cluster):
         assert db.execute("SELECT count(*) FROM coldfront.query('SELECT count(*) FROM ice.public.readings')").fetchone() == (1,)
         [extension] = cnpg.MANIFEST["Database"]["spec"]["extensions"]
         assert db.execute("SELECT extversion FROM pg_extension WHERE extname = %(name)s", extension).fetchone() == (extension["version"],)
-    assert list(cluster.primary.volume.rglob("*.parquet")) == []
+    for instance in (cluster.primary, cluster.standby):
+        assert any(instance.volume.rglob("*.parquet")) != cluster.has_bucket
 
 
 def test_the_relabeling_of_the_pod_monitor_finds_each_engine(cluster):

@@ -102,8 +102,7 @@ def test_what_is_in_it(root: Path, files: list[str]) -> None:
     assert {path for path in files if path.startswith("usr/lib/systemd")} == {
         *(f"usr/lib/systemd/system/{unit}.service" for unit in UNITS), *DROP_INS}  # fmt: skip
     assert {Path(path).stem for path in files if path.endswith(".duckdb_extension")} == {"avro", "httpfs", "iceberg", "postgres_scanner"}
-    assert CONFIG in files
-    assert "\ncoldfront.warehouse = " in (root / "etc/postgresql-common/createcluster.d/coldfront.conf").read_text()
+    assert [path for path in files if path.startswith("etc/")] == [CONFIG], "new clusters get no settings"
     for unit in UNITS:
         said = subprocess.run([root / "usr/bin" / unit, "--version"], capture_output=True, text=True)
         assert said.stdout == f"{unit} {version}\n", said

@@ -98,3 +98,34 @@ def test_a_purge_removes_only_the_state_of_the_engine(system, kept):
     printed = system.run("coldfront/postrm", "purge")
     assert sorted(str(path.relative_to(state)) for path in state.rglob("*") if path.is_file()) == kept
     assert state.exists() == ("keeping /var/lib/coldfront" in printed) == bool(kept)
+
+
+@pytest.mark.parametrize("setting", ["", "coldfront.warehouse = '/var/lib/postgresql/coldfront/main'\n"], ids=["default", "configured"])
+@pytest.mark.parametrize("previous", ["", "0.4.0-1"], ids=["installation", "upgrade"])
+def test_a_cluster_keeps_its_warehouse(system, setting, previous):
+    configuration, data = system.root / "etc/postgresql/18/main/postgresql.conf", system.root / "data"
+    for directory in (configuration.parent, data):
+        directory.mkdir(parents=True)
+    configuration.write_text(text := f"{setting}port = 5432\n")
+    system.add_program("pg_lsclusters", f"#!/bin/sh\necho 18 main 5432 online postgres {data} log\n")
+    for package in ("coldfront", "postgresql"):
+        system.run(f"{package}/postinst", "configure", previous)
+    assert configuration.read_text() == text
+
+
+def test_an_upgrade_stops_giving_new_clusters_a_warehouse(system):
+    """dpkg keeps an obsolete configuration file unless the new package names it."""
+    rule = "etc/postgresql-common/createcluster.d/coldfront.conf"
+    for version, conffiles in {"0.4.0": f"/{rule}\n", "0.5.0": (REPO / "ops/package/coldfront/conffiles").read_text()}.items():
+        tree = system.root / "build" / version
+        (tree / "DEBIAN").mkdir(parents=True)
+        (tree / "DEBIAN/control").write_text(f"Package: coldfront\nVersion: {version}\nArchitecture: all\nMaintainer: none\nDescription: none\n")
+        (tree / "DEBIAN/conffiles").write_text(conffiles)
+        if version == "0.4.0":
+            (tree / rule).parent.mkdir(parents=True)
+            (tree / rule).write_text("coldfront.warehouse = '/var/lib/postgresql/coldfront/%c'\n")
+        subprocess.run(["dpkg-deb", "-Znone", "--build", tree, f"{tree}.deb"], check=True, capture_output=True)
+        (system.root / "var/lib/dpkg").mkdir(exist_ok=True)
+        options = [f"--root={system.root}", f"--log={system.root / 'log'}", "--force-not-root", "--force-bad-path"]
+        subprocess.run(["dpkg", *options, "--install", f"{tree}.deb"], check=True, capture_output=True)
+        assert (system.root / rule).exists() == (version == "0.4.0")
