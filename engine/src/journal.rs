@@ -280,7 +280,8 @@ impl Journal {
 
     fn write(&self, state: &mut State, line: &Line) -> io::Result<()> {
         if let JournalFile::NotYet = state.file {
-            let mut file = OpenOptions::new().create_new(true).append(true).mode(0o600).open(&self.path)?;
+            // The umask decides whether a backup tool in the server's group can read the file.
+            let mut file = OpenOptions::new().create_new(true).append(true).mode(0o640).open(&self.path)?;
             let origin = Origin::of(&file)?;
             write_line(&mut file, &Line::Origin(origin))?;
             state.file = JournalFile::Open(file);

@@ -10,6 +10,13 @@ use std::path::{Path, PathBuf};
 /// Backup tools and `pg_rewind` skip a directory of this name. Some of them do not skip a name that only begins with it.
 const DISPOSABLE: &str = "pgsql_tmp";
 
+/// A backup tool may read the data directory as a member of its group. Unless the cluster allows that, the server's umask
+/// removes the group's permissions from these modes.
+const DIRECTORY_MODE: u32 = 0o750;
+const FILE_MODE: u32 = 0o640;
+/// Spill files contain user data, and no backup needs them.
+const PRIVATE_MODE: u32 = 0o700;
+
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
@@ -36,9 +43,9 @@ impl StateDir {
             let path = path.to_owned();
             move |source| StateError::Io { path, source }
         };
-        make_directory(root).map_err(failed(root))?;
+        make_directory(root, DIRECTORY_MODE).map_err(failed(root))?;
         let path = root.join("lock");
-        let open = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path);
+        let open = OpenOptions::new().create(true).truncate(false).write(true).mode(FILE_MODE).open(&path);
         let lock = open.map_err(failed(&path))?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -46,7 +53,7 @@ impl StateDir {
             Err(TryLockError::Error(source)) => return Err(failed(&path)(source)),
         }
         let disposable = root.join(DISPOSABLE);
-        make_directory(&disposable).map_err(failed(&disposable))?;
+        make_directory(&disposable, DIRECTORY_MODE).map_err(failed(&disposable))?;
         // Earlier releases kept these directly in the state directory. What cannot be removed only takes space.
         let _ = fs::remove_dir_all(root.join("spill"));
         let _ = fs::remove_file(root.join("verified-extensions"));
@@ -58,8 +65,8 @@ impl StateDir {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(&spill)(error)),
             _ => {}
         }
-        for path in [spill, state.journal_dir()] {
-            make_directory(&path).map_err(failed(&path))?;
+        for (path, mode) in [(spill, PRIVATE_MODE), (state.journal_dir(), DIRECTORY_MODE)] {
+            make_directory(&path, mode).map_err(failed(&path))?;
         }
         Ok(state)
     }
@@ -102,9 +109,8 @@ fn take_over(old: PathBuf, new: PathBuf) -> PathBuf {
     }
 }
 
-/// Creates a directory that only its owner can access, because spill files contain user data.
-fn make_directory(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(mode).create(path)
 }
 
 #[cfg(test)]

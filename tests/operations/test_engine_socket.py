@@ -7,6 +7,7 @@ import socket
 import stat
 from pathlib import Path
 
+import fresh_cluster
 import pytest
 from bare import Bare
 from cold_indexes import prewarm
@@ -50,6 +51,18 @@ def test_a_backup_meets_no_socket_and_no_disposable_file(bare):
     assert list(state.glob("pgsql_tmp/index/*.run")) and (state / "pgsql_tmp/spill").is_dir()
     assert [path for path in backed_up(bare.pg.data) if path.is_socket()] == []
     assert [path for path in backed_up(state) if {"pgsql_tmp_cache", "pgsql_tmp_index", "spill"} & set(path.relative_to(state).parts)] == []
+
+
+@pytest.mark.parametrize("mode", [0o700, 0o750], ids=oct)
+def test_the_group_can_read_the_state_if_it_can_read_the_cluster(mode):
+    server = Bare(SCRATCH / f"group-{os.getpid()}", **{"coldfront.engine_wait_ms": "60s"})
+    fresh_cluster.init(server.pg)
+    server.pg.data.chmod(mode)
+    with server:
+        socket_of(server.pg)
+        state = server.pg.data / "coldfront"
+        modes = [stat.S_IMODE((state / name).stat().st_mode) for name in (".", "journal", "pgsql_tmp", "lock")]
+        assert modes == [mode, mode, mode, mode & 0o666]
 
 
 def test_a_copy_with_the_same_port_has_its_own_engine(bare):

@@ -23,7 +23,8 @@ pub fn engine() -> io::Result<Command> {
     let socket = address::supervised(&setting);
     let home = Path::new(&setting).parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("coldfront"));
     if !home.exists() {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(home)?;
+        // The server's umask removes the group's permissions, unless the data directory has them too.
+        fs::DirBuilder::new().recursive(true).mode(0o750).create(home)?;
     }
     let configured = gucs::engine_path();
     let path = if configured.is_empty() { in_bindir("coldfront-engine") } else { configured.into() };
