@@ -75,7 +75,7 @@ torture-compactor: install ## kill the compactor during concurrent writes; ROUND
 	@.local/venv/bin/python tests/torture_compactor/torture.py --rounds $(or $(ROUNDS),100) --inserts $(or $(INSERTS),5000) $(if $(SEED),--seed $(SEED))
 torture-commits: install ## kill processes and fail over during commits to the heap and a REST catalog; ROUNDS= FAILOVERS= SEED= VICTIM=server|backend|engine|catalog|answers
 	@.local/venv/bin/python tests/torture/commits/torture_commits.py --rounds $(or $(ROUNDS),1000) $(if $(FAILOVERS),--failovers $(FAILOVERS)) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))
-torture-recovery: install ## recover to random points of a history and compare the tables with heap twins; POINTS= SEED= CATALOG=embedded|rest
+torture-recovery: install ## recover to random points of a history and compare the tables with heap twins; POINTS= SEED= CATALOG=default|embedded|rest
 	@.local/venv/bin/python tests/torture/recovery/torture_recovery.py --points $(or $(POINTS),20) $(if $(SEED),--seed $(SEED)) $(if $(CATALOG),--catalog $(CATALOG))
 torture-embedded: install ## kill a server while it commits to the heap and the embedded lake; ROUNDS= SEED= VICTIM=server|backend|engine
 	@.local/venv/bin/python tests/torture/commits/torture_commits.py --catalog embedded --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(if $(VICTIM),--victim $(VICTIM))

@@ -100,8 +100,8 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
             )
         }
         None => {
-            let stores = work.catalog.stores();
-            let removed = stores.remove(&files.data).await?.objects + stores.remove(&files.metadata).await?.objects;
+            let removed =
+                catalog.remove_files(&files.data).await?.objects + catalog.remove_files(&files.metadata).await?.objects;
             (removed, format!("{expired} snapshots expired, {removed} files removed"))
         }
     };

@@ -68,7 +68,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let still: HashSet<&str> = replaced(&found, &now).into_iter().map(|file| file.url.as_str()).collect();
     let old: Vec<String> =
         old.into_iter().filter(|file| still.contains(file.url.as_str())).map(|file| file.url.clone()).collect();
-    let removed = work.catalog.stores().remove(&old).await?;
+    let removed = work.catalog.remove_files(&old).await?;
     Ok(Outcome::done(
         format!("{} of {} old metadata files removed", removed.objects, old.len()),
         &[(metrics::OBJECTS_REMOVED_TOTAL, removed.objects)],

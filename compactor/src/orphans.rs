@@ -116,7 +116,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let (mut objects, mut failed, total) = (0, 0, bytes(&orphans));
     let urls: Vec<String> = orphans.into_iter().map(|orphan| orphan.url).collect();
     for urls in urls.chunks(REMOVE_BATCH) {
-        let removed = work.catalog.stores().remove(urls).await?;
+        let removed = work.catalog.remove_files(urls).await?;
         objects += removed.objects;
         failed += removed.failed;
         progress.advance(urls.len() as u64);

@@ -4,3 +4,16 @@
 -- The archiver no longer writes or removes files itself.
 DROP FUNCTION IF EXISTS coldfront._fetch_arrow(text, int), coldfront._attempt_join(bigint),
                         coldfront._cold_expiry(text, text), coldfront._next_token(text);
+
+-- The default warehouse now goes through the WAL, but the files that it already has did not.
+DROP FUNCTION IF EXISTS coldfront._save_for_backup(text, timestamptz), coldfront._base_backup_start();
+CREATE TABLE IF NOT EXISTS coldfront.unlogged_directory (directory text PRIMARY KEY);
+DO $$
+BEGIN
+    IF pg_catalog.to_regclass('coldfront_catalog.iceberg_tables') IS NOT NULL THEN
+        INSERT INTO coldfront.unlogged_directory
+        SELECT '' FROM coldfront_catalog.iceberg_tables WHERE metadata_location LIKE '%/coldfront/warehouse/%' LIMIT 1
+            ON CONFLICT DO NOTHING;
+    END IF;
+END
+$$;

@@ -218,6 +218,8 @@ def test_a_large_table(t: Twins) -> None:
         t.db.execute("ALTER TABLE h ALTER n TYPE text")
         before = t.db.execute("SELECT pg_current_wal_insert_lsn()").fetchone()
         t.db.execute("ALTER TABLE t ALTER n TYPE text")
-        assert t.db.execute("SELECT pg_current_wal_insert_lsn() - %s < pg_relation_size('h') / 4", before).fetchone()[0]
+        # The new files go through the WAL, but the rows do not.
+        logged = "SELECT pg_current_wal_insert_lsn() - %s - lake_bytes < pg_relation_size('h') / 4 FROM coldfront.table_size('t')"
+        assert t.db.execute(logged, before).fetchone()[0]
         t.agree(CHECKSUM)
         lake_agrees(t, "id, n, v", -1)

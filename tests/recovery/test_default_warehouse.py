@@ -82,7 +82,7 @@ def test_a_backup_in_another_directory_uses_only_its_own_files(bare: Bare) -> No
         for table in TABLES[1:]:
             maintain(copy, db, f"public.{table}")
         assert_equal_to_heap(db, TABLES)
-        assert findings(db, "tables") == [] and [severity for severity, *_ in findings(db, "warehouse")] == ["warning"]
+        assert findings(db, "tables") == findings(db, "warehouse") == findings(db, "protection") == []
         db.execute(f"DROP TABLE {', '.join(TABLES)}")
         db.execute("SELECT coldfront.purge_dropped_table(schema_name, table_name) FROM coldfront.dropped_tables")
         assert files(copy.data / "coldfront/warehouse") == set()
@@ -130,22 +130,38 @@ def test_commits_during_a_backup_are_in_it(bare: Bare) -> None:
     with started(copy) as db:
         assert_equal_to_heap(db, TABLES)
         assert db.execute("TABLE late").fetchall() == [(7,)]
-        assert db.execute("SELECT count(*) FROM coldfront.backup_file").fetchone() == (0,)
     with bare.connect() as db:
         db.execute("SET coldfront.recovery_window = 0; DROP TABLE late")
 
 
-def test_a_table_that_was_written_after_the_backup_can_be_salvaged(bare: Bare) -> None:
+def test_a_backup_of_an_earlier_release_gets_the_files_that_it_has_in_a_table(bare: Bare) -> None:
+    copy = bare.pg.base_backup("earlier", "--no-sync")
+    with started(copy) as db:
+        change(db, "parts", *CHANGES)
+        file = metadata_file(db, "parts")
+        name, content = str(file.relative_to(copy.data / "coldfront/warehouse")), file.read_bytes()
+        db.execute("INSERT INTO coldfront.backup_file VALUES (%s, 0, %s, %s, 'the original')", [name, len(content), content])
+        db.execute("CHECKPOINT")
+    file.unlink()
+    with started(copy) as db:
+        assert_equal_to_heap(db, TABLES)
+        assert db.execute("SELECT count(*) FROM coldfront.backup_file").fetchone() == (0,)
+
+
+def test_a_table_whose_newest_files_are_lost_can_be_salvaged(bare: Bare) -> None:
     with bare.connect() as db:
         db.execute("CREATE TABLE later USING iceberg AS SELECT generate_series(1, 5) AS id")
         db.execute("SELECT coldfront.drain('later')")
         copy = bare.pg.base_backup("replayed", "--no-sync", "-R")
+        backed_up = files(copy.data / "coldfront/warehouse")
         db.execute("INSERT INTO later VALUES (6)")
         db.execute("SELECT coldfront.drain('later')")
         db.execute("UPDATE later SET id = -id WHERE id IN (1, 6); INSERT INTO later VALUES (7)")
         lsn = db.execute("SELECT pg_current_wal_lsn()").fetchone()
         with started(copy) as restored:
             wait_until("the replay", lambda: restored.execute("SELECT pg_last_wal_replay_lsn() >= %s", lsn).fetchone()[0])
+            for file in files(copy.data / "coldfront/warehouse") - backed_up:
+                file.unlink()
             restored.execute("SELECT pg_promote()")
             assert_equal_to_heap(restored, TABLES)
             assert "coldfront.check()" in str(fails(restored, "TABLE later", "58030", "22023"))
@@ -166,8 +182,8 @@ def test_the_warehouse_moves_out_of_the_data_directory(bare: Bare) -> None:
     with started(copy) as db:
         assert_equal_to_heap(db, TABLES)
         (copy.data / "coldfront/warehouse" / ("x" * 80)).touch()
-        (_, problem, remedy), (severity, too_long, _) = findings(db, "warehouse")
-        assert "inside the data directory" in problem and severity == "error" and "pg_basebackup fails" in too_long
+        ((severity, problem, remedy),) = findings(db, "warehouse")
+        assert severity == "error" and "pg_basebackup fails" in problem
         setting, _, move, _ = remedy.replace("<new directory>", str(outside)).splitlines()
         db.execute(setting)
     subprocess.run(move, shell=True, check=True)
@@ -220,4 +236,4 @@ def test_a_warehouse_of_0_2_0_is_converted_despite_a_crash() -> None:
             change(db, "kept.direct", *CHANGES)
             maintain(copy, db, "kept.undrained")
             assert_equal_to_heap(db, tables)
-            assert [severity for severity, *_ in findings(db, "warehouse")] == ["warning"]
+            assert findings(db, "warehouse") == []

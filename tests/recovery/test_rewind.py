@@ -9,9 +9,11 @@ from conftest import SCRATCH
 pytestmark = pytest.mark.coldfront
 
 
-def test_a_crashed_primary_is_rewound():
-    directory = SCRATCH / f"rewind-{os.getpid()}"
-    settings = {"coldfront.warehouse": str(directory / "pg/lake"), "wal_log_hints": "on", "full_page_writes": "on", "wal_keep_size": "256MB"}
+@pytest.mark.parametrize("is_shared", [False, True], ids=["default", "shared"])
+def test_a_crashed_primary_is_rewound(is_shared):
+    directory = SCRATCH / f"rewind-{os.getpid()}-{is_shared}"
+    warehouse = str(directory / "pg/lake") if is_shared else ""
+    settings = {"coldfront.warehouse": warehouse, "wal_log_hints": "on", "full_page_writes": "on", "wal_keep_size": "256MB"}
     insert = "INSERT INTO t VALUES ({})".format
     with Bare(directory, **settings) as bare:
         old = bare.pg

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 
 import pytest
@@ -15,7 +16,7 @@ SECRET = "not-for-any-log"
 
 
 def test_pg_upgrade_keeps_cold_rows_and_credentials():
-    """The files stay where they are, also those in the old data directory."""
+    """The old cluster is renamed before the upgrade, is named by a relative path, and is deleted right afterward."""
     secrets = "SELECT * FROM coldfront.storage_secret ORDER BY 1"
     settings = {"fsync": "off", "log_statement": "all", "coldfront.drain_ms": "0"}
     with Bare(SCRATCH / f"pg-upgrade-{os.getpid()}", **settings) as old:
@@ -36,16 +37,18 @@ def test_pg_upgrade_keeps_cold_rows_and_credentials():
         old.pg.stop()
         old.pg.settings["coldfront.drain_ms"] = "100"
         old.pg.configure()
-        new = Postgres(old.dir / "new", old.run_dir, {}, {**settings, "coldfront.warehouse": str(old.warehouse)})
+        new = Postgres(old.dir / "new", old.run_dir, {}, settings)
         new.init()
         new.configure()
-        options = ["-b", PG_HOME / "bin", "-d", old.pg.data, "-D", new.data, "-s", old.run_dir, "-U", new.user, "--no-sync", "--retain"]
+        renamed = old.pg.data.rename(old.pg.dir / "renamed")
+        options = ["-b", PG_HOME / "bin", "-d", "../pg/renamed", "-D", new.data, "-s", old.run_dir, "-U", new.user, "--no-sync", "--retain"]
         done = subprocess.run([PG_HOME / "bin/pg_upgrade", *options], cwd=new.dir, capture_output=True, text=True, **new.run_as())
         assert done.returncode == 0, done.stdout + done.stderr
         lines = [line for log in new.data.glob("pg_upgrade_output.d/*/log/*.log") for line in log.read_text().splitlines()]
         assert any("statement: " in line for line in lines)
         assert [line for line in lines if SECRET in line or "coldfront: engine started" in line] == []
         assert SECRET not in old.pg.log.read_text()
+        shutil.rmtree(renamed)
         new.start()
         try:
             with new.connect() as db:

@@ -34,6 +34,7 @@ pub mod tagged_tid;
 pub mod types;
 pub mod upkeep;
 pub mod vector;
+pub mod warehouse;
 pub mod watermark;
 pub mod write;
 pub mod zone;

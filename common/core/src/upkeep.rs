@@ -7,40 +7,23 @@ use serde::{Deserialize, Serialize};
 #[serde(tag = "task", rename_all = "snake_case")]
 pub enum Upkeep {
     /// Fails unless the object store lists a directory, which need not exist.
-    ProbeStore {
-        directory: String,
-    },
+    ProbeStore { directory: String },
     /// Fails if the files of a table in a REST catalog cannot be accessed or, with SQLSTATE 58P01, if its store removes
     /// some of them although they are needed.
-    ProbeTable {
-        table: String,
-    },
+    ProbeTable { table: String },
     /// Fails unless the store of a table in a REST catalog accepts a new file.
-    ProbeWrite {
-        table: String,
-    },
+    ProbeWrite { table: String },
     /// Returns the tables for which the session's transaction needs [`crate::write::Action::CopyOnWrite`].
     TablesToCopy,
     /// Creates a namespace in a REST catalog unless it exists.
-    CreateNamespace {
-        name: String,
-    },
+    CreateNamespace { name: String },
     /// Returns the `uuid` and the owner `token` of the table that a REST catalog has under a name, or null.
-    Identify {
-        table: String,
-    },
+    Identify { table: String },
     /// Returns whether a REST catalog says that it will refuse to drop a table.
-    IsProtected {
-        table: String,
-    },
+    IsProtected { table: String },
     /// Renames a table in a REST catalog, under the conditions of `Drop`. Returns false if the catalog refuses, or
     /// shows the table under neither name.
-    Rename {
-        table: String,
-        to: String,
-        uuid: String,
-        token: Option<String>,
-    },
+    Rename { table: String, to: String, uuid: String, token: Option<String> },
     /// Drops a table and its files from a REST catalog, unless the name now belongs to a table with another UUID. `id`
     /// identifies the drop. The `outcome` is `done`, `not shown`, `refused` with a `reason`, or `incomplete` if the data
     /// was removed but the catalog cannot remove its entry yet.
@@ -52,21 +35,17 @@ pub enum Upkeep {
         token: Option<String>,
     },
     /// Removes the files that a metadata file names.
-    Purge {
-        metadata: String,
-    },
+    Purge { metadata: String },
+    /// Returns the files and the directory that `Purge` would remove.
+    FilesToPurge { metadata: String },
+    /// Returns the files and directories that the metadata file `to` needs, and its predecessor `from` did not.
+    AddedFiles { from: Option<String>, to: String },
     /// Returns whether a metadata file is missing or damaged.
-    IsLost {
-        metadata: String,
-    },
+    IsLost { metadata: String },
     /// Returns the database that the owner mark of a table names, or null.
-    Owner {
-        uuid: String,
-    },
-    SetOwner {
-        uuid: String,
-        owner: String,
-    },
+    Owner { uuid: String },
+    /// Returns the location of the mark.
+    SetOwner { uuid: String, owner: String },
     /// Renames the files of a default warehouse of release 0.2.0.
     ShortenNames,
     /// Returns `metadata`, a new metadata file with current paths, and `files`, the current path of each given data file.
@@ -77,10 +56,7 @@ pub enum Upkeep {
         from: Option<String>,
     },
     /// Returns `partition_by` and `sort_by`, the terms of a table's layout. `metadata` is null with a REST catalog.
-    Layout {
-        table: String,
-        metadata: Option<String>,
-    },
+    Layout { table: String, metadata: Option<String> },
     /// Returns the names of the columns whose default some current data file lacks. `metadata` is null with a REST catalog.
     PendingDefaults {
         table: String,
@@ -96,8 +72,5 @@ pub enum Upkeep {
         limit_ms: Option<u64>,
     },
     /// Returns `metadata`, the newest intact predecessor of a lost metadata file, and `files`, its data files; or null.
-    NewestIntact {
-        metadata: String,
-        uuid: String,
-    },
+    NewestIntact { metadata: String, uuid: String },
 }

@@ -10,13 +10,16 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::embedded::catalog::{Embedded, Pointers};
+use crate::embedded::catalog::{Embedded, FileChange, Pointers};
 use crate::error::{LakeError, Result};
 use crate::metadata::{Loaded, Refs, unknown};
 use crate::net::Profile;
 use crate::rest::{Client, Sender};
 pub use crate::rest::{TableCommit, TableId};
-use crate::store::Stores;
+use crate::store::{Removed, Stores};
+
+/// The number of files that one statement names to PostgreSQL.
+const LOGGED_FILES_MAX: usize = 10_000;
 
 /// The fields that determine where a table keeps its files. They can be read even if the table is not supported.
 #[derive(Debug, Clone, Deserialize)]
@@ -193,6 +196,27 @@ impl Catalog {
         self.client.requests.fetch_add(1, Relaxed);
         sender.on_send();
         Ok(embedded.commit(&commit.table, &requirements, &updates).await?.into())
+    }
+
+    /// Announces the data files of a large commit. The default warehouse logs them now, and not under the table's lock.
+    pub async fn announce_files(&self, urls: &[String]) -> Result<()> {
+        self.log(FileChange::Written, urls).await
+    }
+
+    /// Removes files that no state of a table needs, also from the standbys of a default warehouse.
+    pub async fn remove_files(&self, urls: &[String]) -> Result<Removed> {
+        self.log(FileChange::Removed, urls).await?;
+        self.stores().remove(urls).await
+    }
+
+    async fn log(&self, change: FileChange, urls: &[String]) -> Result<()> {
+        let Some(embedded) = self.embedded.as_ref().filter(|_| self.stores().lake.has_directory()) else {
+            return Ok(());
+        };
+        for urls in urls.chunks(LOGGED_FILES_MAX) {
+            embedded.pointers.log(change, urls).await?;
+        }
+        Ok(())
     }
 
     /// Removes a table from the catalog. With `purge`, the catalog is asked to remove its files too.

@@ -22,6 +22,9 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
     if let Err(error) = index_files(work, &mut connection, &ready).await {
         tracing::debug!(%error, "could not index the new files; leaving them to the first lookup");
     }
+    if let Err(error) = work.catalog.announce_files(&new_files(&ready)).await {
+        tracing::debug!(%error, "could not log the new files; leaving that to the commit");
+    }
     // The deletes of a long rewrite are read before writers have to wait.
     let mut is_fresh = work.is_fresh(&state.head);
     if !is_fresh {
@@ -80,12 +83,16 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
     }
 }
 
+fn new_files(ready: &[Ready]) -> Vec<String> {
+    ready.iter().flat_map(|ready| &ready.files).map(|file| file.file_path().to_owned()).collect()
+}
+
 /// Has the engine add the new files to the indexes that are in use, so that lookups need not scan them after the commit.
 async fn index_files(work: &Work<'_>, connection: &mut sqlx::PgConnection, ready: &[Ready]) -> Result<()> {
     let files = || ready.iter().flat_map(|ready| &ready.files);
     let query = sqlx::query("SELECT coldfront._index_future_files($1, $2, $3, $4)")
         .bind(&work.relation.reference)
-        .bind(files().map(|file| file.file_path().to_owned()).collect::<Vec<_>>())
+        .bind(new_files(ready))
         .bind(files().map(|file| file.file_size_in_bytes() as i64).collect::<Vec<_>>())
         .bind(files().map(|file| file.record_count() as i64).collect::<Vec<_>>());
     query.execute(connection).await.during("indexing the new files")?;
@@ -132,9 +139,7 @@ fn change(state: &State, ready: &[Ready], deletes: &[NewFile], removed: HashSet<
 
 async fn discard(work: &Work<'_>, ready: Vec<Ready>, done: &mut Done) {
     done.given_up += ready.len() as u64;
-    let urls: Vec<String> =
-        ready.iter().flat_map(|ready| &ready.files).map(|file| file.file_path().to_owned()).collect();
-    if let Err(error) = work.catalog.stores().remove(&urls).await {
+    if let Err(error) = work.catalog.remove_files(&new_files(&ready)).await {
         tracing::debug!(%error, "could not remove discarded files; leaving them to the orphan task");
     }
 }

@@ -6,7 +6,7 @@ use coldfront_core::frame::Lake;
 use coldfront_core::ident::CATALOG_ALIAS;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableId};
-use coldfront_lake::embedded::catalog::Pointers;
+use coldfront_lake::embedded::catalog::{FileChange, Pointers};
 use coldfront_program::database;
 use coldfront_program::error::ProgramError;
 use futures::FutureExt;
@@ -93,6 +93,21 @@ impl Pointers for CatalogSession {
             let refresh = sqlx::query("SELECT coldfront._refresh_summary(coldfront._table_ref($1, $2))");
             _ = refresh.bind(table.namespace.join(".")).bind(&table.name).execute(connection).await;
             reset_on_error(&mut session, changed).map(|changed| changed.rows_affected() == 1)
+        }
+        .boxed()
+    }
+
+    /// This runs in the session of [`Self::set`], which remembers the files that it has logged.
+    fn log<'a>(&'a self, change: FileChange, files: &'a [String]) -> BoxFuture<'a, Result<(), LakeError>> {
+        async move {
+            let mut session = self.open().await?;
+            let Some(connection) = session.as_mut() else { return Ok(()) };
+            let query = sqlx::query(match change {
+                FileChange::Written => "SELECT coldfront._log_ahead($1)",
+                FileChange::Removed => "SELECT coldfront._log_removal($1)",
+            });
+            let logged = query.bind(files).execute(connection).await;
+            reset_on_error(&mut session, logged).map(drop)
         }
         .boxed()
     }

@@ -27,10 +27,9 @@ pub async fn read(connection: &mut PgConnection) -> Result<Lake, LakeSettingsErr
     .during(doing)?;
     let (mut warehouse, mut catalog_uri) = (warehouse, catalog_uri.unwrap_or_default());
     if catalog_uri.is_empty() {
-        let embedded: Option<String> = sqlx::query_scalar("SELECT coldfront._embedded_warehouse()")
-            .fetch_one(&mut *connection)
-            .await
-            .during(doing)?;
+        // After a promotion or a restore, the tables may still name the files of another data directory.
+        let query = "SELECT coldfront._embedded_warehouse() FROM coldfront._await_relocation()";
+        let embedded: Option<String> = sqlx::query_scalar(query).fetch_one(&mut *connection).await.during(doing)?;
         if embedded.is_some() {
             (warehouse, catalog_uri) = (embedded, EMBEDDED.to_owned());
         }

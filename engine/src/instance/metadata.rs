@@ -10,6 +10,7 @@ use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::io::ObjectIo;
 use coldfront_lake::metadata::unknown;
+use coldfront_lake::store::object_url;
 use iceberg::spec::TableMetadata;
 use serde_json::json;
 
@@ -113,7 +114,10 @@ impl Instance {
         // The catalog reads what is not plain JSON in an object store.
         let text = match stored.starts_with(b"{") {
             true => stored,
-            false => catalog.metadata(location).map_err(|e| error::from_embedded(&e))?.into(),
+            false => catalog
+                .metadata(&object_url::resolve(&self.lake, location))
+                .map_err(|e| error::from_embedded(&e))?
+                .into(),
         };
         let parsed = parse(&text).map_err(|cause| {
             io.object(location).evict(text.len() as u64);

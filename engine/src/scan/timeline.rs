@@ -3,8 +3,8 @@
 //! The snapshot log is the source, because it omits a transaction's intermediate snapshots and those of other branches.
 
 use coldfront_core::history::{Point, State};
-use coldfront_lake::commit::restore::RESTORED_SNAPSHOT;
 use coldfront_lake::metadata::defaults;
+use coldfront_lake::metadata::summary::RESTORED_SNAPSHOT;
 use iceberg::spec::{NestedFieldRef, Schema, Snapshot, SnapshotRef, TableMetadata};
 
 /// Returns the states that can still be read, oldest first. If a point is given, returns only those that match it.

@@ -7,13 +7,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 use coldfront_core::frame::Lake;
+use coldfront_core::warehouse;
 use coldfront_lake::store::object_url;
 use coldfront_lake::{LakeError, Result};
 
 /// Returns the path of a location, unless it is in an object store.
 pub fn path(url: &str) -> Option<&Path> {
-    let path = url.strip_prefix("file://").or_else(|| url.strip_prefix("file:")).unwrap_or(url);
-    path.starts_with('/').then(|| Path::new(path))
+    warehouse::local_path(url).map(Path::new)
 }
 
 pub fn is_local(url: &str) -> bool {

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use coldfront_lake::parquet::checksum::{BLOCK_BYTES, Checksums};
+use coldfront_lake::store::object_url;
 use coldfront_lake::{LakeError, Result};
 use futures::future::{join_all, try_join_all};
 use metrics::counter;
@@ -174,12 +175,13 @@ impl Object {
 
     async fn request(&self, range: Option<Range<u64>>) -> Result<Bytes> {
         let objects = &self.io.objects;
-        local::confine(&objects.lake, &self.url)?;
+        let url = object_url::resolve(&objects.lake, &self.url);
+        local::confine(&objects.lake, &url)?;
         self.io.counters.requests.fetch_add(1, Relaxed);
         counter!(names::STORE_READS).increment(1);
         let began = Instant::now();
-        let bytes = match (local::path(&self.url), range) {
-            (Some(path), range) => local::read(&self.url, path, range.unwrap_or(0..u64::MAX)),
+        let bytes = match (local::path(&url), range) {
+            (Some(path), range) => local::read(&url, path, range.unwrap_or(0..u64::MAX)),
             (None, Some(range)) => objects.stores.get_range(&self.url, range).await,
             (None, None) => objects.stores.get(&self.url).await,
         }?;

@@ -34,9 +34,9 @@ BEGIN
         RETURN;
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
-    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'tables', 'files',
-                                  'indexes', 'restore', 'limits', 'roles', 'publications', 'replication', 'mesh',
-                                  'durability', 'topology', 'engine', 'space', 'clock'] LOOP
+    FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'tables',
+                                  'files', 'indexes', 'restore', 'limits', 'roles', 'publications', 'replication',
+                                  'mesh', 'durability', 'topology', 'engine', 'space', 'clock'] LOOP
         BEGIN
             RETURN QUERY
                 EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',

@@ -1,4 +1,5 @@
--- The parts of coldfront.check() that examine the warehouse location, pending drops and lost metadata files.
+-- The parts of coldfront.check() that examine the warehouse's location and protection, pending drops and lost metadata
+-- files.
 
 CREATE OR REPLACE FUNCTION coldfront._check_warehouse() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -35,19 +36,61 @@ BEGIN
                         format('the warehouse %s is inside the data directory: standbys, WAL archives and pg_upgrade '
                                'do not receive its files, and removing the data directory removes the cold rows',
                                v_warehouse), v_move
-                  WHERE EXISTS (SELECT FROM coldfront_catalog.iceberg_tables);
+                  WHERE v_warehouse <> coldfront._default_warehouse()
+                    AND EXISTS (SELECT FROM coldfront_catalog.iceberg_tables);
     RETURN QUERY
         WITH RECURSIVE tree (path) AS (
             SELECT v_warehouse
             UNION ALL
             SELECT path || '/' || name
               FROM tree, pg_ls_dir(CASE WHEN (pg_stat_file(path, true)).isdir THEN path END, true, false) AS name
-             WHERE NOT starts_with(name, 'pgsql_tmp'))
+             WHERE NOT starts_with(name, 'pgsql_tmp') AND name <> 'lost+found')
         SELECT 'error',
                format('pg_basebackup fails, because the path of %s in the data directory is longer than 99 bytes',
                       path), v_move
           FROM tree
          WHERE octet_length(path) - octet_length(v_data) - 1 > 99 LIMIT 1;
+END
+$$;
+
+-- Reports what keeps standbys, base backups and WAL archives from having the cold rows.
+CREATE OR REPLACE FUNCTION coldfront._check_protection() RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_default text := coldfront._default_warehouse();
+BEGIN
+    IF coldfront._embedded_warehouse() IS DISTINCT FROM v_default THEN
+        RETURN QUERY SELECT 'warning', p || '. Share the directory with the standbys, and copy it after each backup',
+                            format('cp -aT %s <backup directory>',
+                                   coldfront._shell_quote(coldfront._embedded_warehouse()))
+                       FROM coldfront._unprotected_warehouse() AS p
+                      WHERE p IS NOT NULL AND EXISTS (SELECT FROM coldfront_catalog.iceberg_tables);
+        RETURN;
+    END IF;
+    RETURN QUERY SELECT 'warning',
+                        'some files of the warehouse have not gone through the WAL, so standbys and WAL archives lack '
+                        'them. Update ColdFront on the standbys, and then send the files from the primary',
+                        'CALL coldfront.log_warehouse();'
+                  WHERE EXISTS (SELECT FROM coldfront.unlogged_directory) AND current_setting('wal_level') <> 'minimal';
+    RETURN QUERY SELECT 'error',
+                        'new files of the warehouse may not go through the WAL, because a trigger of the catalog is '
+                        'not always enabled',
+                        E'ALTER TABLE coldfront_catalog.iceberg_tables ENABLE ALWAYS TRIGGER follow_change;\n'
+                        'CALL coldfront.log_warehouse(all_tables => true);'
+                   FROM pg_trigger
+                  WHERE tgrelid = 'coldfront_catalog.iceberg_tables'::regclass AND tgname = 'follow_change'
+                    AND tgenabled <> 'A';
+    RETURN QUERY SELECT 'error', format('pg_basebackup and pg_rewind fail, because they cannot read %s', d),
+                        'rmdir ' || coldfront._shell_quote(d)
+                   FROM concat(v_default, '/lost+found') AS d
+                  WHERE (pg_stat_file(d, true)).isdir AND NOT coldfront._may_write(d);
+    RETURN QUERY SELECT 'error',
+                        format('base backups lack the cold rows, because they skip the symbolic link that leads to '
+                               'the warehouse %s. Mount its disk there instead', v_default),
+                        format(E'pg_ctl stop -D %1$s\n<replace the link by a mount point at %2$s>\n'
+                                'pg_ctl start -D %1$s',
+                               coldfront._shell_quote(current_setting('data_directory')), v_default)
+                  WHERE (pg_stat_file(v_default, true)).isdir AND NOT coldfront._warehouse_is_in_data_directory();
 END
 $$;
 

@@ -79,8 +79,8 @@ CREATE TABLE IF NOT EXISTS coldfront.pending_drop (
 COMMENT ON TABLE coldfront.pending_drop IS 'Dropped tables whose removal from the lake has not been confirmed yet';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.pending_drop TO coldfront_admin;
 
--- A base backup replays the commits that happened while it ran, but it may have copied the warehouse before them. Their
--- files are kept here, and therefore in the backup's WAL, until no base backup is running.
+-- Releases 0.3.0 and 0.4.0 kept here the files that were committed during a base backup, because it may have copied the
+-- warehouse before them. Only the restore of such a backup uses the table.
 CREATE TABLE IF NOT EXISTS coldfront.backup_file (
     -- The path below the default warehouse.
     name       text COLLATE "C",
@@ -91,4 +91,11 @@ CREATE TABLE IF NOT EXISTS coldfront.backup_file (
     PRIMARY KEY (name, end_byte)
 );
 COMMENT ON TABLE coldfront.backup_file IS
-    'Files of the default warehouse that were written while a base backup was running';
+    'Files of the default warehouse that an earlier release wrote while a base backup was running';
+
+-- The directories of the default warehouse whose files coldfront.log_warehouse() has yet to log. An empty name stands
+-- for those of all tables.
+CREATE TABLE IF NOT EXISTS coldfront.unlogged_directory (directory text PRIMARY KEY);
+COMMENT ON TABLE coldfront.unlogged_directory IS
+    'Directories of the default warehouse with files that have not gone through the WAL';
+GRANT SELECT, INSERT, DELETE ON coldfront.unlogged_directory TO coldfront_admin;

@@ -57,7 +57,7 @@ DECLARE
     v_types   text[] := ARRAY(SELECT jsonb_array_elements(p_columns) ->> 'type');
     v_storage jsonb;
 BEGIN
-    PERFORM coldfront._check_column_names(v_names);
+    PERFORM coldfront._check_column_names(v_names), coldfront._warn_of_unprotected_warehouse();
     v_storage := coldfront._table_definition(v_names, v_types, '{}' || p_partition_by, '{}' || p_sort_by);
     checks := coldfront._partition_checks('{}' || p_partition_by, v_names, v_types);
     foreign_name := coldfront._foreign_table_name(p_schema, p_table);

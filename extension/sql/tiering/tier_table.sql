@@ -252,6 +252,9 @@ BEGIN
         v_summary := ': the cold rows within the hot period come back to PostgreSQL';
     END IF;
     v_summary := concat(v_summary, coldfront._describe_expiry(v_config));
+    -- An unpartitioned table gets its Iceberg table below, which warns too.
+    PERFORM coldfront._warn_of_unprotected_warehouse() FROM pg_class
+      WHERE oid = relation AND (relkind <> 'r' OR dry_run IS NOT FALSE);
     IF dry_run IS NOT FALSE THEN
         v_summary := format('coldfront: %s would be tiered by %s%s', relation, v_method, v_summary);
         v_proposal := coldfront._propose_sort_order(relation, v_column) WHERE v_has_times AND v_config.sort_by IS NULL;

@@ -52,7 +52,7 @@ pub fn current() -> Result<Lake> {
 
 fn with_secrets(stored: Stored) -> Result<Lake> {
     if embedded::is_used() {
-        crate::catalog::relocation::await_relocation();
+        crate::catalog::relocation::await_files();
         let lake = Lake { warehouse: embedded::warehouse(), catalog_uri: EMBEDDED.into(), ..Lake::default() };
         if lake.has_directory() {
             return Ok(lake);

@@ -1,7 +1,11 @@
-//! Makes a session wait until the tables of a moved warehouse have been relocated by the upkeep worker.
+//! Keeps writers away from the tables of a moved warehouse until the upkeep worker has relocated them.
+//!
+//! Reads need not wait, because the engine looks for the files of any default warehouse in this server's own. But a
+//! delta names rows by the locations of their files, which a relocation changes.
 
 use std::cell::Cell;
 
+use coldfront_core::{ident::TableRef, sqlstate, warehouse};
 use pgrx::{
     Spi,
     bgworkers::{BackgroundWorkerBuilder, BackgroundWorkerStatus, DynamicBackgroundWorker},
@@ -9,7 +13,10 @@ use pgrx::{
 };
 
 use super::{embedded, extension_version};
-use crate::pg::{catalog, interrupts, privilege, xact};
+use crate::{
+    error::{Error, Result},
+    pg::{catalog, interrupts, privilege, xact},
+};
 
 /// The end of a worker sets the latch, so this interval is only a safeguard.
 pub const POLL_MS: u16 = 200;
@@ -28,26 +35,67 @@ pub fn may_need_relocation() -> bool {
     !CHECKED.get()
 }
 
-/// Before a session first uses a cold table, waits until the tables of a moved warehouse have been relocated. A worker does the
-/// work, because the session's transaction may be read-only or may roll back.
+/// Before a session first changes a cold table, waits until the tables of a moved warehouse have been relocated. A worker
+/// does the work, because the session's transaction may be read-only or may roll back.
 pub fn await_relocation() {
-    // SAFETY: `creating_extension` and `MyDatabaseId` are process-local variables of a connected backend.
-    let (is_updating, database) = unsafe { (pg_sys::creating_extension, pg_sys::MyDatabaseId) };
-    if CHECKED.get() || is_updating || !xact::can_use_engine() || xact::is_on_standby() {
-        return;
+    if may_wait() {
+        run_worker_if("SELECT coldfront._needs_relocation() OR coldfront._lacks_files()");
+        CHECKED.set(true);
     }
-    let query = "SELECT coldfront._needs_relocation()";
+}
+
+/// Before a session connects to the engine, waits until the files of a backup of an earlier release are in place.
+pub fn await_files() {
+    if may_wait() {
+        run_worker_if("SELECT coldfront._lacks_files()");
+    }
+}
+
+fn may_wait() -> bool {
+    // SAFETY: `creating_extension` is a process-local variable.
+    !CHECKED.get() && !unsafe { pg_sys::creating_extension } && xact::can_use_engine() && !xact::is_on_standby()
+}
+
+fn run_worker_if(query: &str) {
     let ask = || Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<bool>());
+    let is_due = || privilege::as_bootstrap_superuser(|| is_installed() && matches!(ask(), Ok(Some(true))));
+    // A table can be locked outside a statement, but no new snapshot can be taken during a parallel one.
     if embedded::is_used()
-        && privilege::as_bootstrap_superuser(|| is_installed() && matches!(ask(), Ok(Some(true))))
-        && let Some(worker) = launch(database)
+        && xact::active_snapshot().map_or_else(|| xact::with_snapshot(is_due), |_| is_due())
+        // SAFETY: `MyDatabaseId` is constant in a connected backend.
+        && let Some(worker) = launch(unsafe { pg_sys::MyDatabaseId })
     {
         while is_running(&worker) {
             interrupts::wait_latch(POLL_MS.into());
             interrupts::serve();
         }
     }
-    CHECKED.set(true);
+}
+
+/// Fails if a table still has to be relocated, because the worker could not do that or could not start.
+pub fn require_relocated(table: &TableRef, relation: &str) -> Result<()> {
+    if !embedded::is_used() || !is_elsewhere(embedded::newest(table)?) {
+        return Ok(());
+    }
+    Err(Error::refused(
+        sqlstate::NOT_IN_PREREQUISITE_STATE,
+        format!("coldfront: cannot change rows of {relation}, because it has not been relocated to this warehouse"),
+        "Retry in a new session, or see coldfront.check().",
+    ))
+}
+
+/// Whether a snapshot sees a table as it was before its relocation.
+///
+/// # Safety
+/// `snapshot` is a valid snapshot that stays registered or active.
+pub unsafe fn is_missed_by(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<bool> {
+    // SAFETY: the snapshot stays valid during the lookup.
+    let was_elsewhere = embedded::is_used() && is_elsewhere(unsafe { embedded::read(table, snapshot) }?);
+    Ok(was_elsewhere && !is_elsewhere(embedded::newest(table)?))
+}
+
+fn is_elsewhere(metadata: Option<String>) -> bool {
+    metadata.is_some_and(|location| warehouse::name_elsewhere(&location, &embedded::warehouse()).is_some())
 }
 
 pub fn launch(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {

@@ -16,5 +16,6 @@ pub mod table_context;
 pub mod table_source;
 pub mod transaction;
 pub mod undo;
+pub mod upkeep;
 pub mod version;
 pub mod write;

@@ -10,6 +10,7 @@ use coldfront_core::{
 
 use super::{client::Interrupts, session};
 use crate::{
+    catalog::relocation,
     convert::text_rows,
     error::{Error, Result},
 };
@@ -52,6 +53,10 @@ fn read_batches(
     accepts: impl Fn(&arrow_schema::Schema) -> bool,
     take: &mut dyn FnMut(&RecordBatch) -> Result<bool>,
 ) -> Result<bool> {
+    // DuckDB's own Iceberg reader opens each file at the location that the metadata gives.
+    if is_raw {
+        relocation::await_relocation();
+    }
     session::ensure_connected()?;
     let unreadable =
         |e: arrow_schema::ArrowError| Error::EngineLost { cause: format!("Could not decode the engine's rows: {e}.") };

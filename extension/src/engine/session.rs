@@ -282,6 +282,7 @@ impl Session {
 
     /// Resets the transaction state, and tells the engine the outcome if it holds a part of the transaction. Cannot fail.
     pub fn end_transaction(&mut self, committed: bool) {
+        embedded::log::end_transaction(committed, self.txn.prepared);
         if !self.txn.is_touched() {
             return;
         }

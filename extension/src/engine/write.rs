@@ -12,7 +12,11 @@ use super::{
     session::{self, Session},
     transaction::{Dirty, Write},
 };
-use crate::{error::Result, pg::xact};
+use crate::{
+    catalog::{embedded, relocation},
+    error::Result,
+    pg::xact,
+};
 
 /// Changes a table on behalf of the command with the ID `command`. The caller holds the table's write lock.
 pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) -> Result<Written> {
@@ -43,13 +47,15 @@ pub fn stage(table: &TableRef, rows: Rows) -> Result<Vec<String>> {
 
 /// Like [`stage`], for rows whose origin decides how their files are written.
 pub fn stage_from(table: &TableRef, rows: Rows, origin: Origin) -> Result<Vec<String>> {
-    session::with(|s| {
+    relocation::await_relocation();
+    let files: Vec<String> = session::with(|s| {
         s.refuse_doomed()?;
         s.send_write_context(Scope::Write, &table.to_string())?;
         s.txn.last_staged_input = s.txn.last_staged_input.max(rows.input);
         let request = Stage { table: table.clone(), rows, origin };
         decode(&s.write_call(|c| c.call(Kind::Stage, Kind::Done, &request, Interrupts::Serve))?)
-    })
+    })?;
+    embedded::log::staged(&files).map(|()| files)
 }
 
 /// Runs raw SQL that changes `table`, and returns the number of changed rows.

@@ -34,5 +34,6 @@ pub mod subxact;
 pub mod timeout;
 pub mod triggers;
 pub mod tuples;
+pub mod wal;
 pub mod xact;
 pub mod zone;

@@ -180,8 +180,10 @@ enum Position {
 unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) -> *mut pg_sys::Query {
     // SAFETY: the planner owns the tree.
     unsafe {
-        // This has to happen before the statement takes the snapshot with which it runs.
-        if relocation::may_need_relocation() && reads_cold(query) {
+        // A writer should wait before it takes the snapshot with which it runs.
+        let is_plain_read =
+            (*query).commandType == pg_sys::CmdType::CMD_SELECT && !(*query).hasModifyingCTE && !(*query).hasForUpdate;
+        if relocation::may_need_relocation() && !is_plain_read && reads_cold(query) {
             relocation::await_relocation();
         }
         REASONS.with_borrow_mut(Vec::clear);

@@ -40,4 +40,8 @@ fn coldfront_fdw_validator(options: Vec<Option<String>>, catalog: pg_sys::Oid) {
     if catalog == pg_sys::UserMappingRelationId && crate::pg::config::is_binary_upgrade() {
         crate::sqlfn::secrets::_exclude_secrets_from_statistics();
     }
+    // This is the first occasion on which the extension runs in each database of the new cluster.
+    if catalog == pg_sys::ForeignDataWrapperRelationId && crate::pg::config::is_binary_upgrade() {
+        crate::sqlfn::warehouse::take_over_in_upgrade();
+    }
 }

@@ -29,6 +29,7 @@ mod typed_rows;
 mod unguarded;
 mod upkeep;
 mod vectors;
+mod warehouse;
 mod watermark;
 
 /// The version-1 calling convention record, for functions that cannot use `#[pg_extern]`.

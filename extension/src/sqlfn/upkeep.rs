@@ -1,17 +1,10 @@
-//! Functions that the SQL for drops, ownership and the default warehouse needs.
-
-use std::{
-    fs::{self, File},
-    io,
-    os::unix::fs::FileExt,
-    path::{Component, Path},
-};
+//! Functions that the SQL for drops, ownership and relocation needs.
 
 use coldfront_core::{frame::Kind, sqlstate, upkeep::Upkeep};
 use pgrx::{JsonB, pg_extern};
 
 use crate::{
-    catalog::{embedded, lake, registry, relocation},
+    catalog::{lake, registry, relocation},
     engine::{
         client::{Interrupts, decode},
         session,
@@ -26,8 +19,7 @@ fn _upkeep(request: JsonB) -> JsonB {
         .or_raise();
     lake::require_configured().or_raise();
     session::ensure_connected().or_raise();
-    let response = session::with(|s| s.connection()?.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Serve));
-    JsonB(decode(&response.or_raise()).or_raise())
+    JsonB(session::with(|s| s.upkeep(&request, Interrupts::Serve)).or_raise())
 }
 
 #[pg_extern]
@@ -45,26 +37,4 @@ fn _prewarm(table_ref: &str) -> i64 {
 #[pg_extern]
 fn _await_relocation() {
     relocation::await_relocation();
-}
-
-/// Writes one chunk of a file in the default warehouse, unless the file already extends to the end of that chunk.
-#[pg_extern]
-fn _complete_file(name: &str, offset: i64, content: &[u8]) {
-    let failed = |error| format!("coldfront: could not restore file \"{name}\" of the warehouse: {error}");
-    complete_file(name, offset.unsigned_abs(), content)
-        .map_err(|e| Error::value(sqlstate::IO_ERROR, failed(e)))
-        .or_raise();
-}
-
-fn complete_file(name: &str, offset: u64, content: &[u8]) -> io::Result<()> {
-    if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
-        return Err(io::ErrorKind::InvalidInput.into());
-    }
-    let path = Path::new(embedded::FALLBACK).join(name);
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let file = File::options().create(true).truncate(false).write(true).open(&path)?;
-    if file.metadata()?.len() < offset + content.len() as u64 {
-        file.write_all_at(content, offset)?;
-    }
-    path.ancestors().filter(|path| !path.as_os_str().is_empty()).try_for_each(|path| File::open(path)?.sync_all())
 }

@@ -57,7 +57,12 @@ pub fn pre_commit() -> Result<()> {
         name_tables(error, &names)
     })?;
     if plan.is_none() {
-        return xact::with_snapshot(|| embedded::publish(&moved));
+        xact::with_snapshot(|| embedded::publish(&moved))?;
+        // The engine removes the files of a table that raw SQL has dropped when it learns of the commit.
+        for metadata in moved.iter().filter(|moved| moved.purge).filter_map(|moved| moved.from.as_deref()) {
+            embedded::log::removal_at_commit(&session::with(|s| s.files_to_purge(metadata, Interrupts::Serve))?);
+        }
+        return Ok(());
     }
     states.into_iter().try_for_each(|(table, state)| record(&table, state))?;
     xact::force_sync_commit();

@@ -2,15 +2,12 @@
 
 use std::cell::{Cell, RefCell};
 
-use coldfront_core::{frame::Kind, ident::TableRef, sqlstate, upkeep::Upkeep};
+use coldfront_core::{ident::TableRef, sqlstate, upkeep::Upkeep};
 use pgrx::Spi;
 
 use crate::{
     catalog::embedded,
-    engine::{
-        client::{Interrupts, decode},
-        session,
-    },
+    engine::{client::Interrupts, session},
     error::{Error, Result},
     mesh,
     pg::{catalog, privilege, xact},
@@ -84,9 +81,9 @@ pub fn finish(committed: bool) {
         return;
     }
     for Queued { table, request, obstacle } in REQUESTS.take().into_iter().filter(|_| committed) {
-        let sent = session::try_with(|s| s.connection()?.call(Kind::Upkeep, Kind::Done, &request, Interrupts::Hold));
+        let sent = session::try_with(|s| s.upkeep(&request, Interrupts::Hold));
         if let Some(Ok(response)) = &sent
-            && let Some(reason) = decode::<serde_json::Value>(response).unwrap_or_default()["reason"].as_str()
+            && let Some(reason) = response["reason"].as_str()
         {
             match obstacle {
                 None => pgrx::warning!(

@@ -9,7 +9,7 @@ use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::{IntoDatum, pg_sys};
 
 use crate::{
-    catalog::{embedded, lake_state},
+    catalog::{embedded, lake_state, relocation},
     engine::{session, table_source, version::Version},
     error::{Error, Result},
     pg::{catalog, inval, own_relations},
@@ -125,6 +125,9 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
         if !has_changed {
             return Ok(Version::Head);
         }
+        if session::with(|s| s.txn.holds_lock(table) || s.txn.row_locks().contains(table)) {
+            refuse_missed_relocation(table, snapshot)?;
+        }
         session::ensure_connected()?;
         let head = |snapshot| match table_source::source(table, snapshot)? {
             None => Ok(None),
@@ -133,6 +136,19 @@ pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Ve
         let seen = head(Some(snapshot))?;
         // A metadata file can change without a new Iceberg snapshot.
         Ok(if embedded::is_used() && seen == head(None)? { Version::Head } else { Version::of_snapshot(seen) })
+    }
+}
+
+/// Fails with 40001 if a snapshot knows the files of a table by their former locations. A relocation keeps the IDs of
+/// Iceberg snapshots, so comparing those does not show that a writer would name rows that no longer exist.
+///
+/// # Safety
+/// `snapshot` is a valid snapshot.
+pub unsafe fn refuse_missed_relocation(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<()> {
+    // SAFETY: `snapshot` is valid.
+    match unsafe { relocation::is_missed_by(table, snapshot) }? {
+        true => Err(serialization_failure("Its files were relocated.")),
+        false => Ok(()),
     }
 }
 

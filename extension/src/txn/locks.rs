@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 
 use super::{joint, publication};
 use crate::{
-    catalog::lake,
+    catalog::{lake, relocation},
     engine::{session, table_context, version::Version},
     error::{Error, OrRaise, Result},
     mesh,
@@ -28,11 +28,16 @@ fn lock(table: &TableRef, settle: fn(&TableRef) -> Result<()>) {
     if session::with(|s| s.txn.holds_lock(table)) {
         return;
     }
+    relocation::await_relocation();
     locks::advisory_xact(locks::key_of(&table.to_string()));
     mesh::claim(table).or_raise();
     settle(table).or_raise();
     // The holder of the lock must read what the previous holder committed, which may be another server or program.
     table_context::refresh_heads();
+    if xact::has_transaction_snapshot() {
+        // SAFETY: the transaction's snapshot stays valid until the transaction ends.
+        unsafe { joint::refuse_missed_relocation(table, pg_sys::GetTransactionSnapshot()) }.or_raise();
+    }
     if xact::uses_transaction_snapshot() {
         session::with(|s| s.check_head(table)).or_raise();
     }
@@ -85,6 +90,8 @@ pub fn lock_rows_alone(table: &TableRef, relation: &str) -> Result<()> {
 }
 
 fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<()> {
+    relocation::await_relocation();
+    relocation::require_relocated(table, relation)?;
     // Take the locks in the same order as a drain.
     let name = table.to_string();
     locks::rows_xact(&name, is_shared);
@@ -118,6 +125,8 @@ fn record_row_lock(table: &TableRef) -> Result<()> {
 /// Fails with 40001 unless all rows that the transaction's snapshot sees in data files are still in place. Rows that
 /// were appended since do not matter.
 fn refuse_moved_rows(table: &TableRef) -> Result<()> {
+    // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
+    unsafe { joint::refuse_missed_relocation(table, pg_sys::GetTransactionSnapshot()) }?;
     let read = match session::with(|s| s.txn.head_of(table)) {
         Some(head) => Version::of_snapshot(head),
         // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.

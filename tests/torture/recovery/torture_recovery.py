@@ -1,7 +1,8 @@
 """Recovers a base backup to random points of a history, and compares every table with its heap twin.
 
 The tables are compared while recovery is paused, after promotion, after take_over(), and after further writes, which
-PyIceberg must see too. All recoveries use the same lake in random order, as when a DBA searches for the right point.
+PyIceberg must see too. With the default warehouse, the original is deleted first, so all files come from the backup and
+the WAL. Otherwise all recoveries use the same lake in random order, as when a DBA searches for the right point.
 The run stops at the first failure, keeps its directory and exits with 1.
 """
 
@@ -24,7 +25,8 @@ from bare import Bare  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
 from workload import TIERED, Workload, insertion, on_both, twins  # noqa: E402
 
-CATALOGS = ["embedded", "rest"]
+# The first two are the embedded catalog, with the default warehouse and with a directory elsewhere.
+CATALOGS = ["default", "embedded", "rest"]
 POINTS_PER_CYCLE = 4
 
 
@@ -40,8 +42,9 @@ def compare(db: psycopg.Connection, when: str) -> None:
 def resume_service(site: Stack | Bare, db: psycopg.Connection) -> None:
     recovery.promote(site.pg)
     compare(db, "after promotion")
-    db.execute("SELECT coldfront.take_over(schema_name, table_name) FROM coldfront.tiered_views")
-    compare(db, "after take_over()")
+    if db.execute("SHOW coldfront.warehouse").fetchone() != ("",):
+        db.execute("SELECT coldfront.take_over(schema_name, table_name) FROM coldfront.tiered_views")
+        compare(db, "after take_over()")
     for name in twins(db):
         on_both(db, name, insertion(1_000_000))
         on_both(db, name, "UPDATE {} SET amount = -amount WHERE id % 5 = 0")
@@ -60,7 +63,9 @@ def recoveries(catalog: str, points: int, seed: int) -> Iterator[int]:
     """Yields the WAL position of each recovery that has passed."""
     chance, directory = random.Random(seed), LOCAL / "tests" / f"torture_recovery-{os.getpid()}-{catalog}"
     settings = {**recovery.SETTINGS, "wal_keep_size": "1GB"}
-    with Stack(directory, settings) if catalog == "rest" else Bare(directory, **settings, **{"coldfront.warehouse": str(directory / "pg/lake")}) as site:
+    if catalog == "embedded":
+        settings["coldfront.warehouse"] = str(directory / "pg/lake")
+    with Stack(directory, settings) if catalog == "rest" else Bare(directory, **settings) as site:
         with site.connect() as db:
             workload = Workload(site.pg, db, chance)
             backup = recovery.base_backup(site)
@@ -70,7 +75,7 @@ def recoveries(catalog: str, points: int, seed: int) -> Iterator[int]:
             workload.drop()
         (directory / "history.txt").write_text("".join(f"{number}: {step.description}\n" for number, step in enumerate(steps)))
         recovery.archive_wal(site)
-        site.pg.kill()
+        recovery.discard(site.pg)
         for number, step in chance.sample(list(enumerate(steps)), points):
             position = chance.choice([step.end, step.start + int(chance.random() * (step.end - step.start))])
             print(f"{catalog}: recovering to {'the end' if position == step.end else 'the middle'} of step {number}, {step.description}", flush=True)
@@ -86,7 +91,7 @@ def recoveries(catalog: str, points: int, seed: int) -> Iterator[int]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--points", type=int, default=20, help="the number of recoveries for each catalog")
-    parser.add_argument("--catalog", choices=CATALOGS, help="the only catalog to test (default: both)")
+    parser.add_argument("--catalog", choices=CATALOGS, help="the only catalog to test (default: all)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     options = parser.parse_args()
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories

@@ -10,10 +10,9 @@ use iceberg::spec::{DataFile, ManifestEntry, Operation, Snapshot, TableMetadata}
 use super::Change;
 use crate::error::{LakeError, Result};
 use crate::io::ObjectIo;
+use crate::metadata::summary::RESTORED_SNAPSHOT;
 use crate::read::Reader;
 
-/// The summary field that holds the ID of the restored snapshot.
-pub const RESTORED_SNAPSHOT: &str = "coldfront.restored-snapshot-id";
 const CONCURRENT_CHECKS: usize = 32;
 
 /// Returns the change from the current snapshot to `target`. The manifests that both share are not read.

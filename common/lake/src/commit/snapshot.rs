@@ -12,13 +12,12 @@ use iceberg::{TableRequirement, TableUpdate};
 use uuid::Uuid;
 
 use super::manifests::NewManifests;
-use super::restore::RESTORED_SNAPSHOT;
 use super::{Change, Prepared};
 use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
 use crate::io;
 use crate::manifest::{self, referenced_data_file};
-use crate::metadata::summary::{self, Totals};
+use crate::metadata::summary::{self, RESTORED_SNAPSHOT, Totals};
 use crate::metadata::{Loaded, now_ms, writable};
 use crate::read::Reader;
 use crate::store::object_url;

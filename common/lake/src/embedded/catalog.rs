@@ -17,6 +17,17 @@ pub trait Pointers: Send + Sync {
     /// Durably swaps the location `from` for `to`. Returns false if the current location is not `from`.
     fn set<'a>(&'a self, table: &'a TableId, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<bool>>;
     fn tables(&self) -> BoxFuture<'_, Result<Vec<TableId>>>;
+    /// Writes a change of files to the WAL, as far as they are in the default warehouse.
+    fn log<'a>(&'a self, change: FileChange, files: &'a [String]) -> BoxFuture<'a, Result<()>>;
+}
+
+/// What PostgreSQL has to be told, because no change of a metadata location shows it in time.
+#[derive(Clone, Copy)]
+pub enum FileChange {
+    /// The files are complete, and a later commit may add them.
+    Written,
+    /// The files are about to be removed.
+    Removed,
 }
 
 pub struct Embedded {

@@ -33,6 +33,15 @@ impl Files {
         Ok(paths.map(|path| self.resolve(&path)).collect())
     }
 
+    /// The [children](Self::children) of those of the files that are in the warehouse and not lost.
+    pub(crate) fn children_of_all(&self, parents: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+        let mut all = BTreeSet::new();
+        for parent in parents.iter().filter(|parent| self.contains(parent)) {
+            all.extend(unless_lost(self.children(parent))?.unwrap_or_default());
+        }
+        Ok(all)
+    }
+
     /// Whether a metadata file is missing or damaged. A store that cannot be reached is an error instead.
     pub fn is_lost(&self, location: &str) -> Result<bool> {
         Ok(unless_lost(self.json(&self.resolve(location)))?.is_none())

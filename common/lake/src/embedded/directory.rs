@@ -10,7 +10,7 @@ use crate::embedded::layout::{descendants, entries};
 use crate::embedded::{Error, Result};
 
 /// Directories of each table.
-const PARTS: [&str; 2] = ["data", "metadata"];
+pub const PARTS: [&str; 2] = ["data", "metadata"];
 
 /// File access that is confined to one directory.
 #[derive(Clone)]

@@ -143,7 +143,7 @@ impl Files {
 
 pub(crate) fn outside(location: &str, root: &str) -> Error {
     // A restored backup must not be sent to the files of its original.
-    let advice = match location.contains(crate::embedded::layout::DEFAULT_WAREHOUSE) {
+    let advice = match location.contains(coldfront_core::warehouse::INFIX) {
         true => {
             "the table has not been relocated to this warehouse; retry in a new session on the primary, or see coldfront.check()"
         }

@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use coldfront_core::warehouse;
 use uuid::Uuid;
 
 use crate::embedded::directory::{local, remove_empty_directories, unwritable};
@@ -17,8 +18,6 @@ use crate::store::{ObjectUrl, object_url};
 
 pub const METADATA_PATH: &str = "write.metadata.path";
 pub const DATA_PATH: &str = "write.data.path";
-/// The default warehouse, relative to a data directory.
-pub const DEFAULT_WAREHOUSE: &str = "/coldfront/warehouse/";
 /// The longest path below the default warehouse that a base backup accepts.
 const RELATIVE_PATH_MAX_BYTES: usize = 79;
 const SHORT_NAME_CHARS: u32 = 8;
@@ -52,8 +51,8 @@ impl Files {
         }
         let path = location.strip_prefix("file:").unwrap_or(location);
         let is_local = self.root.starts_with('/') && path.starts_with('/') && !path.contains("/../");
-        let (_, relative) = path.rsplit_once(DEFAULT_WAREHOUSE).filter(|_| is_local)?;
-        let is_this_default = format!("{}/", self.root).ends_with(DEFAULT_WAREHOUSE);
+        let (_, relative) = path.rsplit_once(warehouse::INFIX).filter(|_| is_local)?;
+        let is_this_default = format!("{}/", self.root).ends_with(warehouse::INFIX);
         (is_this_default || !self.contains(location)).then_some(relative)
     }
 

@@ -1,6 +1,7 @@
 //! The warehouse of the embedded lake: Iceberg tables in a directory or an object store. The engine and the programs
 //! write a new metadata file for each commit. Only PostgreSQL's catalog table knows which one is current.
 
+mod added;
 mod avro;
 pub mod catalog;
 mod contents;

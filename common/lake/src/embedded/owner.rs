@@ -15,10 +15,11 @@ impl Files {
         Ok(mark.map(|mark| String::from_utf8_lossy(&mark).into_owned()))
     }
 
-    pub fn set_owner(&self, table_uuid: &str, owner: &str) -> Result<()> {
+    /// Returns the location of the mark.
+    pub fn set_owner(&self, table_uuid: &str, owner: &str) -> Result<String> {
         let mark = self.owner_mark(table_uuid)?;
         self.replace(&mark, owner.as_bytes())?;
-        self.sync(&BTreeSet::from([mark]))
+        self.sync(&BTreeSet::from([mark.clone()])).map(|()| mark)
     }
 
     /// Marks are outside the locations of tables, where orphan removal does not reach them. They are named like the

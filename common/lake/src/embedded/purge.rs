@@ -7,16 +7,41 @@ use crate::embedded::contents::{STATISTICS, strings, unless_lost};
 use crate::embedded::relocate::{FORMER_WAREHOUSE, RELOCATED_FROM};
 use crate::embedded::{Files, Result};
 
+/// What a purge removes.
+#[derive(Default)]
+struct Plan {
+    /// Each file is removed before the file that names it, so an interrupted purge can be repeated.
+    groups: Vec<BTreeSet<String>>,
+    /// The table's location, which goes if it has no other files.
+    directory: Option<String>,
+}
+
 impl Files {
-    /// Each file is removed before the file that names it, so an interrupted call can be repeated.
     pub fn purge(&self, location: &str) -> Result<()> {
+        let plan = self.plan_purge(location)?;
+        plan.groups.iter().try_for_each(|files| self.remove(files))?;
+        if let Some(directory) = plan.directory {
+            self.remove_empty_table(&directory);
+            tracing::info!(location, "removed the files of a dropped table");
+        }
+        Ok(())
+    }
+
+    /// Returns the files that [`Self::purge`] would remove, and the table's directory with a final slash.
+    pub fn files_to_purge(&self, location: &str) -> Result<Vec<String>> {
+        let plan = self.plan_purge(location)?;
+        let directory = plan.directory.map(|directory| format!("{}/", directory.trim_end_matches('/')));
+        Ok(plan.groups.into_iter().flatten().chain(directory).filter(|file| self.contains(file)).collect())
+    }
+
+    fn plan_purge(&self, location: &str) -> Result<Plan> {
         let location = self.resolve(location);
-        let Some(current) = unless_lost(self.json(&location))? else { return Ok(()) };
+        let Some(current) = unless_lost(self.json(&location))? else { return Ok(Plan::default()) };
         if let (None, Some(former)) = (&self.former_root, current["properties"][FORMER_WAREHOUSE].as_str())
             && !self.contains(former)
         {
             // The copies of the files that the relocation replaced still name each other by their former paths.
-            return self.copied_from(Some(former)).purge(&location);
+            return self.copied_from(Some(former)).plan_purge(&location);
         }
         let history = self.metadata_history(&location)?;
         let (mut lists, mut history_files) = (BTreeSet::new(), BTreeSet::new());
@@ -35,23 +60,12 @@ impl Files {
         if !current["properties"]["gc.enabled"].as_str().is_some_and(|value| value.eq_ignore_ascii_case("false")) {
             data.extend(self.children_of_all(&manifests)?);
         }
-        for files in [data, manifests, lists, history_files].iter().chain(history.generations.iter().rev()) {
-            self.remove(files)?;
-        }
+        let mut groups = vec![data, manifests, lists, history_files];
+        groups.extend(history.generations.into_iter().rev());
         if let Some(uuid) = current["table-uuid"].as_str() {
-            self.remove(&BTreeSet::from([self.owner_mark(uuid)?]))?;
+            groups.push(BTreeSet::from([self.owner_mark(uuid)?]));
         }
-        self.remove_empty_table(current["location"].as_str().unwrap_or_default());
-        tracing::info!(location, "removed the files of a dropped table");
-        Ok(())
-    }
-
-    fn children_of_all(&self, parents: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-        let mut all = BTreeSet::new();
-        for parent in parents.iter().filter(|parent| self.contains(parent)) {
-            all.extend(unless_lost(self.children(parent))?.unwrap_or_default());
-        }
-        Ok(all)
+        Ok(Plan { groups, directory: current["location"].as_str().map(str::to_owned) })
     }
 
     /// A metadata log has a limited length, so the log of its oldest entry is read too, and so on.

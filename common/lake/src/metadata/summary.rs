@@ -5,6 +5,9 @@ use std::collections::HashMap;
 
 use iceberg::spec::{DataContentType, DataFile, Summary};
 
+/// The summary field that holds the ID of the restored snapshot.
+pub const RESTORED_SNAPSHOT: &str = "coldfront.restored-snapshot-id";
+
 /// The totals of a set of files.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Totals {

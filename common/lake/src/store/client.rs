@@ -17,7 +17,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use super::bucket::Bucket;
 use super::signer::Signatures;
 use super::vended::Vended;
-use super::{ObjectUrl, StoreError, reason};
+use super::{ObjectUrl, StoreError, object_url, reason};
 use crate::error::{LakeError, Result};
 use crate::net::credential::{Credential, Source};
 use crate::net::identity::Identity;
@@ -41,6 +41,8 @@ pub struct Stores {
     pub(crate) vended: Arc<Vended>,
     pub(super) signatures: Arc<Signatures>,
     pub(super) requests: AtomicU64,
+    /// Whether URLs are [resolved](object_url::resolve).
+    resolves: bool,
 }
 
 impl Stores {
@@ -55,7 +57,15 @@ impl Stores {
             _ => None,
         };
         let (vended, signatures, requests) = Default::default();
-        Self { lake: lake.clone(), profile, http, source, vended, signatures, requests }
+        Self { lake: lake.clone(), profile, http, source, vended, signatures, requests, resolves: false }
+    }
+
+    /// Returns the stores for reading the files of tables that may not have been relocated yet.
+    pub fn for_reading_tables(self: &Arc<Self>) -> Arc<Self> {
+        match self.lake.has_directory() {
+            true => Arc::new(Self { resolves: true, ..Self::new(&self.lake, self.profile) }),
+            false => self.clone(),
+        }
     }
 
     /// Returns the number of requests that the methods of this type have made, not counting retries.
@@ -66,6 +76,7 @@ impl Stores {
     /// Returns a client for the store that holds `url`, and the object's path in it. The client renews its credentials
     /// by itself. With vended credentials it is valid only for the table that `url` belongs to.
     pub fn locate(&self, url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
+        let url = &*if self.resolves { object_url::resolve(&self.lake, url) } else { url.into() };
         let store: Arc<dyn ObjectStore> = match self.bucket(url)? {
             Some(bucket) => bucket.open().map_err(|error| StoreError::Setup(reason(&error)))?,
             None => Arc::new(LocalFileSystem::new()),

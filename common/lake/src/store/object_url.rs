@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use coldfront_core::frame::Lake;
+use coldfront_core::warehouse;
 use object_store::path::Path;
 
 use crate::store::StoreError;
@@ -87,6 +89,15 @@ pub fn below<'a>(url: &'a str, root: &str) -> Option<&'a str> {
         true if outer.key.is_empty() => Some(inner.key).filter(|key| !key.is_empty()),
         true => inner.key.strip_prefix(outer.key)?.strip_prefix('/'),
         false => url.strip_prefix(root)?.strip_prefix('/'),
+    }
+}
+
+/// Returns where this server has a file of a table, whose metadata may still name the default warehouse of another data
+/// directory. Only readers may use the result.
+pub fn resolve<'a>(lake: &Lake, url: &'a str) -> Cow<'a, str> {
+    match warehouse::name_elsewhere(url, &lake.warehouse).filter(|_| lake.is_embedded()) {
+        Some(name) => join(&lake.warehouse, name).into(),
+        None => url.into(),
     }
 }
 

@@ -9,7 +9,7 @@ use coldfront_core::partition::ICEBERG_BUCKET;
 use coldfront_core::quote;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::read::Reader;
-use coldfront_lake::store::{ObjectUrl, Stores};
+use coldfront_lake::store::{ObjectUrl, Stores, object_url};
 use coldfront_lake::verify::{self, CONCURRENT_REQUESTS, Depth, Inventory, Verdict};
 use coldfront_lake::{LakeError, history, vectors};
 use futures::TryStreamExt;
@@ -29,7 +29,12 @@ pub fn load(lake: &LakeCatalog, table: &str, location: Option<&str>) -> Result<A
     let name = TableRef::parse(table).map_err(|error| error::protocol(error.to_string()))?;
     let metadata = match (lake.embedded(), location) {
         (Some(catalog), Some(location)) => {
-            return catalog.files.metadata(location).map(Arc::new).map_err(|error| error::from_embedded(&error.into()));
+            let location = object_url::resolve(&lake.catalog().stores().lake, location);
+            return catalog
+                .files
+                .metadata(&location)
+                .map(Arc::new)
+                .map_err(|error| error::from_embedded(&error.into()));
         }
         (Some(_), None) => return Err(error::no_table(&name)),
         (None, _) => runtime::handle()
@@ -110,7 +115,7 @@ pub fn require_lasting_files(metadata: &TableMetadata) -> Result<(), Failure> {
 }
 
 pub fn faults(lake: &LakeCatalog, metadata: &Arc<TableMetadata>, limit_ms: Option<u64>) -> Result<Value, Failure> {
-    let (stores, mut faults) = (lake.catalog().stores(), Vec::new());
+    let (stores, mut faults) = (&lake.catalog().stores().for_reading_tables(), Vec::new());
     let search = async {
         let inventory = Inventory::read(stores, metadata, limit_ms.is_none()).await?;
         faults = inventory.faults;

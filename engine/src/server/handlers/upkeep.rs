@@ -86,6 +86,8 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             }
             files()?.purge(&metadata).map(Value::from)
         }
+        Upkeep::FilesToPurge { metadata } => files()?.files_to_purge(&metadata).map(Value::from),
+        Upkeep::AddedFiles { from, to } => files()?.added_files(from.as_deref(), &to).map(|added| json!(added)),
         Upkeep::IsLost { metadata } => files()?.is_lost(&metadata).map(Value::from),
         Upkeep::Owner { uuid } => files()?.owner(&uuid).map(Value::from),
         Upkeep::SetOwner { uuid, owner } => files()?.set_owner(&uuid, &owner).map(Value::from),

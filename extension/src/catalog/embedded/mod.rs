@@ -5,8 +5,10 @@
 //! files. The new locations are stored at PRE_COMMIT and take effect with PostgreSQL's commit record, so changes to the
 //! heap and to any number of Iceberg tables commit atomically.
 
+pub mod log;
 mod pointer;
 pub mod publish;
+pub mod replay;
 
 use std::ffi::CStr;
 
@@ -16,9 +18,6 @@ use crate::gucs;
 
 pub use pointer::{has_changed_since, newest, read};
 pub use publish::{create_namespace, is_publishing, publish};
-
-/// The default warehouse, relative to the data directory.
-pub const FALLBACK: &str = "coldfront/warehouse";
 
 /// Whether the settings select the embedded lake.
 pub fn is_used() -> bool {
@@ -30,10 +29,16 @@ pub fn is_used() -> bool {
 /// Returns the directory or object store URL that holds the tables' files.
 pub fn warehouse() -> String {
     let configured = gucs::warehouse();
-    if !configured.is_empty() {
-        return configured.trim_end_matches('/').to_owned();
-    }
-    // SAFETY: `DataDir` is a C string that is set before any backend starts.
+    if configured.is_empty() { default_warehouse() } else { configured.trim_end_matches('/').to_owned() }
+}
+
+/// Whether the settings select the warehouse whose files go through the WAL.
+pub fn uses_default_warehouse() -> bool {
+    is_used() && warehouse() == default_warehouse()
+}
+
+pub fn default_warehouse() -> String {
+    // SAFETY: `DataDir` is a C string that is set before any process but the postmaster starts.
     let data = unsafe { CStr::from_ptr(pg_sys::DataDir) };
-    format!("{}/{FALLBACK}", data.to_string_lossy())
+    format!("{}/{}", data.to_string_lossy(), coldfront_core::warehouse::DIRECTORY)
 }

@@ -10,6 +10,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use super::transfer::{Transfer, current};
 use crate::{
+    catalog::relocation,
     convert::{column_types, nested},
     ddl::copy_cold::{self, Target},
     engine::file_job::FileJob,
@@ -57,6 +58,7 @@ unsafe fn try_open(transfer: &mut Transfer, relation: pg_sys::Relation) -> Resul
         let has_all = numbers.is_sorted() && numbers.len() == catalog::column_names((*relation).rd_id).len();
         if format == Format::Parquet && has_all && !options.has_others && statement.whereClause.is_null() {
             let loaded = table::load::directly(relation, |table, input, rules, min_rows| {
+                relocation::await_relocation();
                 job.run(Step::Load(Load { table: table.clone(), input, columns: columns.clone(), rules, min_rows }))
             })?;
             if loaded.is_some() {

@@ -1,49 +1,12 @@
--- Keeps the default warehouse, which is inside the data directory, usable in base backups and after a move.
+-- Gives the tables of a default warehouse their new paths after the data directory or the warehouse has moved.
 
 CREATE OR REPLACE FUNCTION coldfront._default_warehouse() RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT current_setting('data_directory') || '/coldfront/warehouse';
-$$;
+    LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_default_warehouse_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._complete_file(p_name text, p_offset bigint, p_content bytea) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_complete_file_wrapper';
 
--- When the oldest running base backup started. The second connection of pg_basebackup streams WAL for a little longer.
-CREATE OR REPLACE FUNCTION coldfront._base_backup_start() RETURNS timestamptz
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM pg_stat_clear_snapshot();
-    RETURN (SELECT min(a.backend_start) FROM pg_stat_get_wal_senders() AS w, pg_stat_get_activity(w.pid) AS a
-             WHERE w.state = 'backup' OR a.application_name = 'pg_basebackup');
-END
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._save_for_backup(p_directory text, p_since timestamptz) RETURNS void
-    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    c_part_bytes constant bigint := 8 * 1024 * 1024;
-    v_part       record;
-BEGIN
-    FOR v_part IN SELECT n.name, b AS start_byte, least(b + c_part_bytes, s.size) AS end_byte
-                    FROM unnest(ARRAY[p_directory, p_directory || '/data']) AS d,
-                         pg_ls_dir('coldfront/warehouse/' || d, true, false) AS f,
-                         concat(d, '/', f) AS n (name), pg_stat_file('coldfront/warehouse/' || n.name, true) AS s,
-                         generate_series(0, s.size - 1, c_part_bytes) AS b
-                   -- File times are reported in whole seconds.
-                   WHERE NOT s.isdir AND s.change >= p_since - interval '2 seconds' LOOP
-        CONTINUE WHEN EXISTS (SELECT FROM coldfront.backup_file
-                               WHERE name = v_part.name AND end_byte = v_part.end_byte FOR KEY SHARE);
-        INSERT INTO coldfront.backup_file (name, start_byte, end_byte, content)
-        SELECT v_part.name, v_part.start_byte, v_part.end_byte, c
-          FROM pg_read_binary_file('coldfront/warehouse/' || v_part.name, v_part.start_byte,
-                                   v_part.end_byte - v_part.start_byte, true) AS c
-         WHERE c IS NOT NULL
-            ON CONFLICT DO NOTHING;
-    END LOOP;
-END
-$$;
-
--- Writes the files that a restored backup lacks, and discards the rows that no backup needs.
+-- Writes the files that a restored backup of release 0.4.0 or earlier lacks.
 CREATE OR REPLACE FUNCTION coldfront._settle_backup_files() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -51,7 +14,7 @@ DECLARE
 BEGIN
     PERFORM coldfront._complete_file(name, start_byte, content)
        FROM (SELECT * FROM coldfront.backup_file WHERE saved_on <> v_server ORDER BY name, end_byte FOR UPDATE) AS part;
-    DELETE FROM coldfront.backup_file WHERE (SELECT coldfront._base_backup_start()) IS NULL;
+    DELETE FROM coldfront.backup_file;
 END
 $$;
 
@@ -61,24 +24,6 @@ CREATE OR REPLACE FUNCTION coldfront._delta_of_entry(p coldfront_catalog.iceberg
     SELECT coldfront._delta(foreign_table) FROM coldfront.tiered_views
      WHERE p.catalog_name = 'ice' AND iceberg_table = coldfront._table_ref(p.table_namespace, p.table_name);
 $$;
-
--- Follows each commit to a table with the short layout (common/lake/src/embedded/layout.rs), whichever client makes it.
--- The function runs as its owner to read files. The pattern confines it to one directory of the warehouse, and the
--- caller sees none of the content.
-CREATE OR REPLACE FUNCTION coldfront._follow_catalog_change() RETURNS trigger
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_parts text[] := regexp_match(NEW.metadata_location, '^(/.*)/([0-9a-z]{8})/[^/]+$');
-BEGIN
-    IF v_parts[1] = coldfront._default_warehouse() THEN
-        PERFORM coldfront._save_for_backup(v_parts[2], coldfront._base_backup_start());
-    END IF;
-    RETURN NULL;
-END
-$$;
-CREATE OR REPLACE TRIGGER follow_change AFTER INSERT OR UPDATE ON coldfront_catalog.iceberg_tables
-    FOR EACH ROW EXECUTE FUNCTION coldfront._follow_catalog_change();
-ALTER TABLE coldfront_catalog.iceberg_tables ENABLE ALWAYS TRIGGER follow_change;
 
 -- Tables of a default warehouse that is not the current one, or that has the layout of release 0.2.0. Tables of other
 -- clients are renamed with the latter; p_checks_files finds them too, at the cost of a system call for each table.
@@ -95,14 +40,21 @@ CREATE OR REPLACE FUNCTION coldfront._misplaced_tables(p_checks_files boolean)
                 ELSE p_checks_files AND pg_stat_file(path, true) IS NULL END;
 $$;
 
+-- Whether even readers have to wait for the upkeep worker, because it has yet to write or to rename files.
+CREATE OR REPLACE FUNCTION coldfront._lacks_files() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.backup_file WHERE saved_on <> (SELECT coldfront._server_id()))
+        OR EXISTS (SELECT FROM coldfront._misplaced_tables(false)
+                    WHERE metadata_location ~ '-[0-9a-f]{32}/metadata/[^/]+$');
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._needs_relocation() RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM coldfront._misplaced_tables(false))
-        OR EXISTS (SELECT FROM coldfront.backup_file WHERE saved_on <> (SELECT coldfront._server_id()));
+    SELECT EXISTS (SELECT FROM coldfront._misplaced_tables(false));
 $$;
 
 -- Points a table at a relocated copy of p_metadata, and changes the file names in its delta in the same transaction. No
--- write lock is needed, because no statement can read the table's files before this transaction commits.
+-- write lock is needed, because no statement can change the table's rows before this transaction commits.
 CREATE OR REPLACE FUNCTION coldfront._relocate(p coldfront_catalog.iceberg_tables, p_metadata text,
                                                p_from text DEFAULT NULL, p_allow_missing boolean DEFAULT true)
     RETURNS void

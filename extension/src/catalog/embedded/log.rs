@@ -1,0 +1,179 @@
+//! Writes the changes of the default warehouse to the WAL. See `docs/internals/warehouse-log.md`.
+//!
+//! All functions take the locations of files, and ignore those outside the default warehouse of this server.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io::{self, ErrorKind, Read},
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use coldfront_core::{
+    sqlstate,
+    warehouse::{
+        self,
+        record::{self, CONTENT_MAX_BYTES, Part, RESOURCE_MANAGER_ID},
+        redo::is_valid_name,
+    },
+};
+
+use super::default_warehouse;
+use crate::{
+    error::{Error, Result},
+    pg::{interrupts, wal},
+};
+
+/// The files that this session has logged ahead of their commit, by their names below the warehouse.
+#[derive(Default)]
+struct Ahead {
+    /// The files that no commit has named yet.
+    uncommitted: BTreeSet<String>,
+    /// The files that the engine has staged for this transaction, and whether a commit has named each.
+    staged: BTreeMap<String, bool>,
+    /// The files that the engine removes if this transaction commits.
+    purged: Vec<String>,
+}
+
+thread_local! {
+    static AHEAD: RefCell<Ahead> = RefCell::default();
+}
+
+/// Whether a location is in the default warehouse, and the server logs changes there. With `wal_level = minimal` it
+/// does not, because the writers sync their files, and nothing else replays the WAL.
+pub fn covers(location: &str) -> bool {
+    !names(&[location]).is_empty()
+}
+
+fn names<T: AsRef<str>>(locations: &[T]) -> Vec<&str> {
+    if locations.is_empty() || !wal::can_be_replayed_elsewhere() {
+        return Vec::new();
+    }
+    let root = default_warehouse();
+    let below = locations.iter().filter_map(|location| warehouse::name_below(location.as_ref(), &root));
+    below.filter(|name| is_valid_name(name)).collect()
+}
+
+/// Logs the files that a commit adds, except those that were logged ahead of it.
+pub fn committed(locations: &[String]) -> Result<()> {
+    for name in names(locations) {
+        let is_logged = AHEAD.with_borrow_mut(|ahead| {
+            ahead.staged.get_mut(name).into_iter().for_each(|is_named| *is_named = true);
+            ahead.uncommitted.remove(name)
+        });
+        if !is_logged {
+            write(name, &mut |_| ())?;
+        }
+    }
+    Ok(())
+}
+
+/// Logs complete files before their writer takes the table's lock, so that other writers do not wait for that.
+pub fn ahead(locations: &[String]) -> Result<()> {
+    for name in names(locations) {
+        if !AHEAD.with_borrow(|ahead| ahead.uncommitted.contains(name)) && write(name, &mut |_| ())? {
+            AHEAD.with_borrow_mut(|ahead| ahead.uncommitted.insert(name.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// Like [`ahead`], for files that the engine removes unless this transaction commits them.
+pub fn staged(locations: &[String]) -> Result<()> {
+    for name in names(locations) {
+        AHEAD.with_borrow_mut(|ahead| {
+            ahead.staged.entry(name.to_owned()).or_default();
+        });
+    }
+    ahead(locations)
+}
+
+/// Logs files that have been in the warehouse for some time, at a limited rate. Returns the number of bytes.
+pub fn existing(locations: &[String], bytes_per_second: u64) -> Result<u64> {
+    let (began, mut total) = (Instant::now(), 0);
+    let mut pace = |bytes: u64| {
+        total += bytes;
+        let due = Duration::from_secs_f64(total as f64 / bytes_per_second.max(1) as f64);
+        while let Some(rest) = due.checked_sub(began.elapsed()).filter(|rest| rest.as_millis() > 0) {
+            interrupts::wait_latch(rest.as_millis().min(1000) as i64);
+            interrupts::serve();
+        }
+    };
+    for name in names(locations) {
+        // The compactor may have logged the removal of the file between two of its parts.
+        if write(name, &mut pace)? && !exists(name) {
+            remove([name]);
+        }
+    }
+    Ok(total)
+}
+
+/// Logs that files are about to be removed. No committed state of a table may need them.
+pub fn removal(locations: &[String]) {
+    remove(names(locations));
+}
+
+/// Like [`removal`], but only once the transaction has committed.
+pub fn removal_at_commit(locations: &[String]) {
+    AHEAD.with_borrow_mut(|ahead| ahead.purged.extend(names(locations).into_iter().map(str::to_owned)));
+}
+
+/// Logs what the engine removes at the end of a transaction. Cannot fail.
+pub fn end_transaction(committed: bool, has_lake_commit: bool) {
+    let (staged, mut obsolete) =
+        AHEAD.with_borrow_mut(|ahead| (std::mem::take(&mut ahead.staged), std::mem::take(&mut ahead.purged)));
+    if !committed {
+        obsolete.clear();
+    }
+    // The engine has removed the files that its commit does not need. One that is still there must stay even if no
+    // commit has named it, because a superuser can disable the catalog's trigger.
+    let is_needed = |name: &str, is_named: bool| committed && has_lake_commit && (is_named || exists(name));
+    obsolete.extend(staged.into_iter().filter(|(name, is_named)| !is_needed(name, *is_named)).map(|(name, _)| name));
+    remove(obsolete.iter().map(String::as_str));
+}
+
+fn exists(name: &str) -> bool {
+    Path::new(warehouse::DIRECTORY).join(name).try_exists().unwrap_or(true)
+}
+
+fn remove<'a>(names: impl IntoIterator<Item = &'a str>) {
+    let forget = |name: &&str| {
+        AHEAD.with_borrow_mut(|ahead| ahead.uncommitted.remove(*name));
+    };
+    let records = record::encode_removals(names.into_iter().inspect(forget));
+    // A crash must not leave the files removed on the primary alone.
+    let ends = records.iter().map(|data| wal::insert(RESOURCE_MANAGER_ID, record::REMOVE, &[data]));
+    ends.max().into_iter().for_each(wal::flush);
+}
+
+/// Logs a file or a directory, and calls `logged` with the size of each part. Returns false if the file is missing: it
+/// belongs to a snapshot that has expired meanwhile, or it is lost, which `coldfront.check()` reports.
+fn write(name: &str, logged: &mut dyn FnMut(u64)) -> Result<bool> {
+    match write_parts(name, logged) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::refused(
+            sqlstate::IO_ERROR,
+            format!("coldfront: could not copy file \"{}/{name}\" to the WAL: {error}", default_warehouse()),
+            "The server's operating system user must be able to read every file of the warehouse.",
+        )),
+    }
+}
+
+fn write_parts(name: &str, logged: &mut dyn FnMut(u64)) -> io::Result<()> {
+    let mut file = File::open(Path::new(warehouse::DIRECTORY).join(name))?;
+    let file_bytes = if name.ends_with('/') { 0 } else { file.metadata()?.len() };
+    let mut buffer = vec![0; file_bytes.min(CONTENT_MAX_BYTES as u64) as usize];
+    // An empty file needs a record too.
+    for offset in (0..file_bytes.max(1)).step_by(CONTENT_MAX_BYTES) {
+        interrupts::serve();
+        let content = &mut buffer[..(file_bytes - offset).min(CONTENT_MAX_BYTES as u64) as usize];
+        file.read_exact(content)?;
+        let part = Part { name, offset, file_bytes, content };
+        wal::insert(RESOURCE_MANAGER_ID, record::WRITE, &[&part.header(), part.content]);
+        logged(part.content.len() as u64);
+    }
+    Ok(())
+}

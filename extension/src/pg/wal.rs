@@ -1,0 +1,67 @@
+//! Custom WAL records.
+
+use std::ffi::CStr;
+
+use pgrx::pg_sys;
+
+/// Whether anything but crash recovery can replay the WAL that this server writes now.
+pub fn can_be_replayed_elsewhere() -> bool {
+    // SAFETY: the setting is constant after the server's start, and the function reads shared memory.
+    unsafe { pg_sys::wal_level >= pg_sys::WalLevel::WAL_LEVEL_REPLICA as i32 && !pg_sys::RecoveryInProgress() }
+}
+
+/// The server's setting `fsync`.
+pub fn syncs_files() -> bool {
+    // SAFETY: only the process's single thread accesses the variable.
+    unsafe { pg_sys::enableFsync }
+}
+
+/// Inserts a record whose data is the concatenation of `pieces`, and returns its end. The server must not be in recovery.
+pub fn insert(manager: u8, info: u8, pieces: &[&[u8]]) -> pg_sys::XLogRecPtr {
+    // SAFETY: PostgreSQL only reads the pieces, which outlive the insertion. No other record is being assembled,
+    // because this is never called from within PostgreSQL's own insertion.
+    unsafe {
+        pg_sys::XLogBeginInsert();
+        for piece in pieces.iter().filter(|piece| !piece.is_empty()) {
+            pg_sys::XLogRegisterData(piece.as_ptr().cast_mut().cast(), piece.len() as u32);
+        }
+        pg_sys::XLogInsert(manager, info)
+    }
+}
+
+/// Makes the WAL durable up to a position. In recovery, this keeps the server from opening before that position.
+pub fn flush(position: pg_sys::XLogRecPtr) {
+    // SAFETY: callers pass the end of a record that was inserted or read.
+    unsafe { pg_sys::XLogFlush(position) };
+}
+
+/// A record that PostgreSQL has read.
+pub struct Record<'a> {
+    /// The bits of `xl_info` that belong to the resource manager.
+    pub info: u8,
+    pub data: &'a [u8],
+    pub end: pg_sys::XLogRecPtr,
+}
+
+/// Returns the current record of a reader.
+///
+/// # Safety
+/// `reader` has decoded a record, and reads no other while the result is used.
+pub unsafe fn current_record<'a>(reader: *mut pg_sys::XLogReaderState) -> Record<'a> {
+    // SAFETY: the decoded record owns `main_data_len` bytes, and has no pointer to them if there are none.
+    unsafe {
+        let record = &*(*reader).record;
+        let data = match record.main_data_len {
+            0 => &[],
+            length => std::slice::from_raw_parts(record.main_data.cast::<u8>(), length as usize),
+        };
+        Record { info: record.header.xl_info & pg_sys::XLR_RMGR_INFO_MASK as u8, data, end: (*reader).EndRecPtr }
+    }
+}
+
+/// Registers a resource manager. This must run while libraries are preloaded.
+pub fn register(id: u8, name: &'static CStr, callbacks: pg_sys::RmgrData) {
+    let manager = pg_sys::RmgrData { rm_name: name.as_ptr(), ..callbacks };
+    // SAFETY: PostgreSQL copies the struct, and the name is static.
+    unsafe { pg_sys::RegisterCustomRmgr(id, &raw const manager) };
+}

@@ -1,0 +1,127 @@
+//! Functions that the SQL for the default warehouse needs. See `sql/lake/warehouse_log.sql`.
+
+use std::{
+    ffi::CString,
+    fs::{self, File},
+    io,
+    mem::MaybeUninit,
+    os::unix::{ffi::OsStrExt, fs::FileExt},
+    path::{Path, PathBuf},
+};
+
+use coldfront_core::{
+    sqlstate,
+    warehouse::{self, redo::is_valid_name, upgrade},
+};
+use pgrx::pg_extern;
+
+use crate::{
+    catalog::embedded::{self, log},
+    engine::upkeep,
+    error::{Error, OrRaise},
+    pg::interrupts,
+};
+
+/// The values of `f_type` for file systems that several machines can mount: NFS, CIFS, SMB2, CephFS, FUSE, GFS2, OCFS2,
+/// Lustre, GPFS, BeeGFS and 9P.
+const SHARED_FILE_SYSTEMS: [u32; 11] = [
+    0x6969,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x00c3_6400,
+    0x6573_5546,
+    0x0116_1970,
+    0x7461_636f,
+    0x0bd0_0bd0,
+    0x4750_4653,
+    0x1983_0326,
+    0x0102_1997,
+];
+
+#[pg_extern]
+fn _default_warehouse() -> String {
+    embedded::default_warehouse()
+}
+
+#[pg_extern]
+fn _log_commit(from: Option<&str>, to: Option<&str>) {
+    if let Some(to) = to.filter(|to| from != Some(to) && log::covers(to)) {
+        log::committed(&upkeep::added_files(from, to).or_raise()).or_raise();
+    }
+}
+
+#[pg_extern]
+fn _log_ahead(locations: Vec<String>) {
+    log::ahead(&locations).or_raise();
+}
+
+#[pg_extern]
+fn _log_removal(locations: Vec<String>) {
+    log::removal(&locations);
+}
+
+#[pg_extern]
+fn _files_of(metadata: &str) -> Vec<String> {
+    upkeep::added_files(None, metadata).or_raise()
+}
+
+#[pg_extern]
+fn _log_existing(locations: Vec<String>, bytes_per_second: i64) -> i64 {
+    log::existing(&locations, bytes_per_second.unsigned_abs()).or_raise() as i64
+}
+
+/// Whether only this machine can reach a directory, which need not exist yet.
+#[pg_extern]
+fn _is_on_local_disk(directory: &str) -> bool {
+    let existing = Path::new(directory).ancestors().find(|path| path.exists());
+    let Some(Ok(path)) = existing.map(|path| CString::new(path.as_os_str().as_bytes())) else { return false };
+    let mut found = MaybeUninit::<libc::statfs>::uninit();
+    // SAFETY: the path is a C string, and `statfs` initializes the struct if it succeeds.
+    unsafe {
+        libc::statfs(path.as_ptr(), found.as_mut_ptr()) == 0
+            && !SHARED_FILE_SYSTEMS.contains(&(found.assume_init().f_type as u32))
+    }
+}
+
+/// Writes one chunk of a file that a base backup of release 0.4.0 or earlier has in `coldfront.backup_file`, unless the
+/// file already extends to the end of that chunk.
+#[pg_extern]
+fn _complete_file(name: &str, offset: i64, content: &[u8]) {
+    let failed = |error| format!("coldfront: could not restore file \"{name}\" of the warehouse: {error}");
+    complete_file(name, offset.unsigned_abs(), content)
+        .map_err(|e| Error::value(sqlstate::IO_ERROR, failed(e)))
+        .or_raise();
+}
+
+fn complete_file(name: &str, offset: u64, content: &[u8]) -> io::Result<()> {
+    if !is_valid_name(name) {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let path = Path::new(warehouse::DIRECTORY).join(name);
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let file = File::options().create(true).truncate(false).write(true).open(&path)?;
+    if file.metadata()?.len() < offset + content.len() as u64 {
+        file.write_all_at(content, offset)?;
+    }
+    path.ancestors().filter(|path| !path.as_os_str().is_empty()).try_for_each(|path| File::open(path)?.sync_all())
+}
+
+/// Gives the new cluster of `pg_upgrade` the default warehouse of the old one. An error ends the upgrade while the old
+/// cluster is still intact.
+pub fn take_over_in_upgrade() {
+    let failed = |what: String, error: io::Error| {
+        let message = format!("coldfront: could not {what}: {error}");
+        let hint = "Remove the cause, and repeat the upgrade with absolute paths and a new, empty cluster.";
+        Error::refused(sqlstate::IO_ERROR, message, hint)
+    };
+    let new = Path::new(".");
+    let given = upgrade::old_data_directory(new).map_err(|e| failed("find the old data directory".into(), e));
+    // The shell that started this server has recorded the working directory of pg_upgrade.
+    let old = PathBuf::from(std::env::var_os("PWD").unwrap_or_default()).join(given.or_raise());
+    let source = old.join(warehouse::DIRECTORY).display().to_string();
+    let taken = upgrade::take_over(&old, new, interrupts::serve);
+    match taken.map_err(|e| failed(format!("take over the warehouse {source}"), e)).or_raise() {
+        0 => {}
+        count => pgrx::log!("coldfront: took over {count} files from the warehouse {source}"),
+    }
+}
