@@ -118,10 +118,15 @@ $$;
 -- Raises an error if the delta contains rows, for operations that would lose them.
 CREATE OR REPLACE FUNCTION coldfront._refuse_undrained(p_foreign_table name, p_relation text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry coldfront.tiered_views;
 BEGIN
     IF coldfront._has_changes(coldfront._delta(p_foreign_table)) THEN
+        SELECT * INTO v_entry FROM coldfront.tiered_views WHERE foreign_table = p_foreign_table;
         RAISE EXCEPTION 'coldfront: % has cold rows that have not been drained to the lake', p_relation
-            USING ERRCODE = '55000', HINT = format('Run SELECT coldfront.drain(%L) first.', p_relation);
+            USING ERRCODE = '55000',
+                  HINT = CASE WHEN coldfront._is_lost(v_entry.iceberg_table) THEN coldfront._lost_hint(v_entry)
+                              ELSE format('Run SELECT coldfront.drain(%L) first.', p_relation) END;
     END IF;
 END
 $$;

@@ -115,11 +115,11 @@ BEGIN
         USING ERRCODE = '55000',
               DETAIL = 'This database is a copy or was restored from a backup. '
                        'Each database would remove rows and files that the other needs.',
-              HINT = format('Run archiving and maintenance only in the other database, and drop the relation here '
-                            'with coldfront.drop_iceberg_table(%L, %L, false), which keeps the Iceberg table. '
+              HINT = format('Run archiving and maintenance only in the other database. To give up the cold rows here, '
+                            'run %s, which keeps the Iceberg table and the rows in PostgreSQL. '
                             'If this database replaces the other one, run '
-                            'SELECT coldfront.take_over(%1$L, %2$L) or coldfront-archiver take-over.',
-                            v_entry.schema_name, v_entry.table_name);
+                            'SELECT coldfront.take_over(%L, %L) or coldfront-archiver take-over.',
+                            coldfront._way_out(v_entry), v_entry.schema_name, v_entry.table_name);
 END
 $$;
 

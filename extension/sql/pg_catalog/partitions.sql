@@ -122,3 +122,12 @@ BEGIN
     END LOOP;
 END
 $$;
+
+-- Marks a foreign key, and the constraints that it has for partitions, as NOT VALID. It still checks new changes.
+CREATE OR REPLACE FUNCTION coldfront._mark_not_valid(p_key oid) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE family (member) AS (SELECT p_key
+                                       UNION ALL
+                                       SELECT oid FROM family JOIN pg_constraint ON conparentid = member)
+    UPDATE pg_constraint SET convalidated = false WHERE oid IN (TABLE family);
+$$;

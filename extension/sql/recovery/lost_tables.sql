@@ -1,6 +1,23 @@
 -- Makes a table of the embedded lake readable again after its current metadata file was lost, for example because WAL
 -- was replayed beyond the backup of the warehouse. Committed changes are given up, so this never happens automatically.
 
+-- Returns the newest state that has all its files, as the request newest_intact describes it.
+CREATE OR REPLACE FUNCTION coldfront._intact_state(p_entry coldfront.tiered_views) RETURNS jsonb
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_found jsonb := coldfront._upkeep(jsonb_build_object(
+        'task', 'newest_intact', 'metadata', coldfront._metadata_location(p_entry.iceberg_table),
+        'uuid', coalesce(p_entry.table_uuid, '')));
+BEGIN
+    IF v_found = 'null' THEN
+        RAISE EXCEPTION 'coldfront: could not find an intact state of %.% in the warehouse directory',
+            quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name)
+            USING ERRCODE = '58P01', HINT = coldfront._lost_hint(p_entry);
+    END IF;
+    RETURN v_found;
+END
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront.salvage_table(p_schema text, p_table text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -17,16 +34,7 @@ BEGIN
             v_name
             USING ERRCODE = '55000';
     END IF;
-    v_found := coldfront._upkeep(jsonb_build_object('task', 'newest_intact',
-                                                    'metadata', coldfront._metadata_location(v_entry.iceberg_table),
-                                                    'uuid', coalesce(v_entry.table_uuid, '')));
-    IF v_found = 'null' THEN
-        RAISE EXCEPTION 'coldfront: could not find an intact state of % in the warehouse directory', v_name
-            USING ERRCODE = '58P01',
-                  HINT = format(
-                      'Restore its files, or discard its cold rows with coldfront.drop_iceberg_table(%L, %L, true).',
-                      p_schema, p_table);
-    END IF;
+    v_found := coldfront._intact_state(v_entry);
     PERFORM coldfront._relocate(t, v_found ->> 'metadata') FROM coldfront_catalog.iceberg_tables AS t
       WHERE ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v_entry.iceberg_table);
     IF coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) THEN

@@ -207,6 +207,8 @@ DECLARE
     v_obstacle text := CASE WHEN v_has_left THEN 'It was converted to another access method, and kept its rows.'
                             WHEN coldfront._kind(p) IN ('by_rows', 'by_partitions')
                                 THEN 'It was the cold tier of a tiered table, and lacks the hot rows.' END;
+    -- Only DROP TABLE, which lets the files expire, drops the heap part of a table that is tiered by rows.
+    v_stays    boolean := v_has_left OR (coldfront._kind(p) = 'by_rows' AND NOT p_expires);
     v_uuid     text;
     v_token    text;
     v_is_shown boolean;
@@ -224,7 +226,7 @@ BEGIN
     v_uuid := coalesce(v_uuid, CASE WHEN v_is_lost OR NOT coldfront._lake_is_embedded() THEN p.table_uuid END);
     IF v_uuid IS NULL THEN
         PERFORM coldfront._drain_before_drop(p, false, false)
-          WHERE v_is_lost AND NOT v_has_left AND coldfront._has_changes(v_delta);
+          WHERE v_is_lost AND NOT v_stays AND coldfront._has_changes(v_delta);
         RETURN NULL;
     END IF;
     PERFORM coldfront._lock_relation(v_view), coldfront._lock_relation(v_cold);
@@ -236,7 +238,7 @@ BEGIN
                  OR EXISTS (SELECT FROM coldfront._columns(v_view) WHERE identity)) THEN
         v_obstacle := 'The other servers of the mesh have discarded their undrained rows and sequence values.';
     END IF;
-    IF NOT v_has_left AND coldfront._has_changes(v_delta) THEN
+    IF NOT v_stays AND coldfront._has_changes(v_delta) THEN
         v_obstacle := coalesce(coldfront._drain_before_drop(p, v_is_shown, p_purges), v_obstacle);
     END IF;
     PERFORM coldfront._keep_table(p, v_uuid, coalesce(v_token, coldfront._last_token(p.iceberg_table)), p_expires,
@@ -249,7 +251,7 @@ BEGIN
        AND NOT coldfront._is_this_database(t.noted_by);
     PERFORM coldfront._note_purge(v_uuid) WHERE p_purges;
     BEGIN
-        PERFORM coldfront._save_definition(v_uuid) WHERE NOT v_has_left AND coldfront._kind(p) <> 'by_partitions';
+        PERFORM coldfront._save_definition(v_uuid) WHERE NOT v_stays AND coldfront._kind(p) <> 'by_partitions';
     EXCEPTION WHEN OTHERS THEN
         -- A purge is the way to get rid of a damaged table.
         UPDATE coldfront.kept_table SET obstacle = format('Its definition could not be saved: %s.', SQLERRM)
@@ -271,6 +273,7 @@ CREATE OR REPLACE FUNCTION coldfront._drain_before_drop(p coldfront.tiered_views
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_cold     regclass := coldfront._foreign_table(p.foreign_table);
+    v_purge    text := format('SELECT coldfront.drop_iceberg_table(%L, %L, true)', p.schema_name, p.table_name);
     v_obstacle text;
 BEGIN
     IF NOT p_is_shown THEN
@@ -294,10 +297,11 @@ EXCEPTION WHEN OTHERS THEN
     ELSIF SQLSTATE IN ('42P01', '3F000', '42704') THEN
         RAISE EXCEPTION 'coldfront: cannot drop % because it has undrained changes and the catalog does not show %',
             coldfront._view_of(p), p.iceberg_table USING ERRCODE = '55000',
-            HINT = CASE WHEN coldfront._lake_is_embedded() THEN 'Check that the warehouse has its directory. '
-                        ELSE 'Check that the warehouse is active and that this server may see the table. ' END
-                   || 'If the table is gone, discard the changes with coldfront.drop_iceberg_table(…, true), or with '
-                      'DROP TABLE while coldfront.recovery_window is 0.';
+            HINT = CASE WHEN coldfront._is_lost(p.iceberg_table)
+                        THEN 'Check that the warehouse has its directory. ' || coldfront._lost_hint(p)
+                        ELSE format('Check that the warehouse is active and that this server may see the table. '
+                                    'If the table is gone, discard the changes with %s, or with '
+                                    'DROP TABLE while coldfront.recovery_window is 0.', v_purge) END;
     ELSIF SQLSTATE = '55P03' OR SQLSTATE LIKE '40%' THEN
         RAISE;
     -- A conflict shares its SQLSTATE with the refusals of a catalog.
@@ -309,7 +313,7 @@ EXCEPTION WHEN OTHERS THEN
     END IF;
     RAISE EXCEPTION 'coldfront: cannot drop % because its changes could not be drained: %',
         coldfront._view_of(p), SQLERRM USING ERRCODE = SQLSTATE,
-        HINT = 'Remove the cause and try again, or discard the table with coldfront.drop_iceberg_table(…, true).';
+        HINT = format('Remove the cause and try again, or discard the cold rows with %s.', v_purge);
 END
 $$;
 

@@ -69,8 +69,9 @@ BEGIN
     IF coldfront._kind(p_entry) = 'read_only' THEN
         RAISE EXCEPTION 'coldfront: "%.%" is adopted read-only', p_entry.schema_name, p_entry.table_name
             USING ERRCODE = '25006',
-                  HINT = 'Release it with coldfront.release_iceberg_table() and adopt again with p_writable => true. '
-                         'If another server of the mesh tiers this table, write to it on that server.';
+                  HINT = format('To remove the relation, run %s. To change it, then adopt it again with '
+                                'p_writable => true. If another server of the mesh tiers this table, write to it on '
+                                'that server.', coldfront._way_out(p_entry));
     END IF;
 END
 $$;
@@ -223,7 +224,9 @@ BEGIN
         RAISE EXCEPTION
             'coldfront: cannot release tiered table %.% because its Iceberg table holds only some of its rows',
             quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '0A000', HINT = 'Use coldfront-archiver restore to move the cold rows back to PostgreSQL.';
+            USING ERRCODE = '0A000',
+                  HINT = format('To move the cold rows back to PostgreSQL, run CALL coldfront.untier_table(%L).',
+                                format('%I.%I', p_schema, p_table));
     END IF;
     PERFORM coldfront._refuse_row_tiers(v_entry, 'release its Iceberg table');
     IF coldfront._is_lost(v_entry.iceberg_table) THEN

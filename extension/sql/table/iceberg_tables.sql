@@ -265,6 +265,20 @@ BEGIN
 END
 $$;
 
+-- PostgreSQL's hint would recommend CASCADE, which drop_iceberg_table() lacks, and DROP TABLE may be refused.
+CREATE OR REPLACE FUNCTION coldfront._dismantle_unused_table(p_entry coldfront.tiered_views) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_detail text;
+BEGIN
+    PERFORM coldfront._dismantle_table(p_entry, false);
+EXCEPTION WHEN dependent_objects_still_exist THEN
+    GET STACKED DIAGNOSTICS v_detail = PG_EXCEPTION_DETAIL;
+    RAISE EXCEPTION '%', SQLERRM
+        USING ERRCODE = SQLSTATE, DETAIL = v_detail, HINT = 'Drop the dependent objects, and try again.';
+END
+$$;
+
 -- With p_cascade, objects that depend on the relation are dropped too. DROP TABLE passes NULL for p_purge, which keeps
 -- the files for the recovery window. Those of an adopted table may belong to another program, so they do not expire.
 CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean)
@@ -277,6 +291,7 @@ DECLARE
     v_purge    boolean;
     v_kept     text;
     v_is_view  boolean;
+    v_obstacle text;
     v_behavior text := CASE WHEN p_cascade THEN 'CASCADE' ELSE 'RESTRICT' END;
 BEGIN
     PERFORM coldfront._reject_on_standby();
@@ -293,7 +308,7 @@ BEGIN
         PERFORM coldfront._untier(v_entry, p_purge, p_may_leave_rows => true);
         RETURN;
     END IF;
-    -- For a partitioned tiered table, the same call would keep the hot rows.
+    -- If the table has been tiered since drop_iceberg_table() looked at it, its hot rows must not be dropped.
     PERFORM coldfront._refuse_row_tiers(v_entry, 'drop its Iceberg table') WHERE p_purge IS NOT NULL;
     IF current_setting('transaction_read_only')::boolean THEN
         RAISE EXCEPTION 'coldfront: cannot drop %.% in a read-only transaction', p_schema, p_table
@@ -305,17 +320,25 @@ BEGIN
     PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
     v_is_view := NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(v_entry) AND relkind = 'r');
     PERFORM coldfront._lock_relation(coldfront._base_table(v_entry.foreign_table));
-    IF NOT p_purge THEN
-        PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
-    END IF;
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     v_expires := p_purge IS NULL AND (coldfront._table(v_entry)).is_adopted IS NOT TRUE;
     v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
     v_spared := coldfront._drop_keeps_lake_table(v_entry.iceberg_table, p_purge IS NOT FALSE);
+    IF NOT p_purge THEN
+        v_obstacle := coldfront._keep_undrained_rows(v_entry)
+                      WHERE v_spared OR coldfront._is_lost(v_entry.iceberg_table);
+        PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
+    END IF;
     v_kept := coldfront._keep_relation(v_entry, v_expires, v_purge) WHERE NOT v_spared;
+    UPDATE coldfront.kept_table SET obstacle = v_obstacle
+     WHERE v_obstacle IS NOT NULL AND v_kept IS NOT NULL AND table_uuid = v_entry.table_uuid;
     -- DROP TABLE goes on to drop a real table itself, together with the other tables that it names.
-    PERFORM coldfront._dismantle_table(v_entry, p_purge IS NULL AND NOT v_is_view, v_behavior);
+    IF p_purge IS NULL THEN
+        PERFORM coldfront._dismantle_table(v_entry, NOT v_is_view, v_behavior);
+    ELSE
+        PERFORM coldfront._dismantle_unused_table(v_entry);
+    END IF;
     PERFORM coldfront._drop_delta(v_entry.foreign_table, true), coldfront._forget_drains(v_entry.iceberg_table);
     IF v_spared THEN
         RAISE NOTICE 'coldfront: dropped %.%; its Iceberg table % belongs to another database and was kept',
@@ -335,12 +358,21 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront.drop_iceberg_table(p_schema text, p_table text, p_purge boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table regclass := (SELECT c.oid FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+                          WHERE n.nspname = p_schema AND c.relname = p_table AND c.relkind IN ('r', 'p'));
 BEGIN
     IF p_purge IS NULL THEN
         RAISE EXCEPTION 'coldfront: p_purge must be true (delete the files) or false (keep them)'
             USING ERRCODE = '22004';
     END IF;
-    PERFORM coldfront._drop_relation(p_schema, p_table, p_purge, false);
+    PERFORM coldfront._reject_on_standby();
+    IF EXISTS (SELECT FROM coldfront._row_tiered_parts(v_table)) THEN
+        PERFORM coldfront._drop_row_tiers(v_table, p_purge);
+    ELSE
+        PERFORM coldfront._drop_relation(p_schema, p_table, p_purge, false);
+    END IF;
 END
 $$;
-COMMENT ON FUNCTION coldfront.drop_iceberg_table IS 'Drops a registered relation and its Iceberg table';
+COMMENT ON FUNCTION coldfront.drop_iceberg_table IS
+    'Drops a decoupled table and its Iceberg table, or the cold tier of a tiered table';

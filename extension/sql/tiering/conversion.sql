@@ -170,6 +170,23 @@ BEGIN
 END
 $$;
 
+-- Drops the Iceberg table of a former cold tier, unless it is spared. p_kept is the result of _keep_relation.
+CREATE OR REPLACE FUNCTION coldfront._drop_cold_tier(p_name text, p_ref text, p_spared boolean, p_kept text,
+                                                     p_purge boolean) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF p_spared THEN
+        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept',
+            p_name, p_ref;
+    ELSIF p_kept IS DISTINCT FROM 'not shown' AND coldfront._drop_lake_table(p_ref, p_purge) THEN
+        RAISE NOTICE 'coldfront: dropped the cold tier of %; the table has its hot rows only', p_name;
+    ELSE
+        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % is missing or hidden, and was not removed',
+            p_name, p_ref;
+    END IF;
+END
+$$;
+
 -- Ends tiering. The cold tier is dropped with its rows, and the table gets its partitions back. DROP TABLE passes NULL
 -- for p_purge, which keeps the files for the recovery window, and then drops the whole tree itself.
 CREATE OR REPLACE FUNCTION coldfront._untier(p_entry coldfront.tiered_views, p_purge boolean,
@@ -181,7 +198,9 @@ DECLARE
     v_lock_timeout text := current_setting('lock_timeout');
     v_purge        boolean := coalesce(p_purge, coldfront._recovery_window() = '0');
     v_spared       boolean;
+    v_is_lost      boolean;
     v_kept         text;
+    v_keys         oid[];
 BEGIN
     -- A session that waits for an exclusive lock stalls every reader and writer, so limit the wait.
     IF v_lock_timeout = '0' THEN
@@ -193,21 +212,30 @@ BEGIN
     EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name);
     PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
     v_spared := coldfront._drop_keeps_lake_table(p_entry.iceberg_table, p_purge IS NOT FALSE);
-    PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name) WHERE v_spared AND NOT p_purge;
+    v_is_lost := coldfront._is_lost(p_entry.iceberg_table);
+    IF (v_spared OR v_is_lost) AND NOT p_purge THEN
+        PERFORM coldfront._keep_undrained_rows(p_entry) WHERE p_may_leave_rows;
+        PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name);
+    END IF;
     v_kept := coldfront._keep_relation(p_entry, p_purge IS NULL, v_purge) WHERE NOT v_spared;
     PERFORM coldfront._attempt_abandon(attempt_id)
        FROM coldfront.archive_attempt
       WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     IF v_kept = 'not shown' AND p_may_leave_rows AND NOT p_purge THEN
         RAISE WARNING 'coldfront: the catalog does not show the cold rows of %, which are no longer part of it', v_name
-            USING HINT = format('If it shows %s again, adopt that table. Its valid rows are those with %s.',
-                                p_entry.iceberg_table, coldfront._is_cold_row(v_table));
+            USING HINT = format('If %s, adopt that table. Its valid rows are those with %s.',
+                                CASE WHEN v_is_lost THEN 'the files of its entry in coldfront.dropped_tables come back'
+                                     ELSE format('it shows %s again', p_entry.iceberg_table) END,
+                                coldfront._is_cold_row(v_table));
     ELSIF v_kept IS NOT NULL AND NOT p_purge THEN
         PERFORM coldfront._leave_cold_rows(p_entry, p_may_leave_rows);
     END IF;
     IF p_purge IS NOT NULL THEN
         PERFORM coldfront._release_hot_table(p_entry);
+        v_keys := coldfront._valid_references(v_table);
         PERFORM coldfront._for_owner(v_table, '_join_tiers');
+        -- _join_tiers has refused the keys that need rows which could be brought back.
+        PERFORM coldfront._report_references(v_table, v_keys, p_is_out_of_reach => true);
     END IF;
     DELETE FROM coldfront.tiered_views WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     DELETE FROM coldfront.partition_config WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
@@ -215,14 +243,6 @@ BEGIN
     PERFORM set_config('lock_timeout', v_lock_timeout, true);
     PERFORM coldfront._drop_delta(p_entry.foreign_table, true), coldfront._forget_drains(p_entry.iceberg_table);
     EXECUTE format('DROP FOREIGN TABLE %s', coldfront._cold_name(p_entry.foreign_table));
-    IF v_spared THEN
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % belongs to another database and was kept',
-            v_name, p_entry.iceberg_table;
-    ELSIF v_kept IS DISTINCT FROM 'not shown' AND coldfront._drop_lake_table(p_entry.iceberg_table, v_purge) THEN
-        RAISE NOTICE 'coldfront: dropped the cold tier of %; the table has its hot rows only', v_name;
-    ELSE
-        RAISE NOTICE 'coldfront: ended tiering of %; its Iceberg table % is missing or hidden, and was not removed',
-            v_name, p_entry.iceberg_table;
-    END IF;
+    PERFORM coldfront._drop_cold_tier(v_name, p_entry.iceberg_table, v_spared, v_kept, v_purge);
 END
 $$;

@@ -188,7 +188,10 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._remove_cold_tier(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF coldfront._lock_if_restored(p_table, coldfront._least_time(p_table)) THEN
+    IF (coldfront._entry_of(p_table)).iceberg_table IS NULL AND coldfront._is_real(p_table) THEN
+        -- drop_iceberg_table() has given up the cold rows.
+        PERFORM coldfront._keep_heap_part(p_table);
+    ELSIF coldfront._lock_if_restored(p_table, coldfront._least_time(p_table)) THEN
         PERFORM coldfront._drop_abandoned_indexes(p_table);
         -- The snapshots of a standby cannot be waited for.
         PERFORM coldfront._note_untiering(p_table, settled_by) FROM coldfront.row_pass

@@ -5,12 +5,18 @@
 -- Rejects an operation that assumes that all rows reach the lake.
 CREATE OR REPLACE FUNCTION coldfront._refuse_row_tiers(p_entry coldfront.tiered_views, p_action text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_config coldfront.partition_config;
 BEGIN
     IF coldfront._keeps_hot_rows(p_entry.foreign_table) THEN
+        v_config := coldfront._row_lifecycle(coldfront._view_of(p_entry));
         RAISE EXCEPTION 'coldfront: cannot % while %.% is tiered by rows',
             p_action, quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name)
             USING ERRCODE = '0A000',
-                  HINT = 'Its hot rows are not in Iceberg. coldfront.untier_table() makes it an ordinary table again.';
+                  HINT = format('Its hot rows are not in Iceberg. To make it an ordinary table again, run '
+                                'CALL coldfront.untier_table(%L).',
+                                format('%I.%I', coalesce(v_config.schema_name, p_entry.schema_name),
+                                       coalesce(v_config.table_name, p_entry.table_name)));
     END IF;
 END
 $$;

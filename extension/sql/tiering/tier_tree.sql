@@ -316,7 +316,8 @@ BEGIN
 END
 $$;
 
--- Reverses _split_tiers. The cold partition is dropped, unless a foreign key refers to one of its rows.
+-- Reverses _split_tiers. The cold partition is dropped, unless a foreign key refers to one of its rows and they could
+-- still be brought back.
 CREATE OR REPLACE FUNCTION coldfront._join_tiers(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
@@ -325,6 +326,8 @@ DECLARE
     v_key    pg_partitioned_table := (SELECT p FROM pg_partitioned_table AS p WHERE partrelid = v_hot);
     v_column name := (SELECT attname FROM pg_attribute WHERE (attrelid, attnum) = (v_hot, v_key.partattrs[0]));
     v_cold   regclass := coldfront._heap_part(v_entry.foreign_table);
+    v_review boolean := CASE WHEN EXISTS (SELECT FROM pg_constraint WHERE confrelid = v_cold)
+                             THEN coldfront._is_out_of_reach(v_entry.iceberg_table) ELSE false END;
     v_links  pg_inherits[];
     v_local  name :=
         (SELECT min(conname) FROM pg_constraint WHERE conrelid = v_hot AND contype = 'x' AND conparentid = 0);
@@ -334,7 +337,8 @@ BEGIN
             p_table, quote_ident(v_local), v_hot
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
-    PERFORM coldfront._refuse_referenced_rows(v_cold), coldfront._release_references(v_cold);
+    PERFORM coldfront._refuse_referenced_rows(v_cold) WHERE NOT v_review;
+    PERFORM coldfront._release_references(v_cold);
     EXECUTE format('ALTER TABLE %s DETACH PARTITION %s; DROP TABLE %2$s', p_table, v_cold);
     v_links := coldfront._hide_partitions(v_hot);
     PERFORM coldfront._lift_definition(v_hot, p_table);
@@ -343,5 +347,6 @@ BEGIN
     PERFORM coldfront._set_partition_key(p_table, v_column, v_key);
     PERFORM coldfront._show_partitions(v_links, p_table);
     PERFORM coldfront._redirect_partman(v_entry.schema_name, v_entry.hot_table, v_entry.table_name);
+    PERFORM coldfront._review_references(p_table) WHERE v_review;
 END
 $$;

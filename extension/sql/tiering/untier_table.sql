@@ -9,6 +9,26 @@ CREATE OR REPLACE FUNCTION coldfront._archiver_key(p_table regclass) RETURNS big
     SELECT hashtextextended('coldfront_archiver:' || p_table::oid, 0);
 $$;
 
+-- Waits for a running pass over a table, and prevents new ones until the transaction ends.
+CREATE OR REPLACE FUNCTION coldfront._exclude_archiver(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT pg_try_advisory_xact_lock(coldfront._archiver_key(p_table)) THEN
+        RAISE NOTICE 'coldfront: waiting for the archiver to finish its pass over %', p_table;
+        PERFORM pg_advisory_xact_lock(coldfront._archiver_key(p_table));
+    END IF;
+END
+$$;
+
+-- Returns the entries of the cold tiers of a table that have lost their metadata files.
+CREATE OR REPLACE FUNCTION coldfront._lost_tiers_of(p_table regclass) RETURNS SETOF coldfront.tiered_views
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT e.* FROM (SELECT p_table UNION SELECT coldfront._row_tiered_parts(p_table)) AS r (t),
+                    coldfront._entry_of(t) AS e
+     WHERE CASE WHEN coldfront._kind(e) IN ('by_rows', 'by_partitions') THEN coldfront._is_lost(e.iceberg_table) END
+     ORDER BY t;
+$$;
+
 -- Returns the lifecycle of a table whose tiering the caller may end.
 CREATE OR REPLACE FUNCTION coldfront._lifecycle_to_end(p_table regclass) RETURNS coldfront.partition_config
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -35,10 +55,7 @@ DECLARE
     v_table  regclass;
 BEGIN
     -- A pass ends when it finds its lifecycle disabled, but could not see that before this transaction commits.
-    IF NOT pg_try_advisory_xact_lock(coldfront._archiver_key(p_table)) THEN
-        RAISE NOTICE 'coldfront: waiting for the archiver to finish its pass over %', p_table;
-        PERFORM pg_advisory_xact_lock(coldfront._archiver_key(p_table));
-    END IF;
+    PERFORM coldfront._exclude_archiver(p_table);
     v_entry := coldfront._entry_of(p_table);
     v_tiers := ARRAY(SELECT coldfront._row_tiered_parts(p_table));
     IF coldfront._kind(v_entry) = 'by_partitions' THEN
@@ -63,6 +80,27 @@ BEGIN
     END LOOP;
     DELETE FROM coldfront.partition_config
      WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+END
+$$;
+
+-- The rows of a lost tier can be brought back for as long as the engine has them in its cache, but only by a rewrite.
+-- Batches, and the restore of partitions, commit to the lake. Returns false if no tier is lost.
+CREATE OR REPLACE FUNCTION coldfront._untier_if_lost(p_table regclass) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._lifecycle_to_end(p_table);
+    IF NOT EXISTS (SELECT FROM coldfront._lost_tiers_of(p_table)) THEN
+        RETURN false;
+    END IF;
+    PERFORM coldfront._refuse_lost(e, 'bring back the cold rows of') FROM coldfront._entry_of(p_table) AS e
+      WHERE coldfront._kind(e) = 'by_partitions';
+    BEGIN
+        PERFORM coldfront._untier_at_once(p_table);
+    EXCEPTION WHEN io_error OR data_corrupted THEN
+        PERFORM coldfront._refuse_lost(e, 'bring back the cold rows of') FROM coldfront._lost_tiers_of(p_table) AS e;
+        RAISE;
+    END;
+    RETURN true;
 END
 $$;
 
@@ -168,7 +206,9 @@ DECLARE
     v_has_told      pg_catalog.bool := false;
     v_pause_s       pg_catalog.float8;
 BEGIN
-    IF NOT (v_may_commit AND coldfront._begin_untiering(relation)) THEN
+    IF coldfront._untier_if_lost(relation) THEN
+        RETURN;
+    ELSIF NOT (v_may_commit AND coldfront._begin_untiering(relation)) THEN
         PERFORM coldfront._untier_at_once(relation);
         RETURN;
     END IF;
