@@ -5,6 +5,9 @@
 DROP FUNCTION IF EXISTS coldfront._fetch_arrow(text, int), coldfront._attempt_join(bigint),
                         coldfront._cold_expiry(text, text), coldfront._next_token(text);
 
+-- This part of check() now takes a timeout.
+DROP FUNCTION IF EXISTS coldfront._check_lost_table(coldfront.tiered_views);
+
 -- The default warehouse now goes through the WAL, but the files that it already has did not.
 DROP FUNCTION IF EXISTS coldfront._save_for_backup(text, timestamptz), coldfront._base_backup_start();
 CREATE TABLE IF NOT EXISTS coldfront.unlogged_directory (directory text PRIMARY KEY);

@@ -1,5 +1,17 @@
 -- The parts of coldfront.check() that find lost files and incomplete restores.
 
+-- The current manifest list cannot be discarded. A tiered table cannot be rolled back either, and TRUNCATE would remove
+-- its hot rows.
+CREATE OR REPLACE FUNCTION coldfront._way_to_give_up(p coldfront.tiered_views, p_is_current_list boolean) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN coldfront._kind(p) = 'read_only' THEN 'remove the relation with ' || coldfront._way_out(p)
+                WHEN NOT p_is_current_list THEN 'give them up with coldfront-compactor discard-file'
+                WHEN coldfront._kind(p) IN ('by_rows', 'by_partitions')
+                    THEN format('discard the cold rows and keep the hot ones with '
+                                'SELECT coldfront.drop_iceberg_table(%L, %L, true)', p.schema_name, p.table_name)
+                ELSE 'roll the table back or truncate it' END;
+$$;
+
 -- Reports what coldfront-compactor verify has recorded, and looks for the files of the current snapshots until p_wait
 -- has elapsed. p_wait is NULL if the lake is unavailable.
 CREATE OR REPLACE FUNCTION coldfront._check_files(p_wait interval)
@@ -11,8 +23,8 @@ DECLARE
     v_limit interval;
     v_found jsonb;
 BEGIN
-    FOR v_entry IN SELECT iceberg_table AS ref, format('%I.%I', schema_name, table_name) AS name
-                     FROM coldfront.tiered_views
+    FOR v_entry IN SELECT iceberg_table AS ref, format('%I.%I', schema_name, table_name) AS name, v AS entry
+                     FROM coldfront.tiered_views AS v
                     ORDER BY 2 LOOP
         -- A large table leaves half of the time to those after it.
         v_limit := (v_end - clock_timestamp()) / 2;
@@ -22,14 +34,14 @@ BEGIN
                 SELECT jsonb_agg(f) INTO v_found
                   FROM coldfront._find_damage(v_entry.ref, coldfront._metadata_location(v_entry.ref), v_limit) AS f;
             EXCEPTION WHEN OTHERS THEN
-                NULL; -- The parts "lake" and "tables" report a table that cannot be opened.
+                NULL; -- The parts "lake" and "tables" report a lost metadata file and an unavailable lake.
             END;
         END IF;
         RETURN QUERY SELECT CASE WHEN f.is_current THEN 'error' ELSE 'warning' END,
-                            format('%s %s of %s%s %s (%s in total). '
-                                   'Restore such files, or give them up with coldfront-compactor discard-file',
+                            format('%s %s of %s%s %s (%s in total). Restore such files, or %s',
                                    f.kind, f.path, CASE WHEN NOT f.is_current THEN 'an earlier snapshot of ' END,
-                                   v_entry.name, f.problem, count(*) OVER ()),
+                                   v_entry.name, f.problem, count(*) OVER (),
+                                   coldfront._way_to_give_up(v_entry.entry, f.kind = 'manifest list' AND f.is_current)),
                             'coldfront-compactor verify --table ' || coldfront._shell_quote(v_entry.name)
                        FROM (SELECT DISTINCT ON (path) *
                                FROM (SELECT * FROM jsonb_populate_recordset(NULL::coldfront.damaged_file, v_found)

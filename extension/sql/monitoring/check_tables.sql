@@ -23,6 +23,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_lake_tables(p_wait interval)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_end   timestamptz := clock_timestamp() + p_wait;
+    v_began timestamptz;
     v_entry coldfront.tiered_views;
     v_lost  coldfront.tiered_views[];
     v_seen  bigint := 0;
@@ -35,14 +36,20 @@ BEGIN
         ELSIF v_error.message LIKE '%coldfront.relocate_warehouse()%' THEN
             RETURN QUERY SELECT 'error', format('%I.%I: %s', v_entry.schema_name, v_entry.table_name, v_error.message),
                 'SELECT coldfront.relocate_warehouse(''<former warehouse>'');';
+        -- The engine may have answered from its cache, so a success does not show that the file exists.
+        ELSIF (v_error.state IS NULL OR v_error.state IN ('58030', 'XX001'))
+              AND coldfront._is_found_lost(v_entry, p_wait) THEN
+            v_seen := v_seen + 1;
+            v_began := clock_timestamp();
+            RETURN QUERY SELECT * FROM coldfront._check_lost_table(v_entry, p_wait);
+            -- The search for what can be saved must not keep the other losses from being reported.
+            v_end := v_end + (clock_timestamp() - v_began);
         ELSIF v_error.state IN ('58030', 'XX001') THEN
             -- The files of this table cannot be read, which says nothing about the others.
-            RETURN QUERY SELECT * FROM coldfront._check_lost_table(v_entry);
             RETURN QUERY SELECT 'error',
                                 concat_ws(': ', format('%I.%I', v_entry.schema_name, v_entry.table_name),
                                           v_error.message, nullif(v_error.detail, '')),
-                                v_error.hint
-                          WHERE NOT FOUND;
+                                v_error.hint;
         ELSIF v_error.state IS NOT NULL THEN
             RETURN QUERY SELECT 'error', concat_ws(': ', v_error.message, nullif(v_error.detail, '')), v_error.hint;
             EXIT;
@@ -91,9 +98,12 @@ BEGIN
     ELSE
         RETURN QUERY SELECT 'error',
                             format('Iceberg table %s of %I.%I is missing from the catalog. '
-                                   'Restore it there, or drop the relation and lose its cold rows',
+                                   'Restore it there, or give up the cold rows',
                                    l.iceberg_table, l.schema_name, l.table_name),
-                            format('SELECT coldfront.drop_iceberg_table(%L, %L, true);', l.schema_name, l.table_name)
+                            format(CASE coldfront._kind(l)
+                                       WHEN 'read_only' THEN 'SELECT coldfront.release_iceberg_table(%L, %L);'
+                                       ELSE 'SELECT coldfront.drop_iceberg_table(%L, %L, true);' END,
+                                   l.schema_name, l.table_name)
                        FROM unnest(v_lost) AS l;
     END IF;
 END
@@ -154,9 +164,10 @@ BEGIN
         UNION ALL
         SELECT 'error', format('rows of %I.%I are not reaching the lake: %s', d.schema_name, d.table_name, d.trouble),
                format('SELECT coldfront.drain(%L);', format('%I.%I', d.schema_name, d.table_name))
-          FROM (SELECT schema_name, table_name, coldfront._drain_trouble(coldfront._delta(foreign_table)) AS trouble
-                  FROM coldfront.tiered_views) AS d
-         WHERE d.trouble IS NOT NULL
+          FROM (SELECT v AS entry, v.*, coldfront._drain_trouble(coldfront._delta(foreign_table)) AS trouble
+                  FROM coldfront.tiered_views AS v) AS d
+         -- A lost table has been reported above, and no drain can succeed.
+         WHERE CASE WHEN d.trouble IS NOT NULL THEN coldfront._is_found_lost(d.entry, p_wait) IS NOT TRUE END
         UNION ALL
         SELECT 'warning',
                format('changes of %I.%I have waited for a drain since %s, because process %s has an open transaction',

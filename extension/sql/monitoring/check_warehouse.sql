@@ -94,37 +94,72 @@ BEGIN
 END
 $$;
 
--- Explains why a table of the embedded lake cannot be read; no row if its metadata file is intact or cannot
--- be examined.
-CREATE OR REPLACE FUNCTION coldfront._check_lost_table(p coldfront.tiered_views)
+-- Unlike _is_lost, this waits for at most p_wait, and returns false if the file cannot be examined.
+CREATE OR REPLACE FUNCTION coldfront._is_found_lost(p coldfront.tiered_views, p_wait interval) RETURNS boolean
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT state IS NOT DISTINCT FROM '58P01'
+      FROM coldfront._error_of(format('SELECT coldfront._refuse_lost(%L, ''read'')', p), p_wait);
+$$;
+
+-- Describes what can be saved of a table that has lost its metadata file. The remedy keeps as many rows as possible.
+CREATE OR REPLACE FUNCTION coldfront._describe_loss(p coldfront.tiered_views, p_wait interval,
+                                                    OUT problem text, OUT remedy text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_scan    text := format('SELECT max(hash(COLUMNS(*))) FROM %s', p.iceberg_table);
+    v_salvage text := format('SELECT coldfront.salvage_table(%L, %L)', p.schema_name, p.table_name);
+    v_state   text;
+BEGIN
+    -- Each test reads much of the table, so one that runs out of time counts as a success.
+    v_state := (coldfront._error_of(format('SELECT coldfront._intact_state(%L)', p), p_wait / 4)).state;
+    IF coldfront._kind(p) = 'read_only' OR v_state <> '57014' THEN
+        v_salvage := NULL;
+    END IF;
+    problem := format('the metadata file %s of %I.%I is missing or damaged. Restore it, %sor give up the cold rows and '
+                      'keep those in PostgreSQL with %s',
+                      coldfront._metadata_location(p.iceberg_table), p.schema_name, p.table_name,
+                      'go back to the newest intact state with ' || v_salvage || ', ', coldfront._way_out(p));
+    remedy := coalesce(v_salvage, coldfront._way_out(p)) || ';';
+    v_state := (coldfront._error_of(format('SELECT coldfront._scan_lake(%L)', v_scan), p_wait / 4)).state;
+    IF v_state IS NULL OR v_state = '57014' THEN
+        problem := problem || '. Until the server restarts, the rows may still be copied out of the engine''s cache, '
+                              'so do that first';
+        -- Nothing is given up if the copy fails.
+        remedy := format(E'BEGIN;\nCREATE TABLE %1$I.%2$I USING heap AS TABLE %1$I.%3$I;\n%4$s\nCOMMIT;', p.schema_name,
+                         coldfront._unused_name(p.schema_name, (p.table_name || '_rescued')::name), p.table_name,
+                         remedy);
+    ELSIF (coldfront._error_of(format('SELECT coldfront._scan_lake(%L)', v_scan || ' WHERE false'), p_wait / 4)).state
+          IS NULL THEN
+        problem := problem || '. Until the server restarts, some rows may still be copied out of the engine''s cache, '
+                              'with the queries that have read them before';
+    END IF;
+END
+$$;
+
+-- Reports a table of the embedded lake whose metadata file is lost.
+CREATE OR REPLACE FUNCTION coldfront._check_lost_table(p coldfront.tiered_views, p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_file text := coldfront._metadata_location(p.iceberg_table);
     v_old  text := substring(v_file FROM '^/.*/coldfront/warehouse(?=/)');
 BEGIN
-    IF NOT coldfront._is_lost(p.iceberg_table) THEN
-        RETURN;
-    END IF;
     severity := 'error';
-    IF v_old <> coldfront._embedded_warehouse() AND (pg_stat_file(v_file, true)).size > 0 THEN
-        problem := format(
-            'the files of %I.%I are still in %s. Copy them to the warehouse of this server, and reconnect; '
-            'or go back to the newest state that this server has with coldfront.salvage_table(%1$L, %2$L)',
-            p.schema_name, p.table_name, v_old);
-        remedy := format('cp -aT %s %s', coldfront._shell_quote(v_old),
-                         coldfront._shell_quote(coldfront._embedded_warehouse()));
-    ELSE
-        problem := format('the metadata file %s of %I.%I is missing or damaged. Restore it, or go back to the newest '
-                          'intact state with coldfront.salvage_table(%2$L, %3$L); or discard the cold rows',
-                          v_file, p.schema_name, p.table_name);
-        remedy := format(CASE WHEN coldfront._kind(p) <> 'read_only'
-                              THEN 'SELECT coldfront.drop_iceberg_table(%L, %L, true);'
-                              ELSE 'SELECT coldfront.release_iceberg_table(%L, %L);' END,
-                         p.schema_name, p.table_name);
+    BEGIN
+        IF v_old <> coldfront._embedded_warehouse() AND (pg_stat_file(v_file, true)).size > 0 THEN
+            problem := format(
+                'the files of %I.%I are still in %s. Copy them to the warehouse of this server, and reconnect; '
+                'or go back to the newest state that this server has with coldfront.salvage_table(%1$L, %2$L)',
+                p.schema_name, p.table_name, v_old);
+            remedy := format('cp -aT %s %s', coldfront._shell_quote(v_old),
+                             coldfront._shell_quote(coldfront._embedded_warehouse()));
+        END IF;
+    EXCEPTION WHEN io_error OR insufficient_privilege THEN
+        NULL; -- The former warehouse is of no use if this server cannot read it.
+    END;
+    IF problem IS NULL THEN
+        SELECT d.problem, d.remedy INTO problem, remedy FROM coldfront._describe_loss(p, p_wait) AS d;
     END IF;
     RETURN NEXT;
-EXCEPTION WHEN io_error OR insufficient_privilege THEN
-    RETURN;
 END
 $$;

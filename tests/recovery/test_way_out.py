@@ -1,0 +1,357 @@
+"""Each hint and remedy about lost files, or about the files of another database, works on every kind of table.
+
+The statements are taken from the messages, and the rows that they leave are compared with a heap twin. Each scenario
+starts from a saved data directory, and all routes but the last one of a test are rolled back.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+from archive import month
+from bare import Bare
+from conftest import SCRATCH
+from probe import create, describe, fails
+from stack import Postgres
+from stored import change, differences
+from warehouse import files, metadata_file, started
+
+pytestmark = pytest.mark.coldfront
+
+SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
+COLUMNS = "id int, ts timestamptz, v text"
+HOT, UPDATED, INSERTED = {11, 12, 13, 21}, {1}, {21}
+# The rows that each table has in PostgreSQL.
+LEFT = {
+    "wal": UPDATED | INSERTED,
+    "lake": set(),
+    "view_wal": UPDATED | INSERTED,
+    "view_lake": set(),
+    "adopted": set(),
+    "read_only": set(),
+    "by_rows": HOT | UPDATED,
+    "parted": HOT | UPDATED,
+    "by_partitions": HOT | UPDATED,
+}
+TIERED = ["by_rows", "parted", "by_partitions"]
+ALL = {1, 3, 4} | HOT
+DROP = "DROP TABLE {table}"
+PURGE = "SELECT coldfront.drop_iceberg_table('public', '{table}', true)"
+KEEP = "SELECT coldfront.drop_iceberg_table('public', '{table}', false)"
+UNTIER = "CALL coldfront.untier_table('{table}')"
+SALVAGE = "SELECT coldfront.salvage_table('public', '{part}')"
+RELEASE = "SELECT coldfront.release_iceberg_table('public', '{part}')"
+CALL = re.compile(r"(?:SELECT|CALL) coldfront\.\w+\([^)]*\)")
+
+
+def archive(server: Postgres) -> None:
+    server.tool("coldfront-archiver", "--dsn", f"postgres://{server.user}@127.0.0.1:{server.port}/{server.dbname}", "run")
+
+
+def create_tables(server: Postgres, db: psycopg.Connection) -> None:
+    old, begin, end = (db.execute(f"SELECT {month(offset)}::text").fetchone()[0] for offset in (-3, 0, 2))
+    db.execute(f"""
+        CREATE ROLE keeper IN ROLE coldfront_admin; GRANT CREATE ON SCHEMA public TO keeper; SET ROLE keeper; SET timezone = 'UTC';
+        CREATE TABLE wal ({COLUMNS}, PRIMARY KEY (id)) USING iceberg;
+        CREATE TABLE lake ({COLUMNS}) USING iceberg;
+        CREATE TABLE by_rows ({COLUMNS}, PRIMARY KEY (id));
+        CREATE TABLE parted ({COLUMNS}, PRIMARY KEY (id)) PARTITION BY LIST (id);
+        CREATE TABLE parted_a PARTITION OF parted FOR VALUES IN (1, 2, 11);
+        CREATE TABLE parted_b PARTITION OF parted DEFAULT;
+        CREATE TABLE by_partitions ({COLUMNS}, PRIMARY KEY (id, ts)) PARTITION BY RANGE (ts);
+        CREATE TABLE earlier PARTITION OF by_partitions FOR VALUES FROM ('{old}') TO (timestamp '{old}' + interval '1 month');
+        CREATE TABLE recent PARTITION OF by_partitions FOR VALUES FROM ('{begin}') TO ('{end}')""")
+    for table in "view_wal", "view_lake", "adopted", "read_only":
+        create(db, "public", table, COLUMNS)
+    changes = ["UPDATE {} SET v = 'changed' WHERE id = 1", "DELETE FROM {} WHERE id = 2", f"INSERT INTO {{}} VALUES (21, '{begin}', 'new')"]
+    rows = f"SELECT i, CASE WHEN i < 10 THEN timestamptz '{old}' ELSE current_date END, 'v' FROM unnest('{{{{1,2,3,4,11,12,13}}}}'::int[]) AS i"
+    for table in LEFT:
+        db.execute(f"CREATE TABLE {table}_was ({COLUMNS})")
+        change(db, table, f"INSERT INTO {{}} {rows}")
+    for table in TIERED:
+        db.execute(f"CALL coldfront.tier_table('{table}', 'ts', '40 days')")
+    archive(server)
+    db.execute("SELECT coldfront.drain('wal')")
+    for table, path in {"lake": "lake", "view_wal": "wal", "by_partitions": "wal"}.items():
+        db.execute("SELECT coldfront.set_write_path('public', %s, %s)", [table, path])
+    for table in LEFT:
+        change(db, table, *changes)
+    # With this commit, the state before the newest one has all rows too.
+    db.execute("SELECT coldfront._set_lake_property(iceberg_table, 'comment', 'last') FROM coldfront.tiered_views")
+    for table in "adopted", "read_only":
+        db.execute("SELECT coldfront.release_iceberg_table('public', %s)", [table])
+        db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, p_writable => %s)", [table, table == "adopted"])
+    db.execute("SELECT coldfront._set_lake_property(iceberg_table, 'comment', 'adopted') FROM coldfront.tiered_views WHERE table_name = 'adopted'")
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"way-out-{os.getpid()}", **SETTINGS) as made:
+        with made.connect() as db:
+            create_tables(made.pg, db)
+        # After a clean shutdown, no recovery writes the files again.
+        made.pg.stop()
+        subprocess.run(["cp", "-a", made.pg.data, made.dir / "saved"], check=True)
+        yield made
+
+
+def reset(bare: Bare) -> None:
+    bare.pg.kill()
+    bare.pg.settings.pop("coldfront.warehouse", None)
+    shutil.rmtree(bare.pg.data)
+    subprocess.run(["cp", "-a", bare.dir / "saved", bare.pg.data], check=True)
+
+
+def session(server: Postgres) -> psycopg.Connection:
+    return server.connect(options="-c role=keeper")
+
+
+def parts(db: psycopg.Connection, table: str = r"\w+") -> list[str]:
+    return [name for (name,) in db.execute("SELECT table_name FROM coldfront.tiered_views WHERE table_name ~ %s ORDER BY 1", [f"^{table}(_[ab])?$"])]
+
+
+def newest_files(db: psycopg.Connection) -> list[Path]:
+    return [metadata_file(db, part) for part in parts(db)]
+
+
+def errors(db: psycopg.Connection) -> list[tuple[str, str]]:
+    return db.execute(
+        "SELECT problem, remedy FROM coldfront.check('1 min') WHERE part IN ('tables', 'files', 'restore', 'warehouse') AND severity = 'error'"
+    ).fetchall()
+
+
+def follow(db: psycopg.Connection, statement: str) -> str:
+    """Runs a statement, and then the first call in the hint of each error. Returns the statement that has succeeded."""
+    tried = []
+    while statement not in tried:
+        tried.append(statement)
+        try:
+            if db.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+                db.execute(statement)
+            else:
+                with db.transaction():
+                    db.execute(statement)
+            return statement
+        except psycopg.Error as error:
+            call = CALL.search(error.diag.message_hint or "")
+            assert call, f"{tried} ends without a call: {describe(error)}"
+            statement = call[0]
+            assert "true" not in statement, f"{tried} leads to a purge"
+    raise AssertionError(f"the hints form a circle: {tried}")
+
+
+def assert_left(db: psycopg.Connection, table: str, ids: set[int]) -> None:
+    """The table, if it still exists, and the tables that were set aside have exactly these rows of the twin."""
+    found = db.execute("SELECT relname FROM pg_class WHERE relname ~ %s AND relkind IN ('r', 'p', 'v')", [f"^{table}(_undrained)?$"]).fetchall()
+    rows = [row for (name,) in found for row in db.execute(f"TABLE {name}")]
+    assert sorted(rows) == db.execute(f"SELECT * FROM {table}_was WHERE id = ANY (%s::int[]) ORDER BY id", [list(ids)]).fetchall()
+
+
+def take_route(db: psycopg.Connection, table: str, route: str) -> None:
+    for part in parts(db, table):
+        if part in parts(db, table):
+            last = follow(db, route.format(table=table, part=part))
+    if last.startswith("DROP"):
+        assert_left(db, table, set())
+    elif "true" in last:
+        # A purge discards undrained changes, but in a table that is tiered by rows, an updated row is a hot one.
+        assert_left(db, table, set() if table not in TIERED else HOT if table == "by_partitions" else LEFT[table])
+    else:
+        assert_left(db, table, ALL if "untier" in last or "salvage" in last else LEFT[table])
+    assert "salvage" in last or parts(db, table) == []
+
+
+def try_routes(db: psycopg.Connection, table: str, *routes: str) -> None:
+    for route in routes:
+        if route != UNTIER or table in TIERED:
+            with db.transaction(force_rollback=True):
+                take_route(db, table, route)
+
+
+def assert_is_ordinary(db: psycopg.Connection, table: str) -> None:
+    kinds = "SELECT DISTINCT amname, reloptions FROM coldfront._leaf_tables(%s) AS t JOIN pg_class AS c ON c.oid = t JOIN pg_am AS m ON m.oid = relam"
+    assert db.execute(kinds, [table]).fetchall() == [("heap", None)]
+    db.execute(f"DELETE FROM {table}_was WHERE id NOT IN (SELECT id FROM {table})")
+    change(db, table, "UPDATE {} SET v = v || '+'", "DELETE FROM {} WHERE id = 12", "INSERT INTO {} VALUES (2, current_date, 'again')")
+    fails(db, f"INSERT INTO {table} SELECT * FROM {table} WHERE id = 11", "23505")
+    assert differences(db, table) == []
+
+
+class Loss:
+    """A server that has lost files of all its tables, and what check() has said about them."""
+
+    def __init__(self, bare: Bare, kind: str) -> None:
+        self.kind, self.server = kind, bare.pg
+        reset(bare)
+        bare.pg.start()
+        with bare.connect() as db:
+            if kind == "cached":
+                assert errors(db) == [] and not any(differences(db, table) for table in LEFT)
+            for file in newest_files(db):
+                file.unlink() if kind == "metadata" else shutil.rmtree(file.parent)
+            self.findings = errors(db)
+
+    def finding(self, part: str) -> tuple[str, str]:
+        (found,) = [(problem, remedy) for problem, remedy in self.findings if re.search(rf"public\.{part}\b", problem)]
+        return found
+
+
+@pytest.fixture(scope="module", params=["cached", "directory", "metadata"])
+def loss(bare: Bare, request: pytest.FixtureRequest) -> Loss:
+    return Loss(bare, request.param)
+
+
+@pytest.mark.parametrize("table", LEFT)
+def test_every_route_leads_out_of_a_loss(loss: Loss, table: str) -> None:
+    with session(loss.server) as db:
+        try_routes(db, table, DROP, PURGE, KEEP, UNTIER, SALVAGE, RELEASE)
+        if loss.kind == "directory" and table in TIERED:
+            assert CALL.search(fails(db, UNTIER.format(table=table), "58P01").diag.message_hint)
+        found = {part: loss.finding(part) for part in parts(db, table)}
+        for problem, _ in found.values():
+            assert ("may still be copied out" in problem) == (loss.kind == "cached")
+            for call in CALL.findall(problem):
+                with db.transaction(force_rollback=True):
+                    db.execute(call)
+        for _, remedy in found.values():
+            db.execute(remedy)
+        if loss.kind == "metadata" and table != "read_only":
+            assert differences(db, table) == []
+            assert db.execute(f"SELECT count(*) FROM {table}").fetchone() == (len(ALL),)
+            return
+        assert_left(db, table, LEFT[table])
+        if loss.kind == "cached":
+            copied = [row for part in found for row in db.execute(f"TABLE {part}_rescued")]
+            assert sorted(copied) == db.execute(f"TABLE {table}_was ORDER BY id").fetchall()
+        if table in TIERED:
+            assert_is_ordinary(db, table)
+
+
+def test_the_remedy_depends_on_what_the_engine_can_still_read(bare: Bare) -> None:
+    reset(bare)
+    with started(bare.pg), session(bare.pg) as db:
+        # The engine has the metadata of all tables now, but none of their rows.
+        assert errors(db) == []
+        metadata_file(db, "by_rows").unlink()
+        shutil.rmtree(metadata_file(db, "wal").parent)
+        (_, salvage), (problem, give_up) = errors(db)
+        assert "some rows may still be copied out" in problem
+        db.execute(salvage + give_up)
+        assert_left(db, "by_rows", ALL)
+        assert_left(db, "wal", LEFT["wal"])
+        assert db.execute("SELECT count(*) FROM by_rows_rescued").fetchone() == (len(ALL),)
+        assert errors(db) == []
+
+
+def test_untiering_saves_the_rows_that_the_engine_has_cached(bare: Bare) -> None:
+    with session(Loss(bare, "cached").server) as db:
+        for table in "by_rows", "parted":
+            db.execute(UNTIER.format(table=table))
+            assert_left(db, table, ALL)
+            assert_is_ordinary(db, table)
+
+
+def test_a_tiered_table_survives_the_loss_of_all_files_but_its_metadata(bare: Bare) -> None:
+    reset(bare)
+    with started(bare.pg), session(bare.pg) as db:
+        for file in files(bare.warehouse):
+            if file.suffix in (".avro", ".parquet"):
+                file.unlink()
+        for problem, _ in errors(db):
+            for call in CALL.findall(problem):
+                db.execute(call)
+        assert "read_only" not in parts(db)
+        for table in TIERED:
+            assert_left(db, table, HOT if table == "by_partitions" else LEFT[table])
+            assert_is_ordinary(db, table)
+
+
+def test_dependent_objects_do_not_block_the_way_out(bare: Bare) -> None:
+    reset(bare)
+    with started(bare.pg), session(bare.pg) as db:
+        notices = []
+        db.add_notice_handler(lambda notice: notices.append(notice.message_hint or ""))
+        for table in TIERED:
+            key = "id, ts" if table == "by_partitions" else "id"
+            db.execute(f"CREATE TABLE {table}_child AS SELECT * FROM {table}_was WHERE id IN (3, 11)")
+            db.execute(f"ALTER TABLE {table}_child ADD FOREIGN KEY ({key}) REFERENCES {table}")
+            # The cold rows can still be brought back, so the key must not lose them.
+            fails(db, PURGE.format(table=table), "23503")
+        db.execute("CREATE VIEW report AS TABLE wal; CREATE POLICY hidden ON wal USING (false)")
+        db.execute("ALTER TABLE wal ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        db.execute("CALL coldfront.create_rollup('daily', $$SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS n FROM by_rows GROUP BY 1$$)")
+        db.execute("CALL coldfront.refresh_rollup('daily')")
+        for file in newest_files(db):
+            shutil.rmtree(file.parent)
+        for table in TIERED:
+            try_routes(db, table, KEEP)
+            notices.clear()
+            take_route(db, table, PURGE)
+            (validate,) = set(re.findall(r"ALTER TABLE \S+ VALIDATE CONSTRAINT \w+", " ".join(notices)))
+            fails(db, validate, "23503")
+            fails(db, f"DELETE FROM {table} WHERE id = 11", "23503")
+            db.execute(f"DELETE FROM {table}_child WHERE id = 3; {validate}")
+        assert db.execute("SELECT sum(n) FROM daily").fetchone() == (len(LEFT["by_rows"]),)
+        refusal = fails(db, KEEP.format(table="wal"), "2BP01").diag
+        assert "view public.report" in refusal.message_detail and "CASCADE" not in refusal.message_hint
+        db.execute("DROP VIEW report")
+        take_route(db, "wal", KEEP)
+        db.execute("SELECT coldfront.drop_iceberg_table(schema_name, table_name, false) FROM coldfront.tiered_views WHERE is_writable")
+        db.execute(RELEASE.format(part="read_only"))
+        assert errors(db) == [] and db.execute("TABLE coldfront.partition_config").fetchall() == []
+        # The name of the lost Iceberg table is free again.
+        db.execute("CALL coldfront.tier_table('by_rows', 'ts', '40 days')")
+        archive(bare.pg)
+        assert_left(db, "by_rows", LEFT["by_rows"])
+
+
+def test_an_intact_cold_tier_of_rows_is_dropped_or_kept(bare: Bare) -> None:
+    reset(bare)
+    with started(bare.pg), session(bare.pg) as db:
+        db.execute("SET ROLE NONE; CREATE ROLE stranger IN ROLE coldfront_admin; SET ROLE stranger")
+        fails(db, PURGE.format(table="by_rows"), "42501")
+        db.execute("SET ROLE keeper")
+        directories = [metadata_file(db, part).parent for part in parts(db, "parted")]
+        take_route(db, "parted", PURGE)
+        assert not any(directory.exists() for directory in directories)
+        db.execute(KEEP.format(table="by_rows"))
+        adopt = fails(db, "SELECT coldfront.undrop_table('public', 'by_rows')", "55000").diag.message_hint
+        db.execute(CALL.search(adopt)[0])
+        (kept,) = parts(db, r"by_rows_dropped\w+")
+        assert db.execute(f"TABLE by_rows UNION ALL TABLE {kept} ORDER BY id").fetchall() == db.execute("TABLE by_rows_was ORDER BY id").fetchall()
+        for table in "by_rows", "parted":
+            assert_is_ordinary(db, table)
+
+
+@pytest.fixture(scope="module")
+def copy(bare: Bare) -> Iterator[Postgres]:
+    """A restored base backup that shares the warehouse directory with its running original."""
+    reset(bare)
+    bare.pg.settings["coldfront.warehouse"] = str(bare.warehouse.rename(bare.pg.dir / "lake"))
+    with started(bare.pg) as db:
+        db.execute("SELECT coldfront._await_relocation()")
+        server = bare.pg.base_backup("copy", "--no-sync")
+        with started(server):
+            yield server
+
+
+@pytest.mark.parametrize("table", LEFT)
+def test_every_route_leads_out_of_a_copy(bare: Bare, copy: Postgres, table: str) -> None:
+    before = files(bare.pg.dir / "lake")
+    with session(copy) as db:
+        try_routes(db, table, PURGE, KEEP, UNTIER, *([RELEASE] if table in TIERED else []))
+        if table in ("by_rows", "parted"):
+            assert CALL.search(fails(db, UNTIER.format(table=table), "55000").diag.message_hint)
+        take_route(db, table, DROP)
+        if table in TIERED:
+            assert_is_ordinary(db, table)
+            db.execute(DROP.format(table=table))
+    with bare.connect() as original:
+        assert differences(original, table) == [] and files(bare.pg.dir / "lake") >= before
