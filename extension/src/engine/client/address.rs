@@ -62,8 +62,8 @@ fn is_usable(path: &Path) -> bool {
         return false;
     };
     // SAFETY: the path is a C string that outlives the call.
-    let is_writable = unsafe { libc::access(directory.as_ptr(), libc::W_OK | libc::X_OK) == 0 };
-    is_writable && is_own_socket(path).unwrap_or_else(|error| error.kind() == ErrorKind::NotFound)
+    let can_create = unsafe { libc::access(directory.as_ptr(), libc::W_OK | libc::X_OK) == 0 };
+    can_create && is_own_socket(path).unwrap_or_else(|error| error.kind() == ErrorKind::NotFound)
 }
 
 fn is_own_socket(path: &Path) -> io::Result<bool> {
