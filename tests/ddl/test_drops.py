@@ -161,7 +161,9 @@ def test_a_table_without_its_metadata_file_can_be_given_up(bare: Bare, damage: s
         orphan.touch()
         maintain(bare.pg, db, "public.whole")
         assert not orphan.exists()
-        assert [remedy for *_, remedy in findings(db, "tables")] == [f"SELECT coldfront.drop_iceberg_table('public', '{table}', true);" for table in tables]
+        # Each table has an earlier state, which saves more rows than a drop.
+        last_steps = [remedy.splitlines()[-1] for *_, remedy in findings(db, "tables")]
+        assert last_steps == [f"SELECT coldfront.salvage_table('public', '{table}');" for table in tables]
         for table, way in tables.items():
             db.execute(way.format(table))
         assert findings(db, "tables") == []
