@@ -1,10 +1,11 @@
-"""The pytest plugin of run.py. It records whether each failure was a timeout, and turns skips into failures."""
+"""The pytest plugin of run.py. It ends tests that hang, records whether each failure was a timeout, and turns skips into failures."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
+import signal
 import subprocess
 import traceback
 from pathlib import Path
@@ -16,6 +17,8 @@ from waiting import WaitExpired
 
 HARNESS = Path(__file__).resolve().parent
 TIMEOUTS = (TimeoutError, subprocess.TimeoutExpired, psutil.TimeoutExpired, psycopg.errors.ConnectionTimeout)
+# No case of `make test` needs a third of this, even beside three others on two cores.
+CASE_LIMIT_S = float(os.environ.get("COLDFRONT_CASE_LIMIT_S", 420))
 
 
 def is_timeout(error: BaseException) -> bool:
@@ -38,6 +41,23 @@ def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
     if report.skipped and not hasattr(report, "wasxfail"):
         report.outcome = "failed"
         report.longrepr = f"This run does not allow skips; ops/dev/test-tools.sh installs the test dependencies. {report.longrepr[2]}"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item):
+    """A statement that waits forever would otherwise take the whole run with it, and leave no report."""
+
+    def expire(*_):
+        raise TimeoutError(f"{item.name} is still running after {CASE_LIMIT_S:g} s")
+
+    former = signal.signal(signal.SIGALRM, expire)
+    # The cleanup of the test may hang for the same reason, so the timer repeats.
+    signal.setitimer(signal.ITIMER_REAL, 0 if item.get_closest_marker("long") else CASE_LIMIT_S, 60)
+    try:
+        return (yield)
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, former)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

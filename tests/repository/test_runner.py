@@ -38,6 +38,12 @@ def test_a_timeout_is_rerun_and_reported(tmp_path):
     assert (tmp_path / "flaky").read_text() == "flaky: test_0.py::test_once\n"
 
 
+def test_a_test_that_hangs_is_a_timeout(tmp_path, monkeypatch):
+    monkeypatch.setenv("COLDFRONT_CASE_LIMIT_S", "3")
+    status, output = run(tmp_path, ONCE.format("__import__('threading').Event().wait()"), workers=1)
+    assert status == 0 and "test_once is still running after 3 s" in output, output
+
+
 @pytest.mark.parametrize("other", [WRONG, "import no_such_module"], ids=["wrong value", "import error"])
 def test_any_other_failure_is_final(tmp_path, other):
     status, output = run(tmp_path, TIMEOUT, other)
