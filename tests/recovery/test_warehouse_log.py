@@ -227,6 +227,24 @@ def test_a_promoted_standby_needs_nothing_of_its_primary() -> None:
             assert db.execute("SELECT problem FROM coldfront.check('1 min') WHERE part <> 'durability'").fetchall() == []
 
 
+def test_more_writers_than_worker_slots_wait_for_the_relocation() -> None:
+    with cluster() as site, recovery.standby_of(site) as standby:
+        with site.connect() as db:
+            create(db, "t")
+            recovery.wait_for_replay(db, standby)
+        with standby.connect() as blocker, standby.connect() as db:
+            blocker.execute(f"SELECT pg_advisory_lock({RELOCATION_LOCK})")
+            recovery.fail_over(site, standby)
+            slots = int(db.execute("SHOW max_worker_processes").fetchone()[0])
+            writers = [Running(standby.connect(), f"DELETE FROM t WHERE id = {n}; DELETE FROM t_was WHERE id = {n}") for n in range(10, 12 + slots)]
+            for writer in writers:
+                waits_for(db, writer.pid, ("Extension", "Lock"))
+            blocker.execute("SELECT pg_advisory_unlock_all()")
+            for writer in writers:
+                writer.works()
+            assert differences(db, "t") == []
+
+
 def test_a_standby_follows_the_relocation_of_its_new_primary() -> None:
     with cluster() as site:
         with site.connect() as db:

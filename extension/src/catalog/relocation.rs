@@ -3,7 +3,10 @@
 //! Reads need not wait, because the engine looks for the files of any default warehouse in this server's own. But a
 //! delta names rows by the locations of their files, which a relocation changes.
 
-use std::cell::Cell;
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use coldfront_core::{ident::TableRef, sqlstate, warehouse};
 use pgrx::{
@@ -15,11 +18,13 @@ use pgrx::{
 use super::{embedded, extension_version};
 use crate::{
     error::{Error, Result},
-    pg::{catalog, interrupts, privilege, xact},
+    pg::{catalog, interrupts, locks, privilege, xact},
 };
 
 /// The end of a worker sets the latch, so this interval is only a safeguard.
 pub const POLL_MS: u16 = 200;
+/// How long a session waits for a worker slot, which drains and parallel queries hold only briefly.
+const SLOT_WAIT: Duration = Duration::from_secs(3);
 
 thread_local! {
     /// Whether this process has no need to wait for a relocation any more.
@@ -60,14 +65,28 @@ fn run_worker_if(query: &str) {
     let ask = || Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<bool>());
     let is_due = || privilege::as_bootstrap_superuser(|| is_installed() && matches!(ask(), Ok(Some(true))));
     // A table can be locked outside a statement, but no new snapshot can be taken during a parallel one.
-    if embedded::is_used()
-        && xact::active_snapshot().map_or_else(|| xact::with_snapshot(is_due), |_| is_due())
+    if embedded::is_used() && xact::active_snapshot().map_or_else(|| xact::with_snapshot(is_due), |_| is_due()) {
+        // After a failover, all writers arrive at once. They take turns, because there are far fewer worker slots.
         // SAFETY: `MyDatabaseId` is constant in a connected backend.
-        && let Some(worker) = launch(unsafe { pg_sys::MyDatabaseId })
-    {
+        let database = unsafe { pg_sys::MyDatabaseId };
+        locks::with_advisory(locks::key_of(&format!("upkeep of {}", database.to_u32())), || run_worker(database));
+    }
+}
+
+fn run_worker(database: pg_sys::Oid) {
+    let pause = || {
+        interrupts::wait_latch(POLL_MS.into());
+        interrupts::serve();
+    };
+    let deadline = Instant::now() + SLOT_WAIT;
+    let mut worker = try_launch(database);
+    while worker.is_none() && Instant::now() < deadline {
+        pause();
+        worker = try_launch(database);
+    }
+    if let Some(worker) = worker.or_else(|| launch(database)) {
         while is_running(&worker) {
-            interrupts::wait_latch(POLL_MS.into());
-            interrupts::serve();
+            pause();
         }
     }
 }
@@ -99,7 +118,15 @@ fn is_elsewhere(metadata: Option<String>) -> bool {
 }
 
 pub fn launch(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
-    let worker = BackgroundWorkerBuilder::new("coldfront upkeep")
+    let worker = try_launch(database);
+    if worker.is_none() {
+        pgrx::warning!("coldfront: could not start a worker for the upkeep of the lake; increase max_worker_processes");
+    }
+    worker
+}
+
+fn try_launch(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
+    BackgroundWorkerBuilder::new("coldfront upkeep")
         .set_library("coldfront")
         .set_function("coldfront_upkeep_main")
         .set_type("coldfront upkeep")
@@ -107,11 +134,8 @@ pub fn launch(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
         .set_argument(Some(pg_sys::Datum::from(database)))
         // SAFETY: `MyProcPid` is set when the process starts and never changes.
         .set_notify_pid(unsafe { pg_sys::MyProcPid })
-        .load_dynamic();
-    if worker.is_err() {
-        pgrx::warning!("coldfront: could not start a worker for the upkeep of the lake; increase max_worker_processes");
-    }
-    worker.ok()
+        .load_dynamic()
+        .ok()
 }
 
 pub fn is_running(worker: &DynamicBackgroundWorker) -> bool {
