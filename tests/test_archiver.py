@@ -592,7 +592,7 @@ def test_a_restored_dump(private_stack, tmp_path):
         db.execute("CREATE TABLE s.rest PARTITION OF s.logs DEFAULT")
         archiver.call("set", "--table", name, "--hot-period", "1 month")
         paused = archiver.pause_at("replayed", "run", "--table", name)
-        pg.tool("pg_dump", *where, "-Fc", "-f", file, pg.dbname)
+        pg.tool("pg_dump", *where, "-Fc", "-f", file, f"dbname={pg.dbname} options=-ccoldfront.dump_cold_rows=off")
         paused.kill()
         db.execute("CREATE DATABASE copy")
         pg.tool("pg_restore", *where, "--exit-on-error", "-j", "4", "-d", "copy", file)

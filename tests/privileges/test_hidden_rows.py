@@ -307,7 +307,10 @@ def test_a_role_that_could_dump_the_partitions_still_can(bare, db):
     Archiver(bare, bare.dir).run(f"{schema_of(db)}.t")
     db.execute("INSERT INTO t VALUES (41, now() + '1 month', false, 'hidden')")
     assert exposed(db, "clerk") == set()
-    script = bare.pg.tool("pg_dump", "-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", "plain", bare.pg.dbname).stdout
+    address = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", "plain"]
+    # The policies hide the cold rows from it, so it has to say that it does without them.
+    assert "row-level security" in bare.pg.tool("pg_dump", *address, bare.pg.dbname, check=False).stderr
+    script = bare.pg.tool("pg_dump", *address, f"dbname={bare.pg.dbname} options=-ccoldfront.dump_cold_rows=off").stdout
     assert script.count("\tf\thidden\n") == 6
 
 
@@ -345,7 +348,8 @@ def test_updates_and_restores_protect_the_tables_of_an_older_release(bare):
     schemas, set_version = {}, "UPDATE pg_extension SET extversion = %s WHERE extname = 'coldfront'"
     with new_database(bare, "older") as db:
         db.execute(f"{DEFAULTS}; CREATE EXTENSION coldfront VERSION '0.3.0'")
-        # The library then creates tables with the functions of that release.
+        # The library then creates tables with the functions of that release, which lack one that it asks before a write.
+        db.execute("CREATE FUNCTION coldfront._lacks_files() RETURNS boolean RETURN false; ALTER EXTENSION coldfront ADD FUNCTION coldfront._lacks_files()")
         db.execute(set_version, db.execute("SELECT default_version FROM pg_available_extensions WHERE name = 'coldfront'").fetchone())
         for form in ("wal", "partitions"):
             enter_schema(db)

@@ -385,12 +385,12 @@ def test_dumps_restore_each_row_once(bare):
         "SELECT coldfront.drain('t')",
         "UPDATE t SET v = 0 WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (6, 6)",
     )
-    expected, file = rows(original), str(bare.run_dir / "dump")
+    expected, file, references = rows(original), str(bare.run_dir / "dump"), "-c coldfront.dump_cold_rows=off"
     for name, dump, restore, options in (
-        ("plain", [], [], ""),
-        ("inserts", ["--inserts"], [], ""),
-        ("parallel", [], ["--jobs=2"], ""),
-        ("complete", [], ["--jobs=2"], "-c coldfront.dump_cold_rows=on"),
+        ("plain", [], [], references),
+        ("inserts", ["--inserts"], [], references),
+        ("parallel", [], ["--jobs=2"], references),
+        ("complete", [], ["--jobs=2"], ""),
         ("with_foreign_data", ["--include-foreign-data=coldfront"], [], ""),
     ):
         client(bare, "pg_dump", "-Fc", "-f", file, *dump, "original", options=options)
@@ -402,7 +402,7 @@ def test_dumps_restore_each_row_once(bare):
     client(bare, "pg_dump", "-Fc", "-f", file, "original")
     client(bare, "pg_restore", "--exit-on-error", "--clean", "-d", "original", file)
     assert rows(original) == expected
-    client(bare, "pg_dump", "-Fc", "-f", file, "-t", "t", "original")
+    client(bare, "pg_dump", "-Fc", "-f", file, "-t", "t", "original", options=references)
     with original, database(bare, "partial", "CREATE EXTENSION coldfront") as copy:
         assert "the dump lacks its cold rows" in client(bare, "pg_restore", "-d", "partial", file, check=False).stderr
         fails(copy, "TABLE t", "55000")

@@ -1,4 +1,4 @@
-"""Dumps with cold rows restore every row once, and never affect the original."""
+"""Dumps of the parts of tables, with their cold rows or with references, restore every row once and never affect the original."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ pytestmark = pytest.mark.coldfront
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
 OPTION = "--include-foreign-data=coldfront"
 SETTING = "options=-ccoldfront.dump_cold_rows=on"
+REFERENCES = "options=-ccoldfront.dump_cold_rows=off"
 
 
 def tool(pg: Postgres, name: str, database: str, *argv: str, check: bool = True):
@@ -31,7 +32,7 @@ def tool(pg: Postgres, name: str, database: str, *argv: str, check: bool = True)
 
 def dump(pg: Postgres, way: str | None, *argv: str, database: str | None = None) -> str:
     path = str(pg.dir / f"dump-{len(list(pg.dir.glob('dump-*')))}")
-    source = f"{database or pg.dbname} {SETTING if way == SETTING else ''}"
+    source = f"{database or pg.dbname} { {SETTING: SETTING, None: REFERENCES}.get(way, '') }"
     tool(pg, "pg_dump", source, "--no-sync", "-f", path, *argv, *[OPTION] * (way == OPTION))
     return path
 
@@ -164,7 +165,7 @@ def test_clean_returns_to_the_state_of_the_dump(source: Bare, expected: dict, wa
         fails(db, "DROP TABLE _events CASCADE", "0A000")
 
 
-@pytest.mark.parametrize("way", [None, OPTION, SETTING])
+@pytest.mark.parametrize("way", [None, OPTION])
 def test_a_dump_that_is_replayed_in_the_original_changes_nothing(source: Bare, expected: dict, way: str | None) -> None:
     path = dump(source.pg, way, "-Fc", "--exclude-table-data=public.*")
     done = tool(source.pg, "pg_restore", source.pg.dbname, "--data-only", path, check=False)
@@ -241,7 +242,7 @@ def test_a_dump_without_the_registry(source: Bare, expected: dict, way: str | No
 
 
 def test_dumps_that_would_not_restore_are_refused(source: Bare) -> None:
-    cases = [("", [OPTION, "--inserts"], "as INSERT"), (SETTING, ["--inserts"], "as INSERT"), (SETTING, [OPTION], "twice")]
+    cases = [("", [OPTION, "--inserts"], "as INSERT"), (SETTING, [OPTION], "twice")]
     for setting, options, message in cases:
         done = tool(source.pg, "pg_dump", f"{source.pg.dbname} {setting}", *options, check=False)
         assert done.returncode == 1 and message in done.stderr

@@ -64,7 +64,7 @@ def test_a_copy_in_the_same_cluster(bare: Bare, kind: str) -> None:
         admin.execute(f"CREATE DATABASE {table} TEMPLATE {pg.dbname if kind == 'template' else 'template0'}")
     if kind == "dump":
         address = ["-h", "127.0.0.1", "-p", str(pg.port), "-U", pg.user]
-        pg.tool("psql", *address, "-v", "ON_ERROR_STOP=1", table, input=pg.tool("pg_dump", *address, pg.dbname).stdout)
+        pg.tool("psql", *address, "-v", "ON_ERROR_STOP=1", table, input=pg.tool("pg_dump", *address, f"dbname={pg.dbname} options=-ccoldfront.dump_cold_rows=off").stdout)
     with bare.connect() as db, bare.connect(dbname=table) as copy:
         for name in table, "adopted":
             db.execute(f"INSERT INTO {name} VALUES (0)")

@@ -114,9 +114,9 @@ def test_standby_and_promotion(own_stack):
             t.check("DELETE FROM $t WHERE id = 800")
 
 
-@pytest.mark.parametrize("options", [[], ["--include-foreign-data=coldfront"]], ids=["references", "cold_rows"])
+@pytest.mark.parametrize("options", ["off", "auto"], ids=["references", "cold_rows"])
 def test_dump_keeps_frozen_buckets(bare, options):
-    target, dump = f"copy_{len(options)}", str(bare.run_dir / "dump")
+    target, dump = f"copy_{options}", str(bare.run_dir / "dump")
     address = ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user]
     with bare.connect() as db:
         t = Source(bare, db, "partitions-wal")
@@ -124,7 +124,7 @@ def test_dump_keeps_frozen_buckets(bare, options):
         t.archiver.run(str(t.table))
         db.execute(f"DELETE FROM {t} WHERE id = 400")
         db.execute(f"CREATE DATABASE {target}")
-    bare.pg.tool("pg_dump", *address, "-Fc", "-f", dump, *options, bare.pg.dbname)
+    bare.pg.tool("pg_dump", *address, "-Fc", "-f", dump, f"dbname={bare.pg.dbname} options=-ccoldfront.dump_cold_rows={options}")
     for clean in [], ["--clean", "--if-exists"]:
         bare.pg.tool("pg_restore", *address, "-d", target, *clean, dump)
         with bare.connect(dbname=target) as db:

@@ -117,7 +117,7 @@ def test_a_dump_is_restored_without_the_lake(stack, db, events):
             return exporter.execute(pending, [f'"ice".{events}']).fetchone()
 
         (snapshot,) = wait_until("an unconfirmed commit", export)
-        stack.pg.tool("pg_dump", *address, "--snapshot", snapshot, "-f", dump, stack.pg.dbname)
+        stack.pg.tool("pg_dump", *address, "--snapshot", snapshot, "-f", dump, f"dbname={stack.pg.dbname} options=-ccoldfront.dump_cold_rows=off")
     with stack.connect(dbname="postgres") as admin:
         admin.execute("CREATE DATABASE references_copy")
         try:

@@ -118,7 +118,7 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
         if release != "0.1.0":
             kinds = "SELECT relkind FROM pg_class WHERE relname IN ('direct', 'undrained') ORDER BY relname"
             assert db.execute(kinds).fetchall() == [("v",), ("r",)]
-            assert 'COPY coldfront_delta."kept.undrained"' in server.pg.tool("pg_dump", "-d", db.info.dsn).stdout
+            assert 'COPY coldfront_delta."kept.undrained"' in server.pg.tool("pg_dump", "-d", f"{db.info.dsn} options=-ccoldfront.dump_cold_rows=off").stdout
             use_stored_token(db, db)
             assert_equal_to_heap(db, relations)
             for relation in ("kept.undrained", "kept.events"):

@@ -105,7 +105,8 @@ CREATE OR REPLACE FUNCTION coldfront._is_inherited_key(p_partition oid, p_name t
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_constraint AS k, pg_class AS c, pg_namespace AS n, coldfront.tiered_views AS v
                     WHERE k.conrelid = p_partition AND k.conname = p_name AND k.conparentid <> 0
-                      AND c.oid = pg_partition_root(k.conrelid) AND n.oid = c.relnamespace
+                      AND c.oid IN (SELECT relid FROM pg_partition_tree(pg_partition_root(k.conrelid)))
+                      AND n.oid = c.relnamespace
                       AND v.schema_name = n.nspname AND c.relname IN (v.table_name, v.hot_table));
 $$;
 

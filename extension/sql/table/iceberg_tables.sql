@@ -67,7 +67,10 @@ DECLARE
 BEGIN
     LOOP
         v_ref := coldfront._table_ref(coldfront._lake_name(p_schema), v_name);
-        EXIT WHEN coldfront._vacate_lake_name(v_ref);
+        -- A dump, which does not check function bodies, is often restored beside its original in one catalog.
+        EXIT WHEN CASE WHEN NOT coldfront._vacate_lake_name(v_ref) THEN false
+                       WHEN current_setting('check_function_bodies')::boolean THEN true
+                       ELSE NOT coldfront._is_name_taken(v_ref) END;
         v_name := coldfront._lake_name(p_table) || '_' || p_number;
         p_number := p_number + 1;
     END LOOP;

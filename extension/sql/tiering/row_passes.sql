@@ -21,6 +21,7 @@ DECLARE
     v_root   regclass := coldfront._configured_table(v_config);
     v_is_due boolean;
 BEGIN
+    PERFORM coldfront._refuse_during_restore(p_schema, p_table);
     FOR relation, name IN SELECT t, t FROM coldfront._leaf_tables(v_root) AS t LOOP
         v_is_due := relation = v_root OR coldfront._is_real(relation);
         IF NOT v_is_due THEN

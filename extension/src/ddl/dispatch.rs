@@ -8,12 +8,13 @@ use super::{
     analyze, copy, dump, extension_locks, files, former_names, guard, late_locks, like,
     owner::NewOwner,
     plan::{Drops, Plan},
-    real_statements, rename, replication, rollups, tiered_tables, triggers, types, using_iceberg, views,
+    real_statements, rename, replication, restore_labels, rollups, tiered_tables, triggers, types, using_iceberg,
+    views,
 };
 use crate::{
     engine::session,
     error::OrRaise,
-    pg::{node, xact},
+    pg::{config, node, xact},
     watermark,
 };
 
@@ -33,7 +34,8 @@ pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *
         && plan.drops.entries.is_empty()
         && !plan.is_block
         && !plan.sets_watermark
-        && !plan.has_snapshot;
+        && !plan.has_snapshot
+        && plan.settings.is_none();
     if does_nothing {
         return std::ptr::null_mut();
     }
@@ -47,6 +49,9 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
     unsafe {
         if (*plan).has_snapshot {
             pg_sys::PopActiveSnapshot();
+        }
+        if let Some(level) = (*plan).settings {
+            config::end_settings(level);
         }
         if let Some(statement) = (*plan).analyze {
             analyze::run(statement);
@@ -98,6 +103,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         sets_watermark: false,
         is_block: false,
         has_snapshot: false,
+        settings: None,
     };
     if !xact::can_use_engine() || guard::is_suspended() {
         return plan;
@@ -106,7 +112,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
     unsafe {
         rollups::refuse_hidden((*statement).utilityStmt);
         plan.replication = replication::before((*statement).utilityStmt);
-        if dump::handle(&mut plan) {
+        if restore_labels::handle(&mut plan) || dump::handle(&mut plan) {
             return plan;
         }
         views::handle(&mut plan);

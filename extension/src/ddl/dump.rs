@@ -1,48 +1,37 @@
-//! Handlers for the statements that pg_dump sends, and for those in its output. `sql/recovery/dumps.sql` describes the design.
+//! Handlers for the statements that pg_dump sends, and for those in its output. See docs/internals/dumps.md.
 
-use std::{
-    cell::{Cell, RefCell},
-    ffi::CStr,
-};
+use std::cell::RefCell;
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    Spi, pg_guard,
+    Spi,
     pg_sys::{self, NodeTag},
 };
 
 use super::{
-    copy, guard, part_access,
+    copy, dump_catalogs, guard, part_access,
     plan::Plan,
-    restore::{CLEANED, is_restoring},
+    restore::{self, CLEANED, is_restoring},
+    views,
 };
 use crate::{
     catalog::{
         real_tables, registry,
         table::{PART_SCHEMAS, Table, has_view_sources},
     },
-    delta::heap_part,
+    delta::heap_part::{self, Dump},
     error::{Error, OrRaise},
-    gucs,
+    gucs::dumps::{self, DumpColdRows},
     pg::{catalog, config, node, privilege},
     rollup,
 };
 
+/// The cursor from which pg_dump fetches the rows for INSERT statements.
+const CURSOR: &str = "_pg_dump_cursor";
+
 thread_local! {
-    static INCLUDES_FOREIGN_DATA: Cell<bool> = const { Cell::new(false) };
     /// The foreign tables whose DROP waits for that of their real tables.
     static SPARED: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Recognizes the query with which pg_dump resolves `--include-foreign-data=coldfront`. The dumped layouts
-/// depend on this, but the rows do not.
-#[pg_guard]
-pub unsafe extern "C-unwind" fn observe_query(state: *mut pg_sys::ParseState) {
-    // SAFETY: the parse analysis hook passes a valid state, whose source text is null or a C string.
-    let text = unsafe { catalog::text((*state).p_sourcetext) };
-    if text.starts_with("SELECT oid FROM pg_catalog.pg_foreign_server s") && text.contains("coldfront") {
-        INCLUDES_FOREIGN_DATA.set(true);
-    }
 }
 
 /// Returns true if no other handler may see the statement. A dump has its own statements for each part of a relation,
@@ -61,11 +50,15 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
             && catalog::text((*set).name) == "TRANSACTION"
             && config::is_dump_session()
         {
-            heap_part::set_dumping(true);
+            heap_part::set_dump(Some(Dump::Parts));
         }
         if part_access::is_dumped_flag(statement) {
             (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
             return true;
+        }
+        if heap_part::is_in_dump() && reads_whole_table(statement) {
+            plan.settings = Some(config::allow_all_relation_kinds());
+            return false;
         }
         refuse_unrestorable(statement);
         add_cold_rows(plan);
@@ -73,10 +66,11 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
         if !is_restoring() {
             return false;
         }
+        restore::delay_first_passes();
         match (*statement).type_ {
             NodeTag::T_CopyStmt => filter_rows(plan),
             NodeTag::T_DropStmt => drop_object(plan),
-            NodeTag::T_AlterTableStmt if only_drops_parts(statement.cast()) => {
+            NodeTag::T_AlterTableStmt if only_drops_parts(statement.cast()) && !alters_view(statement.cast()) => {
                 if drops_inherited_key(statement.cast()) {
                     (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
                 }
@@ -96,17 +90,63 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
     }
 }
 
+/// Whether a statement of pg_dump reads a table that it dumps with all rows. This also decides which rows tables show.
+unsafe fn reads_whole_table(statement: *mut pg_sys::Node) -> bool {
+    // SAFETY: each cast follows a check of the tag, and a cursor has a name and an analyzed query.
+    let relation = unsafe {
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>(statement, NodeTag::T_CopyStmt) {
+            catalog::resolve((*copy).relation)
+        } else if let Some(fetch) = node::cast::<pg_sys::FetchStmt, _>(statement, NodeTag::T_FetchStmt) {
+            return catalog::text((*fetch).portalname) == CURSOR && !heap_part::is_dumping();
+        } else if let Some(query) = cursor_query(statement) {
+            relations(query).first().copied().unwrap_or_default()
+        } else {
+            return false;
+        }
+    };
+    let is_whole = dump_catalogs::has_all_rows(relation);
+    heap_part::set_dump(Some(if is_whole { Dump::Table } else { Dump::Parts }));
+    is_whole
+}
+
+/// Returns the query of a statement that declares the cursor of pg_dump.
+unsafe fn cursor_query(statement: *mut pg_sys::Node) -> Option<*mut pg_sys::Query> {
+    // SAFETY: each cast follows a check of the tag, and a cursor has a name.
+    unsafe {
+        let cursor = &*node::cast::<pg_sys::DeclareCursorStmt, _>(statement, NodeTag::T_DeclareCursorStmt)?;
+        node::cast(cursor.query, NodeTag::T_Query).filter(|_| catalog::text(cursor.portalname) == CURSOR)
+    }
+}
+
+unsafe fn relations(query: *mut pg_sys::Query) -> Vec<pg_sys::Oid> {
+    // SAFETY: the range table of a query is a list of RangeTblEntries.
+    unsafe { node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().map(|entry| (*entry).relid).collect() }
+}
+
+/// Returns the query for the data of `coldfront.dumped_rows`, if the dump has the parts of tables with their cold rows.
+fn dumped_rows() -> Option<String> {
+    let (tables, has_batches) = match dumps::cold_rows() == DumpColdRows::On {
+        _ if dump_catalogs::shows_heap_tables() => (dump_catalogs::parts_with_rows(), true),
+        is_on if is_on || dump_catalogs::includes_foreign_data() => {
+            ("ARRAY(SELECT foreign_table FROM coldfront.tiered_views)".to_owned(), is_on)
+        }
+        _ => return None,
+    };
+    Some(format!(include_str!("../../sql/query/dumped_rows.sql"), tables = tables, has_batches = has_batches))
+}
+
 /// If cold rows were requested, replaces the empty table `coldfront.dumped_rows` in a COPY TO by a query. Dropped
 /// tables are then left out, because the dump does not have their rows.
 unsafe fn add_cold_rows(plan: &mut Plan) {
     // SAFETY: the tag is checked before the cast.
     unsafe {
-        if (gucs::dump_cold_rows() || INCLUDES_FOREIGN_DATA.get())
-            && let Some(copy) = node::cast::<pg_sys::CopyStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CopyStmt)
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CopyStmt)
             && let Some(table) = (*copy).relation.as_ref().filter(|_| !(*copy).is_from)
+            && let schema @ ("coldfront" | "coldfront_catalog") = &*catalog::text(table.schemaname)
+            && let Some(dumped_rows) = dumped_rows()
         {
-            let query = match (&*catalog::text(table.schemaname), &*catalog::text(table.relname)) {
-                ("coldfront", "dumped_rows") => include_str!("../../sql/query/dumped_rows.sql"),
+            let query = match (schema, &*catalog::text(table.relname)) {
+                ("coldfront", "dumped_rows") => &dumped_rows,
                 ("coldfront", "kept_table") => "TABLE coldfront.kept_table LIMIT 0",
                 ("coldfront_catalog", "iceberg_tables") if catalog::relation_oid("coldfront", "kept_table") != 0 => {
                     include_str!("../../sql/query/dumped_catalog.sql")
@@ -145,20 +185,14 @@ unsafe fn copy_query_instead(plan: &mut Plan, query: &str) {
 unsafe fn refuse_unrestorable(statement: *mut pg_sys::Node) {
     // SAFETY: a cursor has a name and an analyzed query, and a COPY has a raw query or null.
     unsafe {
-        let reads_cold_table = |query: *mut pg_sys::Node| match node::cast::<pg_sys::Query, _>(query, NodeTag::T_Query)
-        {
-            Some(query) => node::members::<pg_sys::RangeTblEntry>((*query).rtable)
-                .into_iter()
-                .any(|entry| catalog::is_cold_schema((*entry).relid)),
-            None => {
-                node::range_vars(query).into_iter().any(|range| catalog::text((*range).schemaname) == "coldfront_cold")
-            }
-        };
         let refuse = |message: &str, hint: &str| Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
-        if let Some(cursor) = node::cast::<pg_sys::DeclareCursorStmt, _>(statement, NodeTag::T_DeclareCursorStmt)
-            && CStr::from_ptr((*cursor).portalname) == c"_pg_dump_cursor"
+        let has_cold_rows = |relation: pg_sys::Oid| {
+            catalog::is_cold_schema(relation)
+                || (relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") && dumped_rows().is_some())
+        };
+        if let Some(query) = cursor_query(statement)
             && registry::exists()
-            && (gucs::dump_cold_rows() || reads_cold_table((*cursor).query))
+            && relations(query).into_iter().any(has_cold_rows)
         {
             refuse(
                 "coldfront: cannot dump cold rows as INSERT statements",
@@ -166,8 +200,10 @@ unsafe fn refuse_unrestorable(statement: *mut pg_sys::Node) {
             );
         }
         if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>(statement, NodeTag::T_CopyStmt)
-            && gucs::dump_cold_rows()
-            && reads_cold_table((*copy).query)
+            && dumps::cold_rows() == DumpColdRows::On
+            && node::range_vars((*copy).query)
+                .into_iter()
+                .any(|range| catalog::text((*range).schemaname) == "coldfront_cold")
         {
             refuse(
                 "coldfront: cannot dump cold rows twice",
@@ -326,6 +362,12 @@ unsafe fn only_drops_parts(statement: *mut pg_sys::AlterTableStmt) -> bool {
             [AT_DropConstraint, AT_ColumnDefault].contains(&(*command).subtype) && (*command).def.is_null()
         })
     }
+}
+
+/// Whether an ALTER TABLE names a view with a base table. The statement must reach that table, which the dump may lack.
+unsafe fn alters_view(statement: *mut pg_sys::AlterTableStmt) -> bool {
+    // SAFETY: `relation` is a RangeVar.
+    unsafe { views::registered((*statement).relation) }.is_some_and(|view| view.real_table.is_some())
 }
 
 /// Whether an ALTER TABLE drops a key that a hot partition inherits. `--clean` attempts that before it drops the

@@ -41,6 +41,8 @@ pub struct Plan {
     pub(super) is_block: bool,
     /// A snapshot was pushed for the statement and must be popped.
     pub(super) has_snapshot: bool,
+    /// The nesting level of the settings that were changed for the statement.
+    pub(super) settings: Option<i32>,
 }
 
 /// Relations that a statement drops.

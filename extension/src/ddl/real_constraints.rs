@@ -8,7 +8,7 @@ use crate::{
     delta,
     engine::{session, transaction::Write},
     error::{Error, OrRaise},
-    pg::{catalog, locks, node, xact},
+    pg::{catalog, locks, node, privilege, xact},
     table::{
         self,
         validation::duplicates::{self, find_violation},
@@ -100,9 +100,11 @@ pub(super) fn check_widened(table: pg_sys::Oid, changes: &[Change], check_domain
 }
 
 /// Whether a restore that has loaded the registry, or has yet to, is running this statement. It may have no access to the
-/// lake, and the original has enforced the table's keys.
+/// lake, and the original has enforced the table's keys. A dump also grants privileges last, so the owner, who validates
+/// keys, may not be able to use the table's schema yet.
 pub fn is_being_restored(table: pg_sys::Oid) -> bool {
     restore::is_restoring()
         && (Table::foreign_table_of(table).is_none()
+            || !privilege::may_use_schema_of(table, catalog::owner(table))
             || call(table, "SELECT coldfront._is_being_restored(NULL) WHERE $1 IS NOT NULL", &[]) == Some(true))
 }

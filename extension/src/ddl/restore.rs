@@ -2,12 +2,15 @@
 
 use std::cell::Cell;
 
-use pgrx::pg_sys;
+use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    pg::{catalog, config, privilege},
+    pg::{catalog, config, locks, privilege},
     table,
 };
+
+/// The class of the lock that `coldfront._awaits_restore()` looks for.
+const RESTORE_LOCK: u32 = 0x6366_7273;
 
 thread_local! {
     /// The relation that the last DROP of a restore named.
@@ -21,6 +24,17 @@ pub fn is_restoring() -> bool {
         && !config::is_binary_upgrade()
         && privilege::is_administrator()
         && catalog::relation_oid("coldfront", "restore_step") != 0
+}
+
+/// Like [`is_restoring`], for the hook that runs a COPY FROM.
+#[pg_guard]
+pub extern "C-unwind" fn loads_rows() -> bool {
+    is_restoring()
+}
+
+/// Keeps the archiver away from restored tables until this session ends.
+pub(super) fn delay_first_passes() {
+    locks::share_in_database(RESTORE_LOCK);
 }
 
 /// Whether `--clean` is dropping this relation, in order to create it again.

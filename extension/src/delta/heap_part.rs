@@ -10,18 +10,36 @@ use crate::{
     pg::{catalog, interrupts, xact},
 };
 
+/// What the transaction of pg_dump is reading.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Dump {
+    /// A real table shows only its heap part, and its foreign table only its cold rows.
+    Parts,
+    /// A table shows all its rows, as it does to any query.
+    Table,
+}
+
 thread_local! {
-    static IS_DUMPING: Cell<bool> = const { Cell::new(false) };
+    static DUMP: Cell<Option<Dump>> = const { Cell::new(None) };
 }
 
-/// In a transaction of pg_dump, a real table shows only its heap part, and its foreign table only its cold rows.
-pub fn is_dumping() -> bool {
+fn dump() -> Option<Dump> {
     // SAFETY: the flag is a plain variable of this process. A transaction that may write must see all keys.
-    IS_DUMPING.get() && unsafe { pg_sys::XactReadOnly }
+    DUMP.get().filter(|_| unsafe { pg_sys::XactReadOnly })
 }
 
-pub fn set_dumping(is_dumping: bool) {
-    IS_DUMPING.set(is_dumping);
+/// Whether this is a transaction of pg_dump.
+pub fn is_in_dump() -> bool {
+    dump().is_some()
+}
+
+/// Whether pg_dump is reading the parts of a table one by one.
+pub fn is_dumping() -> bool {
+    dump() == Some(Dump::Parts)
+}
+
+pub fn set_dump(dump: Option<Dump>) {
+    DUMP.set(dump);
 }
 
 /// Returns the real table to which a delta belongs.

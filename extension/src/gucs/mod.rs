@@ -3,6 +3,7 @@
 //! Settings that redirect I/O are superuser-only. Credentials never live in a setting.
 
 mod checks;
+pub mod dumps;
 pub mod indexes;
 pub mod limits;
 pub mod maintenance;
@@ -52,7 +53,6 @@ static CONFIG_FILE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>:
 static LOCAL_PG_DSN: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ALLOW_MIXED_WRITES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static WHOLE_QUERIES: GucSetting<bool> = GucSetting::<bool>::new(true);
-static DUMP_COLD_ROWS: GucSetting<bool> = GucSetting::<bool>::new(false);
 
 static COLD_WRITE_BATCH_SIZE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 /// This is a string because earlier releases accepted any value.
@@ -167,10 +167,6 @@ pub fn engine_metrics_listen() -> String {
 /// Whether whole queries, including joins, may be pushed down.
 pub fn whole_queries() -> bool {
     WHOLE_QUERIES.get()
-}
-
-pub fn dump_cold_rows() -> bool {
-    DUMP_COLD_ROWS.get()
 }
 
 /// Whether one UPDATE or DELETE may change rows of both tiers.
@@ -506,14 +502,7 @@ pub fn init() {
             None,
         );
     }
-    GucRegistry::define_bool_guc(
-        c"coldfront.dump_cold_rows",
-        c"Makes pg_dump and pg_dumpall include the rows that are stored in Iceberg.",
-        c"Set it for the dump, for example in PGOPTIONS.",
-        &DUMP_COLD_ROWS,
-        GucContext::Userset,
-        GucFlags::default(),
-    );
+    dumps::register();
     GucRegistry::define_string_guc(
         c"coldfront.iceberg_async_parquet",
         c"Makes INSERT and COPY upload their files before they take the table's write lock.",

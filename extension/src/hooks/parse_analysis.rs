@@ -1,12 +1,12 @@
-//! The parse analysis hook, which redirects writes from a foreign table to its real table, and completes
-//! statements that use the rows of raw SQL.
+//! The parse analysis hook, which redirects writes from a foreign table to its real table, completes
+//! statements that use the rows of raw SQL, and adjusts the queries of pg_dump.
 
 use pgrx::pg_sys;
 
 use crate::{
-    ddl::{dump, former_names},
+    ddl::{dump_catalogs, former_names},
+    delta::heap_part,
     legacy::older_views,
-    pg::config,
     pushdown::raw_calls::values,
 };
 
@@ -23,8 +23,8 @@ unsafe extern "C-unwind" fn analyzed(
             previous(pstate, query, jumble);
         }
         values::after_analysis(pstate, query);
-        if config::has_dump_settings() {
-            dump::observe_query(pstate);
+        if heap_part::is_in_dump() {
+            dump_catalogs::analyzed(pstate, query);
         }
         if former_names::may_write_to_foreign_table(query) {
             former_names::redirect_writes(query);

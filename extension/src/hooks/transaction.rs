@@ -6,7 +6,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::table_changes,
-    ddl::{indexes, real_tables},
+    ddl::{dump_catalogs, indexes, real_tables},
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
     error::{OrRaise, Result},
@@ -21,6 +21,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
     match event {
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
             super::subscriber::prepare_worker();
+            dump_catalogs::warn_at_connection();
             settle_real_tables();
             indexes::before_commit();
             rollup::writes::before_commit().or_raise();

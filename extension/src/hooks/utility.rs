@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::{registry, table_changes},
-    ddl::{base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, views},
+    ddl::{base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, restore, restore_labels, views},
     delta::tokens,
     pg::node,
     table::{self, indexes::events},
@@ -72,7 +72,7 @@ unsafe extern "C-unwind" fn process_utility(
         let plan = dispatch::before(statement);
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
         if is_load {
-            table::statement::begin_load(statement as usize);
+            table::statement::begin_load(statement as usize, restore::loads_rows());
         }
         let redirected = (*plan.as_ref().map_or(statement, |plan| plan.statement)).utilityStmt;
         let may_change_access = part_access::may_apply(redirected);
@@ -83,6 +83,9 @@ unsafe extern "C-unwind" fn process_utility(
             settle();
             if may_change_access {
                 part_access::after(redirected);
+            }
+            if table::is_loading_dump() && context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL {
+                restore_labels::after(redirected);
             }
             if events::position() > first_event && context != pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
             {

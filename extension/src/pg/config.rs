@@ -32,12 +32,28 @@ pub fn is_dump_session() -> bool {
             || is_set_to(c"application_name", c"pg_dump"))
 }
 
-/// Runs `f` without the restriction that keeps pg_dump from reading views and foreign tables.
-pub fn with_all_relation_kinds<T>(f: impl FnOnce() -> T) -> T {
+/// Whether pg_dump is connecting. The server then runs one transaction, which applies the settings of the session.
+pub fn is_connection_of_dump() -> bool {
+    // SAFETY: both are plain variables of this process.
+    let is_connecting =
+        unsafe { pg_sys::Mode == pg_sys::ProcessingMode::InitProcessing && pg_sys::MyDatabaseId != pg_sys::InvalidOid };
+    is_connecting && is_set_to(c"application_name", c"pg_dump")
+}
+
+/// Lifts the restriction that keeps pg_dump from reading views and foreign tables, until [`end_settings`].
+pub fn allow_all_relation_kinds() -> i32 {
     let name = c"restrict_nonsystem_relation_kind";
     // SAFETY: `name` is a C string. The result is null before PostgreSQL 16.4, which lacks the setting.
     let exists = unsafe { !pg_sys::GetConfigOption(name.as_ptr(), true, false).is_null() };
-    if exists { with_setting(name, c"", f) } else { f() }
+    begin_settings(exists.then_some((name, c"")))
+}
+
+/// Runs `f` without that restriction.
+pub fn with_all_relation_kinds<T>(f: impl FnOnce() -> T) -> T {
+    let level = allow_all_relation_kinds();
+    let result = f();
+    end_settings(level);
+    result
 }
 
 /// Runs `f` with another value of a setting, even one that only a superuser may change.
@@ -46,18 +62,30 @@ pub fn with_setting<T>(name: &CStr, value: &CStr, f: impl FnOnce() -> T) -> T {
 }
 
 pub fn with_settings<'a, T>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>, f: impl FnOnce() -> T) -> T {
+    let level = begin_settings(values);
+    let result = f();
+    end_settings(level);
+    result
+}
+
+/// Returns the nesting level of the new values.
+fn begin_settings<'a>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>) -> i32 {
     use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_SUSET, GucSource::PGC_S_SESSION};
-    // SAFETY: the nesting level is closed here, or by the abort that follows an error.
+    // SAFETY: the caller closes the nesting level, or else the abort that follows an error does.
     unsafe {
         let level = pg_sys::NewGUCNestLevel();
         for (name, value) in values {
             let (name, value) = (name.as_ptr(), value.as_ptr());
             pg_sys::set_config_option(name, value, PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
         }
-        let result = f();
-        pg_sys::AtEOXact_GUC(true, level);
-        result
+        level
     }
+}
+
+/// Restores the values that settings had before a nesting level.
+pub fn end_settings(level: i32) {
+    // SAFETY: this transaction has opened the level.
+    unsafe { pg_sys::AtEOXact_GUC(true, level) };
 }
 
 /// Sets a value for the rest of the process, which neither the database's defaults nor a reload change.

@@ -242,6 +242,15 @@ pub fn session(key: i64) {
     unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
 }
 
+/// Takes a shared lock until the session ends. Its key consists of a class and the OID of the database.
+pub fn share_in_database(class: u32) {
+    // SAFETY: the lock tag is fully initialized, and PostgreSQL releases session locks when the backend exits.
+    unsafe {
+        let key = (i64::from(class) << 32) | i64::from(pg_sys::MyDatabaseId.to_u32());
+        pg_sys::LockAcquire(&tag(key), pg_sys::ShareLock as i32, true, false);
+    }
+}
+
 /// Releases a lock that [`try_session`] or [`session`] took.
 pub fn release_session(key: i64) -> bool {
     // SAFETY: the lock tag is fully initialized. If the lock is not held, PostgreSQL warns and returns false.

@@ -156,6 +156,16 @@ pub fn require_owner(relation: pg_sys::Oid) {
     }
 }
 
+/// Whether a user has the privilege USAGE on the schema of a relation.
+pub fn may_use_schema_of(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
+    let usage = pg_sys::ACL_USAGE.into();
+    // SAFETY: the lookups run inside a transaction, and the relation exists.
+    unsafe {
+        let schema = pg_sys::get_rel_namespace(relation);
+        pg_sys::object_aclcheck(pg_sys::NamespaceRelationId, schema, user, usage) == pg_sys::AclResult::ACLCHECK_OK
+    }
+}
+
 /// Whether the current user has a privilege on a whole relation.
 pub fn has(relation: pg_sys::Oid, privilege: u32) -> bool {
     // SAFETY: the lookup runs inside a transaction.

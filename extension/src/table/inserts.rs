@@ -23,12 +23,12 @@ use crate::{
     txn::row_sender::ModifyKind,
 };
 
-/// Hands new rows to the statement's bulk write, and returns how many of them it has taken. `batch` is null, or the argument
-/// of [`insert_many`] that `slots` is a part of.
+/// Hands new rows to the statement's bulk write, and returns how many of them it has taken, which are the first ones.
+/// `batch` is null, or the argument of [`insert_many`] that `slots` is a part of.
 #[pg_guard]
 unsafe extern "C-unwind" fn collect_rows(
     table: Relation,
-    slots: *const *mut TupleTableSlot,
+    slots: *mut *mut TupleTableSlot,
     count: usize,
     command: u32,
     batch: *const *mut TupleTableSlot,
@@ -38,6 +38,14 @@ unsafe extern "C-unwind" fn collect_rows(
         let Some(lake) = Lake::of(table).or_raise() else {
             return usize::from(count == 1 && rewrite::divert(table, *slots).or_raise());
         };
+        let may_bypass = || statement::can_bypass_heap(table, ModifyKind::Insert);
+        if let Some(restored) = statement::restored_rows(command)
+            && let Some(taken) =
+                restored.take((table, &lake), std::slice::from_raw_parts_mut(slots, count), may_bypass).or_raise()
+        {
+            statistics::count(table, Counter::Inserted, taken as i64);
+            return taken;
+        }
         let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise()
         else {
             return 0;
@@ -92,7 +100,7 @@ pub(super) unsafe extern "C-unwind" fn before_write(
 
 pub unsafe extern "C-unwind" fn insert(
     table: Relation,
-    slot: *mut TupleTableSlot,
+    mut slot: *mut TupleTableSlot,
     command: u32,
     options: i32,
     bulk: *mut pg_sys::BulkInsertStateData,
@@ -100,7 +108,7 @@ pub unsafe extern "C-unwind" fn insert(
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
         rollups::note_new(table, &raw const slot, 1);
-        if collect_rows(table, &raw const slot, 1, command, null_mut()) == 0 {
+        if collect_rows(table, &raw mut slot, 1, command, null_mut()) == 0 {
             before_write(table, &raw const slot, 1, null_mut());
             heap!(tuple_insert(table, slot, command, options, bulk));
         }

@@ -37,6 +37,7 @@ pub mod paths;
 mod per_snapshot;
 pub mod reads;
 pub mod restore;
+mod restored_rows;
 mod rollups;
 mod row_locks;
 mod row_search;
@@ -62,7 +63,7 @@ use crate::{
 
 /// Forgets the state of a transaction. Cannot fail.
 pub fn end_transaction() {
-    heap_part::set_dumping(false);
+    heap_part::set_dump(None);
     table_changes::forget_from(0);
     statement::forget_from(0);
     serializable::reset();

@@ -13,6 +13,7 @@ use pgrx::{
 use super::{
     ctids,
     lake::{DUE, Lake},
+    restored_rows::RestoredRows,
 };
 use crate::{
     catalog::table_changes,
@@ -34,6 +35,8 @@ struct Running {
     subxact: u32,
     size: Size,
     targets: Vec<Target>,
+    /// Set if the statement is the COPY of a restore.
+    restored: Option<Rc<RestoredRows>>,
 }
 
 /// How many rows a statement may hand to a bulk write.
@@ -74,9 +77,15 @@ pub(super) fn returns_system_columns() -> bool {
 
 /// Begins to track COPY FROM.
 #[pg_guard]
-pub extern "C-unwind" fn begin_load(key: usize) {
+pub extern "C-unwind" fn begin_load(key: usize, is_restore: bool) {
     // SAFETY: a transaction is in progress.
     begin(key, unsafe { pg_sys::GetCurrentCommandId(false) }, Size::Any);
+    RUNNING.with_borrow_mut(|all| all.last_mut().map(|running| running.restored = is_restore.then(Rc::default)));
+}
+
+/// Returns the receiver of cold rows if the running command is the COPY of a restore.
+pub(super) fn restored_rows(command: u32) -> Option<Rc<RestoredRows>> {
+    RUNNING.with_borrow(|all| all.last().filter(|running| running.command == command)?.restored.clone())
 }
 
 /// Lets the running COPY collect its rows although a direct load that was given up has used command IDs.
@@ -85,7 +94,7 @@ pub(super) fn restart_load() {
 }
 
 pub(super) fn begin(key: usize, command: u32, size: Size) {
-    let running = Running { key, command, subxact: xact::current_subxact(), size, targets: Vec::new() };
+    let running = Running { key, command, subxact: xact::current_subxact(), size, targets: Vec::new(), restored: None };
     RUNNING.with_borrow_mut(|all| all.push(running));
 }
 
@@ -183,6 +192,9 @@ pub extern "C-unwind" fn end(key: usize) -> bool {
     let found =
         RUNNING.with_borrow_mut(|all| all.iter().rposition(|running| running.key == key).map(|at| all.remove(at)));
     let Some(running) = found else { return false };
+    if let Some(restored) = running.restored {
+        xact::with_snapshot(|| restored.finish(running.command)).or_raise();
+    }
     for Target { lake, route, .. } in running.targets {
         if let Route::Collecting(collector) = route {
             let close = || collector.borrow().close();

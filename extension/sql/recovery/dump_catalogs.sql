@@ -1,0 +1,295 @@
+-- What pg_dump reads in place of PostgreSQL's catalogs. A table with cold rows appears as a heap table with all its
+-- rows and a label, from which recovery/restore_labels.sql tiers it again. The relations that are only its parts do
+-- not appear. extension/src/ddl/dump_catalogs.rs calls these functions as a superuser, for the role p_user.
+-- See docs/internals/dumps.md.
+
+-- Whether a view has nothing that a table of its name could not have. p_source is the relation from which it selects.
+CREATE OR REPLACE FUNCTION coldfront._is_plain_view(p_view regclass, p_source regclass) RETURNS boolean
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT NOT (EXISTS (SELECT FROM pg_class WHERE oid = p_view AND reloptions <> '{}')
+                OR EXISTS (SELECT FROM coldfront._column_renames(p_view, p_source))
+                OR EXISTS (SELECT FROM pg_rewrite
+                            WHERE ev_class IN (p_view, p_source) AND rulename NOT IN ('_RETURN', 'empty_rows'))
+                OR EXISTS (SELECT FROM pg_trigger JOIN pg_proc AS f ON f.oid = tgfoid
+                            WHERE tgrelid IN (p_view, p_source) AND f.pronamespace <> 'coldfront'::regnamespace)
+                OR EXISTS (SELECT FROM pg_index WHERE indrelid = p_source)
+                OR EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = p_source)
+                OR EXISTS (SELECT FROM pg_publication_rel WHERE prrelid = p_source)
+                -- The expression of a generated column refers to columns by their numbers, which must be the view's.
+                OR (SELECT bool_or(attisdropped) AND bool_or(attgenerated <> '') FROM pg_attribute
+                     WHERE attrelid = p_source));
+$$;
+
+-- Returns how a dump has a table:
+--   table      as a heap table with all rows;
+--   parts      as its parts, with the cold rows in coldfront.dumped_rows;
+--   reference  as its parts, which refer to the Iceberg table.
+CREATE OR REPLACE FUNCTION coldfront._dump_form(p_entry coldfront.tiered_views, p_user oid) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE
+               WHEN NOT nullif(setting, 'auto')::boolean OR c.oid IS NULL OR t.foreign_table IS NULL THEN 'reference'
+               -- Other engines share such a table. A role that cannot read its parts gets the rows nevertheless.
+               WHEN setting = 'auto' AND t.kind NOT IN ('by_rows', 'by_partitions')
+                    AND NOT coldfront._lake_is_embedded() AND pg_has_role(p_user, 'pg_read_all_data', 'USAGE')
+                   THEN 'reference'
+               WHEN c.relkind <> 'v' AND t.real_table IS NOT NULL THEN 'table'
+               WHEN c.relkind = 'v' AND t.kind IN ('decoupled', 'read_only')
+                    AND coldfront._is_plain_view(c.oid, coalesce(t.real_table, t.foreign_table)) THEN 'table'
+               ELSE 'parts'
+           END
+      FROM current_setting('coldfront.dump_cold_rows') AS setting, coldfront._table(p_entry) AS t
+      LEFT JOIN pg_class AS c ON c.oid = coldfront._view_of(p_entry);
+$$;
+
+-- Returns the tables that a dump has as heap tables. Their columns and constraints are those of the source.
+CREATE OR REPLACE FUNCTION coldfront._tables_in_dump(p_user oid)
+    RETURNS TABLE (entry coldfront.tiered_views, relation oid, is_view boolean, source oid, parts oid[])
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT v, c.oid, c.relkind = 'v', coalesce(t.real_table, t.foreign_table)::oid,
+           array_remove(ARRAY[t.foreign_table, coldfront._delta(v.foreign_table),
+                              coldfront._base_table(v.foreign_table)]::oid[], NULL)
+      FROM coldfront.tiered_views AS v, coldfront._table(v) AS t, pg_class AS c
+     WHERE c.oid = coldfront._view_of(v) AND coldfront._dump_form(v, p_user) = 'table';
+$$;
+
+-- Returns the properties of an Iceberg table that say how its files are written. The others describe the original.
+CREATE OR REPLACE FUNCTION coldfront._portable_properties(p_properties jsonb) RETURNS jsonb
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_object_agg(key, value) FROM jsonb_each_text(p_properties)
+     WHERE key ~ '^(coldfront\.indexed-columns$|(coldfront|write)\.parquet\.|write\.(delete|update|merge)\.mode$)';
+$$;
+
+-- Returns what only the Iceberg metadata knows of a table. It affects speed and not results, so a dump of the schema
+-- does without it if the lake is out of reach. A dump of the rows then fails anyway.
+CREATE OR REPLACE FUNCTION coldfront._dumped_storage(p_entry coldfront.tiered_views) RETURNS jsonb
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN jsonb_build_object(
+        'layout', coldfront._dumped_layout(p_entry.foreign_table),
+        'properties',
+        coldfront._portable_properties(coldfront._describe_lake_table(p_entry.iceberg_table) -> 'properties'));
+EXCEPTION WHEN OTHERS THEN
+    RAISE WARNING 'coldfront: could not dump the partitioning and sort order of %: %',
+        coldfront._view_of(p_entry), SQLERRM;
+    RETURN '{}';
+END
+$$;
+
+-- Returns the labels of the tables that pg_dump has locked, so that a partial dump does not reach the lake for others.
+CREATE OR REPLACE FUNCTION coldfront._dumped_labels(p_user oid) RETURNS TABLE (relation oid, label jsonb)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH locked AS MATERIALIZED (
+        SELECT c.oid, n.nspname AS schema_name, c.relname AS table_name
+          FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+         WHERE c.oid IN (SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'relation'))
+    SELECT l.oid, jsonb_strip_nulls(
+               jsonb_build_object(
+                   'kind', CASE t.kind WHEN 'read_only' THEN 'decoupled' ELSE t.kind END,
+                   'is_view', nullif(d.is_view, false), 'hot_table', (d.entry).hot_table,
+                   'write_path', nullif(t.write_path, 'wal'),
+                   'time_column', coalesce(w.partition_column, t.time_column), 'cutoff', coalesce(w.cutoff, t.cutoff),
+                   'lifecycle', to_jsonb(p) - '{schema_name,table_name,created_at}'::text[],
+                   'maintenance', to_jsonb(m) - '{schema_name,table_name}'::text[],
+                   'vectors', coldfront._describe_vectors(d.entry) -> 'config')
+               || CASE WHEN d.relation IS NULL THEN '{}' ELSE coldfront._dumped_storage(d.entry) END)
+      FROM locked AS l
+      LEFT JOIN coldfront.partition_config AS p USING (schema_name, table_name)
+      LEFT JOIN coldfront.archive_watermark AS w USING (schema_name, table_name)
+      LEFT JOIN coldfront.maintenance_config AS m USING (schema_name, table_name)
+      LEFT JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
+      LEFT JOIN (coldfront._tables_in_dump(p_user) AS d CROSS JOIN coldfront._table(d.entry) AS t)
+        ON d.relation = l.oid
+     WHERE d.relation IS NOT NULL OR (p.period IS NOT NULL AND v.iceberg_table IS NULL);
+$$;
+
+-- Returns the extension's tables that a dump includes, with their conditions. They describe only the tables that it has
+-- as parts. An empty table is left out, so that a role can dump and restore a database without privileges on it.
+CREATE OR REPLACE FUNCTION coldfront._dumped_configuration(p_user oid, OUT tables oid[], OUT conditions text[])
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_refs     text[] := ARRAY(SELECT iceberg_table FROM coldfront.tiered_views AS v
+                                WHERE coldfront._dump_form(v, p_user) <> 'table');
+    v_omitted  text[] := ARRAY(SELECT array_to_json(parse_ident(ref))::text
+                                 FROM (SELECT iceberg_table FROM coldfront.tiered_views
+                                       UNION SELECT stored_as FROM coldfront.kept_table) AS known (ref)
+                                WHERE ref <> ALL (v_refs));
+    v_table    record;
+    v_has_rows boolean;
+BEGIN
+    FOR v_table IN
+        SELECT c.oid, c.relname, CASE
+            WHEN c.relname IN ('tiered_views', 'lake_state', 'lake_token', 'joint_commit')
+                THEN format('%s iceberg_table = ANY (%L)', coalesce(nullif(condition, '') || ' AND', 'WHERE'), v_refs)
+            WHEN c.relname IN ('partition_config', 'archive_watermark', 'maintenance_config', 'vector_config')
+                THEN format('WHERE (schema_name, table_name) IN (SELECT schema_name, table_name '
+                            'FROM coldfront.tiered_views WHERE iceberg_table = ANY (%L))', v_refs)
+            WHEN c.relname = 'iceberg_tables'
+                THEN format('WHERE array_to_json(ARRAY[catalog_name, table_namespace, table_name])::text <> ALL (%L)',
+                            v_omitted)
+            -- The restore of a table creates its namespace.
+            WHEN c.relname = 'iceberg_namespace_properties'
+                THEN format($c$WHERE property_key <> 'exists' OR namespace <> ALL (%L)$c$,
+                            ARRAY(SELECT DISTINCT name::json ->> 1 FROM unnest(v_omitted) AS name))
+            WHEN c.relname = 'kept_table' THEN 'WHERE false'
+            ELSE condition END AS condition
+          FROM pg_extension AS e, unnest(e.extconfig, e.extcondition) AS u (member, condition), pg_class AS c
+         WHERE e.extname = 'coldfront' AND c.oid = member AND has_table_privilege(p_user, c.oid, 'SELECT')
+           AND has_schema_privilege(p_user, c.relnamespace, 'USAGE')
+    LOOP
+        IF v_table.relname = 'dumped_rows' THEN
+            v_has_rows := 'parts' IN (SELECT coldfront._dump_form(v, p_user) FROM coldfront.tiered_views AS v);
+        ELSE
+            EXECUTE format('SELECT EXISTS (SELECT FROM %s %s)', v_table.oid::regclass, v_table.condition)
+               INTO v_has_rows;
+        END IF;
+        IF v_has_rows THEN
+            tables := tables || v_table.oid;
+            conditions := conditions || v_table.condition;
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- Returns a query on a catalog, whose alias is c. p_values has the expressions that replace some of its columns.
+CREATE OR REPLACE FUNCTION coldfront._catalog_query(p_catalog regclass, p_values jsonb, p_clauses text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('SELECT c.tableoid, %s FROM pg_catalog.%s AS c %s',
+                  string_agg(format('%s AS %I', coalesce(p_values ->> attname, format('c.%I', attname)), attname),
+                             ', ' ORDER BY attnum), p_catalog, p_clauses)
+      FROM pg_attribute WHERE attrelid = p_catalog AND attnum > 0;
+$$;
+
+-- Returns the query that replaces pg_class.
+CREATE OR REPLACE FUNCTION coldfront._relations_in_dump(p_user oid) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH dumped AS MATERIALIZED (SELECT * FROM coldfront._tables_in_dump(p_user)),
+    hidden AS (SELECT unnest(parts) AS oid FROM dumped
+               UNION ALL
+               SELECT oid FROM pg_class WHERE relnamespace = 'coldfront_archive'::regnamespace)
+    SELECT coldfront._catalog_query('pg_class', jsonb_build_object(
+               'relkind', $e$CASE WHEN s.oid <> c.oid THEN 'r' ELSE c.relkind END$e$,
+               'relam', format('CASE WHEN s.oid IS NULL THEN c.relam ELSE %s END',
+                               (SELECT oid FROM pg_am WHERE amname = 'heap')),
+               'reloptions', $e$CASE WHEN s.oid IS NULL THEN c.reloptions
+                                     ELSE array_remove(s.reloptions, 'has_cold_rows=true') END$e$,
+               'relchecks', 'coalesce(s.relchecks, c.relchecks)',
+               'relreplident', $e$CASE WHEN s.oid <> c.oid THEN 'd' ELSE c.relreplident END$e$),
+               format('LEFT JOIN unnest(%L::oid[], %L::oid[]) AS d (relation, source) ON d.relation = c.oid '
+                      'LEFT JOIN pg_catalog.pg_class AS s ON s.oid = d.source WHERE c.oid <> ALL (%L)',
+                      -- A cold partition is its own source.
+                      array_agg(CASE WHEN is_view THEN relation ELSE source END), array_agg(source),
+                      ARRAY(SELECT oid FROM hidden
+                            UNION ALL
+                            SELECT objid FROM pg_depend
+                             WHERE (classid, refclassid, deptype) = ('pg_class'::regclass, 'pg_class'::regclass, 'i')
+                               AND refobjid IN (SELECT oid FROM hidden))))
+      FROM dumped HAVING count(*) > 0;
+$$;
+
+-- Returns the query that replaces a catalog of the columns and rules of views, which appear as tables.
+CREATE OR REPLACE FUNCTION coldfront._views_in_dump(p_catalog name, p_user oid) RETURNS text
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_views   oid[];
+    v_sources oid[];
+    -- The columns of a view have the names of those of its source, but not always their numbers.
+    v_number  text := '(SELECT v.attnum FROM pg_catalog.pg_attribute AS s, pg_catalog.pg_attribute AS v '
+                      'WHERE (s.attrelid, s.attnum, v.attrelid, v.attname) = (d.source, %s, d.view, s.attname))';
+    v_pairs   text;
+BEGIN
+    SELECT array_agg(relation), array_agg(source) INTO v_views, v_sources
+      FROM coldfront._tables_in_dump(p_user) WHERE is_view;
+    v_pairs := format('LEFT JOIN unnest(%L::oid[], %L::oid[]) AS d (view, source)', v_views, v_sources);
+    RETURN CASE
+        WHEN v_views IS NULL THEN NULL
+        WHEN p_catalog = 'pg_rewrite' THEN
+            coldfront._catalog_query('pg_rewrite', '{}', format('WHERE c.ev_class <> ALL (%L)', v_views || v_sources))
+        WHEN p_catalog = 'pg_attribute' THEN
+            coldfront._catalog_query(
+                'pg_attribute',
+                (SELECT jsonb_object_agg(name, format('coalesce(s.%1$s, c.%1$s)', name))
+                   FROM unnest('{attnotnull, atthasdef, attgenerated}'::text[]) AS name),
+                v_pairs || ' ON d.view = c.attrelid LEFT JOIN pg_catalog.pg_attribute AS s '
+                           'ON (s.attrelid, s.attname) = (d.source, c.attname)')
+        WHEN p_catalog = 'pg_attrdef' THEN
+            coldfront._catalog_query(
+                'pg_attrdef',
+                jsonb_build_object('adrelid', 'coalesce(d.view, c.adrelid)',
+                                   'adnum', format('coalesce(%s, c.adnum)', format(v_number, 'c.adnum'))),
+                v_pairs || format(' ON d.source = c.adrelid WHERE c.adrelid <> ALL (%L)', v_views))
+        WHEN p_catalog = 'pg_constraint' THEN
+            coldfront._catalog_query(
+                'pg_constraint',
+                jsonb_build_object('conrelid', 'coalesce(d.view, c.conrelid)',
+                                   'conkey', format('CASE WHEN d.view IS NULL THEN c.conkey ELSE ARRAY[%s] END',
+                                                    format(v_number, 'c.conkey[1]'))),
+                v_pairs || ' ON d.source = c.conrelid')
+    END;
+END
+$$;
+
+-- Returns the query that pg_dump reads in place of a catalog, or NULL if it reads the catalog itself.
+CREATE OR REPLACE FUNCTION coldfront._catalog_in_dump(p_catalog name, p_user oid) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+BEGIN
+    CASE p_catalog
+    WHEN 'pg_class' THEN
+        RETURN coldfront._relations_in_dump(p_user);
+    WHEN 'pg_attribute', 'pg_attrdef', 'pg_constraint', 'pg_rewrite' THEN
+        RETURN coldfront._views_in_dump(p_catalog, p_user);
+    WHEN 'pg_extension' THEN
+        RETURN (SELECT coldfront._catalog_query('pg_extension', jsonb_build_object(
+                    'extconfig', format($e$CASE c.extname WHEN 'coldfront' THEN %L ELSE c.extconfig END$e$, tables),
+                    'extcondition',
+                    format($e$CASE c.extname WHEN 'coldfront' THEN %L ELSE c.extcondition END$e$, conditions)), '')
+                  FROM coldfront._dumped_configuration(p_user));
+    WHEN 'pg_seclabel', 'pg_seclabels' THEN
+        RETURN (SELECT format('SELECT label, provider, classoid, objoid, objsubid FROM pg_catalog.%I UNION ALL '
+                              'SELECT label, %L, %s::oid, relation, 0 FROM unnest(%L::oid[], %L::text[]) '
+                              'AS l (relation, label)',
+                              p_catalog, 'coldfront', 'pg_class'::regclass::oid, array_agg(relation), array_agg(label))
+                  FROM coldfront._dumped_labels(p_user) HAVING count(*) > 0);
+    -- These two hide how a running archive pass captures changes.
+    WHEN 'pg_proc' THEN
+        RETURN (SELECT coldfront._catalog_query('pg_proc', '{}', format('WHERE c.oid <> ALL (%L)', array_agg(oid)))
+                  FROM pg_proc WHERE pronamespace = 'coldfront_archive'::regnamespace HAVING count(*) > 0);
+    WHEN 'pg_trigger' THEN
+        RETURN (SELECT coldfront._catalog_query('pg_trigger', '{}',
+                                                format('WHERE c.tgfoid <> ALL (%L)', array_agg(oid)))
+                  FROM pg_proc WHERE pronamespace = 'coldfront_archive'::regnamespace HAVING count(*) > 0);
+    END CASE;
+END
+$$;
+
+-- Whether a dump has all rows of a relation as its own data.
+CREATE OR REPLACE FUNCTION coldfront._has_all_rows_in_dump(p_relation regclass, p_user oid) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT e.iceberg_table IS NOT NULL AND coldfront._dump_form(e, p_user) = 'table'
+      FROM coldfront._entry_of(p_relation) AS e;
+$$;
+
+-- Returns the foreign tables whose rows a dump has in coldfront.dumped_rows, as an array literal.
+CREATE OR REPLACE FUNCTION coldfront._parts_with_rows(p_user oid) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT quote_literal(ARRAY(SELECT foreign_table FROM coldfront.tiered_views AS v
+                                WHERE coldfront._dump_form(v, p_user) = 'parts'));
+$$;
+
+-- Warns of each table whose rows a dump may lack.
+CREATE OR REPLACE FUNCTION coldfront._warn_of_incomplete_dump(p_user oid) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v record;
+BEGIN
+    FOR v IN SELECT format('%I.%I', schema_name, table_name) AS name, coldfront._dump_form(e, p_user) AS form
+               FROM coldfront.tiered_views AS e ORDER BY 1 LOOP
+        IF v.form = 'reference' THEN
+            RAISE WARNING 'coldfront: a dump only refers to the rows that % has in Iceberg', v.name
+                USING HINT = 'To include them, run pg_dump with PGOPTIONS=''-c coldfront.dump_cold_rows=on''.';
+        ELSIF v.form = 'parts' THEN
+            RAISE WARNING 'coldfront: only a dump of the whole database has the rows of the view %', v.name
+                USING HINT = format('To make it a table, run ALTER TABLE %s SET ACCESS METHOD iceberg.', v.name);
+        END IF;
+    END LOOP;
+END
+$$;

@@ -1,0 +1,203 @@
+-- Tiers the empty heap tables of a dump again, as their labels describe. See recovery/dump_catalogs.sql.
+--
+-- extension/src/ddl/restore_labels.rs calls these functions as a superuser, for the owner of a table. Anyone can write
+-- a label, so its values are only ever used as data.
+
+-- Whether a restore may still be loading a table that has never had a pass. A pass would drop the old partitions before
+-- they have their rows and indexes. Each restoring session holds the lock of extension/src/ddl/restore.rs.
+CREATE OR REPLACE FUNCTION coldfront._awaits_restore(p_schema name, p_table name) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN EXISTS (SELECT FROM coldfront.last_pass
+                              WHERE (schema_name, table_name) = (p_schema, p_table) AND succeeded_at IS NULL)
+                THEN EXISTS (SELECT FROM pg_locks AS l, pg_database AS d
+                              WHERE (l.locktype, l.database, l.classid, l.objid)
+                                    = ('advisory', 0, x'63667273'::integer::oid, d.oid)
+                                AND d.datname = current_database())
+                ELSE false END;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._refuse_during_restore(p_schema name, p_table name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coldfront._awaits_restore(p_schema, p_table) THEN
+        RAISE EXCEPTION 'coldfront: cannot archive %.% while a dump is being restored',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '55006', HINT = 'Try again when the restoring sessions have ended.';
+    END IF;
+END
+$$;
+
+-- Removes what is left of a table that --clean has dropped. At that time, it was not known whether the dump would refer
+-- to its Iceberg table. That table now expires like any dropped one, if this database owns it and can reach it.
+CREATE OR REPLACE FUNCTION coldfront._forget_cleaned_table(p_schema name, p_table name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    v_entry coldfront.tiered_views;
+BEGIN
+    SELECT v.* INTO v_entry FROM coldfront.tiered_views AS v, coldfront._table(v) AS t
+     WHERE (schema_name, table_name) = (p_schema, p_table) AND t.real_table IS NULL AND t.foreign_table IS NOT NULL
+       AND NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(v) AND relkind = 'v');
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    BEGIN
+        PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
+        IF NOT coldfront._drop_keeps_lake_table(v_entry.iceberg_table, false) THEN
+            PERFORM coldfront._keep_table(v_entry, uuid, token, NOT (coldfront._table(v_entry)).is_adopted,
+                                          'A restore has replaced it.')
+               FROM coldfront._identify(v_entry.iceberg_table);
+            DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (p_schema, p_table);
+            DELETE FROM coldfront.tiered_views WHERE iceberg_table = v_entry.iceberg_table;
+            PERFORM coldfront._drop_delta(v_entry.foreign_table, true), coldfront._forget_drains(v_entry.iceberg_table),
+                    coldfront._drop_lake_table(v_entry.iceberg_table, false);
+        END IF;
+    EXCEPTION WHEN OTHERS THEN
+        RAISE WARNING 'coldfront: could not drop the former Iceberg table % of %.%: %',
+            v_entry.iceberg_table, quote_ident(p_schema), quote_ident(p_table), SQLERRM;
+    END;
+    PERFORM coldfront._drop_for_restore(coldfront._foreign_table(v_entry.foreign_table));
+END
+$$;
+
+-- Gives the tree of a table that was tiered by partitions its Iceberg table. See tiering/tier_tree.sql.
+CREATE OR REPLACE FUNCTION coldfront._restore_tiers(p_table regclass, p_schema name, p_name name, p_label jsonb)
+    RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_ref     text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._cold_tier_name(p_schema, p_name));
+    v_foreign name := coldfront._foreign_table_name(p_schema, p_name);
+    v_cold    regclass;
+BEGIN
+    SELECT c.oid INTO v_cold FROM pg_inherits JOIN pg_class AS c ON c.oid = inhrelid
+     WHERE inhparent = p_table AND c.relkind = 'r'
+       AND EXISTS (SELECT FROM pg_inherits JOIN pg_class AS h ON h.oid = inhrelid
+                    WHERE inhparent = p_table AND (h.relkind, h.relname) = ('p', p_label ->> 'hot_table'));
+    IF v_cold IS NULL OR pg_relation_size(v_cold) > 0 OR coldfront._is_real(v_cold) THEN
+        RAISE EXCEPTION 'coldfront: the partitions of % are not the empty tiers that its label describes', p_table
+            USING ERRCODE = '55000', HINT = 'Restore the dump without --no-table-access-method.';
+    END IF;
+    PERFORM coldfront._check_new_relation(p_schema, ''), coldfront._tier_prepare(p_schema, p_name);
+    PERFORM coldfront._create_cold_tier(p_schema, p_name, p_table, p_label #>> '{lifecycle,period}', v_ref, v_foreign);
+    INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, hot_table,
+                                        is_iceberg_only)
+    VALUES (p_schema, p_name, v_ref, v_foreign, p_label ->> 'hot_table', false);
+    INSERT INTO coldfront.archive_watermark (schema_name, table_name, partition_column, cutoff)
+    VALUES (p_schema, p_name, p_label ->> 'time_column', p_label ->> 'cutoff');
+    PERFORM coldfront._switch_access_method(v_cold);
+    PERFORM coldfront._create_stubs(v_cold);
+END
+$$;
+
+-- Gives a table a new Iceberg table that is written like the original's.
+CREATE OR REPLACE FUNCTION coldfront._restore_storage(p_table regclass, p_schema name, p_name name, p_label jsonb)
+    RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_keys  text[] := ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_label -> 'layout'));
+    v_entry coldfront.tiered_views;
+BEGIN
+    IF p_label ->> 'kind' = 'by_partitions' THEN
+        PERFORM coldfront._restore_tiers(p_table, p_schema, p_name, p_label);
+    ELSIF p_label ->> 'kind' = 'by_rows' THEN
+        IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') THEN
+            RAISE EXCEPTION 'coldfront: % cannot be tiered by rows on a member of a mesh', p_table
+                USING ERRCODE = '0A000', HINT = 'Restore it with --no-security-labels, as a heap table.';
+        END IF;
+        PERFORM coldfront._time_type(p_table, (p_label ->> 'time_column')::name);
+        PERFORM coldfront._add_cold_tier(p_table, (p_label ->> 'time_column')::name, p_label ->> 'cutoff');
+        PERFORM coldfront._switch_access_method(p_table);
+    ELSE
+        PERFORM coldfront._bind_table(p_table, NULL, v_keys);
+        PERFORM coldfront._switch_access_method(p_table);
+    END IF;
+    v_entry := coldfront._registered(p_schema, p_name);
+    PERFORM coldfront._mark_write_path(v_entry.foreign_table, 'lake')
+      WHERE p_label ->> 'write_path' = 'lake' AND p_label ->> 'kind' <> 'by_rows';
+    PERFORM coldfront._restore_layout(coldfront._foreign_table(v_entry.foreign_table), p_label -> 'layout');
+    -- A table that lacked this property may have readers that cannot decode the encoding. An empty value acts as none.
+    PERFORM coldfront._lake_action(v_entry.iceberg_table, 'set_properties',
+                                   '{"coldfront.parquet.delta-encoding": ""}'
+                                   || coalesce(coldfront._portable_properties(p_label -> 'properties'), '{}'));
+    INSERT INTO coldfront.restore_step
+    VALUES (v_entry.iceberg_table, 'label', 0, to_jsonb(coldfront._foreign_table(v_entry.foreign_table)::oid))
+        ON CONFLICT (iceberg_table, step) DO UPDATE SET detail = excluded.detail;
+    PERFORM coldfront._hide_base_table(p_table) WHERE p_label ? 'is_view' AND p_label ->> 'kind' = 'decoupled';
+END
+$$;
+
+-- Whether a label has created a table, and the table is still this database's. The data that a dump has for any other
+-- may be only its heap part, which a restore must load without the lake.
+CREATE OR REPLACE FUNCTION coldfront._restores_cold_rows(p_foreign oid) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM coldfront.restore_step JOIN coldfront.lake_token USING (iceberg_table)
+                    WHERE iceberg_table = coldfront._ref_of(p_foreign) AND step = 'label'
+                      AND detail = to_jsonb(p_foreign) AND coldfront._is_this_database(noted_by));
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._restore_configuration(p_schema name, p_name name, p_label jsonb) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_key jsonb := jsonb_build_object('schema_name', p_schema, 'table_name', p_name, 'created_at', now());
+BEGIN
+    IF p_label ? 'lifecycle' THEN
+        DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (p_schema, p_name);
+        INSERT INTO coldfront.partition_config
+        SELECT * FROM jsonb_populate_record(NULL::coldfront.partition_config, p_label -> 'lifecycle' || v_key);
+        -- This delays the first automatic pass, because a parallel restore has moments without a session.
+        INSERT INTO coldfront.last_pass (schema_name, table_name) VALUES (p_schema, p_name);
+    END IF;
+    INSERT INTO coldfront.maintenance_config
+    SELECT * FROM jsonb_populate_record(NULL::coldfront.maintenance_config, p_label -> 'maintenance' || v_key)
+     WHERE p_label ? 'maintenance';
+    -- The centroids were in the original's Iceberg table, so searches are exact until the index is trained again.
+    PERFORM coldfront._apply_vectors(p_schema, p_name,
+                                     jsonb_build_object('config', jsonb_agg(c || '{"generation": 0}')))
+       FROM jsonb_array_elements(p_label -> 'vectors') AS c HAVING count(*) > 0;
+END
+$$;
+
+-- Applies a label. Returns false if the table is tiered by partitions and its tiers have not been attached yet.
+--
+-- Only an administrator may tier or configure a table. For any other role, a decoupled table is restored as
+-- CREATE TABLE … USING iceberg would create it, and any other remains a heap table.
+CREATE OR REPLACE FUNCTION coldfront._restore_label(p_table regclass, p_label jsonb, p_is_administrator boolean)
+    RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    v_name text[] := (pg_identify_object_as_address('pg_class'::regclass, p_table, 0)).object_names;
+    v_kind text := p_label ->> 'kind';
+BEGIN
+    IF jsonb_typeof(p_label) <> 'object' OR v_kind NOT IN ('decoupled', 'by_rows', 'by_partitions') THEN
+        RAISE EXCEPTION 'coldfront: the label of % is not one that this release writes', p_table
+            USING ERRCODE = '22023', HINT = 'Restore the dump with --no-security-labels, which gives heap tables.';
+    END IF;
+    IF NOT p_is_administrator THEN
+        IF p_label ?| '{lifecycle, cutoff, maintenance, vectors, write_path}' THEN
+            RAISE WARNING 'coldfront: % is restored with all its rows, but without its %', p_table,
+                CASE WHEN p_label ?| '{lifecycle, cutoff}' THEN 'tiering' ELSE 'ColdFront settings' END
+                USING HINT = 'To restore those too, restore the dump as a member of coldfront_admin.';
+        END IF;
+        p_label := p_label - '{lifecycle, maintenance, vectors, write_path}'::text[];
+        v_kind := CASE v_kind WHEN 'decoupled' THEN v_kind END;
+    ELSIF v_kind = 'by_partitions' AND (SELECT count(*) FROM pg_inherits WHERE inhparent = p_table) <> 2 THEN
+        PERFORM coldfront._forget_cleaned_table(v_name[1], v_name[2]);
+        RETURN false;
+    END IF;
+    IF v_kind IS NOT NULL THEN
+        -- No row and no index has been checked against what the lake can store.
+        IF pg_relation_size(p_table) > 0 OR coldfront._entry_of(p_table) IS DISTINCT FROM NULL
+           OR EXISTS (SELECT FROM pg_index WHERE indrelid = p_table)
+           OR NOT EXISTS (SELECT FROM pg_class AS c LEFT JOIN pg_am AS m ON m.oid = c.relam
+                           WHERE c.oid = p_table AND c.relpersistence = 'p'
+                             AND CASE v_kind WHEN 'by_partitions' THEN c.relkind = 'p'
+                                             ELSE (c.relkind, m.amname) = ('r', 'heap') END) THEN
+            RAISE EXCEPTION 'coldfront: cannot apply the label of %, because it is not a new heap table', p_table
+                USING ERRCODE = '55000',
+                      HINT = 'Restore the dump into a database that lacks the table, or use --clean.';
+        END IF;
+        PERFORM coldfront._restore_storage(p_table, v_name[1], v_name[2], p_label);
+    END IF;
+    PERFORM coldfront._restore_configuration(v_name[1], v_name[2], p_label);
+    RETURN true;
+END
+$$;

@@ -1,0 +1,174 @@
+//! Shows pg_dump a table with cold rows as a heap table that has all its rows.
+//!
+//! pg_dump decides from the catalogs which objects to write, and has no interface for extensions. In its transaction, each
+//! catalog that describes such a table is therefore replaced by a query, which `sql/recovery/dump_catalogs.sql` builds.
+//! This does not depend on the text of pg_dump's queries, so it works with any of its versions.
+
+use std::{cell::Cell, ptr::null_mut};
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    FromDatum, IntoDatum, Spi,
+    datum::DatumWithOid,
+    pg_guard,
+    pg_sys::{self, NodeTag},
+};
+
+use super::copy;
+use crate::{
+    catalog::{registry, table::Table},
+    delta::heap_part,
+    error::{Error, OrRaise},
+    gucs::dumps::{self, DumpColdRows},
+    pg::{catalog, config, node, privilege, subxact, xact},
+};
+
+/// The catalogs that `coldfront._catalog_in_dump()` may replace.
+const CATALOGS: [&str; 10] = [
+    "pg_attrdef",
+    "pg_attribute",
+    "pg_class",
+    "pg_constraint",
+    "pg_extension",
+    "pg_proc",
+    "pg_rewrite",
+    "pg_seclabel",
+    "pg_seclabels",
+    "pg_trigger",
+];
+
+thread_local! {
+    static INCLUDES_FOREIGN_DATA: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether pg_dump was given `--include-foreign-data=coldfront`. It then reads the cold rows from the foreign tables.
+pub(super) fn includes_foreign_data() -> bool {
+    INCLUDES_FOREIGN_DATA.get()
+}
+
+/// A database that has not been updated lacks the functions.
+fn is_installed() -> bool {
+    catalog::installed_function(c"_catalog_in_dump", &[pg_sys::NAMEOID, pg_sys::OIDOID]).is_some()
+}
+
+/// Whether this transaction is a dump that has tables as heap tables. Otherwise it has their parts as they are.
+pub(super) fn shows_heap_tables() -> bool {
+    heap_part::is_in_dump()
+        && dumps::cold_rows() != DumpColdRows::Off
+        && !includes_foreign_data()
+        // pg_upgrade keeps the files of all relations.
+        && !config::is_binary_upgrade()
+        && is_installed()
+}
+
+/// Calls a function of the extension whose last argument is the dumping role. It reads only, so it works on a standby.
+fn ask<T: FromDatum + IntoDatum>(call: &str, first: Option<DatumWithOid>) -> Option<T> {
+    let arguments: Vec<_> = first.into_iter().chain([privilege::current_user().into()]).collect();
+    let query = format!("SELECT coldfront.{call}");
+    let run = || Spi::connect(|client| client.select(&query, Some(1), &arguments)?.first().get_one::<T>());
+    xact::with_snapshot(|| privilege::as_bootstrap_superuser(run))
+        .map_err(|error| Error::value(sqlstate::INTERNAL, format!("coldfront: could not prepare the dump: {error}")))
+        .or_raise()
+}
+
+/// Whether the dump has all rows of a relation as its own data.
+pub(super) fn has_all_rows(relation: pg_sys::Oid) -> bool {
+    Table::find_as(relation, b"rv").is_some()
+        && shows_heap_tables()
+        && ask("_has_all_rows_in_dump($1::pg_catalog.regclass, $2)", Some(relation.into())) == Some(true)
+}
+
+/// Returns an array literal with the foreign tables whose rows the dump has in `coldfront.dumped_rows`.
+pub(super) fn parts_with_rows() -> String {
+    ask("_parts_with_rows($1)", None).expect("the function returns a literal")
+}
+
+/// Examines a query in the transaction of pg_dump, and replaces it if it reads one of the catalogs.
+///
+/// # Safety
+/// The arguments are those of the parse analysis hook.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: *mut pg_sys::Query) {
+    // SAFETY: the source text is null or a C string. The new query is in the memory context of the one it overwrites.
+    unsafe {
+        // The queries of functions, and the replacement itself, have another text than the client's statement.
+        if (*state).p_sourcetext != pg_sys::debug_query_string || (*query).commandType != pg_sys::CmdType::CMD_SELECT {
+            return;
+        }
+        let text = catalog::text((*state).p_sourcetext);
+        if text.starts_with("SELECT oid FROM pg_catalog.pg_foreign_server s") && text.contains("coldfront") {
+            INCLUDES_FOREIGN_DATA.set(true);
+        }
+        // pg_dump resolves the patterns of its options with the user's search path, and those may name parts.
+        if config::has_dump_settings()
+            && shows_heap_tables()
+            && let Some(replaced) = replace_catalogs(&text)
+        {
+            let text = node::c_string(&replaced);
+            let new = pg_sys::parse_analyze_fixedparams(copy::parse(text), text, null_mut(), 0, null_mut());
+            *query = pg_sys::Query { stmt_location: (*query).stmt_location, stmt_len: (*query).stmt_len, ..*new };
+        }
+    }
+}
+
+/// Returns a statement with queries in place of its catalogs, or `None` if it needs no change.
+fn replace_catalogs(text: &str) -> Option<String> {
+    let mut replaced = text.to_owned();
+    // Later names come first, so that the offsets of the others stay valid.
+    for Mention { offset, written, name, has_alias } in mentions(text).into_iter().rev() {
+        let Some(query) = ask::<String>("_catalog_in_dump($1::pg_catalog.name, $2)", Some(name.into())) else {
+            continue;
+        };
+        let alias = if has_alias { "" } else { name };
+        replaced.replace_range(offset..offset + written.len(), &format!("({query}) {alias}"));
+    }
+    (replaced != text).then_some(replaced)
+}
+
+/// A catalog in the FROM clause of a statement.
+struct Mention {
+    offset: usize,
+    written: String,
+    name: &'static str,
+    has_alias: bool,
+}
+
+/// Returns the catalogs that a single SELECT reads, in the order of its text.
+fn mentions(text: &str) -> Vec<Mention> {
+    // SAFETY: PostgreSQL has just parsed this text, and the names of a RangeVar are null or C strings.
+    let mut found: Vec<_> = unsafe {
+        let statements = pg_sys::raw_parser(node::c_string(text), pg_sys::RawParseMode::RAW_PARSE_DEFAULT);
+        let [statement] = node::members::<pg_sys::RawStmt>(statements)[..] else { return Vec::new() };
+        let Some(select) = node::cast::<pg_sys::Node, _>((*statement).stmt, NodeTag::T_SelectStmt) else {
+            return Vec::new();
+        };
+        let mention = |range: *mut pg_sys::RangeVar| {
+            let name = CATALOGS.into_iter().find(|name| catalog::text((*range).relname) == *name)?;
+            let written = if (*range).schemaname.is_null() { name.to_owned() } else { format!("pg_catalog.{name}") };
+            let offset = usize::try_from((*range).location).ok()?;
+            let has_alias = !(*range).alias.is_null();
+            text.get(offset..)?.starts_with(&written).then_some(Mention { offset, written, name, has_alias })
+        };
+        node::range_vars(select).into_iter().filter_map(mention).collect()
+    };
+    found.sort_by_key(|mention| mention.offset);
+    found
+}
+
+/// Warns pg_dump of the tables whose rows it will not get. This runs while it connects, because it prints later messages
+/// of the server only with `--verbose`.
+pub fn warn_at_connection() {
+    if !config::is_connection_of_dump() || config::is_binary_upgrade() || !registry::exists() {
+        return;
+    }
+    // An error would refuse the connection.
+    subxact::attempt(|| {
+        if is_installed() {
+            ask::<bool>("_warn_of_incomplete_dump($1) IS NULL", None);
+        } else if xact::with_snapshot(|| registry::entry(|_| true)).is_some() {
+            pgrx::warning!(
+                "coldfront: until ALTER EXTENSION coldfront UPDATE has run, a dump only refers to the rows in Iceberg"
+            );
+        }
+    });
+}

@@ -1,0 +1,102 @@
+//! Sends the cold rows that a restore copies into a table straight to data files.
+//!
+//! A bulk write would keep a copy of them in a temporary file, and leaves those of a table that is tiered by rows to the
+//! archiver. Either way, the restore would need the space that the table would take as a heap.
+
+use std::{cell::RefCell, rc::Rc};
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    Spi,
+    pg_sys::{self, Relation, TupleTableSlot},
+};
+
+use super::lake::Lake;
+use crate::{
+    catalog::tier_tree::Cutoff,
+    convert::storable,
+    delta::bulk::consumers,
+    error::{Error, Result},
+    pg::{catalog, memory::in_temporary_context, privilege, xact},
+    txn::row_sender::{ModifyKind, RowSender},
+};
+
+/// The tables into which one COPY has inserted. A table without a sender needs its rows in the heap part.
+#[derive(Default)]
+pub(super) struct RestoredRows(RefCell<Vec<(pg_sys::Oid, Option<RowSender>)>>);
+
+impl RestoredRows {
+    /// Sends the cold rows among `slots`, moves them to its front and returns their number. Returns `None` if the table's
+    /// rows must be inserted as usual, which `may_bypass` can demand.
+    ///
+    /// # Safety
+    /// The table is open, `lake` belongs to it, and the slots have its row type.
+    pub unsafe fn take(
+        &self,
+        (table, lake): (Relation, &Rc<Lake>),
+        slots: &mut [*mut TupleTableSlot],
+        may_bypass: impl FnOnce() -> bool,
+    ) -> Result<Option<usize>> {
+        let mut tables = self.0.borrow_mut();
+        if tables.iter().all(|(known, _)| *known != lake.table) {
+            // SAFETY: the table is open.
+            tables.push((lake.table, may_bypass().then(|| unsafe { sender(table, lake) }).transpose()?.flatten()));
+        }
+        let Some((_, Some(sender))) = tables.iter_mut().find(|(known, _)| *known == lake.table) else {
+            return Ok(None);
+        };
+        let mut taken = 0;
+        for at in 0..slots.len() {
+            // SAFETY: the slot has the table's row type.
+            unsafe {
+                // A hot tier keeps the rows that the lake cannot store, as it does in an archive pass.
+                let is_storable = || in_temporary_context(|| storable::check(table, slots[at]).is_ok());
+                if !lake.keeps_hot_rows || (lake.may_move(slots[at]) && is_storable()) {
+                    sender.add(slots[at]).map_err(|error| error.on_relation(&lake.cold.relation))?;
+                    slots.swap(taken, at);
+                    taken += 1;
+                }
+            }
+        }
+        Ok(Some(taken))
+    }
+
+    /// Adds the rows to their Iceberg tables.
+    pub fn finish(&self, command: u32) -> Result<()> {
+        for mut sender in self.0.take().into_iter().filter_map(|(_, sender)| sender) {
+            sender.finish(command).map_err(|error| error.on_relation(&sender.plan.relation))?;
+        }
+        Ok(())
+    }
+}
+
+fn is_from_label(lake: &Lake) -> Result<bool> {
+    // A database that has not been updated lacks the function.
+    if catalog::installed_function(c"_restores_cold_rows", &[pg_sys::OIDOID]).is_none() {
+        return Ok(false);
+    }
+    let query = "SELECT coldfront._restores_cold_rows($1)";
+    let ask = || Spi::connect(|client| client.select(query, None, &[lake.foreign_table.into()])?.first().get_one());
+    let found = privilege::as_bootstrap_superuser(ask);
+    found.map(Option::unwrap_or_default).map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string()))
+}
+
+/// Takes the locks of a writer. Returns `None` if the rows belong in the heap part, or another session could need them there.
+unsafe fn sender(table: Relation, lake: &Rc<Lake>) -> Result<Option<RowSender>> {
+    if !is_from_label(lake)? {
+        return Ok(None);
+    }
+    // With an ID, PostgreSQL's commit record decides the outcome for both tiers, and new slots wait for it.
+    xact::current_id();
+    if xact::uses_transaction_snapshot() || !consumers::permit_bypass(lake.table, ModifyKind::Insert, false) {
+        return Ok(None);
+    }
+    // SAFETY: the table is open.
+    let mut sender = unsafe {
+        lake.lock_to_insert(table, true)?;
+        RowSender::of_table(lake.cold.clone(), table, 0)?
+    };
+    lake.count(0, 0);
+    sender.archived_by = Cutoff::key_name(lake.table);
+    Ok(Some(sender))
+}

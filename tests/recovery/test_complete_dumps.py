@@ -1,0 +1,345 @@
+"""With the default settings, a dump has all rows of each table that it includes, and its restore tiers them again."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+import sample
+from archive import Archiver, about_to_cut_over, make
+from bare import Bare
+from conftest import SCRATCH
+from probe import fails
+from stack import Postgres, Stack, wait_until
+from table_kinds import KINDS, Table, make_cold, settle
+from warehouse import sql_catalog
+
+pytestmark = pytest.mark.coldfront
+
+TABLES = [Table("app", name.replace("-", "_"), kind) for name, kind in KINDS.items()]
+COLUMNS = "id int NOT NULL, gone int, ts date NOT NULL, t text DEFAULT 'none' CHECK (t <> 'bad'), n serial"
+ROWS = r"""SELECT i, date '2020-01-01' + i * 4 + (i / 91) * 20000, (ARRAY[NULL, '', E'a\t"b",\\.\n(é)', 'v' || i])[i % 4 + 1]
+             FROM generate_series(1, 100) AS i"""
+# How each table is stored and tiered, without the names that a restore may choose anew.
+DESCRIPTION = """SELECT v.table_name, c.relkind, t.kind, t.write_path, t.time_column, t.cutoff, w.cutoff, v.hot_table,
+                        to_jsonb(p) - 'created_at', to_jsonb(m)
+                   FROM coldfront.partition_config AS p FULL JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
+                   LEFT JOIN coldfront.archive_watermark AS w USING (schema_name, table_name)
+                   LEFT JOIN coldfront.maintenance_config AS m USING (schema_name, table_name)
+                   LEFT JOIN pg_class AS c ON c.oid = coldfront._view_of(v) LEFT JOIN coldfront._table(v) AS t ON true
+                  WHERE schema_name = 'app' ORDER BY table_name"""
+NUMBERS = itertools.count()
+
+
+def client(pg: Postgres, name: str, database: str, *argv: str, check: bool = True, user: str | None = None):
+    return pg.tool(name, "-d", f"host=127.0.0.1 port={pg.port} user={user or pg.user} dbname={database}", *argv, check=check)
+
+
+def dump(pg: Postgres, *argv: str, database: str = "original", user: str | None = None) -> str:
+    path = str(pg.dir / f"dump-{next(NUMBERS)}")
+    assert client(pg, "pg_dump", database, "--no-sync", "-f", path, *argv, user=user).stderr == ""
+    return path
+
+
+def restore(pg: Postgres, db: psycopg.Connection, path: str, *argv: str, user: str | None = None) -> str:
+    """Returns the warnings."""
+    if Path(path).is_file() and Path(path).read_bytes().startswith(b"--"):
+        done = client(pg, "psql", db.info.dbname, "-q", "-v", "ON_ERROR_STOP=1", "-f", path, *argv, user=user)
+    else:
+        done = client(pg, "pg_restore", db.info.dbname, path, *argv, user=user)
+    others = "SELECT FROM pg_stat_activity WHERE application_name IN ('psql', 'pg_restore')"
+    wait_until("the restore to end", lambda: db.execute(others).rowcount == 0)
+    return done.stderr
+
+
+@contextmanager
+def database(pg: Postgres, name: str = "restored", has_extension: bool = False) -> Iterator[psycopg.Connection]:
+    with pg.connect(dbname="postgres") as admin:
+        admin.execute(f"CREATE DATABASE {name} OWNER app STRATEGY file_copy")
+        try:
+            with pg.connect(dbname=name, prepare_threshold=None, options="-csearch_path=public") as db:
+                if has_extension:
+                    db.execute("CREATE EXTENSION coldfront")
+                yield db
+        finally:
+            admin.execute(f"DROP DATABASE {name} (FORCE)")
+
+
+class ArchiverOf(Archiver):
+    """The archiver of another database than the server's first."""
+
+    def __init__(self, bare: Bare, db: psycopg.Connection) -> None:
+        super().__init__(bare, bare.dir)
+        self.dsn = f"postgres://{bare.pg.user}@127.0.0.1:{bare.pg.port}/{db.info.dbname}"
+
+
+def change(db: psycopg.Connection, number: int, tables: list[Table] = TABLES) -> None:
+    for table in [*tables, "app.twin"]:
+        db.execute(f"UPDATE {table} SET t = 'changed' WHERE id % 20 = {number}; DELETE FROM {table} WHERE id % 20 = {10 + number}")
+        db.execute(f"INSERT INTO {table} (id, ts) VALUES ({200 + number}, '2020-06-01')")
+
+
+def rows(db: psycopg.Connection, table: object) -> list[tuple]:
+    return db.execute(f"SELECT id, ts, t, n FROM {table} ORDER BY id, n").fetchall()
+
+
+def differing(db: psycopg.Connection, expected: list[tuple], tables: list[Table] = TABLES) -> list[str]:
+    return [str(table) for table in tables if rows(db, table) != expected]
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"complete-dumps-{os.getpid()}", **{"coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}) as made:
+        with made.connect() as db:
+            db.execute("CREATE ROLE app LOGIN; CREATE ROLE reader")
+        yield made
+
+
+@pytest.fixture(scope="module")
+def original(bare: Bare) -> Iterator[psycopg.Connection]:
+    """A table of each kind, with cold, deleted and undrained rows, all of which belong to an ordinary role."""
+    with database(bare.pg, "original", has_extension=True) as db:
+        db.execute(f"SET ROLE app; CREATE SCHEMA app; CREATE TABLE app.twin ({COLUMNS})")
+        db.execute(f"INSERT INTO app.twin (id, ts, t) {ROWS}")
+        for table in TABLES:
+            db.execute(table.create(COLUMNS + (f", PRIMARY KEY ({table.key})" if table.key else "")))
+            db.execute(f"{table.drop_column('gone')}; INSERT INTO {table} (id, ts, t) {ROWS}; GRANT SELECT ON {table} TO reader")
+        db.execute("ALTER TABLE app.wal SET (partition_by = 'year(ts)', sort_by = 'id DESC')")
+        db.execute("CREATE TABLE app.child (id int REFERENCES app.rows); INSERT INTO app.child VALUES (5)")
+        db.execute("CREATE VIEW app.report AS SELECT count(*) FROM app.view_wal JOIN app.rows USING (id); RESET ROLE")
+        make_cold(db, ArchiverOf(bare, db), TABLES)
+        db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name, snapshots_min) VALUES ('app', 'rows', 7)")
+        db.execute("CREATE TABLE dropped (id int) USING iceberg; DROP TABLE dropped")
+        change(db, 1)
+        yield db
+
+
+@pytest.fixture(scope="module")
+def expected(original: psycopg.Connection) -> list[tuple]:
+    return rows(original, "app.twin")
+
+
+@pytest.fixture(scope="module")
+def archive(bare: Bare, original: psycopg.Connection) -> str:
+    return dump(bare.pg, "-Fc", user="app")
+
+
+def test_the_dump_of_the_owner_restores_every_kind_of_table(bare, original, expected, archive):
+    with database(bare.pg) as db:
+        assert restore(bare.pg, db, archive, "--jobs=3") == ""
+        assert differing(db, expected) == [] and sample.errors(db) == []
+        assert db.execute(DESCRIPTION).fetchall() == original.execute(DESCRIPTION).fetchall()
+        # Only the ten recent rows have ever been in the heap of a tiered table, and no row in that of another.
+        heaps = "SELECT pg_relation_size(t) FROM unnest('{app.rows, app.wal, app._partitions_wal_cold}'::regclass[]) AS t"
+        assert db.execute(heaps).fetchall() == [(8192,), (0,), (0,)]
+        assert db.execute('SELECT count(*) FROM coldfront_cold."app.rows"').fetchone()[0] == sum(row[1].year == 2020 for row in expected)
+
+        db.execute("SELECT coldfront.take_over(schema_name, table_name) FROM coldfront.tiered_views")
+        change(db, 2)
+        for table in TABLES:
+            settle(db, ArchiverOf(bare, db), table)
+            fails(db, f"INSERT INTO {table} (id, ts, t) VALUES (300, '2020-01-01', 'bad')", "23514")
+            fails(db, f"INSERT INTO {table} (ts) VALUES ('2020-01-01')", "23502")
+            if table.key:
+                fails(db, f"INSERT INTO {table} (id, ts) VALUES (5, '2020-01-21')", "23505")
+            assert db.execute("SELECT has_table_privilege('reader', %s, 'SELECT')", [str(table)]).fetchone() == (True,)
+        fails(db, "DELETE FROM app.rows WHERE id = 5", "23503")
+        assert differing(db, rows(db, "app.twin")) == [] and differing(original, expected) == []
+
+
+@pytest.mark.parametrize(
+    ("form", "option"), [("-Fp", "--single-transaction"), ("-Fd --jobs=3", "--exit-on-error"), ("--rows-per-insert=50", "-X"), ("-Fc --load-via-partition-root", "-1")]
+)
+def test_formats(bare, original, expected, form, option):
+    with database(bare.pg) as db:
+        assert restore(bare.pg, db, dump(bare.pg, *form.split()), option) == ""
+        assert differing(db, expected) == [] and sample.errors(db) == []
+        assert db.execute(DESCRIPTION).fetchall() == original.execute(DESCRIPTION).fetchall()
+
+
+@pytest.mark.parametrize("table", TABLES, ids=lambda table: table.name)
+def test_one_table(bare, original, expected, table):
+    path = dump(bare.pg, f"--table-and-children={table}" if table.kind.is_partitioned else f"--table={table}", user="app")
+    with database(bare.pg, has_extension=True) as db:
+        db.execute("CREATE SCHEMA app AUTHORIZATION app")
+        assert restore(bare.pg, db, path) == ""
+        described = db.execute(DESCRIPTION).fetchall()
+        assert rows(db, table) == expected and described and all(row in original.execute(DESCRIPTION).fetchall() for row in described)
+
+
+def test_the_schema_and_then_the_data(bare, original, expected):
+    with database(bare.pg, has_extension=True) as db:
+        restore(bare.pg, db, dump(bare.pg, "--schema=app", "--schema-only", user="app"))
+        assert differing(db, []) == []
+        restore(bare.pg, db, dump(bare.pg, "--schema=app", "--data-only", user="app"))
+        assert differing(db, expected) == [] and sample.errors(db) == []
+
+
+def test_a_database_without_the_extension_gets_heap_tables(bare, original, expected):
+    with database(bare.pg) as db:
+        assert restore(bare.pg, db, dump(bare.pg, "--schema=app", "--no-security-labels")) == ""
+        assert differing(db, expected) == []
+        assert db.execute("SELECT count(*) FROM pg_extension WHERE extname = 'coldfront'").fetchone() == (0,)
+
+
+def test_an_ordinary_owner_restores_all_rows_but_tiers_nothing(bare, expected, archive):
+    with database(bare.pg, has_extension=True) as db:
+        warnings = restore(bare.pg, db, archive, "--no-comments", "--verbose", "--exit-on-error", user="app")
+        assert "app.rows is restored with all its rows, but without its tiering" in warnings
+        assert differing(db, expected) == [] and sample.errors(db) == []
+        assert {(row[2], row[3], row[8]) for row in db.execute(DESCRIPTION)} == {("decoupled", "wal", None)}
+
+
+def test_clean_returns_to_the_dump_and_lets_the_former_files_expire(bare, original, expected, archive):
+    with database(bare.pg) as db:
+        restore(bare.pg, db, archive)
+        change(db, 2)
+        assert restore(bare.pg, db, archive, "--clean", "--if-exists") == ""
+        assert differing(db, expected) == [] and sample.errors(db) == []
+        assert db.execute(DESCRIPTION).fetchall() == original.execute(DESCRIPTION).fetchall()
+        assert db.execute("SELECT count(*) FROM coldfront.kept_table WHERE expires").fetchone() == (len(TABLES),)
+
+
+def test_another_engine_reads_the_restored_table_with_its_layout(bare, original, expected):
+    with bare.connect() as db, sql_catalog(bare.pg) as catalog:
+        # As during any restore, the table's owner has no privilege on this schema.
+        db.execute("CREATE SCHEMA app")
+        restore(bare.pg, db, dump(bare.pg, "--table=app.wal"))
+        table = catalog.load_table("app.wal")
+        assert sorted(table.scan().to_arrow()["id"].to_pylist()) == [row[0] for row in expected]
+        assert [str(field.transform) for field in table.spec().fields] == ["year"]
+        assert [field.direction.value for field in table.sort_order().fields] == ["desc"]
+
+
+def test_no_pass_drops_a_partition_that_a_restore_has_yet_to_load(bare):
+    with database(bare.pg, "source", has_extension=True) as source, database(bare.pg) as db:
+        name = make(source, "public", "events", [-4, -3, 0], rows=5)
+        source.execute(f"CALL coldfront.tier_table('{name}', hot_period => '1 month', premake => 0)")
+        path = dump(bare.pg, "-Fc", database="source")
+        restore(bare.pg, db, path, "--section=pre-data")
+        with bare.pg.connect(dbname="restored") as loading:
+            loading.execute("SELECT set_config('search_path', '', false); SET check_function_bodies = off; SET row_security = off")
+            assert "while a dump is being restored" in ArchiverOf(bare, db).run(name, code=1).stderr
+            restore(bare.pg, db, path, "--section=data", "--section=post-data")
+        wait_until("a pass", lambda: ArchiverOf(bare, db).run(name, code=None).returncode == 0)
+        assert db.execute('SELECT count(*), (SELECT count(*) FROM events) FROM coldfront_cold."public.events"').fetchone() == (10, 15)
+
+
+def test_a_dump_during_a_pass_has_each_row_once(bare):
+    with bare.connect() as source, database(bare.pg, has_extension=True) as db:
+        source.execute("CREATE SCHEMA busy")
+        name = make(source, "busy", "events", [-4, 0], rows=5)
+        source.execute(f"CALL coldfront.tier_table('{name}', hot_period => '1 month', premake => 0)")
+        source.execute("SELECT coldfront._tier_prepare('busy', 'events'), coldfront._tier_convert('busy', 'events')")
+        with about_to_cut_over(source, Archiver(bare, bare.dir), name) as (other, going):
+            path = dump(bare.pg, "--exclude-schema=app", database=bare.pg.dbname)
+            other.rollback()
+            assert going.wait(60) == 0
+        assert "capture_" not in Path(path).read_text() and restore(bare.pg, db, path) == ""
+        ArchiverOf(bare, db).run(name)
+        query = f"SELECT t::text FROM {name} AS t ORDER BY ts, id"
+        assert db.execute(query).fetchall() == source.execute(query).fetchall()
+
+
+def test_a_dump_has_the_rows_of_its_snapshot(bare):
+    with database(bare.pg, "source", has_extension=True) as db, bare.pg.connect(dbname="source", autocommit=False) as old:
+        db.execute("CREATE TABLE t USING iceberg AS SELECT 'before' AS v; SELECT coldfront.drain('t')")
+        old.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        (snapshot,) = old.execute("SELECT pg_export_snapshot()").fetchone()
+        db.execute("UPDATE t SET v = 'after'")
+        db.execute("SELECT coldfront.drain('t')")
+        assert "FROM stdin;\nbefore\n\\.\n" in Path(dump(bare.pg, f"--snapshot={snapshot}", database="source")).read_text()
+
+
+def test_old_rows_that_the_lake_cannot_store_stay_hot(bare):
+    with database(bare.pg, "source", has_extension=True) as source, database(bare.pg) as db:
+        source.execute("CREATE TABLE t (ts date, v numeric(5,2)); CALL coldfront.tier_table('t', 'ts', '1 year')")
+        source.execute("INSERT INTO t VALUES ('2020-01-01', 'NaN'), ('2020-01-02', 1), (NULL, 2), ('2020-01-03', 3), (now(), 4)")
+        ArchiverOf(bare, source).run("public.t", code=None)
+        restore(bare.pg, db, dump(bare.pg, database="source"))
+        query = "SELECT ts, v::text FROM t ORDER BY v"
+        assert db.execute(query).fetchall() == source.execute(query).fetchall()
+        assert db.execute('SELECT count(*) FROM coldfront_cold."public.t"').fetchone() == (2,)
+
+
+def test_views_with_generated_columns_and_with_options(bare):
+    with database(bare.pg, "source", has_extension=True) as source, database(bare.pg) as db:
+        source.execute("SET coldfront.real_tables = off")
+        for view in "plain", "special":
+            source.execute(f"CREATE TABLE {view} (id int GENERATED BY DEFAULT AS IDENTITY, g int GENERATED ALWAYS AS (id * 2) STORED) USING iceberg")
+            source.execute(f"INSERT INTO {view} DEFAULT VALUES; COMMENT ON COLUMN {view}.g IS 'twice'; SELECT coldfront.drain('{view}')")
+        source.execute("ALTER VIEW special SET (security_barrier)")
+        path = str(bare.pg.dir / "views")
+        warnings = client(bare.pg, "pg_dump", "source", "-f", path).stderr
+        assert "only a dump of the whole database has the rows of the view public.special" in warnings and "plain" not in warnings
+        assert restore(bare.pg, db, path) == ""
+        for view in "plain", "special":
+            db.execute(f"INSERT INTO {view} DEFAULT VALUES")
+            assert db.execute(f"SELECT *, col_description('{view}'::regclass, 2) FROM {view} ORDER BY id").fetchall() == [(1, 2, "twice"), (2, 4, "twice")]
+        assert db.execute("SELECT count(*) FROM coldfront_catalog.iceberg_tables AS t WHERE coldfront._owns_files("
+                          "coldfront._table_ref(table_namespace, table_name))").fetchone() == (2,)
+        source.execute(warnings.split("run ")[1].rstrip(".\n"))
+        dump(bare.pg, database="source")
+
+
+def test_references_are_announced(bare, original):
+    done = client(bare.pg, "pg_dump", "original options=-ccoldfront.dump_cold_rows=false", "--schema-only")
+    assert done.stderr.count("only refers to the rows") == len(TABLES) and "SECURITY LABEL" not in done.stdout
+
+
+def test_a_rest_catalog(bare, stack: Stack):
+    with database(bare.pg, "source", has_extension=True) as source, database(bare.pg, has_extension=True) as db:
+        for session in source, db:
+            for name, value in stack.coldfront_settings().items():
+                session.execute(f"SET {name} = '{value}'; ALTER DATABASE {session.info.dbname} SET {name} FROM CURRENT")
+            stack.give_secrets(session)
+        schema = f"dumped_{os.getpid()}"
+        tables = [Table(schema, name.replace("-", "_"), KINDS[name]) for name in ("wal", "rows", "partitions-lake")]
+        source.execute(f"SET ROLE app; CREATE SCHEMA {schema}")
+        for table in tables:
+            source.execute(f"{table.create(COLUMNS)}; INSERT INTO {table} (id, ts, t) {ROWS}")
+        source.execute("RESET ROLE")
+        make_cold(source, ArchiverOf(bare, source), tables)
+        expected, path = rows(source, tables[0]), str(bare.pg.dir / "rest")
+
+        warnings = client(bare.pg, "pg_dump", "source", "-Fc", "-f", path).stderr
+        assert warnings.count("WARNING") == 1 and f"only refers to the rows that {schema}.wal has" in warnings
+        restore(bare.pg, db, path)
+        assert differing(db, expected, tables) == []
+        shared = "SELECT array_agg(table_name) FROM coldfront.tiered_views WHERE table_uuid = ANY (%s)"
+        uuids = source.execute("SELECT array_agg(table_uuid) FROM coldfront.tiered_views").fetchone()
+        assert db.execute(shared, uuids).fetchone() == (["wal"],)
+
+        # The owner cannot read the parts that a reference needs.
+        for complete in dump(bare.pg, "-Fc", database="source", user="app"), dump(bare.pg, "-Fc", database="source options=-ccoldfront.dump_cold_rows=on"):
+            restore(bare.pg, db, complete, "--clean", "--if-exists")
+            assert differing(db, expected, tables) == [] and db.execute(shared, uuids).fetchone() == (None,)
+        for table in tables:
+            db.execute(f"DELETE FROM {table}")
+        assert differing(source, expected, tables) == []
+
+
+def test_a_label_needs_the_owner_and_an_empty_table(bare):
+    label = """SECURITY LABEL FOR coldfront ON TABLE t IS '{{"kind": "{}"}}'"""
+    with database(bare.pg, has_extension=True) as db:
+        db.execute("CREATE TABLE t (id int)")
+        fails(db, f"SET ROLE app; {label.format('decoupled')}", "42501")
+        fails(db, label.format("another"), "22023")
+        db.execute("INSERT INTO t VALUES (1)")
+        fails(db, label.format("decoupled"), "55000")
+        assert db.execute("TABLE coldfront.tiered_views").fetchall() == []
+
+
+def test_a_session_that_poses_as_pg_dump_gains_no_privilege(bare, original):
+    with bare.pg.connect(dbname="original", options="-csearch_path= -capplication_name=pg_dump -crole=reader") as db:
+        for statement in "COPY app._partitions_wal_cold TO STDOUT", "LOCK coldfront.lake_state IN ACCESS SHARE MODE", "TABLE pg_catalog.pg_authid":
+            db.execute("BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                with db.cursor().copy(statement) if statement.startswith("COPY") else db.execute(statement):
+                    pass
+            db.execute("ROLLBACK")
