@@ -14,10 +14,22 @@ CREATE OR REPLACE FUNCTION coldfront._is_plain_view(p_view regclass, p_source re
                             WHERE tgrelid IN (p_view, p_source) AND f.pronamespace <> 'coldfront'::regnamespace)
                 OR EXISTS (SELECT FROM pg_index WHERE indrelid = p_source)
                 OR EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = p_source)
+                OR EXISTS (SELECT FROM pg_constraint
+                            WHERE conrelid = p_source AND obj_description(oid, 'pg_constraint') IS NOT NULL)
                 OR EXISTS (SELECT FROM pg_publication_rel WHERE prrelid = p_source)
                 -- The expression of a generated column refers to columns by their numbers, which must be the view's.
                 OR (SELECT bool_or(attisdropped) AND bool_or(attgenerated <> '') FROM pg_attribute
                      WHERE attrelid = p_source));
+$$;
+
+-- Whether another view or a function uses a part of a table, which a dump then has to create.
+CREATE OR REPLACE FUNCTION coldfront._has_used_parts(p_table oid, p_parts oid[]) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_depend AS d
+                    WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (p_parts)
+                      AND CASE classid WHEN 'pg_rewrite'::regclass
+                                       THEN (SELECT ev_class <> p_table FROM pg_rewrite WHERE oid = d.objid)
+                                       ELSE classid = 'pg_proc'::regclass END);
 $$;
 
 -- Returns how a dump has a table:
@@ -32,6 +44,9 @@ CREATE OR REPLACE FUNCTION coldfront._dump_form(p_entry coldfront.tiered_views, 
                WHEN setting = 'auto' AND t.kind NOT IN ('by_rows', 'by_partitions')
                     AND NOT coldfront._lake_is_embedded() AND pg_has_role(p_user, 'pg_read_all_data', 'USAGE')
                    THEN 'reference'
+               WHEN coldfront._has_used_parts(c.oid, ARRAY[t.foreign_table,
+                                                           CASE c.relkind WHEN 'v' THEN t.real_table END]::oid[])
+                   THEN 'parts'
                WHEN c.relkind <> 'v' AND t.real_table IS NOT NULL THEN 'table'
                WHEN c.relkind = 'v' AND t.kind IN ('decoupled', 'read_only')
                     AND coldfront._is_plain_view(c.oid, coalesce(t.real_table, t.foreign_table)) THEN 'table'
@@ -208,7 +223,8 @@ BEGIN
             coldfront._catalog_query(
                 'pg_attribute',
                 (SELECT jsonb_object_agg(name, format('coalesce(s.%1$s, c.%1$s)', name))
-                   FROM unnest('{attnotnull, atthasdef, attgenerated}'::text[]) AS name),
+                   FROM unnest('{attnotnull, atthasdef, attgenerated, attstattarget, attoptions, attstorage, '
+                               'attcompression}'::text[]) AS name),
                 v_pairs || ' ON d.view = c.attrelid LEFT JOIN pg_catalog.pg_attribute AS s '
                            'ON (s.attrelid, s.attname) = (d.source, c.attname)')
         WHEN p_catalog = 'pg_attrdef' THEN
@@ -275,21 +291,28 @@ CREATE OR REPLACE FUNCTION coldfront._parts_with_rows(p_user oid) RETURNS text
                                 WHERE coldfront._dump_form(v, p_user) = 'parts'));
 $$;
 
--- Warns of each table whose rows a dump may lack.
-CREATE OR REPLACE FUNCTION coldfront._warn_of_incomplete_dump(p_user oid) RETURNS void
+-- Warns of each table whose rows a dump may lack. Returns true if one of them is a reference.
+CREATE OR REPLACE FUNCTION coldfront._warn_of_incomplete_dump(p_user oid) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v record;
+    v                record;
+    v_has_references boolean := false;
 BEGIN
-    FOR v IN SELECT format('%I.%I', schema_name, table_name) AS name, coldfront._dump_form(e, p_user) AS form
+    FOR v IN SELECT format('%I.%I', schema_name, table_name) AS name, coldfront._dump_form(e, p_user) AS form,
+                    (SELECT relkind = 'v' FROM pg_class WHERE oid = coldfront._view_of(e)) AS is_view
                FROM coldfront.tiered_views AS e ORDER BY 1 LOOP
         IF v.form = 'reference' THEN
+            v_has_references := true;
             RAISE WARNING 'coldfront: a dump only refers to the rows that % has in Iceberg', v.name
                 USING HINT = 'To include them, run pg_dump with PGOPTIONS=''-c coldfront.dump_cold_rows=on''.';
         ELSIF v.form = 'parts' THEN
-            RAISE WARNING 'coldfront: only a dump of the whole database has the rows of the view %', v.name
-                USING HINT = format('To make it a table, run ALTER TABLE %s SET ACCESS METHOD iceberg.', v.name);
+            RAISE WARNING 'coldfront: only a dump of the whole database has all rows of %', v.name
+                USING HINT = CASE WHEN v.is_view
+                                  THEN format('To make this view a table, run ALTER TABLE %s SET ACCESS METHOD '
+                                              'iceberg.', v.name)
+                                  ELSE 'A view or a function uses its foreign table.' END;
         END IF;
     END LOOP;
+    RETURN v_has_references;
 END
 $$;

@@ -110,12 +110,13 @@ CREATE OR REPLACE FUNCTION coldfront._is_inherited_key(p_partition oid, p_name t
                       AND v.schema_name = n.nspname AND c.relname IN (v.table_name, v.hot_table));
 $$;
 
--- A table of another program can have a layout that ColdFront cannot write. Its rows are restored regardless.
+-- A table of another program can have a layout that ColdFront cannot write. Its rows are restored regardless. Any
+-- other key would be another action on the table, which the author of a dump must not be able to choose.
 CREATE OR REPLACE FUNCTION coldfront._restore_layout(p_foreign regclass, p_layout jsonb) RETURNS void
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._write_lake_table(coldfront._ref_of(p_foreign), jsonb_agg(jsonb_build_object(key, value)))
-       FROM jsonb_each(p_layout) WHERE value <> '[]';
+       FROM jsonb_each(p_layout) WHERE key IN ('partition_by', 'sort_by') AND value <> '[]';
 EXCEPTION WHEN invalid_parameter_value OR feature_not_supported OR undefined_column THEN
     RAISE WARNING 'coldfront: could not restore the partitioning and sort order of %: %', p_foreign, SQLERRM;
 END

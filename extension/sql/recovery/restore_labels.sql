@@ -137,12 +137,16 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._restore_configuration(p_schema name, p_name name, p_label jsonb) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_key jsonb := jsonb_build_object('schema_name', p_schema, 'table_name', p_name, 'created_at', now());
+    v_key    jsonb := jsonb_build_object('schema_name', p_schema, 'table_name', p_name, 'created_at', now());
+    v_config coldfront.partition_config;
 BEGIN
     IF p_label ? 'lifecycle' THEN
         DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (p_schema, p_name);
-        INSERT INTO coldfront.partition_config
-        SELECT * FROM jsonb_populate_record(NULL::coldfront.partition_config, p_label -> 'lifecycle' || v_key);
+        v_config := jsonb_populate_record(v_config, p_label -> 'lifecycle' || v_key);
+        -- The table may still lack its partitions. With the search path of a dump, the trigger does not check them.
+        PERFORM set_config('search_path', '', true);
+        INSERT INTO coldfront.partition_config SELECT v_config.*;
+        PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
         -- This delays the first automatic pass, because a parallel restore has moments without a session.
         INSERT INTO coldfront.last_pass (schema_name, table_name) VALUES (p_schema, p_name);
     END IF;

@@ -50,7 +50,7 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
             && catalog::text((*set).name) == "TRANSACTION"
             && config::is_dump_session()
         {
-            heap_part::set_dump(Some(Dump::Parts));
+            dump_catalogs::begin();
         }
         if part_access::is_dumped_flag(statement) {
             (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
@@ -258,6 +258,10 @@ unsafe fn drop_object(plan: &mut Plan) -> bool {
                 let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
                 // A dump never drops a view with DROP TABLE.
                 if drop.removeType == OBJECT_TABLE && catalog::relation_kind(relation) == b'v' {
+                    return false;
+                }
+                // A dump that knows the tiers of a table drops them first, so this one predates them.
+                if Table::find_as(relation, b"p").is_some_and(|it| it.view() == relation && it.real_table.is_some()) {
                     return false;
                 }
                 // These go with the foreign table, whose DROP fails if the relation was renamed after the dump.

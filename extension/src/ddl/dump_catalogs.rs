@@ -4,7 +4,11 @@
 //! catalog that describes such a table is therefore replaced by a query, which `sql/recovery/dump_catalogs.sql` builds.
 //! This does not depend on the text of pg_dump's queries, so it works with any of its versions.
 
-use std::{cell::Cell, ptr::null_mut};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    ptr::null_mut,
+};
 
 use coldfront_core::sqlstate;
 use pgrx::{
@@ -17,7 +21,7 @@ use pgrx::{
 use super::copy;
 use crate::{
     catalog::{registry, table::Table},
-    delta::heap_part,
+    delta::heap_part::{self, Dump},
     error::{Error, OrRaise},
     gucs::dumps::{self, DumpColdRows},
     pg::{catalog, config, node, privilege, subxact, xact},
@@ -39,6 +43,16 @@ const CATALOGS: [&str; 10] = [
 
 thread_local! {
     static INCLUDES_FOREIGN_DATA: Cell<bool> = const { Cell::new(false) };
+    /// Whether the client has been warned that its dump only refers to the rows of some tables.
+    static IS_WARNED: Cell<bool> = const { Cell::new(false) };
+    /// The replacements of catalogs in this transaction. Each of them takes a look at all tables.
+    static KNOWN: RefCell<BTreeMap<&'static str, Option<String>>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// Notes that pg_dump has begun its transaction.
+pub(super) fn begin() {
+    KNOWN.take();
+    heap_part::set_dump(Some(Dump::Parts));
 }
 
 /// Whether pg_dump was given `--include-foreign-data=coldfront`. It then reads the cold rows from the foreign tables.
@@ -71,16 +85,31 @@ fn ask<T: FromDatum + IntoDatum>(call: &str, first: Option<DatumWithOid>) -> Opt
         .or_raise()
 }
 
+/// Like [`ask`], in the transaction of the dump. With another application name or role than it has connected with, pg_dump
+/// has not been warned of references, and therefore gets all rows.
+fn ask_for_dump<T: FromDatum + IntoDatum>(call: &str, first: Option<DatumWithOid>) -> Option<T> {
+    config::with_settings((!IS_WARNED.get()).then_some((c"coldfront.dump_cold_rows", c"on")), || ask(call, first))
+}
+
+fn replacement(catalog: &'static str) -> Option<String> {
+    if let Some(known) = KNOWN.with_borrow(|known| known.get(catalog).cloned()) {
+        return known;
+    }
+    let query = ask_for_dump("_catalog_in_dump($1::pg_catalog.name, $2)", Some(catalog.into()));
+    KNOWN.with_borrow_mut(|known| known.insert(catalog, query.clone()));
+    query
+}
+
 /// Whether the dump has all rows of a relation as its own data.
 pub(super) fn has_all_rows(relation: pg_sys::Oid) -> bool {
     Table::find_as(relation, b"rv").is_some()
         && shows_heap_tables()
-        && ask("_has_all_rows_in_dump($1::pg_catalog.regclass, $2)", Some(relation.into())) == Some(true)
+        && ask_for_dump("_has_all_rows_in_dump($1::pg_catalog.regclass, $2)", Some(relation.into())) == Some(true)
 }
 
 /// Returns an array literal with the foreign tables whose rows the dump has in `coldfront.dumped_rows`.
 pub(super) fn parts_with_rows() -> String {
-    ask("_parts_with_rows($1)", None).expect("the function returns a literal")
+    ask_for_dump("_parts_with_rows($1)", None).expect("the function returns a literal")
 }
 
 /// Examines a query in the transaction of pg_dump, and replaces it if it reads one of the catalogs.
@@ -116,7 +145,7 @@ fn replace_catalogs(text: &str) -> Option<String> {
     let mut replaced = text.to_owned();
     // Later names come first, so that the offsets of the others stay valid.
     for Mention { offset, written, name, has_alias } in mentions(text).into_iter().rev() {
-        let Some(query) = ask::<String>("_catalog_in_dump($1::pg_catalog.name, $2)", Some(name.into())) else {
+        let Some(query) = replacement(name) else {
             continue;
         };
         let alias = if has_alias { "" } else { name };
@@ -164,7 +193,7 @@ pub fn warn_at_connection() {
     // An error would refuse the connection.
     subxact::attempt(|| {
         if is_installed() {
-            ask::<bool>("_warn_of_incomplete_dump($1) IS NULL", None);
+            IS_WARNED.set(ask("_warn_of_incomplete_dump($1)", None) == Some(true));
         } else if xact::with_snapshot(|| registry::entry(|_| true)).is_some() {
             pgrx::warning!(
                 "coldfront: until ALTER EXTENSION coldfront UPDATE has run, a dump only refers to the rows in Iceberg"

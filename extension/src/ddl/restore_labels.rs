@@ -12,9 +12,9 @@ use pgrx::{
 
 use super::{call::call, plan::Plan, restore};
 use crate::{
-    catalog::{extension_version, registry},
+    catalog::{extension_version, real_tables, registry, table::Table},
     error::{Error, OrRaise},
-    pg::{catalog, locks, node, privilege, xact},
+    pg::{catalog, locks, node, partition, privilege, xact},
 };
 
 thread_local! {
@@ -79,21 +79,32 @@ pub unsafe extern "C-unwind" fn after(statement: *mut pg_sys::Node) {
     // SAFETY: each cast follows a check of the tag, and both kinds of statement have a RangeVar.
     unsafe {
         if let Some(create) = node::cast::<pg_sys::CreateStmt, _>(statement, NodeTag::T_CreateStmt) {
-            forget_cleaned_table(catalog::resolve((*create).relation));
+            let table = catalog::resolve((*create).relation);
+            if is_heap_table(table) {
+                forget_cleaned_table(table);
+            }
         } else if let Some(alter) = node::cast::<pg_sys::AlterTableStmt, _>(statement, NodeTag::T_AlterTableStmt) {
+            xact::see_last_command();
             let table = catalog::resolve((*alter).relation);
             let take = |pending: &mut Vec<_>| pending.extract_if(.., |(other, _)| *other == table).last();
             if let Some((_, label)) = PENDING.with_borrow_mut(take) {
-                xact::see_last_command();
                 apply(table, label);
+            } else if Table::find_as(table, b"p").is_some_and(|it| it.view() == table && it.real_table.is_none())
+                && partition::children(table).into_iter().any(is_heap_table)
+            {
+                forget_cleaned_table(table);
             }
         }
     }
 }
 
-/// A heap table has taken the name of a real table that `--clean` has dropped, so the dump does not refer to its lake.
+fn is_heap_table(relation: pg_sys::Oid) -> bool {
+    catalog::relation_kind(relation) == b'r' && !real_tables::is_real_table(relation)
+}
+
+/// A heap table has taken the place of a real table that `--clean` has dropped, so the dump does not refer to its lake.
 fn forget_cleaned_table(table: pg_sys::Oid) {
-    if catalog::relation_kind(table) != b'r' || !restore::is_restoring() {
+    if !restore::is_restoring() {
         return;
     }
     let (schema, name) = catalog::schema_and_name(table);
