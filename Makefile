@@ -64,6 +64,12 @@ test-long: install ## run all integration tests and twin scripts, including thos
 ifeq ($(TOPIC),)
 	@$(MAKE) --no-print-directory twin
 endif
+.PHONY: test-recovery
+test-recovery: install ## restore a busy server with pg_basebackup, pgBackRest, pg_dump, pg_upgrade and Patroni; ONLY= SEED=
+	@ops/dev/recovery-tools.sh && .local/venv/bin/python tests/torture/tools/with_real_tools.py $(if $(ONLY),--only $(ONLY)) $(if $(SEED),--seed $(SEED))
+.PHONY: torture-power
+torture-power: install ## cut the power of a primary, its standby and an object store, as root; CUTS= SEED= ONLY=servers|store
+	@.local/venv/bin/python tests/torture/power/torture_power.py --cuts $(or $(CUTS),200) $(if $(ONLY),--only $(ONLY)) $(if $(SEED),--seed $(SEED))
 .PHONY: test-alerts
 test-alerts: install ## provoke every alert in Prometheus, beside a healthy server that must raise none (five minutes); ONLY=scenario
 	@ops/dev/test-tools.sh && .local/venv/bin/python tests/alerts/alerts.py $(ONLY)

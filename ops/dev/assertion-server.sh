@@ -16,18 +16,6 @@ home=${1:-$LOCAL/pg18-assertions}
 # The libraries of the SDK are those that the other modules of the installation expect, such as its version of ICU.
 sdk=$(dirname "$(dirname "$PGRX_PG_CONFIG_PATH")")
 
-# Downloads the source package into the current directory, from the system's own mirror and with package lists of its own.
-fetch_source() {
-    local mirror options
-    mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -m1 '/debian/$') ||
-        die "found no Debian mirror; set PG_SOURCE to a tar archive of PostgreSQL 18"
-    mkdir -p lists/partial cache
-    echo "deb-src $mirror unstable main" >sources.list
-    options=(-o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=/nonexistent
-        -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD/cache")
-    apt-get "${options[@]}" update && apt-get "${options[@]}" source --download-only postgresql-18
-}
-
 # edit FILE SCRIPT: applies a sed script, which must change the file.
 edit() {
     sed "$2" "$1" >"$1.new"
@@ -60,7 +48,8 @@ adapt_source() {
 }
 
 build_server() {
-    [ -n "${PG_SOURCE:-}" ] || fetch_source
+    [ -n "${PG_SOURCE:-}" ] || fetch_debian_source postgresql-18 unstable ||
+        die "could not fetch the source; set PG_SOURCE to a tar archive of PostgreSQL 18"
     mkdir source
     tar -xf "${PG_SOURCE:-$(echo postgresql-18_*.orig.tar.*z2)}" -C source --strip-components=1 --no-same-owner
     cd source

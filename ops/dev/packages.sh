@@ -22,6 +22,21 @@ install_packages() {
 
 apt_install() { DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@"; }
 
+# fetch_debian_source PACKAGE RELEASE: downloads a source package of Debian into the current directory, from the
+# system's own mirror and with package lists of its own.
+fetch_debian_source() {
+    local mirror options
+    mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -m1 '/debian/$') || {
+        echo "deps: found no Debian mirror" >&2
+        return 1
+    }
+    mkdir -p lists/partial cache
+    echo "deb-src $mirror $2 main" >sources.list
+    options=(-o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=/nonexistent
+        -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD/cache")
+    apt-get "${options[@]}" update && apt-get "${options[@]}" source --download-only "$1"
+}
+
 conda_tool() { command -v micromamba || command -v mamba || command -v conda; }
 
 # conda_packages DIRECTORY PACKAGE…: replaces the directory with a conda-forge environment that has these packages.
