@@ -3,6 +3,7 @@
 mod auto;
 mod claim;
 mod cli;
+mod clones;
 mod compact;
 mod db;
 mod error;

@@ -157,9 +157,11 @@ fn nested_table<'a>(root: &str, url: &'a str) -> Option<&'a str> {
     (table.len() > root.len()).then_some(table)
 }
 
-/// Recognises directory markers and version hints, which metadata never references.
+/// Recognises directory markers, version hints and the marks of servers, which metadata never references.
 fn is_marker(url: &str) -> bool {
-    url.ends_with('/') || url.ends_with("/version-hint.text")
+    url.ends_with('/')
+        || url.contains(&format!("/{}", coldfront_core::upkeep::RUN_MARK_PREFIX))
+        || url.ends_with("/version-hint.text")
 }
 
 impl Referenced {

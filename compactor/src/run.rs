@@ -22,7 +22,7 @@ use crate::lake;
 use crate::policy::Policy;
 use crate::settings::Settings;
 use crate::work::{Locations, Outcome, Work};
-use crate::{claim, compact, db, expire, manifests, metrics, old_metadata, orphans, state};
+use crate::{claim, clones, compact, db, expire, manifests, metrics, old_metadata, orphans, state};
 
 const RECORD: &str = "
 INSERT INTO coldfront.maintenance_run AS r
@@ -221,9 +221,26 @@ async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task,
         _ if args.is_automatic && !history::is_managed(&head.metadata) => {
             Ok(Outcome::nothing("skipped because automatic expiry is not enabled for the table"))
         }
-        Task::Expire => expire::run(work, &policy, head).await,
-        Task::Metadata => old_metadata::run(work, &policy, head).await.or_else(skip_unlisted),
-        Task::Orphans => orphans::run(work, &policy, head).await.or_else(skip_unlisted),
+        Task::Expire | Task::Metadata | Task::Orphans => remove(connection, work, task, &policy, head).await,
+    }
+}
+
+/// Performs one of the tasks that remove files.
+async fn remove(
+    connection: &mut PgConnection,
+    work: &mut Work<'_>,
+    task: Task,
+    policy: &Policy,
+    head: Loaded,
+) -> Result<Outcome> {
+    // Asked first, so that the marks that are compared next are those after the wait.
+    let is_too_early = clones::is_too_early(connection, work).await?;
+    clones::require_sole_run(connection, work, &head).await?;
+    match task {
+        Task::Expire => expire::run(work, policy, head).await,
+        _ if is_too_early => Ok(Outcome::nothing("postponed until the server has run for coldfront.mark_interval")),
+        Task::Metadata => old_metadata::run(work, policy, head).await.or_else(skip_unlisted),
+        _ => orphans::run(work, policy, head).await.or_else(skip_unlisted),
     }
 }
 

@@ -225,7 +225,8 @@ class Postgres:
     """A PostgreSQL cluster with coldfront preloaded if it is installed."""
 
     # Settings of every cluster that this process starts, unless the cluster has its own.
-    DEFAULTS: dict[str, str] = {}
+    # Tests count requests and files, and expect the orphans of a new server to be removed at once, so marks are off.
+    DEFAULTS: dict[str, str] = {"coldfront.mark_interval": "0"}
 
     def __init__(self, directory: Path, run_dir: Path, state: dict, settings: dict[str, str]):
         self.dir, self.run_dir = directory, run_dir

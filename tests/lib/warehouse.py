@@ -22,6 +22,19 @@ def started(server: Postgres) -> Iterator[psycopg.Connection]:
         server.kill()
 
 
+def clone(server: Postgres, name: str, **settings: str) -> Postgres:
+    """Imitates a snapshot of the volume of a running or stopped server, which keeps the creation times of its files."""
+    if server.daemon.process() is None:
+        copy = Postgres(server.dir / name, server.run_dir, {}, {**server.settings, **settings})
+        copy.dir.mkdir()
+        subprocess.run(["cp", "-a", server.data, copy.data], check=True)
+    else:
+        copy = server.base_backup(name, "--no-sync", **settings)
+    (copy.data / "PG_VERSION").unlink()
+    (copy.data / "PG_VERSION").hardlink_to(server.data / "PG_VERSION")
+    return copy
+
+
 @contextmanager
 def sql_catalog(server: Postgres, **properties: str) -> Iterator[SqlCatalog]:
     uri = f"postgresql+psycopg://{server.user}@127.0.0.1:{server.port}/{server.dbname}?options=-csearch_path%3Dcoldfront_catalog"
@@ -40,11 +53,11 @@ def metadata_file(db: psycopg.Connection, table: str) -> Path:
     return Path(db.execute("SELECT metadata_location FROM coldfront_catalog.iceberg_tables WHERE table_name = %s", [table]).fetchone()[0])
 
 
-def maintain(server: Postgres, db: psycopg.Connection, table: str, check: bool = True) -> subprocess.CompletedProcess:
-    """Runs all tasks of the compactor as the server's user, without any grace period for files."""
+def maintain(server: Postgres, db: psycopg.Connection, table: str | None, check: bool = True) -> subprocess.CompletedProcess:
+    """Runs all tasks of the compactor as the server's user, without any grace period for files. None means all tables."""
     dsn = f"postgres://{server.user}@127.0.0.1:{server.port}/{db.info.dbname}"
     options = ["--min-input-files", "2", "--older-than-hours", "0", "--orphan-age-hours", "0", "--i-know"]
-    return server.tool("coldfront-compactor", "--dsn", dsn, "run", "--table", table, *options, check=check)
+    return server.tool("coldfront-compactor", "--dsn", dsn, "run", *(["--table", table] if table else ["--all"]), *options, check=check, timeout=300)
 
 
 def findings(db: psycopg.Connection, part: str) -> list[tuple[str, str, str]]:

@@ -41,7 +41,8 @@ def assert_removes_nothing(server: Postgres, db: psycopg.Connection, table: str)
     assert FOREIGN in maintain(server, db, f"public.{table}", check=False).stderr
     for statement in (f"DROP TABLE public.{table}", f"SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.{table}')"):
         assert FOREIGN in str(fails(db, statement, "55000"))
-    assert f"SELECT coldfront.take_over('public', '{table}');" in [remedy for *_, remedy in findings(db, "tables")]
+    take_over = f"SELECT coldfront.take_over('public', '{table}')"
+    assert [remedy for _, problem, remedy in findings(db, "tables") if take_over in problem] == ["SELECT coldfront.make_independent();"]
     assert files(directory) >= before
 
 

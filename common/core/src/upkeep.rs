@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// How the path of a server's mark begins, below the location of a table in a REST catalog. The mark is named like a
+/// statistics file, because a table bucket rejects all paths that Iceberg does not use.
+pub const RUN_MARK_PREFIX: &str = "metadata/coldfront-run-";
+
 /// Each request can be repeated safely. Those about metadata files, owners and file names need the embedded lake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "task", rename_all = "snake_case")]
@@ -15,6 +19,8 @@ pub enum Upkeep {
     ProbeWrite { table: String },
     /// Returns the tables for which the session's transaction needs [`crate::write::Action::CopyOnWrite`].
     TablesToCopy,
+    /// Returns the tables that the session's transaction has changed, renamed or dropped, without having created them.
+    AffectedTables,
     /// Creates a namespace in a REST catalog unless it exists.
     CreateNamespace { name: String },
     /// Returns the `uuid` and the owner `token` of the table that a REST catalog has under a name, or null.
@@ -46,6 +52,10 @@ pub enum Upkeep {
     Owner { uuid: String },
     /// Returns the location of the mark.
     SetOwner { uuid: String, owner: String },
+    /// Returns the text of the mark with a UUID that is kept with a table in a REST catalog, or null.
+    RunMark { table: String, uuid: String },
+    /// Creates or replaces such a mark.
+    SetRunMark { table: String, uuid: String, text: String },
     /// Renames the files of a default warehouse of release 0.2.0.
     ShortenNames,
     /// Returns `metadata`, a new metadata file with current paths, and `files`, the current path of each given data file.

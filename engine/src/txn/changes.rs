@@ -1,6 +1,6 @@
 //! The list of a transaction's changes, and the state of each table that results from it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use coldfront_core::frame::Failure;
@@ -80,6 +80,22 @@ impl ChangeList {
         let mut changed: Vec<_> = existing.filter(|(_, change)| !change.is_empty()).collect();
         changed.sort_by_key(|(table, change)| (change.creation.is_none(), &table.namespace, &table.name));
         changed
+    }
+
+    /// Returns the tables that existed before the transaction, and that it has changed, renamed or dropped.
+    pub fn affected_tables(&self) -> HashSet<&TableRef> {
+        let (mut new, mut affected) = (HashSet::new(), HashSet::new());
+        for change in &self.changes {
+            let (old_name, new_name) = match change {
+                Change::Create { table, .. } => (None, Some(table)),
+                Change::Update { table, .. } | Change::Drop { table, .. } => (Some(table), None),
+                Change::Catalog(CatalogChange { effect: Effect::Rename { from, to }, .. }) => (Some(from), Some(to)),
+                Change::Catalog(_) => (None, None),
+            };
+            affected.extend(old_name.filter(|table| !new.contains(table)));
+            new.extend(new_name);
+        }
+        affected
     }
 
     pub fn change_of(&self, table: &TableRef) -> Option<&TableChange> {

@@ -52,6 +52,10 @@ impl LakeTransaction {
         self.changes.changed_tables().into_iter().map(|(table, _)| table.clone()).collect()
     }
 
+    pub fn affected_tables(&self) -> Vec<TableRef> {
+        self.changes.affected_tables().into_iter().cloned().collect()
+    }
+
     /// Uploads the remaining files and checks that the transaction can commit.
     pub fn commit(mut self, plan: Plan, is_canceled: IsCanceled<'_>) -> Result<Option<Prepared>, Failure> {
         let (instance, staging) = (self.instance.clone(), self.staging.clone());

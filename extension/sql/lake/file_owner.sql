@@ -89,6 +89,7 @@ CREATE OR REPLACE FUNCTION coldfront._mark_original(p_ref text) RETURNS void
 DECLARE
     v_owner text := (SELECT noted_by FROM coldfront.lake_token WHERE iceberg_table = p_ref);
 BEGIN
+    PERFORM coldfront._note_original(p_ref) WHERE NOT coldfront._is_this_database(v_owner);
     IF NOT coldfront._is_this_database(v_owner) AND NOT coldfront._is_lost(p_ref) THEN
         PERFORM coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', v_owner))
            FROM coldfront._marked_uuid(p_ref) AS u WHERE u IS NOT NULL AND coldfront._marked_owner(u) IS NULL;
@@ -105,7 +106,7 @@ CREATE OR REPLACE FUNCTION coldfront._take_files(p_ref text) RETURNS void
     INSERT INTO coldfront.lake_token (iceberg_table, tokens)
     VALUES (p_ref, '{}')
         ON CONFLICT (iceberg_table) DO UPDATE SET noted_by = DEFAULT;
-    SELECT coldfront._mark_owner(p_ref);
+    SELECT coldfront._mark_owner(p_ref), coldfront._dismiss_newer_metadata(p_ref);
 $$;
 
 -- After a failover or pg_upgrade, this keeps the former server from removing files if it is started again.

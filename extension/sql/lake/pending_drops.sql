@@ -19,6 +19,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._queue_drop(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    -- A REST catalog would also take the renamed table away from the other server.
+    PERFORM coldfront._require_sole_run(p_ref) WHERE p_purge OR NOT coldfront._lake_is_embedded();
     IF coldfront._lake_is_embedded() THEN
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, metadata_location)
         SELECT p_ref, p_purge AND NOT coldfront._is_lost(p_ref), coldfront._marked_uuid(p_ref), m

@@ -6,7 +6,7 @@
 --
 -- The token is renewed for each range, during the export and after the cutover, so earlier copies do not know it. It is
 -- first recorded here in a separate transaction, so a crash never leaves an unknown token in the lake. Operations that
--- remove rows based on this database's state check ownership first. Application reads and writes do not.
+-- remove rows based on this database's state check ownership first. For other writes, see lake/copy_guard.sql.
 
 CREATE OR REPLACE FUNCTION coldfront._database_id(p_name name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -117,9 +117,11 @@ BEGIN
                        'Each database would remove rows and files that the other needs.',
               HINT = format('Run archiving and maintenance only in the other database. To give up the cold rows here, '
                             'run %s, which keeps the Iceberg table and the rows in PostgreSQL. '
-                            'If this database replaces the other one, run '
+                            'To give this database its own table, run SELECT coldfront.make_independent(%L, %L). '
+                            'If it replaces the other one, run '
                             'SELECT coldfront.take_over(%L, %L) or coldfront-archiver take-over.',
-                            coldfront._way_out(v_entry), v_entry.schema_name, v_entry.table_name);
+                            coldfront._way_out(v_entry), v_entry.schema_name, v_entry.table_name,
+                            v_entry.schema_name, v_entry.table_name);
 END
 $$;
 
@@ -184,11 +186,13 @@ CREATE OR REPLACE FUNCTION coldfront._drop_keeps_lake_table(p_ref text, p_purge 
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_other   boolean := coldfront._unbind(p_ref);
+    v_foreign boolean;
+BEGIN
+    PERFORM coldfront._notice_clone();
     -- Without its metadata file a table names no files, so any database may drop it from its own catalog.
-    v_foreign boolean := NOT coldfront._is_lost(p_ref)
+    v_foreign := NOT coldfront._is_lost(p_ref)
         AND (v_other OR coldfront._is_foreign(p_ref, coldfront._token_if_shown(p_ref))
              OR NOT coldfront._owns_files(p_ref));
-BEGIN
     IF v_other AND p_purge THEN
         PERFORM coldfront._raise_other_table(p_ref);
     ELSIF v_foreign AND p_purge THEN

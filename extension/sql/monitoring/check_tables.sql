@@ -55,8 +55,6 @@ BEGIN
             EXIT;
         ELSE
             v_seen := v_seen + 1;
-            RETURN QUERY SELECT * FROM coldfront._check_commits(v_entry, p_wait);
-            RETURN QUERY SELECT * FROM coldfront._check_table_access(v_entry, p_wait);
             IF coldfront._kind(v_entry) <> 'read_only' THEN
                 v_error := coldfront._error_of(
                     format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()',
@@ -65,13 +63,15 @@ BEGIN
                     v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)',
                                                           v_entry.iceberg_table), p_wait);
                 END IF;
-                RETURN QUERY
-                    SELECT 'error',
-                           format('%s, of which this one is a copy. '
-                                  'If this database replaces the original, take the table over',
-                                  v_error.message),
-                           format('SELECT coldfront.take_over(%L, %L);', v_entry.schema_name, v_entry.table_name)
-                     WHERE v_error.state = '55000';
+            END IF;
+            IF v_error.state = '55000' THEN
+                -- The remedies for differing commits would take the table from the original.
+                RETURN QUERY SELECT * FROM coldfront._report_copy(v_entry, v_error.message);
+            ELSE
+                RETURN QUERY SELECT * FROM coldfront._check_commits(v_entry, p_wait);
+            END IF;
+            RETURN QUERY SELECT * FROM coldfront._check_table_access(v_entry, p_wait);
+            IF coldfront._kind(v_entry) <> 'read_only' THEN
                 RETURN QUERY SELECT * FROM coldfront._check_growth(v_entry)
                               WHERE v_error.state IS NULL AND NOT pg_is_in_recovery();
                 RETURN QUERY SELECT * FROM coldfront._check_defaults(v_entry) WHERE v_error.state IS NULL;

@@ -209,7 +209,7 @@ DECLARE
     v_name text := concat(quote_ident(p_schema), '.', quote_ident(p_table));
     v_kept coldfront.kept_table;
 BEGIN
-    PERFORM coldfront._reject_on_standby(), coldfront._await_relocation();
+    PERFORM coldfront._reject_on_standby(), coldfront._await_relocation(), coldfront._notice_clone();
     SELECT (k).* INTO v_kept
       FROM (SELECT k FROM coldfront.kept_table AS k
              WHERE (schema_name, table_name) = (p_schema, p_table) AND table_uuid = coalesce(p_uuid, table_uuid)
@@ -298,7 +298,7 @@ COMMENT ON FUNCTION coldfront.purge_dropped_table IS
 
 CREATE OR REPLACE FUNCTION coldfront.take_over_dropped_tables() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._reject_on_standby();
+    SELECT coldfront._reject_on_standby(), coldfront._notice_clone();
     UPDATE coldfront.kept_table AS k SET dropped_by = DEFAULT, lake = coldfront._rest_lake_key()
      WHERE k.lake IS NOT DISTINCT FROM coldfront._rest_lake_key()
         OR (coldfront._find_lake_table(k.iceberg_table, k.table_uuid)).ref IS NOT NULL;

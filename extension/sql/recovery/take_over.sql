@@ -245,11 +245,12 @@ BEGIN
         RAISE EXCEPTION 'coldfront: invalid value "%" for p_keep', p_keep
             USING ERRCODE = '22023', HINT = 'Valid values are "database" and "lake".';
     END IF;
+    PERFORM coldfront._notice_clone();
     PERFORM coldfront._reinstate_lake_table(p_schema, p_table);
     PERFORM coldfront._inherit_cold_rows(p_schema, p_table);
     v_entry := coldfront._registered(p_schema, p_table);
     v_ref := v_entry.iceberg_table;
-    PERFORM coldfront._invalidate_rollups(v_ref);
+    PERFORM coldfront._warn_of_live_owner(v_entry), coldfront._invalidate_rollups(v_ref);
     IF coldfront._kind(v_entry) = 'read_only' THEN
         -- Another program writes this table, so its token is left unchanged.
         PERFORM coldfront._unbind(v_ref);
@@ -262,6 +263,8 @@ BEGIN
     -- At commit, the relation is bound to the table that the catalog has now. This comes first, because the
     -- transaction keeps the state in which it first uses the table.
     UPDATE coldfront.tiered_views SET table_uuid = NULL WHERE iceberg_table = v_ref AND NOT coldfront._is_lost(v_ref);
+    -- Only the recorded owner may change a table in a REST catalog.
+    UPDATE coldfront.lake_token SET noted_by = DEFAULT WHERE iceberg_table = v_ref;
     PERFORM coldfront._reconcile(v_entry, p_keep) WHERE NOT coldfront._lake_is_embedded();
     IF v_entry.table_uuid <> coldfront._lake_uuid(v_ref)
        AND coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref)) THEN

@@ -1,12 +1,12 @@
 //! Facts about data directories that tell a copy of a server from its successor. See `sql/lake/server_identity.sql`.
 
-use std::{fs, io, os::unix::fs::MetadataExt, path::Path, time::UNIX_EPOCH};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path, sync::OnceLock, time::UNIX_EPOCH};
 
 use coldfront_core::{commit::Server, sqlstate};
-use pgrx::{Spi, pg_extern};
+use pgrx::{Spi, pg_extern, pg_sys};
 
 use crate::{
-    error::{Error, Result},
+    error::{Error, OrRaise, Result},
     pg::{privilege, xact},
 };
 
@@ -14,6 +14,11 @@ use super::embedded;
 
 /// Holds the stamp of the data directory if its most recent recovery was that of a standby.
 const STANDBY_FILE: &str = "coldfront.standby";
+/// Holds an addition to the stamp, once the server has found that it is a clone.
+const CLONE_FILE: &str = "coldfront.clone";
+
+/// The postmaster chooses this, and all its processes inherit it.
+static RUN: OnceLock<u64> = OnceLock::new();
 
 /// Identifies a data directory by the creation time of a file, which no copy preserves. Renaming the directory keeps the stamp.
 #[pg_extern]
@@ -21,7 +26,29 @@ fn _directory_stamp(directory: &str) -> Option<String> {
     let file = fs::metadata(Path::new(directory).join("PG_VERSION")).ok()?;
     let created =
         file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).filter(|age| !age.is_zero());
-    Some(created.map_or_else(|| format!("inode{}", file.ino()), |age| age.as_nanos().to_string()))
+    let stamp = created.map_or_else(|| format!("inode{}", file.ino()), |age| age.as_nanos().to_string());
+    Some(stamp + fs::read_to_string(Path::new(directory).join(CLONE_FILE)).unwrap_or_default().trim())
+}
+
+/// Returns the random ID that the server has until it is stopped.
+#[pg_extern]
+fn _run_id() -> String {
+    format!("{:016x}", RUN.get().copied().unwrap_or_default())
+}
+
+/// Gives the data directory of a block-level clone a stamp of its own, which makes it a copy like any other.
+#[pg_extern]
+fn _renew_directory_stamp() {
+    // Base backups skip names with this prefix.
+    let temporary = format!("pgsql_tmp.clone.{}", std::process::id());
+    let write = || {
+        fs::write(&temporary, format!("-{}-{}\n", _run_id(), xact::now()))?;
+        fs::File::open(&temporary)?.sync_all()?;
+        fs::rename(&temporary, CLONE_FILE)?;
+        fs::File::open(".")?.sync_all()
+    };
+    let failed = |error| format!("coldfront: could not write file \"{CLONE_FILE}\": {error}");
+    write().map_err(|error: io::Error| Error::value(sqlstate::IO_ERROR, failed(error))).or_raise();
 }
 
 #[pg_extern]
@@ -42,6 +69,12 @@ fn _primary_runs_in(directory: &str) -> bool {
 
 /// Records how the server was started, because promotion removes the signal files. Runs once, in the data directory.
 pub fn init() {
+    let mut random = [0; 8];
+    // SAFETY: the buffer has the given length.
+    if !unsafe { pg_sys::pg_strong_random(random.as_mut_ptr().cast(), random.len()) } {
+        pgrx::error!("coldfront: could not generate a random ID for this run of the server");
+    }
+    RUN.get_or_init(|| u64::from_ne_bytes(random));
     let recorded = if Path::new("standby.signal").exists() {
         record_standby()
     } else if Path::new("recovery.signal").exists() && Path::new(STANDBY_FILE).exists() {
@@ -71,6 +104,8 @@ fn _warehouse_is_in_data_directory() -> bool {
 thread_local! {
     /// The server's identity, and whether it was a standby when that was determined.
     static SERVER: std::cell::RefCell<Option<(bool, Server)>> = const { std::cell::RefCell::new(None) };
+    /// The stamp that the data directory had then.
+    static STAMP: std::cell::RefCell<Option<String>> = const { std::cell::RefCell::new(None) };
 }
 
 /// Determines the identity that [`server`] returns, unless it is known. Only a promotion changes it. Runs SQL.
@@ -79,6 +114,7 @@ pub fn load() -> Result<()> {
     if SERVER.with_borrow(|known| known.as_ref().is_some_and(|known| known.0 == is_standby)) || embedded::is_used() {
         return Ok(());
     }
+    STAMP.set(_directory_stamp("."));
     let query = "SELECT coldfront._commit_identity()";
     let read = || Spi::connect(|client| client.select(query, None, &[])?.first().get_one::<String>());
     let text = privilege::as_bootstrap_superuser(read).ok().flatten().unwrap_or_default();
@@ -86,6 +122,15 @@ pub fn load() -> Result<()> {
         |cause| Error::value(sqlstate::INTERNAL, format!("coldfront: could not identify the server: {cause}"));
     SERVER.set(Some((is_standby, serde_json::from_str(&text).map_err(invalid)?)));
     Ok(())
+}
+
+/// Loads the identity again if the server has turned out to be a clone since. Returns the stamp of the data directory.
+pub fn refresh() -> Result<Option<String>> {
+    let stamp = _directory_stamp(".");
+    if STAMP.with_borrow(|known| *known != stamp) {
+        SERVER.set(None);
+    }
+    load().map(|()| stamp)
 }
 
 /// Returns this database's identity in the commit protocol. Connecting to the engine loads it.

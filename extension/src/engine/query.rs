@@ -8,7 +8,7 @@ use coldfront_core::{
     write::is_query,
 };
 
-use super::{client::Interrupts, session};
+use super::{client::Interrupts, copy_guard, session};
 use crate::{
     catalog::relocation,
     convert::text_rows,
@@ -100,6 +100,9 @@ fn read_batches(
         decoder.decode(&mut Buffer::from_vec(frame.payload)).map_err(unreadable)?;
         Ok(stream)
     })?;
+    if scope == Scope::Write && !is_query(sql) {
+        copy_guard::check_raw_write(sql)?;
+    }
     if is_query(sql) && decoder.schema().is_some_and(|schema| !accepts(&schema)) {
         session::with(|s| s.close_stream(stream));
         return Ok(false);

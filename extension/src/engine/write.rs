@@ -9,11 +9,12 @@ use coldfront_core::{
 
 use super::{
     client::{Connection, Interrupts, decode},
+    copy_guard,
     session::{self, Session},
     transaction::{Dirty, Write},
 };
 use crate::{
-    catalog::{embedded, relocation},
+    catalog::{embedded, relocation, server_identity},
     error::Result,
     pg::xact,
 };
@@ -21,6 +22,10 @@ use crate::{
 /// Changes a table on behalf of the command with the ID `command`. The caller holds the table's write lock.
 pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) -> Result<Written> {
     session::ensure_connected()?;
+    match actions[..] {
+        [Action::Create(_) | Action::Drop] => server_identity::refresh().map(drop)?,
+        _ => copy_guard::require_writer(table)?,
+    }
     session::with(|s| {
         s.refuse_doomed()?;
         s.send_write_context(Scope::Write, &table.to_string())?;
@@ -48,6 +53,7 @@ pub fn stage(table: &TableRef, rows: Rows) -> Result<Vec<String>> {
 /// Like [`stage`], for rows whose origin decides how their files are written.
 pub fn stage_from(table: &TableRef, rows: Rows, origin: Origin) -> Result<Vec<String>> {
     relocation::await_relocation();
+    copy_guard::require_writer(table)?;
     let files: Vec<String> = session::with(|s| {
         s.refuse_doomed()?;
         s.send_write_context(Scope::Write, &table.to_string())?;
@@ -63,7 +69,8 @@ pub fn exec(sql: &str, table: &TableRef) -> Result<u64> {
     let verb = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     let kind = if matches!(verb.as_str(), "CREATE" | "ALTER" | "DROP") { Write::Unseen } else { Write::Rows };
     session::ensure_connected()?;
-    session::with(|s| {
+    copy_guard::require_writer(table)?;
+    let rows = session::with(|s| -> Result<u64> {
         s.refuse_doomed()?;
         s.send_write_context(Scope::Write, sql)?;
         let request = Exec { scope: Scope::Write, sql: sql.to_owned() };
@@ -74,7 +81,8 @@ pub fn exec(sql: &str, table: &TableRef) -> Result<u64> {
             s.txn.created.push(table.clone());
         }
         Ok(decode::<Done>(&response)?.rows)
-    })
+    })?;
+    copy_guard::check_raw_write(sql).map(|()| rows)
 }
 
 /// Creates a namespace in a REST catalog. This is not transactional: a table can only be staged in a namespace that

@@ -6,6 +6,7 @@ use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 
 static AUTO_MAINTENANCE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static NAPTIME_S: GucSetting<i32> = GucSetting::<i32>::new(60);
+static MARK_INTERVAL_S: GucSetting<i32> = GucSetting::<i32>::new(300);
 static LOCK_QUEUE_MS: GucSetting<i32> = GucSetting::<i32>::new(100);
 static ROLLUP_BATCH_ROWS: GucSetting<i32> = GucSetting::<i32>::new(2_000_000);
 static ROLLUP_TIMEOUT_MS: GucSetting<i32> = GucSetting::<i32>::new(600_000);
@@ -30,7 +31,26 @@ pub fn naptime() -> Duration {
     Duration::from_secs(NAPTIME_S.get().unsigned_abs().into())
 }
 
+pub fn leaves_marks() -> bool {
+    MARK_INTERVAL_S.get() > 0
+}
+
+/// Marks are renewed twice in each interval, so that one of them may be late.
+pub fn mark_period() -> Duration {
+    if leaves_marks() { Duration::from_secs(MARK_INTERVAL_S.get().unsigned_abs().into()) / 2 } else { naptime() }
+}
+
 pub(super) fn init() {
+    GucRegistry::define_int_guc(
+        c"coldfront.mark_interval",
+        c"Sets the longest time between the marks by which clones of a server notice each other in a shared lake.",
+        c"Zero turns the detection of clones off.",
+        &MARK_INTERVAL_S,
+        0,
+        86_400,
+        GucContext::Sighup,
+        GucFlags::UNIT_S,
+    );
     GucRegistry::define_int_guc(
         c"coldfront.lock_queue_ms",
         c"Sets how long statements may queue behind background work that waits for a lock.",

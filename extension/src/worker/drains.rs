@@ -82,8 +82,11 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
     let mut queue: VecDeque<pg_sys::Oid> = VecDeque::new();
     // True if no worker could be started since the last round began.
     let mut is_stalled = false;
-    let mut rounds =
-        [Rounds::new("metrics", metrics::are_wanted), Rounds::new("maintenance", gucs::maintenance::is_enabled)];
+    let mut rounds = [
+        Rounds::new("metrics", metrics::are_wanted),
+        Rounds::new("maintenance", gucs::maintenance::is_enabled),
+        Rounds::new("marks", gucs::maintenance::leaves_marks).starting_now(gucs::maintenance::mark_period),
+    ];
     loop {
         let pauses = rounds.iter_mut().map(|job| job.advance(|| BackgroundWorker::transaction(databases)));
         let mut pause = pauses.fold(until_next_round(last), Duration::min);

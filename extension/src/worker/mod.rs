@@ -11,6 +11,7 @@ mod commands;
 mod drains;
 mod index;
 mod maintenance;
+mod marks;
 mod metrics;
 pub mod program;
 mod recovery;

@@ -1,4 +1,4 @@
-//! Starts a worker for each database in turn, every `coldfront.maintenance_naptime`.
+//! Starts a worker for each database in turn, by default every `coldfront.maintenance_naptime`.
 //!
 //! The launcher of drains does this, which saves a permanent worker slot.
 
@@ -12,7 +12,9 @@ use crate::{catalog::relocation::is_running, gucs::maintenance::naptime};
 pub struct Rounds {
     job: &'static str,
     is_enabled: fn() -> bool,
-    began: Instant,
+    period: fn() -> Duration,
+    /// The first round is due at once if this is `None`.
+    began: Option<Instant>,
     /// The databases that the current round has yet to visit.
     remaining: Vec<pg_sys::Oid>,
     worker: Option<DynamicBackgroundWorker>,
@@ -20,19 +22,25 @@ pub struct Rounds {
 
 impl Rounds {
     pub fn new(job: &'static str, is_enabled: fn() -> bool) -> Self {
-        Self { job, is_enabled, began: Instant::now(), remaining: Vec::new(), worker: None }
+        Self { job, is_enabled, period: naptime, began: Some(Instant::now()), remaining: Vec::new(), worker: None }
+    }
+
+    /// Begins the first round at once, and the others after each `period`.
+    pub fn starting_now(self, period: fn() -> Duration) -> Self {
+        Self { period, began: None, ..self }
     }
 
     /// Starts the next worker if it is due. Returns how long the caller may sleep; the end of a worker wakes it.
     pub fn advance(&mut self, databases: impl FnOnce() -> Vec<pg_sys::Oid>) -> Duration {
+        let period = (self.period)();
         if !(self.is_enabled)() || self.worker.as_ref().is_some_and(is_running) {
-            return naptime();
+            return period;
         }
         if self.remaining.is_empty() {
-            if let Some(rest) = naptime().checked_sub(self.began.elapsed()) {
+            if let Some(rest) = self.began.and_then(|began| period.checked_sub(began.elapsed())) {
                 return rest;
             }
-            (self.began, self.remaining) = (Instant::now(), databases());
+            (self.began, self.remaining) = (Some(Instant::now()), databases());
         } else {
             let existing = databases();
             self.remaining.retain(|database| existing.contains(database));
@@ -41,6 +49,6 @@ impl Rounds {
         if self.worker.is_some() {
             self.remaining.pop();
         }
-        naptime()
+        period
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use coldfront_core::frame::{Failure, Frame, Kind, Scope};
 use coldfront_core::ident::TableRef;
-use coldfront_core::upkeep::Upkeep;
+use coldfront_core::upkeep::{RUN_MARK_PREFIX, Upkeep};
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::error::answer::Outcome;
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::{inspect, instance, parse};
 use crate::catalog::{LakeCatalog, client};
 use crate::error;
+use crate::instance::Instance;
 use crate::request::Request;
 use crate::server::worker::{Response, Worker};
 
@@ -44,6 +45,9 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
         }
         Upkeep::TablesToCopy => {
             Ok(json!(worker.scopes.existing(Scope::Write).map(|own| own.lake.tables_to_copy()).unwrap_or_default()))
+        }
+        Upkeep::AffectedTables => {
+            Ok(json!(worker.scopes.existing(Scope::Write).map(|own| own.lake.affected_tables()).unwrap_or_default()))
         }
         Upkeep::CreateNamespace { name } => {
             client::create_namespace(lake, &name).map_err(|cause| match client::check_warehouse(lake) {
@@ -91,6 +95,21 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
         Upkeep::IsLost { metadata } => files()?.is_lost(&metadata).map(Value::from),
         Upkeep::Owner { uuid } => files()?.owner(&uuid).map(Value::from),
         Upkeep::SetOwner { uuid, owner } => files()?.set_owner(&uuid, &owner).map(Value::from),
+        Upkeep::RunMark { table, uuid } => {
+            let url = run_mark(&instance, request, &table, &uuid)?;
+            let read = async {
+                match instance.stores.get(&url).await {
+                    Err(error) if error.is_missing() => Ok(Value::Null),
+                    found => found.map(|text| String::from_utf8_lossy(&text).into()),
+                }
+            };
+            Ok(instance.objects.wait(&|| request.is_cancelled(), read)?)
+        }
+        Upkeep::SetRunMark { table, uuid, text } => {
+            let url = run_mark(&instance, request, &table, &uuid)?;
+            let write = instance.stores.put(&url, text.into());
+            Ok(instance.objects.wait(&|| request.is_cancelled(), write).map(Value::from)?)
+        }
         Upkeep::ShortenNames => files()?.shorten_names().map(Value::from),
         Upkeep::Layout { table, metadata } => {
             // The session's transaction may have created or changed the table.
@@ -152,6 +171,13 @@ fn once(id: String, attempt: impl FnOnce() -> Result<bool, LakeError>) -> Result
         };
     }
     Ok(response.clone())
+}
+
+/// Returns the location of a mark. Vended credentials are valid only below the location of a table.
+fn run_mark(instance: &Instance, request: &Request, table: &str, uuid: &str) -> Result<String, Failure> {
+    let uuid = uuid::Uuid::parse_str(uuid).map_err(|error| error::protocol(error.to_string()))?;
+    let metadata = instance.table_metadata(&table_id(table)?.0, None, &|| request.is_cancelled())?;
+    Ok(format!("{}/{RUN_MARK_PREFIX}{uuid}.stats", metadata.location().trim_end_matches('/')))
 }
 
 fn table_id(name: &str) -> Result<(TableRef, TableId), Failure> {

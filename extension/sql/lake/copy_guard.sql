@@ -1,0 +1,47 @@
+-- A REST catalog has one state of a table for all databases, so a copy must not write to the original's tables at all.
+-- src/engine/copy_guard.rs asks before each change.
+
+-- Raises an error unless this database may change a table. p_owner is its lake_token.noted_by, if it has a row there.
+CREATE OR REPLACE FUNCTION coldfront._require_writer(p_ref text, p_owner text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry coldfront.tiered_views;
+    v_name  text[] := parse_ident(p_ref);
+BEGIN
+    -- Raw SQL can write on a standby, which stands for its primary.
+    IF pg_is_in_recovery() AND (coldfront._commit_identity()::jsonb -> 'is_following')::boolean THEN
+        RETURN;
+    END IF;
+    PERFORM coldfront._notice_clone() WHERE (coldfront._this_run()).compared_at IS NULL;
+    IF coldfront._is_this_database(p_owner) THEN
+        RETURN;
+    END IF;
+    SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
+    IF p_owner IS NOT NULL AND FOUND THEN
+        RAISE EXCEPTION 'coldfront: cannot change %.%, because its Iceberg table belongs to another database',
+            quote_ident(v_entry.schema_name), quote_ident(v_entry.table_name)
+            USING ERRCODE = '55000',
+                  DETAIL = 'This database is a copy or was restored from a backup, '
+                           'and the change would reach the original.',
+                  HINT = format('To give this database its own table, run '
+                                'SELECT coldfront.make_independent(%1$L, %2$L). '
+                                'If it replaces the original, run SELECT coldfront.take_over(%1$L, %2$L).',
+                                v_entry.schema_name, v_entry.table_name);
+    -- The original may have created any table without a relation since it was copied.
+    ELSIF NOT FOUND AND (EXISTS (SELECT FROM coldfront.original_table WHERE iceberg_table = p_ref)
+                         OR EXISTS (SELECT FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table)
+                                     WHERE is_writable AND NOT coldfront._is_this_database(noted_by))) THEN
+        RAISE EXCEPTION 'coldfront: cannot change Iceberg table %, because it may belong to another database', p_ref
+            USING ERRCODE = '55000',
+                  DETAIL = 'This database is a copy or was restored from a backup, and has not adopted the table.',
+                  HINT = format('To change it from here nevertheless, adopt it: CREATE SCHEMA IF NOT EXISTS adopted; '
+                                'SELECT coldfront.adopt_iceberg_table(''adopted'', %L, %L).', v_name[3], v_name[2]);
+    END IF;
+END
+$$;
+
+-- Keeps raw SQL from changing a table of the original after this database has stopped using it.
+CREATE OR REPLACE FUNCTION coldfront._note_original(p_ref text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO coldfront.original_table SELECT p_ref WHERE NOT coldfront._lake_is_embedded() ON CONFLICT DO NOTHING;
+$$;

@@ -1,0 +1,33 @@
+-- The parts of coldfront.check() about copies of the database.
+
+-- Reports why this database removes no files although it owns them. p_wait is NULL if the lake is unavailable.
+CREATE OR REPLACE FUNCTION coldfront._check_copies(p_wait interval)
+    RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- A clone that yields here is reported with its tables.
+    IF p_wait IS NOT NULL AND coldfront._leaves_marks() THEN
+        PERFORM coldfront._error_of('SELECT coldfront._notice_clone()', p_wait);
+    END IF;
+    RETURN QUERY
+        SELECT 'warning', format('%s. %s', cause, coldfront._rival_advice()), 'SELECT coldfront.dismiss_copies();'
+          FROM (SELECT 'no files are removed, because ' || coldfront._describe_rivals(coldfront._rivals('{}'))
+                UNION ALL
+                SELECT format('no files of %I.%I are removed, because another database has written its metadata '
+                              'file %s', v.schema_name, v.table_name, n.path)
+                  FROM coldfront._newer_metadata() AS n JOIN coldfront.tiered_views AS v USING (iceberg_table))
+               AS found (cause)
+         WHERE cause IS NOT NULL AND coldfront._leaves_marks();
+END
+$$;
+
+-- Reports a writable relation whose Iceberg table belongs to another database.
+CREATE OR REPLACE FUNCTION coldfront._report_copy(p_entry coldfront.tiered_views, p_message text)
+    RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'error',
+           format('%s, of which this one is a copy. Give this database its own tables. Only if it replaces the '
+                  'original, run SELECT coldfront.take_over(%L, %L) instead',
+                  p_message, p_entry.schema_name, p_entry.table_name),
+           'SELECT coldfront.make_independent();';
+$$;

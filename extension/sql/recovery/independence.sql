@@ -1,0 +1,167 @@
+-- Gives a copy of a database Iceberg tables of its own. The rows are read as a query sees them and written to a new
+-- table, so the original's table is only read, and the result does not depend on any of its files.
+
+-- Returns the properties that say how a table is written. The others describe its files, its history or its owner.
+CREATE OR REPLACE FUNCTION coldfront._portable_properties(p_ref text) RETURNS jsonb
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_object_agg(key, value) FROM jsonb_each(coldfront._describe_lake_table(p_ref) -> 'properties')
+     WHERE key ~ '^(write\.(delete|update|merge)\.mode|write\.target-file-size-bytes|comment)$'
+        OR key ~ '^(write\.parquet|history\.expire|coldfront\.parquet)\.'
+        OR key IN ('coldfront.indexed-columns', 'coldfront.cutoff');
+$$;
+
+-- Writes the rows of a relation's foreign table to a new Iceberg table, and returns the name of that table.
+CREATE OR REPLACE FUNCTION coldfront._copy_lake_table(p_entry coldfront.tiered_views) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
+DECLARE
+    v_source     regclass := coldfront._foreign_table(p_entry.foreign_table);
+    v_old        text[] := parse_ident(p_entry.iceberg_table);
+    v_suffix     text := left(gen_random_uuid()::text, 8);
+    v_name       name := 'copy_' || v_suffix;
+    v_layout     jsonb := coldfront._dumped_layout(p_entry.foreign_table);
+    v_properties jsonb := coldfront._portable_properties(p_entry.iceberg_table);
+    v_ref        text := coldfront._table_ref(v_old[2], v_old[3] || '_' || v_suffix);
+    v_target     regclass;
+BEGIN
+    -- The source is still in use, so the rows go through a second foreign table.
+    PERFORM coldfront._create_foreign_table(
+                v_name, string_agg(format('%I %s', name, coldfront._declared_type(v_source, name)), ', '
+                                   ORDER BY "position"), v_ref, p_entry.schema_name || '.' || p_entry.table_name)
+       FROM coldfront._columns(v_source);
+    v_target := coldfront._foreign_table(v_name);
+    v_ref := coldfront._create_restored_table(v_target, v_layout);
+    PERFORM coldfront._restore_layout(v_target, v_layout);
+    PERFORM coldfront._lake_action(v_ref, 'set_properties', v_properties) WHERE v_properties IS NOT NULL;
+    -- This lets the foreign table take rows although it is not registered.
+    PERFORM coldfront._changes_are_unseen(v_ref);
+    -- Rows beyond the cutoff are those of an unfinished archive pass.
+    EXECUTE format('INSERT INTO %s SELECT * FROM %s WHERE %s', v_target, v_source,
+                   CASE coldfront._kind(p_entry)
+                       WHEN 'by_partitions' THEN coldfront._is_cold_row(coldfront._view_of(p_entry))
+                       ELSE 'true' END);
+    PERFORM coldfront._unguarded(format('DROP FOREIGN TABLE %s', v_target));
+    RETURN v_ref;
+END
+$$;
+
+-- Points a relation at the result of _copy_lake_table, which has its undrained changes too.
+CREATE OR REPLACE FUNCTION coldfront._switch_lake_table(p_entry coldfront.tiered_views, p_new text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_old     text := p_entry.iceberg_table;
+    v_foreign regclass := coldfront._foreign_table(p_entry.foreign_table);
+    v_table   regclass := coldfront._heap_part(p_entry.foreign_table);
+    v_delta   regclass := coldfront._delta(p_entry.foreign_table);
+BEGIN
+    IF v_table IS NOT NULL AND coldfront._kind(p_entry) <> 'by_rows' THEN
+        PERFORM coldfront._remove_heap_part_rows(v_table, ARRAY(SELECT at FROM coldfront._heap_part_rows(v_table)));
+    END IF;
+    IF v_delta IS NOT NULL THEN
+        EXECUTE format('DELETE FROM %s', v_delta);
+    END IF;
+    PERFORM coldfront._forget_drains(v_old), coldfront._forget_lake_table(v_old), coldfront._note_original(v_old);
+    PERFORM coldfront._forget_catalog_row(v_old) WHERE coldfront._lake_is_embedded();
+    DELETE FROM coldfront.damaged_file WHERE iceberg_table = v_old;
+    DELETE FROM coldfront.newer_metadata WHERE iceberg_table = v_old;
+    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
+                                        v_foreign, (parse_ident(p_new))[3]));
+    -- These options describe the original's files.
+    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
+                                        v_foreign, attname, option_name))
+       FROM pg_attribute, pg_options_to_table(attfdwoptions)
+      WHERE attrelid = v_foreign AND option_name IN ('nested', 'widened', 'misplaced', 'initial_default');
+    UPDATE coldfront.tiered_views
+       SET iceberg_table = p_new, table_uuid = coldfront._lake_uuid(p_new), created_at = now(), vec_columns = '{}'
+     WHERE iceberg_table = v_old;
+    UPDATE coldfront.vector_config SET generation = 0
+     WHERE (schema_name, table_name) = (p_entry.schema_name, p_entry.table_name);
+    -- An older snapshot would see the removed rows of the heap part twice, or the new table without rows.
+    PERFORM coldfront._note_cutover(p_new, pg_current_xact_id()::xid::text::bigint);
+    PERFORM coldfront._invalidate_rollups(p_new), coldfront._forget_plans(v_foreign), coldfront._forget_plans(v_table);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._make_independent(p_entry coldfront.tiered_views) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_view   regclass := coldfront._view_of(p_entry);
+    v_new    text;
+    v_column text;
+BEGIN
+    IF coldfront._bakery_armed() THEN
+        RAISE EXCEPTION 'coldfront: cannot give % its own Iceberg table while this database is in a mesh', v_view
+            USING ERRCODE = '55000',
+                  HINT = 'Run SELECT coldfront.mesh_leave() first. In a copy, that does not affect the member.';
+    END IF;
+    PERFORM coldfront._refuse_lost(p_entry, 'copy');
+    PERFORM coldfront._convert_if_view(p_entry) WHERE coldfront._kind(p_entry) <> 'read_only';
+    PERFORM coldfront._lock_relation(coldfront._heap_part(p_entry.foreign_table)),
+            coldfront._lock_relation(coldfront._foreign_table(p_entry.foreign_table));
+    PERFORM coldfront._invalidate_attempts(p_entry.schema_name, p_entry.table_name);
+    v_new := coldfront._copy_lake_table(p_entry);
+    PERFORM coldfront._switch_lake_table(p_entry, v_new);
+    RAISE NOTICE 'coldfront: % now has its own Iceberg table %', v_view, v_new;
+    FOREACH v_column IN ARRAY p_entry.vec_columns LOOP
+        RAISE NOTICE 'coldfront: the vector index on column "%" of % was not copied', v_column, v_view
+            USING HINT = format('Run CALL coldfront.vector_train(%L, %L, %L).',
+                                p_entry.schema_name, p_entry.table_name, v_column);
+    END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront.make_independent(p_schema text DEFAULT NULL, p_table text DEFAULT NULL)
+    RETURNS integer
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry coldfront.tiered_views;
+    v_owner text := coldfront._owner_id();
+    v_marks jsonb;
+    v_count integer := 0;
+BEGIN
+    PERFORM coldfront._reject_on_standby(), coldfront._await_relocation();
+    IF (p_schema IS NULL) <> (p_table IS NULL) THEN
+        RAISE EXCEPTION 'coldfront: p_schema and p_table must be given together'
+            USING ERRCODE = '22023', HINT = 'Omit both to make all tables independent.';
+    ELSIF current_setting('transaction_read_only')::boolean THEN
+        RAISE EXCEPTION 'coldfront: cannot make tables independent in a read-only transaction' USING ERRCODE = '25006';
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- An older snapshot would not copy all rows.
+        RAISE EXCEPTION 'coldfront: cannot make tables independent at this isolation level'
+            USING ERRCODE = '25001', HINT = 'Run the statement in a READ COMMITTED transaction.';
+    END IF;
+    PERFORM coldfront._registered(p_schema, p_table) WHERE p_table IS NOT NULL;
+    -- If two servers both take themselves for the original, the caller has decided that this one is the copy.
+    IF coldfront._leaves_marks() THEN
+        PERFORM coldfront._lock_marks();
+        v_marks := coldfront._compare_marks(v_owner);
+        PERFORM coldfront._yield(v_owner, v_marks, true)
+          WHERE v_marks IS NOT NULL AND coldfront._rivals(v_marks) <> '{}';
+    END IF;
+    -- A read-only relation follows a REST catalog, and harms nobody there.
+    FOR v_entry IN SELECT * FROM coldfront.tiered_views AS v
+                    WHERE CASE WHEN p_table IS NOT NULL THEN (schema_name, table_name) = (p_schema, p_table)
+                               ELSE coldfront._kind(v) <> 'read_only' OR coldfront._lake_is_embedded() END
+                    ORDER BY schema_name, table_name LOOP
+        CONTINUE WHEN coldfront._is_own_table(v_entry);
+        PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
+        -- A concurrent call may have come first.
+        SELECT * INTO v_entry FROM coldfront.tiered_views WHERE iceberg_table = v_entry.iceberg_table;
+        CONTINUE WHEN NOT FOUND;
+        PERFORM coldfront._make_independent(v_entry);
+        v_count := v_count + 1;
+    END LOOP;
+    RETURN v_count;
+END
+$$;
+COMMENT ON FUNCTION coldfront.make_independent IS
+    'Gives a copy of a database its own Iceberg tables and files, and returns the number of tables';
+
+-- A table that the catalog does not show counts as this database's own if that has recorded it so.
+CREATE OR REPLACE FUNCTION coldfront._is_own_table(p_entry coldfront.tiered_views) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN NOT coldfront._owns_files(p_entry.iceberg_table) THEN false
+                -- Another database may archive to the table of a read-only relation.
+                WHEN coldfront._kind(p_entry) = 'read_only' THEN true
+                ELSE NOT EXISTS (SELECT FROM coldfront._identify(p_entry.iceberg_table)
+                                  WHERE coldfront._is_foreign(p_entry.iceberg_table, token)) END;
+$$;

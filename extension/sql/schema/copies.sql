@@ -1,0 +1,34 @@
+-- What a database knows about its copies, and about its original. Dumps omit these tables.
+
+-- See lake/run_marks.sql. A row is never deleted, because a mark may still name its run.
+CREATE TABLE IF NOT EXISTS coldfront.server_run (
+    owner       text DEFAULT coldfront._owner_id(),
+    run         text,
+    -- The highest number that a mark of this run can have.
+    beat        bigint NOT NULL DEFAULT 1,
+    began_at    timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
+    -- When the run first read the marks of the others.
+    compared_at timestamptz,
+    -- The marks of other runs that it has found, by their IDs.
+    rivals      jsonb NOT NULL DEFAULT '{}',
+    PRIMARY KEY (owner, run)
+);
+COMMENT ON TABLE coldfront.server_run IS 'The runs of the server in which this database has marked a shared lake';
+GRANT SELECT, INSERT, UPDATE ON coldfront.server_run TO coldfront_admin;
+
+CREATE TABLE IF NOT EXISTS coldfront.newer_metadata (
+    iceberg_table text PRIMARY KEY
+        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    path          text,
+    written_at    timestamptz,
+    -- Files up to this time belong to a database that this one has replaced or dismissed.
+    dismissed_at  timestamptz
+);
+COMMENT ON TABLE coldfront.newer_metadata IS
+    'Metadata files that are newer than the current one of their table, as last found by the compactor';
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.newer_metadata TO coldfront_admin;
+
+CREATE TABLE IF NOT EXISTS coldfront.original_table (iceberg_table text PRIMARY KEY);
+COMMENT ON TABLE coldfront.original_table IS
+    'Tables of the original in a REST catalog that this copy no longer uses, and must not change';
+GRANT SELECT, INSERT, DELETE ON coldfront.original_table TO coldfront_admin;

@@ -1,0 +1,82 @@
+//! Keeps a copy of a database from changing the original's tables in a REST catalog. `sql/lake/copy_guard.sql` decides.
+//!
+//! A session asks once for each recorded owner, so a statement in the original runs no query and sends no request.
+
+use std::cell::RefCell;
+
+use coldfront_core::{frame::Kind, ident::TableRef, lake_names, sqlstate, upkeep::Upkeep};
+use pgrx::{Spi, datum::DatumWithOid, pg_sys};
+
+use super::{
+    client::{Interrupts, decode},
+    session,
+};
+use crate::{
+    catalog::{embedded, server_identity},
+    error::{Error, Result},
+    pg::{own_relations, privilege, row::Lookup, xact},
+};
+
+/// Attribute numbers of `coldfront.lake_token`.
+const TABLE: i16 = 1;
+const NOTED_BY: i16 = 3;
+
+thread_local! {
+    /// The owners that mean this database, each with the stamp that the data directory had at that time.
+    static ACCEPTED: RefCell<Vec<(Option<String>, String)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Raises 55000 if the table is in a REST catalog, and belongs to the database of which this one is a copy.
+pub fn require_writer(table: &TableRef) -> Result<()> {
+    let has_written = || session::with(|s| s.txn.dirty().iter().any(|dirty| dirty.table == *table));
+    if embedded::is_used() || has_written() || !is_installed() {
+        return Ok(());
+    }
+    let oid = |name| own_relations::oid("coldfront", name).into();
+    let name = table.to_string();
+    let lookup = Lookup {
+        relation: oid("lake_token"),
+        index: oid("lake_token_pkey"),
+        keys: &[(TABLE, &name)],
+        column: NOTED_BY,
+    };
+    let (stamp, owner) = (server_identity::refresh()?, lookup.newest().and_then(|found| found.value));
+    let key = owner.clone().map(|owner| (stamp, owner));
+    if key.as_ref().is_some_and(|key| ACCEPTED.with_borrow(|accepted| accepted.contains(key))) {
+        return Ok(());
+    }
+    run("SELECT coldfront._require_writer($1, $2)", &[name.into(), owner.into()])?;
+    // A standby may turn out to be a copy when it is promoted.
+    ACCEPTED.with_borrow_mut(|accepted| accepted.extend(key.filter(|_| !xact::is_on_standby())));
+    Ok(())
+}
+
+/// Checks a statement of raw SQL that has run, because only the engine knows which tables it has changed. The error
+/// rolls the statement back before the catalog learns of it.
+pub fn check_raw_write(sql: &str) -> Result<()> {
+    if !is_installed() {
+        return Ok(());
+    }
+    if !embedded::is_used() {
+        let changed: Vec<TableRef> = session::with(|s| {
+            decode(&s.connection()?.call(Kind::Upkeep, Kind::Done, &Upkeep::AffectedTables, Interrupts::Serve)?)
+        })?;
+        changed.iter().try_for_each(require_writer)?;
+    }
+    let mut purged = lake_names::purged_tables(sql).into_iter();
+    purged.try_for_each(|table| run("SELECT coldfront._require_sole_run($1)", &[table.to_string().into()]))
+}
+
+/// An update of the extension writes to tables before it has created the functions.
+fn is_installed() -> bool {
+    // SAFETY: `creating_extension` is a process-local variable.
+    !unsafe { pg_sys::creating_extension } && own_relations::oid("coldfront", "server_run") != 0
+}
+
+fn run(query: &str, arguments: &[DatumWithOid<'_>]) -> Result<()> {
+    // A transaction that changes only the lake must not get a transaction ID.
+    let ask = || privilege::as_bootstrap_superuser(|| Spi::connect(|c| c.select(query, None, arguments).map(drop)));
+    let failed = |cause| format!("coldfront: could not determine the owner of a table: {cause}");
+    let asked = xact::active_snapshot().map_or_else(|| xact::with_snapshot(ask), |_| ask());
+    asked.map_err(|cause| Error::value(sqlstate::INTERNAL, failed(cause)))
+}

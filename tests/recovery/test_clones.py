@@ -1,0 +1,221 @@
+"""A clone has all identifiers of its original, so only the marks in their shared lake tell the two apart."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from itertools import count
+
+import psycopg
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from every_table import CALL
+from probe import create, fails
+from stack import Postgres, wait_until
+from warehouse import clone, files, findings, maintain, metadata_file, started
+
+pytestmark = pytest.mark.coldfront
+
+SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s", "shared_buffers": "16MB"}
+# With this interval, only the start and the compactor leave marks.
+RARELY = {"coldfront.mark_interval": "1h"}
+OFTEN = {"coldfront.mark_interval": "1s"}
+FOREIGN, RIVAL = "belongs to another database", "another server with the same identifiers"
+PURGE = "SELECT coldfront.drop_iceberg_table('public', 't', true)"
+_numbers = count()
+
+
+@pytest.fixture
+def bare(request: pytest.FixtureRequest) -> Iterator[Bare]:
+    place = SCRATCH / f"clones-{os.getpid()}-{next(_numbers)}"
+    settings = {**SETTINGS, "coldfront.warehouse": str(place / "pg/lake"), **getattr(request, "param", RARELY)}
+    with Bare(place, **settings) as made:
+        with made.connect() as db:
+            create(db, "public", "t", "id bigint")
+            db.execute("INSERT INTO t VALUES (1)")
+        yield made
+
+
+def holds(db: psycopg.Connection, condition: str) -> None:
+    wait_until(condition, lambda: db.execute(f"SELECT {condition}").fetchone()[0])
+
+
+def has_marked(db: psycopg.Connection) -> None:
+    holds(db, "(coldfront._this_run()).compared_at IS NOT NULL")
+
+
+def pass_interval(db: psycopg.Connection) -> None:
+    has_marked(db)
+    db.execute("UPDATE coldfront.server_run SET compared_at = compared_at - interval '1 day'")
+
+
+def restart(server: Postgres, **settings: str) -> None:
+    server.stop()
+    server.settings.update(settings)
+    server.start()
+
+
+def total(server: Postgres) -> int:
+    """Reads the table after a restart, which empties the engine's cache."""
+    restart(server)
+    with server.connect() as db:
+        return db.execute("SELECT sum(id) FROM t").fetchone()[0]
+
+
+def assert_removes_orphans(server: Postgres, db: psycopg.Connection) -> None:
+    orphan = metadata_file(db, "t").with_name("orphan.avro")
+    shutil.copy(metadata_file(db, "t"), orphan)
+    maintain(server, db, "public.t")
+    assert not orphan.exists() and findings(db, "copies") == findings(db, "tables") == []
+
+
+@pytest.mark.parametrize("bare", [{}], indirect=True)
+def test_without_marks_a_clone_removes_the_files_of_its_original(bare: Bare) -> None:
+    server = clone(bare.pg, "clone")
+    with bare.connect() as db, started(server) as copy:
+        db.execute("INSERT INTO t VALUES (2)")
+        maintain(server, copy, "public.t")
+        assert not metadata_file(db, "t").exists()
+
+
+@pytest.mark.parametrize("bare", [OFTEN], indirect=True)
+def test_a_snapshot_of_a_running_server_becomes_a_copy(bare: Bare) -> None:
+    with bare.connect() as db:
+        has_marked(db)
+        server = clone(bare.pg, "clone")
+        db.execute("INSERT INTO t VALUES (2)")
+        # The second beat shows that the first one has been written.
+        holds(db, f"(coldfront._this_run()).beat > {db.execute('SELECT (coldfront._this_run()).beat').fetchone()[0] + 1}")
+        with started(server) as copy:
+            assert FOREIGN in maintain(server, copy, "public.t", check=False).stderr
+            refusal = fails(copy, PURGE, "55000").diag
+            assert [remedy for *_, remedy in findings(copy, "tables")][0] == "SELECT coldfront.make_independent();"
+            copy.execute(next(call for call in CALL.findall(refusal.message_hint) if "make_independent" in call))
+            # The clone has left no mark, so the original goes on.
+            assert_removes_orphans(bare.pg, db)
+            assert copy.execute("TABLE t").fetchall() == [(1,)]
+    assert total(bare.pg) == 3
+
+
+def test_a_clone_waits_for_the_next_mark_of_its_original(bare: Bare) -> None:
+    restart(bare.pg)
+    with bare.connect() as db:
+        has_marked(db)
+        server = clone(bare.pg, "clone")
+        db.execute("INSERT INTO t VALUES (2)")
+        before = files(bare.pg.dir / "lake/public")
+        with started(server) as copy:
+            assert "postponed until the server has run" in maintain(server, copy, "public.t").stderr
+            assert files(bare.pg.dir / "lake/public") >= before
+            assert RIVAL in maintain(bare.pg, db, "public.t", check=False).stderr
+            pass_interval(copy)
+            assert FOREIGN in maintain(server, copy, "public.t", check=False).stderr
+    # The original stays the owner when it starts after its clone.
+    assert total(bare.pg) == 3
+    with bare.connect() as db:
+        assert RIVAL in str(fails(db, PURGE, "55000"))
+        ((_, problem, remedy),) = findings(db, "copies")
+        assert RIVAL in problem
+        db.execute(remedy)
+        pass_interval(db)
+        assert_removes_orphans(bare.pg, db)
+
+
+@pytest.mark.parametrize("first", ["original", "clone"])
+def test_both_sides_of_a_stopped_server_remove_nothing(bare: Bare, first: str) -> None:
+    """The server that starts later takes itself for the copy, which may be wrong."""
+    bare.pg.stop()
+    server = clone(bare.pg, "clone")
+    earlier, later = (bare.pg, server) if first == "original" else (server, bare.pg)
+    with started(earlier) as one:
+        pass_interval(one)
+        with started(later) as other:
+            db, copy = (one, other) if first == "original" else (other, one)
+            db.execute("INSERT INTO t VALUES (2)")
+            copy.execute("DELETE FROM t")
+            before = files(bare.pg.dir / "lake/public")
+            assert FOREIGN in maintain(later, other, "public.t", check=False).stderr
+            assert RIVAL in maintain(earlier, one, "public.t", check=False).stderr
+            independence, dismissal = CALL.findall(fails(one, PURGE, "55000").diag.message_hint)
+            assert files(bare.pg.dir / "lake/public") >= before
+            assert CALL.findall(findings(one, "copies")[0][1]) == [independence, dismissal]
+            assert copy.execute(independence).fetchone() == (1,)
+            db.execute(dismissal if first == "original" else CALL.search(findings(db, "tables")[0][1])[0])
+            for side, connection in (bare.pg, db), (server, copy):
+                connection.execute("INSERT INTO t VALUES (10)")
+                maintain(side, connection, "public.t")
+                pass_interval(connection)
+                assert_removes_orphans(side, connection)
+            assert (total(bare.pg), total(server)) == (13, 10)
+
+
+def test_a_dismissed_clone_becomes_a_copy(bare: Bare) -> None:
+    restart(bare.pg)
+    with bare.connect() as db:
+        has_marked(db)
+        server = clone(bare.pg, "clone")
+        with started(server) as copy:
+            has_marked(copy)
+            db.execute("SELECT coldfront.dismiss_copies()")
+            assert "coldfront.check()" in fails(copy, "SELECT coldfront.dismiss_copies()", "55000").diag.message_hint
+            assert FOREIGN in findings(copy, "tables")[0][1]
+        pass_interval(db)
+        assert_removes_orphans(bare.pg, db)
+
+
+@pytest.mark.parametrize("bare", [{}], indirect=True)
+def test_newer_metadata_shows_an_original_that_leaves_no_marks(bare: Bare) -> None:
+    server = clone(bare.pg, "clone", **RARELY)
+    with bare.connect() as db, started(server) as copy:
+        pass_interval(copy)
+        db.execute("INSERT INTO t VALUES (2)")
+        newest = metadata_file(db, "t")
+        assert newest.name in maintain(server, copy, "public.t", check=False).stderr
+        assert newest.name in str(fails(copy, "SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.t')", "55000"))
+        ((_, problem, remedy),) = findings(copy, "copies")
+        assert newest.name in problem and newest.exists()
+        copy.execute(remedy)
+        assert_removes_orphans(server, copy)
+
+
+@pytest.mark.parametrize("event", ["restart", "crash", "failover", "new extension"])
+@pytest.mark.parametrize("bare", [OFTEN], indirect=True)
+def test_removal_goes_on_after(bare: Bare, event: str) -> None:
+    server = bare.pg.base_backup("standby", "--no-sync", "-R") if event == "failover" else bare.pg
+    with bare.connect() as db:
+        has_marked(db)
+        # A commit that is lost leaves such a file.
+        shutil.copy(metadata_file(db, "t"), metadata_file(db, "t").with_name("00099-lost.metadata.json"))
+        if event == "new extension":
+            db.execute(f"{PURGE}; DROP EXTENSION coldfront; CREATE EXTENSION coldfront")
+            create(db, "public", "t", "id bigint")
+    bare.pg.stop() if event == "restart" else bare.pg.kill()
+    with started(server) as db:
+        db.execute("SELECT pg_promote() WHERE pg_is_in_recovery()")
+        holds(db, "NOT coldfront._is_new_run()")
+        assert_removes_orphans(server, db)
+
+
+@pytest.mark.parametrize("bare", [OFTEN | {"coldfront.warehouse": ""}], indirect=True)
+def test_the_default_warehouse_has_no_marks(bare: Bare) -> None:
+    with bare.connect() as db:
+        assert_removes_orphans(bare.pg, db)
+        assert db.execute("TABLE coldfront.server_run").fetchall() == [] and not (bare.warehouse / "coldfront").exists()
+
+
+def test_take_over_warns_of_a_running_owner_and_can_be_undone(bare: Bare) -> None:
+    restart(bare.pg)
+    server = bare.pg.base_backup("backup", "--no-sync")
+    with bare.connect() as db, started(server) as copy:
+        has_marked(db)
+        hints = []
+        copy.add_notice_handler(lambda notice: hints.extend([notice.message_hint] * (notice.severity == "WARNING")))
+        copy.execute("SELECT coldfront.take_over('public', 't'); SELECT coldfront.take_over('public', 't')")
+        ((take_back, independence),) = map(CALL.findall, hints)
+        db.execute(take_back)
+        assert copy.execute(independence).fetchone() == (1,)
+        pass_interval(db)
+        assert_removes_orphans(bare.pg, db)
+        assert copy.execute("TABLE t").fetchall() == [(1,)]
