@@ -173,11 +173,17 @@ def test_a_copy_leaves_the_member_alone(mesh, table):
         arrives(mesh, table)
         own = ["copy", f"host=127.0.0.1 port={copy.port} dbname=coldfront user=coldfront"]
         assert "coldfront.node is 2" in str(fails(db, "SELECT coldfront.mesh_join_all(%s, %s, %s, %s)", "55000", params=[*mesh.names()[0], *own]))
+        independence = f"SELECT coldfront.make_independent('public', '{table}')"
+        assert independence in fails(db, f"TRUNCATE {table}", "55000").diag.message_hint
+        assert "SELECT coldfront.mesh_leave()" in fails(db, independence, "55000").diag.message_hint
         db.execute("SELECT coldfront.set_storage_secret('other', 'keys', %s)", [mesh.stack.weed.s3_endpoint])
         db.execute("SELECT coldfront.mesh_leave()")
         assert findings(db) == []
         db.execute("SET coldfront.node = 4")
         assert "copies of each other" in str(fails(db, "SELECT coldfront.mesh_join(%s, %s)", "55000", params=mesh.names()[1]))
+        mesh.stack.give_secrets(db)
+        db.execute(independence)
+        db.execute(f"TRUNCATE {table}")
     copy.kill()
     assert_locks_work(mesh, table)
 

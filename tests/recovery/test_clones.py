@@ -10,10 +10,10 @@ from itertools import count
 import psycopg
 import pytest
 from bare import Bare
-from conftest import SCRATCH
+from conftest import SCRATCH, Gates
 from every_table import CALL
-from probe import create, fails
-from stack import Postgres, wait_until
+from probe import create, fails, within
+from stack import Postgres, Stack, wait_until
 from warehouse import clone, files, findings, maintain, metadata_file, started
 
 pytestmark = pytest.mark.coldfront
@@ -22,6 +22,7 @@ SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wa
 # With this interval, only the start and the compactor leave marks.
 RARELY = {"coldfront.mark_interval": "1h"}
 OFTEN = {"coldfront.mark_interval": "1s"}
+STACK_SETTINGS = SETTINGS | OFTEN
 FOREIGN, RIVAL = "belongs to another database", "another server with the same identifiers"
 PURGE = "SELECT coldfront.drop_iceberg_table('public', 't', true)"
 _numbers = count()
@@ -65,8 +66,9 @@ def total(server: Postgres) -> int:
 
 
 def assert_removes_orphans(server: Postgres, db: psycopg.Connection) -> None:
-    orphan = metadata_file(db, "t").with_name("orphan.avro")
-    shutil.copy(metadata_file(db, "t"), orphan)
+    (name,) = db.execute("SELECT (parse_ident(iceberg_table))[3] FROM coldfront.tiered_views").fetchone()
+    orphan = metadata_file(db, name).with_name("orphan.avro")
+    shutil.copy(metadata_file(db, name), orphan)
     maintain(server, db, "public.t")
     assert not orphan.exists() and findings(db, "copies") == findings(db, "tables") == []
 
@@ -189,7 +191,8 @@ def test_removal_goes_on_after(bare: Bare, event: str) -> None:
         # A commit that is lost leaves such a file.
         shutil.copy(metadata_file(db, "t"), metadata_file(db, "t").with_name("00099-lost.metadata.json"))
         if event == "new extension":
-            db.execute(f"{PURGE}; DROP EXTENSION coldfront; CREATE EXTENSION coldfront")
+            db.execute(PURGE)
+            db.execute("DROP EXTENSION coldfront; CREATE EXTENSION coldfront")
             create(db, "public", "t", "id bigint")
     bare.pg.stop() if event == "restart" else bare.pg.kill()
     with started(server) as db:
@@ -219,3 +222,15 @@ def test_take_over_warns_of_a_running_owner_and_can_be_undone(bare: Bare) -> Non
         pass_interval(db)
         assert_removes_orphans(bare.pg, db)
         assert copy.execute("TABLE t").fetchall() == [(1,)]
+
+
+def test_a_store_that_hangs_delays_neither_the_start_nor_the_end(own_stack: Stack, gates: Gates) -> None:
+    with own_stack.connect() as db:
+        db.execute("CREATE TABLE t (id int) USING iceberg")
+        has_marked(db)
+    own_stack.pg.stop()
+    gates.store.hang()
+    with within(15, "the start and a write"), started(own_stack.pg) as db:
+        wait_until("the worker to wait for the store", gates.store.waiting)
+        db.execute("INSERT INTO t VALUES (1)")
+        own_stack.pg.stop()

@@ -223,12 +223,12 @@ def test_independence_keeps_the_definition_and_can_be_rolled_back(embedded: Post
     with copied(embedded, "template") as (_, source):
         source.execute("""
             CREATE TYPE pair AS (a int, b text);
-            CREATE TABLE shaped (id int PRIMARY KEY, gone int, ts date, p pair, grid int[][], e real[], twice int GENERATED ALWAYS AS (id * 2) STORED)
+            CREATE TABLE shaped (id int PRIMARY KEY, gone int, ts date, p pair, grid int[][], e real[], n int, twice int GENERATED ALWAYS AS (id * 2) STORED)
                 USING iceberg WITH (partition_by = 'year(ts)', sort_by = 'id');
-            INSERT INTO shaped SELECT i, i, date '2020-01-01' + i * 9, (i, 'b')::pair, '{{1, 2}}', ARRAY[i, 1] FROM generate_series(1, 100) AS i""")
+            INSERT INTO shaped SELECT i, i, date '2020-01-01' + i * 9, (i, 'b')::pair, '{{1, 2}}', ARRAY[i, 1], i FROM generate_series(1, 100) AS i""")
         for statement in (
             "SELECT coldfront.drain('shaped')",
-            "ALTER TABLE shaped DROP gone, ADD late int DEFAULT 7, ALTER id TYPE bigint",
+            "ALTER TABLE shaped DROP gone, ADD late int DEFAULT 7, ALTER n TYPE bigint",
             "SELECT coldfront._set_lake_property(iceberg_table, 'write.delete.mode', 'merge-on-read') FROM coldfront._entry_of('shaped')",
             "INSERT INTO coldfront.vector_config VALUES ('public', 'shaped', 'e', 2, 1)",
             "CALL coldfront.vector_train('public', 'shaped', 'e')",

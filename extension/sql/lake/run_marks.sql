@@ -14,9 +14,10 @@ CREATE OR REPLACE FUNCTION coldfront._mark_interval() RETURNS interval
     SELECT current_setting('coldfront.mark_interval')::interval;
 $$;
 
--- A clone has its own copy of a warehouse in the data directory.
+-- A clone has its own copy of a warehouse in the data directory. The function runs as its owner to read the settings;
+-- it reveals nothing but the result.
 CREATE OR REPLACE FUNCTION coldfront._uses_marks() RETURNS boolean
-    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN coldfront._mark_interval() > '0' AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
        AND coldfront._embedded_warehouse() IS DISTINCT FROM coldfront._default_warehouse()
@@ -48,15 +49,16 @@ CREATE OR REPLACE FUNCTION coldfront._access_marks(p_owner text, p_text text) RE
 DECLARE
     v_file jsonb := jsonb_build_object('uuid', left(encode(sha256(convert_to(p_owner, 'UTF8')), 'hex'), 32)::uuid);
     v_ref  text;
+    v_left bigint;
 BEGIN
     IF coldfront._lake_is_embedded() THEN
         RETURN coldfront._upkeep(v_file || jsonb_build_object(
             'task', CASE WHEN p_text IS NULL THEN 'owner' ELSE 'set_owner' END, 'owner', p_text)) #>> '{}';
     END IF;
-    FOR v_ref IN
+    FOR v_ref, v_left IN
         WITH owners AS MATERIALIZED (SELECT o FROM coldfront._recorded_owners() AS o
                                       WHERE coldfront._is_this_database(o) = coldfront._is_this_database(p_owner))
-        SELECT ref
+        SELECT ref, least(count(*) OVER (), 10) - row_number() OVER (ORDER BY is_dropped, since, ref)
           FROM (SELECT iceberg_table, noted_by, false, created_at
                   FROM coldfront.tiered_views AS v JOIN coldfront.lake_token USING (iceberg_table)
                  WHERE coldfront._kind(v) <> 'read_only'
@@ -71,6 +73,11 @@ BEGIN
                 'table', v_ref, 'text', p_text)) #>> '{}';
         EXCEPTION WHEN undefined_table OR invalid_schema_name OR object_not_in_prerequisite_state THEN
             NULL; -- Another server has dropped or replaced the table.
+        WHEN io_error OR data_corrupted OR feature_not_supported THEN
+            -- One broken table must not stop the maintenance of all others.
+            IF v_left = 0 THEN
+                RAISE;
+            END IF;
         END;
     END LOOP;
     RETURN NULL;
@@ -179,13 +186,14 @@ BEGIN
 END
 $$;
 
--- Lets a clone yield before the background worker has read the marks. An outage of the lake is left to the caller's
+-- Lets a clone yield before the background worker has read the marks. A fault of the lake is left to the caller's
 -- own requests.
 CREATE OR REPLACE FUNCTION coldfront._notice_clone() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._compare_marks(coldfront._owner_id()) WHERE coldfront._leaves_marks();
-EXCEPTION WHEN io_error OR sqlclient_unable_to_establish_sqlconnection OR invalid_authorization_specification THEN
+EXCEPTION WHEN io_error OR data_corrupted OR feature_not_supported OR undefined_object
+               OR sqlclient_unable_to_establish_sqlconnection OR invalid_authorization_specification THEN
     NULL;
 END
 $$;
