@@ -231,6 +231,6 @@ def test_a_store_that_hangs_delays_neither_the_start_nor_the_end(own_stack: Stac
     own_stack.pg.stop()
     gates.store.hang()
     with within(15, "the start and a write"), started(own_stack.pg) as db:
-        wait_until("the worker to wait for the store", gates.store.waiting)
+        wait_until("the worker to wait for the store", lambda: gates.store.waiting)
         db.execute("INSERT INTO t VALUES (1)")
         own_stack.pg.stop()
