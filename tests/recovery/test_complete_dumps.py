@@ -153,7 +153,8 @@ def test_the_dump_of_the_owner_restores_every_kind_of_table(bare, original, expe
 
 
 @pytest.mark.parametrize(
-    ("form", "option"), [("-Fp", "--single-transaction"), ("-Fd --jobs=3", "--exit-on-error"), ("--rows-per-insert=50", "-X"), ("-Fc --load-via-partition-root", "-1")]
+    ("form", "option"),
+    [("-Fp", "--single-transaction"), ("-Fd --jobs=3", "--exit-on-error"), ("--rows-per-insert=50", "-X"), ("-Fc --load-via-partition-root", "-1")],
 )
 def test_formats(bare, original, expected, form, option):
     with database(bare.pg) as db:

@@ -42,7 +42,7 @@ def assert_removes_nothing(server: Postgres, db: psycopg.Connection, table: str)
     for statement in (f"DROP TABLE public.{table}", f"SELECT coldfront.raw_query('DROP TABLE ice_drop_purge.public.{table}')"):
         assert FOREIGN in str(fails(db, statement, "55000"))
     take_over = f"SELECT coldfront.take_over('public', '{table}')"
-    assert [remedy for _, problem, remedy in findings(db, "tables") if take_over in problem] == ["SELECT coldfront.make_independent();"]
+    assert next(remedy for _, problem, remedy in findings(db, "tables") if take_over in problem) == "SELECT coldfront.make_independent();"
     assert files(directory) >= before
 
 
@@ -65,7 +65,8 @@ def test_a_copy_in_the_same_cluster(bare: Bare, kind: str) -> None:
         admin.execute(f"CREATE DATABASE {table} TEMPLATE {pg.dbname if kind == 'template' else 'template0'}")
     if kind == "dump":
         address = ["-h", "127.0.0.1", "-p", str(pg.port), "-U", pg.user]
-        pg.tool("psql", *address, "-v", "ON_ERROR_STOP=1", table, input=pg.tool("pg_dump", *address, f"dbname={pg.dbname} options=-ccoldfront.dump_cold_rows=off").stdout)
+        dump = pg.tool("pg_dump", *address, f"dbname={pg.dbname} options=-ccoldfront.dump_cold_rows=off").stdout
+        pg.tool("psql", *address, "-v", "ON_ERROR_STOP=1", table, input=dump)
     with bare.connect() as db, bare.connect(dbname=table) as copy:
         for name in table, "adopted":
             db.execute(f"INSERT INTO {name} VALUES (0)")

@@ -154,7 +154,8 @@ def raw(statement: str) -> str:
 
 
 def head(db: psycopg.Connection) -> list[tuple]:
-    return db.execute("SELECT coldfront._lake_head(iceberg_table), coldfront._describe_lake_table(iceberg_table) FROM coldfront.tiered_views ORDER BY 2").fetchall()
+    state = "coldfront._lake_head(iceberg_table), coldfront._describe_lake_table(iceberg_table)"
+    return db.execute(f"SELECT {state} FROM coldfront.tiered_views ORDER BY iceberg_table").fetchall()
 
 
 @pytest.mark.parametrize("kind", ["template", "clone"])
@@ -176,7 +177,7 @@ def test_a_copy_changes_no_table_of_a_rest_catalog(rest: Postgres, kind: str) ->
             raw("DROP TABLE ice_drop_purge.public.lake"),
         ):
             assert "make_independent" in fails(copy, statement, "55000").diag.message_hint, statement
-        copy.execute("DELETE FROM wal WHERE id = 3")
+        change(copy, "wal", "DELETE FROM {} WHERE id = 3")
         fails(copy, "SELECT coldfront.drain('wal')", "55000")
         # A refusal that is caught leaves nothing for the commit.
         copy.execute("DO $do$ BEGIN PERFORM coldfront.raw_query('DELETE FROM ice.public.lake'); EXCEPTION WHEN OTHERS THEN END $do$")
@@ -193,7 +194,9 @@ def test_a_copy_changes_no_table_of_a_rest_catalog(rest: Postgres, kind: str) ->
         for table in "lake", "read_only":
             copy.execute(CALL.search(fails(copy, raw(f"DELETE FROM ice.public.{table}"), "55000").diag.message_hint)[0])
             assert differences(copy, table) == []
-        copy.execute(f"DELETE FROM lake; {INDEPENDENCE}")
+        change(copy, "lake", "DELETE FROM {}")
+        copy.execute(INDEPENDENCE)
+        assert_equal_twins(copy)
         # The former name still refers to the table of the original.
         fails(copy, raw("DELETE FROM ice.public.lake"), "55000")
         assert head(db) == before
