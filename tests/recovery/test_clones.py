@@ -153,6 +153,17 @@ def test_both_sides_of_a_stopped_server_remove_nothing(bare: Bare, first: str) -
             assert (total(bare.pg), total(server)) == (13, 10)
 
 
+@pytest.mark.parametrize("bare", [RARELY | {"coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1h"}], indirect=True)
+def test_orphans_are_not_due_in_the_first_interval(bare: Bare) -> None:
+    restart(bare.pg)
+    with bare.connect() as db:
+        db.execute("UPDATE coldfront.tiered_views SET created_at = now() - interval '2 days'")
+        due = "SELECT 'expire' = ANY (tasks), 'orphans' = ANY (tasks) FROM coldfront._due_maintenance()"
+        assert db.execute(due).fetchall() == [(True, False)]
+        pass_interval(db)
+        assert db.execute(due).fetchall() == [(True, True)]
+
+
 def test_a_dismissed_clone_becomes_a_copy(bare: Bare) -> None:
     restart(bare.pg)
     with bare.connect() as db:
@@ -222,6 +233,25 @@ def test_take_over_warns_of_a_running_owner_and_can_be_undone(bare: Bare) -> Non
         pass_interval(db)
         assert_removes_orphans(bare.pg, db)
         assert copy.execute("TABLE t").fetchall() == [(1,)]
+
+
+def test_a_clone_notices_its_original_in_an_object_store(private_stack: Stack) -> None:
+    pg, weed = private_stack.pg, private_stack.weed
+    weed.shell("s3.bucket.create -name clones")
+    restart(pg, **RARELY, **{"coldfront.lakekeeper_endpoint": "", "coldfront.warehouse": "s3://clones"})
+    with pg.connect() as db:
+        create(db, "public", "t", "id bigint")
+        db.execute("INSERT INTO t VALUES (1)")
+        maintain(pg, db, "public.t")
+        server = clone(pg, "clone")
+        with started(server) as copy:
+            pass_interval(copy)
+            db.execute("INSERT INTO t VALUES (2)")
+            assert metadata_file(db, "t").name in maintain(server, copy, "public.t", check=False).stderr
+            assert RIVAL in maintain(pg, db, "public.t", check=False).stderr
+            assert FOREIGN in maintain(server, copy, "public.t", check=False).stderr
+            assert copy.execute("SELECT coldfront.make_independent()").fetchone() == (1,)
+    assert total(pg) == 3
 
 
 def test_a_store_that_hangs_delays_neither_the_start_nor_the_end(own_stack: Stack, gates: Gates) -> None:

@@ -93,6 +93,8 @@ BEGIN
                         greatest(CASE WHEN r.failed THEN 10 * v_nap ELSE t.period END,
                                  -- A task that takes long pauses for longer, and a new table is left alone at first.
                                  coalesce(4 * extract(epoch FROM r.finished_at - r.started_at), v_nap)))
+           -- The compactor would postpone these, and they would then not be due for another day.
+           AND (t.task NOT IN ('metadata', 'orphans') OR NOT (SELECT coldfront._is_new_run()))
          GROUP BY v.iceberg_table, n.version)
       SELECT d.iceberg_table, d.tasks, d.version
         FROM due AS d
