@@ -29,8 +29,10 @@ BEGIN
                                 v_entry.schema_name, v_entry.table_name);
     -- The original may have created any table without a relation since it was copied.
     ELSIF NOT FOUND AND (EXISTS (SELECT FROM coldfront.original_table WHERE iceberg_table = p_ref)
-                         OR EXISTS (SELECT FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table)
-                                     WHERE is_writable AND NOT coldfront._is_this_database(noted_by))) THEN
+                         OR EXISTS (SELECT FROM coldfront.lake_token
+                                      JOIN coldfront.tiered_views AS v USING (iceberg_table)
+                                     WHERE coldfront._kind(v) <> 'read_only'
+                                       AND NOT coldfront._is_this_database(noted_by))) THEN
         RAISE EXCEPTION 'coldfront: cannot change Iceberg table %, because it may belong to another database', p_ref
             USING ERRCODE = '55000',
                   DETAIL = 'This database is a copy or was restored from a backup, and has not adopted the table.',
