@@ -254,6 +254,18 @@ def test_a_clone_notices_its_original_in_an_object_store(private_stack: Stack) -
     assert total(pg) == 3
 
 
+def test_a_table_is_dropped_although_the_marks_cannot_be_read(own_stack: Stack) -> None:
+    weed = own_stack.weed
+    with own_stack.connect() as db:
+        db.execute("CREATE TABLE oldest (id int) USING iceberg; CREATE TABLE t (id int) USING iceberg")
+        has_marked(db)
+        db.execute("SELECT coldfront.set_storage_secret(%s, 'wrong', %s, region => %s)", [weed.access_key, weed.s3_endpoint, weed.region])
+        try:
+            db.execute(PURGE)
+        finally:
+            own_stack.give_secrets(db)
+
+
 def test_a_store_that_hangs_delays_neither_the_start_nor_the_end(own_stack: Stack, gates: Gates) -> None:
     with own_stack.connect() as db:
         db.execute("CREATE TABLE t (id int) USING iceberg")
