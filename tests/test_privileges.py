@@ -501,6 +501,9 @@ def test_a_dump_restored_into_another_database(pg, superuser, tmp_path):
             db.execute("SELECT coldfront.set_catalog_secret(%s, %s, %s)", [weed.access_key, weed.secret_key, weed.token_url])
             assert rows(db) == BEFORE
             assert db.execute(f"SELECT * FROM {odd_quoted}").fetchall() == [(7, 8)]
+            with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
+                db.execute("INSERT INTO p.t VALUES (3, 'from the copy')")
+            db.execute("SELECT coldfront.make_independent('p', 't')")
             db.execute("INSERT INTO p.t VALUES (3, 'from the copy')")
             assert db.execute("DELETE FROM p.t WHERE id = 3").rowcount == 1
             fails(db, "DROP VIEW p.t", REFUSED)
