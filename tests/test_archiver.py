@@ -600,10 +600,10 @@ def test_a_restored_dump(private_stack, tmp_path):
     private_stack.install_extension(dbname="copy")
     with private_stack.connect(dbname="copy") as db:
         assert len(expected) == 4 and db.execute(configured).fetchall() == expected
-        db.execute("ALTER TABLE s.events RENAME COLUMN n TO m")
-        assert db.execute("UPDATE s.events SET m = 1 WHERE id = 1").rowcount == 3
         archiver.dsn = archiver.dsn.removesuffix(pg.dbname) + "copy"
         archiver.call("take-over", "--table", name)
+        db.execute("ALTER TABLE s.events RENAME COLUMN n TO m")
+        assert db.execute("UPDATE s.events SET m = 1 WHERE id = 1").rowcount == 3
         archiver.run(name)
         assert cutoff(db, "s", "events").startswith(bound(db, -2)) and left_overs(db, "s") == []
 
