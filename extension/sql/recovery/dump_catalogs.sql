@@ -70,8 +70,9 @@ $$;
 -- Returns the properties of an Iceberg table that say how its files are written. The others describe the original.
 CREATE OR REPLACE FUNCTION coldfront._portable_properties(p_properties jsonb) RETURNS jsonb
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_object_agg(key, value) FROM jsonb_each_text(p_properties)
-     WHERE key ~ '^(coldfront\.indexed-columns$|(coldfront|write)\.parquet\.|write\.(delete|update|merge)\.mode$)';
+    SELECT coalesce(jsonb_object_agg(key, value), '{}') FROM jsonb_each_text(p_properties)
+     WHERE key ~ '^(write\.(delete|update|merge)\.mode|write\.target-file-size-bytes|coldfront\.indexed-columns)$'
+        OR key ~ '^(comment$|(write\.parquet|history\.expire|coldfront\.parquet)\.)';
 $$;
 
 -- Returns what only the Iceberg metadata knows of a table. It affects speed and not results, so a dump of the schema

@@ -1,15 +1,6 @@
 -- Gives a copy of a database Iceberg tables of its own. The rows are read as a query sees them and written to a new
 -- table, so the original's table is only read, and the result does not depend on any of its files.
 
--- Returns the properties that say how a table is written. The others describe its files, its history or its owner.
-CREATE OR REPLACE FUNCTION coldfront._portable_properties(p_ref text) RETURNS jsonb
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_object_agg(key, value) FROM jsonb_each(coldfront._describe_lake_table(p_ref) -> 'properties')
-     WHERE key ~ '^(write\.(delete|update|merge)\.mode|write\.target-file-size-bytes|comment)$'
-        OR key ~ '^(write\.parquet|history\.expire|coldfront\.parquet)\.'
-        OR key IN ('coldfront.indexed-columns', 'coldfront.cutoff');
-$$;
-
 -- Writes the rows of a relation's foreign table to a new Iceberg table, and returns the name of that table.
 CREATE OR REPLACE FUNCTION coldfront._copy_lake_table(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
@@ -19,7 +10,7 @@ DECLARE
     v_suffix     text := left(gen_random_uuid()::text, 8);
     v_name       name := 'copy_' || v_suffix;
     v_layout     jsonb := coldfront._dumped_layout(p_entry.foreign_table);
-    v_properties jsonb := coldfront._portable_properties(p_entry.iceberg_table);
+    v_properties jsonb := coldfront._describe_lake_table(p_entry.iceberg_table) -> 'properties';
     v_ref        text := coldfront._table_ref(v_old[2], v_old[3] || '_' || v_suffix);
     v_target     regclass;
 BEGIN
@@ -31,7 +22,9 @@ BEGIN
     v_target := coldfront._foreign_table(v_name);
     v_ref := coldfront._create_restored_table(v_target, v_layout);
     PERFORM coldfront._restore_layout(v_target, v_layout);
-    PERFORM coldfront._lake_action(v_ref, 'set_properties', v_properties) WHERE v_properties IS NOT NULL;
+    v_properties := coldfront._portable_properties(v_properties)
+                    || jsonb_strip_nulls(jsonb_build_object('coldfront.cutoff', v_properties -> 'coldfront.cutoff'));
+    PERFORM coldfront._lake_action(v_ref, 'set_properties', v_properties) WHERE v_properties <> '{}';
     -- This lets the foreign table take rows although it is not registered.
     PERFORM coldfront._changes_are_unseen(v_ref);
     -- Rows beyond the cutoff are those of an unfinished archive pass.

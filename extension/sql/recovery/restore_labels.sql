@@ -117,7 +117,7 @@ BEGIN
     -- A table that lacked this property may have readers that cannot decode the encoding. An empty value acts as none.
     PERFORM coldfront._lake_action(v_entry.iceberg_table, 'set_properties',
                                    '{"coldfront.parquet.delta-encoding": ""}'
-                                   || coalesce(coldfront._portable_properties(p_label -> 'properties'), '{}'));
+                                   || coldfront._portable_properties(p_label -> 'properties'));
     INSERT INTO coldfront.restore_step
     VALUES (v_entry.iceberg_table, 'label', 0, to_jsonb(coldfront._foreign_table(v_entry.foreign_table)::oid))
         ON CONFLICT (iceberg_table, step) DO UPDATE SET detail = excluded.detail;
