@@ -142,7 +142,7 @@ def test_an_application_reaches_nothing_behind_the_relation(app, superuser):
         fails(app, statement, DENIED)
 
 
-READABLE = ["archive_watermark", "maintenance_config", "partition_config", "rollup_view", "stat_rollups", "tiered_views"]
+READABLE = ["archive_watermark", "maintenance_config", "partition_config", "rollup_view", "stat_rollups", "tiered_views", "time_travel_grant"]
 
 
 def test_what_public_may_run_is_a_short_list(superuser):
@@ -164,6 +164,8 @@ def test_what_public_may_run_is_a_short_list(superuser):
     history = [
         "snapshots(regclass)", "as_of(anyelement,timestamp with time zone)", "at_snapshot(anyelement,bigint)", "_table_states(oid)",
         "rollback_table(regclass,bigint,timestamp with time zone,boolean)", "_rollback_table(oid,bigint,timestamp with time zone,boolean)",
+        "grant_time_travel(regclass,text)", "revoke_time_travel(regclass,text)", "_set_time_travel(oid,text,boolean)",
+        "erase_deleted_rows(regclass,boolean,interval,boolean)",
         "cold_snapshot(regclass,text)", "stored_text(anyelement)",
         "table_size(regclass)", "_lock_for_rollback(oid)", "_check_past_rows(regclass,regclass,bigint)", "_column_expression(regclass,name)",
     ]  # fmt: skip

@@ -60,6 +60,8 @@ pub enum Command {
     Verify(Verify),
     /// Give up missing or damaged files, so that the rest of a table can be read
     DiscardFile(Discard),
+    /// Remove a table's deleted rows from all its files, snapshots, indexes and caches
+    Erase(Erase),
     /// Run each task on its schedule
     Serve,
     /// Run the tasks that are due; only the server starts this command
@@ -115,6 +117,22 @@ pub struct Run {
     pub dry_run: bool,
     #[command(flatten)]
     pub policy: PolicyArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct Erase {
+    /// The table (schema.table)
+    #[arg(long)]
+    pub table: String,
+    /// Show what would be done and given up without doing it
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Confirm that no other program or server is writing to the table, so that their recent files can be removed
+    #[arg(long)]
+    pub no_other_writers: bool,
+    /// Print the outcome for coldfront.erase_deleted_rows()
+    #[arg(long, hide = true)]
+    pub json: bool,
 }
 
 /// Settings of the tables for this run; they take precedence over coldfront.maintenance_config.

@@ -22,6 +22,9 @@ pub enum Error {
     Lake(#[from] LakeError),
     #[error("{0}")]
     Refused(String),
+    /// An error that a procedure of the extension may have to raise for its caller.
+    #[error("{problem} ({hint})")]
+    Stated { sqlstate: &'static str, problem: String, hint: String },
     #[error("a worker task ended unexpectedly")]
     Task(#[from] tokio::task::JoinError),
 }

@@ -5,6 +5,7 @@ mod claim;
 mod cli;
 mod compact;
 mod db;
+mod erase;
 mod error;
 mod expire;
 mod failpoint;
@@ -52,6 +53,7 @@ fn main() -> ExitCode {
                 Command::Auto => monitoring::print_after(&metrics::ALL, Box::pin(auto::run(&settings))).await??,
                 Command::Verify(args) => return verify::run(args, &settings).await,
                 Command::DiscardFile(args) => verify::discard::run(args, &settings).await?,
+                Command::Erase(args) => return Ok(Box::pin(erase::run(args, &settings)).await),
                 Command::Serve => serve::run(&settings).await?,
                 Command::Status => return status::run(&settings).await,
             }

@@ -53,15 +53,15 @@ impl Names {
 
 /// The objects that retained metadata references.
 #[derive(Default)]
-struct Referenced {
+pub struct Referenced {
     names: Names,
     /// The snapshots and manifests that have already been read.
     snapshots: HashSet<i64>,
     manifests: Names,
 }
 
-struct Candidate {
-    url: String,
+pub struct Candidate {
+    pub url: String,
     bytes: u64,
 }
 
@@ -129,7 +129,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
 }
 
 /// Lists the old objects under the table's location, except those of other tables.
-async fn list(work: &Work<'_>, policy: &Policy, head: &Loaded, others: &[String]) -> Result<Vec<Candidate>> {
+pub async fn list(work: &Work<'_>, policy: &Policy, head: &Loaded, others: &[String]) -> Result<Vec<Candidate>> {
     let mut recovery = RecoveryMetadata::new(work, policy, head);
     let root = head.metadata.location().trim_end_matches('/').to_owned();
     let (mut found, mut nested) = (Vec::new(), HashSet::new());
@@ -163,8 +163,12 @@ fn is_marker(url: &str) -> bool {
 }
 
 impl Referenced {
+    pub fn has(&self, url: &str) -> bool {
+        self.names.has(url)
+    }
+
     /// Adds the objects that a table state references. Each manifest is read only once.
-    async fn read(&mut self, work: &Work<'_>, policy: &Policy, head: &Loaded) -> Result<()> {
+    pub async fn read(&mut self, work: &Work<'_>, policy: &Policy, head: &Loaded) -> Result<()> {
         let metadata = &head.metadata;
         for url in head.metadata_location.iter().chain(metadata.metadata_log().iter().map(|entry| &entry.metadata_file))
         {

@@ -200,7 +200,8 @@ impl Session<'_> {
     }
 }
 
-async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task, args: &PolicyArgs) -> Result<Outcome> {
+/// Loads the table. Except in a dry run, it fails unless this database owns the table's files.
+pub async fn load_owned(connection: &mut PgConnection, work: &Work<'_>) -> Result<Loaded> {
     let mut head = work.load().await?;
     let token = |head: &Loaded| head.metadata.properties().get("coldfront.owner").cloned();
     while !work.dry_run
@@ -214,6 +215,11 @@ async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task,
             return Err(refusal);
         }
     }
+    Ok(head)
+}
+
+async fn perform(connection: &mut PgConnection, work: &mut Work<'_>, task: Task, args: &PolicyArgs) -> Result<Outcome> {
+    let head = load_owned(connection, work).await?;
     let policy = Policy::new(args, &work.relation.configured, &head.metadata)?;
     match task {
         Task::Compact => compact::run(work, &policy, head).await,

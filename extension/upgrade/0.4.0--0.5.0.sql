@@ -8,6 +8,14 @@ DROP FUNCTION IF EXISTS coldfront._fetch_arrow(text, int), coldfront._attempt_jo
 -- This part of check() now takes a timeout.
 DROP FUNCTION IF EXISTS coldfront._check_lost_table(coldfront.tiered_views);
 
+-- In a new database, time travel needs a grant. This one keeps it open to every role that can read a table.
+CREATE TABLE IF NOT EXISTS coldfront.time_travel_grant (
+    relation regclass,
+    grantee  regrole,
+    PRIMARY KEY (relation, grantee)
+) USING heap;
+INSERT INTO coldfront.time_travel_grant VALUES ('-', '-') ON CONFLICT DO NOTHING;
+
 -- The default warehouse now goes through the WAL, but the files that it already has did not.
 DROP FUNCTION IF EXISTS coldfront._save_for_backup(text, timestamptz), coldfront._base_backup_start();
 CREATE TABLE IF NOT EXISTS coldfront.unlogged_directory (directory text PRIMARY KEY);

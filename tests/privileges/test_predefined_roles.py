@@ -56,7 +56,9 @@ def test_write_all_data_does_not_cover_internal_tables(bare):
         assert {"coldfront_catalog.iceberg_tables", "coldfront.tiered_views", 'coldfront_delta."app.wal"'} < set(dict(internal))
         for table, column in internal:
             for statement in ("DELETE FROM {}", "UPDATE {} SET {} = DEFAULT", "INSERT INTO {} DEFAULT VALUES", "COPY {} FROM STDIN"):
-                fails(db, statement.format(table, column), DENIED)
+                # Everyone may begin to restore grants, and a trigger rejects those on the tables of others.
+                if (table, statement[:4]) != ("coldfront.time_travel_grant", "COPY"):
+                    fails(db, statement.format(table, column), DENIED)
 
 
 @pytest.mark.parametrize("table", ["app.wal", "app.lake", "app.tiered"])

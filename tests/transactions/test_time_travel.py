@@ -152,6 +152,7 @@ def test_privileges(t):
         fails(t.db, f"SELECT count(*) FROM {source}", "42501")
     t.db.execute(f"RESET ROLE; GRANT SELECT (id), INSERT, DELETE, TRUNCATE ON t TO {role}; SET ROLE {role}")
     assert states(t) == [old]
+    t.db.execute(f"RESET ROLE; SELECT coldfront.grant_time_travel('t', '{role}'); SET ROLE {role}")
     assert t.rows(f"SELECT sum(id) FROM {at(old)} AS p FULL JOIN t USING (id)") == [(6,)]
     for sql in (
         "SELECT * FROM $p",

@@ -36,6 +36,8 @@ pub enum Upkeep {
     },
     /// Removes the files that a metadata file names.
     Purge { metadata: String },
+    /// Removes a table's indexes and row copies, and empties the caches. It needs no lake.
+    Erase { uuid: String },
     /// Returns the files and the directory that `Purge` would remove.
     FilesToPurge { metadata: String },
     /// Returns the files and directories that the metadata file `to` needs, and its predecessor `from` did not.

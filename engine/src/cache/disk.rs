@@ -3,13 +3,16 @@
 //! It is opened by the first access to a remote object, so a lake in a local directory uses no space for it.
 
 use std::fs::{self, DirBuilder};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use foyer::{BlockEngineConfig, DeviceBuilder, FsDeviceBuilder, HybridCache, HybridCachePolicy, Load, RecoverMode};
+use foyer::{
+    BlockEngineConfig, Code, DeviceBuilder, FsDeviceBuilder, HybridCache, HybridCachePolicy, Load, RecoverMode,
+};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use metrics::{counter, gauge};
@@ -31,10 +34,34 @@ const QUEUE_BYTES: u32 = 64 << 20;
 const BATCH_BYTES: usize = 4 << 20;
 /// Each entry is padded to a multiple of this.
 const PAGE_BYTES: usize = 4096;
+/// What foyer stores besides an entry's bytes: its header, the key and the length.
+const OVERHEAD_BYTES: usize = 36 + size_of::<u128>() + size_of::<usize>();
 /// Nothing waits longer than this for a disk that does not respond.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Store = HybridCache<u128, Bytes>;
+/// Fills the last page of its entry. foyer would leave there what its buffer had before, and so write parts of earlier
+/// blocks to the disk again after they have been erased.
+struct Padded(Bytes);
+
+impl Code for Padded {
+    fn encode(&self, writer: &mut impl io::Write) -> foyer::Result<()> {
+        self.0.encode(writer)?;
+        let length = OVERHEAD_BYTES + self.0.len();
+        writer
+            .write_all(&[0; PAGE_BYTES][..length.next_multiple_of(PAGE_BYTES) - length])
+            .map_err(foyer::Error::io_error)
+    }
+
+    fn decode(reader: &mut impl io::Read) -> foyer::Result<Self> {
+        Bytes::decode(reader).map(Self)
+    }
+
+    fn estimated_size(&self) -> usize {
+        self.0.estimated_size()
+    }
+}
+
+type Store = HybridCache<u128, Padded>;
 type Write = (Key, Bytes, OwnedSemaphorePermit);
 
 #[derive(Clone)]
@@ -45,12 +72,14 @@ struct Opened {
 }
 
 pub struct Disk {
+    directory: PathBuf,
     opened: Shared<BoxFuture<'static, Option<Opened>>>,
     queue_space: Arc<Semaphore>,
 }
 
 impl Disk {
     pub fn new(directory: PathBuf, capacity: u64) -> Self {
+        let kept_directory = directory.clone();
         let opened = async move {
             // The task contains a panic that damaged files might cause.
             let opened = tokio::spawn(open(directory.clone(), capacity)).await;
@@ -60,7 +89,8 @@ impl Disk {
                 None
             })
         };
-        Self { opened: opened.boxed().shared(), queue_space: Arc::new(Semaphore::new(QUEUE_BYTES as usize)) }
+        let queue_space = Arc::new(Semaphore::new(QUEUE_BYTES as usize));
+        Self { directory: kept_directory, opened: opened.boxed().shared(), queue_space }
     }
 
     pub async fn capacity(&self) -> u64 {
@@ -74,8 +104,8 @@ impl Disk {
         }
         let loaded = timeout(IO_TIMEOUT, tokio::spawn(async move { store.load(&key.0).await })).await;
         match loaded {
-            Ok(Ok(Ok(Load::Entry { value, .. }))) => Some(value),
-            Ok(Ok(Ok(Load::Piece { piece, .. }))) => Some(piece.value().clone()),
+            Ok(Ok(Ok(Load::Entry { value, .. }))) => Some(value.0),
+            Ok(Ok(Ok(Load::Piece { piece, .. }))) => Some(piece.value().0.clone()),
             _ => {
                 counter!(names::CACHE_ERRORS).increment(1);
                 self.remove(key);
@@ -97,6 +127,28 @@ impl Disk {
         if let Some(Some(opened)) = self.opened.peek() {
             opened.store.remove(&key.0);
         }
+    }
+
+    /// Discards all entries together with their bytes, which a removal only marks as unused.
+    pub async fn erase(&self) -> anyhow::Result<()> {
+        // Holding all the space lets the queued blocks reach the disk, and keeps new ones out.
+        let _paused = timeout(IO_TIMEOUT, self.queue_space.acquire_many(QUEUE_BYTES)).await??;
+        if !self.directory.try_exists()? {
+            return Ok(());
+        }
+        if let Some(opened) = self.opened.clone().await {
+            timeout(IO_TIMEOUT, opened.store.storage().destroy()).await??;
+        }
+        for (_, path, file) in segments(&self.directory)? {
+            // The store keeps its segments open, so they are emptied in place.
+            let segment = fs::File::options().write(true).open(path)?;
+            segment.set_len(0)?;
+            segment.set_len(file.len())?;
+            if file.blocks() > 0 {
+                segment.sync_all()?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits until the queue of writes is empty. It polls, because a waiter would take the space that [`Self::add`] needs.
@@ -133,9 +185,8 @@ async fn open(directory: PathBuf, wanted: u64) -> anyhow::Result<Option<Opened>>
     Ok(Some(Opened { store, capacity, writes }))
 }
 
-/// Returns the capacity, and removes segments that do not belong to a cache of that size. The cache takes at most half of
-/// the free space, because it may share its disk with the database.
-fn fit(directory: &Path, wanted: u64, segment: u64) -> std::io::Result<u64> {
+/// Returns the segment files with their numbers.
+fn segments(directory: &Path) -> io::Result<Vec<(u64, PathBuf, fs::Metadata)>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -144,6 +195,13 @@ fn fit(directory: &Path, wanted: u64, segment: u64) -> std::io::Result<u64> {
             segments.push((number, entry.path(), entry.metadata()?));
         }
     }
+    Ok(segments)
+}
+
+/// Returns the capacity, and removes segments that do not belong to a cache of that size. The cache takes at most half of
+/// the free space, because it may share its disk with the database.
+fn fit(directory: &Path, wanted: u64, segment: u64) -> io::Result<u64> {
+    let segments = segments(directory)?;
     let disk = rustix::fs::statvfs(directory)?;
     let used: u64 = segments.iter().map(|(.., file)| file.blocks() * 512).sum();
     let count = wanted.min((disk.f_bavail * disk.f_frsize + used) / 2) / segment;
@@ -157,11 +215,11 @@ fn fit(directory: &Path, wanted: u64, segment: u64) -> std::io::Result<u64> {
 
 async fn write(store: Store, mut queue: mpsc::UnboundedReceiver<Write>) {
     while let Some((key, bytes, mut space)) = queue.recv().await {
-        store.insert(key.0, bytes);
+        store.insert(key.0, Padded(bytes));
         while space.num_permits() < BATCH_BYTES
             && let Ok((key, bytes, more)) = queue.try_recv()
         {
-            store.insert(key.0, bytes);
+            store.insert(key.0, Padded(bytes));
             space.merge(more);
         }
         if timeout(IO_TIMEOUT, store.storage().wait()).await.is_err() {

@@ -109,6 +109,16 @@ impl Cache {
         self.disk.remove(key);
     }
 
+    /// Empties all tiers. The keys are digests, so the entries of a single table cannot be found.
+    pub async fn erase(&self) -> anyhow::Result<()> {
+        let erased = self.disk.erase().await;
+        // `clear` would leave the space of the entries counted as used.
+        self.blocks.evict_all();
+        self.parsed.evict_all();
+        self.report_usage();
+        erased
+    }
+
     pub fn parsed<T: Any + Send + Sync>(&self, key: Key) -> Option<Arc<T>> {
         self.parsed.get(&key)?.value().0.clone().downcast().ok()
     }

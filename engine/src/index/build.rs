@@ -163,7 +163,7 @@ impl Target {
         is_canceled: IsCanceled<'_>,
         fill: impl FnOnce(&mut Sorter<'_>, &[&LiveFile], &mut [Member]) -> Result<()>,
     ) -> Result<()> {
-        let mut files = files.to_vec();
+        let (mut files, erasures) = (files.to_vec(), self.table.erasures.load(Relaxed));
         files.sort_by_key(|file| file.id);
         files.dedup_by_key(|file| file.id);
         let mut members: Vec<_> = files.iter().map(|file| file.member()).collect();
@@ -175,7 +175,7 @@ impl Target {
         if members.iter().any(|member| !member.is_void) {
             let run = sorter.finish(members, self.layout.definition.is_unique)?;
             let mut contents = lock(&self.index.contents);
-            if contents.definition.is_some() {
+            if contents.definition.is_some() && self.table.erasures.load(Relaxed) == erasures {
                 contents.add(run);
                 metrics::counter!(crate::metrics::INDEX_BUILDS_TOTAL).increment(1);
             }

@@ -1,6 +1,7 @@
 //! Writes row copies, from which a row is read without decoding a page for each of its columns.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use coldfront_core::index::seek::push_value;
 
@@ -43,6 +44,7 @@ impl Target {
     /// Copies the row groups that begin at these positions.
     pub fn copy(&self, io: &TableIo, file: &LiveFile, rows: Range<u64>, is_canceled: IsCanceled<'_>) -> Result<()> {
         base::check(is_canceled)?;
+        let erasures = self.table.erasures.load(Relaxed);
         let opened = base::wait(&io.objects, is_canceled, OpenFile::open(io, &file.data))?;
         let (prefix, reserve) = (self.table.prefix(self.schema.id), |bytes| self.store.reserve(bytes, Purpose::Copy));
         let destination = Destination { disk: &self.store.disk, prefix: &prefix, reserve: &reserve };
@@ -65,7 +67,7 @@ impl Target {
             let run = writer.finish(vec![file.member()])?;
             // The lock keeps a copy from outliving the removal of its table.
             let contents = lock(&self.index.contents);
-            if contents.definition.is_some() {
+            if contents.definition.is_some() && self.table.erasures.load(Relaxed) == erasures {
                 self.table.add_copy(self.schema.id, run, now_ms());
             }
         }

@@ -5,7 +5,7 @@
 //!
 //! | Modules | Responsibility |
 //! |---|---|
-//! | `seek`, `coverage`, `verify`, `upkeep` | the requests, and work that follows commits or the clock |
+//! | `seek`, `coverage`, `verify`, `upkeep`, `erase` | the requests, and work that follows commits or the clock |
 //! | `fetch`, `build` | the values of rows; new runs |
 //! | `copies`, `merge` | writing row copies; merging runs |
 //! | `target` | an index in one state of its table |
@@ -17,6 +17,7 @@ mod base;
 mod build;
 mod copies;
 mod coverage;
+mod erase;
 mod fetch;
 mod files;
 mod jobs;

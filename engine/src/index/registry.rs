@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use coldfront_core::frame::Failure;
 use coldfront_core::index::Definition;
@@ -137,6 +137,10 @@ impl History {
 #[derive(Default)]
 pub struct Table {
     pub id: Id,
+    /// The names of files do not show it, so it is known only once the table has been used.
+    pub uuid: OnceLock<String>,
+    /// A run or a copy that was begun before an erasure may have erased rows, and is discarded.
+    pub erasures: AtomicU64,
     pub indexes: Mutex<HashMap<Id, Arc<Index>>>,
     pub copies: Mutex<BTreeMap<CopyId, Arc<RowCopy>>>,
     /// How many requests have recently decoded pages of each row group.

@@ -30,7 +30,10 @@ impl Owner<'_> {
     }
 
     pub(super) fn table(self, metadata: &TableMetadata) -> Arc<Table> {
-        self.store.table(self.table_id(&metadata.uuid().to_string()))
+        let uuid = metadata.uuid().to_string();
+        let table = self.store.table(self.table_id(&uuid));
+        table.uuid.get_or_init(|| uuid);
+        table
     }
 }
 

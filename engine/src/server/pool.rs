@@ -211,6 +211,11 @@ impl Instances {
         runtime::handle().block_on(self.cache.disk.flush());
     }
 
+    /// Empties the cache that all instances share.
+    pub fn erase_cache(&self) -> anyhow::Result<()> {
+        runtime::handle().block_on(self.cache.erase())
+    }
+
     fn newest(&self) -> MutexGuard<'_, Newest> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }

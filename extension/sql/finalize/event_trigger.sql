@@ -10,6 +10,10 @@ CREATE EVENT TRIGGER coldfront_comment ON ddl_command_end WHEN TAG IN ('COMMENT'
     EXECUTE FUNCTION coldfront._on_comment();
 ALTER EVENT TRIGGER coldfront_comment ENABLE ALWAYS;
 
+-- See table/time_travel_grants.sql.
+CREATE EVENT TRIGGER coldfront_time_travel_drop ON sql_drop EXECUTE FUNCTION coldfront._forget_time_travel_grants();
+ALTER EVENT TRIGGER coldfront_time_travel_drop ENABLE ALWAYS;
+
 -- See rollups/views.sql.
 CREATE EVENT TRIGGER coldfront_rollup_drop ON sql_drop EXECUTE FUNCTION coldfront._on_rollup_drop();
 ALTER EVENT TRIGGER coldfront_rollup_drop ENABLE ALWAYS;

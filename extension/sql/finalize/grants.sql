@@ -48,6 +48,8 @@ GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers
 GRANT EXECUTE ON FUNCTION coldfront.snapshots, coldfront.as_of, coldfront.at_snapshot, coldfront.rollback_table,
     coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table, coldfront._check_past_rows
     TO PUBLIC;
+GRANT EXECUTE ON ROUTINE coldfront.grant_time_travel, coldfront.revoke_time_travel, coldfront._set_time_travel,
+    coldfront.erase_deleted_rows TO PUBLIC;
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.

@@ -35,5 +35,6 @@ $$;
 -- These must not fire while an update replaces the functions that they call.
 DROP EVENT TRIGGER IF EXISTS coldfront_relations;
 DROP EVENT TRIGGER IF EXISTS coldfront_comment;
+DROP EVENT TRIGGER IF EXISTS coldfront_time_travel_drop;
 DROP EVENT TRIGGER IF EXISTS coldfront_rollup_drop;
 DROP EVENT TRIGGER IF EXISTS coldfront_rollup_change;

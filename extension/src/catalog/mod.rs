@@ -17,4 +17,5 @@ pub mod table;
 pub mod table_changes;
 pub mod table_uuid;
 pub mod tier_tree;
+pub mod time_travel_grants;
 pub mod vectors;

@@ -54,6 +54,16 @@ pub fn end_of_transaction(committed: bool) {
     }
 }
 
+/// Runs `f` without processing interrupts. An error ends the hold by itself.
+pub fn held<T>(f: impl FnOnce() -> T) -> T {
+    // SAFETY: the counter is process-local, and this is what HOLD_INTERRUPTS does.
+    unsafe { pg_sys::InterruptHoldoffCount += 1 };
+    let result = f();
+    // SAFETY: this undoes the increment above.
+    unsafe { pg_sys::InterruptHoldoffCount -= 1 };
+    result
+}
+
 /// Sleeps until the latch is set or `timeout_ms` has elapsed.
 pub fn wait_latch(timeout_ms: i64) {
     let events = pg_sys::WL_LATCH_SET | pg_sys::WL_TIMEOUT | pg_sys::WL_EXIT_ON_PM_DEATH;

@@ -158,11 +158,20 @@ pub fn index_key(name: &str) -> i64 {
 
 /// Runs `f` under an exclusive lock, waiting if necessary.
 pub fn with_advisory<T>(key: i64, f: impl FnOnce() -> T) -> T {
+    with_advisory_in(key, pg_sys::ExclusiveLock, f)
+}
+
+/// Like [`with_advisory`], with a shared lock.
+pub fn with_advisory_shared<T>(key: i64, f: impl FnOnce() -> T) -> T {
+    with_advisory_in(key, pg_sys::ShareLock, f)
+}
+
+fn with_advisory_in<T>(key: i64, mode: u32, f: impl FnOnce() -> T) -> T {
     // SAFETY: the lock tag is fully initialized. After an error, the current resource owner releases the lock.
     unsafe {
-        pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, false, false);
+        pg_sys::LockAcquire(&tag(key), mode as i32, false, false);
         let result = f();
-        pg_sys::LockRelease(&tag(key), pg_sys::ExclusiveLock as i32, false);
+        pg_sys::LockRelease(&tag(key), mode as i32, false);
         result
     }
 }

@@ -10,6 +10,12 @@ pub fn can_be_replayed_elsewhere() -> bool {
     unsafe { pg_sys::wal_level >= pg_sys::WalLevel::WAL_LEVEL_REPLICA as i32 && !pg_sys::RecoveryInProgress() }
 }
 
+/// Whether the startup process is that of a standby or of a recovery from the archive, and not just of a crash.
+pub fn is_archive_recovery() -> bool {
+    // SAFETY: the startup process sets the variable before it replays the first record.
+    unsafe { pg_sys::ArchiveRecoveryRequested }
+}
+
 /// The server's setting `fsync`.
 pub fn syncs_files() -> bool {
     // SAFETY: only the process's single thread accesses the variable.

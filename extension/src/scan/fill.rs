@@ -5,6 +5,7 @@ use pgrx::pg_sys::Datum;
 
 use super::node::ScanNode;
 use crate::{
+    catalog::time_travel_grants,
     convert,
     delta::{Overlay, Source},
     deparse::{
@@ -50,6 +51,7 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
                 sql.push_str(&format!("{} AS {alias}", source.of(table)));
             }
             Piece::Past { table, relation, value, is_time } => {
+                time_travel_grants::require(table)?;
                 let point = node.value(*value).map(|datum| datum.value() as i64);
                 let state = history::find(table, relation, point, *is_time)?;
                 sql.push_str(&format!("{table} AT (VERSION => {})", state.snapshot_id));

@@ -7,7 +7,7 @@ use coldfront_core::{
 use pgrx::{JsonB, Spi, datum::TimestampWithTimeZone, iter::SetOfIterator, pg_extern, pg_sys};
 
 use crate::{
-    catalog::{embedded, real_tables, table::Table},
+    catalog::{embedded, real_tables, table::Table, time_travel_grants},
     ddl, delta,
     deparse::time_travel,
     engine::{history, session, transaction::Write, write},
@@ -29,11 +29,28 @@ fn _table_states(view: pg_sys::Oid) -> SetOfIterator<'static, JsonB> {
     }
     let states = history::states(&entry.iceberg(), None);
     let mut states = states.map_err(|error| error.on_relation(&entry.relation())).or_raise();
-    if !privilege::sees_all_of(view) {
+    if !privilege::sees_all_of(view) || !time_travel_grants::is_allowed(view) {
         // Other engines can list the values of the changed partitions.
         states.iter_mut().for_each(|state| state.summary.retain(|key, _| !key.starts_with("partitions.")));
     }
     SetOfIterator::new(states.into_iter().map(|state| JsonB(serde_json::json!(state))))
+}
+
+/// Grants or revokes time travel. The owner cannot write the table of grants itself.
+#[pg_extern]
+fn _set_time_travel(view: pg_sys::Oid, role: &str, is_granted: bool) {
+    locks::relation_to_read(view);
+    let relation = time_travel::registered(view).or_raise().relation();
+    super::tier_changes::require_ownership(view);
+    if is_granted {
+        time_travel::decoupled(view).or_raise();
+    }
+    let query = "SELECT coldfront._store_time_travel_grant($1, $2, $3)";
+    let store = || Spi::run_with_args(query, &[view.into(), role.into(), is_granted.into()]);
+    let failed = |cause| format!("coldfront: could not change who may read past states of {relation}: {cause}");
+    privilege::as_bootstrap_superuser(store)
+        .map_err(|cause| Error::value(sqlstate::INTERNAL, failed(cause)))
+        .or_raise();
 }
 
 /// Takes the locks of a rollback. It is a statement of its own, so that the next one has a snapshot from after the wait.

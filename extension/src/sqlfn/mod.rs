@@ -7,6 +7,7 @@ mod dump;
 mod engine;
 mod engine_rows;
 mod engine_values;
+mod erasure;
 mod handler;
 mod heap_part;
 mod history;

@@ -94,8 +94,16 @@ pub fn serve(name: &str) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Builds the command `coldfront-<name> auto`, which ignores all configuration that is meant for the operator's runs.
+/// Builds the command `coldfront-<name> auto`.
 pub fn auto(name: &str, database: &str, host: &str, role: &str) -> Command {
+    let (mut command, prefix) = (own(name, database, host, role), format!("COLDFRONT_{}_", name.to_uppercase()));
+    // Writers queue behind a program that waits for a lock.
+    command.env(format!("{prefix}LOCK_WAIT_S"), "3").env(format!("{prefix}JOBS"), "1").arg("auto");
+    command
+}
+
+/// Builds a command without arguments that ignores all configuration which is meant for the operator's runs.
+pub fn own(name: &str, database: &str, host: &str, role: &str) -> Command {
     let mut command = Command::new(in_bindir(&format!("coldfront-{name}")));
     let prefix = format!("COLDFRONT_{}_", name.to_uppercase());
     for (variable, _) in std::env::vars_os() {
@@ -108,8 +116,6 @@ pub fn auto(name: &str, database: &str, host: &str, role: &str) -> Command {
     command.envs([("PGHOST", host), ("PGPORT", &port), ("PGDATABASE", database), ("PGUSER", role)]);
     // The owner of the database chooses its default search path.
     command.env("PGOPTIONS", "-c search_path=pg_catalog,pg_temp").env(format!("{prefix}LOG"), "warn");
-    // Writers queue behind a program that waits for a lock.
-    command.env(format!("{prefix}LOCK_WAIT_S"), "3").env(format!("{prefix}JOBS"), "1").arg("auto");
     command
 }
 

@@ -18,13 +18,35 @@ pub const ROLE: &str = "coldfront_auto_maintenance";
 /// DROP DATABASE waits five seconds for other sessions to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The exit code of a program that could not connect.
-const EXIT_UNREACHABLE: i32 = 3;
+pub(super) const EXIT_UNREACHABLE: i32 = 3;
+/// The key of the lock that the user of [`ROLE`] holds, because a new password would lock its program out.
+const ROLE_LOCK: i64 = i64::from_be_bytes(*b"cf_login");
+
+/// The right to change the password of [`ROLE`]. It outlasts transactions.
+pub(super) struct RoleLock(());
+
+impl RoleLock {
+    pub(super) fn try_take() -> Option<Self> {
+        locks::try_session(ROLE_LOCK).then(|| Self(()))
+    }
+}
+
+impl Drop for RoleLock {
+    fn drop(&mut self) {
+        locks::release_session(ROLE_LOCK);
+    }
+}
 
 /// Runs the program to its end, or stops it once `is_wanted` returns false or someone needs the database exclusively.
 pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
     for [database, host, role] in try_transaction(logins)? {
         let mut command = commands::auto(name, &database, &host, &role);
+        let role_lock = (role == ROLE).then(RoleLock::try_take).flatten();
         if role == ROLE {
+            // An erasure is using the role. The work stays due.
+            if role_lock.is_none() {
+                return Ok(());
+            }
             let (password, verifier) = try_transaction(|| Ok(auth::new_password()))?;
             set_login(Some(&verifier))?;
             command.env("PGPASSWORD", password);
@@ -46,23 +68,32 @@ pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
             _ => return Ok(()),
         }
     }
-    Err(format!(
-        "coldfront-{name} could not log in; unless the server log shows another cause, add the line \
-         \"local all {ROLE} scram-sha-256\" at the top of pg_hba.conf"
-    ))
+    Err(login_failure(name))
 }
 
-/// Removes the role's password and its right to log in, if it has them.
+pub(super) fn login_failure(name: &str) -> String {
+    format!(
+        "coldfront-{name} could not log in; unless the server log shows another cause, add the line \
+         \"local all {ROLE} scram-sha-256\" at the top of pg_hba.conf"
+    )
+}
+
+/// Removes the role's password and its right to log in, if it has them and no other process is using it.
 pub fn lock_role() -> Result<(), String> {
-    set_login(None)
+    RoleLock::try_take().map_or(Ok(()), |_held| set_login(None))
 }
 
 fn set_login(verifier: Option<&str>) -> Result<(), String> {
-    let statement = "SELECT coldfront._set_program_login($1, $2)";
-    try_transaction(|| Spi::connect(|client| client.select(statement, None, &[ROLE.into(), verifier.into()]).map(drop)))
+    try_transaction(|| store_login(verifier))
 }
 
-fn logins() -> pgrx::spi::Result<Vec<[String; 3]>> {
+pub(super) fn store_login(verifier: Option<&str>) -> pgrx::spi::Result<()> {
+    let statement = "SELECT coldfront._set_program_login($1, $2)";
+    Spi::connect(|client| client.select(statement, None, &[ROLE.into(), verifier.into()]).map(drop))
+}
+
+/// Returns the database, the host and the role of each way to log in.
+pub(super) fn logins() -> pgrx::spi::Result<Vec<[String; 3]>> {
     let query = "SELECT current_database()::text, host, role FROM coldfront._program_logins($1, $2)";
     Spi::connect(|client| {
         let rows = client.select(query, None, &[account::name().into(), ROLE.into()])?;

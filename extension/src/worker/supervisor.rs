@@ -13,7 +13,7 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::{children, commands, is_shutting_down};
+use super::{children, commands, erasures::Erasures, is_shutting_down};
 use crate::{
     engine::client::outage,
     gucs::{starts_engine, supervises},
@@ -68,7 +68,9 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
         Service::new("archiver", || runs_maintenance("archiver"), || commands::serve("archiver"), true),
         Service::new("compactor", || runs_maintenance("compactor"), || commands::serve("compactor"), true),
     ];
+    let mut erasures = Erasures::default();
     loop {
+        erasures.pass_on();
         let nap = services.iter_mut().map(Service::reconcile).min().unwrap_or(TICK);
         if !BackgroundWorker::wait_latch(Some(nap.clamp(Duration::from_millis(1), TICK))) {
             break;

@@ -1,4 +1,4 @@
-//! The format of the two kinds of WAL record. WAL archives keep them for years, so it must never change.
+//! The format of the three kinds of WAL record. WAL archives keep them for years, so it must never change.
 //!
 //! A name is a path below the warehouse, in UTF-8. One that ends with a slash stands for a directory. All numbers are
 //! little-endian.
@@ -10,6 +10,8 @@ pub const RESOURCE_MANAGER_ID: u8 = 207;
 pub const WRITE: u8 = 0x00;
 /// The `xl_info` of a removal, whose data is a list of names. A zero byte ends each of them.
 pub const REMOVE: u8 = 0x10;
+/// The `xl_info` of an [`Erasure`].
+pub const ERASE: u8 = 0x20;
 
 /// The most content that one record carries. Other sessions cannot flush the WAL past a record while it is copied.
 pub const CONTENT_MAX_BYTES: usize = 1 << 20;
@@ -61,9 +63,50 @@ pub fn decode_removal(data: &[u8]) -> Option<Vec<&str>> {
     Some(std::str::from_utf8(data).ok()?.strip_suffix('\0')?.split('\0').collect())
 }
 
+/// The end of an erasure, after which other servers must discard what they alone have of a table. Its record has the
+/// UUID, the directory and the kept files, and a zero byte ends each of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Erasure<'a> {
+    pub table_uuid: &'a str,
+    /// The table's directory. It is empty unless the table is in the default warehouse.
+    pub directory: &'a str,
+    /// All files that the primary has in that directory.
+    pub kept: Vec<&'a str>,
+}
+
+impl<'a> Erasure<'a> {
+    pub fn encode(&self) -> Vec<u8> {
+        let fields = [&self.table_uuid, &self.directory].into_iter().chain(&self.kept);
+        fields.flat_map(|field| field.bytes().chain([0])).collect()
+    }
+
+    pub fn decode(data: &'a [u8]) -> Option<Self> {
+        let fields = decode_removal(data)?;
+        let [table_uuid, directory, kept @ ..] = &fields[..] else { return None };
+        Some(Self { table_uuid, directory, kept: kept.to_vec() }).filter(Self::has_valid_uuid)
+    }
+
+    /// The UUID becomes part of a file's name.
+    pub fn has_valid_uuid(&self) -> bool {
+        self.table_uuid.len() == 36 && self.table_uuid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_erasure_has_a_fixed_format() {
+        let table_uuid = "0a1b2c3d-0000-4000-8000-00000000000f";
+        let erasure = Erasure { table_uuid, directory: "t", kept: vec!["t/x", "t/data/y"] };
+        let stored = format!("{table_uuid}\0t\0t/x\0t/data/y\0").into_bytes();
+        assert_eq!(erasure.encode(), stored);
+        assert_eq!(Erasure::decode(&stored), Some(erasure));
+        let elsewhere = Erasure { table_uuid, directory: "", kept: Vec::new() };
+        assert_eq!(Erasure::decode(&elsewhere.encode()), Some(elsewhere));
+        assert_eq!(Erasure::decode(b"../x\0t\0"), None);
+    }
 
     #[test]
     fn a_part_has_a_fixed_format() {

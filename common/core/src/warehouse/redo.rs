@@ -70,6 +70,23 @@ impl Warehouse<'_> {
         Ok(failures)
     }
 
+    /// Returns the names of all files below a directory. A name that is not UTF-8 cannot have been logged.
+    pub fn files_below(&self, directory: &str) -> io::Result<Vec<String>> {
+        let (mut files, mut pending) = (Vec::new(), vec![directory.trim_end_matches('/').to_owned()]);
+        while let Some(directory) = pending.pop() {
+            let entries = match fs::read_dir(self.path(&directory)?) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                entries => entries?,
+            };
+            for entry in entries {
+                let entry = entry?;
+                let Some(name) = entry.file_name().to_str().map(|name| format!("{directory}/{name}")) else { continue };
+                if entry.path().is_dir() { pending.push(name) } else { files.push(name) }
+            }
+        }
+        Ok(files)
+    }
+
     fn path(&self, name: &str) -> io::Result<PathBuf> {
         match is_valid_name(name) {
             true => Ok(self.root.join(name.trim_end_matches('/'))),
@@ -188,6 +205,17 @@ mod tests {
             assert!(warehouse.root.join("t/data").is_dir() && !warehouse.root.join("t/x").exists());
             assert!(warehouse.remove(&["t/y", "t/"]).unwrap().is_empty());
             assert_eq!(fs::read_dir(warehouse.root).unwrap().count(), 0);
+        });
+    }
+
+    #[test]
+    fn the_files_of_one_directory_are_listed_for_an_erasure() {
+        with_warehouse("listing", |warehouse| {
+            for name in ["t/x", "t/data/y", "t/empty/", "t2/z"] {
+                warehouse.write(&whole(name, b"")).unwrap();
+            }
+            assert_eq!(warehouse.files_below("t").unwrap(), ["t/x", "t/data/y"]);
+            assert!(warehouse.files_below("missing").unwrap().is_empty() && warehouse.files_below("").is_err());
         });
     }
 

@@ -52,6 +52,10 @@ impl Disk {
         self.used.load(SeqCst)
     }
 
+    pub fn forget_blocks(&self) {
+        self.blocks.evict_all();
+    }
+
     pub fn add(&self, bytes: u64) {
         self.used.fetch_add(bytes, SeqCst);
         gauge!(names::INDEX_BYTES).increment(bytes as f64);

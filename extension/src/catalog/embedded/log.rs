@@ -15,16 +15,19 @@ use coldfront_core::{
     sqlstate,
     warehouse::{
         self,
-        record::{self, CONTENT_MAX_BYTES, Part, RESOURCE_MANAGER_ID},
-        redo::is_valid_name,
+        record::{self, CONTENT_MAX_BYTES, Erasure, Part, RESOURCE_MANAGER_ID},
+        redo::{Warehouse, is_valid_name},
     },
 };
 
 use super::default_warehouse;
 use crate::{
     error::{Error, Result},
-    pg::{interrupts, wal},
+    pg::{interrupts, locks, wal},
 };
+
+/// The key of the lock that is shared while a new file is logged, and exclusive while an [`erasure`] lists files.
+const NEW_FILES_LOCK: i64 = i64::from_be_bytes(*b"cf_files");
 
 /// The files that this session has logged ahead of their commit, by their names below the warehouse.
 #[derive(Default)]
@@ -64,7 +67,7 @@ pub fn committed(locations: &[String]) -> Result<()> {
             ahead.uncommitted.remove(name)
         });
         if !is_logged {
-            write(name, &mut |_| ())?;
+            write_new(name)?;
         }
     }
     Ok(())
@@ -73,7 +76,7 @@ pub fn committed(locations: &[String]) -> Result<()> {
 /// Logs complete files before their writer takes the table's lock, so that other writers do not wait for that.
 pub fn ahead(locations: &[String]) -> Result<()> {
     for name in names(locations) {
-        if !AHEAD.with_borrow(|ahead| ahead.uncommitted.contains(name)) && write(name, &mut |_| ())? {
+        if !AHEAD.with_borrow(|ahead| ahead.uncommitted.contains(name)) && write_new(name)? {
             AHEAD.with_borrow_mut(|ahead| ahead.uncommitted.insert(name.to_owned()));
         }
     }
@@ -120,6 +123,31 @@ pub fn removal_at_commit(locations: &[String]) {
     AHEAD.with_borrow_mut(|ahead| ahead.purged.extend(names(locations).into_iter().map(str::to_owned)));
 }
 
+/// Tells other servers to discard their caches and indexes of a table, and those of its files that this server lacks.
+///
+/// A file that is logged before the record must be in its list, or a standby would lose it. The lock ensures that each
+/// file is logged either before the listing, which then finds it, or after the record.
+pub fn erasure(table_uuid: &str, location: &str) -> Result<()> {
+    let mut erasure = Erasure { table_uuid, directory: "", kept: Vec::new() };
+    if !erasure.has_valid_uuid() {
+        return Err(Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid UUID \"{table_uuid}\"")));
+    }
+    if !wal::can_be_replayed_elsewhere() {
+        return Ok(());
+    }
+    let locations = [location];
+    erasure.directory = names(&locations).pop().unwrap_or_default();
+    let list_and_log = || {
+        let warehouse = Warehouse { root: Path::new(warehouse::DIRECTORY), syncs: false };
+        let kept = if erasure.directory.is_empty() { Vec::new() } else { warehouse.files_below(erasure.directory)? };
+        let data = Erasure { kept: kept.iter().map(String::as_str).collect(), ..erasure }.encode();
+        Ok(wal::insert(RESOURCE_MANAGER_ID, record::ERASE, &[&data]))
+    };
+    locks::with_advisory(NEW_FILES_LOCK, list_and_log).map(wal::flush).map_err(|error: io::Error| {
+        Error::value(sqlstate::IO_ERROR, format!("coldfront: could not list the files in {location}: {error}"))
+    })
+}
+
 /// Logs what the engine removes at the end of a transaction. Cannot fail.
 pub fn end_transaction(committed: bool, has_lake_commit: bool) {
     let (staged, mut obsolete) =
@@ -146,6 +174,10 @@ fn remove<'a>(names: impl IntoIterator<Item = &'a str>) {
     // A crash must not leave the files removed on the primary alone.
     let ends = records.iter().map(|data| wal::insert(RESOURCE_MANAGER_ID, record::REMOVE, &[data]));
     ends.max().into_iter().for_each(wal::flush);
+}
+
+fn write_new(name: &str) -> Result<bool> {
+    locks::with_advisory_shared(NEW_FILES_LOCK, || write(name, &mut |_| ()))
 }
 
 /// Logs a file or a directory, and calls `logged` with the size of each part. Returns false if the file is missing: it

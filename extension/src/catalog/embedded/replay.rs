@@ -1,17 +1,21 @@
 //! The resource manager that replays the changes of the default warehouse.
 
-use std::{ffi::c_char, io, path::Path};
+use std::{collections::HashSet, ffi::c_char, fs, io, path::Path};
 
 use coldfront_core::{
     sqlstate,
     warehouse::{
-        record::{self, Part},
+        record::{self, Erasure, Part},
         redo::Warehouse,
     },
 };
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{error::Error, pg::wal};
+
+/// The directory of the erasures that this server has replayed, but that its engine has yet to follow. Each is an empty
+/// file whose name is the table's UUID, a dot and the position in the WAL.
+pub const ERASURES: &str = "coldfront/erasures";
 
 /// Runs once, while libraries are preloaded.
 pub fn init() {
@@ -45,17 +49,59 @@ fn apply(warehouse: &Warehouse<'_>, record: &wal::Record<'_>) -> io::Result<()> 
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the record has an unknown format");
     match record.info {
         record::WRITE => warehouse.write(&Part::decode(record.data).ok_or_else(invalid)?),
-        record::REMOVE => {
-            let names = record::decode_removal(record.data).ok_or_else(invalid)?;
-            // After a crash, recovery must not end at an earlier position, at which a table still needs the files.
-            wal::flush(record.end);
-            for (name, error) in warehouse.remove(&names)? {
-                pgrx::warning!("coldfront: could not remove \"{name}\" from the warehouse: {error}");
-            }
-            Ok(())
-        }
+        record::REMOVE => remove(warehouse, &record::decode_removal(record.data).ok_or_else(invalid)?, record.end),
+        record::ERASE => erase(warehouse, &Erasure::decode(record.data).ok_or_else(invalid)?, record.end),
         _ => Err(invalid()),
     }
+}
+
+fn remove(warehouse: &Warehouse<'_>, names: &[&str], position: pg_sys::XLogRecPtr) -> io::Result<()> {
+    // After a crash, recovery must not end at an earlier position, at which a table still needs the files.
+    wal::flush(position);
+    for (name, error) in warehouse.remove(names)? {
+        pgrx::warning!("coldfront: could not remove \"{name}\" from the warehouse: {error}");
+    }
+    Ok(())
+}
+
+/// Returns the highest version among the metadata files of a table.
+fn newest_version(names: &[&str]) -> Option<u32> {
+    let version =
+        |name: &&str| name.strip_suffix(".metadata.json")?.rsplit('/').next()?.split('-').next()?.parse().ok();
+    names.iter().filter_map(version).max()
+}
+
+/// Files that were written after the record can be removed too, because their own records bring them back.
+fn erase(warehouse: &Warehouse<'_>, erasure: &Erasure<'_>, position: pg_sys::XLogRecPtr) -> io::Result<()> {
+    // The server that wrote the record has done all this before.
+    if !wal::is_archive_recovery() {
+        return Ok(());
+    }
+    if !erasure.directory.is_empty() {
+        let (kept, found): (HashSet<_>, _) =
+            (erasure.kept.iter().copied().collect(), warehouse.files_below(erasure.directory)?);
+        let strays: Vec<_> = found.iter().map(String::as_str).filter(|name| !kept.contains(name)).collect();
+        // A copy of a data directory can share the warehouse of its original, whose later files it must not remove.
+        if warehouse.root.is_symlink() || newest_version(&strays) > newest_version(&erasure.kept) {
+            pgrx::log!(
+                "coldfront: an erasure leaves {} other files in \"{}\", because the warehouse is a link or ahead of the WAL",
+                strays.len(),
+                erasure.directory
+            );
+        } else {
+            remove(warehouse, &strays, position)?;
+        }
+    }
+    // The engine may be down, and recovery must not wait for it.
+    fs::create_dir_all(ERASURES)?;
+    let note = Path::new(ERASURES).join(format!("{}.{position:016X}", erasure.table_uuid));
+    fs::write(&note, "")?;
+    let mut paths = note.ancestors().filter(|path| warehouse.syncs && !path.as_os_str().is_empty());
+    paths.try_for_each(|path| match fs::File::open(path) {
+        // The engine has been quicker.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        opened => opened?.sync_all(),
+    })
 }
 
 /// Describes a record for `pg_walinspect`, and for the context of an error.
@@ -68,6 +114,9 @@ unsafe extern "C-unwind" fn describe(output: pg_sys::StringInfo, reader: *mut pg
             format!("{name}: {} of {file_bytes} bytes at offset {offset}", content.len())
         }),
         record::REMOVE => record::decode_removal(record.data).map(|names| names.join(" ")),
+        record::ERASE => Erasure::decode(record.data).map(|Erasure { table_uuid, directory, kept }| {
+            format!("table {table_uuid}: {} files stay in \"{directory}\"", kept.len())
+        }),
         _ => None,
     };
     let text = text.unwrap_or_default();
@@ -80,6 +129,7 @@ unsafe extern "C-unwind" fn identify(info: u8) -> *const c_char {
     match info & pg_sys::XLR_RMGR_INFO_MASK as u8 {
         record::WRITE => c"WRITE".as_ptr(),
         record::REMOVE => c"REMOVE".as_ptr(),
+        record::ERASE => c"ERASE".as_ptr(),
         _ => std::ptr::null(),
     }
 }

@@ -1,0 +1,86 @@
+//! The steps of an erasure in PostgreSQL: rollups, statistics and the files of heaps.
+
+use std::time::Instant;
+
+use sqlx::{AssertSqlSafe, PgConnection};
+
+use super::{Target, waits};
+use crate::db::During;
+use crate::error::{Error, Result};
+use crate::settings::Settings;
+
+const HEAPS: &str = "SELECT heap::text, bytes FROM coldfront._erased_heaps($1::bigint::oid)";
+/// Other sessions queue behind a request for a table's exclusive lock, so it is withdrawn and repeated.
+const SHORT_LOCK_WAIT: &str = "SELECT set_config('lock_timeout', current_setting('coldfront.lock_queue_ms'), false)";
+
+pub async fn plan(connection: &mut PgConnection, table: i64) -> Result<String> {
+    let heaps = heaps(connection, table).await?;
+    let (bytes, names): (i64, Vec<_>) =
+        (heaps.iter().map(|heap| heap.1).sum(), heaps.iter().map(|heap| &*heap.0).collect());
+    Ok(format!("VACUUM FULL would lock and rewrite {} ({bytes} bytes)", names.join(", ")))
+}
+
+async fn heaps(connection: &mut PgConnection, table: i64) -> Result<Vec<(String, i64)>> {
+    Ok(sqlx::query_as(HEAPS).bind(table).fetch_all(connection).await.during("looking for the table's heaps")?)
+}
+
+/// Deletes what only copies or sums up deleted rows, so that the later steps erase it too.
+pub async fn delete_derived_rows(connection: &mut PgConnection, table: i64) -> Result<()> {
+    let query = "SELECT rollup::text FROM coldfront.rollup_view WHERE rollup IN (SELECT coldfront._erased_relations($1::bigint::oid))";
+    let rollups = sqlx::query_scalar::<_, String>(query).bind(table).fetch_all(&mut *connection).await;
+    for rollup in rollups.during("looking for rollups")? {
+        let refresh = sqlx::query("CALL coldfront.refresh_rollup($1::text::regclass)").bind(&rollup);
+        refresh.execute(&mut *connection).await.during(format!("refreshing {rollup}"))?;
+    }
+    // A restore and an abandoned archive pass leave copies of hot rows above the cutoff.
+    let query = "SELECT coldfront._purge_invisible(schema_name, table_name) FROM coldfront._erased_entries($1::bigint::oid) AS v \
+                 WHERE coldfront._kind(v) = 'by_partitions'";
+    sqlx::query(query).bind(table).execute(connection).await.during("deleting the rows above the cutoff")?;
+    Ok(())
+}
+
+/// A plain VACUUM would leave the bytes of dead rows in the free space of pages and in indexes.
+pub async fn rewrite(
+    connection: &mut PgConnection,
+    table: i64,
+    targets: &[Target<'_>],
+    settings: &Settings,
+) -> Result<()> {
+    for target in targets {
+        for step in ["SELECT coldfront._remove_summary($1)", "SELECT coldfront._refresh_summary($1)"] {
+            let step = sqlx::query(step).bind(&target.work.relation.reference).execute(&mut *connection).await;
+            step.during(format!("measuring {} again", target.name))?;
+        }
+    }
+    let analyze = sqlx::query("SELECT coldfront._renew_statistics($1::bigint::oid)").bind(table);
+    analyze.execute(&mut *connection).await.during("replacing the statistics")?;
+    waits::for_older_transactions(connection, settings, true).await?;
+    for (heap, _) in heaps(connection, table).await? {
+        vacuum(connection, &heap, settings).await?;
+    }
+    Ok(())
+}
+
+/// `heap` is quoted.
+async fn vacuum(connection: &mut PgConnection, heap: &str, settings: &Settings) -> Result<()> {
+    let (began, doing) = (Instant::now(), format!("rewriting {heap}"));
+    let usual: String = sqlx::query_scalar("SHOW lock_timeout").fetch_one(&mut *connection).await.during(&doing)?;
+    sqlx::query(SHORT_LOCK_WAIT).execute(&mut *connection).await.during(&doing)?;
+    loop {
+        let attempt = async {
+            sqlx::query("SELECT coldfront._interrupt_autovacuum($1::text::regclass)")
+                .bind(heap)
+                .execute(&mut *connection)
+                .await?;
+            sqlx::raw_sql(AssertSqlSafe(format!("VACUUM (FULL) {heap}"))).execute(&mut *connection).await
+        };
+        match attempt.await.during(&doing).map_err(Error::from) {
+            Ok(_) => break,
+            Err(error) if !error.is_table_in_use() => return Err(error),
+            Err(_) if waits::may_retry(began, settings.lock_wait).await => {}
+            Err(_) => return Err(waits::busy(format!("{heap} was in use throughout, so it could not be rewritten"))),
+        }
+    }
+    sqlx::query("SELECT set_config('lock_timeout', $1, false)").bind(usual).execute(connection).await.during(&doing)?;
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! `erase` removes the rows that were deleted from a table before it began from every place that the server controls.
+//!
+//! All reasons to refuse are looked for before anything is changed. Each step works from the current state alone, so a
+//! second run completes one that was interrupted at any point. No step removes a file that the current state needs.
+
+mod checks;
+mod files;
+mod heaps;
+mod snapshots;
+mod waits;
+
+use std::collections::HashSet;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use coldfront_core::frame::Failure;
+use coldfront_core::sqlstate;
+use coldfront_lake::metadata::Loaded;
+use coldfront_program::output;
+use sqlx::PgConnection;
+use sqlx::postgres::PgDatabaseError;
+
+use crate::cli::{Erase, PolicyArgs};
+use crate::db::{During, Relation};
+use crate::error::{Error, Result};
+use crate::orphans::Referenced;
+use crate::policy::Policy;
+use crate::run::Session;
+use crate::settings::Settings;
+use crate::work::Work;
+
+/// One of the Iceberg tables of an erasure.
+struct Target<'a> {
+    work: Work<'a>,
+    /// The relation's name as SQL needs it.
+    name: String,
+    /// The data files with deleted rows, and the delete files, which no later snapshot may have.
+    doomed: HashSet<String>,
+    /// The files of the states that are given up. No writer can be about to commit one of them.
+    former: Referenced,
+    /// Whether files of this name may belong to a commit that no lock or wait of this server covers.
+    may_be_foreign: fn(&str) -> bool,
+}
+
+impl Target<'_> {
+    /// Rewrites exactly the files with deletes, and keeps nothing for its age.
+    fn policy(&self, head: &Loaded) -> Result<Policy> {
+        let args = PolicyArgs {
+            small_file_bytes: Some(0),
+            delete_files: Some(1),
+            older_than_hours: Some(0.0),
+            orphan_age_hours: Some(0.0),
+            i_know: true,
+            ..PolicyArgs::default()
+        };
+        Policy::new(&args, &self.work.relation.configured, &head.metadata)
+    }
+}
+
+pub async fn run(args: &Erase, settings: &Settings) -> ExitCode {
+    let (mut name, mut notes) = (args.table.clone(), Vec::new());
+    let error = erase(args, settings, &mut name, &mut notes).await.err();
+    if args.json {
+        output::line(serde_json::json!({"notes": notes, "error": error.as_ref().map(|error| failure(error, &name))}));
+    } else {
+        notes.iter().for_each(output::line);
+        error.iter().for_each(|error| tracing::error!(table = name, "{}", error.chain()));
+    }
+    error.map_or(ExitCode::SUCCESS, |error| ExitCode::from(error.exit_code()))
+}
+
+async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut Vec<String>) -> Result<()> {
+    let mut session = Session::open(settings).await?;
+    let table;
+    (table, *name) = resolve(&mut session.connection, &args.table).await?;
+    if !args.dry_run {
+        waits::hold_off_archiver(&mut session.connection, table, settings).await?;
+    }
+    let relations = relations(&mut session, table).await?;
+    let mut targets = targets(&mut session, &relations, args).await?;
+    let connection = &mut session.connection;
+    if !args.dry_run {
+        for target in &targets {
+            waits::lock_table(connection, target.work.relation, settings).await?;
+        }
+        // A deletion that is in progress is included, and a transaction that would stop the erasure later does so now.
+        waits::for_older_transactions(connection, settings, false).await?;
+    }
+    let mut plans = Vec::new();
+    for target in &mut targets {
+        plans.push(checks::plan(connection, target).await?);
+    }
+    let limits = sqlx::query_scalar("SELECT coldfront._erasure_limits($1::bigint::oid)").bind(table);
+    let limits: Vec<String> = limits.fetch_all(&mut *connection).await.during("describing the erasure")?;
+    if args.dry_run {
+        notes.extend(plans.iter().flat_map(checks::Plan::notes));
+        notes.push(heaps::plan(connection, table).await?);
+        notes.extend(limits);
+        return Ok(());
+    }
+    heaps::delete_derived_rows(connection, table).await?;
+    for target in &mut targets {
+        snapshots::apply_deletes(connection, target).await?;
+        let (after, given_up) = snapshots::keep_only_current(connection, target).await?;
+        notes.push(given_up);
+        files::remove_unreferenced(connection, target, &after).await?;
+        notes.extend(checks::centroids(target, &after));
+    }
+    heaps::rewrite(connection, table, &targets, settings).await?;
+    for target in &targets {
+        files::empty_caches(connection, target).await?;
+    }
+    notes.extend(limits);
+    notes.push(format!("the deleted rows of {name} are erased"));
+    Ok(())
+}
+
+/// Returns the OID and the qualified name of a table. Unlike a cast, the input function accepts an OID too.
+async fn resolve(connection: &mut PgConnection, table: &str) -> Result<(i64, String)> {
+    let find = async {
+        let oid: i64 =
+            sqlx::query_scalar("SELECT pg_catalog.regclassin($1::pg_catalog.cstring)::pg_catalog.oid::bigint")
+                .bind(table)
+                .fetch_one(&mut *connection)
+                .await?;
+        // This session is a superuser's, and goes on to run statements on objects that other roles control.
+        sqlx::query("SET search_path = pg_catalog, pg_temp").execute(&mut *connection).await?;
+        sqlx::query_as("SELECT $1::bigint, $1::bigint::oid::regclass::text").bind(oid).fetch_one(&mut *connection).await
+    };
+    Ok(find.await.during(format!("looking for {table}"))?)
+}
+
+/// Returns the relations with Iceberg tables that the erasure of a table covers, each with its quoted name.
+async fn relations(session: &mut Session<'_>, table: i64) -> Result<Vec<(Relation, String)>> {
+    let check = sqlx::query("SELECT coldfront._check_erasable($1::bigint::oid)").bind(table);
+    check.execute(&mut session.connection).await.during("checking the table")?;
+    let query = "SELECT iceberg_table, format('%I.%I', schema_name, table_name) FROM coldfront._erased_entries($1::bigint::oid)";
+    let entries = sqlx::query_as::<_, (String, String)>(query).bind(table).fetch_all(&mut session.connection).await;
+    let (entries, all) = (entries.during("looking for the table's parts")?, session.relations().await?);
+    let find = |(reference, name): (String, String)| match all.iter().find(|relation| relation.reference == reference) {
+        Some(relation) => Ok((relation.clone(), name)),
+        None => Err(Error::Refused(format!("{name} was dropped concurrently"))),
+    };
+    entries.into_iter().map(find).collect()
+}
+
+async fn targets<'a>(
+    session: &mut Session<'a>,
+    relations: &'a [(Relation, String)],
+    args: &Erase,
+) -> Result<Vec<Target<'a>>> {
+    let query = sqlx::query_scalar("SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims')");
+    let is_in_mesh: bool = query.fetch_one(&mut session.connection).await.during("looking for a mesh")?;
+    let may_be_foreign: fn(&str) -> bool = match (args.no_other_writers, is_in_mesh) {
+        (true, _) => |_| false,
+        (false, true) => |url| !url.ends_with(".metadata.json"),
+        (false, false) => |url| !files::has_own_name(url),
+    };
+    let targets = relations.iter().map(|(relation, name)| {
+        let (catalog, locations) = (Arc::clone(&session.catalog), Arc::clone(&session.locations));
+        // A dry run makes all checks of a real one, including that of ownership.
+        let work = Work::begin(relation, session.settings, catalog, locations, Arc::clone(&session.cache), false);
+        Target { work, name: name.clone(), doomed: HashSet::new(), former: Referenced::default(), may_be_foreign }
+    });
+    Ok(targets.collect())
+}
+
+fn refusal(problem: String, hint: impl Into<String>) -> Error {
+    Error::Stated { sqlstate: sqlstate::NOT_IN_PREREQUISITE_STATE, problem, hint: hint.into() }
+}
+
+/// Describes an error for the procedure, which raises it.
+fn failure(error: &Error, table: &str) -> Failure {
+    let of_server = match error {
+        Error::Database(error) => {
+            error.cause().as_database_error().and_then(|it| it.try_downcast_ref::<PgDatabaseError>())
+        }
+        _ => None,
+    };
+    let repeat = "Remove the cause, and repeat the call.";
+    let (sqlstate, problem, detail, hint) = match (error, of_server) {
+        (Error::Stated { sqlstate, problem, hint }, _) => (*sqlstate, problem.clone(), None, hint.as_str()),
+        (_, Some(error)) => (error.code(), error.message().to_owned(), error.detail(), error.hint().unwrap_or(repeat)),
+        (Error::Refused(_) | Error::Lake(coldfront_lake::LakeError::Refused(_)), _) => {
+            (sqlstate::NOT_IN_PREREQUISITE_STATE, error.chain(), None, repeat)
+        }
+        _ => (sqlstate::SYSTEM_ERROR, error.chain(), None, repeat),
+    };
+    let problem = problem.trim_start_matches("coldfront: ");
+    Failure {
+        sqlstate: sqlstate.to_owned(),
+        message: format!("coldfront: could not erase the deleted rows of {table}: {problem}"),
+        detail: detail.map(str::to_owned),
+        hint: Some(hint.to_owned()),
+    }
+}

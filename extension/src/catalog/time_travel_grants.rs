@@ -1,0 +1,65 @@
+//! Decides who may read the past states of a table, which have rows that were deleted since.
+
+use coldfront_core::{ident::TableRef, sqlstate};
+use pgrx::pg_sys::{self, Oid};
+
+use super::registry;
+use crate::{
+    error::{Error, Result},
+    pg::{catalog, privilege},
+};
+
+/// The attribute numbers of `coldfront.time_travel_grant`. The OID zero stands for all tables, and for PUBLIC.
+const RELATION: i32 = 1;
+const GRANTEE: i32 = 2;
+
+/// Whether the current user may read past rows, provided that it may read the table at all.
+pub fn is_allowed(relation: Oid) -> bool {
+    let (user, grants) = (privilege::current_user(), catalog::relation_oid("coldfront", "time_travel_grant"));
+    // SAFETY: the lookup accepts any OIDs.
+    let applies = |role: Oid| role == pg_sys::InvalidOid || unsafe { pg_sys::has_privs_of_role(user, role) };
+    // Until the extension is updated there is no such table, and no restriction.
+    grants == 0
+        || privilege::owns_relation(relation, user)
+        || privilege::is_administrator()
+        || grantees(grants.into(), relation).into_iter().any(applies)
+}
+
+/// Fails unless [`is_allowed`]. Plans are shared among roles and outlive grants, so each scan calls this as it opens.
+pub fn require(table: &TableRef) -> Result<()> {
+    let name = table.to_string();
+    let relation = registry::entry(|entry| entry.iceberg_table == name).map(|entry| entry.view());
+    if relation.is_some_and(is_allowed) {
+        return Ok(());
+    }
+    // SAFETY: the current user exists, and its name is a palloc'd C string.
+    let role = unsafe { catalog::text(pg_sys::GetUserNameFromId(privilege::current_user(), false)) };
+    let quoted = |(schema, name)| pgrx::spi::quote_qualified_identifier::<String>(schema, name);
+    let name = relation.map(catalog::schema_and_name).map_or(name, quoted);
+    let literal = |text: &str| pgrx::spi::quote_literal(text);
+    Err(Error::refused(
+        sqlstate::INSUFFICIENT_PRIVILEGE,
+        format!("coldfront: permission denied to read past states of {name}"),
+        format!(
+            "Its owner can allow that: SELECT coldfront.grant_time_travel({}, {});",
+            literal(&name),
+            literal(&role)
+        ),
+    ))
+}
+
+/// Like a privilege, a grant takes effect when it is committed, whatever the transaction's snapshot is.
+fn grantees(grants: Oid, relation: Oid) -> Vec<Oid> {
+    // SAFETY: the table is open during the scan, the snapshot is static, and both columns are OIDs that are never NULL.
+    catalog::with_relation(grants, pg_sys::AccessShareLock, |opened| unsafe {
+        let latest = &raw mut pg_sys::SnapshotSelfData;
+        let scan = pg_sys::systable_beginscan(opened, pg_sys::InvalidOid, false, latest, 0, std::ptr::null_mut());
+        let rows = std::iter::from_fn(|| Some(pg_sys::systable_getnext(scan)).filter(|row| !row.is_null()));
+        let column =
+            |row, number| Oid::from(pg_sys::heap_getattr(row, number, (*opened).rd_att, &mut false).value() as u32);
+        let own = rows.filter(|row| [relation, pg_sys::InvalidOid].contains(&column(*row, RELATION)));
+        let found = own.map(|row| column(row, GRANTEE)).collect();
+        pg_sys::systable_endscan(scan);
+        found
+    })
+}

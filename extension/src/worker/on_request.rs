@@ -1,0 +1,111 @@
+//! Runs the compactor for a procedure that a user has called. It logs in as for [automatic maintenance](super::program).
+//!
+//! The compactor waits for older transactions, so the procedure keeps none open while it waits in turn.
+
+use std::{
+    io::{self, Seek},
+    process::{Child, Command, ExitStatus},
+    time::{Duration, Instant},
+};
+
+use coldfront_core::sqlstate;
+use pgrx::pg_sys;
+
+use super::{
+    children, commands, metrics,
+    program::{self, EXIT_UNREACHABLE, ROLE, RoleLock},
+};
+use crate::{
+    error::{Error, Result},
+    pg::{auth, interrupts, privilege, xact},
+};
+
+const NAME: &str = "compactor";
+const POLL_MS: i64 = 50;
+
+/// Kills the program if an error ends the wait. It is safe against a crash at any point.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Both calls do nothing for a program that has ended.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Returns the exit status and the standard output. The caller has connected to SPI in a way that allows commits.
+pub fn compactor(arguments: &[String], max_wait: Duration) -> Result<(ExitStatus, String)> {
+    let mut unreachable = None;
+    for [database, host, role] in as_superuser(program::logins)? {
+        let mut command = commands::own(NAME, &database, &host, &role);
+        command.args(arguments);
+        let ended = match role == ROLE {
+            true => run_with_password(&mut command, max_wait)?,
+            false => run(&mut command)?,
+        };
+        if ended.0.code() != Some(EXIT_UNREACHABLE) {
+            return Ok(ended);
+        }
+        unreachable = Some(ended);
+    }
+    let no_login =
+        || Error::value(sqlstate::INVALID_AUTHORIZATION, format!("coldfront: {}", program::login_failure(NAME)));
+    unreachable.ok_or_else(no_login)
+}
+
+/// Runs the extension's own SQL in a transaction of its own.
+pub fn as_superuser<T>(work: impl FnOnce() -> pgrx::spi::Result<T>) -> Result<T> {
+    let done = xact::with_snapshot(|| privilege::as_bootstrap_superuser(|| privilege::with_safe_search_path(work)));
+    commit();
+    done.map_err(|cause| {
+        Error::value(sqlstate::INTERNAL, format!("coldfront: could not execute internal statement: {cause}"))
+    })
+}
+
+fn commit() {
+    // SAFETY: SPI raises an error unless the procedure may commit. No memory of the transaction is used afterwards.
+    unsafe { pg_sys::SPI_commit() };
+}
+
+fn run_with_password(command: &mut Command, max_wait: Duration) -> Result<(ExitStatus, String)> {
+    let began = Instant::now();
+    let _held = loop {
+        match RoleLock::try_take() {
+            Some(held) => break held,
+            None if began.elapsed() < max_wait => pause()?,
+            None => {
+                let message = format!("coldfront: another program of the server is logged in as {ROLE}");
+                return Err(Error::refused("55P03", message, "Repeat the call later, or with a longer max_wait."));
+            }
+        }
+    };
+    let (password, verifier) = auth::new_password();
+    as_superuser(|| program::store_login(Some(&verifier)))?;
+    let ended = run(command.env("PGPASSWORD", password));
+    interrupts::held(|| as_superuser(|| program::store_login(None)))?;
+    ended
+}
+
+fn run(command: &mut Command) -> Result<(ExitStatus, String)> {
+    let failed =
+        |error| Error::value(sqlstate::SYSTEM_ERROR, format!("coldfront: could not run coldfront-{NAME}: {error}"));
+    let mut output = metrics::capture(command).ok_or_else(io::Error::last_os_error).map_err(failed)?;
+    let mut running = Running(children::spawn(command).map_err(failed)?);
+    loop {
+        if let Some(status) = running.0.try_wait().map_err(failed)? {
+            return Ok((status, output.rewind().and_then(|()| io::read_to_string(output)).map_err(failed)?));
+        }
+        pause()?;
+    }
+}
+
+/// Returns a cancel request as an error instead of raising it, so that the role can still be locked again.
+fn pause() -> Result<()> {
+    interrupts::wait_latch(POLL_MS);
+    if interrupts::pending() {
+        return Err(Error::value(sqlstate::QUERY_CANCELED, "canceling statement due to user request"));
+    }
+    interrupts::serve();
+    commit();
+    Ok(())
+}
