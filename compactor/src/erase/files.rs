@@ -21,7 +21,7 @@ use crate::db::During;
 use crate::error::{Error, Result};
 use crate::orphans::{self, Referenced};
 use crate::policy::Policy;
-use crate::{failpoint, neighbors, run};
+use crate::{clones, failpoint, neighbors, run};
 
 /// No writer is expected to commit a file later than this. It is also the lowest age that the task `orphans` accepts.
 const UPLOAD_AGE: Duration = Duration::from_secs(3600);
@@ -68,6 +68,19 @@ fn uploading(target: &Target<'_>, url: &str) -> Error {
     )
 }
 
+/// Fails if a clone of this server may need the table's files. It leaves a mark in the lake, so a dry run omits it.
+pub async fn require_sole_owner(connection: &mut PgConnection, target: &Target<'_>) -> Result<()> {
+    let head = run::load_owned(connection, &target.work).await?;
+    // This is asked first, so that the marks that are compared next are those after the interval.
+    let is_too_early = clones::is_too_early(connection, &target.work).await?;
+    clones::require_sole_run(connection, &target.work, &head).await?;
+    if is_too_early {
+        let problem = format!("the server has not run long enough to know that no clone uses {}", target.name);
+        return Err(refusal(problem, "Repeat the call when it has run for coldfront.mark_interval."));
+    }
+    Ok(())
+}
+
 /// `after` is the state in which the earlier snapshots had expired.
 pub async fn remove_unreferenced(connection: &mut PgConnection, target: &Target<'_>, after: &Loaded) -> Result<()> {
     let work = &target.work;
@@ -94,7 +107,7 @@ pub async fn remove_unreferenced(connection: &mut PgConnection, target: &Target<
     waits::for_older_transactions(connection, work.settings, false).await?;
     listed.extend(superseded);
     failpoint::reach(failpoint::REMOVING).await;
-    run::load_owned(connection, work).await?;
+    require_sole_owner(connection, target).await?;
     let removed = work.catalog.remove_files(&Vec::from_iter(listed)).await?;
     let is_left = |path: &&PathBuf| std::fs::remove_file(path).is_err_and(|error| error.kind() != ErrorKind::NotFound);
     match removed.failed + partial.iter().filter(is_left).count() as u64 {

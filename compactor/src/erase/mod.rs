@@ -98,6 +98,9 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
         notes.extend(limits);
         return Ok(());
     }
+    for target in &targets {
+        files::require_sole_owner(connection, target).await?;
+    }
     heaps::delete_derived_rows(connection, table).await?;
     for target in &mut targets {
         snapshots::apply_deletes(connection, target).await?;

@@ -12,6 +12,7 @@ mod drains;
 mod erasures;
 mod index;
 mod maintenance;
+mod marks;
 mod metrics;
 pub mod on_request;
 pub mod program;
