@@ -276,3 +276,21 @@ def test_a_store_that_hangs_delays_neither_the_start_nor_the_end(own_stack: Stac
         wait_until("the worker to wait for the store", lambda: gates.store.waiting)
         db.execute("INSERT INTO t VALUES (1)")
         own_stack.pg.stop()
+
+
+def test_a_clone_erases_nothing(bare: Bare) -> None:
+    erase = "CALL coldfront.erase_deleted_rows('t')"
+    restart(bare.pg)
+    with bare.connect() as db:
+        has_marked(db)
+        server = clone(bare.pg, "clone")
+        db.execute("INSERT INTO t VALUES (2)")
+        before = files(bare.pg.dir / "lake/public")
+        with started(server) as copy:
+            assert "has not run long enough" in str(fails(copy, erase, "55000"))
+            # The original leaves a mark within the interval, and notices the clone too.
+            assert RIVAL in str(fails(db, erase, "55000"))
+            pass_interval(copy)
+            assert FOREIGN in str(fails(copy, erase, "55000"))
+        assert files(bare.pg.dir / "lake/public") >= before
+    assert total(bare.pg) == 3
