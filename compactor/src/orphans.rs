@@ -139,7 +139,8 @@ pub async fn list(work: &Work<'_>, policy: &Policy, head: &Loaded, others: &[Str
             nested.insert(table.to_owned());
         }
         recovery.observe(&url, object.last_modified.timestamp_millis());
-        let is_old = (Utc::now() - object.last_modified).to_std().is_ok_and(|age| age >= policy.orphan_age);
+        // The store's clock may be ahead, and an erasure must find files of any age.
+        let is_old = (Utc::now() - object.last_modified).to_std().unwrap_or_default() >= policy.orphan_age;
         if is_old && !is_marker(&url) && !others.iter().any(|other| is_below(&url, other)) {
             found.push(Candidate { url, bytes: object.size });
         }

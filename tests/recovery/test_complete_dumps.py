@@ -323,6 +323,28 @@ def test_a_label_changes_only_the_layout_and_how_files_are_written(bare):
         assert db.execute("SELECT coldfront._lake_property(iceberg_table, 'coldfront.owner') <> 'x' FROM coldfront.tiered_views").fetchall() == [(True,)]
 
 
+def test_grants_of_time_travel_follow_their_tables(bare):
+    with database(bare.pg, "source", has_extension=True) as source, database(bare.pg) as db:
+        source.execute("CREATE ROLE leaver; CREATE TABLE t (id int) USING iceberg; CREATE TABLE left_out (id int) USING iceberg")
+        source.execute("SELECT coldfront.grant_time_travel(t, r) FROM unnest('{t, left_out}'::regclass[]) AS t, unnest('{reader, leaver}'::text[]) AS r")
+        path = dump(bare.pg, "--exclude-table=left_out", database="source")
+        source.execute("DROP ROLE leaver")
+        assert "not granted to leaver" in restore(bare.pg, db, path)
+        assert db.execute("SELECT relation::text, grantee::text FROM coldfront.time_travel_grant").fetchall() == [("t", "reader")]
+
+
+def test_an_erasure_names_the_table_that_a_restore_has_replaced(bare):
+    with database(bare.pg, has_extension=True) as db:
+        db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
+        restore(bare.pg, db, dump(bare.pg, "-Fc", database="restored"), "--clean", "--if-exists")
+        notices: list[str] = []
+        db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        db.execute("CALL coldfront.erase_deleted_rows('t', dry_run => true)")
+        (remedy,) = (notice.split(" runs ")[1] for notice in notices if "replaced by a restore" in notice)
+        db.execute(remedy)
+        assert db.execute("TABLE coldfront.dropped_tables").fetchall() == []
+
+
 def test_references_are_announced(bare, original):
     done = client(bare.pg, "pg_dump", "original options=-ccoldfront.dump_cold_rows=false", "--schema-only")
     assert done.stderr.count("only refers to the rows") == len(TABLES) and "SECURITY LABEL" not in done.stdout

@@ -193,6 +193,12 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
     SELECT 'each other server of the mesh has its own heap, statistics, indexes and caches, so repeat the call there'
      WHERE EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims')
     UNION ALL
+    SELECT format('an earlier table %I.%I, which was dropped or replaced by a restore, keeps its files until an '
+                  'administrator runs SELECT coldfront.purge_dropped_table(%1$L, %2$L, %L)',
+                  schema_name, table_name, k.table_uuid)
+      FROM coldfront._erased_entries(p_table) JOIN coldfront.kept_table AS k USING (schema_name, table_name)
+     WHERE k.purged_at IS NULL
+    UNION ALL
     SELECT format('the frozen buckets of rollup %s keep what deleted rows have contributed to them', rollup)
       FROM coldfront.rollup_view
      WHERE frozen_below IS NOT NULL AND rollup IN (SELECT coldfront._erased_relations(p_table));

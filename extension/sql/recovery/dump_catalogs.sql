@@ -106,7 +106,7 @@ CREATE OR REPLACE FUNCTION coldfront._dumped_labels(p_user oid) RETURNS TABLE (r
                    'time_column', coalesce(w.partition_column, t.time_column), 'cutoff', coalesce(w.cutoff, t.cutoff),
                    'lifecycle', to_jsonb(p) - '{schema_name,table_name,created_at}'::text[],
                    'maintenance', to_jsonb(m) - '{schema_name,table_name}'::text[],
-                   'vectors', coldfront._describe_vectors(d.entry) -> 'config')
+                   'vectors', coldfront._describe_vectors(d.entry) -> 'config', 'time_travel', g.roles)
                || CASE WHEN d.relation IS NULL THEN '{}' ELSE coldfront._dumped_storage(d.entry) END)
       FROM locked AS l
       LEFT JOIN coldfront.partition_config AS p USING (schema_name, table_name)
@@ -115,7 +115,10 @@ CREATE OR REPLACE FUNCTION coldfront._dumped_labels(p_user oid) RETURNS TABLE (r
       LEFT JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
       LEFT JOIN (coldfront._tables_in_dump(p_user) AS d CROSS JOIN coldfront._table(d.entry) AS t)
         ON d.relation = l.oid
-     WHERE d.relation IS NOT NULL OR (p.period IS NOT NULL AND v.iceberg_table IS NULL);
+      LEFT JOIN (SELECT relation, jsonb_agg(coalesce(rolname, 'public') ORDER BY rolname) AS roles
+                   FROM coldfront.time_travel_grant LEFT JOIN pg_roles AS r ON r.oid = grantee
+                  WHERE rolname IS NOT NULL OR grantee::oid = 0 GROUP BY relation) AS g ON g.relation = l.oid
+     WHERE d.relation IS NOT NULL OR (v.iceberg_table IS NULL AND (p.period IS NOT NULL OR g.roles IS NOT NULL));
 $$;
 
 -- Returns the extension's tables that a dump includes, with their conditions. They describe only the tables that it has
@@ -142,6 +145,10 @@ BEGIN
             WHEN c.relname = 'iceberg_tables'
                 THEN format('WHERE array_to_json(ARRAY[catalog_name, table_namespace, table_name])::text <> ALL (%L)',
                             v_omitted)
+            WHEN c.relname = 'time_travel_grant'
+                THEN format('%s AND relation::oid = ANY (%L)', condition,
+                            ARRAY(SELECT coldfront._view_of(v)::oid FROM coldfront.tiered_views AS v
+                                   WHERE iceberg_table = ANY (v_refs)) || 0::oid)
             -- The restore of a table creates its namespace.
             WHEN c.relname = 'iceberg_namespace_properties'
                 THEN format($c$WHERE property_key <> 'exists' OR namespace <> ALL (%L)$c$,

@@ -123,12 +123,17 @@ BEGIN
             USING ERRCODE = '25001', HINT = 'Run the statement in a READ COMMITTED transaction.';
     END IF;
     PERFORM coldfront._registered(p_schema, p_table) WHERE p_table IS NOT NULL;
-    -- If two servers both take themselves for the original, the caller has decided that this one is the copy.
-    IF coldfront._leaves_marks() THEN
+    -- If two servers both take themselves for the original, the caller has decided that this one is the copy. A
+    -- rollback does not undo that, so a call for one table, or one that a mesh will refuse, does not decide it.
+    IF p_table IS NULL AND coldfront._leaves_marks() AND NOT coldfront._bakery_armed() THEN
         PERFORM coldfront._lock_marks();
         v_marks := coldfront._compare_marks(v_owner);
-        PERFORM coldfront._yield(v_owner, v_marks, true)
-          WHERE v_marks IS NOT NULL AND coldfront._rivals(v_marks) <> '{}';
+        IF v_marks IS NOT NULL AND coldfront._rivals(v_marks) <> '{}' THEN
+            PERFORM coldfront._yield(v_owner, v_marks, true);
+            RAISE WARNING 'coldfront: from now on, all databases of this server count as copies'
+                USING HINT = 'Call coldfront.make_independent() in the others too. If this server is the original, '
+                             'call coldfront.take_over() for their tables instead.';
+        END IF;
     END IF;
     -- A read-only relation follows a REST catalog, and harms nobody there.
     FOR v_entry IN SELECT * FROM coldfront.tiered_views AS v

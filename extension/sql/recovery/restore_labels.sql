@@ -139,7 +139,17 @@ CREATE OR REPLACE FUNCTION coldfront._restore_configuration(p_schema name, p_nam
 DECLARE
     v_key    jsonb := jsonb_build_object('schema_name', p_schema, 'table_name', p_name, 'created_at', now());
     v_config coldfront.partition_config;
+    v_table  regclass := format('%I.%I', p_schema, p_name);
+    v_role   text;
 BEGIN
+    FOR v_role IN SELECT jsonb_array_elements_text(p_label -> 'time_travel') LOOP
+        BEGIN
+            PERFORM coldfront._store_time_travel_grant(v_table, v_role, true);
+        EXCEPTION WHEN undefined_object THEN
+            RAISE WARNING 'coldfront: time travel on % is not granted to %, because that role does not exist',
+                v_table, quote_ident(v_role);
+        END;
+    END LOOP;
     IF p_label ? 'lifecycle' THEN
         DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (p_schema, p_name);
         v_config := jsonb_populate_record(v_config, p_label -> 'lifecycle' || v_key);
