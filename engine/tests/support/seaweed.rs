@@ -26,7 +26,12 @@ pub struct SeaweedFs {
 }
 
 impl SeaweedFs {
+    /// SeaweedFS opens its ports seconds after they were free, so a connection of another test can take one first.
     pub fn start() -> Self {
+        (0..5).find_map(|_| Self::try_start()).expect("SeaweedFS finds free ports")
+    }
+
+    fn try_start() -> Option<Self> {
         let fetched = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.local/bin/weed");
         let weed = env::var_os("COLDFRONT_WEED").map_or(fetched, PathBuf::from);
         assert!(weed.exists(), "{} is missing: run `make deps`, or set COLDFRONT_WEED", weed.display());
@@ -58,18 +63,21 @@ impl SeaweedFs {
             .spawn()
             .expect("weed starts");
         let started = Self { process, directory, catalog_port, s3_port: s3 };
-        started.create_bucket(&weed, &format!("127.0.0.1:{master}.{master_grpc}"));
-        started
+        started.create_bucket(&weed, &format!("127.0.0.1:{master}.{master_grpc}")).then_some(started)
     }
 
-    fn create_bucket(&self, weed: &Path, master: &str) {
+    /// Returns false if a port was taken.
+    fn create_bucket(&self, weed: &Path, master: &str) -> bool {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             let catalog_is_up = TcpStream::connect((Ipv4Addr::LOCALHOST, self.catalog_port)).is_ok();
             if catalog_is_up && self.shell(weed, master).contains(WAREHOUSE) {
-                return;
+                return true;
             }
             let log = || fs::read_to_string(self.directory.path().join("weed.log")).unwrap_or_default();
+            if log().contains("address already in use") {
+                return false;
+            }
             assert!(Instant::now() < deadline, "SeaweedFS did not come up:\n{}", log());
             thread::sleep(Duration::from_millis(100));
         }
