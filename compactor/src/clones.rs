@@ -13,8 +13,16 @@ use crate::work::Work;
 
 const RECORD: &str = "SELECT coldfront._note_newer_metadata($1, $2, to_timestamp($3::bigint / 1000.0))";
 
+/// Fails if another run has written to the lake. Returns true if it is [too early](is_too_early) to be sure that none will.
+pub async fn check(connection: &mut PgConnection, work: &Work<'_>, head: &Loaded) -> Result<bool> {
+    // This is asked first, so that the marks that are compared next are those after the interval.
+    let is_too_early = is_too_early(connection, work).await?;
+    require_sole_run(connection, work, head).await?;
+    Ok(is_too_early)
+}
+
 /// Leaves this run's mark in the lake, and fails if another run has written there.
-pub async fn require_sole_run(connection: &mut PgConnection, work: &Work<'_>, head: &Loaded) -> Result<()> {
+async fn require_sole_run(connection: &mut PgConnection, work: &Work<'_>, head: &Loaded) -> Result<()> {
     let (doing, reference) = (format!("looking for clones that use {}", work.relation), &work.relation.reference);
     if work.dry_run {
         return Ok(());
@@ -38,7 +46,7 @@ pub async fn require_sole_run(connection: &mut PgConnection, work: &Work<'_>, he
 }
 
 /// Whether the server has run for too short a time to know that no other one needs the files that it does not list.
-pub async fn is_too_early(connection: &mut PgConnection, work: &Work<'_>) -> Result<bool> {
+async fn is_too_early(connection: &mut PgConnection, work: &Work<'_>) -> Result<bool> {
     let ask = sqlx::query_scalar("SELECT coldfront._is_new_run()");
     Ok(!work.dry_run && ask.fetch_one(connection).await.during("reading how long the server has run")?)
 }

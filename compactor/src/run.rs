@@ -239,9 +239,7 @@ async fn remove(
     policy: &Policy,
     head: Loaded,
 ) -> Result<Outcome> {
-    // Asked first, so that the marks that are compared next are those after the wait.
-    let is_too_early = clones::is_too_early(connection, work).await?;
-    clones::require_sole_run(connection, work, &head).await?;
+    let is_too_early = clones::check(connection, work, &head).await?;
     match task {
         Task::Expire => expire::run(work, policy, head).await,
         _ if is_too_early => Ok(Outcome::nothing("postponed until the server has run for coldfront.mark_interval")),

@@ -71,9 +71,7 @@ fn uploading(target: &Target<'_>, url: &str) -> Error {
 /// Fails if a clone of this server may need the table's files. It leaves a mark in the lake, so a dry run omits it.
 pub async fn require_sole_owner(connection: &mut PgConnection, target: &Target<'_>) -> Result<()> {
     let head = run::load_owned(connection, &target.work).await?;
-    // This is asked first, so that the marks that are compared next are those after the interval.
-    let is_too_early = clones::is_too_early(connection, &target.work).await?;
-    clones::require_sole_run(connection, &target.work, &head).await?;
+    let is_too_early = clones::check(connection, &target.work, &head).await?;
     if is_too_early {
         let problem = format!("the server has not run long enough to know that no clone uses {}", target.name);
         return Err(refusal(problem, "Repeat the call when it has run for coldfront.mark_interval."));

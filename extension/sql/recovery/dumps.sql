@@ -135,6 +135,17 @@ EXCEPTION WHEN undefined_table OR invalid_schema_name THEN
 END
 $$;
 
+-- Drops the column options that describe the files of a foreign table's former Iceberg table.
+CREATE OR REPLACE FUNCTION coldfront._drop_file_options(p_foreign regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
+                                        p_foreign, attname, option_name))
+       FROM pg_attribute, pg_options_to_table(attfdwoptions)
+      WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced', 'initial_default');
+END
+$$;
+
 -- Creates an empty Iceberg table for a restored foreign table. It gets another name if the lake has the original.
 CREATE OR REPLACE FUNCTION coldfront._create_restored_table(p_foreign regclass, p_layout jsonb) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -151,11 +162,7 @@ BEGIN
         PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
                                             p_foreign, v_name[3]));
     END IF;
-    -- These options describe the original's files.
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
-                                        p_foreign, attname, option_name))
-       FROM pg_attribute, pg_options_to_table(attfdwoptions)
-      WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced', 'initial_default');
+    PERFORM coldfront._drop_file_options(p_foreign);
     PERFORM coldfront._note_token(v_ref);
     PERFORM coldfront._create_lake_table(v_ref, coldfront._table_definition(
         v_names, v_types, '{}', ARRAY(SELECT jsonb_array_elements_text(value) FROM jsonb_each(p_layout))), false);

@@ -58,11 +58,7 @@ BEGIN
     DELETE FROM coldfront.newer_metadata WHERE iceberg_table = v_old;
     PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
                                         v_foreign, (parse_ident(p_new))[3]));
-    -- These options describe the original's files.
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
-                                        v_foreign, attname, option_name))
-       FROM pg_attribute, pg_options_to_table(attfdwoptions)
-      WHERE attrelid = v_foreign AND option_name IN ('nested', 'widened', 'misplaced', 'initial_default');
+    PERFORM coldfront._drop_file_options(v_foreign);
     UPDATE coldfront.tiered_views
        SET iceberg_table = p_new, table_uuid = coldfront._lake_uuid(p_new), created_at = now(), vec_columns = '{}'
      WHERE iceberg_table = v_old;

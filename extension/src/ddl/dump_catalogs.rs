@@ -2,7 +2,7 @@
 //!
 //! pg_dump decides from the catalogs which objects to write, and has no interface for extensions. In its transaction, each
 //! catalog that describes such a table is therefore replaced by a query, which `sql/recovery/dump_catalogs.sql` builds.
-//! This does not depend on the text of pg_dump's queries, so it works with any of its versions.
+//! The catalogs are found by their names, so the rest of a query may differ between versions of pg_dump.
 
 use std::{
     cell::{Cell, RefCell},
