@@ -39,7 +39,9 @@ def wait_until(what: str, condition: Callable[[], object], timeout_s: float = 60
             last = error
         if time.monotonic() - began > patience(timeout_s):
             expired = WaitExpired(f"gave up after {time.monotonic() - began:.0f} s waiting for {what}; last state: {last!r}{log_tail(tail)}")
-            raise expired from (last if isinstance(last, Exception) else None)
+            if isinstance(last, Exception):
+                raise expired from last
+            raise expired
         time.sleep(pause)
         pause = min(pause * 1.5, 0.25)
 

@@ -19,7 +19,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -46,7 +46,7 @@ class Run:
     def cut(self, primary: Postgres, victims: list[Victim]) -> None:
         """Cuts the power of the victims at a random moment of the load. They are left stopped."""
         load = Load(primary, TABLES, self.chance.randrange(1 << 32))
-        with load.running():
+        with load.running(), killed_on_error(primary):
             wait_until("a commit", lambda: load.acknowledged or load.failures, 300)
             time.sleep(self.chance.uniform(0, 8))
             load.is_in_outage = True
@@ -123,6 +123,17 @@ class Run:
                     verify(stack.pg, TABLES, self.acknowledged)
                     yield kind
                 verify_in_service(stack.pg, TABLES, self.acknowledged)
+
+
+@contextmanager
+def killed_on_error(server: Postgres) -> Iterator[None]:
+    """The load cannot end while its commits wait for a standby or a store that was not started again."""
+    try:
+        yield
+    except Exception:
+        with suppress(OSError):
+            server.kill()
+        raise
 
 
 def server_on(disk: Disk, directory: Path) -> Postgres:
