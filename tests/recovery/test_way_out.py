@@ -17,22 +17,31 @@ import psycopg
 import pytest
 from bare import Bare
 from conftest import SCRATCH
-from every_table import CALL, HOT, LEFT, TIERED, archive, create_tables
-from probe import describe, fails
+from every_table import CALL, LEFT, TIERED, archive, create_tables
+from probe import fails
 from stack import Postgres
-from stored import change, differences
+from stored import differences
 from warehouse import files, metadata_file, started
+from ways_out import (
+    ALL,
+    DROP,
+    KEEP,
+    PURGE,
+    RELEASE,
+    SALVAGE,
+    UNTIER,
+    assert_is_ordinary,
+    assert_left,
+    errors,
+    parts,
+    session,
+    take_route,
+    try_routes,
+)
 
 pytestmark = pytest.mark.coldfront
 
 SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
-ALL = {1, 3, 4} | HOT
-DROP = "DROP TABLE {table}"
-PURGE = "SELECT coldfront.drop_iceberg_table('public', '{table}', true)"
-KEEP = "SELECT coldfront.drop_iceberg_table('public', '{table}', false)"
-UNTIER = "CALL coldfront.untier_table('{table}')"
-SALVAGE = "SELECT coldfront.salvage_table('public', '{part}')"
-RELEASE = "SELECT coldfront.release_iceberg_table('public', '{part}')"
 
 
 @pytest.fixture(scope="module")
@@ -53,79 +62,8 @@ def reset(bare: Bare) -> None:
     subprocess.run(["cp", "-a", bare.dir / "saved", bare.pg.data], check=True)
 
 
-def session(server: Postgres) -> psycopg.Connection:
-    return server.connect(options="-c role=keeper")
-
-
-def parts(db: psycopg.Connection, table: str = r"\w+") -> list[str]:
-    return [name for (name,) in db.execute("SELECT table_name FROM coldfront.tiered_views WHERE table_name ~ %s ORDER BY 1", [f"^{table}(_[ab])?$"])]
-
-
 def newest_files(db: psycopg.Connection) -> list[Path]:
     return [metadata_file(db, part) for part in parts(db)]
-
-
-def errors(db: psycopg.Connection) -> list[tuple[str, str]]:
-    return db.execute(
-        "SELECT problem, remedy FROM coldfront.check('1 min') WHERE part IN ('tables', 'files', 'restore', 'warehouse') AND severity = 'error'"
-    ).fetchall()
-
-
-def follow(db: psycopg.Connection, statement: str) -> str:
-    """Runs a statement, and then the first call in the hint of each error. Returns the statement that has succeeded."""
-    tried = []
-    while statement not in tried:
-        tried.append(statement)
-        try:
-            if db.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
-                db.execute(statement)
-            else:
-                with db.transaction():
-                    db.execute(statement)
-            return statement
-        except psycopg.Error as error:
-            call = CALL.search(error.diag.message_hint or "")
-            assert call, f"{tried} ends without a call: {describe(error)}"
-            statement = call[0]
-            assert "true" not in statement, f"{tried} leads to a purge"
-    raise AssertionError(f"the hints form a circle: {tried}")
-
-
-def assert_left(db: psycopg.Connection, table: str, ids: set[int]) -> None:
-    """The table, if it still exists, and the tables that were set aside have exactly these rows of the twin."""
-    found = db.execute("SELECT relname FROM pg_class WHERE relname ~ %s AND relkind IN ('r', 'p', 'v')", [f"^{table}(_undrained)?$"]).fetchall()
-    rows = [row for (name,) in found for row in db.execute(f"TABLE {name}")]
-    assert sorted(rows) == db.execute(f"SELECT * FROM {table}_was WHERE id = ANY (%s::int[]) ORDER BY id", [list(ids)]).fetchall()
-
-
-def take_route(db: psycopg.Connection, table: str, route: str) -> None:
-    for part in parts(db, table):
-        if part in parts(db, table):
-            last = follow(db, route.format(table=table, part=part))
-    if last.startswith("DROP"):
-        assert_left(db, table, set())
-    elif "true" in last:
-        # A purge discards undrained changes, but in a table that is tiered by rows, an updated row is a hot one.
-        assert_left(db, table, set() if table not in TIERED else HOT if table == "by_partitions" else LEFT[table])
-    else:
-        assert_left(db, table, ALL if "untier" in last or "salvage" in last else LEFT[table])
-    assert "salvage" in last or parts(db, table) == []
-
-
-def try_routes(db: psycopg.Connection, table: str, *routes: str) -> None:
-    for route in routes:
-        if route != UNTIER or table in TIERED:
-            with db.transaction(force_rollback=True):
-                take_route(db, table, route)
-
-
-def assert_is_ordinary(db: psycopg.Connection, table: str) -> None:
-    kinds = "SELECT DISTINCT amname, reloptions FROM coldfront._leaf_tables(%s) AS t JOIN pg_class AS c ON c.oid = t JOIN pg_am AS m ON m.oid = relam"
-    assert db.execute(kinds, [table]).fetchall() == [("heap", None)]
-    db.execute(f"DELETE FROM {table}_was WHERE id NOT IN (SELECT id FROM {table})")
-    change(db, table, "UPDATE {} SET v = v || '+'", "DELETE FROM {} WHERE id = 12", "INSERT INTO {} VALUES (2, current_date, 'again')")
-    fails(db, f"INSERT INTO {table} SELECT * FROM {table} WHERE id = 11", "23505")
-    assert differences(db, table) == []
 
 
 class Loss:
@@ -202,18 +140,18 @@ def test_untiering_saves_the_rows_that_the_engine_has_cached(bare: Bare) -> None
             assert_is_ordinary(db, table)
 
 
-def test_a_tiered_table_survives_the_loss_of_all_files_but_its_metadata(bare: Bare) -> None:
+def test_every_table_survives_the_loss_of_all_files_but_its_metadata(bare: Bare) -> None:
     reset(bare)
     with started(bare.pg), session(bare.pg) as db:
         for file in files(bare.warehouse):
             if file.suffix in (".avro", ".parquet"):
                 file.unlink()
         for problem, _ in errors(db):
-            for call in CALL.findall(problem):
-                db.execute(call)
-        assert "read_only" not in parts(db)
+            db.execute(CALL.findall(problem)[-1])
+        assert parts(db) == []
+        for table in LEFT:
+            assert_left(db, table, LEFT[table])
         for table in TIERED:
-            assert_left(db, table, HOT if table == "by_partitions" else LEFT[table])
             assert_is_ordinary(db, table)
 
 

@@ -50,6 +50,9 @@ pub enum Upkeep {
     AddedFiles { from: Option<String>, to: String },
     /// Returns whether a metadata file is missing or damaged.
     IsLost { metadata: String },
+    /// Returns the manifest list of the current snapshot if it is missing or damaged, and otherwise null. `metadata` is
+    /// null with a REST catalog.
+    LostManifestList { table: String, metadata: Option<String> },
     /// Returns the database that the owner mark of a table names, or null.
     Owner { uuid: String },
     /// Returns the location of the mark.

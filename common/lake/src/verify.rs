@@ -165,6 +165,15 @@ impl Inventory {
     }
 }
 
+/// Returns the manifest list of the current snapshot if it is missing or damaged. No row can be found without it.
+pub async fn lost_manifest_list(stores: &Arc<Stores>, metadata: &TableMetadata) -> Result<Option<String>> {
+    let Some(snapshot) = metadata.current_snapshot() else { return Ok(None) };
+    match Reader::uncached(stores.clone()).manifests(metadata, snapshot).await {
+        Ok(_) => Ok(None),
+        Err(error) => Ok(Some(fault(snapshot.manifest_list(), Kind::ManifestList, true, error)?.path)),
+    }
+}
+
 /// Checks `jobs` files at a time, and yields a verdict for each.
 pub fn check(stores: &Arc<Stores>, files: Vec<Expected>, depth: Depth, jobs: usize) -> BoxStream<'_, Result<Verdict>> {
     let checks = stream::iter(files).map(move |file| async move {

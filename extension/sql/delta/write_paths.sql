@@ -125,7 +125,7 @@ BEGIN
         SELECT * INTO v_entry FROM coldfront.tiered_views WHERE foreign_table = p_foreign_table;
         RAISE EXCEPTION 'coldfront: % has cold rows that have not been drained to the lake', p_relation
             USING ERRCODE = '55000',
-                  HINT = CASE WHEN coldfront._is_lost(v_entry.iceberg_table) THEN coldfront._lost_hint(v_entry)
+                  HINT = CASE WHEN coldfront._loss_of(v_entry) IS NOT NULL THEN coldfront._lost_hint(v_entry)
                               ELSE format('Run SELECT coldfront.drain(%L) first.', p_relation) END;
     END IF;
 END

@@ -1,19 +1,8 @@
 -- The parts of coldfront.check() that find lost files and incomplete restores.
 
--- The current manifest list cannot be discarded. A tiered table cannot be rolled back either, and TRUNCATE would remove
--- its hot rows.
-CREATE OR REPLACE FUNCTION coldfront._way_to_give_up(p coldfront.tiered_views, p_is_current_list boolean) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN coldfront._kind(p) = 'read_only' THEN 'remove the relation with ' || coldfront._way_out(p)
-                WHEN NOT p_is_current_list THEN 'give them up with coldfront-compactor discard-file'
-                WHEN coldfront._kind(p) IN ('by_rows', 'by_partitions')
-                    THEN format('discard the cold rows and keep the hot ones with '
-                                'SELECT coldfront.drop_iceberg_table(%L, %L, true)', p.schema_name, p.table_name)
-                ELSE 'roll the table back or truncate it' END;
-$$;
-
 -- Reports what coldfront-compactor verify has recorded, and looks for the files of the current snapshots until p_wait
--- has elapsed. p_wait is NULL if the lake is unavailable.
+-- has elapsed. p_wait is NULL if the lake is unavailable. The part "tables" reports a lost current manifest list, which
+-- cannot be discarded like the other files.
 CREATE OR REPLACE FUNCTION coldfront._check_files(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -41,7 +30,12 @@ BEGIN
                             format('%s %s of %s%s %s (%s in total). Restore such files, or %s',
                                    f.kind, f.path, CASE WHEN NOT f.is_current THEN 'an earlier snapshot of ' END,
                                    v_entry.name, f.problem, count(*) OVER (),
-                                   coldfront._way_to_give_up(v_entry.entry, f.kind = 'manifest list' AND f.is_current)),
+                                   CASE coldfront._kind(v_entry.entry)
+                                       WHEN 'read_only'
+                                           THEN 'remove the relation with ' || coldfront._way_out(v_entry.entry)
+                                       ELSE format('give each up with coldfront-compactor discard-file --table %s '
+                                                   '--file %s', coldfront._shell_quote(v_entry.name),
+                                                   coldfront._shell_quote(f.path)) END),
                             'coldfront-compactor verify --table ' || coldfront._shell_quote(v_entry.name)
                        FROM (SELECT DISTINCT ON (path) *
                                FROM (SELECT * FROM jsonb_populate_recordset(NULL::coldfront.damaged_file, v_found)
@@ -49,6 +43,7 @@ BEGIN
                                      SELECT * FROM coldfront.damaged_file
                                       WHERE iceberg_table = v_entry.ref AND NOT is_discarded) AS a
                               ORDER BY path, found_at NULLS FIRST) AS f
+                      WHERE NOT (f.kind = 'manifest list' AND f.is_current)
                       ORDER BY f.is_current DESC, f.path LIMIT 1;
     END LOOP;
 END
@@ -57,8 +52,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._check_restore() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    c_restore_again constant text := 'pg_restore --clean --if-exists --dbname '
-                                     || coldfront._shell_quote(current_database()) || ' <complete dump>';
+    -- pg_restore --clean cannot drop a table that has lost its registry entry.
+    c_restore_again constant text := 'createdb <new database> && pg_restore --dbname <new database> <complete dump>';
 BEGIN
     RETURN QUERY
         SELECT 'error', format('%s was restored without its registry entry, so it cannot be used', c.oid::regclass),

@@ -49,7 +49,11 @@ BEGIN
             RETURN QUERY SELECT 'error',
                                 concat_ws(': ', format('%I.%I', v_entry.schema_name, v_entry.table_name),
                                           v_error.message, nullif(v_error.detail, '')),
-                                v_error.hint;
+                                -- Some catalogs read the metadata file for each request, and fail without it.
+                                concat_ws(' ', nullif(v_error.hint, ''),
+                                          CASE WHEN NOT coldfront._lake_is_embedded()
+                                               THEN 'If the files of the table are lost, drop it in the catalog, and '
+                                                    'repeat this check for a way to keep the rows in PostgreSQL.' END);
         ELSIF v_error.state IS NOT NULL THEN
             RETURN QUERY SELECT 'error', concat_ws(': ', v_error.message, nullif(v_error.detail, '')), v_error.hint;
             EXIT;
@@ -91,19 +95,17 @@ BEGIN
         RETURN QUERY
             SELECT 'error',
                    format(
-                       'the catalog contains none of this database''s tables, such as %s; it may be the wrong catalog',
-                       v_lost[1].iceberg_table),
+                       'the catalog contains none of this database''s tables, such as %s; it may be the wrong catalog. '
+                       'If the tables are lost, give up the cold rows of each, as in %s',
+                       v_lost[1].iceberg_table, coldfront._way_out(v_lost[1])),
                    format('ALTER DATABASE %I SET coldfront.warehouse = ''<name of the warehouse in the catalog>'';',
                           current_database());
     ELSE
         RETURN QUERY SELECT 'error',
                             format('Iceberg table %s of %I.%I is missing from the catalog. '
-                                   'Restore it there, or give up the cold rows',
+                                   'Restore it there, or give up the cold rows and keep those in PostgreSQL',
                                    l.iceberg_table, l.schema_name, l.table_name),
-                            format(CASE coldfront._kind(l)
-                                       WHEN 'read_only' THEN 'SELECT coldfront.release_iceberg_table(%L, %L);'
-                                       ELSE 'SELECT coldfront.drop_iceberg_table(%L, %L, true);' END,
-                                   l.schema_name, l.table_name)
+                            coldfront._way_out(l) || ';'
                        FROM unnest(v_lost) AS l;
     END IF;
 END

@@ -94,14 +94,14 @@ BEGIN
 END
 $$;
 
--- Unlike _is_lost, this waits for at most p_wait, and returns false if the file cannot be examined.
+-- Unlike _loss_of, this waits for at most p_wait, and returns false if the files cannot be examined.
 CREATE OR REPLACE FUNCTION coldfront._is_found_lost(p coldfront.tiered_views, p_wait interval) RETURNS boolean
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT state IS NOT DISTINCT FROM '58P01'
       FROM coldfront._error_of(format('SELECT coldfront._refuse_lost(%L, ''read'')', p), p_wait);
 $$;
 
--- Describes what can be saved of a table that has lost its metadata file. The remedy keeps as many rows as possible.
+-- Describes what can be saved of a table that _loss_of reports. The remedy keeps as many rows as possible.
 CREATE OR REPLACE FUNCTION coldfront._describe_loss(p coldfront.tiered_views, p_wait interval,
                                                     OUT problem text, OUT remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -111,13 +111,14 @@ DECLARE
     v_state   text;
 BEGIN
     -- Each test reads much of the table, so one that runs out of time counts as a success.
-    v_state := (coldfront._error_of(format('SELECT coldfront._intact_state(%L)', p), p_wait / 4)).state;
-    IF coldfront._kind(p) = 'read_only' OR v_state <> '57014' THEN
+    IF coldfront._kind(p) = 'read_only' OR NOT coldfront._lake_is_embedded() THEN
+        v_salvage := NULL;
+    ELSIF (coldfront._error_of(format('SELECT coldfront._intact_state(%L)', p), p_wait / 4)).state <> '57014' THEN
         v_salvage := NULL;
     END IF;
-    problem := format('the metadata file %s of %I.%I is missing or damaged. Restore it, %sor give up the cold rows and '
+    problem := format('the cold rows of %I.%I are lost, because %s. Restore it, %sor give up the cold rows and '
                       'keep those in PostgreSQL with %s',
-                      coldfront._metadata_location(p.iceberg_table), p.schema_name, p.table_name,
+                      p.schema_name, p.table_name, coldfront._loss_of(p),
                       'go back to the newest intact state with ' || v_salvage || ', ', coldfront._way_out(p));
     remedy := coalesce(v_salvage, coldfront._way_out(p)) || ';';
     v_state := (coldfront._error_of(format('SELECT coldfront._scan_lake(%L)', v_scan), p_wait / 4)).state;
@@ -136,7 +137,7 @@ BEGIN
 END
 $$;
 
--- Reports a table of the embedded lake whose metadata file is lost.
+-- Reports a table whose metadata file or manifest list is lost.
 CREATE OR REPLACE FUNCTION coldfront._check_lost_table(p coldfront.tiered_views, p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -149,7 +150,7 @@ BEGIN
         IF v_old <> coldfront._embedded_warehouse() AND (pg_stat_file(v_file, true)).size > 0 THEN
             problem := format(
                 'the files of %I.%I are still in %s. Copy them to the warehouse of this server, and reconnect; '
-                'or go back to the newest state that this server has with coldfront.salvage_table(%1$L, %2$L)',
+                'or go back to the newest state that this server has with SELECT coldfront.salvage_table(%1$L, %2$L)',
                 p.schema_name, p.table_name, v_old);
             remedy := format('cp -aT %s %s', coldfront._shell_quote(v_old),
                              coldfront._shell_quote(coldfront._embedded_warehouse()));

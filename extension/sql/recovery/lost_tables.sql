@@ -1,5 +1,6 @@
--- Makes a table of the embedded lake readable again after its current metadata file was lost, for example because WAL
--- was replayed beyond the backup of the warehouse. Committed changes are given up, so this never happens automatically.
+-- Makes a table of the embedded lake readable again after its current metadata file or manifest list was lost, for
+-- example because WAL was replayed beyond the backup of the warehouse. Committed changes are given up, so this never
+-- happens automatically.
 
 -- Returns the newest state that has all its files, as the request newest_intact describes it.
 CREATE OR REPLACE FUNCTION coldfront._intact_state(p_entry coldfront.tiered_views) RETURNS jsonb
@@ -29,10 +30,13 @@ BEGIN
     v_entry := coldfront._registered(p_schema, p_table);
     PERFORM coldfront._refuse_adopted(v_entry), coldfront._await_relocation();
     PERFORM coldfront._lock_relation(coldfront._foreign_table(v_entry.foreign_table));
-    IF NOT coldfront._is_lost(v_entry.iceberg_table) THEN
-        RAISE EXCEPTION 'coldfront: cannot salvage %, because it has not lost a metadata file of the embedded lake',
-            v_name
+    IF coldfront._loss_of(v_entry) IS NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot salvage %, because it has lost neither its metadata file nor its manifest '
+                        'list', v_name
             USING ERRCODE = '55000';
+    ELSIF coldfront._metadata_location(v_entry.iceberg_table) IS NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot salvage %, because it is not in the embedded catalog', v_name
+            USING ERRCODE = '55000', HINT = coldfront._lost_hint(v_entry);
     END IF;
     v_found := coldfront._intact_state(v_entry);
     PERFORM coldfront._relocate(t, v_found ->> 'metadata') FROM coldfront_catalog.iceberg_tables AS t
@@ -47,4 +51,4 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.salvage_table IS
-    'Resets a table whose metadata file is lost to the newest state that the warehouse still has';
+    'Resets a table whose metadata is lost to the newest state that the warehouse still has';

@@ -297,11 +297,9 @@ EXCEPTION WHEN OTHERS THEN
     ELSIF SQLSTATE IN ('42P01', '3F000', '42704') THEN
         RAISE EXCEPTION 'coldfront: cannot drop % because it has undrained changes and the catalog does not show %',
             coldfront._view_of(p), p.iceberg_table USING ERRCODE = '55000',
-            HINT = CASE WHEN coldfront._is_lost(p.iceberg_table)
-                        THEN 'Check that the warehouse has its directory. ' || coldfront._lost_hint(p)
-                        ELSE format('Check that the warehouse is active and that this server may see the table. '
-                                    'If the table is gone, discard the changes with %s, or with '
-                                    'DROP TABLE while coldfront.recovery_window is 0.', v_purge) END;
+            HINT = CASE WHEN coldfront._lake_is_embedded() THEN 'Check that the warehouse has its directory. '
+                        ELSE 'Check that the warehouse is active and that this server may see the table. ' END
+                   || coldfront._lost_hint(p);
     ELSIF SQLSTATE = '55P03' OR SQLSTATE LIKE '40%' THEN
         RAISE;
     -- A conflict shares its SQLSTATE with the refusals of a catalog.
@@ -313,7 +311,8 @@ EXCEPTION WHEN OTHERS THEN
     END IF;
     RAISE EXCEPTION 'coldfront: cannot drop % because its changes could not be drained: %',
         coldfront._view_of(p), SQLERRM USING ERRCODE = SQLSTATE,
-        HINT = format('Remove the cause and try again, or discard the cold rows with %s.', v_purge);
+        HINT = CASE WHEN SQLSTATE = '58030' AND coldfront._loss_of(p) IS NOT NULL THEN coldfront._lost_hint(p)
+                    ELSE format('Remove the cause and try again, or discard the cold rows with %s.', v_purge) END;
 END
 $$;
 

@@ -15,22 +15,51 @@ CREATE OR REPLACE FUNCTION coldfront._lost_hint(p_entry coldfront.tiered_views) 
                   'and keep those in PostgreSQL, run %s.', coldfront._way_out(p_entry));
 $$;
 
+-- Describes the loss that keeps an Iceberg table from being read and drained, or returns NULL if there is none. Any
+-- other file can be given up with coldfront-compactor discard-file. A store that fails or denies access proves no loss.
+CREATE OR REPLACE FUNCTION coldfront._loss_of(p_entry coldfront.tiered_views) RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_ref text := p_entry.iceberg_table;
+BEGIN
+    IF coldfront._is_lost(v_ref) THEN
+        RETURN format('its metadata file %s is missing or damaged', coldfront._metadata_location(v_ref));
+    ELSIF NOT EXISTS (SELECT FROM coldfront._identify(v_ref)) THEN
+        -- A relation is bound to its table at commit, so one without a UUID may be new in this transaction.
+        RETURN CASE WHEN p_entry.table_uuid IS NOT NULL THEN format('the catalog does not show %s', v_ref) END;
+    END IF;
+    BEGIN
+        RETURN 'its manifest list '
+               || (coldfront._upkeep(jsonb_build_object('task', 'lost_manifest_list', 'table', v_ref,
+                                                        'metadata', coldfront._metadata_location(v_ref))) #>> '{}')
+               || ' is missing or damaged';
+    EXCEPTION WHEN io_error OR connection_exception OR insufficient_privilege OR invalid_authorization_specification
+                   OR undefined_object OR feature_not_supported THEN
+        RETURN NULL;
+    END;
+END
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._refuse_lost(p_entry coldfront.tiered_views, p_action text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_loss text := coldfront._loss_of(p_entry);
 BEGIN
-    IF coldfront._is_lost(p_entry.iceberg_table) THEN
-        RAISE EXCEPTION 'coldfront: cannot % %.% because its metadata file is missing or damaged',
-            p_action, quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name)
+    IF v_loss IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot % %.% because %',
+            p_action, quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_loss
             USING ERRCODE = '58P01', HINT = coldfront._lost_hint(p_entry);
     END IF;
 END
 $$;
 
--- Returns true if an Iceberg table is lost, is not shown by its catalog, or belongs to another database.
-CREATE OR REPLACE FUNCTION coldfront._is_out_of_reach(p_ref text) RETURNS boolean
+-- Returns true if the Iceberg table of a relation is lost, is not shown by its catalog, or belongs to another database.
+CREATE OR REPLACE FUNCTION coldfront._is_out_of_reach(p_entry coldfront.tiered_views) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce((SELECT coldfront._is_foreign(p_ref, token) OR NOT coldfront._owns_files(p_ref)
-                       FROM coldfront._identify(p_ref)), true);
+    SELECT coalesce((SELECT coldfront._is_foreign(p_entry.iceberg_table, token)
+                            OR NOT coldfront._owns_files(p_entry.iceberg_table)
+                            OR coldfront._loss_of(p_entry) IS NOT NULL
+                       FROM coldfront._identify(p_entry.iceberg_table)), true);
 $$;
 
 -- Empties the heap part and the delta of a table that is about to be dropped and cannot be drained. The rows go to an
@@ -46,6 +75,7 @@ DECLARE
                            coldfront._unused_name(p_entry.schema_name, (p_entry.table_name || '_undrained')::name));
     v_copy  text := format('INSERT INTO %s SELECT * FROM ONLY %s', v_aside, v_table);
     v_rows  tid[];
+    v_stubs bigint;
 BEGIN
     -- The view of an earlier release has no real table, and its caller refuses to lose the rows.
     IF v_table IS NULL OR coldfront._has_changes(v_delta) IS NOT TRUE THEN
@@ -71,6 +101,11 @@ BEGIN
             USING HINT = 'Copy the rows that are still wanted, then drop that table.';
     END IF;
     EXECUTE format('DELETE FROM %s', v_delta);
+    GET DIAGNOSTICS v_stubs = ROW_COUNT;
+    IF v_stubs > 0 THEN
+        RAISE WARNING 'coldfront: the Iceberg table of % still has % rows that were updated or deleted', v_view, v_stubs
+            USING DETAIL = 'Those changes had not been drained.';
+    END IF;
     RETURN 'Its Iceberg table lacks the changes that had not been drained.';
 END
 $$;

@@ -229,7 +229,7 @@ BEGIN
                                 format('%I.%I', p_schema, p_table));
     END IF;
     PERFORM coldfront._refuse_row_tiers(v_entry, 'release its Iceberg table');
-    IF coldfront._is_lost(v_entry.iceberg_table) THEN
+    IF coldfront._loss_of(v_entry) IS NOT NULL THEN
         PERFORM coldfront._lock_relation(coldfront._view_of(v_entry));
         PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
     ELSIF coldfront._write_path(v_entry.foreign_table) = 'wal' THEN

@@ -329,8 +329,7 @@ BEGIN
     v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
     v_spared := coldfront._drop_keeps_lake_table(v_entry.iceberg_table, p_purge IS NOT FALSE);
     IF NOT p_purge THEN
-        v_obstacle := coldfront._keep_undrained_rows(v_entry)
-                      WHERE v_spared OR coldfront._is_lost(v_entry.iceberg_table);
+        v_obstacle := coldfront._keep_undrained_rows(v_entry) WHERE v_spared OR coldfront._loss_of(v_entry) IS NOT NULL;
         PERFORM coldfront._refuse_undrained(v_entry.foreign_table, format('%I.%I', p_schema, p_table));
     END IF;
     v_kept := coldfront._keep_relation(v_entry, v_expires, v_purge) WHERE NOT v_spared;

@@ -198,7 +198,7 @@ DECLARE
     v_lock_timeout text := current_setting('lock_timeout');
     v_purge        boolean := coalesce(p_purge, coldfront._recovery_window() = '0');
     v_spared       boolean;
-    v_is_lost      boolean;
+    v_loss         text;
     v_kept         text;
     v_keys         oid[];
 BEGIN
@@ -212,8 +212,8 @@ BEGIN
     EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name);
     PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
     v_spared := coldfront._drop_keeps_lake_table(p_entry.iceberg_table, p_purge IS NOT FALSE);
-    v_is_lost := coldfront._is_lost(p_entry.iceberg_table);
-    IF (v_spared OR v_is_lost) AND NOT p_purge THEN
+    v_loss := coldfront._loss_of(p_entry) WHERE NOT p_purge;
+    IF (v_spared OR v_loss IS NOT NULL) AND NOT p_purge THEN
         PERFORM coldfront._keep_undrained_rows(p_entry) WHERE p_may_leave_rows;
         PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name);
     END IF;
@@ -221,12 +221,11 @@ BEGIN
     PERFORM coldfront._attempt_abandon(attempt_id)
        FROM coldfront.archive_attempt
       WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
-    IF v_kept = 'not shown' AND p_may_leave_rows AND NOT p_purge THEN
-        RAISE WARNING 'coldfront: the catalog does not show the cold rows of %, which are no longer part of it', v_name
-            USING HINT = format('If %s, adopt that table. Its valid rows are those with %s.',
-                                CASE WHEN v_is_lost THEN 'the files of its entry in coldfront.dropped_tables come back'
-                                     ELSE format('it shows %s again', p_entry.iceberg_table) END,
-                                coldfront._is_cold_row(v_table));
+    IF (v_kept = 'not shown' OR v_loss IS NOT NULL) AND p_may_leave_rows AND NOT p_purge THEN
+        RAISE WARNING 'coldfront: the cold rows of % are no longer part of it, and cannot be read because %',
+            v_name, coalesce(v_loss, 'the catalog does not show them')
+            USING HINT = format('If they come back, adopt the Iceberg table that coldfront.dropped_tables lists. '
+                                'Its valid rows are those with %s.', coldfront._is_cold_row(v_table));
     ELSIF v_kept IS NOT NULL AND NOT p_purge THEN
         PERFORM coldfront._leave_cold_rows(p_entry, p_may_leave_rows);
     END IF;

@@ -26,7 +26,7 @@ BEGIN
     PERFORM coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref));
     PERFORM coldfront._claim_iceberg_lock(v_ref);
     v_spared := coldfront._drop_keeps_lake_table(v_ref, p_purge);
-    v_is_out_of_reach := v_spared OR coldfront._is_out_of_reach(v_ref);
+    v_is_out_of_reach := v_spared OR coldfront._is_out_of_reach(v_entry);
     IF NOT (p_purge OR v_is_out_of_reach) THEN
         -- The Iceberg table that is kept must not have rows that were deleted.
         PERFORM coldfront._drain_changes(v_ref), coldfront._warn_of_pending_defaults(v_entry);

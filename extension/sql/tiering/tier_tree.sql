@@ -327,7 +327,7 @@ DECLARE
     v_column name := (SELECT attname FROM pg_attribute WHERE (attrelid, attnum) = (v_hot, v_key.partattrs[0]));
     v_cold   regclass := coldfront._heap_part(v_entry.foreign_table);
     v_review boolean := CASE WHEN EXISTS (SELECT FROM pg_constraint WHERE confrelid = v_cold)
-                             THEN coldfront._is_out_of_reach(v_entry.iceberg_table) ELSE false END;
+                             THEN coldfront._is_out_of_reach(v_entry) ELSE false END;
     v_links  pg_inherits[];
     v_local  name :=
         (SELECT min(conname) FROM pg_constraint WHERE conrelid = v_hot AND contype = 'x' AND conparentid = 0);

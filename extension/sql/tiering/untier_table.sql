@@ -20,12 +20,12 @@ BEGIN
 END
 $$;
 
--- Returns the entries of the cold tiers of a table that have lost their metadata files.
+-- Returns the entries of the cold tiers of a table that are lost.
 CREATE OR REPLACE FUNCTION coldfront._lost_tiers_of(p_table regclass) RETURNS SETOF coldfront.tiered_views
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT e.* FROM (SELECT p_table UNION SELECT coldfront._row_tiered_parts(p_table)) AS r (t),
                     coldfront._entry_of(t) AS e
-     WHERE CASE WHEN coldfront._kind(e) IN ('by_rows', 'by_partitions') THEN coldfront._is_lost(e.iceberg_table) END
+     WHERE CASE WHEN coldfront._kind(e) IN ('by_rows', 'by_partitions') THEN coldfront._loss_of(e) IS NOT NULL END
      ORDER BY t;
 $$;
 
@@ -96,7 +96,7 @@ BEGIN
       WHERE coldfront._kind(e) = 'by_partitions';
     BEGIN
         PERFORM coldfront._untier_at_once(p_table);
-    EXCEPTION WHEN io_error OR data_corrupted THEN
+    EXCEPTION WHEN io_error OR data_corrupted OR undefined_table THEN
         PERFORM coldfront._refuse_lost(e, 'bring back the cold rows of') FROM coldfront._lost_tiers_of(p_table) AS e;
         RAISE;
     END;

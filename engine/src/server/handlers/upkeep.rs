@@ -7,9 +7,9 @@ use coldfront_core::frame::{Failure, Frame, Kind, Scope};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_core::upkeep::{RUN_MARK_PREFIX, Upkeep};
-use coldfront_lake::LakeError;
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::error::answer::Outcome;
+use coldfront_lake::{LakeError, verify};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 
@@ -98,6 +98,12 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
         Upkeep::FilesToPurge { metadata } => files()?.files_to_purge(&metadata).map(Value::from),
         Upkeep::AddedFiles { from, to } => files()?.added_files(from.as_deref(), &to).map(|added| json!(added)),
         Upkeep::IsLost { metadata } => files()?.is_lost(&metadata).map(Value::from),
+        Upkeep::LostManifestList { table, metadata } => {
+            let metadata = inspect::load(lake, &table, metadata.as_deref())?;
+            let stores = lake.catalog().stores().for_reading_tables();
+            let find = verify::lost_manifest_list(&stores, &metadata);
+            Ok(instance.objects.wait(&|| request.is_cancelled(), find)?.into())
+        }
         Upkeep::Owner { uuid } => files()?.owner(&uuid).map(Value::from),
         Upkeep::SetOwner { uuid, owner } => files()?.set_owner(&uuid, &owner).map(Value::from),
         Upkeep::RunMark { table, uuid } => {
