@@ -155,6 +155,9 @@ pub struct PolicyArgs {
     /// Rewrite a file when it has this many delete files [default: 5]
     #[arg(long)]
     pub delete_files: Option<usize>,
+    /// Encode every data file anew, for example after a change of the table's codec or encoding
+    #[arg(long)]
+    pub rewrite_all: bool,
     /// Sort rewritten files by this column; may be given more than once [default: the table's sort order]
     #[arg(long = "sort-by")]
     pub sort_by: Vec<String>,

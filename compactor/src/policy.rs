@@ -61,6 +61,8 @@ pub struct Policy {
     /// Whether files of the size that the archiver writes stay as they are. Merging them would double the size of a newly
     /// tiered table for the recovery window.
     pub keeps_archived_files: bool,
+    /// The files up to this sequence number are decoded and written again, whatever their size.
+    pub rewrites_up_to: Option<i64>,
     pub target_file_bytes: u64,
     pub small_file_bytes: u64,
     pub min_input_files: usize,
@@ -127,6 +129,7 @@ impl Policy {
         Ok(Self {
             limits_rewrites: args.is_automatic,
             keeps_archived_files: args.is_automatic && is_tiered && !has_own_layout,
+            rewrites_up_to: args.rewrite_all.then(|| metadata.last_sequence_number()),
             target_file_bytes: target,
             small_file_bytes: small,
             min_input_files,

@@ -65,6 +65,15 @@ def test_all_programs_have_their_requests_signed(lake: Lake, cloud: Cloud, signe
     assert reads < sum(request.method == "GET" for request in cloud.store.seen) and not cloud.metadata.seen
 
 
+def test_a_catalog_that_names_no_signer_and_lacks_the_former_one(lake: Lake, signer: SigningCatalog) -> None:
+    create(lake.db, "public", "t", "id bigint")
+    signer.config = {name: value for name, value in signer.config.items() if "signer" not in name}
+    sign = signer.sign
+    signer.sign = lambda request: sign(request) if "/tables/" in request.path else (404, {}, b"")
+    lake.db.execute("INSERT INTO t VALUES (1)")
+    assert signer.rows("t") == [(1,)]
+
+
 def test_the_signer_is_where_the_catalog_says(lake: Lake, signer: SigningCatalog) -> None:
     create(lake.db, "public", "t", "id bigint")
     signer.config = {name: value for name, value in signer.config.items() if "sign" not in name}

@@ -133,11 +133,11 @@ def test_only_the_files_that_the_metadata_names_are_removed(bare: Bare) -> None:
         of_old = files(directory)
         catalog.rename_table("shop.sales", "shop.sales_old")
         catalog.create_table("shop.sales", rows.schema, properties={"gc.enabled": "false"}).append(rows)
-        of_new = files(directory) - of_old
         for path in [root, *root.rglob("*")]:
             os.chown(path, bare.pg.data.stat().st_uid, -1)
-        for table in "sales", "sales_old":
-            db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, 'shop', true)", [table])
+        db.execute("SELECT coldfront.adopt_iceberg_table('public', 'sales', 'shop', true)")
+        of_new = files(directory) - of_old
+        db.execute("SELECT coldfront.adopt_iceberg_table('public', 'sales_old', 'shop', true)")
         db.execute("SELECT coldfront.drop_iceberg_table('public', 'sales_old', true)")
         assert files(directory) == of_new
         assert db.execute("SELECT sum(id) FROM sales").fetchone() == (6,)

@@ -66,6 +66,21 @@ impl Ranges {
         below.into_iter().chain(above).flat_map(|side| self.within(side).0).collect()
     }
 
+    /// Like [`Self::without`], for all ranges of another set.
+    pub fn minus(&self, other: &Self) -> Self {
+        let mut rest = Vec::new();
+        for (low, high) in self.iter() {
+            let mut next = Some(low);
+            let later = &other.0[other.0.partition_point(|removed| removed.1 < low)..];
+            for removed in later.iter().take_while(|removed| removed.0 <= high) {
+                rest.extend(next.filter(|next| *next < removed.0).map(|next| (next, removed.0 - 1)));
+                next = removed.1.checked_add(1);
+            }
+            rest.extend(next.filter(|next| *next <= high).map(|next| (next, high)));
+        }
+        Self(rest)
+    }
+
     /// Closes the smallest gaps until at most `count` ranges of values remain. Returns the widest distance that it bridged.
     pub fn coarsen(&mut self, count: usize) -> u64 {
         let pairs = self.0.windows(2).filter(|pair| pair[0].0 != NULL);
@@ -123,6 +138,16 @@ impl Outline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn subtracting_a_set_equals_subtracting_its_ranges() {
+        let sets: [&[Range]; 5] =
+            [&[], &[EVERYTHING], &[(NULL, NULL), (3, 5), (9, HIGHEST)], &[(LOWEST, 3), (5, 5), (7, 9)], &[(4, 4)]];
+        let sets = sets.map(|ranges| ranges.iter().copied().collect::<Ranges>());
+        for (one, other) in sets.iter().flat_map(|one| sets.iter().map(move |other| (one, other))) {
+            assert_eq!(one.minus(other), other.iter().fold(one.clone(), |rest, range| rest.without(range)));
+        }
+    }
 
     #[test]
     fn null_never_joins_the_values() {

@@ -138,7 +138,10 @@ impl Rewriter<'_> {
                 return Err(Failure::SchemaMismatch);
             }
             failpoint::reach(failpoint::REWRITING).await;
-            let copies = current.is_none() && input.deletes.is_empty() && !self.policy.sorts();
+            let copies = current.is_none()
+                && input.deletes.is_empty()
+                && !self.policy.sorts()
+                && self.policy.rewrites_up_to.is_none();
             if copies {
                 sink.copy_or_merge(format, &opened, deletes, at).await?;
                 continue;

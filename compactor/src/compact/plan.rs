@@ -78,7 +78,9 @@ pub fn is_small(input: &Input, policy: &Policy) -> bool {
 
 /// Other programs see the default of an added column only in the files that store it.
 fn needs_rewrite(input: &Input, policy: &Policy) -> bool {
-    !input.file.missing_defaults.is_empty() || has_too_many_deletes(input, policy)
+    !input.file.missing_defaults.is_empty()
+        || policy.rewrites_up_to.is_some_and(|last| input.file.sequence <= last)
+        || has_too_many_deletes(input, policy)
 }
 
 fn has_too_many_deletes(input: &Input, policy: &Policy) -> bool {
@@ -165,6 +167,7 @@ mod tests {
         Policy {
             limits_rewrites: false,
             keeps_archived_files: false,
+            rewrites_up_to: None,
             target_file_bytes: 100,
             small_file_bytes: 75,
             min_input_files: 3,

@@ -126,6 +126,18 @@ pub fn combine(mut definition: Value, history: &Value, current: Value) -> Value 
     definition
 }
 
+/// Returns a definition with the properties of `state`, which name the table's owner and describe its files, and with any
+/// partition specs and schemas that only `state` has.
+pub fn with_columns_of(state: &Value, mut definition: Value) -> Value {
+    for (list, id) in [("partition-specs", "spec-id"), ("schemas", "schema-id")] {
+        let is_new = |item: &&Value| items(&definition, list).all(|known| known[id] != item[id]);
+        let all = items(&definition, list).chain(items(state, list).filter(is_new));
+        definition[list] = all.cloned().collect::<Value>();
+    }
+    definition["properties"] = state["properties"].clone();
+    definition
+}
+
 pub fn items<'a>(metadata: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     metadata[key].as_array().into_iter().flatten()
 }

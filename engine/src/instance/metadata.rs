@@ -12,9 +12,9 @@ use coldfront_lake::io::ObjectIo;
 use coldfront_lake::metadata::unknown;
 use coldfront_lake::store::object_url;
 use iceberg::spec::TableMetadata;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::catalog_table::CatalogTable;
+use super::catalog_table::{CatalogTable, combine, current_snapshot, with_columns_of};
 use super::{Instance, no_catalog, view};
 use crate::catalog::client::{self, Head};
 use crate::catalog::{LakeCatalog, embedded};
@@ -40,6 +40,9 @@ impl Instance {
             (Some(catalog), Some(Source::File(location))) => {
                 self.metadata_file(catalog, location, unknown::parse, is_canceled)?
             }
+            (Some(catalog), Some(Source::Earlier { seen, newest })) => {
+                self.with_newest_columns(catalog, table, [seen, newest], is_canceled)?
+            }
             (Some(_), _) => return Err(error::no_table(table)),
             (None, _) => self.rest_table(table, source, false, is_canceled)?.loaded(lake.catalog())?.metadata.clone(),
         };
@@ -48,6 +51,36 @@ impl Instance {
             self.refuse_other(table, &metadata.uuid().to_string())?;
         }
         Ok(metadata)
+    }
+
+    /// Returns the state of an earlier metadata file. If the columns have changed since, it gets the newest ones. Files
+    /// are read by field ID, so each value then appears under the current name of its column.
+    fn with_newest_columns(
+        &self,
+        catalog: &embedded::Catalog,
+        table: &TableRef,
+        locations: [&str; 2],
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<Arc<TableMetadata>, Failure> {
+        let [seen, newest] = locations.map(|file| self.metadata_file(catalog, file, unknown::parse, is_canceled));
+        let (seen, newest) = (seen?, newest?);
+        if seen.uuid() != newest.uuid() || seen.current_schema() == newest.current_schema() {
+            return Ok(seen);
+        }
+        // Only this state can be the base of a commit.
+        if seen.current_snapshot() == newest.current_snapshot() {
+            return Ok(newest);
+        }
+        let key = self.objects.key.child(format!("{locations:?}"));
+        if let Some(combined) = self.objects.cache.parsed(key) {
+            return Ok(combined);
+        }
+        let [seen, newest] = locations
+            .map(|file| self.metadata_file::<Value>(catalog, file, |it| serde_json::from_slice(it), is_canceled));
+        let (seen, newest) = (seen?, newest?);
+        let text = combine(with_columns_of(&seen, Value::clone(&newest)), &seen, current_snapshot(&seen)).to_string();
+        let combined = unknown::parse(text.as_bytes()).map_err(|cause| error::malformed(table, cause))?;
+        Ok(self.objects.cache.add_parsed(key, combined, PARSED_FACTOR * text.len()))
     }
 
     /// Describes a table in the state that the client sees, regardless of `coldfront.head_refresh_ms`.

@@ -148,8 +148,8 @@ impl Instance {
         let lake = self.require_catalog()?;
         let name = TableRef::new(&*request.namespace, &*request.table);
         lake.bind(vec![TableIdentity { table: name.clone(), uuid: request.uuid.clone() }]);
-        let table = match (lake.embedded(), &request.metadata) {
-            (Some(catalog), Some(Source::File(location))) => {
+        let table = match (lake.embedded().zip(request.metadata.as_ref().and_then(Source::file)), &request.metadata) {
+            (Some((catalog, location)), _) => {
                 self.metadata_file(catalog, location, |text| serde_json::from_slice(text), &|| false)?
             }
             (_, None) if !request.fresh && !lake.has_cached_head(&name) => {

@@ -12,7 +12,7 @@ use iceberg::spec::TableMetadata;
 use serde_json::{Value, json};
 
 use super::Instance;
-use super::catalog_table::{self, CatalogTable, combine, current_snapshot, without_history};
+use super::catalog_table::{self, CatalogTable, combine, current_snapshot, with_columns_of, without_history};
 use crate::error::{self, failure, malformed, refusal};
 use crate::request::IsCanceled;
 
@@ -172,18 +172,6 @@ fn earlier_snapshot(
     let complete =
         json!(*objects.wait(is_canceled, coldfront_lake::history::back_to(&io, metadata, reader.pointer.snapshot))?);
     Ok(search(&CatalogTable::of_metadata(&found.name, &complete)?, &complete))
-}
-
-/// Returns the recorded definition with the catalog's properties, which name the table's owner, and with any partition
-/// specs that other writers have added.
-fn with_columns_of(catalog: &Value, mut recorded: Value) -> Value {
-    for (list, id) in [("partition-specs", "spec-id"), ("schemas", "schema-id")] {
-        let is_new = |item: &&Value| catalog_table::items(&recorded, list).all(|known| known[id] != item[id]);
-        let all = catalog_table::items(&recorded, list).chain(catalog_table::items(catalog, list).filter(is_new));
-        recorded[list] = all.cloned().collect::<Value>();
-    }
-    recorded["properties"] = catalog["properties"].clone();
-    recorded
 }
 
 fn recorded(table: &TableRef, state: &State) -> Result<Value, Failure> {

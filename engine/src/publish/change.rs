@@ -51,6 +51,10 @@ impl TableChange {
         })
     }
 
+    pub fn snapshot_count(&self) -> usize {
+        self.updates.iter().filter(|update| matches!(update, TableUpdate::AddSnapshot { .. })).count()
+    }
+
     /// Counts the snapshots and the changes of the definition, which make up the bulk of a request.
     pub fn steps(&self) -> usize {
         use TableUpdate::*;

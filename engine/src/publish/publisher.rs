@@ -99,9 +99,10 @@ fn republish(
             let should_repeat = match cause.outcome() {
                 Outcome::Retry => false,
                 _ if before != heads => true,
-                Outcome::LostRace => pauses.next().map(std::thread::sleep).is_some(),
-                // A proxy may also drop the connection or fail if a request is too large for it.
-                Outcome::Refused | Outcome::Applied | Outcome::Unknown => {
+                Outcome::LostRace if pauses.next().map(std::thread::sleep).is_some() => true,
+                // A race that no table shows is a refusal. A proxy may also drop the connection or fail if a request is
+                // too large for it.
+                Outcome::LostRace | Outcome::Refused | Outcome::Applied | Outcome::Unknown => {
                     let is_reducible =
                         due.iter().any(|(table, _, step)| *step == Step::Send && table.change.steps() > 1);
                     is_reducible && !std::mem::replace(&mut condenses, true)

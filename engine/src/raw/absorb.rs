@@ -22,6 +22,7 @@ use iceberg::{TableRequirement, TableUpdate};
 
 use super::gateway::defaults;
 use super::gateway::lease::Captured;
+use super::row_lineage;
 use crate::error::{self, failure};
 use crate::publish::change::parse;
 use crate::request::IsCanceled;
@@ -102,7 +103,9 @@ fn absorb_snapshots(
             files.push(snapshot.manifest_list().to_owned());
             objects.wait(is_canceled, lake.staging.store_held(&metadata, &files))?;
             files.extend(found.added.iter().map(|new| new.file.file_path().to_owned()));
-            lake.add_snapshot(table, &metadata, snapshot.clone(), files)?;
+            let manifests = objects.wait(is_canceled, reader.manifests(&metadata, &snapshot))?;
+            let corrected = row_lineage::with_all_assigned_ids(table, &snapshot, &manifests)?;
+            lake.add_snapshot(table, &metadata, corrected, files)?;
         } else {
             let rows = objects.wait(is_canceled, row_change(lake, &metadata, found))?;
             lake.change_rows(table, rows, is_canceled)?;

@@ -9,6 +9,7 @@ mod files;
 mod format_3;
 pub mod gateway;
 mod private_catalog;
+mod row_lineage;
 mod statement;
 
 use std::sync::atomic::{AtomicBool, Ordering};

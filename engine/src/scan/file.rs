@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use coldfront_core::frame::Failure;
+use coldfront_core::sqlstate;
 use coldfront_lake::{LakeError, Result};
 use futures::future::{try_join, try_join_all};
 use iceberg::spec::DataFileFormat;
@@ -129,6 +131,16 @@ impl OpenFile {
         Ok(())
     }
 
+    fn unsupported(&self, feature: &str) -> String {
+        let message = format!("cannot scan {} because it uses {feature}", self.file.url);
+        let hint = "Rewrite the table's files with coldfront-compactor compact --rewrite-all, or with the program that \
+                    wrote them.";
+        error::embed(&Failure {
+            hint: Some(hint.to_owned()),
+            ..error::failure(sqlstate::FEATURE_NOT_SUPPORTED, message)
+        })
+    }
+
     fn damaged(&self, cause: &str) -> String {
         self.object.evict(self.file.size);
         let damaged = LakeError::Damaged { url: self.file.url.to_string(), cause: cause.to_owned() };
@@ -190,6 +202,9 @@ impl ScanFile for OpenFile {
             _ => false,
         };
         let first_line = cause.message.lines().next().unwrap_or_default();
-        (is_of_decoder && self.footer.checksums.is_none()).then(|| self.damaged(first_line))
+        match self.footer.unsupported {
+            Some(feature) if is_of_decoder || cause.message.contains("codec") => Some(self.unsupported(feature)),
+            _ => (is_of_decoder && self.footer.checksums.is_none()).then(|| self.damaged(first_line)),
+        }
     }
 }

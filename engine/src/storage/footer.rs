@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use coldfront_lake::parquet::checksum::{self, Checksums};
 use coldfront_lake::{LakeError, Result};
-use parquet::basic::{ConvertedType, Type};
+use parquet::basic::{Compression, ConvertedType, Encoding, Type};
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::statistics::Statistics;
 
@@ -26,6 +26,8 @@ pub struct Footer {
     pub columns: Vec<(Option<i32>, String)>,
     /// This is empty if the footer is not understood here. DuckDB may still be able to read the file.
     pub row_groups: Vec<RowGroup>,
+    /// A valid feature of the file that DuckDB cannot decode, such as "the codec LZ4".
+    pub unsupported: Option<&'static str>,
 }
 
 pub struct RowGroup {
@@ -87,6 +89,7 @@ impl Footer {
         let mut first_row = 0u64;
         for group in metadata.row_groups() {
             let chunks: Vec<Chunk> = group.columns().iter().map(|chunk| Chunk::new(chunk, size)).collect();
+            self.unsupported = self.unsupported.or_else(|| group.columns().iter().find_map(unsupported_feature));
             let indexes = group.columns().iter().filter_map(ColumnChunkMetaData::offset_index_offset);
             self.start = indexes.filter(|_| self.checksums.is_some()).map(i64::unsigned_abs).fold(self.start, u64::min);
             let start = chunks.iter().map(|chunk| chunk.bytes.start).min().unwrap_or(0);
@@ -119,6 +122,18 @@ impl Chunk {
             bloom_filter: bloom_filter.map(|(start, length)| range(start, length.into())),
             physical_type: chunk.column_type(),
         }
+    }
+}
+
+fn unsupported_feature(chunk: &ColumnChunkMetaData) -> Option<&'static str> {
+    let is_float = matches!(chunk.column_type(), Type::FLOAT | Type::DOUBLE);
+    match chunk.compression() {
+        Compression::LZ4 => Some("the codec LZ4"),
+        Compression::LZO => Some("the codec LZO"),
+        _ if !is_float && chunk.encodings().any(|used| used == Encoding::BYTE_STREAM_SPLIT) => {
+            Some("the encoding BYTE_STREAM_SPLIT for a column that is not a float")
+        }
+        _ => None,
     }
 }
 

@@ -8,6 +8,7 @@ use coldfront_core::frame::{Committed, Failure};
 use coldfront_core::ident::TableRef;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableCommit};
+use coldfront_lake::error::answer::Outcome;
 use serde_json::json;
 
 use super::{Change, LakeTransaction, embedded, id};
@@ -69,11 +70,7 @@ impl LakeTransaction {
             publish::check_postponement(&instance)?;
         }
         self.condense(is_canceled)?;
-        let tables = self.changes.changed_tables();
-        let needed: HashSet<&str> = tables.iter().flat_map(|(_, change)| &change.files).map(String::as_str).collect();
-        self.staging.retain(|url, _| needed.contains(url));
-        let uploads = tables.iter().map(|(_, change)| self.staging.store_held(&change.base, &change.files));
-        instance.objects.wait(is_canceled, futures::future::try_join_all(uploads))?;
+        self.upload(self.changes.changed_tables().into_iter().map(|(_, change)| change).collect(), is_canceled)?;
         if let Some(catalog) = lake.embedded() {
             let prepared = self.prepare(catalog, is_canceled)?;
             self.keep_new_tables();
@@ -87,6 +84,14 @@ impl LakeTransaction {
                 Err(failure)
             }
         }
+    }
+
+    /// Stores the files of the changes, and removes all others of the transaction.
+    fn upload(&self, changes: Vec<&TableChange>, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
+        let needed: HashSet<&str> = changes.iter().flat_map(|change| &change.files).map(String::as_str).collect();
+        self.staging.retain(|url, _| needed.contains(url));
+        let uploads = changes.iter().map(|change| self.staging.store_held(&change.base, &change.files));
+        self.instance.objects.wait(is_canceled, futures::future::try_join_all(uploads)).map(drop)
     }
 
     fn condense(&mut self, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
@@ -250,19 +255,47 @@ impl RestCommit {
     }
 
     fn decide(&mut self, is_canceled: IsCanceled<'_>) -> Result<(), Failure> {
+        let mut sent = self.send(is_canceled)?;
+        if sent.as_ref().is_err_and(|cause| cause.is_refusal() && cause.outcome() == Outcome::LostRace)
+            && self.condense_refused(is_canceled)?
+        {
+            sent = self.send(is_canceled)?;
+        }
+        sent.map_err(|cause| error::from_commit(&cause))?;
+        self.transaction.staging.committed();
+        self.transaction.keep_new_tables();
+        Ok(())
+    }
+
+    fn send(&self, is_canceled: IsCanceled<'_>) -> Result<Result<(), LakeError>, Failure> {
         let (instance, staging) = (&self.transaction.instance, &self.transaction.staging);
         self.tables.iter().for_each(|table| staging.record_table(&table.table, &table.change.base));
         let commits: Vec<TableCommit> = self.tables.iter().map(Publication::request).collect();
         let sent = publish::send_deciding(instance, &commits, &|| staging.committing(), is_canceled);
-        if let Err(cause) = sent.inspect_err(|_| staging.rejected())? {
+        Ok(sent.inspect_err(|_| staging.rejected())?.inspect_err(|cause| {
             if !matches!(cause, LakeError::InDoubt { .. } | LakeError::PartlyCommitted { .. }) {
                 staging.rejected();
             }
-            return Err(error::from_commit(&cause));
+        }))
+    }
+
+    /// Unity Catalog refuses a commit with several snapshots, and reports that as a lost race. If no table has changed,
+    /// this gives each one a single snapshot and returns true.
+    fn condense_refused(&mut self, is_canceled: IsCanceled<'_>) -> Result<bool, Failure> {
+        let (instance, staging) = (&self.transaction.instance, &self.transaction.staging);
+        if self.tables.iter().all(|publication| publication.change.snapshot_count() <= 1) {
+            return Ok(false);
         }
-        staging.committed();
-        self.transaction.keep_new_tables();
-        Ok(())
+        for Publication { table, change, .. } in self.tables.iter().filter(|it| it.change.creation.is_none()) {
+            if instance.catalog_table(table, true, is_canceled)?.head.snapshot != change.base.current_snapshot_id() {
+                return Ok(false);
+            }
+        }
+        for Publication { table, change, .. } in self.tables.iter_mut().filter(|it| it.change.snapshot_count() > 1) {
+            *change = publish::condense(instance, staging.io(table, &change.base, None), table, change, is_canceled)?;
+        }
+        self.transaction.upload(self.tables.iter().map(|publication| &publication.change).collect(), is_canceled)?;
+        Ok(true)
     }
 
     /// Removes the files and the new tables. PostgreSQL removes the tags, under its lock on the table's commits.

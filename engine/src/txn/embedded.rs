@@ -25,10 +25,7 @@ pub struct Prepared {
 impl LakeTransaction {
     pub(super) fn prepare(&self, catalog: &Arc<Catalog>, is_canceled: IsCanceled<'_>) -> Result<Prepared, Failure> {
         let (mut moved, mut files) = (Vec::new(), BTreeSet::new());
-        let file_of = |table| match self.locations.get(table) {
-            Some(Source::File(location)) => Some(location.clone()),
-            _ => None,
-        };
+        let file_of = |table| self.locations.get(table).and_then(Source::file).map(str::to_owned);
         for change in self.changes.all() {
             if let Change::Drop { table, purge, is_new: false } = change {
                 let from = file_of(table).ok_or_else(|| error::no_table(table))?;

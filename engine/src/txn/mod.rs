@@ -13,6 +13,7 @@ pub mod pending_defaults;
 mod restore;
 mod rows;
 mod schema;
+pub mod table_bucket;
 mod tables;
 mod vectors;
 

@@ -16,7 +16,7 @@ use coldfront_lake::{commit, vectors};
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, Snapshot, TableMetadata};
 
-use super::{Change, LakeTransaction, id};
+use super::{Change, LakeTransaction, id, table_bucket};
 use crate::error::{self, failure};
 use crate::instance::view::require_current;
 use crate::publish::change;
@@ -129,6 +129,7 @@ impl LakeTransaction {
         // DuckDB builds the snapshots of format version 3.
         let check = if metadata.format_version() == FormatVersion::V3 { unknown::check_rows } else { writable::check };
         check(&id(table).to_string(), metadata).map_err(|error| self.instance.objects.failure(&error))?;
+        table_bucket::require_room(table, metadata)?;
         require_current(table, metadata)
     }
 

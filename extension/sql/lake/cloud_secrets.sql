@@ -84,6 +84,8 @@ BEGIN
                              '^[a-z0-9-]+$', 'a name made of lower-case letters, digits and hyphens'),
                             ('^default-base-location$',
                              '^[a-z0-9]+://[^[:cntrl:]]+$', 'a location such as s3://bucket/path'),
+                            ('^default-write-mode$',
+                             '^(merge-on-read|copy-on-write)$', 'merge-on-read or copy-on-write'),
                             ('^s3\.sse\.type$', '^(none|s3|kms|dsse-kms|custom)$', 'none, s3, kms, dsse-kms or custom'))
                     AS rule (name, pattern, expected) ON p.key ~ rule.name
     LOOP
@@ -92,7 +94,7 @@ BEGIN
                 USING ERRCODE = '22023',
                       HINT = 'Valid properties are header.<name>, rest.sigv4-enabled, rest.signing-name, '
                              'rest.signing-region, rest.stage-create-enabled, rest.transactions-enabled, '
-                             'default-base-location, s3.sse.type and s3.sse.key.';
+                             'default-base-location, default-write-mode, s3.sse.type and s3.sse.key.';
         ELSIF v_property.key ~* '^header\.(host|connection|content-length|transfer-encoding|accept-encoding)$' THEN
             RAISE EXCEPTION 'coldfront: catalog property "%" cannot be set', v_property.key USING ERRCODE = '22023';
         ELSIF NOT v_property.is_valid THEN

@@ -226,7 +226,7 @@ BEGIN
     END IF;
     v_error := coldfront._error_of(format('SELECT coldfront._upkeep(%L)', v_probe), p_wait);
     -- A standby can still read a table that the catalog has dropped or replaced, which other checks report.
-    RETURN QUERY SELECT CASE v_error.state WHEN '58P01' THEN 'warning' ELSE 'error' END,
+    RETURN QUERY SELECT CASE WHEN v_error.state IN ('58P01', '53400') THEN 'warning' ELSE 'error' END,
                         concat_ws(': ', v_name, v_error.message, nullif(v_error.detail, '')),
                         coalesce(nullif(v_error.hint, ''), 'Change the configuration of the table in its catalog.')
                   WHERE v_error.state NOT IN ('42P01', '55000');

@@ -9,7 +9,8 @@ CREATE OR REPLACE FUNCTION coldfront._has_other_clients() RETURNS boolean
          WHERE c.oid = 'coldfront_catalog.iceberg_tables'::regclass
            AND (EXISTS (SELECT FROM aclexplode(relacl) WHERE grantee NOT IN (relowner, 'coldfront_admin'::regrole))
                 OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attacl <> '{}')
-                OR EXISTS (SELECT FROM pg_auth_members WHERE roleid = 'pg_write_all_data'::regrole)));
+                OR EXISTS (SELECT FROM pg_auth_members
+                            WHERE roleid IN ('pg_read_all_data'::regrole, 'pg_write_all_data'::regrole))));
 $$;
 
 -- Returns the statement that marks a column with such a default. It spares all other tables a question to the engine.

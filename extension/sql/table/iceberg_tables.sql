@@ -21,14 +21,29 @@ CREATE OR REPLACE FUNCTION coldfront._table_definition(p_names text[], p_types t
                                                        p_keys text[]) RETURNS jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_table_definition_wrapper';
 
--- Tables of earlier releases lack the last two properties, and so keep their history and their encodings. A dump
--- has no properties, so a restored table may have readers that cannot decode the new encoding.
+-- Returns the properties that suit the lake's other readers. It runs as its owner, because it reads a setting and the
+-- catalog's properties, which are stored with the credentials. It reveals nothing that the new table does not show.
+CREATE OR REPLACE FUNCTION coldfront._format_properties(p_is_new boolean) RETURNS jsonb
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    -- Iceberg's default is copy-on-write, so readers expect delete files only if the table says so.
+    SELECT CASE WHEN EXISTS (SELECT FROM coldfront.storage_secret
+                              WHERE purpose = 'properties' AND payload ->> 'default-write-mode' = 'copy-on-write')
+                THEN '{"coldfront.copy-on-write": "true"}'::jsonb
+                ELSE '{"write.delete.mode": "merge-on-read", "write.update.mode": "merge-on-read",
+                       "write.merge.mode": "merge-on-read"}' END
+           -- Older readers cannot decode delta encoding. A dump may have no properties, so a restore does not add it.
+           || CASE WHEN current_setting('coldfront.warehouse') <> '' OR coldfront._has_other_clients()
+                   THEN '{"coldfront.parquet.delta-encoding": "false"}'::jsonb
+                   WHEN p_is_new THEN '{"coldfront.parquet.delta-encoding": "auto"}' ELSE '{}' END;
+$$;
+
+-- Tables of earlier releases lack all properties but the first, and so keep their history and their encodings.
 CREATE OR REPLACE FUNCTION coldfront._create_lake_table(p_ref text, p_definition jsonb, p_is_new boolean DEFAULT true)
     RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_action(p_ref, 'create', p_definition || jsonb_build_object('properties',
         jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true')
-        || CASE WHEN p_is_new THEN jsonb_build_object('coldfront.parquet.delta-encoding', 'auto') ELSE '{}' END));
+        || coldfront._format_properties(p_is_new)));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._column_types(p_names text[], p_types text[])

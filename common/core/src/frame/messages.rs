@@ -337,7 +337,23 @@ pub struct MetadataLocation {
 pub enum Source {
     /// A metadata file of the embedded lake.
     File(String),
+    /// The rows of the metadata file `seen`, under the columns of its successor `newest`. A statement names its columns
+    /// as the current catalogs of PostgreSQL do, however old its snapshot is.
+    Earlier {
+        seen: String,
+        newest: String,
+    },
     View(Box<View>),
+}
+
+impl Source {
+    /// Returns the metadata file that has the rows of a state in the embedded lake.
+    pub fn file(&self) -> Option<&str> {
+        match self {
+            Self::File(seen) | Self::Earlier { seen, .. } => Some(seen),
+            Self::View(_) => None,
+        }
+    }
 }
 
 /// Requests the definition of a table. In the write scope, it includes the transaction's changes.

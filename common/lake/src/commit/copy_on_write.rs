@@ -15,10 +15,17 @@ use crate::write::Options;
 
 const MODE_PROPERTIES: [&str; 3] = ["write.delete.mode", "write.update.mode", "write.merge.mode"];
 
+/// Marks a table whose unset modes have Iceberg's default. Earlier releases created tables without any mode, and those
+/// keep their delete files. Unlike an explicit mode, this does not make DuckDB refuse the statements of raw SQL.
+const DEFAULT_PROPERTY: &str = "coldfront.copy-on-write";
+
 /// Any of the properties decides for all statements, because one drain holds the changes of many.
 pub fn is_requested(metadata: &TableMetadata) -> bool {
-    let mut modes = MODE_PROPERTIES.iter().filter_map(|name| metadata.properties().get(*name));
-    modes.any(|mode| mode.eq_ignore_ascii_case("copy-on-write"))
+    let modes: Vec<_> = MODE_PROPERTIES.iter().filter_map(|name| metadata.properties().get(*name)).collect();
+    match modes.is_empty() {
+        true => metadata.properties().get(DEFAULT_PROPERTY).is_some_and(|value| value == "true"),
+        false => modes.iter().any(|mode| mode.eq_ignore_ascii_case("copy-on-write")),
+    }
 }
 
 /// Copies the live rows of those of the files that the table still has, and returns the change that replaces them.

@@ -67,6 +67,8 @@ pub struct Client {
     pub(super) options: Options,
     pub(super) early_tables: EarlyTables,
     pub(super) trims: super::trim::TrimSchedule,
+    /// Whether the catalog has been found to sign requests at each table's own path.
+    pub(super) signs_at_tables: std::sync::atomic::AtomicBool,
     pub(super) staged: StagedRequests,
     secrets: Vec<String>,
     pub(super) config: KnownConfig,
@@ -100,6 +102,7 @@ impl Client {
             options,
             early_tables: EarlyTables::default(),
             trims: Default::default(),
+            signs_at_tables: false.into(),
             staged: StagedRequests::default(),
             config: KnownConfig::default(),
             postponement: Postponement::default(),

@@ -1,7 +1,9 @@
 //! Finds a table's signer, and sends requests to it. [`crate::store`] builds and repeats them.
 
-use http::Method;
+use std::sync::atomic::Ordering::Relaxed;
+
 use http::header::AUTHORIZATION;
+use http::{Method, StatusCode};
 use object_store::client::HttpRequest;
 use reqwest::Url;
 
@@ -21,12 +23,22 @@ impl Client {
         body: String,
     ) -> Result<http::Response<String>, String> {
         let invalid = || format!("the Iceberg catalog at {} sent invalid settings for its signer", self.address());
-        let url = self.signer_url(grant).ok_or_else(invalid)?;
+        let mut url = self.signer_url(grant, self.signs_at_tables.load(Relaxed)).ok_or_else(invalid)?;
         let mut request = self.request(Method::POST, String::new(), body.into());
         if let Some(signing) = &grant.signing {
             request.headers.extend(header_map(&signing.headers).ok_or_else(invalid)?);
         }
-        let response = self.send_to_signer(&url, &request, grant).await?;
+        let mut response = self.send_to_signer(&url, &request, grant).await?;
+        // A catalog that names no signer may follow either version of the specification.
+        if response.status() == StatusCode::NOT_FOUND
+            && let Some(other) = self.signer_url(grant, true).filter(|other| *other != url)
+        {
+            let second = self.send_to_signer(&other, &request, grant).await?;
+            if second.status().is_success() {
+                self.signs_at_tables.store(true, Relaxed);
+                (url, response) = (other, second);
+            }
+        }
         let text = match response.status().is_success() {
             true => String::from_utf8_lossy(response.body()).into_owned(),
             false => format!("the signer at {} answered: {}", net::address(&url), self.said(&Answer::read(&response))),
@@ -50,12 +62,14 @@ impl Client {
         sent.map_err(|error| format!("the signer at {} does not answer: {error}", net::address(url)))
     }
 
-    fn signer_url(&self, grant: &Grant) -> Option<Url> {
+    fn signer_url(&self, grant: &Grant, prefers_table: bool) -> Option<Url> {
         let get = |name: &str| grant.properties.get(name).map(|value| value.trim_matches('/'));
         let base = get("signer.uri").or(get("s3.signer.uri"));
         let url = match get("signer.endpoint").or(get("s3.signer.endpoint")) {
             Some(absolute) if absolute.contains("://") => absolute.to_owned(),
-            None if grant.signing.is_some() && base.is_none() => format!("{}{}/sign", self.base, grant.table_path),
+            None if (prefers_table || grant.signing.is_some()) && base.is_none() => {
+                format!("{}{}/sign", self.base, grant.table_path)
+            }
             path => format!("{}/{}", base.unwrap_or(&self.base), path.unwrap_or(FORMER_DEFAULT)),
         };
         // A catalog may know itself under a public address that this server does not use.

@@ -38,8 +38,10 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             Ok(instance.objects.wait(&|| request.is_cancelled(), list)?)
         }
         Upkeep::ProbeTable { table } => {
-            let metadata = instance.table_metadata(&table_id(&table)?.0, None, &|| request.is_cancelled())?;
+            let table = table_id(&table)?.0;
+            let metadata = instance.table_metadata(&table, None, &|| request.is_cancelled())?;
             instance.objects.wait(&|| request.is_cancelled(), inspect::probe_access(&instance.stores, &metadata))?;
+            crate::txn::table_bucket::require_ample_room(&table, &metadata)?;
             Ok(inspect::require_lasting_files(&metadata).map(Value::from)?)
         }
         Upkeep::ProbeWrite { table } => {
