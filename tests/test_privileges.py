@@ -176,6 +176,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
     rollups = [
         "create_rollup(text,text)", "refresh_rollup(regclass)", "_refresh_order(oid)", "_refresh_step(oid,bigint)", "_may_commit(boolean)", "_rollup_status(oid)",
         "_live_buckets(regclass)", "_in_buckets(anyelement,bytea)", "_rollup_rows()", "_note_row()", "_shows_statistics(oid,boolean)",
+        "refresh_rollup(regclass,boolean)", "_discard_buckets(oid)",
     ]  # fmt: skip
     assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups])] + [("snowflake.nextval()",)]
     readable = superuser.execute(

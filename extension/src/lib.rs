@@ -23,6 +23,7 @@
 //! | `txn` | locks, writes, savepoints and commit |
 //! | `engine`, `mesh` | the session with the engine; write locks across servers |
 //! | `catalog`, `convert` | the extension's metadata; conversion between datums and Arrow |
+//! | `validity` | whether computed keys, rollups and generated columns are still valid |
 //! | `error` | errors and how they are reported |
 //! | `gucs` | settings |
 //! | `pg` | wrappers around PostgreSQL's C interface; only `pg::compat` knows major versions |
@@ -47,6 +48,7 @@ mod sqlfn;
 mod table;
 mod tier;
 mod txn;
+mod validity;
 mod watermark;
 mod worker;
 

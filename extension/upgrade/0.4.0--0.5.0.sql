@@ -28,3 +28,23 @@ BEGIN
     END IF;
 END
 $$;
+
+-- Retention now names the rows whose buckets it freezes.
+DROP FUNCTION IF EXISTS coldfront._has_rollups(regclass), coldfront._freeze_buckets(oid, text, bigint),
+                        coldfront._freeze_rollups(text, text, text);
+
+-- 0.4.0 trusted the generated columns of rows that it had not computed.
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_catalog.pg_attribute
+                WHERE attrelid = 'coldfront.tiered_views'::pg_catalog.regclass
+                  AND attname = 'trusts_generated_columns') THEN
+        UPDATE coldfront.tiered_views AS v SET trusts_generated_columns = false
+         WHERE trusts_generated_columns IS NULL
+           AND EXISTS (SELECT FROM pg_catalog.pg_attribute JOIN pg_catalog.pg_class AS c ON c.oid = attrelid
+                         JOIN pg_catalog.pg_namespace AS n ON n.oid = c.relnamespace
+                        WHERE attgenerated <> '' AND (n.nspname, c.relname) IN ((v.schema_name, v.table_name),
+                                                                                ('coldfront_base', v.foreign_table)));
+    END IF;
+END
+$$;

@@ -17,6 +17,7 @@ from probe import fails
 from pyiceberg.catalog.sql import SqlCatalog
 
 pytestmark = pytest.mark.coldfront
+SETTINGS = {"coldfront.drain_ms": "0", "coldfront.defer_defaults": "on"}
 
 DEFAULTS = {
     "boolean": "true", "smallint": "-7", "bigint": "9223372036854775807", "real": "0.1", "float8": "0.30000000000000004",
@@ -32,7 +33,7 @@ PENDING = "SELECT remedy FROM coldfront.check('1 min') WHERE problem ~ ('default
 
 @pytest.fixture(scope="module")
 def bare() -> Iterator[Bare]:
-    with Bare(SCRATCH / f"deferred-defaults-{os.getpid()}", fsync="off", autovacuum="off", **{"coldfront.drain_ms": "0"}) as made:
+    with Bare(SCRATCH / f"deferred-defaults-{os.getpid()}", fsync="off", autovacuum="off", **SETTINGS) as made:
         with made.connect() as db:
             db.execute("CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN amount AS int; CREATE ROLE shop")
         yield made

@@ -96,7 +96,7 @@ def make_cold(admin: psycopg.Connection, archiver: Archiver, tables: list[Table]
             assert admin.execute("SELECT to_regclass(%s)", [f"{table}_old"]).fetchone() == (None,), f"{table} was not archived"
         elif table.kind.path and not table.kind.tiering:
             drain(admin, table)
-        if table.kind.path and table.kind.path != ("lake" if table.kind.tiering == "partitions" else "wal"):
+        if table.kind.path == "lake" or table.kind.tiering == "partitions":
             admin.execute("SELECT coldfront.set_write_path(%s, %s, %s)", [table.schema, table.name, table.kind.path])
 
 

@@ -125,8 +125,9 @@ def test_nothing_is_left_of_deleted_rows(case, kind):
     expected = EVERYWHERE | ({"index"} if not KINDS[kind].is_view else set()) | ({"cache"} if not isinstance(case.site, Bare) else set())
     assert case.traces.places() == expected
     case.erase()
-    assert "time travel and rollback" in case.notes[-4] and case.notes[-1].endswith(f"{case.schema}.t are erased")
-    assert ("can still restore" if isinstance(case.site, Bare) else "cannot read the cold rows") in case.notes[-3]
+    recovery = "can still restore" if isinstance(case.site, Bare) else "cannot read the cold rows"
+    assert all(loss in " ".join(case.notes) for loss in ("time travel and rollback", recovery, "a copy of this database"))
+    assert case.notes[-1].endswith(f"{case.schema}.t are erased")
     assert case.admin.execute("SELECT count(*) > 0 FROM pg_stats WHERE tablename LIKE %s", [f"{case.schema}.t%"]).fetchone() == (True,)
     case.both("DELETE FROM {t} WHERE id = 4; INSERT INTO {t} VALUES (100, 'new')")
     assert case.db.execute("SELECT id FROM t WHERE v = md5('6')").fetchall() == [(6,)]

@@ -123,3 +123,11 @@ def test_an_updated_database_stays_open_until_it_is_restricted(bare):
         assert not may_read(db, "Clerk", past)
         db.execute("SELECT coldfront.restrict_time_travel(false)")
         assert may_read(db, "Clerk", past)
+
+
+def test_drop_owned_takes_back_a_grant(bare):
+    with database(bare) as db:
+        past = create(db)
+        db.execute("CREATE ROLE leaver; SELECT coldfront.grant_time_travel('t', r) FROM unnest('{team, leaver}'::text[]) AS r")
+        db.execute("DROP OWNED BY leaver")
+        assert may_read(db, "Clerk", past) and not may_read(db, "leaver", past)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -402,3 +403,33 @@ def test_a_session_that_poses_as_pg_dump_gains_no_privilege(bare, original):
                 with db.cursor().copy(statement) if statement.startswith("COPY") else db.execute(statement):
                     pass
             db.execute("ROLLBACK")
+
+
+def test_a_pattern_selects_the_rows_that_it_selected_before_the_tiering(bare):
+    with database(bare.pg, "source", has_extension=True) as source, database(bare.pg, has_extension=True) as db:
+        name = make(source, "public", "events", [-4, -3, 0], rows=5)
+        source.execute("ALTER TABLE p97_events RENAME TO events_now")
+        source.execute(f"CALL coldfront.tier_table('{name}', hot_period => '1 month', premake => 0)")
+        ArchiverOf(bare, source).run(name)
+        without_rows = Path(dump(bare.pg, "--exclude-table-data=events*", database="source")).read_text()
+        assert "CREATE TABLE public._events_cold" in without_rows and "COPY public." not in without_rows
+        restore(bare.pg, db, dump(bare.pg, "--strict-names", "--table=events*", database="source"))
+        assert db.execute('SELECT count(*), (SELECT count(*) FROM events) FROM coldfront_cold."public.events"').fetchone() == (10, 15)
+
+
+def test_no_partition_goes_away_between_the_snapshot_and_the_locks_of_a_dump(bare):
+    with database(bare.pg, "source", has_extension=True) as source, bare.pg.connect(dbname="source") as holder:
+        source.execute("CREATE TABLE locked_first ()")
+        name = make(source, "public", "events", [-4, -3, 0], rows=5)
+        source.execute(f"CALL coldfront.tier_table('{name}', hot_period => '1 month', premake => 0)")
+        source.execute("SELECT coldfront._tier_prepare('public', 'events'), coldfront._tier_convert('public', 'events')")
+        holder.execute("BEGIN; LOCK locked_first")
+        with ThreadPoolExecutor() as pool:
+            dumping = pool.submit(dump, bare.pg, database="source")
+            wait_until("the dump to wait", lambda: source.execute("SELECT FROM pg_locks WHERE NOT granted").rowcount)
+            archiving = pool.submit(ArchiverOf(bare, source).run, name, code=None)
+            wait_until("the cutover to be postponed", lambda: archiving.done() or "a dump is starting" in bare.pg.log.read_text())
+            holder.execute("ROLLBACK")
+            assert "CREATE TABLE public._events_cold" in Path(dumping.result()).read_text()
+        ArchiverOf(bare, source).run(name)
+        assert source.execute('SELECT count(*) FROM coldfront_cold."public.events"').fetchone() == (10,)

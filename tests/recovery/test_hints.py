@@ -374,3 +374,14 @@ def test_every_function_that_prints_a_command_has_a_test() -> None:
     assert printing == RUN_BY.keys()
     tests = "\n".join(path.read_text() for path in (REPO / "tests").rglob("test_*.py"))
     assert [test for test in RUN_BY.values() if f"def {test}(" not in tests] == []
+
+
+def test_an_erasure_names_the_predecessor_of_a_renamed_table(bare: Bare) -> None:
+    with session(bare.pg) as db:
+        notices = []
+        db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        db.execute("CREATE TABLE first USING iceberg AS SELECT 1 AS id; SELECT coldfront.drain('first')")
+        for action in "SET ACCESS METHOD heap", "SET ACCESS METHOD iceberg", "RENAME TO second":
+            db.execute(f"ALTER TABLE first {action}")
+        db.execute("CALL coldfront.erase_deleted_rows('second')")
+        assert "purge_dropped_table('public', 'first'" in " ".join(notices)

@@ -168,7 +168,6 @@ def test_refusals(db, t):
         DAILY.format(f"{t} WHERE ts < now()"): "now is not immutable",
         DAILY.format(f"{t} WHERE k IN (SELECT 1)"): "a subquery",
         DAILY.format(f"{t} WHERE tableoid > 0"): "system column",
-        daily.replace("count(*)", "xmlagg(xmlforest(ts))"): "XML",
         daily + " LIMIT 3": "LIMIT",
         daily + "; SELECT 1": "single SELECT",
         daily.replace("count(*)", "rank() OVER ()"): "window",
@@ -269,7 +268,7 @@ def test_retention_freezes_whole_buckets(bare, db, kind):
     t.archiver.run(str(t.table))
     # That day is a Tuesday.
     assert db.execute(f"SELECT min(ts)::text FROM {t}").fetchone() == ("2020-11-30 00:00:00+00",)
-    assert status(db, t.daily, "frozen_below") == "2020-12-01 00:00:00+00"
+    assert status(db, t.daily, "frozen_below") == "2020-11-30 00:00:00+00"
     db.execute(f"INSERT INTO {t} VALUES (0, '2020-10-10', 1, 1)")
     assert contents() == before
     t.refresh()
@@ -337,4 +336,4 @@ def test_no_row_expires_if_the_retention_changes_meanwhile(bare, db):
     db.execute(retain("2020-12-01"))
     (expiry,) = db.execute(f"SELECT coldfront._expiry('public', '{t}')").fetchone()
     db.execute(retain("2020-11-01"))
-    fails(db, f"SELECT coldfront._freeze_rollups('public', '{t}', '{expiry}')", "40001")
+    fails(db, f"SELECT coldfront._freeze_rollups('public', '{t}', '{expiry}', '{t}', '{expiry}')", "40001")

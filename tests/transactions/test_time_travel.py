@@ -173,7 +173,6 @@ def test_privileges(t):
 def test_past_states_have_the_current_columns(t):
     t.create("id int, v text, gone int")
     old, notices = commit(t, INSERT), []
-    t.db.execute("SET coldfront.defer_defaults = off")
     t.db.execute("ALTER TABLE t RENAME v TO w; ALTER TABLE t DROP gone, ALTER id TYPE bigint, ADD k int DEFAULT 7")
     expected = [(*row, None) for row in ROWS]
     assert t.rows(f"SELECT id, w, k FROM {at(old)} ORDER BY id") == expected

@@ -211,8 +211,9 @@ def check_stored_indexes(server, db: psycopg.Connection, stored_runs: set[Path])
         assert cold_indexes.is_served(cold_indexes.usage(db, query.format(""))), query
         assert cold_indexes.text_rows(db, query.format("")) == cold_indexes.text_rows(db, query.format("_was")) != []
     db.execute("RESET enable_seqscan")
-    # An index that was built again would have other files.
-    assert cold_indexes.files(server.pg, "*.run") == stored_runs and len(stored_runs) >= 4
+    # Only the expression index is built again, because 0.4.0 did not record all that its keys depend on.
+    runs = cold_indexes.files(server.pg, "*.run")
+    assert runs >= stored_runs and len(runs - stored_runs) == 1 and len(stored_runs) >= 4
     assert db.execute("SELECT problem FROM coldfront.check('1 min', p_verify_indexes => true) WHERE problem ~ '^index '").fetchall() == []
 
 
@@ -228,7 +229,8 @@ def check_stored_summary(db: psycopg.Connection) -> None:
 def check_stored_rollups(db: psycopg.Connection) -> None:
     for rollup in ROLLUPS:
         (buckets,) = db.execute(f"SELECT count(*) FROM {rollup}_was").fetchone()
-        assert 0 < computed_rows(db, f"TABLE {rollup}") < buckets, rollup
+        # 0.4.0 could miss changes, so only its frozen buckets are trusted.
+        assert (computed_rows(db, f"TABLE {rollup}") < buckets) == ("expiring" in rollup), rollup
     # Only the frozen buckets still count the expired rows.
     expired = "SELECT sum(rows), (SELECT count(*) FROM kept.expiring WHERE ts < '2000-01-01') FROM kept.expiring_daily WHERE day < '2000-01-01'"
     assert db.execute(expired).fetchone() == (40, 0)

@@ -82,8 +82,9 @@ GRANT EXECUTE ON FUNCTION coldfront._shown_ctid, coldfront._checked_ctid, coldfr
 -- Readers and writers of rollups call these. The others check that the caller owns the rollup or its source.
 GRANT EXECUTE ON FUNCTION coldfront._live_buckets, coldfront._in_buckets, coldfront._rollup_rows, coldfront._note_row,
     coldfront._shows_statistics TO PUBLIC;
-GRANT EXECUTE ON ROUTINE coldfront.create_rollup, coldfront.refresh_rollup, coldfront._refresh_order,
-    coldfront._refresh_step, coldfront._may_commit, coldfront._rollup_status TO PUBLIC;
+GRANT EXECUTE ON ROUTINE coldfront.create_rollup, coldfront.refresh_rollup(regclass),
+    coldfront.refresh_rollup(regclass, boolean), coldfront._refresh_order,
+    coldfront._discard_buckets, coldfront._refresh_step, coldfront._may_commit, coldfront._rollup_status TO PUBLIC;
 
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;

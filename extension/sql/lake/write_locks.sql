@@ -33,6 +33,10 @@ CREATE OR REPLACE FUNCTION coldfront._request_locks(p_relations oid[], p_mode te
     RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_request_locks_wrapper';
 
+-- Precedes the removal of a partition. See extension/src/ddl/dump_start.rs.
+CREATE OR REPLACE FUNCTION coldfront._postpone_dumps(p_table oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_postpone_dumps_wrapper';
+
 -- Returns the other tables that foreign keys connect with a part of a partitioned table. Adding or removing a partition
 -- locks them too.
 CREATE OR REPLACE FUNCTION coldfront._key_partners(p_relation oid) RETURNS oid[]

@@ -187,6 +187,9 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
                        ELSE 'a recovery to a time before the erasure cannot read the cold rows of %s, '
                             'unless the warehouse is restored to that time too' END, p_table)
     UNION ALL
+    SELECT format('a copy of this database that shares its warehouse, such as one from CREATE DATABASE ... TEMPLATE, '
+                  'loses the cold rows of %s unless it was made independent before', p_table)
+    UNION ALL
     SELECT 'an erasure does not reach the WAL and its archives, backups, dumps, versions in a bucket, logs, '
            'subscribers, or copies of the rows in other tables'
     UNION ALL
@@ -195,11 +198,18 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
     UNION ALL
     SELECT format('an earlier table %I.%I, which was dropped or replaced by a restore, keeps its files until an '
                   'administrator runs SELECT coldfront.purge_dropped_table(%1$L, %2$L, %L)',
-                  schema_name, table_name, k.table_uuid)
-      FROM coldfront._erased_entries(p_table) JOIN coldfront.kept_table AS k USING (schema_name, table_name)
+                  k.schema_name, k.table_name, k.table_uuid)
+      FROM coldfront.kept_table AS k
      WHERE k.purged_at IS NULL
+       AND EXISTS (SELECT FROM coldfront._erased_entries(p_table) AS e
+                    WHERE (e.schema_name, e.table_name) = (k.schema_name, k.table_name)
+                       OR e.iceberg_table = k.iceberg_table)
+    UNION ALL
+    -- Nothing connects the table with a dropped partition, or with a predecessor of another name.
+    SELECT 'an erasure does not reach the files of dropped tables and partitions, which coldfront.dropped_tables lists'
+     WHERE EXISTS (SELECT FROM coldfront.kept_table WHERE purged_at IS NULL)
     UNION ALL
     SELECT format('the frozen buckets of rollup %s keep what deleted rows have contributed to them', rollup)
       FROM coldfront.rollup_view
-     WHERE frozen_below IS NOT NULL AND rollup IN (SELECT coldfront._erased_relations(p_table));
+     WHERE coalesce(frozen_below, frozen_until) IS NOT NULL AND rollup IN (SELECT coldfront._erased_relations(p_table));
 $$;

@@ -164,6 +164,14 @@ BEGIN
           FROM coldfront.maintenance_run AS r
          WHERE r.failed
         UNION ALL
+        SELECT 'warning',
+               format('only one transaction at a time can change or lock cold rows of %I.%I, because it uses the write '
+                      'path "lake". If other engines must see each change at once, set '
+                      'coldfront.partitioned_write_path to "lake" instead', v.schema_name, v.table_name),
+               format('SELECT coldfront.set_write_path(%L, %L, ''wal'');', v.schema_name, v.table_name)
+          FROM coldfront.tiered_views AS v, coldfront._table(v) AS t
+         WHERE (t.kind, t.write_path, coldfront._partitioned_path()) = ('by_partitions', 'lake', 'wal')
+        UNION ALL
         SELECT 'error', format('rows of %I.%I are not reaching the lake: %s', d.schema_name, d.table_name, d.trouble),
                format('SELECT coldfront.drain(%L);', format('%I.%I', d.schema_name, d.table_name))
           FROM (SELECT v AS entry, v.*, coldfront._drain_trouble(coldfront._delta(foreign_table)) AS trouble

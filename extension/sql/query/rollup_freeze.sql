@@ -1,1 +1,1 @@
-UPDATE coldfront.rollup_view SET frozen_below = greatest(frozen_below, $2) WHERE rollup = $1
+UPDATE coldfront.rollup_view SET frozen_until = $2, frozen_ranges = $3 WHERE rollup = $1

@@ -209,6 +209,21 @@ CREATE OR REPLACE FUNCTION coldfront._relations_in_dump(p_user oid) RETURNS text
       FROM dumped HAVING count(*) > 0;
 $$;
 
+-- Returns the query that replaces pg_class while pg_dump resolves a pattern such as events*. The tiers _events and
+-- _events_cold have a second name each, so that the pattern selects the rows that it selected before the tiering. The
+-- query runs with the user's search path.
+CREATE OR REPLACE FUNCTION coldfront._relations_for_patterns(p_user oid) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+    SELECT coldfront._catalog_query('pg_class', '{}', 'UNION ALL ')
+           || coldfront._catalog_query('pg_class', '{"relname": "a.name"}', format(
+                  'JOIN ROWS FROM (pg_catalog.unnest(%L::pg_catalog.oid[]), pg_catalog.unnest(%L::pg_catalog.name[])) '
+                  'AS a (tier, name) ON a.tier OPERATOR(pg_catalog.=) c.oid',
+                  array_agg(i.inhrelid),
+                  array_agg(concat((d.entry).table_name, CASE WHEN i.inhrelid = d.source THEN '_cold' END))))
+      FROM coldfront._tables_in_dump(p_user) AS d JOIN pg_inherits AS i ON i.inhparent = d.relation
+     WHERE (d.entry).hot_table IS NOT NULL HAVING count(*) > 0;
+$$;
+
 -- Returns the query that replaces a catalog of the columns and rules of views, which appear as tables.
 CREATE OR REPLACE FUNCTION coldfront._views_in_dump(p_catalog name, p_user oid) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$

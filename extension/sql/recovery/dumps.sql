@@ -321,7 +321,8 @@ BEGIN
     IF v_restored IS NOT NULL THEN
         INSERT INTO coldfront.tiered_views SELECT * FROM jsonb_populate_record(p, v_restored)
             ON CONFLICT (foreign_table) DO UPDATE
-           SET (hot_table, is_iceberg_only, is_writable) = (p.hot_table, p.is_iceberg_only, p.is_writable);
+           SET (hot_table, is_iceberg_only, is_writable) = (p.hot_table, p.is_iceberg_only, p.is_writable),
+               trusts_generated_columns = p.trusts_generated_columns;
     ELSE
         INSERT INTO coldfront.tiered_views SELECT p.*;
         PERFORM coldfront._restore_dropped_table(p);

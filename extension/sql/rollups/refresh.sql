@@ -3,6 +3,9 @@
 CREATE OR REPLACE FUNCTION coldfront._refresh_order(p_view oid) RETURNS oid[]
     LANGUAGE c AS 'MODULE_PATHNAME', '_refresh_order_wrapper';
 
+CREATE OR REPLACE FUNCTION coldfront._discard_buckets(p_view oid) RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_discard_buckets_wrapper';
+
 -- Returns p_highest for the next step. It is NULL before the first step and after the last.
 CREATE OR REPLACE FUNCTION coldfront._refresh_step(p_view oid, p_highest bigint) RETURNS bigint
     LANGUAGE c AS 'MODULE_PATHNAME', '_refresh_step_wrapper';
@@ -26,8 +29,19 @@ BEGIN
     END LOOP;
 END
 $$;
-COMMENT ON PROCEDURE coldfront.refresh_rollup IS
+COMMENT ON PROCEDURE coldfront.refresh_rollup(regclass) IS
     'Stores the stale buckets of a rollup and of the rollups that it reads, which makes reading it cheaper';
+
+-- This is a second procedure because users' grants may depend on the released one.
+CREATE OR REPLACE PROCEDURE coldfront.refresh_rollup(rollup regclass, force boolean)
+    LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM coldfront._discard_buckets(rollup) WHERE force;
+    CALL coldfront.refresh_rollup(rollup);
+END
+$$;
+COMMENT ON PROCEDURE coldfront.refresh_rollup(regclass, boolean) IS
+    'Like refresh_rollup(regclass), and can recompute all buckets that are not frozen';
 
 -- Records the outcome of an automatic refresh, unless another refresh is running.
 CREATE OR REPLACE FUNCTION coldfront._note_refresh(p_view oid, p_error text) RETURNS void
@@ -43,13 +57,56 @@ EXCEPTION WHEN lock_not_available THEN
 END
 $$;
 
--- In the next two functions, p_expiry is a result of _key_number(). This one returns the lowest value of the column
--- that belongs to a bucket which has not expired entirely, or NULL if no rollup has buckets of that column.
+-- Returns the lowest value of the column that belongs to a bucket which has not expired entirely, or NULL if no rollup
+-- has buckets of that column. p_expiry is a result of _key_number().
 CREATE OR REPLACE FUNCTION coldfront._rollups_need(p_table oid, p_column text, p_expiry bigint) RETURNS text
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_rollups_need_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._freeze_buckets(p_table oid, p_column text, p_expiry bigint) RETURNS void
+-- Freezes the buckets of the rows whose value in the column is less than p_below.
+CREATE OR REPLACE FUNCTION coldfront._freeze_buckets(p_table oid, p_column text, p_below text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_freeze_buckets_wrapper';
+
+-- Returns the column of which a rollup has buckets.
+CREATE OR REPLACE FUNCTION coldfront._bucket_input(p_view oid) RETURNS text
+    LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_bucket_input_wrapper';
+
+-- Warns of the rollups that will lose figures to retention, because they have buckets of another column. p_table is
+-- the source of a rollup, or has a lifecycle.
+CREATE OR REPLACE FUNCTION coldfront._warn_of_unfrozen_rollups(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v        record;
+    v_column name;
+BEGIN
+    FOR v IN SELECT r.rollup, c.oid::regclass AS relation, p.schema_name, p.table_name, p.time_column
+               FROM coldfront.rollup_view AS r, coldfront.partition_config AS p
+               JOIN pg_namespace AS n ON n.nspname = p.schema_name
+               JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, p.table_name)
+              WHERE p.retention_period IS NOT NULL AND p_table IN (r.source, c.oid)
+                AND (r.source = c.oid OR r.source IN (SELECT coldfront._ancestors(c.oid))) LOOP
+        v_column := v.time_column;
+        IF v_column IS NULL THEN
+            v_column := (coldfront._range_key(coldfront._hot_table(v.schema_name, v.table_name))).key_column;
+        END IF;
+        IF coldfront._bucket_input(v.rollup) <> v_column THEN
+            RAISE WARNING 'coldfront: rollup % will lose the figures of the rows that expire in %', v.rollup, v.relation
+                USING HINT = format('Retention freezes only the rollups that have buckets of column %I.', v_column);
+        END IF;
+    END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._on_retention_change() RETURNS trigger
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NEW.retention_period IS DISTINCT FROM OLD.retention_period AND EXISTS (SELECT FROM coldfront.rollup_view) THEN
+        PERFORM coldfront._warn_of_unfrozen_rollups(to_regclass(format('%I.%I', NEW.schema_name, NEW.table_name)));
+    END IF;
+    RETURN NULL;
+END
+$$;
+CREATE OR REPLACE TRIGGER warn_of_rollups AFTER INSERT OR UPDATE OF retention_period ON coldfront.partition_config
+    FOR EACH ROW EXECUTE FUNCTION coldfront._on_retention_change();
 
 CREATE OR REPLACE FUNCTION coldfront._rollup_status(p_view oid) RETURNS jsonb
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_rollup_status_wrapper';

@@ -64,21 +64,43 @@ CREATE OR REPLACE FUNCTION coldfront._forget_dropped_rollups() RETURNS boolean
     SELECT EXISTS (TABLE gone);
 $$;
 
--- Gives the stored table to the new owner of its view.
+-- Gives the stored table the new owner and the new schema of its view.
 CREATE OR REPLACE FUNCTION coldfront._on_rollup_change() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_stored regclass;
-    v_owner  regrole;
+    v record;
 BEGIN
     IF NOT EXISTS (SELECT FROM coldfront.rollup_view) THEN
         RETURN;
     END IF;
-    FOR v_stored, v_owner IN SELECT s.oid, v.relowner FROM pg_event_trigger_ddl_commands() AS c
-                               JOIN coldfront.rollup_view AS r ON c.object_type = 'view' AND r.rollup = c.objid
-                               JOIN pg_class AS v ON v.oid = r.rollup
-                               JOIN pg_class AS s ON s.oid = r.stored_table AND s.relowner <> v.relowner LOOP
-        EXECUTE format('ALTER TABLE %s OWNER TO %s', v_stored, v_owner);
+    FOR v IN SELECT r.stored_table, s.relname, nullif(w.relowner, s.relowner)::regrole AS owner,
+                    (SELECT nspname FROM pg_namespace WHERE oid = nullif(w.relnamespace, s.relnamespace)) AS schema
+               FROM pg_event_trigger_ddl_commands() AS c
+               JOIN coldfront.rollup_view AS r ON c.object_type = 'view' AND r.rollup = c.objid
+               JOIN pg_class AS w ON w.oid = r.rollup JOIN pg_class AS s ON s.oid = r.stored_table LOOP
+        IF v.owner IS NOT NULL THEN
+            EXECUTE format('ALTER TABLE %s OWNER TO %s', v.stored_table, v.owner);
+        END IF;
+        IF v.schema IS NOT NULL THEN
+            PERFORM coldfront._free_names(v.stored_table, v.schema);
+            EXECUTE format('ALTER TABLE %s SET SCHEMA %I', v.stored_table, v.schema);
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- Renames a table and its indexes if a schema has their names, as it may if it once had a rollup of the same name.
+CREATE OR REPLACE FUNCTION coldfront._free_names(p_table regclass, p_schema name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_statement text;
+BEGIN
+    FOR v_statement IN
+        SELECT format('ALTER TABLE %s RENAME TO %I', oid::regclass, left(relname, 12) || '_' || oid) FROM pg_class
+         WHERE (oid = p_table OR oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = p_table))
+           AND to_regclass(format('%I.%I', p_schema, relname)) IS NOT NULL
+    LOOP
+        EXECUTE v_statement;
     END LOOP;
 END
 $$;

@@ -36,3 +36,11 @@ CREATE INDEX IF NOT EXISTS row_version_number ON coldfront.row_version (relation
 -- With the hashes, pg_read_all_data could confirm a guess of a row that a policy hides.
 ALTER TABLE coldfront.row_version ENABLE ROW LEVEL SECURITY;
 COMMENT ON TABLE coldfront.row_version IS 'The xmin of the rows that have moved to the lake most recently';
+
+-- See extension/src/table/indexes/origin.rs. The library reads the columns by position, and dumps omit the rows.
+CREATE TABLE IF NOT EXISTS coldfront.index_origin (
+    index  oid PRIMARY KEY,
+    file   oid NOT NULL,
+    origin oid NOT NULL
+) USING heap;
+COMMENT ON TABLE coldfront.index_origin IS 'Indexes that the archiver has rebuilt, and the files that they replace';

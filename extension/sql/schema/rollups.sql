@@ -6,6 +6,9 @@ CREATE TABLE IF NOT EXISTS coldfront.rollup_view (
     source       regclass NOT NULL,
     frozen_below bigint
 ) USING heap;
+-- See extension/src/rollup/frozen.rs. Release 0.4.0 froze all buckets below frozen_below instead.
+ALTER TABLE coldfront.rollup_view ADD COLUMN IF NOT EXISTS frozen_until bigint,
+                                  ADD COLUMN IF NOT EXISTS frozen_ranges bytea;
 COMMENT ON TABLE coldfront.rollup_view IS 'The views that are rollups';
 SELECT pg_catalog.pg_extension_config_dump('coldfront.rollup_view', '');
 GRANT SELECT ON coldfront.rollup_view TO PUBLIC;

@@ -14,6 +14,44 @@ BEGIN
 END
 $$;
 
+-- Whether the rows of a table that is about to be registered, or attached to a registered one, may have generated
+-- values that differ from their expressions. Such values can come from another program, or from a change of type, which
+-- converts them instead of computing them again. The lock of the scan keeps the types as they are from now on.
+CREATE OR REPLACE FUNCTION coldfront._has_wrong_generated_values(p_table regclass) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 SET datestyle = 'ISO' AS $$
+DECLARE
+    v_query text;
+BEGIN
+    -- An expression that calls a user's function is never replaced with its column, and may be slow.
+    FOR v_query IN
+        SELECT format('SELECT FROM ONLY %s WHERE ROW(%s)::record *<> ROW(%s)::record LIMIT 1', t,
+                      string_agg(quote_ident(attname), ', '),
+                      string_agg(format('CAST(%s AS %s)', pg_get_expr(adbin, adrelid),
+                                        format_type(atttypid, atttypmod)), ', '))
+          FROM coldfront._leaf_tables(p_table) AS t JOIN pg_attrdef AS d ON adrelid = t
+          JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) AND attgenerated = 's'
+         WHERE pg_relation_size(t) > 0
+           AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid) = (d.tableoid, d.oid)
+                                                   AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))
+         GROUP BY t
+    LOOP
+        IF coldfront._as_owner(p_table, v_query) > 0 THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RETURN false;
+EXCEPTION WHEN data_exception OR integrity_constraint_violation OR insufficient_privilege THEN
+    RETURN true;
+END
+$$;
+
+-- Unlike _distrust_generated_columns, this also withdraws a declaration of trust, which concerned other rows.
+CREATE OR REPLACE FUNCTION coldfront._note_wrong_generated_values(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.tiered_views SET trusts_generated_columns = false
+     WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._note_other_writer() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -46,6 +46,17 @@ BEGIN
                                    ELSE format('%L || ROW(%s)::text', v_key.names, v_key.own) END,
                       v_key.meet, CASE WHEN NOT p_lists_rows THEN 'LIMIT 1' END);
     END IF;
+    -- Under such a collation, the equality and the hash function of a type other than text may disagree with its order.
+    IF NOT p_lists_rows AND EXISTS (SELECT FROM pg_collation WHERE NOT collisdeterministic)
+       AND EXISTS (SELECT FROM unnest(v_index.indclass::oid[], v_index.indcollation::oid[]) AS k (class, coll)
+                     JOIN pg_opclass AS o ON o.oid = class JOIN pg_type AS t ON t.oid = opcintype
+                     LEFT JOIN pg_collation AS c ON c.oid = coll
+                    WHERE t.oid NOT IN ('text'::regtype, 'bpchar'::regtype)
+                      AND (NOT collisdeterministic OR t.typtype = 'p')) THEN
+        RETURN format('SELECT %L || k::text FROM (SELECT k, lag(k) OVER (ORDER BY k) AS before '
+                      'FROM (SELECT ROW(%s) FROM %s) AS r (k)) AS s WHERE before >= k LIMIT 1',
+                      v_key.names, v_key.items, v_rows);
+    END IF;
     -- GROUP BY would take a constant for the number of a column, so it gets aliases.
     RETURN format(CASE WHEN p_lists_rows
                        THEN 'SELECT unnest(array_agg(n)) FROM (SELECT ctid, %3$s FROM %4$s) AS k (n, %2$s) %5$s'
@@ -98,13 +109,40 @@ BEGIN
 END
 $$;
 
--- Returns that query for an index that is being built concurrently, unless a valid index has the same key, as it does
--- during REINDEX.
+-- Returns a valid index with the same entries as one that is being built concurrently.
+CREATE OR REPLACE FUNCTION coldfront._replaced_index(p_index regclass) RETURNS oid
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT o.indexrelid
+      FROM pg_index AS n JOIN pg_index AS o USING (indrelid, indisunique, indnullsnotdistinct)
+      JOIN pg_class AS c ON c.oid = o.indexrelid
+     WHERE n.indexrelid = p_index AND o.indisvalid
+       AND (o.indkey::text, o.indclass, o.indcollation, pg_get_expr(o.indexprs, indrelid),
+            pg_get_expr(o.indpred, indrelid))
+           IS NOT DISTINCT FROM (n.indkey::text, n.indclass, n.indcollation, pg_get_expr(n.indexprs, indrelid),
+                                 pg_get_expr(n.indpred, indrelid))
+     -- REINDEX derives the name of the new index from that of the former one.
+     ORDER BY (SELECT starts_with(relname, c.relname || '_ccnew') FROM pg_class WHERE oid = p_index) DESC LIMIT 1;
+$$;
+
+-- Returns that query for an index that is being built concurrently. People rebuild an index when they no longer trust
+-- it, so only the archiver, which merely shrinks it, relies on the former index.
 CREATE OR REPLACE FUNCTION coldfront._concurrent_duplicates_query(p_index regclass) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT max(q) FROM coldfront._duplicates_query(p_index, false) AS q, pg_index AS n
-     WHERE n.indexrelid = p_index
-       AND NOT EXISTS (SELECT FROM pg_index AS o
-                        WHERE o.indrelid = n.indrelid AND o.indisvalid
-                          AND coldfront._duplicates_query(o.indexrelid, false) = q);
+    SELECT coldfront._duplicates_query(p_index, false)
+     WHERE current_setting('application_name') !~ '^coldfront-archiver' OR coldfront._replaced_index(p_index) IS NULL;
+$$;
+
+-- Lets an index that the archiver is rebuilding keep the computed keys of its cold rows.
+CREATE OR REPLACE FUNCTION coldfront._continue_index(p_index regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM coldfront.index_origin
+     WHERE index IN (SELECT index FROM coldfront.index_origin
+                      WHERE file IS DISTINCT FROM pg_relation_filenode(index) FOR UPDATE SKIP LOCKED);
+    INSERT INTO coldfront.index_origin
+    SELECT p_index, pg_relation_filenode(p_index),
+           coalesce((SELECT origin FROM coldfront.index_origin WHERE (index, file) = (o, pg_relation_filenode(o))),
+                    pg_relation_filenode(o))
+      FROM coldfront._replaced_index(p_index) AS o
+     WHERE o IS NOT NULL
+        ON CONFLICT DO NOTHING;
 $$;

@@ -111,6 +111,11 @@ BEGIN
     PERFORM coldfront._follow_sort_columns(p_table, p_renames, p_dropped);
     PERFORM coldfront._rename_cold_column(v_entry, key::name, value::name) FROM jsonb_each_text(p_renames);
     PERFORM coldfront._note_indexed_columns(p_table, NULL) WHERE p_renames <> '{}';
+    -- PostgreSQL converts the values of a generated column instead of computing them again.
+    PERFORM coldfront._note_wrong_generated_values(p_table)
+       FROM pg_attribute AS a JOIN pg_attribute AS c ON (c.attrelid, c.attname) = (v_cold, a.attname)
+      WHERE a.attrelid = p_table AND a.attgenerated <> '' AND a.attname <> ALL (p_added)
+        AND (a.atttypid, a.atttypmod) <> (c.atttypid, c.atttypmod) LIMIT 1;
     v_replaced := coldfront._retyped_columns(p_table) WHERE p_is_obsolete;
     SELECT array_agg(c.name) FILTER (WHERE c.name = ANY (p_added) OR c.name = ANY (v_replaced)),
            bool_or((t.type, t."collation") IS DISTINCT FROM (c.type, c."collation"))

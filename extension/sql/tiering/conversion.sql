@@ -61,6 +61,8 @@ DECLARE
     v_name      text := format('%I.%I', p_schema, p_table);
     v_columns   text;
     v_other     text;
+    v_checked   oid[];
+    v_is_wrong  boolean;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
@@ -96,19 +98,25 @@ BEGIN
     END IF;
     v_key := coldfront._range_key(v_root);
     v_columns := coldfront._placeholder_query(v_root);
+    v_checked := ARRAY(SELECT coldfront._leaf_tables(v_root));
+    v_is_wrong := coldfront._has_wrong_generated_values(v_root);
     PERFORM coldfront._create_cold_tier(p_schema, p_table, v_root, v_config.period, v_ref, v_foreign);
     PERFORM coldfront._sort_cold_tier(v_root, v_ref, v_config.sort_by);
 
     PERFORM coldfront._interrupt_autovacuum(v_root);
     PERFORM coldfront._request_locks(coldfront._relation_tree(v_root));
+    PERFORM coldfront._postpone_dumps(v_root);
     PERFORM coldfront._check_tree(p_schema, p_table, v_root), coldfront._check_tierable(p_schema, p_table, v_root);
     IF v_columns <> coldfront._placeholder_query(v_root) THEN
         RAISE EXCEPTION 'coldfront: columns of % changed during conversion', v_name
             USING ERRCODE = '40001', HINT = 'The next archiver pass will convert the table.';
     END IF;
+    v_is_wrong := v_is_wrong OR EXISTS (SELECT FROM coldfront._leaf_tables(v_root) AS t
+                                         WHERE CASE WHEN t <> ALL (v_checked)
+                                                    THEN coldfront._has_wrong_generated_values(t) END);
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, hot_table,
-                                        is_iceberg_only)
-    VALUES (p_schema, p_table, v_ref, v_foreign, v_hot, false);
+                                        is_iceberg_only, trusts_generated_columns)
+    VALUES (p_schema, p_table, v_ref, v_foreign, v_hot, false, nullif(NOT v_is_wrong, true));
     INSERT INTO coldfront.archive_watermark (schema_name, table_name, partition_column, cutoff)
     VALUES (p_schema, p_table, v_key.key_column, coldfront._key_min(v_key.key_type));
     PERFORM coldfront._for_owner(v_root, '_split_tiers');

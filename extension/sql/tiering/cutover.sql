@@ -17,6 +17,7 @@ BEGIN
                                           ELSE v_table::oid || coldfront._relation_tree(v.root) END
                                      || coldfront._key_partners((v.a).leaves[1]),
                                      p_later => ARRAY[coldfront._heap_part((parse_ident(v.cold))[2]::name)::oid]);
+    PERFORM coldfront._postpone_dumps(v_table);
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
     RETURN v_waiting;
 END
@@ -106,6 +107,7 @@ BEGIN
     END IF;
     PERFORM coldfront._interrupt_autovacuum(oid) FROM pg_class WHERE oid = ANY ((v.a).leaves);
     PERFORM coldfront._request_locks(ARRAY(SELECT oid FROM pg_class WHERE oid = ANY ((v.a).leaves) ORDER BY 1));
+    PERFORM coldfront._postpone_dumps(oid) FROM pg_class WHERE oid = ANY ((v.a).leaves);
     FOR v_leaf IN SELECT c.oid::regclass AS relation, c.relispartition
                     FROM pg_class c
                    WHERE c.oid = ANY ((v.a).leaves)

@@ -1,15 +1,7 @@
 -- Retention. Expired rows are deleted. For a table that is not tiered, expired partitions are dropped or detached.
 
--- Whether a rollup reads a table, or the rollup that the table stores.
-CREATE OR REPLACE FUNCTION coldfront._has_rollups(p_table regclass) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM coldfront.rollup_view AS r
-                     LEFT JOIN coldfront.rollup_view AS finer ON finer.rollup = r.source
-                    WHERE p_table IN (r.source, finer.stored_table));
-$$;
-
 -- Returns the smallest key within the retention period, or NULL if there is none. It is rounded down, so that only
--- whole periods expire. The last column is its _key_number(), if the table has rollups.
+-- whole periods expire. The last column is its _key_number().
 CREATE OR REPLACE FUNCTION coldfront._retention_start(p_schema text, p_table text, OUT relation regclass,
                                                       OUT key_column text, OUT key text, OUT number bigint)
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
@@ -29,7 +21,7 @@ BEGIN
     relation := to_regclass(format('%I.%I', p_schema, p_table));
     key := coldfront._key_at(date_trunc(coldfront._period_unit(v_config.period), now() - v_config.retention_period),
                              v_type, v_config);
-    number := coldfront._key_number(key, v_type) WHERE coldfront._has_rollups(relation);
+    number := coldfront._key_number(key, v_type);
 END
 $$;
 
@@ -40,12 +32,14 @@ CREATE OR REPLACE FUNCTION coldfront._expiry(p_schema text, p_table text) RETURN
       FROM coldfront._retention_start(p_schema, p_table);
 $$;
 
--- A transaction calls this before it removes the rows that it has found expired, given p_expiry. With a longer
--- retention period, it would freeze too few buckets.
-CREATE OR REPLACE FUNCTION coldfront._freeze_rollups(p_schema text, p_table text, p_expiry text) RETURNS void
+-- A transaction calls this before it removes the rows of p_part below p_below, which it has found expired, given
+-- p_expiry. With a longer retention period, it would remove a part of a bucket.
+CREATE OR REPLACE FUNCTION coldfront._freeze_rollups(p_schema text, p_table text, p_expiry text, p_part regclass,
+                                                     p_below text)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._freeze_buckets(relation, key_column, number) FROM coldfront._retention_start(p_schema, p_table);
+    PERFORM coldfront._freeze_buckets(p_part, key_column, p_below) FROM coldfront._retention_start(p_schema, p_table);
     IF p_expiry IS DISTINCT FROM coldfront._expiry(p_schema, p_table) THEN
         RAISE EXCEPTION 'coldfront: the retention of %.% changed while its rows were expiring',
             quote_ident(p_schema), quote_ident(p_table)
@@ -86,14 +80,16 @@ CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS b
 DECLARE
     v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
     v_expiry text := coldfront._expiry(v_config.schema_name, v_config.table_name);
+    v_part   regclass := p_table;
+    v_below  text := v_expiry;
     v_key    record;
     v_rows   text;
 BEGIN
     IF v_config.time_column IS NULL THEN
         v_key := coldfront._range_key(coldfront._hot_table(v_config.schema_name, v_config.table_name));
-        v_rows := format('%s WHERE %I < %L::%s', coldfront._heap_part((coldfront._entry_of(p_table)).foreign_table),
-                         v_key.key_column, coldfront._first_cold_key(v_config.schema_name, v_config.table_name),
-                         v_key.key_type);
+        v_part := coldfront._heap_part((coldfront._entry_of(p_table)).foreign_table);
+        v_below := coldfront._first_cold_key(v_config.schema_name, v_config.table_name);
+        v_rows := format('%s WHERE %I < %L::%s', v_part, v_key.key_column, v_below, v_key.key_type);
     ELSE
         -- The children of a table that is not partitioned are not part of its lifecycle.
         v_rows := format('%s %s WHERE %I < %L', (SELECT 'ONLY' FROM pg_class WHERE oid = p_table AND relkind = 'r'),
@@ -103,7 +99,7 @@ BEGIN
             RETURN 0;
         END IF;
     END IF;
-    PERFORM coldfront._freeze_rollups(v_config.schema_name, v_config.table_name, v_expiry);
+    PERFORM coldfront._freeze_rollups(v_config.schema_name, v_config.table_name, v_expiry, v_part, v_below);
     IF coldfront._is_referenced(v_config.schema_name, v_config.table_name) THEN
         PERFORM set_config('session_replication_role', 'origin', true);
         -- A security-restricted operation cannot defer a trigger.
@@ -195,9 +191,10 @@ BEGIN
             p_leaf::regclass, quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000';
     END IF;
-    PERFORM coldfront._freeze_rollups(p_schema, p_table, v_expiry);
+    PERFORM coldfront._freeze_rollups(p_schema, p_table, v_expiry, p_leaf, v_expiry);
     PERFORM coldfront._request_locks(ARRAY[inhparent, inhrelid] || coldfront._key_partners(p_leaf))
        FROM pg_inherits WHERE inhrelid = p_leaf;
+    PERFORM coldfront._postpone_dumps(p_leaf);
     EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
                    (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_leaf), p_leaf::regclass);
     IF (SELECT expiration FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table)

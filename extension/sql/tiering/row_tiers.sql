@@ -38,6 +38,15 @@ CREATE OR REPLACE FUNCTION coldfront._leaf_tables(p_table regclass) RETURNS SETO
     SELECT oid::regclass FROM tree WHERE relkind <> 'p' ORDER BY oid;
 $$;
 
+-- Returns the tables of which one is a partition or a child, at any depth.
+CREATE OR REPLACE FUNCTION coldfront._ancestors(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE tree (oid) AS (SELECT inhparent FROM pg_inherits WHERE inhrelid = p_table
+                                  UNION
+                                  SELECT inhparent FROM tree JOIN pg_inherits ON inhrelid = tree.oid)
+    SELECT oid::regclass FROM tree;
+$$;
+
 -- Returns the table, or those of its partitions, that are tiered by rows.
 CREATE OR REPLACE FUNCTION coldfront._row_tiered_parts(p_table regclass) RETURNS SETOF regclass
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -186,6 +195,13 @@ DECLARE
 BEGIN
     IF coldfront._is_below(v.cutoff, p_cutoff, coldfront._time_type(p_table, v.time_column)) THEN
         PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
+        -- The table will show the rows that another program has written beyond the former cutoff.
+        IF EXISTS (SELECT FROM coldfront.rollup_view
+                    WHERE source = p_table OR source IN (SELECT coldfront._ancestors(p_table))) THEN
+            EXECUTE format('SELECT coldfront._invalidate_rollups($1) FROM (SELECT %s LIMIT 1) AS h',
+                           coldfront._hidden_rows(p_table))
+              USING (coldfront._entry_of(p_table)).iceberg_table;
+        END IF;
         PERFORM coldfront._write_row_cutoff(p_table, p_cutoff);
     END IF;
 END
@@ -210,10 +226,11 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._advance_row_cutoff(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
-    v_config coldfront.partition_config := coldfront._row_lifecycle(p_table);
-    v_entry  coldfront.tiered_views;
-    v_cutoff text;
-    v_is_new boolean;
+    v_config   coldfront.partition_config := coldfront._row_lifecycle(p_table);
+    v_entry    coldfront.tiered_views;
+    v_cutoff   text;
+    v_is_new   boolean;
+    v_is_wrong boolean;
 BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._interrupt_autovacuum(p_table);
     -- This excludes DDL, but neither readers nor writers. The lake is changed before they have to wait.
@@ -222,7 +239,9 @@ BEGIN
     v_is_new := NOT coldfront._keeps_hot_rows((coldfront._entry_of(p_table)).foreign_table);
     IF v_is_new THEN
         PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(v_config) AS o;
+        v_is_wrong := coldfront._has_wrong_generated_values(p_table);
         PERFORM coldfront._add_cold_tier(p_table, v_config.time_column, v_cutoff);
+        PERFORM coldfront._note_wrong_generated_values(p_table) WHERE v_is_wrong;
         PERFORM coldfront._sort_cold_tier(p_table, (coldfront._entry_of(p_table)).iceberg_table, v_config.sort_by);
         PERFORM coldfront._switch_access_method(p_table);
     END IF;

@@ -107,6 +107,14 @@ CREATE OR REPLACE FUNCTION coldfront._redirect_partman(p_schema name, p_from nam
      WHERE extname = 'pg_partman';
 $$;
 
+-- Returns the write path for a table that is tiered by partitions. In a mesh, the path "wal" takes the table's
+-- write lock too, and refuses changes at REPEATABLE READ.
+CREATE OR REPLACE FUNCTION coldfront._partitioned_path() RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims') THEN 'lake'
+                ELSE current_setting('coldfront.partitioned_write_path') END;
+$$;
+
 -- Puts the two tiers between a newly registered table and its partitions.
 CREATE OR REPLACE FUNCTION coldfront._split_tiers(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
@@ -122,8 +130,8 @@ BEGIN
     PERFORM coldfront._reparent(v_links, v_hot);
     PERFORM coldfront._show_partitions(v_links, v_hot);
     v_cold := coldfront._add_cold_partition(p_table, coldfront._key_min(v_key.key_type));
-    PERFORM coldfront._create_stubs(v_cold), coldfront._mark_write_path(v_entry.foreign_table, 'lake'),
-            coldfront._note_indexed_columns(v_cold, NULL);
+    PERFORM coldfront._create_stubs(v_cold), coldfront._note_indexed_columns(v_cold, NULL);
+    PERFORM coldfront._mark_write_path(v_entry.foreign_table, 'lake') WHERE coldfront._partitioned_path() = 'lake';
     PERFORM coldfront._redirect_partman(v_entry.schema_name, v_entry.table_name, v_entry.hot_table);
 END
 $$;

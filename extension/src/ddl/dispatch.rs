@@ -110,7 +110,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
     }
     // SAFETY: casts follow tag checks.
     unsafe {
-        rollups::refuse_hidden((*statement).utilityStmt);
+        rollups::handle(&mut plan);
         plan.replication = replication::before((*statement).utilityStmt);
         if restore_labels::handle(&mut plan) || dump::handle(&mut plan) {
             return plan;

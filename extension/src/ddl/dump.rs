@@ -9,7 +9,7 @@ use pgrx::{
 };
 
 use super::{
-    copy, dump_catalogs, guard, part_access,
+    copy, dump_catalogs, dump_start, guard, part_access,
     plan::Plan,
     restore::{self, CLEANED, is_restoring},
     views,
@@ -51,6 +51,11 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
             && config::is_dump_session()
         {
             dump_catalogs::begin();
+            dump_start::begin();
+        } else if (*statement).type_ == NodeTag::T_LockStmt {
+            dump_start::note_table_locks();
+        } else if has_no_tables_to_lock(statement) {
+            dump_start::end();
         }
         if part_access::is_dumped_flag(statement) {
             (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
@@ -86,6 +91,17 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
                 true
             }
             _ => false,
+        }
+    }
+}
+
+/// Whether a statement shows that a dump is past its start, or is a parallel worker, whose leader has locked the tables.
+unsafe fn has_no_tables_to_lock(statement: *mut pg_sys::Node) -> bool {
+    // SAFETY: the cast follows a check of the tag, and the name is null or a C string.
+    unsafe {
+        match node::cast::<pg_sys::VariableSetStmt, _>(statement, NodeTag::T_VariableSetStmt) {
+            Some(set) => catalog::text((*set).name) == "TRANSACTION SNAPSHOT",
+            None => [NodeTag::T_CopyStmt, NodeTag::T_TransactionStmt].contains(&(*statement).type_),
         }
     }
 }

@@ -18,7 +18,7 @@ use pgrx::{
     pg_sys::{self, NodeTag},
 };
 
-use super::copy;
+use super::{copy, dump_start};
 use crate::{
     catalog::{registry, table::Table},
     delta::heap_part::{self, Dump},
@@ -100,6 +100,10 @@ fn replacement(catalog: &'static str) -> Option<String> {
     query
 }
 
+fn replacement_for_patterns(catalog: &'static str) -> Option<String> {
+    (catalog == "pg_class").then(|| ask_for_dump("_relations_for_patterns($1)", None)).flatten()
+}
+
 /// Whether the dump has all rows of a relation as its own data.
 pub(super) fn has_all_rows(relation: pg_sys::Oid) -> bool {
     Table::find_as(relation, b"rv").is_some()
@@ -124,14 +128,15 @@ pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: 
         if (*state).p_sourcetext != pg_sys::debug_query_string || (*query).commandType != pg_sys::CmdType::CMD_SELECT {
             return;
         }
+        dump_start::note_query();
         let text = catalog::text((*state).p_sourcetext);
         if text.starts_with("SELECT oid FROM pg_catalog.pg_foreign_server s") && text.contains("coldfront") {
             INCLUDES_FOREIGN_DATA.set(true);
         }
         // pg_dump resolves the patterns of its options with the user's search path, and those may name parts.
-        if config::has_dump_settings()
-            && shows_heap_tables()
-            && let Some(replaced) = replace_catalogs(&text)
+        let replacement = if config::has_dump_settings() { replacement } else { replacement_for_patterns };
+        if shows_heap_tables()
+            && let Some(replaced) = replace_catalogs(&text, replacement)
         {
             let text = node::c_string(&replaced);
             let new = pg_sys::parse_analyze_fixedparams(copy::parse(text), text, null_mut(), 0, null_mut());
@@ -141,7 +146,7 @@ pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: 
 }
 
 /// Returns a statement with queries in place of its catalogs, or `None` if it needs no change.
-fn replace_catalogs(text: &str) -> Option<String> {
+fn replace_catalogs(text: &str, replacement: fn(&'static str) -> Option<String>) -> Option<String> {
     let mut replaced = text.to_owned();
     // Later names come first, so that the offsets of the others stay valid.
     for Mention { offset, written, name, has_alias } in mentions(text).into_iter().rev() {

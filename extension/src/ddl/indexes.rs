@@ -62,7 +62,8 @@ pub extern "C-unwind" fn after_statement(position: usize, is_reindex: bool) {
         match event {
             Event::Created(index) if !is_reindex && upkeep::table_of(index).is_some() => created.push(index),
             Event::DroppedFrom(table) if !is_reindex => SHRUNK.with_borrow_mut(|all| all.push(table)),
-            Event::Filled(index) if is_reindex && !is_archiver() => {
+            // The archiver rebuilds indexes only to shrink those of the hot rows.
+            Event::Filled(index) if is_reindex && !config::is_archiver() => {
                 upkeep::table_of(index).inspect(|table| rebuilt.entry(table.to_u32()).or_default().push(index));
             }
             _ => {}
@@ -77,12 +78,6 @@ pub extern "C-unwind" fn after_statement(position: usize, is_reindex: bool) {
             break;
         }
     }
-}
-
-/// The archiver rebuilds indexes only to shrink those of the hot rows.
-fn is_archiver() -> bool {
-    // SAFETY: the setting is null or a C string.
-    unsafe { catalog::text(pg_sys::application_name) }.starts_with("coldfront-archiver")
 }
 
 /// Users know the index of a cold partition by that of its tiered table.

@@ -188,6 +188,10 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
     extension_version::check().or_raise();
     let layout = [options.partition_by.clone().into(), options.sort_by.clone().into()];
     call::<()>(table, "SELECT coldfront._bind_table($1::pg_catalog.regclass, $2, $3)", &layout);
+    // The query does not read the columns in place of their expressions, because the table is being changed.
+    let query = "SELECT coldfront._note_wrong_generated_values($1::pg_catalog.regclass) \
+                  WHERE coldfront._has_wrong_generated_values($1::pg_catalog.regclass)";
+    call::<()>(table, query, &[]);
     let (schema, name) = catalog::schema_and_name(table);
     Layout { partition_by: None, sort_by: options.sort_by.clone() }.apply(&schema, &name);
     // SET ACCESS METHOD keeps the indexes, which have checked all rows.

@@ -1,20 +1,101 @@
-//! Refuses DDL on the stored rows of a rollup to an owner from whom they are [hidden](crate::rollup::access). An index, a
-//! constraint, a parent table or a publication would show them.
+//! The utility statements that concern rollups: those that could show [hidden](crate::rollup::access) stored rows, and those
+//! that the triggers of a rollup would obstruct.
 
-use pgrx::pg_sys::{self, Node, NodeTag as Tag, RangeVar};
+use pgrx::pg_sys::{self, AlterTableType as At, Node, NodeTag as Tag, RangeVar};
 
+use super::plan::{Plan, edit};
 use crate::{
-    pg::{catalog, node, privilege},
-    rollup::{access, registry},
+    pg::{catalog, locks, node, privilege, xact},
+    rollup::{access, registry, triggers},
     table,
 };
 
 /// # Safety
-/// The statement is a valid raw parse tree.
-pub unsafe fn refuse_hidden(statement: *mut Node) {
+/// The plan's statement is a PlannedStmt with a utility statement.
+pub unsafe fn handle(plan: &mut Plan) {
     if !registry::may_have_any() {
         return;
     }
+    // SAFETY: each handler is called for its kind of statement.
+    unsafe {
+        let statement = (*plan.statement).utilityStmt;
+        refuse_hidden(statement);
+        match (*statement).type_ {
+            Tag::T_AlterTableStmt => spare_triggers(plan),
+            Tag::T_CopyStmt => copy_statistics_as_query(plan),
+            _ => {}
+        }
+    }
+}
+
+unsafe fn spare_triggers(plan: &mut Plan) {
+    // SAFETY: the statement is an AlterTableStmt, which is changed only in a copy.
+    unsafe {
+        let alter = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
+        let table = catalog::resolve(alter.relation);
+        if !(matches!(catalog::relation_kind(table), b'r' | b'p')
+            && privilege::owns_relation(table, privilege::current_user()))
+        {
+            return;
+        }
+        for (at, command) in node::members::<pg_sys::AlterTableCmd>(alter.cmds).into_iter().enumerate() {
+            let replacement = match (*command).subtype {
+                At::AT_DisableTrigAll => At::AT_DisableTrigUser,
+                At::AT_EnableTrigAll => At::AT_EnableTrigUser,
+                At::AT_AlterColumnType => {
+                    release_column(table, std::ffi::CStr::from_ptr((*command).name));
+                    continue;
+                }
+                _ => continue,
+            };
+            // Only a superuser may switch an internal trigger, and without a rollup this table would have none.
+            if !privilege::is_superuser() && triggers::are_all_internal_ones(table) {
+                let commands = edit::<pg_sys::AlterTableStmt>(plan).cmds;
+                (*node::members::<pg_sys::AlterTableCmd>(commands)[at]).subtype = replacement;
+            }
+        }
+    }
+}
+
+/// Drops the triggers on a column whose type is about to change. A detached partition still has them. If the table is still
+/// read by their rollup, its view makes the statement fail.
+fn release_column(table: pg_sys::Oid, column: &std::ffi::CStr) {
+    for member in catalog::with_descendants(table, pg_sys::NoLock) {
+        let find =
+            || catalog::column_number(member, column).map(|it| triggers::of_column(member, it)).unwrap_or_default();
+        if !find().is_empty() {
+            [table, member].into_iter().for_each(locks::relation_xact);
+            xact::with_snapshot(|| find().into_iter().for_each(triggers::remove));
+            xact::see_last_command();
+        }
+    }
+}
+
+/// COPY of a table bypasses the planner, which hides the statistics of stored rows.
+unsafe fn copy_statistics_as_query(plan: &mut Plan) {
+    // SAFETY: the statement is a CopyStmt, which is changed only in a copy. The text is one SELECT.
+    unsafe {
+        let copy = &*(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
+        let table = catalog::resolve(copy.relation);
+        if copy.is_from || !access::has_statistics(table) || privilege::is_superuser() {
+            return;
+        }
+        let names = node::members::<pg_sys::String>(copy.attlist).into_iter();
+        let names: Vec<_> = names.map(|name| coldfront_core::quote::ident(&catalog::text((*name).sval))).collect();
+        let columns = if names.is_empty() { "*".to_owned() } else { names.join(", ") };
+        let text = node::c_string(&format!("SELECT {columns} FROM pg_catalog.{}", catalog::schema_and_name(table).1));
+        let copy = edit::<pg_sys::CopyStmt>(plan);
+        copy.query = (*node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text))[0]).stmt;
+        (copy.relation, copy.attlist) = (std::ptr::null_mut(), std::ptr::null_mut());
+    }
+}
+
+/// Refuses DDL on stored rows to an owner from whom they are hidden. An index, a constraint, a parent table or a publication
+/// would show them.
+///
+/// # Safety
+/// The statement is a valid raw parse tree.
+unsafe fn refuse_hidden(statement: *mut Node) {
     // SAFETY: the names belong to the statement.
     unsafe {
         for name in subjects(statement).into_iter().filter(|name| !name.is_null()) {

@@ -15,7 +15,7 @@ use super::{
     tier_roles::{Role, refuse_for_part, role},
 };
 use crate::{
-    catalog::table::Table,
+    catalog::{extension_version, table::Table},
     error::{Error, OrRaise},
     legacy::older_views,
     pg::{catalog, compat, config, node, partition, privilege, xact},
@@ -130,6 +130,11 @@ unsafe fn redirect_alter(plan: &mut Plan) {
         let (relation, commands) =
             (catalog::resolve(alter.relation), node::members::<pg_sys::AlterTableCmd>(alter.cmds));
         let has = |is_wanted: &dyn Fn(At::Type) -> bool| commands.iter().any(|command| is_wanted((**command).subtype));
+        if let [attach] = commands[..]
+            && (*attach).subtype == At::AT_AttachPartition
+        {
+            check_generated_values(relation, catalog::resolve((*(*attach).def.cast::<pg_sys::PartitionCmd>()).name));
+        }
         let target = match commands[..] {
             [attach] if (*attach).subtype == At::AT_AttachPartition && catalog::relation_kind(relation) == b'I' => {
                 hot_index(relation, catalog::resolve((*(*attach).def.cast::<pg_sys::PartitionCmd>()).name)).map(name_of)
@@ -144,6 +149,60 @@ unsafe fn redirect_alter(plan: &mut Plan) {
         if let Some(target) = target {
             edit::<pg_sys::AlterTableStmt>(plan).relation = target;
         }
+        let altered = target.map_or(relation, |target| catalog::resolve(target));
+        if commands.iter().any(|command| may_number_rows(*command))
+            && alter.relation.as_ref().is_some_and(|range| range.inh)
+            && role(altered).is_some_and(|(_, role)| role == Role::Whole)
+        {
+            queue_cold_partition_first(plan, altered);
+        }
+    }
+}
+
+/// Examines the rows of a table that is about to become a partition somewhere below a tiered table.
+fn check_generated_values(parent: pg_sys::Oid, partition: pg_sys::Oid) {
+    let root = std::iter::successors(Some(parent), |table| partition::parent(*table)).last().unwrap_or(parent);
+    let is_own = |table| {
+        matches!(catalog::relation_kind(table), b'r' | b'p')
+            && privilege::owns_relation(table, privilege::current_user())
+    };
+    if role(root).is_some_and(|(_, role)| role == Role::Whole) && is_own(parent) && is_own(partition) {
+        let query = "SELECT coldfront._note_wrong_generated_values($1::pg_catalog.regclass) \
+                      WHERE coldfront._has_wrong_generated_values($2::pg_catalog.regclass)";
+        xact::with_snapshot(|| {
+            extension_version::check().is_ok().then(|| call::<()>(root, query, &[partition.into()]))
+        });
+    }
+}
+
+/// Whether a command adds a column whose values may depend on the order in which the rows are visited.
+unsafe fn may_number_rows(command: *mut pg_sys::AlterTableCmd) -> bool {
+    use pg_sys::ConstrType::{CONSTR_DEFAULT, CONSTR_IDENTITY};
+    // SAFETY: the subtype of a command determines the type of its definition, whose lists hold nodes of these types.
+    unsafe {
+        let is_added = (*command).subtype == At::AT_AddColumn;
+        let Some(column) = is_added.then(|| &*(*command).def.cast::<pg_sys::ColumnDef>()) else { return false };
+        let is_computed = |constraint: *mut pg_sys::Constraint| match (*constraint).contype {
+            CONSTR_DEFAULT => ![Tag::T_A_Const, Tag::T_TypeCast].contains(&(*(*constraint).raw_expr).type_),
+            kind => kind == CONSTR_IDENTITY,
+        };
+        catalog::text(pg_sys::NameListToString((*column.typeName).names)).contains("serial")
+            || node::members(column.constraints).into_iter().any(is_computed)
+    }
+}
+
+/// PostgreSQL rewrites partitions in the order in which a statement first reaches them. ADD COLUMN descends into the hot table
+/// before it reaches the cold partition, whereas SET STORAGE goes level by level. That command changes nothing here, because
+/// every type of time column has plain storage.
+unsafe fn queue_cold_partition_first(plan: &mut Plan, table: pg_sys::Oid) {
+    let Some(key) = partition::key_column(table) else { return };
+    // SAFETY: the statement is an AlterTableStmt, of which a copy is changed. The command is new.
+    unsafe {
+        let command: *mut pg_sys::AlterTableCmd = node::make(Tag::T_AlterTableCmd);
+        ((*command).subtype, (*command).name) = (At::AT_SetStorage, node::c_string(&catalog::column_name(table, key)));
+        (*command).def = pg_sys::makeString(node::c_string("plain")).cast();
+        let alter = edit::<pg_sys::AlterTableStmt>(plan);
+        alter.cmds = pg_sys::lappend(alter.cmds, command.cast());
     }
 }
 

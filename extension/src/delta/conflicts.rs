@@ -9,6 +9,7 @@ use roaring::RoaringTreemap;
 use super::{
     bulk::write_list,
     layout::{self, INDEX_COLUMNS, OWN_COLUMNS},
+    stand_ins,
 };
 use crate::{
     convert::target::targets,
@@ -61,10 +62,12 @@ pub unsafe fn find(
             interrupts::serve();
             pg_sys::slot_getsomeattrs_int(slot, OWN_COLUMNS as i32);
             let number = ((*(*slot).tts_values).value() as i64).unsigned_abs();
-            if layout::is_change(slot)
-                && !verified.contains(number)
-                && !(has_staged && write_list::is_staged(layout::replaced_row(slot)?))
-            {
+            if !layout::is_change(slot) || verified.contains(number) {
+                continue;
+            }
+            let is_own_row = (has_staged && write_list::is_staged(layout::replaced_row(slot)?))
+                || (stand_ins::exist() && stand_ins::include(layout::replaced_row(slot)?));
+            if !is_own_row {
                 changes.add(slot)?;
                 sent.insert(number);
             }

@@ -16,7 +16,7 @@ use crate::{
     catalog::tier_tree::Cutoff,
     convert::storable,
     error::Result,
-    pg::{catalog, internals, interrupts, privilege, xact},
+    pg::{catalog, internals, interrupts, locks, privilege, xact},
     txn::row_sender::RowSender,
 };
 
@@ -99,6 +99,19 @@ unsafe fn try_lock(table: Relation, row: *mut TupleTableSlot) -> bool {
     }
 }
 
+/// Whether a running statement may still see an earlier version of a row. If that was above the cutoff, the statement does not
+/// exclude drains, and could not follow the update to the lake.
+unsafe fn is_recent_update(row: *mut TupleTableSlot, horizon: Option<pg_sys::TransactionId>) -> bool {
+    // SAFETY: the slot has a stored row.
+    unsafe {
+        let header = &*(*pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut())).t_data;
+        let has = |bits| u32::from(header.t_infomask) & bits == bits;
+        has(pg_sys::HEAP_UPDATED)
+            && !has(pg_sys::HEAP_XMIN_FROZEN)
+            && horizon.is_some_and(|horizon| !pg_sys::TransactionIdPrecedes(header.t_choice.t_heap.t_xmin, horizon))
+    }
+}
+
 /// Finds about `limit` due rows in the blocks from `first` on, without blocking writers. Also returns the block with which to
 /// continue, unless the table has ended.
 pub fn find_due(
@@ -174,8 +187,10 @@ pub(super) unsafe fn drain(
             take(at)?;
         }
         let (began, mut granted) = (Instant::now(), BATCH_TIME);
+        let horizon = locks::horizon_of_writers((*table).rd_id);
         for at in batch {
-            if !updated.contains_key(&key(&at)) && fetch(at) && cutoff.is_above(row) {
+            if !updated.contains_key(&key(&at)) && fetch(at) && cutoff.is_above(row) && !is_recent_update(row, horizon)
+            {
                 take(at)?;
             }
             if began.elapsed() > granted {

@@ -48,6 +48,7 @@ pub mod row_versions;
 pub mod search;
 pub mod shmem;
 pub mod stale_snapshot;
+pub mod stand_ins;
 pub mod stubs;
 pub mod tokens;
 mod tombstones;

@@ -9,6 +9,7 @@ use super::{
     heap_part,
     layout::{self, OWN_COLUMNS, is_identity},
     search::may_have_changes,
+    stand_ins,
 };
 use crate::{
     convert::{
@@ -97,9 +98,11 @@ impl Overlay {
             pg_sys::table_endscan(scan);
             if let Some(table) = table {
                 if !heap_part::is_dumping() && heap_part::undrained((*delta).rd_id).is_some() {
-                    heap_part::for_each(table, snapshot, |row| match view.has_original((*row).tts_tid) {
-                        true => Ok(()),
-                        false => rows.add(row),
+                    heap_part::for_each(table, snapshot, |row| {
+                        match view.has_original((*row).tts_tid) || stand_ins::hide(row, snapshot) {
+                            true => Ok(()),
+                            false => rows.add(row),
+                        }
                     })?;
                 }
                 pg_sys::table_close(table, pg_sys::NoLock as i32);

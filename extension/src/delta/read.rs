@@ -6,6 +6,7 @@ use super::{
     bulk::View,
     heap_part,
     layout::{OWN_COLUMNS, column_map, is_row},
+    stand_ins,
 };
 use crate::{
     engine::rowid,
@@ -60,7 +61,10 @@ impl Rows {
                 interrupts::serve();
                 pg_sys::slot_getallattrs(open.slot);
                 let is_skipped = match self.is_heap_part {
-                    true => self.view.has_original((*open.slot).tts_tid),
+                    true => {
+                        self.view.has_original((*open.slot).tts_tid)
+                            || stand_ins::hide(open.slot, (*open.scan).rs_snapshot)
+                    }
                     false => !is_row(open.slot),
                 };
                 if is_skipped {

@@ -94,12 +94,7 @@ impl Stubs {
         unsafe { self.visit(id, snapshot, |tuple| self.read(tuple)) }
     }
 
-    unsafe fn visit<T>(
-        &self,
-        id: u64,
-        snapshot: pg_sys::Snapshot,
-        read: impl FnOnce(pg_sys::HeapTuple) -> T,
-    ) -> Option<T> {
+    unsafe fn visit<T>(&self, id: u64, snapshot: pg_sys::Snapshot, read: impl Fn(pg_sys::HeapTuple) -> T) -> Option<T> {
         // SAFETY: the delta is open, and the tuple is read before the scan ends.
         rowid::resolve(id, |file, position| unsafe {
             let index = index::valid_unique(self.0, &INDEX_COLUMNS);

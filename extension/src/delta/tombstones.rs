@@ -81,11 +81,13 @@ pub unsafe fn is_replaced(
     file: &str,
     position: i64,
 ) -> bool {
+    // SAFETY: the arguments are passed on unchanged, and the tuple belongs to the delta.
+    unsafe { find(delta, index, snapshot, file, position, |row| is_tombstone(delta, row)) == Some(true) }
+}
+
+unsafe fn is_tombstone(delta: pg_sys::Relation, row: pg_sys::HeapTuple) -> bool {
     // SAFETY: the first column of a delta is a bigint that is never NULL. Zero marks a stub that only carries locks.
-    unsafe {
-        let has_number = |row| pg_sys::heap_getattr(row, 1, (*delta).rd_att, &mut false).value() != 0;
-        find(delta, index, snapshot, file, position, has_number) == Some(true)
-    }
+    unsafe { pg_sys::heap_getattr(row, 1, (*delta).rd_att, &mut false).value() != 0 }
 }
 
 /// Reads the delta row that a snapshot sees for this file and position.
@@ -98,7 +100,7 @@ pub unsafe fn find<T>(
     snapshot: pg_sys::Snapshot,
     file: &str,
     position: i64,
-    read: impl FnOnce(pg_sys::HeapTuple) -> T,
+    read: impl Fn(pg_sys::HeapTuple) -> T,
 ) -> Option<T> {
     // SAFETY: the relation is open and the snapshot registered; keys and values outlive the scan.
     unsafe {
@@ -115,7 +117,15 @@ pub unsafe fn find<T>(
         let (index, has_index) = (index.unwrap_or(pg_sys::InvalidOid), index.is_some());
         let scan =
             pg_sys::systable_beginscan(delta, index, has_index, predicate::untracked(snapshot), 2, keys.as_mut_ptr());
-        let found = predicate::next_tuple(scan, snapshot).map(read);
+        // A stub is visible at once, so a snapshot that misses a drain sees both a drained stub and a later one.
+        let may_see_several = (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC;
+        let mut found = None;
+        while let Some(row) = predicate::next_tuple(scan, snapshot) {
+            found = Some(read(row));
+            if !may_see_several || is_tombstone(delta, row) {
+                break;
+            }
+        }
         pg_sys::systable_endscan(scan);
         found
     }

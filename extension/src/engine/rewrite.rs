@@ -1,7 +1,7 @@
 //! Sends the cold rows of a table that ALTER TABLE is rewriting to new data files.
 //!
-//! PostgreSQL scans the table, converts and checks each row, and inserts it into a transient table. Once the scan has
-//! left the heap part, those insertions end up here. Each row goes either to the files or to the transient table, and both
+//! PostgreSQL scans the table, converts and checks each row, and inserts it into a transient table. While the scan
+//! returns cold rows, those insertions end up here. Each row goes either to the files or to the transient table, and both
 //! replace the former contents, so that choice never affects which rows the table has.
 
 use std::{
@@ -35,7 +35,7 @@ pub struct Rewrite {
 
 struct Progress {
     batches: RowBatches,
-    has_reached_cold_rows: bool,
+    reads_cold_rows: bool,
     rows: u64,
 }
 
@@ -69,7 +69,7 @@ pub fn begin(
         write::stage_from(&cold.table, input(&batches), Origin { is_rewrite: true, archived_by })
     })?;
     batches.open()?;
-    let progress = RefCell::new(Progress { batches, has_reached_cold_rows: false, rows: 0 });
+    let progress = RefCell::new(Progress { batches, reads_cold_rows: false, rows: 0 });
     let rewrite = Rc::new(Rewrite { table, transient, cold, cutoff, progress });
     RUNNING.with_borrow_mut(|all| {
         all.retain(|other| other.strong_count() > 0);
@@ -100,10 +100,10 @@ fn input(batches: &RowBatches) -> Rows {
     Rows { input: batches.input, columns: batches.targets().iter().map(|column| column.name.clone()).collect() }
 }
 
-/// Notes that a sequential scan has returned the whole heap part of a table.
-pub fn reach_cold_rows(table: pg_sys::Oid) {
+/// Notes which part of a table a sequential scan goes on to.
+pub fn note_part(table: pg_sys::Oid, is_cold: bool) {
     if let Some(rewrite) = find(|rewrite| rewrite.table == table) {
-        rewrite.progress.borrow_mut().has_reached_cold_rows = true;
+        rewrite.progress.borrow_mut().reads_cold_rows = is_cold;
     }
 }
 
@@ -117,7 +117,7 @@ pub unsafe fn divert(table: pg_sys::Relation, row: *mut pg_sys::TupleTableSlot) 
         let Some(rewrite) = find(|rewrite| rewrite.transient == Some((*table).rd_id)) else { return Ok(false) };
         // A hot tier takes the rows whose new values the cold tier cannot have.
         let stays_cold = |cutoff: Cutoff| cutoff.is_above(row) && storable::check(table, row).is_ok();
-        if !(rewrite.progress.borrow().has_reached_cold_rows && rewrite.cutoff.is_none_or(stays_cold)) {
+        if !(rewrite.progress.borrow().reads_cold_rows && rewrite.cutoff.is_none_or(stays_cold)) {
             return Ok(false);
         }
         rewrite.add(row).map(|()| true)

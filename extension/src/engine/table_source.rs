@@ -31,7 +31,12 @@ pub unsafe fn source(table: &TableRef, snapshot: Option<pgrx::pg_sys::Snapshot>)
     // SAFETY: the snapshot stays valid during the lookup.
     unsafe {
         Ok(match (embedded::is_used(), snapshot) {
-            (true, Some(snapshot)) => embedded::read(table, snapshot)?.map(Source::File),
+            (true, Some(snapshot)) => {
+                embedded::read_with_successor(table, snapshot)?.map(|(seen, successor)| match successor {
+                    Some(newest) => Source::Earlier { seen, newest },
+                    None => Source::File(seen),
+                })
+            }
             (true, None) => embedded::newest(table)?.map(Source::File),
             (false, _) => lake_state::view(table, snapshot)?.map(|view| Source::View(Box::new(view))),
         })

@@ -1,11 +1,21 @@
 //! The settings of new tables, new columns and COPY.
 
-use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
+use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum};
 
 static REAL_TABLES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static UNCHECKED_KEYS: GucSetting<bool> = GucSetting::<bool>::new(false);
 static COPY_FILES: GucSetting<bool> = GucSetting::<bool>::new(true);
-static DEFER_DEFAULTS: GucSetting<bool> = GucSetting::<bool>::new(true);
+static DEFER_DEFAULTS: GucSetting<bool> = GucSetting::<bool>::new(false);
+/// Only SQL functions read this setting.
+static PARTITIONED_WRITE_PATH: GucSetting<WritePath> = GucSetting::<WritePath>::new(WritePath::Wal);
+
+#[derive(Clone, Copy, PostgresGucEnum)]
+enum WritePath {
+    #[name = c"wal"]
+    Wal,
+    #[name = c"lake"]
+    Lake,
+}
 
 pub fn defers_defaults() -> bool {
     DEFER_DEFAULTS.get()
@@ -34,9 +44,17 @@ pub(super) fn init() {
     );
     GucRegistry::define_bool_guc(
         c"coldfront.defer_defaults",
-        c"Lets ADD COLUMN leave its default to the compactor if the lake has no other clients.",
-        c"Turn it off if other Iceberg clients log in as superusers or administrators.",
+        c"Lets ADD COLUMN leave its default to the compactor if the lake has no known other clients.",
+        c"Until then, any other engine reads NULL instead of the default.",
         &DEFER_DEFAULTS,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
+    GucRegistry::define_enum_guc(
+        c"coldfront.partitioned_write_path",
+        c"Sets the write path that a table gets when it is tiered by partitions.",
+        c"With lake, one transaction at a time can change cold rows, and other engines see its changes at COMMIT.",
+        &PARTITIONED_WRITE_PATH,
         GucContext::Userset,
         GucFlags::default(),
     );

@@ -18,6 +18,7 @@ use pgrx::{
 use crate::{
     catalog::own_tables::{self, MESH_PUBLICATIONS},
     pg::{catalog, internals, inval, node, replication},
+    rollup,
 };
 
 const HEAP_MANAGERS: [usize; 2] = [pg_sys::RmgrIds::RM_HEAP_ID as usize, pg_sys::RmgrIds::RM_HEAP2_ID as usize];
@@ -140,8 +141,10 @@ extern "C-unwind" fn is_hidden(table: pg_sys::Oid) -> bool {
     if let Some((_, known)) = HIDDEN.with_borrow(|all| all.get(&table).copied()).filter(|(at, _)| *at == changes) {
         return known;
     }
-    let is_hidden = own_tables::is_own(table)
-        && replication::publications_naming(table).iter().all(|name| MESH_PUBLICATIONS.contains(&name.as_str()));
+    let is_hidden = match own_tables::is_own(table) {
+        true => replication::publications_naming(table).iter().all(|name| MESH_PUBLICATIONS.contains(&name.as_str())),
+        false => rollup::published::is_withheld(table),
+    };
     HIDDEN.with_borrow_mut(|all| all.insert(table, (changes, is_hidden)));
     is_hidden
 }

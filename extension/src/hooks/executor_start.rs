@@ -9,12 +9,13 @@ use pgrx::{pg_guard, pg_sys};
 use crate::{
     catalog::registry,
     ddl::{new_tables, real_tables::settle},
-    delta::{bulk, shmem},
+    delta::{bulk, shmem, stand_ins},
     deparse::table_rows,
     engine::{session, version::Version},
     error::OrRaise,
     pg::{executor, locks, node, xact},
     pushdown::generated,
+    rollup,
     scan::verification,
     table::{create_as, custom_scan, executor_start},
     txn::joint,
@@ -58,6 +59,9 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         if custom_scan::unconnected() != unconnected {
             custom_scan::connect((*description).planstate, std::ptr::null_mut());
         }
+        if rollup::registry::may_have_any() && flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0 {
+            rollup::cursors::prepare(description);
+        }
         if is_writer(description, flags) {
             registry::note_targets((*description).estate);
             executor_start::begin_executor(description);
@@ -75,7 +79,8 @@ unsafe fn is_writer(description: *mut pg_sys::QueryDesc, flags: i32) -> bool {
 }
 
 /// Runs a plan without workers if its functions could read cold rows that the transaction has written. Workers see
-/// only those in the delta. At SERIALIZABLE, only the leader records what it reads of a hot tier.
+/// only those in the delta. At SERIALIZABLE, only the leader records what it reads of a hot tier. Workers do not know
+/// the transaction's [`stand_ins`] either.
 #[pg_guard]
 unsafe extern "C-unwind" fn restrict_parallelism(description: *mut pg_sys::QueryDesc) {
     let has_lake_writes = session::try_with(|s| s.txn.write_count() > 0 || !s.txn.write_locks().is_empty());
@@ -85,7 +90,10 @@ unsafe extern "C-unwind" fn restrict_parallelism(description: *mut pg_sys::Query
         // The list has an entry for each user-defined function of the plan.
         let may_miss_writes = !(*plan).invalItems.is_null() && (has_lake_writes == Some(true) || bulk::has_pending());
         let is_hot_tier = |entry: *mut pg_sys::RangeTblEntry| table_rows::has_only_hot_rows(&*entry);
-        if may_miss_writes || (xact::is_serializable() && node::members((*plan).rtable).into_iter().any(is_hot_tier)) {
+        if may_miss_writes
+            || stand_ins::exist()
+            || (xact::is_serializable() && node::members((*plan).rtable).into_iter().any(is_hot_tier))
+        {
             let context = pg_sys::GetMemoryChunkContext(description.cast());
             let copy: *mut pg_sys::PlannedStmt = pg_sys::MemoryContextAlloc(context, size_of_val(&*plan)).cast();
             copy.write(pg_sys::PlannedStmt { parallelModeNeeded: false, ..*plan });

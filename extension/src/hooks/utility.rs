@@ -4,7 +4,10 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::{registry, table_changes},
-    ddl::{base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, restore, restore_labels, views},
+    ddl::{
+        base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, restore, restore_labels,
+        time_travel_grants, views,
+    },
     delta::tokens,
     pg::node,
     table::{self, indexes::events},
@@ -83,6 +86,9 @@ unsafe extern "C-unwind" fn process_utility(
             settle();
             if may_change_access {
                 part_access::after(redirected);
+            }
+            if (*redirected).type_ == pg_sys::NodeTag::T_DropOwnedStmt {
+                time_travel_grants::after(redirected);
             }
             if table::is_loading_dump() && context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL {
                 restore_labels::after(redirected);

@@ -332,3 +332,15 @@ pub fn with_relation<T>(relation: pg_sys::Oid, lock: u32, f: impl FnOnce(pg_sys:
         result
     }
 }
+
+/// Whether a running statement or an open cursor of this session has a relation open.
+pub fn is_in_use(relation: pg_sys::Oid) -> bool {
+    // SAFETY: the entry is closed again once its references have been counted.
+    unsafe {
+        pg_sys::RelationIdGetRelation(relation).as_mut().is_some_and(|opened| {
+            let is_in_use = opened.rd_refcnt > 1;
+            pg_sys::RelationClose(opened);
+            is_in_use
+        })
+    }
+}

@@ -55,6 +55,21 @@ pub fn version(collation: pg_sys::Oid) -> Option<String> {
     })
 }
 
+/// Describes everything that decides how a collation compares strings and converts their case. Many locales have the same
+/// version, and another database may have the same OID for another collation.
+pub fn definition(collation: pg_sys::Oid) -> String {
+    let properties = [
+        [pg_sys::Anum_pg_database_datcollate, pg_sys::Anum_pg_collation_collcollate],
+        [pg_sys::Anum_pg_database_datctype, pg_sys::Anum_pg_collation_collctype],
+        [pg_sys::Anum_pg_database_daticurules, pg_sys::Anum_pg_collation_collicurules],
+        super::compat::ICU_LOCALE_ATTRIBUTES,
+    ];
+    format!(
+        "{:?}",
+        (properties.map(|columns| property(collation, columns)), is_deterministic(collation), version(collation))
+    )
+}
+
 /// Returns the name by which the engine opens a deterministic collation without custom rules: its library, version and locale.
 pub fn engine_name(collation: pg_sys::Oid) -> Option<String> {
     let find = || match locale(collation).filter(|_| is_deterministic(collation))? {

@@ -1,4 +1,6 @@
 //! Hides the differences between PostgreSQL's major versions. No other module may depend on the version.
+//!
+//! Read `docs/internals/postgresql-19.md` before adding that version. Several of its changes cause no compile error.
 
 use pgrx::pg_sys;
 
@@ -342,6 +344,45 @@ pub unsafe extern "C-unwind" fn executor_run_hook<H: ExecutorRunHook>(
                 once,
             );
         });
+    }
+}
+
+/// Decides which rows [`next_in_bitmap`] leaves out.
+pub trait BitmapFilter {
+    /// # Safety
+    /// The scan has just stored the row in the slot.
+    unsafe fn skips(scan: pg_sys::TableScanDesc, row: *mut pg_sys::TupleTableSlot) -> bool;
+}
+
+/// Heap's `scan_bitmap_next_tuple` with a filter. Errors pass through unchanged.
+///
+/// # Safety
+/// Only a bitmap scan calls this function.
+pub unsafe extern "C-unwind" fn next_in_bitmap<F: BitmapFilter>(
+    scan: pg_sys::TableScanDesc,
+    #[cfg(not(feature = "pg18"))] page: *mut pg_sys::TBMIterateResult,
+    row: *mut pg_sys::TupleTableSlot,
+    #[cfg(feature = "pg18")] rechecks: *mut bool,
+    #[cfg(feature = "pg18")] lossy_pages: *mut u64,
+    #[cfg(feature = "pg18")] exact_pages: *mut u64,
+) -> bool {
+    unsafe extern "C" {
+        /// Declared without pgrx's guard, because it cannot fail and is called for every row.
+        fn GetHeapamTableAmRoutine() -> *const pg_sys::TableAmRoutine;
+    }
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe {
+        let next = (*GetHeapamTableAmRoutine()).scan_bitmap_next_tuple.expect("heap has bitmap scans");
+        #[cfg(feature = "pg18")]
+        let fetch = || next(scan, row, rechecks, lossy_pages, exact_pages);
+        #[cfg(not(feature = "pg18"))]
+        let fetch = || next(scan, page, row);
+        while fetch() {
+            if !F::skips(scan, row) {
+                return true;
+            }
+        }
+        false
     }
 }
 

@@ -145,3 +145,12 @@ pub fn number_of_other(name: &CStr) -> Option<i32> {
         if value.is_null() { None } else { CStr::from_ptr(value).to_str().ok()?.trim().parse().ok() }
     }
 }
+
+pub fn is_archiver() -> bool {
+    // SAFETY: the setting is null or a C string.
+    unsafe {
+        pg_sys::application_name
+            .as_ref()
+            .is_some_and(|name| CStr::from_ptr(name).to_bytes().starts_with(b"coldfront-archiver"))
+    }
+}

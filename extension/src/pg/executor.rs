@@ -67,3 +67,24 @@ pub unsafe fn renew_snapshot(description: *mut pg_sys::QueryDesc) {
         pg_sys::UnregisterSnapshot(old);
     }
 }
+
+/// Keeps a locked table open until an executor ends, although it is not in the range table.
+///
+/// # Safety
+/// The executor has started.
+pub unsafe fn keep_open(estate: *mut pg_sys::EState, table: pg_sys::Oid) {
+    // SAFETY: the executor closes the relations in this list, which otherwise serve triggers, when it ends.
+    unsafe {
+        pgrx::PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
+            let entry: *mut pg_sys::ResultRelInfo = super::node::make(pg_sys::NodeTag::T_ResultRelInfo);
+            pg_sys::InitResultRelInfo(
+                entry,
+                pg_sys::table_open(table, pg_sys::NoLock as i32),
+                0,
+                std::ptr::null_mut(),
+                0,
+            );
+            (*estate).es_trig_target_relations = pg_sys::lappend((*estate).es_trig_target_relations, entry.cast());
+        });
+    }
+}

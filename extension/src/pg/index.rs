@@ -112,3 +112,22 @@ pub unsafe fn has_unique(relation: pg_sys::Relation) -> bool {
         found
     }
 }
+
+/// Whether a snapshot may have been taken before an index was built.
+///
+/// # Safety
+/// The index is open, and the snapshot is an MVCC snapshot.
+pub unsafe fn is_newer_than(index: pg_sys::Relation, snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the relation cache has a copy of the row in `pg_index`, including its header.
+    unsafe {
+        let header = &*(*(*index).rd_indextuple).t_data;
+        let writer = header.t_choice.t_heap.t_xmin;
+        if u32::from(header.t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN {
+            false
+        } else if pg_sys::TransactionIdIsCurrentTransactionId(writer) {
+            super::xact::uses_transaction_snapshot()
+        } else {
+            pg_sys::XidInMVCCSnapshot(writer, snapshot)
+        }
+    }
+}

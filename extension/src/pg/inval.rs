@@ -79,14 +79,15 @@ pub fn on_relation_change(callback: fn(pg_sys::Oid)) {
     }
 }
 
-/// From now on, [`changes`] also increases when a function or an enum may have changed.
-pub fn watch_functions_and_enums() {
+/// From now on, [`changes`] also increases when an object that an expression can name may have changed.
+pub fn watch_definitions() {
     static WATCHED: OnceLock<()> = OnceLock::new();
     extern "C-unwind" fn changed(_arg: pg_sys::Datum, _cache: i32, _hash: u32) {
         note_change();
     }
     if WATCHED.set(()).is_ok() {
-        for cache in [pg_sys::SysCacheIdentifier::PROCOID, pg_sys::SysCacheIdentifier::ENUMOID] {
+        use pg_sys::SysCacheIdentifier::{AGGFNOID, ENUMOID, PROCOID, TSCONFIGMAP, TSDICTOID};
+        for cache in [PROCOID, AGGFNOID, ENUMOID, TSCONFIGMAP, TSDICTOID] {
             // SAFETY: the callback is a static function that cannot fail.
             unsafe { pg_sys::CacheRegisterSyscacheCallback(cache as i32, Some(changed), pg_sys::Datum::null()) };
         }

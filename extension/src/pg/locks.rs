@@ -88,6 +88,20 @@ pub fn await_writers(relation: pg_sys::Oid) {
     unsafe { pg_sys::WaitForLockers(relation_tag(relation), pg_sys::ShareLock as i32, false) };
 }
 
+/// Returns the oldest transaction that a snapshot of another writer of a relation may miss.
+pub fn horizon_of_writers(relation: pg_sys::Oid) -> Option<pg_sys::TransactionId> {
+    // SAFETY: the lock tag is fully initialized, the list has `count` entries, and the entry of a process is never freed.
+    unsafe {
+        let mut count = 0;
+        let holders = pg_sys::GetLockConflicts(&relation_tag(relation), pg_sys::ExclusiveLock as i32, &raw mut count);
+        let processes = std::slice::from_raw_parts(holders, count as usize).iter().copied();
+        (processes.filter_map(super::compat::process_of))
+            .filter_map(|pid| Some(pg_sys::BackendPidGetProc(pid).as_ref()?.xmin))
+            .filter(|xmin| pg_sys::TransactionIdIsNormal(*xmin))
+            .reduce(|one, other| if pg_sys::TransactionIdPrecedes(one, other) { one } else { other })
+    }
+}
+
 fn relation_tag(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
     pg_sys::LOCKTAG {
         // SAFETY: the variable is process-local.
@@ -251,13 +265,28 @@ pub fn session(key: i64) {
     unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
 }
 
-/// Takes a shared lock until the session ends. Its key consists of a class and the OID of the database.
+/// Returns the tag of a lock whose key consists of a class and the OID of the database.
+fn tag_in_database(class: u32) -> pg_sys::LOCKTAG {
+    // SAFETY: the variable is process-local.
+    tag((i64::from(class) << 32) | i64::from(unsafe { pg_sys::MyDatabaseId }.to_u32()))
+}
+
+/// Takes a shared lock until the session ends, or until [`release_in_database`].
 pub fn share_in_database(class: u32) {
     // SAFETY: the lock tag is fully initialized, and PostgreSQL releases session locks when the backend exits.
-    unsafe {
-        let key = (i64::from(class) << 32) | i64::from(pg_sys::MyDatabaseId.to_u32());
-        pg_sys::LockAcquire(&tag(key), pg_sys::ShareLock as i32, true, false);
-    }
+    unsafe { pg_sys::LockAcquire(&tag_in_database(class), pg_sys::ShareLock as i32, true, false) };
+}
+
+pub fn release_in_database(class: u32) {
+    // SAFETY: the lock tag is fully initialized. If the lock is not held, PostgreSQL warns.
+    unsafe { pg_sys::LockRelease(&tag_in_database(class), pg_sys::ShareLock as i32, true) };
+}
+
+/// Excludes [`share_in_database`] until the transaction ends, but not other callers of this function. It never waits.
+pub fn try_exclude_in_database(class: u32) -> bool {
+    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
+    let result = unsafe { pg_sys::LockAcquire(&tag_in_database(class), pg_sys::RowExclusiveLock as i32, false, true) };
+    result != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
 }
 
 /// Releases a lock that [`try_session`] or [`session`] took.

@@ -6,7 +6,7 @@ use std::{cell::RefCell, collections::BTreeMap};
 
 use pgrx::{FromDatum, IntoDatum, pg_sys};
 
-use super::{compat, io, xact};
+use super::{compat, io};
 
 thread_local! {
     /// By relation and by a hash of the key.
@@ -69,14 +69,17 @@ impl Lookup<'_> {
     /// # Safety
     /// As for [`Self::seen_by`].
     pub unsafe fn find<T>(&self, snapshot: Option<pg_sys::Snapshot>, read: impl FnOnce(&Tuple) -> T) -> Option<T> {
-        // SAFETY: the latest snapshot is registered while it is used. In parallel mode none can be taken, and nothing
-        // is written.
+        // SAFETY: the latest snapshot is registered while it is used.
         unsafe {
-            if let Some(snapshot) = snapshot.or_else(|| xact::active_snapshot().filter(|_| pg_sys::IsInParallelMode()))
-            {
+            if let Some(snapshot) = snapshot {
                 return self.scan(snapshot, read);
             }
-            let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
+            // In parallel mode, only a catalog snapshot can be taken. It is renewed for a relation without a system cache.
+            let latest = match pg_sys::IsInParallelMode() {
+                true => pg_sys::GetNonHistoricCatalogSnapshot(self.relation),
+                false => pg_sys::GetLatestSnapshot(),
+            };
+            let snapshot = pg_sys::RegisterSnapshot(latest);
             let found = self.scan(snapshot, read);
             pg_sys::UnregisterSnapshot(snapshot);
             found

@@ -26,6 +26,12 @@ impl RowVersion {
 }
 
 impl Row<'_> {
+    /// Whether the tuple has a column. One of the extension's tables may lack it until the extension has been updated.
+    pub fn has(&self, column: i16) -> bool {
+        // SAFETY: the tuple is pinned.
+        u32::from(unsafe { (*(*self.tuple).t_data).t_infomask2 }) & pg_sys::HEAP_NATTS_MASK >= column as u32
+    }
+
     pub fn get(&self, column: i16) -> Option<Datum> {
         let mut is_null = false;
         let value = (self.attribute)(column, &mut is_null);
@@ -64,15 +70,31 @@ pub fn all<T>(table: Oid, read: impl FnMut(&Row) -> T) -> Vec<T> {
 /// The index begins with that column, and the snapshot is null, registered or active.
 pub unsafe fn matching<T>(
     table_and_index: (Oid, Oid),
-    (column, value): (i16, Oid),
+    key: (i16, Oid),
     snapshot: pg_sys::Snapshot,
     read: impl FnMut(&Row) -> T,
 ) -> Vec<T> {
-    let (mut key, equal) = (pg_sys::ScanKeyData::default(), pg_sys::BTEqualStrategyNumber as u16);
-    // SAFETY: the key is initialized for a column of OIDs.
+    // SAFETY: the arguments are passed on unchanged.
+    unsafe { matching_all(table_and_index, &[key], snapshot, read) }
+}
+
+/// Like [`matching`], for several columns.
+///
+/// # Safety
+/// The index begins with those columns, and the snapshot is null, registered or active.
+pub unsafe fn matching_all<T>(
+    table_and_index: (Oid, Oid),
+    values: &[(i16, Oid)],
+    snapshot: pg_sys::Snapshot,
+    read: impl FnMut(&Row) -> T,
+) -> Vec<T> {
+    let (mut keys, equal) = (vec![pg_sys::ScanKeyData::default(); values.len()], pg_sys::BTEqualStrategyNumber as u16);
+    // SAFETY: each key is initialized for a column of OIDs.
     unsafe {
-        pg_sys::ScanKeyInit(&raw mut key, column, equal, pg_sys::F_OIDEQ.into(), value.into());
-        scan(table_and_index, &mut [key], snapshot, read)
+        for (key, (column, value)) in keys.iter_mut().zip(values) {
+            pg_sys::ScanKeyInit(key, *column, equal, pg_sys::F_OIDEQ.into(), (*value).into());
+        }
+        scan(table_and_index, &mut keys, snapshot, read)
     }
 }
 

@@ -30,6 +30,8 @@ fn rollup_in(relation: Oid) -> Option<Entry> {
     let whole = |part: &Oid| match catalog::relation_kind(*part) {
         // SAFETY: the lookup accepts any OID.
         b'i' | b'I' => Some(unsafe { pg_sys::IndexGetRelation(*part, true) }),
+        // PostgreSQL names a TOAST table after the OID of its table.
+        b't' => catalog::schema_and_name(*part).1.strip_prefix("pg_toast_")?.parse::<u32>().ok().map(Oid::from),
         b'f' if catalog::is_cold_schema(*part) => Table::real_table_of(*part),
         b'r' if catalog::schema_and_name(*part).0 == "coldfront_delta" => heap_part::of_delta(*part),
         _ => partition::parent(*part),

@@ -10,7 +10,9 @@ use pgrx::{
 };
 
 use super::{
+    frozen,
     key::KeyType,
+    log,
     pending::{self, Target},
     registry::Rollup,
     sql,
@@ -80,7 +82,8 @@ pub fn choose(rollup: &Rollup, range: Range) -> Batch {
 }
 
 pub fn store(rollup: &Rollup, buckets: Range) {
-    let (column, live) = (rollup.definition.bucket_column, Live::of(Ranges::of(buckets)));
+    let column = rollup.definition.bucket_column;
+    let live = Live::of(log::at_present(|| frozen::remove_from(rollup.view, Ranges::of(buckets))));
     let run = |start: &str, relation, end: &str| {
         let (near, mut parameters) = restriction((relation, column), rollup.definition.bucket.output, buckets);
         parameters.push(live.encode().into());

@@ -3,11 +3,13 @@
 //! It is a chain of built-in steps with constant arguments, so any role may evaluate it. No step decreases as its input
 //! grows, except around a change of a time zone's offset. Bounds that lie there are moved outward.
 
-use coldfront_core::ranges::{HIGHEST, LOWEST, NULL, Range, Ranges};
+use std::ffi::{CStr, CString};
+
+use coldfront_core::ranges::{EVERYTHING, HIGHEST, LOWEST, NULL, Range, Ranges};
 use pgrx::pg_sys::{self, Datum, NodeTag as Tag, Oid};
 
 use super::key::{DAY_US, EPOCH_DAYS, KeyType};
-use crate::pg::{catalog, memory::in_temporary_context, node};
+use crate::pg::{catalog, memory::in_temporary_context, node, zone};
 
 const SECOND_US: i64 = 1_000_000;
 const HOUR_S: i64 = 3600;
@@ -20,6 +22,8 @@ pub struct Bucket {
     pub input: KeyType,
     pub output: KeyType,
     steps: Vec<Step>,
+    /// The names of its time zones that a session could also take for abbreviations.
+    short_names: Vec<CString>,
 }
 
 struct Step {
@@ -93,7 +97,13 @@ impl Bucket {
             pg_sys::check_stack_depth();
             let output = KeyType::of(pg_sys::exprType(expression))?;
             if let Some(column) = super::conditions::column(expression) {
-                let plain = Self { column: (*column).varattno, input: output, output, steps: Vec::new() };
+                let plain = Self {
+                    column: (*column).varattno,
+                    input: output,
+                    output,
+                    steps: Vec::new(),
+                    short_names: Vec::new(),
+                };
                 return (pg_sys::getBaseType((*column).vartype) == output.0).then_some(plain);
             }
             let (id, arguments) = call_of(expression)?;
@@ -112,13 +122,14 @@ impl Bucket {
                     (Operation::Call(id.into(), all), input, zone.and_then(constant))
                 }
             };
-            let zone = match zone.map(|name| pg_sys::text_to_cstring(name.constvalue.cast_mut_ptr())) {
+            let name = zone.map(|name| CStr::from_ptr(pg_sys::text_to_cstring(name.constvalue.cast_mut_ptr())));
+            let zone = match name {
                 None => std::ptr::null(),
                 // Every session runs this, and a mere abbreviation may be unknown there, or mean another zone.
-                Some(name) if pg_sys::pg_tzset(name).is_null() => return None,
-                Some(name) => pg_sys::DecodeTimezoneNameToTz(name).cast_const(),
+                Some(name) => pg_sys::pg_tzset(name.as_ptr()).as_ref()?,
             };
             let mut bucket = Self::of(arguments[input])?;
+            bucket.short_names.extend(name.filter(|name| !name.to_bytes().contains(&b'/')).map(CStr::to_owned));
             bucket.steps.push(Step { input: bucket.output, output, operation, zone });
             Some(Self { output, ..bucket })
         }
@@ -128,14 +139,40 @@ impl Bucket {
         self.steps.is_empty()
     }
 
+    /// Whether this session would form other buckets than the rest do.
+    pub fn is_redefined(&self) -> bool {
+        self.short_names.iter().any(|name| zone::is_redefined(name))
+    }
+
     /// Returns at least the buckets of these times.
     pub fn of_times(&self, times: &Ranges) -> Ranges {
+        if !times.is_empty() && self.is_redefined() {
+            return Ranges::of(EVERYTHING);
+        }
         self.steps.iter().fold(times.clone(), |ranges, step| map(&ranges, |range| step.image(range)))
+    }
+
+    fn preimage(&self, buckets: &Ranges, has_margins: bool) -> Ranges {
+        let invert = |all, step: &Step| map(&all, |range| step.preimage(range, has_margins));
+        self.steps.iter().rev().fold(buckets.clone(), invert)
+    }
+
+    /// Whether [`Self::times_of`] may return a part of another bucket.
+    pub fn has_margins(&self, buckets: &Ranges) -> bool {
+        let has_zone = self.steps.iter().any(|step| !step.zone.is_null());
+        has_zone && self.preimage(buckets, true) != self.preimage(buckets, false)
+    }
+
+    /// Adds the gaps between ranges in which no bucket lies. The keys of neighboring buckets are not adjacent.
+    pub fn join_neighbors(&self, buckets: &mut Ranges) {
+        let pairs = buckets.iter().zip(buckets.iter().skip(1)).filter(|(lower, _)| lower.0 != NULL);
+        let gaps: Vec<_> = pairs.map(|(lower, upper)| (lower.1 + 1, upper.0 - 1)).collect();
+        buckets.extend(gaps.into_iter().filter(|gap| self.times_of(&Ranges::of(*gap)).is_empty()));
     }
 
     /// Returns at least the times of these buckets. Each bound is ordinary or absent.
     pub fn times_of(&self, buckets: &Ranges) -> Ranges {
-        let times = self.steps.iter().rev().fold(buckets.clone(), |all, step| map(&all, |range| step.preimage(range)));
+        let times = self.preimage(buckets, true);
         map(&times, |range| {
             let (low, high) = self.input.bounds(range);
             (low.unwrap_or(LOWEST), high.unwrap_or(HIGHEST))
@@ -216,7 +253,7 @@ impl Step {
         )
     }
 
-    fn preimage(&self, (low, high): Range) -> Range {
+    fn preimage(&self, (low, high): Range, has_margins: bool) -> Range {
         let (least, greatest) = self.input.ordinary();
         // Returns two adjacent keys between which the result stops being below a limit, or else one end of all keys.
         let crossing = |is_below: &dyn Fn(i64) -> bool| {
@@ -227,9 +264,10 @@ impl Step {
             }
             (below, above)
         };
+        let around = |time| if has_margins { self.unsteady_around(time) } else { (time, time) };
         (
-            if self.apply(least) >= low { LOWEST } else { self.unsteady_around(crossing(&|key| key < low).1).0 },
-            if self.apply(greatest) <= high { HIGHEST } else { self.unsteady_around(crossing(&|key| key <= high).0).1 },
+            if self.apply(least) >= low { LOWEST } else { around(crossing(&|key| key < low).1).0 },
+            if self.apply(greatest) <= high { HIGHEST } else { around(crossing(&|key| key <= high).0).1 },
         )
     }
 

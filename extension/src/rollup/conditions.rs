@@ -89,19 +89,19 @@ impl Comparison {
     }
 }
 
-/// Returns the conditions that restrict a column to a range.
+/// Returns the conditions that restrict an expression to a range.
 ///
 /// # Safety
-/// The column has the type `ty`, or a domain over it.
-pub unsafe fn restrict(column: *mut pg_sys::Var, ty: KeyType, range: Range) -> Vec<*mut Node> {
+/// The expression has the type `ty`, or a domain over it.
+pub unsafe fn restrict(expression: *mut Node, ty: KeyType, range: Range) -> Vec<*mut Node> {
     let none = Oid::INVALID;
     // SAFETY: all nodes are new, and each key type has a complete operator family.
     unsafe {
-        let value = || match (*column).vartype == ty.0 {
-            true => node::copy(column).cast::<pg_sys::Expr>(),
+        let value = || match pg_sys::exprType(expression) == ty.0 {
+            true => node::copy(expression).cast::<pg_sys::Expr>(),
             false => {
                 let form = pg_sys::CoercionForm::COERCE_IMPLICIT_CAST;
-                pg_sys::makeRelabelType(node::copy(column).cast(), ty.0, -1, none, form).cast()
+                pg_sys::makeRelabelType(node::copy(expression).cast(), ty.0, -1, none, form).cast()
             }
         };
         let test = |kind| {

@@ -23,6 +23,7 @@ use crate::{
         node::{self, Step},
         partition, privilege, zone,
     },
+    validity::{Basis, Facts},
 };
 
 /// What is wrong, and a hint.
@@ -143,7 +144,8 @@ unsafe fn fix_zone(query: *mut Query) -> Checked<Option<String>> {
     }
 }
 
-/// Evaluates the arguments of bucket functions, such as `60 * 60`, which writers must not have to do.
+/// Evaluates the arguments of bucket functions, such as `60 * 60`, which writers must not have to do. An argument whose
+/// value could change stays as it is.
 unsafe fn fold_constants(query: *mut Query) {
     // SAFETY: the cells of an argument list hold expressions, and each is replaced with one of the same type.
     unsafe {
@@ -151,6 +153,9 @@ unsafe fn fold_constants(query: *mut Query) {
             let call = bucket::call_of(found).filter(|(function, _)| Function::of(*function).is_some());
             let Some((_, arguments)) = call else { return Step::Into };
             for cell in std::slice::from_raw_parts_mut((*arguments).elements, (*arguments).length as usize) {
+                if !Basis::of(cell.ptr_value.cast()).is_fixed() {
+                    continue;
+                }
                 let folded = pg_sys::eval_const_expressions(null_mut(), cell.ptr_value.cast());
                 if (*folded).type_ == Tag::T_Const {
                     cell.ptr_value = folded.cast();
@@ -165,28 +170,17 @@ unsafe fn check_functions(query: *mut Query) -> Checked<()> {
     let hint = "Use it in the queries that read the rollup, or name a time zone if it depends on one.";
     // SAFETY: the tree is valid, and its functions exist.
     unsafe {
-        let mut functions = definition::functions(query).into_iter().flat_map(definition::with_support);
-        let what = match functions.find(|function| pg_sys::func_volatile(*function) as u8 != b'i') {
+        let is_mutable = |function: &Oid| {
+            let mut facts = Facts::new();
+            facts.add_function(*function);
+            facts.finish().gaps.is_mutable
+        };
+        let what = match definition::functions(query).into_iter().find(is_mutable) {
             Some(function) => format!("function {}", catalog::text(pg_sys::get_func_name(function))),
             None if pg_sys::contain_mutable_functions(query.cast()) => "an expression of its query".to_owned(),
-            None if formats_as_xml(query) => "the conversion of a value to XML".to_owned(),
             None => return Ok(()),
         };
         Err((format!("{what} is not immutable"), hint))
-    }
-}
-
-/// PostgreSQL treats XML constructors as immutable, although they format most types by the session's settings.
-unsafe fn formats_as_xml(query: *mut Query) -> bool {
-    use pg_sys::{BOOLOID, DATEOID, INT2OID, INT4OID, INT8OID, NUMERICOID, TEXTOID, UNKNOWNOID, VARCHAROID, XMLOID};
-    let fixed = [BOOLOID, DATEOID, INT2OID, INT4OID, INT8OID, NUMERICOID, TEXTOID, UNKNOWNOID, VARCHAROID, XMLOID];
-    // SAFETY: the cast follows a check of the tag, and both lists hold expressions.
-    unsafe {
-        let varies = |list| node::members::<Node>(list).into_iter().any(|it| !fixed.contains(&pg_sys::exprType(it)));
-        node::walk(query.cast(), &mut |found, _| match node::cast::<pg_sys::XmlExpr, _>(found, Tag::T_XmlExpr) {
-            Some(call) if varies((*call).args) || varies((*call).named_args) => Step::Found,
-            _ => Step::Into,
-        })
     }
 }
 
@@ -208,7 +202,7 @@ unsafe fn choose_bucket(query: *mut Query, source: Oid) -> Checked<i16> {
             }
             None => {
                 "Select and group by date_trunc(), date_bin(), a cast to date or an integer division of one column. \
-                 Give a valid unit, a positive stride without months, and the full name of a time zone."
+                 Give a valid unit, a positive stride without months, and the full name of a time zone, as constants."
             }
         };
         ("its query does not group by a bucket".to_owned(), hint)
@@ -249,5 +243,6 @@ unsafe fn build(schema: Oid, name: &str, query: *mut Query, (source, bucket): (O
         "SELECT coldfront._register_rollup($1, $2, $3)",
         &[view.into(), stored_id.into(), source.into()],
     );
+    sql::run_privileged("SELECT coldfront._warn_of_unfrozen_rollups($1)", &[source.into()]);
     registry::require(view).map(drop)
 }

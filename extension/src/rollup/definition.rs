@@ -7,7 +7,7 @@
 //!
 //! The planner would test an equality after the conditions of a user that cost the same.
 
-use std::ffi::c_void;
+use std::ffi::{CStr, CString, c_void};
 
 use pgrx::{
     pg_guard,
@@ -15,10 +15,13 @@ use pgrx::{
 };
 
 use super::{bucket::Bucket, conditions};
-use crate::pg::{
-    catalog, compat,
-    node::{self, Step},
-    privilege,
+use crate::{
+    pg::{
+        catalog, compat,
+        node::{self, Step},
+        privilege,
+    },
+    validity::Basis,
 };
 
 /// The nodes of such a view, before or after rewriting.
@@ -40,6 +43,13 @@ unsafe fn nth<T>(list: *mut pg_sys::List, at: usize, tag: Tag) -> Option<*mut T>
 }
 
 impl Shape {
+    /// Returns the table that the view names as its stored table.
+    pub fn stored_table(&self) -> Option<Oid> {
+        // SAFETY: the call has one argument, which is a regclass.
+        let table = unsafe { &*nth::<pg_sys::Const>((*self.live_buckets).args, 0, Tag::T_Const)? };
+        Some((table.constvalue.value() as u32).into())
+    }
+
     /// # Safety
     /// `view` is a valid query tree.
     pub unsafe fn of(view: *mut Query) -> Option<Self> {
@@ -80,6 +90,10 @@ pub struct Definition {
     pub columns: Vec<i16>,
     /// The functions that are not built in.
     pub functions: Vec<Oid>,
+    /// The query reads the children of its source too.
+    pub reads_children: bool,
+    /// The query and its bucket, as `nodeToString` writes them.
+    trees: [CString; 2],
 }
 
 impl Definition {
@@ -95,9 +109,12 @@ impl Definition {
             let plain = |(number, key): &(i16, *mut Node)| {
                 Some((*number, (*conditions::column(*key).filter(|column| column.cast() == *key)?).varattno))
             };
+            let bucket = keys.iter().find(|(number, _)| *number == bucket_column)?.1;
             Some(Self {
                 source: (*access).relid,
-                bucket: Bucket::of(keys.iter().find(|(number, _)| *number == bucket_column)?.1)?,
+                reads_children: (*nth::<RangeTblEntry>((*query).rtable, 0, Tag::T_RangeTblEntry)?).inh,
+                trees: [query.cast(), bucket].map(|tree| CStr::from_ptr(pg_sys::nodeToString(tree.cast())).to_owned()),
+                bucket: Bucket::of(bucket)?,
                 bucket_column,
                 groups: keys.iter().filter_map(plain).collect(),
                 columns: privilege::column_numbers((*access).selectedCols),
@@ -107,6 +124,17 @@ impl Definition {
                     .collect(),
             })
         }
+    }
+
+    pub fn basis(&self) -> Basis {
+        // SAFETY: the text is that of a query.
+        unsafe { Basis::of(pg_sys::stringToNode(self.trees[0].as_ptr()).cast()) }
+    }
+
+    /// Returns a new expression in which the source is the first range table entry.
+    pub fn bucket_expression(&self) -> *mut Node {
+        // SAFETY: the text is that of an expression.
+        unsafe { pg_sys::stringToNode(self.trees[1].as_ptr()).cast() }
     }
 }
 
@@ -171,10 +199,4 @@ pub unsafe fn functions(query: *mut Query) -> Vec<Oid> {
         });
     }
     all
-}
-
-/// Returns a function and, if it is an aggregate, the functions that it consists of.
-pub fn with_support(function: Oid) -> impl Iterator<Item = Oid> {
-    let support = catalog::aggregate_functions(function).into_iter().flat_map(<[Oid; 2]>::from);
-    [function].into_iter().chain(support).filter(|function| *function != Oid::INVALID)
 }

@@ -2,12 +2,12 @@
 
 use std::ptr::null_mut;
 
-use coldfront_core::sqlstate;
+use coldfront_core::{ranges::Ranges, sqlstate};
 use pgrx::pg_sys::{self, Datum, Node, Oid, Query};
 
 use super::{
     conditions::{self, Comparison},
-    definition::Shape,
+    definition::{Definition, Shape},
     registry,
     stale::{self, Live},
 };
@@ -18,6 +18,9 @@ use crate::{
     scan::shared,
     txn::joint,
 };
+
+/// Each range costs a query.
+const RANGES_MAX: usize = 8;
 
 unsafe extern "C-unwind" {
     /// `executor/tstoreReceiver.h`; not part of the generated bindings.
@@ -31,7 +34,7 @@ unsafe extern "C-unwind" {
     );
 }
 
-/// Adds the rows of at least these buckets to a function's result. Those of other buckets may be incomplete.
+/// Adds the rows of at least these buckets to a function's result.
 ///
 /// # Safety
 /// The comparisons are those of [`super::plan::pass_conditions`], with the values of their operands. The result has a
@@ -60,15 +63,21 @@ pub unsafe fn compute(
                 filters.push(clause);
             }
         }
-        let times = definition.bucket.times_of(&live.buckets);
+        let mut wanted = live.buckets.clone();
+        wanted.coarsen(RANGES_MAX);
+        let times = definition.bucket.times_of(&wanted);
+        // The query could fail on the part of a neighboring bucket, for example with a division by zero.
+        let only_buckets = definition.bucket.has_margins(&wanted).then_some((definition, &wanted));
         let scans = shared::Member::of(std::ptr::from_ref(result) as usize);
         // At higher levels, the transaction has these versions already.
         let pins = if xact::uses_transaction_snapshot() { Vec::new() } else { live.pins.clone() };
         pins.iter().for_each(|(table, pin)| shared::choose(scans.0, table, Version::of_snapshot(pin.snapshot)));
         let compute_range = |range| {
             let time = node::column(1, definition.source, definition.bucket.column);
-            let bounds = conditions::restrict(time, definition.bucket.input, range);
-            let query = query_of(view, bounds.into_iter().chain(filters.iter().map(|clause| node::copy(*clause))))?;
+            let bounds = conditions::restrict(time.cast(), definition.bucket.input, range);
+            let filters = filters.iter().map(|clause| node::copy(*clause));
+            let in_buckets = only_buckets.map(|(definition, buckets)| bucket_condition(definition, buckets));
+            let query = query_of(view, bounds.into_iter().chain(filters).chain(in_buckets))?;
             shared::nest(scans.0, || run(query, result));
             Ok::<_, Error>(())
         };
@@ -77,6 +86,19 @@ pub unsafe fn compute(
         })?;
         // A scan leaves this check to whoever has chosen its version.
         pins.iter().try_for_each(|(table, _)| joint::refuse_unreadable(table, pg_sys::GetActiveSnapshot()))
+    }
+}
+
+/// Returns the condition that a row of the source belongs to one of some buckets.
+fn bucket_condition(definition: &Definition, buckets: &Ranges) -> *mut Node {
+    // SAFETY: the expression has the type of the buckets, and all nodes are new.
+    unsafe {
+        let (bucket, ty) = (definition.bucket_expression(), definition.bucket.output);
+        let within = |range| pg_sys::make_ands_explicit(node::list(conditions::restrict(bucket, ty, range)));
+        match node::list(buckets.iter().map(within)) {
+            one if (*one).length == 1 => pg_sys::list_nth(one, 0).cast(),
+            several => pg_sys::make_orclause(several).cast(),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads and writes the tables that say which buckets of a rollup are stale. See `sql/schema/rollups.sql`.
 
 use coldfront_core::{
-    ranges::{LOWEST, Range, Ranges},
+    ranges::{Range, Ranges},
     rollup::Mark,
 };
 use pgrx::pg_sys::{self, Datum, Oid, Snapshot};
@@ -38,7 +38,7 @@ fn oid(name: &'static str) -> Oid {
 }
 
 /// Reads the rows of a rollup that the active snapshot sees.
-fn rows<T>([table, index]: [&'static str; 2], view: Oid, read: impl FnMut(&Row) -> T) -> Vec<T> {
+pub fn rows<T>([table, index]: [&'static str; 2], view: Oid, read: impl FnMut(&Row) -> T) -> Vec<T> {
     let snapshot: Snapshot = xact::active_snapshot().expect("rollups are read in a statement");
     // SAFETY: each table and its index begin with the view, and the snapshot is active.
     unsafe { tuples::matching((oid(table), oid(index)), (1, view), snapshot, read) }
@@ -65,15 +65,6 @@ pub fn records(view: Oid) -> Vec<Record> {
     // SAFETY: the column has type text.
     let parse = |row: &Row| unsafe { io::with_text(row.get(2)?, |json| serde_json::from_str(json).ok()) };
     rows(["rollup_state", "rollup_state_pkey"], view, parse).pop().flatten().unwrap_or_default()
-}
-
-pub fn frozen_below(view: Oid) -> Option<i64> {
-    rows(["rollup_view", "rollup_view_pkey"], view, |row| row.number(4)).pop().flatten()
-}
-
-pub fn without_frozen(view: Oid, buckets: Ranges) -> Ranges {
-    let end = (!buckets.is_empty()).then(|| frozen_below(view)).flatten();
-    end.map(|end| buckets.without((LOWEST, end - 1))).unwrap_or(buckets)
 }
 
 pub fn add(view: Oid, buckets: &Ranges, logged_at: pg_sys::TimestampTz) {

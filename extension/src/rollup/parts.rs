@@ -12,7 +12,6 @@ use coldfront_core::{
 use pgrx::pg_sys::{self, Oid, SysCacheIdentifier as Cache};
 
 use super::{
-    definition,
     key::KeyType,
     pending::Target,
     registry::{self, Rollup},
@@ -24,6 +23,7 @@ use crate::{
         table::{Kind, Table},
     },
     pg::{catalog, inval, io, memory::in_temporary_context, partition, tuples},
+    validity::Basis,
 };
 
 /// `pg_inherits` and its index by child, for which pgrx has no bindings.
@@ -98,36 +98,42 @@ impl Input {
 
 /// Returns the parts of a chain's last rollup.
 pub fn of(chain: &[Rc<Rollup>]) -> Rc<[Part]> {
-    type Known = (u64, Rc<[Part]>);
+    type Known = (u64, Rc<[Basis]>, Rc<[Part]>);
     thread_local! {
         static KNOWN: RefCell<HashMap<Oid, Known>> = RefCell::default();
     }
-    inval::watch_functions_and_enums();
     let (view, changes) = (registry::last(chain).view, inval::changes());
-    if let Some((_, known)) = KNOWN.with_borrow(|all| all.get(&view).cloned()).filter(|(at, _)| *at == changes) {
+    if let Some((at, bases, known)) = KNOWN.with_borrow(|all| all.get(&view).cloned())
+        && at == changes
+        && !bases.iter().any(Basis::is_outdated)
+    {
         return known;
     }
-    let (mut parts, definitions) = (Vec::new(), definition_versions(chain));
+    let bases: Rc<[_]> = in_temporary_context(|| chain.iter().map(|rollup| rollup.definition.basis()).collect());
+    let (mut parts, definitions) = (Vec::new(), definition_versions(chain, &bases));
     for input in (0..=chain.len()).filter_map(|level| Input::of(chain, level)).map(Rc::new) {
-        parts.extend(
-            input.leaves().into_iter().map(|leaf| in_temporary_context(|| describe(leaf, &input, &definitions))),
-        );
+        let describe = |leaf| in_temporary_context(|| describe(leaf, &input, definitions.as_deref()));
+        parts.extend(input.leaves().into_iter().map(describe));
     }
     let parts = Rc::<[Part]>::from(parts);
-    KNOWN.with_borrow_mut(|all| all.insert(view, (changes, parts.clone())));
+    KNOWN.with_borrow_mut(|all| all.insert(view, (changes, bases, parts.clone())));
     parts
 }
 
-fn definition_versions(chain: &[Rc<Rollup>]) -> Vec<u64> {
-    let functions =
-        chain.iter().flat_map(|it| it.definition.functions.iter().copied()).flat_map(definition::with_support);
-    // SAFETY: the key of the cache is an OID.
-    let functions =
-        functions.filter_map(|it| unsafe { tuples::cached(Cache::PROCOID, [it.into()], |row| row.version()) });
-    chain.iter().map(|rollup| rollup.version).chain(functions).flat_map(|version| version.numbers()).collect()
+/// Returns `None` if no stored result of the queries can be trusted.
+fn definition_versions(chain: &[Rc<Rollup>], bases: &[Basis]) -> Option<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for (rollup, basis) in chain.iter().zip(bases) {
+        if basis.gaps.is_mutable || basis.gaps.reads_any_setting || rollup.definition.bucket.is_redefined() {
+            return None;
+        }
+        let writers = basis.writers.iter().map(|writer| u64::from(writer.into_inner()));
+        numbers.extend(rollup.version.numbers().into_iter().chain([basis.fingerprint]).chain(writers));
+    }
+    Some(numbers)
 }
 
-fn describe(relation: Oid, input: &Rc<Input>, definitions: &[u64]) -> Part {
+fn describe(relation: Oid, input: &Rc<Input>, definitions: Option<&[u64]>) -> Part {
     let (file, column) = (storage(relation), input.time_column(relation));
     let is_heap = catalog::relation_kind(relation) == b'r' && !real_tables::is_real_table(relation);
     let table = (!is_heap).then(|| Table::of(relation)).flatten();
@@ -137,7 +143,7 @@ fn describe(relation: Oid, input: &Rc<Input>, definitions: &[u64]) -> Part {
         .filter(|_| triggers.is_none())
         .and_then(|column| triggers::lock_to_repair(relation, input.target, column));
     let version = || {
-        let mut numbers = [definitions, &[file?, column? as u64], &links(relation)?].concat();
+        let mut numbers = [definitions?, &[file?, column? as u64], &links(relation)?].concat();
         match &table {
             Some(table) => numbers.extend(lake_identity(relation, table)?),
             None => numbers.extend(triggers?.into_iter().flat_map(|version| version.numbers())),
@@ -159,6 +165,14 @@ fn storage(relation: Oid) -> Option<u64> {
             (class.relpersistence as u8 == b'p').then_some(class.relfilenode.to_u32().into())
         })?
     }
+}
+
+/// Returns the tables of which one is a partition or a child, at any depth.
+pub fn ancestors(child: Oid) -> Vec<Oid> {
+    // SAFETY: the index begins with the child.
+    let parents =
+        unsafe { tuples::matching((INHERITS.0.into(), INHERITS.1.into()), (1, child), null_mut(), |row| row.oid(2)) };
+    parents.into_iter().flat_map(|parent| ancestors(parent).into_iter().chain([parent])).collect()
 }
 
 /// Returns the versions of the links to all ancestors, unless one is being detached.

@@ -132,6 +132,20 @@ unsafe fn replace_with_call(entry: &mut RangeTblEntry, call: *mut FuncExpr) {
     }
 }
 
+/// Returns the rollup whose live buckets a scan computes.
+///
+/// # Safety
+/// The plan is valid.
+pub unsafe fn scanned_rollup(scan: *mut pg_sys::FunctionScan) -> Option<Oid> {
+    // SAFETY: each cast follows a check of the tag.
+    unsafe {
+        let [function] = node::members::<pg_sys::RangeTblFunction>((*scan).functions)[..] else { return None };
+        let call = node::cast::<FuncExpr, _>((*function).funcexpr, Tag::T_FuncExpr)?;
+        let view = node::cast::<pg_sys::Const, _>(*node::members::<Node>((*call).args).first()?, Tag::T_Const)?;
+        (Some((*call).funcid) == rows_function()).then(|| ((*view).constvalue.value() as u32).into())
+    }
+}
+
 /// Appends the live buckets to such a call, and then the text and the operand of each comparison. The scan still tests them.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn pass_conditions(rel: *mut pg_sys::RelOptInfo, entry: *mut RangeTblEntry) {

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 
 use coldfront_core::{
-    ranges::{HIGHEST, NULL, Ranges},
+    ranges::{EVERYTHING, HIGHEST, NULL, Ranges},
     sqlstate,
 };
 use pgrx::pg_sys::{self, Oid};
 
 use super::{
-    access, batch,
+    access, batch, frozen,
     log::{self, Record},
     parts::{self, Part},
     pending,
@@ -26,12 +26,25 @@ use crate::{
 /// A refresh joins the closest ranges beyond this number, and a step stores at most the second.
 const RANGES_MAX: usize = 64;
 const RANGES_PER_STEP: usize = 16;
+/// Each gap between frozen buckets is a range, and each range is a row of the log.
+const LOGGED_RANGES_MAX: usize = 1024;
 
 /// Returns the rollups to refresh for one, in order: those below it that the user owns, and itself.
 pub fn order(view: Oid) -> Result<Vec<Oid>> {
     sql::require_owner(view);
     let views = registry::require(view)?.into_iter().map(|rollup| rollup.view);
     Ok(views.filter(|view| privilege::owns_relation(*view, privilege::current_user())).collect())
+}
+
+/// Makes all buckets stale that a refresh of a rollup covers, and those of the rollups that are built on them.
+pub fn discard(view: Oid) -> Result<()> {
+    let views = order(view)?;
+    txn::refuse_read_only(&catalog::qualified_name(view));
+    for chain in registry::chains().iter().filter(|chain| chain.iter().any(|rollup| views.contains(&rollup.view))) {
+        log::add(registry::last(chain).view, &Ranges::of(EVERYTHING), xact::now());
+    }
+    xact::see_last_command();
+    Ok(())
 }
 
 /// Stores some buckets up to `highest`, and returns that value for the next step. Later changes cannot prolong a refresh.
@@ -54,7 +67,8 @@ pub(super) fn step_without_repairs(view: Oid, highest: i64) -> Result<Option<i64
     let (unlogged, verified) = survey(&parts, &recorded)?;
     let logged = log::buckets_of(&changes);
     let all = logged.iter().chain(unlogged.buckets.iter()).chain(pending::buckets(&chain).iter()).collect();
-    let mut left = log::at_present(|| log::without_frozen(view, all));
+    let mut left = log::at_present(|| frozen::remove_from(view, all));
+    left.coarsen(LOGGED_RANGES_MAX);
     if left.within((NULL, highest)).is_empty() && left == logged && verified == recorded {
         return Ok(None);
     }
@@ -105,15 +119,15 @@ fn lock(view: Oid) -> Result<Chain> {
     Ok(chain)
 }
 
-/// The query is the owner's code. Some immutable functions, such as casts to text, still depend on these settings.
+/// The query is the owner's code.
 fn as_owner<T>(view: Oid, f: impl FnOnce() -> T) -> T {
-    let settings = [(c"row_security", c"off"), (c"extra_float_digits", c"1"), (c"bytea_output", c"hex")];
-    privilege::as_restricted_owner(catalog::owner(view), || config::with_settings(settings, f))
+    privilege::as_restricted_owner(catalog::owner(view), || config::with_setting(c"row_security", c"off", f))
 }
 
-/// Returns whether any part had the wrong triggers.
+/// Returns whether any part has got new triggers. A running statement of this session would not fire them, so a part that it
+/// uses stays stale until a later refresh.
 fn repair_triggers(parts: &[Part]) -> Result<bool> {
-    let wrong = || parts.iter().filter(|part| part.repair_lock.is_some());
+    let wrong = || parts.iter().filter(|part| part.repair_lock.is_some() && !catalog::is_in_use(part.relation));
     let tables: Vec<_> = wrong().map(|part| part.relation).collect();
     let Some((first, mode)) = tables.first().zip(wrong().filter_map(|part| part.repair_lock).max()) else {
         return Ok(false);
@@ -154,9 +168,7 @@ fn await_unaware_writers(chain: &[Rc<Rollup>], parts: &[Part], recorded: &[Recor
 fn store_some(rollup: &Rollup, stale: &mut Ranges, highest: i64) -> (Option<i64>, f64) {
     let mut due = stale.within((NULL, highest));
     due.coarsen(RANGES_MAX);
-    // The keys of neighboring buckets are not adjacent.
-    let gaps: Vec<_> = due.iter().zip(due.iter().skip(1)).map(|(lower, upper)| (lower.1 + 1, upper.0 - 1)).collect();
-    due.extend(gaps.into_iter().filter(|gap| rollup.definition.bucket.times_of(&Ranges::of(*gap)).is_empty()));
+    rollup.definition.bucket.join_neighbors(&mut due);
     let (mut rows, mut done, mut lowest) = (0, 0.0_f64, NULL);
     for range in due.iter().rev().take(RANGES_PER_STEP) {
         let batch = batch::choose(rollup, range);

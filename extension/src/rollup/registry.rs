@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// `ev_action` in `pg_rewrite`.
-const RULE_ACTION: i16 = 8;
+pub(super) const RULE_ACTION: i16 = 8;
 
 /// A row of the registry. Its view may have been replaced with one that is no rollup.
 #[derive(Clone, Copy)]
@@ -37,6 +37,13 @@ pub struct Rollup {
     /// The version of the view's rule.
     pub(super) version: RowVersion,
     pub(super) definition: Definition,
+}
+
+impl Rollup {
+    /// Returns the name of the source's column of which it has buckets.
+    pub fn bucket_input(&self) -> String {
+        catalog::column_name(self.definition.source, self.definition.bucket.column)
+    }
 }
 
 /// A rollup, preceded by the rollups on which it is built. The first one reads a table.

@@ -2,57 +2,112 @@
 
 use std::rc::Rc;
 
-use coldfront_core::ranges::{HIGHEST, LOWEST, Ranges};
-use pgrx::pg_sys::Oid;
+use coldfront_core::{
+    quote,
+    ranges::{HIGHEST, LOWEST, Ranges},
+};
+use pgrx::pg_sys::{self, Oid};
 
 use super::{
-    log,
+    frozen, log, parts,
     pending::{self, Target},
     refresh,
     registry::{self, Rollup},
     sql,
+    stale::Live,
 };
-use crate::{error::Result, pg::catalog};
+use crate::{
+    error::Result,
+    pg::{catalog, config, io, privilege},
+};
 
 fn start(ranges: &Ranges) -> i64 {
     ranges.iter().next().map_or(LOWEST, |(low, _)| low)
 }
 
-/// Returns each rollup by this column, and its first bucket that has not expired. `expiry` counts from 1970.
-fn rollups(table: Oid, column: &str, expiry: i64) -> Vec<(Rc<Rollup>, i64)> {
-    // Coarser rollups read a stored table through its view, whose columns have the same numbers.
-    let sources = [Some(table), registry::entry(|finer| finer.stored == table).map(|finer| finer.view)];
-    let first_kept = |rollup: &Rc<Rollup>| {
-        let bucket = &rollup.definition.bucket;
-        (sources.contains(&Some(rollup.definition.source)) && catalog::column_name(table, bucket.column) == column)
-            .then(|| (rollup.clone(), start(&bucket.of_times(&Ranges::of((bucket.input.of_lake(expiry), HIGHEST))))))
-    };
-    registry::all().iter().filter_map(first_kept).collect()
+/// A rollup that reads the rows of a table.
+struct Reader {
+    rollup: Rc<Rollup>,
+    /// The finer rollup whose rows the table stores.
+    finer: Option<Oid>,
 }
 
-/// Returns the lowest time that a rollup still needs, or `None` if there is no such rollup.
+/// Returns the rollups that have buckets of a column, on a table or on any of its ancestors.
+fn readers(table: Oid, column: &str) -> Vec<Reader> {
+    let tree: Vec<_> = parts::ancestors(table).into_iter().chain([table]).collect();
+    let reader = |rollup: &Rc<Rollup>| {
+        let definition = &rollup.definition;
+        // Coarser rollups read a stored table through its view, whose columns have the same numbers.
+        let finer = registry::entry(|finer| finer.view == definition.source);
+        let root = finer.map_or(definition.source, |finer| finer.stored);
+        let reads_table = root == table || (tree.contains(&root) && (definition.reads_children || finer.is_some()));
+        (reads_table && catalog::column_name(root, definition.bucket.column) == column)
+            .then(|| Reader { rollup: rollup.clone(), finer: finer.map(|finer| finer.view) })
+    };
+    registry::all().iter().filter_map(reader).collect()
+}
+
+/// Returns the lowest time that a rollup still needs, or `None` if there is no such rollup. `expiry` counts from 1970.
 pub fn first_needed(table: Oid, column: &str, expiry: i64) -> Option<String> {
-    let needed = rollups(table, column, expiry).into_iter().map(|(rollup, kept)| {
-        let bucket = &rollup.definition.bucket;
-        (start(&bucket.times_of(&Ranges::of((kept, HIGHEST)))), bucket.input)
+    let needed = readers(table, column).into_iter().map(|reader| {
+        let bucket = &reader.rollup.definition.bucket;
+        let kept = start(&bucket.of_times(&Ranges::of((bucket.input.of_lake(expiry), HIGHEST))));
+        (start(&bucket.times_of(&Ranges::of((kept.max(LOWEST), HIGHEST)))), bucket.input)
     });
     needed.min_by_key(|(time, _)| *time).and_then(|(time, ty)| ty.text(time.max(ty.ordinary().0)))
 }
 
-/// Runs in the transaction that removes the rows.
-pub fn freeze(table: Oid, column: &str, expiry: i64) -> Result<()> {
-    for (rollup, kept) in rollups(table, column, expiry) {
-        let frozen_below = log::at_present(|| log::frozen_below(rollup.view)).unwrap_or(LOWEST);
-        if frozen_below >= kept {
+impl Reader {
+    /// Returns the buckets of the rows that are about to be lost. Those of a stored table are computed again, unless they are
+    /// frozen themselves.
+    fn doomed_buckets(&self, table: Oid, column: &str, below: &str) -> Ranges {
+        let definition = &self.rollup.definition;
+        let source = self.finer.and_then(registry::find).map_or(definition.source, |finer| finer.stored);
+        // SAFETY: the expression refers to the source, whose partitions and children have the same names for its columns.
+        let bucket = privilege::with_safe_search_path(|| unsafe {
+            let context = pg_sys::deparse_context_for(c"source".as_ptr(), source);
+            let deparse = || pg_sys::deparse_expression(definition.bucket_expression(), context, false, false);
+            catalog::text(config::with_settings([(c"DateStyle", c"ISO"), (c"IntervalStyle", c"postgres")], deparse))
+        });
+        let (only, column) = (if catalog::relation_kind(table) == b'r' { "ONLY" } else { "" }, quote::ident(column));
+        let is_lost =
+            if self.finer.is_some() { format!("AND coldfront._in_buckets({column}, $1)") } else { String::new() };
+        let lost = self.finer.map(|finer| log::at_present(|| frozen::buckets(finer))).unwrap_or_default();
+        let rows = format!("{only} {} WHERE {column} < {} {is_lost}", sql::name(table), sql::literal(below));
+        let query = format!("SELECT array_agg(b ORDER BY b) FROM (SELECT {bucket} FROM {rows} GROUP BY 1) AS s (b)");
+        // A policy must not hide rows that are removed regardless.
+        let keys = config::with_setting(c"row_security", c"off", || {
+            privilege::without_forced_row_security(|| {
+                // SAFETY: the value is an array of a type that is passed by value.
+                sql::with_value(&query, &[Live::of(lost).encode().into()], |keys| unsafe { io::array_elements(keys) })
+            })
+        });
+        let keys = keys.into_iter().flatten().map(|key| definition.bucket.output.key(key));
+        keys.map(|key| (key, key)).collect()
+    }
+}
+
+/// Runs in the transaction that removes the rows of a table whose values in a column are less than `below`. The table's
+/// partitions count, but its other children do not.
+pub fn freeze(table: Oid, column: &str, below: &str) -> Result<()> {
+    for reader in readers(table, column) {
+        let (view, bucket) = (reader.rollup.view, &reader.rollup.definition.bucket);
+        let new = reader.doomed_buckets(table, column, below).minus(&log::at_present(|| frozen::buckets(view)));
+        let mut next = new.iter().next_back().map(|(_, highest)| highest);
+        if next.is_none() {
             continue;
         }
-        let mut next = Some(kept - 1);
         while let Some(highest) = next {
-            next = refresh::step_without_repairs(rollup.view, highest)?;
+            next = refresh::step_without_repairs(view, highest)?;
         }
-        sql::run_privileged(include_str!("../../sql/query/rollup_freeze.sql"), &[rollup.view.into(), kept.into()]);
+        let mut all = log::at_present(|| frozen::buckets(view));
+        all.extend(new.iter());
+        bucket.join_neighbors(&mut all);
+        let after = all.iter().next_back().map_or(LOWEST, |(_, highest)| highest.saturating_add(1));
+        let first_unfrozen = start(&bucket.of_times(&bucket.times_of(&Ranges::of((after, HIGHEST)))));
+        frozen::store(view, &all, first_unfrozen.max(after));
         // The rollups on this one may have stored a concurrent change that is ignored from now on.
-        pending::note(Target::Stored(rollup.view), (frozen_below, kept - 1));
+        new.iter().for_each(|range| pending::note(Target::Stored(view), range));
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use coldfront_core::{
 use pgrx::pg_sys::{self, Oid};
 
 use super::{
-    access, lake,
+    access, frozen, lake,
     log::{self, Record},
     parts::{self, Part},
     pending,
@@ -22,9 +22,6 @@ use crate::{
     error::Result,
     pg::{inval, privilege},
 };
-
-/// Each range costs a query.
-const RANGES_MAX: usize = 8;
 
 #[derive(Clone, Default)]
 pub struct Live {
@@ -46,16 +43,23 @@ impl Live {
     }
 
     /// Splits the encoded form, and accepts any bytes.
-    pub fn ranges_in(encoded: &[u8]) -> (impl Iterator<Item = (i64, i64)>, &[u8]) {
+    fn split(encoded: &[u8]) -> (&[[[u8; 8]; 2]], &[u8]) {
         let (count, rest) = encoded.split_first_chunk().unwrap_or((&[0; 8], &[]));
         let length = usize::from_ne_bytes(*count).saturating_mul(16).min(rest.len());
-        let pairs = rest[..length].as_chunks::<8>().0.as_chunks::<2>().0;
-        (pairs.iter().map(|[low, high]| (i64::from_ne_bytes(*low), i64::from_ne_bytes(*high))), &rest[length..])
+        (rest[..length].as_chunks::<8>().0.as_chunks::<2>().0, &rest[length..])
+    }
+
+    /// Whether the encoded form has a bucket. The gaps between frozen buckets can make for many ranges.
+    pub fn has(encoded: &[u8], key: i64) -> bool {
+        let ranges = Self::split(encoded).0;
+        let first = ranges.partition_point(|[_, high]| i64::from_ne_bytes(*high) < key);
+        ranges.get(first).is_some_and(|[low, _]| i64::from_ne_bytes(*low) <= key)
     }
 
     pub fn decode(encoded: &[u8]) -> Self {
-        let (ranges, pins) = Self::ranges_in(encoded);
-        Self { buckets: ranges.collect(), pins: serde_json::from_slice(pins).unwrap_or_default() }
+        let (ranges, pins) = Self::split(encoded);
+        let buckets = ranges.iter().map(|range| range.map(i64::from_ne_bytes).into()).collect();
+        Self { buckets, pins: serde_json::from_slice(pins).unwrap_or_default() }
     }
 }
 
@@ -96,13 +100,11 @@ pub fn live(stored: Oid, is_vouched: bool) -> Result<Live> {
     // A parallel worker does not know the changes of its transaction, and only COMMIT learns what raw SQL has written.
     // SAFETY: the function only reads the transaction's state.
     if !is_vouched || unsafe { pg_sys::IsInParallelMode() } || session::with(|s| s.txn.has_raw_writes()) {
-        return Ok(Live::of(log::without_frozen(view, everything)));
+        return Ok(Live::of(frozen::remove_from(view, everything)));
     }
     let (Live { mut buckets, pins }, _) = survey(&chain, &parts::of(&chain), &log::records(view), Some(&outer))?;
     buckets.extend(log::buckets_of(&log::changes(view)).iter().chain(pending::buckets(&chain).iter()));
-    buckets = log::without_frozen(view, buckets);
-    buckets.coarsen(RANGES_MAX);
-    Ok(Live { buckets, pins })
+    Ok(Live { buckets: frozen::remove_from(view, buckets), pins })
 }
 
 fn may_call_functions(chain: &[Rc<Rollup>]) -> bool {

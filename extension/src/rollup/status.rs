@@ -8,7 +8,7 @@ use coldfront_core::{
 use pgrx::pg_sys::Oid;
 use serde_json::{Value, json};
 
-use super::{log, parts, registry, stale};
+use super::{frozen, log, parts, registry, stale};
 use crate::{
     engine::{client::Interrupts, session},
     error::Result,
@@ -19,10 +19,10 @@ pub fn describe(view: Oid) -> Result<Option<Value>> {
     let Some(chain) = registry::chain(view) else { return Ok(None) };
     let mut buckets = stale::survey(&chain, &parts::of(&chain), &log::records(view), None)?.0.buckets;
     buckets.extend(log::buckets_of(&log::changes(view)).iter());
-    let (buckets, ty) = (log::without_frozen(view, buckets), registry::last(&chain).definition.bucket.output);
+    let (buckets, ty) = (frozen::remove_from(view, buckets), registry::last(&chain).definition.bucket.output);
     let bound = |key| ty.text(key).unwrap_or_default();
     let show = |(low, high)| if low == NULL { "NULL".to_owned() } else { format!("[{},{}]", bound(low), bound(high)) };
-    let frozen_below = ty.text(log::frozen_below(view).unwrap_or(LOWEST));
+    let frozen_below = ty.text(frozen::end(view).unwrap_or(LOWEST));
     Ok(Some(json!({"stale": buckets.iter().map(show).collect::<Vec<_>>(), "frozen_below": frozen_below})))
 }
 

@@ -18,36 +18,67 @@ use crate::pg::{
 /// The events, and the range table index of NEW or OLD.
 const EVENTS: [(&str, i32); 2] = [("INSERT OR UPDATE", 2), ("UPDATE OR DELETE", 1)];
 const ALWAYS: u8 = b'A';
+const PREFIX: &str = "coldfront_rollup_";
 
 /// PostgreSQL appends the OID to the name of an internal trigger.
 fn prefix(target: Target, column: i16) -> String {
-    format!("coldfront_rollup_{}_{column}", target.number().unsigned_abs())
+    format!("{PREFIX}{}_{column}", target.number().unsigned_abs())
 }
 
-/// Returns each trigger, and its version if it always fires.
-fn existing(table: Oid, target: Target, column: i16) -> Vec<(Oid, Option<RowVersion>)> {
-    let (prefix, catalog) =
-        (prefix(target, column) + "_", (pg_sys::TriggerRelationId, pg_sys::TriggerRelidNameIndexId.into()));
+/// Returns the OID and the name of each internal trigger of a table, and its version if it always fires.
+fn internal(table: Oid) -> Vec<(Oid, String, Option<RowVersion>)> {
+    let catalog = (pg_sys::TriggerRelationId, pg_sys::TriggerRelidNameIndexId.into());
     // SAFETY: the index begins with the table, and the rows are those of pg_trigger.
     let found = unsafe {
         tuples::matching(catalog, (pg_sys::Anum_pg_trigger_tgrelid as i16, table), null_mut(), |row| {
             let trigger = &*pg_sys::GETSTRUCT(row.tuple).cast::<pg_sys::FormData_pg_trigger>();
-            (trigger.tgisinternal && catalog::text(trigger.tgname.data.as_ptr()).starts_with(&prefix))
-                .then(|| (trigger.oid, (trigger.tgenabled as u8 == ALWAYS).then(|| row.version())))
+            let version = (trigger.tgenabled as u8 == ALWAYS).then(|| row.version());
+            trigger.tgisinternal.then(|| (trigger.oid, catalog::text(trigger.tgname.data.as_ptr()), version))
         })
     };
     found.into_iter().flatten().collect()
 }
 
+/// Whether a table has internal triggers, all of which belong to rollups.
+pub fn are_all_internal_ones(table: Oid) -> bool {
+    let all = internal(table);
+    !all.is_empty() && all.iter().all(|(_, name, _)| name.starts_with(PREFIX))
+}
+
+/// Returns the triggers of all rollups that watch a column.
+pub fn of_column(table: Oid, column: i16) -> Vec<Oid> {
+    let watches =
+        |name: &str| name.strip_prefix(PREFIX).and_then(|rest| rest.split('_').nth(1)?.parse().ok()) == Some(column);
+    internal(table).into_iter().filter(|(_, name, _)| watches(name)).map(|(trigger, ..)| trigger).collect()
+}
+
+/// The caller has locked the trigger's table.
+pub fn remove(trigger: Oid) {
+    let (behavior, flags) = (pg_sys::DropBehavior::DROP_RESTRICT, pg_sys::PERFORM_DELETION_INTERNAL as i32);
+    // SAFETY: the trigger exists, because its table is locked.
+    unsafe { pg_sys::performDeletion(&address(pg_sys::TriggerRelationId, trigger), behavior, flags) };
+}
+
+fn address(class: Oid, object: Oid) -> ObjectAddress {
+    ObjectAddress { classId: class, objectId: object, objectSubId: 0 }
+}
+
+/// Returns each trigger, and its version if it always fires.
+fn existing(table: Oid, target: Target, column: i16) -> Vec<(Oid, Option<RowVersion>)> {
+    let prefix = prefix(target, column) + "_";
+    let own = internal(table).into_iter().filter(|(_, name, _)| name.starts_with(&prefix));
+    own.map(|(trigger, _, version)| (trigger, version)).collect()
+}
+
 /// Returns `None` unless all triggers are in place.
-pub fn versions(table: Oid, target: Target, column: i16) -> Option<Vec<RowVersion>> {
+pub(super) fn versions(table: Oid, target: Target, column: i16) -> Option<Vec<RowVersion>> {
     let all: Option<Vec<_>> = existing(table, target, column).into_iter().map(|(_, version)| version).collect();
     all.filter(|all| all.len() == EVENTS.len())
 }
 
 /// Returns the lock that [`repair`] needs, unless a table has the right triggers. One that has become a real table needs
 /// none, and they would keep a DELETE from removing whole files.
-pub fn lock_to_repair(table: Oid, target: Target, column: i16) -> Option<u32> {
+pub(super) fn lock_to_repair(table: Oid, target: Target, column: i16) -> Option<u32> {
     let is_real = real_tables::is_real_table(table);
     if catalog::relation_kind(table) != b'r' || (!is_real && versions(table, target, column).is_some()) {
         None
@@ -59,17 +90,12 @@ pub fn lock_to_repair(table: Oid, target: Target, column: i16) -> Option<u32> {
 }
 
 /// Gives a table that the caller has locked the right triggers.
-pub fn repair(table: Oid, target: Target, column: i16) {
+pub(super) fn repair(table: Oid, target: Target, column: i16) {
     if lock_to_repair(table, target, column).is_none() {
         return;
     }
     let (Target::Source(view) | Target::Stored(view)) = target;
-    let address = |class, object| ObjectAddress { classId: class, objectId: object, objectSubId: 0 };
-    for (trigger, _) in existing(table, target, column) {
-        let (behavior, flags) = (pg_sys::DropBehavior::DROP_RESTRICT, pg_sys::PERFORM_DELETION_INTERNAL as i32);
-        // SAFETY: the trigger exists, because its table is locked.
-        unsafe { pg_sys::performDeletion(&address(pg_sys::TriggerRelationId, trigger), behavior, flags) };
-    }
+    existing(table, target, column).into_iter().for_each(|(trigger, _)| remove(trigger));
     let note_row = catalog::installed_function(c"_note_row", &[]).expect("an extension with rollups has this function");
     for (events, row) in EVENTS.into_iter().filter(|_| !real_tables::is_real_table(table)) {
         // The trigger's function is never called.

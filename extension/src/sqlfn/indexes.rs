@@ -6,11 +6,15 @@ use coldfront_core::{
     index::requests::{Build, Coverage},
     sqlstate,
 };
-use pgrx::{JsonB, pg_extern, pg_sys::Oid};
+use pgrx::{
+    JsonB, pg_extern,
+    pg_sys::{self, Oid},
+};
 use serde_json::{Value, json};
 
 use crate::{
     catalog::registry::parse_table_ref,
+    ddl::real_constraints,
     error::{Error, OrRaise, Result},
     table::indexes::upkeep::{self, IndexedTable, attempt},
 };
@@ -30,6 +34,11 @@ fn _prewarm_index(index: Oid) -> JsonB {
 fn _verify_index(index: Oid) {
     if let Some(table) = IndexedTable::of_index(index).or_raise() {
         table.variants(index).try_for_each(|variant| table.verify(variant)).or_raise();
+        // SAFETY: the index exists, or this raises an error.
+        if real_constraints::has_duplicates(unsafe { pg_sys::IndexGetRelation(index, false) }, index) {
+            let hint = "Another program may have added rows. Find them with GROUP BY on the key, and delete them.";
+            Error::refused("23505", "coldfront: the table has rows that violate the index".to_owned(), hint).raise();
+        }
     }
 }
 

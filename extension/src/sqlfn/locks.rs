@@ -7,6 +7,7 @@ use pgrx::{Spi, pg_extern, pg_sys};
 use super::tier_changes::require_ownership;
 use crate::{
     catalog::table::Table,
+    ddl::dump_start,
     delta::{bulk, layout, of, search},
     error::Error,
     gucs, mesh,
@@ -60,4 +61,16 @@ fn _request_locks(relations: Vec<pg_sys::Oid>, mode: &str, is_upgrade: bool, lat
     let may_queue = || !is_upgrade || Spi::get_one_with_args(query, &[first.into()]) == Ok(Some(true));
     locks::request_relations(&relations, &later, mode, gucs::maintenance::lock_queue_time(), &may_queue)
         .unwrap_or_else(|blocker| not_locked(&catalog::qualified_name(first), &blocker));
+}
+
+#[pg_extern]
+fn _postpone_dumps(table: pg_sys::Oid) {
+    require_ownership(table);
+    if !dump_start::try_postpone_dumps() {
+        let message = format!(
+            "coldfront: could not obtain lock on {} because a dump is starting",
+            catalog::qualified_name(table)
+        );
+        Error::refused("55P03", message, "Try again when pg_dump has locked its tables.").raise();
+    }
 }

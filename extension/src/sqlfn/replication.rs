@@ -7,6 +7,7 @@ use crate::{
     catalog::own_tables,
     error::{Error, OrRaise},
     pg::replication,
+    rollup,
 };
 
 #[unsafe(no_mangle)]
@@ -38,7 +39,8 @@ unsafe extern "C-unwind" fn is_omitted(row: pg_sys::Datum) -> bool {
     unsafe {
         let [publication, table] = [1, 2]
             .map(|at| pg_sys::Oid::from(pg_sys::GetAttributeByNum(row.cast_mut_ptr(), at, &mut false).value() as u32));
-        own_tables::is_own(table) && (*pg_sys::GetPublication(publication)).alltables
+        (own_tables::is_own(table) && (*pg_sys::GetPublication(publication)).alltables)
+            || rollup::published::is_withheld(table)
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
         key::KeyType,
         live,
         pending::{self, Target},
-        refresh, retention,
+        refresh, registry, retention,
         stale::{self, Live},
         status, writes,
     },
@@ -58,9 +58,19 @@ fn _rollups_need(table: Oid, column: &str, expiry: i64) -> Option<String> {
 }
 
 #[pg_extern]
-fn _freeze_buckets(table: Oid, column: &str, expiry: i64) {
+fn _freeze_buckets(table: Oid, column: &str, below: &str) {
     require_ownership(table);
-    retention::freeze(table, column, expiry).or_raise();
+    retention::freeze(table, column, below).or_raise();
+}
+
+#[pg_extern]
+fn _bucket_input(view: Oid) -> Option<String> {
+    registry::find(view).map(|rollup| rollup.bucket_input())
+}
+
+#[pg_extern]
+fn _discard_buckets(view: Option<Oid>) {
+    refresh::discard(required(view)).or_raise();
 }
 
 #[pg_extern]
@@ -142,7 +152,7 @@ pub unsafe extern "C-unwind" fn coldfront_in_buckets(call: FunctionCallInfo) -> 
     unsafe {
         let Some(buckets) = argument(call, 1) else { return false.into() };
         let (key, encoded) = (first_key(call), pg_detoast_datum_packed(buckets.cast_mut_ptr()));
-        Live::ranges_in(pgrx::varlena_to_byte_slice(encoded)).0.any(|(low, high)| (low..=high).contains(&key)).into()
+        Live::has(pgrx::varlena_to_byte_slice(encoded), key).into()
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
     delta::{bulk, shmem},
     engine::session,
     error::Result,
+    gucs,
     pg::{node, xact},
     tier::bounds::Bound,
 };
@@ -45,7 +46,11 @@ impl ColdBounds {
     pub fn newest(lake: &Lake) -> Result<Self> {
         let mut bounds = Self::of_cutoff(lake);
         // The summary learns of the transaction's own files only at COMMIT.
-        if bounds.cutoff.is_some() && !bulk::has_pending() && session::with(|s| s.txn.write_count()) == 0 {
+        if bounds.cutoff.is_some()
+            && gucs::indexes::trust_summaries()
+            && !bulk::has_pending()
+            && session::with(|s| s.txn.write_count()) == 0
+        {
             let found = lake_summary::newest(&lake.cold.table)?;
             bounds.summary = found.and_then(|(summary, is_current)| is_current.then_some(summary));
             bounds.review(lake);

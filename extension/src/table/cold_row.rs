@@ -6,7 +6,7 @@ use pgrx::pg_sys::{
     self, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData, TM_Result, TupleTableSlot,
 };
 
-use super::{lake::Lake, old_rows, serializable, tid};
+use super::{lake::Lake, old_rows, overtaken, serializable, tid};
 use crate::{
     delta::{
         bulk::{self, lock_bitmaps},
@@ -87,6 +87,7 @@ pub unsafe fn xmax(lake: &Lake, id: u64, snapshot: Snapshot) -> pg_sys::Transact
 
 /// A cold row that the executor has read for a write.
 pub struct ColdRow {
+    table: Relation,
     pub lake: Rc<Lake>,
     pub id: u64,
     at: ItemPointerData,
@@ -103,7 +104,7 @@ impl ColdRow {
             let (id, slot) =
                 (old_rows::to_change(lake.table, at).or_raise(), pg_sys::table_slot_create(table, null_mut()));
             old_rows::fetch(lake.table, id, slot).or_raise();
-            let row = Self { identity: row_identity::of(table, slot), lake, id, at, slot };
+            let row = Self { identity: row_identity::of(table, slot), table, lake, id, at, slot };
             let result = Stubs::with(row.lake.delta, pg_sys::RowExclusiveLock, |stubs| f(&row, stubs));
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             result
@@ -127,7 +128,11 @@ impl ColdRow {
                 lock = stubs.lock_kept_key((self.id, &self.identity), snapshot, wait).unwrap_or(lock);
             }
             match lock {
-                Lock::Held(_) if !crosscheck.is_null() && !self.lake.is_seen_by(crosscheck).or_raise() => {
+                Lock::Held(_)
+                    if !crosscheck.is_null()
+                        && !overtaken::is_seen((self.table, &self.lake), (self.id, self.slot), crosscheck)
+                            .or_raise() =>
+                {
                     Err(TM_Result::TM_Updated)
                 }
                 Lock::Held(stub) => Ok(stub),

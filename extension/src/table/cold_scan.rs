@@ -51,6 +51,12 @@ pub struct Order<'a> {
     pub first_batch: i64,
 }
 
+enum Sorting<'a> {
+    InBatches(Order<'a>),
+    /// By the time column of a tiered table, and then in the order in which the rows are stored.
+    ByTime,
+}
+
 impl Order<'_> {
     const GROWTH: i64 = 16;
     /// The engine keeps a batch in memory. After one of this size, all rows are fetched and sorted on disk.
@@ -95,7 +101,16 @@ impl ColdScan {
     /// As for [`Self::open`]. The request needs the attributes of the keys.
     pub unsafe fn sorted(lake: &Lake, request: &Request, order: Order, parent: pg_sys::MemoryContext) -> Self {
         // SAFETY: the arguments are passed on unchanged.
-        unsafe { Self::start(lake, request, order, parent, 0) }
+        unsafe { Self::start(lake, request, Sorting::InBatches(order), parent, 0) }
+    }
+
+    /// Returns the rows of a tiered table from the oldest to the newest. PostgreSQL sorts them, in temporary files if need be.
+    ///
+    /// # Safety
+    /// As for [`Self::open`]. The request needs the time column.
+    pub unsafe fn by_time(lake: &Lake, request: &Request, parent: pg_sys::MemoryContext) -> Self {
+        // SAFETY: the arguments are passed on unchanged.
+        unsafe { Self::start(lake, request, Sorting::ByTime, parent, 0) }
     }
 
     /// Adds the engine's statement to the output of EXPLAIN.
@@ -105,8 +120,13 @@ impl ColdScan {
     pub unsafe fn explain(lake: &Lake, request: &Request, order: Order, output: *mut pg_sys::ExplainState) {
         // SAFETY: the executor has started, and the tag is checked before the cast.
         unsafe {
-            let scan =
-                Self::start(lake, request, order, pg_sys::CurrentMemoryContext, pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32);
+            let scan = Self::start(
+                lake,
+                request,
+                Sorting::InBatches(order),
+                pg_sys::CurrentMemoryContext,
+                pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32,
+            );
             let mut nodes =
                 std::iter::successors((*scan.description).planstate.as_mut(), |node| node.lefttree.as_mut());
             if let Some(foreign) =
@@ -118,7 +138,13 @@ impl ColdScan {
         }
     }
 
-    unsafe fn start(lake: &Lake, request: &Request, order: Order, parent: pg_sys::MemoryContext, flags: i32) -> Self {
+    unsafe fn start(
+        lake: &Lake,
+        request: &Request,
+        sorting: Sorting,
+        parent: pg_sys::MemoryContext,
+        flags: i32,
+    ) -> Self {
         // SAFETY: the query is new and lives in the scan's context. The boundary turns an ERROR into an unwinding panic.
         unsafe {
             let context = memory::child_of(parent, c"coldfront cold scan");
@@ -137,7 +163,14 @@ impl ColdScan {
                 batches: None,
             };
             let query = PgMemoryContexts::For(context).switch_to(|_| scan.query(lake, request));
-            let values = PgMemoryContexts::For(context).switch_to(|_| scan.sort(query, request, order));
+            let values = PgMemoryContexts::For(context).switch_to(|_| match sorting {
+                Sorting::InBatches(order) => scan.sort(query, request, order),
+                Sorting::ByTime => {
+                    let time = lake.upper_bound.and_then(|cutoff| scan.output_of(cutoff.key));
+                    (*query).sortClause = node::list(time.into_iter().chain([0]).map(|at| ascending(query, at)));
+                    std::ptr::null_mut()
+                }
+            });
             scan.description = scan.in_scope(request.snapshot, || {
                 let (text, parameters, none) = (c"".as_ptr(), request.parameters, std::ptr::null_mut());
                 let plan = || pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, text, 0, parameters));
@@ -377,6 +410,17 @@ impl ColdScan {
             pg_sys::FreeQueryDesc(self.description);
             pg_sys::MemoryContextDelete(self.context);
         }
+    }
+}
+
+/// Returns the clause that sorts a query by one of its outputs.
+unsafe fn ascending(query: *mut pg_sys::Query, at: usize) -> *mut pg_sys::SortGroupClause {
+    // SAFETY: the query has the output, whose type has a default order.
+    unsafe {
+        let output = &mut *node::members::<pg_sys::TargetEntry>((*query).targetList)[at];
+        let ty = &*pg_sys::lookup_type_cache(pg_sys::exprType(output.expr.cast()), pg_sys::TYPECACHE_LT_OPR as i32);
+        output.ressortgroupref = at as pg_sys::Index + 1;
+        compat::sort_clause(output.ressortgroupref, ty.lt_opr, false)
     }
 }
 

@@ -124,3 +124,11 @@ pub unsafe fn equality(condition: *mut pg_sys::Node, relid: pg_sys::Index) -> Op
         )
     }
 }
+
+/// Whether the equality and the hash function of a type may tell values apart that its B-tree takes for equal. Only those of
+/// PostgreSQL's string types are known to follow a nondeterministic collation.
+pub fn may_ignore_collation(ty: pg_sys::Oid, collation: pg_sys::Oid) -> bool {
+    use pg_sys::{BPCHARARRAYOID, BPCHAROID, TEXTARRAYOID, TEXTOID, VARCHARARRAYOID};
+    ![TEXTOID, BPCHAROID, TEXTARRAYOID, VARCHARARRAYOID, BPCHARARRAYOID].contains(&ty)
+        && crate::validity::has_nondeterministic_collation(ty, collation)
+}

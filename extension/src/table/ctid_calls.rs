@@ -11,9 +11,14 @@ use pgrx::{
 };
 
 use super::{ctids, xmin};
-use crate::pg::{
-    catalog,
-    node::{self, Step},
+use crate::{
+    catalog::real_tables,
+    error::OrRaise,
+    pg::{
+        catalog,
+        node::{self, Step},
+    },
+    txn::joint,
 };
 
 const CTID: i16 = pg_sys::SelfItemPointerAttributeNumber as i16;
@@ -69,7 +74,7 @@ pub unsafe extern "C-unwind" fn prepare(statement: *mut Query) {
             visit(statement);
         }
         let function = |name, ty| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
-        if tables.iter().any(|table| has_real_member(*table))
+        if tables.iter().any(|table| may_have_moved_rows(*table))
             && let Some(show) = function(c"_shown_ctid", pg_sys::TIDOID)
             && let Some(check) = function(c"_checked_ctid", pg_sys::ANYELEMENTOID)
             && let Some(untag) = function(c"_untagged_ctid", pg_sys::ANYELEMENTOID)
@@ -82,6 +87,12 @@ pub unsafe extern "C-unwind" fn prepare(statement: *mut Query) {
 
 fn has_real_member(table: Oid) -> bool {
     !ctids::real_members(table).is_empty()
+}
+
+/// A client may have saved the `ctid` of a cold row before its table became a heap table again.
+fn may_have_moved_rows(table: Oid) -> bool {
+    let is_concerned = |member| real_tables::is_real_table(member) || joint::was_untiered(member).or_raise();
+    catalog::with_descendants(table, pg_sys::NoLock).into_iter().any(is_concerned)
 }
 
 #[pg_guard]
@@ -151,7 +162,7 @@ impl Rewriter {
                 [None, Some(table)] => (Some(table), 0),
                 [None, None] => (None, operands.iter().rposition(|operand| is_tid && is_given(*operand))?),
             };
-            let table = column.or(self.only_table).filter(|table| has_real_member(*table))?;
+            let table = column.or(self.only_table).filter(|table| may_have_moved_rows(*table))?;
             let table = pg_sys::makeConst(pg_sys::OIDOID, -1, pg_sys::InvalidOid, 4, table.into(), false, true);
             let (checked, copy) = (call(self.check, self.node(operands[value]), table.cast()), node::copy(found));
             let is_checked_first = is_given(operands[value]);

@@ -12,9 +12,13 @@ use super::{
     lake::Lake,
     old_rows,
     originals::heap,
-    statement, tid,
+    overtaken, statement, tid,
 };
-use crate::{delta::stubs::Stubs, error::OrRaise};
+use crate::{
+    delta::{stand_ins, stubs::Stubs},
+    error::OrRaise,
+    pg::compat,
+};
 
 pub unsafe extern "C-unwind" fn fetch(
     table: Relation,
@@ -27,7 +31,7 @@ pub unsafe extern "C-unwind" fn fetch(
         if tid::is_cold(*at) {
             fetch_cold(table, at, snapshot, slot)
         } else {
-            heap!(tuple_fetch_row_version(table, at, snapshot, slot))
+            heap!(tuple_fetch_row_version(table, at, snapshot, slot)) && !stand_ins::hide(slot, snapshot)
         }
     }
 }
@@ -58,8 +62,8 @@ pub(super) unsafe extern "C-unwind" fn fetch_cold(
     }
 }
 
-/// ON CONFLICT asks this about the row that it has found in the newest state. Which rows an older state has is not known,
-/// so all count as invisible, and the statement fails with 40001.
+/// ON CONFLICT asks this about the row that it has found in the newest state. If the snapshot does not see it,
+/// the statement fails with 40001.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn satisfies(table: Relation, slot: *mut TupleTableSlot, snapshot: Snapshot) -> bool {
     // SAFETY: the slot holds a row of the open table. The boundary turns an ERROR into an unwinding panic.
@@ -68,7 +72,19 @@ pub unsafe extern "C-unwind" fn satisfies(table: Relation, slot: *mut TupleTable
             return pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_satisfies_snapshot(table, slot, snapshot)));
         }
         let found = Lake::of(table).or_raise().zip(tid::row((*slot).tts_tid));
-        found.is_some_and(|(lake, id)| lake.is_seen_by(snapshot).or_raise() && is_visible(&lake, id, snapshot))
+        found.is_some_and(|(lake, id)| {
+            overtaken::is_seen((table, &lake), (id, slot), snapshot).or_raise() && is_visible(&lake, id, snapshot)
+        })
+    }
+}
+
+/// Makes bitmap scans skip the rows that the transaction has changed through their stand-ins.
+pub struct BitmapRows;
+
+impl compat::BitmapFilter for BitmapRows {
+    unsafe fn skips(scan: pg_sys::TableScanDesc, row: *mut TupleTableSlot) -> bool {
+        // SAFETY: the scan has found the row with its snapshot.
+        unsafe { stand_ins::hide(row, (*scan).rs_snapshot) }
     }
 }
 

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     catalog::real_tables,
-    delta::shmem,
+    delta::{shmem, stand_ins},
     error::OrRaise,
     pg::{internals, locks, memory::in_temporary_context, node, predicate, xact},
     scan::verification,
@@ -150,7 +150,7 @@ pub unsafe extern "C-unwind" fn fetch(
             if is_found && predicate::is_tracked(snapshot) {
                 serializable::read((*scan).rel, slot, snapshot);
             }
-            return is_found;
+            return is_found && !stand_ins::hide(slot, snapshot);
         }
         *has_more = false;
         is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);

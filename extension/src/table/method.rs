@@ -19,7 +19,7 @@ use crate::{
         table_changes::{self, Change},
     },
     error::OrRaise,
-    pg::{catalog, internals, statistics},
+    pg::{catalog, compat, internals, statistics},
 };
 
 pub fn routine() -> *const pg_sys::TableAmRoutine {
@@ -30,6 +30,7 @@ pub fn routine() -> *const pg_sys::TableAmRoutine {
         scan_end: Some(sequential::end),
         scan_set_tidrange: None,
         scan_getnextslot_tidrange: None,
+        scan_bitmap_next_tuple: Some(compat::next_in_bitmap::<fetches::BitmapRows>),
         index_fetch_begin: Some(index_routine::begin_fetch),
         index_fetch_end: Some(index_routine::end_fetch),
         index_fetch_tuple: Some(index_routine::fetch),

@@ -33,6 +33,7 @@ pub mod method;
 mod moves;
 mod old_rows;
 mod originals;
+mod overtaken;
 pub mod paths;
 mod per_snapshot;
 pub mod reads;
@@ -58,7 +59,7 @@ pub use lake::is_loading_dump;
 
 use crate::{
     catalog::{real_tables, table_changes},
-    delta::heap_part,
+    delta::{heap_part, stand_ins},
 };
 
 /// Forgets the state of a transaction. Cannot fail.
@@ -70,6 +71,8 @@ pub fn end_transaction() {
     if real_tables::may_be_open() {
         keys::lake_state::transaction_changed();
         old_rows::reset();
+        overtaken::forget();
+        stand_ins::end_transaction();
         tid::reset();
         xmin::forget();
         current_of::forget();
@@ -81,6 +84,7 @@ pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
     statement::forget_from(id);
     old_rows::abort_subtransaction(id);
+    overtaken::forget();
     xmin::forget();
     current_of::forget();
     ctids::abort_subtransaction();

@@ -18,12 +18,13 @@ use super::{
     cold_row::{ColdRow, set_xmax},
     old_rows,
     originals::heap,
-    successors::{depart, end_key_locks, moved},
+    overtaken,
+    successors::{depart, end_key_locks},
     tid,
 };
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, internals},
+    pg::{catalog, internals, xact},
 };
 
 #[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
@@ -47,6 +48,14 @@ pub unsafe extern "C-unwind" fn lock(
             *at = stored_tid(slot);
         }
         let is_cold = tid::is_cold(*at);
+        let may_follow_key = mode == LockTupleMode::LockTupleKeyShare && xact::uses_transaction_snapshot();
+        if is_cold && xact::uses_transaction_snapshot() {
+            if may_follow_key && overtaken::lock_kept_key(table, *at, slot, stub_wait) {
+                *failure = TM_FailureData::default();
+                return TM_Result::TM_Ok;
+            }
+            overtaken::require_in_place(table, *at);
+        }
         if is_cold {
             match lock_cold(table, at, snapshot, slot, mode, stub_wait, failure) {
                 TM_Result::TM_WouldBlock => return would_block(table, wait),
@@ -62,6 +71,15 @@ pub unsafe extern "C-unwind" fn lock(
             return would_block(table, wait);
         }
         let result = heap!(tuple_lock(table, at, snapshot, slot, command, mode, wait, flags, failure));
+        if may_follow_key && result == TM_Result::TM_Updated && overtaken::lock_kept_key(table, *at, slot, stub_wait) {
+            return TM_Result::TM_Ok;
+        }
+        if let Some(mut copy) = overtaken::stand_in(table, *at, result, failure) {
+            return match lock_cold(table, &raw mut copy, snapshot, slot, mode, stub_wait, failure) {
+                TM_Result::TM_WouldBlock => would_block(table, wait),
+                result => result,
+            };
+        }
         if let Some(departure) = departure.filter(|_| result == TM_Result::TM_Ok) {
             let departure = if (*failure).traversed { depart(table, at, null_mut(), stub_wait) } else { departure };
             if !end_key_locks(table, departure, stub_wait) {
@@ -92,7 +110,7 @@ unsafe extern "C-unwind" fn would_block(table: Relation, wait: LockWaitPolicy::T
 
 #[pg_guard]
 extern "C-unwind" fn refuse_moved(successor: ItemPointerData) {
-    if item_pointer_get_both(successor) == item_pointer_get_both(moved()) {
+    if overtaken::is_moved(successor) {
         let message = "tuple to be locked was already moved to another partition due to concurrent update";
         Error::value(sqlstate::SERIALIZATION_FAILURE, message).raise();
     }

@@ -1,5 +1,7 @@
 //! The sequential scan of the access method, which returns the heap part and then the cold rows. COPY TO, ALTER TABLE and
 //! other code that bypasses the planner use it, so such code is slow at worst.
+//!
+//! A rewrite gets the older rows first instead, because it may number them, as for a new serial column.
 
 use std::{cell::RefCell, collections::HashMap, ptr::null_mut};
 
@@ -10,19 +12,24 @@ use super::{
     cold_scan::{ColdScan, Request},
     lake::Lake,
     row_search::RowSearch,
+    sort_keys,
 };
 use crate::{
     catalog::table_changes::{self, Change},
-    delta::bulk::View,
+    delta::{bulk::View, stand_ins},
     engine::rewrite,
     error::{Error, OrRaise},
     fdw::Nested,
-    pg::compat,
+    pg::{compat, internals, interrupts},
+    rollup::key::KeyType,
     scan::verification,
 };
 
 enum Phase {
+    Start,
     HeapPart,
+    /// The TIDs of the remaining rows in a hot tier.
+    Sorted(std::vec::IntoIter<pg_sys::ItemPointerData>),
     Cold(ColdScan),
     Search(RowSearch),
     Done,
@@ -33,6 +40,16 @@ struct State {
     scan: pg_sys::TableScanDesc,
     phase: Phase,
     view: View,
+    order: Order,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    HeapPartFirst,
+    ColdRowsFirst,
+    /// Each tier is also sorted by the time column. Archiving reuses pages and divides files by period, so the places of
+    /// rows say little about their age.
+    ByTime,
 }
 
 thread_local! {
@@ -60,7 +77,75 @@ impl State {
         match std::mem::replace(&mut self.phase, phase) {
             Phase::Cold(cold) => cold.close(),
             Phase::Search(search) => search.close().or_raise(),
-            Phase::HeapPart | Phase::Done => {}
+            Phase::Start | Phase::HeapPart | Phase::Sorted(_) | Phase::Done => {}
+        }
+    }
+
+    unsafe fn next_of_heap_part(&self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: heap has started the scan, and the slot has the row type that its caller expects.
+        unsafe {
+            let fetch = || next_in_heap(self.scan, pg_sys::ScanDirection::ForwardScanDirection, slot).then_some(slot);
+            std::iter::from_fn(fetch).any(|row| !self.view.has_original((*row).tts_tid))
+        }
+    }
+
+    unsafe fn next_of_phase(&mut self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: the scan has an open table and a registered snapshot, and the slot has the row type of its caller.
+        unsafe {
+            let (table, snapshot) = ((*self.scan).rs_rd, (*self.scan).rs_snapshot);
+            match &mut self.phase {
+                Phase::HeapPart => self.next_of_heap_part(slot),
+                Phase::Sorted(rows) => rows.any(|mut at| internals::fetch_stored(table, &raw mut at, snapshot, slot)),
+                Phase::Cold(cold) => cold.next(slot).or_raise().is_some(),
+                Phase::Search(search) => search.next_into(slot).or_raise(),
+                Phase::Start | Phase::Done => false,
+            }
+        }
+    }
+
+    unsafe fn cold_rows(&self, slot: *mut pg_sys::TupleTableSlot) -> Phase {
+        // SAFETY: the scan has an open table, and its memory context outlives this state.
+        unsafe {
+            let (table, context) = ((*self.scan).rs_rd, pg_sys::GetMemoryChunkContext(self.scan.cast()));
+            let request = Request {
+                descriptor: (*slot).tts_tupleDescriptor,
+                needs: &|_| true,
+                conditions: &[],
+                parameters: null_mut(),
+                snapshot: (*self.scan).rs_snapshot,
+                ignores_isolation: true,
+                nested: Nested { view: self.view.clone(), ..Nested::default() },
+            };
+            match Lake::of(table).or_raise() {
+                Some(lake) if is_search(request.snapshot) => {
+                    // The last row of the heap part may have left a writer to wait for.
+                    let dirty = &mut *request.snapshot;
+                    (dirty.xmin, dirty.xmax) = (pg_sys::InvalidTransactionId, pg_sys::InvalidTransactionId);
+                    Phase::Search(RowSearch::open((table, &lake), &[], context))
+                }
+                Some(lake) if self.order == Order::ByTime => Phase::Cold(ColdScan::by_time(&lake, &request, context)),
+                Some(lake) => Phase::Cold(ColdScan::open(&lake, &request, context)),
+                None if self.order == Order::HeapPartFirst => Phase::Done,
+                None => Phase::HeapPart,
+            }
+        }
+    }
+
+    unsafe fn heap_part_by_time(&self, slot: *mut pg_sys::TupleTableSlot) -> Phase {
+        // SAFETY: the scan has an open table, whose time column has the same number and type in the slot.
+        unsafe {
+            let time = Lake::of((*self.scan).rs_rd).or_raise().and_then(|lake| lake.upper_bound);
+            let Some((column, ty)) = time.and_then(|time| Some((time.key, KeyType::of(time.ty())?))) else {
+                return Phase::HeapPart;
+            };
+            let mut rows = Vec::new();
+            while self.next_of_heap_part(slot) {
+                interrupts::serve();
+                let time = sort_keys::value_of(slot, column).map_or(i64::MAX, |time| ty.key(Some(time)));
+                rows.push((time, (*slot).tts_tid));
+            }
+            rows.sort_by_key(|(time, _)| *time);
+            Phase::Sorted(rows.into_iter().map(|(_, at)| at).collect::<Vec<_>>().into_iter())
         }
     }
 }
@@ -108,11 +193,15 @@ pub unsafe extern "C-unwind" fn begin(
         };
         // Choosing the view can add rows to the heap part.
         let (view, scan) = (view.or_raise(), begin());
-        let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(State {
-            scan,
-            phase: Phase::HeapPart,
-            view,
-        });
+        let changes = table_changes::of(lake.table);
+        let adds_column = changes.iter().any(|change| matches!(change, Change::ColumnAdded(_)));
+        let order = match changes.iter().any(|change| matches!(change, Change::Rewritten(_))) {
+            true if adds_column && lake.upper_bound.is_some() => Order::ByTime,
+            true => Order::ColdRowsFirst,
+            false => Order::HeapPartFirst,
+        };
+        let state = State { scan, phase: Phase::Start, view, order };
+        let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(state);
         SCANS.with_borrow_mut(|all| all.insert(scan, state));
         scan
     }
@@ -130,46 +219,37 @@ pub unsafe extern "C-unwind" fn next(
         if !(*scan).rs_parallel.is_null() && !verification::is_permitted_in_parallel((*(*scan).rs_rd).rd_id) {
             verification::refuse((*(*scan).rs_rd).rd_id);
         }
-        let Some(state) = State::of(scan) else { return pg_sys::heap_getnextslot(scan, direction, slot) };
+        let Some(state) = State::of(scan) else { return next_in_heap(scan, direction, slot) };
         assert_eq!(direction, pg_sys::ScanDirection::ForwardScanDirection, "cold rows are read forward");
-        if matches!(state.phase, Phase::HeapPart) {
-            while pg_sys::heap_getnextslot(scan, direction, slot) {
-                if !state.view.has_original((*slot).tts_tid) {
-                    return true;
-                }
+        while !state.next_of_phase(slot) {
+            let phase = match (&state.phase, state.order) {
+                (Phase::Done, _) => return false,
+                (Phase::Start, Order::HeapPartFirst) => Phase::HeapPart,
+                (Phase::Start, _) | (Phase::HeapPart, Order::HeapPartFirst) => state.cold_rows(slot),
+                (Phase::Cold(_), Order::ColdRowsFirst) => Phase::HeapPart,
+                (Phase::Cold(_), Order::ByTime) => state.heap_part_by_time(slot),
+                _ => Phase::Done,
+            };
+            rewrite::note_part((*(*scan).rs_rd).rd_id, matches!(phase, Phase::Cold(_)));
+            state.switch_to(phase);
+        }
+        true
+    }
+}
+
+unsafe fn next_in_heap(
+    scan: pg_sys::TableScanDesc,
+    direction: pg_sys::ScanDirection::Type,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> bool {
+    // SAFETY: heap has started the scan.
+    unsafe {
+        while pg_sys::heap_getnextslot(scan, direction, slot) {
+            if !stand_ins::hide(slot, (*scan).rs_snapshot) {
+                return true;
             }
-            rewrite::reach_cold_rows((*(*scan).rs_rd).rd_id);
-            let request = Request {
-                descriptor: (*slot).tts_tupleDescriptor,
-                needs: &|_| true,
-                conditions: &[],
-                parameters: null_mut(),
-                snapshot: (*scan).rs_snapshot,
-                ignores_isolation: true,
-                nested: Nested { view: state.view.clone(), ..Nested::default() },
-            };
-            let context = pg_sys::GetMemoryChunkContext(scan.cast());
-            let lake = Lake::of((*scan).rs_rd).or_raise();
-            state.phase = match lake {
-                Some(lake) if is_search(request.snapshot) => {
-                    // The last row of the heap part may have left a writer to wait for.
-                    let dirty = &mut *request.snapshot;
-                    (dirty.xmin, dirty.xmax) = (pg_sys::InvalidTransactionId, pg_sys::InvalidTransactionId);
-                    Phase::Search(RowSearch::open(((*scan).rs_rd, &lake), &[], context))
-                }
-                Some(lake) => Phase::Cold(ColdScan::open(&lake, &request, context)),
-                None => Phase::Done,
-            };
         }
-        let found = match &mut state.phase {
-            Phase::Cold(cold) => cold.next(slot).or_raise().is_some(),
-            Phase::Search(search) => search.next_into(slot).or_raise(),
-            _ => false,
-        };
-        if !found {
-            state.switch_to(Phase::Done);
-        }
-        found
+        false
     }
 }
 
@@ -185,7 +265,7 @@ pub unsafe extern "C-unwind" fn rescan(
     // SAFETY: `begin` has started the scan.
     unsafe {
         if let Some(state) = State::of(scan) {
-            state.switch_to(Phase::HeapPart);
+            state.switch_to(Phase::Start);
         }
         pg_sys::heap_rescan(scan, keys, sets_parameters, allows_strategy, allows_sync, allows_page_mode);
     }

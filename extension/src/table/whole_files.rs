@@ -4,7 +4,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use pgrx::pg_sys::{self, LockTupleMode, LockWaitPolicy};
 
-use super::{cold_row::is_visible, lake::Lake, statement};
+use super::{cold_row::is_visible, lake::Lake, overtaken, statement};
 use crate::{
     delta::{
         bulk::{Collector, consumers},
@@ -33,6 +33,8 @@ pub unsafe fn delete(
     estate: &pg_sys::EState,
 ) -> Result<u64> {
     if all.is_empty()
+        // SAFETY: the table is open.
+        || unsafe { overtaken::has_lost_rows(table) }?
         || rollup::writes::wants_rows(lake.table, all.len())
         || !consumers::permit_bypass(lake.table, ModifyKind::Delete, lake.is_on_path_lake)
     {

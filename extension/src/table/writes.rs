@@ -19,6 +19,7 @@ use super::{
     lake::Lake,
     old_rows,
     originals::heap,
+    overtaken::{self, stand_in},
     rollups, statement,
     successors::{depart, follow, moved},
     tid,
@@ -83,6 +84,9 @@ pub unsafe extern "C-unwind" fn update(
     unsafe {
         rollups::note_old(table, at);
         rollups::note_new(table, &raw const new, 1);
+        if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
+            overtaken::require_in_place(table, *at);
+        }
         if tid::is_cold(*at) && crosscheck.is_null() && collect_change(table, at, new, command) {
             (*mode, *indexes) = (LockTupleMode::LockTupleExclusive, pg_sys::TU_UpdateIndexes::TU_None);
             return TM_Result::TM_Ok;
@@ -101,7 +105,13 @@ pub unsafe extern "C-unwind" fn update(
             if result == TM_Result::TM_Ok && departure.is_followed {
                 follow(table, departure, new, false, command);
             }
-            result
+            match stand_in(table, *at, result, failure) {
+                Some(mut copy) => {
+                    *indexes = pg_sys::TU_UpdateIndexes::TU_All;
+                    update_cold(table, &raw mut copy, new, command, snapshot, crosscheck, waits, failure, mode)
+                }
+                None => result,
+            }
         };
         if result == TM_Result::TM_Ok && *mode == LockTupleMode::LockTupleNoKeyExclusive {
             keys::note_unchanged((*table).rd_id, (*new).tts_tid);
@@ -184,6 +194,9 @@ pub unsafe extern "C-unwind" fn delete(
     // SAFETY: the arguments are those of the callback.
     unsafe {
         rollups::note_old(table, at);
+        if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
+            overtaken::require_in_place(table, *at);
+        }
         if tid::is_cold(*at) && crosscheck.is_null() && !moves && collect_change(table, at, null_mut(), command) {
             TM_Result::TM_Ok
         } else if tid::is_cold(*at) {
@@ -198,7 +211,12 @@ pub unsafe extern "C-unwind" fn delete(
             if result == TM_Result::TM_Ok && departure.is_followed {
                 follow(table, departure, null_mut(), moves, command);
             }
-            result
+            match stand_in(table, *at, result, failure) {
+                Some(mut copy) => {
+                    delete_cold(table, &raw mut copy, command, snapshot, crosscheck, waits, failure, moves)
+                }
+                None => result,
+            }
         }
     }
 }

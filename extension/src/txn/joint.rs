@@ -65,6 +65,11 @@ pub fn note_untiering(relation: pg_sys::Oid, settled_by: i64) -> Result<()> {
     note(&subject("untiered", relation), LOWER_CUTOFF, settled_by)
 }
 
+/// Whether a relation has ever had a cold tier that no longer exists. Its last such note is never removed.
+pub fn was_untiered(relation: pg_sys::Oid) -> Result<bool> {
+    Ok(catalog::relation_oid("coldfront", INDEX) != 0 && !known_notes(&subject("untiered", relation))?.is_empty())
+}
+
 /// Whether a snapshot has rows of a relation in a cold tier that no longer exists.
 ///
 /// # Safety

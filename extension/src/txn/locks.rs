@@ -70,7 +70,9 @@ pub fn lock_rows(table: &TableRef, relation: &str) -> Result<()> {
         ));
     }
     lock_positions(table, relation, is_shared)?;
-    record_row_lock(table)
+    // At REPEATABLE READ, the access method checks each row that is changed instead. Predicate locks do not follow a
+    // row that has moved since the snapshot, so that does not suffice for SERIALIZABLE.
+    record_row_lock(table, xact::is_serializable())
 }
 
 /// Waits for the other writers of a table that all of them drain at COMMIT. They run one at a time, at any
@@ -86,7 +88,7 @@ pub fn lock_as_sole_writer(table: &TableRef, relation: &str) -> Result<()> {
 /// Like [`lock_rows`], for such a table.
 pub fn lock_rows_alone(table: &TableRef, relation: &str) -> Result<()> {
     lock_as_sole_writer(table, relation)?;
-    if session::with(|s| s.txn.row_locks().contains(table)) { Ok(()) } else { record_row_lock(table) }
+    if session::with(|s| s.txn.row_locks().contains(table)) { Ok(()) } else { record_row_lock(table, true) }
 }
 
 fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<()> {
@@ -114,28 +116,35 @@ fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<(
     Ok(())
 }
 
-fn record_row_lock(table: &TableRef) -> Result<()> {
+fn record_row_lock(table: &TableRef, needs_all_rows: bool) -> Result<()> {
     if xact::uses_transaction_snapshot() {
-        refuse_moved_rows(table)?;
+        // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
+        unsafe {
+            joint::refuse_missed_relocation(table, pg_sys::GetTransactionSnapshot())?;
+            joint::refuse_unreadable(table, pg_sys::GetTransactionSnapshot())?;
+        }
+        if needs_all_rows && has_lost_rows(table)? {
+            return Err(joint::serialization_failure(
+                "This transaction can modify only the latest version of the table.",
+            ));
+        }
     }
     session::with(|s| s.txn.add_row_lock(table.clone()));
     Ok(())
 }
 
-/// Fails with 40001 unless all rows that the transaction's snapshot sees in data files are still in place. Rows that
-/// were appended since do not matter.
-fn refuse_moved_rows(table: &TableRef) -> Result<()> {
-    // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
-    unsafe { joint::refuse_missed_relocation(table, pg_sys::GetTransactionSnapshot()) }?;
+/// Whether a row that the transaction's snapshot sees in a data file may have left its place. Rows that were appended since
+/// do not matter.
+pub fn has_lost_rows(table: &TableRef) -> Result<bool> {
     let read = match session::with(|s| s.txn.head_of(table)) {
         Some(head) => Version::of_snapshot(head),
         // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
         None => unsafe { joint::version(table, pg_sys::GetTransactionSnapshot()) }?,
     };
-    let Version::At(read) = read else { return Ok(()) };
+    let Version::At(read) = read else { return Ok(false) };
     session::with(|s| match s.table_stats(table, true)?.snapshot {
-        Some(head) if head == read || s.snapshot_stats(table, head)?.appended_to.contains(&read) => Ok(()),
-        _ => Err(joint::serialization_failure("This transaction can modify only the latest version of the table.")),
+        Some(head) => Ok(head != read && !s.snapshot_stats(table, head)?.appended_to.contains(&read)),
+        None => Ok(true),
     })
 }
 

@@ -9,6 +9,6 @@ pub mod row_sender;
 pub mod subxact;
 
 pub use locks::{
-    lock_as_sole_writer, lock_rows, lock_rows_alone, lock_table, lock_to_change, lock_without_publishing,
-    refuse_read_only,
+    has_lost_rows, lock_as_sole_writer, lock_rows, lock_rows_alone, lock_table, lock_to_change,
+    lock_without_publishing, refuse_read_only,
 };

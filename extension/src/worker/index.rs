@@ -13,7 +13,8 @@ use super::attempt::try_transaction;
 use crate::{
     error::{Error, OrRaise},
     pg::{locks, xact},
-    table::indexes::{coverage, job::Job, settings::Settings},
+    table::indexes::{coverage, job::Job},
+    validity::settings::Settings,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

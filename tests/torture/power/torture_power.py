@@ -34,6 +34,8 @@ from stack import LOCAL, Postgres, SeaweedFS, Stack, wait_until  # noqa: E402
 from twin_load import TABLES, Load, verify, verify_in_service  # noqa: E402
 
 SETTINGS = {"shared_buffers": "32MB", "max_wal_size": "256MB", "wal_keep_size": "512MB", "wal_level": "replica", "coldfront.drain_ms": "1s"}
+# The comparison on the standby can take long, and must not be canceled by the replay.
+SETTINGS["max_standby_streaming_delay"] = "-1"
 Victim = tuple[Postgres | SeaweedFS, Disk]
 
 

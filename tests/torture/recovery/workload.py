@@ -112,8 +112,6 @@ class Workload:
         columns = self.tables[table]
         kind = self.chance.choice(["add", "rename", "widen", "drop"]) if columns else "add"
         if kind == "add":
-            # PyIceberg reads the tables as a superuser.
-            self.db.execute("SET coldfront.defer_defaults = off")
             action = f"ADD COLUMN {new} int{self.chance.choice(['', ' DEFAULT 7'])}"
             columns.append(new)
         elif kind == "rename":

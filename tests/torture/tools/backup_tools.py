@@ -66,12 +66,7 @@ class Incremental(Tool):
 class Dump(Tool):
     def finish(self) -> None:
         self.make_directory()
-        # The archiver drops partitions, and pg_dump fails if it has listed one before it could lock it.
-        dump = ["pg_dump", *address(self.original), "-Fc", "-f", str(self.dir / "dump"), self.original.dbname]
-        for _ in range(5):
-            done = self.original.tool(*dump, check=False)
-            if "does not exist" not in done.stderr and "deadlock detected" not in done.stderr:
-                break
+        done = self.original.tool("pg_dump", *address(self.original), "-Fc", "-f", str(self.dir / "dump"), self.original.dbname, check=False)
         assert (done.returncode, done.stderr) == (0, ""), done.stderr
 
     def restore(self) -> None:

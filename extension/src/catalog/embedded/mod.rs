@@ -16,7 +16,7 @@ use pgrx::pg_sys;
 
 use crate::gucs;
 
-pub use pointer::{has_changed_since, newest, read};
+pub use pointer::{has_changed_since, newest, read, read_with_successor};
 pub use publish::{create_namespace, is_publishing, publish};
 
 /// Whether the settings select the embedded lake.

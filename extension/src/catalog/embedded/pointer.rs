@@ -31,6 +31,23 @@ pub unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Optio
     look_up(table, |lookup| unsafe { lookup.seen_by(snapshot) }?.value)
 }
 
+/// Like [`read`], and also returns the latest metadata file if that is another one.
+///
+/// # Safety
+/// As for [`read`].
+pub unsafe fn read_with_successor(
+    table: &TableRef,
+    snapshot: pg_sys::Snapshot,
+) -> Result<Option<(String, Option<String>)>> {
+    // SAFETY: `snapshot` stays registered or active during the lookup, and the column has type text.
+    let found = look_up(table, |lookup| unsafe {
+        lookup.find(Some(snapshot), |row| Some((row.get::<String>(LOCATION)?, row.is_latest())))?
+    })?;
+    let Some((seen, is_latest)) = found else { return Ok(None) };
+    let successor = if is_latest { None } else { newest(table)?.filter(|newest| *newest != seen) };
+    Ok(Some((seen, successor)))
+}
+
 /// Whether a table has another metadata file than a snapshot sees.
 ///
 /// # Safety

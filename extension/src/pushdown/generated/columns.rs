@@ -11,6 +11,7 @@ use crate::{
         node::{self, Step},
     },
     tier::Tiered,
+    validity::Basis,
 };
 
 pub struct Generated {
@@ -97,32 +98,17 @@ unsafe fn expression(table: pg_sys::Relation, attribute: i16) -> Option<*mut Nod
             // Other types could hide a negative zero, which the lake does not keep.
             && column.atttypid.to_u32() < pg_sys::FirstGenbkiObjectId
             && !matches!(column.atttypid, pg_sys::FLOAT4ARRAYOID | pg_sys::FLOAT8ARRAYOID);
-        (is_exact && (*found).type_ != Tag::T_Var && !may_change(found)).then_some(found)
+        (is_exact && (*found).type_ != Tag::T_Var).then_some(found)
     }
 }
 
-/// Whether an immutable expression may nevertheless have had another value when a row was written. A user's function can be
-/// replaced, the text of some types depends on settings, and a row can move to a table with another OID.
-unsafe fn may_change(expression: *mut Node) -> bool {
-    use pg_sys::{INT2OID, INT4OID, INT8OID, JSONBOID, JSONOID, NUMERICOID, TEXTOID, UUIDOID, VARCHAROID};
-    extern "C-unwind" fn is_replaceable(function: Oid, _: *mut std::ffi::c_void) -> bool {
-        function.to_u32() >= pg_sys::FirstNormalObjectId
-    }
-    // SAFETY: each cast follows a check of the tag.
+/// Whether an expression has the value that it had when its row was written, whoever wrote it. A row can move to a table with
+/// another OID.
+unsafe fn is_repeatable(expression: *mut Node) -> bool {
+    // SAFETY: the expression is valid.
     unsafe {
-        node::walk(expression, &mut |found, _| {
-            let varies = match (*found).type_ {
-                Tag::T_Var => (*found.cast::<Var>()).varattno <= 0,
-                Tag::T_Const => (*found.cast::<pg_sys::Const>()).consttype == pg_sys::REGCONFIGOID,
-                Tag::T_CoerceViaIO => !matches!(
-                    pg_sys::exprType((*found.cast::<pg_sys::CoerceViaIO>()).arg.cast()),
-                    TEXTOID | VARCHAROID | JSONOID | JSONBOID | INT2OID | INT4OID | INT8OID | NUMERICOID | UUIDOID
-                ),
-                _ => false,
-            };
-            let varies = varies || pg_sys::check_functions_in_node(found, Some(is_replaceable), std::ptr::null_mut());
-            if varies { Step::Found } else { Step::Into }
-        })
+        own_nodes::<Var>(expression, Tag::T_Var).into_iter().all(|var| (*var).varattno > 0)
+            && Basis::of(expression).is_fixed()
     }
 }
 
@@ -135,7 +121,9 @@ pub fn is_trusted(table: Oid) -> bool {
 impl Generated {
     /// Makes the tests that are worth their cost only if a query has the expression.
     pub fn is_usable(&self) -> bool {
+        // SAFETY: the expression is valid.
         is_trusted(self.table)
+            && unsafe { is_repeatable(self.expression) }
             && catalog::with_descendants(self.table, pg_sys::AccessShareLock)
                 .into_iter()
                 .all(|part| !table_changes::is_changing(part) && self.suits(part) == Some(true))

@@ -9,8 +9,8 @@ use pgrx::{
 
 use super::plan::Plan;
 use crate::{
-    delta::{bulk::View, heap_part},
-    pg::{compat, expressions, node, xact},
+    delta::{bulk::View, heap_part, stand_ins},
+    pg::{compat, expressions, index, node, xact},
     table::{hot_paths, old_rows, serializable},
 };
 
@@ -30,6 +30,8 @@ struct Lookup {
     context: *mut pg_sys::ExprContext,
     keys: Vec<pg_sys::ScanKeyData>,
     scan: pg_sys::IndexScanDesc,
+    /// The keys are unique in the statement's snapshot too. It may see duplicates that were removed before the index was built.
+    is_unique: bool,
 }
 
 pub struct HeapRows {
@@ -61,6 +63,7 @@ impl Lookup {
                 }
                 let (table, snapshot) = (node.ss_currentRelation, (*node.ps.state).es_snapshot);
                 self.scan = compat::index_beginscan(table, index, snapshot, self.keys.len() as i32);
+                self.is_unique = !index::is_newer_than(index, snapshot);
             }
             let memory = (*self.context).ecxt_per_tuple_memory;
             pg_sys::MemoryContextReset(memory);
@@ -103,6 +106,7 @@ impl HeapRows {
                 context: pg_sys::CreateExprContext((*node).ps.state),
                 keys: vec![pg_sys::ScanKeyData::default(); plan.operators.len()],
                 scan: null_mut(),
+                is_unique: false,
             }
         });
         Self { child, lookup, filter: None, phase: Phase::Start, has_found_key: false, has_null_key: false }
@@ -147,12 +151,14 @@ impl HeapRows {
             match self.phase {
                 Phase::Sequential(scan) => {
                     std::iter::from_fn(|| pg_sys::heap_getnextslot(scan, forward, slot).then_some(slot))
-                        .find(|row| !view.has_original((**row).tts_tid))
+                        .find(|row| !view.has_original((**row).tts_tid) && !stand_ins::hide(*row, (*scan).rs_snapshot))
                 }
                 Phase::Index => {
-                    let is_found = pg_sys::index_getnext_slot(self.lookup.as_ref()?.scan, forward, slot);
+                    let lookup = self.lookup.as_ref()?;
+                    let is_found = pg_sys::index_getnext_slot(lookup.scan, forward, slot);
                     // A transaction snapshot can see a row that was deleted since, beside its own row with that key.
-                    self.has_found_key |= is_found && !(xact::uses_transaction_snapshot() && is_own(slot));
+                    self.has_found_key |=
+                        is_found && lookup.is_unique && !(xact::uses_transaction_snapshot() && is_own(slot));
                     is_found.then_some(slot)
                 }
                 Phase::Child(child) => pg_sys::ffi::pg_guard_ffi_boundary(|| hot_paths::next(child)),
@@ -189,9 +195,9 @@ impl HeapRows {
         }
     }
 
-    /// Identifies the current lookup.
+    /// Identifies the current lookup, if at most one cold row can match it.
     pub fn key(&self, own_changes: u32) -> Option<Vec<u8>> {
-        let lookup = self.lookup.as_ref()?;
+        let lookup = self.lookup.as_ref().filter(|lookup| lookup.is_unique)?;
         let values = lookup.keys.iter().map(|key| (key.sk_subtype, Some(key.sk_argument)));
         // SAFETY: each value has the right-hand type of its operator, and lives until the next lookup.
         Some(unsafe { old_rows::key_of(lookup.index, values, own_changes) })

@@ -17,7 +17,6 @@ use super::{
     description::{ColdIndex, Computed, Indexes},
     expressions::as_owner,
     part::Part,
-    settings::Settings,
 };
 use crate::{
     convert::target,
@@ -30,6 +29,7 @@ use crate::{
         lake::Lake,
         lake_queries::{self, Rows},
     },
+    validity::settings::Settings,
 };
 
 /// This many rows share a subtransaction. If it fails, each half gets its own.
@@ -82,7 +82,8 @@ pub fn add(
     // Meanwhile a function may have been replaced, and a commit may have removed a file.
     let current = Indexes::of(lake).and_then(|all| all.find(index.oid, index.variant).cloned());
     let is_unchanged = current.is_some_and(|now| {
-        now.definition == index.definition && now.computed.as_ref().is_some_and(|it| it.writers == computed.writers)
+        now.definition == index.definition
+            && now.computed.as_ref().is_some_and(|it| it.basis.writers == computed.basis.writers)
     });
     let complete = files.iter().filter(|(name, rows)| is_unchanged && counts.get(name).unwrap_or(&0) == rows);
     let files = complete.map(|(name, _)| name.clone()).collect();
@@ -93,7 +94,7 @@ impl Computation<'_> {
     /// A deleted row may fail in an expression, or have a value that its type no longer accepts.
     fn add_rows(&mut self, rows: &RecordBatch, ids: &[u64]) -> Result<()> {
         interrupts::serve();
-        let compute = || Settings::apply(self.computed.settings.as_ref(), || self.entries(rows));
+        let compute = || Settings::apply(self.computed.basis.settings.as_ref(), || self.entries(rows));
         let outcome = in_temporary_context(|| subxact::attempt(|| as_owner(self.lake.table, compute)));
         self.errors += usize::from(outcome.is_none());
         if outcome.is_none() && ids.len() > 1 && self.errors < ERRORS_MAX {

@@ -136,7 +136,7 @@ impl<'a> Builder<'a> {
     }
 
     fn start_worker(&self) -> bool {
-        self.job.start(self.computed.settings.as_ref())
+        self.job.start(self.computed.basis.settings.as_ref())
     }
 
     /// Each step covers a file, so this ends even if others keep adding files.

@@ -15,9 +15,8 @@ use pgrx::pg_sys::{self, Datum, Oid, Relation};
 use super::{
     encoding::{Encoding, End},
     expressions::{self, Expressions},
-    identity::Identity,
+    origin,
     part::Part,
-    settings::Settings,
 };
 use crate::{
     catalog::{table::Table, table_changes},
@@ -25,6 +24,7 @@ use crate::{
     pg::{catalog, compat, inval, memory::in_temporary_context, node},
     scan::output::Output,
     table::lake::Lake,
+    validity::{Basis, Facts},
 };
 
 /// After the engine has declined a request, plans avoid many probes of the index for this long.
@@ -61,9 +61,7 @@ pub struct Computed {
     pub expressions: Rc<Expressions>,
     /// The columns that are read, with the attribute numbers of the real table.
     pub inputs: Vec<Output>,
-    /// As in [`Identity`].
-    pub writers: Vec<pg_sys::TransactionId>,
-    pub settings: Option<Settings>,
+    pub basis: Basis,
     /// When this process last failed to compute keys, began without finishing, and started a worker.
     pub failed_at: Cell<Option<Instant>>,
     pub interrupted_at: Cell<Option<Instant>>,
@@ -124,7 +122,7 @@ impl ColdIndex {
 
     /// Whether the session has changed a setting that is part of the identity.
     pub fn is_outdated(&self) -> bool {
-        self.computed.as_ref().and_then(|it| it.settings.as_ref()).is_some_and(|it| !it.are_current())
+        self.computed.as_ref().is_some_and(|it| it.basis.is_outdated())
     }
 
     pub fn note_reply(&self, is_covered: bool) {
@@ -236,7 +234,7 @@ impl Indexes {
             let others = &form.indkey.values.as_slice(form.indnatts as usize)[form.indnkeyatts as usize..];
             let (keys, computed) = match stored(&parts).filter(|_| expressions.predicate.is_null()) {
                 Some(keys) => (keys, None),
-                None => self.computed(form.indrelid, &parts, expressions).map(|(keys, it)| (keys, Some(it)))?,
+                None => self.computed(index, &parts, expressions).map(|(keys, it)| (keys, Some(it)))?,
             };
             // A scan tests its conditions again, and cannot get their columns from a computed key. The input of an
             // expression such as `md5(body)` may be far larger than an entry.
@@ -264,8 +262,12 @@ impl Indexes {
     }
 
     /// Returns `None` if an expression reads the whole row, or an arbitrary setting.
-    fn computed(&self, table: Oid, parts: &[Part], expressions: &Rc<Expressions>) -> Option<(Keys, Computed)> {
-        inval::watch_functions_and_enums();
+    unsafe fn computed(
+        &self,
+        index: Relation,
+        parts: &[Part],
+        expressions: &Rc<Expressions>,
+    ) -> Option<(Keys, Computed)> {
         let input = |attribute| {
             let Stored { column, typmod, .. } = self.column(attribute)?;
             Some((
@@ -275,19 +277,28 @@ impl Indexes {
         };
         let (columns, inputs): (Vec<_>, _) =
             attributes(parts, expressions).into_iter().map(input).collect::<Option<_>>()?;
-        // SAFETY: both lists are null or valid.
-        let trees = [expressions.keys, expressions.predicate]
-            .map(|it| unsafe { catalog::text(pg_sys::nodeToString(it.cast())) });
-        let types = attributes(parts, expressions).into_iter().filter_map(|attribute| {
-            // SAFETY: the lookup accepts any attribute.
-            let ty = unsafe { pg_sys::get_atttype(table, attribute) }.to_u32();
-            self.column(attribute).map(|it| format!("{:?} {} :vartype {ty}", it.column.ty, it.typmod))
-        });
-        let facts: Vec<_> = parts.iter().map(Part::as_tree).chain(types).chain(trees).collect();
-        let Identity { text, writers, settings } = Identity::of(&facts.join(" "))?;
+        let mut facts = Facts::new();
+        parts.iter().for_each(|part| part.describe(&mut facts));
+        // SAFETY: the index is open, the lookup accepts any attribute, and both lists are null or valid.
+        unsafe {
+            for attribute in attributes(parts, expressions) {
+                let (stored, ty) =
+                    (self.column(attribute)?, pg_sys::get_atttype((*(*index).rd_index).indrelid, attribute));
+                facts.add_text(&format!("{:?}", (stored.column.ty, stored.typmod, ty)));
+                facts.add_type(ty);
+            }
+            [expressions.keys, expressions.predicate].into_iter().for_each(|tree| facts.add_tree(tree.cast()));
+        }
+        let basis = facts.finish();
+        // Keys are computed without the session's search path, under which a name could mean something else.
+        (!(basis.gaps.reads_any_setting || basis.gaps.follows_search_path)).then_some(())?;
+        // On a heap, a rebuild brings an index up to date with whatever its functions read.
+        // SAFETY: the index is open.
+        let build = basis.gaps.is_opaque.then(|| unsafe { origin::of(index) });
+        let identity = format!("{:016x} {build:?}", basis.fingerprint);
         let (expressions, [failed_at, interrupted_at, delegated_at]) = (expressions.clone(), <[_; 3]>::default());
-        let computed = Computed { expressions, inputs, writers, settings, failed_at, interrupted_at, delegated_at };
-        Some((Keys::Computed { identity: text, inputs: columns }, computed))
+        let computed = Computed { expressions, inputs, basis, failed_at, interrupted_at, delegated_at };
+        Some((Keys::Computed { identity, inputs: columns }, computed))
     }
 }
 

@@ -10,7 +10,6 @@ use pgrx::{
     pg_sys::{self, Node, Oid, Relation},
 };
 
-use super::identity;
 use crate::pg::{catalog, config, io, memory, node, privilege, subxact, xact};
 
 /// The trees refer to the table as range table entry 1.
@@ -56,21 +55,10 @@ pub unsafe fn attributes(tree: *mut Node) -> Vec<i16> {
     }
 }
 
-/// The output functions of some types count as immutable, although they follow `extra_float_digits` or `bytea_output`.
-unsafe fn depends_on_settings(tree: *mut Node) -> bool {
-    use pg_sys::{BOXOID, CIRCLEOID, LINEOID, LSEGOID, PATHOID, POINTOID, POLYGONOID};
-    let geometric = [POINTOID, LINEOID, LSEGOID, BOXOID, PATHOID, POLYGONOID, CIRCLEOID];
-    let varies = |ty| [pg_sys::FLOAT4OID, pg_sys::FLOAT8OID, pg_sys::BYTEAOID].contains(&ty) || geometric.contains(&ty);
-    // SAFETY: the tree is null or valid, and the cast follows a check of the tag.
-    unsafe {
-        node::walk(tree, &mut |found, _| match node::cast::<pg_sys::CoerceViaIO, _>(
-            found,
-            pg_sys::NodeTag::T_CoerceViaIO,
-        ) {
-            Some(cast) if varies(pg_sys::getBaseType(pg_sys::exprType((*cast).arg.cast()))) => node::Step::Found,
-            _ => node::Step::Into,
-        })
-    }
+/// Whether the text of a tree may refer to anything that is not built in.
+fn has_user_objects(tree: &str) -> bool {
+    let numbers = tree.split(' ').filter_map(|word| word.trim_end_matches(['}', ')']).parse::<u32>().ok());
+    numbers.max() >= Some(pg_sys::FirstNormalObjectId)
 }
 
 impl Expressions {
@@ -97,11 +85,10 @@ impl Expressions {
                 let [keys, predicate] = texts.each_ref().map(fold);
                 [keys.cast(), pg_sys::make_ands_implicit(pg_sys::canonicalize_qual(predicate.cast(), false))]
             };
-            let lists = match texts.iter().flatten().any(|text| identity::has_user_objects(text)) {
+            let lists = match texts.iter().flatten().any(|text| has_user_objects(text)) {
                 true => subxact::attempt(|| as_owner((*(*index).rd_index).indrelid, simplify))?,
                 false => simplify(),
             };
-            (!lists.iter().any(|list| depends_on_settings(list.cast()))).then_some(())?;
             lists.iter().for_each(|list| pg_sys::fix_opfuncids(list.cast()));
             let memory = memory::child_of(pg_sys::CacheMemoryContext, c"coldfront index expressions");
             let [keys, predicate] = PgMemoryContexts::For(memory).switch_to(|_| lists.map(|list| node::copy(list)));

@@ -6,8 +6,11 @@ use pgrx::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{description::ColdIndex, settings::Settings};
-use crate::pg::{catalog, locks};
+use super::description::ColdIndex;
+use crate::{
+    pg::{catalog, locks},
+    validity::settings::Settings,
+};
 
 /// Drains and parallel queries need worker slots too. A job that finds no place is started again by the next use of its index.
 const WORKERS_MAX: usize = 2;

@@ -6,7 +6,11 @@ use coldfront_core::{index::key::Order, types::ColumnType};
 use pgrx::pg_sys::{self, Node, Oid, Relation};
 
 use super::encoding::Encoding;
-use crate::{pg::collation, table::comparisons::unlabeled};
+use crate::{
+    pg::collation,
+    table::comparisons::{may_ignore_collation, unlabeled},
+    validity::Facts,
+};
 
 // `pg_opfamily.dat` fixes these OIDs, and `pg_index.h` the bits.
 const TEXT_PATTERN_OPS: u32 = 2095;
@@ -92,7 +96,8 @@ impl Part {
             };
             let equality = pg_sys::get_opfamily_member(family, input, input, pg_sys::BTEqualStrategyNumber as i16);
             let is_hashable = ![compared.hash_extended_proc, compared.btree_opf].contains(&Oid::INVALID)
-                && (family == compared.hash_opf || equality == compared.eq_opr);
+                && (family == compared.hash_opf || equality == compared.eq_opr)
+                && !may_ignore_collation(compared.type_id, collation);
             (stored.and_then(|stored| hashed.by_value(family, stored)).map(|part| Self { is_stored: true, ..part }))
                 .or_else(|| hashed.by_value(family, ColumnType::from_postgres(input.to_u32(), -1).ok()?))
                 .or(is_hashable.then_some(hashed))
@@ -137,14 +142,16 @@ impl Part {
         })
     }
 
-    /// Describes the encoding for an [identity](super::identity), with the field names of PostgreSQL's trees.
-    pub fn as_tree(&self) -> String {
-        let (function, collation) = match self.encoding {
-            Encoding::Hash { ty, collation, .. } => (operators(ty).hash_extended_proc, collation),
-            Encoding::SortKey { collation, .. } => (Oid::INVALID, collation),
-            _ => (Oid::INVALID, Oid::INVALID),
-        };
-        let layout = (self.attribute, self.encoding, self.order);
-        format!("{layout:?} :funcid {} :inputcollid {}", function.to_u32(), collation.to_u32())
+    /// Adds what the encoding depends on.
+    pub fn describe(&self, facts: &mut Facts) {
+        facts.add_text(&format!("{:?}", (self.attribute, self.encoding, self.order)));
+        match self.encoding {
+            Encoding::Hash { ty, collation, .. } => {
+                facts.add_function(operators(ty).hash_extended_proc);
+                facts.add_collation(collation);
+            }
+            Encoding::SortKey { collation, .. } => facts.add_collation(collation),
+            _ => {}
+        }
     }
 }

@@ -8,6 +8,7 @@ use pgrx::pg_sys::{self, Datum, Node, NodeTag as Tag, Relation};
 use crate::{
     deparse::raising::{self, Values},
     pg::node::{self, Step},
+    table::comparisons::may_ignore_collation,
     tier,
 };
 
@@ -113,9 +114,20 @@ unsafe fn compare(index: Relation, operand: *mut Node, comparison: &Comparison) 
         };
         let value = if column.typlen == -1 { pg_sys::pg_detoast_datum(value.cast_mut_ptr()).into() } else { value };
         let right = pg_sys::makeConst(ty, -1, collation, column.typlen.into(), value, false, column.typbyval);
-        let operator = operator(index, comparison.at, comparison.strategy);
-        pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, left, right.cast(), pg_sys::InvalidOid, collation)
-            .cast()
+        let test = |strategy: u16| {
+            let (operator, [left, right]) =
+                (operator(index, comparison.at, strategy), [left, right.cast()].map(|it| node::copy(it)));
+            pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, left, right, pg_sys::InvalidOid, collation)
+        };
+        let is_key = (*(*index).rd_rel).relam == pg_sys::BTREE_AM_OID && !(*(*index).rd_index).indisexclusion;
+        if is_key
+            && u32::from(comparison.strategy) == pg_sys::BTEqualStrategyNumber
+            && may_ignore_collation(ty, collation)
+        {
+            let bounds = [pg_sys::BTGreaterEqualStrategyNumber, pg_sys::BTLessEqualStrategyNumber];
+            return pg_sys::make_andclause(node::list(bounds.map(|strategy| test(strategy as u16)))).cast();
+        }
+        test(comparison.strategy).cast()
     }
 }
 

@@ -5,7 +5,7 @@ use pgrx::{Spi, pg_sys};
 
 use crate::{
     error::{Error, Result},
-    pg::{catalog, locks, privilege, xact},
+    pg::{catalog, config, locks, privilege, xact},
     table::lake::Lake,
 };
 
@@ -40,7 +40,11 @@ pub fn reject(table: pg_sys::Oid, index: pg_sys::Oid, query: &str, problem: &str
 pub fn concurrent_query(index: pg_sys::Oid) -> Result<Option<String>> {
     let query = "SELECT coldfront._concurrent_duplicates_query($1::pg_catalog.regclass)";
     let select = || Spi::connect(|client| client.select(query, Some(1), &[index.into()])?.first().get_one());
-    privilege::as_bootstrap_superuser(select).map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string()))
+    privilege::as_bootstrap_superuser(select).map_err(failed)
+}
+
+fn failed(error: pgrx::spi::Error) -> Error {
+    Error::value(sqlstate::INTERNAL, error.to_string())
 }
 
 /// Completes the validation of a concurrent build.
@@ -52,9 +56,15 @@ pub fn concurrent_query(index: pg_sys::Oid) -> Result<Option<String>> {
 /// Both relations are open, and the table is a real table.
 pub unsafe fn after_last_scan(table: pg_sys::Relation, index: pg_sys::Relation) -> Result<()> {
     // SAFETY: both relations are open.
-    let (table, index, needs_check) =
-        unsafe { ((*table).rd_id, (*index).rd_id, (*(*index).rd_index).indisunique && Lake::of(table)?.is_some()) };
-    let Some(query) = needs_check.then(|| concurrent_query(index)).transpose()?.flatten() else { return Ok(()) };
+    let (table, index, is_unique, has_lake) =
+        unsafe { ((*table).rd_id, (*index).rd_id, (*(*index).rd_index).indisunique, Lake::of(table)?.is_some()) };
+    if has_lake && config::is_archiver() {
+        let query = "SELECT coldfront._continue_index($1::pg_catalog.regclass)";
+        privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &[index.into()])).map_err(failed)?;
+    }
+    let Some(query) = (is_unique && has_lake).then(|| concurrent_query(index)).transpose()?.flatten() else {
+        return Ok(());
+    };
     locks::await_writers(table);
     reject(table, index, &query, "could not create")
 }

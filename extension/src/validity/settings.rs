@@ -1,5 +1,5 @@
-//! The settings that a function may follow although it is declared immutable. On a heap, only those of writers reach an
-//! index. Here a reader may compute the keys, so sessions share runs only if they agree on these settings.
+//! The settings that a function may follow although it is declared immutable. Sessions share what was computed with such a
+//! function only if they agree on these settings.
 
 use std::ffi::{CStr, CString};
 
@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 use crate::pg::config;
 
 const FLOAT_DIGITS: &CStr = c"extra_float_digits";
-const NAMES: [&CStr; 10] = [
+const NAMES: [&CStr; 16] = [
     c"TimeZone",
     c"timezone_abbreviations",
     c"DateStyle",
@@ -19,6 +19,12 @@ const NAMES: [&CStr; 10] = [
     c"lc_numeric",
     c"lc_time",
     c"default_text_search_config",
+    c"quote_all_identifiers",
+    c"standard_conforming_strings",
+    c"array_nulls",
+    c"transform_null_equals",
+    c"xmlbinary",
+    c"xmloption",
 ];
 
 #[derive(Debug)]

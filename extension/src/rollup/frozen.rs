@@ -1,0 +1,51 @@
+//! The frozen buckets of a rollup: those from which retention has removed rows. They are never stale, because the stored table
+//! has the only copy of their figures.
+//!
+//! `coldfront.rollup_view` has their ranges as pairs of little-endian keys. That is a stored format. Another column has the
+//! first bucket after them, so that the ranges need not be read while only recent buckets are stale.
+
+use coldfront_core::ranges::{LOWEST, Ranges};
+use pgrx::pg_sys::Oid;
+
+use super::{log, sql};
+use crate::pg::{io, tuples::Row};
+
+/// Attribute numbers. The first column is a bound below which release 0.4.0 has frozen all buckets.
+const BELOW: i16 = 4;
+const UNTIL: i16 = 5;
+const RANGES: i16 = 6;
+
+fn read<T>(view: Oid, f: impl FnMut(&Row) -> T) -> Option<T> {
+    log::rows(["rollup_view", "rollup_view_pkey"], view, f).pop()
+}
+
+/// Returns the first bucket after all frozen ones.
+pub fn end(view: Oid) -> Option<i64> {
+    read(view, |row| row.number(BELOW).max(row.has(UNTIL).then(|| row.number(UNTIL)).flatten()))?
+}
+
+pub fn buckets(view: Oid) -> Ranges {
+    let decode = |bytes: &[u8]| -> Ranges {
+        let pairs = bytes.as_chunks::<8>().0.as_chunks::<2>().0;
+        pairs.iter().map(|[low, high]| (i64::from_le_bytes(*low), i64::from_le_bytes(*high))).collect()
+    };
+    let of_row = |row: &Row| {
+        let stored = row.has(RANGES).then(|| row.get(RANGES)).flatten();
+        // SAFETY: the column has type bytea.
+        let mut all = stored.map(|value| unsafe { io::with_varlena(value, decode) }).unwrap_or_default();
+        all.extend(row.number(BELOW).map(|end| (LOWEST, end - 1)));
+        all
+    };
+    read(view, of_row).unwrap_or_default()
+}
+
+pub fn remove_from(view: Oid, stale: Ranges) -> Ranges {
+    let may_overlap = !stale.is_empty() && end(view).is_some_and(|end| !stale.within((LOWEST, end - 1)).is_empty());
+    if may_overlap { stale.minus(&buckets(view)) } else { stale }
+}
+
+/// The caller holds the lock of a refresh.
+pub fn store(view: Oid, all: &Ranges, end: i64) {
+    let bytes: Vec<u8> = all.iter().flat_map(<[i64; 2]>::from).flat_map(i64::to_le_bytes).collect();
+    sql::run_privileged(include_str!("../../sql/query/rollup_freeze.sql"), &[view.into(), end.into(), bytes.into()]);
+}

@@ -1,0 +1,47 @@
+//! Recognizes the stored tables of rollups for logical replication, which leaves them out as it does a materialized view.
+//!
+//! Logical decoding can read only the system catalogs, so the tables are found through the rules of the views.
+
+use std::{ptr::null_mut, rc::Rc};
+
+use pgrx::pg_sys::{self, Oid};
+
+use super::{definition::Shape, registry::RULE_ACTION};
+use crate::pg::{catalog, inval, memory::in_temporary_context, partition, tuples};
+
+/// `pg_depend` and `pg_rewrite`, with their indexes by referenced object and by OID, for which pgrx has no bindings.
+const DEPENDENCIES: (u32, u32) = (2608, 2674);
+const RULES: (u32, u32) = (2618, 2692);
+
+fn stored_tables() -> Vec<Oid> {
+    let Some(function) = catalog::installed_function(c"_live_buckets", &[pg_sys::REGCLASSOID]) else {
+        return Vec::new();
+    };
+    let oids = |(table, index): (u32, u32)| (table.into(), index.into());
+    // SAFETY: each index begins with the column that is searched, and the action of a rule is a list of queries.
+    in_temporary_context(|| unsafe {
+        let keys = [(4, pg_sys::ProcedureRelationId), (5, function)];
+        let users = tuples::matching_all(oids(DEPENDENCIES), &keys, null_mut(), |row| (row.oid(1), row.oid(2)));
+        let stored_table = |rule: &tuples::Row| {
+            let action = pg_sys::stringToNode(pg_sys::text_to_cstring(rule.get(RULE_ACTION)?.cast_mut_ptr()));
+            Shape::of(pg_sys::list_nth(action.cast(), 0).cast())?.stored_table()
+        };
+        let rules = users.into_iter().filter(|(class, _)| class.to_u32() == RULES.0);
+        rules
+            .flat_map(|(_, rule)| tuples::matching(oids(RULES), (1, rule), null_mut(), stored_table))
+            .flatten()
+            .collect()
+    })
+}
+
+/// Whether a table stores a rollup, or is a partition of one that does, and no publication names it.
+pub fn is_withheld(table: Oid) -> bool {
+    thread_local! {
+        static KNOWN: inval::Cache<(), Rc<[Oid]>> = const { inval::Cache::new() };
+    }
+    let stored = KNOWN.with(|known| known.get((), || Some(stored_tables().into()))).unwrap_or_default();
+    let tree = || std::iter::successors(Some(table), |table| partition::parent(*table));
+    // SAFETY: the lookup accepts any OID.
+    let is_named = |table| !unsafe { pg_sys::GetRelationPublications(table) }.is_null();
+    !stored.is_empty() && tree().any(|table| stored.contains(&table)) && !tree().any(is_named)
+}

@@ -1,0 +1,162 @@
+//! Reads the definitions of the objects that an expression names by their OIDs. Their names are left out where they do not
+//! matter, so that a rename discards nothing.
+
+use std::collections::BTreeSet;
+
+use pgrx::pg_sys::{self, Oid, SysCacheIdentifier as Cache, TransactionId};
+
+use crate::pg::{
+    catalog, collation, compat, io, node,
+    tuples::{self, Row},
+};
+
+// pgrx has no bindings for these catalogs, whose headers fix the OIDs and the columns.
+const TEXT_SEARCH_DICTIONARIES: u32 = 3600;
+const TEXT_SEARCH_MAPPINGS: u32 = 3603;
+const DICTIONARY_OPTIONS: i16 = 6;
+/// `aggtransfn`, `aggfinalfn` and `aggcombinefn`.
+const AGGREGATE_FUNCTIONS: [i16; 3] = [4, 5, 6];
+const AGGREGATE_INITIAL_VALUE: i16 = 21;
+
+fn text(row: &Row, column: impl TryInto<i16>) -> String {
+    let value = column.try_into().ok().and_then(|column| row.get(column));
+    // SAFETY: each column that is read in this way has a variable length.
+    value.map(|value| unsafe { io::with_varlena(value, |it| String::from_utf8_lossy(it).into()) }).unwrap_or_default()
+}
+
+pub struct Function {
+    pub language: Oid,
+    pub is_strict: bool,
+    pub volatility: u8,
+    pub arguments: Vec<Oid>,
+    pub result: Oid,
+    pub source: String,
+    /// The tree of a body in standard SQL, or else empty.
+    pub body: String,
+    pub library: String,
+    /// The bytes of the SET clauses.
+    pub settings: String,
+    pub writer: TransactionId,
+}
+
+pub fn function(oid: Oid) -> Option<Function> {
+    // SAFETY: the key of the cache is an OID, and its rows are those of pg_proc.
+    unsafe {
+        tuples::cached(Cache::PROCOID, [oid.into()], |row| {
+            let form = &*pg_sys::GETSTRUCT(row.tuple).cast::<pg_sys::FormData_pg_proc>();
+            Function {
+                language: form.prolang,
+                is_strict: form.proisstrict,
+                volatility: form.provolatile as u8,
+                arguments: form.proargtypes.values.as_slice(form.pronargs as usize).to_vec(),
+                result: form.prorettype,
+                source: text(row, pg_sys::Anum_pg_proc_prosrc),
+                body: text(row, pg_sys::Anum_pg_proc_prosqlbody),
+                library: text(row, pg_sys::Anum_pg_proc_probin),
+                settings: text(row, pg_sys::Anum_pg_proc_proconfig),
+                writer: (*(*row.tuple).t_data).t_choice.t_heap.t_xmin,
+            }
+        })
+    }
+}
+
+/// Returns the functions that an aggregate consists of, and its initial value.
+pub fn aggregate(oid: Oid) -> Option<([Oid; 3], String)> {
+    let read = |row: &Row| (AGGREGATE_FUNCTIONS.map(|column| row.oid(column)), text(row, AGGREGATE_INITIAL_VALUE));
+    // SAFETY: the key of the cache is an OID.
+    unsafe { tuples::cached(Cache::AGGFNOID, [oid.into()], read) }
+}
+
+/// Reads the rows of a system cache that have a first key.
+///
+/// # Safety
+/// The key has the type that the cache expects, and its rows have the type `T`.
+unsafe fn listed<T, R>(cache: u32, key: pg_sys::Datum, read: impl Fn(&T, TransactionId) -> R) -> Vec<R> {
+    // SAFETY: the list is pinned until it is released.
+    unsafe {
+        let list = pg_sys::SearchSysCacheList(cache as i32, 1, key, pg_sys::Datum::null(), pg_sys::Datum::null());
+        let tuples = (*list).members.as_slice((*list).n_members as usize).iter().map(|it| &raw mut (**it).tuple);
+        let found =
+            tuples.map(|it| read(&*pg_sys::GETSTRUCT(it).cast(), (*(*it).t_data).t_choice.t_heap.t_xmin)).collect();
+        pg_sys::ReleaseCatCacheList(list);
+        found
+    }
+}
+
+/// Returns the functions that a source text seems to call. PostgreSQL does not record them.
+pub fn functions_in(source: &str) -> BTreeSet<u32> {
+    let name = |before: &str| match before.strip_suffix('"') {
+        Some(quoted) => quoted.rsplit('"').next().map(str::to_owned),
+        None => before.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next().map(str::to_ascii_lowercase),
+    };
+    // SAFETY: the name is cut to the length of its type, and the cache has rows of pg_proc.
+    let named = |name: String| unsafe {
+        let name = io::call(pg_sys::namein, &[Some(node::c_string(&name).into())]);
+        listed(Cache::PROCNAMEARGSNSP, name, |form: &pg_sys::FormData_pg_proc, _| {
+            (!pg_sys::isAnyTempNamespace(form.pronamespace)).then_some(form.oid.to_u32())
+        })
+    };
+    source.rsplit('(').skip(1).map(str::trim_end).filter_map(name).flat_map(named).flatten().collect()
+}
+
+/// Returns the OID, the text and the writer of each label of an enum.
+pub fn labels(ty: Oid) -> Vec<(u32, String, TransactionId)> {
+    // SAFETY: the cache has rows of pg_enum, and begins with the type.
+    let mut labels = unsafe {
+        listed(Cache::ENUMTYPOIDNAME, ty.into(), |form: &pg_sys::FormData_pg_enum, writer| {
+            (form.oid.to_u32(), catalog::text(form.enumlabel.data.as_ptr()), writer)
+        })
+    };
+    labels.sort_by_key(|(oid, ..)| *oid);
+    labels
+}
+
+/// A value within one of another type.
+pub struct Member {
+    /// The name and the modifier of an attribute.
+    pub label: String,
+    pub ty: Oid,
+    pub collation: Oid,
+}
+
+/// Returns the attributes of a composite type, or the one type on which a domain, a range or an array is built.
+pub fn members(ty: Oid) -> Vec<Member> {
+    let only =
+        |ty, collation| Vec::from_iter((ty != Oid::INVALID).then_some(Member { label: String::new(), ty, collation }));
+    // SAFETY: each lookup suits the kind of the type, and the descriptor is a copy.
+    unsafe {
+        pg_sys::check_stack_depth();
+        match pg_sys::get_typtype(ty) as u8 {
+            pg_sys::TYPTYPE_DOMAIN => only(pg_sys::getBaseType(ty), Oid::INVALID),
+            pg_sys::TYPTYPE_RANGE => only(pg_sys::get_range_subtype(ty), pg_sys::get_range_collation(ty)),
+            pg_sys::TYPTYPE_MULTIRANGE => only(pg_sys::get_multirange_range(ty), Oid::INVALID),
+            pg_sys::TYPTYPE_COMPOSITE => {
+                let row = pg_sys::lookup_rowtype_tupdesc_copy(ty, -1);
+                let member = |field: &pg_sys::FormData_pg_attribute| Member {
+                    label: format!("{:?}", (catalog::text(field.attname.data.as_ptr()), field.atttypmod)),
+                    ty: field.atttypid,
+                    collation: field.attcollation,
+                };
+                (0..(*row).natts).map(|at| member(&*compat::attribute(row, at))).collect()
+            }
+            _ => only(pg_sys::get_element_type(ty), Oid::INVALID),
+        }
+    }
+}
+
+/// Whether any part of a value is compared under a nondeterministic collation.
+pub fn has_nondeterministic_collation(ty: Oid, collation: Oid) -> bool {
+    (collation != Oid::INVALID && !collation::is_deterministic(collation))
+        || (ty.to_u32() >= pg_sys::FirstNormalObjectId
+            && members(ty).iter().any(|member| has_nondeterministic_collation(member.ty, member.collation)))
+}
+
+/// Describes all mappings and dictionaries of text search. An expression can choose its configuration for each row.
+pub fn text_search() -> String {
+    let mut mappings = tuples::all(TEXT_SEARCH_MAPPINGS.into(), |row| [1, 2, 3, 4].map(|at| row.oid(at).to_u32()));
+    let mut dictionaries =
+        tuples::all(TEXT_SEARCH_DICTIONARIES.into(), |row| (row.oid(1).to_u32(), text(row, DICTIONARY_OPTIONS)));
+    mappings.sort_unstable();
+    dictionaries.sort_unstable();
+    format!("{mappings:?} {dictionaries:?}")
+}

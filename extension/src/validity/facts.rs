@@ -1,0 +1,246 @@
+//! Collects what expressions depend on, by following their functions, operators, types and collations.
+//!
+//! A tree is also read in its text form. That shows the OIDs in all kinds of nodes, including those of later releases.
+
+use std::collections::BTreeSet;
+
+use pgrx::pg_sys::{self, FirstNormalObjectId, Node, NodeTag as Tag, Oid};
+
+use super::{
+    basis::{Basis, Gaps},
+    built_in::{self, Dependence},
+    definitions::{self, Function},
+    settings::Settings,
+};
+use crate::pg::{
+    catalog, collation, inval, io,
+    node::{self, Step},
+    zone,
+};
+
+// `pg_language.dat` fixes these OIDs.
+const INTERNAL_LANGUAGE: u32 = 12;
+const C_LANGUAGE: u32 = 13;
+
+#[derive(Default)]
+pub struct Facts {
+    text: String,
+    /// Each function comes with the caller through which it was reached.
+    functions: BTreeSet<(u32, Caller)>,
+    collations: BTreeSet<u32>,
+    types: BTreeSet<u32>,
+    writers: Vec<pg_sys::TransactionId>,
+    caller: Caller,
+    gaps: Gaps,
+    uses_text_search: bool,
+    /// The meaning of a name of a time zone depends on settings, although it is usually the same for all their values.
+    names_abbreviation: bool,
+    follows_zone: bool,
+    follows_settings: bool,
+}
+
+/// What is known about the function whose body is being read.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Caller {
+    exists: bool,
+    /// It sets `search_path`, or one of its own callers does.
+    has_fixed_path: bool,
+    /// It was found by its name in a source text, so it may not be called at all.
+    is_guessed: bool,
+}
+
+impl Basis {
+    /// # Safety
+    /// The tree is a valid expression or query.
+    pub unsafe fn of(tree: *mut pg_sys::Node) -> Self {
+        let mut facts = Facts::new();
+        // SAFETY: the tree is valid.
+        unsafe { facts.add_tree(tree) };
+        facts.finish()
+    }
+}
+
+impl Facts {
+    pub fn new() -> Self {
+        inval::watch_definitions();
+        // Functions such as those of citext use the default collation, whatever their arguments have.
+        Self { collations: [pg_sys::DEFAULT_COLLATION_OID.to_u32()].into(), ..Self::default() }
+    }
+
+    pub fn finish(mut self) -> Basis {
+        let is_affected = self.follows_settings || self.follows_zone || self.names_abbreviation;
+        let settings = is_affected.then(Settings::current);
+        let shared = (
+            pg_sys::PG_MAJORVERSION_NUM,
+            self.collations.iter().map(|oid| collation::definition((*oid).into())).collect::<Vec<_>>(),
+            self.uses_text_search.then(definitions::text_search),
+            (self.follows_settings || self.follows_zone).then(zone::fingerprint_of_session),
+            settings.as_ref().filter(|_| self.follows_settings),
+        );
+        self.text += &format!("{shared:?}");
+        Basis { fingerprint: io::hash(self.text.as_bytes()), writers: self.writers, settings, gaps: self.gaps }
+    }
+
+    /// Adds a description that the caller has made.
+    pub fn add_text(&mut self, text: &str) {
+        self.text.extend([text, " "]);
+    }
+
+    /// # Safety
+    /// The tree is null, or a valid expression, list or query.
+    pub unsafe fn add_tree(&mut self, tree: *mut Node) {
+        // SAFETY: the tree is valid.
+        let text = unsafe { catalog::text(pg_sys::nodeToString(tree.cast())) };
+        for (field, word) in std::iter::once("").chain(text.split(' ')).zip(text.split(' ')) {
+            self.add_text(if field == ":location" { word.trim_start_matches(|c| c != '}') } else { word });
+            let Ok(oid @ 1..) = word.trim_end_matches(['}', ')']).parse::<u32>() else { continue };
+            match field {
+                ":aggfnoid" | ":winfnoid" => self.add_function(oid.into()),
+                ":sortop" | ":eqop" => self.add_operator(oid.into()),
+                ":relid" => self.gaps.is_mutable |= self.caller.exists && !self.caller.is_guessed,
+                _ if field.ends_with("collid") => self.add_collation(oid.into()),
+                _ if field.ends_with("type") || field.ends_with("typeid") => self.add_type(oid.into()),
+                _ => {}
+            }
+        }
+        // SAFETY: the walk passes valid nodes.
+        let visit = &mut |found, _| unsafe {
+            self.add_node(found);
+            Step::Into
+        };
+        // SAFETY: the tree is valid.
+        unsafe { node::walk(tree, visit) };
+    }
+
+    unsafe fn add_node(&mut self, found: *mut Node) {
+        // SAFETY: each cast follows a check of the tag. The three kinds of operator nodes have the same layout.
+        unsafe {
+            match (*found).type_ {
+                Tag::T_FuncExpr => {
+                    let call = &*found.cast::<pg_sys::FuncExpr>();
+                    self.add_call(call.funcid, &node::members(call.args));
+                }
+                Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_NullIfExpr => {
+                    self.add_operator((*found.cast::<pg_sys::OpExpr>()).opno);
+                }
+                Tag::T_ScalarArrayOpExpr => self.add_operator((*found.cast::<pg_sys::ScalarArrayOpExpr>()).opno),
+                Tag::T_RowCompareExpr => {
+                    let row = &*found.cast::<pg_sys::RowCompareExpr>();
+                    node::oids(row.opnos).into_iter().for_each(|operator| self.add_operator(operator));
+                    node::oids(row.inputcollids).into_iter().for_each(|collation| self.add_collation(collation));
+                }
+                Tag::T_CoerceViaIO => {
+                    let source = pg_sys::exprType((*found.cast::<pg_sys::CoerceViaIO>()).arg.cast());
+                    self.follows_settings |= !built_in::has_fixed_text(pg_sys::getBaseType(source));
+                    // Only the body of a function can have a cast that is not immutable, such as one to `date`.
+                    self.follows_settings |= self.caller.exists && pg_sys::contain_mutable_functions(found);
+                }
+                Tag::T_SQLValueFunction | Tag::T_NextValueExpr => self.gaps.is_mutable |= !self.caller.is_guessed,
+                tag => self.follows_settings |= !built_in::is_plain(tag),
+            }
+        }
+    }
+
+    pub fn add_collation(&mut self, collation: Oid) {
+        self.collations.extend((collation != Oid::INVALID).then_some(collation.to_u32()));
+    }
+
+    /// Labels and attributes decide how a stored value is read, and a transaction that changes them may roll back.
+    pub fn add_type(&mut self, ty: Oid) {
+        if ty.to_u32() < FirstNormalObjectId || !self.types.insert(ty.to_u32()) {
+            return;
+        }
+        for (oid, label, writer) in definitions::labels(ty) {
+            self.add_text(&format!("{oid} {label:?}"));
+            self.writers.push(writer);
+        }
+        for member in definitions::members(ty) {
+            self.add_text(&format!("{} {} {}", member.label, member.ty.to_u32(), member.collation.to_u32()));
+            self.add_type(member.ty);
+            self.add_collation(member.collation);
+        }
+    }
+
+    fn add_operator(&mut self, operator: Oid) {
+        // SAFETY: the lookup accepts any OID.
+        self.add_function(unsafe { pg_sys::get_opcode(operator) });
+    }
+
+    pub fn add_function(&mut self, oid: Oid) {
+        // SAFETY: there are no arguments.
+        unsafe { self.add_call(oid, &[]) };
+    }
+
+    /// # Safety
+    /// The arguments are valid expressions. They may be missing.
+    unsafe fn add_call(&mut self, oid: Oid, arguments: &[*mut Node]) {
+        let Some(function) = definitions::function(oid) else { return };
+        let (is_immutable, is_built_in) = (function.volatility == b'i', oid.to_u32() < FirstNormalObjectId);
+        // Most built-in functions that are merely stable follow the known settings. People call them from immutable ones.
+        let reads_state =
+            function.volatility == b'v' || !(is_built_in && self.caller.exists) || function.arguments.is_empty();
+        self.gaps.is_mutable |= !is_immutable && reads_state && !self.caller.is_guessed;
+        if !is_built_in {
+            return self.add_definition(oid, function);
+        }
+        match built_in::dependence(oid, is_immutable, &function.arguments, function.result) {
+            Dependence::Nothing => {}
+            // SAFETY: that argument is a text.
+            Dependence::NamedZone(at) => match arguments.get(at).and_then(|name| unsafe { text_of(*name) }) {
+                Some(name) => {
+                    self.names_abbreviation |= !name.contains('/');
+                    self.add_text(&format!("{:?}", zone::fingerprint(&name)));
+                }
+                None => self.follows_settings = true,
+            },
+            Dependence::SessionZone => self.follows_zone = true,
+            Dependence::TextSearch => (self.uses_text_search, self.gaps.is_opaque) = (true, true),
+            Dependence::KnownSettings => self.follows_settings = true,
+            Dependence::AnySetting => self.gaps.reads_any_setting = true,
+        }
+    }
+
+    fn add_definition(&mut self, oid: Oid, function: Function) {
+        if !self.functions.insert((oid.to_u32(), self.caller)) {
+            return;
+        }
+        // SAFETY: the function only compares addresses on the stack.
+        unsafe { pg_sys::check_stack_depth() };
+        let Function { language, is_strict, source, body, library, settings, writer, .. } = function;
+        self.add_text(&format!("{:?}", (oid.to_u32(), language.to_u32(), is_strict, &source, library, &settings)));
+        self.writers.push(writer);
+        self.gaps.is_opaque = true;
+        if let Some((parts, initial_value)) = definitions::aggregate(oid) {
+            self.add_text(&format!("{parts:?} {initial_value:?}"));
+            return parts.into_iter().for_each(|part| self.add_function(part));
+        }
+        let outer = self.caller;
+        self.caller.exists = true;
+        if settings.contains("search_path=") {
+            self.caller.has_fixed_path = !settings.contains("$user");
+        }
+        match language.to_u32() {
+            C_LANGUAGE => self.follows_settings |= function.result == pg_sys::CSTRINGOID,
+            // Such a function is often an immutable alias of a stable one.
+            INTERNAL_LANGUAGE => self.follows_settings = true,
+            // SAFETY: the column holds a query, or lists of queries.
+            _ if !body.is_empty() => unsafe { self.add_tree(pg_sys::stringToNode(node::c_string(&body)).cast()) },
+            _ => {
+                self.follows_settings = true;
+                self.gaps.follows_search_path |= !self.caller.has_fixed_path;
+                self.caller.is_guessed = true;
+                definitions::functions_in(&source).into_iter().for_each(|callee| self.add_function(callee.into()));
+            }
+        }
+        self.caller = outer;
+    }
+}
+
+/// Returns the value of an expression of type `text`, if it is a constant.
+unsafe fn text_of(expression: *mut Node) -> Option<String> {
+    // SAFETY: the cast follows a check of the tag, and the value is not NULL.
+    unsafe {
+        let constant = node::cast::<pg_sys::Const, _>(expression, Tag::T_Const)?.as_ref()?;
+        (!constant.constisnull).then(|| io::with_text(constant.constvalue, str::to_owned))
+    }
+}

@@ -1,0 +1,70 @@
+"""A generated column stands in for its expression only where both are known to be equal."""
+
+from __future__ import annotations
+
+import os
+
+import pyarrow as pa
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from pairs import FORMS, Pair
+from warehouse import sql_catalog
+
+pytestmark = pytest.mark.coldfront
+PRICE = "j jsonb, price int GENERATED ALWAYS AS ((j ->> 'p')::numeric) STORED"
+INSERT = """INSERT INTO @ (j, ts) VALUES ('{"p": 1.75}', '2020-03-01'), ('{"p": 2.25}', '2100-01-01')"""
+WIDEN = "ALTER TABLE @ ALTER price TYPE numeric"
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with Bare(SCRATCH / f"generated-validity-{os.getpid()}", **{"coldfront.drain_ms": "0"}) as server:
+        yield server
+
+
+@pytest.fixture
+def db(bare):
+    with bare.connect() as connection:
+        yield connection
+        connection.execute("DELETE FROM coldfront.partition_config")
+
+
+@pytest.mark.parametrize("form", FORMS[:4])
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_a_column_that_once_held_a_coerced_value(bare, db, form, moment):
+    t = Pair(bare, db, form, PRICE, INSERT, *[WIDEN] * (moment == "before"))
+    t.run(*[WIDEN] * (moment == "after"))
+    assert t.same("SELECT ((j ->> 'p')::numeric)::text FROM @") == [("1.75",), ("2.25",)]
+
+
+def test_a_scale_that_is_removed_without_a_rewrite(bare, db):
+    t = Pair(bare, db, "wal", PRICE.replace("int", "numeric(9, 1)"), INSERT)
+    t.run(WIDEN)
+    assert t.same("SELECT ((j ->> 'p')::numeric)::text FROM @") == [("1.75",), ("2.25",)]
+
+
+def test_the_values_of_another_program_stay_distrusted(bare, db):
+    t = Pair(bare, db, "wal", "j jsonb, p text GENERATED ALWAYS AS (j ->> 'p') STORED", """INSERT INTO @ VALUES ('{"p": "a"}')""")
+    with sql_catalog(bare.pg) as catalog:
+        table = catalog.load_table(f"public.{t}")
+        row = {**table.scan().to_arrow().to_pylist()[0], "j": '{"p": "b"}', "p": None}
+        table.append(pa.Table.from_pylist([row], table.schema().as_arrow()))
+    for change in "SELECT", f"ALTER TABLE {t} SET ACCESS METHOD heap", f"CALL coldfront.tier_table('{t}', 'ts', '30 days')":
+        db.execute(change)
+        assert db.execute(f"SELECT j ->> 'p' FROM {t} ORDER BY 1").fetchall() == [("a",), ("b",)], change
+
+
+@pytest.mark.parametrize(
+    "kind, expression, setting",
+    [
+        ("interval", "age(done, at)", "TimeZone = 'Asia/Kolkata'"),
+        ("timestamp", "at AT TIME ZONE 'IST'", "TimeZone = 'Asia/Kolkata'"),
+        ("text", "quote_ident(s)", "quote_all_identifiers = on"),
+    ],
+)
+def test_immutable_functions_that_follow_a_setting(bare, db, kind, expression, setting):
+    columns = f"at timestamptz, done timestamptz, s text, g {kind} GENERATED ALWAYS AS ({expression}) STORED"
+    t = Pair(bare, db, "wal", columns, "INSERT INTO @ VALUES ('2020-02-29 23:30Z', '2020-03-31 12:00Z', 'word')")
+    db.execute(f"SET {setting}")
+    assert t.same(f"SELECT ({expression})::text FROM @") != t.same("SELECT g::text FROM @")
