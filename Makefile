@@ -119,6 +119,9 @@ interop: install ## let Trino, PyIceberg and ColdFront read and change each othe
 .PHONY: test-image
 test-image: install ## build and run the images, the Compose services, the units and the CloudNativePG manifest, as root; CRDS= validates that manifest
 	@ops/image/build.sh && ops/image/test.sh
+.PHONY: test-guest
+test-guest: install ## run the Debian packages under systemd and the image under Docker Compose in a virtual machine, as root; ONLY= selects tests by name
+	@ops/guest/build.sh && .local/venv/bin/python -m pytest -v --durations=0 --durations-min=1 tests/guest/with_*.py $(if $(ONLY),-k "$(ONLY)")
 .PHONY: clients
 clients: install ## run dbt, Django, Alembic and pandas on real tables, and pg_partman on a tiered one
 	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py

@@ -19,7 +19,7 @@ mapfile -t linted < <(git ls-files '*.py' | grep -vxFf ops/dev/python-without-li
 "$LOCAL/venv/bin/ruff" check --quiet "${linted[@]}"
 mapfile -t sources < <(printf '%s\n' "${linted[@]}" | grep -v '^tests/')
 [ ${#sources[@]} -eq 0 ] || "$LOCAL/venv/bin/mypy" --strict --cache-dir "$LOCAL/mypy" "${sources[@]}"
-for script in ops/dev/*.sh ops/demo/*.sh ops/image/*.sh ops/package/*.sh .ci/run; do
+for script in ops/dev/*.sh ops/demo/*.sh ops/guest/*.sh ops/image/*.sh ops/package/*.sh .ci/run; do
     bash -n "$script"
 done
 

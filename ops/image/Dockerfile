@@ -4,7 +4,7 @@
 FROM debian-postgresql AS postgres
 ENV PG_MAJOR=18 PGDATA=/var/lib/postgresql/18/docker LANG=C.UTF-8
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/usr/lib/postgresql/18/bin
-RUN groupmod --gid 999 postgres && usermod --uid 999 postgres && mkdir /docker-entrypoint-initdb.d && \
+RUN groupmod --non-unique --gid 999 postgres && usermod --non-unique --uid 999 postgres && mkdir /docker-entrypoint-initdb.d && \
     install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /run/postgresql && \
     printf '%s\n' "listen_addresses = '*'" >>/usr/share/postgresql/18/postgresql.conf.sample
 COPY --chmod=755 docker-entrypoint.sh /usr/local/bin/

@@ -25,7 +25,7 @@ README, GUIDES = REPO / "README.md", REPO / "docs/guides"
 ARCHIVER = REPO / "docs/operations/archiver.md"
 TUTORIALS = [README, *sorted(GUIDES.glob("*.md")), ARCHIVER, REPO / "docs/operations/services.md", REPO / "docs/reference/pushdown.md"]
 WITH_OWN_TEST = {"README.md", "archiver.md", "catalogs.md", "cloud-services.md", "migrating.md", "multi-node.md", "replica.md"}
-WITH_OWN_TEST |= {"containers.md", "kubernetes.md"}  # These belong to `make test-image`.
+WITH_OWN_TEST |= {"containers.md", "kubernetes.md"}  # These belong to `make test-image` and `make test-guest`.
 SELF_CONTAINED = [
     example
     for page in sorted(set((REPO / "docs").rglob("*.md")) - set(TUTORIALS))
