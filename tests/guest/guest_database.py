@@ -15,8 +15,6 @@ EMULATION = {"engine_wait_ms": "3min", "drain_ms": "0", "mark_interval": "0"}
 # The engine starts with more memory than this, and the query needs 800 MB for one batch of values.
 LOW_MEMORY_MB = 400
 GREEDY_QUERY = "SELECT count(DISTINCT repeat(id || repeat('x', 1000), 400)) FROM readings"
-# with_systemd.py has a test of its own for this false alarm.
-SMALL_RUN_DIRECTORY = "the disk of /run/coldfront "
 DIGEST = "SELECT count(*), md5(string_agg(t::text, ',' ORDER BY id)) FROM {} AS t;"
 BYSTANDER = "SELECT pid FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(3600)'"
 
@@ -99,7 +97,7 @@ class Database:
 
     def assert_whole(self) -> None:
         self.assert_equals_twins()
-        assert [problem for problem in self.errors() if not problem.startswith(SMALL_RUN_DIRECTORY)] == []
+        assert self.errors() == []
 
     def errors(self) -> list[str]:
         return self.sql("SELECT problem FROM coldfront.check('2 min') WHERE severity = 'error'").splitlines()

@@ -167,7 +167,6 @@ class TestAsUnits(EitherWay):
         engine, server, archiver = map(int, show(guest, "InactiveExitTimestampMonotonic", ENGINE, SERVER, ARCHIVER))
         assert engine < server < archiver
 
-    @pytest.mark.xfail(strict=True, reason="check() measures the directory of the socket, but the unit keeps its files in /var/lib/coldfront")
     def test_check_accepts_a_small_file_system_for_the_socket(self, app, databases):
         assert app.errors() == []
 

@@ -282,7 +282,10 @@ CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text
     WITH place AS (SELECT d.path, coldfront._disk_space(d.path) AS bytes
                      FROM (SELECT current_setting('data_directory')
                            UNION
-                           SELECT regexp_replace(current_setting('coldfront.engine_socket'), '/[^/]*$', '')) AS d (path)
+                           -- Only an engine that PostgreSQL starts keeps its files in this directory.
+                           SELECT regexp_replace(current_setting('coldfront.engine_socket'), '/[^/]*$', '')
+                            WHERE current_setting('coldfront.engine_autostart')::boolean
+                              AND current_setting('coldfront.supervise') ~ '(^|[, ])engine([, ]|$)') AS d (path)
                     WHERE (pg_stat_file(d.path, true)).size IS NOT NULL)
     SELECT 'error', format('the disk of %s has only %s free', min(path), pg_size_pretty(bytes[1])),
            format('du -xsh %s/* | sort -h', coldfront._shell_quote(min(path)))
