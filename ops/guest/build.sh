@@ -56,6 +56,7 @@ make_packages() {
 }
 
 step make_system "$cache" "$HERE/system.sh"
+[ -f "$cache/disk.img" ] || rm -f "$cache/disk.stamp"
 step make_disk "$cache" "$cache/system.stamp" "$HERE"/{agent.sh,configure.sh,units} "$VARIABLES"
 # The image takes minutes to build, so with_docker.py keeps it until these files change. It does not use the units.
 checksum "$PG_HOME"/{bin/coldfront-*,lib/{coldfront,libduckdb}.so,share/coldfront,share/extension/coldfront*} "$ROOT/ops/package" >"$home/product.stamp"
