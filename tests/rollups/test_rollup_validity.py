@@ -44,13 +44,30 @@ def test_a_function_with_constant_arguments(bare, db):
     fails(db, "DROP FUNCTION vat()", "2BP01")
 
 
-@pytest.mark.parametrize("body", ["RETURN inner_$t(v) + 1", "LANGUAGE plpgsql AS 'BEGIN RETURN public.inner_$t(v) + 1; END'"], ids=["sql", "plpgsql"])
-def test_a_function_behind_a_function(bare, db, body):
+OUTER_FUNCTIONS = {
+    "sql": "(v int) RETURNS int IMMUTABLE RETURN inner_$t(v) + 1",
+    "plpgsql": "(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.inner_$t /* rate */ (v) + 1; END'",
+    "operator": "(v int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT OPERATOR(public.###) v'",
+    "default": "(v int, rate int DEFAULT inner_$t(1)) RETURNS int IMMUTABLE RETURN v * rate",
+}
+
+
+@pytest.mark.parametrize("outer", OUTER_FUNCTIONS)
+def test_a_function_behind_a_function(bare, db, outer):
     t = Source(bare, db, HEAP)
     inner = "CREATE OR REPLACE FUNCTION inner_$t(v int) RETURNS int IMMUTABLE RETURN v * {}".format
-    t.check(inner(2), f"CREATE FUNCTION outer_$t(v int) RETURNS int IMMUTABLE {body}")
+    operator = "DROP OPERATOR IF EXISTS ### (NONE, int); CREATE OPERATOR ### (FUNCTION = inner_$t, RIGHTARG = int)"
+    t.check(f"{inner(2)}; {operator}; CREATE FUNCTION outer_$t {OUTER_FUNCTIONS[outer]}")
     t.add("nested", BY_DAY(f"sum(outer_{t}(v))"))
     t.check("SELECT", inner(3))
+
+
+def test_a_type_that_a_body_names(bare, db):
+    t = Source(bare, db, HEAP)
+    db.execute("""CREATE TYPE level AS ENUM ('a', 'b'); CREATE FUNCTION is_low(x text) RETURNS bool IMMUTABLE LANGUAGE plpgsql
+                  AS $$BEGIN RETURN x::public.level < 'b'::text::public.level; END$$""")
+    t.add("low", BY_DAY("count(*) FILTER (WHERE is_low(chr(97 + v % 2)))"))
+    t.check("SELECT", "; ".join(f"ALTER TYPE level RENAME VALUE '{old}' TO '{new}'" for old, new in ("ac", "ba", "cb")))
 
 
 def test_a_function_that_becomes_stable(bare, db):

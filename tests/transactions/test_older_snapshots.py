@@ -87,6 +87,31 @@ def test_a_drain_fails_only_a_transaction_that_conflicts(bare, db, old, form):
     t.same("TABLE @")
 
 
+def test_drained_rows_of_a_cursor_and_equal_rows(bare, db, old):
+    t = Pair(bare, db, "wal", "id int, n int", "INSERT INTO @ VALUES (0, 0)")
+    t.run("INSERT INTO @ VALUES (21, 0), (1, 0), (1, 0)")
+    old.execute(BEGIN)
+    t.run("INSERT INTO @ VALUES (1, 0)")
+    t.settle()
+    t.run("DECLARE @_cursor CURSOR FOR SELECT * FROM @ WHERE id = 21 FOR UPDATE; FETCH @_cursor", db=old)
+    for statement in *["UPDATE @ SET n = n + 1"] * 2, "DELETE FROM @":
+        assert t.same(f"{statement} WHERE CURRENT OF @_cursor", old).endswith(" 1")
+        t.same("TABLE @", old)
+    assert t.same("UPDATE @ SET n = 5 WHERE id = 1", old) == "UPDATE 2"
+    old.execute("COMMIT")
+    t.same("TABLE @")
+
+
+def test_a_large_load_hides_no_conflict(bare, db, old):
+    t = Pair(bare, db, "wal", "id int, n int", "INSERT INTO @ VALUES (0, 0)")
+    t.run("INSERT INTO @ VALUES (21, 0)")
+    old.execute(BEGIN)
+    for statement in "SELECT", f"UPDATE {t} SET n = n WHERE id = 21", f"INSERT INTO {t} SELECT generate_series(100, 70100)":
+        db.execute(statement)
+        t.settle()
+    fails(old, f"UPDATE {t} SET n = 1 WHERE id = 21", "40001")
+
+
 def test_a_pass_spares_a_row_that_a_waiting_statement_is_going_to_change(bare, db, old):
     t = Pair(bare, db, "rows", "id int PRIMARY KEY, n int", "INSERT INTO @ SELECT i, 0, '2020-01-01' FROM generate_series(1, 9) AS i")
     db.execute(f"INSERT INTO {t} VALUES (950, 0, '2100-01-01'), (951, 0, '2100-01-01')")

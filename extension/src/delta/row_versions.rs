@@ -156,6 +156,12 @@ pub fn entries(table: pg_sys::Oid) -> Vec<Entry> {
     runs.iter().flat_map(|run| run.bytes.chunks(ENTRY_BYTES)).filter_map(entry).collect()
 }
 
+/// Whether some of the rows that have moved between two snapshots have no entry in the later one.
+pub fn have_gaps(table: pg_sys::Oid, earlier: pg_sys::Snapshot, later: pg_sys::Snapshot) -> bool {
+    let number = |snapshot| newest_runs(table, snapshot, 1).pop().map_or(0, |run| run.moves.number);
+    number(later) - number(earlier) > KEPT as i64
+}
+
 /// Returns the moves that the active snapshot sees, if there are any.
 pub fn moves(table: pg_sys::Oid) -> Option<Moves> {
     let snapshot = xact::active_snapshot().unwrap_or(&raw mut pg_sys::SnapshotSelfData);

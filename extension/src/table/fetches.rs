@@ -102,8 +102,9 @@ pub unsafe extern "C-unwind" fn latest(scan: pg_sys::TableScanDesc, at: ItemPoin
             if !lake.holds_rows() {
                 old_rows::not_locked(lake.table).raise();
             }
-            if tid::is_cold(*at) {
-                let id = old_rows::to_change(lake.table, *at).or_raise();
+            // If a drain has moved a row since the snapshot, its later versions follow from its stand-in.
+            let cold_row = tid::is_cold(*at).then(|| old_rows::to_change(lake.table, *at).or_raise());
+            if let Some(id) = cold_row.or_else(|| stand_ins::of(lake.table, *at)) {
                 let stub =
                     Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, (*scan).rs_snapshot));
                 *at =

@@ -56,7 +56,7 @@ struct Known {
 /// The IDs of the rows in the files that the snapshot does not see.
 #[derive(Default)]
 struct NewRows {
-    /// Rows that are known to have been written after the snapshot are left out.
+    /// Rows that may have been written after the snapshot are left out.
     by_values: HashMap<u64, Vec<u64>>,
     by_key: HashMap<i64, u64>,
 }
@@ -169,11 +169,15 @@ impl Overtaken<'_> {
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             scan.close();
             // An UPDATE that changes no value is a conflict too. Applications run it for just that purpose.
+            if row_versions::have_gaps(self.lake.table, transaction_snapshot(), snapshot) {
+                rows.by_values.clear();
+            }
             for (values, writer) in xact::with_active(snapshot, || row_versions::entries(self.lake.table)) {
                 if pg_sys::XidInMVCCSnapshot(writer.into(), transaction_snapshot()) {
-                    rows.by_values.remove(&values);
+                    rows.by_values.get_mut(&values).and_then(Vec::pop);
                 }
             }
+            rows.by_values.retain(|_, copies| !copies.is_empty());
             Ok(rows)
         })
     }

@@ -33,6 +33,8 @@ pub struct Function {
     pub source: String,
     /// The tree of a body in standard SQL, or else empty.
     pub body: String,
+    /// The tree of the default arguments, or else empty.
+    pub defaults: String,
     pub library: String,
     /// The bytes of the SET clauses.
     pub settings: String,
@@ -52,6 +54,7 @@ pub fn function(oid: Oid) -> Option<Function> {
                 result: form.prorettype,
                 source: text(row, pg_sys::Anum_pg_proc_prosrc),
                 body: text(row, pg_sys::Anum_pg_proc_prosqlbody),
+                defaults: text(row, pg_sys::Anum_pg_proc_proargdefaults),
                 library: text(row, pg_sys::Anum_pg_proc_probin),
                 settings: text(row, pg_sys::Anum_pg_proc_proconfig),
                 writer: (*(*row.tuple).t_data).t_choice.t_heap.t_xmin,
@@ -83,20 +86,40 @@ unsafe fn listed<T, R>(cache: u32, key: pg_sys::Datum, read: impl Fn(&T, Transac
     }
 }
 
-/// Returns the functions that a source text seems to call. PostgreSQL does not record them.
-pub fn functions_in(source: &str) -> BTreeSet<u32> {
-    let name = |before: &str| match before.strip_suffix('"') {
-        Some(quoted) => quoted.rsplit('"').next().map(str::to_owned),
-        None => before.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next().map(str::to_ascii_lowercase),
-    };
-    // SAFETY: the name is cut to the length of its type, and the cache has rows of pg_proc.
-    let named = |name: String| unsafe {
-        let name = io::call(pg_sys::namein, &[Some(node::c_string(&name).into())]);
-        listed(Cache::PROCNAMEARGSNSP, name, |form: &pg_sys::FormData_pg_proc, _| {
-            (!pg_sys::isAnyTempNamespace(form.pronamespace)).then_some(form.oid.to_u32())
-        })
-    };
-    source.rsplit('(').skip(1).map(str::trim_end).filter_map(name).flat_map(named).flatten().collect()
+/// The objects that a source text may use. PostgreSQL does not record them, so any word or symbol counts as a name.
+#[derive(Default)]
+pub struct Mentions {
+    pub functions: BTreeSet<u32>,
+    pub types: BTreeSet<u32>,
+}
+
+pub fn mentions(source: &str) -> Mentions {
+    let words = source.split(|c: char| !c.is_alphanumeric() && c != '_').map(str::to_ascii_lowercase);
+    // Every part between two quotes counts, because a quote in a literal would shift the pairs.
+    let names: BTreeSet<String> = words.chain(source.split('"').map(str::to_owned)).collect();
+    let symbols =
+        source.split(|c| !"+-*/<>=~!@#%^&|`?".contains(c)).filter(|run| run.len() < pg_sys::NAMEDATALEN as usize);
+    // The lexer may divide a run of symbols, as in `a###-1`.
+    let operators: BTreeSet<&str> = symbols.flat_map(|run| (1..=run.len()).map(move |end| &run[..end])).collect();
+    let mut found = Mentions::default();
+    // SAFETY: each name is cut to the length of its type, and is the first key of a cache with rows of the given type.
+    unsafe {
+        let key = |name: &str| io::call(pg_sys::namein, &[Some(node::c_string(name).into())]);
+        let lasting = |oid: Oid, schema| (!pg_sys::isAnyTempNamespace(schema)).then_some(oid.to_u32());
+        for name in names.iter().map(|name| key(name)) {
+            let function = |form: &pg_sys::FormData_pg_proc, _| lasting(form.oid, form.pronamespace);
+            found.functions.extend(listed(Cache::PROCNAMEARGSNSP, name, function).into_iter().flatten());
+            let ty = |form: &pg_sys::FormData_pg_type, _| lasting(form.oid, form.typnamespace);
+            found.types.extend(listed(Cache::TYPENAMENSP, name, ty).into_iter().flatten());
+        }
+        for name in operators.into_iter().map(key) {
+            let function = |form: &pg_sys::FormData_pg_operator, _| {
+                lasting(form.oprcode, form.oprnamespace).filter(|_| form.oid.to_u32() >= pg_sys::FirstNormalObjectId)
+            };
+            found.functions.extend(listed(Cache::OPERNAMENSP, name, function).into_iter().flatten());
+        }
+    }
+    found
 }
 
 /// Returns the OID, the text and the writer of each label of an enum.

@@ -27,6 +27,8 @@ pub struct Facts {
     text: String,
     /// Each function comes with the caller through which it was reached.
     functions: BTreeSet<(u32, Caller)>,
+    /// Those of them whose default arguments have been added.
+    defaults: BTreeSet<(u32, Caller)>,
     collations: BTreeSet<u32>,
     types: BTreeSet<u32>,
     writers: Vec<pg_sys::TransactionId>,
@@ -181,6 +183,9 @@ impl Facts {
             function.volatility == b'v' || !(is_built_in && self.caller.exists) || function.arguments.is_empty();
         self.gaps.is_mutable |= !is_immutable && reads_state && !self.caller.is_guessed;
         if !is_built_in {
+            if !function.defaults.is_empty() && arguments.len() < function.arguments.len() {
+                self.add_defaults(oid, &function.defaults);
+            }
             return self.add_definition(oid, function);
         }
         match built_in::dependence(oid, is_immutable, &function.arguments, function.result) {
@@ -197,6 +202,14 @@ impl Facts {
             Dependence::TextSearch => (self.uses_text_search, self.gaps.is_opaque) = (true, true),
             Dependence::KnownSettings => self.follows_settings = true,
             Dependence::AnySetting => self.gaps.reads_any_setting = true,
+        }
+    }
+
+    /// The planner adds the default arguments to a call, so they are missing from its tree.
+    fn add_defaults(&mut self, function: Oid, tree: &str) {
+        if self.defaults.insert((function.to_u32(), self.caller)) {
+            // SAFETY: the text is that of a list of expressions.
+            unsafe { self.add_tree(pg_sys::stringToNode(node::c_string(tree)).cast()) };
         }
     }
 
@@ -229,7 +242,9 @@ impl Facts {
                 self.follows_settings = true;
                 self.gaps.follows_search_path |= !self.caller.has_fixed_path;
                 self.caller.is_guessed = true;
-                definitions::functions_in(&source).into_iter().for_each(|callee| self.add_function(callee.into()));
+                let mentioned = definitions::mentions(&source);
+                mentioned.types.into_iter().for_each(|ty| self.add_type(ty.into()));
+                mentioned.functions.into_iter().for_each(|callee| self.add_function(callee.into()));
             }
         }
         self.caller = outer;
