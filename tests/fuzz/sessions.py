@@ -2,7 +2,7 @@
 
 A round has a table of one form with computed keys, generated columns and a rollup, and its heap twin with a plain view.
 Each session has its own time zone. One keeps a snapshot while another changes columns, writes, drains and archives, and one
-reads on a standby. After each drain, PyIceberg and DuckDB read the lake, which the server shares with them.
+reads on a standby. After each drain or commit to it, PyIceberg and DuckDB read the lake, which the server shares with them.
 """
 
 from __future__ import annotations
@@ -54,6 +54,7 @@ class Round:
         self.main, self.old, self.remote = site.connect(), site.connect(), standby.connect()
         # The columns that DDL may rename and drop.
         self.texts, self.names = ["a", "b"], (f"c{number}" for number in itertools.count())
+        self.judged = ""
         self.main.execute("DELETE FROM aliases")
         self.t = Pair(site, self.main, form, COLUMNS, self.insert(range(0, KEYS, 2)), *(f"CREATE {it.format('')}" for it in INDEXES.values()))
         self.main.execute(f"CREATE VIEW {self.t.heap.name}_monthly AS {ROLLUP.replace('@', self.t.heap.name)}")
@@ -165,10 +166,16 @@ class Round:
         self.main.execute(f"CALL coldfront.refresh_rollup('{self.t}_monthly')")
 
     def settle(self) -> None:
-        """Moves rows to the lake, and has the two other readers compare it with the heap table."""
         self.note(self.main, "-- drain")
         self.t.settle()
+        self.judge()
+
+    def judge(self) -> None:
+        """Has the two other readers compare a new state of the lake with the heap table. No change may be undrained."""
         columns, location = ["id", "s", "n", *self.texts], str(metadata_file(self.main, str(self.t)))
+        if location == self.judged:
+            return
+        self.judged = location
         cold = f"ts < '{CUTOFF}'" if self.t.cold.kind.tiering else "true"
         expected = outcome(self.main, f"SELECT {', '.join(columns)} FROM {self.t.heap} WHERE {cold}")
         scanned = StaticTable.from_metadata(location).scan().to_arrow().select(columns).to_pylist()
@@ -180,6 +187,8 @@ class Round:
     def choose(self, *weighted: tuple[int, Callable[[], object]]) -> None:
         weights, steps = zip(*weighted, strict=True)
         self.dice.choices(steps, weights)[0]()
+        if self.t.cold.kind.path == "lake":
+            self.judge()
 
     def beside_a_snapshot(self) -> None:
         """The snapshot holds no lock while the other session works. No rewrite happens, because it would empty a heap table."""
