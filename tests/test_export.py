@@ -80,6 +80,9 @@ def test_numbers_are_delta_encoded_unless_a_property_says_otherwise(db, stack, s
         )
     archiver.call("register", "--table", name, "--hot-period", "3 months", "--premake", "0")
     before = db.execute(f"SELECT t.*::text FROM {name} AS t ORDER BY id, ts").fetchall()
+    db.execute("SELECT coldfront._tier_prepare(%s, 't'), coldfront._tier_convert(%s, 't')", [schema, schema])
+    with loaded(stack, schema).transaction() as change:
+        change.set_properties({"coldfront.parquet.delta-encoding": "auto"})
     archiver.run(name)
     [delta] = [file["file_path"] for file in data_files(stack, schema)]
     used = encodings(stack, delta)

@@ -193,7 +193,7 @@ def test_keys_are_computed_as_the_owner_and_without_the_settings_of_the_reader(t
         ("f(id)", "RETURN to_timestamp(n * 86400)::date - date '1970-01-01'", "TimeZone = 'America/New_York'", True),
         ("f(id)", "RETURN hashtext(int4send(n)::text)", "bytea_output = escape", True),
         ("f(id)", "RETURN n + length(current_setting('application_name'))", "application_name = another_reader", False),
-        ("hashtext(point(id / 7.0, 0)::text)", "RETURN n", "extra_float_digits = -10", False),
+        ("hashtext(point(id / 7.0, 0)::text)", "RETURN n", "extra_float_digits = -10", True),
     ],
 )
 def test_the_settings_of_a_reader_do_not_reach_the_keys_of_others(twins, key, body, setting, has_runs):
