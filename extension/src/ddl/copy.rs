@@ -8,7 +8,10 @@ use std::ffi::{CString, c_char};
 use coldfront_core::quote;
 use pgrx::{PgList, pg_sys};
 
-use super::{copy_cold::Target, plan::Plan};
+use super::{
+    copy_cold::Target,
+    plan::{Plan, edit},
+};
 use crate::{
     catalog::table::Table,
     error::Error,
@@ -154,6 +157,16 @@ unsafe fn to_stored_names(list: *mut pg_sys::List, view: pg_sys::Oid, table: pg_
             out.push(pg_sys::makeString(c_string(stored_name)).cast());
         }
         out.into_pg()
+    }
+}
+
+/// Replaces the relation of the plan's COPY TO with a query.
+pub(super) unsafe fn use_query(plan: &mut Plan, query: &str) {
+    // SAFETY: the statement is a CopyStmt. It is only changed in a copy, because it may be cached.
+    unsafe {
+        let copy = edit::<pg_sys::CopyStmt>(plan);
+        copy.query = (*parse(node::c_string(query))).stmt;
+        (copy.relation, copy.attlist) = (std::ptr::null_mut(), std::ptr::null_mut());
     }
 }
 

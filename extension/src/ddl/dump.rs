@@ -169,7 +169,7 @@ unsafe fn add_cold_rows(plan: &mut Plan) {
                 }
                 _ => return,
             };
-            copy_query_instead(plan, query);
+            copy::use_query(plan, query);
         }
     }
 }
@@ -181,19 +181,8 @@ unsafe fn skip_empty_part(plan: &mut Plan) {
             && !(*copy).is_from
             && part_access::is_empty_in_dump(catalog::resolve((*copy).relation))
         {
-            copy_query_instead(plan, "SELECT LIMIT 0");
+            copy::use_query(plan, "SELECT LIMIT 0");
         }
-    }
-}
-
-/// Replaces the relation of the plan's COPY TO.
-unsafe fn copy_query_instead(plan: &mut Plan, query: &str) {
-    // SAFETY: the statement is a CopyStmt. It is only changed in a copy, because it may be cached.
-    unsafe {
-        plan.statement = node::copy(plan.statement);
-        let copy = &mut *(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-        copy.query = (*copy::parse(node::c_string(query))).stmt;
-        (copy.relation, copy.attlist) = (std::ptr::null_mut(), std::ptr::null_mut());
     }
 }
 

@@ -73,7 +73,7 @@ fn release_column(table: pg_sys::Oid, column: &std::ffi::CStr) {
 
 /// COPY of a table bypasses the planner, which hides the statistics of stored rows.
 unsafe fn copy_statistics_as_query(plan: &mut Plan) {
-    // SAFETY: the statement is a CopyStmt, which is changed only in a copy. The text is one SELECT.
+    // SAFETY: the statement is a CopyStmt, whose columns are String nodes.
     unsafe {
         let copy = &*(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
         let table = catalog::resolve(copy.relation);
@@ -83,10 +83,10 @@ unsafe fn copy_statistics_as_query(plan: &mut Plan) {
         let names = node::members::<pg_sys::String>(copy.attlist).into_iter();
         let names: Vec<_> = names.map(|name| coldfront_core::quote::ident(&catalog::text((*name).sval))).collect();
         let columns = if names.is_empty() { "*".to_owned() } else { names.join(", ") };
-        let text = node::c_string(&format!("SELECT {columns} FROM pg_catalog.{}", catalog::schema_and_name(table).1));
-        let copy = edit::<pg_sys::CopyStmt>(plan);
-        copy.query = (*node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text))[0]).stmt;
-        (copy.relation, copy.attlist) = (std::ptr::null_mut(), std::ptr::null_mut());
+        super::copy::use_query(
+            plan,
+            &format!("SELECT {columns} FROM pg_catalog.{}", catalog::schema_and_name(table).1),
+        );
     }
 }
 

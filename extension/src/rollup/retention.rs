@@ -73,7 +73,8 @@ impl Reader {
         let is_lost =
             if self.finer.is_some() { format!("AND coldfront._in_buckets({column}, $1)") } else { String::new() };
         let lost = self.finer.map(|finer| log::at_present(|| frozen::buckets(finer))).unwrap_or_default();
-        let rows = format!("{only} {} WHERE {column} < {} {is_lost}", sql::name(table), sql::literal(below));
+        let rows =
+            format!("{only} {} WHERE {column} < {} {is_lost}", sql::name(table), pgrx::spi::quote_literal(below));
         let query = format!("SELECT array_agg(b ORDER BY b) FROM (SELECT {bucket} FROM {rows} GROUP BY 1) AS s (b)");
         // A policy must not hide rows that are removed regardless.
         let keys = config::with_setting(c"row_security", c"off", || {

@@ -9,18 +9,12 @@ use pgrx::{
 
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, node, privilege},
+    pg::{catalog, privilege},
 };
 
 pub fn name(relation: Oid) -> String {
     let (schema, name) = catalog::schema_and_name(relation);
     format!("{}.{}", quote::ident(&schema), quote::ident(&name))
-}
-
-/// Returns a string constant of PostgreSQL's SQL, whose type follows from its place.
-pub fn literal(text: &str) -> String {
-    // SAFETY: the function takes a C string, and returns a new one.
-    unsafe { catalog::text(pg_sys::quote_literal_cstr(node::c_string(text))) }
 }
 
 /// Runs a statement with a new snapshot. `read` gets access to the columns of its first row.
