@@ -2,7 +2,7 @@
 
 A round has a table of one form with computed keys, generated columns and a rollup, and its heap twin with a plain view.
 Each session has its own time zone. One keeps a snapshot while another changes columns, writes, drains and archives, and one
-reads on a standby. After each drain or commit to it, PyIceberg and DuckDB read the lake, which the server shares with them.
+reads on a standby. PyIceberg and DuckDB read the states of the lake, which the server shares with them.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ from table_kinds import CUTOFF
 from warehouse import metadata_file
 
 ROUND_STATEMENTS = 1000
+# The other readers take longer than all statements together, so they judge only the first rounds.
+JUDGED_ROUNDS = 15
 FINDINGS_MAX = 10
 KEYS = 120
 ZONES = ["UTC", "Asia/Kolkata", "America/New_York", "Australia/Lord_Howe", "Pacific/Kiritimati"]
@@ -49,12 +51,14 @@ OBJECTS = """
 
 
 class Round:
-    def __init__(self, site: Bare, standby: Postgres, reader: duckdb.DuckDBPyConnection, form: str, dice: random.Random) -> None:
+    def __init__(self, site: Bare, standby: Postgres, reader: duckdb.DuckDBPyConnection, form: str, dice: random.Random, is_judged: bool) -> None:
         self.dice, self.form, self.standby, self.reader, self.counts, self.log = dice, form, standby, reader, Counter(), []
         self.main, self.old, self.remote = site.connect(), site.connect(), standby.connect()
         # The columns that DDL may rename and drop.
         self.texts, self.names = ["a", "b"], (f"c{number}" for number in itertools.count())
-        self.judged = ""
+        self.is_judged, self.judged_file, self.judged_snapshots = is_judged, "", set()
+        # On the path lake, each write is a commit to the lake, which may end an older snapshot. So may a change of columns.
+        self.may_end_snapshot = False
         self.main.execute("DELETE FROM aliases")
         self.t = Pair(site, self.main, form, COLUMNS, self.insert(range(0, KEYS, 2)), *(f"CREATE {it.format('')}" for it in INDEXES.values()))
         self.main.execute(f"CREATE VIEW {self.t.heap.name}_monthly AS {ROLLUP.replace('@', self.t.heap.name)}")
@@ -114,7 +118,7 @@ class Round:
         self.log.append(f"{'main' if db is self.main else 'old' if db is self.old else 'standby'}: {sql}")
 
     def compare_in_snapshot(self, sql: str) -> None:
-        """The cold table may fail with 40001 instead. A statement that fails is taken back on both tables."""
+        """Where the manual allows it, the cold table may fail with 40001 instead. A statement that fails is taken back on both tables."""
         self.note(self.old, sql)
         self.old.execute("SAVEPOINT s")
         found = outcome(self.old, sql.replace("@", str(self.t)))
@@ -124,7 +128,8 @@ class Round:
         expected = outcome(self.old, sql.replace("@", self.t.heap.name))
         self.old.execute("ROLLBACK TO s" if has_failed or expected != found else "RELEASE s")
         self.counts["serialization failures"] += found == "40001" != expected
-        assert found in (expected, "40001"), f"heap: {expected}\ncold: {found}"
+        is_allowed = found == "40001" and (self.may_end_snapshot or expected == "23505")
+        assert found == expected or is_allowed, f"heap: {expected}\ncold: {found}"
 
     def change_columns(self) -> None:
         texts, new, roll = self.texts, next(self.names), self.dice.random()
@@ -140,6 +145,7 @@ class Round:
         else:
             changes, self.texts = [f"ADD {new} text" + self.dice.choice(["", " DEFAULT 'default-1'"])], [*texts, new]
         self.compare(self.main, "; ".join(f"ALTER TABLE @ {change}" for change in changes))
+        self.may_end_snapshot |= not changes[0].startswith("RENAME")
 
     def change_dependency(self) -> None:
         """On a heap table too, an index is wrong between such a change and its rebuild, so nothing runs in between."""
@@ -168,38 +174,52 @@ class Round:
     def settle(self) -> None:
         self.note(self.main, "-- drain")
         self.t.settle()
-        self.judge()
+        self.judge(is_settled=True)
 
-    def judge(self) -> None:
-        """Has the two other readers compare a new state of the lake with the heap table. No change may be undrained."""
+    def judge(self, is_settled: bool) -> None:
+        """Has the two other readers read the new states of the lake. They must find the rows of the heap table if no change is
+        undrained, and otherwise those that PostgreSQL reads from the same snapshot."""
         columns, location = ["id", "s", "n", *self.texts], str(metadata_file(self.main, str(self.t)))
-        if location == self.judged:
+        if location == self.judged_file or not self.is_judged:
             return
-        self.judged = location
-        cold = f"ts < '{CUTOFF}'" if self.t.cold.kind.tiering else "true"
-        expected = outcome(self.main, f"SELECT {', '.join(columns)} FROM {self.t.heap} WHERE {cold}")
-        scanned = StaticTable.from_metadata(location).scan().to_arrow().select(columns).to_pylist()
-        assert sorted((tuple(row.values()) for row in scanned), key=repr) == expected, "PyIceberg reads other rows"
-        read = self.reader.execute(f"SELECT {', '.join(columns)} FROM iceberg_scan(?)", [location]).fetchall()
-        assert sorted(read, key=repr) == expected, "DuckDB reads other rows"
-        self.counts["judged snapshots"] += 1
+        # A tiered table has no time travel, so only the heap table can tell what its lake should have.
+        is_tiered = bool(self.t.cold.kind.tiering)
+        if is_tiered and not is_settled:
+            return self.settle()
+        self.judged_file, table, listed = location, StaticTable.from_metadata(location), ", ".join(columns)
+        current, cold = table.metadata.current_snapshot_id, f"ts < '{CUTOFF}'" if is_tiered else "true"
+        # A reader that names a snapshot gets the columns of that time. They were judged when they were current.
+        passed = {it.snapshot_id for it in table.history() if table.snapshot_by_id(it.snapshot_id).schema_id == table.metadata.current_schema_id}
+        for snapshot in [*sorted(passed - self.judged_snapshots - {current}), None]:
+            is_current = snapshot is None
+            scanned = sorted((tuple(row.values()) for row in table.scan(snapshot_id=snapshot).to_arrow().select(columns).to_pylist()), key=repr)
+            rows = self.t.heap if is_current and is_settled else f"coldfront.at_snapshot(NULL::{self.t}, {snapshot or current})"
+            expected = scanned if is_tiered and not is_current else outcome(self.main, f"SELECT {listed} FROM {rows} WHERE {cold}")
+            assert scanned == expected, "PyIceberg reads other rows"
+            chosen = "" if is_current else f", snapshot_from_id = {snapshot}"
+            read = self.reader.execute(f"SELECT {listed} FROM iceberg_scan(?{chosen})", [location]).fetchall()
+            assert sorted(read, key=repr) == expected, "DuckDB reads other rows"
+            self.counts["judged snapshots"] += 1
+        self.judged_snapshots |= passed
 
     def choose(self, *weighted: tuple[int, Callable[[], object]]) -> None:
         weights, steps = zip(*weighted, strict=True)
         self.dice.choices(steps, weights)[0]()
-        if self.t.cold.kind.path == "lake":
-            self.judge()
+        self.judge(is_settled=self.t.cold.kind.path == "lake")
 
     def beside_a_snapshot(self) -> None:
         """The snapshot holds no lock while the other session works. No rewrite happens, because it would empty a heap table."""
         self.note(self.old, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         self.old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        self.may_end_snapshot = self.t.cold.kind.path == "lake"
         for _ in range(self.dice.randint(1, 5)):
-            self.choose((10, lambda: self.compare(self.main, self.write())), (3, self.change_columns), (1, self.settle), (1, self.refresh))
+            self.choose((10, lambda: self.compare(self.main, self.write())), (3, self.change_columns), (2, self.settle), (1, self.refresh))
         for _ in range(self.dice.randint(5, 25)):
             self.compare_in_snapshot(self.write() if self.dice.random() < 0.3 else self.query())
         self.note(self.old, end := self.dice.choice(["COMMIT", "COMMIT", "ROLLBACK"]))
-        self.counts["serialization failures"] += outcome(self.old, end) == "40001"
+        has_failed = outcome(self.old, end) == "40001"
+        self.counts["serialization failures"] += has_failed
+        assert self.may_end_snapshot or not has_failed, "the commit has failed with 40001"
 
     def on_the_standby(self) -> None:
         wait_for_replay(self.main, self.standby)
@@ -226,7 +246,7 @@ def run(arguments: argparse.Namespace) -> Counter:
             form, left = FORMS[number % len(FORMS)], min(ROUND_STATEMENTS, arguments.sessions - counts["session statements"])
             if left <= 0 or counts["differed"] >= FINDINGS_MAX:
                 break
-            current = Round(site, standby, reader, form, random.Random(f"{arguments.seed}/sessions/{number}"))
+            current = Round(site, standby, reader, form, random.Random(f"{arguments.seed}/sessions/{number}"), number < JUDGED_ROUNDS)
             try:
                 while current.counts["session statements"] < left:
                     current.step()

@@ -9,6 +9,7 @@ from bare import Bare
 from conftest import SCRATCH
 from pairs import Pair, outcome
 from recovery import run_program, standby_of, wait_for_replay
+from waiting import wait_until
 
 pytestmark = pytest.mark.coldfront
 NAMES = "INSERT INTO @ SELECT i, 's' || i FROM generate_series(1, 3000) AS i"
@@ -28,6 +29,7 @@ def bare():
         with server.connect() as db:
             db.execute("""CREATE EXTENSION citext; CREATE TABLE aliases (alias text, name text);
                 CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level1', deterministic = false);
+                CREATE FUNCTION escaped(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN i + length('a\\n'); END$$;
                 CREATE FUNCTION canon(s text) RETURNS text IMMUTABLE RETURN coalesce((SELECT name FROM aliases WHERE alias = s), s)""")
         yield server
 
@@ -54,6 +56,41 @@ def test_a_rebuild_computes_the_keys_again(bare, db, rebuild):
     t.run(*REBUILDS[rebuild])
     assert t.same("SELECT id FROM @ WHERE canon(s) = 'five'") == [(5,)]
     assert t.same("INSERT INTO @ VALUES (0, 'five')") == "23505"
+
+
+def test_a_rebuild_after_a_change_of_a_text_search_configuration(bare, db):
+    db.execute("CREATE TEXT SEARCH CONFIGURATION words (COPY = english)")
+    key = "length(to_tsvector('words', 'the ' || s))"
+    t = Pair(bare, db, "wal", "id int, s text", NAMES, f"CREATE INDEX @_key ON @ ({key}, id)")
+    db.execute(f"SELECT coldfront.prewarm('{t}_key'); ALTER TEXT SEARCH CONFIGURATION words ALTER MAPPING FOR asciiword WITH simple")
+    t.run("VACUUM FULL @")
+    assert t.same(f"SELECT id FROM @ WHERE {key} = 2 AND id = 5") == [(5,)]
+
+
+def test_a_rebuild_while_the_engine_is_down(bare, db):
+    t = with_aliases(bare, db)
+    db.execute("INSERT INTO aliases VALUES ('s5', 'five'); SET coldfront.engine_wait_ms = 0")
+    set_autostart = "ALTER SYSTEM SET coldfront.engine_autostart = {}".format
+    for statement in set_autostart("off"), "SELECT pg_reload_conf()":
+        db.execute(statement)
+    try:
+        wait_until("the engine to stop", lambda: isinstance(outcome(db, f"SELECT sum(id) FROM {t}"), str))
+        has_rebuilt = outcome(db, f"REINDEX TABLE {t}") == "REINDEX"
+    finally:
+        for statement in set_autostart("on"), "SELECT pg_reload_conf()", "RESET coldfront.engine_wait_ms":
+            db.execute(statement)
+    wait_until("the engine to start", lambda: isinstance(outcome(db, f"SELECT sum(id) FROM {t}"), list))
+    t.run(*["REINDEX TABLE @"] * (not has_rebuilt))
+    assert db.execute(f"SELECT id FROM {t} WHERE canon(s) = 'five'").fetchall() == [(5,)]
+
+
+def test_a_collation_that_gets_another_definition_under_its_oid(bare, db):
+    db.execute("CREATE COLLATION reused (provider = icu, locale = 'und-u-ks-level2', deterministic = false)")
+    t = Pair(bare, db, "wal", "id int, s text COLLATE reused UNIQUE", NAMES, "INSERT INTO @ VALUES (0, 'José')")
+    db.execute(f"SELECT coldfront.prewarm('{t}_s_key'); UPDATE pg_collation SET colllocale = 'und-u-ks-level1' WHERE collname = 'reused'")
+    with bare.connect() as later:
+        later.execute(f"REINDEX TABLE {t.heap}")
+        assert t.same("INSERT INTO @ VALUES (0, 'jose')", later) == "23505"
 
 
 def test_a_rebuild_that_is_rolled_back(bare, db):
@@ -104,15 +141,17 @@ def test_a_database_that_is_restored_with_another_locale(bare, db):
     [
         ("((at AT TIME ZONE 'CST')::date)", "'2020-02-02'", "TimeZone = 'Asia/Shanghai'"),
         ("quote_ident('n' || id)", "'n7'", "quote_all_identifiers = on"),
+        ("escaped(id)", "10", "standard_conforming_strings = off"),
     ],
-    ids=["abbreviation", "identifier"],
+    ids=["abbreviation", "identifier", "string"],
 )
 def test_the_settings_of_a_reader_do_not_reach_other_sessions(bare, db, key, value, setting):
     rows = "INSERT INTO @ SELECT i, timestamptz '2020-01-01 00:00Z' + i * interval '1 hour' FROM generate_series(1, 5000) AS i"
     t = Pair(bare, db, "wal", "id int, at timestamptz", f"CREATE INDEX @_key ON @ ({key})", rows)
     t.run("ANALYZE @")
     with bare.connect() as other:
-        other.execute(f"SET {setting}; SELECT id FROM {t} WHERE {key} = {value}; SELECT coldfront.prewarm('{t}_key')")
+        other.execute(f"SET {setting}; SELECT id FROM {t} WHERE {key} = {value}")
+        outcome(other, f"SELECT coldfront.prewarm('{t}_key')")
     assert t.same(f"SELECT id FROM @ WHERE {key} = {value}")
 
 

@@ -55,6 +55,25 @@ def test_the_values_of_another_program_stay_distrusted(bare, db):
         assert db.execute(f"SELECT j ->> 'p' FROM {t} ORDER BY 1").fetchall() == [("a",), ("b",)], change
 
 
+def test_distrust_survives_untiering_and_a_parallel_restore(bare, db):
+    t = Pair(bare, db, "rows", "j jsonb, p text GENERATED ALWAYS AS (j ->> 'p') STORED", """INSERT INTO @ VALUES ('{"p": "a"}')""")
+    with sql_catalog(bare.pg) as catalog:
+        table = catalog.load_table(f"public.{t}")
+        row = {**table.scan().to_arrow().to_pylist()[0], "j": '{"p": "b"}', "p": None}
+        table.append(pa.Table.from_pylist([row], table.schema().as_arrow()))
+    query, expected = f"SELECT j ->> 'p' FROM public.{t} ORDER BY 1", [("a",), ("b",)]
+    for change in f"CALL coldfront.untier_table('{t}')", f"CALL coldfront.tier_table('{t}', 'ts', '30 days')":
+        db.execute(change)
+        assert db.execute(query).fetchall() == expected, change
+    t.settle()
+    dump, address = str(bare.pg.dir / "generated.dump"), ["-h", "127.0.0.1", "-p", str(bare.pg.port), "-U", bare.pg.user]
+    bare.pg.tool("pg_dump", *address, "-d", db.info.dbname, "-Fc", "-f", dump)
+    db.execute("CREATE DATABASE restored TEMPLATE template0")
+    bare.pg.tool("pg_restore", *address, "-d", "restored", "--jobs", "2", dump)
+    with bare.connect(dbname="restored") as restored:
+        assert restored.execute(query).fetchall() == expected
+
+
 @pytest.mark.parametrize(
     "kind, expression, setting",
     [

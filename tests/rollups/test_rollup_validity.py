@@ -148,6 +148,63 @@ def test_retention_of_a_partition_freezes_the_rollups_of_its_parent(bare, db):
     assert db.execute("SELECT (SELECT count(*) FROM listed), sum(total) FROM listed_daily").fetchone() == (0, 5)
 
 
+@pytest.mark.parametrize("family", ["partitions", "children"])
+def test_retention_waits_for_the_other_rows_of_a_bucket(bare, db, family):
+    parent, expiring, other = f"{family}_all", f"{family}_1", f"{family}_2"
+    partitioning = "PARTITION BY LIST (k)" * (family == "partitions")
+    db.execute(f"CREATE TABLE {parent} (ts timestamptz NOT NULL, k int, v int) {partitioning}")
+    for k, name in (1, expiring), (2, other):
+        db.execute(f"CREATE TABLE {name} " + (f"PARTITION OF {parent} FOR VALUES IN ({k})" if partitioning else f"() INHERITS ({parent})"))
+    db.execute(f"""INSERT INTO {expiring} VALUES ('2020-03-01', 1, 1), ('2020-03-03', 1, 1), ('2020-03-05', 1, 1);
+                   INSERT INTO {other} VALUES ('2020-03-02', 2, 10), ('2020-03-05 23:00', 2, 10)""")
+    create(db, f"{parent}_daily", DAILY.format(parent))
+    warnings = []
+    db.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+
+    def expire(name: str) -> tuple:
+        Archiver(bare, bare.dir).run(f"public.{name}")
+        db.execute(f"UPDATE {parent} SET v = v + 10 WHERE k = 2")
+        return db.execute(f"SELECT (SELECT count(*) FROM {parent}), sum(total) FROM {parent}_daily").fetchone()
+
+    tier = "CALL coldfront.tier_table(%s, time_column => 'ts', hot_period => '30 days', retention_period => '2 years')"
+    db.execute(tier, [expiring])
+    assert any("will not expire" in warning for warning in warnings)
+    assert expire(expiring) == (3, 43)
+    db.execute(tier, [other])
+    assert expire(other) == (1, 43) and expire(expiring) == (0, 43)
+
+
+def test_retention_of_a_table_that_is_not_tiered_freezes_only_what_it_drops(bare, db):
+    db.execute("CREATE TABLE plain (ts timestamptz NOT NULL, k int, v int) PARTITION BY RANGE (ts)")
+    for name, start, end in ("gone", "2020-01-01", "2020-02-01"), ("spanning", "2020-02-01", "2100-01-01"):
+        db.execute(f"CREATE TABLE plain_{name} PARTITION OF plain FOR VALUES FROM ('{start}') TO ('{end}')")
+        db.execute(f"INSERT INTO plain VALUES ('{start}', 1, 1)")
+    create(db, "plain_daily", DAILY.format("plain"))
+    db.execute("""INSERT INTO coldfront.partition_config (schema_name, table_name, period, premake, retention_period)
+                  VALUES ('public', 'plain', 'monthly', 0, '2 years')""")
+    Archiver(bare, bare.dir).run("public.plain")
+    db.execute("UPDATE plain SET v = 10")
+    assert db.execute("SELECT (SELECT count(*) FROM plain), sum(total) FROM plain_daily").fetchone() == (1, 11)
+
+
+def test_retention_of_a_stored_table_freezes_nothing_while_the_source_has_the_rows(bare, db):
+    t = Source(bare, db, HEAP)
+    db.execute(f"CALL coldfront.tier_table('_{t.daily}_stored', 'day', '30 days', retention_period => '2 years')")
+    t.archiver.run(f"public._{t.daily}_stored")
+    t.check("UPDATE $t SET v = 1000 WHERE ts = '2020-10-26'")
+
+
+def test_another_definition_of_a_collation_makes_all_buckets_stale(bare, db):
+    t = Source(bare, db, HEAP)
+    db.execute("CREATE COLLATION aged (provider = icu, locale = 'de')")
+    name = t.add("collated", BY_DAY("max(v::text COLLATE aged)"))
+    t.refresh()
+    assert computed_rows(db, f"TABLE {name}") == 0
+    db.execute("UPDATE pg_collation SET colllocale = 'de-u-kn' WHERE collname = 'aged'")
+    with bare.connect() as later:
+        assert t.differences(later) == [] and computed_rows(later, f"TABLE {name}") == 200
+
+
 def test_retention_warns_of_a_rollup_that_it_cannot_freeze(bare, db):
     db.execute("CREATE TABLE dated (ts timestamp NOT NULL, day date GENERATED ALWAYS AS (ts::date) STORED)")
     create(db, "by_day", "SELECT day, count(*) FROM dated GROUP BY 1")

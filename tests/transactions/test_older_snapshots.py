@@ -102,14 +102,57 @@ def test_drained_rows_of_a_cursor_and_equal_rows(bare, db, old):
     t.same("TABLE @")
 
 
-def test_a_large_load_hides_no_conflict(bare, db, old):
+@pytest.mark.parametrize("bulk_rows", [0, 1])
+def test_a_large_load_neither_hides_a_conflict_nor_causes_one(bare, db, old, bulk_rows):
     t = Pair(bare, db, "wal", "id int, n int", "INSERT INTO @ VALUES (0, 0)")
-    t.run("INSERT INTO @ VALUES (21, 0)")
+    t.run("INSERT INTO @ VALUES (21, 0), (22, 0)")
     old.execute(BEGIN)
-    for statement in "SELECT", f"UPDATE {t} SET n = n WHERE id = 21", f"INSERT INTO {t} SELECT generate_series(100, 70100)":
-        db.execute(statement)
+    change = f"SET coldfront.bulk_rows = {bulk_rows}; UPDATE @ SET n = n WHERE id = 21; RESET coldfront.bulk_rows"
+    for statement in "SELECT", change, "INSERT INTO @ SELECT generate_series(100, 70100)":
+        t.run(statement)
         t.settle()
+    if not bulk_rows:
+        assert t.same("UPDATE @ SET n = 1 WHERE id = 22", old) == "UPDATE 1"
     fails(old, f"UPDATE {t} SET n = 1 WHERE id = 21", "40001")
+
+
+def test_a_drained_row_whose_values_have_other_bytes_in_the_lake(bare, db, old):
+    t = Pair(bare, db, "wal", "id int, x real, y float8, q tsquery", "INSERT INTO @ VALUES (0)")
+    t.run("INSERT INTO @ VALUES (1, '-0', '-0', 'a'::tsquery && 'b' && ('c & d'))")
+    old.execute(BEGIN)
+    t.settle()
+    assert t.same("DELETE FROM @ WHERE id = 1", old) == "DELETE 1"
+
+
+@pytest.mark.parametrize(
+    "change, expected",
+    [("UPDATE @ SET n = 1 WHERE id = 5", [(5,)]), ("DELETE FROM @ WHERE id = 5; INSERT INTO @ VALUES (5)", "40001")],
+    ids=["kept", "replaced"],
+)
+def test_a_key_lock_after_a_drain(bare, db, old, change, expected):
+    t = Pair(bare, db, "wal", "id int PRIMARY KEY, a text, b text, n int", ROWS)
+    old.execute(BEGIN)
+    t.run(change)
+    t.settle()
+    for table in t.heap, t.cold:
+        old.execute("SAVEPOINT s")
+        assert outcome(old, f"SELECT id FROM {table} WHERE id = 5 FOR KEY SHARE") == expected
+        old.execute("ROLLBACK TO s")
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_stable_function_that_waits_for_a_change_of_columns(bare, db, old, form):
+    t = Pair(bare, db, form, COLUMNS, ROWS)
+    t.run("CREATE FUNCTION @_a() RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT a FROM @ WHERE id = 5); END'")
+    db.execute("BEGIN")
+    t.run(CHANGES["exchange"])
+    old.execute("CREATE TEMPORARY TABLE seen (cold text, heap text)")
+    waiting = Running(old, f"INSERT INTO seen SELECT {t}_a(), {t.heap.name}_a()")
+    with bare.connect() as watcher:
+        waits_for(watcher, waiting.pid, "Lock")
+    db.execute("COMMIT")
+    waiting.works()
+    assert old.execute("TABLE seen").fetchall() == [("b5", "b5")]
 
 
 def test_a_pass_spares_a_row_that_a_waiting_statement_is_going_to_change(bare, db, old):

@@ -118,6 +118,10 @@ BEGIN
     PERFORM coldfront._lake_action(v_entry.iceberg_table, 'set_properties',
                                    '{"coldfront.parquet.delta-encoding": ""}'
                                    || coldfront._portable_properties(p_label -> 'properties'));
+    -- The value auto was chosen for the former warehouse, and this one may have other readers.
+    PERFORM coldfront._lake_action(v_entry.iceberg_table, 'set_properties', jsonb_build_object(key, value))
+       FROM jsonb_each(coldfront._format_properties(false))
+      WHERE key = 'coldfront.parquet.delta-encoding' AND p_label -> 'properties' ->> key = 'auto';
     INSERT INTO coldfront.restore_step
     VALUES (v_entry.iceberg_table, 'label', 0, to_jsonb(coldfront._foreign_table(v_entry.foreign_table)::oid))
         ON CONFLICT (iceberg_table, step) DO UPDATE SET detail = excluded.detail;

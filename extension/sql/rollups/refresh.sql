@@ -62,6 +62,53 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._rollups_need(p_table oid, p_column text, p_expiry bigint) RETURNS text
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_rollups_need_wrapper';
 
+-- Returns the tables that have the other rows of a rollup's source, beside p_table and its partitions. A partitioned
+-- table that has a lifecycle stands for its partitions. kept_from is where its own retention period begins, if that
+-- applies to p_column.
+CREATE OR REPLACE FUNCTION coldfront._other_parts(p_source regclass, p_table regclass, p_column text)
+    RETURNS TABLE (part regclass, kept_from text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE relation AS NOT MATERIALIZED (
+        SELECT c.oid, c.relkind = 'p' AS is_partitioned, p.schema_name, p.table_name, p.retention_period
+          FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+          LEFT JOIN coldfront.partition_config AS p ON (p.schema_name, p.table_name) = (n.nspname, c.relname)),
+    tree AS (SELECT * FROM relation WHERE oid = p_source
+             UNION
+             SELECT r.* FROM tree AS t JOIN pg_inherits ON inhparent = t.oid JOIN relation AS r ON r.oid = inhrelid
+              WHERE NOT t.is_partitioned OR t.oid IN (SELECT coldfront._ancestors(p_table)))
+    SELECT oid::regclass,
+           CASE WHEN retention_period IS NOT NULL
+                THEN (SELECT key FROM coldfront._retention_start(schema_name, table_name) WHERE key_column = p_column)
+           END
+      FROM tree WHERE oid <> p_table AND NOT (is_partitioned AND oid IN (SELECT coldfront._ancestors(p_table)));
+$$;
+
+-- Returns the _key_number() of the smallest value of a column from p_from on and below p_below: among the rows of
+-- p_table, or among the unexpired rows of the other parts of p_source.
+CREATE OR REPLACE FUNCTION coldfront._oldest_time_in_source(p_source oid, p_table oid, p_of_others boolean,
+                                                            p_column text, p_from text, p_below text)
+    RETURNS bigint
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+DECLARE
+    v        record;
+    v_time   bigint;
+    v_oldest bigint;
+BEGIN
+    FOR v IN SELECT part, kept_from, CASE relkind WHEN 'p' THEN '' ELSE 'ONLY' END AS scope
+               FROM (SELECT * FROM coldfront._other_parts(p_source, p_table, p_column) WHERE p_of_others
+                     UNION ALL
+                     SELECT p_table, NULL WHERE NOT p_of_others) AS parts
+               JOIN pg_class ON oid = part LOOP
+        EXECUTE format('SELECT coldfront._key_number(min(%1$I)::text, pg_typeof(min(%1$I))::text) FROM %2$s %3$s '
+                       'WHERE %1$I >= %4$L AND %1$I >= %5$L AND %1$I < %6$L',
+                       p_column, v.scope, v.part, p_from, coalesce(v.kept_from, p_from), p_below)
+           INTO v_time;
+        v_oldest := least(v_oldest, v_time);
+    END LOOP;
+    RETURN v_oldest;
+END
+$$;
+
 -- Freezes the buckets of the rows whose value in the column is less than p_below.
 CREATE OR REPLACE FUNCTION coldfront._freeze_buckets(p_table oid, p_column text, p_below text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_freeze_buckets_wrapper';
@@ -70,15 +117,15 @@ CREATE OR REPLACE FUNCTION coldfront._freeze_buckets(p_table oid, p_column text,
 CREATE OR REPLACE FUNCTION coldfront._bucket_input(p_view oid) RETURNS text
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_bucket_input_wrapper';
 
--- Warns of the rollups that will lose figures to retention, because they have buckets of another column. p_table is
--- the source of a rollup, or has a lifecycle.
+-- Warns of the rollups that will lose figures to retention, because they have buckets of another column, and of those
+-- that can postpone it. p_table is the source of a rollup, or has a lifecycle.
 CREATE OR REPLACE FUNCTION coldfront._warn_of_unfrozen_rollups(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v        record;
     v_column name;
 BEGIN
-    FOR v IN SELECT r.rollup, c.oid::regclass AS relation, p.schema_name, p.table_name, p.time_column
+    FOR v IN SELECT r.rollup, r.source, c.oid::regclass AS relation, p.schema_name, p.table_name, p.time_column
                FROM coldfront.rollup_view AS r, coldfront.partition_config AS p
                JOIN pg_namespace AS n ON n.nspname = p.schema_name
                JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, p.table_name)
@@ -91,6 +138,10 @@ BEGIN
         IF coldfront._bucket_input(v.rollup) <> v_column THEN
             RAISE WARNING 'coldfront: rollup % will lose the figures of the rows that expire in %', v.rollup, v.relation
                 USING HINT = format('Retention freezes only the rollups that have buckets of column %I.', v_column);
+        ELSIF EXISTS (SELECT FROM coldfront._other_parts(v.source, v.relation, v_column) WHERE kept_from IS NULL) THEN
+            RAISE WARNING 'coldfront: rows of % will not expire while rollup % has other rows in their buckets',
+                v.relation, v.rollup
+                USING HINT = format('Give all partitions and children of %s the same retention period.', v.source);
         END IF;
     END LOOP;
 END

@@ -2,7 +2,10 @@
 //!
 //! A tombstone has the hash of its row's newest version, which pairs the two for as long as they are undrained.
 
-use pgrx::pg_sys::{self, IndexAttrBitmapKind, Relation, TupleTableSlot};
+use pgrx::{
+    IntoDatum,
+    pg_sys::{self, IndexAttrBitmapKind, Relation, TupleTableSlot},
+};
 
 use crate::pg::{compat, io};
 
@@ -69,7 +72,7 @@ unsafe fn members(set: *const pg_sys::Bitmapset) -> impl Iterator<Item = i32> {
     std::iter::successors(next(&-1), next).map(|member| member + pg_sys::FirstLowInvalidHeapAttributeNumber - 1)
 }
 
-/// Returns the hash of all columns.
+/// Returns the hash of all columns. A row keeps it when it moves to the lake.
 ///
 /// # Safety
 /// The slot holds a row.
@@ -81,8 +84,20 @@ pub unsafe fn of_values(row: *mut TupleTableSlot) -> u64 {
         let value = |at: usize| {
             let attribute = &*compat::attribute(descriptor, at as i32);
             let value = (!*(*row).tts_isnull.add(at)).then(|| *(*row).tts_values.add(at));
-            (!attribute.attisdropped).then_some((attribute.atttypid, value))
+            (!attribute.attisdropped).then(|| as_in_lake(attribute.atttypid, value))
         };
         io::hash(&io::image((0..(*descriptor).natts as usize).filter_map(value)))
+    }
+}
+
+/// Replaces the values that the lake returns with other bytes: it stores -0 as 0, and a tsquery as its text.
+unsafe fn as_in_lake(ty: pg_sys::Oid, value: Option<pg_sys::Datum>) -> (pg_sys::Oid, Option<pg_sys::Datum>) {
+    let Some(datum) = value else { return (ty, None) };
+    match ty {
+        pg_sys::FLOAT4OID if f32::from_bits(datum.value() as u32) == 0.0 => (ty, Some(0_usize.into())),
+        pg_sys::FLOAT8OID if f64::from_bits(datum.value() as u64) == 0.0 => (ty, Some(0_usize.into())),
+        // SAFETY: the value has this type.
+        pg_sys::TSQUERYOID => (pg_sys::TEXTOID, unsafe { io::output(datum, ty) }.into_datum()),
+        _ => (ty, value),
     }
 }

@@ -156,10 +156,24 @@ pub fn entries(table: pg_sys::Oid) -> Vec<Entry> {
     runs.iter().flat_map(|run| run.bytes.chunks(ENTRY_BYTES)).filter_map(entry).collect()
 }
 
+fn growth(relation: pg_sys::Oid, earlier: pg_sys::Snapshot, later: pg_sys::Snapshot) -> i64 {
+    let number = |snapshot| newest_runs(relation, snapshot, 1).pop().map_or(0, |run| run.moves.number);
+    number(later) - number(earlier)
+}
+
 /// Whether some of the rows that have moved between two snapshots have no entry in the later one.
 pub fn have_gaps(table: pg_sys::Oid, earlier: pg_sys::Snapshot, later: pg_sys::Snapshot) -> bool {
-    let number = |snapshot| newest_runs(table, snapshot, 1).pop().map_or(0, |run| run.moves.number);
-    number(later) - number(earlier) > KEPT as i64
+    growth(table, earlier, later) > KEPT as i64
+}
+
+/// Counts a bulk write that has updated or deleted cold rows without leaving stubs in a delta. A delta has no entries, so its
+/// number is free for that.
+pub fn note_bulk_change(delta: pg_sys::Oid) {
+    Moved::default().record(delta);
+}
+
+pub fn has_bulk_changes(delta: pg_sys::Oid, earlier: pg_sys::Snapshot, later: pg_sys::Snapshot) -> bool {
+    growth(delta, earlier, later) > 0
 }
 
 /// Returns the moves that the active snapshot sees, if there are any.

@@ -5,7 +5,9 @@
 //! its transaction. Locking the stub locks the row. Deleting or updating the row turns the stub into a tombstone.
 //! That of an update has the TID and the [identity](super::row_identity) of the new version.
 
-use pgrx::{IntoDatum, pg_sys};
+use std::collections::HashMap;
+
+use pgrx::{IntoDatum, itemptr::item_pointer_get_both, pg_sys};
 
 use super::{
     bulk::write_list,
@@ -400,6 +402,41 @@ impl Stubs {
             }
             pg_sys::systable_endscan(scan);
         }
+    }
+
+    /// Returns the identities of the cold rows that committed transactions have changed since a snapshot, and whether a change
+    /// has removed the identity. Drained changes count too, because the snapshot keeps their stubs from being vacuumed.
+    ///
+    /// # Safety
+    /// The snapshot is registered.
+    pub unsafe fn changes_since(&self, snapshot: pg_sys::Snapshot) -> HashMap<i64, bool> {
+        let (mut replaced, mut missed) = (Vec::new(), HashMap::new());
+        // SAFETY: the delta is open, and each tuple is read before the scan continues.
+        unsafe {
+            let scan = self.begin_scan(None, &raw mut pg_sys::SnapshotAnyData);
+            while let Some(tuple) = pg_sys::systable_getnext(scan).as_mut() {
+                interrupts::serve();
+                let (stub, next) = (self.read(tuple), item_pointer_get_both((*tuple.t_data).t_ctid));
+                let at = item_pointer_get_both(stub.at);
+                replaced.extend((next != at).then_some((stub.hash, next)));
+                let is_missed = |xid| {
+                    pg_sys::XidInMVCCSnapshot(xid, snapshot)
+                        && !pg_sys::TransactionIdIsInProgress(xid)
+                        && pg_sys::TransactionIdDidCommit(xid)
+                };
+                if let Some(tombstone) = stub.tombstone.filter(|tombstone| is_missed(tombstone.xid)) {
+                    missed.insert(at, tombstone.successor.map(|_| stub.hash));
+                }
+            }
+            pg_sys::systable_endscan(scan);
+        }
+        let mut changes = HashMap::new();
+        for (before, next) in replaced {
+            if let Some(after) = missed.get(&next) {
+                *changes.entry(before).or_default() |= *after != Some(before);
+            }
+        }
+        changes
     }
 
     /// Begins a scan of the stubs with a hash, or of all.

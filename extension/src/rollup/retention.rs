@@ -1,4 +1,7 @@
 //! Freezes the buckets whose rows are about to expire. Retention spares the rows of a bucket until all of it has expired.
+//!
+//! That includes the rows which other partitions or children of the source have in the bucket. If one partition lost its rows
+//! of a day while another kept them, the day would be frozen, and the rollup would ignore an update of the remaining rows.
 
 use std::rc::Rc;
 
@@ -50,14 +53,51 @@ fn readers(table: Oid, column: &str) -> Vec<Reader> {
 /// Returns the lowest time that a rollup still needs, or `None` if there is no such rollup. `expiry` counts from 1970.
 pub fn first_needed(table: Oid, column: &str, expiry: i64) -> Option<String> {
     let needed = readers(table, column).into_iter().map(|reader| {
-        let bucket = &reader.rollup.definition.bucket;
-        let kept = start(&bucket.of_times(&Ranges::of((bucket.input.of_lake(expiry), HIGHEST))));
-        (start(&bucket.times_of(&Ranges::of((kept.max(LOWEST), HIGHEST)))), bucket.input)
+        let input = reader.rollup.definition.bucket.input;
+        let kept = reader.start_of_bucket(input.of_lake(expiry));
+        (reader.first_shared_time(table, column, kept).unwrap_or(kept), input)
     });
     needed.min_by_key(|(time, _)| *time).and_then(|(time, ty)| ty.text(time.max(ty.ordinary().0)))
 }
 
 impl Reader {
+    fn start_of_bucket(&self, time: i64) -> i64 {
+        let bucket = &self.rollup.definition.bucket;
+        let first = start(&bucket.of_times(&Ranges::of((time, HIGHEST))));
+        start(&bucket.times_of(&Ranges::of((first.max(LOWEST), HIGHEST))))
+    }
+
+    /// Returns the start of the first bucket before `end` that has both a row of the table and an unexpired row of another
+    /// part of the source. The search alternates between the two sides, so it skips the buckets that only one of them has.
+    fn first_shared_time(&self, table: Oid, column: &str, end: i64) -> Option<i64> {
+        let (definition, bucket) = (&self.rollup.definition, &self.rollup.definition.bucket);
+        let has_other_parts = definition.source != table
+            || (catalog::relation_kind(table) == b'r' && catalog::with_descendants(table, pg_sys::NoLock).len() > 1);
+        if self.finer.is_some() || !definition.reads_children || !has_other_parts {
+            return None;
+        }
+        let end = bucket.input.text(end)?;
+        let oldest = |of_others: bool, from: i64| {
+            let from = bucket.input.text(from.max(bucket.input.ordinary().0))?;
+            let query = "SELECT coldfront._oldest_time_in_source($1, $2, $3, $4, $5, $6)";
+            let (source, below) = (definition.source.into(), end.as_str().into());
+            let arguments = [source, table.into(), of_others.into(), column.into(), from.into(), below];
+            let [found] = privilege::as_bootstrap_superuser(|| sql::first_row(query, &arguments));
+            found.map(|time| bucket.input.of_lake(time.value() as i64))
+        };
+        let (frozen, mut from) = (log::at_present(|| frozen::buckets(self.rollup.view)), LOWEST);
+        loop {
+            let other = oldest(true, from)?;
+            let own = oldest(false, self.start_of_bucket(other))?;
+            let of_other = bucket.of_times(&Ranges::of((other, other)));
+            let after = bucket.times_of(&of_other).iter().next_back()?.1.checked_add(1)?;
+            if own < after && !of_other.minus(&frozen).is_empty() {
+                return Some(self.start_of_bucket(other));
+            }
+            from = after.max(self.start_of_bucket(own));
+        }
+    }
+
     /// Returns the buckets of the rows that are about to be lost. Those of a stored table are computed again, unless they are
     /// frozen themselves.
     fn doomed_buckets(&self, table: Oid, column: &str, below: &str) -> Ranges {

@@ -49,6 +49,8 @@ struct Known {
     then: Option<RowSet>,
     now: Option<RowSet>,
     new_rows: Option<NewRows>,
+    /// See [`Stubs::changes_since`].
+    changes: Option<HashMap<i64, bool>>,
     /// The drained rows that the snapshot sees in the heap part, by the hash of their values.
     originals: Option<HashMap<u64, Vec<ItemPointerData>>>,
 }
@@ -142,6 +144,12 @@ impl Overtaken<'_> {
         Ok(self.now()?.contains(id))
     }
 
+    fn changes(&mut self) -> &HashMap<i64, bool> {
+        // SAFETY: the transaction's snapshot is registered.
+        let read = |stubs: &Stubs| unsafe { stubs.changes_since(transaction_snapshot()) };
+        self.known.changes.get_or_insert_with(|| Stubs::with(self.lake.delta, pg_sys::AccessShareLock, read))
+    }
+
     fn new_rows(&mut self) -> Result<&NewRows> {
         let rows = self.known.new_rows.take().map_or_else(|| self.read_new_rows(), Ok)?;
         Ok(self.known.new_rows.insert(rows))
@@ -159,17 +167,21 @@ impl Overtaken<'_> {
         xact::with_newest_snapshot(|snapshot| unsafe {
             let (mut scan, slot) =
                 (self.scan(snapshot, Some(files)), pg_sys::table_slot_create(self.table, null_mut()));
+            // An UPDATE that changes no value is a conflict too. Applications run it for just that purpose. The versions of
+            // the moved rows reveal it, or else the stubs, unless a bulk write has bypassed those.
+            let has_gaps = row_versions::have_gaps(self.lake.table, transaction_snapshot(), snapshot);
             for _ in 0..NEW_ROWS_MAX {
                 let Some(id) = scan.next(slot)? else { break };
                 let (values, identity) =
                     in_temporary_context(|| (row_identity::of_values(slot), row_identity::of(self.table, slot)));
-                rows.by_values.entry(values).or_default().push(id);
+                if !(has_gaps && self.changes().contains_key(&identity.hash)) {
+                    rows.by_values.entry(values).or_default().push(id);
+                }
                 rows.by_key.extend((!identity.key.is_empty()).then_some((identity.hash, id)));
             }
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             scan.close();
-            // An UPDATE that changes no value is a conflict too. Applications run it for just that purpose.
-            if row_versions::have_gaps(self.lake.table, transaction_snapshot(), snapshot) {
+            if has_gaps && row_versions::has_bulk_changes(self.lake.delta, transaction_snapshot(), snapshot) {
                 rows.by_values.clear();
             }
             for (values, writer) in xact::with_active(snapshot, || row_versions::entries(self.lake.table)) {
@@ -324,6 +336,9 @@ pub unsafe extern "C-unwind" fn lock_kept_key(
                 old_rows::fetch(overtaken.lake.table, id, slot)?;
             }
             let identity = row_identity::of(table, slot);
+            if overtaken.changes().get(&identity.hash) == Some(&true) {
+                return Ok(false);
+            }
             let Some(id) = overtaken.new_rows()?.by_key.get(&identity.hash).copied() else { return Ok(false) };
             Ok(Stubs::with(overtaken.lake.delta, pg_sys::RowExclusiveLock, |stubs| {
                 let lock = match stubs.lock(id, identity.hash, LockTupleMode::LockTupleKeyShare, wait) {

@@ -106,6 +106,9 @@ pub fn apply(writes: &[Rc<BulkWrite>]) -> Result<()> {
         return Err(joint::serialization_failure("This transaction has changed some of them too."));
     }
     writes.iter().for_each(|write| write.settle(Some(command)));
+    if expected.deleted > 0 && !writes[0].is_on_path_lake {
+        row_versions::note_bulk_change(writes[0].delta);
+    }
     writes.iter().filter(|write| write.kind != ModifyKind::Delete).try_for_each(|write| write.record_versions())
 }
 
