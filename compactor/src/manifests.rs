@@ -86,9 +86,8 @@ fn choose(
     invalid: &HashSet<String>,
     policy: &Policy,
 ) -> HashSet<String> {
-    let small_bytes = commit::manifest_target_bytes(metadata) / 2;
     let mut by_kind: HashMap<_, Vec<&ManifestFile>> = HashMap::new();
-    for manifest in manifests.iter().filter(|m| m.manifest_length.unsigned_abs() < small_bytes) {
+    for manifest in manifests.iter().filter(|manifest| commit::is_small_manifest(metadata, manifest, 2)) {
         by_kind.entry((manifest.partition_spec_id, manifest.content)).or_default().push(manifest);
     }
     let enough = by_kind.into_values().filter(|small| small.len() > policy.manifests_max);

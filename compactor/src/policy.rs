@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coldfront_lake::metadata::is_tiered_by_rows;
+use coldfront_lake::metadata::{is_tiered_by_rows, now_ms};
 use coldfront_lake::order::ascending;
 use coldfront_lake::{history, vectors, write};
 use iceberg::spec::{SortField, TableMetadata};
@@ -17,6 +17,9 @@ const DELETE_FILES: usize = 5;
 const MANIFESTS_MAX: usize = 20;
 const SNAPSHOTS_MIN: usize = 1;
 const ORPHAN_AGE_S: f64 = 72.0 * 3600.0;
+/// The time in milliseconds since which a table's archived files may be merged, once the recovery window has passed. Tables of
+/// earlier releases lack it, because an upgrade must not start to rewrite them.
+const CREATED_PROPERTY: &str = "coldfront.merge-archived-files-since";
 /// A lower age could remove the uncommitted files of other engines.
 const ORPHAN_AGE_MIN_S: f64 = 3600.0;
 
@@ -61,6 +64,8 @@ pub struct Policy {
     /// Whether files of the size that the archiver writes stay as they are. Merging them would double the size of a newly
     /// tiered table for the recovery window.
     pub keeps_archived_files: bool,
+    /// Whether such files are merged after all, as soon as they fill a file of the target size.
+    pub grows_archived_files: bool,
     /// The files up to this sequence number are decoded and written again, whatever their size.
     pub rewrites_up_to: Option<i64>,
     pub target_file_bytes: u64,
@@ -129,6 +134,8 @@ impl Policy {
         Ok(Self {
             limits_rewrites: args.is_automatic,
             keeps_archived_files: args.is_automatic && is_tiered && !has_own_layout,
+            grows_archived_files: property(CREATED_PROPERTY)
+                .is_some_and(|ms| (now_ms() as f64 - ms as f64) / 1000.0 > configured.recovery_window_s),
             rewrites_up_to: args.rewrite_all.then(|| metadata.last_sequence_number()),
             target_file_bytes: target,
             small_file_bytes: small,

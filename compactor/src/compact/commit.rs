@@ -6,7 +6,6 @@ use std::sync::Arc;
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change};
 use coldfront_lake::metadata::NewFile;
-use coldfront_lake::view::File;
 use coldfront_lake::write;
 use iceberg::spec::Operation;
 
@@ -113,12 +112,6 @@ async fn catch_up(work: &Work<'_>, state: &State, ready: Vec<Ready>, done: &mut 
     Ok(valid)
 }
 
-/// Manifests that hold removed files.
-fn touched(state: &State, removed: &HashSet<String>) -> HashSet<String> {
-    let holds = |files: &[Arc<File>]| files.iter().any(|file| removed.contains(&file.path));
-    state.view.by_manifest.iter().filter(|(_, files)| holds(files)).map(|(path, _)| path.clone()).collect()
-}
-
 fn change(state: &State, ready: &[Ready], deletes: &[NewFile], removed: HashSet<String>) -> Change {
     let added = ready.iter().flat_map(|ready| {
         let spec_id = ready.bin.partition.spec_id;
@@ -128,7 +121,7 @@ fn change(state: &State, ready: &[Ready], deletes: &[NewFile], removed: HashSet<
         operation: Some(Operation::Replace),
         restored: Vec::new(),
         truncate: false,
-        rewritten: touched(state, &removed),
+        rewritten: state.manifests_of(&removed),
         added: added.chain(deletes.iter().cloned()).collect(),
         sequence: ready.iter().map(|ready| ready.sequence).min(),
         removed,

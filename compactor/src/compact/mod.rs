@@ -5,17 +5,19 @@
 
 mod bin;
 mod commit;
+mod delete_files;
 mod origins;
 pub mod plan;
 mod ready;
 mod rows;
 
 use coldfront_program::progress::Progress;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use coldfront_lake::deletes::Deletes;
 use coldfront_lake::metadata::{Loaded, writable};
-use coldfront_lake::view::{View, Viewer};
+use coldfront_lake::view::{File, View, Viewer};
 use futures::StreamExt;
 
 use crate::error::{Error, Result};
@@ -53,6 +55,12 @@ impl State {
         Ok(Self { head, viewer, view, deletes })
     }
 
+    /// Returns the manifests that list any of these files.
+    fn manifests_of(&self, paths: &HashSet<String>) -> HashSet<String> {
+        let holds = |files: &[Arc<File>]| files.iter().any(|file| paths.contains(&file.path));
+        self.view.by_manifest.iter().filter(|(_, files)| holds(files)).map(|(path, _)| path.clone()).collect()
+    }
+
     /// Advances to a later head, reading only what has changed.
     async fn follow(&mut self, work: &Work<'_>, head: Loaded) -> Result<()> {
         self.view = self.viewer.view(&work.reader, &head).await?;
@@ -71,7 +79,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     writable::check(&what, &head.metadata)?;
     let mut state = State::load(work, policy, head).await?;
     if work.dry_run {
-        return Ok(planned(&plan::bins(&state.view, &state.deletes, policy), &state));
+        return Ok(planned(&plan::bins(&state.view, &state.deletes, policy), &state, policy));
     }
     let mut done = Done::default();
     let outcome = rounds(work, policy, &mut state, &mut done).await;
@@ -98,7 +106,7 @@ async fn rounds(work: &mut Work<'_>, policy: &Policy, state: &mut State, done: &
         let head = work.load().await?;
         state.follow(work, head).await?;
     }
-    Ok(())
+    delete_files::run(work, policy, state, done).await
 }
 
 /// The counters of a run.
@@ -148,12 +156,14 @@ impl Done {
     }
 }
 
-fn planned(bins: &[Bin], state: &State) -> Outcome {
-    let gone = bins.iter().flat_map(|bin| &bin.inputs).map(|input| input.file.path.as_str()).collect();
+fn planned(bins: &[Bin], state: &State, policy: &Policy) -> Outcome {
+    let gone: HashSet<_> = bins.iter().flat_map(|bin| &bin.inputs).map(|input| input.file.path.as_str()).collect();
     let files: usize = bins.iter().map(|bin| bin.inputs.len()).sum();
     let rows: u64 = bins.iter().map(Bin::records).sum();
     let bytes: u64 = bins.iter().map(Bin::bytes).sum();
-    let dangling = state.deletes.dangling(&state.view, &gone, &[]).len();
+    let merges = delete_files::plan(state, policy, |file| !gone.contains(file.path.as_str()));
+    let merged: usize = merges.iter().map(|merge| merge.inputs.len() - 1).sum();
+    let dangling = merged + state.deletes.dangling(&state.view, &gone, &[]).len();
     if files + dangling == 0 {
         return Outcome::nothing("nothing to do");
     }

@@ -19,14 +19,16 @@ const SORTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// With [`Policy::limits_rewrites`], a file is merged only if it is at most this many times as large as all smaller
 /// ones together. Each row is then rewritten a logarithmic number of times.
 const SIZE_RATIO_MAX: u64 = 4;
-/// With [`Policy::limits_rewrites`], each delete file justifies rewriting this much.
+/// With [`Policy::limits_rewrites`], each delete file that cannot be merged justifies rewriting this much.
 const BYTES_PER_DELETE_FILE: u64 = 256 * 1024;
 
-/// With [`Policy::keeps_archived_files`], a file with this many rows or bytes is never merged.
+/// With [`Policy::keeps_archived_files`], a file with this many rows or bytes is merged only to fill a target file.
 const FULL_FILE: (u64, u64) = (ROW_GROUP_ROWS as u64, 4 * 1024 * 1024);
 /// Files of this size are then merged only if their partition has [`MEDIUM_FILES_MIN`] of them.
 const MEDIUM_FILE: (u64, u64) = (8192, 512 * 1024);
 const MEDIUM_FILES_MIN: usize = 32;
+/// An archived file of this fraction of the target size is not merged at all.
+const GROWN_DIVISOR: u64 = 4;
 
 /// Data files of one partition that are merged into one file or a few.
 #[derive(Debug)]
@@ -83,10 +85,17 @@ fn needs_rewrite(input: &Input, policy: &Policy) -> bool {
         || has_too_many_deletes(input, policy)
 }
 
+/// Returns the position delete files that refer to one data file alone.
+pub fn own_deletes<'a>(data: &'a File, applied: &'a Applied) -> impl Iterator<Item = &'a Arc<File>> {
+    applied.positions.iter().filter(|file| file.referenced_data_file.as_ref() == Some(&data.path))
+}
+
 fn has_too_many_deletes(input: &Input, policy: &Policy) -> bool {
     let applied = &input.deletes;
-    let is_justified = !policy.limits_rewrites || applied.files() as u64 >= input.file.bytes / BYTES_PER_DELETE_FILE;
-    (applied.files() >= policy.delete_files && is_justified)
+    let mergeable = if policy.limits_rewrites { own_deletes(&input.file, applied).count() } else { 0 };
+    let files = applied.files() - mergeable;
+    let is_justified = !policy.limits_rewrites || files as u64 >= input.file.bytes / BYTES_PER_DELETE_FILE;
+    (files >= policy.delete_files && is_justified)
         || (applied.rows > 0 && applied.rows as f64 >= policy.delete_ratio * input.file.records as f64)
 }
 
@@ -103,50 +112,56 @@ fn drop_outsized(inputs: &mut Vec<Input>, policy: &Policy) {
     }
 }
 
-/// Leaves out the files that are large enough to be read efficiently.
-fn drop_archived(inputs: &mut Vec<Input>, policy: &Policy) {
+/// Takes out the files that are large enough to be read efficiently, and returns the full ones among them.
+fn take_archived(inputs: &mut Vec<Input>, policy: &Policy) -> Vec<Input> {
     let reaches = |input: &Input, (rows, bytes): (u64, u64)| {
         (input.file.records >= rows || input.file.bytes >= bytes) && !needs_rewrite(input, policy)
     };
-    inputs.retain(|input| !reaches(input, FULL_FILE));
+    let full = inputs.extract_if(.., |input| reaches(input, FULL_FILE)).collect();
     if inputs.iter().filter(|input| reaches(input, MEDIUM_FILE)).count() < MEDIUM_FILES_MIN {
         inputs.retain(|input| !reaches(input, MEDIUM_FILE));
     }
+    full
 }
 
-/// Packs files in the order of the sort columns, or else by age, so that the new files have narrow bounds for pruning.
 fn pack(partition: &Arc<Partition>, mut inputs: Vec<Input>, policy: &Policy) -> Vec<Bin> {
-    if policy.keeps_archived_files {
-        drop_archived(&mut inputs, policy);
-    }
+    let mut archived = if policy.keeps_archived_files { take_archived(&mut inputs, policy) } else { Vec::new() };
+    archived.retain(|input| policy.grows_archived_files && input.file.bytes < bin_bytes(policy) / GROWN_DIVISOR);
     if policy.limits_rewrites {
         drop_outsized(&mut inputs, policy);
     }
+    let is_nearly_full = |bin: &Vec<Input>| {
+        bin.iter().map(|input| input.file.bytes).sum::<u64>() >= bin_bytes(policy) - bin_bytes(policy) / GROWN_DIVISOR
+    };
+    let due = fill_bins(inputs, policy).into_iter().filter(|bin| should_rewrite(bin, policy));
+    let grown = fill_bins(archived, policy).into_iter().filter(is_nearly_full);
+    due.chain(grown).map(|inputs| Bin { partition: Arc::clone(partition), inputs }).collect()
+}
+
+fn bin_bytes(policy: &Policy) -> u64 {
+    if policy.sorts() { policy.target_file_bytes.min(SORTED_BYTES_MAX) } else { policy.target_file_bytes }
+}
+
+/// Packs files in the order of the sort columns, or else by age, so that the new files have narrow bounds for pruning.
+fn fill_bins(mut inputs: Vec<Input>, policy: &Policy) -> Vec<Vec<Input>> {
     inputs.sort_by_cached_key(|input| {
         let bounds = input.file.lower_bounds.iter().map(|bound| bound.as_ref().map(|b| OrderKey::of(b.literal())));
         (bounds.collect::<Vec<_>>(), input.file.sequence)
     });
-    let size = match policy.sorts() {
-        false => policy.target_file_bytes,
-        true => policy.target_file_bytes.min(SORTED_BYTES_MAX),
-    };
     let mut bins: Vec<Vec<Input>> = Vec::new();
     let mut room = 0;
     for input in inputs {
         let full = bins.last().is_none_or(|bin| bin.len() >= BIN_FILES_MAX);
         if full || input.file.bytes > room {
             bins.push(Vec::new());
-            room = size;
+            room = bin_bytes(policy);
         }
         room = room.saturating_sub(input.file.bytes);
         if let Some(bin) = bins.last_mut() {
             bin.push(input);
         }
     }
-    bins.into_iter()
-        .filter(|bin| should_rewrite(bin, policy))
-        .map(|inputs| Bin { partition: Arc::clone(partition), inputs })
-        .collect()
+    bins
 }
 
 /// A bin is rewritten if it has enough files, nearly fills a target file, or has a file that needs it.
@@ -167,6 +182,7 @@ mod tests {
         Policy {
             limits_rewrites: false,
             keeps_archived_files: false,
+            grows_archived_files: false,
             rewrites_up_to: None,
             target_file_bytes: 100,
             small_file_bytes: 75,
@@ -242,11 +258,23 @@ mod tests {
     fn archived_files_are_merged_only_for_a_reason() {
         let left = |count: usize, bytes: u64, deleted: u64| {
             let mut inputs = (0..count).map(|_| input(bytes, deleted)).collect();
-            drop_archived(&mut inputs, &policy());
+            take_archived(&mut inputs, &policy());
             inputs.len()
         };
         assert_eq!([left(5, 1000, 0), left(31, 1 << 20, 0), left(32, 1 << 20, 0)], [5, 0, 32]);
         assert_eq!([left(100, 4 << 20, 0), left(1, 4 << 20, 5)], [0, 1]);
+    }
+
+    #[test]
+    fn archived_files_grow_only_to_fill_a_target_file() {
+        let sizes = |count: usize, megabytes: u64, grows_archived_files| {
+            let (target_file_bytes, keeps_archived_files) = (128 << 20, true);
+            let policy = Policy { target_file_bytes, keeps_archived_files, grows_archived_files, ..policy() };
+            let bins = pack(&partition(), (0..count).map(|_| input(megabytes << 20, 0)).collect(), &policy);
+            bins.iter().map(|bin| bin.inputs.len()).collect::<Vec<_>>()
+        };
+        assert_eq!(sizes(30, 10, true), [12, 12]);
+        assert!([sizes(30, 10, false), sizes(9, 10, true), sizes(30, 32, true)].iter().all(Vec::is_empty));
     }
 
     #[test]

@@ -8,8 +8,9 @@ mod disk;
 use std::any::Any;
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use foyer::CacheBuilder;
@@ -21,6 +22,10 @@ pub use disk::Disk;
 
 /// The approximate memory that an entry needs in addition to its value.
 const ENTRY_BYTES: usize = 256;
+/// The memory is divided between blocks and metadata in this many steps.
+const SHARES: usize = 16;
+/// A table's claim for its manifests lasts this long after its last use.
+const CLAIM_TIME: Duration = Duration::from_secs(600);
 
 /// Identifies a cache entry. It is a digest, so the disk tier reveals neither names nor credentials.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -35,9 +40,9 @@ impl Key {
         Self(u128::from_le_bytes(context.finish().as_ref().first_chunk().copied().unwrap_or_default()))
     }
 
-    /// Derives the key of something that depends on `other` too.
-    pub fn combined(self, other: Self) -> Self {
-        self.child(other.0.to_le_bytes())
+    /// Derives the key of something that depends on `other` too. The order of several such keys does not matter.
+    pub fn plus(self, other: Self) -> Self {
+        Self(self.0.wrapping_add(other.0))
     }
 
     /// Derives the key of a file's block.
@@ -67,6 +72,11 @@ pub struct Cache {
     blocks: foyer::Cache<Key, Arc<Block>>,
     /// Metadata has its own share of the memory, so that a large scan does not evict it.
     parsed: foyer::Cache<Key, Parsed>,
+    memory_bytes: usize,
+    /// The present capacity of `parsed`. The library reports only the initial one.
+    parsed_bytes: AtomicUsize,
+    /// The memory that the manifests of each large table need, and when it was last used.
+    claims: Mutex<HashMap<Key, (usize, Instant)>>,
     pub disk: Disk,
     loading: Mutex<HashMap<Key, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -79,14 +89,34 @@ impl Cache {
         Self {
             blocks: blocks.with_weighter(|_, block: &Arc<Block>| ENTRY_BYTES + block.bytes.len()).build(),
             parsed: parsed.with_weighter(|_, (_, bytes): &Parsed| ENTRY_BYTES + bytes).build(),
+            memory_bytes: 4 * quarter,
+            parsed_bytes: quarter.into(),
+            claims: Mutex::default(),
             disk: Disk::new(settings.directory.clone(), settings.disk_mb << 20),
             loading: Mutex::default(),
         }
     }
 
+    /// Lets the manifests of a table that is in use take memory from the blocks, which keep at least a quarter. If the
+    /// manifests did not fit, a scan of all files would evict each of them just before its next use.
+    pub fn claim_for_manifests(&self, table: Key, bytes: usize) {
+        let (share, quarter) = ((self.memory_bytes / SHARES).max(1), self.memory_bytes / 4);
+        let mut claims = self.claims.lock().unwrap_or_else(PoisonError::into_inner);
+        if bytes >= share / SHARES {
+            claims.insert(table, (bytes, Instant::now()));
+        }
+        claims.retain(|_, (_, used)| used.elapsed() < CLAIM_TIME);
+        let claimed: usize = claims.values().map(|(bytes, _)| bytes).sum();
+        let capacity = quarter + (claimed / share * share).min(2 * quarter);
+        if self.parsed_bytes.swap(capacity, Relaxed) != capacity {
+            // A cache that keeps its former size still works.
+            let _ = self.blocks.resize(self.memory_bytes - capacity).and_then(|()| self.parsed.resize(capacity));
+        }
+    }
+
     /// Returns how many bytes of blocks fit in memory.
     pub fn block_capacity(&self) -> u64 {
-        self.blocks.capacity() as u64
+        (self.memory_bytes - self.parsed_bytes.load(Relaxed)) as u64
     }
 
     /// Looks a block up in memory.
@@ -125,7 +155,7 @@ impl Cache {
 
     pub fn add_parsed<T: Any + Send + Sync>(&self, key: Key, value: T, bytes: usize) -> Arc<T> {
         let value = Arc::new(value);
-        if bytes < self.parsed.capacity() {
+        if bytes < self.parsed_bytes.load(Relaxed) {
             self.parsed.insert(key, (value.clone(), bytes));
             self.report_usage();
         }

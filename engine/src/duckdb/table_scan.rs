@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::Error;
@@ -15,7 +16,7 @@ pub const SCAN_DIRECTORY: &str = "coldfront://scan/";
 
 /// A value in DuckDB's physical representation, which sorts as the value does. Booleans, dates, times, unscaled decimals
 /// and UUIDs are integers.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Scalar {
     Integer(i128),
     Float(f64),

@@ -22,7 +22,8 @@ use super::jobs::Lane;
 use super::merge;
 use super::registry::{Obstacle, View};
 use super::source::data_file::OpenFile;
-use super::source::state::{LiveFile, State};
+use super::source::files::LiveFile;
+use super::source::state::State;
 use super::store::{Purpose, note_no_room};
 use super::target::Target;
 use crate::error;
@@ -83,6 +84,7 @@ impl Target {
     }
 
     pub fn build_later(&self, state: &Arc<State>, view: &View) {
+        self.filter_later(state, view);
         if view.uncovered.is_empty()
             || self.index.is_building.load(Relaxed)
             || lock(&self.index.contents).retry_ms > now_ms()
@@ -192,7 +194,7 @@ impl Target {
                     base::wait(&io.objects, is_canceled, opening)?.into_iter().zip(&mut members)
                 {
                     let push = |key: &[u8], position, payload: &[u8]| sorter.push((key, number, position), payload);
-                    if let Err(error) = opened.and_then(|opened| self.read_entries(&opened, is_canceled, push)) {
+                    if let Err(error) = opened.and_then(|opened| self.layout.read_entries(&opened, is_canceled, push)) {
                         self.give_up(member, error)?;
                     }
                 }
@@ -212,24 +214,6 @@ impl Target {
         let obstacle = Obstacle { reason: error.to_string(), until_ms: now_ms() + pause_ms };
         lock(&self.index.contents).unreadable.insert(member.id, obstacle);
         Ok(())
-    }
-
-    /// Passes on the key, the position and the payload of each row.
-    pub fn read_entries(
-        &self,
-        file: &OpenFile<'_>,
-        is_canceled: IsCanceled<'_>,
-        mut consume: impl FnMut(&[u8], u64, &[u8]) -> Result<()>,
-    ) -> Result<()> {
-        let mut buffers = Default::default();
-        (0..file.footer.row_groups.len()).try_for_each(|group| {
-            file.read_group(group, &self.layout.fields, is_canceled, &mut |cells, positions| {
-                positions.enumerate().try_for_each(|(row, position)| {
-                    self.layout.encode(cells, row, &mut buffers);
-                    consume(&buffers[0], position, &buffers[1])
-                })
-            })
-        })
     }
 
     /// Passes on the included columns of the rows at some ascending positions, for an index of computed keys.
@@ -316,6 +300,9 @@ impl Background {
         match self.step() {
             Ok(true) => _ = store.jobs.add(Lane::Long, move || self.run()),
             Ok(false) => {
+                if let Ok(view) = self.target.view(&self.state, &|| false) {
+                    self.target.filter_later(&self.state, &view);
+                }
                 drop(self);
                 merge::start(&store, &table, &index, now_ms());
             }

@@ -10,8 +10,9 @@ use super::files::disk::Destination;
 use super::files::run::{COPY, RunWriter};
 use super::jobs::Lane;
 use super::source::data_file::OpenFile;
-use super::source::state::{LiveFile, State};
-use super::store::Purpose;
+use super::source::files::LiveFile;
+use super::source::state::State;
+use super::store::{Purpose, RECENT_MS};
 use super::target::Target;
 use crate::request::IsCanceled;
 use crate::storage::TableIo;
@@ -21,21 +22,41 @@ const ROWS_PER_FETCH: u64 = 32_768;
 /// A row group is in memory while it is copied.
 const GROUP_MAX_BYTES: u64 = 256 << 20;
 
+/// Unless the user has set a disk limit, the copies of a table take at most this fraction of the size of its data files, or
+/// else the second number of bytes. A copy is about as large as the rows were in the heap, so copying every row group that
+/// is read would fill again the space that tiering has freed.
+const SHARE_DIVISOR: u64 = 5;
+const SHARE_MIN_BYTES: u64 = 64 << 20;
+
 impl Target {
-    pub fn note_fetch(&self, io: &TableIo, file: &LiveFile, rows: Range<u64>) {
+    /// Whether the copies are within the table's share, once those that have not been used recently are removed.
+    fn has_room_for_copy(&self, data_bytes: u64) -> bool {
+        let share = if self.store.has_size(None) { SHARE_MIN_BYTES.max(data_bytes / SHARE_DIVISOR) } else { u64::MAX };
+        let fits = || lock(&self.table.copies).values().map(|copy| copy.run.bytes()).sum::<u64>() < share;
+        let has_room = fits() || {
+            self.table.remove_copies(|_, copy| copy.used_ms.load(Relaxed) + RECENT_MS < now_ms());
+            fits()
+        };
+        self.table.has_all_copies.store(!has_room, Relaxed);
+        has_room
+    }
+
+    pub fn note_fetch(&self, state: &State, file: &LiveFile, rows: Range<u64>) {
         let (id, mut fetches) = ((self.schema.id, file.id, rows.start), lock(&self.table.fetches));
         let count = fetches.entry(id).or_default();
         *count += 1;
         // A copy that fails is not tried again until the counts are reset.
-        if *count == 2 + (rows.end - rows.start) / ROWS_PER_FETCH && !self.copy_later(io, file, rows) {
+        if *count == 2 + (rows.end - rows.start) / ROWS_PER_FETCH && !self.copy_later(state, file, rows) {
             *count = 0;
         }
     }
 
-    pub fn copy_later(&self, io: &TableIo, file: &LiveFile, rows: Range<u64>) -> bool {
-        let (target, io, file) = (self.clone(), io.clone(), LiveFile::new(file.data.clone()));
+    pub fn copy_later(&self, state: &State, file: &LiveFile, rows: Range<u64>) -> bool {
+        let (target, io, file, data_bytes) = (self.clone(), state.io.clone(), file.clone(), state.bytes);
         self.store.jobs.add(Lane::Copies, move || {
-            if let Err(error) = target.copy(&io, &file, rows, &|| !target.index.is_wanted()) {
+            if target.has_room_for_copy(data_bytes)
+                && let Err(error) = target.copy(&io, &file, rows, &|| !target.index.is_wanted())
+            {
                 tracing::debug!(%error, "could not copy rows");
             }
         })

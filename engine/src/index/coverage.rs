@@ -14,9 +14,10 @@ use super::build::Batches;
 use super::files::run::Run;
 use super::files::segment::Segment;
 use super::registry::View;
+use super::source::files::LiveFile;
 use super::source::keys::Layout;
 use super::source::schema::Schema;
-use super::source::state::{LiveFile, State, Version};
+use super::source::state::{State, Version};
 use super::target::{Owner, Target};
 use crate::request::IsCanceled;
 
@@ -28,12 +29,13 @@ impl Owner<'_> {
         build: Build,
         is_canceled: IsCanceled<'_>,
     ) -> Result<Coverage, Failure> {
-        self.describe_after(version, index, is_canceled, |target, state| {
-            if build != Build::No {
+        let describe = if build == Build::OnlyFilters { Target::describe_filters } else { Target::describe };
+        self.describe_after(version, index, describe, is_canceled, |target, state| {
+            if !matches!(build, Build::No | Build::OnlyFilters) {
                 target.note_use();
             }
             match build {
-                Build::No => Ok(()),
+                Build::No | Build::OnlyFilters => Ok(()),
                 Build::Start => target.start_build(state, is_canceled),
                 Build::Wait => target.build_all(state, is_canceled),
                 Build::WaitAndCopy => {
@@ -51,7 +53,7 @@ impl Owner<'_> {
         keys: Batches<'_>,
         is_canceled: IsCanceled<'_>,
     ) -> Result<Coverage, Failure> {
-        self.describe_after(version, index, is_canceled, |target, state| {
+        self.describe_after(version, index, Target::describe, is_canceled, |target, state| {
             target.note_use();
             target.add_computed(state, files, keys, is_canceled)
         })
@@ -61,32 +63,29 @@ impl Owner<'_> {
         self,
         version: &Version,
         index: &Definition,
+        describe: fn(&Target, &State, IsCanceled<'_>) -> Result<Coverage>,
         is_canceled: IsCanceled<'_>,
         work: impl FnOnce(&Target, &Arc<State>) -> Result<()>,
     ) -> Result<Coverage, Failure> {
         let (table, metadata) = (self.table(&version.metadata), &version.metadata);
         let state = table.state(version, is_canceled)?;
         let layout = Layout::new(metadata, &Schema::of(metadata), index).ok().filter(|layout| !layout.is_computed());
-        let bounds = layout.map(|layout| {
-            let all = state.files.iter().filter_map(|file| layout.bounds(&file.data)[0].take());
-            all.reduce(|all, next| (all.0.min(next.0), all.1.max(next.1))).unwrap_or_default()
-        });
+        let bounds =
+            layout.map(|layout| state.bounds(layout.id, |file| layout.bounds(file)[0].take()).unwrap_or_default());
         let described = Target::new(self.store, table, metadata, index).and_then(|target| {
             // Backends open the filters by name, so a descriptor or a cached block must not hide a missing file.
-            if target.index.runs().iter().flat_map(|run| run.files()).filter(|file| file.check_size().is_err()).count()
-                > 0
-            {
+            let runs = [target.index.runs(), target.index.filters()].concat();
+            if runs.iter().flat_map(|run| run.files()).filter(|file| file.check_size().is_err()).count() > 0 {
                 target.table.remove_damaged(&target.index);
             }
             work(&target, &state)?;
-            target.describe(&state, is_canceled)
+            describe(&target, &state, is_canceled)
         });
         let described = described.or_else(|error| {
             let (obstacle, uncovered) = (Some(error.to_string()), state.files.iter().map(name_and_rows).collect());
             error.tolerate(&version.objects).map(|()| Coverage { obstacle, uncovered, ..Coverage::default() })
         })?;
-        let rows = state.files.iter().map(|file| file.data.rows).sum();
-        Ok(Coverage { rows, bounds, ..described })
+        Ok(Coverage { rows: state.rows, bounds, ..described })
     }
 
     /// Removes the other indexes of a table.
@@ -123,14 +122,17 @@ impl Target {
     fn build_all(&self, state: &Arc<State>, is_canceled: IsCanceled<'_>) -> Result<()> {
         let mut contents = lock(&self.index.contents);
         (contents.no_room, contents.unreadable, contents.was_evicted, contents.retry_ms) = Default::default();
+        contents.filter_retry_ms = 0;
         drop(contents);
         let view = self.view(state, is_canceled)?;
         self.index.remove(|run| lacks_keys(run, state, &view));
-        self.build(state, self.buildable(state, &*self.view(state, is_canceled)?), is_canceled)
+        self.build(state, self.buildable(state, &*self.view(state, is_canceled)?), is_canceled)?;
+        self.filter_later(state, &*self.view(state, is_canceled)?);
+        Ok(())
     }
 
     fn copy_all(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<()> {
-        state.load_deletes(0..state.files.len(), is_canceled)?;
+        state.load_deletes(state.files.numbers(), is_canceled)?;
         let mut files: Vec<_> = state.files.iter().collect();
         files.sort_by_key(|file| Reverse(file.data.sequence_number));
         for file in files {
@@ -143,6 +145,15 @@ impl Target {
         Ok(())
     }
 
+    /// Returns only what a key check needs, which takes no time for each file.
+    fn describe_filters(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<Coverage> {
+        let view = self.view(state, is_canceled)?;
+        let segments = view.runs.iter().chain(&view.filters).flat_map(|run| &run.segments);
+        let filters = segments.filter(|segment| segment.outline.rows > 0).map(Segment::filter).collect::<Option<_>>();
+        let are_complete = self.layout.definition.is_unique && view.unfiltered.is_empty();
+        Ok(Coverage { filters: filters.filter(|_| are_complete), ..Coverage::default() })
+    }
+
     fn describe(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<Coverage> {
         let is_building =
             self.index.is_building.load(Relaxed) || self.index.turns.iter().any(|turn| turn.try_lock().is_err());
@@ -151,8 +162,7 @@ impl Target {
         uncovered.sort_by_key(|file| Reverse(file.data.sequence_number));
         let lacks_keys = runs.iter().any(|run| lacks_keys(run, state, &view));
         let obstacle = uncovered.iter().find_map(|file| self.obstacle(file));
-        let segments = view.runs.iter().flat_map(|(run, _)| &run.segments).filter(|segment| segment.outline.rows > 0);
-        let has_filters = self.layout.definition.is_unique && uncovered.is_empty();
+        let filters = self.describe_filters(state, is_canceled)?.filters;
         let (copied_rows, contents) = (self.copied_rows(state), lock(&self.index.contents));
         Ok(Coverage {
             copied_rows,
@@ -160,11 +170,11 @@ impl Target {
             uncovered: uncovered.into_iter().map(name_and_rows).collect(),
             lacks_space: obstacle == Some(Error::Full.to_string()),
             obstacle: obstacle.or_else(|| lacks_keys.then(|| "the key of a row could not be computed".to_owned())),
-            bytes: runs.iter().map(|run| run.bytes()).sum(),
+            bytes: runs.iter().chain(contents.filters()).map(|run| run.bytes()).sum(),
             last_used: Some(self.index.used_ms.load(Relaxed) / 1000).filter(|seconds| *seconds > 0),
             evictions: contents.evictions,
             damaged_files: contents.damaged_files,
-            filters: if has_filters { segments.map(Segment::filter).collect() } else { None },
+            filters,
             ..Coverage::default()
         })
     }

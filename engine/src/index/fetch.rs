@@ -1,16 +1,18 @@
-//! Gets the values of the rows that a lookup has found: from their entries, from row copies, or from Parquet pages.
+//! Gets the values of the rows that a lookup has found: from their entries, from row copies, from the cache of
+//! rows, or from Parquet pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use coldfront_core::frame::BATCH_TARGET_BYTES;
 use coldfront_core::index::Column;
 use coldfront_core::index::seek::{Values, push_value};
 use coldfront_core::types::ColumnType;
 use futures::future::try_join_all;
 
-use super::base::{self, Result};
+use super::base::{self, Id, Result, id_of};
 use super::files::cursor::Cursor;
 use super::source::data_file::OpenFile;
 use super::source::schema::Field;
@@ -50,6 +52,8 @@ pub struct Projection {
     /// Their positions in a row copy, and in an entry if that has them all.
     in_copy: Vec<usize>,
     in_entry: Option<Vec<usize>>,
+    /// Identifies the table, its schema and these columns in the cache of rows.
+    id: Id,
 }
 
 impl Projection {
@@ -57,10 +61,11 @@ impl Projection {
         let in_copy = columns.iter().map(|column| target.schema.position(column)).collect::<Result<Vec<_>>>()?;
         let fields: Vec<_> = in_copy.iter().map(|at| target.schema.fields[*at].clone()).collect();
         let is_text = |column: &Column| matches!(column.ty, ColumnType::AsText { .. });
-        let as_text =
+        let as_text: Vec<_> =
             fields.iter().zip(columns).map(|(field, column)| field.is_float_list() && is_text(column)).collect();
         let in_entry = fields.iter().map(|field| target.layout.position(field)).collect();
-        Ok(Self { fields, as_text, in_copy, in_entry })
+        let id = id_of(format!("{:?}", (target.table.id, target.schema.id, &in_copy, &as_text)));
+        Ok(Self { fields, as_text, in_copy, in_entry, id })
     }
 
     fn project(&self, row: &[u8], positions: &[usize], Hits { bytes, offsets, .. }: &mut Hits) -> Range<usize> {
@@ -97,6 +102,12 @@ impl Projection {
                     let found = found.inspect_err(|_| _ = target.table.remove_damaged(&target.index));
                     found.ok().flatten().map(|row| self.project(row.payload(), &self.in_copy, hits))
                 }
+                None if target.table.has_all_copies.load(Relaxed) => {
+                    target.store.rows.get(&(self.id, state.files[file].id, position)).map(|row| {
+                        hits.bytes.extend_from_slice(row.value());
+                        hits.bytes.len() - row.value().len()..hits.bytes.len()
+                    })
+                }
                 None => None,
             },
         };
@@ -120,9 +131,15 @@ impl Projection {
         let decoded = base::wait(&io.objects, is_canceled, try_join_all(reads))?;
         let (all, mut values) = (Vec::from_iter(0..self.fields.len()), BTreeMap::new());
         for (((file, group), positions), rows) in groups.into_iter().zip(decoded) {
-            target.note_fetch(io, &state.files[file], files[&file].footer.row_groups[group].rows.clone());
+            target.note_fetch(state, &state.files[file], files[&file].footer.row_groups[group].rows.clone());
             values
                 .extend(positions.into_iter().zip(rows).map(|(at, row)| ((file, at), self.project(&row, &all, hits))));
+        }
+        if target.table.has_all_copies.load(Relaxed) {
+            for ((file, position), row) in &values {
+                let row = Bytes::copy_from_slice(&hits.bytes[row.clone()]);
+                target.store.rows.insert((self.id, state.files[*file].id, *position), row);
+            }
         }
         for hit in hits.rows.iter_mut().filter(|hit| hit.is_from_pages) {
             hit.values = values.get(&(hit.file, hit.position)).cloned();

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::base::{Error, Id, MINUTE_MS, Result, lock, now_ms};
-use super::files::cursor::IGNORED;
 use super::files::disk::Destination;
 use super::files::run::{Member, RUN, Run, RunWriter};
 use super::jobs::Lane;
@@ -114,10 +113,10 @@ impl Merge {
         }
         let members: Vec<&Member> = chosen.into_values().collect();
         let number = |member: &Member| match members.binary_search_by_key(&member.id, |chosen| chosen.id) {
-            Ok(number) if std::ptr::eq(members[number], member) => number as u32,
-            _ => IGNORED,
+            Ok(number) if std::ptr::eq(members[number], member) => Some(number as u32),
+            _ => None,
         };
-        let numbers: Vec<Vec<u32>> = self.runs.iter().map(|run| run.members.iter().map(number).collect()).collect();
+        let numbers: Vec<Vec<_>> = self.runs.iter().map(|run| run.members.iter().map(number).collect()).collect();
         let (prefix, reserve) = (self.table.prefix(self.index.id), |bytes| self.store.reserve(bytes, Purpose::Merge));
         let destination = Destination { disk: &self.store.disk, prefix: &prefix, reserve: &reserve };
         let has_filters = self.runs.iter().any(|run| run.segments[0].outline.filter.is_some());

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `seek`, `coverage`, `verify`, `upkeep`, `erase` | the requests, and work that follows commits or the clock |
 //! | `fetch`, `build` | the values of rows; new runs |
-//! | `copies`, `merge` | writing row copies; merging runs |
+//! | `copies`, `filters`, `merge` | writing row copies and bare filters; merging runs |
 //! | `target` | an index in one state of its table |
 //! | `store`, `registry`, `jobs` | the disk limit; the runs and copies of each table; background threads |
 //! | `source` | the files, rows and keys of a table |
@@ -20,6 +20,7 @@ mod coverage;
 mod erase;
 mod fetch;
 mod files;
+mod filters;
 mod jobs;
 mod merge;
 mod registry;

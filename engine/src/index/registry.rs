@@ -1,7 +1,7 @@
 //! The runs, row copies and recent states of a table. No lock here is held while the lake is read.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -11,7 +11,7 @@ use metrics::counter;
 
 use super::base::{Id, lock, now_ms};
 use super::files::run::Run;
-use super::source::keys::Bounds;
+use super::source::files::{Bounds, Ids};
 use super::source::state::{State, Version};
 use crate::metrics as names;
 use crate::request::IsCanceled;
@@ -19,13 +19,18 @@ use crate::request::IsCanceled;
 /// This many states of a table stay in memory.
 pub const STATES_MAX: usize = 8;
 
-/// Assigns each data file of a state to at most one run.
+/// Supplies [`Contents::version`]. The numbers never repeat, not even after an index has been cleared.
+static VERSIONS: AtomicU64 = AtomicU64::new(1);
+
+/// The runs that serve a state.
 pub struct View {
     pub state: Id,
-    /// The runs, each with the numbers that its members have in the state.
-    pub runs: Vec<(Arc<Run>, Vec<u32>)>,
-    /// The numbers of the other files, with the keys that they may have.
+    pub runs: Vec<Arc<Run>>,
+    /// The numbers of the files that no run covers, in the order of their IDs, with the keys that they may have.
     pub uncovered: Vec<(usize, [Option<Bounds>; 2])>,
+    /// The bare filters of those files, and the numbers of the files that have none.
+    pub filters: Vec<Arc<Run>>,
+    pub unfiltered: Vec<usize>,
 }
 
 /// Keeps files from being indexed for a while, so that a build that fails is not repeated in a loop.
@@ -38,7 +43,14 @@ pub struct Obstacle {
 pub struct Contents {
     /// The largest comes first.
     runs: Vec<Arc<Run>>,
+    /// A unique index keeps bare filters for the files whose runs do not fit on the disk.
+    filters: Vec<Arc<Run>>,
     pub views: Vec<Arc<View>>,
+    /// The serial number of a [base](super::source::files::Files::shared), and its files that may be uncovered. All others
+    /// are covered in every state, so a new view need not examine them.
+    pub doubtful: Option<(u64, HashSet<Id>)>,
+    /// This changes with the runs and the filters.
+    pub version: u64,
     /// Set if the index has been used since the engine started, and not been dropped.
     pub definition: Option<Definition>,
     pub unreadable: HashMap<Id, Obstacle>,
@@ -46,6 +58,7 @@ pub struct Contents {
     pub no_room: Option<(i64, Obstacle)>,
     /// No background work starts before this time.
     pub retry_ms: u64,
+    pub filter_retry_ms: u64,
     /// Such an index evicts none that is in use, or the two would take turns forever.
     pub was_evicted: bool,
     pub evictions: u64,
@@ -57,19 +70,38 @@ impl Contents {
         &self.runs
     }
 
+    pub fn filters(&self) -> &[Arc<Run>] {
+        &self.filters
+    }
+
+    fn note_change(&mut self) {
+        self.views.clear();
+        self.version = VERSIONS.fetch_add(1, Relaxed);
+    }
+
     pub fn add(&mut self, run: Run) {
         run.keep();
         self.runs.push(Arc::new(run));
         self.runs.sort_by_key(|run| Reverse(run.rows()));
-        self.views.clear();
+        self.note_change();
     }
 
-    /// Takes runs out of use. The caller removes their files after it has released the lock.
+    pub fn add_filter(&mut self, filter: Run) {
+        filter.keep();
+        self.filters.push(Arc::new(filter));
+        self.note_change();
+    }
+
+    /// Takes runs and filters out of use. The caller removes their files after it has released the lock.
     #[must_use]
     pub fn take(&mut self, is_taken: impl Fn(&Arc<Run>) -> bool) -> Vec<Arc<Run>> {
-        let taken: Vec<_> = self.runs.extract_if(.., |run| is_taken(run)).collect();
+        let mut taken: Vec<_> = self.runs.extract_if(.., |run| is_taken(run)).collect();
+        if let Some((_, doubtful)) = &mut self.doubtful {
+            doubtful.extend(taken.iter().flat_map(|run| &run.members).map(|member| member.id));
+        }
+        taken.extend(self.filters.extract_if(.., |filter| is_taken(filter)));
         if !taken.is_empty() {
-            self.views.clear();
+            self.note_change();
         }
         taken
     }
@@ -84,11 +116,16 @@ pub struct Index {
     pub turns: [tokio::sync::Mutex<()>; 2],
     /// A build is queued or running in the background.
     pub is_building: AtomicBool,
+    pub is_filtering: AtomicBool,
 }
 
 impl Index {
     pub fn runs(&self) -> Vec<Arc<Run>> {
         lock(&self.contents).runs.clone()
+    }
+
+    pub fn filters(&self) -> Vec<Arc<Run>> {
+        lock(&self.contents).filters.clone()
     }
 
     pub fn is_wanted(&self) -> bool {
@@ -103,7 +140,7 @@ impl Index {
 
     pub fn clear(&self) {
         let old = std::mem::take(&mut *lock(&self.contents));
-        old.runs.iter().for_each(|run| run.remove());
+        old.runs.iter().chain(&old.filters).for_each(|run| run.remove());
     }
 }
 
@@ -120,17 +157,16 @@ pub type CopyId = (Id, Id, u64);
 #[derive(Default)]
 pub struct History {
     pub states: Vec<Arc<State>>,
-    /// The sequence number and the sorted files of the newest committed state, and the files of the last one loaded.
-    pub newest: Option<(i64, Vec<Id>)>,
-    last: Vec<Id>,
+    /// The sequence number and the files of the newest committed state, and the files of the last one loaded.
+    pub newest: Option<(i64, Ids)>,
+    last: Ids,
     /// Since when the files of runs and copies have been in no state.
     pub absent_ms: HashMap<Id, u64>,
 }
 
 impl History {
     pub fn is_current(&self, file: Id) -> bool {
-        self.last.binary_search(&file).is_ok()
-            || self.newest.as_ref().is_none_or(|(_, ids)| ids.binary_search(&file).is_ok())
+        self.last.contains(file) || self.newest.as_ref().is_none_or(|(_, ids)| ids.contains(file))
     }
 }
 
@@ -145,6 +181,8 @@ pub struct Table {
     pub copies: Mutex<BTreeMap<CopyId, Arc<RowCopy>>>,
     /// How many requests have recently decoded pages of each row group.
     pub fetches: Mutex<HashMap<CopyId, u64>>,
+    /// The copies have taken their share of the disk, so single rows are cached in memory instead.
+    pub has_all_copies: AtomicBool,
     pub history: Mutex<History>,
     /// The last commit whose files have yet to be indexed.
     pub committed: Mutex<Option<Version>>,
@@ -167,10 +205,13 @@ impl Table {
     pub fn state(&self, version: &Version, is_canceled: IsCanceled<'_>) -> Result<Arc<State>, Failure> {
         let id = version.id();
         let find = |history: &History| history.states.iter().find(|state| state.id == id).cloned();
-        let known = find(&lock(&self.history));
-        let state = known.map_or_else(|| State::load(version, is_canceled).map(Arc::new), Ok)?;
+        let (known, earlier) = {
+            let history = lock(&self.history);
+            (find(&history), history.states.last().cloned())
+        };
+        let state = known.map_or_else(|| State::load(version, earlier.as_deref(), is_canceled).map(Arc::new), Ok)?;
         let (mut history, sequence) = (lock(&self.history), version.metadata.last_sequence_number());
-        let (known, ids) = (find(&history), || state.files.iter().map(|file| file.id).collect());
+        let (known, ids) = (find(&history), || state.files.ids());
         // In format version 1, all states have the same number.
         let is_newer = |(newest, _): &(i64, _)| *newest < sequence || (*newest == sequence && known.is_none());
         let is_current = version.is_committed && version.snapshot_id() == version.metadata.current_snapshot_id();

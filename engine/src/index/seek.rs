@@ -12,11 +12,11 @@ use metrics::counter;
 use super::base::{self, Error, Id, Result, now_ms};
 use super::build::{self, SMALL_ROWS};
 use super::fetch::{Hit, Hits, Projection};
-use super::files::cursor::{Cursor, IGNORED, Input, Merged};
+use super::files::cursor::{Cursor, Input, Merged};
 use super::files::run::CHECK_ROWS;
 use super::registry::View;
-use super::source::keys::Bounds;
-use super::source::state::{LiveFile, State, Version};
+use super::source::files::{Bounds, LiveFile};
+use super::source::state::{State, Version};
 use super::target::{Owner, Target};
 use crate::metrics as names;
 use crate::request::IsCanceled;
@@ -157,7 +157,7 @@ impl<'a> Search<'a> {
         for range in self.seek.ranges.iter().filter(|range| range.low < range.high) {
             let mut rows = self.open(range)?;
             while let Some(row) = rows.current().filter(|row| contains(range, row.place().0)) {
-                matching.insert(row.place().1);
+                matching.extend(row.place().1.map(|(_, number)| number));
                 steps += 1;
                 if steps > IMMEDIATE_STEPS {
                     return Ok(Vec::new());
@@ -165,11 +165,11 @@ impl<'a> Search<'a> {
                 rows.step()?;
             }
         }
-        matching.remove(&IGNORED);
+        matching.retain(|number| uncovered.iter().all(|file| file.id != self.state.files[*number].id));
         if self.view.runs.is_empty() || uncovered.len() + matching.len() > LISTED_FILES_MAX {
             return Ok(Vec::new());
         }
-        let covered = matching.into_iter().map(|number| self.state.files[number as usize].data.url.to_string());
+        let covered = matching.into_iter().map(|number| self.state.files[number].data.url.to_string());
         Ok(uncovered.iter().map(|file| file.data.url.to_string()).chain(covered).collect())
     }
 
@@ -211,14 +211,11 @@ impl<'a> Search<'a> {
             if found.hits.rows.len() >= end || self.is_full(&found.hits) {
                 return Ok(true);
             }
-            let (_, file, position) = row.place();
-            let is_deleted =
-                if file == IGNORED { Some(true) } else { self.state.files[file as usize].is_deleted(position) };
-            if is_deleted.is_none() {
-                found.unknown.insert(file as usize);
-            }
-            if is_deleted != Some(true) {
-                self.columns.add(self.target, self.state, file as usize, &row.cursor, &mut found.hits);
+            if let (_, Some((_, file)), position) = row.place()
+                && let is_deleted @ (None | Some(false)) = self.state.is_deleted(file, position)
+            {
+                found.unknown.extend(is_deleted.is_none().then_some(file));
+                self.columns.add(self.target, self.state, file, &row.cursor, &mut found.hits);
                 if is_deleted.is_none() || found.hits.rows.last().is_some_and(|hit| hit.is_from_pages) {
                     self.may_wait()?;
                 }
@@ -229,11 +226,12 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    fn open(&self, range: &Range) -> Result<Merged<'a>> {
+    /// A file is named by its ID, which gives the order, and by its number in the state.
+    fn open(&self, range: &Range) -> Result<Merged<'a, (Id, usize)>> {
         let (is_backward, resume) = (self.seek.is_backward, range.resume.as_deref().and_then(parse_resume));
         let edge = (if is_backward { &range.high[..] } else { &range.low[..] }, 0, 0);
         let mut rows = Merged::new(is_backward);
-        for (run, numbers) in self.view.runs.iter().filter(|(run, _)| run.overlaps(&range.low, &range.high)) {
+        for run in self.view.runs.iter().filter(|run| run.overlaps(&range.low, &range.high)) {
             let resumed = resume.map_or(edge, |(key, file, position)| {
                 match run.members.binary_search_by_key(&file, |member| member.id) {
                     Ok(number) => (key, number as u32, position.saturating_add((!is_backward).into())),
@@ -243,7 +241,12 @@ impl<'a> Search<'a> {
             let start = if is_backward { resumed.min(edge) } else { resumed.max(edge) };
             let cursor = Cursor::open(&run.segments, start, is_backward, true)?;
             if let Some(cursor) = cursor.filter(|cursor| contains(range, cursor.place().0)) {
-                rows.add(Input { cursor, numbers });
+                let state = self.state;
+                let name = move |member: u32| {
+                    let member = Some(&run.members[member as usize]).filter(|member| !member.is_void)?;
+                    Some((member.id, state.number_of(member.id)?))
+                };
+                rows.add(Input::new(cursor, Box::new(name)));
             }
         }
         Ok(rows)

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use bytes::Bytes;
 use coldfront_core::machine;
 use metrics::{Counter, counter};
 
 use super::base::{Error, Id, MINUTE_MS, Result, id_of, lock, now_ms, unix_ms};
 use super::files::disk::{Disk, DiskFile, TEMPORARY};
-use super::files::run::{COPY, PART, RUN, Run};
+use super::files::run::{COPY, FILTER, PART, RUN, Run};
 use super::jobs::Jobs;
 use super::registry::{Index, Obstacle, Table, note_damage, note_torn};
 use crate::metrics as names;
@@ -20,6 +21,8 @@ pub(super) const DEFAULT: u64 = u64::MAX;
 const UNKNOWN: u64 = u64::MAX - 1;
 /// Whatever the setting is, half of the available space stays free, up to this size.
 const SPARE_BYTES: u64 = 2 << 30;
+/// The approximate memory that a cached row needs in addition to its values.
+const CACHED_ROW_BYTES: usize = 200;
 /// What was used within this time is not evicted by something that it might evict in turn.
 pub const RECENT_MS: u64 = 10 * MINUTE_MS;
 
@@ -45,6 +48,8 @@ pub struct Store {
     pub(super) disk: Arc<Disk>,
     pub(super) jobs: Jobs,
     pub(super) seeks: Counter,
+    /// Rows that were decoded from pages, by their columns, their file and their position.
+    pub(super) rows: foyer::Cache<(Id, Id, u64), Bytes>,
     tables: OnceLock<Mutex<Tables>>,
     size_mb: AtomicU64,
     evicting: Mutex<()>,
@@ -58,6 +63,9 @@ impl Store {
             disk: Disk::new(directory, (memory_mb << 20) as usize),
             jobs: Jobs::default(),
             seeks: counter!(names::INDEX_SEEKS_TOTAL),
+            rows: foyer::CacheBuilder::new((memory_mb << 20) as usize / 2)
+                .with_weighter(|_, row: &Bytes| CACHED_ROW_BYTES + row.len())
+                .build(),
             tables: OnceLock::new(),
             size_mb: UNKNOWN.into(),
             evicting: Mutex::default(),
@@ -111,7 +119,8 @@ impl Store {
 
     /// Returns how many bytes can be written without evicting a run.
     pub(super) fn room_for_runs(&self) -> u64 {
-        self.limit().saturating_sub(self.indexes().iter().flat_map(|index| index.runs()).map(|run| run.bytes()).sum())
+        let runs = self.indexes().into_iter().flat_map(|index| [index.runs(), index.filters()].concat());
+        self.limit().saturating_sub(runs.map(|run| run.bytes()).sum())
     }
 
     pub(super) fn shrink(&self) {
@@ -170,6 +179,12 @@ impl Store {
         {
             note_no_room(own, evicted);
         }
+        if matches!(purpose, Purpose::Shrink) {
+            for index in others.iter().take_while(|_| !fits()) {
+                let filters = index.filters();
+                index.remove(|run| filters.iter().any(|filter| Arc::ptr_eq(filter, run)));
+            }
+        }
     }
 }
 
@@ -196,7 +211,9 @@ fn evict_oldest(index: &Index, before: i64, fits: &dyn Fn() -> bool) -> Option<i
 
 pub(super) fn note_no_room(index: &Index, sequence: i64) {
     let obstacle = Obstacle { reason: Error::Full.to_string(), until_ms: now_ms() + RECENT_MS };
-    lock(&index.contents).no_room = Some((sequence, obstacle));
+    let no_room = &mut lock(&index.contents).no_room;
+    let earlier = no_room.as_ref().filter(|(_, earlier)| earlier.until_ms > now_ms()).map_or(0, |(last, _)| *last);
+    *no_room = Some((sequence.max(earlier), obstacle));
 }
 
 fn table_in(tables: &mut Tables, id: Id) -> Arc<Table> {
@@ -213,18 +230,19 @@ fn load(disk: &Arc<Disk>) -> Tables {
         let (Some(table), Some(id), Ok(metadata)) = (ids.next(), ids.next(), entry.metadata()) else { continue };
         let file = || DiskFile::found(disk, entry.path(), &metadata, boot_time);
         match name.rsplit('.').next().unwrap_or_default() {
-            kind @ (RUN | COPY) => {
-                headers.push((table, id, kind == COPY, metadata.modified().map_or(0, unix_ms), file()))
+            kind @ (RUN | COPY | FILTER) => {
+                headers.push((table, id, kind.to_owned(), metadata.modified().map_or(0, unix_ms), file()))
             }
             PART => parts.extend([file()].map(|file| (file.identity, file))),
             TEMPORARY => file().remove(),
             _ => {}
         }
     }
-    for (table, id, is_copy, used_ms, file) in headers {
+    for (table, id, kind, used_ms, file) in headers {
         let (table, may_be_torn) = (table_in(&mut tables, table), file.may_be_torn.load(Relaxed));
         match Run::load(file, &mut parts) {
-            Ok(run) if is_copy => table.add_copy(id, run, used_ms),
+            Ok(run) if kind == COPY => table.add_copy(id, run, used_ms),
+            Ok(run) if kind == FILTER => lock(&table.index(id).contents).add_filter(run),
             Ok(run) => {
                 table.index(id).used_ms.fetch_max(used_ms, Relaxed);
                 lock(&table.index(id).contents).add(run);

@@ -1,5 +1,6 @@
 //! An index as one schema of its table defines it, and the runs that serve it in each state.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,8 +8,7 @@ use coldfront_core::index::Definition;
 use iceberg::spec::TableMetadata;
 
 use super::base::{Error, Id, Result, id_of, lock, now_ms};
-use super::files::cursor::IGNORED;
-use super::files::run::Member;
+use super::files::run::Run;
 use super::registry::{Index, STATES_MAX, Table, View};
 use super::source::keys::Layout;
 use super::source::schema::Schema;
@@ -80,26 +80,43 @@ impl Target {
         if let Some(view) = self.cached_view(state) {
             return Ok(view);
         }
-        let all = self.index.runs();
-        let partial = all.iter().flat_map(|run| &run.members).filter(|member| !member.omitted.is_empty());
-        state.load_deletes(partial.filter_map(|member| state.number_of(member.id)), is_canceled)?;
-        let mut is_covered = vec![false; state.files.len()];
-        let mut assign = |member: &Member| {
-            let number = state.number_of(member.id).filter(|number| !is_covered[*number] && !member.is_void)?;
-            is_covered[number] = member.omitted.iter().all(|row| state.files[number].is_deleted(*row) == Some(true));
-            is_covered[number].then_some(number as u32)
+        let (serial, shared) = state.files.shared();
+        let (all, mut filters, version, doubtful) = {
+            let contents = lock(&self.index.contents);
+            let doubtful = contents.doubtful.as_ref().filter(|(base, _)| *base == serial).map(|(_, ids)| ids.clone());
+            (contents.runs().to_vec(), contents.filters().to_vec(), contents.version, doubtful)
         };
-        let mut runs = Vec::new();
-        for run in &all {
-            let numbers: Vec<_> = run.members.iter().map(|member| assign(member).unwrap_or(IGNORED)).collect();
-            if numbers.iter().any(|number| *number != IGNORED) {
-                runs.push((run.clone(), numbers));
-            }
-        }
-        let uncovered = (0..state.files.len()).filter(|number| !is_covered[*number]);
-        let uncovered = uncovered.map(|number| (number, self.layout.bounds(&state.files[number].data))).collect();
-        let (view, mut contents) = (Arc::new(View { state: state.id, runs, uncovered }), lock(&self.index.contents));
-        if contents.runs().iter().map(Arc::as_ptr).eq(all.iter().map(Arc::as_ptr)) {
+        let is_in_doubt = |id: &Id| !all.iter().any(|run| run.member(*id).is_some_and(|it| it.omitted.is_empty()));
+        let doubtful: HashSet<Id> = match doubtful {
+            Some(ids) => ids.into_iter().filter(|id| is_in_doubt(id) && shared.binary_search(id).is_ok()).collect(),
+            None => shared.iter().copied().filter(is_in_doubt).collect(),
+        };
+        let added = state.files.added().iter().map(|file| file.id).filter(is_in_doubt);
+        let mut missing: Vec<_> =
+            doubtful.iter().copied().chain(added).filter_map(|id| Some((id, state.number_of(id)?))).collect();
+        missing.sort_unstable();
+
+        // A run that omits some rows of a file covers it once those are deleted.
+        let partial = |id: Id| all.iter().filter_map(move |run| run.member(id));
+        let with_partial_runs = missing.iter().filter(|(id, _)| partial(*id).next().is_some());
+        state.load_deletes(with_partial_runs.map(|(_, number)| *number), is_canceled)?;
+        missing.retain(|(id, number)| {
+            !partial(*id).any(|member| member.omitted.iter().all(|row| state.is_deleted(*number, *row) == Some(true)))
+        });
+
+        filters.retain(|filter| missing.iter().any(|(id, _)| filter.member(*id).is_some()));
+        let unfiltered = missing.iter().filter(|(id, _)| filters.iter().all(|filter| filter.member(*id).is_none()));
+        let is_used = |run: &&Arc<Run>| run.members.iter().any(|it| !it.is_void && state.number_of(it.id).is_some());
+        let view = Arc::new(View {
+            state: state.id,
+            runs: all.iter().filter(is_used).cloned().collect(),
+            uncovered: missing.iter().map(|(_, at)| (*at, self.layout.bounds(&state.files[*at].data))).collect(),
+            unfiltered: unfiltered.map(|(_, number)| *number).collect(),
+            filters,
+        });
+        let mut contents = lock(&self.index.contents);
+        if contents.version == version {
+            contents.doubtful = Some((serial, doubtful));
             contents.views.truncate(STATES_MAX - 1);
             contents.views.insert(0, view.clone());
         }

@@ -16,7 +16,8 @@ use super::jobs::Lane;
 use super::merge;
 use super::registry::{Index, Table};
 use super::source::data_file::OpenFile;
-use super::source::state::{LiveFile, Version};
+use super::source::files::LiveFile;
+use super::source::state::{State, Version};
 use super::store::{RECENT_MS, Store};
 use super::target::{Owner, Target};
 use crate::request::IsCanceled;
@@ -64,6 +65,7 @@ impl Store {
             table.remove_copies(|_, copy| is_obsolete(&copy.run, copy.used_ms.load(Relaxed)));
             for index in table.indexes() {
                 index.remove(|run| is_obsolete(run, index.used_ms.load(Relaxed)));
+                remove_needless_filters(&index);
                 lock(&index.contents).unreadable.retain(|_, obstacle| obstacle.until_ms > now_ms);
                 if index.used_ms.load(Relaxed) + 2 * SWEEP_MS > now_ms {
                     record_use(&index);
@@ -75,7 +77,7 @@ impl Store {
             lock(&table.indexes).retain(|_, index| {
                 let contents = lock(&index.contents);
                 let has_news = contents.definition.is_some() || contents.damaged_files + contents.evictions > 0;
-                Arc::strong_count(index) > 1 || has_news || !contents.runs().is_empty()
+                Arc::strong_count(index) > 1 || has_news || contents.runs().len() + contents.filters().len() > 0
             });
         }
         self.registry().retain(|_, table| {
@@ -92,13 +94,23 @@ fn record_use(index: &Index) {
     }
 }
 
+/// Removes the bare filters whose files have all got runs since.
+fn remove_needless_filters(index: &Index) {
+    let (runs, mut filters) = (index.runs(), index.filters());
+    filters.retain(|filter| filter.members.iter().all(|file| runs.iter().any(|run| run.member(file.id).is_some())));
+    index.remove(|run| filters.iter().any(|filter| Arc::ptr_eq(filter, run)));
+}
+
 fn note_absent_files(table: &Table, now_ms: u64) {
     let mut files: Vec<Id> = lock(&table.copies).keys().map(|id| id.1).collect();
-    for run in table.indexes().iter().flat_map(|index| index.runs()) {
+    for run in table.indexes().iter().flat_map(|index| [index.runs(), index.filters()].concat()) {
         files.extend(run.members.iter().map(|member| member.id));
     }
     let mut history = lock(&table.history);
-    history.states.retain(|state| state.used_ms.load(Relaxed) + MINUTE_MS > now_ms);
+    // The last state stays longer, because the next one is derived from it.
+    let last = history.states.last().map(|state| state.id);
+    let lifetime_ms = |state: &State| if Some(state.id) == last { RECENT_MS } else { MINUTE_MS };
+    history.states.retain(|state| state.used_ms.load(Relaxed) + lifetime_ms(state) > now_ms);
     files.retain(|id| !history.is_current(*id) && history.states.iter().all(|state| state.number_of(*id).is_none()));
     history.absent_ms = files.into_iter().map(|id| (id, *history.absent_ms.get(&id).unwrap_or(&now_ms))).collect();
 }
@@ -150,7 +162,7 @@ impl Owner<'_> {
                     target.index_files(&state.io, &Vec::from_iter(&complete), is_canceled)?;
                 }
             }
-            if 2 * first.copied_rows(&state) > rows_of(&Vec::from_iter(&state.files)) {
+            if 2 * first.copied_rows(&state) > state.rows {
                 complete.iter().try_for_each(|file| first.copy(&state.io, file, 0..file.data.rows, is_canceled))?;
             }
             Ok(())
@@ -164,9 +176,9 @@ fn follow(store: &Arc<Store>, table: &Arc<Table>) -> Result<()> {
     let targets = targets_in_use(store, table, &version.metadata);
     let Some(first) = targets.first() else { return Ok(()) };
     let (state, sequence) = (table.state(&version, &|| false)?, version.metadata.last_sequence_number());
-    let new: Vec<_> = state.files.iter().filter(|file| file.data.sequence_number == sequence).collect();
+    let new: Vec<_> = state.files.recent().iter().filter(|file| file.data.sequence_number == sequence).collect();
     if rows_of(&new) <= SMALL_ROWS && !lock(&table.copies).is_empty() {
-        new.iter().for_each(|file| _ = first.copy_later(&state.io, file, 0..file.data.rows));
+        new.iter().for_each(|file| _ = first.copy_later(&state, file, 0..file.data.rows));
     }
     targets.iter().try_for_each(|target| target.start_build(&state, &|| !target.index.is_wanted()))
 }

@@ -51,7 +51,8 @@ fn digests(run: &Run, is_canceled: IsCanceled<'_>) -> Result<Vec<u64>> {
             has_row = cursor.step(false)?;
         }
         if let Some(extent) = segment.outline.filter
-            && segment.file.read_unverified(extent)? != filter::build(segment.file.identity, &hashes)
+            && segment.file.read_unverified(extent)?
+                != filter::build(segment.file.identity, &hashes, filter::BITS_PER_KEY)
         {
             return Err(segment.file.damaged());
         }
@@ -65,7 +66,7 @@ fn compare(target: &Target, state: &State, run: &Run, is_canceled: IsCanceled<'_
         let Some(number) = state.number_of(member.id) else { continue };
         let file = base::wait(&state.io.objects, is_canceled, OpenFile::open(&state.io, &state.files[number].data))?;
         let mut expected = 0;
-        target.read_entries(&file, is_canceled, |key, position, payload| {
+        target.layout.read_entries(&file, is_canceled, |key, position, payload| {
             add(&mut expected, key, position, payload);
             Ok(())
         })?;

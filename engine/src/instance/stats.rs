@@ -72,6 +72,7 @@ fn of_snapshot(snapshot: &Snapshot) -> TableStats {
         rows: total("total-records"),
         bytes: total("total-files-size"),
         files: total("total-data-files"),
+        delete_files: total("total-delete-files"),
         snapshot: Some(snapshot.id),
         ..TableStats::default()
     }

@@ -7,8 +7,9 @@ use coldfront_lake::{LakeError, Result};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 
+use super::data_file::DataFile;
+use super::manifest::DataManifest;
 use super::pruning::{Predicates, comparable_field};
-use super::snapshot::DataFile;
 use super::{REQUESTS_MAX, Scan};
 use crate::duckdb::table_scan::{Aggregate, Scalar};
 
@@ -30,7 +31,18 @@ impl Scan {
     ) -> Result<Option<Vec<Option<Scalar>>>> {
         let functions = aggregates.iter().map(|aggregate| self.function(aggregate)).collect::<Option<Vec<_>>>();
         let Some(functions) = functions else { return Ok(None) };
-        let files = self.data_files(predicates).await?;
+        // Each commit counts the rows for its summary, which must not take time for each file.
+        let counts_stored_rows = functions.iter().all(|function| matches!(function, Function::CountRows))
+            && self.tombstones.is_empty()
+            && (self.ignores_delete_files || !self.has_delete_files());
+        let mut settled_rows = 0;
+        let settle = |manifest: &DataManifest| {
+            let outline =
+                manifest.outline(&self.io).filter(|it| counts_stored_rows && predicates.all_match(&it.statistics));
+            outline.inspect(|outline| settled_rows += outline.rows).is_some()
+        };
+        let mut files = self.snapshot.data_files_except(&self.io, predicates, settle).await?;
+        files.extend(self.staged.iter().filter(|file| predicates.may_match_file(file, &[])).cloned());
         if !files.iter().all(|file| predicates.all_match(&file.statistics)) {
             return Ok(None);
         }
@@ -41,7 +53,8 @@ impl Scan {
         let mut files: Vec<Counted> =
             futures::stream::iter(files).map(count).buffer_unordered(REQUESTS_MAX).try_collect().await?;
         files.retain(|(_, live)| *live > 0);
-        let results = try_join_all(functions.iter().map(|function| self.compute(function, &files))).await?;
+        let results =
+            try_join_all(functions.iter().map(|function| self.compute(function, &files, settled_rows))).await?;
         let results = results.into_iter().collect::<Option<Vec<_>>>();
         if results.is_some() {
             self.io.counters.files_pruned.fetch_add(self.snapshot.files, Relaxed);
@@ -60,9 +73,9 @@ impl Scan {
     }
 
     /// The outer option is None if the result is not known, and the inner one if it is NULL.
-    async fn compute(&self, function: &Function, files: &[Counted]) -> Result<Option<Option<Scalar>>> {
+    async fn compute(&self, function: &Function, files: &[Counted], other_rows: u64) -> Result<Option<Option<Scalar>>> {
         let count: Option<u64> = match *function {
-            Function::CountRows => Some(files.iter().map(|(_, live)| live).sum()),
+            Function::CountRows => Some(other_rows + files.iter().map(|(_, live)| live).sum::<u64>()),
             Function::CountValues(field_id) => {
                 let values = |(file, live): &Counted| {
                     let nulls = file.statistics.column(field_id)?.nulls?;

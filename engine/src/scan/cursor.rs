@@ -9,10 +9,10 @@ use coldfront_lake::parquet::checksum::BLOCK_BYTES;
 use coldfront_lake::{LakeError, Result};
 use tokio::task::JoinHandle;
 
+use super::data_file::DataFile;
 use super::file::OpenFile;
 use super::pruning::{Boundaries, Predicates};
 use super::read_ahead::ReadAhead;
-use super::snapshot::DataFile;
 use super::{REQUESTS_MAX, Scan};
 use crate::duckdb::file_system::Caller;
 use crate::duckdb::table_scan::{FileCursor, Scalar, ScanFile};
@@ -125,21 +125,24 @@ impl Cursor {
 }
 
 /// Puts the most promising files first. Returns how many of them may have better values than some row of the first.
-fn sort_for_top_n(files: &mut [Arc<DataFile>], field_id: i32, is_descending: bool) -> usize {
-    fn bound(file: &DataFile, field_id: i32, is_upper: bool) -> Option<&Scalar> {
+fn sort_for_top_n(files: &mut Vec<Arc<DataFile>>, field_id: i32, is_descending: bool) -> usize {
+    let bound = |file: &DataFile, is_upper: bool| {
         let column = file.statistics.column(field_id)?;
-        if is_upper { column.upper.as_ref() } else { column.lower.as_ref() }
-    }
+        if is_upper { column.upper } else { column.lower }
+    };
     // Files without bounds come last. They cannot be pruned, but may be read with a good boundary.
     let order = |left: Option<&Scalar>, right: Option<&Scalar>| match left.zip(right) {
         Some((left, right)) if is_descending => right.partial_cmp(left).unwrap_or(Ordering::Equal),
         Some((left, right)) => left.partial_cmp(right).unwrap_or(Ordering::Equal),
         None => left.is_none().cmp(&right.is_none()),
     };
-    files.sort_by(|left, right| order(bound(left, field_id, is_descending), bound(right, field_id, is_descending)));
-    let worst = files.first().and_then(|first| bound(first, field_id, !is_descending));
-    let best = files.iter().map(|file| bound(file, field_id, is_descending));
-    best.filter(|best| best.is_none() || order(*best, worst).is_le()).count()
+    let mut ranked: Vec<_> = files.drain(..).map(|file| (bound(&file, is_descending), file)).collect();
+    ranked.sort_by(|(left, _), (right, _)| order(left.as_ref(), right.as_ref()));
+    let worst = ranked.first().and_then(|(_, first)| bound(first, !is_descending));
+    let overlapping = ranked.iter().filter(|(best, _)| best.is_none() || order(best.as_ref(), worst.as_ref()).is_le());
+    let count = overlapping.count();
+    files.extend(ranked.into_iter().map(|(_, file)| file));
+    count
 }
 
 impl FileCursor for Cursor {

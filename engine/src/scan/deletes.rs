@@ -17,38 +17,13 @@ use iceberg::spec::{DataContentType, Struct};
 use roaring::{MultiOps, RoaringTreemap};
 use tokio::sync::OnceCell;
 
-use super::pruning::Predicates;
-use super::snapshot::{DataFile, load_entries, partition_of};
+use super::data_file::DataFile;
+use super::delete_files::{DeleteIndex, Group};
+use super::manifest::{DataFiles, DataManifest, hash_of};
 use super::{REQUESTS_MAX, Scan};
-use crate::cache::Key;
 
-/// The approximate memory of a parsed manifest entry.
-const ENTRY_BYTES: usize = 2048;
 /// This many files of one group are read at a time.
 const GROUP_REQUESTS: usize = 16;
-
-struct DeleteFile {
-    entry: iceberg::spec::DataFile,
-    file: Arc<File>,
-    partition: Key,
-}
-
-/// Delete files that are read and cached together.
-#[derive(Default)]
-struct Group {
-    /// This is derived from all members.
-    key: Key,
-    files: Vec<Arc<DeleteFile>>,
-    newest_sequence_number: i64,
-}
-
-/// The delete files of a snapshot. Those of the default partition apply to all data files.
-#[derive(Default)]
-pub struct DeleteIndex {
-    positions_by_file: HashMap<String, Group>,
-    positions_by_partition: HashMap<Key, Group>,
-    equality_by_partition: HashMap<Key, Group>,
-}
 
 /// For each data file, the positions that each delete file names, with its sequence number.
 type Positions = HashMap<String, Vec<(i64, Arc<RoaringTreemap>)>>;
@@ -56,25 +31,13 @@ type Positions = HashMap<String, Vec<(i64, Arc<RoaringTreemap>)>>;
 /// A group that a scan keeps, because many files need it and it may be too large for the cache.
 pub type SharedGroup = Arc<OnceCell<Arc<dyn Any + Send + Sync>>>;
 
-impl DeleteIndex {
-    fn add(&mut self, table: Key, delete: &Arc<DeleteFile>) {
-        // Truncated bounds of the path can be equal without being a whole path.
-        let is_whole = |path: &&String| path.ends_with(".parquet") || delete.entry.referenced_data_file().is_some();
-        let group = match (delete.file.content, delete.file.referenced_data_file.as_ref().filter(is_whole)) {
-            (DataContentType::EqualityDeletes, _) => self.equality_by_partition.entry(delete.partition).or_default(),
-            (_, Some(path)) => self.positions_by_file.entry(path.clone()).or_default(),
-            (_, None) => self.positions_by_partition.entry(delete.partition).or_default(),
-        };
-        let name = format!("{} {:?} {}", delete.file.sequence, delete.entry.content_offset(), delete.file.path);
-        group.key = if group.files.is_empty() { table } else { group.key }.child(name);
-        group.newest_sequence_number = group.newest_sequence_number.max(delete.file.sequence);
-        group.files.push(delete.clone());
-    }
-}
-
-fn groups_of<'a>(groups: &'a HashMap<Key, Group>, file: &DataFile, oldest: i64) -> Vec<&'a Group> {
-    let own = groups.get(&file.partition).filter(|_| file.partition != Key::default());
-    own.into_iter().chain(groups.get(&Key::default())).filter(|group| group.newest_sequence_number >= oldest).collect()
+/// The rows of a data file that are not deleted.
+pub struct LiveRows {
+    pub path: String,
+    pub partition: Partition,
+    pub positions: RoaringTreemap,
+    /// The manifests that list the file or its own delete files. A commit that removes it has to read no others.
+    pub manifests: Vec<String>,
 }
 
 impl DataFile {
@@ -84,17 +47,31 @@ impl DataFile {
 }
 
 impl Scan {
-    /// Returns the path, the partition and the positions of the live rows of each named file that the snapshot has.
-    pub async fn live_rows_of(&self, named: &positions::Positions) -> Result<Vec<(String, Partition, RoaringTreemap)>> {
-        let mut files = self.snapshot.data_files(&self.io, &Predicates::default()).await?;
-        files.retain(|file| named.contains_key(&*file.url));
-        let describe = |file: Arc<DataFile>| async move {
+    /// Returns the live rows of each named file that the snapshot has.
+    pub async fn live_rows_of(&self, named: &positions::Positions) -> Result<Vec<LiveRows>> {
+        let (hashes, mut files) = (Vec::from_iter(named.keys().map(hash_of)), Vec::new());
+        let may_list = |manifest: &DataManifest| {
+            manifest.outline(&self.io).is_none_or(|outline| hashes.iter().any(|hash| outline.may_have(*hash)))
+        };
+        let add = |data: &DataManifest, listed: &DataFiles| {
+            let found = listed.iter().filter(|file| named.contains_key(&*file.url));
+            files.extend(found.map(|file| (data.manifest.file.manifest_path.clone(), file.clone())));
+        };
+        self.snapshot.visit(&self.io, may_list, add).await?;
+        let describe = |(manifest, file): (String, Arc<DataFile>)| async move {
             let mut live = RoaringTreemap::new();
             live.insert_range(0..file.rows);
             live -= &*self.deleted_rows(&file).await?.unwrap_or_default();
             let spec = self.metadata.partition_spec_by_id(file.spec_id);
             let types = spec.and_then(|spec| present_type(&self.metadata, spec));
-            Ok((file.url.to_string(), Partition::of(file.spec_id, &file.partition_values, types.as_ref()), live))
+            let of_deletes = self.delete_index().await?.manifests_of(&file);
+            let of_deletes = of_deletes.map(|at| self.snapshot.delete_manifests[at].file.manifest_path.clone());
+            Ok(LiveRows {
+                path: file.url.to_string(),
+                partition: Partition::of(file.spec_id, &file.partition_values, types.as_ref()),
+                positions: live,
+                manifests: of_deletes.chain([manifest]).collect(),
+            })
         };
         futures::stream::iter(files).map(describe).buffered(REQUESTS_MAX).try_collect().await
     }
@@ -116,15 +93,15 @@ impl Scan {
         let index = self.delete_index().await?;
         let reader = Reader::uncached(Arc::new(self.io.clone()));
 
-        let own = index.positions_by_file.get(&*file.url);
-        let shared = groups_of(&index.positions_by_partition, file, file.sequence_number);
+        let (own, shared) = (index.own_positions(file), index.shared_positions(file));
+        let own = own.as_ref();
         if own.is_some() || !shared.is_empty() {
             // A lookup of one row must not merge the bitmaps of all delete files again.
             let name = self.io.key.child(format!("deleted {} {}", file.sequence_number, file.url));
-            let key = own.iter().chain(&shared).fold(name, |key, group| key.combined(group.key));
+            let key = own.iter().chain(&shared).fold(name, |key, group| key.plus(group.key));
             bitmaps.push(cache.get_or_parse(key, self.merge_positions(&reader, own, &shared, file)).await?);
         }
-        for group in groups_of(&index.equality_by_partition, file, file.sequence_number + 1) {
+        for group in index.equality(file) {
             let key = group.key.child(format!("{} {}", file.sequence_number, file.url));
             bitmaps.push(cache.get_or_parse(key, self.apply_equality(&reader, group, file)).await?);
         }
@@ -151,28 +128,8 @@ impl Scan {
         Ok((deleted, bytes))
     }
 
-    pub(super) async fn delete_index(&self) -> Result<&Arc<DeleteIndex>> {
-        let load = || self.io.objects.cache.get_or_parse(self.snapshot.key.child("deletes"), self.read_index());
-        self.delete_index.get_or_try_init(load).await
-    }
-
-    async fn read_index(&self) -> Result<(DeleteIndex, usize)> {
-        let manifests = &self.snapshot.delete_manifests;
-        let load = |position: usize| {
-            load_entries(&self.io, &manifests[position], |content, entry| {
-                let partition = Partition::of(content.spec.spec_id(), entry.data_file().partition(), None);
-                let file = Arc::new(File::new(entry, Arc::new(partition)));
-                let partition = partition_of(&content.spec, entry.data_file()).0;
-                (DeleteFile { entry: entry.data_file().clone(), file, partition }, ENTRY_BYTES)
-            })
-        };
-        let mut loads = futures::stream::iter(0..manifests.len()).map(load).buffered(REQUESTS_MAX);
-        let (mut index, mut bytes) = (DeleteIndex::default(), 0);
-        while let Some(files) = loads.try_next().await? {
-            files.iter().for_each(|file| index.add(self.io.key, file));
-            bytes += files.len() * ENTRY_BYTES;
-        }
-        Ok((index, bytes))
+    pub(super) async fn delete_index(&self) -> Result<&DeleteIndex> {
+        self.delete_index.get_or_try_init(|| DeleteIndex::load(&self.io, &self.snapshot.delete_manifests)).await
     }
 
     async fn shared_group<T: Any + Send + Sync>(
@@ -189,8 +146,11 @@ impl Scan {
     async fn read_positions(&self, reader: &Reader, group: &Group) -> Result<(Positions, usize)> {
         let read = |position: usize| async move {
             let delete = &group.files[position];
-            let named = positions::read(reader, &delete.entry).await.inspect_err(|_| self.evict(&delete.file))?;
-            Ok::<_, LakeError>((delete.file.sequence, named))
+            let named = match &delete.entry {
+                Some(entry) => positions::read(reader, entry).await,
+                None => positions::read_parquet(reader, &delete.file.path).await,
+            };
+            Ok::<_, LakeError>((delete.file.sequence, named.inspect_err(|_| self.evict(&delete.file))?))
         };
         let mut reads = futures::stream::iter(0..group.files.len()).map(read).buffer_unordered(GROUP_REQUESTS);
         let (mut positions, mut bytes) = (Positions::new(), 0);

@@ -13,8 +13,8 @@ use parquet::bloom_filter::Sbbf;
 use roaring::RoaringTreemap;
 
 use super::cursor::Execution;
+use super::data_file::DataFile;
 use super::pruning::{self, Predicate};
-use super::snapshot::DataFile;
 use super::statistics::ColumnStatistics;
 use crate::duckdb::file_system::{Caller, FileReader};
 use crate::duckdb::table_scan::{Scalar, ScanFile};
@@ -58,7 +58,7 @@ impl OpenFile {
         Ok((!is_empty).then_some(opened))
     }
 
-    /// Skips the row groups that a probe or Bloom filters exclude, and reads ahead in those that DuckDB is not going to prune.
+    /// Skips the row groups that a probe, a sample or Bloom filters exclude, and reads ahead in those that DuckDB is not going to prune.
     async fn plan_row_groups(&mut self) -> Result<()> {
         let (execution, footer) = (self.execution.clone(), self.footer.clone());
         let ids = execution.scan.leaf_ids(&footer);
@@ -69,10 +69,12 @@ impl OpenFile {
         groups
             .retain(|(_, group)| predicates.iter().all(|(predicate, leaf)| may_match(predicate, &group.chunks[*leaf])));
 
-        if let Some(probe) = &execution.scan.probe {
-            for (_, group) in groups.extract_if(.., |(_, group)| !probe.needs_row_group(group, &ids)) {
-                Arc::make_mut(self.skipped.get_or_insert_default()).insert_range(group.rows.clone());
-            }
+        let is_left_out = |group: &RowGroup| {
+            execution.scan.probe.as_ref().is_some_and(|probe| !probe.needs_row_group(group, &ids))
+                || execution.scan.sample.as_ref().is_some_and(|sample| !sample.has(&self.file, &group.rows))
+        };
+        for (_, group) in groups.extract_if(.., |(_, group)| is_left_out(group)) {
+            Arc::make_mut(self.skipped.get_or_insert_default()).insert_range(group.rows.clone());
         }
 
         // Only our own Bloom filters are trusted. The only candidate of a lookup almost certainly has the row.

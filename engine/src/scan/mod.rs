@@ -7,12 +7,16 @@
 mod aggregate;
 pub mod changed_times;
 mod cursor;
+mod data_file;
+mod delete_files;
 mod deletes;
 mod file;
+mod manifest;
 mod prewarm;
 mod probe;
 mod pruning;
 mod read_ahead;
+mod sample;
 mod schema;
 mod snapshot;
 mod statistics;
@@ -36,12 +40,16 @@ use crate::duckdb::table_scan::{Aggregate, Column, FileCursor, Filter, Registere
 use crate::error::failure;
 use crate::storage::{Counters, Footer, Objects, TableIo};
 use cursor::Cursor;
-use deletes::{DeleteIndex, SharedGroup};
+pub use data_file::DataFile;
+use delete_files::DeleteIndex;
+pub use deletes::LiveRows;
+use deletes::SharedGroup;
+use manifest::{DataFiles, DataManifest};
 pub use probe::{Probe, read_centroids};
 use pruning::Predicates;
 pub use pruning::comparable_field;
+pub use sample::Sample;
 use schema::FieldIds;
-pub use snapshot::DataFile;
 use snapshot::Snapshot;
 pub use statistics::scalar;
 pub use whole_files::WholeFiles;
@@ -65,9 +73,10 @@ pub struct Scan {
     pub whole_files: Option<WholeFiles>,
     /// If this is set, the scan may skip the rows of other clusters.
     pub probe: Option<Probe>,
+    pub sample: Option<Sample>,
     columns: Vec<Column>,
     field_ids: OnceLock<FieldIds>,
-    delete_index: OnceCell<Arc<DeleteIndex>>,
+    delete_index: OnceCell<DeleteIndex>,
     delete_groups: Mutex<HashMap<Key, SharedGroup>>,
 }
 
@@ -125,6 +134,7 @@ impl Scan {
             staged: Vec::new(),
             whole_files: None,
             probe: None,
+            sample: None,
             field_ids: OnceLock::new(),
             delete_index: OnceCell::new(),
             delete_groups: Mutex::default(),
@@ -135,8 +145,22 @@ impl Scan {
         self.staged.extend(files.iter().map(|new| Arc::new(DataFile::staged(&self.metadata, new))));
     }
 
-    pub async fn all_files(&self) -> coldfront_lake::Result<Vec<Arc<DataFile>>> {
-        self.data_files(&Predicates::default()).await
+    /// Returns the identities of the manifests that list data files.
+    pub fn manifest_keys(&self) -> impl Iterator<Item = Key> {
+        self.snapshot.data_manifests.iter().map(|data| data.manifest.key)
+    }
+
+    /// Returns the files of the chosen manifests, each with the key of its manifest, and the staged files, which have none.
+    pub async fn files_of(
+        &self,
+        is_chosen: impl Fn(Key) -> bool,
+    ) -> coldfront_lake::Result<Vec<(Option<Key>, Arc<DataFile>)>> {
+        let mut found: Vec<_> = self.staged.iter().map(|file| (None, file.clone())).collect();
+        let add = |data: &DataManifest, files: &DataFiles| {
+            found.extend(files.iter().map(|file| (Some(data.manifest.key), file.clone())));
+        };
+        self.snapshot.visit(&self.io, |data| is_chosen(data.manifest.key), add).await?;
+        Ok(found)
     }
 
     pub fn has_delete_files(&self) -> bool {
@@ -150,6 +174,7 @@ impl Scan {
         if let Some(probe) = &self.probe {
             files.retain(|file| probe.needs_file(file));
         }
+        self.sample.iter().for_each(|sample| sample.choose(&mut files));
         Ok(files)
     }
 

@@ -8,8 +8,8 @@ use coldfront_lake::parquet::checksum::BLOCK_BYTES;
 use coldfront_lake::{LakeError, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 
+use super::data_file::DataFile;
 use super::pruning::Predicates;
-use super::snapshot::DataFile;
 use super::{REQUESTS_MAX, Scan};
 use crate::storage::{self, REQUEST_BLOCKS};
 

@@ -8,8 +8,8 @@ use coldfront_lake::vectors::{Centroids, Index};
 use coldfront_lake::{LakeError, Result};
 use futures::{StreamExt, TryStreamExt};
 
+use super::data_file::DataFile;
 use super::pruning::Predicates;
-use super::snapshot::DataFile;
 use super::{REQUESTS_MAX, Scan};
 use crate::duckdb::table_scan::Scalar;
 use crate::storage::{RowGroup, TableIo};

@@ -5,7 +5,8 @@ use std::cmp::Ordering::{self, Equal, Greater, Less};
 use iceberg::spec::{Datum, PrimitiveType, TableMetadata, Transform};
 use iceberg::transform::create_transform_function;
 
-use super::snapshot::DataFile;
+use super::data_file::DataFile;
+use super::manifest::{Outline, hash_of};
 use super::statistics::{ColumnStatistics, Statistics, scalar};
 use crate::duckdb::table_scan::{Comparison, Filter, Scalar, Target};
 
@@ -26,6 +27,8 @@ pub struct Predicate {
 pub struct Predicates {
     pub columns: Vec<Predicate>,
     file_name: Vec<Filter>,
+    /// The hashes of the only paths that can pass, if a filter lists them.
+    paths: Option<Vec<u64>>,
     /// There are more filters, for which statistics are of no use.
     has_others: bool,
 }
@@ -35,7 +38,12 @@ impl Predicates {
         let mut predicates = Self::default();
         for (target, filter) in filters {
             match target {
-                Target::FileName => predicates.file_name.push(filter),
+                Target::FileName => {
+                    let hash = |value: Scalar| if let Scalar::Bytes(path) = value { Some(hash_of(path)) } else { None };
+                    let listed = listed_values(&filter).and_then(|values| values.into_iter().map(hash).collect());
+                    predicates.paths = predicates.paths.or(listed);
+                    predicates.file_name.push(filter);
+                }
                 Target::Column(position) if let Some((field_id, kind)) = comparable_field(metadata, position) => {
                     let values = listed_values(&filter);
                     let buckets =
@@ -51,9 +59,14 @@ impl Predicates {
     pub fn may_match(&self, statistics: &Statistics, boundaries: Boundaries<'_>) -> bool {
         self.columns.iter().all(|predicate| {
             let column = statistics.column(predicate.field_id);
-            column.is_none_or(|column| may_match(&predicate.filter, column, boundaries))
+            column.is_none_or(|column| may_match(&predicate.filter, &column, boundaries))
                 && predicate.may_be_in_buckets(statistics)
         })
+    }
+
+    pub fn may_match_manifest(&self, outline: &Outline) -> bool {
+        self.may_match(&outline.statistics, &[])
+            && self.paths.as_ref().is_none_or(|paths| paths.iter().any(|path| outline.may_have(*path)))
     }
 
     pub fn may_match_file(&self, file: &DataFile, boundaries: Boundaries<'_>) -> bool {
@@ -67,7 +80,7 @@ impl Predicates {
 
     pub fn all_match(&self, statistics: &Statistics) -> bool {
         let passes = |predicate: &Predicate| {
-            statistics.column(predicate.field_id).is_some_and(|column| all_match(&predicate.filter, column))
+            statistics.column(predicate.field_id).is_some_and(|column| all_match(&predicate.filter, &column))
         };
         !self.has_others && self.file_name.is_empty() && self.columns.iter().all(passes)
     }

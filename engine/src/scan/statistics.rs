@@ -1,12 +1,15 @@
 //! What manifests say about the values in a file or in all files of a manifest. Anything doubtful becomes "unknown".
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use chrono::{DateTime, NaiveDate};
+use coldfront_core::index::seek::{decode, encode};
 use iceberg::spec::{
     DataFile, Datum, ManifestFile, PartitionField, PartitionSpec, PrimitiveLiteral, PrimitiveType, Schema, Transform,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::duckdb::table_scan::Scalar;
 
@@ -14,7 +17,7 @@ const HOUR_MICROS: i128 = 3_600_000_000;
 
 /// Bounds need not be tight. An upper bound of bytes also covers every value that begins with it, because some writers
 /// truncate it without rounding up.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ColumnStatistics {
     pub lower: Option<Scalar>,
     pub upper: Option<Scalar>,
@@ -24,6 +27,29 @@ pub struct ColumnStatistics {
     pub is_constant: bool,
 }
 
+impl ColumnStatistics {
+    /// Returns statistics that hold for the values of both.
+    fn union(self, other: Self) -> Self {
+        let nulls = self.nulls.zip(other.nulls).and_then(|(own, other)| own.checked_add(other));
+        if self.is_all_null || other.is_all_null {
+            return Self { nulls, ..if self.is_all_null { other } else { self } };
+        }
+        let outer = |(own, other): (Scalar, Scalar), outward: Ordering| match (&own, &other) {
+            // The shorter bound covers the longer one on both sides.
+            (Scalar::Bytes(left), Scalar::Bytes(right)) if right.starts_with(left) => Some(own),
+            (Scalar::Bytes(left), Scalar::Bytes(right)) if left.starts_with(right) => Some(other),
+            _ => Some(if own.partial_cmp(&other)? == outward { own } else { other }),
+        };
+        Self {
+            lower: self.lower.zip(other.lower).and_then(|bounds| outer(bounds, Ordering::Less)),
+            upper: self.upper.zip(other.upper).and_then(|bounds| outer(bounds, Ordering::Greater)),
+            nulls,
+            is_all_null: false,
+            is_constant: false,
+        }
+    }
+}
+
 /// The buckets into which the values of a column fall.
 pub struct Buckets {
     pub field_id: i32,
@@ -31,21 +57,32 @@ pub struct Buckets {
     pub range: RangeInclusive<i128>,
 }
 
+/// The columns stay serialized, which takes a fifth of the memory. A scan decodes only those that its filters name.
 #[derive(Default)]
 pub struct Statistics {
-    /// These are sorted. They are separate from `columns` so that a search touches little memory.
-    field_ids: Box<[i32]>,
-    columns: Box<[ColumnStatistics]>,
+    /// The sorted field IDs, each with the offset of its column in `columns`.
+    fields: Box<[(i32, u32)]>,
+    columns: Box<[u8]>,
     pub buckets: Vec<Buckets>,
 }
 
 impl Statistics {
-    pub fn column(&self, field_id: i32) -> Option<&ColumnStatistics> {
-        self.field_ids.binary_search(&field_id).ok().map(|position| &self.columns[position])
+    pub fn column(&self, field_id: i32) -> Option<ColumnStatistics> {
+        let (_, offset) = self.fields[self.fields.binary_search_by_key(&field_id, |(id, _)| *id).ok()?];
+        decode(&self.columns[offset as usize..]).ok().map(|(column, _)| column)
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.columns.len() * (size_of::<ColumnStatistics>() + 16)
+        size_of_val(&*self.fields) + self.columns.len()
+    }
+
+    /// Returns what holds for all rows of some files. A column is unknown if any of them lacks it.
+    pub fn of_all<'a>(mut files: impl Iterator<Item = &'a Self> + Clone) -> Self {
+        let Some(first) = files.next() else { return Self::default() };
+        let of_field = |(id, _): &(i32, u32)| {
+            Some((*id, files.clone().try_fold(first.column(*id)?, |all, file| Some(all.union(file.column(*id)?)))?))
+        };
+        Builder { columns: first.fields.iter().filter_map(of_field).collect(), buckets: Vec::new() }.finish()
     }
 
     pub fn of_file(file: &DataFile, schema: &Schema, spec: &PartitionSpec, partition: &[Option<Scalar>]) -> Self {
@@ -131,8 +168,12 @@ impl Builder {
     }
 
     fn finish(self) -> Statistics {
-        let field_ids = self.columns.keys().copied().collect();
-        Statistics { field_ids, columns: self.columns.into_values().collect(), buckets: self.buckets }
+        let (mut fields, mut columns) = (Vec::with_capacity(self.columns.len()), Vec::new());
+        for (id, column) in &self.columns {
+            fields.push((*id, columns.len() as u32));
+            columns.extend(encode(column));
+        }
+        Statistics { fields: fields.into(), columns: columns.as_slice().into(), buckets: self.buckets }
     }
 }
 
@@ -215,6 +256,18 @@ mod tests {
         assert_eq!(hours, Some([HOUR_MICROS, 3 * HOUR_MICROS - 1]));
         let tens = |value| source_range(Transform::Truncate(10), &PrimitiveType::Int, value, value);
         assert_eq!((tens(-10), tens(2_147_483_646)), (Some([-10, -1]), None));
+    }
+
+    #[test]
+    fn a_union_covers_both_sides() {
+        let bytes = |text: &str| Some(Scalar::Bytes(text.as_bytes().into()));
+        let of = |lower, upper| ColumnStatistics { lower, upper, nulls: Some(1), ..ColumnStatistics::default() };
+        let union = of(bytes("b"), bytes("ca")).union(of(bytes("ab"), bytes("c")));
+        assert_eq!((union.lower, union.upper, union.nulls), (bytes("ab"), bytes("c"), Some(2)), "c covers cz");
+        let only_nulls = ColumnStatistics { is_all_null: true, ..of(None, None) };
+        let union = only_nulls.union(of(bytes("a"), bytes("b")));
+        assert_eq!((union.upper, union.is_all_null), (bytes("b"), false));
+        assert_eq!(of(bytes("a"), None).union(of(bytes("a"), bytes("b"))).upper, None);
     }
 
     #[test]

@@ -11,8 +11,8 @@ use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::FormatVersion;
 use roaring::RoaringBitmap;
 
+use super::data_file::DataFile;
 use super::pruning::Predicates;
-use super::snapshot::DataFile;
 use super::{REQUESTS_MAX, Scan};
 
 /// Receives the result, as rows of a VALUES list.

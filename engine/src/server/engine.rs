@@ -79,5 +79,6 @@ fn clean_up(engine: &Weak<Engine>, woken: &Receiver<()>) {
         for instance in engine.instances.all() {
             staging::recover(&instance);
         }
+        engine.instances.close_idle();
     }
 }

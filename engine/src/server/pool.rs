@@ -22,18 +22,28 @@ use crate::runtime;
 
 /// How many instances with limits of their own stay open without a session.
 const UNUSED_MAX: usize = 4;
+/// The engine does not learn that a database was dropped, so an instance closes when it has had no session for this long.
+const IDLE_TIME: Duration = Duration::from_secs(30 * 60);
+/// Beyond this number of more recently used instances, the second time applies.
+const RECENT_MAX: usize = 4;
+const SHORT_IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// An open instance, with its support for raw SQL.
 #[derive(Clone)]
 pub struct Opened {
     pub instance: Arc<Instance>,
     pub raw: Arc<RawSql>,
+    used_at: Arc<Mutex<Instant>>,
 }
 
 impl Opened {
     /// Whether a session has it, besides the pool.
     fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.raw) > 1
+    }
+
+    fn used_at(&self) -> MutexGuard<'_, Instant> {
+        self.used_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -99,6 +109,7 @@ impl Instances {
                 self.admit(&newest, &limits, hello.limits.total_memory_mb)?;
             }
             if let Some(found) = found {
+                *found.used_at() = Instant::now();
                 return Ok(found.clone());
             }
             // Opening is slow, so do it without the lock. If two sessions race, both use the winner's instance.
@@ -155,7 +166,11 @@ impl Instances {
         if let Some(memory) = &self.memory {
             memory.add(&instance.database);
         }
-        Ok(Opened { raw: RawSql::new(instance.clone(), &self.gateway)?, instance })
+        Ok(Opened {
+            raw: RawSql::new(instance.clone(), &self.gateway)?,
+            instance,
+            used_at: Arc::new(Instant::now().into()),
+        })
     }
 
     fn take_blank(&self, limits: &Limits) -> Result<Blank, Error> {
@@ -198,6 +213,30 @@ impl Instances {
             machine_memory_mb: self.machine.memory_mb,
             machine_cores: self.machine.cores,
             default_memory_total_mb: self.machine.default_memory_total_mb(),
+        }
+    }
+
+    /// Closes the instances that have been idle for long. The most recently used one stays, so
+    /// that the next session of a server with one database finds its metadata.
+    pub fn close_idle(&self) {
+        let mut newest = self.newest();
+        newest
+            .iter()
+            .filter(|(_, opened)| opened.is_in_use())
+            .for_each(|(_, opened)| *opened.used_at() = Instant::now());
+        let mut times: Vec<Instant> = newest.iter().map(|(_, opened)| *opened.used_at()).collect();
+        times.sort_unstable_by_key(|time| std::cmp::Reverse(*time));
+        let is_closed = |(_, opened): &mut (String, Opened)| {
+            let used_at = *opened.used_at();
+            let rank = times.iter().position(|time| *time == used_at).unwrap_or(0);
+            let idle_time = if rank < RECENT_MAX { IDLE_TIME } else { SHORT_IDLE_TIME };
+            rank > 0 && !opened.is_in_use() && used_at.elapsed() > idle_time
+        };
+        let closed: Newest = newest.extract_if(.., is_closed).collect();
+        drop(newest);
+        // Closing can be slow, so do it without the lock.
+        for (database, opened) in closed {
+            tracing::info!(instance = opened.instance.number, database, "closed an idle DuckDB instance");
         }
     }
 

@@ -13,7 +13,7 @@ use super::scopes::Transaction;
 use crate::duckdb::ResultStream;
 use crate::input::SessionInputs;
 use crate::request::Request;
-use crate::scan::{self, Probe, Scan, WholeFiles};
+use crate::scan::{self, Probe, Sample, Scan, WholeFiles};
 use crate::storage::Counters;
 
 /// Marks a query that has no rows in some snapshot.
@@ -59,6 +59,9 @@ impl Transaction {
             let mut scan = self.scan(request, inputs, used)?;
             scan.probe = probe.filter(|(table, _)| **table == used.table).map(|(_, probe)| probe.clone());
             scan.ignores_delete_files = delivery == Delivery::WithDeleted;
+            if let Delivery::Sample(rows) = delivery {
+                scan.sample = Some(Sample::new(rows));
+            }
             Ok(scan)
         })?;
         let rows = self.connection.call(request, |connection| match delivery {

@@ -70,7 +70,8 @@ impl Object {
     }
 
     pub async fn read_bytes(&self, range: Range<u64>, checksums: Option<&Checksums>) -> Result<Bytes> {
-        let mut bytes = Vec::new();
+        // A damaged file may claim any length.
+        let mut bytes = Vec::with_capacity(range.end.saturating_sub(range.start).min(4 * BLOCK_BYTES) as usize);
         self.read(range, checksums, |piece| bytes.extend_from_slice(piece)).await?;
         Ok(bytes.into())
     }

@@ -21,7 +21,7 @@ use crate::error::{self, failure};
 use crate::instance::view::require_current;
 use crate::publish::change;
 use crate::request::IsCanceled;
-use crate::scan::Scan;
+use crate::scan::{LiveRows, Scan};
 use crate::storage::Objects;
 
 const NOT_NULL_VIOLATION: &str = "23502";
@@ -144,15 +144,18 @@ impl LakeTransaction {
         self.require_writable(table, &metadata)?;
         let RowChange { mut added, mut deleted, mut removed, truncate } = rows;
         let io = self.staging.io(table, &metadata, None);
-        let (mut count, mut partial) = (0, Vec::new());
+        let (mut count, mut partial, mut rewritten) = (0, Vec::new(), HashSet::new());
         if !deleted.is_empty() && !truncate {
             let scan = Scan::open(&objects, metadata.clone(), None, is_canceled)?;
-            for (path, partition, live) in objects.wait(is_canceled, scan.live_rows_of(&deleted))? {
+            for live in objects.wait(is_canceled, scan.live_rows_of(&deleted))? {
+                let LiveRows { path, partition, positions: live, manifests } = live;
                 let positions = deleted.remove(&path).unwrap_or_default() & &live;
                 count += positions.len();
-                match positions.len() == live.len() {
-                    true => drop(removed.insert(path)),
-                    false => partial.push(DeletedRows { path, partition, positions }),
+                if positions.len() == live.len() {
+                    removed.insert(path);
+                    rewritten.extend(manifests);
+                } else {
+                    partial.push(DeletedRows { path, partition, positions });
                 }
             }
             added.extend(objects.wait(is_canceled, write::position_deletes(&io, &metadata, partial))?);
@@ -167,7 +170,7 @@ impl LakeTransaction {
         }
         self.change_files(
             table,
-            commit::Change { added, removed, truncate, ..commit::Change::default() },
+            commit::Change { added, removed, truncate, rewritten, ..commit::Change::default() },
             is_canceled,
         )?;
         Ok(count)

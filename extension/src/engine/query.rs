@@ -43,6 +43,16 @@ pub fn scan_with_deleted(sql: &str, scope: Scope, take: &mut dyn FnMut(&RecordBa
     read_batches(sql, scope, false, Delivery::WithDeleted, |_| true, take).map(drop)
 }
 
+/// Like [`scan`], but the query sees only about so many rows of each table.
+pub fn scan_sample(
+    sql: &str,
+    scope: Scope,
+    rows: u64,
+    take: &mut dyn FnMut(&RecordBatch) -> Result<bool>,
+) -> Result<()> {
+    read_batches(sql, scope, false, Delivery::Sample(rows), |_| true, take).map(drop)
+}
+
 /// Runs a statement and passes each batch to `take` until it returns false. Returns false if `accepts` rejects a
 /// query's schema.
 fn read_batches(

@@ -15,6 +15,8 @@ use crate::{
 
 /// Converts a row count to the page count that PostgreSQL expects.
 const ROWS_PER_PAGE: f64 = 100.0;
+/// The sample is drawn from at most this many times its size. With the default target, that is about 50 row groups.
+const ROWS_PER_SAMPLED_ROW: u64 = 400;
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn analyze(
@@ -64,7 +66,7 @@ unsafe extern "C-unwind" fn sample(
         };
         // Only the write transaction knows a table or a column that has not been committed yet.
         let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
-        query::scan(&sql, scope, &mut keep).or_raise();
+        query::scan_sample(&sql, scope, wanted as u64 * ROWS_PER_SAMPLED_ROW, &mut keep).or_raise();
         found
     }
 }

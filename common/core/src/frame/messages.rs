@@ -247,6 +247,9 @@ pub enum Delivery {
     /// It responds as for `Streamed`, but ignores the delete files. Such a query sees the same rows of a data file in
     /// every snapshot that has the file.
     WithDeleted,
+    /// It responds as for `Streamed`, but the tables have only about this many of their rows, from evenly spaced row
+    /// groups.
+    Sample(u64),
 }
 
 /// Why PostgreSQL executed a query that was planned for pushdown.
@@ -400,6 +403,8 @@ pub struct TableStats {
     pub rows: u64,
     pub bytes: u64,
     pub files: u64,
+    #[serde(default)]
+    pub delete_files: u64,
     /// Id of the current snapshot; none for an empty table.
     #[serde(default)]
     pub snapshot: Option<i64>,

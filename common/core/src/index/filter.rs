@@ -11,7 +11,8 @@ use twox_hash::XxHash64;
 pub const BLOCK_BYTES: usize = 512;
 /// A checksum follows these bytes of a block.
 const DATA_BYTES: usize = BLOCK_BYTES - 8;
-const BITS_PER_KEY: usize = 10;
+/// The size of the filter of a run.
+pub const BITS_PER_KEY: usize = 10;
 const PROBES: usize = 7;
 
 /// The place of a filter in a file.
@@ -44,8 +45,8 @@ fn checksum(identity: u64, number: u64, data: &[u8]) -> [u8; 8] {
 }
 
 /// Returns the blocks of a filter for the keys with these [hashes](hash).
-pub fn build(identity: u64, hashes: &[u64]) -> Vec<u8> {
-    let count = (hashes.len() * BITS_PER_KEY).div_ceil(8 * DATA_BYTES).max(1);
+pub fn build(identity: u64, hashes: &[u64], bits_per_key: usize) -> Vec<u8> {
+    let count = (hashes.len() * bits_per_key).div_ceil(8 * DATA_BYTES).max(1);
     let mut blocks = vec![[0; BLOCK_BYTES]; count];
     for hash in hashes {
         bits(*hash).for_each(|(byte, bit)| blocks[(hash % count as u64) as usize][byte] |= bit);

@@ -36,6 +36,8 @@ pub struct FutureFile {
 pub enum Build {
     /// It does nothing, and the request does not count as a use.
     No,
+    /// Like `No`, and the reply has only the rows, the bounds and the filters.
+    OnlyFilters,
     /// It indexes small files at once, and large ones in the background.
     Start,
     Wait,
@@ -64,6 +66,6 @@ pub struct Coverage {
     /// No key whose first value is not NULL lies outside of this range, as in [`super::seek::Range`]. It comes from the
     /// manifests, so it needs no run.
     pub bounds: Option<(Vec<u8>, Vec<u8>)>,
-    /// Set for a unique index that covers all files. A key is absent if none of the filters may contain it.
+    /// Set for a unique index that has a filter for each file. A key is absent if none of the filters may contain it.
     pub filters: Option<Vec<super::filter::Filter>>,
 }

@@ -17,8 +17,27 @@ const DEFAULT_TARGET_BYTES: u64 = 8 * 1024 * 1024;
 /// The estimated size of a new entry.
 const ENTRY_BYTES: u64 = 1024;
 
+/// Unless the table has a target size, a manifest has at most this many entries. The removal of one file rewrites its
+/// manifest, and a query of one file decodes it.
+const ENTRIES_MAX: u64 = 1024;
+
+fn entries_max(metadata: &TableMetadata) -> u64 {
+    if metadata.properties().contains_key(TARGET_SIZE_PROPERTY) { u64::MAX } else { ENTRIES_MAX }
+}
+
+pub(super) fn file_count(manifest: &ManifestFile) -> u64 {
+    [manifest.added_files_count, manifest.existing_files_count].into_iter().flatten().map(u64::from).sum()
+}
+
+/// Whether a manifest is worth merging, because it has less than half of the most entries and this fraction of the target
+/// size.
+pub fn is_small_manifest(metadata: &TableMetadata, manifest: &ManifestFile, divisor: u64) -> bool {
+    manifest.manifest_length.unsigned_abs() < manifest_target_bytes(metadata) / divisor
+        && file_count(manifest) < entries_max(metadata) / 2
+}
+
 /// Returns the target size of a table's manifests, which is never zero.
-pub fn manifest_target_bytes(metadata: &TableMetadata) -> u64 {
+fn manifest_target_bytes(metadata: &TableMetadata) -> u64 {
     let configured = metadata.properties().get(TARGET_SIZE_PROPERTY).and_then(|value| value.parse().ok());
     configured.unwrap_or(DEFAULT_TARGET_BYTES).max(1)
 }
@@ -149,8 +168,11 @@ impl<'a> NewManifests<'a> {
     pub fn finish(self) -> Vec<(Layout, Vec<ManifestEntry>)> {
         let mut manifests = Vec::new();
         for mut group in self.groups {
-            group.entries.sort_by_cached_key(|entry| OrderKey::of_tuple(entry.data_file.partition()));
-            let count = group.bytes.div_ceil(manifest_target_bytes(self.metadata)).max(1) as usize;
+            // Files of the same age have similar values, and new ones have no sequence number yet.
+            let age = |entry: &ManifestEntry| entry.sequence_number.unwrap_or(i64::MAX);
+            group.entries.sort_by_cached_key(|entry| (OrderKey::of_tuple(entry.data_file.partition()), age(entry)));
+            let by_entries = (group.entries.len() as u64).div_ceil(entries_max(self.metadata));
+            let count = group.bytes.div_ceil(manifest_target_bytes(self.metadata)).max(by_entries).max(1) as usize;
             let length = group.entries.len().div_ceil(count);
             let mut rest = group.entries.into_iter().peekable();
             while rest.peek().is_some() {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use iceberg::spec::{FormatVersion, ManifestFile, TableMetadata};
 
-use super::manifest_target_bytes;
+use super::manifests::{file_count, is_small_manifest};
 use crate::history;
 
 /// This many manifests of one size class become one of the next.
@@ -21,12 +21,9 @@ pub fn choose(metadata: &TableMetadata, manifests: &[ManifestFile]) -> Vec<Strin
     if is_disabled || metadata.format_version() != FormatVersion::V2 || !history::was_trimmed(metadata) {
         return Vec::new();
     }
-    let small_bytes = manifest_target_bytes(metadata) / FAN_IN;
     let mut classes: HashMap<_, Vec<&ManifestFile>> = HashMap::new();
-    for manifest in manifests.iter().filter(|manifest| manifest.manifest_length.unsigned_abs() < small_bytes) {
-        let files: u64 =
-            [manifest.added_files_count, manifest.existing_files_count].into_iter().flatten().map(u64::from).sum();
-        let class = (manifest.partition_spec_id, manifest.content, files.max(1).ilog(FAN_IN));
+    for manifest in manifests.iter().filter(|manifest| is_small_manifest(metadata, manifest, FAN_IN)) {
+        let class = (manifest.partition_spec_id, manifest.content, file_count(manifest).max(1).ilog(FAN_IN));
         classes.entry(class).or_default().push(manifest);
     }
     let full = classes.into_values().filter(|class| class.len() as u64 >= FAN_IN);

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use iceberg::spec::{MAIN_BRANCH, ManifestContentType, Operation, TableMetadata, TableMetadataBuilder};
 use iceberg::{TableRequirement, TableUpdate};
-pub use manifests::manifest_target_bytes;
+pub use manifests::is_small_manifest;
 pub use snapshot::build;
 
 use crate::catalog::{Catalog, TableCommit, TableId};

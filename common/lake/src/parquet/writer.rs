@@ -42,6 +42,8 @@ const DELTA_DICTIONARY_BYTES: usize = 64 * 1024;
 const BYTES_DICTIONARY_BYTES: usize = 1024 * 1024;
 /// Compressing a page of this size takes about a millisecond, during which the thread does not yield.
 const PAGE_BYTES: usize = 256 * 1024;
+/// A lookup decodes a whole page for each column, so a table with indexes gets pages of at most this many rows.
+const INDEXED_PAGE_ROWS: usize = 2048;
 /// A file below this size is written with a single request.
 const STREAM_MIN_BYTES: u64 = 4 * 1024 * 1024;
 /// The limit on the rows that are held back to choose Bloom filters.
@@ -189,6 +191,9 @@ impl Format {
     ) -> ParquetResult<SerializedFileWriter<W>> {
         let schema = self.parquet_schema()?;
         let mut properties = base_properties(self.compression).set_offset_index_disabled(!self.has_offset_index());
+        if !self.indexed_fields.is_empty() {
+            properties = properties.set_data_page_row_count_limit(INDEXED_PAGE_ROWS);
+        }
         for (leaf, column) in schema.columns().iter().enumerate() {
             let path = column.path();
             properties = properties

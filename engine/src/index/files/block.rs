@@ -81,9 +81,13 @@ impl Block {
         &self.0[2 + 2 * self.count()..self.word(1)]
     }
 
-    pub fn entry(&self, index: usize) -> Entry<'_> {
+    pub fn entry_bytes(&self, index: usize) -> &[u8] {
         let end = if index + 1 < self.count() { self.word(index + 2) } else { self.0.len() };
-        let mut rest = &self.0[self.word(index + 1)..end];
+        &self.0[self.word(index + 1)..end]
+    }
+
+    pub fn entry(&self, index: usize) -> Entry<'_> {
+        let mut rest = self.entry_bytes(index);
         let head = take_number(&mut rest);
         let (key, mut rest) = rest.split_at(head as usize / 2);
         let place = (key, take_number(&mut rest) as u32, take_number(&mut rest));

@@ -6,8 +6,6 @@ use crate::index::base::Result;
 
 /// No row precedes this place.
 pub const START: Place<'static> = (&[], 0, 0);
-/// Stands for a data file whose entries are ignored.
-pub const IGNORED: u32 = u32::MAX;
 
 pub struct Cursor<'a> {
     segments: &'a [Segment],
@@ -118,59 +116,88 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// A cursor with new numbers for its data files, which are in the same order as the old ones.
-pub struct Input<'a> {
+/// Names the data files of a run, in the same order as their numbers. It returns `None` for a file whose entries are ignored.
+pub type Naming<'a, F> = Box<dyn Fn(u32) -> Option<F> + 'a>;
+
+pub struct Input<'a, F> {
     pub cursor: Cursor<'a>,
-    pub numbers: &'a [u32],
+    naming: Naming<'a, F>,
+    file: Option<F>,
 }
 
-impl Input<'_> {
-    pub fn place(&self) -> Place<'_> {
-        (&self.cursor.key, self.numbers[self.cursor.file as usize], self.cursor.position)
+impl<'a, F: Copy> Input<'a, F> {
+    pub fn new(cursor: Cursor<'a>, naming: Naming<'a, F>) -> Self {
+        Self { file: naming(cursor.file), cursor, naming }
+    }
+
+    pub fn place(&self) -> (&[u8], Option<F>, u64) {
+        (&self.cursor.key, self.file, self.cursor.position)
+    }
+
+    fn step(&mut self, is_backward: bool) -> Result<bool> {
+        let number = self.cursor.file;
+        let has_row = match self.file {
+            None => self.cursor.next_entry(is_backward)?,
+            Some(_) => self.cursor.step(is_backward)?,
+        };
+        if has_row && self.cursor.file != number {
+            self.file = (self.naming)(self.cursor.file);
+        }
+        Ok(has_row)
     }
 }
 
-/// Merges cursors. It also stops at entries of [ignored](IGNORED) files, so that its caller can limit the work.
-pub struct Merged<'a> {
+/// Merges cursors. A row that several runs have is returned once. It also stops at the entries of ignored files, so that its
+/// caller can limit the work.
+pub struct Merged<'a, F> {
     /// The last one has the next row.
-    inputs: Vec<Input<'a>>,
+    inputs: Vec<Input<'a, F>>,
     is_backward: bool,
 }
 
-impl<'a> Merged<'a> {
+impl<'a, F: Copy + Ord> Merged<'a, F> {
     pub fn new(is_backward: bool) -> Self {
         Self { inputs: Vec::new(), is_backward }
     }
 
-    fn precedes(&self, left: &Input<'_>, right: &Input<'_>) -> bool {
+    fn precedes(&self, left: &Input<'_, F>, right: &Input<'_, F>) -> bool {
         // An ignored entry may hide any row with its key, so it has to come first in both directions.
         let (left, right) = (left.place(), right.place());
         match self.is_backward {
-            true => left > right,
-            false => (left.0, left.1.wrapping_add(1), left.2) < (right.0, right.1.wrapping_add(1), right.2),
+            true => (left.0, left.1.is_none(), left.1, left.2) > (right.0, right.1.is_none(), right.1, right.2),
+            false => left < right,
         }
     }
 
-    pub fn add(&mut self, input: Input<'a>) {
+    pub fn add(&mut self, input: Input<'a, F>) {
         self.inputs.insert(self.inputs.partition_point(|other| self.precedes(&input, other)), input);
     }
 
-    pub fn current(&self) -> Option<&Input<'a>> {
+    pub fn current(&self) -> Option<&Input<'a, F>> {
         self.inputs.last()
     }
 
+    fn is_repeated(&self) -> bool {
+        matches!(&self.inputs[..], [.., second, first] if first.file.is_some() && first.file == second.file && first.place() == second.place())
+    }
+
     pub fn step(&mut self) -> Result<()> {
+        let mut repeating = Vec::new();
+        while self.is_repeated() {
+            repeating.extend(self.inputs.pop());
+        }
         let Some(input) = self.inputs.last_mut() else { return Ok(()) };
-        let has_row = match input.place().1 {
-            IGNORED => input.cursor.next_entry(self.is_backward)?,
-            _ => input.cursor.step(self.is_backward)?,
-        };
-        if !has_row {
+        if !input.step(self.is_backward)? {
             self.inputs.pop();
         } else if matches!(&self.inputs[..], [.., second, first] if self.precedes(second, first))
             && let Some(input) = self.inputs.pop()
         {
             self.add(input);
+        }
+        for mut input in repeating {
+            if input.step(self.is_backward)? {
+                self.add(input);
+            }
         }
         Ok(())
     }

@@ -15,11 +15,15 @@ use metrics::gauge;
 use rustix::io::Errno;
 use twox_hash::XxHash64;
 
+use super::block::Block;
+use super::planes;
 use crate::index::base::{Error, Result};
 use crate::metrics as names;
 
 /// Files of another version fail their checksums.
 const FORMAT_VERSION: u64 = 1;
+/// A flag in the size with which a stored block begins.
+const HAS_PLANES: u32 = 1 << 31;
 pub const TEMPORARY: &str = "tmp";
 const OPEN_FILES_MAX: usize = 512;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -153,7 +157,11 @@ impl DiskFile {
     pub fn read(&self, extent: Extent) -> Result<Bytes> {
         let stored = self.read_unverified(extent)?;
         let verified = stored.split_last_chunk().filter(|(bytes, sum)| **sum == self.checksum(extent.0, bytes));
-        let block = verified.and_then(|(bytes, _)| lz4_flex::decompress_size_prepended(bytes).ok());
+        let block = verified.and_then(|(bytes, _)| {
+            let (head, compressed) = bytes.split_first_chunk().map(|(head, rest)| (u32::from_le_bytes(*head), rest))?;
+            let bytes = lz4_flex::decompress(compressed, (head & !HAS_PLANES) as usize).ok()?;
+            if head & HAS_PLANES == 0 { Some(bytes) } else { planes::join(&bytes) }
+        });
         block.map(Bytes::from).ok_or_else(|| self.damaged())
     }
 
@@ -217,14 +225,22 @@ impl<'a> FileWriter<'a> {
         Ok(extent)
     }
 
-    pub fn write(&mut self, block: &[u8]) -> Result<Extent> {
-        let mut stored = lz4_flex::compress_prepend_size(block);
+    pub fn write(&mut self, block: &Block) -> Result<Extent> {
+        match planes::split(block) {
+            Some(planes) => self.write_compressed(&planes, HAS_PLANES),
+            None => self.write_compressed(&block.0, 0),
+        }
+    }
+
+    fn write_compressed(&mut self, bytes: &[u8], flags: u32) -> Result<Extent> {
+        let mut stored = lz4_flex::compress_prepend_size(bytes);
+        stored[..4].copy_from_slice(&(bytes.len() as u32 | flags).to_le_bytes());
         stored.extend(self.file.checksum(self.offset(), &stored));
         self.write_unverified(&stored)
     }
 
     pub fn write_trailer(&mut self, block: &[u8]) -> Result<()> {
-        let (_, length) = self.write(block)?;
+        let (_, length) = self.write_compressed(block, 0)?;
         self.write_unverified(&length.to_le_bytes()).map(drop)
     }
 

@@ -3,6 +3,7 @@
 pub mod block;
 pub mod cursor;
 pub mod disk;
+mod planes;
 pub mod run;
 pub mod segment;
 pub mod sort;

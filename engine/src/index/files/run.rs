@@ -8,15 +8,17 @@ use coldfront_core::index::seek::{decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::block::Place;
-use super::cursor::{Cursor, IGNORED, Input, Merged, START};
+use super::cursor::{Cursor, Input, Merged, START};
 use super::disk::{Destination, DiskFile, TEMPORARY};
-use super::segment::{Outline, Segment, SegmentWriter};
+use super::segment::{KeyHashes, Outline, Segment, SegmentWriter};
 use crate::index::base::{self, Error, Id, Result};
 use crate::request::IsCanceled;
 
-/// The extensions of the last segment of a run, of that of a row copy, and of any other segment.
+/// The extensions of the last segment of a run, of that of a row copy, of a [bare filter](Run::of_filter), and of any other
+/// segment.
 pub const RUN: &str = "run";
 pub const COPY: &str = "rows";
+pub const FILTER: &str = "keys";
 pub const PART: &str = "part";
 /// Long loops check for cancellation after this many rows.
 pub const CHECK_ROWS: u64 = 1024;
@@ -49,6 +51,23 @@ impl Run {
         let find = |outline: Outline| Some(Segment { file: parts.remove(&outline.identity)?, outline });
         let segments = outlines.into_iter().map(find).collect::<Option<_>>().ok_or(Error::Lost)?;
         Ok(Self { members, segments, is_merging: false.into() })
+    }
+
+    /// Writes a run that has only a filter. It proves that its files lack a key, but cannot find one.
+    pub fn of_filter(destination: Destination<'_>, members: Vec<Member>, keys: &KeyHashes) -> Result<Self> {
+        let (mut output, outline) = keys.write(destination)?;
+        output.write_trailer(&encode(&(&members, vec![&outline])))?;
+        Ok(Self {
+            members,
+            segments: vec![Segment { file: output.finish(FILTER)?, outline }],
+            is_merging: false.into(),
+        })
+    }
+
+    /// Returns the member for a data file, unless it is void.
+    pub fn member(&self, file: Id) -> Option<&Member> {
+        let at = self.members.binary_search_by_key(&file, |member| member.id).ok()?;
+        Some(&self.members[at]).filter(|member| !member.is_void)
     }
 
     pub fn files(&self) -> impl DoubleEndedIterator<Item = &DiskFile> {
@@ -119,21 +138,21 @@ impl<'a> RunWriter<'a> {
         self.current.push(place, payload)
     }
 
-    /// Writes the rows of other runs, each with the new numbers of its members.
+    /// Writes the rows of other runs, each with the new numbers of its members. A member without one is left out.
     pub fn merge<'r>(
         &mut self,
-        runs: impl Iterator<Item = (&'r Run, &'r [u32])>,
+        runs: impl Iterator<Item = (&'r Run, &'r [Option<u32>])>,
         is_canceled: IsCanceled<'_>,
     ) -> Result<()> {
         let (mut rows, mut count) = (Merged::new(false), 0u64);
         for (run, numbers) in runs {
             if let Some(cursor) = Cursor::open(&run.segments, START, false, false)? {
-                rows.add(Input { cursor, numbers });
+                rows.add(Input::new(cursor, Box::new(|member| numbers[member as usize])));
             }
         }
         while let Some(row) = rows.current() {
-            if row.place().1 != IGNORED {
-                self.push(row.place(), row.cursor.payload())?;
+            if let (key, Some(file), position) = row.place() {
+                self.push((key, file, position), row.cursor.payload())?;
             }
             rows.step()?;
             count += 1;

@@ -66,7 +66,7 @@ impl Tree<'_> {
 
     fn end_block(&mut self, level: usize) -> Result<()> {
         let (block, mut payload) = (self.levels[level].take(), Vec::new());
-        let (offset, length) = self.output.write(&block.0)?;
+        let (offset, length) = self.output.write(&block)?;
         block::push_number(&mut payload, offset);
         block::push_number(&mut payload, length);
         let (suffix, file, position) = block.entry(block.count() - 1).place;
@@ -80,7 +80,7 @@ impl Tree<'_> {
             self.end_block(level)?;
             level += 1;
         }
-        self.output.write(&self.levels[level].take().0)
+        self.output.write(&self.levels[level].take())
     }
 }
 
@@ -136,9 +136,40 @@ impl<'a> SegmentWriter<'a> {
         self.end_span()?;
         if self.outline.rows > 0 {
             (self.outline.root, self.outline.height) = (self.tree.write_root()?, self.tree.levels.len());
-            let filter = self.hashes.map(|hashes| filter::build(self.outline.identity, &hashes));
+            let filter = self.hashes.map(|hashes| filter::build(self.outline.identity, &hashes, filter::BITS_PER_KEY));
             self.outline.filter = filter.map(|bytes| self.tree.output.write_unverified(&bytes)).transpose()?;
         }
         Ok((self.tree.output, self.outline))
+    }
+}
+
+/// Collects keys in any order, for a file that has only a filter.
+#[derive(Default)]
+pub struct KeyHashes {
+    hashes: Vec<u64>,
+    least: Vec<u8>,
+    greatest: Vec<u8>,
+}
+
+impl KeyHashes {
+    /// A false positive of such a filter costs a scan, so it gets more bits than that of a run.
+    const BITS_PER_KEY: usize = 2 * filter::BITS_PER_KEY;
+
+    pub fn add(&mut self, key: &[u8]) {
+        if self.hashes.is_empty() || key < &self.least[..] {
+            self.least = key.to_vec();
+        }
+        if key > &self.greatest[..] {
+            key.clone_into(&mut self.greatest);
+        }
+        self.hashes.push(filter::hash(key));
+    }
+
+    pub fn write<'a>(&self, destination: Destination<'a>) -> Result<(FileWriter<'a>, Outline)> {
+        let mut output = FileWriter::create(destination)?;
+        let identity = output.file.identity;
+        let filter = output.write_unverified(&filter::build(identity, &self.hashes, Self::BITS_PER_KEY))?;
+        let (rows, first_key, last) = (self.hashes.len() as u64, self.least.clone(), (self.greatest.clone(), 0, 0));
+        Ok((output, Outline { identity, rows, filter: Some(filter), first_key, last, ..Outline::default() }))
     }
 }

@@ -80,7 +80,7 @@ impl<'a> Sorter<'a> {
         } else {
             self.spill()?;
             drop((self.items, self.bytes));
-            let numbers: Vec<u32> = (0..members.len() as u32).collect();
+            let numbers: Vec<_> = (0..members.len() as u32).map(Some).collect();
             writer.merge(self.spilled.iter().map(|run| (run, &numbers[..])), self.is_canceled)?;
         }
         writer.finish(members)

@@ -7,14 +7,14 @@ use coldfront_core::index::{Definition, Keys};
 use coldfront_core::types::ColumnType as T;
 use iceberg::spec::TableMetadata;
 
+use super::data_file::OpenFile;
+use super::files::Bounds;
 use super::schema::{Field, Schema};
 use super::values::{self, Cells, fixed};
 use crate::duckdb::table_scan::Scalar;
 use crate::index::base::{Error, Id, Result, id_of};
+use crate::request::IsCanceled;
 use crate::scan::DataFile;
-
-/// The keys from the first up to, but not including, the second.
-pub type Bounds = (Vec<u8>, Vec<u8>);
 
 /// A definition, resolved in one schema.
 pub struct Layout {
@@ -100,6 +100,7 @@ impl Layout {
             return [Some((Vec::new(), vec![u8::MAX; 2])), None];
         };
         let column = file.statistics.column(field.iceberg.id).filter(|_| field.is_comparable);
+        let column = column.as_ref();
         let prefix = |bound: &Scalar, is_upper: bool| {
             let (mut value, mut key) = (values::of_scalar(bound, field.kind())?, Vec::new());
             // Without its padding, a value may sort before the lower bound.
@@ -123,6 +124,24 @@ impl Layout {
             column.is_none_or(|column| !column.is_all_null).then_some(values),
             column.is_none_or(|column| column.nulls != Some(0)).then(|| (null.clone(), key::after(null))),
         ]
+    }
+
+    /// Passes on the key, the position and the payload of each row.
+    pub fn read_entries(
+        &self,
+        file: &OpenFile<'_>,
+        is_canceled: IsCanceled<'_>,
+        mut consume: impl FnMut(&[u8], u64, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let mut buffers = Default::default();
+        (0..file.footer.row_groups.len()).try_for_each(|group| {
+            file.read_group(group, &self.fields, is_canceled, &mut |cells, positions| {
+                positions.enumerate().try_for_each(|(row, position)| {
+                    self.encode(cells, row, &mut buffers);
+                    consume(&buffers[0], position, &buffers[1])
+                })
+            })
+        })
     }
 }
 

@@ -1,7 +1,8 @@
 //! The data files of one state of a table, which all sessions and indexes share.
 
+use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use coldfront_core::frame::Failure;
 use coldfront_core::lake_names::NO_SNAPSHOT;
@@ -10,8 +11,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use iceberg::spec::TableMetadata;
 use roaring::RoaringTreemap;
 
-use crate::index::base::{self, Error, Id, Result, id_of, now_ms};
-use crate::index::files::run::Member;
+use super::files::{Bounds, Files};
+use crate::index::base::{self, Error, Id, Result, id_of, lock, now_ms};
 use crate::request::IsCanceled;
 use crate::scan::{DataFile, REQUESTS_MAX, Scan};
 use crate::storage::{Objects, TableIo};
@@ -43,60 +44,68 @@ impl Version {
     }
 }
 
-#[derive(Clone)]
-pub struct LiveFile {
-    pub id: Id,
-    pub data: Arc<DataFile>,
-    deleted: OnceLock<Option<Arc<RoaringTreemap>>>,
-}
-
-impl LiveFile {
-    pub fn new(data: Arc<DataFile>) -> Self {
-        Self { id: id_of(format!("{} {} {}", data.size, data.rows, data.url)), data, deleted: OnceLock::new() }
-    }
-
-    /// Returns `None` until [`State::load_deletes`] has been called for the file.
-    pub fn is_deleted(&self, position: u64) -> Option<bool> {
-        Some(self.deleted.get()?.as_ref().is_some_and(|deleted| deleted.contains(position)))
-    }
-
-    pub fn member(&self) -> Member {
-        Member { id: self.id, rows: self.data.rows, sequence: self.data.sequence_number, ..Member::default() }
-    }
-}
-
 pub struct State {
     pub(in crate::index) id: Id,
     pub(in crate::index) io: TableIo,
-    /// The files that have rows, sorted by ID.
-    pub(in crate::index) files: Vec<LiveFile>,
+    /// The files that have rows.
+    pub(in crate::index) files: Files,
+    pub(in crate::index) rows: u64,
+    pub(in crate::index) bytes: u64,
     pub(in crate::index) used_ms: AtomicU64,
     /// Why no index can serve this state.
     pub(in crate::index) obstacle: Option<&'static str>,
     scan: Scan,
+    /// The deleted rows of the files whose deletes have been loaded, by their numbers.
+    deleted: RwLock<HashMap<usize, Option<Arc<RoaringTreemap>>>>,
+    bounds: Mutex<HashMap<Id, Option<Bounds>>>,
 }
 
 impl State {
-    pub(in crate::index) fn load(version: &Version, is_canceled: IsCanceled<'_>) -> Result<Self, Failure> {
+    /// An earlier state of the table saves the work for the files that both have.
+    pub(in crate::index) fn load(
+        version: &Version,
+        earlier: Option<&Self>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<Self, Failure> {
         let Version { objects, metadata, .. } = version;
         objects.stores.require_client_planning(metadata.location()).map_err(|cause| objects.failure(&cause))?;
         let mut scan = Scan::open(objects, metadata.clone(), version.snapshot, is_canceled)?;
         scan.add_staged(&version.staged);
-        let files = objects.wait(is_canceled, scan.all_files())?;
-        let mut files: Vec<_> = files.into_iter().filter(|file| file.rows > 0).map(LiveFile::new).collect();
-        files.sort_unstable_by_key(|file| file.id);
-        if !scan.has_delete_files() {
-            files.iter_mut().for_each(|file| file.deleted = None.into());
-        }
-        let obstacle = match files.windows(2).any(|pair| pair[0].id == pair[1].id) {
+        let files = objects.wait(is_canceled, Files::load(&scan, earlier.map(|earlier| &earlier.files)))?;
+        let obstacle = match files.has_duplicates {
             true => Some("the Iceberg table lists a data file twice"),
             false => metadata.uuid().is_nil().then_some("the Iceberg table has no UUID"),
         };
-        Ok(Self { id: version.id(), io: objects.table(metadata), files, used_ms: now_ms().into(), obstacle, scan })
+        Ok(Self {
+            id: version.id(),
+            io: objects.table(metadata),
+            rows: files.rows(),
+            bytes: files.bytes(),
+            files,
+            used_ms: now_ms().into(),
+            obstacle,
+            scan,
+            deleted: RwLock::default(),
+            bounds: Mutex::default(),
+        })
     }
 
     pub(in crate::index) fn number_of(&self, id: Id) -> Option<usize> {
-        self.files.binary_search_by_key(&id, |file| file.id).ok()
+        self.files.number_of(id)
+    }
+
+    /// Like [`Files::bounds`]. Every session asks for them once in each state.
+    pub(in crate::index) fn bounds(&self, index: Id, of_file: impl Fn(&DataFile) -> Option<Bounds>) -> Option<Bounds> {
+        lock(&self.bounds).entry(index).or_insert_with(|| self.files.bounds(index, of_file)).clone()
+    }
+
+    /// Returns `None` until [`Self::load_deletes`] has been called for the file.
+    pub(in crate::index) fn is_deleted(&self, number: usize, position: u64) -> Option<bool> {
+        if !self.scan.has_delete_files() {
+            return Some(false);
+        }
+        let all = self.deleted.read().unwrap_or_else(PoisonError::into_inner);
+        Some(all.get(&number)?.as_ref().is_some_and(|deleted| deleted.contains(position)))
     }
 
     pub(in crate::index) fn load_deletes(
@@ -104,13 +113,14 @@ impl State {
         numbers: impl Iterator<Item = usize>,
         is_canceled: IsCanceled<'_>,
     ) -> Result<()> {
-        let missing = numbers.map(|number| &self.files[number]).filter(|file| file.deleted.get().is_none());
-        let loads = stream::iter(missing).map(Ok::<_, Error>).try_for_each_concurrent(REQUESTS_MAX, |file| async {
+        let missing = numbers.filter(|number| self.is_deleted(*number, 0).is_none());
+        let load = |number: usize| async move {
             base::check(is_canceled)?;
-            let deleted = self.scan.deleted_rows(&file.data).await?;
-            file.deleted.get_or_init(|| deleted);
+            let deleted = self.scan.deleted_rows(&self.files[number].data).await?;
+            self.deleted.write().unwrap_or_else(PoisonError::into_inner).insert(number, deleted);
             Ok(())
-        });
+        };
+        let loads = stream::iter(missing).map(Ok::<_, Error>).try_for_each_concurrent(REQUESTS_MAX, load);
         base::wait(&self.io.objects, is_canceled, loads)
     }
 }

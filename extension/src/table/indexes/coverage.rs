@@ -61,7 +61,7 @@ pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
         return Ok(coverage);
     };
     let has_worker = match build {
-        Build::No => return Ok(Coverage { is_building: builder.job.is_running(), ..coverage }),
+        Build::No | Build::OnlyFilters => return Ok(Coverage { is_building: builder.job.is_running(), ..coverage }),
         _ if coverage.obstacle.is_some() => return Ok(coverage),
         Build::Start if uncovered_rows(&coverage) > SMALL_ROWS => builder.start_worker() || builder.job.is_running(),
         _ => builder.complete(&coverage).map(|()| false)?,

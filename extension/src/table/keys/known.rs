@@ -83,7 +83,7 @@ fn cover(lake: &Lake, index: &Definition) -> Result<Option<Coverage>> {
             session::ensure_connected()?;
             session::with(|s| s.send_latest_context(&[]))?;
         }
-        indexes::request(&Request::Cover { target, build: Build::No })
+        indexes::request(&Request::Cover { target, build: Build::OnlyFilters })
     };
     in_temporary_context(|| coverage::newest_target(lake, index)?.map(ask).transpose())
         .map_err(|error| error.on_relation(&lake.cold.relation))

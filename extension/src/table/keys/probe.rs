@@ -123,7 +123,8 @@ impl Probe<'_> {
         unsafe {
             with_reader((self.lake, self.key), self.is_for_write || !is_exact, self.is_for_write, |reader| {
                 let reply = reader.seek(&mut request)?.filter(|(_, found)| found[0].resume.is_none());
-                let Some((rows, found)) = reply else { return Ok(None) };
+                // The engine may meanwhile have built filters for the files that the index lacks.
+                let Some((rows, found)) = reply else { return known.note_absent(self.lake, Vec::new()).map(|()| None) };
                 known.scanned_us = 0;
                 if found[0].rows.is_empty() {
                     known.note_absent(self.lake, vec![known.key.clone()])?;

@@ -1,0 +1,53 @@
+//! Restricts a scan to evenly spaced row groups, so that ANALYZE reads a bounded part of a large table.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+
+use coldfront_lake::parquet::writer::ROW_GROUP_ROWS;
+
+use super::data_file::DataFile;
+
+/// A file is divided into parts of this many rows, each of which has the same chance to be read.
+const PART_ROWS: u64 = ROW_GROUP_ROWS as u64;
+/// Opening a file costs about as much as reading this many rows.
+const FILE_ROWS_MIN: u64 = 4096;
+
+pub struct Sample {
+    rows: u64,
+    /// The numbers of the chosen parts of each file. This is unset if all rows are read.
+    parts: OnceLock<HashMap<Arc<str>, Vec<u64>>>,
+}
+
+impl Sample {
+    pub fn new(rows: u64) -> Self {
+        Self { rows, parts: OnceLock::new() }
+    }
+
+    /// Chooses the parts, and removes the files that have none.
+    pub(super) fn choose(&self, files: &mut Vec<Arc<DataFile>>) {
+        let total: u64 = files.iter().map(|file| file.rows.max(FILE_ROWS_MIN)).sum();
+        if total <= self.rows {
+            return;
+        }
+        let choose = || {
+            let count: u64 = files.iter().map(|file| file.rows.div_ceil(PART_ROWS)).sum();
+            let wanted = ((count as f64 * self.rows as f64 / total as f64).ceil() as u64).max(1);
+            let all = files.iter().flat_map(|file| (0..file.rows.div_ceil(PART_ROWS)).map(move |part| (file, part)));
+            let mut chosen = HashMap::<_, Vec<u64>>::new();
+            // The middle of each of `wanted` equal stretches falls into one part.
+            let middles_before = |number: u64| (2 * number * wanted + count - 1) / (2 * count);
+            for ((file, part), _) in all.zip(0..).filter(|(_, at)| middles_before(at + 1) > middles_before(*at)) {
+                chosen.entry(file.url.clone()).or_default().push(part);
+            }
+            chosen
+        };
+        let parts = self.parts.get_or_init(choose);
+        files.retain(|file| parts.contains_key(&file.url));
+    }
+
+    /// Whether a row group has the first row of a chosen part or begins in one.
+    pub(super) fn has(&self, file: &DataFile, rows: &std::ops::Range<u64>) -> bool {
+        let is_in = |part: &u64| rows.contains(&(part * PART_ROWS)) || rows.start / PART_ROWS == *part;
+        self.parts.get().is_none_or(|parts| parts.get(&file.url).is_some_and(|parts| parts.iter().any(is_in)))
+    }
+}
