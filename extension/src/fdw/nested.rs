@@ -19,6 +19,8 @@ pub struct Nested {
     pub excluded: RowSet,
     /// Unless this is empty, no other data file has a matching row. The query must have neither ORDER BY nor LIMIT.
     pub files: Vec<String>,
+    /// Likewise, no row with another ID matches.
+    pub rows: Vec<u64>,
     pub join_keys: Option<SharedKeys>,
     /// The scans whose version of the table this one reads.
     pub group: Option<usize>,

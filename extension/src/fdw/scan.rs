@@ -49,6 +49,7 @@ struct ForeignScan {
     join_keys: Option<SharedKeys>,
     /// As in [`super::Nested`].
     files: Vec<String>,
+    rows: Vec<u64>,
     /// The stream was opened as the statement started, and no row has been read yet.
     is_early: bool,
     /// A real table may change or lock the rows.
@@ -316,7 +317,8 @@ impl ForeignScan {
         let keys = self.join_keys.as_ref().filter(|_| self.has_join_keys()).map(|keys| keys.borrow());
         let files: Vec<_> = self.files.iter().map(|file| coldfront_core::quote::literal(file)).collect();
         let is_listed = (!files.is_empty()).then(|| format!("filename IN ({})", files.join(", ")));
-        for condition in keys.iter().flat_map(|keys| keys.conditions()).chain(is_listed) {
+        let is_named = (!self.rows.is_empty()).then(|| join_keys::among_rows(self.rows.iter().copied())).flatten();
+        for condition in keys.iter().flat_map(|keys| keys.conditions()).chain(is_listed).chain(is_named) {
             let is_first =
                 sql.is_empty() && matches!(self.plan.sql.0.last(), Some(Piece::Table(_) | Piece::Past { .. }));
             sql += &format!(" {} {condition}", if is_first { "WHERE" } else { "AND" });

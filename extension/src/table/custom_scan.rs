@@ -10,6 +10,7 @@ mod index_rows;
 mod key_batches;
 mod locking;
 mod merge;
+mod named_rows;
 mod outer_rows;
 mod plan;
 mod requests;

@@ -108,6 +108,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             whole_files: WholeFiles::excluding(nested.excluded),
             join_keys: nested.join_keys,
             files: nested.files,
+            rows: nested.rows,
             is_early: false,
             is_for_write: nested.is_for_write,
             shared_key: None,

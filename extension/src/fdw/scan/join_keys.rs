@@ -73,26 +73,22 @@ struct Key {
 impl JoinKeys {
     /// Returns the conditions for the engine.
     pub(super) fn conditions(&self) -> impl Iterator<Item = String> {
-        let among = |column: &str, ty, values: &[_]| {
+        self.keys.iter().filter_map(|key| match key.places {
             // SAFETY: the values have the key's type, and live as long as the executor.
-            Some(format!("{column} IN ({})", unsafe { literal::as_rows(ty, values) }?))
-        };
-        self.keys.iter().filter_map(move |key| {
-            if key.places.is_none() {
-                return among(&key.column, key.ty, &key.values);
-            }
-            let place = |id: &pg_sys::Datum| {
-                rowid::resolve(id.value() as u64, |file, at| (quote::literal(file), Some(at.into())))
-            };
-            let (mut files, positions): (BTreeSet<_>, Vec<_>) = key.values.iter().flatten().map(place).unzip();
-            files.insert("''".to_owned());
-            Some(format!(
-                "filename IN ({}) AND {}",
-                Vec::from_iter(files).join(", "),
-                among("file_row_number", key.ty, &positions)?
-            ))
+            None => Some(format!("{} IN ({})", key.column, unsafe { literal::as_rows(key.ty, &key.values) }?)),
+            Some(_) => among_rows(key.values.iter().flatten().map(|id| id.value() as u64)),
         })
     }
+}
+
+/// Returns a condition that the rows with these IDs satisfy, and few others.
+pub(super) fn among_rows(ids: impl Iterator<Item = u64>) -> Option<String> {
+    let place = |id| rowid::resolve(id, |file, at| (quote::literal(file), Some(at.into())));
+    let (mut files, positions): (BTreeSet<_>, Vec<_>) = ids.map(place).unzip();
+    files.insert("''".to_owned());
+    // SAFETY: the positions are values of type bigint.
+    let positions = unsafe { literal::as_rows(ColumnType::Int8, &positions) }?;
+    Some(format!("filename IN ({}) AND file_row_number IN ({positions})", Vec::from_iter(files).join(", ")))
 }
 
 /// An equality of a join. The outer operand comes first.

@@ -11,7 +11,7 @@ use super::{
     heap_rows::HeapRows,
     index_rows::{IndexRows, Step},
     key_batches::{KeyBatches, Row},
-    outer_rows,
+    named_rows, outer_rows,
     plan::Plan,
     requests::{self, locks_found_row, with_request},
 };
@@ -309,6 +309,12 @@ impl ColdRows {
             // A batch has other keys, and a sorted query prunes by its order.
             if let Some(index) = self.index.as_mut().filter(|_| self.batches.is_none() && plan.order.is_empty()) {
                 nested.files = std::mem::take(&mut index.files_to_scan);
+            }
+            if self.batches.is_none() && plan.order.is_empty() {
+                match named_rows::among(node) {
+                    Some(rows) if rows.is_empty() => return Ok(Phase::Done),
+                    rows => nested.rows = rows.unwrap_or_default(),
+                }
             }
             let open = |conditions: &[*mut pg_sys::Node], first_batch| {
                 with_request((node, plan), (conditions, true), |request| {
