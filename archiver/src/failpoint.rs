@@ -25,6 +25,8 @@ pub const DROPPED: &str = "dropped";
 pub const ADVANCING: &str = "advancing";
 pub const MOVING: &str = "moving";
 pub const PACKING: &str = "packing";
+pub const COPYING: &str = "copying";
+pub const REPLACING: &str = "replacing";
 pub const REINDEXING: &str = "reindexing";
 /// These belong to the command `restore`, and to a pass that brings rows back for a longer hot period.
 pub const RESTORING: &str = "restoring";

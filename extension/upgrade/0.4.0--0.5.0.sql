@@ -48,3 +48,6 @@ BEGIN
     END IF;
 END
 $$;
+
+DROP FUNCTION IF EXISTS coldfront._estimate_savings(coldfront.partition_config, name);
+DROP FUNCTION IF EXISTS coldfront._row_obstacles(coldfront.partition_config);

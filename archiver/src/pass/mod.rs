@@ -4,14 +4,17 @@ mod archive;
 mod cutover;
 mod expire;
 mod export;
+mod first_pass;
 pub mod lock;
 pub mod owner;
+mod pacing;
 mod plan;
 mod replay;
 mod rows;
 pub mod script;
 pub mod statements;
 pub mod table;
+mod tier;
 
 use std::process::ExitCode;
 
@@ -31,6 +34,8 @@ use crate::settings::Settings;
 /// The result of processing a table.
 pub enum Outcome {
     Done,
+    /// An automatic pass has used up its turn. Its outcome is not recorded, so it stays due.
+    Paused,
     /// Another archiver is processing it.
     Elsewhere,
 }
@@ -116,6 +121,10 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
             tracing::info!(table = name, "done");
             true
         }
+        Ok(Outcome::Paused) => {
+            tracing::info!(table = name, "continuing in the next round");
+            true
+        }
         Ok(Outcome::Elsewhere) => {
             tracing::warn!(table = name, "skipping the table while another archiver works on it");
             true
@@ -132,7 +141,7 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
 async fn note(lifecycle: &Lifecycle, outcome: &Result<Outcome>, settings: &Settings) -> Result<()> {
     let error = match outcome {
         Ok(Outcome::Done) => None,
-        Ok(Outcome::Elsewhere) => return Ok(()),
+        Ok(Outcome::Elsewhere | Outcome::Paused) => return Ok(()),
         Err(error) => Some(error.chain()),
     };
     let table = lifecycle.name();

@@ -2,15 +2,16 @@
 //! batches, give their space back if those were most of the table, and enforce retention.
 //! `extension/sql/tiering/row_passes.sql` records the progress, so a pass can stop at any point.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use coldfront_program::progress::Progress;
 use sqlx::postgres::types::Oid;
-use sqlx::{AssertSqlSafe, Postgres};
 
-use super::expire;
+use super::pacing::Pace;
 use super::statements as sql;
-use crate::db::{During, LockRetries, with_lock_retries};
+use super::tier::Tier;
+use super::{expire, first_pass};
+use crate::db::During;
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::lifecycle::Lifecycle;
@@ -20,23 +21,16 @@ use crate::work::Work;
 /// The bounds of the rows to look for in one batch. The server ends a batch early if it takes too long. Each batch
 /// becomes a file, and the largest just fits into two row groups.
 const BATCH_ROWS: (i64, i64) = (5_000, 490_000);
-/// An automatic pass then lets the compactor and the other databases have their turn.
-const AUTOMATIC_TIME: Duration = Duration::from_secs(600);
 /// Rows that are inserted or locked meanwhile can keep the last pages in use.
 const SHRINK_ROUNDS: usize = 3;
 
-/// The table or one of its partitions.
-struct Tier<'a, 'w> {
-    work: &'a mut Work<'w>,
-    lifecycle: &'a Lifecycle,
-    began: Instant,
-    id: Oid,
-    /// The name as the server has quoted it.
-    name: String,
-}
-
 pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
     let outcome = visit_tiers(work, lifecycle).await;
+    // During a first pass, expired rows could only be deleted one by one. Right after it, they go as whole files.
+    if matches!(outcome, Ok(false)) && is_in_first_pass(work).await? {
+        return Ok(());
+    }
+    let outcome = outcome.map(drop);
     // A long transaction, or another program's row that violates a key, can stop the other steps in every pass. Neither
     // may keep rows past their retention.
     let is_violation = |error: &Error| error.sqlstate().is_some_and(|state| state.starts_with("23"));
@@ -48,8 +42,16 @@ pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
     outcome
 }
 
-async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
-    let began = Instant::now();
+async fn is_in_first_pass(work: &mut Work<'_>) -> Result<bool> {
+    let query = "SELECT EXISTS (SELECT FROM coldfront._leaf_tables(to_regclass(format('%I.%I', $1, $2))) AS t \
+                 WHERE coldfront._hides_lake(t))";
+    let query = sqlx::query_scalar(query).bind(&work.table.schema).bind(&work.table.name);
+    Ok(query.fetch_one(&mut work.connection).await.during("looking for a first pass")?)
+}
+
+/// Returns false if the pass has stopped early.
+async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<bool> {
+    let pace = &mut Pace::begin();
     // Pages that VACUUM leaves in the kernel's cache would delay the syncs of a later batch, for which writers wait.
     sqlx::raw_sql("SET backend_flush_after = '1MB'")
         .execute(&mut work.connection)
@@ -62,59 +64,40 @@ async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
         .await
         .during("looking for due rows")?;
     for (id, name) in tiers {
-        if !(Tier { work, lifecycle, began, id, name }).run().await? {
-            break;
+        if !(Tier { work, lifecycle, pace, id, name }).run().await? {
+            return Ok(false);
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 impl Tier<'_, '_> {
     /// Returns false if the pass has to stop early.
     async fn run(&mut self) -> Result<bool> {
-        self.step::<(Option<String>,)>("advancing the cutoff", sql::ADVANCE_CUTOFF, 0, Some(failpoint::ADVANCING))
-            .await?;
-        if !self.restore_rows().await? {
+        if !first_pass::advance_cutoff(self).await? || !self.restore_rows().await? {
             return Ok(false);
         }
         let (mut phase,): (String,) = self.step("beginning the pass", sql::BEGIN_ROW_PASS, 0, None).await?;
+        let mut has_moved_rows = false;
         loop {
+            has_moved_rows |= phase == "moving rows";
             let is_complete = match phase.as_str() {
                 "moving rows" => self.move_rows().await?,
                 "shrinking the heap" => self.shrink().await?,
                 "rebuilding indexes" => self.reindex().await.map(|()| true)?,
-                _ => return Ok(true),
+                _ if has_moved_rows => return Ok(true),
+                // The pass was resumed in a later phase, and rows may have become due since it moved any.
+                _ => {
+                    (phase,) = self.step("beginning the pass", sql::BEGIN_ROW_PASS, 0, None).await?;
+                    has_moved_rows = true;
+                    continue;
+                }
             };
             if !is_complete {
                 return Ok(false);
             }
             (phase,) = self.step("recording the progress", sql::NEXT_ROW_PHASE, 0, None).await?;
         }
-    }
-
-    /// Runs a query on the table and a number in a transaction of its own, which gives way to other sessions.
-    async fn step<T>(&mut self, what: &str, query: &'static str, number: i64, point: Option<&'static str>) -> Result<T>
-    where
-        T: for<'r> sqlx::FromRow<'r, <Postgres as sqlx::Database>::Row> + Send + Unpin,
-    {
-        let (id, wait) = (self.id, self.work.settings.lock_wait);
-        with_lock_retries(&mut self.work.connection, what, wait, async |transaction| {
-            let row = sqlx::query_as(query).bind(id).bind(number).fetch_one(&mut **transaction).await?;
-            if let Some(point) = point {
-                failpoint::reach(point).await;
-            }
-            Ok(row)
-        })
-        .await
-    }
-
-    /// Leaves the writers that a step has blocked as much time as the step took. Returns whether the pass may continue.
-    async fn rest(&mut self, began: Instant, blocks_others: bool) -> Result<bool> {
-        if blocks_others {
-            tokio::time::sleep(began.elapsed().min(Duration::from_secs(2))).await;
-        }
-        let has_time = !self.work.settings.is_automatic || self.began.elapsed() < AUTOMATIC_TIME;
-        Ok(has_time && self.lifecycle.reload(&mut self.work.connection).await?.is_some())
     }
 
     /// Brings back the cold rows that a longer hot period covers, until the cutoff could be lowered.
@@ -158,7 +141,11 @@ impl Tier<'_, '_> {
         self.work.record_phase("export", phase_began);
         let (is_many,) = self.step("recording the progress", "SELECT coldfront._has_moved_many($1)", 0, None).await?;
         if is_many {
+            // The engine indexes the moved rows in the background, so that no statement has to wait for that.
+            self.step::<(bool,)>("preparing the indexes", sql::PREPARE_INDEXES, 0, None).await?;
             self.maintain(format!("VACUUM (ANALYZE) {}", self.name)).await?;
+        } else {
+            self.step::<(Option<String>,)>("sampling the cold rows", sql::ANALYZE_COLD_TIER, 0, None).await?;
         }
         Ok(true)
     }
@@ -166,15 +153,18 @@ impl Tier<'_, '_> {
     /// The old rows lay at the start of the table, and VACUUM returns only the space at its end.
     async fn shrink(&mut self) -> Result<bool> {
         let size = "SELECT pg_relation_size($1)";
-        self.vacuum_after_snapshots().await?;
+        if self.step::<(bool,)>("shrinking the heap", "SELECT coldfront._packed_to($1) IS NULL", 0, None).await?.0 {
+            self.vacuum_after_snapshots().await?;
+        }
         for _ in 0..SHRINK_ROUNDS {
             let (before,): (i64,) = self.step("measuring the table", size, 0, None).await?;
-            let mut next = Some(i64::MAX);
-            while let Some(end) = next {
+            loop {
                 let began = Instant::now();
-                let blocks_others;
-                (next, blocks_others) =
-                    self.step("shrinking the heap", sql::PACK_ROWS, end, Some(failpoint::PACKING)).await?;
+                let (has_more, blocks_others): (bool, bool) =
+                    self.step("shrinking the heap", sql::PACK_ROWS, 0, Some(failpoint::PACKING)).await?;
+                if !has_more {
+                    break;
+                }
                 if !self.rest(began, blocks_others).await? {
                     return Ok(false);
                 }
@@ -190,20 +180,8 @@ impl Tier<'_, '_> {
 
     /// VACUUM cannot remove the rows that an older snapshot still sees.
     async fn vacuum_after_snapshots(&mut self) -> Result<()> {
-        let (what, now) = ("shrinking the heap", "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint");
-        let (horizon,): (i64,) = self.step(what, now, 0, None).await?;
-        self.wait_for_snapshots(what, horizon).await?;
+        self.wait_for_present_snapshots("shrinking the heap").await?;
         self.maintain(format!("VACUUM {}", self.name)).await
-    }
-
-    async fn wait_for_snapshots(&mut self, what: &str, horizon: i64) -> Result<()> {
-        let mut tries = LockRetries::new(self.work.settings.lock_wait);
-        while let (Some::<i32>(pid),) =
-            self.step(what, "SELECT coldfront._holder_of_old_rows($2)", horizon, None).await?
-        {
-            tries.skip(what, format!("the transaction of process {pid} still needs the rows that were moved")).await?;
-        }
-        Ok(())
     }
 
     async fn reindex(&mut self) -> Result<()> {
@@ -214,14 +192,5 @@ impl Tier<'_, '_> {
             self.maintain(format!("DROP INDEX CONCURRENTLY IF EXISTS {index}")).await?;
         }
         self.maintain(format!("REINDEX TABLE CONCURRENTLY {}", self.name)).await
-    }
-
-    /// Runs a statement that blocks no reader or writer, and cannot be part of a transaction.
-    async fn maintain(&mut self, statement: String) -> Result<()> {
-        sqlx::raw_sql(AssertSqlSafe(statement.as_str()))
-            .execute(&mut self.work.connection)
-            .await
-            .during(&*statement)?;
-        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 
 use std::time::Instant;
 
+use super::pacing::Pace;
 use super::statements as sql;
 use super::{Outcome, archive, expire, lock, owner, rows};
 use crate::db::{self, During, with_lock_retries};
@@ -45,18 +46,24 @@ async fn perform(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<Outcome> 
     owner::check(&mut work.connection, &work.table).await?;
     // Report these errors at the end, because they do not prevent archiving new ranges.
     let mut errors = archive::finish_earlier(work).await?;
+    let (pace, mut outcome) = (Pace::begin(), Outcome::Done);
     let lifecycle = loop {
+        let began = Instant::now();
         let Some(now) = lifecycle.reload(&mut work.connection).await? else { return Ok(skipped(work)) };
         let Some(upper) = next_cutoff(work, None).await? else { break now };
         let Some(archived) = archive::range(work, &now, &upper).await? else { continue };
         work.partitions("archived", archived.partitions);
         errors.extend(archived.kept);
+        if next_cutoff(work, None).await?.is_some() && !pace.allows_more(work, began.elapsed()).await? {
+            outcome = Outcome::Paused;
+            break now;
+        }
     };
     purge_invisible(work).await?;
     if lifecycle.retention_period.is_some() {
         expire::cold_rows(work).await?;
     }
-    if errors.is_empty() { Ok(Outcome::Done) } else { Err(Error::Incomplete(errors.join("; "))) }
+    if errors.is_empty() { Ok(outcome) } else { Err(Error::Incomplete(errors.join("; "))) }
 }
 
 async fn premake(work: &mut Work<'_>) -> Result<()> {

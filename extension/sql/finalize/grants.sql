@@ -36,7 +36,7 @@ GRANT INSERT, DELETE, UPDATE ON coldfront.tiered_views TO coldfront_admin;
 REVOKE EXECUTE ON ALL ROUTINES IN SCHEMA coldfront FROM PUBLIC;
 GRANT EXECUTE ON ALL ROUTINES IN SCHEMA coldfront TO coldfront_admin;
 GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations(), coldfront._read_tiering_progress(),
-    coldfront._pushdown_statistics(), coldfront._index_reports TO pg_monitor;
+    coldfront._time_remaining, coldfront._pushdown_statistics(), coldfront._index_reports TO pg_monitor;
 GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text), coldfront._merge_moments, coldfront._merge_comoments
     TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront._engine_literal, coldfront._engine_list, coldfront._iceberg_async_active TO PUBLIC;

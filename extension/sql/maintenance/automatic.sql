@@ -201,6 +201,9 @@ DECLARE
     v_name      text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
     v_growth    bigint[] := coldfront._lake_growth(p_entry.iceberg_table);
     v_is_own    boolean := coldfront._is_self_maintained(p_entry);
+    v_compact   text := CASE WHEN v_is_own AND NOT current_setting('coldfront.auto_maintenance')::boolean
+                             THEN E'ALTER SYSTEM SET coldfront.auto_maintenance = on;\nSELECT pg_reload_conf();'
+                             ELSE 'coldfront-compactor run --table ' || coldfront._shell_quote(v_name) END;
     -- A table with many partitions has many files even after compaction.
     v_compacted bigint := (SELECT s.files
                              FROM coldfront.maintenance_state AS s
@@ -213,9 +216,14 @@ BEGIN
         RETURN QUERY SELECT 'warning',
                             format('%s has %s small files that have not been compacted, which slows down its queries',
                                    v_name, v_growth[1]),
-                            CASE WHEN v_is_own AND NOT current_setting('coldfront.auto_maintenance')::boolean
-                                 THEN E'ALTER SYSTEM SET coldfront.auto_maintenance = on;\nSELECT pg_reload_conf();'
-                                 ELSE 'coldfront-compactor run --table ' || coldfront._shell_quote(v_name) END;
+                            v_compact;
+    END IF;
+    -- Maintenance leaves a data file a few delete files, and queries slow down with some thousands.
+    IF v_growth[4] >= 1000 + 8 * v_growth[1] THEN
+        RETURN QUERY SELECT 'warning',
+                            format('%s has %s delete files that have not been merged, which slows down its queries',
+                                   v_name, v_growth[4]),
+                            v_compact;
     END IF;
     RETURN QUERY
         SELECT 'warning',

@@ -6,7 +6,7 @@
 -- Returns the version of the loaded library.
 CREATE OR REPLACE FUNCTION coldfront._library_version() RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_library_version_wrapper';
--- Returns the free and total bytes of the file system that contains a path.
+-- Returns the free and total bytes of the file system that contains a path, and then its free and total inodes.
 CREATE OR REPLACE FUNCTION coldfront._disk_space(p_path text) RETURNS bigint[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_disk_space_wrapper';
 
@@ -35,8 +35,9 @@ BEGIN
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
     FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'copies',
-                                  'tables', 'files', 'indexes', 'restore', 'limits', 'roles', 'publications',
-                                  'replication', 'mesh', 'durability', 'topology', 'engine', 'space', 'clock'] LOOP
+                                  'tables', 'files', 'indexes', 'restore', 'limits', 'scale', 'roles',
+                                  'publications', 'replication', 'mesh', 'durability', 'topology', 'engine', 'space',
+                                  'clock'] LOOP
         BEGIN
             RETURN QUERY
                 EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',

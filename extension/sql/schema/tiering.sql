@@ -1,7 +1,7 @@
 -- The state of tiered tables: their configuration, their cutoffs and the archiver's progress.
 
 CREATE SCHEMA IF NOT EXISTS coldfront_archive;
-COMMENT ON SCHEMA coldfront_archive IS 'ColdFront: changes captured while partitions are archived';
+COMMENT ON SCHEMA coldfront_archive IS 'ColdFront: the working tables of archive passes';
 
 -- The lifecycle of each partitioned table. Tables are identified by name, because OIDs differ between servers.
 CREATE TABLE IF NOT EXISTS coldfront.partition_config (
@@ -106,9 +106,17 @@ ALTER TABLE coldfront.row_pass
     ADD COLUMN IF NOT EXISTS settled_by bigint,
     -- The cutoff with which a pass last finished moving rows.
     ADD COLUMN IF NOT EXISTS moved_below text,
+    -- What the copies of a first pass depend on, its last step, and those of the moved rows that it has copied.
+    ADD COLUMN IF NOT EXISTS basis bigint,
+    ADD COLUMN IF NOT EXISTS advanced_at timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    ADD COLUMN IF NOT EXISTS rows_copied bigint NOT NULL DEFAULT 0,
+    -- The moved rows that a VACUUM of this pass has removed, and the block down to which it has emptied the heap.
+    ADD COLUMN IF NOT EXISTS rows_vacuumed bigint NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS packed_to bigint,
     DROP CONSTRAINT IF EXISTS row_pass_phase_check,
     ADD CONSTRAINT row_pass_phase_check
-        CHECK (phase IN ('restoring rows', 'moving rows', 'shrinking the heap', 'rebuilding indexes', 'done'));
+        CHECK (phase IN ('copying rows', 'building indexes', 'catching up', 'restoring rows', 'moving rows',
+                         'shrinking the heap', 'rebuilding indexes', 'done'));
 COMMENT ON TABLE coldfront.row_pass IS 'Progress of the archiver on tables that are tiered by rows';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.row_pass TO coldfront_admin;
 

@@ -15,12 +15,17 @@ CREATE OR REPLACE FUNCTION coldfront._kind(p_entry coldfront.tiered_views) RETUR
 -- table that of its view.
 CREATE OR REPLACE FUNCTION coldfront._entry_of(p_relation regclass) RETURNS coldfront.tiered_views
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT v.* FROM coldfront.tiered_views AS v, pg_class AS c, pg_namespace AS n
+    SELECT v.*
+      FROM pg_class AS c
+      JOIN pg_namespace AS n ON n.oid = c.relnamespace,
+           -- With OR, the registry would be scanned whole.
+           LATERAL (SELECT * FROM coldfront.tiered_views WHERE schema_name = n.nspname AND table_name = c.relname
+                    UNION ALL
+                    SELECT * FROM coldfront.tiered_views
+                     WHERE n.nspname = 'coldfront_base' AND foreign_table = c.relname) AS v
      WHERE c.oid IN (
                p_relation,
                (SELECT min(inhparent) FROM pg_inherits WHERE inhrelid = p_relation AND coldfront._is_real(p_relation)))
-       AND n.oid = c.relnamespace
-       AND (n.nspname, c.relname) IN ((v.schema_name, v.table_name), ('coldfront_base', v.foreign_table))
        AND (c.oid = p_relation OR NOT v.is_iceberg_only);
 $$;
 

@@ -42,7 +42,8 @@ CREATE OR REPLACE FUNCTION coldfront._create_lake_table(p_ref text, p_definition
     RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_action(p_ref, 'create', p_definition || jsonb_build_object('properties',
-        jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true')
+        jsonb_build_object('coldfront.owner', coldfront._last_token(p_ref), 'coldfront.history.managed', 'true',
+                           'coldfront.merge-archived-files-since', (extract(epoch FROM now()) * 1000)::bigint::text)
         || coldfront._format_properties(p_is_new)));
 $$;
 

@@ -69,7 +69,7 @@ BEGIN
         RETURN QUERY SELECT '0A000', format('publication %I sends rows under the names of the partitions', publication),
                             'To archive whole partitions, publish the table with publish_via_partition_root.'
                        FROM coldfront._partition_publications(coldfront._configured_table(p_config))
-                      WHERE NOT EXISTS (SELECT FROM coldfront._row_obstacles(p_config));
+                      WHERE NOT EXISTS (SELECT FROM coldfront._row_obstacles(p_config, NULL));
     END IF;
 END
 $$;

@@ -126,6 +126,8 @@ BEGIN
     PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
     PERFORM coldfront._invalidate_attempts(v_entry.schema_name, v_entry.table_name)
       WHERE v_differs OR p_is_obsolete OR p_renames <> '{}';
+    -- The new heap of a first pass would keep the former types of the columns from being dropped.
+    PERFORM coldfront._discard_first_pass(p_table) WHERE v_differs OR p_is_obsolete OR p_renames <> '{}';
     IF NOT (v_differs OR p_is_obsolete) THEN
         RETURN false;
     END IF;

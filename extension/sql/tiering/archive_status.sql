@@ -36,14 +36,16 @@ BEGIN
     FOR v_tier IN
         SELECT n.nspname, c.relname, format_type(a.atttypid, NULL) AS key_type, e.created_at,
                -- Neither a restore nor an earlier release has recorded a cutoff.
-               coalesce(p.moved_below, CASE WHEN p.phase <> 'moving rows' THEN (coldfront._table(e)).cutoff END)
-               AS moved_below
+               coalesce(p.moved_below, CASE WHEN p.phase <> 'moving rows' AND p.basis IS NULL
+                                            THEN (coldfront._table(e)).cutoff END) AS moved_below
           FROM coldfront._leaf_tables(v_root) AS t
           JOIN pg_class AS c ON c.oid = t
           JOIN pg_namespace AS n ON n.oid = c.relnamespace
           JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (c.oid, p_config.time_column),
                coldfront._entry_of(t) AS e
           LEFT JOIN coldfront.row_pass AS p USING (iceberg_table)
+         -- Passes leave out a partition that they have emptied, so its cutoff stays behind.
+         WHERE (c.relispartition AND p.phase = 'done' AND pg_relation_size(t) = 0) IS NOT TRUE
     LOOP
         v_keys := ARRAY[v_tier.moved_below];
         IF v_tier.moved_below IS NULL THEN
@@ -87,7 +89,8 @@ BEGIN
                       FROM coldfront.archive_failure AS f
                      WHERE f.schema_name = v_config.schema_name AND f.table_name = v_config.table_name);
         IF v_config.time_column IS NOT NULL THEN
-            SELECT min((coldfront._table(e)).cutoff),
+            SELECT coalesce(min((coldfront._table(e)).cutoff) FILTER (WHERE pg_relation_size(t) > 0),
+                            max((coldfront._table(e)).cutoff)),
                    string_agg(DISTINCT nullif(p.phase, 'done'), ', '), count(*) FILTER (WHERE c.relispartition)
               INTO cutoff, phase, partitions
               FROM coldfront._leaf_tables(to_regclass(format('%I.%I', v_config.schema_name, v_config.table_name))) AS t

@@ -178,7 +178,7 @@ DECLARE
 BEGIN
     NEW.makes_partitions := NEW.makes_partitions OR (NEW.premake <> OLD.premake) IS TRUE;
     IF NEW.time_column IS NOT NULL THEN
-        PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(NEW) AS o;
+        PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(NEW, NULL) AS o;
         PERFORM coldfront._check_ids(NEW, false) WHERE NEW.retention_period IS NOT NULL;
         NEW.restores_rows := coldfront._has_rows_to_restore(NEW);
         PERFORM coldfront._unsettle_restore(coldfront._configured_table(NEW)) WHERE NEW.hot_period <> OLD.hot_period;

@@ -84,6 +84,7 @@ DECLARE
     v_below  text := v_expiry;
     v_key    record;
     v_rows   text;
+    v_tier   regclass;
 BEGIN
     IF v_config.time_column IS NULL THEN
         v_key := coldfront._range_key(coldfront._hot_table(v_config.schema_name, v_config.table_name));
@@ -98,6 +99,13 @@ BEGIN
         IF coldfront._as_owner(p_table, format('SELECT FROM %s LIMIT 1', v_rows)) = 0 THEN
             RETURN 0;
         END IF;
+        -- Beside another writer, the statement would have to lock and delete each row instead of dropping whole files.
+        FOR v_tier IN SELECT coldfront._row_tiered_parts(p_table) LOOP
+            IF coldfront._as_owner(p_table, format('SELECT FROM ONLY %s WHERE %I < %L LIMIT 1',
+                                                   v_tier, v_config.time_column, v_expiry)) > 0 THEN
+                PERFORM coldfront._lock_for_batch(v_tier);
+            END IF;
+        END LOOP;
     END IF;
     PERFORM coldfront._freeze_rollups(v_config.schema_name, v_config.table_name, v_expiry, v_part, v_below);
     IF coldfront._is_referenced(v_config.schema_name, v_config.table_name) THEN

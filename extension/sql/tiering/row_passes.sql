@@ -12,7 +12,8 @@ CREATE OR REPLACE FUNCTION coldfront._drain_rows(p_table oid, p_rows tid[], OUT 
 CREATE OR REPLACE FUNCTION coldfront._pack_rows(p_table oid, p_end_block bigint) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_pack_rows_wrapper';
 
--- Returns the tables that a pass has to visit. A partition stays a heap table until it has a row that is due.
+-- Returns the tables that a pass has to visit, of which those that have waited longest come first. A partition stays a
+-- heap table until it has a row that is due, and is left alone again once its heap is empty.
 CREATE OR REPLACE FUNCTION coldfront._row_tiers(p_schema text, p_table text) RETURNS TABLE (relation oid, name text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET constraint_exclusion = on SET row_security = off AS $$
 DECLARE
@@ -20,10 +21,18 @@ DECLARE
                                              WHERE (schema_name, table_name) = (p_schema, p_table));
     v_root   regclass := coldfront._configured_table(v_config);
     v_is_due boolean;
+    v_phase  text;
 BEGIN
     PERFORM coldfront._refuse_during_restore(p_schema, p_table);
-    FOR relation, name IN SELECT t, t FROM coldfront._leaf_tables(v_root) AS t LOOP
+    PERFORM coldfront._discard_stray_first_passes();
+    FOR relation, name, v_phase IN
+        SELECT t, t, p.phase FROM coldfront._leaf_tables(v_root) AS t
+          LEFT JOIN coldfront.row_pass AS p ON p.iceberg_table = (coldfront._entry_of(t)).iceberg_table
+         ORDER BY p.phase IS NULL OR p.phase = 'done', p.finished_at NULLS FIRST, t
+    LOOP
         v_is_due := relation = v_root OR coldfront._is_real(relation);
+        CONTINUE WHEN v_is_due AND relation <> v_root AND v_phase = 'done' AND NOT v_config.restores_rows
+                      AND pg_relation_size(relation) = 0;
         IF NOT v_is_due THEN
             EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s WHERE %I < %L)',
                            name, v_config.time_column, coldfront._row_cutoff(v_config))
@@ -54,11 +63,15 @@ BEGIN
       FROM coldfront._row_lifecycle(p_table) AS l
      WHERE (c.schema_name, c.table_name) = (l.schema_name, l.table_name)
        AND CASE WHEN l.restores_rows THEN NOT coldfront._has_rows_to_restore(c) END;
-    -- Returning space may keep failing, and must not delay the rows that have become due since.
+    -- Returning space may take days or keep failing, and must not delay the rows that have become due since. It goes on
+    -- from its position afterward.
     UPDATE coldfront.row_pass
        SET phase = 'moving rows', next_block = 0,
            blocks = pg_relation_size(p_table) / current_setting('block_size')::integer
-     WHERE iceberg_table = v_entry.iceberg_table AND phase <> 'moving rows';
+     WHERE iceberg_table = v_entry.iceberg_table AND phase IN ('shrinking the heap', 'rebuilding indexes')
+       AND (moved_below IS DISTINCT FROM v_cutoff
+            OR EXISTS (SELECT FROM coldfront.archive_failure JOIN coldfront._row_lifecycle(p_table)
+                                                             USING (schema_name, table_name)));
     INSERT INTO coldfront.row_pass (iceberg_table, blocks, bytes_before, moved_below)
     VALUES (v_entry.iceberg_table, pg_relation_size(p_table) / current_setting('block_size')::integer,
             pg_total_relation_size(p_table), v_moved)
@@ -103,6 +116,7 @@ DECLARE
     v_due  record;
     v_next bigint;
 BEGIN
+    p_limit := least(p_limit, current_setting('coldfront.pass_batch_rows')::bigint);
     SELECT d.* INTO STRICT v_due FROM coldfront.row_pass AS p, coldfront._due_rows(p_table, p.next_block, p_limit) AS d
      WHERE iceberg_table = v_ref;
     moved := 0;
@@ -126,9 +140,11 @@ CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass) RETURNS t
     UPDATE coldfront.row_pass AS p
        SET moved_below = CASE p.phase WHEN 'moving rows' THEN (coldfront._table(coldfront._entry_of(p_table))).cutoff
                                       ELSE p.moved_below END,
+           rows_vacuumed = p.rows_moved,
            (phase, finished_at)
            = (SELECT n, CASE WHEN n = 'done' THEN clock_timestamp() END
-                FROM coalesce(CASE WHEN p.phase = 'moving rows' AND p.rows_moved > greatest(c.reltuples, 1000)
+                FROM coalesce(CASE WHEN p.phase = 'moving rows'
+                                        AND p.rows_moved - p.rows_copied > greatest(c.reltuples, 1000)
                                        THEN 'shrinking the heap'
                                    WHEN p.phase = 'shrinking the heap' THEN 'rebuilding indexes' END, 'done') AS n)
       FROM pg_class AS c
@@ -139,8 +155,41 @@ $$;
 -- Whether a pass has moved so many rows that it should vacuum the table instead of leaving that to autovacuum.
 CREATE OR REPLACE FUNCTION coldfront._has_moved_many(p_table regclass) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT rows_moved > 0 AND rows_moved > c.reltuples / 5 FROM coldfront.row_pass, pg_class AS c
+    SELECT rows_moved - rows_vacuumed > greatest(c.reltuples / 5, 0) FROM coldfront.row_pass, pg_class AS c
      WHERE c.oid = p_table AND iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
+$$;
+
+-- Samples the cold rows again once passes have changed their number by a tenth. Autovacuum sees only the heap part.
+CREATE OR REPLACE FUNCTION coldfront._analyze_cold_tier(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_cold  regclass := coldfront._foreign_table(v_entry.foreign_table);
+    v_known float8 := (SELECT greatest(reltuples, 0) FROM pg_class WHERE oid = v_cold);
+BEGIN
+    IF (SELECT rows_moved > rows_copied FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table) THEN
+        IF abs((coldfront.table_size(p_table)).lake_rows - v_known) > 1000 + v_known / 10 THEN
+            EXECUTE format('ANALYZE %s', v_cold);
+        END IF;
+    END IF;
+END
+$$;
+
+-- Returns the block down to which the current round of shrinking has emptied the heap, or NULL if none has begun.
+CREATE OR REPLACE FUNCTION coldfront._packed_to(p_table regclass) RETURNS bigint
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT packed_to FROM coldfront.row_pass WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
+$$;
+
+-- Moves some of the last rows to the start of the heap. Returns false once the round has used up the free space.
+CREATE OR REPLACE FUNCTION coldfront._pack_next_rows(p_table regclass) RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_end bigint := coldfront._pack_rows(p_table, coalesce(coldfront._packed_to(p_table), 4294967295));
+BEGIN
+    UPDATE coldfront.row_pass SET packed_to = v_end WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
+    RETURN v_end IS NOT NULL;
+END
 $$;
 
 -- Returns the invalid indexes that an interrupted REINDEX CONCURRENTLY has left on a table.
@@ -169,6 +218,7 @@ DECLARE
     v_rows tid[];
     v_next bigint := 0;
 BEGIN
+    PERFORM coldfront._for_owner(p_table, '_discard_first_pass');
     PERFORM coldfront._set_row_cutoff(p_table,
                                       coldfront._published_cutoff((coldfront._entry_of(p_table)).iceberg_table));
     WHILE v_next IS NOT NULL LOOP

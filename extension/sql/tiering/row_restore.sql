@@ -123,12 +123,15 @@ END
 $$;
 
 -- Returns the clauses that select the rows which other programs have added to a cold tier without a time, or at or
--- above its cutoff. No statement on the table sees them.
+-- above its cutoff. No statement on the table sees them. The rows that a first pass has copied are not among them.
 CREATE OR REPLACE FUNCTION coldfront._hidden_rows(p_table regclass) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v record := coldfront._table(coldfront._entry_of(p_table));
 BEGIN
+    IF coldfront._hides_lake(p_table) THEN
+        RETURN format('FROM %s WHERE false', v.foreign_table);
+    END IF;
     RETURN format('FROM %1$s WHERE %2$I IS NULL OR %2$I OPERATOR(pg_catalog.>=) %3$L',
                   v.foreign_table, v.time_column, v.cutoff);
 END

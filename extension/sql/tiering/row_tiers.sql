@@ -118,13 +118,14 @@ CREATE OR REPLACE FUNCTION coldfront._has_rows_to_restore(p_config coldfront.par
                     WHERE coldfront._lower_cutoff(p_config, t) IS NOT NULL);
 $$;
 
--- Lists everything that keeps a table from being tiered by rows.
-CREATE OR REPLACE FUNCTION coldfront._row_obstacles(p_config coldfront.partition_config)
+-- Lists everything that keeps a table from being tiered by rows. Of its partitions, it examines only p_part if that is
+-- given.
+CREATE OR REPLACE FUNCTION coldfront._row_obstacles(p_config coldfront.partition_config, p_part regclass)
     RETURNS SETOF coldfront._obstacle
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_root   regclass := coldfront._configured_table(p_config);
-    v_tables oid[] := ARRAY(SELECT t::oid FROM coldfront._leaf_tables(v_root) AS t
+    v_tables oid[] := ARRAY(SELECT t::oid FROM coldfront._leaf_tables(coalesce(p_part, v_root)) AS t
                              WHERE NOT coldfront._keeps_hot_rows((coldfront._entry_of(t)).foreign_table));
 BEGIN
     RETURN QUERY
@@ -221,6 +222,34 @@ BEGIN
 END
 $$;
 
+-- Whether _advance_row_cutoff has anything to do. It needs a lock that cancels autovacuum, so a cutoff waits up to one
+-- more period for a vacuum to end. A running first pass keeps its cutoff, unless the hot period has grown beyond it.
+CREATE OR REPLACE FUNCTION coldfront._cutoff_is_due(p_table regclass, p_config coldfront.partition_config,
+                                                    p_cutoff text)
+    RETURNS boolean
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_tier record;
+    v_type text;
+BEGIN
+    SELECT * INTO v_tier FROM coldfront._table(coldfront._entry_of(p_table));
+    IF v_tier.time_column IS DISTINCT FROM p_config.time_column OR v_tier.kind IS DISTINCT FROM 'by_rows' THEN
+        RETURN true;
+    END IF;
+    v_type := coldfront._time_type(p_table, p_config.time_column);
+    IF coldfront._hides_lake(p_table) THEN
+        RETURN coalesce(coldfront._is_below(p_cutoff, coldfront._first_pass_target(p_table), v_type),
+                        p_cutoff <> v_tier.cutoff
+                        OR to_regclass(coldfront._first_pass_table(p_table, 'changes')) IS NOT NULL);
+    END IF;
+    IF EXISTS (SELECT FROM pg_stat_progress_vacuum WHERE datname = current_database() AND relid = p_table) THEN
+        p_config.hot_period := p_config.hot_period + ('1 ' || coldfront._period_unit(p_config.period))::interval;
+        p_cutoff := coldfront._row_cutoff(p_config);
+    END IF;
+    RETURN coalesce(coldfront._is_below(v_tier.cutoff, p_cutoff, v_type), true);
+END
+$$;
+
 -- Advances the cutoff of a table or a partition, and converts it if it is still a heap table.
 -- A superuser calls this for the owner.
 CREATE OR REPLACE FUNCTION coldfront._advance_row_cutoff(p_table regclass) RETURNS void
@@ -231,16 +260,25 @@ DECLARE
     v_cutoff   text;
     v_is_new   boolean;
     v_is_wrong boolean;
+    v_copies   boolean := false;
 BEGIN
-    PERFORM coldfront._reject_on_standby(), coldfront._interrupt_autovacuum(p_table);
+    PERFORM coldfront._reject_on_standby();
+    v_cutoff := coldfront._row_cutoff(v_config);
+    IF NOT coldfront._cutoff_is_due(p_table, v_config, v_cutoff) THEN
+        RETURN;
+    END IF;
+    PERFORM coldfront._interrupt_autovacuum(p_table);
     -- This excludes DDL, but neither readers nor writers. The lake is changed before they have to wait.
     EXECUTE format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', p_table);
-    v_cutoff := coldfront._row_cutoff(v_config);
     v_is_new := NOT coldfront._keeps_hot_rows((coldfront._entry_of(p_table)).foreign_table);
     IF v_is_new THEN
-        PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(v_config) AS o;
+        PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(v_config, p_table) AS o;
         v_is_wrong := coldfront._has_wrong_generated_values(p_table);
-        PERFORM coldfront._add_cold_tier(p_table, v_config.time_column, v_cutoff);
+        v_copies := coldfront._prefers_new_heap(p_table, v_config.time_column, v_cutoff);
+        PERFORM coldfront._add_cold_tier(
+            p_table, v_config.time_column,
+            CASE WHEN v_copies THEN coldfront._key_min(coldfront._time_type(p_table, v_config.time_column))
+                 ELSE v_cutoff END);
         PERFORM coldfront._note_wrong_generated_values(p_table) WHERE v_is_wrong;
         PERFORM coldfront._sort_cold_tier(p_table, (coldfront._entry_of(p_table)).iceberg_table, v_config.sort_by);
         PERFORM coldfront._switch_access_method(p_table);
@@ -251,7 +289,15 @@ BEGIN
             p_table, quote_ident((coldfront._table(v_entry)).time_column)
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
-    PERFORM coldfront._set_row_cutoff(p_table, v_cutoff);
+    IF NOT v_is_new AND coldfront._hides_lake(p_table) THEN
+        PERFORM coldfront._undo_first_pass(p_table);
+        v_copies := coldfront._prefers_new_heap(p_table, v_config.time_column, v_cutoff);
+    END IF;
+    IF v_copies THEN
+        PERFORM coldfront._begin_first_pass(p_table, v_cutoff);
+    ELSE
+        PERFORM coldfront._set_row_cutoff(p_table, v_cutoff);
+    END IF;
 END
 $$;
 

@@ -63,7 +63,8 @@ END
 $$;
 
 -- Describes the rows that are due, from a sample of about 1,000 pages.
-CREATE OR REPLACE FUNCTION coldfront._estimate_savings(p_config coldfront.partition_config, p_column name) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._sample_due_rows(p_config coldfront.partition_config, p_column name,
+                                                      OUT savings text, OUT due_share float8)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table   regclass := coldfront._configured_table(p_config);
@@ -80,9 +81,10 @@ BEGIN
                    coldfront._key_at(now() - p_config.hot_period, coldfront._time_type(v_table, p_column), p_config),
                    v_table)
        INTO v_due, v_rows USING v_percent;
-    RETURN format('about %s of its %s rows are due, which frees about %s of its %s in PostgreSQL',
-                  round(v_due * 100 / v_percent), round(v_rows * 100 / v_percent),
-                  pg_size_pretty(round(v_bytes * v_due / greatest(v_rows, 1))), pg_size_pretty(v_bytes));
+    due_share := v_due::float8 / greatest(v_rows, 1);
+    savings := format('about %s of its %s rows are due, which frees about %s of its %s in PostgreSQL',
+                      round(v_due * 100 / v_percent), round(v_rows * 100 / v_percent),
+                      pg_size_pretty(round(v_bytes * v_due / greatest(v_rows, 1))), pg_size_pretty(v_bytes));
 END
 $$;
 
@@ -191,6 +193,7 @@ DECLARE
     v_whole     coldfront._obstacle[] := '{}';
     v_obstacles coldfront._obstacle[];
     v_summary   text;
+    v_due_share float8;
     v_proposal  text;
 BEGIN
     IF v_method NOT IN ('partitions', 'rows') THEN
@@ -225,7 +228,7 @@ BEGIN
                                     (SELECT 'hourly' FROM coldfront._columns(relation)
                                       WHERE name = v_column AND type <> 'date' AND v_config.hot_period < '2 days'),
                                     'daily');
-        v_obstacles := ARRAY(SELECT o FROM coldfront._row_obstacles(v_config) AS o);
+        v_obstacles := ARRAY(SELECT o FROM coldfront._row_obstacles(v_config, NULL) AS o);
     ELSE
         SELECT coalesce(v_config.period, 'monthly'), NULL, v_whole, '{}'
           INTO v_config.period, v_config.time_column, v_obstacles, v_whole;
@@ -246,7 +249,7 @@ BEGIN
     END IF;
     IF NOT (v_former IS NOT NULL OR NOT v_has_times OR EXISTS (SELECT FROM unnest(v_obstacles) WHERE state = '22023')
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
-        v_summary := ': ' || coldfront._estimate_savings(v_config, v_column);
+        SELECT ': ' || savings, due_share INTO v_summary, v_due_share FROM coldfront._sample_due_rows(v_config, v_column);
     END IF;
     IF v_former = 'rows' AND v_obstacles = '{}' AND coldfront._has_rows_to_restore(v_config) THEN
         v_summary := ': the cold rows within the hot period come back to PostgreSQL';
@@ -257,6 +260,9 @@ BEGIN
       WHERE oid = relation AND (relkind <> 'r' OR dry_run IS NOT FALSE);
     IF dry_run IS NOT FALSE THEN
         v_summary := format('coldfront: %s would be tiered by %s%s', relation, v_method, v_summary);
+        IF v_due_share > 0 THEN
+            v_summary := v_summary || E'.\n' || coldfront._estimate_first_pass(relation, v_method, v_due_share);
+        END IF;
         v_proposal := coldfront._propose_sort_order(relation, v_column) WHERE v_has_times AND v_config.sort_by IS NULL;
         IF v_proposal IS NULL THEN
             RAISE NOTICE '%', v_summary;
@@ -303,6 +309,8 @@ CREATE OR REPLACE FUNCTION coldfront._read_tiering_progress()
      ORDER BY 1, 2;
 $$;
 
-CREATE OR REPLACE VIEW coldfront.tiering_progress AS SELECT * FROM coldfront._read_tiering_progress();
+CREATE OR REPLACE VIEW coldfront.tiering_progress AS
+    SELECT p.*, coldfront._time_remaining(p.schema_name, p.table_name) AS time_remaining
+      FROM coldfront._read_tiering_progress() AS p;
 COMMENT ON VIEW coldfront.tiering_progress IS 'What the archiver is doing, or last did, for each tiered table';
 GRANT SELECT ON coldfront.tiering_progress TO coldfront_admin, pg_monitor;

@@ -59,13 +59,19 @@ impl Cutoff {
     pub fn of_rows(table: pg_sys::Oid) -> Option<Self> {
         let described = Table::of(table).filter(|described| described.real_table == Some(table))?;
         let (foreign_table, (name, literal)) = described.foreign_table.zip(described.row_cutoff())?;
-        let name = std::ffi::CString::new(name).ok()?;
-        let (key, stored) = (catalog::column_number(table, &name)?, catalog::column_number(foreign_table, &name)?);
-        // SAFETY: both columns exist, and the value has their type.
+        let column = std::ffi::CString::new(name.as_str()).ok()?;
+        // SAFETY: the column exists.
+        let ty = |relation| Some(unsafe { pg_sys::get_atttype(relation, catalog::column_number(relation, &column)?) });
+        (ty(table)? == ty(foreign_table)?).then(|| Self::of_column(table, &name, &literal))?
+    }
+
+    /// Returns a bound for a column of any table, if a cutoff can have that column's type.
+    pub fn of_column(table: pg_sys::Oid, name: &str, literal: &str) -> Option<Self> {
+        let key = catalog::column_number(table, &std::ffi::CString::new(name).ok()?)?;
+        // SAFETY: the column exists, and the value has its type.
         unsafe {
-            let ty = Some(pg_sys::get_atttype(table, key))
-                .filter(|ty| KEY_TYPES.contains(ty) && *ty == pg_sys::get_atttype(foreign_table, stored))?;
-            Some(Self::new(key, ty, io::input_stored([Some(literal.as_str())].into_iter(), ty)[0]))
+            let ty = Some(pg_sys::get_atttype(table, key)).filter(|ty| KEY_TYPES.contains(ty))?;
+            Some(Self::new(key, ty, io::input_stored([Some(literal)].into_iter(), ty)[0]))
         }
     }
 

@@ -10,6 +10,7 @@ pub mod nested;
 pub mod read;
 pub mod relabel;
 pub mod row;
+pub mod row_hash;
 pub mod seek_rows;
 pub mod storable;
 pub mod target;

@@ -38,7 +38,10 @@ fn block_of(at: ItemPointerData) -> u32 {
 }
 
 /// Passes the rows of a range of blocks to `visit`, until that returns false.
-unsafe fn scan_blocks(
+///
+/// # Safety
+/// The table is open and has these blocks, and the snapshot is registered.
+pub unsafe fn scan_blocks(
     table: Relation,
     blocks: std::ops::Range<u32>,
     snapshot: pg_sys::Snapshot,
@@ -63,7 +66,9 @@ unsafe fn scan_blocks(
     }
 }
 
-unsafe fn blocks(table: Relation) -> u32 {
+/// # Safety
+/// The table is open.
+pub unsafe fn blocks(table: Relation) -> u32 {
     // SAFETY: the table is open.
     unsafe { pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM) }
 }
@@ -139,6 +144,23 @@ pub fn find_due(
     })
 }
 
+/// Estimates which share of the rows of a heap is below a cutoff, from evenly spaced blocks.
+pub fn due_share(table: pg_sys::Oid, cutoff: &Cutoff) -> Result<f64> {
+    const SAMPLE_BLOCKS: u32 = 300;
+    let (mut due, mut all) = (0_u32, 0_u32);
+    // SAFETY: the table is open, and the calling statement has a snapshot.
+    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
+        let size = blocks(table);
+        (0..size).step_by(size.div_ceil(SAMPLE_BLOCKS).max(1) as usize).try_for_each(|block| {
+            scan_blocks(table, block..block + 1, pg_sys::GetActiveSnapshot(), |row| {
+                (due, all) = (due + u32::from(cutoff.is_above(row)), all + 1);
+                Ok(true)
+            })
+        })
+    })?;
+    Ok(f64::from(due) / f64::from(all.max(1)))
+}
+
 /// Returns the smallest time among the hot rows, if it is below the cutoff.
 pub fn oldest(table: pg_sys::Oid, mut cutoff: Cutoff) -> Result<Option<String>> {
     let mut oldest = None;
@@ -205,7 +227,8 @@ pub(super) unsafe fn drain(
     }
 }
 
-fn blocks_others() -> bool {
+/// Whether another session waits for a lock of this one.
+pub fn blocks_others() -> bool {
     xact::latest_value("SELECT '' WHERE coldfront._blocks_others()").is_some()
 }
 

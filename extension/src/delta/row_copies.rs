@@ -20,11 +20,22 @@ impl Copies {
     /// The table stays open until [`Self::close`], and the transaction has locked out the writers of the rows.
     pub unsafe fn open(table: Relation) -> Self {
         shmem::note_packing();
-        // SAFETY: the table is open, and zeroes are the initial state of a result relation.
+        // SAFETY: the table is open.
         unsafe {
             // A deferred check skips a row that has moved by then, and a running statement would skip it too.
             pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
             Locks::of(table).widen();
+            Self::for_new_heap(table)
+        }
+    }
+
+    /// Like [`Self::open`], for a heap that no other session uses yet.
+    ///
+    /// # Safety
+    /// The table stays open until [`Self::close`].
+    pub unsafe fn for_new_heap(table: Relation) -> Self {
+        // SAFETY: the table is open, and zeroes are the initial state of a result relation.
+        unsafe {
             let target = pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast();
             pg_sys::InitResultRelInfo(target, table, 0, null_mut(), 0);
             pg_sys::ExecOpenIndices(target, false);

@@ -197,7 +197,8 @@ pub fn note_packing() {
 /// Whether a snapshot may still see rows in the places from which they have been moved.
 pub fn may_miss_packing(snapshot: &pg_sys::SnapshotData) -> bool {
     let last = STATE.share().last_packer;
-    last != 0 && (last as u32).wrapping_sub(snapshot.xmin.into_inner()) as i32 >= 0
+    // The last packing may lie billions of transactions back, so all 64 bits have to be compared.
+    last != 0 && last >= xact::widened(snapshot.xmin)
 }
 
 /// Records that a batch of cold rows has entered the indexes of a hot tier. Call this before the batch commits.

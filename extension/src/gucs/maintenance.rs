@@ -10,6 +10,14 @@ static MARK_INTERVAL_S: GucSetting<i32> = GucSetting::<i32>::new(300);
 static LOCK_QUEUE_MS: GucSetting<i32> = GucSetting::<i32>::new(100);
 static ROLLUP_BATCH_ROWS: GucSetting<i32> = GucSetting::<i32>::new(2_000_000);
 static ROLLUP_TIMEOUT_MS: GucSetting<i32> = GucSetting::<i32>::new(600_000);
+static PASS_BATCH_ROWS: GucSetting<i32> = GucSetting::<i32>::new(5_000_000);
+/// Only SQL reads these.
+static FIRST_PASS_MIN_MB: GucSetting<i32> = GucSetting::<i32>::new(64);
+static PASS_MAX_LAG_MB: GucSetting<i32> = GucSetting::<i32>::new(1024);
+
+pub fn pass_batch_rows() -> u64 {
+    PASS_BATCH_ROWS.get().unsigned_abs().into()
+}
 
 pub fn rollup_timeout_ms() -> i32 {
     ROLLUP_TIMEOUT_MS.get()
@@ -41,6 +49,36 @@ pub fn mark_period() -> Duration {
 }
 
 pub(super) fn init() {
+    GucRegistry::define_int_guc(
+        c"coldfront.pass_batch_rows",
+        c"Sets about how many rows one transaction of a pass by rows moves at most.",
+        c"Each batch becomes a data file. A batch that takes long, or for which others wait, ends earlier.",
+        &PASS_BATCH_ROWS,
+        1,
+        i32::MAX,
+        GucContext::Userset,
+        GucFlags::default(),
+    );
+    GucRegistry::define_int_guc(
+        c"coldfront.first_pass_min_size",
+        c"Sets the size from which the first pass over a table writes a new heap instead of deleting rows.",
+        c"It does so only if most rows are due. -1 turns that method off.",
+        &FIRST_PASS_MIN_MB,
+        -1,
+        i32::MAX,
+        GucContext::Userset,
+        GucFlags::UNIT_MB,
+    );
+    GucRegistry::define_int_guc(
+        c"coldfront.pass_max_lag",
+        c"Sets how much WAL a standby or the WAL archive may lack before archive passes wait for it.",
+        c"-1 lets passes continue regardless.",
+        &PASS_MAX_LAG_MB,
+        -1,
+        i32::MAX,
+        GucContext::Sighup,
+        GucFlags::UNIT_MB,
+    );
     GucRegistry::define_int_guc(
         c"coldfront.mark_interval",
         c"Sets the longest time between the marks by which clones of a server notice each other in a shared lake.",

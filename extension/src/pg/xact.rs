@@ -288,3 +288,10 @@ pub fn has_started_up() -> bool {
     // SAFETY: the mode is a plain variable of this process.
     unsafe { pg_sys::Mode == pg_sys::ProcessingMode::NormalProcessing }
 }
+
+/// Adds the epoch to the ID of a transaction that a running snapshot may still miss.
+pub fn widened(id: pg_sys::TransactionId) -> i64 {
+    // SAFETY: the function only reads a shared counter.
+    let next = unsafe { pg_sys::ReadNextFullTransactionId() }.value as i64;
+    next - i64::from((next as u32).wrapping_sub(id.into_inner()))
+}

@@ -32,8 +32,8 @@ fn _engine_sizing() -> Option<String> {
     sizing::current().or_raise().and_then(|found| serde_json::to_string(&found).ok())
 }
 
-/// Returns the available and the total bytes of the file system that contains a path. A relative path is resolved
-/// against the data directory.
+/// Returns the available and the total bytes of the file system that contains a path, and likewise its inodes. A relative
+/// path is resolved against the data directory.
 #[pg_extern]
 fn _disk_space(path: &str) -> Vec<i64> {
     disk_space(path).or_raise()
@@ -53,7 +53,7 @@ fn disk_space(path: &str) -> Result<Vec<i64>> {
         found.assume_init()
     };
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(found.f_frsize)).unwrap_or(i64::MAX);
-    Ok(vec![bytes(found.f_bavail), bytes(found.f_blocks)])
+    Ok(vec![bytes(found.f_bavail), bytes(found.f_blocks), found.f_favail.cast_signed(), found.f_files.cast_signed()])
 }
 
 /// Whether the server's operating system user can write to a directory, or create it if it is missing.

@@ -183,7 +183,7 @@ fn _lake_growth(table_ref: &str) -> Vec<i64> {
     lake::require_configured().or_raise();
     session::ensure_connected().or_raise();
     let table = session::with(|s| s.table_stats(&parse_table_ref(table_ref), true)).or_raise();
-    vec![table.files as i64, table.bytes as i64, table.sequence]
+    vec![table.files as i64, table.bytes as i64, table.sequence, table.delete_files as i64]
 }
 
 #[pg_extern]

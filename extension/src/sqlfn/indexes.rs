@@ -31,6 +31,11 @@ fn _prewarm_index(index: Oid) -> JsonB {
 }
 
 #[pg_extern]
+fn _start_index(index: Oid) -> JsonB {
+    JsonB(attempt(None, || report(index, Build::Start)).unwrap_or_else(|cause| unknown(&cause)))
+}
+
+#[pg_extern]
 fn _verify_index(index: Oid) {
     if let Some(table) = IndexedTable::of_index(index).or_raise() {
         table.variants(index).try_for_each(|variant| table.verify(variant)).or_raise();

@@ -1,7 +1,4 @@
-//! Row hashes for comparing a heap partition with its copy in Iceberg. A row's values are hashed as one stream, so that
-//! swapping values between rows changes the result. Each value is first normalized to the form that the lake stores.
-
-use std::hash::{DefaultHasher, Hasher};
+//! The function that [hashes](row_hash) a record.
 
 use coldfront_core::{cpu_yield::CpuYield, sqlstate, types::ColumnType};
 use pgrx::{
@@ -10,9 +7,9 @@ use pgrx::{
 };
 
 use crate::{
-    convert,
+    convert::{self, row_hash},
     error::{Error, OrRaise, Result},
-    pg::{compat, io},
+    pg::compat,
 };
 
 /// Number of rows between opportunities to yield the CPU.
@@ -95,7 +92,6 @@ impl RowHasher {
         if self.hashed.is_multiple_of(ROWS_PER_YIELD) {
             self.cpu_yield.offer();
         }
-        let mut hasher = DefaultHasher::new();
         // SAFETY: the tuple matches the descriptor, the arrays have an entry for each column, and each value has its
         // column's type.
         unsafe {
@@ -106,14 +102,9 @@ impl RowHasher {
             };
             let (values, nulls) = (self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
             pg_sys::heap_deform_tuple(&raw mut tuple, self.descriptor, values, nulls);
-            for ((ty, value), is_null) in self.columns.iter().zip(&self.values).zip(&self.nulls) {
-                hasher.write_u8(u8::from(*is_null));
-                if !is_null {
-                    add(&mut hasher, *value, *ty);
-                }
-            }
+            let values = self.values.iter().zip(&self.nulls).map(|(value, is_null)| (!is_null).then_some(*value));
+            row_hash::of(self.columns.iter().copied().zip(values))
         }
-        hasher.finish()
     }
 }
 
@@ -122,67 +113,4 @@ impl RowHasher {
 unsafe fn type_of(row: *const pg_sys::HeapTupleHeaderData) -> (pg_sys::Oid, i32) {
     // SAFETY: the header of a composite datum uses the `t_datum` member of the union.
     unsafe { ((*row).t_choice.t_datum.datum_typeid, (*row).t_choice.t_datum.datum_typmod) }
-}
-
-/// Hashes a value, encoded so that different sequences of values never produce the same byte stream.
-///
-/// # Safety
-/// `value` is a valid value of the type.
-unsafe fn add(hasher: &mut DefaultHasher, value: Datum, ty: ColumnType) {
-    let mut bytes = |bytes: &[u8]| {
-        hasher.write_usize(bytes.len());
-        hasher.write(bytes);
-    };
-    // SAFETY: `value` is a datum of type `ty`, and each arm reads that type's representation.
-    unsafe {
-        match ty {
-            ColumnType::Bool => hasher.write_u8(u8::from(value.value() & 0xff != 0)),
-            ColumnType::Int2 => hasher.write_i64(i64::from(value.value() as i16)),
-            ColumnType::Int4 | ColumnType::Date => hasher.write_i64(i64::from(value.value() as i32)),
-            ColumnType::Int8 | ColumnType::Time | ColumnType::Timestamp | ColumnType::Timestamptz => {
-                hasher.write_i64(value.value() as i64);
-            }
-            ColumnType::Float4 => hasher.write_u32(real(f32::from_bits(value.value() as u32))),
-            ColumnType::Float8 => hasher.write_u64(double(f64::from_bits(value.value() as u64))),
-            ColumnType::Numeric { scale, .. } => {
-                let number = io::with_varlena(value, |body| coldfront_core::numeric::decode(body, scale as u8));
-                // A value that is not a decimal of this scale cannot be stored in the lake, so any hash will do.
-                match number {
-                    Ok(number) => hasher.write_i128(number),
-                    Err(_) => io::with_varlena(value, bytes),
-                }
-            }
-            ColumnType::Text | ColumnType::Json | ColumnType::Bytea => io::with_varlena(value, bytes),
-            ColumnType::Bpchar => io::with_text(value, |text| bytes(text.trim_end_matches(' ').as_bytes())),
-            ColumnType::Jsonb | ColumnType::Nested => bytes(io::jsonb_to_text(value).as_bytes()),
-            ColumnType::Interval => bytes(io::interval_to_text(value).as_bytes()),
-            ColumnType::AsText { type_oid } => bytes(io::output_stored(value, type_oid.into()).as_bytes()),
-            ColumnType::Uuid => bytes(&io::uuid_bytes(value)),
-            ColumnType::Vector { type_oid } => {
-                let reals = convert::vector_to_reals(value, type_oid).or_raise();
-                add(hasher, reals, ColumnType::Float4Array);
-            }
-            ColumnType::Float4Array => match io::real_elements(value) {
-                Some(elements) => {
-                    hasher.write_usize(elements.len());
-                    for element in elements {
-                        hasher.write_u8(u8::from(element.is_none()));
-                        hasher.write_u32(element.map_or(0, real));
-                    }
-                }
-                None => bytes(io::output(value, pg_sys::FLOAT4ARRAYOID).as_bytes()),
-            },
-        }
-    }
-}
-
-/// Returns a float's bits with zero and NaN normalized, because the lake keeps neither the sign of zero nor NaN
-/// payloads.
-fn real(value: f32) -> u32 {
-    if value.is_nan() { f32::NAN.to_bits() } else { (value + 0.0).to_bits() }
-}
-
-/// Like [`real`], for double precision.
-fn double(value: f64) -> u64 {
-    if value.is_nan() { f64::NAN.to_bits() } else { (value + 0.0).to_bits() }
 }

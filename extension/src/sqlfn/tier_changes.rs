@@ -93,13 +93,16 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
         | "_join_tiers"
         | "_release_references"
         | "_advance_row_cutoff"
+        | "_first_pass_step"
+        | "_finish_first_pass"
+        | "_discard_first_pass"
         | "_lower_row_cutoff"
         | "_remove_cold_tier" => {
             refuse_stale_catalogs(table);
             guard::while_suspended(run)
         }
         "_add_base_table" => guard::while_suspended(run),
-        "_delete_expired" => run(),
+        "_delete_expired" | "_analyze_cold_tier" => run(),
         _ => Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: permission denied for {function}"))
             .raise(),
     }

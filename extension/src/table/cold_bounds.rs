@@ -82,7 +82,8 @@ impl ColdBounds {
     }
 
     pub fn has_no_rows(&self) -> bool {
-        self.summary.as_ref().is_some_and(|summary| summary.rows == 0)
+        self.cutoff.is_some_and(|cutoff| cutoff.is_minimum())
+            || self.summary.as_ref().is_some_and(|summary| summary.rows == 0)
     }
 
     fn columns(&self) -> impl Iterator<Item = ColumnBound> {

@@ -9,7 +9,7 @@ use pgrx::{
     pg_sys::{self, Relation, TupleTableSlot},
 };
 
-use super::{index_routine, keys, lake::Lake, originals::heap, rollups, serializable, statement};
+use super::{first_pass::capture, index_routine, keys, lake::Lake, originals::heap, rollups, serializable, statement};
 use crate::{
     catalog::table::Table,
     convert::storable,
@@ -111,6 +111,7 @@ pub unsafe extern "C-unwind" fn insert(
         if collect_rows(table, &raw mut slot, 1, command, null_mut()) == 0 {
             before_write(table, &raw const slot, 1, null_mut());
             heap!(tuple_insert(table, slot, command, options, bulk));
+            capture::note_new(table, &raw const slot, 1);
         }
     }
 }
@@ -128,6 +129,7 @@ pub unsafe extern "C-unwind" fn insert_speculative(
         before_write(table, &raw const slot, 1, null_mut());
         rollups::note_new(table, &raw const slot, 1);
         heap!(tuple_insert_speculative(table, slot, command, options, bulk, token));
+        capture::note_new(table, &raw const slot, 1);
     }
 }
 
@@ -146,6 +148,7 @@ pub unsafe extern "C-unwind" fn insert_many(
         if let (slots, count @ 1..) = (slots.add(taken), count - taken as i32) {
             before_write(table, slots, count as usize, batch);
             heap!(multi_insert(table, slots, count, command, options, bulk));
+            capture::note_new(table, slots, count as usize);
         }
     }
 }

@@ -126,6 +126,12 @@ impl Lake {
         self.cutoff.is_some_and(|cutoff| cutoff.is_minimum())
     }
 
+    /// Returns the cutoff of a table that is tiered by rows while no row is below it. The lake then has only the copies of a
+    /// [first pass](super::first_pass).
+    pub fn first_pass_cutoff(&self) -> Option<Cutoff> {
+        self.upper_bound.filter(|cutoff| self.keeps_hot_rows && cutoff.is_minimum())
+    }
+
     /// Whether a statement should wait for the other writers only if it has a row to change here. Most statements on a
     /// tiered table match only hot rows.
     pub fn locks_late(&self) -> bool {

@@ -19,6 +19,7 @@ pub mod cursor_places;
 pub mod custom_scan;
 pub mod executor_start;
 mod fetches;
+pub mod first_pass;
 mod hot_paths;
 mod index_key;
 mod index_routine;

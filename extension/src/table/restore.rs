@@ -115,7 +115,7 @@ pub fn note_untiering(table: pg_sys::Oid, settled_by: i64) -> Result<()> {
     joint::note_untiering(table, settled_by)
 }
 
-/// Fails with 40001 if a statement reads a table that has lost a cold tier in which the active snapshot has rows.
+/// Fails with 40001 if a statement reads a table that has lost a cold tier or a heap in which the active snapshot has rows.
 ///
 /// # Safety
 /// The arguments are the range table of a query or of COPY, and its permission nodes.
@@ -132,10 +132,10 @@ pub unsafe fn refuse_missed_untiering(entries: *mut pg_sys::List, accesses: *mut
             if matches!((*entry).relkind as u8, b'r' | b'p')
                 && may_be_redefined((*entry).relid, snapshot)
                 && !only_inserts()
-                && joint::misses_untiering((*entry).relid, snapshot)?
+                && let Some(what) = joint::missed_replacement((*entry).relid, snapshot)?
             {
                 let name = catalog::qualified_name((*entry).relid);
-                return Err(joint::serialization_failure(&format!("The tiering of {name} has ended.")));
+                return Err(joint::serialization_failure(&format!("{what} of {name} has ended.")));
             }
         }
     }

@@ -14,6 +14,7 @@ use pgrx::{
 
 use super::{
     cold_row::{ColdRow, set_xmax},
+    first_pass::capture,
     inserts::before_write,
     keys,
     lake::Lake,
@@ -100,8 +101,14 @@ pub unsafe extern "C-unwind" fn update(
             if departure.is_blocked {
                 return TM_Result::TM_BeingModified;
             }
+            // The TID may be that of the slot, which gets the place of the new version.
+            let former = *at;
             let result =
                 heap!(tuple_update(table, at, new, command, snapshot, crosscheck, waits, failure, mode, indexes));
+            if result == TM_Result::TM_Ok {
+                capture::note_removed(table, former);
+                capture::note_new(table, &raw const new, 1);
+            }
             if result == TM_Result::TM_Ok && departure.is_followed {
                 follow(table, departure, new, false, command);
             }
@@ -208,6 +215,9 @@ pub unsafe extern "C-unwind" fn delete(
             }
             count_deletion(table);
             let result = heap!(tuple_delete(table, at, command, snapshot, crosscheck, waits, failure, moves));
+            if result == TM_Result::TM_Ok {
+                capture::note_removed(table, *at);
+            }
             if result == TM_Result::TM_Ok && departure.is_followed {
                 follow(table, departure, null_mut(), moves, command);
             }

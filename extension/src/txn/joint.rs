@@ -12,7 +12,7 @@ use crate::{
     catalog::{embedded, lake_state, relocation},
     engine::{session, table_source, version::Version},
     error::{Error, Result},
-    pg::{catalog, inval, own_relations},
+    pg::{catalog, inval, own_relations, xact},
 };
 
 /// The index of `coldfront.joint_commit`.
@@ -65,19 +65,30 @@ pub fn note_untiering(relation: pg_sys::Oid, settled_by: i64) -> Result<()> {
     note(&subject("untiered", relation), LOWER_CUTOFF, settled_by)
 }
 
+/// Records that a first pass gives a table a new heap and its cutoff. No snapshot that misses this finds the right rows.
+pub fn note_new_heap(relation: pg_sys::Oid, table: &TableRef) -> Result<()> {
+    note_cutover(table, xact::current_id())?;
+    note(&subject("rebuilt", relation), LOWER_CUTOFF, xact::current_id())
+}
+
 /// Whether a relation has ever had a cold tier that no longer exists. Its last such note is never removed.
 pub fn was_untiered(relation: pg_sys::Oid) -> Result<bool> {
     Ok(catalog::relation_oid("coldfront", INDEX) != 0 && !known_notes(&subject("untiered", relation))?.is_empty())
 }
 
-/// Whether a snapshot has rows of a relation in a cold tier that no longer exists.
+/// Returns why a snapshot cannot read a relation, if it has rows in a cold tier or a heap that no longer exists.
 ///
 /// # Safety
 /// `snapshot` is a valid snapshot.
-pub unsafe fn misses_untiering(relation: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Result<bool> {
-    // SAFETY: `snapshot` is valid.
-    Ok(catalog::relation_oid("coldfront", INDEX) != 0
-        && !unsafe { missed_by(&subject("untiered", relation), snapshot) }?.is_empty())
+pub unsafe fn missed_replacement(relation: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Result<Option<&'static str>> {
+    for (kind, what) in [("untiered", "The tiering"), ("rebuilt", "The first pass")] {
+        // SAFETY: `snapshot` is valid.
+        let missed = || unsafe { missed_by(&subject(kind, relation), snapshot) };
+        if catalog::relation_oid("coldfront", INDEX) != 0 && !missed()?.is_empty() {
+            return Ok(Some(what));
+        }
+    }
+    Ok(None)
 }
 
 /// Records for good that rows have left the data files of a real table without being changed.

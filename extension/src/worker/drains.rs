@@ -19,7 +19,7 @@ use pgrx::{
 
 use super::{
     attempt::{attempt, try_transaction},
-    metrics, reload_config,
+    databases, metrics, reload_config,
     rounds::Rounds,
     start_worker,
     visit::Visit,
@@ -143,29 +143,6 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
 /// Returns the time until the next periodic round.
 fn until_next_round(last: Instant) -> Duration {
     gucs::drain_every().unwrap_or(IDLE).saturating_sub(last.elapsed())
-}
-
-/// Lists the databases that accept connections and are not templates.
-fn databases() -> Vec<pg_sys::Oid> {
-    let mut found = Vec::new();
-    // SAFETY: the relation is open while it is read; the struct is the fixed part of its rows.
-    unsafe {
-        let relation = pg_sys::table_open(pg_sys::DatabaseRelationId, pg_sys::AccessShareLock as i32);
-        let scan = pg_sys::table_beginscan_catalog(relation, 0, std::ptr::null_mut());
-        loop {
-            let tuple = pg_sys::heap_getnext(scan, pg_sys::ScanDirection::ForwardScanDirection);
-            if tuple.is_null() {
-                break;
-            }
-            let database = &*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_database>();
-            if database.datallowconn && !database.datistemplate && database.datconnlimit >= -1 {
-                found.push(database.oid);
-            }
-        }
-        pg_sys::table_endscan(scan);
-        pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
-    }
-    found
 }
 
 /// The outcome of draining a database, ordered from best to worst.

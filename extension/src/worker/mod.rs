@@ -19,6 +19,7 @@ pub mod program;
 mod recovery;
 mod rollups;
 mod rounds;
+mod standby;
 mod supervisor;
 mod upkeep;
 mod visit;
@@ -57,6 +58,14 @@ pub fn init() {
         .set_start_time(BgWorkerStartTime::ConsistentState)
         .set_restart_time(Some(Duration::from_secs(1)))
         .load();
+    BackgroundWorkerBuilder::new("coldfront standby")
+        .set_library("coldfront")
+        .set_function("coldfront_standby_main")
+        .set_type("coldfront standby")
+        .enable_spi_access()
+        .set_start_time(BgWorkerStartTime::ConsistentState)
+        .set_restart_time(Some(Duration::from_secs(10)))
+        .load();
     BackgroundWorkerBuilder::new("coldfront drains")
         .set_library("coldfront")
         .set_function("coldfront_drains_main")
@@ -90,9 +99,33 @@ fn start_worker(job: &str, database: pg_sys::Oid) -> Option<DynamicBackgroundWor
         .set_function(&format!("coldfront_{job}_main"))
         .set_type(&name)
         .enable_spi_access()
+        .set_start_time(BgWorkerStartTime::ConsistentState)
         .set_argument(Some(pg_sys::Datum::from(database)))
         // SAFETY: `MyProcPid` is constant after process start.
         .set_notify_pid(unsafe { pg_sys::MyProcPid })
         .load_dynamic()
         .ok()
+}
+
+/// Lists the databases that accept connections and are not templates.
+fn databases() -> Vec<pg_sys::Oid> {
+    let mut found = Vec::new();
+    // SAFETY: the relation is open while it is read; the struct is the fixed part of its rows.
+    unsafe {
+        let relation = pg_sys::table_open(pg_sys::DatabaseRelationId, pg_sys::AccessShareLock as i32);
+        let scan = pg_sys::table_beginscan_catalog(relation, 0, std::ptr::null_mut());
+        loop {
+            let tuple = pg_sys::heap_getnext(scan, pg_sys::ScanDirection::ForwardScanDirection);
+            if tuple.is_null() {
+                break;
+            }
+            let database = &*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_database>();
+            if database.datallowconn && !database.datistemplate && database.datconnlimit >= -1 {
+                found.push(database.oid);
+            }
+        }
+        pg_sys::table_endscan(scan);
+        pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
+    }
+    found
 }

@@ -35,7 +35,7 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
         let lake = catalog::with_relation(relation, pg_sys::NoLock, |table| {
             real_tables::is_real(table).then(|| Lake::of(table).ok().flatten()).flatten()
         });
-        let lake = lake.filter(|lake| !lake.is_empty_tier());
+        let lake = lake.filter(|lake| !lake.is_empty_tier() && lake.first_pass_cutoff().is_none());
         let Some(rows) = lake.and_then(|lake| estimate::table_rows(&lake.cold.table)) else { return };
         (*rel).tuples += rows;
         (*rel).pages = (*rel).pages.saturating_add((rows / ROWS_PER_PAGE) as u32);

@@ -1,0 +1,109 @@
+//! Drives the first pass over a large table, which writes a new heap. `extension/sql/tiering/first_pass.sql` has its steps.
+
+use std::time::{Duration, Instant};
+
+use coldfront_program::progress::Progress;
+
+use super::statements as sql;
+use super::tier::Tier;
+use crate::db::LockRetries;
+use crate::error::{Error, Result};
+use crate::failpoint;
+use crate::metrics;
+
+/// A pass begins again at most this often in one run, after DDL or after its copies have proved wrong.
+const RESTARTS_MAX: usize = 2;
+const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MISMATCH: &str = "XX001";
+const PROGRESS: &str = "SELECT rows_moved, least(100, 100 * next_block / greatest(blocks, 1)) FROM coldfront.row_pass \
+                        WHERE iceberg_table = (coldfront._entry_of($1)).iceberg_table";
+
+enum End {
+    Finished,
+    Paused,
+    Outdated,
+}
+
+/// Advances the cutoff, which takes a whole first pass for some tables. Returns false if the pass has to stop early.
+pub async fn advance_cutoff(tier: &mut Tier<'_, '_>) -> Result<bool> {
+    for restarts in 0.. {
+        tier.step::<(Option<String>,)>("advancing the cutoff", sql::ADVANCE_CUTOFF, 0, Some(failpoint::ADVANCING))
+            .await?;
+        let query = "SELECT coldfront._first_pass_target($1) IS NOT NULL";
+        if !tier.step::<(bool,)>("beginning the pass", query, 0, None).await?.0 {
+            break;
+        }
+        let outcome = run(tier).await;
+        let is_mismatch = outcome.as_ref().is_err_and(|error| error.sqlstate().is_some_and(|state| state == MISMATCH));
+        if is_mismatch || matches!(outcome, Ok(End::Finished)) {
+            tier.step::<(Option<String>,)>("dropping the former files", sql::DISCARD_FIRST_PASS, 0, None).await?;
+        }
+        match outcome {
+            Ok(End::Finished) => break,
+            Ok(End::Paused) => return Ok(false),
+            Ok(End::Outdated) if tier.lifecycle.reload(&mut tier.work.connection).await?.is_none() => return Ok(false),
+            Ok(End::Outdated) if restarts >= RESTARTS_MAX => {
+                return Err(Error::Incomplete(format!("{} kept being altered during its first pass", tier.name)));
+            }
+            Ok(End::Outdated) => {
+                tracing::info!(table = tier.name, "beginning the first pass again after a change of the table")
+            }
+            Err(error) if is_mismatch && restarts < RESTARTS_MAX => {
+                tracing::warn!(table = tier.name, "{}", error.chain())
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
+}
+
+async fn run(tier: &mut Tier<'_, '_>) -> Result<End> {
+    let (what, phase_began) = ("copying the table", Instant::now());
+    let (progress, mut shown) = (Progress::start(format!("{}: copying rows", tier.name), 100), 0);
+    let (mut has_waited, mut tries) = (false, None);
+    loop {
+        let began = Instant::now();
+        let (phase, blocks_others): (String, bool) =
+            tier.step(what, sql::FIRST_PASS_STEP, 0, Some(failpoint::COPYING)).await?;
+        if phase == "outdated" {
+            return Ok(End::Outdated);
+        }
+        let (rows, percent): (i64, i64) = tier.step(what, PROGRESS, 0, None).await?;
+        progress.advance(percent.abs_diff(std::mem::replace(&mut shown, percent)));
+        // The engine indexes the cold rows while the server builds the indexes of the new heap.
+        let is_indexing = phase != "copying rows" && tier.step::<(bool,)>(what, sql::PREPARE_INDEXES, 0, None).await?.0;
+        match phase.as_str() {
+            "ready" if is_indexing => tokio::time::sleep(INDEX_POLL_INTERVAL).await,
+            // A snapshot that is older than the new heap cannot read the table, so the long ones may end first.
+            "ready" if !has_waited => {
+                tier.wait_for_present_snapshots(what).await?;
+                has_waited = true;
+                continue;
+            }
+            "ready" => {
+                let what = "replacing the heap";
+                match tier
+                    .step::<(String,)>(what, sql::FINISH_FIRST_PASS, 0, Some(failpoint::REPLACING))
+                    .await?
+                    .0
+                    .as_str()
+                {
+                    "moving rows" => {
+                        tier.work.count(metrics::ROWS_TOTAL, rows);
+                        tier.work.record_phase("export", phase_began);
+                        return Ok(End::Finished);
+                    }
+                    "outdated" => return Ok(End::Outdated),
+                    _ => {
+                        let tries = tries.get_or_insert_with(|| LockRetries::new(tier.work.settings.lock_wait));
+                        tries.skip(what, "the table changes faster than the pass can follow".to_owned()).await?;
+                    }
+                }
+            }
+            _ => {}
+        }
+        if !tier.rest(began, blocks_others).await? {
+            return Ok(End::Paused);
+        }
+    }
+}

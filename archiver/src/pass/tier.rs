@@ -1,0 +1,84 @@
+//! The steps of a pass over one table or partition that is tiered by rows.
+
+use std::time::{Duration, Instant};
+
+use sqlx::postgres::types::Oid;
+use sqlx::{AssertSqlSafe, Postgres};
+
+use super::pacing::Pace;
+use crate::db::{During, LockRetries, with_lock_retries};
+use crate::error::Result;
+use crate::failpoint;
+use crate::lifecycle::Lifecycle;
+use crate::work::Work;
+
+pub struct Tier<'a, 'w> {
+    pub work: &'a mut Work<'w>,
+    pub lifecycle: &'a Lifecycle,
+    pub pace: &'a mut Pace,
+    pub id: Oid,
+    /// The name as the server has quoted it.
+    pub name: String,
+}
+
+impl Tier<'_, '_> {
+    /// Runs a query on the table and a number in a transaction of its own, which gives way to other sessions.
+    pub async fn step<T>(
+        &mut self,
+        what: &str,
+        query: &'static str,
+        number: i64,
+        point: Option<&'static str>,
+    ) -> Result<T>
+    where
+        T: for<'r> sqlx::FromRow<'r, <Postgres as sqlx::Database>::Row> + Send + Unpin,
+    {
+        let (id, wait) = (self.id, self.work.settings.lock_wait);
+        with_lock_retries(&mut self.work.connection, what, wait, async |transaction| {
+            let row = sqlx::query_as(query).bind(id).bind(number).fetch_one(&mut **transaction).await?;
+            if let Some(point) = point {
+                failpoint::reach(point).await;
+            }
+            Ok(row)
+        })
+        .await
+    }
+
+    /// Leaves the writers that a step has blocked as much time as the step took. Returns whether the pass may continue.
+    pub async fn rest(&mut self, began: Instant, blocks_others: bool) -> Result<bool> {
+        let took = began.elapsed();
+        if blocks_others {
+            tokio::time::sleep(took.min(Duration::from_secs(2))).await;
+        }
+        Ok(self.pace.allows_more(self.work, took).await?
+            && self.lifecycle.reload(&mut self.work.connection).await?.is_some())
+    }
+
+    /// Waits for the transactions that are running now.
+    pub async fn wait_for_present_snapshots(&mut self, what: &str) -> Result<()> {
+        let now = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint";
+        let (horizon,): (i64,) = self.step(what, now, 0, None).await?;
+        self.wait_for_snapshots(what, horizon).await
+    }
+
+    pub async fn wait_for_snapshots(&mut self, what: &str, horizon: i64) -> Result<()> {
+        let mut tries = LockRetries::new(self.work.settings.lock_wait);
+        while let (Some::<i32>(pid),) =
+            self.step(what, "SELECT coldfront._holder_of_old_rows($2)", horizon, None).await?
+        {
+            tries.skip(what, format!("the transaction of process {pid} still needs the rows that were moved")).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a statement that blocks no reader or writer, and cannot be part of a transaction. It cannot be interrupted either,
+    /// so the steps after it get a turn of their own.
+    pub async fn maintain(&mut self, statement: String) -> Result<()> {
+        sqlx::raw_sql(AssertSqlSafe(statement.as_str()))
+            .execute(&mut self.work.connection)
+            .await
+            .during(&*statement)?;
+        self.pace.renew();
+        Ok(())
+    }
+}

@@ -1,0 +1,33 @@
+-- Gives a table the files of the heap that its first pass has written. See tiering/first_pass.sql.
+
+-- Makes PostgreSQL drop one relation with another.
+CREATE OR REPLACE FUNCTION coldfront._drop_with(p_relation regclass, p_other regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO pg_depend VALUES ('pg_class'::regclass, p_relation, 0, 'pg_class'::regclass, p_other, 0, 'a');
+$$;
+
+-- Exchanges the files of two heaps or two indexes, with the statistics and the horizons that describe them. The caller
+-- has locked the table exclusively. The pointers to large values name their TOAST table, so that is exchanged whole.
+CREATE OR REPLACE FUNCTION coldfront._exchange_files(p_relation regclass, p_new regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_toasts oid[] := ARRAY[(SELECT reltoastrelid FROM pg_class WHERE oid = p_relation),
+                            (SELECT reltoastrelid FROM pg_class WHERE oid = p_new)];
+BEGIN
+    UPDATE pg_class AS c
+       SET (relfilenode, reltablespace, relpages, reltuples, relallvisible, relfrozenxid, relminmxid, reltoastrelid)
+           = (o.relfilenode, o.reltablespace, o.relpages, o.reltuples, o.relallvisible, o.relfrozenxid, o.relminmxid,
+              o.reltoastrelid)
+      FROM pg_class AS o
+     WHERE (c.oid, o.oid) IN ((p_relation, p_new), (p_new, p_relation));
+    UPDATE pg_depend SET refobjid = CASE objid WHEN v_toasts[1] THEN p_new ELSE p_relation END
+     WHERE classid = 'pg_class'::regclass AND objid = ANY (v_toasts) AND deptype = 'i';
+    -- A TOAST table and its index are named after their table, so the former ones make way first.
+    UPDATE pg_class SET relname = 'pg_toast_former_' || oid
+     WHERE oid = v_toasts[1] OR oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = v_toasts[1]);
+    UPDATE pg_class
+       SET relname = 'pg_toast_' || p_relation::oid || CASE relkind WHEN 'i' THEN '_index' ELSE '' END,
+           reloptions = (SELECT f.reloptions FROM pg_class AS f WHERE f.oid = v_toasts[1] AND pg_class.relkind = 't')
+     WHERE oid = v_toasts[2] OR oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = v_toasts[2]);
+END
+$$;

@@ -1,0 +1,19 @@
+//! The first pass over a large table of which most rows are due. See `docs/internals/first-pass.md`.
+//!
+//! Deleting those rows one by one would write more WAL than the table has bytes. Instead, the pass copies the due rows to the
+//! lake and the others to a new heap, while the table itself stays as it is. Its cutoff is the least value of its type during
+//! that time, so no statement sees the copies. One short transaction then gives the table the new files and its real cutoff.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | [`copy`] | Bringing the copies of some blocks up to date |
+//! | [`capture`] | Noting the blocks that other sessions change meanwhile |
+//! | [`places`] | Where the rows of each block have gone |
+//! | [`new_heap`] | Creating the new heap, and describing what its rows depend on |
+//! | [`relations`] | Finding and reading the pass's own tables |
+
+pub(super) mod capture;
+pub mod copy;
+pub mod new_heap;
+mod places;
+mod relations;

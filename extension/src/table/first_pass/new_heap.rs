@@ -1,0 +1,84 @@
+//! Creates the heap that will replace a table's own, and completes that replacement.
+
+use std::{ffi::CString, ptr::null_mut};
+
+use pgrx::pg_sys::{self, Datum, Oid};
+
+use super::relations::{self, HOT, SCHEMA};
+use crate::{
+    delta::row_versions::Moved,
+    error::Result,
+    pg::{catalog, compat, predicate::Locks, xact},
+    txn::joint,
+    validity::Facts,
+};
+
+unsafe extern "C-unwind" {
+    /// `catalog/toasting.h`; not part of the generated bindings.
+    fn NewHeapCreateToastTable(relation: Oid, options: Datum, lock: pg_sys::LOCKMODE, former_toast: Oid);
+}
+
+/// The new heap has the table's columns in the same positions, including the dropped ones, which no statement could create.
+/// It has no constraints and no defaults.
+pub fn create(table: Oid) -> Oid {
+    let name = CString::new(relations::name(HOT, table)).expect("the name has only letters and digits");
+    let schema = CString::new(SCHEMA).expect("the name has only letters");
+    // SAFETY: the table is open, and the arguments are those with which PostgreSQL creates a heap for a rewrite.
+    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
+        let (class, none) = (&*(*opened).rd_rel, Oid::INVALID);
+        let created = pg_sys::heap_create_with_catalog(
+            name.as_ptr(),
+            pg_sys::get_namespace_oid(schema.as_ptr(), false),
+            class.reltablespace,
+            none,
+            none,
+            none,
+            class.relowner,
+            pg_sys::HEAP_TABLE_AM_OID,
+            pg_sys::CreateTupleDescCopy((*opened).rd_att),
+            null_mut(),
+            pg_sys::RELKIND_RELATION as _,
+            class.relpersistence,
+            false,
+            false,
+            pg_sys::OnCommitAction::ONCOMMIT_NOOP,
+            Datum::null(),
+            false,
+            false,
+            true,
+            none,
+            null_mut(),
+        );
+        xact::see_last_command();
+        let lock = pg_sys::AccessExclusiveLock as i32;
+        pg_sys::ffi::pg_guard_ffi_boundary(|| NewHeapCreateToastTable(created, Datum::null(), lock, none));
+        created
+    })
+}
+
+/// Describes what the copies depend on. If that changes, they are of no use: the rows have other places or columns, or the
+/// lake has other text for them, as after the renaming of an enum's label.
+pub fn basis(table: Oid) -> i64 {
+    let mut facts = Facts::new();
+    // SAFETY: the table is open, and has each attribute of its descriptor.
+    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
+        let class = &*(*opened).rd_rel;
+        facts.add_text(&format!("{:?}", (class.relfilenode, class.reltablespace, class.relowner)));
+        for at in 0..(*(*opened).rd_att).natts {
+            let column = &*compat::attribute((*opened).rd_att, at);
+            let name = catalog::text(column.attname.data.as_ptr());
+            facts.add_text(&format!("{:?}", (name, column.atttypid, column.atttypmod, column.attcollation)));
+            facts.add_type(column.atttypid);
+        }
+    });
+    facts.finish().fingerprint.cast_signed()
+}
+
+/// Tells those who rely on the places or the versions of the table's rows that all of them have changed. The caller has locked
+/// the table exclusively, and replaces its files in this transaction.
+pub fn announce(table: Oid, foreign_table: Oid) -> Result<()> {
+    // SAFETY: the table is open.
+    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { Locks::of(opened).widen() });
+    Moved::unknown().record(table);
+    joint::note_new_heap(table, &catalog::cold_table(foreign_table).table)
+}

@@ -1,0 +1,340 @@
+"""The first pass over a large table writes a new heap. Whatever happens meanwhile, the table stays equal to its heap twin."""
+
+from __future__ import annotations
+
+import os
+import random
+import threading
+
+import psycopg
+import pytest
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from pairs import outcome
+from probe import fails
+from recovery import iceberg_table, standby_of, wait_for_replay
+
+pytestmark = pytest.mark.coldfront
+
+SETTINGS = {"coldfront.first_pass_min_size": "0", "coldfront.pass_batch_rows": "1000", "autovacuum": "off"}
+COLUMNS = "id int PRIMARY KEY, gone int, ts timestamptz, kind int, n numeric(9,2), note text"
+# Nine tenths of the rows are due, and every hundredth has a value in the TOAST table.
+ROWS = (
+    "SELECT i, i, current_date - CASE WHEN i % 10 = 0 THEN 0 ELSE 100 + i % 7 END, i % 50, i / 4.0,"
+    " CASE WHEN i % 100 < 2 THEN (SELECT string_agg(md5(i || '.' || j), '') FROM generate_series(1, 200) AS j) ELSE 'row ' || i END"
+    " FROM generate_series(1, 5000) AS i"
+)
+TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')"
+PHASES = ["copying rows", "building indexes", "catching up", "ready"]
+OWN_TABLES = "SELECT count(*) FROM pg_class WHERE relnamespace = 'coldfront_archive'::regnamespace"
+
+
+@pytest.fixture(scope="module")
+def stack():
+    with Bare(SCRATCH / f"first-pass-{os.getpid()}", **SETTINGS) as bare:
+        with bare.connect() as db:
+            db.execute("CREATE ROLE keeper LOGIN IN ROLE coldfront_admin; CREATE ROLE clerk LOGIN")
+        yield bare
+
+
+class Twins:
+    """The table `t`, which is registered but has had no pass, and the heap table `h`. In a statement, `@` stands for either."""
+
+    def __init__(self, stack: Bare, db: psycopg.Connection, archiver: Archiver) -> None:
+        self.stack, self.db, self.archiver = stack, db, archiver
+        self.run(f"CREATE TABLE @ ({COLUMNS}); INSERT INTO @ {ROWS}; CREATE INDEX @_kind ON @ (kind, ts); ALTER TABLE @ DROP gone")
+        self.run("ALTER TABLE @ ADD added int DEFAULT 7; GRANT ALL ON @ TO clerk")
+        db.execute(TIER)
+
+    def run(self, statement: str, db: psycopg.Connection | None = None) -> None:
+        expected, found = (outcome(db or self.db, statement.replace("@", name)) for name in ("h", "t"))
+        assert found == expected, statement
+        assert not (isinstance(found, str) and len(found) == 5 and found[0].isdigit() and found != "23505"), (statement, found)
+
+    def step(self, function: str = "_first_pass_step") -> str:
+        return self.db.execute("SELECT coldfront._for_owner('t'::regclass, %s)", [function]).fetchone()[0]
+
+    def advance_to(self, phase: str) -> None:
+        self.step("_advance_row_cutoff")
+        self.step()
+        while (reached := self.step()) != phase:
+            assert reached in PHASES[:-1]
+
+    def compare(self, db: psycopg.Connection | None = None) -> None:
+        for query in "SELECT md5(r::text) FROM @ AS r", "SELECT id FROM @ WHERE kind = 7", "SELECT id FROM @ WHERE id BETWEEN 90 AND 130":
+            self.run(query, db)
+
+    def finish(self) -> str:
+        log = self.archiver.run("s.t").stderr
+        assert "does not match" not in log
+        self.compare()
+        with self.stack.connect() as admin:
+            assert admin.execute(OWN_TABLES).fetchone() == (0,)
+            admin.execute("SELECT coldfront.drain('s.t')")
+        due = "SELECT count(*) FROM h WHERE ts < current_date - 31 AND n IS DISTINCT FROM 'NaN'"
+        assert iceberg_table_rows(self.stack) == self.db.execute(due).fetchone()[0]
+        return log
+
+
+def iceberg_table_rows(stack: Bare) -> int:
+    with stack.connect() as db:
+        return db.execute('SELECT count(*) FROM coldfront_cold."s.t"').fetchone()[0]
+
+
+@pytest.fixture
+def twins(stack, tmp_path):
+    with stack.connect() as db:
+        db.execute("DROP SCHEMA IF EXISTS s CASCADE; DELETE FROM coldfront.partition_config")
+        db.execute("CREATE SCHEMA s AUTHORIZATION keeper; GRANT USAGE ON SCHEMA s TO clerk; SET search_path = s, public; SET ROLE keeper")
+        yield Twins(stack, db, Archiver(stack, tmp_path, "-c%20role%3Dkeeper"))
+
+
+def session(stack: Bare, role: str = "clerk", **options) -> psycopg.Connection:
+    db = stack.connect(**options)
+    db.execute(f"SET ROLE {role}; SET search_path = s, public")
+    db.commit()
+    return db
+
+
+def test_no_row_is_deleted_and_the_space_returns(stack, twins):
+    size = "SELECT pg_table_size('t'), pg_indexes_size('t')"
+    before = twins.db.execute(size).fetchone()
+    definition = "SELECT indexrelid, pg_get_indexdef(indexrelid), indisvalid FROM pg_index WHERE indrelid = 't'::regclass ORDER BY 1"
+    indexes = twins.db.execute(definition).fetchall()
+    twins.finish()
+    assert all(now < was * 0.65 for now, was in zip(twins.db.execute(size).fetchone(), before))
+    assert twins.db.execute(definition).fetchall() == indexes
+    assert twins.db.execute("SELECT pg_stat_get_tuples_deleted('t'::regclass)").fetchone() == (0,)
+    for key in 1, 10:
+        twins.run(f"INSERT INTO @ (id) VALUES ({key})")
+    twins.run("UPDATE @ SET note = note || 'x' WHERE id <= 200")
+    twins.db.execute("VACUUM FULL t")
+    twins.compare()
+
+
+CHANGES = [
+    "UPDATE @ SET n = n + 1 WHERE id % 97 = {0}",
+    "UPDATE @ SET ts = current_date WHERE id % 301 = {0}",
+    "UPDATE @ SET ts = current_date - 200 WHERE id % 290 = {0} * 10",
+    "UPDATE @ SET id = -id WHERE id % 403 = {0}",
+    "UPDATE @ SET n = 'NaN' WHERE id % 499 = {0}",
+    "DELETE FROM @ WHERE id % 89 = {0}",
+    "DELETE FROM @ WHERE id = 101 + {0} * 100",
+    "INSERT INTO @ (id, ts) SELECT 10000 + {0} * 100 + i, current_date - i * 5 FROM generate_series(0, 40) AS i",
+    "INSERT INTO @ (id, ts) VALUES (4990 - {0}, current_date), (20000 + {0}, '2001-01-01') ON CONFLICT (id) DO UPDATE SET n = 0",
+    "MERGE INTO @ USING (VALUES (7 + {0})) AS s (k) ON id = k WHEN MATCHED THEN DELETE",
+    "BEGIN; DELETE FROM @ WHERE id % 5 = 0; SAVEPOINT s; DELETE FROM @; ROLLBACK",
+    "BEGIN; SAVEPOINT s; UPDATE @ SET kind = 0 WHERE id = 30; ROLLBACK TO s; UPDATE @ SET kind = {0} WHERE id = 30; COMMIT",
+]
+
+
+def test_changes_between_all_steps(stack, twins):
+    twins.step("_advance_row_cutoff")
+    with session(stack) as clerk:
+        for number in range(16):
+            for change in CHANGES:
+                twins.run(change.format(number), clerk)
+            with clerk.cursor() as cursor:
+                for name in "ht":
+                    with cursor.copy(f"COPY {name} (id, ts) FROM STDIN") as copy:
+                        copy.write(f"{30000 + number}\t2002-02-02\n")
+            # Later rows take the places of the deleted ones.
+            twins.db.execute("VACUUM t")
+            twins.compare(clerk)
+            phase = twins.step()
+        assert phase == "ready"
+        for change in CHANGES:
+            twins.run(change.format(17), clerk)
+        assert twins.step("_finish_first_pass") == "moving rows"
+        twins.compare(clerk)
+    twins.finish()
+
+
+def test_equal_rows_without_a_key(twins):
+    twins.run("ALTER TABLE @ DROP CONSTRAINT @_pkey; DROP INDEX @_kind; INSERT INTO @ SELECT * FROM @ WHERE id < 100")
+    twins.advance_to("catching up")
+    twins.run("DELETE FROM @ WHERE ctid IN (SELECT min(ctid) FROM @ WHERE id < 50 GROUP BY id)")
+    twins.finish()
+
+
+def test_an_open_transaction_is_followed(stack, twins):
+    twins.step("_advance_row_cutoff")
+    with session(stack, autocommit=False) as clerk:
+        twins.run("UPDATE @ SET n = 0 WHERE id <= 20; INSERT INTO @ (id, ts) VALUES (0, '2001-01-01')", clerk)
+        while twins.step() != "ready":
+            pass
+    twins.finish()
+
+
+def test_writers_beside_the_archiver(stack, twins):
+    is_over, errors = threading.Event(), []
+
+    def write(seed: int) -> None:
+        chance = random.Random(seed)
+        with session(stack) as db:
+            while not is_over.wait(0.005):
+                key = chance.randrange(2600) * 2 + seed
+                change = chance.choice(["UPDATE @ SET kind = kind + 1 WHERE id = {}", "DELETE FROM @ WHERE id = {}"]).format(key)
+                insert = f"INSERT INTO @ (id, ts) VALUES ({key}, current_date - {chance.choice([0, 99])}) ON CONFLICT DO NOTHING"
+                statement = chance.choice([change, insert])
+                try:
+                    with db.transaction():
+                        assert len({db.execute(statement.replace("@", name)).rowcount for name in "th"}) == 1, statement
+                except (psycopg.Error, AssertionError) as error:
+                    errors.append(error)
+
+    writers = [threading.Thread(target=write, args=(seed,)) for seed in (0, 1)]
+    [writer.start() for writer in writers]
+    try:
+        assert "does not match" not in twins.archiver.run("s.t").stderr
+    finally:
+        is_over.set()
+        [writer.join() for writer in writers]
+    assert errors == []
+    twins.finish()
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "ALTER TABLE @ ADD more text DEFAULT 'new'",
+        "ALTER TABLE @ ADD more int GENERATED ALWAYS AS (id * 2) STORED",
+        "ALTER TABLE @ DROP note",
+        "ALTER TABLE @ RENAME kind TO sort; ALTER TABLE @ RENAME added TO kind",
+        "ALTER TABLE @ ALTER n TYPE numeric(12,1)",
+        "ALTER TABLE @ ALTER added SET NOT NULL, ADD CHECK (id > 0)",
+        "ALTER TABLE @ ADD UNIQUE (n)",
+        "CREATE INDEX ON @ (lower(left(note, 9))) WHERE kind > 3",
+        "CREATE INDEX CONCURRENTLY ON @ (n)",
+        "DROP INDEX @_kind",
+        "REINDEX TABLE @",
+        "REINDEX TABLE CONCURRENTLY @",
+        "VACUUM FULL @",
+        "CLUSTER @ USING @_kind",
+        "TRUNCATE @; INSERT INTO @ (id, ts) VALUES (1, '2001-01-01')",
+        "BEGIN; TRUNCATE @; ROLLBACK",
+    ],
+)
+def test_ddl_during_the_pass(twins, statement):
+    twins.advance_to("ready")
+    twins.run(statement)
+    twins.compare()
+    twins.run("DELETE FROM @ WHERE id % 33 = 0")
+    twins.finish()
+    twins.run("INSERT INTO @ (id) VALUES (1)")
+
+
+@pytest.mark.parametrize("statement", ["CALL coldfront.untier_table('t')", "DELETE FROM coldfront.partition_config", "DROP TABLE t"])
+def test_nothing_is_left_of_an_abandoned_pass(stack, twins, statement):
+    twins.advance_to("catching up")
+    twins.db.execute(statement)
+    assert twins.db.execute(OWN_TABLES).fetchone() == (0,)
+    if "DROP" not in statement:
+        twins.run("DELETE FROM @ WHERE id % 3 = 0")
+        twins.compare()
+        twins.db.execute(TIER)
+        twins.finish()
+
+
+def test_the_copies_are_closed_to_everybody(stack, twins):
+    twins.advance_to("ready")
+    twins.run("DELETE FROM @ WHERE id = 1")
+    (number,) = twins.db.execute("SELECT 't'::regclass::oid").fetchone()
+    with session(stack, "pg_read_all_data") as reader:
+        for db in reader, twins.db:
+            for kind in "hot", "changes", "places":
+                assert outcome(db, f"TABLE coldfront_archive.{kind}_{number}") in ([], "42501")
+    fails(twins.db, "SELECT coldfront._copy_next_blocks('t'::regclass, 0)", "42501")
+
+
+@pytest.mark.parametrize("point", ["advancing", "copying", "replacing"])
+def test_a_killed_pass_goes_on(twins, point):
+    if point == "copying":
+        twins.advance_to("copying rows")
+    twins.archiver.pause_at(point, "run", "--table", "s.t").kill()
+    twins.run("DELETE FROM @ WHERE id % 33 = 0")
+    twins.compare()
+    files = {name for name in twins.stack.files() if name.endswith(".parquet")}
+    twins.finish()
+    if point == "replacing":
+        assert len({name for name in twins.stack.files() if name.endswith(".parquet")} - files) <= 6, "the rows were copied again"
+
+
+@pytest.mark.parametrize("phase", ["copying rows", "ready", "moving rows"])
+def test_a_crash_of_the_server(stack, twins, phase):
+    twins.advance_to(phase.replace("moving rows", "ready"))
+    twins.run("UPDATE @ SET n = 1 WHERE id % 33 = 0")
+    if phase == "moving rows":
+        twins.step("_finish_first_pass")
+    stack.pg.kill()
+    stack.pg.start()
+    with session(stack, "keeper") as twins.db:
+        twins.compare()
+        twins.finish()
+
+
+def test_a_snapshot_from_before_the_new_heap_gets_no_wrong_rows(stack, twins):
+    twins.advance_to("ready")
+    with session(stack) as reader:
+        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM h")
+        twins.run("DELETE FROM @ WHERE id <= 20")
+        assert twins.step("_finish_first_pass") == "moving rows"
+        fails(reader, "SELECT count(*) FROM t", "40001")
+        reader.execute("ROLLBACK")
+        twins.compare(reader)
+
+
+def test_a_standby_has_the_same_rows(stack, twins):
+    with standby_of(stack) as standby, standby.connect() as copy:
+        copy.execute("SET search_path = s")
+        twins.advance_to("catching up")
+        twins.run("UPDATE @ SET n = 1 WHERE id % 33 = 0")
+        with stack.connect() as admin:
+            wait_for_replay(admin, standby)
+            twins.compare(copy)
+            twins.finish()
+            wait_for_replay(admin, standby)
+        twins.compare(copy)
+
+
+def test_a_dump_during_the_pass(stack, twins, tmp_path):
+    twins.advance_to("catching up")
+    twins.run("DELETE FROM @ WHERE id % 33 = 0")
+    dump = stack.pg.data.parent / "during.dump"
+    connection = ["-h", "127.0.0.1", "-p", str(stack.pg.port), "-U", stack.pg.user]
+    stack.pg.tool("pg_dump", *connection, "-Fc", "-f", str(dump), stack.pg.dbname)
+    with stack.connect() as admin:
+        admin.execute("CREATE DATABASE restored")
+        stack.pg.tool("pg_restore", *connection, "--exit-on-error", "-d", "restored", str(dump))
+        with stack.connect(dbname="restored") as restored:
+            restored.execute("SET search_path = s")
+            twins.compare(restored)
+            twins.run("DELETE FROM @ WHERE id % 34 = 0", restored)
+            twins.archiver.call("run", COLDFRONT_ARCHIVER_DSN=twins.archiver.dsn.replace(f"/{stack.pg.dbname}?", "/restored?"))
+            twins.compare(restored)
+            assert restored.execute(OWN_TABLES).fetchone() == (0,)
+        admin.execute("DROP DATABASE restored (FORCE)")
+
+
+def test_the_pass_waits_for_the_wal_archive(tmp_path):
+    settings = {**SETTINGS, "archive_mode": "on", "archive_command": "false", "coldfront.pass_max_lag": "16MB"}
+    with Bare(SCRATCH / f"first-pass-archive-{os.getpid()}", **settings) as bare, bare.connect() as db:
+        db.execute(f"CREATE TABLE t ({COLUMNS}); INSERT INTO t {ROWS}")
+        told = []
+        db.add_notice_handler(lambda notice: told.append(notice.message_primary))
+        db.execute(TIER.replace(")", ", dry_run => true)"))
+        assert "of WAL, and needs about" in told[-1]
+        db.execute(TIER)
+        for _ in range(2):
+            db.execute("SELECT pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+        archiver = Archiver(bare, tmp_path)
+        assert "the WAL archive lacks" in archiver.run("public.t", code=None, COLDFRONT_ARCHIVER_LOCK_WAIT_S="1").stderr
+        assert db.execute("SELECT time_remaining > '0' FROM coldfront.tiering_progress").fetchone() == (True,)
+        bare.pg.stop()
+        bare.pg.settings["archive_command"] = "true"
+        bare.pg.start()
+        archiver.run("public.t")
+        with bare.connect() as db:
+            assert db.execute("SELECT time_remaining FROM coldfront.tiering_progress").fetchone() == (None,)
+            assert iceberg_table(bare, "t").scan().to_arrow().num_rows == 4500

@@ -1,0 +1,249 @@
+"""The work of statements and passes follows what they change, however large or old a table is. `make bench WHAT=scale` has the times."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import urllib.request
+
+import pytest
+from archive import Archiver
+from bare import Bare
+from cold_indexes import Twins, files, set_size, status
+from compact import Compactor
+from conftest import SCRATCH
+from ports import free_port
+from probe import Running, kill_engine
+from recovery import iceberg_table, standby_of
+from stack import PG_HOME, REPO, wait_until
+
+pytestmark = pytest.mark.coldfront
+
+METRICS = f"127.0.0.1:{free_port()}"
+TIER = "CALL coldfront.tier_table('{}', time_column => 'ts', hot_period => '30 days')"
+
+
+@pytest.fixture(scope="module")
+def bare():
+    settings = {"coldfront.drain_ms": "0", "coldfront.engine_metrics_listen": METRICS}
+    with Bare(SCRATCH / f"size-and-age-{os.getpid()}", autovacuum="off", **settings) as made:
+        yield made
+
+
+@pytest.fixture
+def db(bare):
+    with bare.connect() as db:
+        yield db
+        db.execute("DELETE FROM coldfront.partition_config")
+
+
+def tiered(bare: Bare, db, name: str, rows: int, hot: int = 100) -> Archiver:
+    """The first rows are cold, and lie in two different years."""
+    days = f"CASE WHEN i > {rows} THEN 0 WHEN i > {rows} / 2 THEN 100 ELSE 900 END"
+    db.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, ts date, n int DEFAULT 0)")
+    db.execute(f"INSERT INTO {name} SELECT i, current_date - {days} FROM generate_series(1, {rows + hot}) AS i; {TIER.format(name)}")
+    archiver = Archiver(bare, bare.dir, f"-c%20coldfront.pass_batch_rows%3D{rows // 4}")
+    archiver.run(f"public.{name}")
+    return archiver
+
+
+def plan(db, query: str) -> str:
+    return "\n".join(line for (line,) in db.execute(f"EXPLAIN (ANALYZE) {query}", prepare=False))
+
+
+def test_delete_files_are_merged_and_data_files_stay(bare, db):
+    tiered(bare, db, "updated", 40_000)
+    planned = lambda: {task.file.file_path: task.delete_files for task in iceberg_table(bare, "updated").scan().plan_files()}  # noqa: E731
+    archived = planned().keys()
+    for number in range(1, 13):
+        db.execute(f"UPDATE updated SET n = n + 1 WHERE id % 5000 = {number}")
+        db.execute("SELECT coldfront.drain('updated')")
+    assert max(map(len, planned().values())) == 12
+    db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+    db.execute("SELECT pg_reload_conf()")
+    try:
+        db.execute("UPDATE coldfront.tiered_views SET created_at = created_at - interval '1 hour' WHERE table_name = 'updated'")
+        wait_until("the reload", lambda: db.execute("SELECT FROM coldfront._due_maintenance()").rowcount)
+        Compactor(bare, bare.dir).call("auto")
+    finally:
+        db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
+        db.execute("SELECT pg_reload_conf()")
+    now = planned()
+    large = [path for path in archived if path in now]
+    assert len(large) >= 4 and all(len(now[path]) <= 1 for path in large)
+    assert db.execute("SELECT count(*), sum(n) FROM updated").fetchone() == (40_100, 9 * 12)
+    theirs = iceberg_table(bare, "updated").scan().to_arrow()
+    assert (theirs.num_rows, sum(theirs["n"].to_pylist())) == (40_000, 8 * 12)
+
+
+def test_a_query_reads_only_the_manifests_of_its_files(bare, db):
+    db.execute("CREATE TABLE many (id int, part int) USING iceberg WITH (partition_by = 'part')")
+    db.execute("INSERT INTO many SELECT i, i FROM generate_series(1, 1100) AS i")
+    db.execute("SELECT coldfront.drain('many')")
+    table = iceberg_table(bare, "many")
+    assert max(manifest.added_files_count for manifest in table.current_snapshot().manifests(table.io)) <= 1024
+    for _ in range(2):
+        assert db.execute("SELECT count(*), sum(part) FROM many WHERE id BETWEEN 549 AND 552").fetchone() == (4, 2202)
+        assert "Engine Files: 4" in plan(db, "SELECT sum(part) FROM many WHERE id BETWEEN 549 AND 552")
+    db.execute("DELETE FROM many WHERE id IN (1, 1100)")
+    db.execute("SELECT coldfront.drain('many')")
+    assert db.execute("SELECT count(*), min(id), max(id) FROM many").fetchone() == (1098, 2, 1099)
+    assert len(list(iceberg_table(bare, "many").scan().plan_files())) == 1098
+
+
+def test_check_reports_delete_files(db):
+    db.execute("CREATE TABLE riddled (id int, part int) USING iceberg WITH (partition_by = 'part')")
+    db.execute("INSERT INTO riddled SELECT i, i % 50 FROM generate_series(0, 4999) AS i")
+    found = "SELECT problem FROM coldfront.check() WHERE problem LIKE '%riddled%delete files%'"
+    for number in range(30):
+        assert number != 20 or not db.execute(found).rowcount
+        db.execute(f"DELETE FROM riddled WHERE id / 50 = {number}")
+        db.execute("SELECT coldfront.drain('riddled')")
+    ((problem,),) = db.execute(found)
+    assert "1450 delete files" in problem
+
+
+def test_check_reports_a_lack_of_locks_and_a_stalled_first_pass(db):
+    problems = lambda: [problem for (problem,) in db.execute("SELECT problem FROM coldfront.check() WHERE part = 'scale'")]  # noqa: E731
+    db.execute("CREATE TABLE stalled AS SELECT date '2020-01-01' AS ts FROM generate_series(1, 100); SET coldfront.first_pass_min_size = 0")
+    db.execute(TIER.format("stalled"))
+    assert problems() == []
+    db.execute("UPDATE coldfront.row_pass SET advanced_at = now() - interval '2 days'")
+    assert ["the first pass over public.stalled has not advanced" in problem for problem in problems()] == [True]
+    db.execute("DROP TABLE stalled; CREATE TABLE wide (k int, ts date) PARTITION BY LIST (k)")
+    db.execute(TIER.format("wide"))
+    db.execute("; ".join(f"CREATE TABLE wide_{number} PARTITION OF wide FOR VALUES IN ({number})" for number in range(800)))
+    assert ["takes about 4000 locks" in problem for problem in problems()] == [True]
+
+
+def test_a_ctid_fetches_one_cold_row(bare, db):
+    tiered(bare, db, "placed", 4000)
+    ((cold,), (other,), (hot,)) = db.execute("SELECT ctid FROM placed WHERE id IN (7, 3000, 4050) ORDER BY id")
+    with bare.connect() as second:
+        assert second.execute(f"SELECT id FROM placed WHERE ctid = '{cold}'").fetchall() == [(7,)]
+        assert "Engine Rows: 1\n" in plan(second, f"SELECT * FROM placed WHERE '{cold}' = ctid")
+        assert not re.search("Engine Rows: [1-9]", plan(second, f"SELECT * FROM placed WHERE ctid = '{hot}'"))
+        second.execute("SET plan_cache_mode = force_generic_plan; PREPARE change (tid[]) AS UPDATE placed SET n = 1 WHERE ctid = ANY ($1) RETURNING id")
+        assert sorted(second.execute(f"""EXECUTE change('{{"{cold}", "{other}", "{hot}", NULL}}')""")) == [(7,), (3000,), (4050,)]
+        assert second.execute("EXECUTE change(NULL)").fetchall() == []
+
+
+def test_analyze_reads_a_bounded_part_of_the_lake(bare, db):
+    db.execute("CREATE TABLE sampled (id int, part int) USING iceberg WITH (partition_by = 'part')")
+    db.execute("INSERT INTO sampled SELECT i, i / 50000 FROM generate_series(0, 499999) AS i")
+    db.execute("SELECT coldfront.drain('sampled')")
+    # With this target, the sample is drawn from 120,000 rows, which are three of the ten files.
+    db.execute("SET default_statistics_target = 1; ANALYZE sampled")
+    cold = "SELECT n_distinct, reltuples FROM pg_stats JOIN pg_class ON relname = tablename WHERE tablename = 'public.sampled' AND attname = 'part' AND relkind = 'f'"
+    assert db.execute(cold).fetchone() == (3, 500_000)
+
+
+def test_small_passes_refresh_the_statistics_of_cold_rows(bare, db):
+    archiver = tiered(bare, db, "growing", 4000, hot=20_000)
+    db.execute("ANALYZE growing; INSERT INTO growing SELECT -i, '2001-01-01' FROM generate_series(1, 2000) AS i")
+    archiver.run("public.growing")
+    assert db.execute("""SELECT reltuples FROM pg_class WHERE oid = 'coldfront_cold."public.growing"'::regclass""").fetchone() == (6000,)
+
+
+def test_filters_spare_the_scans_of_an_index_that_does_not_fit(bare, db):
+    def queries() -> int:
+        with urllib.request.urlopen(f"http://{METRICS}/metrics") as answer:
+            return sum(map(int, re.findall(r'statements_total{kind="query".* (\d+)', answer.read().decode())))
+
+    twins = Twins(db, "keyed").create("k uuid")
+    set_size(db, 1)
+    try:
+        for first in range(0, 80_000, 10_000):
+            twins.write(f"INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series({first}, {first + 9999}) AS i")
+        twins.both("ALTER TABLE @ ADD PRIMARY KEY (k)")
+
+        def has_filters() -> bool:
+            twins.both("INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series(0, 79999, 9000) AS i ON CONFLICT DO NOTHING")
+            return bool(files(bare.pg, "*.keys"))
+
+        wait_until("a filter", has_filters)
+        assert status(db, "keyed_pkey").percent_covered < 100
+        began = queries()
+        twins.both("INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series(100001, 101000) AS i")
+        assert queries() - began < 100
+        for _ in range(2):
+            twins.both("INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series(1, 90000, 4999) AS i ON CONFLICT DO NOTHING")
+            kill_engine(bare)
+    finally:
+        set_size(db, -1)
+
+
+def test_indexes_are_ready_after_a_pass_and_on_a_standby(bare, db):
+    db.execute("CREATE TABLE ready AS SELECT i AS id, date '2020-01-01' AS ts FROM generate_series(1, 110000) AS i; ALTER TABLE ready ADD PRIMARY KEY (id)")
+    db.execute("SET coldfront.first_pass_min_size = 0")
+    db.execute(TIER.format("ready"))
+    Archiver(bare, bare.dir).run("public.ready")
+    assert status(db, "ready_pkey").state == "ready"
+    with standby_of(bare) as standby, standby.connect() as copy:
+        copy.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+        copy.execute("ALTER SYSTEM SET coldfront.maintenance_naptime = 1")
+        copy.execute("SELECT pg_reload_conf()")
+        wait_until("the index on the standby", lambda: status(copy, "ready_pkey").state == "ready")
+
+
+def test_retention_beside_a_row_lock_deletes_no_single_rows(bare, db):
+    archiver = tiered(bare, db, "retained", 40_000)
+    db.execute("CALL coldfront.tier_table('retained', retention_period => '1 year')")
+    (position,) = db.execute("SELECT pg_current_wal_insert_lsn()").fetchone()
+    with bare.connect(autocommit=False) as locker:
+        locker.execute("SELECT FROM retained WHERE id = 39000 FOR KEY SHARE")
+        archiver.run("public.retained", code=None, COLDFRONT_ARCHIVER_LOCK_WAIT_S="1")
+    archiver.run("public.retained")
+    assert db.execute("SELECT min(id), count(*) FROM retained").fetchone() == (20_001, 20_100)
+    assert db.execute("SELECT pg_current_wal_insert_lsn() - %s", [position]).fetchone()[0] < 2_000_000
+
+
+def test_an_idle_pass_leaves_vacuum_alone(bare, db):
+    archiver = tiered(bare, db, "vacuumed", 400, hot=50_000)
+    with bare.connect() as other:
+        other.execute("SET vacuum_cost_delay = 100; SET vacuum_cost_limit = 1")
+        vacuum = Running(other, "VACUUM (DISABLE_PAGE_SKIPPING) vacuumed")
+        wait_until("the vacuum", lambda: db.execute("SELECT FROM pg_stat_progress_vacuum").rowcount)
+        try:
+            archiver.run("public.vacuumed", COLDFRONT_ARCHIVER_LOCK_WAIT_S="1")
+        finally:
+            other.cancel()
+        vacuum.fails("57014")
+
+
+def test_shrinking_goes_on_where_it_has_stopped(bare, db):
+    db.execute("CREATE TABLE shrunk AS SELECT i AS id, current_date - CASE WHEN i < 45000 THEN 100 ELSE 0 END AS ts FROM generate_series(1, 50000) AS i")
+    db.execute(TIER.format("shrunk"))
+    archiver, (before,) = Archiver(bare, bare.dir), db.execute("SELECT pg_relation_size('shrunk')").fetchone()
+    archiver.pause_at("packing", "run", "--table", "public.shrunk").kill()
+    assert db.execute("SELECT coldfront._begin_row_pass('shrunk')").fetchone() == ("shrinking the heap",)
+    archiver.run("public.shrunk")
+    assert db.execute("SELECT count(*), pg_relation_size('shrunk') < %s / 4 FROM shrunk", [before]).fetchone() == (50_000, True)
+
+
+def test_serializable_across_a_wraparound():
+    with Bare(SCRATCH / f"wraparound-{os.getpid()}", autovacuum="off") as bare, bare.connect() as db:
+        # The headers of conda's PostgreSQL include a file that newer C libraries lack.
+        (bare.dir / "xlocale.h").write_text("#include <locale.h>\n")
+        headers = [f"-I{path}" for path in (PG_HOME / "include/server", PG_HOME / "include", bare.dir)]
+        subprocess.run(["cc", "-shared", "-fPIC", "-D_GNU_SOURCE", *headers, "-o", bare.dir / "xid.so", REPO / "tests/data/next_xid.c"], check=True)
+        db.execute(f"CREATE FUNCTION skip_xids(bigint) RETURNS void LANGUAGE c AS '{bare.dir}/xid.so'")
+        db.execute("ALTER DATABASE template0 ALLOW_CONNECTIONS true")
+        tiered(bare, db, "t", 20_000, hot=2000)
+        for _ in range(6):
+            db.execute("SELECT skip_xids(800000000)")
+            for (name,) in db.execute("SELECT datname FROM pg_database").fetchall():
+                with bare.connect(dbname=name) as each:
+                    each.execute("SELECT pg_current_xact_id()")
+                    each.execute("VACUUM (FREEZE)")
+            with bare.connect() as first, bare.connect() as second:
+                for session, key in (first, 20_001), (second, 21_900):
+                    session.execute(f"BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT n FROM t WHERE id = {key}")
+                for session, key in (first, 20_001), (second, 21_900):
+                    session.execute(f"UPDATE t SET n = n + 1 WHERE id = {key}")
+                first.execute("COMMIT")
+                second.execute("COMMIT")
+            db.execute("UPDATE t SET n = n + 1 WHERE id = 1")
+            db.execute("SELECT coldfront.drain('t')")
+        assert db.execute("SELECT count(*), sum(n) FROM t").fetchone() == (22_000, 18)
