@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 .PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-outage torture-recovery torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
-BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys indexes rollups idle,$(WHAT))
+BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys indexes rollups idle scale,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday application,$(WHAT)),$(WHAT).py,$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
 INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py
 # Only the command line selects a topic, so that a variable in the environment cannot shorten a full run.
@@ -106,7 +106,7 @@ crowd: install ## check that none of many writers on three servers starves; SECO
 fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= ROLLUPS= SESSIONS= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows KEY= CATALOG=rest|embedded
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
 	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
-bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|space|logged|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|indexes|rollups|idle
+bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|space|logged|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|indexes|rollups|idle|scale
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 ifeq ($(WHAT)$(BENCH_QUERIES),application)
 	@.local/venv/bin/python tests/bench/keys.py tpcb

@@ -1,0 +1,50 @@
+"""Measures what grows with the size and the age of a table, and fails if a cost grows faster than its job.
+
+    scale.py [all|large|kills|files|updates|width]...      BENCH_SHORT=1 selects sizes that take about five minutes
+
+large    tiers a table of payments by rows beside an application; BENCH_ROWS lists the sizes
+kills    repeats that at the first size, and kills the server at random, on average once a minute
+files    compares statements on 3,000 and 100,000 data files
+updates  updates 100,000 random cold rows, ten for each drain
+width    compares 40 with 160 partitions, and 60 with 240 tables
+The answers are compared with those of a heap table. Prints a table and writes JSON under .local/bench/.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+
+import scale_age  # noqa: E402
+import scale_first_pass  # noqa: E402
+from scale_figures import FIGURES, IS_SHORT  # noqa: E402
+from stack import LOCAL  # noqa: E402
+
+PARTS = {
+    "large": scale_first_pass.large,
+    "kills": scale_first_pass.kills,
+    "files": scale_age.files,
+    "updates": scale_age.updates,
+    "width": scale_age.width,
+}
+
+
+def main(names: list[str]) -> int:
+    if not set(names) <= {"all", *PARTS}:
+        print(__doc__)
+        return 0 if names == ["--help"] else 2
+    os.umask(0o022)
+    for name in PARTS if names in ([], ["all"]) else names:
+        PARTS[name](LOCAL / "bench" / f"scale-{os.getpid()}")
+    (LOCAL / "bench" / "scale.json").write_text(json.dumps([vars(figure) for figure in FIGURES], indent=2) + "\n")
+    missed = [figure.what for figure in FIGURES if not figure.is_met]
+    print(f"{len(FIGURES) - len(missed)} figures met{' in the short form' * IS_SHORT}; missed: {'; '.join(missed) or 'none'}")
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
