@@ -116,8 +116,9 @@ def test_a_valid_file_that_the_engine_cannot_decode(lake: Lake, cloud: Cloud, op
         snapshot.append_data_file(type(old).from_args(file_path=path, file_size_in_bytes=len(content), **fields))
     lake.db.execute("SELECT coldfront.adopt_iceberg_table('public', 't', p_writable => true)")
     refusal = fails(lake.db, "SELECT sum(id) FROM t", "0A000")
-    assert feature in refusal.diag.message_primary and "--rewrite-all" in refusal.diag.message_hint
-    lake.compactor.compact("public.t", "--rewrite-all")
+    assert feature in refusal.diag.message_primary
+    command = refusal.diag.message_hint.split("coldfront-compactor ")[1].split(",")[0]
+    lake.compactor.call(*command.replace("<table>", "public.t").split())
     assert lake.db.execute("SELECT sum(id) FROM t").fetchone() == (499500,)
 
 

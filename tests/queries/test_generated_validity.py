@@ -79,6 +79,7 @@ def test_distrust_survives_untiering_and_a_parallel_restore(bare, db):
     [
         ("interval", "age(done, at)", "TimeZone = 'Asia/Kolkata'"),
         ("timestamp", "at AT TIME ZONE 'IST'", "TimeZone = 'Asia/Kolkata'"),
+        ("jsonb", """jsonb_path_query_first(jsonb_object(ARRAY[s, '2020-01-01T12:00:00+00']), '$.word.time_tz()')""", "TimeZone = 'Asia/Kolkata'"),
         ("text", "quote_ident(s)", "quote_all_identifiers = on"),
     ],
 )
@@ -87,3 +88,13 @@ def test_immutable_functions_that_follow_a_setting(bare, db, kind, expression, s
     t = Pair(bare, db, "wal", columns, "INSERT INTO @ VALUES ('2020-02-29 23:30Z', '2020-03-31 12:00Z', 'word')")
     db.execute(f"SET {setting}")
     assert t.same(f"SELECT ({expression})::text FROM @") != t.same("SELECT g::text FROM @")
+
+
+def test_a_snapshot_from_before_the_comparison(bare, db):
+    db.execute("CREATE TABLE early (ts date, j jsonb, p int GENERATED ALWAYS AS ((j ->> 'p')::numeric) STORED)")
+    db.execute("""INSERT INTO early VALUES ('2100-01-01', '{"p": 1.75}'); ALTER TABLE early ALTER p TYPE numeric""")
+    with bare.connect() as reader:
+        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        db.execute("UPDATE early SET j = j")
+        db.execute("CALL coldfront.tier_table('early', 'ts', '30 days')")
+        assert reader.execute("SELECT (j ->> 'p')::numeric::text FROM early").fetchall() == [("1.75",)]

@@ -70,6 +70,28 @@ def test_a_type_that_a_body_names(bare, db):
     t.check("SELECT", "; ".join(f"ALTER TYPE level RENAME VALUE '{old}' TO '{new}'" for old, new in ("ac", "ba", "cb")))
 
 
+RATE = "CREATE OR REPLACE FUNCTION {}(v {}) RETURNS int IMMUTABLE RETURN {}".format
+NAMED_IN_BODIES = {
+    "schema": (f"CREATE SCHEMA api; CREATE SCHEMA nxt; {RATE('api.rate', 'int', 2)}; {RATE('nxt.rate', 'int', 3)}",
+               "RETURN api.rate(v);", "ALTER SCHEMA api RENAME TO prev; ALTER SCHEMA nxt RENAME TO api"),
+    "dollar": (RATE("g$1", "int", 2), "RETURN public.g$1(v);", RATE("g$1", "int", 3)),
+    "cast": (f"CREATE TYPE m AS (a int); {RATE('of_m', 'm', 2)}; CREATE CAST (m AS int) WITH FUNCTION of_m",
+             "RETURN (ROW(v)::public.m)::int;", RATE("of_m", "m", 3)),
+    "collation": ("CREATE COLLATION mine (provider = icu, locale = 'en')", "RETURN ('10' || v < '9' COLLATE public.mine)::int;",
+                  "DROP COLLATION mine; CREATE COLLATION mine (provider = icu, locale = 'en-u-kn')"),
+    "domain": ("CREATE DOMAIN dom AS int", "RETURN v::public.dom; EXCEPTION WHEN check_violation THEN RETURN 0;", "ALTER DOMAIN dom ADD CHECK (VALUE < 0)"),
+    "overload": ("CREATE FUNCTION public.round(int, int) RETURNS int IMMUTABLE RETURN $1 / $2 * $2", "RETURN round(v, 5);", "SELECT"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("kind", NAMED_IN_BODIES)
+def test_whatever_a_body_names(bare, db, kind):
+    t, (objects, body, change) = Source(bare, db, HEAP), NAMED_IN_BODIES[kind]
+    db.execute(f"{objects}; CREATE FUNCTION by_{kind}(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $body$ BEGIN {body} END $body$")
+    t.add("named", BY_DAY(f"sum(by_{kind}(v))"))
+    t.check("SELECT", change)
+
+
 def test_a_function_that_becomes_stable(bare, db):
     t = Source(bare, db, HEAP)
     db.execute("CREATE TABLE rates AS SELECT 2 AS rate; CREATE FUNCTION rated(v int) RETURNS int IMMUTABLE RETURN v")

@@ -207,7 +207,9 @@ def test_writers_beside_the_archiver(stack, twins):
         "ALTER TABLE @ ADD UNIQUE (n)",
         "CREATE INDEX ON @ (lower(left(note, 9))) WHERE kind > 3",
         "CREATE INDEX CONCURRENTLY ON @ (n)",
-        "DROP INDEX @_kind",
+        "DROP INDEX CONCURRENTLY @_kind",
+        "ALTER TABLE @ ALTER note SET STORAGE MAIN",
+        "DELETE FROM @ WHERE kind = 0; CREATE INDEX ON @ ((100 / kind))",
         "REINDEX TABLE @",
         "REINDEX TABLE CONCURRENTLY @",
         "VACUUM FULL @",
@@ -218,7 +220,8 @@ def test_writers_beside_the_archiver(stack, twins):
 )
 def test_ddl_during_the_pass(twins, statement):
     twins.advance_to("ready")
-    twins.run(statement)
+    for part in statement.split("; ") if statement.startswith("DELETE") else [statement]:
+        twins.run(part)
     twins.compare()
     twins.run("DELETE FROM @ WHERE id % 33 = 0")
     twins.finish()
@@ -235,6 +238,51 @@ def test_nothing_is_left_of_an_abandoned_pass(stack, twins, statement):
         twins.compare()
         twins.db.execute(TIER)
         twins.finish()
+
+
+@pytest.mark.parametrize("statement", ["VACUUM FULL coldfront_archive.hot_", "TRUNCATE coldfront_archive.hot_", "TRUNCATE coldfront_archive.changes_"])
+def test_a_rewrite_of_its_own_tables_loses_nothing(stack, twins, statement):
+    twins.advance_to("ready")
+    twins.run("DELETE FROM @ WHERE id = 10")
+    twins.step()
+    twins.run("DELETE FROM @ WHERE id = 50")
+    with stack.connect() as admin:
+        admin.execute(statement + str(admin.execute("SELECT 's.t'::regclass::oid").fetchone()[0]))
+    twins.finish()
+
+
+def test_a_writer_in_another_time_zone(twins):
+    twins.run("ALTER TABLE @ ADD during tstzrange; UPDATE @ SET during = tstzrange(ts, NULL)")
+    twins.advance_to("ready")
+    twins.run("BEGIN; SET LOCAL timezone = 'Asia/Kolkata'; UPDATE @ SET n = 0 WHERE id < 9; COMMIT")
+    twins.finish()
+
+
+def test_an_ordinary_pass_takes_over_if_the_new_heap_rejects_a_row(twins):
+    twins.run("UPDATE @ SET note = repeat(note, 3) WHERE id = 100; ALTER TABLE @ ALTER note SET STORAGE PLAIN")
+    # With so few rows, that pass does not shrink the heap, which would have to store the row again too.
+    twins.run("DELETE FROM @ WHERE id > 900")
+    assert twins.finish().count("row is too big") == 2
+
+
+def test_copies_obstruct_no_drop(twins):
+    twins.db.execute("CREATE TYPE mood AS ENUM ('fine'); CREATE FUNCTION twice(n int) RETURNS int IMMUTABLE RETURN 2 * n")
+    twins.run("ALTER TABLE @ ADD mood mood; CREATE INDEX @_twice ON @ (twice(id))")
+    twins.advance_to("ready")
+    twins.run("DROP INDEX @_twice; ALTER TABLE @ DROP mood")
+    twins.db.execute("DROP FUNCTION twice; DROP TYPE mood")
+    twins.finish()
+
+
+def test_predicate_locks_survive_the_exchange(stack, twins):
+    twins.run("ALTER TABLE @ DROP CONSTRAINT @_pkey")
+    twins.advance_to("ready")
+    with session(stack) as early, session(stack) as late:
+        late.execute("BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT count(*) FROM h")
+        early.execute("SET enable_seqscan = off; BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT FROM t WHERE kind = 777 AND ts >= current_date")
+        early.execute("INSERT INTO h (id) VALUES (0); COMMIT")
+        assert twins.step("_finish_first_pass") == "moving rows"
+        fails(late, "INSERT INTO t (id, kind, ts) VALUES (0, 777, now()); COMMIT", "40001")
 
 
 def test_the_copies_are_closed_to_everybody(stack, twins):

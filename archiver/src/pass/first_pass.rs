@@ -14,7 +14,9 @@ use crate::metrics;
 /// A pass begins again at most this often in one run, after DDL or after its copies have proved wrong.
 const RESTARTS_MAX: usize = 2;
 const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(500);
-const MISMATCH: &str = "XX001";
+/// The errors that the copies can cause: a mismatch, a value that the new heap or an index rejects, and a user's function
+/// that fails for a row which has been deleted since.
+const COPY_ERRORS: [&str; 8] = ["XX001", "22", "23", "2F", "38", "39", "54", "P0"];
 const PROGRESS: &str = "SELECT rows_moved, least(100, 100 * next_block / greatest(blocks, 1)) FROM coldfront.row_pass \
                         WHERE iceberg_table = (coldfront._entry_of($1)).iceberg_table";
 
@@ -34,12 +36,22 @@ pub async fn advance_cutoff(tier: &mut Tier<'_, '_>) -> Result<bool> {
             break;
         }
         let outcome = run(tier).await;
-        let is_mismatch = outcome.as_ref().is_err_and(|error| error.sqlstate().is_some_and(|state| state == MISMATCH));
-        if is_mismatch || matches!(outcome, Ok(End::Finished)) {
-            tier.step::<(Option<String>,)>("dropping the former files", sql::DISCARD_FIRST_PASS, 0, None).await?;
+        let state = outcome.as_ref().err().and_then(Error::sqlstate);
+        let is_copy_error = state.is_some_and(|state| COPY_ERRORS.iter().any(|start| state.starts_with(start)));
+        if is_copy_error {
+            tier.step::<(Option<String>,)>(
+                "recording an error",
+                "SELECT coldfront._fail_first_pass($1)::text",
+                0,
+                None,
+            )
+            .await?;
         }
         match outcome {
-            Ok(End::Finished) => break,
+            Ok(End::Finished) => {
+                tier.step::<(Option<String>,)>("dropping the former files", sql::DISCARD_FIRST_PASS, 0, None).await?;
+                break;
+            }
             Ok(End::Paused) => return Ok(false),
             Ok(End::Outdated) if tier.lifecycle.reload(&mut tier.work.connection).await?.is_none() => return Ok(false),
             Ok(End::Outdated) if restarts >= RESTARTS_MAX => {
@@ -48,8 +60,8 @@ pub async fn advance_cutoff(tier: &mut Tier<'_, '_>) -> Result<bool> {
             Ok(End::Outdated) => {
                 tracing::info!(table = tier.name, "beginning the first pass again after a change of the table")
             }
-            Err(error) if is_mismatch && restarts < RESTARTS_MAX => {
-                tracing::warn!(table = tier.name, "{}", error.chain())
+            Err(error) if is_copy_error && restarts < RESTARTS_MAX => {
+                tracing::warn!(table = tier.name, "beginning the first pass again: {}", error.chain())
             }
             Err(error) => return Err(error),
         }

@@ -135,8 +135,8 @@ impl OpenFile {
 
     fn unsupported(&self, feature: &str) -> String {
         let message = format!("cannot scan {} because it uses {feature}", self.file.url);
-        let hint = "Rewrite the table's files with coldfront-compactor compact --rewrite-all, or with the program that \
-                    wrote them.";
+        let hint = "Rewrite the table's files with coldfront-compactor run --table <table> --rewrite-all, or with the \
+                    program that wrote them.";
         error::embed(&Failure {
             hint: Some(hint.to_owned()),
             ..error::failure(sqlstate::FEATURE_NOT_SUPPORTED, message)

@@ -6,6 +6,15 @@ CREATE OR REPLACE FUNCTION coldfront._drop_with(p_relation regclass, p_other reg
     INSERT INTO pg_depend VALUES ('pg_class'::regclass, p_relation, 0, 'pg_class'::regclass, p_other, 0, 'a');
 $$;
 
+-- Keeps the copy of a heap or an index from obstructing the drop of a type or a function that the original no longer
+-- uses. The column or the index goes with it instead.
+CREATE OR REPLACE FUNCTION coldfront._yield_to_drops(p_relation regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE pg_depend SET deptype = 'a'
+     WHERE (classid, objid, deptype) = ('pg_class'::regclass, p_relation, 'n')
+       AND refclassid <> 'pg_namespace'::regclass;
+$$;
+
 -- Exchanges the files of two heaps or two indexes, with the statistics and the horizons that describe them. The caller
 -- has locked the table exclusively. The pointers to large values name their TOAST table, so that is exchanged whole.
 CREATE OR REPLACE FUNCTION coldfront._exchange_files(p_relation regclass, p_new regclass) RETURNS void

@@ -110,6 +110,8 @@ ALTER TABLE coldfront.row_pass
     ADD COLUMN IF NOT EXISTS basis bigint,
     ADD COLUMN IF NOT EXISTS advanced_at timestamptz NOT NULL DEFAULT pg_catalog.now(),
     ADD COLUMN IF NOT EXISTS rows_copied bigint NOT NULL DEFAULT 0,
+    -- How often a first pass has had to begin again after an error.
+    ADD COLUMN IF NOT EXISTS failures integer NOT NULL DEFAULT 0,
     -- The moved rows that a VACUUM of this pass has removed, and the block down to which it has emptied the heap.
     ADD COLUMN IF NOT EXISTS rows_vacuumed bigint NOT NULL DEFAULT 0,
     ADD COLUMN IF NOT EXISTS packed_to bigint,

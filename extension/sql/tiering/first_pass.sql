@@ -116,7 +116,8 @@ END
 $$;
 
 -- Begins to capture the changes of a table whose lake is empty. The lock waits for the writers that would not.
-CREATE OR REPLACE FUNCTION coldfront._begin_first_pass(p_table regclass, p_cutoff text) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._begin_first_pass(p_table regclass, p_cutoff text, p_failures integer)
+    RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_ref     text := (coldfront._entry_of(p_table)).iceberg_table;
@@ -127,6 +128,7 @@ DECLARE
 BEGIN
     PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
     v_hot := coldfront._create_new_heap(p_table);
+    PERFORM coldfront._yield_to_drops(v_hot);
     EXECUTE format('ALTER TABLE %s SET (autovacuum_enabled = false, fillfactor = %s)', v_hot,
                    coalesce((SELECT o.option_value FROM pg_class, pg_options_to_table(reloptions) AS o
                               WHERE oid = p_table AND o.option_name = 'fillfactor'), '100'));
@@ -141,10 +143,17 @@ BEGIN
         PERFORM coldfront._drop_with(v_own, p_table);
     END LOOP;
     DELETE FROM coldfront.row_pass WHERE iceberg_table = v_ref;
-    INSERT INTO coldfront.row_pass (iceberg_table, phase, blocks, bytes_before, basis)
+    INSERT INTO coldfront.row_pass (iceberg_table, phase, blocks, bytes_before, basis, failures)
     VALUES (v_ref, 'copying rows', pg_relation_size(p_table) / current_setting('block_size')::integer,
-            pg_total_relation_size(p_table), coldfront._first_pass_basis(p_table));
+            pg_total_relation_size(p_table), coldfront._first_pass_basis(p_table), p_failures);
 END
+$$;
+
+-- Makes a pass begin again whose copies have caused an error, for example in the expression of a new index.
+CREATE OR REPLACE FUNCTION coldfront._fail_first_pass(p_table regclass) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    UPDATE coldfront.row_pass SET basis = 0, failures = failures + 1
+     WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table AND coldfront._is_first_pass_phase(phase);
 $$;
 
 -- Returns the cutoff that a running first pass will give its table, or NULL if its copies are missing or outdated.
@@ -260,9 +269,7 @@ BEGIN
     IF FOUND THEN
         PERFORM set_config('default_tablespace', coalesce(v.spcname, ''), true);
         EXECUTE format('CREATE INDEX %I ON %s %s', v.name, coldfront._first_pass_table(p_table, 'hot'), v.clauses);
-        -- The counterpart must not keep anybody from dropping a function that a dropped index has used.
-        PERFORM coldfront._drop_with(('coldfront_archive.' || v.name)::regclass, oid) FROM pg_class
-          WHERE oid = v.original;
+        PERFORM coldfront._yield_to_drops(('coldfront_archive.' || v.name)::regclass);
         RETURN true;
     END IF;
     RETURN false;

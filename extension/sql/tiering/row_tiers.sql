@@ -261,6 +261,7 @@ DECLARE
     v_is_new   boolean;
     v_is_wrong boolean;
     v_copies   boolean := false;
+    v_failures integer := 0;
 BEGIN
     PERFORM coldfront._reject_on_standby();
     v_cutoff := coldfront._row_cutoff(v_config);
@@ -290,11 +291,13 @@ BEGIN
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
     IF NOT v_is_new AND coldfront._hides_lake(p_table) THEN
+        v_failures := coalesce(max(failures), 0) FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table;
         PERFORM coldfront._undo_first_pass(p_table);
-        v_copies := coldfront._prefers_new_heap(p_table, v_config.time_column, v_cutoff);
+        -- An error that has recurred would do so forever, and need not concern an ordinary pass.
+        v_copies := v_failures < 2 AND coldfront._prefers_new_heap(p_table, v_config.time_column, v_cutoff);
     END IF;
     IF v_copies THEN
-        PERFORM coldfront._begin_first_pass(p_table, v_cutoff);
+        PERFORM coldfront._begin_first_pass(p_table, v_cutoff, v_failures);
     ELSE
         PERFORM coldfront._set_row_cutoff(p_table, v_cutoff);
     END IF;

@@ -344,3 +344,19 @@ pub fn is_in_use(relation: pg_sys::Oid) -> bool {
         })
     }
 }
+
+/// Whether a snapshot may miss a table's row in pg_class. Every statement asks this, so it uses only the system cache.
+///
+/// # Safety
+/// The snapshot is valid.
+pub unsafe fn may_be_redefined(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the tuple is pinned while it is read, and the snapshot is valid.
+    unsafe {
+        let found = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
+        let Some(header) = found.as_ref().map(|tuple| &*tuple.t_data) else { return false };
+        let is_frozen = u32::from(header.t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN;
+        let xmin = header.t_choice.t_heap.t_xmin.into_inner();
+        pg_sys::ReleaseSysCache(found);
+        !is_frozen && xmin.wrapping_sub((*snapshot).xmin.into_inner()) as i32 >= 0
+    }
+}

@@ -86,8 +86,9 @@ pub fn watch_definitions() {
         note_change();
     }
     if WATCHED.set(()).is_ok() {
-        use pg_sys::SysCacheIdentifier::{AGGFNOID, ENUMOID, PROCOID, TSCONFIGMAP, TSDICTOID};
-        for cache in [PROCOID, AGGFNOID, ENUMOID, TSCONFIGMAP, TSDICTOID] {
+        use pg_sys::SysCacheIdentifier::*;
+        let named_in_bodies = [CASTSOURCETARGET, COLLOID, CONSTROID, NAMESPACEOID, OPEROID];
+        for cache in [PROCOID, AGGFNOID, ENUMOID, TSCONFIGMAP, TSDICTOID].into_iter().chain(named_in_bodies) {
             // SAFETY: the callback is a static function that cannot fail.
             unsafe { pg_sys::CacheRegisterSyscacheCallback(cache as i32, Some(changed), pg_sys::Datum::null()) };
         }

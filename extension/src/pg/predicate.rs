@@ -16,6 +16,15 @@ unsafe extern "C-unwind" {
     fn CheckForSerializableConflictOut(relation: Relation, writer: pg_sys::TransactionId, snapshot: Snapshot);
 }
 
+/// Replaces all locks on an index, whose pages are about to change, with locks on its whole table.
+///
+/// # Safety
+/// The index is open.
+pub unsafe fn transfer_to_table(index: Relation) {
+    // SAFETY: the index is open.
+    unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| TransferPredicateLocksToHeapRelation(index)) };
+}
+
 /// Whether PostgreSQL tracks the reads with a snapshot.
 ///
 /// # Safety

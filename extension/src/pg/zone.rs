@@ -124,3 +124,21 @@ unsafe fn read(zone: *const pg_sys::pg_tz) -> Zone {
         time = change;
     }
 }
+
+/// Runs `f` with UTC as the session's time zone, which is restored also during unwinding.
+pub fn in_utc<T>(f: impl FnOnce() -> T) -> T {
+    struct Restore(*mut pg_sys::pg_tz);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            // SAFETY: only the backend's single thread accesses the variable, and a zone is never freed.
+            unsafe { pg_sys::session_timezone = self.0 };
+        }
+    }
+    // SAFETY: likewise. This zone needs no file, so it always exists.
+    let _restore = unsafe {
+        let former = Restore(pg_sys::session_timezone);
+        pg_sys::session_timezone = pg_sys::pg_tzset(c"GMT".as_ptr());
+        former
+    };
+    f()
+}

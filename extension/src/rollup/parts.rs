@@ -124,7 +124,12 @@ pub fn of(chain: &[Rc<Rollup>]) -> Rc<[Part]> {
 fn definition_versions(chain: &[Rc<Rollup>], bases: &[Basis]) -> Option<Vec<u64>> {
     let mut numbers = Vec::new();
     for (rollup, basis) in chain.iter().zip(bases) {
-        if basis.gaps.is_mutable || basis.gaps.reads_any_setting || rollup.definition.bucket.is_redefined() {
+        // A refresh has another search path than a read.
+        if basis.gaps.is_mutable
+            || basis.gaps.reads_any_setting
+            || basis.gaps.is_ambiguous
+            || rollup.definition.bucket.is_redefined()
+        {
             return None;
         }
         let writers = basis.writers.iter().map(|writer| u64::from(writer.into_inner()));

@@ -130,7 +130,7 @@ pub unsafe fn refuse_missed_untiering(entries: *mut pg_sys::List, accesses: *mut
                         == pg_sys::AclMode::from(pg_sys::ACL_INSERT)
             };
             if matches!((*entry).relkind as u8, b'r' | b'p')
-                && may_be_redefined((*entry).relid, snapshot)
+                && catalog::may_be_redefined((*entry).relid, snapshot)
                 && !only_inserts()
                 && let Some(what) = joint::missed_replacement((*entry).relid, snapshot)?
             {
@@ -140,17 +140,4 @@ pub unsafe fn refuse_missed_untiering(entries: *mut pg_sys::List, accesses: *mut
         }
     }
     Ok(())
-}
-
-/// Whether a snapshot may miss a table's row in pg_class. Every statement asks this, so it uses only the system cache.
-unsafe fn may_be_redefined(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bool {
-    // SAFETY: the tuple is pinned while it is read, and the snapshot is valid.
-    unsafe {
-        let found = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
-        let Some(header) = found.as_ref().map(|tuple| &*tuple.t_data) else { return false };
-        let is_frozen = u32::from(header.t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN;
-        let xmin = header.t_choice.t_heap.t_xmin.into_inner();
-        pg_sys::ReleaseSysCache(found);
-        !is_frozen && xmin.wrapping_sub((*snapshot).xmin.into_inner()) as i32 >= 0
-    }
 }

@@ -26,6 +26,8 @@ pub struct Gaps {
     pub reads_any_setting: bool,
     /// The source text of a function is resolved with the search path of its caller.
     pub follows_search_path: bool,
+    /// Such a text has a name that means a user's function or operator with one path, and a built-in one with another.
+    pub is_ambiguous: bool,
 }
 
 impl Basis {

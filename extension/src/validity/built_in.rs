@@ -92,6 +92,8 @@ pub fn dependence(function: Oid, is_immutable: bool, arguments: &[Oid], result: 
         F_CURRENT_SETTING_TEXT | F_CURRENT_SETTING_TEXT_BOOL => Dependence::AnySetting,
         _ if [REGCONFIGOID, REGDICTIONARYOID].into_iter().any(involves) => Dependence::TextSearch,
         F_QUOTE_IDENT => Dependence::KnownSettings,
+        // A path is a program, whose methods such as `time_tz()` follow the session.
+        _ if involves(JSONPATHOID) => Dependence::KnownSettings,
         _ if !is_immutable || result == CSTRINGOID => Dependence::KnownSettings,
         F_TIMEZONE_TEXT_TIMESTAMP | F_TIMEZONE_TEXT_TIMESTAMPTZ => Dependence::NamedZone(0),
         F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT => Dependence::NamedZone(2),

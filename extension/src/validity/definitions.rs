@@ -1,7 +1,7 @@
 //! Reads the definitions of the objects that an expression names by their OIDs. Their names are left out where they do not
 //! matter, so that a rename discards nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pgrx::pg_sys::{self, Oid, SysCacheIdentifier as Cache, TransactionId};
 
@@ -13,6 +13,9 @@ use crate::pg::{
 // pgrx has no bindings for these catalogs, whose headers fix the OIDs and the columns.
 const TEXT_SEARCH_DICTIONARIES: u32 = 3600;
 const TEXT_SEARCH_MAPPINGS: u32 = 3603;
+const CASTS: u32 = 2605;
+const CONSTRAINTS: u32 = 2606;
+const CONSTRAINTS_BY_TYPE: u32 = 2666;
 const DICTIONARY_OPTIONS: i16 = 6;
 /// `aggtransfn`, `aggfinalfn` and `aggcombinefn`.
 const AGGREGATE_FUNCTIONS: [i16; 3] = [4, 5, 6];
@@ -91,12 +94,44 @@ unsafe fn listed<T, R>(cache: u32, key: pg_sys::Datum, read: impl Fn(&T, Transac
 pub struct Mentions {
     pub functions: BTreeSet<u32>,
     pub types: BTreeSet<u32>,
+    pub collations: BTreeSet<u32>,
+    /// The schemas of all of these. A rename of one can give a qualified name another meaning.
+    pub schemas: BTreeSet<u32>,
+    /// The argument types of each function and operator that has the name of a built-in one. The search path decides which
+    /// of them is called.
+    pub overloads: Vec<Vec<Oid>>,
+}
+
+impl Mentions {
+    /// Whether an object counts. Those of other sessions come and go.
+    fn admit(&mut self, schema: Oid) -> bool {
+        // SAFETY: the function accepts any OID.
+        let is_lasting = !unsafe { pg_sys::isAnyTempNamespace(schema) };
+        self.schemas.extend(is_lasting.then_some(schema.to_u32()));
+        is_lasting
+    }
+
+    /// Adds the functions behind one name, each with its schema and its argument types.
+    fn add_functions(&mut self, named: Vec<(Oid, Oid, Vec<Oid>)>, with_built_in: bool) {
+        let is_built_in = |schema: Oid| schema.to_u32() == pg_sys::PG_CATALOG_NAMESPACE;
+        let is_overloaded = named.iter().any(|(_, schema, _)| is_built_in(*schema));
+        for (function, schema, arguments) in named {
+            let is_own = !is_built_in(schema) || function.to_u32() >= pg_sys::FirstNormalObjectId;
+            if (is_own || with_built_in) && self.admit(schema) {
+                self.functions.insert(function.to_u32());
+                self.overloads.extend((is_overloaded && !is_built_in(schema)).then_some(arguments));
+            }
+        }
+    }
 }
 
 pub fn mentions(source: &str) -> Mentions {
-    let words = source.split(|c: char| !c.is_alphanumeric() && c != '_').map(str::to_ascii_lowercase);
+    let is_in_word = |c: char| c.is_alphanumeric() || c == '_' || !c.is_ascii();
+    // A dollar sign may belong to a name, or to a quote next to it.
+    let words = source.split(|c| !is_in_word(c)).chain(source.split(|c| !is_in_word(c) && c != '$'));
     // Every part between two quotes counts, because a quote in a literal would shift the pairs.
-    let names: BTreeSet<String> = words.chain(source.split('"').map(str::to_owned)).collect();
+    let quoted = source.split('"').map(str::to_owned);
+    let names: BTreeSet<String> = words.map(str::to_ascii_lowercase).chain(quoted).collect();
     let symbols =
         source.split(|c| !"+-*/<>=~!@#%^&|`?".contains(c)).filter(|run| run.len() < pg_sys::NAMEDATALEN as usize);
     // The lexer may divide a run of symbols, as in `a###-1`.
@@ -105,21 +140,62 @@ pub fn mentions(source: &str) -> Mentions {
     // SAFETY: each name is cut to the length of its type, and is the first key of a cache with rows of the given type.
     unsafe {
         let key = |name: &str| io::call(pg_sys::namein, &[Some(node::c_string(name).into())]);
-        let lasting = |oid: Oid, schema| (!pg_sys::isAnyTempNamespace(schema)).then_some(oid.to_u32());
         for name in names.iter().map(|name| key(name)) {
-            let function = |form: &pg_sys::FormData_pg_proc, _| lasting(form.oid, form.pronamespace);
-            found.functions.extend(listed(Cache::PROCNAMEARGSNSP, name, function).into_iter().flatten());
-            let ty = |form: &pg_sys::FormData_pg_type, _| lasting(form.oid, form.typnamespace);
-            found.types.extend(listed(Cache::TYPENAMENSP, name, ty).into_iter().flatten());
+            let function = |form: &pg_sys::FormData_pg_proc, _| {
+                (form.oid, form.pronamespace, form.proargtypes.values.as_slice(form.pronargs as usize).to_vec())
+            };
+            found.add_functions(listed(Cache::PROCNAMEARGSNSP, name, function), true);
+            let ty = |form: &pg_sys::FormData_pg_type, _| (form.oid, form.typnamespace);
+            for (ty, schema) in listed(Cache::TYPENAMENSP, name, ty) {
+                if found.admit(schema) {
+                    found.types.insert(ty.to_u32());
+                }
+            }
+            let collation = |form: &pg_sys::FormData_pg_collation, _| (form.oid, form.collnamespace, form.collencoding);
+            for (collation, schema, encoding) in listed(Cache::COLLNAMEENCNSP, name, collation) {
+                if [-1, pg_sys::GetDatabaseEncoding()].contains(&encoding) && found.admit(schema) {
+                    found.collations.insert(collation.to_u32());
+                }
+            }
         }
         for name in operators.into_iter().map(key) {
             let function = |form: &pg_sys::FormData_pg_operator, _| {
-                lasting(form.oprcode, form.oprnamespace).filter(|_| form.oid.to_u32() >= pg_sys::FirstNormalObjectId)
+                (form.oprcode, form.oprnamespace, vec![form.oprleft, form.oprright])
             };
-            found.functions.extend(listed(Cache::OPERNAMENSP, name, function).into_iter().flatten());
+            found.add_functions(listed(Cache::OPERNAMENSP, name, function), false);
         }
     }
     found
+}
+
+pub fn schema_name(schema: Oid) -> Option<String> {
+    // SAFETY: the result is null or a C string.
+    unsafe { Some(pg_sys::get_namespace_name(schema)).filter(|name| !name.is_null()).map(|name| catalog::text(name)) }
+}
+
+/// Returns the source type, the target type and the function of each cast that a user has created.
+pub fn casts() -> Vec<[Oid; 3]> {
+    let all = tuples::all(CASTS.into(), |row| (row.oid(1).to_u32(), [2, 3, 4].map(|at| row.oid(at))));
+    let own: BTreeMap<_, _> = all.into_iter().filter(|(oid, _)| *oid >= pg_sys::FirstNormalObjectId).collect();
+    own.into_values().collect()
+}
+
+/// Returns the trees of the constraints of a domain and of those on which it is built. A function can catch their errors.
+pub fn domain_constraints(mut ty: Oid) -> Vec<String> {
+    let (mut trees, by_type) = (Vec::new(), (CONSTRAINTS.into(), CONSTRAINTS_BY_TYPE.into()));
+    // The positions of the columns differ between releases.
+    let column = |name| catalog::column_number(by_type.0, name).expect("pg_constraint has the column");
+    // SAFETY: the index begins with the type, and the key of the cache is an OID.
+    unsafe {
+        while pg_sys::get_typtype(ty) as u8 == pg_sys::TYPTYPE_DOMAIN {
+            let (key, tree) = ((column(c"contypid"), ty), column(c"conbin"));
+            trees.extend(tuples::matching(by_type, key, std::ptr::null_mut(), |row| text(row, tree)));
+            let base = |row: &Row| row.oid(pg_sys::Anum_pg_type_typbasetype as i16);
+            ty = tuples::cached(Cache::TYPEOID, [ty.into()], base).unwrap_or(Oid::INVALID);
+        }
+    }
+    trees.sort_unstable();
+    trees
 }
 
 /// Returns the OID, the text and the writer of each label of an enum.

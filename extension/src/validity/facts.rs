@@ -9,7 +9,7 @@ use pgrx::pg_sys::{self, FirstNormalObjectId, Node, NodeTag as Tag, Oid};
 use super::{
     basis::{Basis, Gaps},
     built_in::{self, Dependence},
-    definitions::{self, Function},
+    definitions::{self, Function, Mentions},
     settings::Settings,
 };
 use crate::pg::{
@@ -242,12 +242,44 @@ impl Facts {
                 self.follows_settings = true;
                 self.gaps.follows_search_path |= !self.caller.has_fixed_path;
                 self.caller.is_guessed = true;
-                let mentioned = definitions::mentions(&source);
-                mentioned.types.into_iter().for_each(|ty| self.add_type(ty.into()));
-                mentioned.functions.into_iter().for_each(|callee| self.add_function(callee.into()));
+                function.arguments.iter().chain([&function.result]).for_each(|ty| self.add_type(*ty));
+                self.add_mentions(definitions::mentions(&source));
             }
         }
         self.caller = outer;
+    }
+
+    fn add_mentions(&mut self, mentioned: Mentions) {
+        for schema in mentioned.schemas {
+            self.add_text(&format!("{schema} {:?}", definitions::schema_name(schema.into())));
+        }
+        self.collations.extend(mentioned.collations);
+        for ty in mentioned.types {
+            self.add_type(ty.into());
+            for tree in definitions::domain_constraints(ty.into()) {
+                // NOT NULL has no tree.
+                self.add_text("constraint");
+                if !tree.is_empty() {
+                    // SAFETY: the text is that of an expression.
+                    unsafe { self.add_tree(pg_sys::stringToNode(node::c_string(&tree)).cast()) };
+                }
+            }
+        }
+        mentioned.functions.into_iter().for_each(|callee| self.add_function(callee.into()));
+        // A cast has no name, and may be implicit.
+        for [source, target, function] in definitions::casts() {
+            if self.may_occur(&[source, target]) {
+                self.add_text(&format!("{:?}", (source, target, function)));
+                self.add_function(function);
+            }
+        }
+        let is_ambiguous = mentioned.overloads.iter().any(|arguments| self.may_occur(arguments));
+        self.gaps.is_ambiguous |= is_ambiguous && !self.caller.has_fixed_path;
+    }
+
+    /// Whether values of all these types may occur in what has been read so far.
+    fn may_occur(&self, types: &[Oid]) -> bool {
+        types.iter().all(|ty| ty.to_u32() < FirstNormalObjectId || self.types.contains(&ty.to_u32()))
     }
 }
 

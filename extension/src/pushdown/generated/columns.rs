@@ -9,6 +9,7 @@ use crate::{
     pg::{
         catalog, compat,
         node::{self, Step},
+        xact,
     },
     tier::Tiered,
     validity::Basis,
@@ -121,12 +122,16 @@ pub fn is_trusted(table: Oid) -> bool {
 impl Generated {
     /// Makes the tests that are worth their cost only if a query has the expression.
     pub fn is_usable(&self) -> bool {
+        // A table was compared with its expressions when it arrived, but not the rows that only an older snapshot sees.
+        let snapshot = xact::active_snapshot().filter(|_| xact::uses_transaction_snapshot());
+        // SAFETY: the snapshot is active.
+        let is_newer = |part| snapshot.is_some_and(|snapshot| unsafe { catalog::may_be_redefined(part, snapshot) });
         // SAFETY: the expression is valid.
         is_trusted(self.table)
             && unsafe { is_repeatable(self.expression) }
             && catalog::with_descendants(self.table, pg_sys::AccessShareLock)
                 .into_iter()
-                .all(|part| !table_changes::is_changing(part) && self.suits(part) == Some(true))
+                .all(|part| !table_changes::is_changing(part) && !is_newer(part) && self.suits(part) == Some(true))
     }
 
     /// Whether the table or a partition computes the column alike, and has no index that needs the expression itself.

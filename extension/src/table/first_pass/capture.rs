@@ -19,7 +19,7 @@ use crate::{
     catalog::tier_tree::Cutoff,
     convert::{self, row_hash, storable},
     error::OrRaise,
-    pg::{catalog, compat, internals, io, memory::in_temporary_context, node},
+    pg::{catalog, compat, internals, io, memory::in_temporary_context, node, zone},
     table::{lake::Lake, lake_queries},
 };
 
@@ -93,7 +93,9 @@ pub unsafe extern "C-unwind" fn note_removed(table: Relation, at: ItemPointerDat
             assert!(is_found, "a row exists until its removal has committed");
             match target(log, cutoff).is_above(row) && storable::check(table, row).is_ok() {
                 true => {
-                    let described = serde_json::to_string(&describe(table, row, cutoff)).expect("it is plain data");
+                    // The hash of a range or an array of times is that of its text, which the pass computes in UTC too.
+                    let described = zone::in_utc(|| describe(table, row, cutoff));
+                    let described = serde_json::to_string(&described).expect("it is plain data");
                     let (block, offset, position) =
                         (i64::from(block), i32::from(offset), pg_sys::GetXLogInsertRecPtr());
                     let position = position.cast_signed();

@@ -4,11 +4,16 @@ use std::{ffi::CString, ptr::null_mut};
 
 use pgrx::pg_sys::{self, Datum, Oid};
 
-use super::relations::{self, HOT, SCHEMA};
+use super::relations::{self, CHANGES, HOT, PLACES, SCHEMA};
 use crate::{
     delta::row_versions::Moved,
     error::Result,
-    pg::{catalog, compat, predicate::Locks, xact},
+    pg::{
+        catalog, compat, node,
+        predicate::{self, Locks},
+        tuples::{self, Row},
+        xact,
+    },
     txn::joint,
     validity::Facts,
 };
@@ -60,6 +65,14 @@ pub fn create(table: Oid) -> Oid {
 /// lake has other text for them, as after the renaming of an enum's label.
 pub fn basis(table: Oid) -> i64 {
     let mut facts = Facts::new();
+    // The places name rows of the new heap, and none of the three tables may have been truncated.
+    for own in [PLACES, CHANGES, HOT].into_iter().filter_map(|kind| relations::find(kind, table)) {
+        let file = |row: &Row| row.oid(pg_sys::Anum_pg_class_relfilenode as i16);
+        // SAFETY: the key of the cache is an OID.
+        facts.add_text(&format!("{:?}", unsafe {
+            tuples::cached(pg_sys::SysCacheIdentifier::RELOID, [own.into()], file)
+        }));
+    }
     // SAFETY: the table is open, and has each attribute of its descriptor.
     catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
         let class = &*(*opened).rd_rel;
@@ -67,7 +80,10 @@ pub fn basis(table: Oid) -> i64 {
         for at in 0..(*(*opened).rd_att).natts {
             let column = &*compat::attribute((*opened).rd_att, at);
             let name = catalog::text(column.attname.data.as_ptr());
-            facts.add_text(&format!("{:?}", (name, column.atttypid, column.atttypmod, column.attcollation)));
+            facts.add_text(&format!(
+                "{:?}",
+                (name, column.atttypid, column.atttypmod, column.attcollation, column.attstorage)
+            ));
             facts.add_type(column.atttypid);
         }
     });
@@ -77,8 +93,15 @@ pub fn basis(table: Oid) -> i64 {
 /// Tells those who rely on the places or the versions of the table's rows that all of them have changed. The caller has locked
 /// the table exclusively, and replaces its files in this transaction.
 pub fn announce(table: Oid, foreign_table: Oid) -> Result<()> {
-    // SAFETY: the table is open.
-    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { Locks::of(opened).widen() });
+    // SAFETY: the table is open, and so is each of its indexes while its predicate locks become those of the table.
+    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+        Locks::of(opened).widen();
+        for index in node::oids(pg_sys::RelationGetIndexList(opened)) {
+            let index = pg_sys::index_open(index, pg_sys::AccessExclusiveLock as i32);
+            predicate::transfer_to_table(index);
+            pg_sys::index_close(index, pg_sys::NoLock as i32);
+        }
+    });
     Moved::unknown().record(table);
     joint::note_new_heap(table, &catalog::cold_table(foreign_table).table)
 }
