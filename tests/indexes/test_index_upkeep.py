@@ -40,7 +40,9 @@ def test_the_life_of_an_index(bare, db, kind):
     db.execute(f"SET search_path = {kind}")
     found = status(db, "t_pkey")
     assert found[:3] == (kind, "t", "t_pkey")
-    if kind.startswith("by_"):
+    if kind == "by_rows":
+        wait_until("the build that the pass has started", lambda: status(db, "t_pkey").state == "ready")
+    elif kind.startswith("by_"):
         assert found[3:8] == ("not built", 0, 0, 0, None) and "needed" in found.reason
     assert prewarm(db, "t_pkey") == status(db, "t_pkey").bytes > 0
     assert status(db, "t_pkey")[3:6] == ("ready", 100, 100)

@@ -87,10 +87,11 @@ def test_tokens_are_compared(own_stack, db, t):
     first = value(db, LAST)
     with db.transaction():
         db.execute(f"INSERT INTO {t} VALUES (2)")
-        assert value(db, LAST) == first, "the transaction has not committed"
+        # This need not equal the first token, because a read that prunes a page advances the session's position too.
+        uncommitted = value(db, LAST)
     second = value(db, LAST)
     covers = "SELECT coldfront.watermark_covers(%s, %s)"
-    assert [value(db, covers, *pair) for pair in ((second, first), (first, second), (first, first))] == [True, False, True]
+    assert [value(db, covers, *pair) for pair in ((second, first), (first, second), (first, first), (uncommitted, second))] == [True, False, True, False]
     fails(db, covers, "22023", params=[first, "yesterday"])
     fails(db, "SET coldfront.min_watermark = 'yesterday'", "22023")
     elsewhere = "-".join(["cf2", "1", *second.split("-")[2:]])

@@ -103,7 +103,7 @@ def test_no_row_is_deleted_and_the_space_returns(stack, twins):
     definition = "SELECT indexrelid, pg_get_indexdef(indexrelid), indisvalid FROM pg_index WHERE indrelid = 't'::regclass ORDER BY 1"
     indexes = twins.db.execute(definition).fetchall()
     twins.finish()
-    assert all(now < was * 0.65 for now, was in zip(twins.db.execute(size).fetchone(), before))
+    assert all(now < was * 0.65 for now, was in zip(twins.db.execute(size).fetchone(), before, strict=True))
     assert twins.db.execute(definition).fetchall() == indexes
     assert twins.db.execute("SELECT pg_stat_get_tuples_deleted('t'::regclass)").fetchone() == (0,)
     for key in 1, 10:

@@ -101,6 +101,17 @@ def test_foreign_keys_are_respected(db, archiver, layout):
     assert (ids(db), db.execute("TABLE item").fetchall()) == (KEPT, [(14,)])
 
 
+def test_referenced_rows_expire_in_batches(stack, db, tmp_path):
+    db.execute("CREATE TABLE t (id int PRIMARY KEY, ts timestamptz); CREATE TABLE guard (id int REFERENCES t)")
+    db.execute(f"INSERT INTO t {ROWS}; UPDATE t SET ts = ts + id * interval '1 minute'; INSERT INTO guard VALUES (8); {TIER}; {RETAIN}")
+    archiver = Archiver(stack, tmp_path, "-c%20role%3Dkeeper%20-c%20coldfront.pass_batch_rows%3D3")
+    assert "23503" in archiver.run("s.t", code=1).stderr
+    assert ids(db) == [7, 8, 9, 10, *KEPT]
+    db.execute("DELETE FROM guard")
+    archiver.run("s.t")
+    assert ids(db) == KEPT
+
+
 def test_values_that_are_no_times_do_not_expire(db, archiver):
     db.execute("CREATE TABLE t (id int, ts bigint); CALL coldfront.tier_table('t', 'ts', '30 days', '1 year', 'seconds')")
     db.execute("INSERT INTO t VALUES (1, 1), (2, 2)")

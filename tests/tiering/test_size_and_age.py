@@ -135,7 +135,8 @@ def test_analyze_reads_a_bounded_part_of_the_lake(bare, db):
     db.execute("SELECT coldfront.drain('sampled')")
     # With this target, the sample is drawn from 120,000 rows, which are three of the ten files.
     db.execute("SET default_statistics_target = 1; ANALYZE sampled")
-    cold = "SELECT n_distinct, reltuples FROM pg_stats JOIN pg_class ON relname = tablename WHERE tablename = 'public.sampled' AND attname = 'part' AND relkind = 'f'"
+    cold = "SELECT n_distinct, reltuples FROM pg_stats JOIN pg_class ON relname = tablename"
+    cold += " WHERE relname = 'public.sampled' AND attname = 'part' AND relkind = 'f'"
     assert db.execute(cold).fetchone() == (3, 500_000)
 
 

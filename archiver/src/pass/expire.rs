@@ -27,16 +27,19 @@ pub async fn cold_rows(work: &mut Work<'_>) -> Result<()> {
 
 /// Deletes from both tiers of a table that is tiered by rows.
 pub async fn all_rows(work: &mut Work<'_>) -> Result<()> {
-    let (began, table) = (Instant::now(), &work.table);
-    let what = "deleting rows past retention";
-    let rows: i64 = with_lock_retries(&mut work.connection, what, work.settings.lock_wait, async |t| {
-        sqlx::query_scalar(sql::EXPIRE_ROWS).bind(&table.schema).bind(&table.name).fetch_one(&mut **t).await
-    })
-    .await?;
-    if rows > 0 {
+    let (began, what) = (Instant::now(), "deleting rows past retention");
+    loop {
+        let table = &work.table;
+        let rows: i64 = with_lock_retries(&mut work.connection, what, work.settings.lock_wait, async |t| {
+            sqlx::query_scalar(sql::EXPIRE_ROWS).bind(&table.schema).bind(&table.name).fetch_one(&mut **t).await
+        })
+        .await?;
+        work.count(metrics::EXPIRED_ROWS_TOTAL, rows);
+        if rows == 0 {
+            break;
+        }
         tracing::info!(table = %work.table, rows, "deleted rows past retention");
     }
-    work.count(metrics::EXPIRED_ROWS_TOTAL, rows);
     work.record_phase("expire", began);
     Ok(())
 }

@@ -195,7 +195,8 @@ BEGIN
                        'FROM (SELECT ctid, coldfront._row_hash(ROW(%s)) FROM %s WHERE %s) AS c (id, hash)) AS found '
                        'JOIN (SELECT hash, count(*) FROM unnest($1) AS hash GROUP BY 1) AS wanted USING (hash) '
                        'WHERE copy <= count',
-                       (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)),
+                       (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position")
+                          FROM coldfront._columns(p_table)),
                        v_tier.foreign_table, v_where)
            INTO v_rows USING v_group.hashes;
         EXECUTE format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s', v_tier.foreign_table, v_where) USING v_rows;

@@ -73,6 +73,17 @@ CREATE OR REPLACE FUNCTION coldfront._is_referenced(p_schema text, p_table text)
                                             IN (SELECT confrelid UNION SELECT pg_partition_ancestors(confrelid)));
 $$;
 
+-- Whether the expired rows of a table can be deleted in several transactions. Rows that refer to each other cannot, and
+-- a rollup must never see a part of a bucket.
+CREATE OR REPLACE FUNCTION coldfront._expires_in_batches(p_table regclass) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH family (member) AS (SELECT p_table::oid UNION SELECT relid FROM pg_partition_tree(p_table)
+                             UNION SELECT coldfront._ancestors(p_table))
+    SELECT NOT EXISTS (SELECT FROM coldfront.rollup_view WHERE source IN (TABLE family))
+       AND NOT EXISTS (SELECT FROM pg_constraint
+                        WHERE contype = 'f' AND conrelid IN (TABLE family) AND confrelid IN (TABLE family));
+$$;
+
 -- Deletes the expired rows as a superuser, who can keep triggers from firing, as they do not when a partition is
 -- dropped. If the table is tiered by rows, its hot tier can have such rows too.
 CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS bigint
@@ -112,13 +123,19 @@ BEGIN
         PERFORM set_config('session_replication_role', 'origin', true);
         -- A security-restricted operation cannot defer a trigger.
         SET CONSTRAINTS ALL IMMEDIATE;
+        -- Each row is then deleted singly and queues a trigger, so only the oldest ones are taken.
+        IF v_config.time_column IS NOT NULL AND coldfront._expires_in_batches(p_table) THEN
+            v_rows := format('%1$s AND %2$I <= coalesce((SELECT %2$I FROM %1$s ORDER BY 1 OFFSET %3$s LIMIT 1), %4$L)',
+                             v_rows, v_config.time_column,
+                             least(100000, current_setting('coldfront.pass_batch_rows')::integer) - 1, v_expiry);
+        END IF;
     END IF;
     RETURN coldfront._as_owner_without_triggers(p_table, 'DELETE FROM ' || v_rows);
 END
 $$;
 
 -- Deletes the expired rows of a table that is tiered by rows, and returns their number. One statement covers all
--- partitions, because their rows may refer to each other.
+-- partitions, because their rows may refer to each other. The caller repeats this until it finds no more.
 CREATE OR REPLACE FUNCTION coldfront._expire_rows(p_schema text, p_table text) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

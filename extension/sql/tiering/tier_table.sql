@@ -249,7 +249,8 @@ BEGIN
     END IF;
     IF NOT (v_former IS NOT NULL OR NOT v_has_times OR EXISTS (SELECT FROM unnest(v_obstacles) WHERE state = '22023')
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
-        SELECT ': ' || savings, due_share INTO v_summary, v_due_share FROM coldfront._sample_due_rows(v_config, v_column);
+        SELECT ': ' || savings, due_share INTO v_summary, v_due_share
+          FROM coldfront._sample_due_rows(v_config, v_column);
     END IF;
     IF v_former = 'rows' AND v_obstacles = '{}' AND coldfront._has_rows_to_restore(v_config) THEN
         v_summary := ': the cold rows within the hot period come back to PostgreSQL';
