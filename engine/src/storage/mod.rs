@@ -6,6 +6,7 @@ mod file_system;
 mod footer;
 mod local;
 mod object;
+mod pieces;
 mod table_io;
 
 use std::collections::HashMap;

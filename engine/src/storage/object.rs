@@ -1,8 +1,8 @@
 //! Reads one immutable file through the cache, in aligned blocks.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -32,11 +32,21 @@ pub struct Object {
     pub(super) io: TableIo,
     /// The blocks that have been counted as a hit or a miss.
     counted: Mutex<RoaringTreemap>,
+    pub(super) pieces_key: OnceLock<Key>,
+    /// Resolving a path takes longer than reading a page, so a statement does it once for each file.
+    is_confined: AtomicBool,
 }
 
 impl Object {
     pub(super) fn new(io: TableIo, url: Arc<str>) -> Self {
-        Self { key: io.key.child(&*url), url, io, counted: Mutex::default() }
+        Self {
+            key: io.key.child(&*url),
+            url,
+            io,
+            counted: Mutex::default(),
+            pieces_key: OnceLock::new(),
+            is_confined: false.into(),
+        }
     }
 
     pub fn is_local(&self) -> bool {
@@ -153,6 +163,10 @@ impl Object {
         Ok(cached.into_iter().filter_map(|block| block.or_else(|| fetched.next())).collect())
     }
 
+    pub(super) fn verified_block(&self, index: u64) -> Option<Bytes> {
+        self.in_memory(index).filter(|block| block.is_verified.load(Relaxed)).map(|block| block.bytes.clone())
+    }
+
     fn in_memory(&self, index: u64) -> Option<Arc<Block>> {
         self.cache().block(self.key.block(index)).inspect(|_| self.count_hit(index, "memory"))
     }
@@ -174,10 +188,13 @@ impl Object {
         }
     }
 
-    async fn request(&self, range: Option<Range<u64>>) -> Result<Bytes> {
+    pub(super) async fn request(&self, range: Option<Range<u64>>) -> Result<Bytes> {
         let objects = &self.io.objects;
         let url = object_url::resolve(&objects.lake, &self.url);
-        local::confine(&objects.lake, &url)?;
+        if !self.is_confined.load(Relaxed) {
+            local::confine(&objects.lake, &url)?;
+            self.is_confined.store(true, Relaxed);
+        }
         self.io.counters.requests.fetch_add(1, Relaxed);
         counter!(names::STORE_READS).increment(1);
         let began = Instant::now();

@@ -125,7 +125,7 @@ impl<'a> OpenFile<'a> {
     }
 
     async fn read(&self, ranges: impl Iterator<Item = Range<u64>>) -> Result<Vec<Bytes>> {
-        let reads = ranges.map(|range| self.object.read_bytes(range, self.footer.checksums.as_ref()));
+        let reads = ranges.map(|range| self.object.read_page(range, self.footer.checksums.as_ref()));
         Ok(try_join_all(reads).await?)
     }
 
