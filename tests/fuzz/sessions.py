@@ -58,7 +58,7 @@ class Round:
         self.texts, self.names = ["a", "b"], (f"c{number}" for number in itertools.count())
         self.is_judged, self.judged_file, self.judged_snapshots = is_judged, "", set()
         # On the path lake, each write is a commit to the lake, which may end an older snapshot. So may a change of columns.
-        self.may_end_snapshot = False
+        self.may_end_snapshot = self.must_not_commit = False
         self.main.execute("DELETE FROM aliases")
         self.t = Pair(site, self.main, form, COLUMNS, self.insert(range(0, KEYS, 2)), *(f"CREATE {it.format('')}" for it in INDEXES.values()))
         self.main.execute(f"CREATE VIEW {self.t.heap.name}_monthly AS {ROLLUP.replace('@', self.t.heap.name)}")
@@ -129,7 +129,10 @@ class Round:
         self.old.execute("ROLLBACK TO s" if has_failed or expected != found else "RELEASE s")
         self.counts["serialization failures"] += found == "40001" != expected
         is_allowed = found == "40001" and (self.may_end_snapshot or expected == "23505")
-        assert found == expected or is_allowed, f"heap: {expected}\ncold: {found}"
+        # On the path lake, a transaction that has written from an older state checks its keys against that, and cannot commit.
+        is_late = self.t.cold.kind.path == "lake" and (expected, found) == ("23505", "INSERT 0 1")
+        self.must_not_commit |= is_late
+        assert found == expected or is_allowed or is_late, f"heap: {expected}\ncold: {found}"
 
     def change_columns(self) -> None:
         texts, new, roll = self.texts, next(self.names), self.dice.random()
@@ -211,15 +214,16 @@ class Round:
         """The snapshot holds no lock while the other session works. No rewrite happens, because it would empty a heap table."""
         self.note(self.old, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         self.old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-        self.may_end_snapshot = self.t.cold.kind.path == "lake"
+        self.may_end_snapshot, self.must_not_commit = self.t.cold.kind.path == "lake", False
         for _ in range(self.dice.randint(1, 5)):
             self.choose((10, lambda: self.compare(self.main, self.write())), (3, self.change_columns), (2, self.settle), (1, self.refresh))
         for _ in range(self.dice.randint(5, 25)):
             self.compare_in_snapshot(self.write() if self.dice.random() < 0.3 else self.query())
-        self.note(self.old, end := self.dice.choice(["COMMIT", "COMMIT", "ROLLBACK"]))
+        self.note(self.old, end := self.dice.choice(["COMMIT", "COMMIT", "COMMIT" if self.must_not_commit else "ROLLBACK"]))
         has_failed = outcome(self.old, end) == "40001"
         self.counts["serialization failures"] += has_failed
         assert self.may_end_snapshot or not has_failed, "the commit has failed with 40001"
+        assert has_failed or not self.must_not_commit, "a transaction that has missed a duplicate key has committed"
 
     def on_the_standby(self) -> None:
         wait_for_replay(self.main, self.standby)

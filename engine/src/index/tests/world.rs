@@ -25,7 +25,7 @@ use parquet::file::properties::WriterProperties;
 use serde_json::json;
 
 use crate::cache::{Cache, CacheSettings};
-use crate::index::source::state::LiveFile;
+use crate::index::source::files::LiveFile;
 use crate::index::target::Target;
 use crate::index::{Lookup, Owner, Store, Version};
 use crate::runtime;
