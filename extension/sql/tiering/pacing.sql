@@ -33,7 +33,7 @@ CREATE OR REPLACE FUNCTION coldfront._estimate_first_pass(p_table regclass, p_me
     cost (bytes, bytes_per_s, wal, heap) AS (
         SELECT total * p_due_share, 25e6, 0, 0 FROM size WHERE p_method = 'partitions'
         UNION ALL
-        SELECT total, 25e6, 1.7 * total * (1 - p_due_share), largest * (1 - p_due_share) FROM size
+        SELECT total, 50e6, 1.7 * total * (1 - p_due_share), largest * (1 - p_due_share) FROM size
          WHERE p_method = 'rows' AND copies
         UNION ALL
         SELECT total * p_due_share, 5.5e6, 2 * total * p_due_share, 0.25 * largest * p_due_share FROM size
@@ -41,8 +41,8 @@ CREATE OR REPLACE FUNCTION coldfront._estimate_first_pass(p_table regclass, p_me
     SELECT format('Moving them takes about %s, writes about %s of WAL, and needs about %s of free disk space besides '
                   'the WAL.',
                   make_interval(secs => ceil(bytes / bytes_per_s)), pg_size_pretty(round(wal + local_lake)::numeric),
-                  pg_size_pretty(round(heap + local_lake + lake)::numeric))
-      -- The default warehouse is on this server and in its WAL. The indexes of cold rows take about as much again.
+                  pg_size_pretty(round(heap + local_lake + 1.4 * lake)::numeric))
+      -- The default warehouse is on this server and in its WAL. The indexes of cold rows take somewhat more again.
       FROM size, cost,
            LATERAL (SELECT CASE coldfront._embedded_warehouse() WHEN coldfront._default_warehouse() THEN lake
                            ELSE 0 END) AS w (local_lake);
