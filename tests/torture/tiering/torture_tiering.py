@@ -2,7 +2,7 @@
 
     torture_tiering.py [--rows N] [--kills N] [--seed S]
 
-The first run may not fail a write, and reports the longest one and the space before and after. In both runs, each transaction
+The first run may not fail a write, and reports the longest one and the space before and after. In all runs, each transaction
 also records its change in a heap table, from which the expected sums follow.
 """
 
@@ -177,15 +177,20 @@ def untier(bare: Bare, rows: int, kills: int, rng: random.Random) -> tuple[list[
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", type=int, default=10_000_000, help="the rows of the first run; the second has a fifth of them")
+    parser.add_argument("--rows", type=int, default=10_000_000, help="the rows of the first run; those with kills have a fifth of them")
     parser.add_argument("--kills", type=int, default=18)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
     chosen = parser.parse_args()
     rng = random.Random(chosen.seed)
     os.umask(0o022)
     with Bare(LOCAL / "tests" / f"torture-tiering-{os.getpid()}", **SETTINGS) as bare:
-        rounds = [(chosen.rows, 0), *([(chosen.rows // 5, chosen.kills)] if chosen.kills else [])]
-        runs = [step(bare, rows, kills, rng) for rows, kills in rounds for step in (run, untier)]
+        runs = [step(bare, chosen.rows, 0, rng) for step in (run, untier)]
+        # Both kinds of first pass are killed. Small batches leave the one that writes a new heap enough steps for that.
+        for settings in (["first_pass_min_size = -1"], ["first_pass_min_size = 0", "pass_batch_rows = 5000"]) if chosen.kills else ():
+            with bare.connect() as db:
+                for setting in settings:
+                    db.execute(f"ALTER DATABASE {db.info.dbname} SET coldfront.{setting}")
+            runs += [step(bare, chosen.rows // 5, chosen.kills, rng) for step in (run, untier)]
         violations = [violation for found, _ in runs for violation in found]
         bare.keep = bool(violations)
     print(*violations[:10], sep="\n")
