@@ -7,6 +7,7 @@ import re
 import subprocess
 import urllib.request
 
+import psycopg
 import pytest
 from archive import Archiver
 from bare import Bare
@@ -173,6 +174,29 @@ def test_filters_spare_the_scans_of_an_index_that_does_not_fit(bare, db):
             kill_engine(bare)
     finally:
         set_size(db, -1)
+
+
+def test_rows_of_a_table_that_has_outgrown_the_cache():
+    settings = {"coldfront.engine_memory_limit_mb": "64", "coldfront.index_size_mb": "1", "coldfront.drain_ms": "0"}
+    with Bare(SCRATCH / f"outgrown-{os.getpid()}", **settings) as bare, bare.connect() as db:
+        rows = "SELECT i, md5(i::text)::uuid, md5(i || 'b')::uuid, md5(i || 'c')::uuid FROM generate_series(1, 300000) AS i"
+        twins = Twins(db, "t").create("id int, a uuid, b uuid, c uuid", rows)
+        twins.both("CREATE INDEX ON @ (id); ANALYZE @")
+        lookups = [f"SELECT * FROM @ WHERE id = {key}" for key in range(1, 300_000, 4999)]
+        for query in lookups * 2:
+            assert twins.compare_indexed(query)["Rows From Pages"] == 1
+        # The pieces of a block that was verified earlier are still checked.
+        for path in bare.warehouse.rglob("*.parquet"):
+            content = path.read_bytes()
+            with path.open("r+b") as file:
+                file.write(content[:4] + content[4 : len(content) // 2].swapcase())
+        errors = set()
+        for query in lookups:
+            try:
+                twins.compare(query)
+            except psycopg.Error as error:
+                errors.add(error.sqlstate)
+        assert errors == {"XX001"}
 
 
 def test_indexes_are_ready_after_a_pass_and_on_a_standby(bare, db):
