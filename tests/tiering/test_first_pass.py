@@ -251,6 +251,17 @@ def test_a_rewrite_of_its_own_tables_loses_nothing(stack, twins, statement):
     twins.finish()
 
 
+def test_a_pass_that_has_begun_again_is_not_finished(twins):
+    twins.run("ALTER TABLE @ DROP CONSTRAINT @_pkey; DROP INDEX @_kind")
+    twins.advance_to("ready")
+    # The archiver is about to exchange the heaps when the longer period makes the pass begin again.
+    twins.db.execute(TIER.replace("30 days", "60 days"))
+    phase = twins.step("_finish_first_pass")
+    twins.compare()
+    assert phase == "outdated"
+    twins.finish()
+
+
 def test_a_writer_in_another_time_zone(twins):
     twins.run("ALTER TABLE @ ADD during tstzrange; UPDATE @ SET during = tstzrange(ts, NULL)")
     twins.advance_to("ready")

@@ -354,6 +354,10 @@ BEGIN
     IF NOT coldfront._enter_first_pass(p_table) THEN
         RETURN 'outdated';
     END IF;
+    -- Another session may have begun the pass again since the last step, and its copies would then be incomplete.
+    IF (SELECT phase FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table) <> 'catching up' THEN
+        RETURN 'outdated';
+    END IF;
     -- Whatever may wait comes before the exclusive lock.
     v_hot := coldfront._first_pass_table(p_table, 'hot');
     PERFORM coldfront._interrupt_autovacuum(p_table);
