@@ -277,6 +277,14 @@ CREATE OR REPLACE FUNCTION coldfront._check_replication() RETURNS TABLE (severit
        AND b.behind > pg_size_bytes(current_setting('max_wal_size'));
 $$;
 
+-- Returns the _disk_space of the embedded warehouse, or NULL unless that is a directory that the server can write.
+CREATE OR REPLACE FUNCTION coldfront._warehouse_space(OUT path text, OUT space bigint[])
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT w.path, coldfront._disk_space(CASE WHEN starts_with(w.path, '/') AND coldfront._may_write(w.path)
+                                              THEN CASE WHEN (pg_stat_file(w.path, true)).isdir THEN w.path END END)
+      FROM coldfront._embedded_warehouse() AS w (path);
+$$;
+
 -- Checks the free space for PostgreSQL's data, the engine's journal and spill files, and a local warehouse.
 CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -297,9 +305,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_space() RETURNS TABLE (severity text
     SELECT 'error',
            format('the disk of the warehouse %s is full or nearly full: %s are free', w.path, pg_size_pretty(bytes[1])),
            E'coldfront-compactor run --all --task expire\ncoldfront-compactor run --all --task orphans'
-      FROM coldfront._embedded_warehouse() AS w (path),
-           coldfront._disk_space(CASE WHEN starts_with(w.path, '/') AND coldfront._may_write(w.path)
-                                      THEN CASE WHEN (pg_stat_file(w.path, true)).isdir THEN w.path END END) AS bytes
+      FROM coldfront._warehouse_space() AS w (path, bytes)
      WHERE bytes[1] < least(1024 ^ 3, bytes[2] / 10)
     UNION ALL
     SELECT 'warning',

@@ -7,9 +7,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_scale() RETURNS TABLE (severity text
            format('the disk of the warehouse %s has only %s of its %s inodes free. Drain less often, or shorten '
                   'coldfront.recovery_window', w.path, space[3], space[4]),
            E'ALTER SYSTEM SET coldfront.drain_ms = ''<a longer time>'';\nSELECT pg_reload_conf();'
-      FROM coldfront._embedded_warehouse() AS w (path),
-           coldfront._disk_space(CASE WHEN starts_with(w.path, '/') AND coldfront._may_write(w.path)
-                                      THEN CASE WHEN (pg_stat_file(w.path, true)).isdir THEN w.path END END) AS space
+      FROM coldfront._warehouse_space() AS w
      WHERE space[3] < space[4] / 5
     UNION ALL
     -- A report locks each partition with its indexes, and up to four more relations if it has a cold tier.

@@ -18,8 +18,8 @@ CREATE OR REPLACE FUNCTION coldfront._copy_next_blocks(p_table oid, p_first_bloc
     RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_copy_next_blocks_wrapper';
 
-CREATE OR REPLACE FUNCTION coldfront._copy_changed_blocks(p_table oid, p_end_block bigint, p_blocks_max bigint,
-                                                          OUT blocks bigint, OUT removed text[])
+CREATE OR REPLACE FUNCTION coldfront._copy_changed_blocks(p_table oid, p_blocks_max bigint, OUT blocks bigint,
+                                                          OUT removed text[])
     RETURNS SETOF record
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_copy_changed_blocks_wrapper';
 
@@ -211,18 +211,14 @@ END
 $$;
 
 -- Brings the copies of at most p_blocks_max changed blocks up to date, and returns the number of those blocks.
+-- All blocks have been copied once, and those that the table has gained since count as changed.
 CREATE OR REPLACE FUNCTION coldfront._follow_changes(p_table regclass, p_blocks_max bigint) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_ref  text := (coldfront._entry_of(p_table)).iceberg_table;
     v_step record;
 BEGIN
-    -- Once all blocks have been copied, those that the table has gained since count as changed.
-    SELECT s.* INTO STRICT v_step
-      FROM coldfront.row_pass AS p,
-           coldfront._copy_changed_blocks(p_table, CASE p.phase WHEN 'copying rows' THEN p.next_block ELSE -1 END,
-                                          p_blocks_max) AS s
-     WHERE iceberg_table = v_ref;
+    SELECT * INTO STRICT v_step FROM coldfront._copy_changed_blocks(p_table, p_blocks_max);
     IF v_step.removed <> '{}' THEN
         PERFORM coldfront._delete_copies(p_table, v_step.removed);
         UPDATE coldfront.row_pass SET rows_moved = rows_moved - cardinality(v_step.removed) WHERE iceberg_table = v_ref;

@@ -46,11 +46,10 @@ fn _copy_next_blocks(table: Oid, first_block: i64) -> TableIterator<'static, (na
 #[pg_extern]
 fn _copy_changed_blocks(
     table: Oid,
-    end_block: i64,
     blocks_max: i64,
 ) -> TableIterator<'static, (name!(blocks, i64), name!(removed, Vec<String>))> {
     require_superuser();
-    let step = copy::changed_blocks(table, end_block.try_into().unwrap_or(u32::MAX), blocks_max as usize).or_raise();
+    let step = copy::changed_blocks(table, blocks_max as usize).or_raise();
     TableIterator::once((step.blocks.into(), step.removed))
 }
 

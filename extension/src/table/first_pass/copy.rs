@@ -236,13 +236,13 @@ pub fn next_blocks(table: Oid, first: u32) -> Result<Step> {
     })
 }
 
-/// Brings up to date the copies of at most `blocks_max` changed blocks before `end`.
-pub fn changed_blocks(table: Oid, end: u32, blocks_max: usize) -> Result<Step> {
+/// Brings up to date the copies of at most `blocks_max` changed blocks.
+pub fn changed_blocks(table: Oid, blocks_max: usize) -> Result<Step> {
     // SAFETY: the relations are open, and the snapshot is registered.
     Pass::with(table, |pass| unsafe {
         let (mut step, size) = (Step::default(), hot_rows::blocks(pass.table));
-        let entries = end.checked_sub(1).map(|last| capture::take(pass.log, 0..=last, blocks_max, pass.snapshot));
-        for of_block in entries.unwrap_or_default().chunk_by(|one, other| one.block == other.block) {
+        let entries = capture::take(pass.log, 0..=u32::MAX, blocks_max, pass.snapshot);
+        for of_block in entries.chunk_by(|one, other| one.block == other.block) {
             in_temporary_context(|| pass.repeat(of_block, size, &mut step.removed))?;
             step.blocks += 1;
         }
