@@ -6,14 +6,16 @@ import os
 import random
 import threading
 
+import psutil
 import psycopg
 import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
 from pairs import outcome
-from probe import fails
+from probe import Running, fails
 from recovery import iceberg_table, standby_of, wait_for_replay
+from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
 
@@ -167,7 +169,11 @@ def test_an_open_transaction_is_followed(stack, twins):
     twins.finish()
 
 
-def test_writers_beside_the_archiver(stack, twins):
+@pytest.mark.parametrize("restart", [None, "VACUUM FULL t"])
+def test_writers_beside_the_archiver(stack, twins, restart):
+    if restart:
+        twins.advance_to("ready")
+        twins.db.execute(restart)
     is_over, errors = threading.Event(), []
 
     def write(seed: int) -> None:
@@ -276,6 +282,58 @@ def test_an_ordinary_pass_takes_over_if_the_new_heap_rejects_a_row(twins):
     assert twins.finish().count("row is too big") == 2
 
 
+def test_indexes_keep_operators_that_their_text_cannot_name(stack, twins):
+    with stack.connect() as admin:
+        admin.execute("CREATE EXTENSION IF NOT EXISTS citext; CREATE EXTENSION IF NOT EXISTS amcheck")
+        twins.run("ALTER TABLE @ ADD state citext DEFAULT 'Open'; UPDATE @ SET state = translate(md5(id::text), 'ace', 'ACE') WHERE id % 3 = 0")
+        twins.run("CREATE UNIQUE INDEX ON @ (n) WHERE state IS NOT DISTINCT FROM 'open'")
+        twins.run("CREATE INDEX ON @ (NULLIF(state, '') DESC, (CASE state WHEN 'open' THEN 1 END)) INCLUDE (id) WITH (fillfactor = 50)")
+        twins.finish()
+        twins.run("INSERT INTO @ (id, ts, n) VALUES (9000, current_date, 2.5)")
+        twins.db.execute("SET enable_seqscan = off")
+        twins.run("SELECT id FROM @ WHERE (CASE state WHEN 'open' THEN 1 END) = 1 AND NULLIF(state, '') = 'OPEN' AND ts >= current_date")
+        admin.execute("SELECT bt_index_check(indexrelid) FROM pg_index WHERE indrelid = 's.t'::regclass")
+
+
+def test_a_new_key_is_validated_with_operators_that_its_text_cannot_name(stack, twins):
+    with stack.connect() as admin:
+        admin.execute("CREATE EXTENSION IF NOT EXISTS citext")
+    twins.run("ALTER TABLE @ ADD state citext; UPDATE @ SET state = (ARRAY['Open', 'OPEN'])[id] WHERE id <= 2")
+    twins.finish()
+    for key in (
+        "(added) WHERE state IS NOT DISTINCT FROM 'open'",
+        "(added) WHERE id <= 2 AND state IS DISTINCT FROM 'open'",
+        "(added, NULLIF(state, ''))",
+        "(added, NULLIF(state, 'open'))",
+        "((added + 1), added, (CASE state WHEN 'shut' THEN 0 WHEN 'open' THEN CASE id % 1 WHEN 0 THEN 1 END END))",
+    ):
+        twins.run(f"CREATE UNIQUE INDEX ON @ {key}")
+
+
+def test_writers_do_not_queue_behind_a_discard(stack, twins):
+    twins.advance_to("ready")
+    with session(stack, autocommit=False) as idle, session(stack) as clerk:
+        twins.run("INSERT INTO @ (id) VALUES (0)", idle)
+        discard = Running(stack.connect(), "UPDATE coldfront.partition_config SET enabled = false")
+        halted = "SELECT FROM pg_locks WHERE pid = %s AND mode = 'AccessExclusiveLock' AND granted"
+        wait_until("the discard to begin", lambda: twins.db.execute(halted, [discard.pid]).rowcount)
+        clerk.execute("SET lock_timeout = '30s'")
+        for key in range(1, 20):
+            twins.run(f"INSERT INTO @ (id) VALUES (-{key})", clerk)
+    discard.works()
+    twins.compare()
+
+
+def test_an_invalid_index_on_the_toast_table_of_the_new_heap(stack, twins):
+    twins.advance_to("ready")
+    (number,) = twins.db.execute("SELECT 't'::regclass::oid").fetchone()
+    with stack.connect() as admin, stack.connect() as old:
+        old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        admin.execute("SET lock_timeout = '50ms'")
+        fails(admin, f"REINDEX TABLE CONCURRENTLY coldfront_archive.hot_{number}", "55P03")
+    assert "again" not in twins.finish()
+
+
 def test_copies_obstruct_no_drop(twins):
     twins.db.execute("CREATE TYPE mood AS ENUM ('fine'); CREATE FUNCTION twice(n int) RETURNS int IMMUTABLE RETURN 2 * n")
     twins.run("ALTER TABLE @ ADD mood mood; CREATE INDEX @_twice ON @ (twice(id))")
@@ -374,6 +432,25 @@ def test_a_dump_during_the_pass(stack, twins, tmp_path):
             twins.compare(restored)
             assert restored.execute(OWN_TABLES).fetchone() == (0,)
         admin.execute("DROP DATABASE restored (FORCE)")
+
+
+def test_the_pass_waits_for_a_standby(tmp_path):
+    with Bare(SCRATCH / f"first-pass-standby-{os.getpid()}", **SETTINGS, **{"coldfront.pass_max_lag": "16MB"}) as bare, bare.connect() as db:
+        db.execute(f"CREATE TABLE t ({COLUMNS}); INSERT INTO t {ROWS}")
+        db.execute(TIER)
+        archiver, checksum = Archiver(bare, tmp_path), "SELECT count(*), sum(hashtext(t::text)) FROM t"
+        with standby_of(bare) as standby, standby.connect() as copy:
+            expected = copy.execute(checksum).fetchone()
+            receiver = psutil.Process(copy.execute("SELECT pid FROM pg_stat_wal_receiver").fetchone()[0])
+            receiver.suspend()
+            for _ in range(2):
+                db.execute("SELECT pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+            assert 'standby "walreceiver" lacks' in archiver.run("public.t", code=None, COLDFRONT_ARCHIVER_LOCK_WAIT_S="1").stderr
+            receiver.resume()
+            archiver.run("public.t")
+            wait_for_replay(db, standby)
+            assert copy.execute(checksum).fetchone() == expected
+            assert iceberg_table(bare, "t").scan().to_arrow().num_rows == 4500
 
 
 def test_the_pass_waits_for_the_wal_archive(tmp_path):

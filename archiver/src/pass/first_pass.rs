@@ -14,6 +14,8 @@ use crate::metrics;
 /// A pass begins again at most this often in one run, after DDL or after its copies have proved wrong.
 const RESTARTS_MAX: usize = 2;
 const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const SNAPSHOT_WAITS_MAX: usize = 3;
+const SHORT_WAIT: Duration = Duration::from_secs(2);
 /// The errors that the copies can cause: a mismatch, a value that the new heap or an index rejects, and a user's function
 /// that fails for a row which has been deleted since.
 const COPY_ERRORS: [&str; 8] = ["XX001", "22", "23", "2F", "38", "39", "54", "P0"];
@@ -72,7 +74,7 @@ pub async fn advance_cutoff(tier: &mut Tier<'_, '_>) -> Result<bool> {
 async fn run(tier: &mut Tier<'_, '_>) -> Result<End> {
     let (what, phase_began) = ("copying the table", Instant::now());
     let (progress, mut shown) = (Progress::start(format!("{}: copying rows", tier.name), 100), 0);
-    let (mut has_waited, mut tries) = (false, None);
+    let (mut waits_left, mut tries) = (SNAPSHOT_WAITS_MAX, None);
     loop {
         let began = Instant::now();
         let (phase, blocks_others): (String, bool) =
@@ -86,10 +88,11 @@ async fn run(tier: &mut Tier<'_, '_>) -> Result<End> {
         let is_indexing = phase != "copying rows" && tier.step::<(bool,)>(what, sql::PREPARE_INDEXES, 0, None).await?.0;
         match phase.as_str() {
             "ready" if is_indexing => tokio::time::sleep(INDEX_POLL_INTERVAL).await,
-            // A snapshot that is older than the new heap cannot read the table, so the long ones may end first.
-            "ready" if !has_waited => {
+            // A snapshot that is older than the new heap cannot read the table, so the long ones may end first. Others
+            // have grown old during a long wait, which is therefore repeated.
+            "ready" if waits_left > 0 => {
                 tier.wait_for_present_snapshots(what).await?;
-                has_waited = true;
+                waits_left = if began.elapsed() < SHORT_WAIT { 0 } else { waits_left - 1 };
                 continue;
             }
             "ready" => {

@@ -36,8 +36,8 @@ pub async fn delete_derived_rows(connection: &mut PgConnection, table: i64) -> R
     let query = "SELECT coldfront._purge_invisible(schema_name, table_name) FROM coldfront._erased_entries($1::bigint::oid) AS v \
                  WHERE coldfront._kind(v) = 'by_partitions'";
     sqlx::query(query).bind(table).execute(&mut *connection).await.during("deleting the rows above the cutoff")?;
-    let query = "SELECT coldfront._undo_first_pass(coldfront._view_of(v)) FROM coldfront._erased_entries($1::bigint::oid) AS v \
-                 WHERE coldfront._kind(v) = 'by_rows'";
+    let query = "SELECT coldfront._for_owner(coldfront._view_of(v), '_undo_first_pass') \
+                 FROM coldfront._erased_entries($1::bigint::oid) AS v WHERE coldfront._kind(v) = 'by_rows'";
     sqlx::query(query).bind(table).execute(connection).await.during("deleting the copies of a first pass")?;
     Ok(())
 }

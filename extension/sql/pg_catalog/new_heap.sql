@@ -37,6 +37,6 @@ BEGIN
     UPDATE pg_class
        SET relname = 'pg_toast_' || p_relation::oid || CASE relkind WHEN 'i' THEN '_index' ELSE '' END,
            reloptions = (SELECT f.reloptions FROM pg_class AS f WHERE f.oid = v_toasts[1] AND pg_class.relkind = 't')
-     WHERE oid = v_toasts[2] OR oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = v_toasts[2]);
+     WHERE oid = v_toasts[2] OR oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = v_toasts[2] AND indisvalid);
 END
 $$;

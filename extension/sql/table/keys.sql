@@ -5,12 +5,14 @@
 CREATE OR REPLACE FUNCTION coldfront._key_columns(p_index pg_index) RETURNS TABLE (n integer, name text, item text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT attnum, name,
-           concat('(', name, ')',
+           concat('(', coalesce(coldfront._expression_text(p_index.indexprs, p_index.indrelid, expression), name), ')',
                   -- An operator class can belong to another type, such as bpchar_ops for a varchar.
                   CASE WHEN t.typtype <> 'p' AND t.oid <> atttypid THEN '::' || format_type(t.oid, -1) END,
                   ' COLLATE ' || nullif(p_index.indcollation[attnum - 1], 0)::regcollation)
       FROM pg_attribute JOIN pg_opclass AS o ON o.oid = p_index.indclass[attnum - 1]
-      JOIN pg_type AS t ON t.oid = opcintype, pg_get_indexdef(p_index.indexrelid, attnum, false) AS name
+      JOIN pg_type AS t ON t.oid = opcintype, pg_get_indexdef(p_index.indexrelid, attnum, false) AS name,
+           -- The position of the column among the index's expressions, if it is one.
+           array_position(array_positions(ARRAY(SELECT unnest(p_index.indkey)), 0), attnum) AS expression
      WHERE attrelid = p_index.indexrelid AND attnum <= p_index.indnkeyatts;
 $$;
 
@@ -30,13 +32,14 @@ BEGIN
     SELECT format('(%s)=', string_agg(name, ', ' ORDER BY n)) AS names, string_agg(item, ', ' ORDER BY n) AS items,
            string_agg('k' || n, ', ' ORDER BY n) AS aliases, string_agg('a.k' || n, ', ' ORDER BY n) AS own,
            -- Unlike IS NOT NULL, this does not look inside a composite value.
-           coalesce(string_agg(format('(%s) IS DISTINCT FROM NULL', name), ' AND ')
+           coalesce(string_agg(format('(%s) IS DISTINCT FROM NULL', item), ' AND ')
                         FILTER (WHERE NOT v_index.indnullsnotdistinct), 'true') AS has_no_null,
            string_agg(format('a.k%s OPERATOR(%s.%s) b.k%1$s', n, oprnamespace::regnamespace, oprname), ' AND ') AS meet
       INTO v_key FROM coldfront._key_columns(v_index) LEFT JOIN pg_operator AS o ON o.oid = v_operators[n];
     -- The planner reorders the operands of WHERE, and could evaluate an expression for a row outside the index.
     v_rows := format('ONLY %s WHERE %s', v_index.indrelid::regclass, coalesce(
-        'CASE WHEN ' || pg_get_expr(v_index.indpred, v_index.indrelid) || ' THEN ' || v_key.has_no_null || ' END',
+        'CASE WHEN ' || coldfront._expression_text(v_index.indpred, v_index.indrelid)
+        || ' THEN ' || v_key.has_no_null || ' END',
         v_key.has_no_null));
     IF v_index.indisexclusion THEN
         RETURN format('(WITH k (n, %s) AS MATERIALIZED (SELECT %s, %s FROM %s) '

@@ -213,11 +213,21 @@ BEGIN
 END
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._with_named_operators(p_tree pg_node_tree, p_member integer) RETURNS pg_node_tree
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_with_named_operators_wrapper';
+
+-- Like pg_get_expr, for text that is going to be evaluated. See extension/src/pg/named_operators.rs.
+CREATE OR REPLACE FUNCTION coldfront._expression_text(p_tree pg_node_tree, p_table oid, p_member integer DEFAULT 1)
+    RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pg_get_expr(coldfront._with_named_operators(p_tree, p_member), p_table);
+$$;
+
 -- Returns the query that names a violated CHECK constraint of the given columns, or NULL if they have none.
 CREATE OR REPLACE FUNCTION coldfront._check_columns(p_table oid, p_columns smallint[]) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
     SELECT string_agg(format('SELECT %L::text FROM ONLY %s WHERE NOT (%s)',
-                             conname, p_table::regclass, pg_get_expr(conbin, conrelid)),
+                             conname, p_table::regclass, coldfront._expression_text(conbin, conrelid)),
                       ' UNION ALL ' ORDER BY conname)
       FROM pg_constraint
      WHERE conrelid = p_table AND contype = 'c' AND convalidated AND conkey && (p_columns || 0::smallint);

@@ -48,7 +48,7 @@ BEGIN
                    WHERE not_null
                   UNION ALL
                   SELECT '23514', format('check constraint "%s" would be violated', conname),
-                         format('NOT (%s)', pg_get_expr(conbin, conrelid))
+                         format('NOT (%s)', coldfront._expression_text(conbin, conrelid))
                     FROM pg_constraint
                    WHERE conrelid = p_cold AND contype = 'c' AND convalidated
                   UNION ALL
@@ -58,8 +58,10 @@ BEGIN
                   UNION ALL
                   SELECT '23514', format('generated column "%s" would not match its expression', name),
                          format('%I::text IS DISTINCT FROM (%s)::%s::text',
-                                name, coldfront._column_expression(p_cold, name), type)
+                                name, coldfront._expression_text(adbin, adrelid), type)
                     FROM coldfront._columns(p_cold)
+                    JOIN pg_attribute ON (attrelid, attname) = (p_cold, name)
+                    JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
                    WHERE generated
                   UNION ALL
                   -- Domains and other user-defined types can change too. Their input functions raise the error.

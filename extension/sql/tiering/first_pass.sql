@@ -10,6 +10,9 @@ CREATE OR REPLACE FUNCTION coldfront._due_share(p_table oid, p_column text, p_cu
 CREATE OR REPLACE FUNCTION coldfront._create_new_heap(p_table oid) RETURNS oid
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_create_new_heap_wrapper';
 
+CREATE OR REPLACE FUNCTION coldfront._create_counterpart(p_heap oid, p_original oid, p_name text) RETURNS oid
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_create_counterpart_wrapper';
+
 CREATE OR REPLACE FUNCTION coldfront._first_pass_basis(p_table oid) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_first_pass_basis_wrapper';
 
@@ -64,6 +67,21 @@ CREATE OR REPLACE FUNCTION coldfront._prefers_new_heap(p_table regclass, p_colum
                 THEN coldfront._due_share(p_table, p_column, p_cutoff) > 0.5 ELSE false END;
 $$;
 
+-- Waits for a running step and excludes further ones, which concerns no writer. Returns the log, if there is one.
+CREATE OR REPLACE FUNCTION coldfront._halt_first_pass(p_table regclass) RETURNS regclass
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_places regclass := to_regclass(coldfront._first_pass_table(p_table, 'places'));
+    v_log    regclass := to_regclass(coldfront._first_pass_table(p_table, 'changes'));
+BEGIN
+    IF v_places IS NOT NULL THEN
+        EXECUTE format('LOCK TABLE %s', v_places);
+    END IF;
+    PERFORM coldfront._interrupt_autovacuum(v_log) WHERE v_log IS NOT NULL;
+    RETURN v_log;
+END
+$$;
+
 -- Drops the pass's own tables. Writers then capture nothing any more, and an unfinished pass has to begin again.
 CREATE OR REPLACE FUNCTION coldfront._discard_first_pass(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -73,6 +91,9 @@ DECLARE
                           to_regclass(coldfront._first_pass_table(p_table, kind)) AS t);
 BEGIN
     IF v_own IS NOT NULL THEN
+        -- DROP would make all writers queue behind an open transaction that has written to the log.
+        PERFORM coldfront._request_locks(ARRAY[log::oid]) FROM coldfront._halt_first_pass(p_table) AS log
+          WHERE log IS NOT NULL;
         PERFORM coldfront._unguarded('DROP TABLE ' || v_own);
         DELETE FROM coldfront.row_pass
          WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table AND coldfront._is_first_pass_phase(phase);
@@ -102,16 +123,21 @@ CREATE OR REPLACE TRIGGER discard_first_pass AFTER DELETE OR UPDATE OF enabled O
     FOR EACH ROW WHEN (OLD.time_column IS NOT NULL) EXECUTE FUNCTION coldfront._on_lifecycle_end();
 
 -- Removes the copies of an unfinished first pass from the lake too. For any other table, this does nothing.
+--
+-- The lake is emptied before writers have to wait. They lock the table and then the log, so a caller that dropped the
+-- log and locked the table afterwards would deadlock with them.
 CREATE OR REPLACE FUNCTION coldfront._undo_first_pass(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_log   regclass := coldfront._halt_first_pass(p_table);
 BEGIN
-    PERFORM coldfront._for_owner(p_table, '_discard_first_pass');
     IF coldfront._hides_lake(p_table) THEN
         PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name);
         PERFORM coldfront._write_lake_table(v_entry.iceberg_table, '["truncate"]');
     END IF;
+    PERFORM coldfront._request_locks(ARRAY[p_table::oid]) WHERE v_log IS NOT NULL;
+    PERFORM coldfront._discard_first_pass(p_table);
 END
 $$;
 
@@ -244,32 +270,20 @@ CREATE OR REPLACE FUNCTION coldfront._drop_outdated_counterparts(p_table regclas
        AND NOT EXISTS (SELECT FROM coldfront._index_pairs(p_table) WHERE counterpart = indexrelid);
 $$;
 
--- Builds one missing counterpart, and returns false if there is none. It is never unique, because its blocks are
--- brought up to date one by one. The files of an index do not depend on that. An invalid index gets an empty one.
+-- Builds one missing counterpart, and returns false if there is none.
 CREATE OR REPLACE FUNCTION coldfront._build_counterpart(p_table regclass) RETURNS boolean
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET extra_float_digits = 3
-    SET default_tablespace = '' AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET default_tablespace = '' AS $$
 DECLARE
-    v record;
+    v_pair record;
 BEGIN
-    SELECT p.original, p.name, s.spcname,
-           substr(pg_get_indexdef(p.original),
-                  length(format('CREATE %sINDEX %I ON %s ', CASE WHEN i.indisunique THEN 'UNIQUE ' END, c.relname,
-                                p_table)))
-           || CASE WHEN i.indisvalid THEN '' WHEN i.indpred IS NULL THEN ' WHERE false' ELSE ' AND false' END AS clauses
-      INTO v
-      FROM coldfront._index_pairs(p_table) AS p
-      JOIN pg_index AS i ON i.indexrelid = p.original
-      JOIN pg_class AS c ON c.oid = p.original
-      LEFT JOIN pg_tablespace AS s ON s.oid = c.reltablespace
-     WHERE p.counterpart IS NULL LIMIT 1;
-    IF FOUND THEN
-        PERFORM set_config('default_tablespace', coalesce(v.spcname, ''), true);
-        EXECUTE format('CREATE INDEX %I ON %s %s', v.name, coldfront._first_pass_table(p_table, 'hot'), v.clauses);
-        PERFORM coldfront._yield_to_drops(('coldfront_archive.' || v.name)::regclass);
-        RETURN true;
+    SELECT * INTO v_pair FROM coldfront._index_pairs(p_table) WHERE counterpart IS NULL LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN false;
     END IF;
-    RETURN false;
+    PERFORM coldfront._yield_to_drops(
+        coldfront._create_counterpart(coldfront._first_pass_table(p_table, 'hot')::regclass, v_pair.original,
+                                      v_pair.name));
+    RETURN true;
 END
 $$;
 

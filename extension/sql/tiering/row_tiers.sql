@@ -292,9 +292,9 @@ BEGIN
     END IF;
     IF NOT v_is_new AND coldfront._hides_lake(p_table) THEN
         v_failures := coalesce(max(failures), 0) FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table;
-        PERFORM coldfront._undo_first_pass(p_table);
         -- An error that has recurred would do so forever, and need not concern an ordinary pass.
         v_copies := v_failures < 2 AND coldfront._prefers_new_heap(p_table, v_config.time_column, v_cutoff);
+        PERFORM coldfront._undo_first_pass(p_table);
     END IF;
     IF v_copies THEN
         PERFORM coldfront._begin_first_pass(p_table, v_cutoff, v_failures);

@@ -18,6 +18,7 @@ pub mod lock_delays;
 pub mod lock_queue;
 pub mod locks;
 pub mod memory;
+pub mod named_operators;
 pub mod node;
 pub mod own_relations;
 pub mod partition;

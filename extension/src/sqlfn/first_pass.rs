@@ -31,6 +31,12 @@ fn _create_new_heap(table: Oid) -> Oid {
 }
 
 #[pg_extern]
+fn _create_counterpart(heap: Oid, original: Oid, name: &str) -> Oid {
+    require_superuser();
+    new_heap::create_index(heap, original, name)
+}
+
+#[pg_extern]
 fn _first_pass_basis(table: Oid) -> i64 {
     require_ownership(table);
     new_heap::basis(table)

@@ -8,6 +8,7 @@ mod engine;
 mod engine_rows;
 mod engine_values;
 mod erasure;
+mod expressions;
 mod first_pass;
 mod handler;
 mod heap_part;

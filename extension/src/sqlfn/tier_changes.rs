@@ -96,6 +96,7 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
         | "_first_pass_step"
         | "_finish_first_pass"
         | "_discard_first_pass"
+        | "_undo_first_pass"
         | "_lower_row_cutoff"
         | "_remove_cold_tier" => {
             refuse_stale_catalogs(table);

@@ -9,7 +9,7 @@
 //! | [`copy`] | Bringing the copies of some blocks up to date |
 //! | [`capture`] | Noting the blocks that other sessions change meanwhile |
 //! | [`places`] | Where the rows of each block have gone |
-//! | [`new_heap`] | Creating the new heap, and describing what its rows depend on |
+//! | [`new_heap`] | Creating the new heap and its indexes, and describing what its rows depend on |
 //! | [`relations`] | Finding and reading the pass's own tables |
 
 pub(super) mod capture;

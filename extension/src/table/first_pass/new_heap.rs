@@ -21,6 +21,13 @@ use crate::{
 unsafe extern "C-unwind" {
     /// `catalog/toasting.h`; not part of the generated bindings.
     fn NewHeapCreateToastTable(relation: Oid, options: Datum, lock: pg_sys::LOCKMODE, former_toast: Oid);
+    /// `parser/parse_utilcmd.h`; likewise.
+    fn generateClonedIndexStmt(
+        table: *mut pg_sys::RangeVar,
+        index: pg_sys::Relation,
+        columns: *const pg_sys::AttrMap,
+        constraint: *mut Oid,
+    ) -> *mut pg_sys::IndexStmt;
 }
 
 /// The new heap has the table's columns in the same positions, including the dropped ones, which no statement could create.
@@ -59,6 +66,38 @@ pub fn create(table: Oid) -> Oid {
         pg_sys::ffi::pg_guard_ffi_boundary(|| NewHeapCreateToastTable(created, Datum::null(), lock, none));
         created
     })
+}
+
+/// Builds the counterpart of an index on the new heap. It is never unique, because its blocks are brought up to date one by
+/// one, and the files of an index do not depend on that. The counterpart of an invalid index is empty.
+///
+/// The definition is copied from the catalog. Its text would not do, because `NULLIF` and others cannot name the schema of
+/// their operator, and the table would get an index that was built with another one.
+pub fn create_index(heap: Oid, original: Oid, name: &str) -> Oid {
+    // SAFETY: the index and the heap are open, and the heap has the columns of the index's table in the same positions.
+    unsafe {
+        let clone = |opened: pg_sys::Relation| {
+            let columns = pg_sys::build_attrmap_by_name((*opened).rd_att, (*opened).rd_att, false);
+            let index = pg_sys::index_open(original, pg_sys::AccessShareLock as i32);
+            let statement =
+                pg_sys::ffi::pg_guard_ffi_boundary(|| generateClonedIndexStmt(null_mut(), index, columns, null_mut()));
+            if !(*(*index).rd_index).indisvalid {
+                (*statement).whereClause = pg_sys::makeBoolConst(false, false);
+            }
+            pg_sys::index_close(index, pg_sys::NoLock as i32);
+            statement
+        };
+        let cloned = &*catalog::with_relation(heap, pg_sys::ShareLock, clone);
+        let statement = &mut *node::make::<pg_sys::IndexStmt>(pg_sys::NodeTag::T_IndexStmt);
+        (statement.idxname, statement.transformed) = (node::c_string(name), true);
+        (statement.accessMethod, statement.tableSpace) = (cloned.accessMethod, cloned.tableSpace);
+        (statement.indexParams, statement.indexIncludingParams) = (cloned.indexParams, cloned.indexIncludingParams);
+        (statement.options, statement.whereClause) = (cloned.options, cloned.whereClause);
+        let none = Oid::INVALID;
+        let created = pg_sys::DefineIndex(heap, statement, none, none, none, -1, false, false, false, false, true);
+        xact::see_last_command();
+        created.objectId
+    }
 }
 
 /// Describes what the copies depend on. If that changes, they are of no use: the rows have other places or columns, or the
