@@ -2,6 +2,9 @@
 //!
 //! It reads each manifest once that belongs only to expired snapshots. Retained manifests are read only if there are
 //! candidates for removal.
+//!
+//! A frequently written table retains tens of thousands of snapshots, most of which need not be read. A snapshot that has
+//! only added new files to its parent cannot share a file with an expired ancestor unless the parent does too.
 
 use coldfront_program::progress::Progress;
 use std::collections::{HashMap, HashSet};
@@ -9,10 +12,10 @@ use std::sync::Arc;
 
 use coldfront_lake::commit;
 use coldfront_lake::commit::locked::Commits;
-use coldfront_lake::history::{self, History};
+use coldfront_lake::history::{self, Entry, History};
 use coldfront_lake::metadata::{Loaded, now_ms, writable};
 use futures::{StreamExt, TryStreamExt};
-use iceberg::spec::{MAIN_BRANCH, ManifestFile, Operation, Snapshot, SnapshotRetention, TableMetadata};
+use iceberg::spec::{MAIN_BRANCH, ManifestFile, Operation, Snapshot, SnapshotRef, SnapshotRetention, TableMetadata};
 
 use crate::db;
 use crate::error::{Error, Result};
@@ -239,13 +242,17 @@ async fn unreferenced(
     let mut history_files = history.files().to_vec();
     history_files.retain(|url| history::last_replaced_ms(url) <= expired_ms);
     drop(history);
-    let kept_entries = retention::snapshots(&retention::history(work, policy, after).await?.entries)?;
+    let kept_history = retention::history(work, policy, after).await?.entries;
     old.extend(&old_entries);
+    // Snapshots committed concurrently appear only in `after`, and may share files with the expired ones.
+    kept.extend(after.snapshots().filter(|s| before.snapshot_by_id(s.snapshot_id()).is_none()));
+    // Any other expired snapshot may have been staged or rolled back, and its files committed again later.
+    let are_ancestors = gone.iter().all(|id| old_entries.iter().any(|entry| entry.snapshot_id() == *id));
+    let kept_entries = entries_to_read(work, after, &kept_history, are_ancestors).await?;
+    drop(kept_history);
     kept.extend(&kept_entries);
     let progress = Progress::start(format!("{} expire", work.relation), (old.len() + kept.len()) as u64);
-    // Snapshots committed concurrently appear only in `after`, and may share files with the expired ones.
-    let newer = after.snapshots().filter(|s| before.snapshot_by_id(s.snapshot_id()).is_none());
-    let live = manifests_of(work, after, kept.into_iter().chain(newer).collect(), &progress).await?;
+    let live = manifests_of(work, after, kept, &progress).await?;
     let dead = expired_manifests(work, before, old.clone(), &live, &progress).await?;
     let mut candidates: HashSet<String> = HashSet::new();
     each_file(work, dead.values(), true, |path| {
@@ -272,6 +279,28 @@ async fn unreferenced(
     let lists = old.iter().map(|s| s.manifest_list()).filter(|path| !live_lists.contains(path) && !path.is_empty());
     let metadata = dead.into_keys().chain(statistics.chain(lists).map(str::to_owned)).chain(history_files).collect();
     Ok(Unreferenced { data: candidates.into_iter().collect(), metadata })
+}
+
+/// Returns the retained history entries that may share files with the expired snapshots. If those are all ancestors, an
+/// entry that only builds on its predecessor is left out.
+async fn entries_to_read(
+    work: &Work<'_>,
+    metadata: &TableMetadata,
+    entries: &[Entry],
+    are_ancestors: bool,
+) -> Result<Vec<SnapshotRef>> {
+    let (mut chosen, mut is_covered) = (Vec::new(), false);
+    for (at, entry) in entries.iter().enumerate() {
+        if is_covered && entry.only_builds_on(&entries[at - 1]) {
+            continue;
+        }
+        let snapshot = retention::snapshots(std::slice::from_ref(entry))?.remove(0);
+        // A snapshot that another program has destroyed says nothing about its successors.
+        let has_followers = are_ancestors && entries.get(at + 1).is_some_and(|next| next.only_builds_on(entry));
+        is_covered = has_followers && !retention::manifests(work, metadata, &snapshot).await?.is_empty();
+        chosen.push(snapshot);
+    }
+    Ok(chosen)
 }
 
 /// Returns the distinct manifests of the retained snapshots. The result must be complete, because unlisted files are

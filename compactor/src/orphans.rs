@@ -15,6 +15,7 @@ use coldfront_lake::LakeError;
 use coldfront_lake::metadata::{Loaded, writable};
 use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
+use iceberg::spec::{SnapshotRef, TableMetadata};
 
 use crate::claim::block_exports;
 use crate::error::{Error, Result};
@@ -83,10 +84,9 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     neighbors::refuse_shared(work, head.metadata.location()).await?;
     let others = neighbors::below(work, head.metadata.location()).await?;
     // List before collecting references, so that files committed in between count as referenced.
-    let candidates = list(work, policy, &head, &others).await?;
+    let mut orphans = list(work, policy, &head, &others).await?;
     let mut referenced = Referenced::default();
-    referenced.read(work, policy, &head).await?;
-    let mut orphans: Vec<Candidate> = candidates.into_iter().filter(|c| !referenced.names.has(&c.url)).collect();
+    referenced.drop_referenced(work, policy, &head, &mut orphans).await?;
     let bytes = |orphans: &[Candidate]| orphans.iter().map(|c| c.bytes).sum::<u64>();
     if work.dry_run {
         for orphan in &orphans {
@@ -103,8 +103,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let now = work.load().await?;
     claim.release().await?;
     let horizon = readers::now(&mut connection).await?;
-    referenced.read(work, policy, &now).await?;
-    orphans.retain(|orphan| !referenced.names.has(&orphan.url));
+    referenced.drop_referenced(work, policy, &now, &mut orphans).await?;
     if let Some(reader) = readers::wait(&mut connection, &horizon, work.settings.reader_wait).await? {
         return Ok(Outcome::nothing(format!(
             "{} objects left to the next pass because process {reader} may still read them",
@@ -172,6 +171,37 @@ impl Referenced {
 
     /// Adds the objects that a table state references. Each manifest is read only once.
     pub async fn read(&mut self, work: &Work<'_>, policy: &Policy, head: &Loaded) -> Result<()> {
+        let snapshots = self.read_metadata(work, policy, head).await?;
+        let progress = Progress::start(format!("{} snapshots", work.relation), snapshots.len() as u64);
+        self.read_snapshots(work, &head.metadata, &snapshots, &progress).await
+    }
+
+    /// Takes the objects that a table state references out of `candidates`, and stops reading once none is left. The
+    /// candidates are old, so the oldest snapshots usually account for all of them.
+    async fn drop_referenced(
+        &mut self,
+        work: &Work<'_>,
+        policy: &Policy,
+        head: &Loaded,
+        candidates: &mut Vec<Candidate>,
+    ) -> Result<()> {
+        let snapshots = self.read_metadata(work, policy, head).await?;
+        let progress = Progress::start(format!("{} snapshots", work.relation), snapshots.len() as u64);
+        let (mut unread, mut batch_size) = (&snapshots[..], CONCURRENCY);
+        loop {
+            candidates.retain(|candidate| !self.names.has(&candidate.url));
+            if candidates.is_empty() || unread.is_empty() {
+                return Ok(());
+            }
+            let (batch, rest) = unread.split_at(batch_size.min(unread.len()));
+            self.read_snapshots(work, &head.metadata, batch, &progress).await?;
+            // The batches grow, because each is followed by a look at all remaining candidates.
+            (unread, batch_size) = (rest, batch_size + batch_size / 4);
+        }
+    }
+
+    /// Adds the objects that the metadata and the history files name. Returns the unread snapshots, oldest first.
+    async fn read_metadata(&mut self, work: &Work<'_>, policy: &Policy, head: &Loaded) -> Result<Vec<SnapshotRef>> {
         let metadata = &head.metadata;
         for url in head.metadata_location.iter().chain(metadata.metadata_log().iter().map(|entry| &entry.metadata_file))
         {
@@ -185,18 +215,29 @@ impl Referenced {
         let history = retention::history(work, policy, metadata).await?;
         history.files().iter().for_each(|url| self.names.add(url));
         let older = retention::snapshots(&history.entries)?;
-        let new = metadata.snapshots().chain(&older).filter(|snapshot| self.snapshots.insert(snapshot.snapshot_id()));
-        let new: Vec<_> = new.cloned().collect();
+        let unread = metadata.snapshots().chain(&older).filter(|s| !self.snapshots.contains(&s.snapshot_id()));
+        let mut unread: Vec<_> = unread.cloned().collect();
+        unread.sort_by_key(|snapshot| snapshot.sequence_number());
+        unread.iter().for_each(|snapshot| self.names.add(snapshot.manifest_list()));
+        Ok(unread)
+    }
+
+    async fn read_snapshots(
+        &mut self,
+        work: &Work<'_>,
+        metadata: &TableMetadata,
+        snapshots: &[SnapshotRef],
+        progress: &Progress,
+    ) -> Result<()> {
         let reader = &work.reader;
-        let progress = Progress::start(format!("{} snapshots", work.relation), new.len() as u64);
-        let mut lists = futures::stream::iter(&new)
+        let mut lists = futures::stream::iter(snapshots)
             .map(|snapshot| async move {
                 Ok::<_, LakeError>((snapshot, retention::manifests(work, metadata, snapshot).await?))
             })
             .buffer_unordered(CONCURRENCY);
         let mut manifests = Vec::new();
         while let Some((snapshot, list)) = lists.try_next().await? {
-            self.names.add(snapshot.manifest_list());
+            self.snapshots.insert(snapshot.snapshot_id());
             for mut manifest in list {
                 if !self.manifests.has(&manifest.manifest_path) {
                     self.manifests.add(&manifest.manifest_path);

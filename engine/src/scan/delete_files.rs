@@ -101,12 +101,7 @@ pub struct DeleteIndex {
 
 impl DeleteIndex {
     pub async fn load(io: &TableIo, manifests: &[Manifest<DeleteFiles>]) -> Result<Self> {
-        let load = |at: usize| async move {
-            match manifests[at].in_memory() {
-                Some(files) => Ok(files),
-                None => manifests[at].load(io, |content| DeleteFiles::of(io.key, content)).await,
-            }
-        };
+        let load = |at: usize| manifests[at].load(io, |content| DeleteFiles::of(io.key, content));
         let loaded: Vec<_> = match manifests.iter().map(Manifest::in_memory).collect() {
             Some(all) => all,
             None => futures::stream::iter(0..manifests.len()).map(load).buffered(REQUESTS_MAX).try_collect().await?,

@@ -45,16 +45,15 @@ impl<T: Any + Send + Sync> Manifest<T> {
         Self { file, key, parsed: Mutex::default() }
     }
 
-    pub fn file_count(&self) -> u64 {
-        [self.file.added_files_count, self.file.existing_files_count].into_iter().flatten().map(u64::from).sum()
-    }
-
     pub fn in_memory(&self) -> Option<Arc<T>> {
         self.parsed.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
     /// `convert` gets the live entries, and returns their cached form and its size.
     pub async fn load(&self, io: &TableIo, convert: impl FnOnce(ManifestContent) -> (T, usize)) -> Result<Arc<T>> {
+        if let Some(parsed) = self.in_memory() {
+            return Ok(parsed);
+        }
         let load = async {
             let mut content = parse(io, &self.file.manifest_path, |bytes| manifest::decode(&self.file, bytes)).await?;
             content.entries.retain(|entry| entry.is_alive());
@@ -125,10 +124,7 @@ impl DataManifest {
             let bytes = files.iter().map(|file| file.memory_bytes()).sum();
             (files, bytes)
         };
-        let files = match self.manifest.in_memory() {
-            Some(files) => files,
-            None => self.manifest.load(io, convert).await?,
-        };
+        let files = self.manifest.load(io, convert).await?;
         if self.outline(io).is_none() {
             let outline = Outline::of(&files);
             let bytes = outline.statistics.memory_bytes() + size_of_val(&*outline.paths);

@@ -118,7 +118,7 @@ impl Scan {
         let snapshot = match snapshot_id.or(metadata.current_snapshot_id()).filter(|id| *id != NO_SNAPSHOT) {
             Some(id) => {
                 let expired = || failure(sqlstate::SNAPSHOT_TOO_OLD, format!("Iceberg snapshot {id} no longer exists"));
-                let found = objects.wait(is_canceled, coldfront_lake::history::find(&io, &metadata, id))?;
+                let found = objects.wait(is_canceled, timeline::snapshot(&io, &metadata, id))?;
                 let list = found.as_ref().ok_or_else(expired)?.manifest_list();
                 objects.wait(is_canceled, Snapshot::load(&io, &metadata, list))?
             }

@@ -49,12 +49,12 @@ impl Snapshot {
     fn add(&mut self, io: &TableIo, file: ManifestFile, metadata: &TableMetadata) {
         if file.content == ManifestContentType::Deletes {
             let manifest = Manifest::new(io, file);
-            self.delete_files += manifest.file_count();
+            self.delete_files += manifest::file_count(&manifest.file);
             return self.delete_manifests.push(manifest);
         }
         self.rows += file.added_rows_count.unwrap_or(0) + file.existing_rows_count.unwrap_or(0);
         let data = DataManifest::new(io, file, metadata);
-        self.files += data.manifest.file_count();
+        self.files += manifest::file_count(&data.manifest.file);
         self.data_manifests.push(data);
     }
 

@@ -2,13 +2,74 @@
 //!
 //! The snapshot log is the source, because it omits a transaction's intermediate snapshots and those of other branches.
 
+use std::sync::Arc;
+
 use coldfront_core::history::{Point, State};
 use coldfront_lake::metadata::defaults;
 use coldfront_lake::metadata::summary::RESTORED_SNAPSHOT;
+use coldfront_lake::{Result, history};
 use iceberg::spec::{NestedFieldRef, Schema, Snapshot, SnapshotRef, TableMetadata};
 
+use crate::cache::Key;
+use crate::storage::TableIo;
+
+/// The approximate memory of a snapshot with its summary.
+const SNAPSHOT_BYTES: usize = 2048;
+
+/// Looks for an unexpired snapshot. One that is found in the history files is cached, because an ID does not tell which of
+/// them has it, and a statement asks once to choose a state and once to read it.
+pub async fn snapshot(io: &TableIo, metadata: &TableMetadata, id: i64) -> Result<Option<SnapshotRef>> {
+    if let Some(listed) = metadata.snapshot_by_id(id) {
+        return Ok(Some(listed.clone()));
+    }
+    if let Some(cached) = io.objects.cache.parsed::<SnapshotRef>(cache_key(io, metadata, id)) {
+        return Ok(Some(SnapshotRef::clone(&cached)));
+    }
+    Ok(history::find(io, metadata, id).await?.inspect(|found| remember(io, metadata, found)))
+}
+
+/// An expiry changes the key.
+fn cache_key(io: &TableIo, metadata: &TableMetadata, id: i64) -> Key {
+    io.key.child(format!(
+        "snapshot {id} {} {}",
+        history::expired_ms(metadata),
+        history::newest_file(metadata).is_some()
+    ))
+}
+
+fn remember(io: &TableIo, metadata: &TableMetadata, snapshot: &SnapshotRef) {
+    io.objects.cache.add_parsed(cache_key(io, metadata, snapshot.snapshot_id()), snapshot.clone(), SNAPSHOT_BYTES);
+}
+
+/// Returns the [`states`] of a table and its history files, with metadata that lists their snapshots. A point usually
+/// needs only a few of those files.
+pub async fn search(
+    io: &TableIo,
+    metadata: &Arc<TableMetadata>,
+    point: Option<Point>,
+) -> Result<(Arc<TableMetadata>, Vec<State>)> {
+    let time_ms = match point {
+        Some(Point::Time(ms)) => Some(ms),
+        Some(Point::Snapshot(id)) => snapshot(io, metadata, id).await?.map(|found| found.timestamp_ms()),
+        None => None,
+    };
+    if let Some(time_ms) = time_ms {
+        let near = history::around(io, metadata, time_ms).await?;
+        let found = states(&near, point);
+        if let Some(state) = found.last() {
+            let unlisted = near.snapshot_by_id(state.snapshot_id);
+            let unlisted = unlisted.filter(|_| metadata.snapshot_by_id(state.snapshot_id).is_none());
+            unlisted.inspect(|snapshot| remember(io, metadata, snapshot));
+            return Ok((near, found));
+        }
+    }
+    let all = history::complete(io, metadata).await?;
+    let found = states(&all, point);
+    Ok((all, found))
+}
+
 /// Returns the states that can still be read, oldest first. If a point is given, returns only those that match it.
-pub fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
+fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
     let log = log(metadata);
     let state = |(at, entry): (usize, &Entry)| {
         let (snapshot, next) = (metadata.snapshot_by_id(entry.snapshot_id)?, log.get(at + 1));

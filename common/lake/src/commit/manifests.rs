@@ -7,7 +7,7 @@ use iceberg::spec::{
 };
 
 use crate::error::{LakeError, Result};
-use crate::manifest::{Layout, ManifestContent};
+use crate::manifest::{Layout, ManifestContent, file_count};
 use crate::metadata::NewFile;
 use crate::order::OrderKey;
 use crate::partition_schema::{equivalent_spec, schema_of};
@@ -23,10 +23,6 @@ const ENTRIES_MAX: u64 = 1024;
 
 fn entries_max(metadata: &TableMetadata) -> u64 {
     if metadata.properties().contains_key(TARGET_SIZE_PROPERTY) { u64::MAX } else { ENTRIES_MAX }
-}
-
-pub(super) fn file_count(manifest: &ManifestFile) -> u64 {
-    [manifest.added_files_count, manifest.existing_files_count].into_iter().flatten().map(u64::from).sum()
 }
 
 /// Whether a manifest is worth merging, because it has less than half of the most entries and this fraction of the target

@@ -7,8 +7,9 @@ use std::collections::HashMap;
 
 use iceberg::spec::{FormatVersion, ManifestFile, TableMetadata};
 
-use super::manifests::{file_count, is_small_manifest};
+use super::manifests::is_small_manifest;
 use crate::history;
+use crate::manifest::file_count;
 
 /// This many manifests of one size class become one of the next.
 const FAN_IN: u64 = 8;

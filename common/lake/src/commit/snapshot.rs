@@ -17,7 +17,7 @@ use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
 use crate::io;
 use crate::manifest::{self, referenced_data_file};
-use crate::metadata::summary::{self, RESTORED_SNAPSHOT, Totals};
+use crate::metadata::summary::{self, RESTORED_SNAPSHOT, Totals, WRITER};
 use crate::metadata::{Loaded, now_ms, writable};
 use crate::read::Reader;
 use crate::store::object_url;
@@ -85,6 +85,7 @@ pub(super) async fn build_unchecked(
         (true, _) => Operation::Overwrite,
     });
     let mut fields = summary::fields(before, added, draft.removed);
+    fields.insert(WRITER.0.to_owned(), WRITER.1.to_owned());
     fields.extend(change.notes);
     let list = format!("snap-{snapshot_id}-0-{}.avro", Uuid::new_v4());
     let builder = Snapshot::builder()

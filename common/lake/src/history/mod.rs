@@ -4,6 +4,7 @@
 //! quadratic space. A snapshot in a history file has not expired: it keeps all its files and can still be read.
 
 mod file;
+mod search;
 mod trim;
 
 use std::borrow::Cow;
@@ -15,6 +16,7 @@ use file::HistoryFile;
 pub use file::{Entry, last_replaced_ms};
 use iceberg::TableUpdate;
 use iceberg::spec::{SnapshotLog, SnapshotRef, TableMetadata};
+pub use search::around;
 use serde_json::value::{RawValue, to_raw_value};
 pub use trim::{SNAPSHOTS_BEFORE_FIRST_TRIM, SNAPSHOTS_PER_TRIM, Trim, Trimmed, ancestors};
 
@@ -46,7 +48,8 @@ pub fn was_trimmed(metadata: &TableMetadata) -> bool {
     metadata.properties().contains_key(FILE_PROPERTY)
 }
 
-fn expired_ms(metadata: &TableMetadata) -> i64 {
+/// Returns the [`Entry::replaced_ms`] up to which entries have expired.
+pub fn expired_ms(metadata: &TableMetadata) -> i64 {
     metadata.properties().get(EXPIRED_PROPERTY).and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
@@ -85,8 +88,8 @@ impl History {
     pub async fn read_back_to(io: &dyn ObjectIo, metadata: &TableMetadata, oldest: Option<i64>) -> Result<Self> {
         let mut walk = Walk::new(metadata);
         while !walk.next.is_empty() && !walk.history.entries.iter().any(|entry| Some(entry.id) == oldest) {
-            let contents = futures::future::try_join_all(walk.next.iter().map(|url| fetch(io, url))).await?;
-            walk.advance(contents);
+            let urls = std::mem::take(&mut walk.next);
+            walk.read(io, urls).await?;
         }
         Ok(walk.finish(metadata))
     }
@@ -189,6 +192,14 @@ impl Walk {
     fn new(metadata: &TableMetadata) -> Self {
         let next = newest_file(metadata).map(str::to_owned).into_iter().collect();
         Self { table: metadata.uuid(), expired_ms: expired_ms(metadata), next, history: History::default() }
+    }
+
+    /// Continues with these files, which are in the order of [`Self::next`].
+    async fn read(&mut self, io: &dyn ObjectIo, urls: Vec<String>) -> Result<()> {
+        let contents = futures::future::try_join_all(urls.iter().map(|url| fetch(io, url))).await?;
+        self.next = urls;
+        self.advance(contents);
+        Ok(())
     }
 
     fn advance(&mut self, contents: Vec<Option<Bytes>>) {

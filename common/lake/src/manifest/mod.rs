@@ -16,3 +16,8 @@ pub use bounds::referenced_data_file;
 pub use decode::{ManifestContent, decode, decode_list};
 pub use encode::{Layout, encode, encode_list};
 pub use repair::needs_repair;
+
+/// Returns the number of a manifest's live files. The counts are optional in format version 1.
+pub fn file_count(manifest: &iceberg::spec::ManifestFile) -> u64 {
+    [manifest.added_files_count, manifest.existing_files_count].into_iter().flatten().map(u64::from).sum()
+}

@@ -7,6 +7,8 @@ use iceberg::spec::{DataContentType, DataFile, Summary};
 
 /// The summary field that holds the ID of the restored snapshot.
 pub const RESTORED_SNAPSHOT: &str = "coldfront.restored-snapshot-id";
+/// The summary field that names the writer of a snapshot, and its value in ColdFront's snapshots.
+pub const WRITER: (&str, &str) = ("engine-name", "coldfront");
 
 /// The totals of a set of files.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 use coldfront_core::frame::{Failure, Frame, Kind};
 use coldfront_core::history::History;
 use coldfront_core::sqlstate;
-use coldfront_lake::history::complete;
 
 use super::{instance, json, parse};
 use crate::error::failure;
@@ -20,8 +19,8 @@ pub fn history(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<
     let is_canceled = || request.is_cancelled();
     let metadata =
         instance.table_metadata(&table, location.as_ref().map(|location| &location.metadata), &is_canceled)?;
-    let metadata = instance.objects.wait(&is_canceled, complete(&instance.objects.table(&metadata), &metadata))?;
-    let states = timeline::states(&metadata, point);
+    let io = instance.objects.table(&metadata);
+    let (metadata, states) = instance.objects.wait(&is_canceled, timeline::search(&io, &metadata, point))?;
     let first_valid = metadata.properties().get(LABELS_SINCE).and_then(|sequence| sequence.parse().ok());
     let is_outdated = |id| metadata.snapshot_by_id(id).is_some_and(|state| Some(state.sequence_number()) < first_valid);
     if let Some(state) = point.and(states.last()).filter(|state| !state.is_current && is_outdated(state.snapshot_id)) {
