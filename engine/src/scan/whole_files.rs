@@ -3,8 +3,10 @@
 //! The query is run as a `count(*)`. DuckDB offers an aggregate to the scan only if the filters are the complete
 //! condition, which is what makes the proof exact. Otherwise no file is found.
 
+use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
+use coldfront_core::frame::FileChoice;
 use coldfront_core::quote;
 use coldfront_lake::{LakeError, Result};
 use futures::{StreamExt, TryStreamExt};
@@ -12,17 +14,26 @@ use iceberg::spec::FormatVersion;
 use roaring::RoaringBitmap;
 
 use super::data_file::DataFile;
+use super::manifest::{DataFiles, DataManifest, hash_of};
 use super::pruning::Predicates;
-use super::{REQUESTS_MAX, Scan};
+use super::snapshot::Snapshot;
+use super::{REQUESTS_MAX, Scan, timeline};
 
 /// Receives the result, as rows of a VALUES list.
-#[derive(Clone, Default)]
-pub struct WholeFiles(Arc<OnceLock<Vec<String>>>);
+#[derive(Clone)]
+pub struct WholeFiles {
+    rows: Arc<OnceLock<Vec<String>>>,
+    choice: Option<FileChoice>,
+}
 
 impl WholeFiles {
+    pub fn among(choice: Option<FileChoice>) -> Self {
+        Self { rows: Arc::default(), choice }
+    }
+
     /// Returns a query that yields the name of each file and a serialized bitmap of its live rows.
     pub fn query(&self) -> String {
-        match self.0.get().filter(|rows| !rows.is_empty()) {
+        match self.rows.get().filter(|rows| !rows.is_empty()) {
             Some(rows) => format!("SELECT f, unhex(b) FROM (VALUES {}) AS v (f, b)", rows.join(", ")),
             None => "SELECT '' AS f, ''::BLOB AS b LIMIT 0".to_owned(),
         }
@@ -33,7 +44,11 @@ impl WholeFiles {
         if scan.metadata.format_version() == FormatVersion::V3 {
             return Ok(());
         }
-        let mut files = scan.data_files(predicates).await?;
+        let mut files = match &self.choice {
+            None => scan.data_files(predicates).await?,
+            Some(FileChoice::Named(urls)) => named(scan, urls).await?,
+            Some(FileChoice::AddedSince(snapshot_id)) => added_since(scan, *snapshot_id).await?,
+        };
         files.retain(|file| predicates.all_match(&file.statistics) && u32::try_from(file.rows).is_ok());
         let describe = |file: Arc<DataFile>| async move {
             let (mut live, mut bytes) = (RoaringBitmap::new(), Vec::new());
@@ -46,7 +61,37 @@ impl WholeFiles {
             Ok::<_, LakeError>(format!("({}, '{}')", quote::literal(&file.url), hex::encode(bytes)))
         };
         let rows = futures::stream::iter(files).map(describe).buffered(REQUESTS_MAX).try_collect().await?;
-        self.0.get_or_init(|| rows);
+        self.rows.get_or_init(|| rows);
         Ok(())
     }
+}
+
+async fn named(scan: &Scan, urls: &[String]) -> Result<DataFiles> {
+    let hashes: Vec<u64> = urls.iter().map(hash_of).collect();
+    let may_have = |manifest: &DataManifest| {
+        manifest.outline(&scan.io).is_none_or(|outline| hashes.iter().any(|hash| outline.may_have(*hash)))
+    };
+    let urls: HashSet<&str> = urls.iter().map(String::as_str).collect();
+    let mut files = scan.staged.clone();
+    scan.snapshot.visit(&scan.io, may_have, |_, listed| files.extend(listed.iter().cloned())).await?;
+    files.retain(|file| urls.contains(&*file.url));
+    Ok(files)
+}
+
+/// Compares only the manifests that the two snapshots do not share. If the earlier one has expired, all files count.
+async fn added_since(scan: &Scan, snapshot_id: i64) -> Result<DataFiles> {
+    let (io, now) = (&scan.io, &scan.snapshot);
+    let then = match timeline::snapshot(io, &scan.metadata, snapshot_id).await? {
+        Some(snapshot) => Snapshot::load(io, &scan.metadata, snapshot.manifest_list()).await?,
+        None => Arc::default(),
+    };
+    let (mut files, mut former) = (scan.staged.clone(), DataFiles::new());
+    for (one, other, found) in [(now, &then, &mut files), (&then, now, &mut former)] {
+        let shared: HashSet<_> = other.data_manifests.iter().map(|data| data.manifest.key).collect();
+        let is_own = |data: &DataManifest| !shared.contains(&data.manifest.key);
+        one.visit(io, is_own, |_, listed| found.extend(listed.iter().cloned())).await?;
+    }
+    let former: HashSet<&str> = former.iter().map(|file| &*file.url).collect();
+    files.retain(|file| !former.contains(&*file.url));
+    Ok(files)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coldfront_core::frame::{Delivery, Failure};
+use coldfront_core::frame::{Delivery, Failure, FileChoice};
 use coldfront_core::ident::TableRef;
 use coldfront_core::lake_names::TableUse;
 use coldfront_lake::deletes::positions::Positions;
@@ -33,17 +33,25 @@ impl Transaction {
         sql: &str,
         delivery: Delivery,
     ) -> Result<(ResultStream, Option<Arc<Counters>>), Failure> {
-        if delivery == Delivery::WholeFiles {
-            let files = WholeFiles::default();
-            let count = scan::rewrite(&format!("SELECT count(*) FROM ({sql})"), |used| {
-                let mut scan = self.scan(request, inputs, used)?;
-                scan.whole_files = Some(files.clone());
-                Ok(scan)
-            })?;
-            self.connection.call(request, |connection| connection.execute(&count.sql))?;
-            return Ok((self.connection.call(request, |connection| connection.stream(&files.query()))?, None));
-        }
         self.read_clusters(request, inputs, sql, delivery, None)
+    }
+
+    /// Starts a query for [`Delivery::WholeFiles`].
+    pub fn find_whole_files(
+        &mut self,
+        request: &Request,
+        inputs: &SessionInputs,
+        sql: &str,
+        choice: Option<&FileChoice>,
+    ) -> Result<ResultStream, Failure> {
+        let files = WholeFiles::among(choice.cloned());
+        let count = scan::rewrite(&format!("SELECT count(*) FROM ({sql})"), |used| {
+            let mut scan = self.scan(request, inputs, used)?;
+            scan.whole_files = Some(files.clone());
+            Ok(scan)
+        })?;
+        self.connection.call(request, |connection| connection.execute(&count.sql))?;
+        self.connection.call(request, |connection| connection.stream(&files.query()))
     }
 
     /// Starts a query that applies a probe to one of its tables.

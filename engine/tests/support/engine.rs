@@ -213,6 +213,7 @@ impl Client {
             tracked: Vec::new(),
             uncommitted: Vec::new(),
             delivery: Default::default(),
+            file_choice: None,
             is_spooled: false,
             release,
         };

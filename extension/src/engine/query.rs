@@ -92,6 +92,7 @@ fn read_batches(
             tracked: Vec::new(),
             uncommitted: Vec::new(),
             delivery,
+            file_choice: None,
             is_spooled: false,
             release,
         };

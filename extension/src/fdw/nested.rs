@@ -3,6 +3,8 @@
 
 use std::cell::RefCell;
 
+use coldfront_core::frame::FileChoice;
+
 use super::scan::join_keys::SharedKeys;
 use crate::{delta::bulk::View, engine::row_set::RowSet, scan::shared};
 
@@ -21,6 +23,8 @@ pub struct Nested {
     pub files: Vec<String>,
     /// Likewise, no row with another ID matches.
     pub rows: Vec<u64>,
+    /// A search for whole files considers only these.
+    pub file_choice: Option<FileChoice>,
     pub join_keys: Option<SharedKeys>,
     /// The scans whose version of the table this one reads.
     pub group: Option<usize>,

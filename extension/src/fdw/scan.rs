@@ -83,7 +83,8 @@ impl Scan for ForeignScan {
         let for_cache = plan.rescan.as_ref().filter(|_| matches!(self.cache, RescanCache::Filling));
         let sql = fill(for_cache.map_or(&plan.sql, |rescan| &rescan.sql))?;
         if self.whole_files.is_asking {
-            return Ok(Request { sql, delivery: Delivery::WholeFiles, ..Request::default() });
+            let file_choice = self.whole_files.choice.clone();
+            return Ok(Request { sql, delivery: Delivery::WholeFiles, file_choice, ..Request::default() });
         }
         let sql = if for_cache.is_none() { sql + &self.late_conditions() } else { sql };
         let is_plain_read = !self.access().uses_write_scope() && for_cache.is_none();
@@ -100,6 +101,7 @@ impl Scan for ForeignScan {
             sql,
             shortcut,
             delivery: if plan.is_partial { Delivery::Ahead } else { Delivery::Streamed },
+            file_choice: None,
             is_spooled: false,
             outputs: for_cache.iter().flat_map(|rescan| &rescan.columns).chain(&plan.outputs).cloned().collect(),
             with_row_ids: plan.with_row_ids,

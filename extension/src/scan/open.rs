@@ -2,7 +2,7 @@
 
 use coldfront_core::{
     allocator,
-    frame::{Delivery, Kind, Query, Scope, Shortcut},
+    frame::{Delivery, FileChoice, Kind, Query, Scope, Shortcut},
     vector::Search,
 };
 
@@ -45,6 +45,7 @@ pub struct Request {
     pub shortcut: Option<Shortcut>,
     pub search: Option<Search>,
     pub delivery: Delivery,
+    pub file_choice: Option<FileChoice>,
     pub is_spooled: bool,
     pub outputs: Vec<Output>,
     /// The file name and the row number follow the outputs.
@@ -99,7 +100,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
         note_heads(scan.node(), choices)?;
     }
     let versions = pinned(scan.node(), choices, access);
-    let Request { sql, shortcut, search, delivery, is_spooled, outputs, with_row_ids, writes } =
+    let Request { sql, shortcut, search, delivery, file_choice, is_spooled, outputs, with_row_ids, writes } =
         scan.request(&versions)?;
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
 
@@ -127,6 +128,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
             search,
             is_raw: false,
             delivery,
+            file_choice,
             is_spooled,
             tracked,
             uncommitted,

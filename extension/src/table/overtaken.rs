@@ -13,6 +13,7 @@ use std::{
     ptr::null_mut,
 };
 
+use coldfront_core::frame::FileChoice;
 use pgrx::{
     itemptr::item_pointer_get_both,
     pg_guard,
@@ -31,7 +32,11 @@ use crate::{
         base_snapshots, bulk, heap_part, row_identity, row_versions, stand_ins,
         stubs::{Lock, Stubs},
     },
-    engine::{row_set::RowSet, rowid},
+    engine::{
+        row_set::{self, RowSet},
+        rowid,
+        version::Version,
+    },
     error::{OrRaise, Result},
     fdw::Nested,
     pg::{internals, interrupts, memory::in_temporary_context, xact},
@@ -40,19 +45,48 @@ use crate::{
 
 /// No more new rows than this are kept in memory.
 const NEW_ROWS_MAX: usize = 2_000_000;
+/// A transaction that changes rows in more data files than this lists all files at once, instead of one by one.
+const SINGLE_FILES_MAX: usize = 100;
 
 /// What has been found out about a table. Each field is filled at its first use.
 #[derive(Default)]
 struct Known {
     has_lost_rows: Option<bool>,
     /// The live rows in the transaction's snapshot, and in the newest state.
-    then: Option<RowSet>,
-    now: Option<RowSet>,
+    then: LiveRows,
+    now: LiveRows,
     new_rows: Option<NewRows>,
     /// See [`Stubs::changes_since`].
     changes: Option<HashMap<i64, bool>>,
     /// The drained rows that the snapshot sees in the heap part, by the hash of their values.
     originals: Option<HashMap<u64, Vec<ItemPointerData>>>,
+}
+
+/// The live rows of one state of a table, as far as they have been asked for.
+#[derive(Default)]
+struct LiveRows {
+    rows: RowSet,
+    /// The ID of the first row of each file that has been looked up alone.
+    files: HashSet<u64>,
+    has_all_files: bool,
+}
+
+impl LiveRows {
+    /// `list` returns the live rows of the chosen files, or else of all.
+    fn contains(&mut self, id: u64, list: impl FnOnce(Option<FileChoice>) -> Result<RowSet>) -> Result<bool> {
+        let (file, _) = row_set::split(id);
+        if !self.has_all_files && !self.files.contains(&file) {
+            let is_alone = self.files.len() < SINGLE_FILES_MAX;
+            self.rows.add_all(&list(is_alone.then(|| FileChoice::Named(vec![name_of(file)])))?);
+            self.files.insert(file);
+            self.has_all_files = !is_alone;
+        }
+        Ok(self.rows.contains(id))
+    }
+}
+
+fn name_of(file: u64) -> String {
+    rowid::resolve(file, |name, _| name.to_owned())
 }
 
 /// The IDs of the rows in the files that the snapshot does not see.
@@ -100,9 +134,9 @@ fn transaction_snapshot() -> Snapshot {
 }
 
 impl Overtaken<'_> {
-    /// Opens a scan that ignores tombstones. With `files`, it reads all their columns.
-    fn scan(&self, snapshot: Snapshot, files: Option<Vec<String>>) -> ColdScan {
-        let needs_values = files.is_some();
+    /// Opens a scan that ignores tombstones. If it is restricted to `files`, it reads all their columns.
+    fn scan(&self, snapshot: Snapshot, files: Vec<String>, file_choice: Option<FileChoice>) -> ColdScan {
+        let needs_values = !files.is_empty();
         // SAFETY: the table is open, and the scan registers its snapshot.
         unsafe {
             let request = Request {
@@ -112,7 +146,7 @@ impl Overtaken<'_> {
                 parameters: null_mut(),
                 snapshot,
                 ignores_isolation: snapshot != transaction_snapshot(),
-                nested: Nested { with_deleted: true, files: files.unwrap_or_default(), ..Nested::default() },
+                nested: Nested { with_deleted: true, files, file_choice, ..Nested::default() },
             };
             ColdScan::open(self.lake, &request, pg_sys::CurrentMemoryContext)
         }
@@ -123,25 +157,52 @@ impl Overtaken<'_> {
         Ok(*self.known.has_lost_rows.insert(found))
     }
 
-    fn then(&mut self) -> Result<&RowSet> {
-        let rows = self.known.then.take().map_or_else(|| self.scan(transaction_snapshot(), None).whole_files(), Ok)?;
-        Ok(self.known.then.insert(rows))
+    fn list_then(&self, choice: Option<FileChoice>) -> Result<RowSet> {
+        self.scan(transaction_snapshot(), Vec::new(), choice).whole_files()
     }
 
-    fn now(&mut self) -> Result<&RowSet> {
-        let known = self.known.now.take();
-        let find = || xact::with_newest_snapshot(|snapshot| self.scan(snapshot, None).whole_files());
-        let rows = known.map_or_else(find, Ok)?;
-        Ok(self.known.now.insert(rows))
+    fn list_now(&self, choice: Option<FileChoice>) -> Result<RowSet> {
+        xact::with_newest_snapshot(|snapshot| self.scan(snapshot, Vec::new(), choice).whole_files())
+    }
+
+    fn was_live(&mut self, id: u64) -> Result<bool> {
+        let mut then = std::mem::take(&mut self.known.then);
+        let found = then.contains(id, |choice| self.list_then(choice));
+        self.known.then = then;
+        found
+    }
+
+    fn is_live(&mut self, id: u64) -> Result<bool> {
+        let mut now = std::mem::take(&mut self.known.now);
+        let found = now.contains(id, |choice| self.list_now(choice));
+        self.known.now = now;
+        found
     }
 
     fn is_in_place(&mut self, id: u64) -> Result<bool> {
-        if !self.has_lost_rows()? || bulk::is_staged(id) || self.now()?.contains(id) {
+        if !self.has_lost_rows()? || bulk::is_staged(id) || self.is_live(id)? {
             return Ok(true);
         }
         // The check of a constraint reads with a newer snapshot, and may have found a row that was appended meanwhile.
-        self.known.now = None;
-        Ok(self.now()?.contains(id))
+        self.known.now = LiveRows::default();
+        self.is_live(id)
+    }
+
+    /// Returns the names of the files that the newest state has, and the transaction's snapshot lacks.
+    fn new_files(&self) -> Result<Vec<String>> {
+        let since = match txn::version_read(&self.lake.cold.table)? {
+            Version::At(snapshot_id) => Some(FileChoice::AddedSince(snapshot_id)),
+            Version::Head | Version::Empty => None,
+        };
+        let is_narrowed = since.is_some();
+        let mut files: Vec<u64> = self.list_now(since)?.files().collect();
+        if !files.is_empty() {
+            // The scan decides what the snapshot sees, which can include what the transaction itself has written.
+            let named = is_narrowed.then(|| FileChoice::Named(files.iter().copied().map(name_of).collect()));
+            let former: HashSet<u64> = self.list_then(named)?.files().collect();
+            files.retain(|file| !former.contains(file));
+        }
+        Ok(files.into_iter().map(name_of).collect())
     }
 
     fn changes(&mut self) -> &HashMap<i64, bool> {
@@ -156,17 +217,14 @@ impl Overtaken<'_> {
     }
 
     fn read_new_rows(&mut self) -> Result<NewRows> {
-        let former: HashSet<u64> = self.then()?.files().collect();
-        let added = self.now()?.files().filter(|file| !former.contains(file));
-        let files: Vec<_> = added.map(|file| rowid::resolve(file, |name, _| name.to_owned())).collect();
-        let mut rows = NewRows::default();
+        let (files, mut rows) = (self.new_files()?, NewRows::default());
         if files.is_empty() {
             return Ok(rows);
         }
         // SAFETY: the snapshot is registered, and the slot has the table's row type.
         xact::with_newest_snapshot(|snapshot| unsafe {
             let (mut scan, slot) =
-                (self.scan(snapshot, Some(files)), pg_sys::table_slot_create(self.table, null_mut()));
+                (self.scan(snapshot, files, None), pg_sys::table_slot_create(self.table, null_mut()));
             // An UPDATE that changes no value is a conflict too. Applications run it for just that purpose. The versions of
             // the moved rows reveal it, or else the stubs, unless a bulk write has bypassed those.
             let has_gaps = row_versions::have_gaps(self.lake.table, transaction_snapshot(), snapshot);
@@ -235,7 +293,7 @@ impl Overtaken<'_> {
 
     /// Whether the snapshot has a cold row of the newest state, either in a data file or as the original of a stand-in.
     unsafe fn has_seen(&mut self, id: u64, row: *mut TupleTableSlot) -> Result<bool> {
-        if bulk::is_staged(id) || stand_ins::include(id) || self.then()?.contains(id) {
+        if bulk::is_staged(id) || stand_ins::include(id) || self.was_live(id)? {
             return Ok(true);
         }
         // SAFETY: the slot has all columns of the row.

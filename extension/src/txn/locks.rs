@@ -133,15 +133,19 @@ fn record_row_lock(table: &TableRef, needs_all_rows: bool) -> Result<()> {
     Ok(())
 }
 
+/// Returns the version of a table that a REPEATABLE READ or SERIALIZABLE transaction reads.
+pub fn version_read(table: &TableRef) -> Result<Version> {
+    match session::with(|s| s.txn.head_of(table)) {
+        Some(head) => Ok(Version::of_snapshot(head)),
+        // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
+        None => unsafe { joint::version(table, pg_sys::GetTransactionSnapshot()) },
+    }
+}
+
 /// Whether a row that the transaction's snapshot sees in a data file may have left its place. Rows that were appended since
 /// do not matter.
 pub fn has_lost_rows(table: &TableRef) -> Result<bool> {
-    let read = match session::with(|s| s.txn.head_of(table)) {
-        Some(head) => Version::of_snapshot(head),
-        // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
-        None => unsafe { joint::version(table, pg_sys::GetTransactionSnapshot()) }?,
-    };
-    let Version::At(read) = read else { return Ok(false) };
+    let Version::At(read) = version_read(table)? else { return Ok(false) };
     session::with(|s| match s.table_stats(table, true)?.snapshot {
         Some(head) => Ok(head != read && !s.snapshot_stats(table, head)?.appended_to.contains(&read)),
         None => Ok(true),

@@ -10,5 +10,5 @@ pub mod subxact;
 
 pub use locks::{
     has_lost_rows, lock_as_sole_writer, lock_rows, lock_rows_alone, lock_table, lock_to_change,
-    lock_without_publishing, refuse_read_only,
+    lock_without_publishing, refuse_read_only, version_read,
 };

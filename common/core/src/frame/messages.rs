@@ -216,6 +216,9 @@ pub struct Query {
     pub is_raw: bool,
     #[serde(default)]
     pub delivery: Delivery,
+    /// For [`Delivery::WholeFiles`], the only files to consider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_choice: Option<FileChoice>,
     /// The first `Fetch` waits for all rows, so that no error can follow a row. They spill to disk if necessary.
     #[serde(default)]
     pub is_spooled: bool,
@@ -228,6 +231,14 @@ pub struct Query {
     /// Read snapshots that are no longer needed.
     #[serde(default)]
     pub release: Vec<u64>,
+}
+
+/// Some of a table's data files, which the engine finds without reading every manifest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileChoice {
+    Named(Vec<String>),
+    /// The files that this earlier snapshot lacks.
+    AddedSince(i64),
 }
 
 /// When the engine responds to a [`Query`].

@@ -66,6 +66,9 @@ fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<O
         Some((search, probe)) => {
             transaction.read_clusters(request, &inputs, sql, query.delivery, Some((&search.table, probe)))?
         }
+        None if query.delivery == Delivery::WholeFiles => {
+            (transaction.find_whole_files(request, &inputs, sql, query.file_choice.as_ref())?, None)
+        }
         None => transaction.read(request, &inputs, sql, query.delivery)?,
     };
     let (mut stream, schema) =

@@ -105,7 +105,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
                 .map(|delta| delta::Rows::new(delta, view, is_nested)),
             tombstones: None,
             cache: RescanCache::Counting(0),
-            whole_files: WholeFiles::excluding(nested.excluded),
+            whole_files: WholeFiles::new(nested.excluded, nested.file_choice),
             join_keys: nested.join_keys,
             files: nested.files,
             rows: nested.rows,

@@ -3,6 +3,7 @@
 //! If the statement needs nothing but the IDs of its rows, the scan first asks the engine for the files whose
 //! statistics prove that all rows match. It produces the IDs of their rows itself, unless the DELETE takes them at once.
 
+use coldfront_core::frame::FileChoice;
 use pgrx::pg_sys;
 
 use crate::{
@@ -15,15 +16,17 @@ pub struct WholeFiles {
     pub is_enabled: bool,
     /// The next request asks for the files instead of the rows.
     pub is_asking: bool,
+    /// As in [`crate::fdw::Nested::file_choice`].
+    pub choice: Option<FileChoice>,
     /// The live rows of the files. Tombstones in the delta have not been applied.
     pub rows: RowSet,
     remaining: Option<Box<dyn Iterator<Item = u64>>>,
 }
 
 impl WholeFiles {
-    /// Makes the engine skip rows that are deleted already.
-    pub fn excluding(rows: RowSet) -> Self {
-        Self { rows, ..Self::default() }
+    /// The engine skips the `excluded` rows, which are deleted already.
+    pub fn new(excluded: RowSet, choice: Option<FileChoice>) -> Self {
+        Self { rows: excluded, choice, ..Self::default() }
     }
 
     /// Leaves out rows that have been deleted. The others start again from the first.
@@ -35,7 +38,7 @@ impl WholeFiles {
 
     pub fn reset(&mut self) {
         if self.is_enabled {
-            *self = Self { is_enabled: true, ..Self::default() };
+            *self = Self { is_enabled: true, choice: self.choice.take(), ..Self::default() };
         }
     }
 
