@@ -356,6 +356,14 @@ pub fn can_wait(relation: pg_sys::Oid) -> bool {
     state.find(relation.to_u32()).filter(is_costly).is_some_and(|it| !it.is_urgent() && this_round.contains(&it.since))
 }
 
+/// Returns the commit time of the oldest row of a small backlog. The result is `None` if the delta needs a drain now, or if
+/// nobody knows how long it has waited.
+pub fn small_backlog_since(relation: pg_sys::Oid) -> Option<i64> {
+    let mut state = STATE.exclusive();
+    let delta = state.find(relation.to_u32())?;
+    (delta.since != 0 && !delta.is_urgent() && delta.promised <= delta.marked).then_some(delta.since)
+}
+
 pub fn note_metrics() {
     STATE.exclusive().find_or_insert(0).into_iter().for_each(|entry| entry.has_metrics = true);
 }

@@ -46,6 +46,7 @@ static DRAIN_MS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static DRAIN_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static BULK_ROWS: GucSetting<i32> = GucSetting::<i32>::new(10_000);
 static DELTA_STATEMENT_ROWS: GucSetting<i32> = GucSetting::<i32>::new(-1);
+static DRAIN_TABLES: GucSetting<i32> = GucSetting::<i32>::new(32);
 static DRAIN_MB: GucSetting<i32> = GucSetting::<i32>::new(16);
 static COMMIT_WAIT: GucSetting<CommitWait> = GucSetting::<CommitWait>::new(CommitWait::Auto);
 static SUPERVISE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"engine"));
@@ -117,6 +118,11 @@ pub fn drain_every() -> Option<Duration> {
 /// Number of undrained rows that triggers an immediate drain, or `None` for no limit.
 pub fn drain_rows() -> Option<u64> {
     positive(DRAIN_ROWS.get()).map(|rows| rows.unsigned_abs().into())
+}
+
+/// Number of tables with small backlogs that one round of a database drains, or `None` for no limit.
+pub fn drain_tables() -> Option<usize> {
+    positive(DRAIN_TABLES.get()).map(|tables| tables.unsigned_abs() as usize)
 }
 
 /// Size of undrained rows that triggers an immediate drain, or `None` for no limit.
@@ -391,6 +397,12 @@ pub fn init() {
             c"coldfront.drain_rows",
             c"Sets the number of undrained rows in a table that triggers a drain.",
             &DRAIN_ROWS,
+            GucFlags::default(),
+        ),
+        (
+            c"coldfront.drain_tables",
+            c"Sets the number of tables with few undrained rows that are drained in one interval.",
+            &DRAIN_TABLES,
             GucFlags::default(),
         ),
         (

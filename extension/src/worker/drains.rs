@@ -192,15 +192,24 @@ pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
 }
 
 /// Drains the non-empty deltas, or only the urgent ones if periodic drains are disabled. Returns the worst outcome.
+///
+/// Each drain leaves about four objects for the recovery window, however few rows it moves. Only `coldfront.drain_tables`
+/// small backlogs are therefore drained, beginning with the oldest, and the others wait for a later round.
 fn drain_all(visit: &Visit) -> Outcome {
-    let mut worst = Outcome::Done;
-    for &delta in &visit.deltas {
+    let (mut worst, mut small_drains) = (Outcome::Done, 0);
+    let mut deltas = visit.deltas.clone();
+    deltas.sort_by_cached_key(|delta| shmem::small_backlog_since(*delta));
+    for delta in deltas {
         if BackgroundWorker::sigterm_received() {
             return Outcome::Failed;
         }
         let Some(relation) = BackgroundWorker::transaction(|| visit.inspect(delta)) else { continue };
         let name = relation.clone();
         if shmem::can_wait(delta) || (gucs::drain_every().is_none() && !shmem::urgent_here().contains(&delta)) {
+            continue;
+        }
+        let is_small = shmem::small_backlog_since(delta).is_some();
+        if is_small && gucs::drain_tables().is_some_and(|limit| small_drains >= limit) {
             continue;
         }
         // Requests made after this point are served by the next drain.
@@ -215,6 +224,8 @@ fn drain_all(visit: &Visit) -> Outcome {
             report(&name, &begun, &error)
         })
         .execute();
+        // A table that cannot be drained remains the oldest, and must not use up the turns of the others.
+        small_drains += usize::from(is_small && outcome == Outcome::Done);
         worst = worst.max(outcome);
     }
     visit.end();
