@@ -44,6 +44,9 @@ $$;
 
 -- Returns the upper bound of the next range to archive, or NULL if nothing is due. This is the oldest partition bound
 -- after p_after (by default, the cutoff) that is past the hot period and that no partition straddles.
+--
+-- Each range costs time for every partition of the table, because PostgreSQL reads all bounds again after a detach. If
+-- many partitions are due, one range therefore takes a thirty-second of them, up to 32 partitions or 1 GB.
 CREATE OR REPLACE FUNCTION coldfront._next_cutoff(p_schema text, p_table text, p_after text DEFAULT NULL) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
@@ -57,12 +60,19 @@ DECLARE
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
     EXECUTE format($q$
-        WITH leaf AS (SELECT lower_bound::%1$s AS lo, upper_bound::%1$s AS hi
-                        FROM coldfront._leaves($1) WHERE NOT is_default)
-        SELECT c.hi::text FROM leaf c
-         WHERE c.hi > $2::%1$s AND c.hi <= $3::%1$s
-           AND NOT EXISTS (SELECT FROM leaf x WHERE coalesce(x.lo < c.hi, true) AND coalesce(x.hi > c.hi, true))
-         ORDER BY c.hi LIMIT 1 $q$, v_key.key_type)
+        WITH leaf AS (SELECT leaf, lower_bound::%1$s AS lo, upper_bound::%1$s AS hi
+                        FROM coldfront._leaves($1) WHERE NOT is_default),
+             due AS (SELECT hi, count(*) OVER earlier <= least(count(*) OVER () / 32, 32)
+                                AND sum(relpages) OVER earlier <= 1024 ^ 3 / current_setting('block_size')::int AS fits
+                       FROM leaf JOIN pg_class ON oid = leaf
+                      WHERE hi > $2::%1$s AND hi <= $3::%1$s WINDOW earlier AS (ORDER BY hi))
+        -- The candidates are sorted first, so that the search for a straddling partition usually runs only once.
+        SELECT c.hi::text
+          FROM (SELECT hi, row_number() OVER (ORDER BY CASE WHEN fits THEN hi END DESC NULLS LAST, hi) AS preference
+                  FROM due ORDER BY preference OFFSET 0) AS c
+         WHERE NOT EXISTS (SELECT FROM leaf x
+                            WHERE coalesce(x.lo < c.hi, true) AND coalesce(x.hi > c.hi, true) OFFSET 0)
+         ORDER BY c.preference LIMIT 1 $q$, v_key.key_type)
       INTO v_next USING v_root, coalesce(p_after, v_cutoff),
            coldfront._key_at(now() - v_config.hot_period, v_key.key_type, v_config);
     RETURN v_next;

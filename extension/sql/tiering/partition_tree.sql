@@ -107,14 +107,15 @@ CREATE OR REPLACE FUNCTION coldfront._leaves(p_root regclass)
     RETURNS TABLE (leaf regclass, parent regclass, is_default boolean, lower_bound text, upper_bound text)
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp SET timezone = 'UTC'
     SET datestyle = 'ISO, YMD' AS $$
-    SELECT c.oid::regclass, i.inhparent::regclass, b.bound = 'DEFAULT',
-           CASE WHEN m.ends[1] <> 'MINVALUE' THEN btrim(m.ends[1], '''') END,
-           CASE WHEN m.ends[2] <> 'MAXVALUE' THEN btrim(m.ends[2], '''') END
+    SELECT c.oid::regclass, i.inhparent::regclass, bound = 'DEFAULT',
+           btrim(nullif(nullif(split_part(ends, ') TO (', 1), 'MINVALUE'), ''), ''''),
+           btrim(nullif(nullif(split_part(ends, ') TO (', 2), 'MAXVALUE'), ''), '''')
       FROM coldfront._range_parents(p_root) AS p
       JOIN pg_inherits i ON i.inhparent = p AND NOT i.inhdetachpending
-      JOIN pg_class c ON c.oid = i.inhrelid
-      CROSS JOIN LATERAL (SELECT pg_get_expr(c.relpartbound, c.oid) AS bound) AS b
-      CROSS JOIN LATERAL (SELECT regexp_match(b.bound, '^FOR VALUES FROM \((.+)\) TO \((.+)\)$') AS ends) AS m;
+      JOIN pg_class c ON c.oid = i.inhrelid,
+           -- A bound names no column, so the partition need not be opened. Each step of a pass lists all partitions.
+           pg_get_expr(c.relpartbound, 0) AS bound,
+           left(substr(bound, length('FOR VALUES FROM (') + 1), -1) AS ends;
 $$;
 
 -- Returns the columns that have not been dropped, in order. "collation" is NULL for the type's default collation.
