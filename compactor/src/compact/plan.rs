@@ -24,9 +24,12 @@ const BYTES_PER_DELETE_FILE: u64 = 256 * 1024;
 
 /// With [`Policy::keeps_archived_files`], a file with this many rows or bytes is merged only to fill a target file.
 const FULL_FILE: (u64, u64) = (ROW_GROUP_ROWS as u64, 4 * 1024 * 1024);
-/// Files of this size are then merged only if their partition has [`MEDIUM_FILES_MIN`] of them.
+/// Files of this size are then merged only if their partition has [`MEDIUM_FILES_MIN`] of them, or if it is
+/// [`MEDIUM_SHARE_DIVISOR`] times as large as all of them together. Updated rows collect in such files, which span the whole
+/// table, so every query opens each of them.
 const MEDIUM_FILE: (u64, u64) = (8192, 512 * 1024);
 const MEDIUM_FILES_MIN: usize = 32;
+const MEDIUM_SHARE_DIVISOR: u64 = 10;
 /// An archived file of this fraction of the target size is not merged at all.
 const GROWN_DIVISOR: u64 = 4;
 
@@ -65,13 +68,15 @@ impl Bin {
 /// Bins, in no particular order.
 pub fn bins(view: &View, deletes: &Deletes, policy: &Policy) -> Vec<Bin> {
     let mut by_partition: HashMap<&Arc<Partition>, Vec<Input>> = HashMap::new();
+    let mut sizes: HashMap<&Arc<Partition>, u64> = HashMap::new();
     for file in &view.data {
+        *sizes.entry(&file.partition).or_default() += file.bytes;
         let input = Input { file: Arc::clone(file), deletes: deletes.applied_to(file) };
         if is_small(&input, policy) || needs_rewrite(&input, policy) {
             by_partition.entry(&file.partition).or_default().push(input);
         }
     }
-    by_partition.into_iter().flat_map(|(partition, inputs)| pack(partition, inputs, policy)).collect()
+    by_partition.into_iter().flat_map(|(partition, inputs)| pack(partition, sizes[partition], inputs, policy)).collect()
 }
 
 pub fn is_small(input: &Input, policy: &Policy) -> bool {
@@ -113,19 +118,21 @@ fn drop_outsized(inputs: &mut Vec<Input>, policy: &Policy) {
 }
 
 /// Takes out the files that are large enough to be read efficiently, and returns the full ones among them.
-fn take_archived(inputs: &mut Vec<Input>, policy: &Policy) -> Vec<Input> {
+fn take_archived(inputs: &mut Vec<Input>, partition_bytes: u64, policy: &Policy) -> Vec<Input> {
     let reaches = |input: &Input, (rows, bytes): (u64, u64)| {
         (input.file.records >= rows || input.file.bytes >= bytes) && !needs_rewrite(input, policy)
     };
     let full = inputs.extract_if(.., |input| reaches(input, FULL_FILE)).collect();
-    if inputs.iter().filter(|input| reaches(input, MEDIUM_FILE)).count() < MEDIUM_FILES_MIN {
+    let medium = || inputs.iter().filter(|input| reaches(input, MEDIUM_FILE)).map(|input| input.file.bytes);
+    if medium().count() < MEDIUM_FILES_MIN && medium().sum::<u64>() > partition_bytes / MEDIUM_SHARE_DIVISOR {
         inputs.retain(|input| !reaches(input, MEDIUM_FILE));
     }
     full
 }
 
-fn pack(partition: &Arc<Partition>, mut inputs: Vec<Input>, policy: &Policy) -> Vec<Bin> {
-    let mut archived = if policy.keeps_archived_files { take_archived(&mut inputs, policy) } else { Vec::new() };
+fn pack(partition: &Arc<Partition>, partition_bytes: u64, mut inputs: Vec<Input>, policy: &Policy) -> Vec<Bin> {
+    let mut archived =
+        if policy.keeps_archived_files { take_archived(&mut inputs, partition_bytes, policy) } else { Vec::new() };
     archived.retain(|input| policy.grows_archived_files && input.file.bytes < bin_bytes(policy) / GROWN_DIVISOR);
     if policy.limits_rewrites {
         drop_outsized(&mut inputs, policy);
@@ -221,7 +228,7 @@ mod tests {
     }
 
     fn sizes(inputs: Vec<Input>) -> Vec<usize> {
-        pack(&partition(), inputs, &policy()).iter().map(|bin| bin.inputs.len()).collect()
+        pack(&partition(), 0, inputs, &policy()).iter().map(|bin| bin.inputs.len()).collect()
     }
 
     #[test]
@@ -246,7 +253,7 @@ mod tests {
         };
         let inputs = (0..60).map(|at| of(vec![bound(59 - at), bound(at * 7)])).collect();
         let policy = Policy { sort_by: vec!["a".into()], min_input_files: 2, target_file_bytes: 60 * 60, ..policy() };
-        let bins = pack(&partition(), inputs, &policy);
+        let bins = pack(&partition(), 0, inputs, &policy);
         let key = |bound: &Datum| OrderKey::of(bound.literal());
         let firsts = bins[0].inputs.iter().map(|input| input.file.lower_bounds[0].as_ref().map(key));
         assert!(firsts.clone().is_sorted());
@@ -258,10 +265,11 @@ mod tests {
     fn archived_files_are_merged_only_for_a_reason() {
         let left = |count: usize, bytes: u64, deleted: u64| {
             let mut inputs = (0..count).map(|_| input(bytes, deleted)).collect();
-            take_archived(&mut inputs, &policy());
+            take_archived(&mut inputs, 100 << 20, &policy());
             inputs.len()
         };
         assert_eq!([left(5, 1000, 0), left(31, 1 << 20, 0), left(32, 1 << 20, 0)], [5, 0, 32]);
+        assert_eq!([left(10, 1 << 20, 0), left(11, 1 << 20, 0)], [10, 0]);
         assert_eq!([left(100, 4 << 20, 0), left(1, 4 << 20, 5)], [0, 1]);
     }
 
@@ -270,7 +278,7 @@ mod tests {
         let sizes = |count: usize, megabytes: u64, grows_archived_files| {
             let (target_file_bytes, keeps_archived_files) = (128 << 20, true);
             let policy = Policy { target_file_bytes, keeps_archived_files, grows_archived_files, ..policy() };
-            let bins = pack(&partition(), (0..count).map(|_| input(megabytes << 20, 0)).collect(), &policy);
+            let bins = pack(&partition(), 0, (0..count).map(|_| input(megabytes << 20, 0)).collect(), &policy);
             bins.iter().map(|bin| bin.inputs.len()).collect::<Vec<_>>()
         };
         assert_eq!(sizes(30, 10, true), [12, 12]);
