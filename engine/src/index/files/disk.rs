@@ -29,6 +29,9 @@ const OPEN_FILES_MAX: usize = 512;
 const BUFFER_BYTES: usize = 256 << 10;
 /// A smaller file is rebuilt faster than it is synced, and its checksums reveal a loss of power.
 const SYNC_MIN_BYTES: u64 = 2 << 20;
+/// A large file is synced in steps of this size. Every commit of PostgreSQL on the same disk waits for a running sync, which
+/// would take hundreds of milliseconds for a whole run.
+const SYNC_STEP_BYTES: u64 = 4 << 20;
 /// The approximate memory that a cached block needs in addition to its bytes.
 const ENTRY_BYTES: usize = 192;
 
@@ -246,9 +249,13 @@ impl<'a> FileWriter<'a> {
 
     fn flush(&mut self) -> Result<()> {
         (self.reserve)(self.buffer.len() as u64)?;
+        let steps_before = self.file.bytes / SYNC_STEP_BYTES;
         self.file.bytes += self.buffer.len() as u64;
         self.output.write_all(&self.buffer)?;
         self.buffer.clear();
+        if self.file.bytes / SYNC_STEP_BYTES > steps_before {
+            self.output.sync_data()?;
+        }
         Ok(())
     }
 
