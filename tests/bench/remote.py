@@ -8,21 +8,18 @@ Each table has one file of 2,000 rows for each day. Every result must match the 
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import os
 import random
-import re
 import shutil
 import statistics
 import sys
-import threading
 import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from bare import Bare  # noqa: E402
+from distant_store import DistantStore  # noqa: E402
 from queries import attach  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
 
@@ -39,40 +36,16 @@ QUERIES = {
     "aggregate": "SELECT device, count(*), sum(amount) FROM lake.{table} GROUP BY 1 ORDER BY 1",
     "newest ten rows": "SELECT * FROM lake.{table} ORDER BY ts DESC LIMIT 10",
 }
-REQUEST = re.compile(rb"(?:GET|HEAD|PUT|POST|DELETE) (\S+) HTTP/1")
 
 
-class DistantStore:
-    """A proxy on loopback that delays each request and records its path."""
-
-    def __init__(self, target: int) -> None:
-        self.target, self.paths, self.delay_s = target, [], 0.0
-        loop = asyncio.new_event_loop()
-        self.server = loop.run_until_complete(asyncio.start_server(self.connect, "127.0.0.1", backlog=512))
-        self.endpoint = f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
-        threading.Thread(target=loop.run_forever, daemon=True).start()
-
-    async def connect(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
-        responses, store = await asyncio.open_connection("127.0.0.1", self.target)
-        await asyncio.gather(self.copy(requests, store), self.copy(responses, client))
-
-    async def copy(self, source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
-        with contextlib.closing(target), contextlib.suppress(ConnectionError):
-            while data := await source.read(1 << 18):
-                if request := REQUEST.match(data):
-                    self.paths.append(request[1])
-                    await asyncio.sleep(self.delay_s)
-                target.write(data)
-                await target.drain()
-
-    def measure(self, label: str, connection, query: str) -> tuple[float, list]:
-        self.paths.clear()
-        began = time.perf_counter()
-        rows = connection.execute(query).fetchall()
-        seconds = time.perf_counter() - began
-        files = len({path for path in self.paths if path.endswith(b".parquet")})
-        print(f"  {label:28} {seconds:8.3f} s {len(self.paths):6} requests {files:6} data files", flush=True)
-        return seconds, rows
+def measure(store: DistantStore, label: str, connection, query: str) -> tuple[float, list]:
+    store.paths.clear()
+    began = time.perf_counter()
+    rows = connection.execute(query).fetchall()
+    seconds = time.perf_counter() - began
+    files = len({path for path in store.paths if path.endswith(b".parquet")})
+    print(f"  {label:28} {seconds:8.3f} s {len(store.paths):6} requests {files:6} data files", flush=True)
+    return seconds, rows
 
 
 def load(db, table: str, files: int) -> None:
@@ -85,7 +58,7 @@ def load(db, table: str, files: int) -> None:
 def compare(stack: Stack, store: DistantStore, query: str) -> float:
     """Returns DuckDB's time divided by ColdFront's, both with empty caches."""
     with attach(stack, store.endpoint) as client:
-        baseline, expected = store.measure("DuckDB", client, query)
+        baseline, expected = measure(store, "DuckDB", client, query)
     times = []
     for label in ("ColdFront, empty cache", "ColdFront, after a restart"):
         stack.pg.stop()
@@ -95,7 +68,7 @@ def compare(stack: Stack, store: DistantStore, query: str) -> float:
         with stack.connect() as db:
             # DuckDB's time does not include its start and its ATTACH either.
             db.execute("SELECT coldfront.ensure_attached()")
-            seconds, rows = store.measure(label, db, query)
+            seconds, rows = measure(store, label, db, query)
         assert rows == expected, f"the results of {query} differ"
         times.append(seconds)
     return baseline / times[0]

@@ -1,12 +1,13 @@
 """Measures what grows with the size and the age of a table, and fails if a cost grows faster than its job.
 
-    scale.py [all|large|kills|files|updates|width]...      BENCH_SHORT=1 selects sizes that take about five minutes
+    scale.py [all|large|kills|files|updates|years|width]...      BENCH_SHORT=1 selects sizes that take about five minutes
 
 large    tiers a table of payments by rows beside an application; BENCH_ROWS lists the sizes
 kills    repeats that at the first size, and kills the server at random, on average once a minute
 files    compares statements on 3,000 and 100,000 data files
 updates  updates 100,000 random cold rows, ten for each drain
-width    compares 40 with 160 partitions, and 60 with 240 tables
+years    writes for four short recovery windows with 300 sessions, through retention, a failover and a wraparound
+width    compares 450 with 1,800 partitions, and 125 with 500 tables
 The answers are compared with those of a heap table. Prints a table and writes JSON under .local/bench/.
 """
 
@@ -21,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 import scale_age  # noqa: E402
 import scale_first_pass  # noqa: E402
+import scale_years  # noqa: E402
 from scale_figures import FIGURES, IS_SHORT  # noqa: E402
 from stack import LOCAL  # noqa: E402
 
@@ -29,6 +31,7 @@ PARTS = {
     "kills": scale_first_pass.kills,
     "files": scale_age.files,
     "updates": scale_age.updates,
+    "years": scale_years.years,
     "width": scale_age.width,
 }
 

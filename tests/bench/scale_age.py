@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import statistics
+import subprocess
 import time
 from pathlib import Path
 
@@ -19,6 +20,7 @@ FILE_COUNTS = (1000, 10_000) if IS_SHORT else (3000, 100_000)
 FILE_ROWS, FILES_PER_COMMIT, ROUNDS = 10, 1000, 21
 UPDATES, UPDATED_TABLE_ROWS = (5000, 1_000_000) if IS_SHORT else (100_000, 5_000_000)
 UPDATES_PER_DRAIN = 10
+PARTITION_COUNTS, TABLE_COUNTS = ((10, 40), (15, 60)) if IS_SHORT else ((450, 1800), (125, 500))
 WIDE_COLUMNS = "id bigint PRIMARY KEY, token uuid UNIQUE DEFAULT gen_random_uuid(), part integer, ts timestamptz, " + ", ".join(
     f"c{number} integer DEFAULT random() * 1000" for number in range(16)
 )
@@ -102,6 +104,9 @@ def updates(directory: Path) -> None:
                 record("share of the rows that 3,000 updates have rewritten", rewritten / UPDATED_TABLE_ROWS, at_most=0.1)
         wait_for_maintenance(db)
         record(f"KB that each of {UPDATES:,} updates adds to the warehouse", (size_of(bare.warehouse) - stored) / UPDATES / 1000, at_most=20)
+        # The updates came much faster than an application's, and autovacuum has yet to remove the last of their old versions.
+        is_vacuumed = "SELECT sum(n_dead_tup) < 1000 FROM pg_stat_all_tables WHERE relname IN ('aged', 'public.aged')"
+        wait_until("autovacuum", lambda: value(db, is_vacuumed), 180)
         record("delete files at the end", float(str(value(db, "SELECT delete_files FROM coldfront.maintenance_status()"))), at_most=1000)
         for what, ms in [query_times(db), query_times(db)][1].items():
             record_growth(f"after {UPDATES:,} updates: {what}", before[what], ms, 1.5)
@@ -125,21 +130,23 @@ def first_pass_ms(bare: Bare, db: psycopg.Connection, method: str, partitions: i
         db.execute(f"CREATE TABLE {name}_{age} PARTITION OF {name} FOR VALUES FROM (current_date - {age}) TO (current_date - {age} + 1)")
     db.execute(f"INSERT INTO {name} SELECT i, current_date - i % {partitions} FROM generate_series(1, {partitions * 10}) AS i")
     db.execute(f"CALL coldfront.tier_table('{name}', time_column => 'day', hot_period => '2 days', period => 'daily', method => '{method}')")
-    taken = elapsed_ms(lambda: Archiver(bare, bare.dir).run(f"public.{name}"))
+    archiver = Archiver(bare, bare.dir)
+    command = archiver.command("run", "--table", f"public.{name}")
+    taken = elapsed_ms(lambda: subprocess.run(command, env=archiver.environment(), capture_output=True, check=True))
     assert value(db, f"SELECT count(*) FROM {name}") == partitions * 10
     return taken / partitions
 
 
 def width(directory: Path) -> None:
-    few = 10 if IS_SHORT else 40
-    with Bare(directory, **MANUAL) as bare, bare.connect() as db:
+    """The server has as many locks as check() recommends for that many partitions."""
+    with Bare(directory, max_locks_per_transaction="512", **MANUAL) as bare, bare.connect() as db:
         for method in "rows", "partitions":
-            times = [first_pass_ms(bare, db, method, count) for count in (few, 4 * few)]
-            record_growth(f"{4 * few} against {few} partitions: the first pass by {method}, for each", times[0], times[1], 1.5)
+            few, many = (first_pass_ms(bare, db, method, count) for count in PARTITION_COUNTS)
+            record_growth(f"{PARTITION_COUNTS[1]:,} against {PARTITION_COUNTS[0]} partitions: the first pass by {method}, for each", few, many, 1.5)
     with Bare(directory, **MANUAL) as bare, bare.connect() as db:
-        times, counts = [], (few * 3 // 2, few * 6)
-        for count in counts:
+        times = []
+        for count in TABLE_COUNTS:
             for number in range(count):
                 db.execute(f"CREATE TABLE IF NOT EXISTS t{number} (id bigint) USING iceberg; INSERT INTO t{number} VALUES (1)")
             times.append(median_ms(db, (f"SELECT coldfront.drain('t{number}')" for number in range(count))))
-        record_growth(f"{counts[1]} against {counts[0]} tables: a drain", times[0], times[1], 1.5)
+        record_growth(f"{TABLE_COUNTS[1]} against {TABLE_COUNTS[0]} tables: a drain", times[0], times[1], 1.5)

@@ -17,11 +17,13 @@ from conftest import SCRATCH
 from ports import free_port
 from probe import Running, kill_engine
 from recovery import iceberg_table, standby_of
-from stack import PG_HOME, REPO, wait_until
+from stack import wait_until
+from wraparound import install_xid_skipping, skip_xids
 
 pytestmark = pytest.mark.coldfront
 
 METRICS = f"127.0.0.1:{free_port()}"
+QUERIES = 'statements_total{kind="query"'
 TIER = "CALL coldfront.tier_table('{}', time_column => 'ts', hot_period => '30 days')"
 
 
@@ -49,8 +51,26 @@ def tiered(bare: Bare, db, name: str, rows: int, hot: int = 100) -> Archiver:
     return archiver
 
 
+def metric(pattern: str) -> float:
+    with urllib.request.urlopen(f"http://{METRICS}/metrics") as answer:
+        return sum(map(float, re.findall(rf"^\w*{pattern}.* ([\d.]+)$", answer.read().decode(), re.MULTILINE)))
+
+
 def plan(db, query: str) -> str:
     return "\n".join(line for (line,) in db.execute(f"EXPLAIN (ANALYZE) {query}", prepare=False))
+
+
+def maintain_automatically(bare: Bare, db, name: str) -> None:
+    db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+    db.execute("SELECT pg_reload_conf()")
+    try:
+        db.execute("UPDATE coldfront.tiered_views SET created_at = created_at - interval '1 hour' WHERE table_name = %s", [name])
+        db.execute("DELETE FROM coldfront.maintenance_run; DELETE FROM coldfront.compacted_version")
+        wait_until("the reload", lambda: db.execute("SELECT FROM coldfront._due_maintenance()").rowcount)
+        Compactor(bare, bare.dir).call("auto")
+    finally:
+        db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
+        db.execute("SELECT pg_reload_conf()")
 
 
 def test_delete_files_are_merged_and_data_files_stay(bare, db):
@@ -61,21 +81,83 @@ def test_delete_files_are_merged_and_data_files_stay(bare, db):
         db.execute(f"UPDATE updated SET n = n + 1 WHERE id % 5000 = {number}")
         db.execute("SELECT coldfront.drain('updated')")
     assert max(map(len, planned().values())) == 12
-    db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
-    db.execute("SELECT pg_reload_conf()")
-    try:
-        db.execute("UPDATE coldfront.tiered_views SET created_at = created_at - interval '1 hour' WHERE table_name = 'updated'")
-        wait_until("the reload", lambda: db.execute("SELECT FROM coldfront._due_maintenance()").rowcount)
-        Compactor(bare, bare.dir).call("auto")
-    finally:
-        db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
-        db.execute("SELECT pg_reload_conf()")
+    maintain_automatically(bare, db, "updated")
     now = planned()
     large = [path for path in archived if path in now]
     assert len(large) >= 4 and all(len(now[path]) <= 1 for path in large)
     assert db.execute("SELECT count(*), sum(n) FROM updated").fetchone() == (40_100, 9 * 12)
     theirs = iceberg_table(bare, "updated").scan().to_arrow()
     assert (theirs.num_rows, sum(theirs["n"].to_pylist())) == (40_000, 8 * 12)
+
+
+def test_archived_files_grow_to_the_target_size_after_the_recovery_window(bare, db):
+    db.execute("CREATE TABLE grown (id int, ts date, noise bytea)")
+    noise = "(SELECT string_agg(sha256(int8send(i * 100::bigint + n)), '') FROM generate_series(1, 50) AS n)"
+    db.execute(f"INSERT INTO grown SELECT i, '2020-01-01', {noise} FROM generate_series(1, 15000) AS i; {TIER.format('grown')}")
+    Archiver(bare, bare.dir, "-c%20coldfront.pass_batch_rows%3D3000").run("public.grown")
+    sizes = lambda: sorted(task.file.file_size_in_bytes for task in iceberg_table(bare, "grown").scan().plan_files())  # noqa: E731
+    archived, checksum = sizes(), db.execute("SELECT count(*), sum(hashbytea(noise)) FROM grown").fetchone()
+    assert len(archived) >= 5 and archived[-4] > 4 << 20
+
+    def set_property(name: str, value: int) -> None:
+        db.execute(f"SELECT duckdb.raw_query($$CALL set_iceberg_table_properties(ice.public.grown, {{'{name}': '{value}'}})$$)")
+
+    set_property("write.target-file-size-bytes", sum(archived[-4:]) + (1 << 20))
+    maintain_automatically(bare, db, "grown")
+    assert sizes() == archived
+    set_property("coldfront.merge-archived-files-since", 1)
+    maintain_automatically(bare, db, "grown")
+    assert sizes()[-1] > 3 * archived[-1]
+    assert db.execute("SELECT count(*), sum(hashbytea(noise)) FROM grown").fetchone() == checksum
+
+
+def test_an_overtaken_transaction_reads_only_the_files_that_it_needs(bare, db):
+    db.execute("CREATE TABLE overtaken (id int, part int, n int DEFAULT 0) USING iceberg WITH (partition_by = 'part')")
+    db.execute("INSERT INTO overtaken SELECT i, i / 10 FROM generate_series(0, 1499) AS i")
+    db.execute("SELECT coldfront.drain('overtaken')")
+    before = set(bare.warehouse.rglob("*.parquet"))
+    db.execute("DELETE FROM overtaken WHERE id = 1499")
+    db.execute("SELECT coldfront.drain('overtaken')")
+    (delete_file,) = set(bare.warehouse.rglob("*.parquet")) - before
+    content = delete_file.read_bytes()
+    db.execute("INSERT INTO overtaken VALUES (2000, 200)")
+    with bare.connect() as first, bare.connect() as second:
+        for old in first, second:
+            old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM overtaken WHERE id = 0")
+        db.execute("UPDATE overtaken SET n = 1 WHERE id = 1205")
+        db.execute("SELECT coldfront.drain('overtaken')")
+        delete_file.write_bytes(b"damaged")
+        assert first.execute("UPDATE overtaken SET n = 2 WHERE id IN (7, 1206, 2000)").rowcount == 3
+        first.execute("ROLLBACK")
+        delete_file.write_bytes(content)
+        # With this many files, it lists all of them before it meets the changed row.
+        with pytest.raises(psycopg.errors.SerializationFailure):
+            second.execute("UPDATE overtaken SET n = 2 WHERE id % 10 = 5")
+
+
+def test_a_round_drains_the_oldest_small_backlogs():
+    with Bare(SCRATCH / f"many-tables-{os.getpid()}", **{"coldfront.drain_ms": "1h", "coldfront.drain_tables": "2"}) as bare, bare.connect() as db:
+        waiting = lambda: db.execute("SELECT array_agg(table_name::text ORDER BY table_name) FROM coldfront.stat_relations WHERE undrained_rows > 0")  # noqa: E731
+        for number in range(6):
+            db.execute(f"CREATE TABLE t{number} (id int) USING iceberg")
+        for number in reversed(range(1, 6)):
+            db.execute(f"INSERT INTO t{number} VALUES (1)")
+        # Each of these commits starts one worker, which also takes two of the other tables.
+        for left in ["t1", "t2", "t3"], ["t1"], None:
+            db.execute("SET coldfront.commit_wait = 'lake'; INSERT INTO t0 VALUES (1)")
+            wait_until("the worker's exit", lambda: not db.execute("SELECT FROM pg_stat_activity WHERE backend_type = 'coldfront drain'").rowcount)
+            assert waiting().fetchone() == (left,)
+
+
+def test_many_due_partitions_are_archived_together(bare, db):
+    db.execute("CREATE TABLE daily (id int, ts date NOT NULL) PARTITION BY RANGE (ts)")
+    db.execute("; ".join(f"CREATE TABLE daily_{age} PARTITION OF daily FOR VALUES FROM (current_date - {age}) TO (current_date - {age} + 1)" for age in range(131)))
+    db.execute("INSERT INTO daily SELECT i, current_date - i % 131 FROM generate_series(1, 1310) AS i")
+    db.execute(TIER.format("daily").replace("')", "', period => 'daily', method => 'partitions')"))
+    steps = "SELECT coldfront._next_cutoff('public', 'daily', (current_date - %s)::text)::date - (current_date - %s)"
+    assert [db.execute(steps, [age, age]).fetchone()[0] for age in (130, 100, 60)] == [3, 2, 1]
+    Archiver(bare, bare.dir).pause_at("cut_over", "run", "--table", "public.daily").kill()
+    assert db.execute("""SELECT count(*), (SELECT count(*) FROM coldfront_cold."public.daily") FROM daily""").fetchone() == (1310, 30)
 
 
 def test_a_query_reads_only_the_manifests_of_its_files(bare, db):
@@ -118,6 +200,53 @@ def test_check_reports_a_lack_of_locks_and_a_stalled_first_pass(db):
     assert ["takes about 4000 locks" in problem for problem in problems()] == [True]
 
 
+@pytest.mark.privileged
+@pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root")
+def test_check_reports_a_lack_of_inodes():
+    (disk := SCRATCH / f"inodes-{os.getpid()}").mkdir(parents=True)
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "nr_inodes=100,mode=777", "tmpfs", disk]).returncode != 0:
+        pytest.skip("this machine does not let us mount")
+    try:
+        with Bare(SCRATCH / f"few-inodes-{os.getpid()}", **{"coldfront.warehouse": str(disk / "lake")}) as bare, bare.connect() as db:
+            db.execute("CREATE TABLE t (id int) USING iceberg")
+            for reports in 0, 1:
+                assert db.execute("SELECT FROM coldfront.check() WHERE problem LIKE '%of its 100 inodes free%'").rowcount == reports
+                for number in range(80):
+                    (disk / str(number)).touch()
+    finally:
+        subprocess.run(["umount", "-l", disk], check=True)
+        disk.rmdir()
+
+
+def test_the_instances_of_dropped_databases_close(bare, db):
+    for number in range(7):
+        db.execute(f"CREATE DATABASE dropped_{number}")
+        with bare.connect(dbname=f"dropped_{number}") as other:
+            other.execute("CREATE EXTENSION coldfront")
+            other.execute("CREATE TABLE public.t (id int) USING iceberg; SELECT count(*) FROM public.t")
+        db.execute(f"DROP DATABASE dropped_{number} (FORCE)")
+    assert metric("coldfront_engine_instances") >= 7
+    wait_until("the idle instances to close", lambda: metric("coldfront_engine_instances") <= 5, 120)
+
+
+def test_row_copies_stay_within_their_share(bare, db):
+    rows = "SELECT i, repeat(md5(i::text), 30) FROM generate_series(1, 160000) AS i"
+    db.execute("CREATE TABLE copied (id int, part int GENERATED ALWAYS AS (id / 10000) STORED, body text) USING iceberg WITH (partition_by = 'part')")
+    db.execute(f"INSERT INTO copied (id, body) {rows}; CREATE INDEX ON copied (id)")
+    db.execute("SELECT coldfront.drain('copied')")
+    db.execute("ANALYZE copied")
+    copies, before = lambda: files(bare.pg, "*.rows"), files(bare.pg, "*.rows")  # noqa: E731
+
+    def has_a_copy_for(key: int) -> bool:
+        return all(db.execute(f"SELECT body FROM copied WHERE id = {key + step}").rowcount for step in range(3)) and len(copies() - before) >= 6
+
+    wait_until("some copies", lambda: all([has_a_copy_for(key) for key in range(1, 160_000, 10_000)]))
+    for _ in range(10):
+        assert all(has_a_copy_for(key) for key in range(1, 160_000, 10_000))
+    # All copies would take 150 MB. The share is 64 MiB, and the last copy may exceed it.
+    assert sum(path.stat().st_size for path in copies() - before) < 90e6
+
+
 def test_a_ctid_fetches_one_cold_row(bare, db):
     tiered(bare, db, "placed", 4000)
     ((cold,), (other,), (hot,)) = db.execute("SELECT ctid FROM placed WHERE id IN (7, 3000, 4050) ORDER BY id")
@@ -149,10 +278,6 @@ def test_small_passes_refresh_the_statistics_of_cold_rows(bare, db):
 
 
 def test_filters_spare_the_scans_of_an_index_that_does_not_fit(bare, db):
-    def queries() -> int:
-        with urllib.request.urlopen(f"http://{METRICS}/metrics") as answer:
-            return sum(map(int, re.findall(r'statements_total{kind="query".* (\d+)', answer.read().decode())))
-
     twins = Twins(db, "keyed").create("k uuid")
     set_size(db, 1)
     try:
@@ -166,9 +291,9 @@ def test_filters_spare_the_scans_of_an_index_that_does_not_fit(bare, db):
 
         wait_until("a filter", has_filters)
         assert status(db, "keyed_pkey").percent_covered < 100
-        began = queries()
+        began = metric(QUERIES)
         twins.both("INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series(100001, 101000) AS i")
-        assert queries() - began < 100
+        assert metric(QUERIES) - began < 100
         for _ in range(2):
             twins.both("INSERT INTO @ SELECT md5(i::text)::uuid FROM generate_series(1, 90000, 4999) AS i ON CONFLICT DO NOTHING")
             kill_engine(bare)
@@ -249,19 +374,10 @@ def test_shrinking_goes_on_where_it_has_stopped(bare, db):
 
 def test_serializable_across_a_wraparound():
     with Bare(SCRATCH / f"wraparound-{os.getpid()}", autovacuum="off") as bare, bare.connect() as db:
-        # The headers of conda's PostgreSQL include a file that newer C libraries lack.
-        (bare.dir / "xlocale.h").write_text("#include <locale.h>\n")
-        headers = [f"-I{path}" for path in (PG_HOME / "include/server", PG_HOME / "include", bare.dir)]
-        subprocess.run(["cc", "-shared", "-fPIC", "-D_GNU_SOURCE", *headers, "-o", bare.dir / "xid.so", REPO / "tests/data/next_xid.c"], check=True)
-        db.execute(f"CREATE FUNCTION skip_xids(bigint) RETURNS void LANGUAGE c AS '{bare.dir}/xid.so'")
-        db.execute("ALTER DATABASE template0 ALLOW_CONNECTIONS true")
+        install_xid_skipping(bare, db)
         tiered(bare, db, "t", 20_000, hot=2000)
         for _ in range(6):
-            db.execute("SELECT skip_xids(800000000)")
-            for (name,) in db.execute("SELECT datname FROM pg_database").fetchall():
-                with bare.connect(dbname=name) as each:
-                    each.execute("SELECT pg_current_xact_id()")
-                    each.execute("VACUUM (FREEZE)")
+            skip_xids(bare, db)
             with bare.connect() as first, bare.connect() as second:
                 for session, key in (first, 20_001), (second, 21_900):
                     session.execute(f"BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT n FROM t WHERE id = {key}")
