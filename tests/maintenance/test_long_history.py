@@ -8,9 +8,11 @@ from contextlib import contextmanager
 
 import pytest
 from bare import Bare
+from catalog_proxy import publication_of
 from compact import Compactor
 from conftest import SCRATCH
-from probe import kill_engine
+from probe import Running, kill_engine
+from recovery import append, create_table, iceberg_table, proxied_stack
 
 pytestmark = pytest.mark.coldfront
 
@@ -21,11 +23,11 @@ STATES, DELETED_AT, RESTORED_AT, DELETED_AGAIN_AT = 560, 20, 300, 320
 class Past:
     """A table with a row for each state, in a file of its own. Row 1 is deleted, comes back in a rollback, and is deleted again."""
 
-    def __init__(self, bare):
+    def __init__(self, bare, count=STATES):
         self.bare, self.db, self.compactor = bare, bare.connect(), Compactor(bare, bare.dir)
         self.db.execute("CREATE TABLE t (id bigint) USING iceberg")
         self.states, rows = {}, set()
-        for number in range(1, STATES + 1):
+        for number in range(1, count + 1):
             if number == RESTORED_AT:
                 self.db.execute("SELECT coldfront.rollback_table('t', %s::bigint)", [self.states[10][0]])
                 rows = set(range(1, 11))
@@ -103,3 +105,37 @@ def test_the_search_for_orphans_ends_when_all_old_files_are_referenced(past):
         os.utime(path, (long_ago, long_ago))
     past.compactor.run("public.t", "orphans")
     assert past.bare.files() == before
+
+
+def test_time_travel_beyond_the_files_that_the_newest_one_names():
+    with Bare(SCRATCH / f"longer-history-{os.getpid()}", fsync="off", **{"coldfront.drain_ms": "0"}) as bare:
+        Past(bare, 3500).check([*range(1, 600, 23), 3400])
+
+
+def test_expiry_keeps_a_file_that_a_rebased_rollback_has_restored():
+    with proxied_stack(SCRATCH / f"rebased-rollback-{os.getpid()}", {"fsync": "off"}) as (stack, proxy), stack.connect() as db:
+        head = lambda: iceberg_table(stack, "t").current_snapshot().snapshot_id  # noqa: E731
+
+        def insert(count):
+            for _ in range(count):
+                db.execute("INSERT INTO t VALUES (0)")
+
+        create_table(db, "t", "id int", "lake")
+        db.execute("CREATE TABLE heap (); INSERT INTO t VALUES (1)")
+        rollback = f"SELECT coldfront.rollback_table('t', {head()}, p_copy_files => false)"
+        db.execute("DELETE FROM t WHERE id = 1")
+        insert(5)
+        trap = proxy.trap(publication_of("t"), "before")
+        running = Running(stack.connect(), f"INSERT INTO heap DEFAULT VALUES; {rollback}; INSERT INTO t VALUES (2)")
+        trap.wait()
+        append(iceberg_table(stack, "t"), {"id": 9})
+        trap.release()
+        running.works()
+        db.execute("""SELECT coldfront._publish_pending('"ice"."public"."t"')""")
+        rebased = head()
+        db.execute("DELETE FROM t WHERE id = 1")
+        insert(130)
+        (states,) = db.execute("SELECT count(*) FROM coldfront.snapshots('t')").fetchone()
+        Compactor(stack, stack.dir).run("public.t", "expire", "--older-than-hours", "0", "--retain-last", str(states - 3))
+        kill_engine(stack)
+        assert db.execute(f"SELECT id FROM coldfront.at_snapshot(NULL::t, {rebased}) ORDER BY id").fetchall() == [(1,), (2,), (9,)]

@@ -120,6 +120,7 @@ fn change(state: &State, ready: &[Ready], deletes: &[NewFile], removed: HashSet<
     Change {
         operation: Some(Operation::Replace),
         restored: Vec::new(),
+        may_add_former_files: false,
         truncate: false,
         rewritten: state.manifests_of(&removed),
         added: added.chain(deletes.iter().cloned()).collect(),

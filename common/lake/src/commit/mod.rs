@@ -42,6 +42,8 @@ pub struct Change {
     pub removed: HashSet<String>,
     /// Entries of earlier manifests whose files are added again, each with its own data sequence number.
     pub restored: Vec<(ManifestContentType, ManifestContent)>,
+    /// Some of the added files may belong to an earlier snapshot.
+    pub may_add_former_files: bool,
     /// Removes all existing files, without reading any manifest.
     pub truncate: bool,
     /// The paths of manifests to rewrite and merge. If they hold all removed files, no other manifest is read.

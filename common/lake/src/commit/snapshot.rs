@@ -17,7 +17,7 @@ use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
 use crate::io;
 use crate::manifest::{self, referenced_data_file};
-use crate::metadata::summary::{self, RESTORED_SNAPSHOT, Totals, WRITER};
+use crate::metadata::summary::{self, ONLY_NEW_FILES, RESTORED_SNAPSHOT, Totals};
 use crate::metadata::{Loaded, now_ms, writable};
 use crate::read::Reader;
 use crate::store::object_url;
@@ -43,6 +43,7 @@ pub(super) async fn build_unchecked(
 ) -> Result<Prepared> {
     let metadata = &*head.metadata;
     let snapshot_id = new_snapshot_id(metadata);
+    let has_only_new_files = change.restored.is_empty() && !change.may_add_former_files;
     let mut draft =
         Draft { new: NewManifests::new(metadata, snapshot_id), kept: Vec::new(), removed: Totals::default() };
     let known = change.totals.or_else(|| Totals::from_summary(metadata.current_snapshot()?.summary()));
@@ -85,7 +86,7 @@ pub(super) async fn build_unchecked(
         (true, _) => Operation::Overwrite,
     });
     let mut fields = summary::fields(before, added, draft.removed);
-    fields.insert(WRITER.0.to_owned(), WRITER.1.to_owned());
+    fields.extend(has_only_new_files.then(|| (ONLY_NEW_FILES.to_owned(), true.to_string())));
     fields.extend(change.notes);
     let list = format!("snap-{snapshot_id}-0-{}.avro", Uuid::new_v4());
     let builder = Snapshot::builder()

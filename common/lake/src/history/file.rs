@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::error::{LakeError, Result};
 use crate::manifest::avro::{Decoder, Encoder, Token, put_bytes};
-use crate::metadata::summary::{RESTORED_SNAPSHOT, WRITER};
+use crate::metadata::summary::ONLY_NEW_FILES;
 use crate::store::object_url;
 
 const SCHEMA: &str = r#"{"type":"record","name":"history","fields":[{"name":"json_gz","type":"bytes","field-id":1}]}"#;
@@ -47,14 +47,10 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether each file of this snapshot is either in `previous` or was written for it. Only ColdFront's own commits are
-    /// known to work that way, and a rollback does not.
+    /// Whether each file of this snapshot is either in `previous` or was written for it.
     pub fn only_builds_on(&self, previous: &Entry) -> bool {
         // Parsing every entry would take longer than the rest of an expiry. A quote within a value would be escaped.
-        let (text, (field, name)) = (self.snapshot.get(), WRITER);
-        previous.child == Some(self.id)
-            && text.contains(&format!(r#""{field}":"{name}""#))
-            && !text.contains(RESTORED_SNAPSHOT)
+        previous.child == Some(self.id) && self.snapshot.get().contains(&format!(r#""{ONLY_NEW_FILES}":"true""#))
     }
 
     pub fn snapshot(&self) -> Result<Snapshot> {

@@ -7,8 +7,8 @@ use iceberg::spec::{DataContentType, DataFile, Summary};
 
 /// The summary field that holds the ID of the restored snapshot.
 pub const RESTORED_SNAPSHOT: &str = "coldfront.restored-snapshot-id";
-/// The summary field that names the writer of a snapshot, and its value in ColdFront's snapshots.
-pub const WRITER: (&str, &str) = ("engine-name", "coldfront");
+/// A snapshot has this summary field if none of the files that it adds has been in the table before. Expiry relies on it.
+pub const ONLY_NEW_FILES: &str = "coldfront.only-new-files";
 
 /// The totals of a set of files.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

@@ -16,7 +16,9 @@ use super::snapshot::build_unchecked;
 use super::{Change, Prepared};
 use crate::catalog::TableId;
 use crate::error::{LakeError, Result};
+use crate::history;
 use crate::io;
+use crate::metadata::summary::ONLY_NEW_FILES;
 use crate::metadata::{Loaded, NewFile};
 use crate::partition_schema::equivalent_spec;
 use crate::read::Reader;
@@ -41,7 +43,8 @@ pub async fn rebase(
     let built = async {
         let (mut change, report) = sides.change(&mut written).await?;
         change.notes = snapshot.summary().additional_properties.clone();
-        change.notes.retain(|key, _| key.starts_with(NOTE_PREFIX));
+        change.notes.retain(|key, _| key.starts_with(NOTE_PREFIX) && key != ONLY_NEW_FILES);
+        change.may_add_former_files = !sides.has_only_new_files();
         let prepared = build_unchecked(reader, table, head, change).await?;
         let Some(report) = report else { return Ok(prepared) };
         tracing::warn!(%table, "another program changed the same rows as a committed transaction: run coldfront.check()");
@@ -68,6 +71,14 @@ struct Sides<'a> {
 }
 
 impl Sides<'_> {
+    /// Whether all of our snapshots since the base have added only new files. A rollback among them has not.
+    fn has_only_new_files(self) -> bool {
+        let base = self.base.map(Snapshot::snapshot_id);
+        history::ancestors(self.ours, self.snapshot.snapshot_id())
+            .take_while(|snapshot| snapshot.summary().additional_properties.contains_key(ONLY_NEW_FILES))
+            .any(|snapshot| snapshot.parent_snapshot_id() == base)
+    }
+
     /// Returns the change to the head and the report of its conflicts. New objects are added to `written`.
     async fn change(self, written: &mut Vec<String>) -> Result<(Change, Option<String>)> {
         let found = self.difference().await?;
