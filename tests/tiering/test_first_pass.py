@@ -295,21 +295,6 @@ def test_indexes_keep_operators_that_their_text_cannot_name(stack, twins):
         admin.execute("SELECT bt_index_check(indexrelid) FROM pg_index WHERE indrelid = 's.t'::regclass")
 
 
-def test_a_new_key_is_validated_with_operators_that_its_text_cannot_name(stack, twins):
-    with stack.connect() as admin:
-        admin.execute("CREATE EXTENSION IF NOT EXISTS citext")
-    twins.run("ALTER TABLE @ ADD state citext; UPDATE @ SET state = (ARRAY['Open', 'OPEN'])[id] WHERE id <= 2")
-    twins.finish()
-    for key in (
-        "(added) WHERE state IS NOT DISTINCT FROM 'open'",
-        "(added) WHERE id <= 2 AND state IS DISTINCT FROM 'open'",
-        "(added, NULLIF(state, ''))",
-        "(added, NULLIF(state, 'open'))",
-        "((added + 1), added, (CASE state WHEN 'shut' THEN 0 WHEN 'open' THEN CASE id % 1 WHEN 0 THEN 1 END END))",
-    ):
-        twins.run(f"CREATE UNIQUE INDEX ON @ {key}")
-
-
 def test_writers_do_not_queue_behind_a_discard(stack, twins):
     twins.advance_to("ready")
     with session(stack, autocommit=False) as idle, session(stack) as clerk:

@@ -54,7 +54,7 @@ GRANT EXECUTE ON ROUTINE coldfront.grant_time_travel, coldfront.revoke_time_trav
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
 GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index,
-    coldfront._index_statement, coldfront._expression_text, coldfront._with_named_operators TO PUBLIC;
+    coldfront._index_statement, coldfront._expression_text, coldfront._expression_at TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

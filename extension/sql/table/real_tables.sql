@@ -213,14 +213,40 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._with_named_operators(p_tree pg_node_tree, p_member integer) RETURNS pg_node_tree
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_with_named_operators_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._expression_at(p_tree pg_node_tree, p_member integer, p_names_operators boolean)
+    RETURNS pg_node_tree
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_expression_at_wrapper';
 
 -- Like pg_get_expr, for text that is going to be evaluated. See extension/src/pg/named_operators.rs.
 CREATE OR REPLACE FUNCTION coldfront._expression_text(p_tree pg_node_tree, p_table oid, p_member integer DEFAULT 1)
     RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_get_expr(coldfront._with_named_operators(p_tree, p_member), p_table);
+    SELECT pg_get_expr(coldfront._expression_at(p_tree, p_member, true), p_table);
+$$;
+
+-- Applies _expression_text to a stored expression, or to each of a list, within the text of a definition.
+CREATE OR REPLACE FUNCTION coldfront._portable(p_definition text, p_tree pg_node_tree, p_table oid) RETURNS text
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_member  integer := 1;
+    v_printed text;
+    v_named   text;
+BEGIN
+    -- Other kinds of nodes are printed as they are, and nearly all expressions have only those.
+    IF (p_tree::text ~ '[{](DISTINCTEXPR|NULLIFEXPR|CASETESTEXPR|ROWCOMPAREEXPR) ') IS NOT TRUE THEN
+        RETURN p_definition;
+    END IF;
+    LOOP
+        v_named := coldfront._expression_text(p_tree, p_table, v_member);
+        EXIT WHEN v_named IS NULL;
+        v_printed := pg_get_expr(coldfront._expression_at(p_tree, v_member, false), p_table);
+        IF v_named <> v_printed THEN
+            p_definition := replace(p_definition, v_printed, '(' || v_named || ')');
+        END IF;
+        v_member := v_member + 1;
+    END LOOP;
+    RETURN p_definition;
+END
 $$;
 
 -- Returns the query that names a violated CHECK constraint of the given columns, or NULL if they have none.

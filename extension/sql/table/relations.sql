@@ -176,7 +176,7 @@ CREATE OR REPLACE FUNCTION coldfront._column_definitions(p_relation regclass, p_
                                   ELSE ' DEFAULT ' || e END,
                              CASE WHEN s.attnotnull THEN ' NOT NULL' END), ', ' ORDER BY s.attnum, a.attnum)
       FROM pg_attribute AS a LEFT JOIN pg_attribute AS s ON (s.attrelid, s.attname) = (p_source, a.attname)
-      LEFT JOIN pg_attrdef ON (adrelid, adnum) = (s.attrelid, s.attnum), pg_get_expr(adbin, adrelid) AS e
+      LEFT JOIN pg_attrdef ON (adrelid, adnum) = (s.attrelid, s.attnum), coldfront._expression_text(adbin, adrelid) AS e
      WHERE a.attrelid = p_relation AND a.attnum > 0 AND NOT a.attisdropped;
 $$;
 
@@ -186,22 +186,25 @@ CREATE OR REPLACE FUNCTION coldfront._table_parts(p_table regclass)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET datestyle = 'ISO, YMD'
     SET intervalstyle = postgres SET timezone = 'UTC' SET extra_float_digits = 3 AS $$
     SELECT CASE contype WHEN 'c' THEN 'check' ELSE 'key' END, conname,
-           format('ADD CONSTRAINT %I %s', conname, pg_get_constraintdef(oid)),
+           format('ADD CONSTRAINT %I %s', conname, coldfront._portable(pg_get_constraintdef(oid), conbin, conrelid)),
            format('ALTER TABLE %s DROP CONSTRAINT %I', p_table, conname)
       FROM pg_constraint
      WHERE conrelid = p_table AND contype IN ('c', 'p', 'u')
     UNION ALL
-    SELECT 'index', c.relname, pg_get_indexdef(c.oid), format('DROP INDEX %s', c.oid::regclass)
+    SELECT 'index', c.relname,
+           coldfront._portable(coldfront._portable(pg_get_indexdef(c.oid), indpred, indrelid), indexprs, indrelid),
+           format('DROP INDEX %s', c.oid::regclass)
       FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
      WHERE indrelid = p_table AND indisvalid
        AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = c.oid AND contype IN ('p', 'u'))
     UNION ALL
     SELECT 'policy', policyname,
            format('CREATE POLICY %I ON %s AS %s FOR %s TO %s %s %s', policyname, p_table, permissive, cmd,
-                  (SELECT string_agg(quote_ident(r), ', ') FROM unnest(roles) AS r), 'USING (' || qual || ')',
-                  'WITH CHECK (' || with_check || ')'),
+                  (SELECT string_agg(quote_ident(r), ', ') FROM unnest(roles) AS r),
+                  'USING (' || coldfront._portable(qual, polqual, polrelid) || ')',
+                  'WITH CHECK (' || coldfront._portable(with_check, polwithcheck, polrelid) || ')'),
            format('DROP POLICY %I ON %s', policyname, p_table)
-      FROM pg_policies
+      FROM pg_policies JOIN pg_policy ON (polrelid, polname) = (p_table, policyname)
      WHERE format('%I.%I', schemaname, tablename) = p_table::text
     UNION ALL
     SELECT 'trigger', tgname,
@@ -223,8 +226,8 @@ CREATE OR REPLACE FUNCTION coldfront._describe_columns(p_table regclass)
     SET intervalstyle = postgres SET timezone = 'UTC' SET extra_float_digits = 3 AS $$
     SELECT row_number() OVER (ORDER BY attnum), attname,
            format_type(atttypid, atttypmod) || coldfront._collate(atttypid, attcollation), attnotnull,
-           CASE WHEN attgenerated = '' THEN pg_get_expr(adbin, adrelid) END,
-           CASE WHEN attgenerated <> '' THEN pg_get_expr(adbin, adrelid) END, nullif(attidentity, '')
+           CASE WHEN attgenerated = '' THEN coldfront._expression_text(adbin, adrelid) END,
+           CASE WHEN attgenerated <> '' THEN coldfront._expression_text(adbin, adrelid) END, nullif(attidentity, '')
       FROM pg_attribute
       LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
      WHERE attrelid = p_table AND attnum > 0 AND NOT attisdropped;

@@ -58,10 +58,8 @@ BEGIN
                   UNION ALL
                   SELECT '23514', format('generated column "%s" would not match its expression', name),
                          format('%I::text IS DISTINCT FROM (%s)::%s::text',
-                                name, coldfront._expression_text(adbin, adrelid), type)
+                                name, coldfront._column_expression(p_cold, name), type)
                     FROM coldfront._columns(p_cold)
-                    JOIN pg_attribute ON (attrelid, attname) = (p_cold, name)
-                    JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
                    WHERE generated
                   UNION ALL
                   -- Domains and other user-defined types can change too. Their input functions raise the error.

@@ -137,7 +137,7 @@ $$;
 -- session holds an exclusive lock on it.
 CREATE OR REPLACE FUNCTION coldfront._column_expression(p_rel regclass, p_column name) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_get_expr(d.adbin, d.adrelid)
+    SELECT coldfront._expression_text(d.adbin, d.adrelid)
       FROM pg_attribute a
       JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
      WHERE a.attrelid = p_rel AND a.attname = p_column AND NOT a.attisdropped;

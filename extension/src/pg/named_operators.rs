@@ -2,8 +2,9 @@
 //!
 //! `IS DISTINCT FROM`, `NULLIF` and `CASE x WHEN` use an equality operator that their syntax cannot qualify. Our functions
 //! run with only `pg_catalog` in the path, so the printed form of `state IS DISTINCT FROM 'open'` on a `citext` column would
-//! be parsed with the operator of `text`, and be sensitive to case. Each of those constructs therefore becomes a searched
-//! `CASE`, in which the operator is printed with its schema.
+//! be parsed with the operator of `text`, and be sensitive to case. A comparison of rows names only
+//! its first operator. With an operator that is not built in, each of those constructs therefore becomes a searched `CASE`,
+//! in which every operator is printed with its schema.
 
 use std::{ffi::c_void, ptr::null_mut};
 
@@ -31,14 +32,19 @@ unsafe extern "C-unwind" fn rewrite(found: *mut Node, context: *mut c_void) -> *
         if let Some(case) = node::cast::<pg_sys::CaseExpr, _>(found, Tag::T_CaseExpr) {
             make_searched(case);
         }
+        if let Some(rows) = node::cast::<pg_sys::RowCompareExpr, _>(found, Tag::T_RowCompareExpr)
+            && !node::oids((*rows).opnos).into_iter().all(is_built_in)
+        {
+            return by_columns(&*rows, 0);
+        }
         let comparison = [Tag::T_DistinctExpr, Tag::T_NullIfExpr].into_iter().find_map(|tag| node::cast(found, tag));
-        let Some(equal): Option<*mut pg_sys::OpExpr> = comparison else { return found };
+        let Some(equal) = comparison.filter(|it: &*mut pg_sys::OpExpr| !is_built_in((**it).opno)) else { return found };
         let (tag, operands) = ((*found).type_, node::members::<Node>((*equal).args));
         ((*found).type_, (*equal).opresulttype) = (Tag::T_OpExpr, pg_sys::BOOLOID);
         if tag == Tag::T_NullIfExpr {
-            let value = operands[0];
-            let null =
-                pg_sys::makeNullConst(pg_sys::exprType(value), pg_sys::exprTypmod(value), pg_sys::exprCollation(value));
+            // Another collation than that of the type would be printed as an explicit one.
+            let (value, ty) = (operands[0], pg_sys::exprType(operands[0]));
+            let null = pg_sys::makeNullConst(ty, pg_sys::exprTypmod(value), pg_sys::get_typcollation(ty));
             return choice(found, null.cast(), value);
         }
         let are_null = |kind| node::connective(kind, operands.iter().map(|operand| is_null(*operand)));
@@ -47,12 +53,42 @@ unsafe extern "C-unwind" fn rewrite(found: *mut Node, context: *mut c_void) -> *
     }
 }
 
-/// Puts the operand of a simple `CASE` into each of its conditions.
+fn is_built_in(operator: pg_sys::Oid) -> bool {
+    operator.to_u32() < pg_sys::FirstNormalObjectId
+}
+
+/// Compares two rows from a column on. The first pair of values that are not equal decides.
+unsafe fn by_columns(rows: &pg_sys::RowCompareExpr, at: usize) -> *mut Node {
+    // SAFETY: all lists of the node have one entry for each column, and each operator belongs to its B-tree family.
+    unsafe {
+        let (operators, collation) = (node::oids(rows.opnos), node::oids(rows.inputcollids)[at]);
+        let [left, right] = [rows.largs, rows.rargs].map(|values| node::members::<pg_sys::Expr>(values)[at]);
+        let none = pg_sys::InvalidOid;
+        let apply =
+            |operator| pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, left, right, none, collation).cast();
+        if at + 1 == operators.len() {
+            return apply(operators[at]);
+        }
+        let (family, mut left_type, mut right_type) = (node::oids(rows.opfamilies)[at], none, none);
+        pg_sys::op_input_types(operators[at], &raw mut left_type, &raw mut right_type);
+        let equality = pg_sys::get_opfamily_member(family, left_type, right_type, pg_sys::BTEqualStrategyNumber as i16);
+        choice(apply(equality), by_columns(rows, at + 1), apply(operators[at]))
+    }
+}
+
+/// Puts the operand of a simple `CASE` into each of its conditions, unless their operators are built in.
 unsafe fn make_searched(case: *mut pg_sys::CaseExpr) {
     // SAFETY: the node is a copy that the mutator has made, and its list has `CaseWhen` nodes.
     unsafe {
+        let branches = node::members::<pg_sys::CaseWhen>((*case).args);
+        let is_plain = |when: &*mut pg_sys::CaseWhen| {
+            node::cast::<pg_sys::OpExpr, _>((**when).expr, Tag::T_OpExpr).is_some_and(|it| is_built_in((*it).opno))
+        };
+        if branches.iter().all(is_plain) {
+            return;
+        }
         let operand = std::mem::replace(&mut (*case).arg, null_mut());
-        for when in node::members::<pg_sys::CaseWhen>((*case).args) {
+        for when in branches {
             let mut unplaced = operand;
             (*when).expr = place_operand((*when).expr.cast(), (&raw mut unplaced).cast()).cast();
         }

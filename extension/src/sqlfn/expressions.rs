@@ -4,16 +4,16 @@ use pgrx::{pg_extern, pg_sys};
 
 use crate::pg::{catalog, named_operators, node};
 
-/// Applies [`named_operators::of`] to a stored expression, or to a member of a stored list of them. SQL declares the
-/// argument as a `pg_node_tree`, which only PostgreSQL can make.
+/// Returns a stored expression, or a member of a stored list of them, optionally after [`named_operators::of`]. SQL declares
+/// the argument as a `pg_node_tree`, which only PostgreSQL can make.
 #[pg_extern]
-fn _with_named_operators(tree: &str, member: i32) -> Option<String> {
+fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<String> {
     // SAFETY: the text is that of a node tree, and only a list is read as one.
     unsafe {
-        let mut expression = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
-        if let Some(list) = node::cast(expression, pg_sys::NodeTag::T_List) {
-            expression = *node::members(list).get(usize::try_from(member).ok()?.checked_sub(1)?)?;
-        }
-        Some(catalog::text(pg_sys::nodeToString(named_operators::of(expression).cast())))
+        let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
+        let all = node::cast(stored, pg_sys::NodeTag::T_List).map_or(vec![stored], |list| node::members(list));
+        let expression = *all.get(usize::try_from(member).ok()?.checked_sub(1)?)?;
+        let expression = if names_operators { named_operators::of(expression) } else { expression };
+        Some(catalog::text(pg_sys::nodeToString(expression.cast())))
     }
 }
