@@ -137,21 +137,25 @@ def test_an_overtaken_transaction_reads_only_the_files_that_it_needs(bare, db):
 
 def test_a_round_drains_the_oldest_small_backlogs():
     with Bare(SCRATCH / f"many-tables-{os.getpid()}", **{"coldfront.drain_ms": "1h", "coldfront.drain_tables": "2"}) as bare, bare.connect() as db:
-        waiting = lambda: db.execute("SELECT array_agg(table_name::text ORDER BY table_name) FROM coldfront.stat_relations WHERE undrained_rows > 0")  # noqa: E731
+        waiting = "SELECT array_agg(table_name::text ORDER BY table_name) FROM coldfront.stat_relations WHERE undrained_rows > 0"
         for number in range(6):
             db.execute(f"CREATE TABLE t{number} (id int) USING iceberg")
         for number in reversed(range(1, 6)):
             db.execute(f"INSERT INTO t{number} VALUES (1)")
-        # Each of these commits starts one worker, which also takes two of the other tables.
-        for left in ["t1", "t2", "t3"], ["t1"], None:
+        # Each of these commits starts a worker within the same round.
+        for _ in range(2):
             db.execute("SET coldfront.commit_wait = 'lake'; INSERT INTO t0 VALUES (1)")
             wait_until("the worker's exit", lambda: not db.execute("SELECT FROM pg_stat_activity WHERE backend_type = 'coldfront drain'").rowcount)
-            assert waiting().fetchone() == (left,)
+            assert db.execute(waiting).fetchone() == (["t1", "t2", "t3"],)
+        db.execute("ALTER SYSTEM SET coldfront.drain_ms = 100")
+        db.execute("SELECT pg_reload_conf()")
+        wait_until("the later rounds", lambda: db.execute(waiting).fetchone() == (None,))
 
 
 def test_many_due_partitions_are_archived_together(bare, db):
     db.execute("CREATE TABLE daily (id int, ts date NOT NULL) PARTITION BY RANGE (ts)")
-    db.execute("; ".join(f"CREATE TABLE daily_{age} PARTITION OF daily FOR VALUES FROM (current_date - {age}) TO (current_date - {age} + 1)" for age in range(131)))
+    for age in range(131):
+        db.execute(f"CREATE TABLE daily_{age} PARTITION OF daily FOR VALUES FROM (current_date - {age}) TO (current_date - {age} + 1)")
     db.execute("INSERT INTO daily SELECT i, current_date - i % 131 FROM generate_series(1, 1310) AS i")
     db.execute(TIER.format("daily").replace("')", "', period => 'daily', method => 'partitions')"))
     steps = "SELECT coldfront._next_cutoff('public', 'daily', (current_date - %s)::text)::date - (current_date - %s)"

@@ -42,8 +42,8 @@ BEGIN
 END
 $$;
 
--- Returns the upper bound of the next range to archive, or NULL if nothing is due. This is the oldest partition bound
--- after p_after (by default, the cutoff) that is past the hot period and that no partition straddles.
+-- Returns the upper bound of the next range to archive, or NULL if nothing is due. This is a partition bound after
+-- p_after (by default, the cutoff) that is past the hot period and that no partition straddles, and usually the oldest.
 --
 -- Each range costs time for every partition of the table, because PostgreSQL reads all bounds again after a detach. If
 -- many partitions are due, one range therefore takes a thirty-second of them, up to 32 partitions or 1 GB.
@@ -63,8 +63,9 @@ BEGIN
         WITH leaf AS (SELECT leaf, lower_bound::%1$s AS lo, upper_bound::%1$s AS hi
                         FROM coldfront._leaves($1) WHERE NOT is_default),
              due AS (SELECT hi, count(*) OVER earlier <= least(count(*) OVER () / 32, 32)
-                                AND sum(relpages) OVER earlier <= 1024 ^ 3 / current_setting('block_size')::int AS fits
-                       FROM leaf JOIN pg_class ON oid = leaf
+                                AND sum(c.relpages + coalesce(t.relpages, 0)) OVER earlier
+                                    <= 1024 ^ 3 / current_setting('block_size')::int AS fits
+                       FROM leaf JOIN pg_class AS c ON c.oid = leaf LEFT JOIN pg_class AS t ON t.oid = c.reltoastrelid
                       WHERE hi > $2::%1$s AND hi <= $3::%1$s WINDOW earlier AS (ORDER BY hi))
         -- The candidates are sorted first, so that the search for a straddling partition usually runs only once.
         SELECT c.hi::text

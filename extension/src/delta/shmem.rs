@@ -79,6 +79,8 @@ struct Delta {
     swept_at: i64,
     /// When [`take_summary_round`] last returned true, or was first called.
     summarized_at: i64,
+    /// In the entry without a relation, the start of a round, and the small backlogs that it has drained.
+    small_drains: (i64, usize),
     /// The engine has been given metrics of the database's deltas.
     has_metrics: bool,
     failing: DrainFailures,
@@ -362,6 +364,16 @@ pub fn small_backlog_since(relation: pg_sys::Oid) -> Option<i64> {
     let mut state = STATE.exclusive();
     let delta = state.find(relation.to_u32())?;
     (delta.since != 0 && !delta.is_urgent() && delta.promised <= delta.marked).then_some(delta.since)
+}
+
+/// Adds to the number of small backlogs that this database has drained in the current round, and returns the sum.
+pub fn count_small_drains(added: usize) -> usize {
+    let mut state = STATE.exclusive();
+    let round = state.round_at;
+    let Some(entry) = state.find_or_insert(0) else { return 0 };
+    let (counted_round, count) = entry.small_drains;
+    entry.small_drains = (round, added + if counted_round == round { count } else { 0 });
+    entry.small_drains.1
 }
 
 pub fn note_metrics() {

@@ -196,7 +196,7 @@ pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
 /// Each drain leaves about four objects for the recovery window, however few rows it moves. Only `coldfront.drain_tables`
 /// small backlogs are therefore drained, beginning with the oldest, and the others wait for a later round.
 fn drain_all(visit: &Visit) -> Outcome {
-    let (mut worst, mut small_drains) = (Outcome::Done, 0);
+    let mut worst = Outcome::Done;
     let mut deltas = visit.deltas.clone();
     deltas.sort_by_cached_key(|delta| shmem::small_backlog_since(*delta));
     for delta in deltas {
@@ -209,7 +209,7 @@ fn drain_all(visit: &Visit) -> Outcome {
             continue;
         }
         let is_small = shmem::small_backlog_since(delta).is_some();
-        if is_small && gucs::drain_tables().is_some_and(|limit| small_drains >= limit) {
+        if is_small && gucs::drain_tables().is_some_and(|limit| shmem::count_small_drains(0) >= limit) {
             continue;
         }
         // Requests made after this point are served by the next drain.
@@ -225,7 +225,7 @@ fn drain_all(visit: &Visit) -> Outcome {
         })
         .execute();
         // A table that cannot be drained remains the oldest, and must not use up the turns of the others.
-        small_drains += usize::from(is_small && outcome == Outcome::Done);
+        shmem::count_small_drains(usize::from(is_small && outcome == Outcome::Done));
         worst = worst.max(outcome);
     }
     visit.end();
