@@ -71,10 +71,15 @@ pub unsafe extern "C-unwind" fn replace(
             // A lookup in a hot tier has one plan, whatever the bounds say.
             let bounded = lake.as_deref().filter(|lake| !(is_lookup && lake.keeps_hot_rows));
             let costs = Costs::new(root, rel, bounded, &conditions);
-            if let Some(lake) = lake.as_ref().filter(|_| costs.verdict == Verdict::Excluded) {
-                sizes::remove_cold_rows(&mut *rel, lake, &paths);
-            }
             let wanted = if costs.stops_early() { costs.useful_order((*root).query_pathkeys) } else { Vec::new() };
+            match lake.as_deref() {
+                Some(lake) if costs.verdict == Verdict::Excluded => sizes::remove_cold_rows(&mut *rel, lake, &paths),
+                // A lookup and a page of hot rows are too short for a second estimate, and would not gain from it.
+                Some(lake) if lake.keeps_hot_rows && !is_lookup && !costs.begins_with_hot_rows(&wanted) => {
+                    sizes::estimate_each_tier(root, rel, lake)
+                }
+                _ => {}
+            }
             paths.into_iter().for_each(|own| {
                 add_paths((root, rel), (table, lake.as_deref()), (&costs, &conditions, &wanted), is_lookup, own)
             });

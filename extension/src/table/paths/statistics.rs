@@ -32,14 +32,23 @@ fn for_cold_rows<T>(estimate: impl FnOnce() -> T) -> T {
     estimate()
 }
 
-/// Estimates the share of the cold rows that satisfy conditions.
+/// Estimates the share of the rows that satisfy conditions, from the statistics that PostgreSQL would use.
 ///
 /// # Safety
 /// The conditions are bare expressions on the relation.
-pub unsafe fn cold_share(root: *mut PlannerInfo, relid: pg_sys::Index, conditions: &[*mut Node]) -> f64 {
+pub unsafe fn share(root: *mut PlannerInfo, relid: pg_sys::Index, conditions: &[*mut Node]) -> f64 {
     let (all, join) = (node::list(conditions.iter().copied()), pg_sys::JoinType::JOIN_INNER);
     // SAFETY: with a relation given, the columns of others count as parameters.
-    for_cold_rows(|| unsafe { pg_sys::clauselist_selectivity(root, all, relid as i32, join, std::ptr::null_mut()) })
+    unsafe { pg_sys::clauselist_selectivity(root, all, relid as i32, join, std::ptr::null_mut()) }
+}
+
+/// Estimates the share of the cold rows that satisfy conditions.
+///
+/// # Safety
+/// As for [`share`].
+pub unsafe fn cold_share(root: *mut PlannerInfo, relid: pg_sys::Index, conditions: &[*mut Node]) -> f64 {
+    // SAFETY: the arguments are passed on unchanged.
+    for_cold_rows(|| unsafe { share(root, relid, conditions) })
 }
 
 /// Whether a column that a condition uses has statistics.
