@@ -119,6 +119,13 @@ def proxy(request: Request) -> Response:
     return (200, {}, b"") if request.method == "CONNECT" else forward(url.port, request)
 
 
+def provider_variables(stub: Stub) -> dict[str, str]:
+    """Directs every credential provider to the stub."""
+    urls = ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL_STS", "AZURE_AUTHORITY_HOST"]
+    hosts = dict.fromkeys(["GCE_METADATA_HOST", "GCE_METADATA_IP"], f"127.0.0.1:{stub.server_port}")
+    return {**dict.fromkeys(urls, stub.url), **hosts, "IDENTITY_ENDPOINT": stub.url + "/msi"}
+
+
 class Cloud:
     """Issues temporary credentials, and checks them in front of the stores."""
 
@@ -160,10 +167,7 @@ class Cloud:
         return [item["Key"] for item in self.s3.list_objects_v2(Bucket=bucket, Prefix=prefix).get("Contents", [])]
 
     def environment(self) -> dict[str, str]:
-        """Directs every credential provider to the stub."""
-        urls = ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL_STS", "AZURE_AUTHORITY_HOST"]
-        hosts = dict.fromkeys(["GCE_METADATA_HOST", "GCE_METADATA_IP"], f"127.0.0.1:{self.metadata.server_port}")
-        return {**dict.fromkeys(urls, self.metadata.url), **hosts, "IDENTITY_ENDPOINT": self.metadata.url + "/msi"}
+        return provider_variables(self.metadata)
 
     def _has_expired(self, request: Request, token: str) -> bool:
         with self.lock:
