@@ -1,9 +1,9 @@
 """Random statements on a relation with cold rows and on its heap twin, which have to say the same.
 
-    fuzz.py [--statements N] [--queries N] [--routes N] [--rollups N] [--sessions N] [--seed S] [--mode MODE] [--key TYPE] [--verbose]
+    fuzz.py [--statements N] [--queries N] [--routes N] [--rollups N] [--sessions N] [--searches N] [--seed S] [--mode MODE] [--key TYPE] [--verbose]
 
-This file runs the statements, queries.py the queries, routes/ the routes, rollup_steps.py the rollups, and sessions.py
-several sessions (see README.md).
+This file runs the statements, queries.py the queries, routes/ the routes, rollup_steps.py the rollups, sessions.py
+several sessions, and search_rounds.py the searches (see README.md).
 All run unless one of the counts is given.
 
 Two sessions, one whose search_path has a relation `t` with cold rows and one where `t` is partitioned by month and nothing more,
@@ -37,6 +37,7 @@ from stack import LOCAL, Stack  # noqa: E402
 
 import queries  # noqa: E402
 import rollup_steps  # noqa: E402
+import search_rounds  # noqa: E402
 import sessions  # noqa: E402
 from grammar import MADE, Grammar  # noqa: E402
 from routes import rounds  # noqa: E402
@@ -244,6 +245,7 @@ def main() -> int:
     parser.add_argument("--statements", type=int, help="for each mode, and for each type of key of a tiered table")
     parser.add_argument("--rollups", type=int, help="the number of steps on tables with rollups")
     parser.add_argument("--sessions", type=int, help="the number of statements in several sessions")
+    parser.add_argument("--searches", type=int, help="the number of searches through GIN and B-tree indexes")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randint(0, 2**31))
     parser.add_argument("--mode", choices=list(MODES), help="all of them if left out")
     parser.add_argument("--key", choices=KEYS, help="type of the partition column; if left out, all for a tiered table")
@@ -252,12 +254,13 @@ def main() -> int:
     queries.add_arguments(parser)
     rounds.add_arguments(parser)
     arguments = parser.parse_args()
-    wanted = arguments.statements, arguments.queries, arguments.routes, arguments.rollups, arguments.sessions
+    wanted = arguments.statements, arguments.queries, arguments.routes, arguments.rollups, arguments.sessions, arguments.searches
     if all(count is None for count in wanted) and not arguments.replay:
         arguments.statements, arguments.queries = 0 if arguments.source else 2000, 6000
         arguments.routes = 0 if arguments.source or arguments.mode else 4000
         arguments.rollups = 0 if arguments.source or arguments.mode else 900
         arguments.sessions = 0 if arguments.source or arguments.mode else 5000
+        arguments.searches = 0 if arguments.source or arguments.mode else 2100
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories
     print(f"fuzz: seed {arguments.seed}", flush=True)
     line, differing = run_statements(arguments) if arguments.statements else (f"seed {arguments.seed}", 0)
@@ -268,11 +271,14 @@ def main() -> int:
     if arguments.sessions:
         counts += sessions.run(arguments)
         line += f", {sessions.summary(counts)}"
+    if arguments.searches:
+        counts += search_rounds.run(arguments)
+        line += f", {search_rounds.summary(counts)}"
     if arguments.routes:
         counts += rounds.run(arguments)
         line += f", {rounds.summary(counts)}"
     if not arguments.queries and not arguments.replay:
-        print(f"fuzz: {line}, " + f"{counts['crashes']} crashes, " * bool(arguments.routes) + f"{counts['differed']} differed")
+        print(f"fuzz: {line}, " + f"{counts['crashes']} crashes, " * bool(arguments.routes or arguments.searches) + f"{counts['differed']} differed")
     else:
         counts += queries.run(arguments)
         print(f"fuzz: {line}, {queries.summary(counts)}")

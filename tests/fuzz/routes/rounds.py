@@ -43,8 +43,8 @@ SETTINGS = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--routes", type=int, help="the number of random statements on tables with rules, views, triggers and policies")
-    parser.add_argument("--kind", choices=[*KINDS, "heap"], help="the only kind of table for --routes; heap checks the generator itself")
-    parser.add_argument("--first-round", type=int, default=0, metavar="N", help="begin --routes with this round of the seed")
+    parser.add_argument("--kind", choices=[*KINDS, "heap"], help="the only kind of table for --routes and --searches; heap checks the generator itself")
+    parser.add_argument("--first-round", type=int, default=0, metavar="N", help="begin --routes, --sessions or --searches with this round of the seed")
 
 
 def summary(counts: Counter) -> str:
