@@ -84,6 +84,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     pg::lock_delays::init();
     catalog::lake_summary::init();
     catalog::sightings::init();
+    table::indexes::observations::init();
     engine::client::outage::init();
     scan::statistics::init();
     lake::init();

@@ -105,7 +105,7 @@ def test_a_large_table_is_indexed_in_the_background(db):
 
 
 @pytest.mark.parametrize("kind", ["wal", "by_partitions"])
-@pytest.mark.parametrize("method", ["gin (tags)", "gist (int4range(n, id))", "spgist (v)", "brin (id)"])
+@pytest.mark.parametrize("method", ["gist (int4range(n, id))", "spgist (v)", "brin (id)"])
 def test_kinds_for_the_heap_only(db, kind, method):
     with db.transaction(force_rollback=True):
         db.execute(f"CREATE INDEX other ON {kind}.t USING {method}")

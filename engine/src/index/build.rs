@@ -10,6 +10,7 @@ use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use coldfront_core::frame::Failure;
+use coldfront_core::index::seek::Values;
 use coldfront_lake::LakeError;
 use futures::future::join_all;
 
@@ -234,6 +235,12 @@ impl Target {
         Ok(())
     }
 
+    /// Whether no computed key of a row is too long.
+    fn fits_blocks(&self, keys: &[u8]) -> bool {
+        let fits = |key: &[u8]| key.len() <= KEY_MAX_BYTES;
+        fits(keys) || (self.layout.is_inverted() && Values(keys).flatten().all(fits))
+    }
+
     /// Adds a run of the keys that PostgreSQL has computed. Files that the state lacks are ignored.
     pub fn add_computed(
         &self,
@@ -263,8 +270,12 @@ impl Target {
                     let member = &mut members[number];
                     let position =
                         position.map(i64::cast_unsigned).filter(|at| *at < member.rows).ok_or_else(invalid)?;
-                    match key.filter(|key| key.len() <= KEY_MAX_BYTES) {
+                    match key.filter(|key| self.fits_blocks(key)) {
                         _ if member.is_void => {}
+                        Some(keys) if self.layout.is_inverted() => {
+                            let row = (number as u32, position);
+                            Values(keys).flatten().try_for_each(|key| sorter.push_posting(key, row))?
+                        }
                         Some(key) if self.layout.fields.is_empty() => {
                             sorter.push((key, number as u32, position), &[])?
                         }

@@ -27,11 +27,17 @@ const GROUP_MAX_BYTES: u64 = 256 << 20;
 /// is read would fill again the space that tiering has freed.
 const SHARE_DIVISOR: u64 = 5;
 const SHARE_MIN_BYTES: u64 = 64 << 20;
+/// A copy is about this many times as large as its row group.
+const COPY_GROWTH: u64 = 3;
 
 impl Target {
+    fn share(&self, data_bytes: u64) -> u64 {
+        if self.store.has_size(None) { SHARE_MIN_BYTES.max(data_bytes / SHARE_DIVISOR) } else { u64::MAX }
+    }
+
     /// Whether the copies are within the table's share, once those that have not been used recently are removed.
     fn has_room_for_copy(&self, data_bytes: u64) -> bool {
-        let share = if self.store.has_size(None) { SHARE_MIN_BYTES.max(data_bytes / SHARE_DIVISOR) } else { u64::MAX };
+        let share = self.share(data_bytes);
         let fits = || lock(&self.table.copies).values().map(|copy| copy.run.bytes()).sum::<u64>() < share;
         let has_room = fits() || {
             self.table.remove_copies(|_, copy| copy.used_ms.load(Relaxed) + RECENT_MS < now_ms());
@@ -93,6 +99,18 @@ impl Target {
             }
         }
         Ok(())
+    }
+
+    /// Returns the share of the rows that have copies, or will get them if they are read.
+    pub fn expected_copied_percent(&self, state: &State) -> u8 {
+        let (rows, bytes) =
+            lock(&self.table.copies).values().fold((0, 0), |sum, it| (sum.0 + it.run.rows(), sum.1 + it.run.bytes()));
+        let needed = match rows {
+            0 => (COPY_GROWTH * state.bytes) as f64,
+            _ => bytes as f64 / rows as f64 * state.rows as f64,
+        };
+        let room = self.share(state.bytes).min(self.store.limit()).max(bytes);
+        (100.0 * room as f64 / needed.max(1.0)).min(100.0) as u8
     }
 
     pub fn copied_rows(&self, state: &State) -> u64 {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use coldfront_core::frame::Failure;
 use coldfront_core::index::Definition;
 use coldfront_core::index::requests::{Build, Coverage};
+use coldfront_core::index::seek::CacheReport;
 use iceberg::spec::TableMetadata;
 
 use super::base::{Error, Result, lock};
@@ -163,9 +164,11 @@ impl Target {
         let lacks_keys = runs.iter().any(|run| lacks_keys(run, state, &view));
         let obstacle = uncovered.iter().find_map(|file| self.obstacle(file));
         let filters = self.describe_filters(state, is_canceled)?.filters;
+        let cache = Some(CacheReport { copied_percent: self.expected_copied_percent(state), latency_us: 0 });
         let (copied_rows, contents) = (self.copied_rows(state), lock(&self.index.contents));
         Ok(Coverage {
             copied_rows,
+            cache,
             is_building: is_building && !uncovered.is_empty(),
             uncovered: uncovered.into_iter().map(name_and_rows).collect(),
             lacks_space: obstacle == Some(Error::Full.to_string()),

@@ -84,12 +84,19 @@ impl Projection {
         start..bytes.len()
     }
 
-    /// Adds the row at a cursor, with its values if local files have them.
-    pub fn add(&self, target: &Target, state: &State, file: usize, entry: &Cursor<'_>, hits: &mut Hits) {
-        let (key, _, position) = entry.place();
-        let values = match &self.in_entry {
-            Some(positions) if positions.is_empty() => Some(0..0),
-            Some(positions) => {
+    /// Adds a row, with its values if local files have them. A row that was named by its position has no entry.
+    pub fn add(
+        &self,
+        target: &Target,
+        state: &State,
+        (file, position): (usize, u64),
+        entry: Option<&Cursor<'_>>,
+        hits: &mut Hits,
+    ) {
+        let key = entry.map_or(&[][..], |entry| entry.place().0);
+        let values = match self.in_entry.as_ref().zip(entry) {
+            _ if self.fields.is_empty() => Some(0..0),
+            Some((positions, entry)) => {
                 let mut row = Vec::with_capacity(64);
                 target.layout.decode(key, entry.payload(), &mut row);
                 Some(self.project(&row, positions, hits))

@@ -6,7 +6,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `seek`, `coverage`, `verify`, `upkeep`, `erase` | the requests, and work that follows commits or the clock |
-//! | `fetch`, `build` | the values of rows; new runs |
+//! | `fetch`, `bitmap`, `build` | the values of rows; their positions alone; new runs |
 //! | `copies`, `filters`, `merge` | writing row copies and bare filters; merging runs |
 //! | `target` | an index in one state of its table |
 //! | `store`, `registry`, `jobs` | the disk limit; the runs and copies of each table; background threads |
@@ -14,6 +14,7 @@
 //! | `files` | the format of local files |
 
 mod base;
+mod bitmap;
 mod build;
 mod copies;
 mod coverage;

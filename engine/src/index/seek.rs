@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use coldfront_core::frame::{BATCH_TARGET_BYTES, FRAME_MAX_BYTES, Failure};
-use coldfront_core::index::seek::{self, Part, Range, Reply, Seek};
+use coldfront_core::index::seek::{self, CacheReport, Part, Range, Reply, Seek, Task};
 use coldfront_core::index::{Column, Definition};
 use metrics::counter;
 
 use super::base::{self, Error, Id, Result, now_ms};
+use super::bitmap::Bitmaps;
 use super::build::{self, SMALL_ROWS};
 use super::fetch::{Hit, Hits, Projection};
 use super::files::cursor::{Cursor, Input, Merged};
@@ -82,6 +83,12 @@ impl Lookup {
             let search = Search { target, columns, state, view: &view, seek, is_canceled: Some(is_canceled) };
             match &needed_files(state, &view, seek)[..] {
                 [] => search.run(self.head()),
+                // The backend can use the positions in the other files, and scan only these.
+                uncovered if seek.task != Task::Fetch && uncovered.len() <= LISTED_FILES_MAX => {
+                    counter!(names::INDEX_DECLINED_TOTAL).increment(1);
+                    let files = uncovered.iter().map(|file| file.data.url.to_string()).collect();
+                    search.run(Reply { uncovered_files: uncovered.len() as u32, files, ..self.head() })
+                }
                 uncovered => Ok(self.leave_to_scan(uncovered.len(), search.files_to_scan(uncovered)?)),
             }
         };
@@ -136,17 +143,35 @@ struct Found {
 }
 
 impl<'a> Search<'a> {
-    fn run(&self, head: Reply) -> Result<Vec<u8>> {
+    fn run(&self, mut head: Reply) -> Result<Vec<u8>> {
         let now_ms = now_ms();
         self.state.used_ms.store(now_ms, Relaxed);
         self.target.index.used_ms.store(now_ms, Relaxed);
+        let &Self { state, view, is_canceled, seek: Seek { ranges, rows_max, task, .. }, .. } = self;
+        let bitmaps = Bitmaps { state, view, is_canceled, entries: 0.into() };
+        match task {
+            Task::Fetch => return self.fetch(head),
+            Task::Count => head.counts = ranges.iter().map(|range| bitmaps.count(range)).collect::<Result<_>>()?,
+            Task::List { within } => head.positions = bitmaps.list(ranges, within.as_ref(), (*rows_max).into())?,
+        }
+        self.target.store.seeks.increment(1);
+        Ok(seek::encode(&head))
+    }
+
+    fn fetch(&self, mut head: Reply) -> Result<Vec<u8>> {
         let mut found = self.find()?;
         while !found.unknown.is_empty() {
             self.state.load_deletes(found.unknown.into_iter(), self.may_wait()?)?;
             found = self.find()?;
         }
         if found.hits.rows.iter().any(|hit| hit.is_from_pages) {
+            let requests = || self.state.io.counters.requests.load(Relaxed);
+            let requests_before = requests();
             self.columns.decode(self.target, self.state, &mut found.hits, self.may_wait()?)?;
+            head.cache = Some(CacheReport {
+                copied_percent: self.target.expected_copied_percent(self.state),
+                latency_us: if requests() > requests_before { self.state.io.objects.latency_us() as u32 } else { 0 },
+            });
         }
         self.reply(head, &found).inspect(|_| self.target.store.seeks.increment(1))
     }
@@ -194,7 +219,10 @@ impl<'a> Search<'a> {
         found.hits.bytes.reserve(256);
         for range in &self.seek.ranges {
             let before = found.hits.rows.len();
-            let has_more = range.low < range.high && self.read(range, &mut found)?;
+            let has_more = match &range.positions {
+                Some((file, positions)) => self.read_positions(range, *file, positions, &mut found)?,
+                None => range.low < range.high && self.read(range, &mut found)?,
+            };
             found.parts.push((found.hits.rows.len() - before, has_more));
             if self.is_full(&found.hits) {
                 break;
@@ -211,19 +239,39 @@ impl<'a> Search<'a> {
             if found.hits.rows.len() >= end || self.is_full(&found.hits) {
                 return Ok(true);
             }
-            if let (_, Some((_, file)), position) = row.place()
-                && let is_deleted @ (None | Some(false)) = self.state.is_deleted(file, position)
-            {
-                found.unknown.extend(is_deleted.is_none().then_some(file));
-                self.columns.add(self.target, self.state, file, &row.cursor, &mut found.hits);
-                if is_deleted.is_none() || found.hits.rows.last().is_some_and(|hit| hit.is_from_pages) {
-                    self.may_wait()?;
-                }
+            if let (_, Some((_, file)), position) = row.place() {
+                self.add_unless_deleted((file, position), Some(&row.cursor), found)?;
             }
             self.count_step(found)?;
             rows.step()?;
         }
         Ok(false)
+    }
+
+    /// Like [`Self::read`], for a range that names its rows.
+    fn read_positions(&self, range: &Range, file: Id, positions: &[u32], found: &mut Found) -> Result<bool> {
+        let file = self.state.number_of(file).ok_or_else(|| Error::Declined("the state lacks a data file".into()))?;
+        let last_returned = range.resume.as_deref().and_then(parse_resume).map(|(_, _, position)| position);
+        for position in positions.iter().map(|at| u64::from(*at)).filter(|at| Some(*at) > last_returned) {
+            if self.is_full(&found.hits) {
+                return Ok(true);
+            }
+            self.add_unless_deleted((file, position), None, found)?;
+            self.count_step(found)?;
+        }
+        Ok(false)
+    }
+
+    fn add_unless_deleted(&self, row: (usize, u64), entry: Option<&Cursor<'_>>, found: &mut Found) -> Result<()> {
+        let is_deleted = self.state.is_deleted(row.0, row.1);
+        if is_deleted != Some(true) {
+            found.unknown.extend(is_deleted.is_none().then_some(row.0));
+            self.columns.add(self.target, self.state, row, entry, &mut found.hits);
+            if is_deleted.is_none() || found.hits.rows.last().is_some_and(|hit| hit.is_from_pages) {
+                self.may_wait()?;
+            }
+        }
+        Ok(())
     }
 
     /// A file is named by its ID, which gives the order, and by its number in the state.

@@ -86,7 +86,8 @@ fn a_file_can_be_indexed_before_the_table_has_it() {
 fn a_run_without_a_computed_key_serves_only_states_without_that_row() {
     let mut table = Table::simple();
     table.insert(&rows(0, 9));
-    table.target.index.keys = Keys::Computed { identity: "odd".into(), inputs: table.columns[..1].to_vec() };
+    table.target.index.keys =
+        Keys::Computed { identity: "odd".into(), inputs: table.columns[..1].to_vec(), is_inverted: false };
     let files = table.cover(Build::Wait).uncovered.into_iter().map(|(file, _)| file).collect();
     let keys =
         r"SELECT filename, file_row_number, CASE WHEN k <> 3 THEN '\x01a\x00\x00'::blob END FROM $t WHERE k % 2 = 1";

@@ -45,7 +45,7 @@ pub fn index_on(column: &Column, order: Order) -> Definition {
 pub fn equal(value: Value<'_>, order: Order) -> Range {
     let mut low = Vec::new();
     key::push(&mut low, value, order);
-    Range { high: key::after(low.clone()), low, resume: None }
+    Range { high: key::after(low.clone()), low, ..Range::default() }
 }
 
 pub fn request(ranges: Vec<Range>) -> Seek {

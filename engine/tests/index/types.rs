@@ -84,7 +84,7 @@ fn entries_have_the_order_and_the_values_of_the_scan() {
         table.target.index.included = columns[columns.len() - 3..].to_vec();
         table.columns = [std::slice::from_ref(key), &table.target.index.included].concat();
         let (low, high) = table.cover(Build::No).bounds.unwrap();
-        let reply = table.check(&request(vec![Range { low, high, resume: None }, equal(Value::Null, order)]), "");
+        let reply = table.check(&request(vec![Range { low, high, ..Range::default() }, equal(Value::Null, order)]), "");
         // Only the positions are compared here, because DuckDB's sort turns a negative zero into zero.
         let sorted =
             table.scan(&format!("ORDER BY {} {} NULLS LAST, k", key.name, if is_descending { "DESC" } else { "" }));

@@ -260,6 +260,7 @@ BEGIN
     PERFORM coldfront._warn_of_unprotected_warehouse() FROM pg_class
       WHERE oid = relation AND (relkind <> 'r' OR dry_run IS NOT FALSE);
     IF dry_run IS NOT FALSE THEN
+        PERFORM coldfront._report_hot_indexes(relation, v_method);
         v_summary := format('coldfront: %s would be tiered by %s%s', relation, v_method, v_summary);
         IF v_due_share > 0 THEN
             v_summary := v_summary || E'.\n' || coldfront._estimate_first_pass(relation, v_method, v_due_share);

@@ -1,14 +1,32 @@
-//! The settings of the indexes of cold rows.
+//! The settings of the indexes of cold rows, and of the choice between them and other plans.
 
-use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
+use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum};
 
 static COLD_INDEXES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static LAKE_SUMMARIES: GucSetting<bool> = GucSetting::<bool>::new(true);
 static SIZE_MB: GucSetting<i32> = GucSetting::<i32>::new(-1);
+static FORCE_PLAN: GucSetting<ForcedPlan> = GucSetting::<ForcedPlan>::new(ForcedPlan::Off);
+
+/// How a statement reads cold rows whatever the costs are, as far as that is possible.
+#[derive(Clone, Copy, PartialEq, Eq, PostgresGucEnum)]
+pub enum ForcedPlan {
+    #[name = c"off"]
+    Off,
+    #[name = c"index"]
+    Index,
+    #[name = c"scan"]
+    Scan,
+    #[name = c"engine"]
+    Engine,
+}
+
+pub fn forced_plan() -> ForcedPlan {
+    FORCE_PLAN.get()
+}
 
 /// Whether scans may use indexes. Key checks use them as long as they have space.
 pub fn serve_scans() -> bool {
-    COLD_INDEXES.get() && have_space()
+    COLD_INDEXES.get() && have_space() && matches!(forced_plan(), ForcedPlan::Off | ForcedPlan::Index)
 }
 
 pub fn trust_summaries() -> bool {
@@ -24,6 +42,14 @@ pub fn size_mb() -> Option<u64> {
 }
 
 pub(super) fn init() {
+    GucRegistry::define_enum_guc(
+        c"coldfront.force_plan",
+        c"Makes the planner read cold rows through an index, by a scan or with query pushdown, whatever the costs are.",
+        c"This is meant for comparing plans.",
+        &FORCE_PLAN,
+        GucContext::Userset,
+        GucFlags::EXPLAIN,
+    );
     GucRegistry::define_bool_guc(
         c"coldfront.cold_indexes",
         c"Enables the planner's use of indexes for cold rows.",

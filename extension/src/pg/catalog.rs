@@ -293,6 +293,24 @@ pub fn analyzed_rows(relation: pg_sys::Oid) -> f64 {
     with_relation(relation, pg_sys::AccessShareLock, |opened| unsafe { (*(*opened).rd_rel).reltuples }.max(0.0).into())
 }
 
+/// Returns how closely the values of a column follow the physical order of the rows, or zero if that is unknown.
+pub fn correlation(relation: pg_sys::Oid, attribute: i16) -> f32 {
+    let (cache, kind) = (pg_sys::SysCacheIdentifier::STATRELATTINH as i32, pg_sys::STATISTIC_KIND_CORRELATION as i32);
+    let (mut slot, wanted) = (pg_sys::AttStatsSlot::default(), pg_sys::ATTSTATSSLOT_NUMBERS as i32);
+    // SAFETY: the tuple is pinned until it is released, and a slot of this kind has one number.
+    unsafe {
+        let tuple = pg_sys::SearchSysCache3(cache, relation.into(), attribute.into(), false.into());
+        if tuple.is_null() {
+            return 0.0;
+        }
+        let is_known = pg_sys::get_attstatsslot(&raw mut slot, tuple, kind, pg_sys::InvalidOid, wanted);
+        let correlation = if is_known { *slot.numbers } else { 0.0 };
+        pg_sys::free_attstatsslot(&raw mut slot);
+        pg_sys::ReleaseSysCache(tuple);
+        correlation
+    }
+}
+
 /// Returns ANALYZE's estimate of the number of values in a column, or their negated share of the rows.
 pub fn n_distinct(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
     let is_inherited = relation_kind(relation) == b'p';

@@ -16,13 +16,31 @@ use crate::{
     catalog::registry::parse_table_ref,
     ddl::real_constraints,
     error::{Error, OrRaise, Result},
-    table::indexes::upkeep::{self, IndexedTable, attempt},
+    pg::{catalog, privilege},
+    table::indexes::{
+        description::Indexes,
+        upkeep::{self, IndexedTable, attempt},
+    },
 };
 
 #[pg_extern]
 fn _describe_index(index: Oid, wait_ms: i32) -> JsonB {
     let limit = Duration::from_millis(wait_ms.unsigned_abs().into());
     JsonB(attempt(Some(limit), || report(index, Build::No)).unwrap_or_else(|cause| unknown(&cause)))
+}
+
+#[pg_extern]
+fn _would_cover(index: Oid) -> bool {
+    // SAFETY: the lookup raises an error unless the OID is that of an index, and both relations are open while they are used.
+    unsafe {
+        let table = pg_sys::IndexGetRelation(index, false);
+        catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
+            let describe =
+                || catalog::with_relation(index, pg_sys::AccessShareLock, |it| Indexes::would_cover(opened, it));
+            // Loading an index folds the constants of its expressions, which runs the owner's functions.
+            privilege::as_restricted_owner(catalog::owner(table), describe)
+        })
+    }
 }
 
 #[pg_extern]

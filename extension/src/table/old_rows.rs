@@ -190,6 +190,16 @@ pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSl
         rows.current(id).cloned().map(Ok).or_else(|| rows.places.get(&id).map(|row| rows.spool.read(row.place)))
     });
     let mut words = words.ok_or_else(|| not_locked(table))??;
+    // SAFETY: the row belongs to the table.
+    unsafe { store_spooled(table, id, &mut words, slot) };
+    Ok(())
+}
+
+/// Like [`store`], for a row that was read from a [`Spool`].
+///
+/// # Safety
+/// The row and the slot have the row type of `table`.
+pub unsafe fn store_spooled(table: pg_sys::Oid, id: u64, words: &mut [u64], slot: *mut pg_sys::TupleTableSlot) {
     // SAFETY: the words hold a composite datum of the table's row type, whose header has its length.
     unsafe {
         let data: pg_sys::HeapTupleHeader = words.as_mut_ptr().cast();
@@ -197,7 +207,6 @@ pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSl
             pg_sys::HeapTupleData { t_len: pgrx::varsize_4b(data.cast()) as u32, t_data: data, ..Default::default() };
         store(table, id, slot, true, || pg_sys::heap_copytuple(&raw mut tuple));
     }
-    Ok(())
 }
 
 /// Gives a slot the tuple that `form` allocates, with the header of a frozen row. Its `xmin` is right only if the tuple

@@ -1,7 +1,11 @@
 //! Plans the scan of a real table. PostgreSQL's own paths would read the heap part only, so all of them are replaced.
 
+mod bitmaps;
 mod blocks;
 mod costs;
+mod prices;
+mod pushdown_cost;
+mod ranges;
 pub mod seeks;
 pub mod short_plan;
 pub mod sizes;
@@ -18,12 +22,48 @@ use super::{
 };
 use crate::{catalog::real_tables, deparse::table_rows, pg::node};
 use costs::{Costs, FEW_ROWS, Need, PAGE_ROWS_MAX, Verdict};
+use prices::Prices;
+use pushdown_cost::PushdownCost;
 use short_plan::PlannedScan;
 
 /// The cost of sorting a row of the heap part below a LIMIT.
 const SORT_COST: f64 = 0.03;
-/// An aggregation of this many rows is worth being planned a second time.
-const REPORT_ROWS: f64 = 5_000.0;
+/// The cost of passing on a row of the heap part, which PostgreSQL's own scan of a hot tier would save.
+const HOT_ROW_COST: f64 = 0.01;
+
+/// What a path tells its plan.
+#[derive(Clone, Copy, Default)]
+struct Notes {
+    /// This is missing for a scan of hot rows only.
+    need: Option<i32>,
+    sorts_heap_part: bool,
+    /// The cost and the rows of the heap part alone.
+    heap_part: (f64, f64),
+}
+
+impl Notes {
+    fn pack(need: Need, sorts_heap_part: bool, (cost, rows): (f64, f64)) -> *mut pg_sys::List {
+        node::int_list([need as i32, sorts_heap_part.into(), cost as i32, rows as i32])
+    }
+
+    /// Returns `None` for a path of any other kind.
+    unsafe fn of(path: *mut pg_sys::Path) -> Option<Self> {
+        // SAFETY: each cast follows a check of the tag, and the methods identify the provider.
+        unsafe {
+            if let Some(projection) = node::cast::<pg_sys::ProjectionPath, _>(path, Tag::T_ProjectionPath) {
+                return Self::of((*projection).subpath);
+            }
+            let custom = &*node::cast::<pg_sys::CustomPath, _>(path, Tag::T_CustomPath)?;
+            std::ptr::eq(custom.methods, &raw const PATH_METHODS.0).then_some(())?;
+            let [need, sorts, cost, rows] = node::integers(custom.custom_private)[..] else { return None };
+            Some(Self { need: Some(need), sorts_heap_part: sorts == 1, heap_part: (cost.into(), rows.into()) })
+        }
+    }
+
+    fn needs(&self, need: Need) -> bool {
+        self.need == Some(need as i32)
+    }
+}
 
 /// Runs `f` if a relation is a real table. The planner has locked it.
 unsafe fn with_real_table(relation: pg_sys::Oid, f: impl FnOnce(pg_sys::Relation)) {
@@ -80,9 +120,7 @@ pub unsafe extern "C-unwind" fn replace(
                 }
                 _ => {}
             }
-            paths.into_iter().for_each(|own| {
-                add_paths((root, rel), (table, lake.as_deref()), (&costs, &conditions, &wanted), is_lookup, own)
-            });
+            paths.into_iter().for_each(|own| add_paths(rel, table, (&costs, &conditions, &wanted), is_lookup, own));
         });
     }
 }
@@ -130,8 +168,8 @@ unsafe fn add_hot_path(rel: *mut RelOptInfo, own: *mut pg_sys::Path) {
 
 /// Adds the scans that read the heap part as one of PostgreSQL's paths does: without order, and in the order of the query.
 unsafe fn add_paths(
-    (root, rel): (*mut PlannerInfo, *mut RelOptInfo),
-    (table, lake): (pg_sys::Relation, Option<&Lake>),
+    rel: *mut RelOptInfo,
+    table: pg_sys::Relation,
     (costs, restrictions, wanted): (&Costs, &[*mut pg_sys::Node], &[SortKey]),
     is_lookup: bool,
     own: *mut pg_sys::Path,
@@ -143,31 +181,18 @@ unsafe fn add_paths(
         let conditions = [restrictions, &joins].concat();
         let is_lookup = is_lookup || (!joins.is_empty() && lookups::find(table, (*rel).relid, &conditions).is_some());
         let child = (!is_lookup).then(|| hot_paths::as_child(own)).flatten();
+        let weight = costs.heap_weight(&*own, wanted);
         let add = |order: &[SortKey], sorts: bool| {
             let custom = new_path(rel, (*own).param_info);
             let path = &mut (*custom).path;
-            let (rows, is_joined) = (path.rows, !joins.is_empty());
-            let mut cold = costs.of_scan((&conditions, &joins), rows, is_lookup, order);
-            // No index may tempt the planner away from a page that does without the lake.
-            if let Some(lake) = lake
-                && (cold.need == Need::Scan
-                    || (cold.need == Need::Keys && !order.is_empty())
-                    || (is_joined && !is_lookup && lake.upper_bound.is_none()))
-                && (is_joined || !costs.begins_with_hot_rows(wanted))
-                && let Some((_, by_index)) =
-                    (seeks::Scan { root, rel, lake, conditions: &conditions, order, rows, is_joined }).choose()
-                && by_index.need != Need::Scan
-            {
-                cold = by_index;
-            }
-            // PostgreSQL has charged for the cold rows too. Any other heap part is small, so its cost only breaks ties.
-            let weight = if lake.is_some_and(|lake| lake.keeps_hot_rows) { 1.0 } else { 0.001 };
-            let total = (*own).total_cost + if sorts { path.rows * SORT_COST } else { 0.0 };
+            let cold = costs.of_scan((&conditions, &joins), path.rows, is_lookup, (order, wanted));
+            let heap_rows = if costs.verdict == Verdict::Excluded { path.rows } else { (*own).rows };
+            let total = (*own).total_cost + heap_rows * if sorts { SORT_COST } else { HOT_ROW_COST };
             path.startup_cost = cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost };
             path.total_cost = cold.startup_cost + cold.run_cost + weight * total;
             path.pathkeys = pg_sys::list_copy_head(costs.root.query_pathkeys, order.len() as i32);
             ((*custom).custom_paths, (*custom).custom_private) =
-                (node::list(child), node::int_list([cold.need as i32, sorts.into()]));
+                (node::list(child), Notes::pack(cold.need, sorts, (weight * (*own).total_cost, weight * heap_rows)));
             pg_sys::add_path(rel, path);
         };
         add(&[], false);
@@ -238,46 +263,38 @@ unsafe extern "C-unwind" fn plan(
         if uses_version {
             xmin::note_use();
         }
-        let private = node::integers((*path).custom_private);
-        let needs = |need: Need| private.first() == Some(&(need as i32));
-        let (rows, is_joined) = ((*path).path.rows, !(*path).path.param_info.is_null());
-        let seek = lake.as_deref().and_then(|lake| match &lookup {
-            Some(lookup) => seeks::of_lookup(lake, lookup.index),
-            None if needs(Need::Nothing) => None,
-            None => Some(
-                seeks::Scan { root, rel, lake, conditions: &conditions, order: &order, rows, is_joined }.choose()?.0,
-            ),
-        });
+        let (notes, is_joined) = (Notes::of(path.cast()).unwrap_or_default(), !(*path).path.param_info.is_null());
         let is_alone = pg_sys::bms_num_members((*root).all_baserels) == 1;
-        let is_page = needs(Need::LaterRows) && is_alone;
-        // Such a page will probably go on to the lake, where a whole query can apply more conditions than a scan. The union
-        // of the tiers reads the hot partitions first too.
-        let is_search = is_page
-            && seek.is_none()
-            && rows < (*root).limit_tuples
-            && lake.as_ref().and_then(|lake| lake.cutoff).is_some_and(|cutoff| cutoff.key == order[0].attribute);
-        // The union of the tiers has parallel workers for hot rows, and also skips the lake if the cutoff excludes it.
-        let is_hot_report = needs(Need::Nothing)
-            && is_alone
-            && rows >= REPORT_ROWS
-            && (*root).query_level == 1
-            && (*(*root).parse).hasAggs
-            && (*(*root).parse).cteList.is_null()
+        let is_whole_statement = is_alone && (*root).query_level == 1 && (*(*root).glob).subplans.is_null();
+        let needs_prices = !(notes.needs(Need::Nothing) || (lookup.is_some() && is_whole_statement));
+        let prices = lake.as_deref().filter(|_| needs_prices).map(|lake| Prices::new(root, rel, lake));
+        let cold =
+            prices.as_ref().map(|prices| seeks::Scan { prices, conditions: &conditions, order: &order, is_joined });
+        let chosen = cold.as_ref().filter(|_| lookup.is_none() || is_joined).and_then(|cold| cold.choose());
+        let seek = chosen.map(|it| it.plan).or_else(|| seeks::of_lookup(lake.as_deref()?, lookup.as_ref()?.index));
+        let is_page = notes.needs(Need::LaterRows) && is_alone;
+        let is_any_page = is_page || (notes.needs(Need::IndexPage) && is_alone);
+        // The union of the tiers also skips the lake if the cutoff excludes it, unless a join takes its rows to the engine.
+        let union_skips_lake = notes.needs(Need::Nothing)
+            && is_whole_statement
+            && (*path).path.rows > FEW_ROWS
             && lake.as_ref().is_some_and(|lake| {
                 lake.keeps_hot_rows
                     && Verdict::of(root, ColdBounds::of_cutoff(lake).needs(relid, &conditions)) == Verdict::Excluded
             });
-        let scans_lake =
-            needs(Need::Scan) || is_search || (seek.is_none() && lake.is_some_and(|lake| lake.upper_bound.is_none()));
-        let (named, sorts_heap_part) = ((*rel).top_parent.as_ref().unwrap_or(&*rel), private.get(1) == Some(&1));
+        let named = (*rel).top_parent.as_ref().unwrap_or(&*rel);
         PlannedScan {
             table: (**(*root).simple_rte_array.add(named.relid as usize)).relid,
-            tuples: (*rel).tuples,
-            is_page: is_page || (needs(Need::IndexPage) && is_alone),
-            is_exact_page: is_page && is_exact && !sorts_heap_part && seek.is_some(),
-            scans_lake,
-            is_hot_report,
+            is_page: is_any_page,
+            is_exact_page: is_page && is_exact && !notes.sorts_heap_part && seek.is_some(),
+            scans_lake: notes.needs(Need::Scan)
+                || (seek.is_none() && lake.as_ref().is_some_and(|lake| lake.upper_bound.is_none())),
             has_index: seek.is_some(),
+            saves_request: !(union_skips_lake || notes.needs(Need::Index) || notes.needs(Need::IndexPage)),
+            pushdown: match is_whole_statement && (is_any_page || lookup.is_some()) {
+                true => PushdownCost::default(),
+                false => PushdownCost::new(root, cold.as_ref(), |path| Some(Notes::of(path)?.heap_part)),
+            },
         }
         .count();
         let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);
@@ -293,10 +310,10 @@ unsafe extern "C-unwind" fn plan(
             first_batch: order
                 .first()
                 .map_or(0, |_| (2.0 * (*root).limit_tuples).clamp(FEW_ROWS, 2.0 * PAGE_ROWS_MAX) as i64),
-            sorts_heap_part,
+            sorts_heap_part: notes.sorts_heap_part,
             is_joined,
             seek,
-            is_only_a_page: is_page && (*root).query_level == 1 && (*(*root).glob).subplans.is_null(),
+            is_only_a_page: is_page && is_whole_statement,
             may_stop_early: std::iter::successors(root.as_ref(), |level| level.parent_root.as_ref())
                 .any(|level| level.tuple_fraction > 0.0),
             order,

@@ -16,7 +16,7 @@ use crate::{
     catalog::{real_tables, table_changes},
     deparse::{table_rows, whole_rows},
     error::OrRaise,
-    gucs,
+    gucs::{self, indexes::ForcedPlan},
     pg::{
         node::{self, Step},
         privilege,
@@ -62,7 +62,8 @@ pub unsafe extern "C-unwind" fn expand(
 ) -> Tiers {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
     let (mut has_kept, mut has_foreign_table) = (false, false);
-    let keeps_decoupled = keeps_tiers && !is_cursor && gucs::indexes::serve_scans();
+    let forced = gucs::indexes::forced_plan();
+    let keeps_decoupled = keeps_tiers && !is_cursor && (gucs::indexes::serve_scans() || forced == ForcedPlan::Scan);
     let (mut has_decoupled, mut has_index) = (false, false);
     let mut union = |tiered: &Tiered| {
         has_kept |= keeps_tiers;
@@ -137,7 +138,8 @@ pub unsafe extern "C-unwind" fn expand(
         });
     }
     match has_kept || has_decoupled {
-        true if is_cursor || has_foreign_table || (has_decoupled && !has_index) => Tiers::Left,
+        true if is_cursor || has_foreign_table || forced == ForcedPlan::Engine => Tiers::Left,
+        true if has_decoupled && !has_index && forced != ForcedPlan::Scan => Tiers::Left,
         true => Tiers::WorthAPlan,
         false => Tiers::Replaced,
     }

@@ -11,6 +11,8 @@ const NULL_FIRST: u8 = 0;
 /// Precedes each value.
 pub const NOT_NULL: u8 = 1;
 const NULL_LAST: u8 = 2;
+/// The length of the mark that ends a [`Value::Bytes`].
+pub const TERMINATOR_BYTES: usize = 2;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Order {

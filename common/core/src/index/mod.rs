@@ -3,7 +3,9 @@
 //! Each request carries the definition of its index, so the engine needs no catalog of them.
 
 pub mod filter;
+pub mod inverted;
 pub mod key;
+pub mod positions;
 pub mod requests;
 pub mod seek;
 
@@ -23,7 +25,8 @@ pub enum Keys {
     /// The engine encodes the stored values of these columns.
     Stored(Vec<(Column, key::Order)>),
     /// PostgreSQL computes the keys from these columns. The identity changes with anything else that affects them.
-    Computed { identity: String, inputs: Vec<Column> },
+    /// In an [inverted] index, a row has any number of keys.
+    Computed { identity: String, inputs: Vec<Column>, is_inverted: bool },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

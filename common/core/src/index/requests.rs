@@ -10,7 +10,8 @@ pub enum Request {
     Cover { target: Target, build: Build },
     /// Adds a run of computed keys for these data files, and returns a [`Coverage`]. The complete input has a file name, a
     /// position and a binary key for each row that the index includes, in any order. A NULL key could not be computed, so
-    /// the file then counts as covered only in states without that row.
+    /// the file then counts as covered only in states without that row. For an inverted index, the third column has all
+    /// keys of the row, as [`super::seek::push_value`] writes them.
     Add { target: Target, files: Vec<String>, input: u64 },
     /// Removes the other indexes of the target's table, and with the last one its row copies. The target's own
     /// definition is ignored.
@@ -50,6 +51,7 @@ pub struct Coverage {
     /// The rows of the state's data files, including deleted ones.
     pub rows: u64,
     pub copied_rows: u64,
+    pub cache: Option<super::seek::CacheReport>,
     /// The data files that no run serves, with their numbers of rows.
     pub uncovered: Vec<(String, u64)>,
     pub is_building: bool,

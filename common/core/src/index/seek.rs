@@ -7,6 +7,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::positions::{FileId, Positions};
 use super::{Column, Target};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,19 @@ pub struct Seek {
     /// What the scans have cost that the statement ran for want of this index. Once a build costs no more, the request
     /// waits for it.
     pub scanned_us: u64,
+    pub task: Task,
+}
+
+/// What the reply says about the rows of the ranges.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    /// It has their values.
+    #[default]
+    Fetch,
+    /// It has [estimates](Reply::counts) of their numbers.
+    Count,
+    /// It has their [positions](Reply::positions), or only those that are also in `within`.
+    List { within: Option<Positions> },
 }
 
 /// The keys from `low`, up to but not including `high`.
@@ -41,6 +55,8 @@ pub struct Range {
     pub high: Vec<u8>,
     /// From an earlier reply in the same snapshot and direction. It stays valid when runs are merged or rebuilt.
     pub resume: Option<Vec<u8>>,
+    /// If this is set, the range has no keys, and consists of the rows at these ascending positions of a file.
+    pub positions: Option<(FileId, Vec<u32>)>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +75,21 @@ pub struct Reply {
     pub rows: Vec<(u32, u64)>,
     /// How many of the rows were decoded from Parquet pages.
     pub rows_from_pages: u32,
+    /// Set if any were.
+    pub cache: Option<CacheReport>,
+    /// For [`Task::Count`], an estimate for each range.
+    pub counts: Vec<u64>,
+    /// For [`Task::List`], the rows of the covered files, unless there are too many. `files` then has all uncovered ones.
+    pub positions: Option<Positions>,
+}
+
+/// What the planner should expect of the next lookups in the table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheReport {
+    /// The share of the rows that have copies, or will get them if they are read.
+    pub copied_percent: u8,
+    /// The latency of the store, or zero if all pages were cached.
+    pub latency_us: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,7 +18,8 @@ pub type Place<'a> = (&'a [u8], u32, u64);
 pub struct Entry<'a> {
     /// In an entry that was read from a block, the key lacks the block's prefix.
     pub place: Place<'a>,
-    /// The entry also stands for this many rows before it, whose keys and positions count down by one.
+    /// The entry also stands for this many rows before it. Without a payload, their keys and positions count down by one.
+    /// Otherwise they have the same key, and the payload is their [posting list](super::postings).
     pub span: u64,
     pub payload: &'a [u8],
 }

@@ -1,6 +1,7 @@
 //! Reads the rows of one run, or of several, in either direction.
 
 use super::block::{self, Block, Entry, Place};
+use super::postings::{self, Row};
 use super::segment::Segment;
 use crate::index::base::Result;
 
@@ -15,10 +16,12 @@ pub struct Cursor<'a> {
     /// The blocks from the root to the leaf, each with the index of an entry.
     path: Vec<(Block, usize)>,
     key: Vec<u8>,
-    file: u32,
-    position: u64,
-    /// The positions of the first and the last row of the entry.
-    span: (u64, u64),
+    row: Row,
+    /// The rows of the entry, if it has a posting list.
+    list: Vec<Row>,
+    /// The numbers of the current row and of the last one within the entry.
+    at: usize,
+    last: usize,
 }
 
 impl<'a> Cursor<'a> {
@@ -33,33 +36,47 @@ impl<'a> Cursor<'a> {
             return Ok(None);
         }
         let segment = segments.partition_point(|segment| segment.outline.last() < place);
-        let (path, key, file, position, span) = Default::default();
-        let mut cursor = Self { segments, segment, uses_cache, path, key, file, position, span };
+        let (path, key, row, list, at, last) = Default::default();
+        let mut cursor = Self { segments, segment, uses_cache, path, key, row, list, at, last };
         if segment < segments.len() {
             cursor.descend(|block| block.rank(place))?;
-            let first = cursor.span.0;
-            let before = block::partition_point((cursor.span.1 - first) as usize, |offset| {
-                cursor.move_to(first + offset as u64);
+            let before = block::partition_point(cursor.last, |at| {
+                cursor.move_to(at);
                 cursor.place() < place
             });
-            cursor.move_to(first + before as u64);
+            cursor.move_to(before);
         }
         let is_found = if is_backward { cursor.step(true)? } else { segment < segments.len() };
         Ok(is_found.then_some(cursor))
     }
 
     pub fn place(&self) -> Place<'_> {
-        (&self.key, self.file, self.position)
+        (&self.key, self.row.0, self.row.1)
     }
 
     pub fn payload(&self) -> &[u8] {
-        self.path.last().map_or(&[], |(block, index)| block.entry(*index).payload)
+        let entry = self.path.last().map(|(block, index)| block.entry(*index));
+        entry.filter(|entry| entry.span == 0).map_or(&[], |entry| entry.payload)
+    }
+
+    /// Returns the current row, and those that follow it in its posting list.
+    pub fn rest_of_list(&self) -> &[Row] {
+        if self.list.is_empty() { std::slice::from_ref(&self.row) } else { &self.list[self.at..] }
+    }
+
+    pub fn is_in_full_list(&self) -> bool {
+        self.list.len() == postings::ROWS_MAX
+    }
+
+    /// Like [`Self::step`], but moves forward past all of [`Self::rest_of_list`].
+    pub fn leave_list(&mut self) -> Result<bool> {
+        if self.list.is_empty() { self.step(false) } else { self.next_entry(false) }
     }
 
     /// Moves to the next row. After it has returned false, the cursor must not be used.
     pub fn step(&mut self, is_backward: bool) -> Result<bool> {
-        if self.position != if is_backward { self.span.0 } else { self.span.1 } {
-            self.move_to(if is_backward { self.position - 1 } else { self.position + 1 });
+        if self.at != if is_backward { 0 } else { self.last } {
+            self.move_to(if is_backward { self.at - 1 } else { self.at + 1 });
             return Ok(true);
         }
         self.next_entry(is_backward)
@@ -81,7 +98,7 @@ impl<'a> Cursor<'a> {
         }
         self.descend(|block| if is_backward { block.count() - 1 } else { 0 })?;
         if !is_backward {
-            self.move_to(self.span.0);
+            self.move_to(0);
         }
         Ok(true)
     }
@@ -99,19 +116,27 @@ impl<'a> Cursor<'a> {
             self.path.push((block, index));
         }
         let (leaf, index) = &self.path[outline.height - 1];
-        let Entry { place: (suffix, file, position), span, .. } = leaf.entry(*index);
+        let Entry { place: (suffix, file, position), span, payload } = leaf.entry(*index);
         self.key.clear();
         self.key.reserve(leaf.prefix().len() + suffix.len());
         self.key.extend_from_slice(leaf.prefix());
         self.key.extend_from_slice(suffix);
-        (self.file, self.position, self.span) = (file, position, (position - span, position));
+        (self.row, self.at, self.last) = ((file, position), span as usize, span as usize);
+        self.list.clear();
+        if span > 0 && !payload.is_empty() {
+            postings::unpack(payload, self.last, &mut self.list);
+            self.list.push(self.row);
+        }
         Ok(())
     }
 
-    fn move_to(&mut self, position: u64) {
-        if position != self.position {
-            block::shift(&mut self.key, position.wrapping_sub(self.position).cast_signed());
-            self.position = position;
+    fn move_to(&mut self, at: usize) {
+        let distance = at as i64 - std::mem::replace(&mut self.at, at) as i64;
+        if let Some(row) = self.list.get(at) {
+            self.row = *row;
+        } else if distance != 0 {
+            block::shift(&mut self.key, distance);
+            self.row.1 = self.row.1.wrapping_add_signed(distance);
         }
     }
 }
@@ -127,21 +152,22 @@ pub struct Input<'a, F> {
 
 impl<'a, F: Copy> Input<'a, F> {
     pub fn new(cursor: Cursor<'a>, naming: Naming<'a, F>) -> Self {
-        Self { file: naming(cursor.file), cursor, naming }
+        Self { file: naming(cursor.row.0), cursor, naming }
     }
 
     pub fn place(&self) -> (&[u8], Option<F>, u64) {
-        (&self.cursor.key, self.file, self.cursor.position)
+        (&self.cursor.key, self.file, self.cursor.row.1)
     }
 
     fn step(&mut self, is_backward: bool) -> Result<bool> {
-        let number = self.cursor.file;
+        let number = self.cursor.row.0;
         let has_row = match self.file {
-            None => self.cursor.next_entry(is_backward)?,
-            Some(_) => self.cursor.step(is_backward)?,
+            // Only a posting list has rows of several files.
+            None if self.cursor.list.is_empty() => self.cursor.next_entry(is_backward)?,
+            _ => self.cursor.step(is_backward)?,
         };
-        if has_row && self.cursor.file != number {
-            self.file = (self.naming)(self.cursor.file);
+        if has_row && self.cursor.row.0 != number {
+            self.file = (self.naming)(self.cursor.row.0);
         }
         Ok(has_row)
     }

@@ -4,6 +4,7 @@ pub mod block;
 pub mod cursor;
 pub mod disk;
 mod planes;
+pub mod postings;
 pub mod run;
 pub mod segment;
 pub mod sort;

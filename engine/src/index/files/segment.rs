@@ -5,10 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use super::block::{self, BlockBuilder, Entry, Place};
 use super::disk::{Destination, DiskFile, Extent, FileWriter};
+use super::postings::{self, Row};
 use crate::index::base::Result;
 
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// This limits the memory for the hashes of a filter.
+/// This limits the memory for the hashes of a filter. Without a filter, a posting list counts as one row.
 const SEGMENT_ROWS: u64 = if cfg!(test) { 3000 } else { 4 << 20 };
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -89,6 +90,9 @@ pub struct SegmentWriter<'a> {
     outline: Outline,
     /// Set while the last row is held back, because the next one may extend its span.
     span: Option<u64>,
+    /// The rows before that one which have the same key, and the number of all such rows in the segment.
+    list: Vec<Row>,
+    listed_rows: u64,
     hashes: Option<Vec<u64>>,
 }
 
@@ -96,16 +100,25 @@ impl<'a> SegmentWriter<'a> {
     pub fn create(destination: Destination<'a>, has_filter: bool) -> Result<Self> {
         let tree = Tree { output: FileWriter::create(destination)?, levels: Vec::new() };
         let outline = Outline { identity: tree.output.file.identity, ..Outline::default() };
-        Ok(Self { tree, outline, span: None, hashes: has_filter.then(Vec::new) })
+        Ok(Self { tree, outline, span: None, list: Vec::new(), listed_rows: 0, hashes: has_filter.then(Vec::new) })
     }
 
     pub fn is_full(&self) -> bool {
-        self.outline.rows >= SEGMENT_ROWS || self.tree.output.offset() >= SEGMENT_BYTES
+        let rows = self.outline.rows - if self.hashes.is_some() { 0 } else { self.listed_rows };
+        rows >= SEGMENT_ROWS || self.tree.output.offset() >= SEGMENT_BYTES
     }
 
     pub fn push(&mut self, place: Place<'_>, payload: &[u8]) -> Result<()> {
+        let last = self.outline.last();
+        let fits_list = self.list.len() + 1 < postings::ROWS_MAX && last.2 < postings::POSITION_MAX;
         match &mut self.span {
-            Some(span) if payload.is_empty() && block::is_successor(self.outline.last(), place) => *span += 1,
+            Some(0)
+                if payload.is_empty() && fits_list && last.0 == place.0 && (last.1, last.2) < (place.1, place.2) =>
+            {
+                self.list.push((last.1, last.2));
+                self.listed_rows += 1;
+            }
+            Some(span) if payload.is_empty() && self.list.is_empty() && block::is_successor(last, place) => *span += 1,
             _ => {
                 self.end_span()?;
                 match payload {
@@ -129,7 +142,12 @@ impl<'a> SegmentWriter<'a> {
 
     fn end_span(&mut self) -> Result<()> {
         let Some(span) = self.span.take() else { return Ok(()) };
-        self.tree.push(0, Entry { place: self.outline.last(), span, payload: &[] })
+        let (span, mut payload) = (span + self.list.len() as u64, Vec::new());
+        if !self.list.is_empty() {
+            postings::pack(&self.list, &mut payload);
+            self.list.clear();
+        }
+        self.tree.push(0, Entry { place: self.outline.last(), span, payload: &payload })
     }
 
     pub fn end(mut self) -> Result<(FileWriter<'a>, Outline)> {

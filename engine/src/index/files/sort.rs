@@ -1,12 +1,17 @@
 //! Sorts entries into a run, in a fixed amount of memory.
 
+use std::collections::HashMap;
+
 use super::block::{KEY_MAX_BYTES, Place};
 use super::disk::{Destination, TEMPORARY};
+use super::postings::Row;
 use super::run::{CHECK_ROWS, Member, RUN, Run, RunWriter};
 use crate::index::base::{self, Error, Result};
 use crate::request::IsCanceled;
 
 const MEMORY_BYTES: usize = if cfg!(test) { 200 << 10 } else { 32 << 20 };
+/// The memory that a key in [`Sorter::lists`] takes, apart from its bytes and its rows.
+const LIST_BYTES: usize = 128;
 
 struct Item {
     /// The first bytes of the key, which decide most comparisons.
@@ -28,12 +33,46 @@ pub struct Sorter<'a> {
     is_canceled: IsCanceled<'a>,
     bytes: Vec<u8>,
     items: Vec<Item>,
+    /// The rows of each key of an inverted index, and the memory that they take.
+    lists: HashMap<Vec<u8>, Vec<Row>>,
+    list_bytes: usize,
     spilled: Vec<Run>,
 }
 
 impl<'a> Sorter<'a> {
     pub fn new(destination: Destination<'a>, is_canceled: IsCanceled<'a>) -> Self {
-        Self { destination, is_canceled, bytes: Vec::new(), items: Vec::new(), spilled: Vec::new() }
+        let (bytes, items, lists, list_bytes, spilled) = Default::default();
+        Self { destination, is_canceled, bytes, items, lists, list_bytes, spilled }
+    }
+
+    /// Takes the place of [`Self::push`] for all entries of an inverted index. Its keys repeat so often that grouping them
+    /// is several times faster than sorting them. A row may have a key more than once.
+    pub fn push_posting(&mut self, key: &[u8], row: Row) -> Result<()> {
+        if self.list_bytes >= MEMORY_BYTES {
+            self.spill()?;
+        }
+        self.list_bytes += size_of::<Row>();
+        match self.lists.get_mut(key) {
+            Some(rows) if rows.last() == Some(&row) => {}
+            Some(rows) => rows.push(row),
+            None => {
+                self.list_bytes += LIST_BYTES + key.len();
+                self.lists.insert(key.to_vec(), vec![row]);
+            }
+        }
+        Ok(())
+    }
+
+    fn drain_lists(&mut self, writer: &mut RunWriter<'_>) -> Result<()> {
+        let mut lists: Vec<_> = self.lists.drain().collect();
+        lists.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        for (key, mut rows) in lists {
+            base::check(self.is_canceled)?;
+            rows.sort();
+            rows.into_iter().try_for_each(|(file, position)| writer.push((&key, file, position), &[]))?;
+        }
+        self.list_bytes = 0;
+        Ok(())
     }
 
     pub fn push(&mut self, (key, file, position): Place<'_>, payload: &[u8]) -> Result<()> {
@@ -53,6 +92,7 @@ impl<'a> Sorter<'a> {
     }
 
     fn drain(&mut self, writer: &mut RunWriter<'_>) -> Result<()> {
+        self.drain_lists(writer)?;
         let bytes = &self.bytes;
         self.items.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| a.place(bytes).cmp(&b.place(bytes))));
         for items in self.items.chunks(CHECK_ROWS as usize) {
@@ -79,7 +119,7 @@ impl<'a> Sorter<'a> {
             self.drain(&mut writer)?;
         } else {
             self.spill()?;
-            drop((self.items, self.bytes));
+            drop((self.items, self.bytes, self.lists));
             let numbers: Vec<_> = (0..members.len() as u32).map(Some).collect();
             writer.merge(self.spilled.iter().map(|run| (run, &numbers[..])), self.is_canceled)?;
         }

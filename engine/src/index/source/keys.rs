@@ -44,7 +44,7 @@ impl Layout {
                 let payload = definition.included.iter().chain(lossy.filter(|_| !definition.included.is_empty()));
                 fields.extend(payload.filter_map(|column| schema.field(column).ok()));
             }
-            Keys::Computed { identity, inputs } => {
+            Keys::Computed { identity, inputs, .. } => {
                 lines.push(format!("computed {identity:?}"));
                 for column in inputs {
                     // PostgreSQL reads the inputs with a scan, so they may have any type.
@@ -61,6 +61,10 @@ impl Layout {
 
     pub fn is_computed(&self) -> bool {
         matches!(self.definition.keys, Keys::Computed { .. })
+    }
+
+    pub fn is_inverted(&self) -> bool {
+        matches!(self.definition.keys, Keys::Computed { is_inverted: true, .. })
     }
 
     /// Replaces the first two buffers with the key and the payload of a row.

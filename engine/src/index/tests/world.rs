@@ -52,7 +52,7 @@ pub fn key_of(number: i64) -> Vec<u8> {
 }
 
 pub fn range(low: i64, high: i64) -> Range {
-    Range { low: key_of(low), high: key_of(high), resume: None }
+    Range { low: key_of(low), high: key_of(high), ..Range::default() }
 }
 
 impl World {

@@ -393,11 +393,10 @@ impl ColdRows {
                     }
                 },
                 Phase::Scan(..) => self.timed(|rows| rows.next_of_query(slot))?,
-                Phase::Batched(rows) => rows.next().map(|(id, row)| {
-                    pg_sys::ExecForceStoreHeapTuple(row, slot, false);
-                    ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).t_self, (*row).t_tableOid);
-                    id
-                }),
+                Phase::Batched(rows) => match rows.next().zip(self.batches.as_ref()) {
+                    Some((row, batches)) => Some(batches.store((*node.ss_currentRelation).rd_id, row, slot)?),
+                    None => None,
+                },
                 &mut Phase::Remembered(table, id) => {
                     self.phase = Phase::Done;
                     return old_rows::fetch(table, id, slot).map(|()| Some(id));

@@ -11,6 +11,7 @@ use pgrx::{
 
 use super::outer_rows::OuterRows;
 use crate::{
+    delta::bulk::spool::{Place, Spool},
     error::Result,
     pg::{
         expressions, interrupts,
@@ -20,8 +21,14 @@ use crate::{
     table::{
         cold_scan::ColdScan,
         comparisons::{self, Equality},
+        old_rows, tid,
     },
 };
+
+/// With more rows for each key than this, a batch that exceeds the memory gains nothing over a query for each key.
+const ROWS_PER_KEY_MAX: usize = 10_000;
+/// Rows in the temporary file still need 24 bytes of memory each.
+const SPILLED_ROWS_MAX: usize = 4 << 20;
 
 /// A condition `column = parameter`.
 struct Key {
@@ -33,7 +40,13 @@ struct Key {
     hashes: [pg_sys::Oid; 2],
 }
 
-pub type Row = (u64, pg_sys::HeapTuple);
+#[derive(Clone, Copy)]
+pub enum Stored {
+    InMemory(pg_sys::HeapTuple),
+    Spilled(Place),
+}
+
+pub type Row = (u64, Stored);
 
 pub struct KeyBatches {
     join: *mut pg_sys::NestLoopState,
@@ -41,8 +54,12 @@ pub struct KeyBatches {
     batch: Option<u64>,
     memory: pg_sys::MemoryContext,
     rows: HashMap<u64, Vec<Row>>,
-    /// The rows of a batch did not fit into memory. Each key then has enough rows to be worth a query.
+    /// The rows that exceed the memory of a hash table.
+    spool: Spool,
+    /// A batch had too many rows. Each key then has enough of them to be worth a query.
     has_overflowed: bool,
+    /// No other condition depends on the outer row, so a batch has no more rows than its scans would find.
+    has_only_keys: bool,
 }
 
 /// If an expression is a parameter that a join sets, returns its number and the attribute of the outer row.
@@ -75,9 +92,46 @@ impl KeyBatches {
                 Some(Key { hashes: equality.batch_hashes()?, equality, parameter, outer })
             };
             let keys: Vec<_> = conditions.iter().filter_map(key).collect();
-            let (memory, rows) = (std::ptr::null_mut(), HashMap::new());
-            (!keys.is_empty()).then_some(Self { join, keys, batch: None, memory, rows, has_overflowed: false })
+            let has_only_keys =
+                conditions.iter().filter(|it| expressions::comes_from_nodes(**it)).count() == keys.len();
+            let (batch, memory, rows, spool, has_overflowed) = Default::default();
+            (!keys.is_empty()).then_some(Self { join, keys, batch, memory, rows, spool, has_overflowed, has_only_keys })
         }
+    }
+
+    /// Returns the number of later outer rows that one query could serve in place of an index.
+    ///
+    /// # Safety
+    /// The join is running its inner side.
+    pub unsafe fn remaining_keys(&self) -> usize {
+        // SAFETY: the join is running its inner side.
+        if self.has_only_keys && !self.has_overflowed { unsafe { OuterRows::of(self.join) }.remaining() } else { 0 }
+    }
+
+    /// Whether a query has already fetched the rows for the current outer row.
+    ///
+    /// # Safety
+    /// The join is running its inner side.
+    pub unsafe fn has_current_rows(&self) -> bool {
+        // SAFETY: the join is running its inner side.
+        self.batch.is_some() && !self.has_overflowed && self.batch == unsafe { OuterRows::of(self.join) }.batch()
+    }
+
+    /// Stores a row of the current batch in a slot, and returns its ID.
+    ///
+    /// # Safety
+    /// The slot has the row type of `table`.
+    pub unsafe fn store(&self, table: pg_sys::Oid, (id, row): Row, slot: *mut pg_sys::TupleTableSlot) -> Result<u64> {
+        // SAFETY: a row lives until the next batch, and the spool has rows of the same type.
+        unsafe {
+            match row {
+                Stored::InMemory(row) => pg_sys::ExecForceStoreHeapTuple(row, slot, false),
+                // A plan that uses the version of a row reads all its columns.
+                Stored::Spilled(place) => old_rows::store_spooled(table, id, &mut self.spool.read(place)?, slot),
+            }
+            ((*slot).tts_tid, (*slot).tts_tableOid) = (tid::of_row(id), table);
+        }
+        Ok(id)
     }
 
     /// Returns the values that an expression will have in at most `count` outer rows from the current one on, if they are known.
@@ -117,7 +171,7 @@ impl KeyBatches {
                 };
                 let scan = in_temporary_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>()));
                 self.batch = outer.batch();
-                self.read(scan, slot)?;
+                self.read(scan, slot, SPILLED_ROWS_MAX.min(outer.remaining() * ROWS_PER_KEY_MAX))?;
             }
             if outer.batch().is_none() || self.has_overflowed {
                 return Ok(None);
@@ -130,12 +184,12 @@ impl KeyBatches {
         }
     }
 
-    unsafe fn read(&mut self, mut scan: ColdScan, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
-        self.rows.clear();
+    unsafe fn read(&mut self, mut scan: ColdScan, slot: *mut pg_sys::TupleTableSlot, spilled_max: usize) -> Result<()> {
+        (self.rows, self.spool) = Default::default();
         // SAFETY: the slot has a row of the table after each fetch.
         unsafe {
-            let mut room = pg_sys::get_hash_memory_limit() as isize;
-            while room > 0
+            let (mut room, mut spilled) = (pg_sys::get_hash_memory_limit() as isize, 0);
+            while spilled <= spilled_max
                 && let Some(id) = scan.next(slot)?
             {
                 interrupts::serve();
@@ -144,11 +198,20 @@ impl KeyBatches {
                     Some(pg_sys::slot_getattr(slot, key.equality.attribute.into(), &raw mut is_null))
                         .filter(|_| !is_null)
                 });
-                let copy = PgMemoryContexts::For(self.memory).switch_to(|_| pg_sys::ExecCopySlotHeapTuple(slot));
-                self.rows.entry(hash.unwrap_or_default()).or_default().push((id, copy));
-                room -= (*copy).t_len as isize + size_of::<pg_sys::HeapTupleData>() as isize;
+                let stored = if room > 0 {
+                    let copy = PgMemoryContexts::For(self.memory).switch_to(|_| pg_sys::ExecCopySlotHeapTuple(slot));
+                    room -= (*copy).t_len as isize + size_of::<pg_sys::HeapTupleData>() as isize;
+                    Stored::InMemory(copy)
+                } else {
+                    let place = self.spool.next_place();
+                    pg_sys::slot_getallattrs(slot);
+                    self.spool.push(id, slot)?;
+                    spilled += 1;
+                    Stored::Spilled(place)
+                };
+                self.rows.entry(hash.unwrap_or_default()).or_default().push((id, stored));
             }
-            self.has_overflowed = room <= 0;
+            self.has_overflowed = spilled > spilled_max;
         }
         scan.close();
         Ok(())

@@ -115,6 +115,11 @@ impl OuterRows {
         (self.rows.len() > 1).then_some(self.batch)
     }
 
+    /// Returns the number of rows of the batch that follow the current one.
+    pub fn remaining(&self) -> usize {
+        self.rows.len() - self.returned
+    }
+
     /// Returns the values of an attribute in at most `count` rows of the batch, from the current one on.
     ///
     /// # Safety

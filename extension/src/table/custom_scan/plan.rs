@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     pg::{io, node},
-    table::sort_keys::SortKey,
+    table::{indexes::bitmap::BitmapPlan, sort_keys::SortKey},
 };
 
 /// The node's expressions are the operands of `operators`, and then the engine's conditions.
@@ -35,14 +35,18 @@ pub struct Plan {
     pub seek: Option<SeekPlan>,
 }
 
-/// The index that finds the cold rows.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+/// The indexes that find the cold rows.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct SeekPlan {
     pub index: u32,
     pub variant: u8,
     pub first_rows: u32,
     /// After this many rows, a query is probably faster.
     pub rows_max: u32,
+    /// The scan tries this first, and uses it unless it finds more than the given number of rows.
+    pub bitmap: Option<(BitmapPlan, u32)>,
+    /// Otherwise the scan reads ranges of `index`. If this is false, `index` is merely one of those of the bitmap.
+    pub reads_ranges: bool,
 }
 
 impl Plan {

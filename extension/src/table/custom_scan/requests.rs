@@ -81,7 +81,7 @@ pub unsafe fn open_index(
     conditions: &[*mut pg_sys::Node],
     nested: Nested,
 ) -> Result<Option<IndexRows>> {
-    let Some(seek) = plan.seek else { return Ok(None) };
+    let Some(seek) = &plan.seek else { return Ok(None) };
     // SAFETY: the request has the table's row type.
     unsafe {
         let open = |bare: Request| {

@@ -16,6 +16,7 @@ use pgrx::{IntoDatum, PgMemoryContexts, pg_sys};
 use super::{
     description::{ColdIndex, Computed, Indexes},
     expressions::as_owner,
+    gin,
     part::Part,
 };
 use crate::{
@@ -38,8 +39,10 @@ const SLICE_ROWS: usize = 1024;
 const ERRORS_MAX: usize = 20_000;
 /// The engine takes no longer keys.
 const KEY_MAX_BYTES: usize = 60_000;
+/// All keys of a row in a GIN index have to fit into a frame.
+const ROW_KEYS_MAX_BYTES: usize = 64 << 20;
 
-/// The number of a row that the index includes, and its key unless that cannot be computed.
+/// The number of a row that the index includes, and its key or keys, unless those cannot be computed.
 type Entry = (usize, Option<Vec<u8>>);
 
 struct Computation<'a> {
@@ -115,6 +118,7 @@ impl Computation<'_> {
         let rows = batch::convert(&self.computed.inputs, false, rows).or_raise();
         // SAFETY: the slot has the table's row type and every input, and the executor's state outlives the expressions.
         catalog::with_relation(self.lake.table, pg_sys::NoLock, |table| unsafe {
+            let opened = pg_sys::index_open(self.index.oid, pg_sys::AccessShareLock as i32);
             let estate = pg_sys::CreateExecutorState();
             let slot = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsVirtual);
             let context = pg_sys::MakePerTupleExprContext(estate);
@@ -133,14 +137,35 @@ impl Computation<'_> {
                 batch::store(&rows, row, slot);
                 pg_sys::ExecQual(predicate, context).then(|| {
                     let values = states.iter().map(|state| expressions::evaluate(*state, context));
-                    let is_encoded = self.index.encode(&mut key, values.map(|(it, is_null)| (!is_null).then_some(it)));
-                    (row, (is_encoded && key.len() <= KEY_MAX_BYTES).then(|| key.clone()))
+                    let is_encoded =
+                        self.encode(opened, &mut key, values.map(|(it, is_null)| (!is_null).then_some(it)));
+                    (row, is_encoded.then(|| key.clone()))
                 })
             };
             let entries = PgMemoryContexts::For(memory).switch_to(|_| (0..rows.rows).filter_map(entry).collect());
             pg_sys::FreeExecutorState(estate);
             pg_sys::ExecDropSingleTupleTableSlot(slot);
+            pg_sys::index_close(opened, pg_sys::AccessShareLock as i32);
             entries
         })
+    }
+
+    /// Replaces `key` with what the engine gets for a row, or returns false if the index cannot have its values.
+    unsafe fn encode(
+        &self,
+        opened: pg_sys::Relation,
+        key: &mut Vec<u8>,
+        values: impl Iterator<Item = Option<pg_sys::Datum>>,
+    ) -> bool {
+        // SAFETY: the index is open, and there is a value for each of its parts.
+        unsafe {
+            if !self.index.is_gin() {
+                return self.index.encode(key, values) && key.len() <= KEY_MAX_BYTES;
+            }
+            key.clear();
+            let mut columns = self.index.parts.iter().zip(values);
+            columns.all(|(part, value)| value.is_none_or(|value| gin::Class::new(opened, part).push_keys(value, key)))
+                && key.len() <= ROW_KEYS_MAX_BYTES
+        }
     }
 }

@@ -17,6 +17,7 @@ use super::{
     computation,
     description::{ColdIndex, Computed, Indexes},
     job::Job,
+    observations,
     state::State,
 };
 use crate::{
@@ -52,7 +53,16 @@ pub fn newest_target(lake: &Lake, index: &Definition) -> Result<Option<Target>> 
 
 fn ask(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
     let Some(target) = newest_target(lake, &index.definition)? else { return Ok(Coverage::default()) };
-    indexes::request(&Request::Cover { target, build }).map_err(|error| error.on_relation(&lake.cold.relation))
+    let coverage: Coverage =
+        indexes::request(&Request::Cover { target, build }).map_err(|error| error.on_relation(&lake.cold.relation))?;
+    if let Some(report) = coverage.cache {
+        observations::note_cache(lake.table, report);
+        // An index that lacks files may still serve the next lookup, which indexes small ones itself.
+        if coverage.uncovered.is_empty() {
+            index.note_reply(true);
+        }
+    }
+    Ok(coverage)
 }
 
 pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {

@@ -1,10 +1,6 @@
 //! Describes the indexes of a real table in the engine's terms.
 
-use std::{
-    cell::Cell,
-    rc::Rc,
-    time::{Duration, Instant},
-};
+use std::{cell::Cell, rc::Rc, time::Instant};
 
 use coldfront_core::index::{
     Column, Definition, Keys,
@@ -13,22 +9,20 @@ use coldfront_core::index::{
 use pgrx::pg_sys::{self, Datum, Oid, Relation};
 
 use super::{
-    encoding::{Encoding, End},
+    encoding::End,
     expressions::{self, Expressions},
-    origin,
+    gin, observations, origin,
     part::Part,
 };
 use crate::{
     catalog::{table::Table, table_changes},
+    convert::column_types,
     fdw,
     pg::{catalog, compat, inval, memory::in_temporary_context, node},
     scan::output::Output,
     table::lake::Lake,
     validity::{Basis, Facts},
 };
-
-/// After the engine has declined a request, plans avoid many probes of the index for this long.
-const DISTRUST: Duration = Duration::from_secs(5);
 
 /// A column of the real table as the lake has it.
 pub struct Stored {
@@ -43,16 +37,15 @@ pub struct ColdIndex {
     /// Variant 0 serves equality and key checks. Variant 1 has the sort keys of ICU collations, for ranges and order.
     pub variant: u8,
     pub definition: Definition,
-    /// The key columns, up to the first that has no encoding.
+    /// The key columns, up to the first that has no encoding. A GIN index has all that have one.
     pub parts: Vec<Part>,
     /// Rows with the same encoded key have equal values in all key columns.
     pub is_exact: bool,
     pub computed: Option<Computed>,
     /// If computed keys begin with a stored column, an index of that column, whose bounds hold for them too.
     pub stored_prefix: Option<Definition>,
-    /// The attributes of the first key column and of the predicate.
+    /// The attributes of the predicate, and of the key columns that need no condition on an earlier one.
     leading: Vec<i16>,
-    declined_at: Cell<Option<Instant>>,
 }
 
 /// What PostgreSQL needs to compute the keys of an index.
@@ -108,15 +101,20 @@ impl ColdIndex {
         })
     }
 
-    /// Whether the conditions of a scan imply the predicate of the runs.
+    pub fn is_gin(&self) -> bool {
+        matches!(self.definition.keys, Keys::Computed { is_inverted: true, .. })
+    }
+
+    /// Whether the conditions of a scan imply the predicate of the runs, or else those of an arm of an OR do.
     ///
     /// # Safety
-    /// The planner has checked the predicates of the relation's indexes.
-    pub unsafe fn has_rows_for(&self, info: &pg_sys::IndexOptInfo) -> bool {
+    /// The planner has checked the predicates of the relation's indexes, and the arm refers to that relation.
+    pub unsafe fn has_rows_for(&self, info: &pg_sys::IndexOptInfo, arm: &[*mut pg_sys::Node]) -> bool {
         let predicate = self.computed.as_ref().map(|it| it.expressions.predicate).filter(|it| !it.is_null());
-        predicate.is_none_or(|own| {
-            // SAFETY: both predicates are valid.
-            info.predOK && unsafe { expressions::is_same(own.cast(), info.indpred.cast(), (*info.rel).relid) }
+        // SAFETY: both predicates and the conditions are valid.
+        predicate.is_none_or(|own| unsafe {
+            (info.predOK || pg_sys::predicate_implied_by(info.indpred, node::list(arm.iter().copied()), false))
+                && expressions::is_same(own.cast(), info.indpred.cast(), (*info.rel).relid)
         })
     }
 
@@ -126,12 +124,11 @@ impl ColdIndex {
     }
 
     pub fn note_reply(&self, is_covered: bool) {
-        self.declined_at.set((!is_covered).then(Instant::now));
+        observations::note_coverage(self.oid, self.variant, is_covered);
     }
 
-    /// The planner cannot ask the engine, on which statements on hot rows must not depend.
     pub fn was_declined_recently(&self) -> bool {
-        self.declined_at.get().is_some_and(|at| at.elapsed() < DISTRUST)
+        observations::lacks_files(self.oid, self.variant)
     }
 }
 
@@ -195,12 +192,31 @@ impl Indexes {
         }
     }
 
+    /// Whether an index would cover the cold rows of its table, which need not have any yet.
+    ///
+    /// # Safety
+    /// The index and its table are open.
+    pub unsafe fn would_cover(table: Relation, index: Relation) -> bool {
+        // SAFETY: both relations are open.
+        unsafe {
+            let stored = |at| {
+                let own = Some(&*compat::attribute((*table).rd_att, at)).filter(|own| !own.attisdropped)?;
+                let ty = column_types::column_type(own.atttypid, own.atttypmod).ok()?;
+                let column = Column { name: catalog::text(own.attname.data.as_ptr()), ty };
+                Some(Stored { column, typmod: own.atttypmod, foreign_attribute: own.attnum })
+            };
+            let columns = (0..(*(*table).rd_att).natts).map(stored).collect();
+            Self { columns, all: Vec::new() }.describe(index).is_some()
+        }
+    }
+
     /// Returns the variants of an index.
     unsafe fn describe(&self, index: Relation) -> Option<Vec<ColdIndex>> {
         // SAFETY: the index is open, and has an expression for each key column whose attribute number is zero.
         unsafe {
             let (form, method) = (&*(*index).rd_index, (*(*index).rd_rel).relam);
-            ([pg_sys::BTREE_AM_OID, pg_sys::HASH_AM_OID].contains(&method) && !form.indisexclusion).then_some(())?;
+            ([pg_sys::BTREE_AM_OID, pg_sys::HASH_AM_OID, pg_sys::GIN_AM_OID].contains(&method) && !form.indisexclusion)
+                .then_some(())?;
             let expressions = Rc::new(Expressions::of(index)?);
             let mut keys = node::members(expressions.keys).into_iter();
             let part = |(at, attribute): (usize, &i16)| match *attribute {
@@ -208,7 +224,10 @@ impl Indexes {
                 attribute => Part::of_column(index, at, attribute, self.column(attribute)?.column.ty),
             };
             let attributes = form.indkey.values.as_slice(form.indnkeyatts as usize);
-            let parts: Vec<_> = attributes.iter().enumerate().map_while(part).collect();
+            let parts: Vec<_> = match method {
+                pg_sys::GIN_AM_OID => attributes.iter().enumerate().filter_map(part).collect(),
+                _ => attributes.iter().enumerate().map_while(part).collect(),
+            };
             let has_sort_keys = method == pg_sys::BTREE_AM_OID && parts.iter().any(|it| it.with_sort_key().is_some());
             let sorted = has_sort_keys.then(|| parts.iter().map(|it| it.with_sort_key().unwrap_or(*it)).collect());
             let variants = std::iter::once(parts).chain(sorted).zip(0..);
@@ -246,7 +265,7 @@ impl Indexes {
             let inputs = inputs.into_iter().flatten().filter(|input| !others.contains(input) && is_small(*input));
             let included = others.iter().copied().chain(inputs).map(column).collect::<Option<_>>()?;
             let prefix = stored(first).filter(|_| computed.is_some());
-            let has_hash = parts.iter().any(|part| matches!(part.encoding, Encoding::Hash { .. }));
+            let has_hash = parts.iter().any(|part| part.encoding.is_hash());
             Some(ColdIndex {
                 oid: (*index).rd_id,
                 variant,
@@ -254,9 +273,11 @@ impl Indexes {
                 is_exact: !has_hash && parts.len() == form.indnkeyatts as usize,
                 computed,
                 stored_prefix: prefix.map(|keys| Definition { keys, included: Vec::new(), is_unique: false }),
-                leading: attributes(first, expressions),
+                leading: attributes(
+                    if (*(*index).rd_rel).relam == pg_sys::GIN_AM_OID { &parts } else { first },
+                    expressions,
+                ),
                 parts,
-                declined_at: Cell::new(None),
             })
         }
     }
@@ -279,8 +300,16 @@ impl Indexes {
             attributes(parts, expressions).into_iter().map(input).collect::<Option<_>>()?;
         let mut facts = Facts::new();
         parts.iter().for_each(|part| part.describe(&mut facts));
+        // SAFETY: the index is open.
+        let is_inverted = unsafe { (*(*index).rd_rel).relam } == pg_sys::GIN_AM_OID;
         // SAFETY: the index is open, the lookup accepts any attribute, and both lists are null or valid.
         unsafe {
+            for part in parts.iter().filter(|_| is_inverted) {
+                let extract = gin::Class::new(index, part).function_oid(pg_sys::GIN_EXTRACTVALUE_PROC);
+                facts.add_text(&format!("gin {} {}", part.number, extract.to_u32()));
+                facts.add_function(extract);
+                facts.add_collation(part.collation);
+            }
             for attribute in attributes(parts, expressions) {
                 let (stored, ty) =
                     (self.column(attribute)?, pg_sys::get_atttype((*(*index).rd_index).indrelid, attribute));
@@ -298,7 +327,7 @@ impl Indexes {
         let identity = format!("{:016x} {build:?}", basis.fingerprint);
         let (expressions, [failed_at, interrupted_at, delegated_at]) = (expressions.clone(), <[_; 3]>::default());
         let computed = Computed { expressions, inputs, basis, failed_at, interrupted_at, delegated_at };
-        Some((Keys::Computed { identity, inputs: columns }, computed))
+        Some((Keys::Computed { identity, inputs: columns, is_inverted }, computed))
     }
 }
 

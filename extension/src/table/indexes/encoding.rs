@@ -87,6 +87,11 @@ impl Encoding {
         }
     }
 
+    /// Whether different values can have the same key.
+    pub fn is_hash(self) -> bool {
+        matches!(self, Self::Hash { .. })
+    }
+
     /// Whether encoding a value of the column may leave something in the current memory context.
     pub fn allocates(self) -> bool {
         matches!(self, Self::Label(_) | Self::Hash { .. })

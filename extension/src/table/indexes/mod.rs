@@ -3,14 +3,19 @@
 //! A [`search`] matches conditions to the [description] of an index, [`ranges`] turns their values into ranges of keys,
 //! and a [`reader`] fetches the rows. The ranges may be too wide, so every caller tests the rows itself. The engine may
 //! decline any request, so every caller can also scan.
+//!
+//! For an OR, for several indexes and for a [`gin`] index, a [`bitmap`] first finds the positions of the rows.
 
+pub mod bitmap;
 mod computation;
 pub mod coverage;
 pub mod description;
 pub mod encoding;
 pub mod events;
 mod expressions;
+pub mod gin;
 pub mod job;
+pub mod observations;
 mod origin;
 mod part;
 pub mod ranges;

@@ -7,7 +7,7 @@ use pgrx::pg_sys::{self, Node, Oid, Relation};
 
 use super::encoding::Encoding;
 use crate::{
-    pg::collation,
+    pg::{collation, compat},
     table::comparisons::{may_ignore_collation, unlabeled},
     validity::Facts,
 };
@@ -21,17 +21,19 @@ const NULLS_FIRST: i16 = 2;
 /// A key column.
 #[derive(Clone, Copy)]
 pub struct Part {
+    /// The number of the column in its index, from one.
+    pub number: i16,
     /// Zero for an expression.
     pub attribute: i16,
     /// Null for a column of the table.
     pub expression: *mut Node,
-    /// The input type of the operator class.
+    /// The input type of the operator class or, in a GIN index, of the class that compares the keys.
     pub input: Oid,
     pub encoding: Encoding,
     /// The engine can apply the encoding to the stored values.
     pub is_stored: bool,
     pub order: Order,
-    /// A B-tree operator family.
+    /// A B-tree operator family, or that of a GIN index.
     pub family: Oid,
     pub collation: Oid,
     /// The keys have the order of that family under that collation.
@@ -45,9 +47,14 @@ fn operators(ty: Oid) -> pg_sys::TypeCacheEntry {
     let flags = pg_sys::TYPECACHE_BTREE_OPFAMILY
         | pg_sys::TYPECACHE_HASH_OPFAMILY
         | pg_sys::TYPECACHE_EQ_OPR
+        | pg_sys::TYPECACHE_CMP_PROC
         | pg_sys::TYPECACHE_HASH_EXTENDED_PROC;
     // SAFETY: the lookup returns an entry, or raises an error.
     unsafe { *pg_sys::lookup_type_cache(ty, flags as i32) }
+}
+
+fn or_default(collation: Oid) -> Oid {
+    if collation == Oid::INVALID { pg_sys::DEFAULT_COLLATION_OID } else { collation }
 }
 
 impl Part {
@@ -76,18 +83,49 @@ impl Part {
     unsafe fn new(index: Relation, at: usize, ty: Oid, stored: Option<ColumnType>) -> Option<Self> {
         // SAFETY: each array has an entry for each key column.
         unsafe {
-            let index = &*index;
-            let (family, input) = (*index.rd_opfamily.add(at), *index.rd_opcintype.add(at));
-            let (collation, options) = (*index.rd_indcollation.add(at), *index.rd_indoption.add(at));
+            let class = (*(*index).rd_opfamily.add(at), *(*index).rd_opcintype.add(at));
+            let (collation, options) = (*(*index).rd_indcollation.add(at), *(*index).rd_indoption.add(at));
+            let order = Order { is_descending: options & DESCENDING != 0, nulls_first: options & NULLS_FIRST != 0 };
+            let part = match (*(*index).rd_rel).relam {
+                pg_sys::GIN_AM_OID => Self { family: class.0, collation, ..Self::of_gin_keys(index, at, collation)? },
+                _ => Self::of_class(class, collation, ty, stored)?,
+            };
+            Some(Self { number: at as i16 + 1, order, ..part })
+        }
+    }
+
+    /// Keys that a GIN class takes for equal must get the same bytes, so its comparison has to be a known one.
+    unsafe fn of_gin_keys(index: Relation, at: usize, collation: Oid) -> Option<Self> {
+        // SAFETY: the index is open, and its attributes have the types of the keys.
+        unsafe {
+            let ty = operators(pg_sys::getBaseType((*compat::attribute((*index).rd_att, at as i32)).atttypid));
+            let compare = pg_sys::index_getprocid(index, at as i16 + 1, pg_sys::GIN_COMPARE_PROC as u16);
+            let is_bytewise = [pg_sys::F_GIN_CMP_TSLEXEME, pg_sys::F_GIN_COMPARE_JSONB].contains(&compare.to_u32());
+            (ty.btree_opf != Oid::INVALID && (is_bytewise || [Oid::INVALID, ty.cmp_proc].contains(&compare)))
+                .then_some(())?;
+            let collation = if is_bytewise { pg_sys::C_COLLATION_OID } else { or_default(collation) };
+            Self::of_class((ty.btree_opf, ty.btree_opintype), collation, ty.type_id, None)
+        }
+    }
+
+    /// Returns the collation that GIN passes to the functions of its class.
+    pub fn support_collation(&self) -> Oid {
+        or_default(self.collation)
+    }
+
+    fn of_class((family, input): (Oid, Oid), collation: Oid, ty: Oid, stored: Option<ColumnType>) -> Option<Self> {
+        // SAFETY: the lookups accept any OID, or raise an error.
+        unsafe {
             let is_polymorphic = pg_sys::get_typtype(input) as u8 == pg_sys::TYPTYPE_PSEUDO;
             let compared = operators(if is_polymorphic { pg_sys::getBaseType(ty) } else { input });
             let hashed = Self {
+                number: 0,
                 attribute: 0,
                 expression: null_mut(),
                 input,
                 encoding: Encoding::Hash { ty: compared.type_id, input, collation },
                 is_stored: false,
-                order: Order { is_descending: options & DESCENDING != 0, nulls_first: options & NULLS_FIRST != 0 },
+                order: Order::default(),
                 family: compared.btree_opf,
                 collation,
                 is_ordered: false,

@@ -39,13 +39,13 @@ pub unsafe fn of(search: &Search, parts: &[Part], values: Values) -> Option<Vec<
     let range = |prefix: &Vec<u8>| Range {
         low: [&prefix[..], &within.low].concat(),
         high: [&prefix[..], &within.high].concat(),
-        resume: None,
+        ..Range::default()
     };
     Some(prefixes.iter().filter(|_| within.low < within.high).map(range).collect())
 }
 
 pub fn with_prefix(prefix: Vec<u8>) -> Range {
-    Range { high: key::after(prefix.clone()), low: prefix, resume: None }
+    Range { high: key::after(prefix.clone()), low: prefix, ..Range::default() }
 }
 
 fn encoded(value: Value, part: &Part) -> Vec<u8> {

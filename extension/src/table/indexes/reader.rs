@@ -3,7 +3,7 @@
 use std::{cell::RefCell, rc::Rc};
 
 use coldfront_core::{
-    frame::{Scope, Source},
+    frame::{Frame, Scope, Source},
     index::seek::{self, Reply, Seek, Subject},
 };
 use pgrx::pg_sys::{self, Datum};
@@ -11,6 +11,7 @@ use pgrx::pg_sys::{self, Datum};
 use super::{
     coverage,
     description::{ColdIndex, Indexes},
+    observations,
     state::State,
 };
 use crate::{
@@ -50,6 +51,13 @@ pub struct Counts {
     pub rows_from_copies: u64,
     pub rows_from_pages: u64,
     pub uncovered_files: u64,
+}
+
+/// A reply, and where the values of its rows begin in its frame.
+struct Answer {
+    reply: Reply,
+    frame: Frame,
+    values_at: usize,
 }
 
 /// The rows of a reply. Some values are in the memory context in which it was received.
@@ -170,22 +178,50 @@ impl Reader {
         self.state.own_changes.is_none()
     }
 
-    /// Returns the rows of the request's first ranges, or `None` if they have to be scanned.
-    pub fn seek(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
-        let before = self.counts;
-        match self.seek_once(request)? {
-            None if self.counts.seeks > before.seeks
-                && coverage::catch_up(&self.lake, &self.index, request.scanned_us) =>
-            {
-                self.counts.uncovered_files = before.uncovered_files;
-                self.seek_once(request)
-            }
-            found => Ok(found),
-        }
+    /// Whether a scan can be restricted to the files that a reply names. It reads the same ones only in a committed state.
+    pub fn shares_files_with_scans(&self) -> bool {
+        self.can_resume() && self.state.staged.is_empty()
     }
 
-    fn seek_once(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
+    pub fn indexes(&self) -> &Indexes {
+        &self.indexes
+    }
+
+    /// Counts or lists rows in any index of the table. With `may_compute`, missing keys may be computed first.
+    pub fn locate(&mut self, index: &Rc<ColdIndex>, request: &mut Seek, may_compute: bool) -> Result<Option<Reply>> {
+        let subject = subject(&self.lake, (&self.indexes, index), &self.state, &[]);
+        Ok(self.ask(index, &subject, request, may_compute)?.map(|answer| answer.reply))
+    }
+
+    /// Returns the rows of the request's first ranges, or `None` if they have to be scanned.
+    pub fn seek(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
         self.files_to_scan.clear();
+        let Some(answer) = self.ask(&self.index.clone(), &self.subject.clone(), request, true)? else {
+            return Ok(None);
+        };
+        if answer.reply.uncovered_files == 0 {
+            return self.with_snapshot(|reader| reader.visible_rows(answer)).map(Some);
+        }
+        if self.shares_files_with_scans() {
+            self.files_to_scan = answer.reply.files;
+        }
+        Ok(None)
+    }
+
+    fn with_snapshot<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        // SAFETY: the snapshot is registered until `close`.
+        let outcome = unsafe { in_scope(self.snapshot, self.ignores_isolation, || work(self)) };
+        outcome.map_err(|error| error.on_relation(&self.lake.cold.relation))
+    }
+
+    /// Returns `None` if the state can no longer be read through an index.
+    fn ask(
+        &mut self,
+        index: &ColdIndex,
+        subject: &[u8],
+        request: &mut Seek,
+        may_compute: bool,
+    ) -> Result<Option<Answer>> {
         if self.state.own_changes.is_some_and(|changes| changes != self.lake.own_changes()) {
             return Ok(None);
         }
@@ -194,48 +230,52 @@ impl Reader {
             Version::At(id) => Some(id),
             Version::Empty => return Ok(None),
         };
-        // SAFETY: the snapshot is registered until `close`.
-        let found = unsafe { in_scope(self.snapshot, self.ignores_isolation, || self.exchange(request)) };
-        found.map_err(|error| error.on_relation(&self.lake.cold.relation))
+        let answer = self.with_snapshot(|reader| reader.exchange(subject, request))?;
+        let uncovered = answer.reply.uncovered_files;
+        if uncovered > 0 && may_compute && coverage::catch_up(&self.lake, index, request.scanned_us) {
+            return self.ask(index, subject, request, false);
+        }
+        self.counts.uncovered_files = self.counts.uncovered_files.max(uncovered.into());
+        // Rows that are named by their positions need no run, so they say nothing about the index.
+        if request.ranges.first().is_some_and(|range| range.positions.is_none()) {
+            index.note_reply(uncovered == 0);
+        }
+        Ok(Some(answer))
     }
 
-    unsafe fn exchange(&mut self, request: &mut Seek) -> Result<Option<(Rows, Vec<Found>)>> {
+    fn exchange(&mut self, subject: &[u8], request: &mut Seek) -> Result<Answer> {
         let table = &self.lake.cold.table;
-        let frame = indexes::seek(request, &self.subject, self.state.own_changes.is_some())
+        let frame = indexes::seek(request, subject, self.state.own_changes.is_some())
             .map_err(|error| snapshot::expired(table, self.state.version, &error).unwrap_or(error))?;
         let (reply, values): (Reply, _) = seek::decode(&frame.payload).map_err(|_| malformed())?;
         self.counts.seeks += 1;
         self.counts.rows_from_pages += u64::from(reply.rows_from_pages);
         self.counts.rows_from_copies += (reply.rows.len() as u64).saturating_sub(reply.rows_from_pages.into());
-        self.counts.uncovered_files = self.counts.uncovered_files.max(reply.uncovered_files.into());
-        self.index.note_reply(reply.uncovered_files == 0);
-        let read = Version::of_snapshot(reply.snapshot);
-        // SAFETY: the snapshot is registered until `close`.
-        unsafe {
-            // A scan that takes the place of a declined request must agree with later requests.
-            if !std::mem::replace(&mut self.is_pinned, true) {
-                watermark::served(table, self.state.version, Some(reply.sequence));
-                self.state.pin(&self.lake, read, self.snapshot)?;
-            }
-            if reply.uncovered_files > 0 {
-                // A scan reads the same files only in a committed state.
-                if self.can_resume() && self.state.staged.is_empty() {
-                    self.files_to_scan = reply.files;
-                }
-                return Ok(None);
-            }
-            if self.tombstones.is_none() && !reply.rows.is_empty() {
-                self.tombstones = Some(self.open_delta(read)?);
-            }
+        if let Some(report) = reply.cache {
+            observations::note_cache(self.lake.table, report);
         }
-        let rows = self.convert(&reply, values)?;
+        // A scan that takes the place of a declined request must agree with later requests.
+        if !std::mem::replace(&mut self.is_pinned, true) {
+            watermark::served(table, self.state.version, Some(reply.sequence));
+            // SAFETY: the snapshot is registered until `close`.
+            unsafe { self.state.pin(&self.lake, Version::of_snapshot(reply.snapshot), self.snapshot) }?;
+        }
+        Ok(Answer { reply, values_at: frame.payload.len() - values.len(), frame })
+    }
+
+    fn visible_rows(&mut self, Answer { reply, frame, values_at }: Answer) -> Result<(Rows, Vec<Found>)> {
+        if self.tombstones.is_none() && !reply.rows.is_empty() {
+            // SAFETY: the snapshot is registered until `close`.
+            self.tombstones = Some(unsafe { self.open_delta(Version::of_snapshot(reply.snapshot)) }?);
+        }
+        let rows = self.convert(&reply, &frame.payload[values_at..])?;
         let mut numbers = 0..rows.ids.len();
         let visible = |part: seek::Part| Found {
             rows: numbers.by_ref().take(part.rows as usize).filter(|row| self.is_visible(&rows, *row)).collect(),
             resume: part.resume,
         };
         let found: Vec<_> = reply.ranges.into_iter().map(visible).collect();
-        if found.is_empty() { Err(malformed()) } else { Ok(Some((rows, found))) }
+        if found.is_empty() { Err(malformed()) } else { Ok((rows, found)) }
     }
 
     unsafe fn open_delta(&self, read: Version) -> Result<Tombstones> {

@@ -59,7 +59,7 @@ impl Test {
         matches!(self, Self::Equals(_) | Self::IsNull)
     }
 
-    fn operands(&self) -> &[Operand] {
+    pub fn operands(&self) -> &[Operand] {
         match self {
             Self::Equals(one) | Self::IsAmong(one) | Self::Prefix { text: one, .. } => std::slice::from_ref(one),
             Self::Bound { operands, .. } => operands,
@@ -136,8 +136,22 @@ unsafe fn is_column(part: &Part, relid: pg_sys::Index, expression: *mut Node) ->
     }
 }
 
-/// Returns the B-tree strategy and the other operand if an operator compares the column.
+/// Returns the B-tree strategy and the other operand if an operator compares the column in a way that its keys serve.
 unsafe fn comparison(
+    column: (&Part, pg_sys::Index),
+    operator: (Oid, Oid),
+    operands: [*mut Node; 2],
+) -> Option<(u32, Operand)> {
+    // SAFETY: the arguments are passed on unchanged.
+    let found = unsafe { operation(column, operator, operands) };
+    found.filter(|(strategy, _)| *strategy == pg_sys::BTEqualStrategyNumber || column.0.is_ordered)
+}
+
+/// Returns the strategy and the other operand if an operator of the column's family is applied to the column.
+///
+/// # Safety
+/// The operands are those of the operator, and refer to the table as `relid`.
+pub(super) unsafe fn operation(
     (part, relid): (&Part, pg_sys::Index),
     (operator, collation): (Oid, Oid),
     [left, right]: [*mut Node; 2],
@@ -149,9 +163,8 @@ unsafe fn comparison(
             false => is_column(part, relid, right).then(|| (pg_sys::get_commutator(operator), left))?,
         };
         let strategy = pg_sys::get_op_opfamily_strategy(operator, part.family) as u32;
-        let is_served = strategy == pg_sys::BTEqualStrategyNumber || (strategy != 0 && part.is_ordered);
         let has_collation = part.collation == Oid::INVALID || part.collation == collation;
-        (is_served && has_collation && !comparisons::uses_row(value, relid)).then(|| {
+        (strategy != 0 && has_collation && !comparisons::uses_row(value, relid)).then(|| {
             let (mut own, mut ty) = (Oid::INVALID, Oid::INVALID);
             pg_sys::op_input_types(operator, &raw mut own, &raw mut ty);
             (strategy, Operand { value, ty })

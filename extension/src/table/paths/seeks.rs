@@ -1,62 +1,67 @@
-//! Chooses the index through which a scan reads its cold rows.
-//!
-//! Statistics of cold rows are often missing or old. A scan that finds too many rows goes on with a query, so a low estimate
-//! does little harm, unless it keeps the engine from aggregating the rows. Such queries therefore get cautious estimates.
+//! Compares the indexes through which a scan could read its cold rows with each other, and with a query.
 
-use pgrx::pg_sys::{self, Node, NodeTag as Tag, PlannerInfo, RelOptInfo};
+use pgrx::pg_sys::{self, Node, NodeTag as Tag};
 
 use super::{
-    costs::{BATCHED_KEY_COST, Estimate, FEW_ROWS, Need, READ_COST, ROW_COST},
-    statistics,
+    bitmaps,
+    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST},
+    ranges::{self, Ranges, summarizes},
 };
 use crate::{
     fdw::QUERY_COST,
-    gucs,
+    gucs::{self, indexes::ForcedPlan},
     pg::{expressions, node},
     table::{
         custom_scan::SeekPlan,
-        indexes::{
-            description::{ColdIndex, Indexes},
-            search::{Search, Test},
-        },
+        indexes::description::{ColdIndex, Indexes},
         lake::Lake,
         sort_keys::SortKey,
     },
 };
 
-/// The cost of a round trip, and of a row from a copy. Rows from pages cost more, but at most as much as a scan of their row
-/// groups, and repeated fetches lead to copies.
-const SEEK_COST: f64 = 10.0;
-const FETCH_COST: f64 = 0.5;
-/// A scan gives up an index after this many rows, unless it expects more.
-const ROWS_MAX: f64 = 2.0 * QUERY_COST / FETCH_COST;
 /// The assumed value of a LIMIT that is a parameter.
-const UNKNOWN_LIMIT: f64 = 24.0;
-/// In a cautious estimate, a range leaves at least this share of the rows with certain first columns.
-const RANGE_SHARE_MIN: f64 = 0.05;
+pub const UNKNOWN_LIMIT: f64 = 24.0;
+/// The first request of a scan that needs all its rows asks for between these numbers of them.
+const FIRST_ROWS: [f64; 2] = [500.0, 4000.0];
+/// A scan does not give up its index before it has found this many rows, nor before this many times its estimate.
+const ROWS_MAX_MIN: f64 = 128.0;
+const ESTIMATE_MARGIN: f64 = 2.0;
+/// A bitmap counts its rows before it fetches any, so it loses little if they are many. If their number is a guess, there is
+/// a good chance that they are very few, and only this share of their cost counts.
+const GUESS_WEIGHT: f64 = 0.25;
+/// A page also tries a bitmap if it expects to discard this many rows.
+const DISCARDED_ROWS: f64 = 100.0;
 
 pub struct Scan<'a> {
-    pub root: *mut PlannerInfo,
-    pub rel: *mut RelOptInfo,
-    pub lake: &'a Lake,
+    pub prices: &'a Prices,
     pub conditions: &'a [*mut Node],
     pub order: &'a [SortKey],
-    pub rows: f64,
     pub is_joined: bool,
 }
 
-struct Candidate<'a> {
-    index: &'a ColdIndex,
+/// A way to read the cold rows through indexes.
+pub struct Seek {
+    pub plan: SeekPlan,
+    /// The cost of the rows that the query is expected to need.
+    pub cost: f64,
+    /// The scan can stop when the query has enough rows.
+    pub is_page: bool,
+    /// The engine has recently declined a request, so a query will probably have to help.
+    pub lacks_files: bool,
     /// The number of rows that are expected to be fetched.
     fetched: f64,
-    /// The scan can stop when the query has enough rows.
-    is_page: bool,
 }
 
 /// Returns the plan for a scan that names one row by the key of an index.
 pub fn of_lookup(lake: &Lake, index: pg_sys::Oid) -> Option<SeekPlan> {
     gucs::indexes::serve_scans().then(|| Indexes::of(lake))??.find(index, 0)?;
-    Some(SeekPlan { index: index.to_u32(), variant: 0, first_rows: FEW_ROWS as u32, rows_max: ROWS_MAX as u32 })
+    Some(plan_for_ranges((index.to_u32(), 0)))
+}
+
+/// The limits suit a small table whose rows have copies.
+fn plan_for_ranges((index, variant): (u32, u8)) -> SeekPlan {
+    let (first_rows, rows_max) = (FIRST_ROWS[0] as u32, (QUERY_COST / COPIED_ROW_COST) as u32);
+    SeekPlan { index, variant, first_rows, rows_max, bitmap: None, reads_ranges: true }
 }
 
 /// A cheap test of whether an index could serve a range table entry of a query that has not been planned.
@@ -91,53 +96,120 @@ pub unsafe fn may_fit(lake: &Lake, statement: &pg_sys::Query, query: &pg_sys::Qu
 }
 
 impl Scan<'_> {
-    /// Returns the cheapest use of an index, if that is cheaper than a query.
+    /// Returns the cheapest use of indexes, if that is cheaper than a query.
     ///
     /// # Safety
-    /// The conditions are repeatable, and belong to the relation.
-    pub unsafe fn choose(&self) -> Option<(SeekPlan, Estimate)> {
-        let indexes = gucs::indexes::serve_scans().then(|| Indexes::of(self.lake))??;
+    /// The conditions are repeatable, and belong to the relation. That holds for the other methods too.
+    pub unsafe fn choose(&self) -> Option<Seek> {
+        gucs::indexes::serve_scans().then_some(())?;
         // SAFETY: the planner's nodes are only read.
         unsafe {
-            let usable = node::members::<pg_sys::IndexOptInfo>((*self.rel).indexlist);
-            let candidates = indexes.all.iter().filter_map(|index| {
-                let info = usable.iter().map(|info| &**info).find(|info| info.indexoid == index.oid)?;
-                index.has_rows_for(info).then(|| self.candidate(index, info))?
-            });
-            let best = candidates.min_by(|a, b| a.fetched.total_cmp(&b.fetched).then(b.is_page.cmp(&a.is_page)))?;
-            let Candidate { index, fetched, is_page } = best;
-            let first_rows = if is_page { fetched.ceil() } else { (2.0 * fetched).max(ROWS_MAX / 8.0) };
-            let plan = SeekPlan {
-                index: index.oid.to_u32(),
-                variant: index.variant,
-                first_rows: first_rows.clamp(1.0, ROWS_MAX) as u32,
-                rows_max: (4.0 * fetched).max(ROWS_MAX) as u32,
-            };
-            let is_repeated = self.is_joined || self.conditions.iter().any(|it| expressions::comes_from_nodes(*it));
-            let (opening, fetching) = (if is_repeated { BATCHED_KEY_COST } else { SEEK_COST }, fetched * FETCH_COST);
-            let estimate = match self.wanted_rows().filter(|_| is_page) {
-                Some(wanted) => {
-                    let query = QUERY_COST + (*self.rel).tuples * READ_COST + self.rows * ROW_COST;
-                    let run_cost = query.min(fetching * (self.rows / wanted).max(1.0));
-                    Estimate { need: Need::IndexPage, startup_cost: opening, run_cost }
-                }
-                None => Estimate { need: Need::Keys, startup_cost: opening + fetching, run_cost: 0.0 },
-            };
-            // The scan tries the index all the same, and so a cached plan notices when it has been built.
-            let is_in_doubt = index.was_declined_recently() && is_repeated;
-            (*(*self.root).glob).transientPlan |= is_in_doubt;
-            Some((plan, if is_in_doubt { Estimate { need: Need::Scan, ..estimate } } else { estimate }))
+            let indexes = ranges::usable_indexes(self.prices, &[]).into_iter().filter(|(index, _)| !index.is_gin());
+            let by_cost = |a: &Seek, b: &Seek| a.cost.total_cmp(&b.cost).then(b.is_page.cmp(&a.is_page));
+            let single = indexes.filter_map(|(index, info)| self.of_ranges(index, info)).min_by(by_cost);
+            let may_gain =
+                single.as_ref().is_none_or(|it| it.cost > 3.0 * SEEK_COST) && self.order.iter().all(SortKey::is_column);
+            let bitmap =
+                may_gain.then(|| bitmaps::choose(self.prices, self.conditions, self.conditions.len())).flatten();
+            let combined = bitmap.as_ref().filter(|it| !it.is_one_search()).map(|it| self.of_bitmap(it));
+            let mut best = single.into_iter().chain(combined).min_by(by_cost)?;
+            (is_forced() || best.cost < QUERY_COST || best.cost < self.query_cost()).then_some(())?;
+            self.set_limits(&mut best, bitmap);
+            Some(best)
         }
+    }
+
+    /// Decides after how many rows the scan changes its mind.
+    unsafe fn set_limits(&self, seek: &mut Seek, bitmap: Option<bitmaps::Candidate>) {
+        let (prices, [least, most]) = (self.prices, FIRST_ROWS);
+        // SAFETY: the conditions belong to the relation.
+        let (query, span, wanted) = unsafe {
+            // The query of a nested loop has many keys, and therefore prunes little by them.
+            let fixed = self.fixed_conditions();
+            (prices.query(&fixed, 1.0), prices.span(&fixed), self.wanted_rows())
+        };
+        // A scan that changes over once the index has cost as much as a query takes at most twice the best time.
+        let mut rows_max = ROWS_MAX_MIN;
+        while prices.fetch(rows_max, span) - rows_max * prices.received_row() < query {
+            rows_max *= 1.25;
+        }
+        let (plan, at_least_expected) = (&mut seek.plan, rows_max.max(ESTIMATE_MARGIN * seek.fetched));
+        plan.first_rows =
+            if seek.is_page { seek.fetched.ceil().min(most) } else { (2.0 * seek.fetched).clamp(least, most) } as u32;
+        plan.rows_max = if is_forced() { u32::MAX } else { at_least_expected as u32 };
+        match &mut plan.bitmap {
+            Some((_, limit)) => *limit = if seek.is_page || is_forced() { u32::MAX } else { rows_max as u32 },
+            // The newest rows with a word are found by their time if it is common. If it is rare after all, that would read
+            // the whole table.
+            None if seek.is_page && wanted.is_some_and(|wanted| seek.fetched > wanted + DISCARDED_ROWS) => {
+                plan.bitmap = bitmap.filter(|it| it.is_guess).map(|it| (it.plan, seek.fetched as u32));
+            }
+            None => {}
+        }
+    }
+
+    /// Returns the conditions that are the same for all outer rows.
+    ///
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn fixed_conditions(&self) -> Vec<*mut Node> {
+        // SAFETY: the conditions are expressions of this query level.
+        let is_fixed = |condition: &*mut Node| unsafe {
+            let is_join = self.is_joined && pg_sys::NumRelids(self.prices.root, *condition) > 1;
+            !is_join && ((*self.prices.root).query_level == 1 || !expressions::comes_from_nodes(*condition))
+        };
+        self.conditions.iter().copied().filter(is_fixed).collect()
+    }
+
+    /// Returns the number of cold rows that match, and the fraction of them that the query needs.
+    ///
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn matches(&self) -> (f64, f64) {
+        // SAFETY: the conditions belong to the relation.
+        unsafe {
+            let rows = (self.prices.cold_rows * self.prices.share(self.conditions)).max(1.0);
+            (rows, self.wanted_rows().map_or(1.0, |wanted| (wanted / rows).min(1.0)))
+        }
+    }
+
+    /// Returns the cost of getting the rows that are needed from a query.
+    ///
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn query_cost(&self) -> f64 {
+        let prices = self.prices;
+        // SAFETY: the conditions belong to the relation.
+        unsafe {
+            let (rows, fraction) = self.matches();
+            let read = if self.follows_files() { fraction } else { 1.0 };
+            let sorting = if self.order.is_empty() { 0.0 } else { rows * read * ENGINE_ROW_COST };
+            // A sorted scan asks again for each larger batch of rows.
+            let queries = if self.order.is_empty() || self.wanted_rows().is_some() { 1.0 } else { 2.0 };
+            queries * prices.query(self.conditions, read) + sorting + rows * fraction * prices.received_row()
+        }
+    }
+
+    /// Whether the first rows of the scan are in few files.
+    fn follows_files(&self) -> bool {
+        self.order.first().is_none_or(|key| self.prices.is_clustered(key.attribute))
+    }
+
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn is_repeated(&self) -> bool {
+        // SAFETY: the conditions are expressions.
+        self.is_joined || self.conditions.iter().any(|it| unsafe { expressions::comes_from_nodes(*it) })
     }
 
     /// Returns the number of rows after which the query will probably stop this scan.
     unsafe fn wanted_rows(&self) -> Option<f64> {
         // SAFETY: the planner's state has a query.
-        let (root, query) = unsafe { (&*self.root, &*(*self.root).parse) };
+        let (root, query) = unsafe { (&*self.prices.root, &*(*self.prices.root).parse) };
         // Nothing tells how many rows a keyset from another relation skips. Equalities are not in this list.
         // SAFETY: the list holds RestrictInfo nodes.
         let is_filtered_by_join = unsafe {
-            node::members::<pg_sys::RestrictInfo>((*self.rel).joininfo).iter().any(|it| (**it).is_pushed_down)
+            node::members::<pg_sys::RestrictInfo>((*self.prices.rel).joininfo).iter().any(|it| (**it).is_pushed_down)
         };
         let needs_all = self.is_joined
             || is_filtered_by_join
@@ -151,65 +223,69 @@ impl Scan<'_> {
         }
     }
 
-    /// Whether pushdown would return far fewer rows than the scan does.
-    unsafe fn needs_caution(&self) -> bool {
-        // SAFETY: each level has a query.
+    unsafe fn of_ranges(&self, index: &ColdIndex, info: &pg_sys::IndexOptInfo) -> Option<Seek> {
+        let prices = self.prices;
+        // SAFETY: the conditions and the predicate belong to the relation, and `indexkeys` has an entry for each column.
         unsafe {
-            let levels = std::iter::successors(self.root.as_ref(), |level| level.parent_root.as_ref());
-            levels.map(|level| &*level.parse).any(|query| summarizes(query) || !query.limitCount.is_null())
+            let ranges = Ranges::new(prices, (index, info), self.conditions);
+            let direction = ranges.search.direction(&index.parts, self.order);
+            (direction.is_some() || self.order.iter().all(SortKey::is_column)).then_some(())?;
+            let wanted = direction.and(self.wanted_rows());
+            let others = Vec::from_iter(self.conditions.iter().copied().filter(|it| !ranges.applies(*it)));
+            if ranges.is_unbounded() {
+                // Nothing tells how many rows a keyset from subqueries skips if the index cannot apply it.
+                let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(*it));
+                (wanted.is_some() && !self.order.is_empty() && !has_keyset).then_some(())?;
+            }
+            let in_ranges = ranges.rows();
+            // An index that is used has to be built and kept up to date, which most of a small table is not worth.
+            (wanted.is_some() || ranges.names_rows() || in_ranges < prices.cold_rows / 2.0 || is_forced())
+                .then_some(())?;
+            let fetched = wanted.map_or(in_ranges, |wanted| (wanted / prices.share(&others)).min(in_ranges));
+            let stored = std::slice::from_raw_parts(info.indexkeys, info.ncolumns as usize);
+            let fetching = match index.computed.is_none() && prices.reads_only(stored) {
+                true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
+                false => {
+                    let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
+                    prices.fetch(fetched, prices.span(&ranges.search.conditions) * passed)
+                }
+            };
+            let opening = if self.is_repeated() { BATCHED_KEY_COST } else { SEEK_COST };
+            Some(Seek {
+                plan: plan_for_ranges((index.oid.to_u32(), index.variant)),
+                cost: opening + fetching + fetched * prices.test(self.conditions),
+                is_page: wanted.is_some(),
+                lacks_files: index.was_declined_recently(),
+                // A page that expects fewer rows than it wants should still get them with one request.
+                fetched: fetched.max(wanted.unwrap_or(1.0)),
+            })
         }
     }
 
-    unsafe fn candidate<'a>(&self, index: &'a ColdIndex, info: &pg_sys::IndexOptInfo) -> Option<Candidate<'a>> {
-        // SAFETY: the conditions and the predicate belong to the relation.
+    unsafe fn of_bitmap(&self, bitmap: &bitmaps::Candidate) -> Seek {
+        let prices = self.prices;
+        // SAFETY: the conditions belong to the relation.
         unsafe {
-            let (relid, tuples) = ((*self.rel).relid, (*self.rel).tuples);
-            let search = Search::new(&index.parts, relid, self.conditions);
-            let direction = search.direction(&index.parts, self.order);
-            (direction.is_some() || self.order.iter().all(SortKey::is_column)).then_some(())?;
-            let wanted = direction.and(self.wanted_rows());
-            let has_order = wanted.is_some() && !self.order.is_empty();
-            (has_order || !search.conditions.is_empty() || !info.indpred.is_null()).then_some(())?;
-            let share = |conditions: &[*mut Node]| statistics::cold_share(self.root, relid, conditions);
-            let mut others = self.conditions.to_vec();
-            others.retain(|it| !search.conditions.contains(it) && !pg_sys::list_member(info.indpred, it.cast()));
-            // Nothing tells how many rows a keyset from subqueries skips if the index cannot apply it.
-            let is_unbounded = search.conditions.is_empty() && info.indpred.is_null();
-            (!(is_unbounded && others.iter().any(|it| expressions::comes_from_nodes(*it)))).then_some(())?;
-            let (listed, bounds) = search.conditions.split_at(search.listed.len());
-            let names_rows = info.unique
-                && listed.len() == index.parts.len()
-                && search.listed.iter().all(|test| !matches!(test, Test::IsNull));
-            let in_ranges = || {
-                if names_rows {
-                    return search.listed.iter().map(|test| statistics::values_of(test)).product();
-                }
-                let of_columns = match listed {
-                    _ if !self.needs_caution() => share(&search.conditions),
-                    [first, ..] if statistics::are_known(self.root, relid, *first) => {
-                        share(listed) * share(bounds).max(RANGE_SHARE_MIN)
-                    }
-                    _ => 1.0,
-                };
-                tuples * of_columns * share(&node::members(info.indpred))
-            };
-            let fetched = match wanted {
-                Some(wanted) if others.is_empty() && wanted <= ROWS_MAX / 2.0 => wanted,
-                Some(wanted) => (wanted / share(&others)).min(in_ranges()),
-                None => in_ranges(),
-            };
-            // A range on the first column usually prunes most files, whereas the rows of a key may be in any.
-            let query = QUERY_COST + if listed.is_empty() { 0.0 } else { tuples * READ_COST };
-            let is_selective = wanted.is_some() || names_rows || fetched < tuples / 2.0;
-            (is_selective && fetched * FETCH_COST <= query).then_some(Candidate {
-                index,
-                fetched,
+            let wanted = self.wanted_rows().filter(|_| self.order.is_empty());
+            let fraction = if wanted.is_some() { self.matches().1 } else { 1.0 };
+            let fetched = bitmap.share * prices.cold_rows * fraction;
+            let mut fetching = prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction)
+                + fetched * prices.test(self.conditions);
+            if bitmap.is_guess {
+                fetching = GUESS_WEIGHT * fetching.min(self.query_cost());
+            }
+            let plan = plan_for_ranges(bitmap.plan.first_index());
+            Seek {
+                plan: SeekPlan { bitmap: Some((bitmap.plan.clone(), 0)), reads_ranges: false, ..plan },
+                cost: bitmap.cost + SEEK_COST + fetching,
                 is_page: wanted.is_some(),
-            })
+                lacks_files: bitmap.lacks_files,
+                fetched: fetched.max(wanted.unwrap_or(1.0)),
+            }
         }
     }
 }
 
-fn summarizes(query: &pg_sys::Query) -> bool {
-    query.hasAggs || query.hasWindowFuncs || !query.groupClause.is_null() || !query.distinctClause.is_null()
+pub fn is_forced() -> bool {
+    gucs::indexes::forced_plan() == ForcedPlan::Index
 }

@@ -1,4 +1,4 @@
-//! Judges the plan that a statement has without pushdown.
+//! Compares the plan that a statement has without pushdown with what [pushdown would cost](super::pushdown_cost).
 
 use std::{cell::RefCell, collections::VecDeque};
 
@@ -7,32 +7,32 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::costs::ROW_COST;
-use crate::{fdw::QUERY_COST, pg::node};
+use super::pushdown_cost::PushdownCost;
+use crate::{
+    fdw::QUERY_COST,
+    gucs::{self, indexes::ForcedPlan},
+    pg::node,
+};
 
-/// Pushdown and parallel scans cannot make a plan of this cost much faster.
-const SHORT_PLAN_COST: f64 = 5.0 * QUERY_COST;
-/// What pushdown would spend on each row of a table that an index serves instead.
-const PUSHED_ROW_COST: f64 = 0.005;
-/// A table of this size may be scanned to supply the keys for an index of a larger one.
-const SMALL_TABLE_ROWS: f64 = 10_000.0;
-/// The cost of a cold row that PostgreSQL has to join or aggregate itself.
-const UNPUSHED_ROW_COST: f64 = 2.0 * ROW_COST;
+/// The cost of planning a statement a second time.
+const PLANNING_COST: f64 = 100.0;
+/// A plan that may do without the engine is kept up to this cost, even if the engine would be faster.
+const INDEPENDENT_PLAN_COST: f64 = 5.0 * QUERY_COST;
 /// A plan with more scans of real tables is not short.
 const SCANS_MAX: usize = 256;
 
 pub struct PlannedScan {
     /// The table as the statement names it.
     pub table: pg_sys::Oid,
-    pub tuples: f64,
     /// The scan is the only relation of its query, and stops early.
     pub is_page: bool,
     /// It is a page that begins with hot rows, and an index returns exactly its rows.
     pub is_exact_page: bool,
     pub scans_lake: bool,
-    /// The statement aggregates many hot rows of a table that is tiered by rows.
-    pub is_hot_report: bool,
     pub has_index: bool,
+    /// The scan may need only hot rows, whereas pushdown might ask the engine.
+    pub saves_request: bool,
+    pub pushdown: PushdownCost,
 }
 
 thread_local! {
@@ -57,7 +57,7 @@ pub struct ShortPlan(usize);
 
 #[repr(C)]
 pub struct Verdict {
-    /// The plan needs at most a few rows of the lake.
+    /// The plan is better than one with pushdown.
     pub is_short: bool,
     /// The OIDs of the tables that should keep their indexes if the others are replaced.
     pub indexed_tables: *mut pg_sys::List,
@@ -109,24 +109,25 @@ unsafe fn only_reads_indexes(plan: *mut pg_sys::Plan) -> bool {
 #[pg_guard]
 pub unsafe extern "C-unwind" fn judge(since: ShortPlan, planned: *mut pg_sys::PlannedStmt) -> Verdict {
     // SAFETY: the plan is valid.
-    let (cost, is_parallel) = unsafe { ((*(*planned).planTree).total_cost, (*planned).parallelModeNeeded) };
+    let cost = unsafe { (*(*planned).planTree).total_cost };
     PLANNED.with_borrow(|(count, last)| {
         let (scans, is_complete) = (|| last.iter().take(count - since.0), count - since.0 <= SCANS_MAX);
         let scanned = || scans().filter(|scan| scan.scans_lake);
         let indexed = || scans().filter(|scan| scan.has_index && !scan.scans_lake);
-        let indexed_rows: f64 = indexed().map(|scan| scan.tuples.round()).sum();
-        let budget = SHORT_PLAN_COST + indexed_rows * PUSHED_ROW_COST;
+        let mut alternative = PLANNING_COST + PushdownCost::total(scans().map(|scan| &scan.pushdown));
+        if scanned().next().is_none() && (*count == since.0 || scans().any(|scan| scan.saves_request)) {
+            alternative = alternative.max(INDEPENDENT_PLAN_COST);
+        }
+        // A page has been compared with a query already. The cost of its plan is no guide if the LIMIT is a parameter.
         let has_only_pages = scans().any(|scan| scan.is_page) && scans().all(|scan| scan.is_page != scan.scans_lake);
-        let is_short = is_complete
-            && scanned().all(|scan| scan.tuples <= SMALL_TABLE_ROWS && indexed_rows > SMALL_TABLE_ROWS)
-            && !is_parallel
-            && !(count - since.0 == 1 && last[0].is_hot_report)
-            && (cost < budget || has_only_pages);
-        // A table that stays may keep the work on all others from being pushed down, so it has to save more than that.
-        let loss = scanned().map(|scan| scan.tuples).sum::<f64>() * UNPUSHED_ROW_COST;
-        let stays = |scan: &&PlannedScan| {
-            !is_short && cost < budget + loss && scan.tuples > SMALL_TABLE_ROWS.max(loss / PUSHED_ROW_COST)
-        };
-        Verdict { is_short, indexed_tables: node::oid_list(indexed().filter(stays).map(|scan| scan.table)) }
+        // Without an index, this plan can only run the same queries as pushdown, and return more rows from them.
+        let has_advantage = scanned().next().is_none() || indexed().next().is_some();
+        // The tables that are scanned can still be pushed down by themselves.
+        let gain_of_scans: f64 = scanned().map(|scan| scan.pushdown.saved_transfer).sum();
+        let is_cheaper = is_complete && has_advantage && (cost - gain_of_scans < alternative || has_only_pages);
+        let is_short =
+            (is_cheaper && gain_of_scans < QUERY_COST / 2.0) || gucs::indexes::forced_plan() != ForcedPlan::Off;
+        let kept = indexed().filter(|_| is_cheaper && !is_short);
+        Verdict { is_short, indexed_tables: node::oid_list(kept.map(|scan| scan.table)) }
     })
 }
