@@ -85,6 +85,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     catalog::lake_summary::init();
     catalog::sightings::init();
     table::indexes::observations::init();
+    worker::long_pass::init();
     engine::client::outage::init();
     scan::statistics::init();
     lake::init();

@@ -125,6 +125,8 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
             tracing::info!(table = name, "continuing in the next round");
             true
         }
+        // The server's own rounds go on beside a long step, and meet its table each time.
+        Ok(Outcome::Elsewhere) if settings.is_automatic => true,
         Ok(Outcome::Elsewhere) => {
             tracing::warn!(table = name, "skipping the table while another archiver works on it");
             true

@@ -7,7 +7,7 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::{attempt::try_transaction, is_shutting_down, metrics, program, rollups};
+use super::{attempt::try_transaction, is_shutting_down, long_pass, metrics, program, rollups};
 use crate::{catalog::relocation::is_installed, gucs::maintenance::is_enabled};
 
 /// Each program, the query that has a row if it is due, and the statement that records that it could not run.
@@ -47,6 +47,7 @@ fn maintain() -> Result<(), String> {
     let mut outcome = refreshed.map(drop);
     for (name, due, record_failure) in PROGRAMS {
         if !is_shutting_down()
+            && !long_pass::has_stepped_aside(std::process::id().cast_signed())
             && ask(due)?
             && let Err(cause) = program::run(name, is_enabled)
         {

@@ -11,6 +11,7 @@ mod commands;
 mod drains;
 mod erasures;
 mod index;
+pub mod long_pass;
 mod maintenance;
 mod marks;
 mod metrics;

@@ -1,17 +1,17 @@
 //! Runs `coldfront-<name> auto` on the database of the calling worker, and gives it a way to log in.
 //!
 //! The program obeys `pg_hba.conf`. If that demands a password, it logs in as [`ROLE`], which has a random one for
-//! the duration of the run. The role belongs to the cluster, so only one program can run at a time.
+//! the duration of the run. The role belongs to the cluster, so only one worker at a time may set its password.
 
 use std::{
     process::{Child, ExitStatus},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use coldfront_core::account;
 use pgrx::{Spi, bgworkers::BackgroundWorker, pg_sys};
 
-use super::{attempt::try_transaction, children, commands, is_shutting_down, metrics, reload_config};
+use super::{attempt::try_transaction, children, commands, is_shutting_down, long_pass, metrics, reload_config};
 use crate::pg::{auth, locks};
 
 pub const ROLE: &str = "coldfront_auto_maintenance";
@@ -42,17 +42,28 @@ pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
     for [database, host, role] in try_transaction(logins)? {
         let mut command = commands::auto(name, &database, &host, &role);
         let role_lock = (role == ROLE).then(RoleLock::try_take).flatten();
-        if role == ROLE {
-            // An erasure is using the role. The work stays due.
-            if role_lock.is_none() {
-                return Ok(());
-            }
+        let is_borrowed = role == ROLE && role_lock.is_none();
+        let password = if role_lock.is_some() {
             let (password, verifier) = try_transaction(|| Ok(auth::new_password()))?;
-            set_login(Some(&verifier))?;
-            command.env("PGPASSWORD", password);
+            set_login(Some(&verifier)).map(|()| Some(password))?
+        } else {
+            long_pass::shared_password().filter(|_| is_borrowed)
+        };
+        // An erasure is using the role. The work stays due.
+        if is_borrowed && password.is_none() {
+            return Ok(());
         }
+        command.envs(password.iter().map(|password| ("PGPASSWORD", password)));
+        let began = Instant::now();
+        let goes_on = || {
+            // Only archivers keep out of each other's way.
+            if name == "archiver" {
+                long_pass::step_aside_if_late(began.elapsed(), password.as_deref().unwrap_or_default());
+            }
+            is_wanted()
+        };
         let output = metrics::capture(&mut command);
-        let ended = children::spawn(&mut command).map(|child| watch(child, is_wanted));
+        let ended = children::spawn(&mut command).map(|child| watch(child, goes_on));
         if matches!(ended, Ok(None)) {
             end_sessions(name)?;
         }
@@ -61,6 +72,8 @@ pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
             metrics::forward(name, output);
         }
         match ended.map_err(|error| format!("could not start coldfront-{name}: {error}"))? {
+            // The password has ended with the long pass.
+            Some(status) if status.code() == Some(EXIT_UNREACHABLE) && is_borrowed => return Ok(()),
             Some(status) if status.code() == Some(EXIT_UNREACHABLE) => {}
             Some(status) if !status.success() => {
                 return Err(format!("coldfront-{name} ended with {status}; see the server log"));
@@ -102,7 +115,7 @@ pub(super) fn logins() -> pgrx::spi::Result<Vec<[String; 3]>> {
 }
 
 /// Returns `None` if the program had to be stopped.
-fn watch(mut child: Child, is_wanted: fn() -> bool) -> Option<ExitStatus> {
+fn watch(mut child: Child, is_wanted: impl Fn() -> bool) -> Option<ExitStatus> {
     while BackgroundWorker::wait_latch(Some(POLL_INTERVAL)) {
         // Commands on other databases wait until every process has absorbed their signal barrier.
         pg_sys::check_for_interrupts!();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use pgrx::{bgworkers::DynamicBackgroundWorker, pg_sys};
 
-use super::start_worker;
+use super::{long_pass, start_worker};
 use crate::{catalog::relocation::is_running, gucs::maintenance::naptime};
 
 pub struct Rounds {
@@ -33,6 +33,7 @@ impl Rounds {
     /// Starts the next worker if it is due. Returns how long the caller may sleep; the end of a worker wakes it.
     pub fn advance(&mut self, databases: impl FnOnce() -> Vec<pg_sys::Oid>) -> Duration {
         let period = (self.period)();
+        self.worker.take_if(|worker| worker.pid().is_ok_and(long_pass::has_stepped_aside));
         if !(self.is_enabled)() || self.worker.as_ref().is_some_and(is_running) {
             return period;
         }
