@@ -295,6 +295,41 @@ def test_indexes_keep_operators_that_their_text_cannot_name(stack, twins):
         admin.execute("SELECT bt_index_check(indexrelid) FROM pg_index WHERE indrelid = 's.t'::regclass")
 
 
+def test_an_index_keeps_the_default_collation_on_a_column_with_another(stack, twins):
+    other = "C" if twins.db.execute("SELECT 'a' < 'B'").fetchone()[0] else "en-x-icu"
+    twins.run(f'ALTER TABLE @ ADD code text COLLATE "{other}"; UPDATE @ SET code = chr(65 + id % 23 + id % 3 / 2 * 32) || id')
+    twins.run('CREATE UNIQUE INDEX ON @ (code COLLATE "default")')
+    twins.finish()
+    twins.run("INSERT INTO @ (id, ts, code) SELECT -id, ts, code FROM h WHERE id % 10 = 0 ON CONFLICT DO NOTHING RETURNING id")
+
+
+def test_a_domain_is_not_checked_against_outdated_copies(twins):
+    twins.run("CREATE DOMAIN @_code AS int; ALTER TABLE @ ALTER kind TYPE @_code")
+    twins.advance_to("ready")
+    fails(twins.db, "ALTER DOMAIN t_code ADD CHECK (VALUE <> 3)", "23514")
+    twins.run("DELETE FROM @ WHERE kind = 3")
+    twins.run("ALTER DOMAIN @_code ADD CHECK (VALUE <> 3)")
+    twins.finish()
+
+
+@pytest.mark.parametrize("method", ["trust", "scram-sha-256"])
+def test_other_tables_have_their_turn_during_a_long_index_build(method):
+    settings = {**SETTINGS, "fsync": "off", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s"}
+    with Bare(SCRATCH / f"long-pass-{os.getpid()}", **settings) as bare, bare.connect() as db:
+        (bare.pg.data / "pg_hba.conf").write_text(f"local all all {method}\nhost all all 127.0.0.1/32 {method}\n")
+        db.execute("SELECT pg_reload_conf()")
+        db.execute("""CREATE FUNCTION held(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+                      'BEGIN WHILE NOT pg_try_advisory_xact_lock_shared(1) LOOP PERFORM pg_sleep(0.1); END LOOP; RETURN i; END'""")
+        db.execute(f"CREATE TABLE t ({COLUMNS}); INSERT INTO t {ROWS}; CREATE INDEX ON t (held(id)); CREATE TABLE other AS SELECT id, ts FROM t")
+        db.execute(f"SELECT pg_advisory_lock(1); {TIER}")
+        wait_until("the build", lambda: db.execute("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'").fetchone(), 60)
+        db.execute(TIER.replace("'t'", "'other'"))
+        finished = "SELECT count(*) FROM coldfront.row_pass WHERE phase = 'done'"
+        wait_until("the pass over the other table", lambda: db.execute(finished).fetchone() == (1,), 120)
+        db.execute("SELECT pg_advisory_unlock(1)")
+        wait_until("both passes", lambda: db.execute(finished).fetchone() == (2,), 120)
+
+
 def test_writers_do_not_queue_behind_a_discard(stack, twins):
     twins.advance_to("ready")
     with session(stack, autocommit=False) as idle, session(stack) as clerk:

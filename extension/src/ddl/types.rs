@@ -96,9 +96,10 @@ impl Column {
             pg_sys::LockRelationOid(self.entry.cold(), pg_sys::ShareLock as i32);
         }
         stale_snapshot::refuse_stale_snapshot(self.entry.cold()).or_raise();
-        let is_cold = select("SELECT coldfront._is_cold_row($1::pg_catalog.regclass)", self.entry.view(), |row| {
-            row.get::<String>(1)
-        });
+        // During a first pass, the heap has all rows, and the lake has copies that may have been deleted since.
+        let condition = "SELECT CASE WHEN coldfront._hides_lake($1::pg_catalog.regclass) THEN 'false' \
+                         ELSE coldfront._is_cold_row($1::pg_catalog.regclass) END";
+        let is_cold = select(condition, self.entry.view(), |row| row.get::<String>(1));
         let (name, table) = (quote::ident(&self.name), quote::ident(&self.entry.foreign_name));
         let query = format!("SELECT {name} FROM coldfront_cold.{table} WHERE {}", is_cold.concat());
         match (all_pass(&query, check), check) {

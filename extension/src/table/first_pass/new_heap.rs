@@ -81,6 +81,7 @@ pub fn create_index(heap: Oid, original: Oid, name: &str) -> Oid {
             let index = pg_sys::index_open(original, pg_sys::AccessShareLock as i32);
             let statement =
                 pg_sys::ffi::pg_guard_ffi_boundary(|| generateClonedIndexStmt(null_mut(), index, columns, null_mut()));
+            name_collations(statement, index);
             if !(*(*index).rd_index).indisvalid {
                 (*statement).whereClause = pg_sys::makeBoolConst(false, false);
             }
@@ -96,8 +97,34 @@ pub fn create_index(heap: Oid, original: Oid, name: &str) -> Oid {
         let none = Oid::INVALID;
         let created = pg_sys::DefineIndex(heap, statement, none, none, none, -1, false, false, false, false, true);
         xact::see_last_command();
+        assert_eq!(key_order(created.objectId), key_order(original), "the new index must sort like its original");
         created.objectId
     }
+}
+
+/// A cloned definition omits a collation that is the default of its type, and would get that of the column instead.
+unsafe fn name_collations(statement: *mut pg_sys::IndexStmt, index: pg_sys::Relation) {
+    // SAFETY: the statement has an element for each key column of the open index, and the key of the cache is an OID.
+    unsafe {
+        for (at, key) in node::members::<pg_sys::IndexElem>((*statement).indexParams).into_iter().enumerate() {
+            let collation = *(*index).rd_indcollation.add(at);
+            let schema = |row: &Row| row.oid(pg_sys::Anum_pg_collation_collnamespace as i16);
+            if let Some(schema) = tuples::cached(pg_sys::SysCacheIdentifier::COLLOID, [collation.into()], schema) {
+                let names = [pg_sys::get_namespace_name(schema), pg_sys::get_collation_name(collation)];
+                (*key).collation = node::list(names.map(|name| pg_sys::makeString(name)));
+            }
+        }
+    }
+}
+
+/// Returns the operator family, the collation and the direction of each key column.
+fn key_order(index: Oid) -> Vec<(Oid, Oid, i16)> {
+    // SAFETY: the index is open, and each array has an entry for each key column.
+    catalog::with_relation(index, pg_sys::AccessShareLock, |opened| unsafe {
+        let index = &*opened;
+        let column = |at| (*index.rd_opfamily.add(at), *index.rd_indcollation.add(at), *index.rd_indoption.add(at));
+        (0..(*index.rd_index).indnkeyatts as usize).map(column).collect()
+    })
 }
 
 /// Describes what the copies depend on. If that changes, they are of no use: the rows have other places or columns, or the
