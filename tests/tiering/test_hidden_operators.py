@@ -56,3 +56,29 @@ def test_an_undropped_table_keeps_its_rules(db):
     with db.transaction():
         db.execute("SET LOCAL ROLE reader")
         assert db.execute("SELECT id FROM u ORDER BY id").fetchall() == [(1,), (1,), (4,)]
+
+
+def test_an_undropped_table_keeps_triggers_subqueries_and_nested_keys(db):
+    db.execute("""
+        CREATE TABLE v (s citext) USING iceberg; INSERT INTO v VALUES ('OPEN'); ALTER TABLE v ADD CHECK (s IS DISTINCT FROM 'bad') NOT VALID;
+        CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER " WHEN (" BEFORE UPDATE ON v FOR EACH ROW WHEN (OLD.s IS DISTINCT FROM NEW.s) EXECUTE FUNCTION skip(') EXECUTE FUNCTION ');
+        CREATE UNIQUE INDEX ON v (NULLIF(s, 'a'), NULLIF(NULLIF(s, 'a'), 'open'));
+        ALTER TABLE v ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON v USING (NOT EXISTS (SELECT FROM h WHERE h.s IS NOT DISTINCT FROM v.s));
+        CREATE ROLE visitor; GRANT SELECT ON v, h TO visitor""")
+    db.execute("DROP TABLE v")
+    db.execute("SELECT coldfront.undrop_table('public', 'v')")
+    assert outcome(db, "INSERT INTO v VALUES ('BAD')") == "23514"
+    db.execute("INSERT INTO v VALUES ('OPEN')")
+    assert [db.execute(f"UPDATE v SET s = '{value}'").rowcount for value in ("open", "shut")] == [2, 0]
+    with db.transaction():
+        db.execute("SET LOCAL ROLE visitor")
+        assert db.execute("TABLE v").fetchall() == []
+
+
+def test_a_rollup_equals_its_query(db):
+    conditions = "s IS NOT DISTINCT FROM 'open'", "CASE s WHEN 'open' THEN true END", "(one, s) >= (1, 'open')"
+    counts = ", ".join(f"count(*) FILTER (WHERE {condition}) AS c{number}" for number, condition in enumerate(conditions))
+    db.execute(f"CALL coldfront.create_rollup('counts', $$SELECT id / 100 AS bucket, {counts} FROM t GROUP BY 1$$)")
+    db.execute("CALL coldfront.refresh_rollup('counts')")
+    assert db.execute("TABLE counts").fetchall() == [(0, 2, 2, 2)]

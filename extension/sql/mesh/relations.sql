@@ -97,11 +97,12 @@ CREATE OR REPLACE FUNCTION coldfront._describe_relation(p_ref text) RETURNS json
                'query', replace(pg_get_viewdef(v.oid), E'\n   FROM ' || source, E'\n   FROM ' || f.ftrelid::regclass),
                'options', coldfront._foreign_options(f.ftrelid),
                'columns', coldfront._column_definitions(f.ftrelid, source),
-               'checks', (SELECT string_agg(format(', CONSTRAINT %I %s', n.conname, pg_get_constraintdef(n.oid)), ''
+               'checks', (SELECT string_agg(format(', CONSTRAINT %I %s', n.conname,
+                                                   coldfront._constraint_definition(n.oid)), ''
                                             ORDER BY n.conname)
                             FROM pg_constraint AS n
                            WHERE n.conrelid = source AND n.contype = 'c'),
-               'defaults', (SELECT jsonb_object_agg(a.attname, pg_get_expr(d.adbin, d.adrelid))
+               'defaults', (SELECT jsonb_object_agg(a.attname, coldfront._expression_text(d.adbin, d.adrelid))
                               FROM pg_attrdef AS d
                               JOIN pg_attribute AS a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
                              WHERE d.adrelid = v.oid),

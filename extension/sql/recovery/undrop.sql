@@ -36,7 +36,7 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
                 CASE WHEN NOT (coldfront._is_real(p_relation) AND k.contype IN ('c', 'n') AND k.convalidated)
                      THEN format('ALTER TABLE %s %s ADD CONSTRAINT %I %s', p_relation,
                                  'ALTER ' || quote_ident(a.attname) || ' DROP NOT NULL,', k.conname,
-                                 pg_get_constraintdef(k.oid)) END
+                                 coldfront._constraint_definition(k.oid)) END
            FROM pg_constraint AS k
            LEFT JOIN pg_attribute AS a ON k.contype = 'n' AND (a.attrelid, a.attnum) = (k.conrelid, k.conkey[1])
             AND NOT coldfront._is_real(p_relation)
@@ -47,7 +47,7 @@ CREATE OR REPLACE FUNCTION coldfront._attachment_statements(p_relation regclass)
           FROM pg_rewrite
          WHERE ev_class = p_relation AND rulename <> '_RETURN'
         UNION ALL
-        SELECT tableoid, oid, 'TRIGGER', tgname, pg_get_triggerdef(oid)
+        SELECT tableoid, oid, 'TRIGGER', tgname, coldfront._trigger_definition(oid)
           FROM pg_trigger
          WHERE tgrelid = p_relation AND NOT tgisinternal)
     SELECT ARRAY(SELECT statement FROM attached WHERE statement IS NOT NULL)

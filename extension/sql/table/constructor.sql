@@ -30,7 +30,7 @@ CREATE OR REPLACE FUNCTION coldfront._column_list_of(p_relation regclass) RETURN
                                     THEN 'NOT NULL' END)
                 FROM coldfront._columns(p_relation), coldfront._column_expression(p_relation, name) AS e
                WHERE name <> coldfront._filler_column() ORDER BY "position")
-        || ARRAY(SELECT format('CONSTRAINT %I %s', conname, coldfront._portable(pg_get_constraintdef(oid), conbin, conrelid))
+        || ARRAY(SELECT format('CONSTRAINT %I %s', conname, coldfront._constraint_definition(oid))
                    FROM pg_constraint
                   WHERE conrelid = p_relation AND contype IN ('c', 'n') AND convalidated), ', ');
 $$;

@@ -224,29 +224,54 @@ CREATE OR REPLACE FUNCTION coldfront._expression_text(p_tree pg_node_tree, p_tab
     SELECT pg_get_expr(coldfront._expression_at(p_tree, p_member, true), p_table);
 $$;
 
--- Applies _expression_text to a stored expression, or to each of a list, within the text of a definition.
-CREATE OR REPLACE FUNCTION coldfront._portable(p_definition text, p_tree pg_node_tree, p_table oid) RETURNS text
+-- Applies _expression_text to one or two stored expressions, or lists of them, within the text of a definition.
+CREATE OR REPLACE FUNCTION coldfront._portable(p_definition text, p_tree pg_node_tree, p_table oid,
+                                               p_second_tree pg_node_tree DEFAULT NULL) RETURNS text
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_member  integer := 1;
     v_printed text;
     v_named   text;
 BEGIN
     -- Other kinds of nodes are printed as they are, and nearly all expressions have only those.
-    IF (p_tree::text ~ '[{](DISTINCTEXPR|NULLIFEXPR|CASETESTEXPR|ROWCOMPAREEXPR) ') IS NOT TRUE THEN
+    IF concat(p_tree, p_second_tree) !~ '[{](DISTINCTEXPR|NULLIFEXPR|CASETESTEXPR|ROWCOMPAREEXPR) ' THEN
         RETURN p_definition;
     END IF;
+    -- One expression can be a part of another, which must be replaced while it still has its text.
+    FOR v_printed, v_named IN
+        SELECT printed, named
+          FROM (VALUES (p_tree), (p_second_tree)) AS t (tree),
+               generate_series(1, current_setting('max_index_keys')::integer) AS member,
+               pg_get_expr(coldfront._expression_at(tree, member, false), p_table) AS printed,
+               coldfront._expression_text(tree, p_table, member) AS named
+         WHERE named <> printed
+         ORDER BY length(printed) DESC
     LOOP
-        v_named := coldfront._expression_text(p_tree, p_table, v_member);
-        EXIT WHEN v_named IS NULL;
-        v_printed := pg_get_expr(coldfront._expression_at(p_tree, v_member, false), p_table);
-        IF v_named <> v_printed THEN
-            p_definition := replace(p_definition, v_printed, '(' || v_named || ')');
-        END IF;
-        v_member := v_member + 1;
+        p_definition := replace(p_definition, v_printed, '(' || v_named || ')');
     END LOOP;
     RETURN p_definition;
 END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._constraint_definition(p_constraint oid) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._portable(pg_get_constraintdef(oid), conbin, conrelid) FROM pg_constraint WHERE oid = p_constraint;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._trigger_condition(p_tree pg_node_tree, p_table oid) RETURNS text
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_trigger_condition_wrapper';
+
+-- Like pg_get_triggerdef, with a WHEN condition as _expression_text would print it. Quoted names and literals are
+-- blanked before the search for the key words, which they could contain.
+CREATE OR REPLACE FUNCTION coldfront._trigger_definition(p_trigger oid) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(left(definition, strpos(blanked, ' WHEN (')) || 'WHEN ('
+                    || coldfront._trigger_condition(tgqual, tgrelid)
+                    || substr(definition, strpos(blanked, ') EXECUTE FUNCTION ')), definition)
+      FROM pg_trigger, pg_get_triggerdef(oid) AS definition,
+           LATERAL (SELECT string_agg(coalesce(repeat('_', length(token[1])), token[2]), '' ORDER BY n)
+                      FROM regexp_matches(definition, $re$('[^']*'|"[^"]*")|([^'"]+)$re$, 'g')
+                           WITH ORDINALITY AS t (token, n)) AS b (blanked)
+     WHERE oid = p_trigger;
 $$;
 
 -- Returns the query that names a violated CHECK constraint of the given columns, or NULL if they have none.

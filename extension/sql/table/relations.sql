@@ -94,7 +94,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_definition(p_constraint oid, p_for r
     SELECT string_agg(CASE WHEN t.token[1] LIKE '%.*' THEN quote_ident(c.relname) || '.*' ELSE t.token[1] END, ''
                       ORDER BY t.n)
       FROM pg_class AS c,
-           regexp_matches(pg_get_constraintdef(p_constraint), $re$(?:'[^']*')+|(?:(?:"[^"]*")+|\w+)(?:\.\*)?|.$re$, 'g')
+           regexp_matches(coldfront._constraint_definition(p_constraint),
+                          $re$(?:'[^']*')+|(?:(?:"[^"]*")+|\w+)(?:\.\*)?|.$re$, 'g')
            WITH ORDINALITY AS t (token, n)
      WHERE c.oid = p_for;
 $$;
@@ -186,13 +187,13 @@ CREATE OR REPLACE FUNCTION coldfront._table_parts(p_table regclass)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET datestyle = 'ISO, YMD'
     SET intervalstyle = postgres SET timezone = 'UTC' SET extra_float_digits = 3 AS $$
     SELECT CASE contype WHEN 'c' THEN 'check' ELSE 'key' END, conname,
-           format('ADD CONSTRAINT %I %s', conname, coldfront._portable(pg_get_constraintdef(oid), conbin, conrelid)),
+           format('ADD CONSTRAINT %I %s', conname, coldfront._constraint_definition(oid)),
            format('ALTER TABLE %s DROP CONSTRAINT %I', p_table, conname)
       FROM pg_constraint
      WHERE conrelid = p_table AND contype IN ('c', 'p', 'u')
     UNION ALL
     SELECT 'index', c.relname,
-           coldfront._portable(coldfront._portable(pg_get_indexdef(c.oid), indpred, indrelid), indexprs, indrelid),
+           coldfront._portable(pg_get_indexdef(c.oid), indpred, indrelid, indexprs),
            format('DROP INDEX %s', c.oid::regclass)
       FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
      WHERE indrelid = p_table AND indisvalid
@@ -208,7 +209,7 @@ CREATE OR REPLACE FUNCTION coldfront._table_parts(p_table regclass)
      WHERE format('%I.%I', schemaname, tablename) = p_table::text
     UNION ALL
     SELECT 'trigger', tgname,
-           concat(pg_get_triggerdef(oid),
+           concat(coldfront._trigger_definition(oid),
                   CASE WHEN tgenabled <> 'O'
                        THEN format('; ALTER TABLE %s %s TRIGGER %I', p_table,
                                    CASE tgenabled WHEN 'D' THEN 'DISABLE'

@@ -15,7 +15,7 @@ use pgrx::{
 
 use super::node;
 
-/// Returns an equivalent of an expression, which may evaluate an operand more than once.
+/// Returns an equivalent of an expression or a query, which may evaluate an operand more than once.
 ///
 /// # Safety
 /// `expression` is null or a node.
@@ -28,6 +28,9 @@ pub unsafe fn of(expression: *mut Node) -> *mut Node {
 unsafe extern "C-unwind" fn rewrite(found: *mut Node, context: *mut c_void) -> *mut Node {
     // SAFETY: each cast follows a check of the tag. Both comparisons have the layout of `OpExpr`, with two operands.
     unsafe {
+        if let Some(query) = node::cast(found, Tag::T_Query) {
+            return pg_sys::query_tree_mutator_impl(query, Some(rewrite), context, 0).cast();
+        }
         let found = pg_sys::expression_tree_mutator_impl(found, Some(rewrite), context);
         if let Some(case) = node::cast::<pg_sys::CaseExpr, _>(found, Tag::T_CaseExpr) {
             make_searched(case);

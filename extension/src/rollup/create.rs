@@ -215,6 +215,7 @@ unsafe fn build(schema: Oid, name: &str, query: *mut Query, (source, bucket): (O
     let (schema, stored_name, text) = unsafe {
         let stored =
             pg_sys::ChooseRelationName(node::c_string(&format!("_{name}")), null(), c"stored".as_ptr(), schema, false);
+        let query = crate::pg::named_operators::of(query.cast()).cast();
         let text =
             privilege::with_safe_search_path(|| config::with_settings(exact, || pg_sys::pg_get_querydef(query, false)));
         (catalog::text(pg_sys::get_namespace_name(schema)), catalog::text(stored), catalog::text(text))

@@ -17,3 +17,23 @@ fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<Stri
         Some(catalog::text(pg_sys::nodeToString(expression.cast())))
     }
 }
+
+/// Prints the WHEN condition of a trigger after [`named_operators::of`], or returns NULL if that changes nothing.
+/// `pg_get_expr` cannot do this, because the condition refers to two rows.
+#[pg_extern]
+fn _trigger_condition(tree: &str, table: pg_sys::Oid) -> Option<String> {
+    // SAFETY: the text is that of an expression, whose range table entries 1 and 2 are the old and the new row.
+    unsafe {
+        let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
+        let named = Some(named_operators::of(stored)).filter(|named| !pg_sys::equal(named.cast(), stored.cast()))?;
+        let (names, plan) =
+            (["old", "new"].map(node::c_string), node::make::<pg_sys::PlannedStmt>(pg_sys::NodeTag::T_PlannedStmt));
+        (*plan).rtable = node::list(names.map(|name| {
+            let entry = node::make::<pg_sys::RangeTblEntry>(pg_sys::NodeTag::T_RangeTblEntry);
+            ((*entry).relid, (*entry).eref) = (table, pg_sys::makeAlias(name, std::ptr::null_mut()));
+            entry
+        }));
+        let context = pg_sys::deparse_context_for_plan_tree(plan, node::list(names));
+        Some(catalog::text(pg_sys::deparse_expression(named, context, true, false)))
+    }
+}
