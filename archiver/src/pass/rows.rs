@@ -144,8 +144,6 @@ impl Tier<'_, '_> {
             // The engine indexes the moved rows in the background, so that no statement has to wait for that.
             self.step::<(bool,)>("preparing the indexes", sql::PREPARE_INDEXES, 0, None).await?;
             self.maintain(format!("VACUUM (ANALYZE) {}", self.name)).await?;
-        } else {
-            self.step::<(Option<String>,)>("sampling the cold rows", sql::ANALYZE_COLD_TIER, 0, None).await?;
         }
         Ok(true)
     }

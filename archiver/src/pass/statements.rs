@@ -55,6 +55,7 @@ pub const PACK_ROWS: &str = "SELECT coldfront._pack_next_rows($1), coldfront._bl
 pub const FIRST_PASS_STEP: &str = "SELECT coldfront._for_owner($1, '_first_pass_step'), coldfront._blocks_others()";
 pub const FINISH_FIRST_PASS: &str = "SELECT coldfront._for_owner($1, '_finish_first_pass')";
 pub const DISCARD_FIRST_PASS: &str = "SELECT coldfront._for_owner($1, '_discard_first_pass')";
-pub const ANALYZE_COLD_TIER: &str = "SELECT coldfront._for_owner($1, '_analyze_cold_tier')";
+pub const ANALYZE_COLD_TIER: &str =
+    "SELECT coldfront._for_owner(format('%I.%I', $1, $2)::regclass, '_analyze_cold_tier')";
 pub const PREPARE_INDEXES: &str = "SELECT coldfront._prepare_indexes($1)";
 pub const NEXT_ROW_PHASE: &str = "SELECT coldfront._next_row_phase($1)";

@@ -23,8 +23,19 @@ pub async fn run(lifecycle: &Lifecycle, settings: &Settings) -> Result<Outcome> 
         Ok(None) => Ok(skipped(&work)),
         Err(error) => Err(error),
     };
+    if outcome.is_ok() && lifecycle.hot_period.is_some() {
+        analyze(&mut work).await;
+    }
     lock.release(&mut work.connection).await;
     outcome
+}
+
+/// Samples the rows that have changed tiers. A failure costs only estimates, and a later pass tries again.
+async fn analyze(work: &mut Work<'_>) {
+    let query = sqlx::query(sql::ANALYZE_COLD_TIER).bind(&work.table.schema).bind(&work.table.name);
+    if let Err(error) = query.execute(&mut work.connection).await {
+        tracing::warn!(table = %work.table, %error, "could not sample the cold rows");
+    }
 }
 
 fn skipped(work: &Work<'_>) -> Outcome {

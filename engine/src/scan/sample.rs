@@ -1,6 +1,6 @@
 //! Restricts a scan to evenly spaced row groups, so that ANALYZE reads a bounded part of a large table.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
 use coldfront_lake::parquet::writer::ROW_GROUP_ROWS;
@@ -29,14 +29,18 @@ impl Sample {
         if total <= self.rows {
             return;
         }
+        files.sort_by(|a, b| (a.sequence_number, &a.url).cmp(&(b.sequence_number, &b.url)));
         let choose = || {
             let count: u64 = files.iter().map(|file| file.rows.div_ceil(PART_ROWS)).sum();
             let wanted = ((count as f64 * self.rows as f64 / total as f64).ceil() as u64).max(1);
             let all = files.iter().flat_map(|file| (0..file.rows.div_ceil(PART_ROWS)).map(move |part| (file, part)));
             let mut chosen = HashMap::<_, Vec<u64>>::new();
-            // The middle of each of `wanted` equal stretches falls into one part.
-            let middles_before = |number: u64| (2 * number * wanted + count - 1) / (2 * count);
-            for ((file, part), _) in all.zip(0..).filter(|(_, at)| middles_before(at + 1) > middles_before(*at)) {
+            // The first and the last part are among them, so that histograms reach the oldest and the newest values.
+            let numbers: HashSet<u64> = match wanted {
+                1 => [count / 2].into(),
+                _ => (0..wanted).map(|at| at * (count - 1) / (wanted - 1)).collect(),
+            };
+            for ((file, part), _) in all.zip(0..).filter(|(_, at)| numbers.contains(at)) {
                 chosen.entry(file.url.clone()).or_default().push(part);
             }
             chosen

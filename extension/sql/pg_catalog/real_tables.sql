@@ -41,6 +41,12 @@ CREATE OR REPLACE FUNCTION coldfront._switch_to_heap(p_table regclass) RETURNS v
       FROM pg_am AS m
      WHERE c.oid = p_table AND m.amname = 'heap';
     DELETE FROM pg_depend WHERE (classid, objid, refclassid) = ('pg_class'::regclass, p_table, 'pg_am'::regclass);
+    -- These statistics include cold rows, and nothing would ever replace them.
+    DELETE FROM pg_statistic
+     WHERE stainherit
+       AND starelid = ANY (p_table::oid || ARRAY(SELECT indexrelid FROM pg_index WHERE indrelid = p_table));
+    DELETE FROM pg_statistic_ext_data
+     WHERE stxdinherit AND stxoid IN (SELECT oid FROM pg_statistic_ext WHERE stxrelid = p_table);
 $$;
 
 -- Gives the parts the row security of their table, unless they have policies of their own. That closes them to direct

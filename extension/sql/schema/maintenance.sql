@@ -78,3 +78,18 @@ CREATE TABLE IF NOT EXISTS coldfront.compacted_version (
     version       text NOT NULL
 );
 COMMENT ON TABLE coldfront.compacted_version IS 'The state in which automatic compaction last found each table';
+
+-- These rows are local to this server. See maintenance/statistics.sql.
+CREATE TABLE IF NOT EXISTS coldfront.analyzed_state (
+    -- A foreign table or a partitioned table.
+    relation   oid PRIMARY KEY,
+    basis      bigint,
+    -- The table's count of inserted, updated and deleted rows, and its rows in the lake, when it was analyzed.
+    changes    bigint,
+    cold_rows  double precision,
+    -- The remaining columns describe the latest check, which may have found no need for an analysis.
+    version    text,
+    checked_at timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    has_failed boolean NOT NULL DEFAULT false
+);
+COMMENT ON TABLE coldfront.analyzed_state IS 'The state in which automatic analysis last found each table';

@@ -51,7 +51,8 @@ BEGIN
         IF v_tier.moved_below IS NULL THEN
             v_lag := greatest(v_lag, now() - v_tier.created_at);
             SELECT (histogram_bounds::text::text[])[:2] || most_common_vals::text::text[] INTO v_keys FROM pg_stats
-             WHERE (schemaname, tablename, attname) = (v_tier.nspname, v_tier.relname, p_config.time_column);
+             WHERE (schemaname, tablename, attname) = (v_tier.nspname, v_tier.relname, p_config.time_column)
+               AND NOT inherited;
         END IF;
         BEGIN
             -- A row is due once its whole period is past the hot period.

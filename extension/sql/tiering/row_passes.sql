@@ -159,22 +159,6 @@ CREATE OR REPLACE FUNCTION coldfront._has_moved_many(p_table regclass) RETURNS b
      WHERE c.oid = p_table AND iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
 $$;
 
--- Samples the cold rows again once passes have changed their number by a tenth. Autovacuum sees only the heap part.
-CREATE OR REPLACE FUNCTION coldfront._analyze_cold_tier(p_table regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_cold  regclass := coldfront._foreign_table(v_entry.foreign_table);
-    v_known float8 := (SELECT greatest(reltuples, 0) FROM pg_class WHERE oid = v_cold);
-BEGIN
-    IF (SELECT rows_moved > rows_copied FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table) THEN
-        IF abs((coldfront.table_size(p_table)).lake_rows - v_known) > 1000 + v_known / 10 THEN
-            EXECUTE format('ANALYZE %s', v_cold);
-        END IF;
-    END IF;
-END
-$$;
-
 -- Returns the block down to which the current round of shrinking has emptied the heap, or NULL if none has begun.
 CREATE OR REPLACE FUNCTION coldfront._packed_to(p_table regclass) RETURNS bigint
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

@@ -99,11 +99,16 @@ pub fn exists() -> bool {
     oid().is_some()
 }
 
-/// Returns the first matching entry, whatever the transaction's snapshot is.
-pub fn entry(matches: impl Fn(&Entry) -> bool) -> Option<Rc<Entry>> {
+/// Returns all entries, whatever the transaction's snapshot is.
+pub fn entries() -> Option<Rc<[Rc<Entry>]>> {
     let entries = COPY.take().filter(|_| SOURCE.get().is_some()).or_else(|| oid().map(read))?;
     COPY.set(Some(entries.clone()));
-    entries.iter().find(|entry| matches(entry)).cloned()
+    Some(entries)
+}
+
+/// Returns the first of [`entries`] that matches.
+pub fn entry(matches: impl Fn(&Entry) -> bool) -> Option<Rc<Entry>> {
+    entries()?.iter().find(|entry| matches(entry)).cloned()
 }
 
 /// Uses no index, because pg_upgrade creates those last.

@@ -1,46 +1,64 @@
-//! ANALYZE of a cold table. The engine draws the sample, and PostgreSQL computes the statistics.
+//! ANALYZE of a foreign table. PostgreSQL computes the statistics of its columns, and the same sample yields those that
+//! are stored with the real table. See docs/internals/statistics.md.
 
-use arrow_array::RecordBatch;
-use coldfront_core::frame::Scope;
-use pgrx::{pg_guard, pg_sys};
+mod file_order;
+mod lake_sample;
+pub mod partitioned;
 
-use super::outputs;
+use std::cell::Cell;
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Relation},
+};
+
 use crate::{
-    delta,
-    engine::{query, session},
-    error::{OrRaise, Result},
-    pg::catalog,
-    scan::batch::{self, Batch},
+    catalog::{table::Table, table_changes},
+    error::{Error, Result},
+    pg::{analysis::Analysis, catalog, config, privilege, sample::Sample},
 };
 
 /// Converts a row count to the page count that PostgreSQL expects.
 const ROWS_PER_PAGE: f64 = 100.0;
-/// The sample is drawn from at most this many times its size. With the default target, that is about 50 row groups.
-const ROWS_PER_SAMPLED_ROW: u64 = 400;
+
+thread_local! {
+    static TOLERATES_FAILURES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs an ANALYZE that keeps the former statistics, with a warning, if it cannot read the lake.
+pub fn tolerating_failures(analyze: impl FnOnce()) {
+    // SAFETY: the variable lives as long as the process, and no reference to its value exists.
+    unsafe { config::with_value(TOLERATES_FAILURES.with(Cell::as_ptr), true, analyze) }
+}
+
+/// Raises the error of a sample, unless [`tolerating_failures`] makes it a warning.
+pub fn report_failure(relation: &str, error: Error) {
+    if !TOLERATES_FAILURES.get() || error.sqlstate() == sqlstate::QUERY_CANCELED {
+        error.raise();
+    }
+    let message = format!("coldfront: could not sample the cold rows of {relation}");
+    pgrx::ereport!(WARNING, pgrx::PgSqlErrorCode::ERRCODE_WARNING, message, error.to_string());
+}
 
 #[pg_guard]
 pub unsafe extern "C-unwind" fn analyze(
-    relation: pg_sys::Relation,
+    relation: Relation,
     function: *mut pg_sys::AcquireSampleRowsFunc,
     pages: *mut pg_sys::BlockNumber,
 ) -> bool {
     // SAFETY: PostgreSQL passes an open relation and valid out-pointers.
     unsafe {
         *function = Some(sample);
-        *pages = (rows_of((*relation).rd_id).or_raise() / ROWS_PER_PAGE) as pg_sys::BlockNumber + 1;
+        // The planner does not use this number, so it is not worth a request.
+        *pages = (catalog::analyzed_rows((*relation).rd_id) / ROWS_PER_PAGE) as pg_sys::BlockNumber + 1;
     }
     true
 }
 
-fn rows_of(relation: pg_sys::Oid) -> Result<f64> {
-    session::ensure_connected()?;
-    let stats = session::with(|s| s.table_stats(&catalog::cold_table(relation).table, true))?;
-    Ok(stats.rows as f64 + delta::of(relation).map_or(0.0, delta::rows))
-}
-
 #[pg_guard]
 unsafe extern "C-unwind" fn sample(
-    relation: pg_sys::Relation,
+    relation: Relation,
     _level: i32,
     rows: *mut pg_sys::HeapTuple,
     wanted: i32,
@@ -49,36 +67,61 @@ unsafe extern "C-unwind" fn sample(
 ) -> i32 {
     // SAFETY: PostgreSQL passes an open relation and valid output pointers, and `rows` has room for `wanted` tuples.
     unsafe {
-        let id = (*relation).rd_id;
-        (*total, *dead) = (rows_of(id).or_raise(), 0.0);
-        let outputs = outputs::all_columns(relation, id).or_raise();
-        let table = catalog::cold_table(id).table;
-        let sql =
-            format!("{} FROM {table} USING SAMPLE reservoir({wanted} ROWS)", outputs::select_list(&outputs, false));
-        let mut found = 0;
-        let mut keep = |arrived: &RecordBatch| {
-            let batch = batch::convert(&outputs, false, arrived)?;
-            for row in 0..batch.rows.min((wanted - found) as usize) {
-                *rows.add(found as usize) = tuple(&batch, row, (*relation).rd_att);
-                found += 1;
-            }
-            Ok(found < wanted)
-        };
-        // Only the write transaction knows a table or a column that has not been committed yet.
-        let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
-        query::scan_sample(&sql, scope, wanted as u64 * ROWS_PER_SAMPLED_ROW, &mut keep).or_raise();
-        found
+        let sample = sample_and_analyze_real_table(relation, wanted as usize).unwrap_or_else(|error| {
+            report_failure(&catalog::cold_table((*relation).rd_id).relation, error);
+            // PostgreSQL changes no statistics if it gets no rows.
+            Sample { rows: Vec::new(), total: (*(*relation).rd_rel).reltuples.into() }
+        });
+        let count = sample.rows.len().min(wanted as usize);
+        rows.copy_from_nonoverlapping(sample.rows.as_ptr(), count);
+        (*total, *dead) = (sample.total, 0.0);
+        count as i32
     }
 }
 
-/// # Safety
-/// The descriptor is that of the relation whose columns the batch has.
-unsafe fn tuple(batch: &Batch, row: usize, descriptor: pg_sys::TupleDesc) -> pg_sys::HeapTuple {
-    // SAFETY: both arrays have one entry for each attribute, and the tuple copies the values.
+/// Returns a sample of the foreign table's rows, which include the heap part unless that is a hot tier.
+unsafe fn sample_and_analyze_real_table(foreign_table: Relation, wanted: usize) -> Result<Sample> {
+    // SAFETY: both tables are open, and each sample is converted before it is used with the other table.
     unsafe {
-        let attributes = (*descriptor).natts as usize;
-        let (mut values, mut nulls) = (vec![pg_sys::Datum::null(); attributes], vec![true; attributes]);
-        batch.fill(row, &mut values, &mut nulls);
-        pg_sys::heap_form_tuple(descriptor, values.as_mut_ptr(), nulls.as_mut_ptr())
+        let id = (*foreign_table).rd_id;
+        let cold = lake_sample::draw(foreign_table, &lake_sample::size(id)?, wanted)?;
+        let Some(real) = Table::real_table_of(id).filter(|real| !table_changes::is_changing(*real)) else {
+            return Ok(cold);
+        };
+        Ok(catalog::with_relation(real, pg_sys::AccessShareLock, |table| {
+            let (heap_part, in_lake) = (Sample::of_heap(table, wanted), cold.converted(foreign_table, table));
+            if Table::of(real).is_some_and(|described| described.keeps_hot_rows()) {
+                let visible = partitioned::visible_lake(real).map(|_| in_lake.clone()).unwrap_or_default();
+                analyze_real_table(table, &in_lake, Some(&Sample::merge(vec![visible, heap_part], wanted)));
+                cold
+            } else {
+                let all = Sample::merge(vec![in_lake, heap_part], wanted);
+                analyze_real_table(table, &all, None);
+                all.converted(table, foreign_table)
+            }
+        }))
+    }
+}
+
+/// Stores the statistics for which the foreign table has no place. The lock on that table excludes other writers of them.
+unsafe fn analyze_real_table(table: Relation, foreign_rows: &Sample, both_tiers: Option<&Sample>) {
+    // SAFETY: the table is open, and both samples have its row type.
+    unsafe {
+        privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
+            let analysis = Analysis::new(table, &[]);
+            analysis.store_expressions(foreign_rows);
+            // The inherited statistics of a table with children are PostgreSQL's.
+            if (*(*table).rd_rel).relhassubclass {
+                return;
+            }
+            both_tiers.inspect(|sample| analysis.store_columns(sample));
+            if !pg_sys::RelationGetStatExtList(table).is_null() {
+                // Only this lock keeps DROP STATISTICS away. Other tables do without it, because it waits for VACUUM.
+                pg_sys::LockRelationOid((*table).rd_id, pg_sys::ShareUpdateExclusiveLock as i32);
+                analysis.store_extended(foreign_rows);
+            }
+        });
+        // Cached plans depend on the real table.
+        pg_sys::CacheInvalidateRelcache(table);
     }
 }

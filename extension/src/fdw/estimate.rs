@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{embedded, lake, lake_summary},
     engine::session,
-    pg::{node, xact},
+    pg::{config, node, xact},
     tier::{self, bounds::Bound},
 };
 
@@ -60,5 +60,27 @@ pub unsafe fn ignore_cutoff(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::Re
             let selectivity = pg_sys::clauselist_selectivity(root, others, 0, join, std::ptr::null_mut());
             (*rel).rows = pg_sys::clamp_row_est((*rel).tuples * selectivity);
         }
+    }
+}
+
+/// Whether a relation has extended statistics on cold rows, which are stored as inherited ones.
+pub fn has_extended_statistics(rel: &pg_sys::RelOptInfo) -> bool {
+    // SAFETY: the list holds StatisticExtInfo nodes.
+    unsafe { node::members::<pg_sys::StatisticExtInfo>(rel.statlist).into_iter().any(|object| (*object).inherit) }
+}
+
+/// Makes an estimate use those statistics. No hook can supply them, but the planner chooses them by a flag of the entry.
+///
+/// # Safety
+/// `rel` is a base relation of `root` that scans a real table or its foreign table.
+pub unsafe fn with_extended_statistics<T>(
+    root: *mut pg_sys::PlannerInfo,
+    rel: *mut pg_sys::RelOptInfo,
+    estimate: impl FnOnce() -> T,
+) -> T {
+    // SAFETY: the relation has an entry, whose flag has the former value again at the end.
+    unsafe {
+        let entry = *(*root).simple_rte_array.add((*rel).relid as usize);
+        config::with_value(&raw mut (*entry).inh, has_extended_statistics(&*rel), estimate)
     }
 }

@@ -3,7 +3,7 @@
 //! Planning asks the engine only for the size of a table. Data files are not accessed until a scan returns its first
 //! row or a write sends its first batch.
 
-mod analyze;
+pub mod analyze;
 mod archived_rows;
 pub mod estimate;
 mod modify;

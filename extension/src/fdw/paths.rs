@@ -106,8 +106,10 @@ pub unsafe extern "C-unwind" fn rel_size(
         let tuples = (known.unwrap_or(DEFAULT_ROWS) + delta_rows).max(1.0);
         (*rel).tuples = tuples;
         // Selectivity needs reltuples and pages in proportion; set_baserel_size_estimates reads rel->tuples.
-        pg_sys::set_baserel_size_estimates(root, rel);
-        estimate::ignore_cutoff(root, rel, relation);
+        estimate::with_extended_statistics(root, rel, || {
+            pg_sys::set_baserel_size_estimates(root, rel);
+            estimate::ignore_cutoff(root, rel, relation);
+        });
         let values = std::mem::take(deparser.values());
         let state =
             RelState { cold, past, remote, keys, rescan_conditions, values, local, why_local, is_gated, condition };

@@ -17,7 +17,9 @@ use crate::{
         self,
         paths::{
             short_plan::{self, ShortPlan, Verdict},
-            sizes, statistics, union_recheck,
+            sizes,
+            statistics::{definitions, supply},
+            union_recheck,
         },
         reads::Tiers,
     },
@@ -26,6 +28,7 @@ use crate::{
 
 static mut PREVIOUS_INFO: pg_sys::get_relation_info_hook_type = None;
 static mut PREVIOUS_STATISTICS: pg_sys::get_relation_stats_hook_type = None;
+static mut PREVIOUS_INDEX_STATISTICS: pg_sys::get_index_stats_hook_type = None;
 
 type PathsHook = unsafe extern "C-unwind" fn(
     *mut pg_sys::PlannerInfo,
@@ -193,6 +196,9 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
         } else if union_recheck::may_be_needed(&*root, &*entry) {
             union_recheck::cover_paths(rel, entry);
         }
+        if definitions::may_need_preparation(&*rel, &*entry) {
+            definitions::prepare_for_joins(rel, entry);
+        }
     }
 }
 
@@ -221,6 +227,8 @@ unsafe extern "C-unwind" fn relation_info(
             compat::forget_not_null(&mut *rel);
         } else if real_tables::may_be_open() && is_table(&*entry) {
             sizes::add_cold_rows(root, relation, rel);
+        } else if (*entry).relkind as u8 == b'f' {
+            definitions::lend_to_foreign_table(relation, rel);
         }
     }
 }
@@ -235,10 +243,21 @@ unsafe extern "C-unwind" fn statistics(
     // SAFETY: PostgreSQL passes valid arguments to the hook.
     unsafe {
         PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
-            || (real_tables::may_be_open()
-                && attribute > 0
-                && is_table(&*entry)
-                && statistics::supply(root, entry, attribute, found))
+            || (attribute > 0 && supply::may_apply(&*entry) && supply::for_column(root, entry, attribute, found))
+    }
+}
+
+/// Does the same for the expressions of indexes.
+unsafe extern "C-unwind" fn index_statistics(
+    root: *mut pg_sys::PlannerInfo,
+    index: pg_sys::Oid,
+    attribute: i16,
+    found: *mut pg_sys::VariableStatData,
+) -> bool {
+    // SAFETY: PostgreSQL passes valid arguments to the hook.
+    unsafe {
+        PREVIOUS_INDEX_STATISTICS.is_some_and(|previous| previous(root, index, attribute, found))
+            || (real_tables::may_be_open() && supply::for_index(root, index, attribute, found))
     }
 }
 
@@ -252,6 +271,8 @@ pub fn install() {
         pg_sys::planner_hook = Some(plan);
         PREVIOUS_STATISTICS = pg_sys::get_relation_stats_hook;
         pg_sys::get_relation_stats_hook = Some(statistics);
+        PREVIOUS_INDEX_STATISTICS = pg_sys::get_index_stats_hook;
+        pg_sys::get_index_stats_hook = Some(index_statistics);
         PREVIOUS_INFO = pg_sys::get_relation_info_hook;
         pg_sys::get_relation_info_hook = Some(relation_info);
     }

@@ -287,10 +287,18 @@ pub fn distinct_fraction(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
     n_distinct(relation, attribute).map(|distinct| (-distinct).max(0.0))
 }
 
-/// Returns `reltuples`, or zero if it is unknown.
+/// Returns `reltuples`, or zero if it is unknown. The relation need not be locked.
 pub fn analyzed_rows(relation: pg_sys::Oid) -> f64 {
-    // SAFETY: the relation is open while its row of `pg_class` is read.
-    with_relation(relation, pg_sys::AccessShareLock, |opened| unsafe { (*(*opened).rd_rel).reltuples }.max(0.0).into())
+    // SAFETY: the tuple is pinned until it is released.
+    unsafe {
+        let tuple = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, relation.into());
+        if tuple.is_null() {
+            return 0.0;
+        }
+        let rows = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_class>()).reltuples;
+        pg_sys::ReleaseSysCache(tuple);
+        rows.max(0.0).into()
+    }
 }
 
 /// Returns ANALYZE's estimate of the number of values in a column, or their negated share of the rows.

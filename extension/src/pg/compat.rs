@@ -540,3 +540,27 @@ pub const CAN_DISABLE_EVENT_TRIGGERS: bool = !cfg!(feature = "pg16");
 pub fn with_search_path_of_index_builds<T>(f: impl FnOnce() -> T) -> T {
     if cfg!(feature = "pg16") { f() } else { super::privilege::with_safe_search_path(f) }
 }
+
+/// Gives the analysis of an attribute its statistics target, and returns that. It is negative for the default.
+///
+/// # Safety
+/// The relation is open, and has an attribute at the zero-based position.
+pub unsafe fn set_statistics_target(column: &mut pg_sys::VacAttrStats, relation: pg_sys::Relation, at: i32) -> i32 {
+    let (cache, unused) = (pg_sys::SysCacheIdentifier::ATTNUM as i32, pg_sys::Datum::null());
+    // SAFETY: the attribute has a row in the catalog, whose copy lasts as long as the analysis.
+    unsafe {
+        let row = pg_sys::SearchSysCacheCopy(cache, (*relation).rd_id.into(), (at + 1).into(), unused, unused);
+        let (field, mut is_default) = (pg_sys::Anum_pg_attribute_attstattarget as i16, false);
+        let stored = pg_sys::SysCacheGetAttr(cache, row, field, &raw mut is_default);
+        let target = if is_default { -1 } else { i32::from(stored.value() as i16) };
+        #[cfg(feature = "pg16")]
+        {
+            column.attr = pg_sys::GETSTRUCT(row).cast();
+        }
+        #[cfg(not(feature = "pg16"))]
+        {
+            column.attstattarget = target;
+        }
+        target
+    }
+}

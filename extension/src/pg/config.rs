@@ -108,10 +108,10 @@ pub fn with_lock_timeout<T>(limit: Duration, f: impl FnOnce() -> T) -> T {
     unsafe { with_value(&raw mut pg_sys::LockTimeout, limit.as_millis() as i32, f) }
 }
 
-/// Runs `f` with another value in the variable of a setting. The old value is also restored after an error.
+/// Runs `f` with another value in a variable, such as that of a setting. The old value is also restored after an error.
 ///
 /// # Safety
-/// `variable` is a static variable, for which `value` is valid.
+/// `variable` outlives the call, and `value` is valid for it.
 pub unsafe fn with_value<V: Copy, T>(variable: *mut V, value: V, f: impl FnOnce() -> T) -> T {
     struct Restore<V: Copy>(*mut V, V);
     impl<V: Copy> Drop for Restore<V> {

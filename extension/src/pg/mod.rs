@@ -1,5 +1,6 @@
 //! Small wrappers around PostgreSQL's C interface. Each states the invariant that makes it sound.
 
+pub mod analysis;
 pub mod auth;
 pub mod cast;
 pub mod catalog;
@@ -29,6 +30,7 @@ pub mod remote;
 pub mod remote_call;
 pub mod replication;
 pub mod row;
+pub mod sample;
 pub mod sequence;
 pub mod statistics;
 pub mod subxact;

@@ -1,8 +1,13 @@
-//! The functions behind `coldfront.stat_pushdown`.
+//! The functions behind `coldfront.stat_pushdown` and automatic analysis.
 
 use pgrx::{datum::TimestampWithTimeZone, iter::TableIterator, name, pg_extern, pg_sys};
 
-use crate::scan::statistics;
+use crate::{
+    error::OrRaise,
+    fdw::analyze::partitioned,
+    pg::{catalog, privilege},
+    scan::statistics,
+};
 
 #[pg_extern]
 #[allow(clippy::type_complexity)] // The macro must see the columns in the signature.
@@ -24,4 +29,12 @@ fn _pushdown_statistics() -> TableIterator<
 #[pg_extern]
 fn stat_pushdown_reset() {
     statistics::reset();
+}
+
+#[pg_extern]
+fn _analyze_partitioned(table: pg_sys::Oid) {
+    privilege::require_owner(table);
+    if catalog::relation_kind(table) == b'p' {
+        partitioned::analyze(table, &[]).or_raise();
+    }
 }

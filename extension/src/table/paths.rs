@@ -73,9 +73,9 @@ pub unsafe extern "C-unwind" fn replace(
             let costs = Costs::new(root, rel, bounded, &conditions);
             let wanted = if costs.stops_early() { costs.useful_order((*root).query_pathkeys) } else { Vec::new() };
             match lake.as_deref() {
-                Some(lake) if costs.verdict == Verdict::Excluded => sizes::remove_cold_rows(&mut *rel, lake, &paths),
+                Some(lake) if costs.verdict == Verdict::Excluded => sizes::remove_cold_rows(root, rel, lake, &paths),
                 // A lookup and a page of hot rows are too short for a second estimate, and would not gain from it.
-                Some(lake) if lake.keeps_hot_rows && !is_lookup && !costs.begins_with_hot_rows(&wanted) => {
+                Some(lake) if !is_lookup && !costs.begins_with_hot_rows(&wanted) => {
                     sizes::estimate_each_tier(root, rel, lake)
                 }
                 _ => {}

@@ -148,6 +148,9 @@ unsafe fn cold_rows(table: pg_sys::Relation, lake: &Lake) -> Option<*mut pg_sys:
     // SAFETY: the table is open, and the query has an output for each of its attributes.
     unsafe {
         let rows = table_rows::query(table, lake.foreign_table)?;
+        // The planner shows statistics to all operators only if this role may read them. The user may, in a plain read.
+        (*node::members::<pg_sys::RTEPermissionInfo>((*rows).rteperminfos)[0]).checkAsUser =
+            (*(*table).rd_rel).relowner;
         if let Some(cutoff) = lake.cutoff {
             let key = node::members::<pg_sys::TargetEntry>((*rows).targetList)[cutoff.key as usize - 1];
             (*(*rows).jointree).quals = cutoff.condition(node::copy((*key).expr).cast(), true).cast();

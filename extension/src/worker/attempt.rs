@@ -30,3 +30,16 @@ pub fn try_transaction<T>(
         })
         .execute()
 }
+
+/// Lets a shutdown interrupt the queries of `work`, and end the worker.
+pub fn interruptible<T>(work: impl FnOnce() -> T) -> T {
+    unsafe extern "C-unwind" {
+        fn die(signal: i32);
+    }
+    // SAFETY: this is the handler of every backend.
+    let former = unsafe { libc::signal(libc::SIGTERM, die as *const () as libc::sighandler_t) };
+    let outcome = work();
+    // SAFETY: this was the worker's handler before.
+    unsafe { libc::signal(libc::SIGTERM, former) };
+    outcome
+}

@@ -20,6 +20,7 @@ mod recovery;
 mod rollups;
 mod rounds;
 mod standby;
+mod statistics;
 mod supervisor;
 mod upkeep;
 mod visit;

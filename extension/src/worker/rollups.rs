@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use coldfront_core::{ranges::HIGHEST, rollup::Status};
 use pgrx::{JsonB, Spi, bgworkers::BackgroundWorker, pg_sys::Oid};
 
-use super::attempt::try_transaction;
+use super::attempt::{interruptible, try_transaction};
 use crate::{
     error::OrRaise,
     gucs,
@@ -18,15 +18,7 @@ const TURN: Duration = Duration::from_secs(60);
 
 /// Returns false if the worker has been told to stop.
 pub fn refresh_all() -> Result<bool, String> {
-    unsafe extern "C-unwind" {
-        fn die(signal: i32);
-    }
-    // SAFETY: this is the handler of every backend, which lets a shutdown interrupt the query of a rollup.
-    let former = unsafe { libc::signal(libc::SIGTERM, die as *const () as libc::sighandler_t) };
-    let outcome = refresh_each();
-    // SAFETY: this was the worker's handler before.
-    unsafe { libc::signal(libc::SIGTERM, former) };
-    outcome
+    interruptible(refresh_each)
 }
 
 fn refresh_each() -> Result<bool, String> {

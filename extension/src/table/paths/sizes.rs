@@ -5,12 +5,19 @@ use pgrx::{
     pg_sys::{self, PlannerInfo, RelOptInfo},
 };
 
-use super::{costs::FEW_ROWS, statistics};
+use super::{
+    costs::FEW_ROWS,
+    statistics::{
+        self,
+        scope::{Rows, Scope},
+    },
+};
 use crate::{
     catalog::real_tables,
+    delta,
     deparse::table_rows,
     fdw::estimate,
-    pg::{catalog, node},
+    pg::{catalog, config, node},
     table::lake::Lake,
 };
 
@@ -36,7 +43,12 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
             real_tables::is_real(table).then(|| Lake::of(table).ok().flatten()).flatten()
         });
         let lake = lake.filter(|lake| !lake.is_empty_tier() && lake.first_pass_cutoff().is_none());
-        let Some(rows) = lake.and_then(|lake| estimate::table_rows(&lake.cold.table)) else { return };
+        let Some(rows) = lake.as_ref().and_then(|lake| estimate::table_rows(&lake.cold.table)) else { return };
+        // PostgreSQL assumes ten pages for a heap that has never been vacuumed, and autovacuum does not visit an empty one.
+        if let Some(lake) = lake.filter(|lake| !lake.keeps_hot_rows && catalog::analyzed_rows(lake.foreign_table) > 0.0)
+        {
+            (*rel).tuples = delta::rows(lake.delta);
+        }
         (*rel).tuples += rows;
         (*rel).pages = (*rel).pages.saturating_add((rows / ROWS_PER_PAGE) as u32);
         for index in node::members::<pg_sys::IndexOptInfo>((*rel).indexlist) {
@@ -49,53 +61,67 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
 ///
 /// # Safety
 /// The paths are PostgreSQL's own for `rel`.
-pub unsafe fn remove_cold_rows(rel: &mut RelOptInfo, lake: &Lake, paths: &[*mut pg_sys::Path]) {
-    // Conditions on keys select as many rows in a table of any size.
-    if lake.keeps_hot_rows && rel.rows <= FEW_ROWS {
-        return;
-    }
-    let share = (1.0 - estimate::table_rows(&lake.cold.table).unwrap_or(0.0) / rel.tuples.max(1.0)).max(0.0);
-    // SAFETY: the parents and the paths are nodes of the same planner run.
+pub unsafe fn remove_cold_rows(root: *mut PlannerInfo, rel: *mut RelOptInfo, lake: &Lake, paths: &[*mut pg_sys::Path]) {
+    // SAFETY: the restrictions, the parents and the paths are nodes of the same planner run.
     unsafe {
-        set_rows(rel, rel.rows * share);
-        for path in paths.iter().map(|path| &mut **path).filter(|path| path.param_info.is_null()) {
-            (path.startup_cost, path.total_cost) = (path.startup_cost * share, path.total_cost * share);
+        let before = (*rel).rows;
+        if lake.keeps_hot_rows && before <= 1.0 {
+            return;
+        }
+        let heap_rows = ((*rel).tuples - estimate::table_rows(&lake.cold.table).unwrap_or(0.0)).max(0.0);
+        // An equality on a key selects as many rows in a table of any size. The other estimates are cached, and still right.
+        for condition in node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo) {
+            if !(*condition).mergeopfamilies.is_null() || (*(*condition).clause).type_ != pg_sys::NodeTag::T_OpExpr {
+                (*condition).norm_selec = -1.0;
+            }
+        }
+        let selectivity = config::with_value(&raw mut (*rel).tuples, heap_rows, || {
+            let join = pg_sys::JoinType::JOIN_INNER;
+            pg_sys::clauselist_selectivity(root, (*rel).baserestrictinfo, 0, join, std::ptr::null_mut())
+        });
+        set_rows(rel, heap_rows * selectivity);
+        estimate_inner_sides(root, rel);
+        if !lake.keeps_hot_rows || before > FEW_ROWS {
+            let share = heap_rows / (*rel).tuples.max(1.0);
+            for path in paths.iter().map(|path| &mut **path).filter(|path| path.param_info.is_null()) {
+                (path.startup_cost, path.total_cost) = (path.startup_cost * share, path.total_cost * share);
+            }
         }
     }
 }
 
-/// Estimates the rows of a table that is tiered by rows from the statistics of each tier. PostgreSQL has applied those of the
-/// hot rows to all, so it expects a single row for any period before the cutoff, and for any value that only old rows have.
+/// Estimates the rows of a real table from the statistics of each tier. PostgreSQL has applied what it knows of the heap part
+/// to all rows, so it may expect a single row for any past period, and for any value that only old rows have.
 ///
 /// # Safety
 /// `rel` is the table's relation in this planner run, and joins have not been estimated yet.
 pub unsafe fn estimate_each_tier(root: *mut PlannerInfo, rel: *mut RelOptInfo, lake: &Lake) {
-    // SAFETY: the restrictions belong to the relation, whose fields have their former values again at the end.
+    if lake.first_pass_cutoff().is_some() || catalog::analyzed_rows(lake.foreign_table) == 0.0 {
+        return;
+    }
+    // SAFETY: the restrictions belong to the relation.
     unsafe {
-        let (relid, tuples, indexes) = ((*rel).relid, (*rel).tuples, (*rel).indexlist);
         let conditions = node::members(pg_sys::extract_actual_clauses((*rel).baserestrictinfo, false));
-        // Only leakproof operators may see the statistics of cold rows. For others, those of the hot rows beat a default.
-        let (by_tier, shared): (Vec<_>, Vec<_>) = conditions
-            .into_iter()
-            .partition(|it| !pg_sys::contain_leaked_vars(*it) && statistics::are_known(root, relid, *it));
-        let is_informed = !by_tier.is_empty() && lake.first_pass_cutoff().is_none();
-        let Some(cold) = is_informed.then(|| estimate::table_rows(&lake.cold.table)).flatten() else { return };
-        let (hot, shared) = ((tuples - cold).max(0.0), statistics::share(root, relid, &shared));
-        // A number of distinct values may be stored as a fraction of the rows.
-        (*rel).tuples = hot;
-        let hot_rows = hot * statistics::share(root, relid, &by_tier);
-        (*rel).tuples = cold;
-        // PostgreSQL replaces both ends of a histogram with those of an index, which has only the hot rows. That accounts
-        // for the rows that have moved since the last sample, but it hides the oldest ones.
-        let with_newest = statistics::cold_share(root, relid, &by_tier);
-        (*rel).indexlist = std::ptr::null_mut();
-        let cold_rows = cold * with_newest.max(statistics::cold_share(root, relid, &by_tier));
-        ((*rel).tuples, (*rel).indexlist) = (tuples, indexes);
-        set_rows(rel, (hot_rows + cold_rows) * shared);
-        // The same mistake has entered the rows that the inner side of a nested loop returns for each outer row.
+        let share = |tier| statistics::share_in(Scope::summand(tier), root, (*rel).relid, &conditions);
+        let rows = if lake.keeps_hot_rows {
+            let Some(cold) = estimate::table_rows(&lake.cold.table) else { return };
+            ((*rel).tuples - cold).max(0.0) * share(Rows::Hot) + cold * share(Rows::Cold)
+        } else {
+            (*rel).tuples * share(Rows::Cold)
+        };
+        set_rows(rel, rows);
+        estimate_inner_sides(root, rel);
+    }
+}
+
+/// Corrects the rows that the inner side of a nested loop returns for each outer row.
+unsafe fn estimate_inner_sides(root: *mut PlannerInfo, rel: *mut RelOptInfo) {
+    // SAFETY: the list holds ParamPathInfo nodes, whose clauses join the relation with others.
+    unsafe {
         for parameters in node::members::<pg_sys::ParamPathInfo>((*rel).ppilist) {
             let joins = node::members(pg_sys::extract_actual_clauses((*parameters).ppi_clauses, false));
-            (*parameters).ppi_rows = pg_sys::clamp_row_est((*rel).rows * statistics::share(root, relid, &joins));
+            let share = statistics::share_in(Scope::only(Rows::All), root, (*rel).relid, &joins);
+            (*parameters).ppi_rows = pg_sys::clamp_row_est((*rel).rows * share);
         }
     }
 }

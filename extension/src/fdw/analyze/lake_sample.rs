@@ -1,0 +1,108 @@
+//! Draws a sample of the rows in an Iceberg table. The work is bounded, whatever the size of the table.
+
+use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
+use coldfront_core::frame::{Scope, TableStats};
+use pgrx::pg_sys::{self, HeapTuple, Relation};
+
+use super::file_order::{self, Column};
+use crate::{
+    catalog::{table::Table, tier_tree::Cutoff},
+    engine::{query, session},
+    error::Result,
+    fdw::outputs,
+    pg::{catalog, compat, io, sample::Sample},
+    scan::batch::{self, Batch},
+};
+
+/// The sample is drawn from at most this many times its size. With the default target, that is about 50 row groups.
+const ROWS_PER_SAMPLED_ROW: u64 = 400;
+/// For wide rows, this limit on the size of those row groups applies first. With the default target, it is 1 GB.
+const READ_BYTES_PER_SAMPLED_ROW: u64 = 32 << 10;
+/// The sample is held in memory, without TOAST, so it gets fewer rows if they are larger than this in their files.
+const ROW_BYTES_MAX: u64 = 1 << 10;
+/// ANALYZE has the same minimum.
+const ROWS_MIN: u64 = 100;
+
+/// Returns the current size of the Iceberg table behind a foreign table.
+pub fn size(foreign_table: pg_sys::Oid) -> Result<TableStats> {
+    session::ensure_connected()?;
+    session::with(|s| s.table_stats(&catalog::cold_table(foreign_table).table, true))
+}
+
+/// # Safety
+/// The foreign table is open.
+pub unsafe fn draw(foreign_table: Relation, size: &TableStats, wanted: usize) -> Result<Sample> {
+    let (wanted, row_bytes) = ((wanted as u64).max(ROWS_MIN), (size.bytes / size.rows.max(1)).max(1));
+    let rows_to_read = (wanted * ROWS_PER_SAMPLED_ROW).min(wanted * READ_BYTES_PER_SAMPLED_ROW / row_bytes);
+    let wanted = (wanted * ROW_BYTES_MAX / row_bytes).clamp(ROWS_MIN, wanted);
+    // SAFETY: the table is open, and each batch has its columns.
+    unsafe {
+        let outputs = outputs::all_columns(foreign_table, (*foreign_table).rd_id)?;
+        let table = catalog::cold_table((*foreign_table).rd_id).table;
+        let sql = format!(
+            "SELECT * FROM ({}, CAST(hash(filename) >> 1 AS BIGINT), file_row_number FROM {table}) \
+             USING SAMPLE reservoir({wanted} ROWS)",
+            outputs::select_list(&outputs, false)
+        );
+        let (mut rows, mut places) = (Vec::new(), Vec::new());
+        let mut keep = |arrived: &RecordBatch| {
+            let batch = batch::convert(&outputs, false, arrived)?;
+            rows.extend((0..batch.rows).map(|row| tuple(&batch, row, (*foreign_table).rd_att)));
+            let numbers = |at| arrived.column(at).as_primitive::<Int64Type>().values().iter().copied();
+            places.extend(numbers(arrived.num_columns() - 2).zip(numbers(arrived.num_columns() - 1)));
+            Ok(true)
+        };
+        // Only the write transaction knows a table or a column that has not been committed yet.
+        let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
+        query::scan_sample(&sql, scope, rows_to_read, &mut keep)?;
+        let order = file_order::sort(&places, &ordering_columns(foreign_table, &rows));
+        let total = size.rows.max(rows.len() as u64) as f64;
+        Ok(Sample { rows: order.into_iter().map(|at| rows[at]).collect(), total })
+    }
+}
+
+/// Returns the columns that may tell the age of a file. A tiered table has exactly one.
+unsafe fn ordering_columns(foreign_table: Relation, rows: &[HeapTuple]) -> Vec<Column> {
+    // SAFETY: the rows have the table's type, and each datum is read as the type of its column.
+    unsafe {
+        let descriptor = (*foreign_table).rd_att;
+        let time_column = Table::real_table_of((*foreign_table).rd_id)
+            .and_then(|real| Some(catalog::column_name(real, Cutoff::of(real).or_else(|| Cutoff::of_rows(real))?.key)));
+        let column = |at| {
+            let attribute = &*compat::attribute(descriptor, at);
+            if time_column.as_ref().is_some_and(|name| *name != catalog::text(attribute.attname.data.as_ptr())) {
+                return None;
+            }
+            let is_time = match attribute.atttypid {
+                pg_sys::DATEOID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID => true,
+                pg_sys::INT2OID | pg_sys::INT4OID | pg_sys::INT8OID | pg_sys::UUIDOID => false,
+                _ => return None,
+            };
+            let value = |row: &HeapTuple| {
+                let mut is_null = false;
+                let datum = pg_sys::heap_getattr(*row, at + 1, descriptor, &mut is_null);
+                (!is_null).then(|| match attribute.attlen {
+                    2 => i64::from(datum.value() as i16),
+                    4 => i64::from(datum.value() as i32),
+                    8 => datum.value() as i64,
+                    // The first bits of a uuid of version 7 are a time.
+                    _ => (u128::from_be_bytes(io::uuid_bytes(datum)) >> 65) as i64,
+                })
+            };
+            Some(Column { values: rows.iter().map(value).collect(), is_time })
+        };
+        (0..(*descriptor).natts).filter_map(column).collect()
+    }
+}
+
+/// # Safety
+/// The descriptor is that of the relation whose columns the batch has.
+unsafe fn tuple(batch: &Batch, row: usize, descriptor: pg_sys::TupleDesc) -> pg_sys::HeapTuple {
+    // SAFETY: both arrays have one entry for each attribute, and the tuple copies the values.
+    unsafe {
+        let attributes = (*descriptor).natts as usize;
+        let (mut values, mut nulls) = (vec![pg_sys::Datum::null(); attributes], vec![true; attributes]);
+        batch.fill(row, &mut values, &mut nulls);
+        pg_sys::heap_form_tuple(descriptor, values.as_mut_ptr(), nulls.as_mut_ptr())
+    }
+}

@@ -1,0 +1,124 @@
+"""The statistics of cold rows appear and stay current by themselves, and survive an outage of the lake."""
+
+import os
+
+import pytest
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from recovery import standby_of
+from stack import wait_until
+
+pytestmark = pytest.mark.coldfront
+
+ROUND = "SELECT coldfront._analyze_if_due(relation) FROM coldfront._analysis_candidates(NULL)"
+SETTINGS = {"fsync": "off", "autovacuum": "off", "wal_level": "replica", "coldfront.drain_ms": "0", "coldfront.maintenance_naptime": "1s"}
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with Bare(SCRATCH / f"auto-analysis-{os.getpid()}", **SETTINGS) as made:
+        yield made
+
+
+@pytest.fixture
+def db(bare):
+    with bare.connect() as db:
+        yield db
+
+
+def estimate(db, query):
+    db.execute("SET coldfront.whole_queries = off")
+    return db.execute(f"EXPLAIN (FORMAT JSON) {query}").fetchone()[0][0]["Plan"]["Plan Rows"]
+
+
+def write(db, table, statement):
+    db.execute(statement)
+    db.execute(f"SELECT coldfront.drain('{table}'), pg_stat_force_next_flush()")
+    db.execute(f"VACUUM {table}")
+
+
+def load(db, table, first, last):
+    write(db, table, f"INSERT INTO {table} SELECT i, 'a' FROM generate_series({first}, {last}) AS i")
+
+
+def analyses(db, table):
+    """Runs a round of the worker, and returns how often the table has been analyzed."""
+    db.execute(ROUND)
+    return db.execute("SELECT pg_stat_get_analyze_count(%s::regclass)", [f'coldfront_cold."public.{table}"']).fetchone()[0]
+
+
+def test_the_worker_analyzes_tables_and_views_for_standbys_too(bare, db):
+    tables = {"loaded": True, "viewed": False, "adopted": False}
+    for table, is_real in tables.items():
+        db.execute(f"SET coldfront.real_tables = {is_real}; CREATE TABLE {table} (id int, kind text) USING iceberg")
+        load(db, table, 1, 2000)
+    db.execute("SELECT coldfront.release_iceberg_table('public', 'adopted')")
+    db.execute("SELECT coldfront.adopt_iceberg_table('public', 'adopted')")
+    with standby_of(bare) as standby, standby.connect() as reader:
+
+        def estimates():
+            return [estimate(reader, f"SELECT * FROM {table} WHERE kind = 'a'") for table in tables]
+
+        assert max(estimates()) < 100
+        db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+        db.execute("SELECT pg_reload_conf()")
+        try:
+            wait_until("the statistics", lambda: min(estimates()) >= 2000)
+        finally:
+            db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
+            bare.pg.stop()
+            bare.pg.start()
+
+
+def test_a_table_is_due_after_a_tenth_of_its_rows_or_a_new_definition(db):
+    db.execute("CREATE TABLE due (id int, kind text) USING iceberg")
+    assert analyses(db, "due") == 0
+    load(db, "due", 1, 5000)
+    assert analyses(db, "due") == 1
+    load(db, "due", 5001, 5300)
+    assert analyses(db, "due") == 1
+    write(db, "due", "UPDATE due SET kind = 'b' WHERE id <= 300")
+    assert analyses(db, "due") == 2
+    db.execute("CREATE INDEX ON due (upper(kind))")
+    assert analyses(db, "due") == 3
+    assert 250 < estimate(db, "SELECT * FROM due WHERE upper(kind) = 'B'") < 350
+    db.execute("ALTER TABLE due SET (autovacuum_enabled = off)")
+    load(db, "due", 6001, 9000)
+    assert db.execute("SELECT * FROM coldfront._analysis_candidates(NULL) WHERE named = 'due'::regclass").fetchall() == []
+
+
+def test_estimates_reach_the_rows_that_are_newer_than_the_sample(db):
+    db.execute("CREATE TABLE rising (id int PRIMARY KEY, kind text) USING iceberg")
+    load(db, "rising", 1, 10_000)
+    db.execute(ROUND)
+    load(db, "rising", 10_001, 10_800)
+    # The index has only this row, which must not become the lower end of the histogram.
+    db.execute("INSERT INTO rising VALUES (10801, 'a')")
+    for columns in "*", "ctid":
+        assert 200 < estimate(db, f"SELECT {columns} FROM rising WHERE id > 10400") < 800
+        assert 40 < estimate(db, f"SELECT {columns} FROM rising WHERE id <= 80") < 160
+
+
+def test_an_outage_leaves_the_statistics_of_both_tiers(bare, db):
+    db.execute("CREATE TABLE tiered (gone int, ts date, visit int); ALTER TABLE tiered DROP gone; CREATE INDEX ON tiered ((visit / 100))")
+    # One row in a hundred stays hot.
+    db.execute("INSERT INTO tiered SELECT current_date - 400 * (i < 19800)::int, i / 8 FROM generate_series(0, 19999) AS i")
+    db.execute("CALL coldfront.tier_table('tiered', time_column => 'ts', hot_period => '30 days')")
+    Archiver(bare, bare.dir).run("public.tiered")
+    warnings = []
+    bare.pg.stop()
+    bare.pg.settings |= {"coldfront.engine_autostart": "off", "coldfront.engine_wait_ms": "0"}
+    bare.pg.start()
+    with bare.connect() as alone:
+        alone.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+        for statement in "ANALYZE tiered", "ANALYZE":
+            alone.execute(statement)
+        assert warnings.count("coldfront: could not sample the cold rows of public.tiered") == 2
+        for columns in "*", "ctid":
+            expected = {"ts >= current_date - 1": 200, "ts >= current_date - 1 AND visit = 2490": 8, "visit / 100 = 3": 800}
+            found = {condition: estimate(alone, f"SELECT {columns} FROM tiered WHERE {condition}") for condition in expected}
+            assert found == pytest.approx(expected, rel=0.3)
+    bare.pg.stop()
+    del bare.pg.settings["coldfront.engine_autostart"], bare.pg.settings["coldfront.engine_wait_ms"]
+    bare.pg.start()
