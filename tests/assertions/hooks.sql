@@ -64,6 +64,8 @@ SELECT count(*) AS old_rows FROM by_partitions WHERE ts < '2020-03-01' \gset
 CALL compare($$SELECT v, count(*), max(id) FROM @ WHERE ts < '2021-03-01' GROUP BY v$$);
 CALL compare($$SELECT t.* FROM @ AS t JOIN (VALUES (2), (19)) AS s (id) USING (id) WHERE ts > '2020-02-01' FOR UPDATE OF t$$);
 ANALYZE decoupled, by_partitions;
+CALL compare($$SELECT v, grouping(v), count(*) FROM @ GROUP BY ROLLUP (v)$$);
+CALL compare($$SELECT a.v, count(*) FROM @ AS a JOIN heap AS b USING (id) GROUP BY 1$$);
 CALL compare($$SELECT * FROM @ WHERE ts < '2021-02-01' ORDER BY ts DESC LIMIT 3$$, '{by_rows, by_partitions}');
 EXPLAIN (ANALYZE, VERBOSE) SELECT * FROM by_rows WHERE id = 3 \g /dev/null
 

@@ -82,6 +82,13 @@ pub enum Kind {
     Share = 25,
     /// JSON [`SharedFetch`]. It needs no `Hello`. Response: `Schema`, `Batch` or `End`.
     FetchShared = 26,
+    /// The JSON number of an open input. It lets other connections add rows to the input. Response: `Done`, with the
+    /// JSON key of the input.
+    ShareInput = 27,
+    /// `key: u64`, Arrow IPC record batch message. It needs no `Hello`, and has no response.
+    SharedInputData = 28,
+    /// The JSON key of an input. It needs no `Hello`. Response: `Done`, once the input has this connection's rows.
+    SharedInputEnd = 29,
     /// JSON [`crate::commit::Protocol`]. Response: `Done`, with the JSON result of the request.
     Protocol = 41,
     /// JSON [`crate::history::History`]. Response: `Done`, with a JSON list of states.
@@ -144,6 +151,9 @@ impl TryFrom<u8> for Kind {
             Vectors,
             Share,
             FetchShared,
+            ShareInput,
+            SharedInputData,
+            SharedInputEnd,
             Protocol,
             History,
             Files,

@@ -46,6 +46,9 @@ pub fn decode(body: &[u8], scale: u8) -> Result<i128, NotDecimal> {
     let count = body.len() / 2 - first_digit;
     // The last digit stands for 10000^(weight - count + 1); `exponent` brings it to 10^-scale.
     let exponent = 4 * (weight - count as i32 + 1) + i32::from(scale);
+    if let Some(value) = short_value((first_digit..first_digit + count).map(word), exponent) {
+        return Ok(if negative { -i128::from(value) } else { value.into() });
+    }
     let mut value: u128 = 0;
     for i in 0..count {
         let digit = u128::from(word(first_digit + i));
@@ -72,6 +75,21 @@ pub fn decode(body: &[u8], scale: u8) -> Result<i128, NotDecimal> {
         return Err(NotDecimal::TooWide);
     }
     Ok(if negative { -(value as i128) } else { value as i128 })
+}
+
+/// Returns `digits × 10^exponent` if that is an integer and 64 bits suffice to compute it. Nearly all values qualify, and
+/// they avoid the slow division of 128-bit integers.
+fn short_value(mut digits: impl Iterator<Item = u16>, exponent: i32) -> Option<u64> {
+    let value =
+        digits.try_fold(0_u64, |value, digit| value.checked_mul(DIGIT_BASE as u64)?.checked_add(digit.into()))?;
+    // The compiler turns each division by a constant into a multiplication.
+    match exponent {
+        0.. => value.checked_mul(10_u64.checked_pow(exponent.unsigned_abs())?),
+        -1 => value.is_multiple_of(10).then_some(value / 10),
+        -2 => value.is_multiple_of(100).then_some(value / 100),
+        -3 => value.is_multiple_of(1000).then_some(value / 1000),
+        _ => None,
+    }
 }
 
 /// Appends the body of the numeric `unscaled × 10^-scale` with display scale `scale` to `out`.

@@ -5,7 +5,7 @@
 
 use std::ffi::{CString, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -19,14 +19,17 @@ use super::error::{Error, Kind};
 /// Name of the table function.
 pub const INPUT_FUNCTION: &str = "coldfront_input";
 
+/// A scan gets one thread for every so many rows. The joins and aggregates above it run in the same threads.
+const ROWS_PER_THREAD: u64 = 30_000;
+
 /// Resolves input numbers.
 pub trait InputSource: Send + Sync {
     /// Opens input `number` for the statement on connection `connection_id`.
     fn open(&self, connection_id: u64, number: u64) -> Result<Arc<dyn InputReader>, String>;
 }
 
-/// A running scan, which returns batches and then `None`.
-pub type BatchSource = Box<dyn FnMut() -> Result<Option<RecordBatch>, String> + Send>;
+/// A running scan, which returns batches and then `None`. Several threads may take batches from it.
+pub type BatchSource = Box<dyn Fn() -> Result<Option<RecordBatch>, String> + Send + Sync>;
 
 /// One input.
 pub trait InputReader: Send + Sync {
@@ -55,6 +58,7 @@ pub(super) fn register(connection: &Connection, source: Arc<dyn InputSource>) ->
         ffi::duckdb_table_function_set_extra_info(function, extra.cast(), Some(free::<Arc<dyn InputSource>>));
         ffi::duckdb_table_function_set_bind(function, Some(bind_callback));
         ffi::duckdb_table_function_set_init(function, Some(init_callback));
+        ffi::duckdb_table_function_set_local_init(function, Some(thread_init_callback));
         ffi::duckdb_table_function_set_function(function, Some(rows_callback));
         ffi::duckdb_table_function_supports_projection_pushdown(function, true);
         let state = ffi::duckdb_register_table_function(connection.handle(), function);
@@ -75,25 +79,25 @@ struct BindData {
 
 /// One running scan.
 struct Scan {
-    state: Mutex<ScanState>,
+    next: BatchSource,
     /// For each output column, the column of the input.
     projection: Vec<usize>,
 }
 
-struct ScanState {
+/// The part of a scan that belongs to one thread.
+struct ThreadState {
     connection: Connection,
     from_arrow: FromArrow,
-    next: BatchSource,
     batch: Option<(RecordBatch, usize)>,
 }
 
-impl ScanState {
+impl ThreadState {
     /// The next rows, at most `limit`.
-    fn chunk(&mut self, limit: usize) -> Result<Option<Chunk>, String> {
+    fn chunk(&mut self, next: &BatchSource, limit: usize) -> Result<Option<Chunk>, String> {
         loop {
             let (batch, at) = match self.batch.take() {
                 Some(current) => current,
-                None => match (self.next)()? {
+                None => match next()? {
                     Some(batch) => (batch, 0),
                     None => return Ok(None),
                 },
@@ -180,17 +184,34 @@ unsafe fn init(info: ffi::duckdb_init_info) -> Result<(), String> {
         let bound = &*ffi::duckdb_init_get_bind_data(info).cast::<BindData>();
         let columns = ffi::duckdb_init_get_column_count(info);
         let projection = (0..columns).map(|i| ffi::duckdb_init_get_column_index(info, i) as usize).collect();
-        // The input is a single ordered stream.
-        ffi::duckdb_init_set_max_threads(info, 1);
+        // DuckDB uses a single thread anyway if the statement has to preserve the order of the rows.
+        ffi::duckdb_init_set_max_threads(info, (bound.reader.rows().unwrap_or(0) / ROWS_PER_THREAD).max(1));
         (bound, projection)
     };
-    let connection = bound.reader.converter()?;
-    let from_arrow = FromArrow::new(&connection, bound.reader.schema()?).map_err(|e| e.message)?;
-    let next = bound.reader.clone().scan()?;
-    let state = Mutex::new(ScanState { connection, from_arrow, next, batch: None });
-    let scan = Box::into_raw(Box::new(Scan { state, projection }));
+    let scan = Box::into_raw(Box::new(Scan { next: bound.reader.clone().scan()?, projection }));
     // SAFETY: DuckDB takes ownership of the box, and frees it with the matching callback.
     unsafe { ffi::duckdb_init_set_init_data(info, scan.cast(), Some(free::<Scan>)) };
+    Ok(())
+}
+
+unsafe extern "C" fn thread_init_callback(info: ffi::duckdb_init_info) {
+    // SAFETY: `info` is valid during the callback.
+    if let Err(text) = guarded(|| unsafe { thread_init(info) }) {
+        // SAFETY: `info` is valid during the callback, and DuckDB copies the message.
+        unsafe { ffi::duckdb_init_set_error(info, text.as_ptr()) };
+    }
+}
+
+/// # Safety
+/// `info` is the one DuckDB passed to the local init callback.
+unsafe fn thread_init(info: ffi::duckdb_init_info) -> Result<(), String> {
+    // SAFETY: the bind data was set by `bind`.
+    let bound = unsafe { &*ffi::duckdb_init_get_bind_data(info).cast::<BindData>() };
+    let connection = bound.reader.converter()?;
+    let from_arrow = FromArrow::new(&connection, bound.reader.schema()?).map_err(|e| e.message)?;
+    let state = Box::into_raw(Box::new(ThreadState { connection, from_arrow, batch: None }));
+    // SAFETY: DuckDB takes ownership of the box, and frees it with the matching callback.
+    unsafe { ffi::duckdb_init_set_init_data(info, state.cast(), Some(free::<ThreadState>)) };
     Ok(())
 }
 
@@ -209,8 +230,9 @@ unsafe fn rows(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) 
     let scan = unsafe { &*ffi::duckdb_function_get_init_data(info).cast::<Scan>() };
     // SAFETY: the function has no preconditions.
     let limit = unsafe { ffi::duckdb_vector_size() } as usize;
-    let mut state = scan.state.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(chunk) = state.chunk(limit)? else {
+    // SAFETY: `thread_init` has set the local data, which only one thread uses at a time.
+    let state = unsafe { &mut *ffi::duckdb_function_get_local_init_data(info).cast::<ThreadState>() };
+    let Some(chunk) = state.chunk(&scan.next, limit)? else {
         // SAFETY: `output` is valid during the callback. An empty chunk ends the scan.
         unsafe { ffi::duckdb_data_chunk_set_size(output, 0) };
         return Ok(());

@@ -7,6 +7,7 @@
 mod session;
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -142,16 +143,19 @@ impl Input {
     /// Accepts a record batch message. If a streamed input is full, waits until it has room or `abandoned` returns
     /// true.
     pub fn push(&self, message: Vec<u8>, at: usize, abandoned: &dyn Fn() -> bool) -> Result<(), InputError> {
+        let length = message.len() - at;
+        let bytes = Buffer::from_vec(message).slice(at);
+        // Several connections may fill one input, so a batch is decoded without the lock.
+        let schema = self.lock().schema.clone();
+        let decoded = schema.map(|schema| ipc::decode_batch(&schema, &bytes));
         let mut state = self.lock();
         if matches!(state.progress, Progress::Failed(_)) {
             return Ok(());
         }
-        let length = message.len() - at;
-        let Some(schema) = state.schema.clone() else {
+        let Some(decoded) = decoded else {
             return Err(self.fail(&mut state, format!("input {} received rows before it was opened", self.number)));
         };
-        let bytes = Buffer::from_vec(message).slice(at);
-        let batch = match ipc::decode_batch(&schema, &bytes) {
+        let batch = match decoded {
             Ok(batch) => batch,
             Err(error) => {
                 return Err(self.fail(&mut state, format!("input {} received an invalid batch: {error}", self.number)));
@@ -301,7 +305,7 @@ impl Input {
             return Err(InputError::new(format!("input {} can be read only once, while it arrives", self.number)));
         }
         drop(state);
-        Ok(Reader { input: self, at: 0 })
+        Ok(Reader { input: self, at: Arc::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -309,10 +313,12 @@ impl Input {
     }
 }
 
-/// Reads an input once from its beginning.
+/// Reads an input once from its beginning. Clones share their position, so each batch goes to one of them.
+#[derive(Clone)]
 pub struct Reader {
     input: Arc<Input>,
-    at: usize,
+    /// The next part of a spooled input. It changes only under the input's lock.
+    at: Arc<AtomicUsize>,
 }
 
 enum Found {
@@ -343,8 +349,8 @@ impl Reader {
                     }
                 }
                 Content::Spooled { parts, file, .. } => {
-                    if let Some(part) = parts.get(self.at) {
-                        self.at += 1;
+                    if let Some(part) = parts.get(self.at.load(Ordering::Relaxed)) {
+                        self.at.fetch_add(1, Ordering::Relaxed);
                         return Ok(Some(match (part.clone(), file) {
                             (Part::Memory(batch), _) => Found::Batch(batch),
                             (Part::Disk(block), Some(file)) => Found::Disk(block, file.clone()),

@@ -60,7 +60,7 @@ impl InputReader for SessionInput {
     }
 
     fn scan(self: Arc<Self>) -> Result<BatchSource, String> {
-        let mut reader = self.input.clone().reader().map_err(|e| e.to_string())?;
-        Ok(Box::new(move || reader.next_batch().map_err(|e| e.to_string())))
+        let reader = self.input.clone().reader().map_err(|e| e.to_string())?;
+        Ok(Box::new(move || reader.clone().next_batch().map_err(|e| e.to_string())))
     }
 }

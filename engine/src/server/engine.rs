@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::pool::Instances;
+use super::shared_inputs::SharedInputs;
 use super::shared_streams::SharedStreams;
 use crate::index::Store;
 use crate::spill::Spill;
@@ -24,6 +25,7 @@ pub struct Engine {
     pub instances: Instances,
     pub spill: Arc<Spill>,
     pub indexes: Arc<Store>,
+    pub shared_inputs: SharedInputs,
     pub shared_streams: SharedStreams,
     stopping: AtomicBool,
     background: Mutex<Option<JoinHandle<()>>>,
@@ -39,8 +41,9 @@ impl Engine {
         indexes: Arc<Store>,
         (wake, woken): (Sender<()>, Receiver<()>),
     ) -> io::Result<Arc<Self>> {
-        let (shared_streams, stopping, background) = Default::default();
-        let engine = Arc::new(Self { instances, spill, indexes, shared_streams, stopping, background, wake });
+        let (shared_inputs, shared_streams, stopping, background) = Default::default();
+        let engine =
+            Arc::new(Self { instances, spill, indexes, shared_inputs, shared_streams, stopping, background, wake });
         let weak = Arc::downgrade(&engine);
         let thread = std::thread::Builder::new().name("cleanup".into()).spawn(move || clean_up(&weak, &woken))?;
         *engine.background.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);

@@ -18,6 +18,7 @@ mod restore;
 mod row_ids;
 mod scopes;
 mod session;
+mod shared_inputs;
 mod shared_streams;
 mod staged_input;
 mod stream;

@@ -30,6 +30,8 @@ pub fn run(session: &Arc<Session>) -> io::Result<()> {
             Kind::CloseStream | Kind::TableContext | Kind::Settle | Kind::Fallback => {
                 session.inbox.push(Job { request: None, frame, guest: None })
             }
+            Kind::SharedInputData => take_shared_input(session, frame)?,
+            Kind::SharedInputEnd => confirm_shared_input(session, &frame)?,
             Kind::FetchShared => session.engine.shared_streams.forward(session, frame),
             Kind::Seek if seek_now(session, &frame).is_some() => {}
             _ => queue(session, frame),
@@ -80,6 +82,28 @@ fn take_input(session: &Arc<Session>, arriving: &mut HashMap<u64, Arc<Input>>, f
     // The statement that reads a failed input reports the error. The remaining frames are discarded.
     if let Err(error) = outcome {
         tracing::debug!(session = session.number, input = number, %error, "an input failed");
+    }
+    Ok(())
+}
+
+/// Adds a batch to the input of another session. If that input is gone, `SharedInputEnd` reports it.
+fn take_shared_input(session: &Session, frame: Frame) -> io::Result<()> {
+    let (key, _) = frame.input()?;
+    if let Ok(input) = session.engine.shared_inputs.get(key)
+        && let Err(error) = input.push(frame.payload, INPUT_NUMBER_BYTES, &|| peer::is_gone(session.socket()))
+    {
+        // The statement that reads the input reports the error.
+        tracing::debug!(session = session.number, %error, "a shared input failed");
+    }
+    Ok(())
+}
+
+/// Frames are read in order, so the input has all batches that the connection has sent.
+fn confirm_shared_input(session: &Session, frame: &Frame) -> io::Result<()> {
+    let request = Request::new(frame.seq);
+    match session.engine.shared_inputs.get(frame.json()?) {
+        Ok(_) => session.answer(&request, Kind::Done, &[]),
+        Err(failure) => session.fail(&request, &failure),
     }
     Ok(())
 }

@@ -123,6 +123,7 @@ impl Worker {
             Kind::Query => handlers::query(self, request, frame),
             Kind::Fetch => handlers::fetch(self, request, frame),
             Kind::Share => handlers::share(self, frame),
+            Kind::ShareInput => handlers::share_input(self, frame),
             Kind::FetchShared => handlers::fetch_shared(self, request, frame),
             Kind::Progress => handlers::progress(self, frame),
             Kind::Rollups => handlers::rollups(self, request, frame),

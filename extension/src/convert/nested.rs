@@ -93,6 +93,12 @@ pub fn read(ty: ColumnType, column: &str) -> String {
     }
 }
 
+/// Returns the column if `sql` is exactly what [`read`] has wrapped it in.
+pub fn wrapped_column(ty: ColumnType, sql: &str) -> Option<&str> {
+    let (_, column) = sql.strip_suffix(") END")?.rsplit_once("coldfront_nested_text(")?;
+    (read(ty, column) == sql).then_some(column)
+}
+
 /// Returns the JSON for any value of the engine.
 pub fn to_json(value: &str) -> String {
     let json = ColumnType::Nested.to_wire(value);

@@ -4,7 +4,11 @@
 
 use std::sync::Arc;
 
-use arrow_array::{ArrayRef, builder as b};
+use arrow_array::{
+    ArrayRef, builder as b,
+    types::{Decimal128Type, DecimalType},
+};
+use arrow_schema::{DECIMAL64_MAX_PRECISION, DataType};
 use coldfront_core::{
     epoch::{DAY_MICROS, EPOCH_DAYS, EPOCH_MICROS, LAST_HOUR_MICROS},
     numeric, sqlstate,
@@ -36,6 +40,7 @@ enum Builder {
     Float32(b::Float32Builder),
     Float64(b::Float64Builder),
     Decimal(b::Decimal128Builder),
+    ShortDecimal(b::Decimal64Builder),
     Utf8(b::StringBuilder),
     Binary(b::BinaryBuilder),
     Date(b::Date32Builder),
@@ -68,7 +73,7 @@ impl Column {
                 Builder::Timestamp(b::TimestampMicrosecondBuilder::new().with_data_type(ty.arrow_type()))
             }
             ColumnType::Float4Array | ColumnType::Vector { .. } => {
-                let arrow_schema::DataType::List(item) = ty.arrow_type() else {
+                let DataType::List(item) = ty.arrow_type() else {
                     unreachable!("the type map stores these types as lists")
                 };
                 Builder::Floats(b::ListBuilder::new(b::Float32Builder::new()).with_field(item))
@@ -76,6 +81,19 @@ impl Column {
         };
         let name = name.into();
         Self { ty, fields: Fields::of(ty, &name), name, builder, zero: 0.0 }
+    }
+
+    /// Makes an empty column use 64 bits for its decimals if they fit, as DuckDB does. The lake's writer accepts only 128.
+    /// Returns the Arrow type of the column.
+    pub fn shorten_decimals(&mut self) -> DataType {
+        match self.ty {
+            ColumnType::Numeric { precision: precision @ ..=DECIMAL64_MAX_PRECISION, scale } => {
+                let short = DataType::Decimal64(precision, scale);
+                self.builder = Builder::ShortDecimal(b::Decimal64Builder::new().with_data_type(short.clone()));
+                short
+            }
+            ty => ty.arrow_type(),
+        }
     }
 
     pub fn name(&self) -> &str {
@@ -104,12 +122,10 @@ impl Column {
                 // under one dictionary entry, and its Bloom filter then hides one of them.
                 (Builder::Float64(c), _) => c.append_value(f64::from_bits(datum.value() as u64) + f64::from(self.zero)),
                 (Builder::Decimal(c), ColumnType::Numeric { precision, scale }) => {
-                    let value = io::with_varlena(datum, |body| numeric::decode(body, scale as u8));
-                    let value = value.map_err(|e| not_decimal(&e, name))?;
-                    if value.unsigned_abs() >= 10u128.pow(u32::from(precision)) {
-                        return Err(not_decimal(&numeric::NotDecimal::TooWide, name));
-                    }
-                    c.append_value(value);
+                    c.append_value(unscaled(datum, precision, scale).map_err(|e| not_decimal(&e, name))?);
+                }
+                (Builder::ShortDecimal(c), ColumnType::Numeric { precision, scale }) => {
+                    c.append_value(unscaled(datum, precision, scale).map_err(|e| not_decimal(&e, name))? as i64);
                 }
                 (Builder::Date(c), _) => {
                     let days = datum.value() as i32;
@@ -168,7 +184,9 @@ impl Column {
                     return Ok(io::with_text(datum, |text| append_text(c, text.trim_end_matches(' '))));
                 }
                 (Builder::Utf8(c), _) => return Ok(io::with_text(datum, |text| append_text(c, text))),
-                (Builder::Decimal(_), _) => unreachable!("a decimal builder belongs to a numeric column"),
+                (Builder::Decimal(_) | Builder::ShortDecimal(_), _) => {
+                    unreachable!("a decimal builder belongs to a numeric column")
+                }
             }
         }
         Ok(16)
@@ -182,6 +200,7 @@ impl Column {
             Builder::Float32(c) => c.append_null(),
             Builder::Float64(c) => c.append_null(),
             Builder::Decimal(c) => c.append_null(),
+            Builder::ShortDecimal(c) => c.append_null(),
             Builder::Utf8(c) => c.append_null(),
             Builder::Binary(c) => c.append_null(),
             Builder::Date(c) => c.append_null(),
@@ -201,6 +220,7 @@ impl Column {
             Builder::Float32(c) => Arc::new(c.finish()),
             Builder::Float64(c) => Arc::new(c.finish()),
             Builder::Decimal(c) => Arc::new(c.finish()),
+            Builder::ShortDecimal(c) => Arc::new(c.finish()),
             Builder::Utf8(c) => Arc::new(c.finish()),
             Builder::Binary(c) => Arc::new(c.finish()),
             Builder::Date(c) => Arc::new(c.finish()),
@@ -209,6 +229,17 @@ impl Column {
             Builder::Floats(c) => Arc::new(c.finish()),
         }
     }
+}
+
+/// Returns the digits of a `numeric` as an integer.
+///
+/// # Safety
+/// `datum` points at a `numeric`.
+unsafe fn unscaled(datum: Datum, precision: u8, scale: i8) -> std::result::Result<i128, numeric::NotDecimal> {
+    // SAFETY: a numeric is a varlena.
+    let value = unsafe { io::with_varlena(datum, |body| numeric::decode(body, scale as u8)) }?;
+    let fits = Decimal128Type::is_valid_decimal_precision(value, precision);
+    if fits { Ok(value) } else { Err(numeric::NotDecimal::TooWide) }
 }
 
 fn append_text(column: &mut b::StringBuilder, text: &str) -> usize {

@@ -431,6 +431,8 @@ fn sum(call: &Call, input: &Expr) -> Expr {
         Decimals::ByRow(_) if call.clauses.over.is_some() => Decimals::Unknown,
         // The engine cannot sum the exact text forms.
         Decimals::Written { .. } => Decimals::Unknown,
+        // An additional FILTER would slow down the whole aggregation.
+        Decimals::ByRow(scale) if number::is_from_text(input) => Decimals::ByRow(call.render("max", scale)),
         Decimals::ByRow(scale) => {
             let counted = match &call.clauses.filter {
                 Some(filter) => Template::format("{} AND {} IS NOT NULL", &[filter, &input.sql]),

@@ -7,8 +7,8 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 use super::{
     expression::{Expr, NUMERIC_TEXT, Origin, Shippable, not_shippable},
     function_table::plain,
-    inspect::own_nodes,
-    statement::{Column, ColumnScale, Statement},
+    lists::List,
+    statement::Statement,
     template::Template,
 };
 use crate::{
@@ -65,11 +65,16 @@ impl Statement {
             return not_shippable("ANY or ALL on an array of an unsupported type");
         }
         self.fallible("ANY or ALL on an array column")?;
-        let found = Template::format("coldfront_array_any({}, CAST({} AS VARCHAR))", &[&array.sql, &plain(value)]);
-        Ok(match value.origin {
+        let general = Template::format("coldfront_array_any({}, CAST({} AS VARCHAR))", &[&array.sql, &plain(value)]);
+        let unless_empty = |test: &str, array: &Template, found: Template| match value.origin {
             Origin::Constant(..) => found,
             // Not even NULL is in an empty array.
-            _ => Template::format("CASE WHEN length({}) = 2 THEN FALSE ELSE {} END", &[&array.sql, &found]),
+            _ => Template::format(&format!("CASE WHEN {test} THEN FALSE ELSE {{}} END"), &[array, &found]),
+        };
+        let general = unless_empty("length({}) = 2", &array.sql, general);
+        Ok(match List::of(array) {
+            Some(list) => list.either(&unless_empty("len({}) = 0", &list.sql, list.contains(&plain(value))), &general),
+            None => general,
         })
     }
 
@@ -97,7 +102,11 @@ impl Statement {
             match (readable_element(container.ty), &indexes[..]) {
                 (Some(ty), [index]) => {
                     let sql = Template::format("coldfront_array_element({}, {})", &[&container.sql, &plain(index)]);
-                    Ok(Expr::computed(sql, ty).needing_cast().with_storage_type())
+                    let general = Expr::computed(sql, ty).needing_cast().with_storage_type();
+                    let Some(list) = List::of(&container) else { return Ok(general) };
+                    // The engine counts a negative subscript from the end, and returns NULL for zero.
+                    let direct = Template::format("list_extract({}, greatest({}, 0))", &[&list.sql, &plain(index)]);
+                    Ok(Expr::computed(list.either(&direct, &general.sql), ty))
                 }
                 _ if container.ty == ColumnType::Jsonb => {
                     let step = |json, index: &Expr| {
@@ -142,75 +151,6 @@ impl Statement {
         let before = attributes.iter().filter(|attribute| attribute.number < field.fieldnum).count();
         let sql = Template::format(&format!("coldfront_record_field({{}}, {before})"), &[&composite.sql]);
         Ok(Expr::computed(sql, ty).needing_cast().with_storage_type())
-    }
-
-    /// Deparses a set-returning function in FROM whose arguments come from earlier FROM items.
-    ///
-    /// # Safety
-    /// `entry` is the valid function entry `index` of the query at level `at`.
-    pub unsafe fn lateral_function(
-        &mut self,
-        entry: *mut pg_sys::RangeTblEntry,
-        index: i32,
-        at: usize,
-    ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: the join tree holds nodes, and each cast follows a check of the tag.
-        unsafe {
-            let is_entry = |item: *mut pg_sys::Node| {
-                node::cast::<pg_sys::RangeTblRef, _>(item, Tag::T_RangeTblRef).is_some_and(|it| (*it).rtindex == index)
-            };
-            let is_inner =
-                node::members::<pg_sys::Node>((*(*self.levels[at].query).jointree).fromlist).into_iter().any(|item| {
-                    let join = node::cast::<pg_sys::JoinExpr, _>(item, Tag::T_JoinExpr);
-                    is_entry(
-                        join.filter(|join| (**join).jointype == pg_sys::JoinType::JOIN_INNER)
-                            .map_or(item, |join| (*join).rarg),
-                    )
-                });
-            let is_local = own_nodes::<pg_sys::Var>((*entry).functions.cast(), Tag::T_Var)
-                .iter()
-                .all(|var| (**var).varlevelsup == 0)
-                && own_nodes::<pg_sys::Node>((*entry).functions.cast(), Tag::T_SubLink).is_empty();
-            match node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..] {
-                [function]
-                    if is_inner
-                        && is_local
-                        && !(*entry).funcordinality
-                        && !super::correlation::is_correlated(self.levels[at].query) =>
-                {
-                    if let Some(members) = self.json_members((*function).funcexpr, at) {
-                        return members;
-                    }
-                    let value = self.set_returning((*function).funcexpr, at)?;
-                    let column = Column { ty: value.ty, display_scale: ColumnScale::Fixed };
-                    Ok((Template::format("SELECT {} AS c1", &[&value.sql]), vec![column]))
-                }
-                _ => not_shippable("a lateral function in an outer join, with ORDINALITY or with an outer reference"),
-            }
-        }
-    }
-
-    /// Deparses `jsonb_each` and `jsonb_each_text` as a query of two columns. Returns `None` for any other expression.
-    unsafe fn json_members(
-        &mut self,
-        call: *mut pg_sys::Node,
-        at: usize,
-    ) -> Option<Shippable<(Template, Vec<Column>)>> {
-        // SAFETY: the cast follows a check of the tag, and both functions have one argument.
-        unsafe {
-            let call = node::cast::<pg_sys::FuncExpr, _>(call, Tag::T_FuncExpr)?;
-            let (conversion, ty) = match (*call).funcid.to_u32() {
-                pg_sys::F_JSONB_EACH => ("", ColumnType::Jsonb),
-                pg_sys::F_JSONB_EACH_TEXT => ("coldfront_json_text", ColumnType::Text),
-                _ => return None,
-            };
-            let json = self.fallible("jsonb_each").and_then(|()| self.expression(node::members((*call).args)[0], at));
-            let pattern = format!(
-                "SELECT unnest(coldfront_json_keys({{}})) AS c1, {conversion}(unnest(coldfront_json_values({{}}))) AS c2"
-            );
-            let columns = [ColumnType::Text, ty].map(|ty| Column { ty, display_scale: ColumnScale::Fixed });
-            Some(json.map(|json| (Template::format(&pattern, &[&json.sql, &json.sql]), columns.to_vec())))
-        }
     }
 
     /// Deparses a call of a set-returning function for a select list.

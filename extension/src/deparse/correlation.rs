@@ -10,6 +10,7 @@ use super::{
     constants::is_known,
     expression::{Shippable, not_shippable},
     inspect::{has_one_row_at_most, is_limited, is_one_group, own_nodes},
+    joins,
 };
 use crate::pg::node;
 
@@ -107,10 +108,7 @@ unsafe fn lateral_join(parent: *mut Query, index: i32) -> Shippable<JoinType::Ty
         for join in own_nodes::<pg_sys::JoinExpr>(parent.cast(), Tag::T_JoinExpr) {
             if has_it((*join).rarg) {
                 kind = (*join).jointype;
-                let is_true = node::cast::<pg_sys::Const, _>((*join).quals, Tag::T_Const)
-                    .is_some_and(|constant| !(*constant).constisnull && (*constant).constvalue.value() != 0);
-                is_safe &= !is_nested((*join).rarg)
-                    && (kind == JoinType::JOIN_INNER || (kind == JoinType::JOIN_LEFT && is_true));
+                is_safe &= !is_nested((*join).rarg) && joins::is_inner_or_unconditional(&*join);
             }
         }
         if is_safe { Ok(kind) } else { not_shippable("LATERAL in a nested join, or in an outer join with a condition") }

@@ -9,7 +9,7 @@ use super::{
     aggregate::Clauses,
     array, compare, datetime, enumeration,
     expression::{Expr, NUMERIC_TEXT, Origin, Shippable, not_shippable},
-    functions, interval, number,
+    functions, interval, lists, number,
     statement::Statement,
     template::{Piece, Template},
 };
@@ -267,7 +267,9 @@ impl Statement {
         }
         let ranked = call.arguments.last().filter(|_| entry.sql.contains(":rank"));
         let labels = ranked.map(|argument| self.enum_labels(argument.ty)).transpose()?.flatten();
-        let value = Expr::computed(entry.render(call, labels.as_ref()), entry.result_type(call)?);
+        let general = entry.render(call, labels.as_ref());
+        let sql = lists::call(entry.name(), &call.arguments, &general).unwrap_or(general);
+        let value = Expr::computed(sql, entry.result_type(call)?);
         // The elements of an array are strings in the engine.
         Ok(if entry.name() == "unnest" { value.needing_cast() } else { value })
     }

@@ -24,10 +24,15 @@ use crate::{
 /// Heap tables up to this total size (1 MiB) are sent without comparing plan costs.
 pub const SMALL_HEAP_PAGES: u32 = 128;
 
+/// The query ID of the subquery in [`Heap::sub_link`]. PostgreSQL gives none to a subquery.
+const SENT_QUERY_ID: u32 = u32::from_be_bytes(*b"SEND");
+
 /// A heap table of the statement.
 pub struct Heap {
     pub relation: pg_sys::Oid,
     pub pages: u32,
+    /// Several FROM items read the rows.
+    pub is_shared: bool,
     /// The columns that the statement reads, with their attribute numbers.
     columns: Vec<Target>,
     /// `SELECT FROM table WHERE …`, without a target list.
@@ -67,13 +72,16 @@ impl Statement {
         };
         // A table that is referenced several times with the same conditions is sent only once.
         let number = match self.heaps.iter().position(is_same) {
-            Some(number) => number,
+            Some(number) => {
+                self.heaps[number].is_shared = true;
+                number
+            }
             None => {
                 let columns = || (1..=columns).filter_map(|attribute| sent_column(relation, attribute));
                 let Some(first) = columns().find(|column| always_fits(column.ty)).or_else(|| columns().next()) else {
                     return not_shippable(format!("{name}, which has no column of a supported type"));
                 };
-                self.heaps.push(Heap { relation, pages, columns: vec![first], rows });
+                self.heaps.push(Heap { relation, pages, is_shared: false, columns: vec![first], rows });
                 self.heaps.len() - 1
             }
         };
@@ -106,6 +114,20 @@ impl Heap {
         unsafe { !(*(*self.rows).jointree).quals.is_null() }
     }
 
+    /// Returns the same table with one more condition, which has a subquery.
+    ///
+    /// # Safety
+    /// The condition refers to the table as entry 1.
+    pub unsafe fn with_semi_join(&self, condition: *mut Node) -> Self {
+        // SAFETY: only a copy of the query is modified.
+        unsafe {
+            let rows = node::copy(self.rows);
+            (*(*rows).jointree).quals = pg_sys::make_and_qual((*(*rows).jointree).quals, condition);
+            (*rows).hasSubLinks = true;
+            Self { rows, columns: self.columns.clone(), ..*self }
+        }
+    }
+
     /// Builds the query of the rows to send.
     pub fn query(&self) -> *mut pg_sys::Query {
         // SAFETY: the columns exist in the locked table, and only a copy of the query is modified.
@@ -136,10 +158,17 @@ impl Heap {
         unsafe {
             let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
             ((*link).subLinkType, (*link).location) = (pg_sys::SubLinkType::EXPR_SUBLINK, -1);
-            (*link).subselect = self.query().cast();
+            let query = self.query();
+            (*query).queryId = SENT_QUERY_ID.into();
+            (*link).subselect = query.cast();
             link.cast()
         }
     }
+}
+
+/// Whether a subquery is that of [`Heap::sub_link`].
+pub fn is_sent(subquery: &pg_sys::Query) -> bool {
+    u32::try_from(subquery.queryId) == Ok(SENT_QUERY_ID)
 }
 
 /// Builds `SELECT FROM entry WHERE conditions`, which requires the same privileges as the entry does in `query`.

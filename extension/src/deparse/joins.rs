@@ -82,6 +82,19 @@ pub unsafe fn condition(join: *mut pg_sys::JoinExpr) -> *mut pg_sys::Node {
     }
 }
 
+/// Whether a join is an inner join or `LEFT JOIN … ON true`.
+///
+/// # Safety
+/// `join` is a valid JoinExpr.
+pub unsafe fn is_inner_or_unconditional(join: &pg_sys::JoinExpr) -> bool {
+    // SAFETY: the cast follows a check of the tag.
+    let is_true = unsafe {
+        node::cast::<pg_sys::Const, _>(join.quals, Tag::T_Const)
+            .is_some_and(|constant| !(*constant).constisnull && (*constant).constvalue.value() != 0)
+    };
+    join.jointype == JoinType::JOIN_INNER || (join.jointype == JoinType::JOIN_LEFT && is_true)
+}
+
 /// Splits a condition into its ANDed parts.
 ///
 /// # Safety

@@ -286,6 +286,13 @@ pub fn from_text(text: &Template) -> Expr {
     Expr { decimals: Decimals::ByRow(Template::format("coldfront_scale({})", &[text])), ..decimal }
 }
 
+/// Whether a number is an unchanged result of [`from_text`]. Its scale is then NULL exactly if the number is.
+pub fn is_from_text(number: &Expr) -> bool {
+    let Decimals::ByRow(scale) = &number.decimals else { return false };
+    let argument = number.sql.strip_prefix("coldfront_decimal(");
+    argument.is_some() && argument == scale.strip_prefix("coldfront_scale(")
+}
+
 /// Returns PostgreSQL's output of a `numeric`, also of one that the engine holds as text.
 pub fn output(number: &Expr) -> Option<Template> {
     if number.ty == NUMERIC_TEXT { Some(number.clone().with_storage_type().sql) } else { as_text(number) }

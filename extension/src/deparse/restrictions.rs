@@ -1,6 +1,6 @@
 //! Finds the conditions by which the rows of one FROM item can be filtered before they are sent to the engine.
 
-use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag};
+use pgrx::pg_sys::{self, BoolExprType, JoinType, Node, NodeTag as Tag};
 
 use super::{
     constants::is_known,
@@ -18,32 +18,47 @@ impl Statement {
     /// # Safety
     /// The query at level `at` is a valid query tree.
     pub unsafe fn restrictions(&self, index: i32, at: usize) -> Vec<*mut Node> {
-        // SAFETY: only nodes with the given tag are returned, and only copies are modified.
+        // SAFETY: only copies are modified.
         unsafe {
-            let tree = (*self.levels[at].query).jointree;
-            let mut conditions = joins::conjuncts((*tree).quals);
-            for join in own_nodes::<pg_sys::JoinExpr>(tree.cast(), Tag::T_JoinExpr) {
-                let restricts = match (*join).jointype {
-                    JoinType::JOIN_INNER => true,
-                    JoinType::JOIN_LEFT => joins::relations((*join).rarg).contains(&index),
-                    JoinType::JOIN_RIGHT => joins::relations((*join).larg).contains(&index),
-                    _ => false,
-                };
-                conditions.extend(joins::conjuncts((*join).quals).into_iter().filter(|_| restricts));
-            }
-            // The scan checks in advance that the run-time values of the engine's SQL can be evaluated. That SQL omits
-            // what follows a constant condition.
-            let values = if conditions.iter().any(|one| is_known(*one)) { Values::Examined } else { Values::Trusted };
-            let is_column = |var: &*mut pg_sys::Var| (**var).varattno > 0 && (**var).varnullingrels.is_null();
-            conditions.retain(|one| {
-                joins::reads_only(*one, &[index])
-                    && own_nodes(*one, Tag::T_Var).iter().all(is_column)
-                    && !raising::may_raise(*one, values)
-                    && self.can_be_estimated(*one)
-            });
+            let conditions = self.implied_by_all(required_of(self.levels[at].query, index), index, Values::Trusted);
             let copies = node::copy(node::list(conditions));
             pg_sys::ChangeVarNodes(copies.cast(), index, 1, 0);
             node::members(copies)
+        }
+    }
+
+    /// Returns conditions on the entry `index` alone that are true whenever all of `conditions` are.
+    unsafe fn implied_by_all(&self, conditions: Vec<*mut Node>, index: i32, values: Values) -> Vec<*mut Node> {
+        // SAFETY: the conditions are valid.
+        unsafe {
+            // The scan checks in advance that the run-time values of the engine's SQL can be evaluated. That SQL omits
+            // what follows a constant condition.
+            let values = if conditions.iter().any(|one| is_known(*one)) { Values::Examined } else { values };
+            conditions.into_iter().filter_map(|one| self.implied_by(one, index, values)).collect()
+        }
+    }
+
+    /// Like [`Self::implied_by_all`], for one condition. From `(a.x = 1 AND b.y = 2) OR (a.x = 3 AND b.y = 4)`, it derives
+    /// `a.x = 1 OR a.x = 3`.
+    unsafe fn implied_by(&self, condition: *mut Node, index: i32, values: Values) -> Option<*mut Node> {
+        // SAFETY: only nodes with the given tag are returned, and the cast follows a check of the tag.
+        unsafe {
+            let is_column = |var: &*mut pg_sys::Var| (**var).varattno > 0 && (**var).varnullingrels.is_null();
+            if joins::reads_only(condition, &[index])
+                && own_nodes(condition, Tag::T_Var).iter().all(is_column)
+                && !raising::may_raise(condition, values)
+                && self.can_be_estimated(condition)
+            {
+                return Some(condition);
+            }
+            let either = node::cast::<pg_sys::BoolExpr, _>(condition, Tag::T_BoolExpr)
+                .filter(|either| (**either).boolop == BoolExprType::OR_EXPR)?;
+            let of_arm = |arm| {
+                let implied = self.implied_by_all(joins::conjuncts(arm), index, values);
+                (!implied.is_empty()).then(|| pg_sys::make_ands_explicit(node::list(implied)))
+            };
+            let arms = node::members((*either).args).into_iter().map(of_arm).collect::<Option<Vec<_>>>()?;
+            Some(node::connective(BoolExprType::OR_EXPR, arms))
         }
     }
 
@@ -56,5 +71,27 @@ impl Statement {
                     && subxact::attempt(|| pg_sys::estimate_expression_value(self.root, node::copy(condition)))
                         .is_some())
         }
+    }
+}
+
+/// Returns the conditions of WHERE and ON that discard a row of the entry `index` if it fails them.
+///
+/// # Safety
+/// `query` is a valid query tree.
+pub unsafe fn required_of(query: *mut pg_sys::Query, index: i32) -> Vec<*mut Node> {
+    // SAFETY: only nodes with the given tag are returned.
+    unsafe {
+        let tree = (*query).jointree;
+        let mut conditions = joins::conjuncts((*tree).quals);
+        for join in own_nodes::<pg_sys::JoinExpr>(tree.cast(), Tag::T_JoinExpr) {
+            let restricts = match (*join).jointype {
+                JoinType::JOIN_INNER => true,
+                JoinType::JOIN_LEFT => joins::relations((*join).rarg).contains(&index),
+                JoinType::JOIN_RIGHT => joins::relations((*join).larg).contains(&index),
+                _ => false,
+            };
+            conditions.extend(joins::conjuncts((*join).quals).into_iter().filter(|_| restricts));
+        }
+        conditions
     }
 }

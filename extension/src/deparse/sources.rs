@@ -56,7 +56,8 @@ impl Statement {
         unsafe {
             let entry = pg_sys::list_nth((*self.levels[at].query).rtable, index - 1).cast::<pg_sys::RangeTblEntry>();
             check_entry(entry)?;
-            let alias = self.alias('r');
+            let own_alias = self.alias('r');
+            let alias = own_alias.clone();
             let (sql, source) = match (*entry).rtekind {
                 // Decoupled tables are read through their views, so a bare foreign table is the cold tier of a tiered
                 // table.
@@ -71,8 +72,7 @@ impl Statement {
                 pg_sys::RTEKind::RTE_RELATION => self.heap(index, alias, at)?,
                 pg_sys::RTEKind::RTE_SUBQUERY => self.subquery_entry(entry, index, alias, at)?,
                 pg_sys::RTEKind::RTE_FUNCTION if pg_sys::contain_vars_of_level((*entry).functions.cast(), 0) => {
-                    let (sql, columns) = self.lateral_function(entry, index, at)?;
-                    (Template::format(&format!("LATERAL ({{}}) AS {alias}"), &[&sql]), Source::Query { alias, columns })
+                    self.lateral_function(entry, index, &alias, at)?
                 }
                 pg_sys::RTEKind::RTE_CTE => {
                     let above = self.above(at, (*entry).ctelevelsup)?;
@@ -93,7 +93,7 @@ impl Statement {
                 _ => return not_shippable("an unsupported kind of FROM item"),
             };
             self.levels[at].sources[index as usize - 1] = Some(source);
-            Ok(sql)
+            if (*entry).lateral { Ok(sql) } else { self.with_functions(sql, index, &own_alias, at) }
         }
     }
 

@@ -28,6 +28,8 @@ pub enum Source {
     Tiers(Tiers),
     /// A subquery, whose columns are named `c1`, `c2` and so on.
     Query { alias: String, columns: Vec<Column> },
+    /// A function of other FROM items. The prefix and the number of a column form its qualified name.
+    Function { prefix: String, types: Vec<ColumnType> },
 }
 
 /// An output column of a subquery.
@@ -278,6 +280,10 @@ impl Statement {
                     };
                     let decimals = column.decimals(alias, (*var).varattno);
                     Ok(Expr::column(Template::text(&format!("{alias}.c{}", (*var).varattno)), column.ty, decimals))
+                }
+                Some(Source::Function { prefix, types }) => {
+                    let name = Template::text(&format!("{prefix}{}", (*var).varattno));
+                    Ok(Expr::column(name, types[(*var).varattno as usize - 1], Decimals::Fixed))
                 }
                 None => not_shippable("a reference to a relation that is not part of the join"),
             }

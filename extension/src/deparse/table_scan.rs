@@ -139,21 +139,30 @@ impl TableScan {
     ///
     /// # Safety
     /// `expression` is a valid expression of the query that `root` plans.
-    pub unsafe fn column(&self, mut expression: *mut pg_sys::Node) -> Option<(String, ColumnType)> {
-        // SAFETY: each cast follows a check of the node's tag.
-        unsafe {
-            while is_a(expression, pg_sys::NodeTag::T_RelabelType)
-                && matches!(pg_sys::exprType(expression), pg_sys::TEXTOID | pg_sys::VARCHAROID)
-            {
-                expression = (*expression.cast::<pg_sys::RelabelType>()).arg.cast();
-            }
-            let var: *mut pg_sys::Var = node::cast(expression, pg_sys::NodeTag::T_Var)?;
-            let is_own = (*var).varno as pg_sys::Index == self.relid && (*var).varlevelsup == 0 && (*var).varattno > 0;
-            if !is_own || catalog::is_nested(self.relation, (*var).varattno) {
-                return None;
-            }
-            let ty = ColumnType::from_postgres((*var).vartype.to_u32(), (*var).vartypmod).ok()?;
-            Some((quote::ident(&catalog::column_name(self.relation, (*var).varattno)), ty))
+    pub unsafe fn column(&self, expression: *mut pg_sys::Node) -> Option<(String, ColumnType)> {
+        // SAFETY: the expression is valid.
+        let (var, ty) = unsafe { bare_column(expression) }?;
+        let is_own = var.varno as pg_sys::Index == self.relid && var.varlevelsup == 0 && var.varattno > 0;
+        if !is_own || catalog::is_nested(self.relation, var.varattno) {
+            return None;
         }
+        Some((quote::ident(&catalog::column_name(self.relation, var.varattno)), ty))
+    }
+}
+
+/// Returns an expression as a column with its type, if a foreign scan could group, sort or aggregate it.
+///
+/// # Safety
+/// `expression` is a valid expression tree.
+pub unsafe fn bare_column(mut expression: *mut pg_sys::Node) -> Option<(pg_sys::Var, ColumnType)> {
+    // SAFETY: each cast follows a check of the node's tag.
+    unsafe {
+        while is_a(expression, pg_sys::NodeTag::T_RelabelType)
+            && matches!(pg_sys::exprType(expression), pg_sys::TEXTOID | pg_sys::VARCHAROID)
+        {
+            expression = (*expression.cast::<pg_sys::RelabelType>()).arg.cast();
+        }
+        let var: pg_sys::Var = *node::cast(expression, pg_sys::NodeTag::T_Var)?;
+        Some((var, ColumnType::from_postgres(var.vartype.to_u32(), var.vartypmod).ok()?))
     }
 }

@@ -103,6 +103,14 @@ impl Template {
         }
     }
 
+    /// Returns the rest of a template that begins with this text.
+    pub fn strip_prefix(&self, prefix: &str) -> Option<Self> {
+        let [Piece::Text(first), others @ ..] = &self.0[..] else { return None };
+        let mut rest = Self::text(first.strip_prefix(prefix)?);
+        rest.0.extend_from_slice(others);
+        Some(rest)
+    }
+
     /// Whether the statement can be retried with wide decimals.
     pub fn may_be_wide(&self) -> bool {
         self.0.iter().any(|piece| matches!(piece, Piece::When { when: When::Wide, .. }))

@@ -32,6 +32,11 @@ impl Tiers {
         self.hot.is_none()
     }
 
+    /// Returns the number of the hot table and its attribute for a zero-based position in the view, if hot rows are read.
+    pub fn hot_column(&self, position: usize) -> Option<(usize, i16)> {
+        Some((self.hot?, *self.table.hot.attributes.get(position)?))
+    }
+
     /// Returns the foreign table and its attribute for a zero-based position in the view, unless hot rows are read.
     pub fn cold_column(&self, position: usize) -> Option<(pg_sys::Oid, i16)> {
         self.is_all_cold().then_some((self.table.cold.relation, *self.table.cold.attributes.get(position)?))
@@ -116,7 +121,7 @@ impl Statement {
         let is_large = |tiers: &Tiers| {
             tiers.has_cold && !tiers.is_all_cold() && tier::aggregation::cold_rows(&tiers.table) >= LARGE_ROWS
         };
-        !sources().any(|source| matches!(source, Source::Query { .. }))
+        !sources().any(|source| matches!(source, Source::Query { .. } | Source::Function { .. }))
             && sources().any(|source| matches!(source, Source::Tiers(tiers) if is_large(tiers)))
     }
 

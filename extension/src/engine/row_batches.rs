@@ -13,10 +13,14 @@ use coldfront_core::{
 };
 use pgrx::pg_sys::{self, Datum};
 
-use super::{rowid, session};
+use super::{
+    client::{Connection, Interrupts, decode},
+    rowid, session,
+};
 use crate::{
     convert::{row, target::Target, write::Column},
     error::{Error, Result},
+    gucs,
 };
 
 /// The maximum number of rows in a batch.
@@ -36,6 +40,8 @@ pub struct RowBatches {
     last_row_bytes: usize,
     writer: Option<StreamWriter<Vec<u8>>>,
     schema: SchemaRef,
+    /// The connection to a shared input and its key, if the rows go there instead of to this session.
+    guest: Option<(Connection, u64)>,
 }
 
 impl RowBatches {
@@ -58,7 +64,30 @@ impl RowBatches {
             last_row_bytes: 0,
             writer: None,
             schema: Arc::new(Schema::new(fields)),
+            guest: None,
         }
+    }
+
+    /// Creates an input that only a query reads.
+    pub fn for_query(targets: Vec<Target>) -> Self {
+        let mut rows = Self::new(targets, false);
+        rows.keep_negative_zeros();
+        let fields = rows.schema.fields().iter().zip(&mut rows.columns);
+        let fields = fields.map(|(field, column)| Field::new(field.name(), column.shorten_decimals(), true));
+        rows.schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        rows
+    }
+
+    /// Opens the input for the processes of a parallel query, and returns the key with which they [`Self::join`] it.
+    pub fn share(&mut self) -> Result<u64> {
+        self.open()?;
+        decode(&session::with(|s| s.connection()?.call(Kind::ShareInput, Kind::Done, &self.input, Interrupts::Serve))?)
+    }
+
+    /// Directs the rows to a shared input with the same columns. They have arrived when [`Self::finish`] returns.
+    pub fn join(&mut self, key: u64) -> Result<()> {
+        self.guest = Some((Connection::without_session(&gucs::engine_socket(), gucs::engine_wait_ms())?, key));
+        self.start_writer().map(drop)
     }
 
     /// Keeps the sign of zeros, for rows that are only read and never stored.
@@ -180,11 +209,15 @@ impl RowBatches {
         self.writer.is_some()
     }
 
+    /// Returns the schema message.
+    fn start_writer(&mut self) -> Result<Vec<u8>> {
+        let writer = StreamWriter::try_new(Vec::new(), &self.schema).map_err(|e| unwritable(&e))?;
+        Ok(std::mem::take(self.writer.insert(writer).get_mut()))
+    }
+
     /// Announces the input to the engine.
     pub fn open(&mut self) -> Result<()> {
-        let mut writer = StreamWriter::try_new(Vec::new(), &self.schema).map_err(|e| unwritable(&e))?;
-        let schema = std::mem::take(writer.get_mut());
-        self.writer = Some(writer);
+        let schema = self.start_writer()?;
         session::with(|s| {
             // The session must not be reset before the input has been read.
             s.txn.used = true;
@@ -208,14 +241,22 @@ impl RowBatches {
         if let Some(writer) = &mut self.writer {
             writer.write(batch).map_err(|e| unwritable(&e))?;
             let message = std::mem::take(writer.get_mut());
-            session::with(|s| s.connection()?.send_input(Kind::InputData, self.input, &[&message]))?;
+            match &mut self.guest {
+                Some((connection, key)) => connection.send_input(Kind::SharedInputData, *key, &[&message])?,
+                None => session::with(|s| s.connection()?.send_input(Kind::InputData, self.input, &[&message]))?,
+            }
         }
         Ok(())
     }
 
-    /// Tells the engine that the input is complete.
+    /// Tells the engine that the input, or this process's part of a shared one, is complete.
     pub fn end(&mut self) -> Result<()> {
-        session::with(|s| s.connection()?.send_input(Kind::InputEnd, self.input, &[]))
+        match &mut self.guest {
+            Some((connection, key)) => {
+                connection.call(Kind::SharedInputEnd, Kind::Done, key, Interrupts::Serve).map(drop)
+            }
+            None => session::with(|s| s.connection()?.send_input(Kind::InputEnd, self.input, &[])),
+        }
     }
 
     /// Discards rows that were converted only to validate them. They have no identities, so they do not form a batch.

@@ -5,11 +5,11 @@ use pgrx::pg_sys;
 use crate::{
     catalog::real_tables,
     ddl::{identity, replication},
-    deparse::time_travel,
+    deparse::{heap, time_travel},
     legacy::older_views,
     pg::{compat, node, planner},
     pushdown::{
-        self, Candidates, cursor, custom_path, generated, placeholder, raw_calls,
+        self, Candidates, cursor, custom_path, generated, heap_rows, placeholder, raw_calls,
         table_functions::{self, Inlined},
     },
     rollup,
@@ -39,6 +39,7 @@ const PATHS: [PathsHook; 4] = [paths::<0>, paths::<1>, paths::<2>, paths::<3>];
 /// The hook that each instance has replaced.
 static mut PREVIOUS_PATHS: [pg_sys::set_rel_pathlist_hook_type; PATHS.len()] = [None; PATHS.len()];
 static mut INSTALLED_PATHS: usize = 0;
+static mut PREVIOUS_UPPER_PATHS: pg_sys::create_upper_paths_hook_type = None;
 
 unsafe extern "C-unwind" fn plan(
     query: *mut pg_sys::Query,
@@ -196,6 +197,28 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
     }
 }
 
+/// Lets parallel workers send the heap rows of a pushed-down query.
+unsafe extern "C-unwind" fn upper_paths(
+    root: *mut pg_sys::PlannerInfo,
+    stage: pg_sys::UpperRelationKind::Type,
+    input: *mut pg_sys::RelOptInfo,
+    output: *mut pg_sys::RelOptInfo,
+    extra: *mut std::ffi::c_void,
+) {
+    // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
+    unsafe {
+        if let Some(previous) = PREVIOUS_UPPER_PATHS {
+            previous(root, stage, input, output, extra);
+        }
+        if stage == pg_sys::UpperRelationKind::UPPERREL_FINAL
+            && (*root).query_level > 1
+            && heap::is_sent(&*(*root).parse)
+        {
+            heap_rows::parallel_path::add(root, output);
+        }
+    }
+}
+
 /// Keeps the planner from assuming that a past state satisfies NOT NULL constraints, which may be newer, and
 /// corrects the size of a real table.
 unsafe extern "C-unwind" fn relation_info(
@@ -245,9 +268,16 @@ unsafe extern "C-unwind" fn statistics(
 pub fn install() {
     // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
-        for methods in [custom_path::scan_methods(), table::custom_scan::methods(), union_recheck::methods()] {
+        for methods in [
+            custom_path::scan_methods(),
+            table::custom_scan::methods(),
+            union_recheck::methods(),
+            heap_rows::sender::methods(),
+        ] {
             pg_sys::RegisterCustomScanMethods(methods);
         }
+        PREVIOUS_UPPER_PATHS = pg_sys::create_upper_paths_hook;
+        pg_sys::create_upper_paths_hook = Some(upper_paths);
         planner::set_next(pg_sys::planner_hook);
         pg_sys::planner_hook = Some(plan);
         PREVIOUS_STATISTICS = pg_sys::get_relation_stats_hook;

@@ -213,6 +213,25 @@ pub unsafe fn flatten_groups(query: *mut pg_sys::Query) -> Option<*mut pg_sys::Q
     Some(query)
 }
 
+/// Undoes [`flatten_groups`]. Only the RTE_GROUP entry tells PostgreSQL 18 that grouping sets can make a key NULL.
+///
+/// # Safety
+/// `query` is a grouped query without such an entry, and uses columns only in its keys and aggregates.
+pub unsafe fn restore_groups(query: *mut pg_sys::Query) {
+    unsafe extern "C-unwind" {
+        /// `parser/parse_agg.h`; not part of the generated bindings.
+        fn parseCheckAggregates(state: *mut pg_sys::ParseState, query: *mut pg_sys::Query);
+    }
+    if cfg!(feature = "pg18") {
+        // SAFETY: the function needs only these fields. The boundary turns an ERROR into an unwinding panic.
+        unsafe {
+            let state = pg_sys::make_parsestate(std::ptr::null_mut());
+            ((*state).p_rtable, (*state).p_hasAggs) = ((*query).rtable, (*query).hasAggs);
+            pg_sys::ffi::pg_guard_ffi_boundary(|| parseCheckAggregates(state, query));
+        }
+    }
+}
+
 /// Opens a connection for ordinary SQL through `libpqwalreceiver`. On failure, returns null and sets `error`.
 ///
 /// # Safety

@@ -10,6 +10,27 @@ unsafe extern "C-unwind" {
         recheck: pg_sys::ExecScanRecheckMtd,
     ) -> *mut pg_sys::TupleTableSlot;
     fn slot_getsomeattrs_int(slot: *mut pg_sys::TupleTableSlot, count: i32);
+    fn ExecReScan(node: *mut pg_sys::PlanState);
+}
+
+/// A table of the callbacks of a custom scan, which can be a static variable.
+pub struct Methods<T>(pub T);
+// SAFETY: the tables are immutable and point only to functions and static strings.
+unsafe impl<T> Sync for Methods<T> {}
+
+/// Like `ExecProcNode`, but without a guard. Returns `None` at the end.
+///
+/// # Safety
+/// The node is initialized. The caller holds no value with a destructor, because an error jumps out.
+pub unsafe fn next_row(node: *mut pg_sys::PlanState) -> Option<*mut pg_sys::TupleTableSlot> {
+    // SAFETY: an initialized node returns null or a valid slot.
+    unsafe {
+        if !(*node).chgParam.is_null() {
+            ExecReScan(node);
+        }
+        let row = (*node).ExecProcNode?(node);
+        (!row.is_null() && u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY == 0).then_some(row)
+    }
 }
 
 /// Like `slot_getattr`, but without a guard, whose cost matters for each row of a scan.

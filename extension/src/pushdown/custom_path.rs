@@ -15,7 +15,7 @@ use crate::{
         literal,
         template::{Piece, Template},
     },
-    pg::{io, node},
+    pg::{executor::Methods, io, node},
     scan::{fill::list, plan},
 };
 
@@ -23,10 +23,6 @@ use crate::{
 const ROWS_ASSUMED: f64 = 1_000.0;
 const STARTUP_COST: f64 = 1_000.0;
 const ROW_COST: f64 = 0.005;
-
-struct Methods<T>(T);
-// SAFETY: the tables are immutable and point only to functions and static strings.
-unsafe impl<T> Sync for Methods<T> {}
 
 static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMethods {
     CustomName: callbacks::NAME.as_ptr(),

@@ -4,10 +4,10 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
-use super::heap_rows::HeapRows;
+use super::heap_rows::{HeapRows, costs};
 use crate::{
     deparse::heap::{Heap, SMALL_HEAP_PAGES},
-    pg::{node, planner},
+    pg::node,
 };
 
 const ROWS_PER_HEAP_PAGE: f64 = 32.0;
@@ -64,12 +64,8 @@ pub unsafe fn pages_to_send(heap: &Heap, params: pg_sys::ParamListInfo) -> u32 {
     if heap.pages <= SMALL_HEAP_PAGES || !heap.is_filtered() {
         return heap.pages;
     }
-    // SAFETY: the query is a private copy. The boundary turns an ERROR of the planner into an unwinding panic.
-    let rows = unsafe {
-        let query = heap.query();
-        let planned = pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, c"".as_ptr(), 0, params));
-        (*(*planned).planTree).plan_rows
-    };
+    // SAFETY: the parameters are passed on unchanged.
+    let rows = unsafe { costs::estimate(heap, params) }.plan_rows;
     // A join may select few rows of a large table by an index, so the local plan is always considered.
     heap.pages.min((rows / ROWS_PER_HEAP_PAGE) as u32).max(SMALL_HEAP_PAGES + 1)
 }

@@ -1,9 +1,13 @@
 //! Sends the rows of a heap table to the engine, by reading the InitPlan that [`crate::deparse::heap`] has requested.
+//!
+//! For a large table, [`parallel_path`] puts a [`sender`] below a Gather, so that each process sends the rows that it reads.
 
-use pgrx::{
-    PgMemoryContexts,
-    pg_sys::{self, NodeTag as Tag},
-};
+mod copy;
+pub mod costs;
+pub mod parallel_path;
+pub mod sender;
+
+use pgrx::pg_sys::{self, NodeTag as Tag};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -49,54 +53,48 @@ impl HeapRows {
         heap::current_pages(self.relation.into())
     }
 
-    /// Sends the rows. Returns the subquery that replaces the table in the engine's SQL.
-    ///
-    /// # Errors
-    /// Returns a data exception (class 22) if the engine cannot represent a value.
+    /// # Safety
+    /// `estate` runs the plan for which [`Self::find_plan`] was called.
+    unsafe fn state(&self, estate: *mut pg_sys::EState) -> *mut pg_sys::PlanState {
+        // SAFETY: a subplan is initialized before the plans that use it.
+        unsafe { pg_sys::list_nth((*estate).es_subplanstates, self.plan - 1).cast() }
+    }
+
+    /// Whether the plan has parallel workers that send the rows.
     ///
     /// # Safety
     /// `estate` runs the plan for which [`Self::find_plan`] was called.
-    pub unsafe fn send(&self, estate: *mut pg_sys::EState, is_rescan: bool) -> Result<String> {
-        let mut rows = RowBatches::new(self.columns.clone(), false);
-        rows.keep_negative_zeros();
-        // SAFETY: subplans are initialized before the main plan, and this one returns the columns in their order.
-        let sent = unsafe {
-            let plan = pg_sys::list_nth((*estate).es_subplanstates, self.plan - 1).cast::<pg_sys::PlanState>();
+    pub unsafe fn is_parallel(&self, estate: *mut pg_sys::EState) -> bool {
+        // SAFETY: the subplan is initialized.
+        unsafe { sender::is_below(self.state(estate)) }
+    }
+
+    /// Sends the rows. Returns the subquery that replaces the table in the engine's SQL, or `None` if the engine cannot
+    /// represent a value. In that case, the rows cannot be sent again.
+    ///
+    /// # Safety
+    /// `estate` runs the plan for which [`Self::find_plan`] was called.
+    pub unsafe fn send(&self, estate: *mut pg_sys::EState, is_rescan: bool) -> Result<Option<String>> {
+        let mut rows = RowBatches::for_query(self.columns.clone());
+        // SAFETY: the subplan is initialized, and it returns the columns in their order.
+        unsafe {
+            let plan = self.state(estate);
             let caller = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
             if is_rescan {
                 pg_sys::ExecReScan(plan);
             }
-            let sent = copy_rows(plan, &mut rows);
-            // This ends the parallel workers.
-            pg_sys::ExecShutdownNode(plan);
+            let is_complete = match sender::is_below(plan) {
+                true => rows.share().map(|key| sender::run_all(plan, key)),
+                false => copy::all_rows(plan, &mut rows),
+            };
             pg_sys::MemoryContextSwitchTo(caller);
-            sent
-        };
-        if sent.is_err() && rows.is_open() {
-            rows.end()?;
-        }
-        sent?;
-        Ok(format!("({})", rows.into_query()?))
-    }
-}
-
-unsafe fn copy_rows(plan: *mut pg_sys::PlanState, rows: &mut RowBatches) -> Result<()> {
-    let mut scratch = PgMemoryContexts::new("coldfront heap row");
-    // SAFETY: the node is initialized, and its row stays valid until the next one is read. The batches copy the values,
-    // so nothing refers to the scratch memory after a row has been added.
-    unsafe {
-        loop {
-            let row = pg_sys::ExecProcNode(plan);
-            if row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
-                return Ok(());
+            if is_complete? {
+                return Ok(Some(format!("({})", rows.into_query()?)));
             }
-            let caller = std::ptr::replace(&raw mut pg_sys::CurrentMemoryContext, scratch.value());
-            let added = rows.add(row);
-            pg_sys::CurrentMemoryContext = caller;
-            added?;
-            if !(*scratch.value()).isReset {
-                scratch.reset();
-            }
+            // A Gather that has not reached its end still has workers.
+            pg_sys::ExecShutdownNode(plan);
         }
+        rows.end()?;
+        Ok(None)
     }
 }

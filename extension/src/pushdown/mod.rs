@@ -17,7 +17,7 @@ mod fallback;
 mod fallback_plan;
 mod fallback_query;
 pub mod generated;
-mod heap_rows;
+pub mod heap_rows;
 pub mod placeholder;
 mod preaggregate;
 pub mod raw_calls;
@@ -34,9 +34,9 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{extension_version, relocation},
-    deparse::{heap, statement::Options, time_travel},
+    deparse::{heap, inspect::own_nodes, statement::Options, table_scan, time_travel},
     gucs,
-    pg::{catalog, node, planner, xact},
+    pg::{catalog, compat, node, planner, xact},
     tier::{self, Tiered, aggregation, late_pruning},
 };
 use preaggregate::compares_columns;
@@ -191,6 +191,9 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
             return std::ptr::null_mut();
         }
         let may_push = gucs::whole_queries() && !node::is_deep(query.cast());
+        if may_push {
+            tier::set_keys::move_all(query, |inner| reads_cold(inner));
+        }
         if tier::may_read(query) {
             (*pass).has_whole_aggregations =
                 may_push && gains_from_hot_rows(query) && !late_pruning::may_skip_any(query, (*pass).params);
@@ -345,7 +348,7 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
                     },
                 ))
             });
-        let (upper, lower, pushed) = match divided {
+        let (upper, lower, mut pushed) = match divided {
             Some(divided) => divided,
             None => (query, query, whole.ok().filter(|pushed| is_worthwhile(query, pushed, place))?),
         };
@@ -363,6 +366,7 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
             pass.heap_pages = pages.fold(pass.heap_pages, u32::saturating_add);
             pass.sends_only_hot_rows |= pushed.sources == 1 && pushed.sends_hot_rows;
         }
+        heap_rows::costs::add_semi_joins(&mut pushed.heaps, &pushed.semi_joins, pass.params);
         pass.inlined_functions = pg_sys::list_concat(pass.inlined_functions, pushed.inlined_functions);
         pass.joins_heaps |= pushed.sources > 1 && !pushed.heaps.is_empty();
         // A subquery that stays in PostgreSQL may read cold tables itself.
@@ -370,6 +374,18 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
         pushed.values.iter().for_each(|value| _ = sub_selects(*value, (&raw mut context).cast()));
         placeholder::replace_query(lower, pushed, is_fence && (place != Position::Top || lower != query));
         *query = *upper;
+        Some(())
+    }
+}
+
+/// Replaces the cold part of a statement that only filters a tiered table, if a foreign scan could not apply its conditions.
+unsafe fn push_cold_filter(query: *mut pg_sys::Query, pass: &mut Pass) -> Option<()> {
+    // SAFETY: the planner owns the query, which is changed only after the cold part of its copy has been replaced.
+    unsafe {
+        let (both, cold) = tier::filter_each_tier(query)?;
+        // The statement reads all rows of that part.
+        push_down(cold, pass, Position::Top, false)?;
+        *query = *both;
         Some(())
     }
 }
@@ -385,6 +401,9 @@ unsafe fn visit(query: *mut pg_sys::Query, pass: &mut Pass, place: Position, is_
             aggregation::split_all(query);
         }
         if is_candidate && reads_cold_outside_split(query) && push_down(query, pass, place, is_fence).is_some() {
+            return;
+        }
+        if place == Position::Top && !is_fence && !pass.is_cursor && push_cold_filter(query, pass).is_some() {
             return;
         }
         if pass.has_whole_aggregations {
@@ -463,12 +482,19 @@ unsafe fn is_worthwhile(query: *mut pg_sys::Query, pushed: &root::PushedQuery, p
     }
 }
 
-/// Whether a query of one table only compares and aggregates columns. A foreign scan of a cold tier can do that too,
-/// and can often omit the comparison with the cutoff.
+/// Whether a query of one table only compares, groups and aggregates bare columns. A foreign scan of a cold tier can do
+/// that too, and can often omit the comparison with the cutoff.
 unsafe fn uses_plain_columns(query: *mut pg_sys::Query) -> bool {
     // SAFETY: `query` is a valid Query that the planner owns.
     unsafe {
-        (*query).havingQual.is_null()
+        let calls = own_nodes::<pg_sys::Aggref>((*query).targetList.cast(), pg_sys::NodeTag::T_Aggref);
+        let mut arguments = calls.into_iter().flat_map(|call| node::members::<pg_sys::TargetEntry>((*call).args));
+        let keys = compat::flatten_groups(node::copy(query))
+            .map(|flat| node::members(pg_sys::get_sortgrouplist_exprs((*flat).groupClause, (*flat).targetList)));
+        let is_column = |value| table_scan::bare_column(value).is_some();
+        arguments.all(|argument| is_column((*argument).expr.cast()))
+            && keys.is_some_and(|keys| keys.into_iter().all(is_column))
+            && (*query).havingQual.is_null()
             && (*query).distinctClause.is_null()
             && (*query).groupingSets.is_null()
             && compares_columns((*query).targetList.cast())

@@ -20,6 +20,7 @@ use crate::{
         joins,
         nearest::{Deparsed, Nearest, Probing},
         query::refuse_query,
+        semi_joins::SemiJoin,
         shape::Shape,
         statement::{Options, Statement},
         template::Template,
@@ -65,6 +66,7 @@ pub struct PushedQuery {
     pub foreign_tables: Vec<u32>,
     pub relations: Vec<String>,
     pub heaps: Vec<Heap>,
+    pub semi_joins: Vec<SemiJoin>,
     /// The stages that PostgreSQL still performs.
     pub keeps_windows: bool,
     pub keeps_distinct: bool,
@@ -217,6 +219,7 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
             thresholds,
             condition,
             inlined_functions: statement.inlined_functions(),
+            semi_joins: statement.semi_joins(),
             sql,
             outputs,
             columns,

@@ -88,11 +88,8 @@ impl PushdownScan {
             lake::require_configured()?;
             session::ensure_connected()?;
             // SAFETY: the executor state is that of the node's plan.
-            match unsafe { heap.send(self.node.estate(), is_rescan) } {
-                Ok(rows) => self.heaps.push(rows),
-                Err(error) if error.sqlstate().starts_with("22") => return Ok(false),
-                Err(error) => return Err(error),
-            }
+            let Some(rows) = unsafe { heap.send(self.node.estate(), is_rescan) }? else { return Ok(false) };
+            self.heaps.push(rows);
         }
         Ok(true)
     }

@@ -8,7 +8,7 @@
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry};
 
 use super::{
-    computed_keys, key_order, limit,
+    computed_keys, grouping_sets, key_order, limit,
     partial::{self, Phases},
     quals,
     tiered_table::{self, Tiered},
@@ -28,19 +28,41 @@ use crate::{
 pub unsafe fn distribute(query: *mut Query) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
-        let is_grouped = is_grouped(&*query);
-        let has_limit = limit::has_plain_limit(query);
-        let reduces = is_grouped
+        let reduces = is_grouped(&*query)
             || !((*query).hasWindowFuncs || (*query).hasTargetSRFs)
-                && (has_limit || !(*query).distinctClause.is_null());
-        if !reduces
-            || !is_ordinary(query)
-            || !(*query).groupingSets.is_null()
-            || find_view(query).is_none()
-            || !is_repeatable(query)
-        {
+                && (limit::has_plain_limit(query) || !(*query).distinctClause.is_null());
+        reduces.then_some(())?;
+        let (both, _) = over_tiers(query)?;
+        *query = *both;
+        Some(())
+    }
+}
+
+/// Distributes a copy of a query that only filters and sorts rows. Returns the copy and its cold part, which the caller must
+/// replace before it uses the copy, because [`tiered_table::is_split`] does not recognize such parts.
+///
+/// # Safety
+/// `query` is a valid query tree whose views have been expanded.
+pub unsafe fn filter_each_tier(query: *mut Query) -> Option<(*mut Query, *mut Query)> {
+    // SAFETY: the query is valid, and it is only read.
+    unsafe {
+        let only_filters = !(is_grouped(&*query) || (*query).hasWindowFuncs || (*query).hasTargetSRFs)
+            && (*query).distinctClause.is_null()
+            && (*query).limitCount.is_null()
+            && !(*(*query).jointree).quals.is_null();
+        only_filters.then(|| over_tiers(query))?
+    }
+}
+
+/// Returns a distributed copy of a query, and its cold part.
+unsafe fn over_tiers(query: *mut Query) -> Option<(*mut Query, *mut Query)> {
+    // SAFETY: `query` is valid, and only copies are modified.
+    unsafe {
+        if !is_ordinary(query) || find_view(query).is_none() || !is_repeatable(query) {
             return None;
         }
+        let (is_grouped, has_limit) = (is_grouped(&*query), limit::has_plain_limit(query));
+        let has_sets = !(*query).groupingSets.is_null();
         let upper = compat::flatten_groups(node::copy(query))?;
         let mut phases = Phases::new(None, false);
         let keys =
@@ -50,8 +72,11 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
         if is_grouped && (*upper).hasTargetSRFs {
             return None;
         }
+        if has_sets && !(phases.inputs().is_empty() && grouping_sets::can_be_combined(upper)) {
+            return None;
+        }
         let first_tier = find_view(upper)
-            .filter(|(reader, _)| *reader == upper && !is_grouped && (*upper).distinctClause.is_null())
+            .filter(|(reader, _)| *reader == upper && has_limit && !is_grouped && (*upper).distinctClause.is_null())
             .and_then(|(_, at)| key_order::first_tier(upper, at, &Tiered::of((*quals::entry(upper, at)).relid)?));
         let mut view = std::ptr::null_mut();
         let mut branch = |tier: usize| {
@@ -60,6 +85,8 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
             if has_limit && (!is_grouped || is_sorted_by_groups(upper)) {
                 (*lower).sortClause = node::copy((*upper).sortClause);
                 (*lower).limitCount = limit::rows_needed(upper);
+            } else if (*lower).distinctClause.is_null() {
+                (*lower).sortClause = std::ptr::null_mut();
             }
             view = read_only_tier(lower, tier)?;
             if tier == 0 {
@@ -67,7 +94,8 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
             }
             Some(lower)
         };
-        let union = node::subquery_entry(union_all([branch(0)?, branch(1)?]));
+        let (hot, cold) = (branch(0)?, branch(1)?);
+        let union = node::subquery_entry(union_all([hot, cold]));
         // The entry still stands for the view, whose privileges the branches check.
         ((*union).relid, (*union).relkind, (*union).rellockmode) =
             ((*view).relid, (*view).relkind, (*view).rellockmode);
@@ -76,8 +104,10 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
         if let Some(first_tier) = first_tier {
             key_order::read_sequentially(upper, (*union).subquery, first_tier);
         }
-        *query = *upper;
-        Some(())
+        if has_sets {
+            compat::restore_groups(upper);
+        }
+        Some((upper, cold))
     }
 }
 
@@ -97,7 +127,11 @@ pub(super) unsafe fn is_sorted_by_groups(query: *mut Query) -> bool {
         let (groups, order) = ((*query).groupClause, (*query).sortClause);
         let keeps_all_groups =
             (*query).havingQual.is_null() && (*query).distinctClause.is_null() && !(*query).hasWindowFuncs;
-        keeps_all_groups && !groups.is_null() && covers(groups, order) && covers(order, groups)
+        keeps_all_groups
+            && (*query).groupingSets.is_null()
+            && !groups.is_null()
+            && covers(groups, order)
+            && covers(order, groups)
     }
 }
 

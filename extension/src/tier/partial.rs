@@ -247,6 +247,7 @@ impl<'a> Phases<'a> {
                     clauses.push(clause);
                 }
                 (*query).groupClause = node::list(clauses);
+                ((*query).groupingSets, (*query).groupDistinct) = (std::ptr::null_mut(), false);
                 (*query).hasAggs = self.columns.iter().any(|(_, role)| *role == Role::Partial);
                 ((*query).distinctClause, (*query).sortClause) = (std::ptr::null_mut(), std::ptr::null_mut());
                 (*query).hasDistinctOn = false;
@@ -310,7 +311,8 @@ unsafe extern "C-unwind" fn lift(found: *mut Node, context: *mut std::ffi::c_voi
             Tag::T_Var if phases.inputs.as_mut().is_none_or(|inputs| inputs.can_group(found)) => {
                 Some(phases.column(found, Role::Input))
             }
-            Tag::T_Var | Tag::T_SubLink | Tag::T_GroupingFunc => None,
+            Tag::T_Var | Tag::T_SubLink => None,
+            Tag::T_GroupingFunc if phases.inputs.is_some() => None,
             _ => Some(pg_sys::expression_tree_mutator_impl(found, Some(lift), context)),
         };
         (*context.cast::<Phases>()).has_failed |= lifted.is_none();

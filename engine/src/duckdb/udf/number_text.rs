@@ -43,7 +43,26 @@ pub(super) fn parts(text: &str) -> Result<(&str, &str, &str), String> {
     checked(is_plain, (sign, whole, fraction), SYNTAX)
 }
 
+/// Converts a number that has few enough digits for 64 bits, in one pass. Nearly all values qualify.
+fn short_decimal(text: &str) -> Option<i128> {
+    let digits = text.strip_prefix('-').unwrap_or(text).as_bytes();
+    (1..=usize::from(TEXT_PRECISION - TEXT_SCALE)).contains(&digits.len()).then_some(())?;
+    let (mut value, mut scale) = (0_i64, None);
+    for (at, byte) in digits.iter().enumerate() {
+        match byte {
+            b'0'..=b'9' => value = value * 10 + i64::from(byte - b'0'),
+            b'.' if at > 0 && scale.is_none() => scale = Some(digits.len() - at - 1),
+            _ => return None,
+        }
+    }
+    let factor = 10_i64.pow(u32::from(TEXT_SCALE).checked_sub(scale.unwrap_or(0) as u32)?);
+    Some(i128::from(if digits.len() < text.len() { -value } else { value }) * i128::from(factor))
+}
+
 fn decimal(text: &str) -> Result<i128, String> {
+    if let Some(unscaled) = short_decimal(text) {
+        return Ok(unscaled);
+    }
     let (sign, whole, fraction) = parts(text)?;
     let fraction = fraction.trim_end_matches('0');
     if whole.len() > usize::from(TEXT_PRECISION - TEXT_SCALE) || fraction.len() > usize::from(TEXT_SCALE) {

@@ -33,7 +33,7 @@ pub use hello::hello;
 pub use history::history;
 pub use index::{index, seek};
 pub use prewarm::prewarm;
-pub use query::{fetch, fetch_shared, progress, query, share};
+pub use query::{fetch, fetch_shared, progress, query, share, share_input};
 pub use report::report;
 pub use rollback::rollback;
 pub use rollups::rollups;

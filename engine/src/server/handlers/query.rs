@@ -1,4 +1,5 @@
-//! `Query` opens a result stream, and `Fetch` returns its next batch. `Share` and `FetchShared` serve parallel queries.
+//! `Query` opens a result stream, and `Fetch` returns its next batch. `Share`, `FetchShared` and `ShareInput` serve
+//! parallel queries.
 
 use coldfront_core::frame::{Delivery, Failure, Frame, Kind, Query, Scope, SharedFetch, Shortcut, StreamId};
 use coldfront_core::{lake_names, sqlstate, write};
@@ -10,7 +11,7 @@ use crate::request::Request;
 use crate::server::scopes::aborted;
 use crate::server::stream::{Stream, StreamError};
 use crate::server::worker::{Response, Worker};
-use crate::server::{pool, shared_streams};
+use crate::server::{pool, shared_inputs, shared_streams};
 
 pub fn query(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {
     let query: Query = parse(frame)?;
@@ -109,6 +110,11 @@ pub fn share(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
     let StreamId { stream } = parse(frame)?;
     let stream = worker.streams.get(stream).ok_or_else(shared_streams::closed)?;
     json(Kind::Done, &stream.share.insert(worker.session.engine.shared_streams.add(&worker.session)).key)
+}
+
+pub fn share_input(worker: &Worker, frame: &Frame) -> Result<Response, Failure> {
+    let input = worker.session.inputs.get(parse(frame)?).ok_or_else(shared_inputs::closed)?;
+    json(Kind::Done, &worker.session.engine.shared_inputs.add(&input))
 }
 
 pub fn fetch_shared(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Response, Failure> {

@@ -43,7 +43,7 @@ impl Connection {
         Self::connect(path, wait_ms, |new| new.call(Kind::Hello, Kind::Ready, hello, Interrupts::Serve).map(drop))
     }
 
-    /// Connects without a handshake, which allows only [`Kind::FetchShared`].
+    /// Connects without a handshake, which allows only the use of shared streams and inputs.
     pub fn without_session(path: &str, wait_ms: i32) -> Result<Self> {
         Self::connect(path, wait_ms, |_| Ok(()))
     }

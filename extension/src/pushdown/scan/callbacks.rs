@@ -8,7 +8,10 @@ use super::PushdownScan;
 use crate::{
     delta,
     error::OrRaise,
-    pg::{executor::ExecScan, expressions, node},
+    pg::{
+        executor::{ExecScan, Methods},
+        expressions, node,
+    },
     pushdown::placeholder,
     scan::{
         explain::Explain,
@@ -28,7 +31,7 @@ struct Node {
     scan: *mut PushdownScan,
 }
 
-static EXECUTION: Callbacks = Callbacks(pg_sys::CustomExecMethods {
+static EXECUTION: Methods<pg_sys::CustomExecMethods> = Methods(pg_sys::CustomExecMethods {
     CustomName: NAME.as_ptr(),
     BeginCustomScan: Some(begin),
     ExecCustomScan: Some(execute),
@@ -43,10 +46,6 @@ static EXECUTION: Callbacks = Callbacks(pg_sys::CustomExecMethods {
     ShutdownCustomScan: None,
     ExplainCustomScan: Some(explain_node),
 });
-
-struct Callbacks(pg_sys::CustomExecMethods);
-// SAFETY: the table is immutable and points only to functions and a static string.
-unsafe impl Sync for Callbacks {}
 
 /// Creates the executor node.
 #[pg_guard]
@@ -99,6 +98,8 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
             && entries.iter().filter(|entry| (***entry).relkind as u8 == b'f').count() == 1
             && shared::only_reads(estate)
             && !is_parameterized
+            // Workers can start only while the executor runs.
+            && !scan.plan.heaps.iter().any(|heap| heap.is_parallel(estate))
         {
             scan.start().map_err(|e| e.on_relation(&scan.plan.relations)).or_raise();
         }

@@ -1,0 +1,49 @@
+//! Estimates the cost of reading and sending a heap table, and adds the semi-joins that lower it.
+
+use pgrx::pg_sys;
+
+use crate::{
+    deparse::{
+        heap::{Heap, SMALL_HEAP_PAGES},
+        semi_joins::SemiJoin,
+    },
+    pg::planner,
+};
+
+/// The estimate of a join is less certain than that of a scan, so a semi-join must reduce the cost to this fraction.
+const SEMI_JOIN_COST_MAX: f64 = 0.8;
+
+/// Returns the cost of sending rows, in the planner's units.
+pub fn of_sending(rows: f64, columns: usize) -> f64 {
+    // SAFETY: the settings are plain variables of this process.
+    rows * unsafe { pg_sys::cpu_tuple_cost + columns as f64 * pg_sys::cpu_operator_cost }
+}
+
+/// Returns the top node of a serial plan for the rows to send.
+///
+/// # Safety
+/// `params` are those of the statement that is being planned.
+pub unsafe fn estimate(heap: &Heap, params: pg_sys::ParamListInfo) -> pg_sys::Plan {
+    let query = heap.query();
+    // SAFETY: the query is a private copy. The boundary turns an ERROR of the planner into an unwinding panic.
+    unsafe { *(*pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, c"".as_ptr(), 0, params))).planTree }
+}
+
+/// # Safety
+/// The arguments belong to one pushed-down query of the statement that is being planned.
+pub unsafe fn add_semi_joins(heaps: &mut [Heap], semi_joins: &[SemiJoin], params: pg_sys::ParamListInfo) {
+    // SAFETY: each condition was built for the table that it names.
+    unsafe {
+        let cost = |heap: &Heap| {
+            let plan = estimate(heap, params);
+            plan.total_cost + of_sending(plan.plan_rows, heap.columns().len())
+        };
+        for semi_join in semi_joins {
+            let heap = &mut heaps[semi_join.heap];
+            let reduced = heap.with_semi_join(semi_join.condition);
+            if heap.pages > SMALL_HEAP_PAGES && cost(&reduced) < cost(heap) * SEMI_JOIN_COST_MAX {
+                *heap = reduced;
+            }
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Offers the planner a path on which parallel workers send the rows of a heap table to the engine.
+
+use std::ptr::null_mut;
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag},
+};
+
+use super::{costs, sender};
+use crate::{
+    convert::{self, target::Target},
+    deparse::heap,
+    pg::{executor::Methods, node},
+    scan::plan,
+};
+
+static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMethods {
+    CustomName: sender::NAME.as_ptr(),
+    PlanCustomPath: Some(plan),
+    ReparameterizeCustomPathByChild: None,
+});
+
+/// Adds the path to the final relation of a subquery for which [`heap::is_sent`] holds.
+#[pg_guard]
+pub unsafe extern "C-unwind" fn add(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo) {
+    // SAFETY: the planner passes valid nodes, and keeps the partial paths sorted by their cost.
+    unsafe {
+        let Some(&scan) = node::members::<pg_sys::Path>((*rel).partial_pathlist).first() else { return };
+        let Some(&serial) = node::members::<pg_sys::Path>((*rel).pathlist).first() else { return };
+        let sender: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
+        (*sender).path = pg_sys::Path {
+            type_: Tag::T_CustomPath,
+            pathtype: Tag::T_CustomScan,
+            parent: rel,
+            parallel_aware: true,
+            pathkeys: null_mut(),
+            rows: 1.0,
+            ..*scan
+        };
+        ((*sender).methods, (*sender).custom_paths) = (&raw const PATH.0, node::list([scan]));
+        let mut rows = 1.0;
+        let gather =
+            pg_sys::create_gather_path(root, rel, sender.cast(), (*scan).pathtarget, null_mut(), &raw mut rows);
+        // The costs of the other paths do not include sending, so this one is credited with what the workers take over.
+        let saved = costs::of_sending((*serial).rows - (*scan).rows, (*(*(*scan).pathtarget).exprs).length as usize);
+        let path = &mut (*gather).path;
+        path.total_cost = (path.total_cost - saved).max(path.startup_cost);
+        pg_sys::add_path(rel, path);
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn plan(
+    _root: *mut pg_sys::PlannerInfo,
+    _rel: *mut pg_sys::RelOptInfo,
+    _path: *mut pg_sys::CustomPath,
+    targets: *mut pg_sys::List,
+    _clauses: *mut pg_sys::List,
+    children: *mut pg_sys::List,
+) -> *mut pg_sys::Plan {
+    // SAFETY: the planner passes valid nodes, and has given the child the same outputs as this node.
+    unsafe {
+        let column = |entry: *mut pg_sys::TargetEntry| {
+            let (attribute, value) = ((*entry).resno, (*entry).expr.cast());
+            let ty = convert::column_type(pg_sys::exprType(value), pg_sys::exprTypmod(value));
+            Target { attribute, ty: ty.expect("only supported columns are sent"), name: heap::sent_name(attribute) }
+        };
+        let columns: Vec<Target> = node::members(targets).into_iter().map(column).collect();
+        let scan: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
+        ((*scan).scan.plan.targetlist, (*scan).custom_scan_tlist) = (targets, node::copy(targets));
+        ((*scan).custom_plans, (*scan).custom_private) = (children, plan::pack(&columns));
+        (*scan).methods = sender::methods();
+        scan.cast()
+    }
+}

@@ -1,0 +1,159 @@
+//! The plan node with which each process of a parallel scan sends its rows to the engine.
+//!
+//! The processes fill one input, which the leader's session owns. No row passes through the Gather above them, except that
+//! a process returns a row of NULLs to report a value that the engine cannot represent.
+
+use std::ffi::{CStr, c_void};
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, CustomScanState, NodeTag as Tag, PlanState},
+};
+
+use super::copy;
+use crate::{
+    engine::row_batches::RowBatches,
+    error::OrRaise,
+    pg::{
+        executor::{self, Methods},
+        node,
+    },
+    scan::plan,
+};
+
+pub const NAME: &CStr = c"Send to Engine";
+
+#[repr(C)]
+struct Sender {
+    base: CustomScanState,
+    child: *mut PlanState,
+    /// The key of the shared input.
+    key: u64,
+    has_run: bool,
+}
+
+static SCAN: Methods<pg_sys::CustomScanMethods> =
+    Methods(pg_sys::CustomScanMethods { CustomName: NAME.as_ptr(), CreateCustomScanState: Some(create) });
+
+static EXECUTION: Methods<pg_sys::CustomExecMethods> = Methods(pg_sys::CustomExecMethods {
+    CustomName: NAME.as_ptr(),
+    BeginCustomScan: Some(begin),
+    ExecCustomScan: Some(execute),
+    EndCustomScan: Some(end),
+    ReScanCustomScan: Some(rescan),
+    MarkPosCustomScan: None,
+    RestrPosCustomScan: None,
+    EstimateDSMCustomScan: Some(key_size),
+    InitializeDSMCustomScan: Some(publish_key),
+    ReInitializeDSMCustomScan: Some(publish_key),
+    InitializeWorkerCustomScan: Some(read_key),
+    ShutdownCustomScan: None,
+    ExplainCustomScan: None,
+});
+
+/// The methods that must be registered, so that a worker can read the plan.
+pub fn methods() -> *const pg_sys::CustomScanMethods {
+    &raw const SCAN.0
+}
+
+/// Whether a node is the Gather of senders.
+///
+/// # Safety
+/// The node is initialized.
+pub unsafe fn is_below(plan: *mut PlanState) -> bool {
+    // SAFETY: a Gather has a child, and the cast follows a check of the tag.
+    unsafe {
+        (*plan).type_ == Tag::T_GatherState
+            && node::cast::<CustomScanState, _>((*plan).lefttree, Tag::T_CustomScanState)
+                .is_some_and(|child| std::ptr::eq((*child).methods, &EXECUTION.0))
+    }
+}
+
+/// Lets the processes fill the input with this key. Returns true when all have finished, and false as soon as one has met
+/// a value that the engine cannot represent.
+///
+/// # Safety
+/// [`is_below`] holds for the node.
+pub unsafe fn run_all(gather: *mut PlanState, key: u64) -> bool {
+    // SAFETY: `create` has allocated the child. The boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        (*(*gather).lefttree.cast::<Sender>()).key = key;
+        pg_sys::ffi::pg_guard_ffi_boundary(|| executor::next_row(gather)).is_none()
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
+    // SAFETY: the struct begins with the node that the tag names.
+    unsafe {
+        let sender: *mut Sender = node::make(Tag::T_CustomScanState);
+        (*sender).base.methods = &raw const EXECUTION.0;
+        sender.cast()
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sys::EState, flags: i32) {
+    // SAFETY: `create` has allocated the node, whose plan has one child.
+    unsafe {
+        let planned = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
+        let child = pg_sys::ExecInitNode(node::members((*planned).custom_plans)[0], estate, flags);
+        (*node).custom_ps = node::list([child]);
+        (*node.cast::<Sender>()).child = child;
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut pg_sys::TupleTableSlot {
+    // SAFETY: `begin` has initialized the node, and its plan lists the columns that the child returns.
+    unsafe {
+        let sender = &mut *node.cast::<Sender>();
+        if std::mem::replace(&mut sender.has_run, true) {
+            return std::ptr::null_mut();
+        }
+        let planned = sender.base.ss.ps.plan.cast::<pg_sys::CustomScan>();
+        let mut rows = RowBatches::for_query(plan::unpack((*planned).custom_private));
+        rows.join(sender.key).or_raise();
+        if !copy::all_rows(sender.child, &mut rows).or_raise() {
+            return pg_sys::ExecStoreAllNullTuple(sender.base.ss.ss_ScanTupleSlot);
+        }
+        rows.finish().or_raise();
+        std::ptr::null_mut()
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn rescan(node: *mut CustomScanState) {
+    // SAFETY: `begin` has initialized the node.
+    unsafe {
+        let sender = &mut *node.cast::<Sender>();
+        sender.has_run = false;
+        pg_sys::UpdateChangedParamSet(sender.child, sender.base.ss.ps.chgParam);
+        pg_sys::ExecReScan(sender.child);
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
+    // SAFETY: `begin` has initialized the node.
+    unsafe { pg_sys::ExecEndNode((*node.cast::<Sender>()).child) };
+}
+
+unsafe extern "C-unwind" fn key_size(_node: *mut CustomScanState, _context: *mut pg_sys::ParallelContext) -> usize {
+    size_of::<u64>()
+}
+
+/// Runs in the leader before the workers are started, also for a rescan.
+unsafe extern "C-unwind" fn publish_key(
+    node: *mut CustomScanState,
+    _context: *mut pg_sys::ParallelContext,
+    shared: *mut c_void,
+) {
+    // SAFETY: `shared` is aligned, and has the size that `key_size` returned.
+    unsafe { shared.cast::<u64>().write((*node.cast::<Sender>()).key) };
+}
+
+unsafe extern "C-unwind" fn read_key(node: *mut CustomScanState, _table: *mut pg_sys::shm_toc, shared: *mut c_void) {
+    // SAFETY: the leader has written the key, and does not change it while workers run.
+    unsafe { (*node.cast::<Sender>()).key = shared.cast::<u64>().read() };
+}
