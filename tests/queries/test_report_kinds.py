@@ -228,9 +228,10 @@ def test_a_value_that_a_worker_cannot_send_causes_a_fallback(db):
 
 
 def test_rescans_parameters_and_cursors(db):
-    db.execute(f"{PARALLEL}; SET enable_material = off; SET plan_cache_mode = force_generic_plan")
-    plans = assert_sent_in_parallel(db, f"SELECT i, (SELECT sum(hashint4(g + i)) FROM ({SELF_JOIN}) AS s) FROM generate_series(1, 3) AS i")
-    for plan in plans:
+    db.execute(f"{PARALLEL}; SET work_mem = '64kB'; SET plan_cache_mode = force_generic_plan")
+    # The result is too large to be kept for the next scan.
+    large = "SELECT a.id, b.id % 20, sum(b.price) FROM t AS a JOIN t AS b USING (mood) WHERE b.id < 60 GROUP BY 1, 2"
+    for plan in assert_sent_in_parallel(db, f"SELECT i, (SELECT sum(hashint4(id + i) * sum) FROM ({large}) AS s) FROM generate_series(1, 2) AS i"):
         assert re.search(r"Gather.*loops=[23]", plan), plan
     query = SELF_JOIN.replace("GROUP", "WHERE b.id > $1 GROUP") + " ORDER BY 1"
     found = []
