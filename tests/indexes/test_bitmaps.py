@@ -146,6 +146,21 @@ def test_only_the_files_that_an_index_lacks_are_scanned(shop):
         assert work.rows <= 3
 
 
+def test_a_costly_expression_is_computed_only_if_the_operator_class_asks_for_a_recheck(shop):
+    with shop.connect() as db:
+        db.execute("""CREATE FUNCTION noisy(t text) RETURNS tsvector IMMUTABLE LANGUAGE plpgsql SET search_path = '' AS
+                      $$BEGIN RAISE NOTICE 'parsed'; RETURN to_tsvector('simple', t); END$$""")
+        db.execute("CREATE TABLE docs USING iceberg AS SELECT 'w' || i % 500 || ' all' AS body FROM generate_series(1, 5000) AS i")
+        db.execute("SELECT coldfront.drain('docs')")
+        db.execute("CREATE INDEX ON docs USING gin (noisy(body)); INSERT INTO docs VALUES ('all w7'), ('other')")
+        calls = []
+        db.add_notice_handler(calls.append)
+        for search, rows, is_rechecked in ("w7 & all", 11, False), ("w7 | w8", 21, False), ("all <-> w7", 1, True):
+            calls.clear()
+            assert len(db.execute(f"SELECT FROM docs WHERE noisy(body) @@ '{search}'").fetchall()) == rows
+            assert (len(calls) >= 10) == is_rechecked
+
+
 def test_a_gin_index_is_smaller_than_on_a_heap(shop):
     with shop.connect() as db, db.transaction(force_rollback=True):
         for name in "by_props", "by_words", "by_trigrams":

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use futures::future::try_join_all;
 
 use super::base::{self, Id, Result, id_of};
 use super::files::cursor::Cursor;
-use super::source::data_file::OpenFile;
+use super::source::data_file::{OpenFile, ReadPages};
 use super::source::schema::Field;
 use super::source::state::State;
 use super::source::values::float_list_text;
@@ -25,6 +26,10 @@ use crate::scan::REQUESTS_MAX;
 /// One request decodes at most this many rows, from about this many bytes of pages.
 const PAGE_ROWS_MAX: usize = 8192;
 const PAGE_BYTES_MAX: u64 = 64 << 20;
+/// Pages of this size take several times as long to decode as a thread takes to start.
+const BYTES_PER_THREAD: usize = 256 << 10;
+static THREADS_MAX: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |it| it.get().min(8)));
 
 /// A row that was found. Its ranges refer to [`Hits::bytes`].
 pub struct Hit {
@@ -134,8 +139,9 @@ impl Projection {
         let files: BTreeMap<_, _> =
             numbers.iter().copied().zip(base::wait(&io.objects, is_canceled, opening)?).collect();
         let groups = self.plan(&files, &missing);
-        let reads = groups.iter().map(|((file, group), positions)| files[file].fetch(*group, &self.fields, positions));
-        let decoded = base::wait(&io.objects, is_canceled, try_join_all(reads))?;
+        let reads =
+            groups.iter().map(|((file, group), positions)| files[file].read_pages(*group, &self.fields, positions));
+        let decoded = decode_all(&base::wait(&io.objects, is_canceled, try_join_all(reads))?)?;
         let (all, mut values) = (Vec::from_iter(0..self.fields.len()), BTreeMap::new());
         for (((file, group), positions), rows) in groups.into_iter().zip(decoded) {
             target.note_fetch(state, &state.files[file], files[&file].footer.row_groups[group].rows.clone());
@@ -175,4 +181,21 @@ impl Projection {
         }
         groups
     }
+}
+
+/// Returns the rows of each row group. Scattered rows need a page for each value, so the work is divided among the cores.
+fn decode_all(groups: &[ReadPages<'_>]) -> Result<Vec<Vec<Vec<u8>>>> {
+    let threads = (groups.iter().map(ReadPages::bytes).sum::<usize>() / BYTES_PER_THREAD).clamp(1, *THREADS_MAX);
+    let decode = |part: &[ReadPages<'_>]| part.iter().map(ReadPages::decode).collect::<Result<Vec<_>>>();
+    let mut parts = groups.chunks(groups.len().div_ceil(threads).max(1));
+    std::thread::scope(|scope| {
+        let own = parts.next().unwrap_or_default();
+        let others: Vec<_> =
+            parts.map(|part| std::thread::Builder::new().spawn_scoped(scope, move || decode(part))).collect();
+        let mut rows = decode(own)?;
+        for other in others {
+            rows.extend(other?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+        }
+        Ok(rows)
+    })
 }

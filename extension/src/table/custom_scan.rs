@@ -3,6 +3,7 @@
 //! order. The node itself evaluates all conditions; those that it passes to the engine only save work.
 
 mod cold_rows;
+mod costly_condition;
 mod explain;
 mod heap_rows;
 mod heap_sort;
@@ -34,6 +35,7 @@ use crate::{
     txn::row_sender::ModifyKind,
 };
 use cold_rows::ColdRows;
+pub use costly_condition::CostlyCondition;
 use heap_rows::HeapRows;
 use heap_sort::HeapSort;
 use merge::{Merge, Next};
@@ -56,6 +58,7 @@ struct State {
     heap: HeapRows,
     cold: ColdRows,
     merge: Merge,
+    costly: Option<CostlyCondition>,
     /// The marker to return instead of the empty slot.
     marker: Option<*mut TupleTableSlot>,
 }
@@ -144,7 +147,9 @@ unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sy
         }
         let mut merge = Merge::default();
         merge.sort = plan.sorts_heap_part.then(|| HeapSort::new(node.cast(), &plan));
-        let state = State { plan, heap, cold, merge, marker: None };
+        let costly = plan.costly_condition.map(|at| CostlyCondition::install(node.cast(), &cold.conditions, at, child));
+        heap.applied = costly.as_ref().filter(|it| it.holds_for_hot_rows).map(|it| it.condition);
+        let state = State { plan, heap, cold, merge, costly, marker: None };
         (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
     }
 }
@@ -251,7 +256,10 @@ pub(super) unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_al
 unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
     // SAFETY: `begin` has initialized the node. No value with a destructor is alive, so an error may jump out.
     unsafe {
-        let (State { plan, heap, cold, merge, .. }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
+        let (State { plan, heap, cold, merge, costly, .. }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
+        if let Some(costly) = costly {
+            costly.set_proven(&*node, costly.holds_for_hot_rows);
+        }
         let Some(row) = merge.next_early_row(plan, heap, cold) else { return next_of_either_part(node) };
         (*(*slot).tts_ops).copyslot.expect("every slot can take a copy")(slot, row);
         ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).tts_tid, (*row).tts_tableOid);
@@ -263,7 +271,7 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
 unsafe extern "C-unwind" fn next_of_either_part(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
     // SAFETY: `begin` has initialized the node, whose slot can hold a heap tuple in a buffer.
     unsafe {
-        let (State { plan, heap, cold, merge, marker }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
+        let (State { plan, heap, cold, merge, costly, marker }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
         let scan = (&*node, &*plan);
         let next = match plan.order.is_empty() {
             true => heap
@@ -279,6 +287,9 @@ unsafe extern "C-unwind" fn next_of_either_part(node: *mut pg_sys::ScanState) ->
             }
             Next::Hot(_) | Next::Cold(..) => {}
             Next::Marker(_) | Next::End => _ = pg_sys::ExecClearTuple(slot),
+        }
+        if let (Next::Cold(..), Some(costly)) = (&next, costly) {
+            costly.set_proven(scan.0, cold.has_proven(costly.condition));
         }
         match next {
             Next::Cold(_, id) => cold.before_return(scan, id).or_raise(),

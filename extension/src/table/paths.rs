@@ -229,11 +229,12 @@ unsafe extern "C-unwind" fn plan(
         let (relid, quals) = ((*rel).relid, pg_sys::extract_actual_clauses(clauses, false));
         let conditions = repeatable(rel, node::members(clauses));
         let (entry, mut lookup, mut lake) = (&**(*root).simple_rte_array.add(relid as usize), None, None);
+        let has_all_conditions = conditions.len() == node::members::<pg_sys::Node>(quals).len();
         // A page may discard many rows, which is cheapest where they are found. A writer reads its child ahead of time.
         let filters = !(*path).path.pathkeys.is_null()
             && (*root).rowMarks.is_null()
             && (*root).all_result_relids.is_null()
-            && conditions.len() == node::members::<pg_sys::Node>(quals).len();
+            && has_all_conditions;
         let is_exact = node::members::<pg_sys::Plan>(children)
             .first()
             .is_some_and(|child| (**child).type_ == Tag::T_IndexScan && (**child).qual.is_null());
@@ -313,6 +314,9 @@ unsafe extern "C-unwind" fn plan(
             sorts_heap_part: notes.sorts_heap_part,
             is_joined,
             seek,
+            costly_condition: (!is_fetched_again && lookup.is_none() && has_all_conditions)
+                .then(|| custom_scan::CostlyCondition::choose(root, &conditions))
+                .flatten(),
             is_only_a_page: is_page && is_whole_statement,
             may_stop_early: std::iter::successors(root.as_ref(), |level| level.parent_root.as_ref())
                 .any(|level| level.tuple_fraction > 0.0),

@@ -37,6 +37,12 @@ pub struct Query<'a> {
     pub matches: &'a dyn Fn(&[Ternary]) -> Ternary,
 }
 
+pub struct Candidates {
+    pub rows: Positions,
+    /// All of them match, so they need no recheck.
+    pub are_certain: bool,
+}
+
 /// The candidates that have the same keys, as far as those have been tested.
 type Group = Vec<Ternary>;
 
@@ -73,7 +79,7 @@ impl Query<'_> {
         &self,
         within: Option<&Positions>,
         mut find: impl FnMut(&[usize], Option<&Positions>) -> Result<Option<Positions>, E>,
-    ) -> Result<Option<Positions>, E> {
+    ) -> Result<Option<Candidates>, E> {
         let Some(required) = self.required_keys() else { return Ok(None) };
         let Some(mut rows) = find(&required, within)? else { return Ok(None) };
         let (mut known, mut untested) = (vec![Ternary::Maybe; self.keys.len()], self.by_rarity());
@@ -82,7 +88,13 @@ impl Query<'_> {
             untested.retain(|key| *key != only);
         }
         if self.is_disjunction(&required) {
-            return Ok(Some(rows));
+            let is_proof = |key: &usize| {
+                let mut keys = known.clone();
+                keys[*key] = self.presence(*key);
+                (self.matches)(&keys) == Ternary::True
+            };
+            let are_certain = required.len() <= TESTED_KEYS_MAX && required.iter().all(is_proof);
+            return Ok(Some(Candidates { rows, are_certain }));
         }
         let (mut groups, mut group_of_row) = (vec![known], vec![0; rows.len()]);
         for key in untested.into_iter().take(TESTED_KEYS_MAX) {
@@ -93,7 +105,7 @@ impl Query<'_> {
                 (groups, group_of_row) = self.split((&groups, &group_of_row), &mut rows, key, &found);
             }
         }
-        Ok(Some(rows))
+        Ok(Some(Candidates { rows, are_certain: groups.iter().all(|keys| (self.matches)(keys) == Ternary::True) }))
     }
 
     fn presence(&self, key: usize) -> Ternary {
@@ -155,8 +167,12 @@ mod tests {
     fn search(condition: impl Fn(u32) -> bool) -> Option<(Vec<u32>, Vec<usize>)> {
         let matches = |known: &[Ternary]| {
             let agrees = |row: u32, key| known[key] == Ternary::Maybe || (known[key] == Ternary::True) == has(row, key);
-            let mut rows = (0..1 << KEYS).filter(|row| (0..KEYS).all(|key| agrees(*row, key)));
-            if rows.any(&condition) { Ternary::Maybe } else { Ternary::False }
+            let rows = || (0..1 << KEYS).filter(|row| (0..KEYS).all(|key| agrees(*row, key)));
+            match (rows().all(&condition), rows().any(&condition)) {
+                (true, _) => Ternary::True,
+                (_, true) => Ternary::Maybe,
+                _ => Ternary::False,
+            }
         };
         let keys = Vec::from_iter((0..KEYS as u64).map(|rows| Key { rows: Some(rows), is_exact: true }));
         let mut listed = Vec::new();
@@ -169,7 +185,9 @@ mod tests {
             rows.retain(|_, row| keys.iter().any(|key| has(row, *key)));
             Ok(Some(rows))
         });
-        found.unwrap().map(|rows| (rows.rows().map(|(_, row)| row).collect(), listed))
+        let Candidates { rows, are_certain } = found.unwrap()?;
+        assert!(!are_certain || rows.rows().all(|(_, row)| condition(row)));
+        Some((rows.rows().map(|(_, row)| row).collect(), listed))
     }
 
     #[test]

@@ -203,18 +203,18 @@ impl<'a> OpenFile<'a> {
 
     /// Returns the rows at some ascending positions within one row group. All its requests are sent at once.
     pub async fn fetch(&self, group: usize, fields: &[Field], positions: &[u64]) -> Result<Vec<Vec<u8>>> {
+        self.read_pages(group, fields, positions).await?.decode()
+    }
+
+    /// The first half of [`Self::fetch`], for a caller that decodes on several threads.
+    pub async fn read_pages<'s>(
+        &'s self,
+        group: usize,
+        fields: &'s [Field],
+        positions: &[u64],
+    ) -> Result<ReadPages<'s>> {
         let columns = try_join_all(fields.iter().map(|field| self.pages_with(group, field, positions))).await?;
-        let (mut rows, mut scratch) = (vec![Vec::new(); positions.len()], Vec::new());
-        for ((pages, wanted), field) in columns.into_iter().zip(fields) {
-            let decode = |selected, count| self.cells(&mut self.decoder(&pages, selected, count)?, field, count);
-            let (cells, places) = match decode(Some(&wanted), wanted.len()) {
-                Ok(cells) => (cells, Vec::from_iter(0..wanted.len())),
-                // The Parquet library cannot skip values in the delta encoding of some writers.
-                Err(_) => (decode(None, wanted[wanted.len() - 1] + 1)?, wanted.clone()),
-            };
-            rows.iter_mut().zip(places).for_each(|(row, at)| push_value(row, cells.get(at, &mut scratch)));
-        }
-        Ok(rows)
+        Ok(ReadPages { file: self, fields, columns, rows: positions.len() })
     }
 
     pub fn read_group(
@@ -236,5 +236,35 @@ impl<'a> OpenFile<'a> {
             consume(&cells.collect::<Result<Vec<_>>>()?, start..start + count as u64)?;
         }
         Ok(())
+    }
+}
+
+/// The pages that have some rows of one row group.
+pub struct ReadPages<'a> {
+    file: &'a OpenFile<'a>,
+    fields: &'a [Field],
+    /// The pages of each field, and the positions of the rows within them.
+    columns: Vec<(Pages<'a>, Vec<usize>)>,
+    rows: usize,
+}
+
+impl ReadPages<'_> {
+    pub fn bytes(&self) -> usize {
+        self.columns.iter().flat_map(|(pages, _)| &pages.leaves).map(|(_, bytes)| bytes.len()).sum()
+    }
+
+    pub fn decode(&self) -> Result<Vec<Vec<u8>>> {
+        let (mut rows, mut scratch) = (vec![Vec::new(); self.rows], Vec::new());
+        for ((pages, wanted), field) in self.columns.iter().zip(self.fields) {
+            let decode =
+                |selected, count| self.file.cells(&mut self.file.decoder(pages, selected, count)?, field, count);
+            let (cells, places) = match decode(Some(wanted), wanted.len()) {
+                Ok(cells) => (cells, Vec::from_iter(0..wanted.len())),
+                // The Parquet library cannot skip values in the delta encoding of some writers.
+                Err(_) => (decode(None, wanted[wanted.len() - 1] + 1)?, wanted.clone()),
+            };
+            rows.iter_mut().zip(places).for_each(|(row, at)| push_value(row, cells.get(at, &mut scratch)));
+        }
+        Ok(rows)
     }
 }

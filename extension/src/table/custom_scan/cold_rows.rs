@@ -136,6 +136,11 @@ impl ColdRows {
         self.index.as_ref().map(|index| index.reader.counts).unwrap_or_default()
     }
 
+    /// Whether an index has shown that the last row satisfies a condition.
+    pub fn has_proven(&self, condition: *mut pg_sys::Node) -> bool {
+        matches!(self.phase, Phase::Index) && self.index.as_ref().is_some_and(|index| index.proven.contains(&condition))
+    }
+
     pub fn has_started(&self) -> bool {
         !matches!(self.phase, Phase::Start)
     }

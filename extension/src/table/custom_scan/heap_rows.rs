@@ -36,6 +36,8 @@ struct Lookup {
 
 pub struct HeapRows {
     pub child: Option<*mut pg_sys::PlanState>,
+    /// A costly condition that the child has applied already.
+    pub applied: Option<*mut pg_sys::Node>,
     lookup: Option<Lookup>,
     /// The conditions that may be evaluated early, compiled at their first use.
     filter: Option<*mut pg_sys::ExprState>,
@@ -109,7 +111,15 @@ impl HeapRows {
                 is_unique: false,
             }
         });
-        Self { child, lookup, filter: None, phase: Phase::Start, has_found_key: false, has_null_key: false }
+        Self {
+            child,
+            applied: None,
+            lookup,
+            filter: None,
+            phase: Phase::Start,
+            has_found_key: false,
+            has_null_key: false,
+        }
     }
 
     fn switch_to(&mut self, phase: Phase) {
@@ -185,7 +195,8 @@ impl HeapRows {
         unsafe {
             let filter = *self.filter.get_or_insert_with(|| {
                 PgMemoryContexts::For((*scan.ps.state).es_query_cxt).switch_to(|_| {
-                    pg_sys::ExecInitQual(node::list(plan.expressions(scan).1), (&raw const scan.ps).cast_mut())
+                    let open = plan.expressions(scan).1.into_iter().filter(|it| Some(*it) != self.applied);
+                    pg_sys::ExecInitQual(node::list(open), (&raw const scan.ps).cast_mut())
                 })
             });
             let context = scan.ps.ps_ExprContext;

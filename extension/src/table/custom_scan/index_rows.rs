@@ -87,6 +87,8 @@ pub struct IndexRows {
     pub scanned_us: u64,
     /// After it has given up, the only files that can have the remaining rows, if those are known.
     pub files_to_scan: Vec<String>,
+    /// The conditions that all rows of the current scan are known to satisfy.
+    pub proven: Vec<*mut pg_sys::Node>,
     planned: SeekPlan,
     search: Search,
     /// The bitmap of the plan, with the number of rows beyond which it is not used.
@@ -139,6 +141,7 @@ impl IndexRows {
                     reader,
                     scanned_us: 0,
                     files_to_scan: Vec::new(),
+                    proven: Vec::new(),
                     planned: planned.clone(),
                     search,
                     bitmap,
@@ -194,6 +197,7 @@ impl IndexRows {
     fn reset(&mut self) {
         self.files_to_scan.clear();
         self.uncovered.clear();
+        self.proven.clear();
         self.ranges.clear();
         self.pending.clear();
         self.returned.clear();
@@ -225,12 +229,15 @@ impl IndexRows {
             rows_max: POSITIONS_MAX.min(rows_max.saturating_mul(POSITIONS_PER_ROW)),
             scanned_us: self.scanned_us,
             uncovered: Default::default(),
+            proven: Vec::new(),
         };
         // SAFETY: the values are those of the bitmap's operands.
         let Some(rows) = unsafe { evaluation.rows(bitmap, None) }? else { return Ok(false) };
         if rows.len() > *rows_max as usize || !(evaluation.uncovered.is_empty() || may_scan_some_files) {
             return Ok(false);
         }
+        // A row of an uncovered file may have keys that the index has not seen.
+        self.proven.extend(evaluation.proven.iter().filter(|_| evaluation.uncovered.is_empty()));
         self.uncovered.extend(evaluation.uncovered);
         for (file, positions) in rows.files() {
             let range = |part: &[u32]| Range { positions: Some((file, part.to_vec())), ..Range::default() };

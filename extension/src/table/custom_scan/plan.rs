@@ -33,6 +33,8 @@ pub struct Plan {
     /// The number of rows of each part that a sorted scan asks for at first.
     pub first_batch: i64,
     pub seek: Option<SeekPlan>,
+    /// The position of the condition that is [skipped](super::costly_condition) if an index proves it.
+    pub costly_condition: Option<usize>,
 }
 
 /// The indexes that find the cold rows.

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, rc::Rc};
 
 use coldfront_core::index::{
-    inverted::{self, Key},
+    inverted::{self, Candidates, Key},
     positions::Positions,
     seek::{Range, Reply, Seek, Task},
 };
@@ -153,6 +153,8 @@ pub struct Evaluation<'a> {
     pub scanned_us: u64,
     /// The result says nothing about the rows of these files, which an index did not cover.
     pub uncovered: BTreeSet<String>,
+    /// The conditions that every row of the result satisfies, according to their operator classes.
+    pub proven: Vec<*mut Node>,
 }
 
 impl Evaluation<'_> {
@@ -176,14 +178,24 @@ impl Evaluation<'_> {
                         value => vec![value],
                     };
                     let class = gin::Class::new(opened, &condition.part);
-                    self.union(values.into_iter().flatten(), |this, value| {
-                        this.search(index, condition, &class.query(condition.strategy, value), within)
-                    })
+                    let mut are_certain = true;
+                    let rows = self.union(values.into_iter().flatten(), |this, value| {
+                        let found = this.search(index, condition, &class.query(condition.strategy, value), within)?;
+                        Ok(found.inspect(|found| are_certain &= found.are_certain).map(|found| found.rows))
+                    })?;
+                    self.proven.extend((are_certain && rows.is_some()).then_some(condition.source));
+                    Ok(rows)
                 }),
                 Bitmap::And(steps) => steps.iter().try_fold(None, |found: Option<Positions>, step| {
                     Ok(self.rows(step, found.as_ref().or(within))?.or(found))
                 }),
-                Bitmap::Or(arms) => self.union(arms.iter(), |this, arm| this.rows(arm, within)),
+                Bitmap::Or(arms) => {
+                    // What one arm proves does not hold for the rows of the others.
+                    let proven_before = self.proven.len();
+                    let rows = self.union(arms.iter(), |this, arm| this.rows(arm, within));
+                    self.proven.truncate(proven_before);
+                    rows
+                }
             }
         }
     }
@@ -191,7 +203,7 @@ impl Evaluation<'_> {
     fn union<T>(
         &mut self,
         arms: impl Iterator<Item = T>,
-        rows_of: impl Fn(&mut Self, T) -> Result<Option<Positions>>,
+        mut rows_of: impl FnMut(&mut Self, T) -> Result<Option<Positions>>,
     ) -> Result<Option<Positions>> {
         let mut all = Positions::default();
         for arm in arms {
@@ -210,7 +222,7 @@ impl Evaluation<'_> {
         condition: &gin::Condition,
         query: &gin::Query,
         within: Option<&Positions>,
-    ) -> Result<Option<Positions>> {
+    ) -> Result<Option<Candidates>> {
         // The counts only decide the order of the keys.
         let findable: Vec<_> = query.ranges.iter().flatten().cloned().collect();
         let counted = if findable.len() > 1 { self.ask(index, findable, Task::Count)? } else { None };

@@ -27,6 +27,7 @@ const UNKNOWN_KEYS_MAX: usize = 4;
 
 /// A condition `column operator value`, or `column operator ANY (value)`, that an operator class supports.
 pub struct Condition {
+    pub source: *mut Node,
     pub part: Part,
     pub strategy: u16,
     pub operand: Operand,
@@ -51,7 +52,7 @@ impl Condition {
             let is_array_of_row = is_array && comparisons::uses_row(operands[1], relid);
             parts.iter().filter(|_| !is_array_of_row).find_map(|part| {
                 let (strategy, operand) = search::operation((part, relid), (operator, collation), operands)?;
-                Some(Self { part: *part, strategy: strategy as u16, operand, is_array })
+                Some(Self { source: condition, part: *part, strategy: strategy as u16, operand, is_array })
             })
         }
     }
@@ -190,11 +191,11 @@ impl Query {
             return Ternary::False;
         }
         let mut known = known.to_vec();
-        let may_match = match self.class.function_oid(pg_sys::GIN_TRICONSISTENT_PROC) {
-            Oid::INVALID => self.may_match_any_combination(&mut known),
+        match self.class.function_oid(pg_sys::GIN_TRICONSISTENT_PROC) {
+            Oid::INVALID if self.may_match_any_combination(&mut known) => Ternary::Maybe,
+            Oid::INVALID => Ternary::False,
             _ => self.call_ternary(&mut known),
-        };
-        if may_match { Ternary::Maybe } else { Ternary::False }
+        }
     }
 
     fn may_match_any_combination(&self, known: &mut [Ternary]) -> bool {
@@ -208,7 +209,7 @@ impl Query {
             })
     }
 
-    fn call_ternary(&self, known: &mut [Ternary]) -> bool {
+    fn call_ternary(&self, known: &mut [Ternary]) -> Ternary {
         // SAFETY: the call follows GIN's interface, with the results of the extraction and a byte for each key.
         let result = unsafe {
             pg_sys::FunctionCall7Coll(
@@ -223,7 +224,10 @@ impl Query {
                 self.nulls.as_ptr().into(),
             )
         };
-        result.value() as u8 != Ternary::False as u8
+        [Ternary::False, Ternary::True]
+            .into_iter()
+            .find(|it| *it as u8 == result.value() as u8)
+            .unwrap_or(Ternary::Maybe)
     }
 
     fn call_boolean(&self, known: &mut [Ternary]) -> bool {

@@ -269,8 +269,10 @@ impl Scan<'_> {
             let wanted = self.wanted_rows().filter(|_| self.order.is_empty());
             let fraction = if wanted.is_some() { self.matches().1 } else { 1.0 };
             let fetched = bitmap.share * prices.cold_rows * fraction;
-            let mut fetching = prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction)
-                + fetched * prices.test(self.conditions);
+            let rechecked =
+                Vec::from_iter(self.conditions.iter().copied().filter(|it| !bitmap.conditions.contains(it)));
+            let mut fetching =
+                prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction) + fetched * prices.test(&rechecked);
             if bitmap.is_guess {
                 fetching = GUESS_WEIGHT * fetching.min(self.query_cost());
             }
