@@ -63,7 +63,12 @@ $$;
 SELECT count(*) AS old_rows FROM by_partitions WHERE ts < '2020-03-01' \gset
 CALL compare($$SELECT v, count(*), max(id) FROM @ WHERE ts < '2021-03-01' GROUP BY v$$);
 CALL compare($$SELECT t.* FROM @ AS t JOIN (VALUES (2), (19)) AS s (id) USING (id) WHERE ts > '2020-02-01' FOR UPDATE OF t$$);
-ANALYZE decoupled, by_partitions;
+CREATE INDEX by_rows_sum ON by_rows USING brin ((id + v));
+CREATE STATISTICS by_rows_pairs ON id, v FROM by_rows;
+ANALYZE decoupled, by_rows, by_partitions;
+CALL compare($$SELECT id, v FROM @ WHERE id + v < 9 GROUP BY id, v$$, '{by_rows}');
+DROP INDEX by_rows_sum;
+DROP STATISTICS by_rows_pairs;
 CALL compare($$SELECT * FROM @ WHERE ts < '2021-02-01' ORDER BY ts DESC LIMIT 3$$, '{by_rows, by_partitions}');
 EXPLAIN (ANALYZE, VERBOSE) SELECT * FROM by_rows WHERE id = 3 \g /dev/null
 

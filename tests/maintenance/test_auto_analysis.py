@@ -1,11 +1,13 @@
 """The statistics of cold rows appear and stay current by themselves, and survive an outage of the lake."""
 
 import os
+from contextlib import contextmanager
 
 import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
+from probe import engine_of
 from recovery import standby_of
 from stack import wait_until
 
@@ -35,7 +37,6 @@ def estimate(db, query):
 def write(db, table, statement):
     db.execute(statement)
     db.execute(f"SELECT coldfront.drain('{table}'), pg_stat_force_next_flush()")
-    db.execute(f"VACUUM {table}")
 
 
 def load(db, table, first, last):
@@ -46,6 +47,18 @@ def analyses(db, table):
     """Runs a round of the worker, and returns how often the table has been analyzed."""
     db.execute(ROUND)
     return db.execute("SELECT pg_stat_get_analyze_count(%s::regclass)", [f'coldfront_cold."public.{table}"']).fetchone()[0]
+
+
+@contextmanager
+def worker(bare, db):
+    db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+    db.execute("SELECT pg_reload_conf()")
+    try:
+        yield
+    finally:
+        db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
+        bare.pg.stop()
+        bare.pg.start()
 
 
 def test_the_worker_analyzes_tables_and_views_for_standbys_too(bare, db):
@@ -61,14 +74,28 @@ def test_the_worker_analyzes_tables_and_views_for_standbys_too(bare, db):
             return [estimate(reader, f"SELECT * FROM {table} WHERE kind = 'a'") for table in tables]
 
         assert max(estimates()) < 100
-        db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
-        db.execute("SELECT pg_reload_conf()")
-        try:
+        with worker(bare, db):
             wait_until("the statistics", lambda: min(estimates()) >= 2000)
+
+
+def test_the_worker_gives_way_while_the_engine_hangs(bare, db):
+    db.execute("CREATE TABLE stuck (id int, kind text) USING iceberg")
+    db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name, enabled) VALUES ('public', 'stuck', false)")
+    # The worker would wait for the engine at an earlier table, if any were a candidate.
+    db.execute(f"{ROUND}; UPDATE coldfront.analyzed_state SET checked_at = now() + '1 day' WHERE cold_rows > 0")
+    load(db, "stuck", 1, 2000)
+    holder = "SELECT pid FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE relation = 'stuck'::regclass AND backend_type ~ 'statistics'"
+    engine = engine_of(bare.pg.daemon.process())
+    engine.suspend()
+    with worker(bare, db):
+        try:
+            wait_until("the worker's lock", lambda: db.execute(holder).fetchone())
+            with db.transaction():
+                db.execute("SET LOCAL statement_timeout = '30s'; LOCK stuck")
         finally:
-            db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
-            bare.pg.stop()
-            bare.pg.start()
+            engine.resume()
+        assert db.execute("SELECT relation FROM coldfront.analyzed_state WHERE has_failed").fetchall() == []
+        wait_until("the statistics", lambda: estimate(db, "SELECT * FROM stuck WHERE kind = 'a'") == 2000)
 
 
 def test_a_table_is_due_after_a_tenth_of_its_rows_or_a_new_definition(db):

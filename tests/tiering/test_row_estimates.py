@@ -133,7 +133,21 @@ def test_operators_see_statistics_only_as_on_a_heap(db, table, operand):
 
 
 def test_a_report_on_a_past_period_runs_in_the_engine(db):
-    report = f"SELECT zone, count(*) FROM plain JOIN devices AS d ON d.id = device WHERE {CONDITIONS[1]} GROUP BY 1"
+    period = "ts >= current_date - 360 AND ts < current_date - 20"
+    report = f"SELECT zone, count(*) FROM plain JOIN devices AS d ON d.id = device WHERE {period} GROUP BY 1"
     plan = "\n".join(line for (line,) in db.execute(f"EXPLAIN {report}"))
     assert "Cold Index" not in plan and "count" in plan.partition("Engine SQL")[2], plan
-    assert sum(count for _, count in db.execute(report)) == 180 * 100
+    assert sum(count for _, count in db.execute(report)) == 340 * 100
+
+
+@pytest.mark.parametrize("table", ["decoupled", "plain"])
+def test_a_table_with_extended_statistics_can_be_changed(db, table):
+    """The planner is told that such a table has children."""
+    rows = "t.device = 7 AND t.site = 7"
+    with db.transaction(force_rollback=True):
+        for statement in [
+            f"SELECT FROM {table} AS t JOIN devices AS d ON d.id = device WHERE {rows} FOR UPDATE",
+            f"UPDATE {table} AS t SET closed_by = zone FROM devices AS d WHERE d.id = device AND {rows}",
+            f"MERGE INTO {table} AS t USING devices AS d ON d.id = device AND {rows} WHEN MATCHED THEN DELETE",
+        ]:
+            assert db.execute(statement).rowcount == 183

@@ -104,8 +104,9 @@ CREATE OR REPLACE FUNCTION coldfront._foreign_tables_near(p_relation regclass) R
                          SELECT coldfront._ancestors(p_relation)) AS near (t));
 $$;
 
+-- The lock timeout is shorter than deadlock_timeout, so that a wait cancels neither autovacuum nor a user's statement.
 CREATE OR REPLACE FUNCTION coldfront._analyze_if_due(p_relation regclass) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
     v_now   record;
     v_state coldfront.analyzed_state;
@@ -161,7 +162,7 @@ $$;
 
 -- Analyzes what is due after an archive pass, so that the first statements on the moved rows have statistics.
 CREATE OR REPLACE FUNCTION coldfront._analyze_cold_tier(p_table regclass) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp SET lock_timeout = '2s' AS $$
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT count(coldfront._analyze_if_due(relation))
       FROM coldfront._analysis_candidates(coldfront._foreign_tables_near(p_table));
 $$;

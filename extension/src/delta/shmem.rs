@@ -497,6 +497,11 @@ pub fn end_recovery(request: u64) {
     }
 }
 
+/// Returns the number of rows that were written since the last drain, if this server has performed one since it started.
+pub fn rows_since_drain(relation: pg_sys::Oid) -> Option<u64> {
+    STATE.exclusive().find(relation.to_u32()).filter(|delta| delta.drains > 0).map(|delta| delta.amount.rows)
+}
+
 pub fn counters(relation: pg_sys::Oid) -> Counters {
     STATE.exclusive().find(relation.to_u32()).map_or_else(Counters::default, |delta| Counters {
         since: (delta.since != 0).then_some(delta.since),

@@ -84,27 +84,45 @@ unsafe fn sample_and_analyze_real_table(foreign_table: Relation, wanted: usize) 
     // SAFETY: both tables are open, and each sample is converted before it is used with the other table.
     unsafe {
         let id = (*foreign_table).rd_id;
+        let real = Table::real_table_of(id).filter(|real| !table_changes::is_changing(*real));
+        let has_extended = real.is_some_and(lock_extended_statistics);
         let cold = lake_sample::draw(foreign_table, &lake_sample::size(id)?, wanted)?;
-        let Some(real) = Table::real_table_of(id).filter(|real| !table_changes::is_changing(*real)) else {
-            return Ok(cold);
-        };
+        let Some(real) = real else { return Ok(cold) };
         Ok(catalog::with_relation(real, pg_sys::AccessShareLock, |table| {
             let (heap_part, in_lake) = (Sample::of_heap(table, wanted), cold.converted(foreign_table, table));
             if Table::of(real).is_some_and(|described| described.keeps_hot_rows()) {
                 let visible = partitioned::visible_lake(real).map(|_| in_lake.clone()).unwrap_or_default();
-                analyze_real_table(table, &in_lake, Some(&Sample::merge(vec![visible, heap_part], wanted)));
+                analyze_real_table(
+                    table,
+                    &in_lake,
+                    Some(&Sample::merge(vec![visible, heap_part], wanted)),
+                    has_extended,
+                );
                 cold
             } else {
                 let all = Sample::merge(vec![in_lake, heap_part], wanted);
-                analyze_real_table(table, &all, None);
+                analyze_real_table(table, &all, None, has_extended);
                 all.converted(table, foreign_table)
             }
         }))
     }
 }
 
+/// Keeps DROP STATISTICS away if a table has extended statistics, and returns whether it has. Other tables do without
+/// that lock, because it waits for VACUUM.
+fn lock_extended_statistics(table: pg_sys::Oid) -> bool {
+    // SAFETY: the table is open while its list is read.
+    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
+        let has_any = !pg_sys::RelationGetStatExtList(opened).is_null();
+        if has_any {
+            pg_sys::LockRelationOid(table, pg_sys::ShareUpdateExclusiveLock as i32);
+        }
+        has_any
+    })
+}
+
 /// Stores the statistics for which the foreign table has no place. The lock on that table excludes other writers of them.
-unsafe fn analyze_real_table(table: Relation, foreign_rows: &Sample, both_tiers: Option<&Sample>) {
+unsafe fn analyze_real_table(table: Relation, foreign_rows: &Sample, both_tiers: Option<&Sample>, has_extended: bool) {
     // SAFETY: the table is open, and both samples have its row type.
     unsafe {
         privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
@@ -115,9 +133,7 @@ unsafe fn analyze_real_table(table: Relation, foreign_rows: &Sample, both_tiers:
                 return;
             }
             both_tiers.inspect(|sample| analysis.store_columns(sample));
-            if !pg_sys::RelationGetStatExtList(table).is_null() {
-                // Only this lock keeps DROP STATISTICS away. Other tables do without it, because it waits for VACUUM.
-                pg_sys::LockRelationOid((*table).rd_id, pg_sys::ShareUpdateExclusiveLock as i32);
+            if has_extended {
                 analysis.store_extended(foreign_rows);
             }
         });

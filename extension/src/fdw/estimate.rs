@@ -7,6 +7,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::{embedded, lake, lake_summary},
+    delta::{self, bulk, shmem},
     engine::session,
     pg::{config, node, xact},
     tier::{self, bounds::Bound},
@@ -41,6 +42,15 @@ pub fn table_rows(table: &TableRef) -> Option<f64> {
     let rows = session::with(|s| s.table_stats(table, false)).ok()?.rows as f64;
     KNOWN.with_borrow_mut(|known| known.extend(location.map(|location| (table.clone(), (location, rows)))));
     Some(rows)
+}
+
+/// Estimates the rows that wait for a drain. The size of the heap part also counts drained rows until VACUUM has run.
+pub fn undrained_rows(delta: pg_sys::Oid) -> f64 {
+    let by_size = delta::rows(delta);
+    let Some(committed) = (by_size > 0.0).then(|| shmem::rows_since_drain(delta)).flatten() else { return by_size };
+    let own =
+        session::with(|s| s.txn.delta_writes().iter().find(|(written, _)| *written == delta).map(|(_, it)| it.rows));
+    by_size.min((committed + own.unwrap_or(0)) as f64 + bulk::rows(delta) as f64)
 }
 
 /// Estimates the rows of a cold tier without its cutoff, which all of them satisfy. The planner would take the cutoff

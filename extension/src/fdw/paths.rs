@@ -102,7 +102,7 @@ pub unsafe extern "C-unwind" fn rel_size(
         };
         // A past state is often read because the table has been emptied since.
         let known = known.filter(|rows| past.is_none() || *rows > DEFAULT_ROWS);
-        let delta_rows = delta::of(relation).map_or(0.0, delta::rows);
+        let delta_rows = delta::of(relation).map_or(0.0, estimate::undrained_rows);
         let tuples = (known.unwrap_or(DEFAULT_ROWS) + delta_rows).max(1.0);
         (*rel).tuples = tuples;
         // Selectivity needs reltuples and pages in proportion; set_baserel_size_estimates reads rel->tuples.

@@ -4,6 +4,8 @@ use std::{cell::Cell, os::fd::RawFd};
 
 use pgrx::pg_sys;
 
+use super::yielding;
+
 /// What to wait for on a socket.
 #[derive(Clone, Copy)]
 pub enum Ready {
@@ -66,6 +68,7 @@ pub fn held<T>(f: impl FnOnce() -> T) -> T {
 
 /// Sleeps until the latch is set or `timeout_ms` has elapsed.
 pub fn wait_latch(timeout_ms: i64) {
+    let timeout_ms = yielding::before_wait(timeout_ms);
     let events = pg_sys::WL_LATCH_SET | pg_sys::WL_TIMEOUT | pg_sys::WL_EXIT_ON_PM_DEATH;
     // SAFETY: MyLatch is valid for the life of the process.
     unsafe {
@@ -133,6 +136,7 @@ pub fn wait_socket(fd: RawFd, ready: Ready, timeout_ms: i64) {
     if matches!(ready, Ready::Read) && unsafe { libc::poll(&raw mut socket, 1, 1) } > 0 {
         return;
     }
+    let timeout_ms = yielding::before_wait(timeout_ms);
     let mut events = pg_sys::WL_LATCH_SET | pg_sys::WL_EXIT_ON_PM_DEATH;
     events |= match ready {
         Ready::Read => pg_sys::WL_SOCKET_READABLE,

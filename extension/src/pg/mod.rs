@@ -39,4 +39,5 @@ pub mod triggers;
 pub mod tuples;
 pub mod wal;
 pub mod xact;
+pub mod yielding;
 pub mod zone;

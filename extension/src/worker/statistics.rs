@@ -11,7 +11,7 @@ use pgrx::{
 use super::attempt::{attempt, interruptible, try_transaction};
 use crate::{
     catalog::relocation::is_installed,
-    pg::{catalog, config, timeout},
+    pg::{catalog, config, interrupts, locks, timeout, yielding},
 };
 
 /// The expression of an index is its owner's code, which must not keep the other tables from being analyzed.
@@ -37,9 +37,15 @@ pub extern "C-unwind" fn coldfront_statistics_main(database: pg_sys::Datum) {
 
 fn analyze(relation: pg_sys::Oid) {
     timeout::limit(TABLE_TIMEOUT_MS);
-    let outcome = try_transaction(|| Spi::run_with_args("SELECT coldfront._analyze_if_due($1)", &[relation.into()]));
+    let work = || match locks::is_database_locked() {
+        true => Ok(()),
+        false => Spi::run_with_args("SELECT coldfront._analyze_if_due($1)", &[relation.into()]),
+    };
+    let outcome = yielding::run(|| try_transaction(work));
     timeout::unlimit();
-    if let Err(cause) = outcome {
+    // A cancellation that came too late must not hit the next transaction.
+    interrupts::take_cancel();
+    if let Some(Err(cause)) = outcome {
         let name =
             attempt(|| Spi::get_one_with_args::<String>("SELECT coldfront._postpone_analysis($1)", &[relation.into()]));
         pgrx::log!("coldfront: could not analyze {}: {cause}", name.unwrap_or_default());

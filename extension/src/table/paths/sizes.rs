@@ -14,7 +14,6 @@ use super::{
 };
 use crate::{
     catalog::real_tables,
-    delta,
     deparse::table_rows,
     fdw::estimate,
     pg::{catalog, config, node},
@@ -47,7 +46,7 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
         // PostgreSQL assumes ten pages for a heap that has never been vacuumed, and autovacuum does not visit an empty one.
         if let Some(lake) = lake.filter(|lake| !lake.keeps_hot_rows && catalog::analyzed_rows(lake.foreign_table) > 0.0)
         {
-            (*rel).tuples = delta::rows(lake.delta);
+            (*rel).tuples = estimate::undrained_rows(lake.delta);
         }
         (*rel).tuples += rows;
         (*rel).pages = (*rel).pages.saturating_add((rows / ROWS_PER_PAGE) as u32);

@@ -91,7 +91,7 @@ pub unsafe extern "C-unwind" fn for_column(
             b'r' if real_tables::is_real_table(column.relation) => false,
             _ => return false,
         };
-        let Some(rel) = relations(root).find(|rel| std::ptr::eq(entry_of(root, rel), entry)) else { return false };
+        let Some(rel) = relation_of(root, entry) else { return false };
         let row = match is_foreign {
             true => column.cold_statistics(|| rel.tuples),
             false => of_real_table(root, rel, column, found),
@@ -284,4 +284,13 @@ unsafe fn relations<'a>(root: *mut PlannerInfo) -> impl Iterator<Item = &'a RelO
 unsafe fn entry_of<'a>(root: *mut PlannerInfo, rel: &RelOptInfo) -> &'a RangeTblEntry {
     // SAFETY: each base relation has an entry.
     unsafe { &**(*root).simple_rte_array.add(rel.relid as usize) }
+}
+
+/// Returns the planner's relation for a range table entry, if it has built one.
+unsafe fn relation_of<'a>(root: *mut PlannerInfo, entry: *mut RangeTblEntry) -> Option<&'a RelOptInfo> {
+    // SAFETY: both arrays have the size that the planner records.
+    unsafe {
+        let at = (1..(*root).simple_rel_array_size as usize).find(|at| *(*root).simple_rte_array.add(*at) == entry)?;
+        (*(*root).simple_rel_array.add(at)).as_ref()
+    }
 }
