@@ -68,7 +68,8 @@ def bare():
             db.execute(f"CREATE TABLE ranged_{n} PARTITION OF ranged FOR VALUES FROM ({lower}) TO ({upper})")
         for name in "heap", *TABLES:
             db.execute("; ".join(f"CREATE INDEX ON {name} ({key})" for key in ("ts", "device, ts", "lower(mail)")))
-            db.execute(f"CREATE STATISTICS (ndistinct, dependencies) ON device, site FROM {name}; INSERT INTO {name} {ROWS if name == 'heap' else 'TABLE heap'}")
+            db.execute(f"CREATE STATISTICS (ndistinct, dependencies) ON device, site FROM {name}")
+            db.execute(f"INSERT INTO {name} {ROWS if name == 'heap' else 'TABLE heap'}")
         db.execute("ANALYZE heap, ranged_1")
         for name, method in ("plain", "rows"), ("parted", "rows"), ("ranged", "partitions"):
             db.execute(f"CALL coldfront.tier_table('{name}', time_column => 'ts', hot_period => '12 days', method => '{method}')")

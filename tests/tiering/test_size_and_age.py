@@ -272,6 +272,8 @@ def test_analyze_reads_a_bounded_part_of_the_lake(bare, db):
     cold = "SELECT n_distinct, reltuples FROM pg_stats JOIN pg_class ON relname = tablename"
     cold += " WHERE relname = 'public.sampled' AND attname = 'part' AND relkind = 'f'"
     assert db.execute(cold).fetchone() == (3, 500_000)
+    bounds = "SELECT histogram_bounds::text::int[] FROM pg_stats WHERE tablename = 'public.sampled' AND attname = 'id'"
+    assert [bound // 50_000 for bound in db.execute(bounds).fetchone()[0]] == [0, 9]
 
 
 def test_small_passes_refresh_the_statistics_of_cold_rows(bare, db):

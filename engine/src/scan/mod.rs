@@ -174,7 +174,7 @@ impl Scan {
         if let Some(probe) = &self.probe {
             files.retain(|file| probe.needs_file(file));
         }
-        self.sample.iter().for_each(|sample| sample.choose(&mut files));
+        self.sample.iter().for_each(|sample| sample.choose(&mut files, self.metadata.current_schema()));
         Ok(files)
     }
 
