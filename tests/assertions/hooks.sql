@@ -65,9 +65,11 @@ CALL compare($$SELECT v, count(*), max(id) FROM @ WHERE ts < '2021-03-01' GROUP 
 CALL compare($$SELECT t.* FROM @ AS t JOIN (VALUES (2), (19)) AS s (id) USING (id) WHERE ts > '2020-02-01' FOR UPDATE OF t$$);
 ANALYZE decoupled, by_partitions;
 CALL compare($$SELECT v, grouping(v), count(*) FROM @ GROUP BY ROLLUP (v)$$);
+SET cpu_tuple_cost = 10;
 SET parallel_setup_cost = 0;
 SET min_parallel_table_scan_size = 0;
 CALL compare($$SELECT a.v, count(*) FROM @ AS a JOIN heap AS b USING (id) GROUP BY 1$$, '{decoupled}');
+RESET cpu_tuple_cost;
 RESET parallel_setup_cost;
 RESET min_parallel_table_scan_size;
 CALL compare($$SELECT * FROM @ WHERE ts < '2021-02-01' ORDER BY ts DESC LIMIT 3$$, '{by_rows, by_partitions}');

@@ -34,7 +34,7 @@ OTHERS = """
     CREATE INDEX ON lines (part);
     CREATE TABLE parts AS SELECT i::bigint AS id, i % 250 AS size FROM generate_series(0, 499) AS i;
     ANALYZE lines, parts"""
-PARALLEL = "SET parallel_setup_cost = 0; SET min_parallel_table_scan_size = 0"
+PARALLEL = "SET parallel_setup_cost = 0; SET min_parallel_table_scan_size = 0; SET cpu_tuple_cost = 1"
 SELF_JOIN = "SELECT a.g, count(*), sum(b.price) FROM t AS a JOIN t AS b ON a.id = b.id + 4 GROUP BY 1"
 LINES = "SELECT count(DISTINCT g), count(*), sum(tiny), sum(short), sum(long), sum(huge), max(day)::text FROM t JOIN lines ON t_id = t.id"
 
@@ -283,3 +283,28 @@ def test_only_rows_that_can_match_are_sent(db, rest, sent):
     copies = " ".join(f"JOIN t AS t{i} USING (id, at)" for i in range(5))
     (plan,) = compared_plans(db, f"SELECT count(*), sum(lines.id) FROM (SELECT id, t.g FROM t {copies}) AS t {rest}", ["decoupled"])
     assert "InitPlan" in plan and rows_of_lines(plan) == sent, plan
+
+
+@pytest.mark.parametrize(
+    ("query", "sent"),
+    [
+        ("SELECT count(*) FROM t AS a WHERE EXISTS (SELECT * FROM t WHERE id = a.id + 9)", {"id"}),
+        ("SELECT count(DISTINCT g) FROM (SELECT * FROM (SELECT * FROM t WHERE price > 0) AS a) AS b", {"g", "price"}),
+        ("WITH c AS (TABLE t) SELECT count(DISTINCT g), (SELECT max(at) FROM c) FROM c", {"g", "at"}),
+        ("SELECT count(DISTINCT g), count(*) FROM (SELECT DISTINCT g, at FROM t) AS a FULL JOIN (TABLE t) AS b USING (g)", {"g", "at"}),
+        ("SELECT count(*) FROM (SELECT g, at FROM t UNION SELECT g + 1, at FROM t) AS a", {"g", "at"}),
+        ("SELECT g, count(DISTINCT x) FROM (TABLE t) AS a, unnest(codes) AS x GROUP BY g", {"g", "codes"}),
+    ],
+)
+def test_only_columns_that_are_read_are_sent(db, query, sent):
+    for plan in compared_plans(db, query, TIERED):
+        outputs = " ".join(re.findall(r"InitPlan.*\n.*\n +Output: (.*)", plan))
+        assert set(re.findall(r"\.(\w+)", outputs)) == sent and "Engine Fallback" not in plan, plan
+
+
+def test_the_hot_rows_of_another_table_are_sent_through_its_index(db):
+    query = "SELECT a.g, count(*) FROM t AS a JOIN by_rows.t AS b USING (g) WHERE b.id = 8 AND b.at > '2090-01-01' GROUP BY 1"
+    with db.transaction(force_rollback=True):
+        db.execute("CREATE INDEX ON by_rows.t (id); SET LOCAL enable_seqscan = off")
+        for plan in compared_plans(db, query, TIERED):
+            assert re.search(r"InitPlan.*\n.*(Index|Bitmap Heap) Scan", plan), plan

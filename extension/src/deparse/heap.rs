@@ -28,6 +28,7 @@ pub const SMALL_HEAP_PAGES: u32 = 128;
 const SENT_QUERY_ID: u32 = u32::from_be_bytes(*b"SEND");
 
 /// A heap table of the statement.
+#[derive(Clone)]
 pub struct Heap {
     pub relation: pg_sys::Oid,
     pub pages: u32,
@@ -35,6 +36,8 @@ pub struct Heap {
     pub is_shared: bool,
     /// The columns that the statement reads, with their attribute numbers.
     columns: Vec<Target>,
+    /// The column that is sent if the statement only counts the rows.
+    filler: Target,
     /// `SELECT FROM table WHERE …`, without a target list.
     rows: *mut pg_sys::Query,
 }
@@ -78,10 +81,10 @@ impl Statement {
             }
             None => {
                 let columns = || (1..=columns).filter_map(|attribute| sent_column(relation, attribute));
-                let Some(first) = columns().find(|column| always_fits(column.ty)).or_else(|| columns().next()) else {
+                let Some(filler) = columns().find(|column| always_fits(column.ty)).or_else(|| columns().next()) else {
                     return not_shippable(format!("{name}, which has no column of a supported type"));
                 };
-                self.heaps.push(Heap { relation, pages, is_shared: false, columns: vec![first], rows });
+                self.heaps.push(Heap { relation, pages, is_shared: false, columns: Vec::new(), filler, rows });
                 self.heaps.len() - 1
             }
         };
@@ -104,9 +107,13 @@ impl Statement {
 }
 
 impl Heap {
+    fn sent_columns(&self) -> &[Target] {
+        if self.columns.is_empty() { std::slice::from_ref(&self.filler) } else { &self.columns }
+    }
+
     /// Returns the columns by their positions in [`Self::query`].
     pub fn columns(&self) -> Vec<Target> {
-        self.columns.iter().zip(1..).map(|(column, attribute)| Target { attribute, ..column.clone() }).collect()
+        self.sent_columns().iter().zip(1..).map(|(column, attribute)| Target { attribute, ..column.clone() }).collect()
     }
 
     pub fn is_filtered(&self) -> bool {
@@ -124,7 +131,7 @@ impl Heap {
             let rows = node::copy(self.rows);
             (*(*rows).jointree).quals = pg_sys::make_and_qual((*(*rows).jointree).quals, condition);
             (*rows).hasSubLinks = true;
-            Self { rows, columns: self.columns.clone(), ..*self }
+            Self { rows, ..self.clone() }
         }
     }
 
@@ -146,7 +153,7 @@ impl Heap {
                 pg_sys::makeTargetEntry(var.cast(), position, node::c_string(&column.name), false)
             };
             let query = node::copy(self.rows);
-            (*query).targetList = node::list(self.columns.iter().zip(1..).map(entry));
+            (*query).targetList = node::list(self.sent_columns().iter().zip(1..).map(entry));
             query
         }
     }

@@ -46,7 +46,7 @@ impl Statement {
                 _ => (*entry).functions,
             };
             self.check_content(self.levels[at].query, entry, content.cast())?;
-            self.local_rows(entry, Some(&self.used_columns(index, at)))
+            self.local_rows(entry, Some(&self.used_columns(self.levels[at].query, index)))
         }
     }
 
@@ -85,32 +85,7 @@ impl Statement {
                 && node::outer_references(query) == 0
                 && !pg_sys::contain_volatile_functions(query.cast())
                 && !raising::may_raise(query.cast(), Values::Examined);
-            is_safe.then(|| self.local_rows(entry, Some(&self.used_columns(index, at))).ok())?
-        }
-    }
-
-    /// Returns the columns of an entry that its query refers to.
-    unsafe fn used_columns(&self, index: i32, at: usize) -> Vec<i16> {
-        let query = self.levels[at].query;
-        // SAFETY: the query is valid, and its Vars refer to its range table. The cast follows a check of the tag.
-        unsafe {
-            let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable);
-            let (mut used, mut open) = (Vec::new(), vec![(query.cast::<pg_sys::Node>(), 1)]);
-            while let Some((tree, depth)) = open.pop() {
-                node::walk(tree, &mut |found, queries| {
-                    let var = node::cast::<pg_sys::Var, _>(found, Tag::T_Var).map(|var| &*var);
-                    if let Some(var) = var.filter(|var| var.varlevelsup + depth == queries) {
-                        used.extend((var.varno == index).then_some(var.varattno));
-                        let aliases = node::members((*entries[var.varno as usize - 1]).joinaliasvars);
-                        let alias = usize::try_from(var.varattno - 1).ok().and_then(|at| aliases.get(at));
-                        open.extend(alias.map(|alias| (*alias, 0)));
-                    }
-                    // A join lists all columns of its inputs, whether they are used or not.
-                    let is_aliases = entries.iter().any(|entry| (**entry).joinaliasvars == found.cast());
-                    if is_aliases { Step::Past } else { Step::Into }
-                });
-            }
-            used
+            is_safe.then(|| self.local_rows(entry, Some(&self.used_columns(self.levels[at].query, index))).ok())?
         }
     }
 

@@ -52,5 +52,6 @@ mod tier_union;
 pub mod time_travel;
 mod to_char;
 mod translate;
+mod used_columns;
 pub mod whole_rows;
 mod window;

@@ -176,6 +176,8 @@ impl Statement {
                 if !self.shape.is_used(inner) {
                     continue;
                 }
+                let known_as = crate::pg::catalog::text((*entry).ctename);
+                self.limit_outputs(inner, &self.used_columns_of_with(query, &known_as));
                 let (text, columns) = self.sub_query(inner, Some(at), true)?;
                 let name = self.alias('q');
                 sql.push(if self.levels[at].with.is_empty() { "WITH " } else { ", " });
@@ -187,7 +189,6 @@ impl Statement {
                 });
                 sql.append(text);
                 sql.push(")");
-                let known_as = crate::pg::catalog::text((*entry).ctename);
                 self.levels[at].with.push((known_as, name, columns));
             }
             if !self.levels[at].with.is_empty() {
@@ -243,6 +244,7 @@ impl Statement {
                 }
                 let value = match set == Some(entry) {
                     true => self.set_returning((*entry).expr.cast(), at)?,
+                    false if self.unread_outputs.contains(&entry) => Expr::boolean(Template::text("NULL")),
                     false => self.unconverted((*entry).expr.cast(), at)?.with_storage_type(),
                 };
                 let is_uniform = functions::is_uniform(&value);

@@ -122,6 +122,7 @@ impl Statement {
                 check_entry(table)?;
                 return self.table(table, alias, attributes);
             }
+            self.limit_outputs((*entry).subquery, &self.used_columns(self.levels[at].query, index));
             let (reads_tier, before) = (self.reads_tier, self.progress());
             let (sql, columns) = self.sub_query((*entry).subquery, Some(at), true).or_else(|why| {
                 self.return_to(before);
@@ -176,6 +177,9 @@ impl Statement {
                 return not_shippable("a subquery");
             }
             self.sub_selects += 1;
+            if (*link).subLinkType == pg_sys::SubLinkType::EXISTS_SUBLINK {
+                self.limit_outputs(query, &[]);
+            }
             let (sql, columns) = self.sub_query(query, Some(at), false)?;
             match (*link).subLinkType {
                 pg_sys::SubLinkType::EXISTS_SUBLINK => Ok(Expr::boolean(Template::format("EXISTS ({})", &[&sql]))),

@@ -111,6 +111,8 @@ pub struct Statement {
     pub relations: Vec<String>,
     /// The heap tables whose rows are sent to the engine.
     pub heaps: Vec<Heap>,
+    /// The outputs of subqueries that are replaced with NULL.
+    pub unread_outputs: Vec<*mut pg_sys::TargetEntry>,
     /// The conditions on the view of the tier that is being deparsed, in terms of its hot table.
     pub tier_conditions: Vec<*mut pg_sys::Node>,
     pub sends_hot_rows: bool,
@@ -154,6 +156,7 @@ impl Statement {
             foreign_tables: Vec::new(),
             relations: Vec::new(),
             heaps: Vec::new(),
+            unread_outputs: Vec::new(),
             tier_conditions: Vec::new(),
             options,
             is_fallible: false,

@@ -62,6 +62,20 @@ unsafe extern "C-unwind" fn check_executor(description: *mut pg_sys::QueryDesc) 
     }
 }
 
+/// Checks the subplans that are initialized so far, for a node that runs some of them before the executor has started.
+///
+/// # Safety
+/// The executor is initializing its nodes.
+pub unsafe fn check_subplans(estate: *mut pg_sys::EState) {
+    // SAFETY: each subplan in the list is null or initialized.
+    unsafe {
+        for plan in node::members((*estate).es_subplanstates) {
+            // The walker reports an error by a long jump, which the boundary turns into an unwinding panic.
+            pg_sys::ffi::pg_guard_ffi_boundary(|| check_node(plan, std::ptr::null_mut()));
+        }
+    }
+}
+
 /// Returns an entry of the range table if it is a real table.
 unsafe fn real_entry<'a>(estate: *mut pg_sys::EState, index: pg_sys::Index) -> Option<&'a pg_sys::RangeTblEntry> {
     // SAFETY: the executor has an entry and a relation, which may be null, for each index from one.

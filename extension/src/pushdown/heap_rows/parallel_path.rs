@@ -15,6 +15,9 @@ use crate::{
     scan::plan,
 };
 
+/// Each process connects to the engine, so a few rows are better left to an ordinary Gather.
+const CONNECTION_COST: f64 = 20.0;
+
 static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMethods {
     CustomName: sender::NAME.as_ptr(),
     PlanCustomPath: Some(plan),
@@ -45,7 +48,7 @@ pub unsafe extern "C-unwind" fn add(root: *mut pg_sys::PlannerInfo, rel: *mut pg
         // The costs of the other paths do not include sending, so this one is credited with what the workers take over.
         let saved = costs::of_sending((*serial).rows - (*scan).rows, (*(*(*scan).pathtarget).exprs).length as usize);
         let path = &mut (*gather).path;
-        path.total_cost = (path.total_cost - saved).max(path.startup_cost);
+        path.total_cost = (path.total_cost - saved).max(path.startup_cost) + CONNECTION_COST;
         pg_sys::add_path(rel, path);
     }
 }

@@ -17,7 +17,7 @@ use crate::{
         explain::Explain,
         materialize::Materialize,
         node::{ScanNode, ScanTable},
-        shared, statistics,
+        shared, statistics, verification,
     },
 };
 
@@ -101,6 +101,7 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
             // Workers can start only while the executor runs.
             && !scan.plan.heaps.iter().any(|heap| heap.is_parallel(estate))
         {
+            verification::check_subplans(estate);
             scan.start().map_err(|e| e.on_relation(&scan.plan.relations)).or_raise();
         }
     }
