@@ -70,9 +70,11 @@ CALL compare($$SELECT id, v FROM @ WHERE id + v < 9 GROUP BY id, v$$, '{by_rows}
 DROP INDEX by_rows_sum;
 DROP STATISTICS by_rows_pairs;
 CALL compare($$SELECT v, grouping(v), count(*) FROM @ GROUP BY ROLLUP (v)$$);
+SET cpu_tuple_cost = 10;
 SET parallel_setup_cost = 0;
 SET min_parallel_table_scan_size = 0;
 CALL compare($$SELECT a.v, count(*) FROM @ AS a JOIN heap AS b USING (id) GROUP BY 1$$, '{decoupled}');
+RESET cpu_tuple_cost;
 RESET parallel_setup_cost;
 RESET min_parallel_table_scan_size;
 CREATE INDEX by_rows_gin ON by_rows USING gin (to_tsvector('simple', id::text || ' ' || v::text));
