@@ -9,6 +9,7 @@ from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
 from probe import Running
+from recovery import standby_of
 from waiting import wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -191,6 +192,14 @@ def test_each_tier_reduces_its_own_rows(db, query):
     assert_reduced(db, query)
 
 
+@pytest.mark.parametrize("query", ["SELECT x, count(*) FROM t, unnest(tags) AS x", "SELECT unnest(tags), count(*) FROM t"])
+def test_unnest_of_undrained_rows(db, query):
+    with db.transaction(force_rollback=True):
+        for layout in ("heap", *LAYOUTS):
+            db.execute(f"UPDATE {layout}.t SET tags = '{{new}}' WHERE id < 4")
+        assert_reduced(db, f"{query} GROUP BY 1")
+
+
 def test_a_filter_of_hot_rows_does_not_use_the_engine(db):
     for plan in compared_plans(db, """SELECT id FROM t WHERE props @> '{"k": 7}' AND at > current_date""", TIERED):
         assert not re.search("Engine (Files|Rows): [1-9]", plan), plan
@@ -259,6 +268,12 @@ def test_the_transaction_survives_the_end_of_a_worker(bare, db, function, sqlsta
     db.execute("ROLLBACK TO s")
     assert_sent_in_parallel(db, SELF_JOIN)
     db.execute("COMMIT")
+
+
+def test_workers_send_the_rows_on_a_standby(bare):
+    with standby_of(bare) as standby, standby.connect(prepare_threshold=None) as db:
+        db.execute(f"{PARALLEL}; SET parallel_leader_participation = off")
+        assert all("Workers Launched: 0" not in plan for plan in assert_sent_in_parallel(db, SELF_JOIN))
 
 
 def rows_of_lines(plan):
