@@ -30,7 +30,11 @@ use crate::{
     delta::bulk::View,
     error::OrRaise,
     fdw::{self, JoinSide},
-    pg::{catalog, executor::ExecScan, node, xact},
+    pg::{
+        catalog,
+        executor::{ExecScan, Methods},
+        node, xact,
+    },
     scan::{explain::Explain, verification},
     txn::row_sender::ModifyKind,
 };
@@ -42,11 +46,6 @@ use merge::{Merge, Next};
 pub use plan::{Plan, SeekPlan};
 
 pub const NAME: &CStr = verification::TABLE_SCAN;
-
-/// A table of callbacks in a static.
-pub struct Methods<T>(pub T);
-// SAFETY: the tables are never changed, and a backend has a single thread.
-unsafe impl<T> Sync for Methods<T> {}
 
 thread_local! {
     /// Counts the scans that have begun and that [`connect`] may have to visit.

@@ -20,7 +20,11 @@ use pgrx::{
 use super::{
     cold_bounds::ColdBounds, comparisons, custom_scan, hot_paths, lake::Lake, lookups, sort_keys::SortKey, xmin,
 };
-use crate::{catalog::real_tables, deparse::table_rows, pg::node};
+use crate::{
+    catalog::real_tables,
+    deparse::table_rows,
+    pg::{executor::Methods, node},
+};
 use costs::{Costs, FEW_ROWS, Need, PAGE_ROWS_MAX, Verdict};
 use prices::Prices;
 use pushdown_cost::PushdownCost;
@@ -208,12 +212,11 @@ unsafe fn add_paths(
     }
 }
 
-static PATH_METHODS: custom_scan::Methods<pg_sys::CustomPathMethods> =
-    custom_scan::Methods(pg_sys::CustomPathMethods {
-        CustomName: custom_scan::NAME.as_ptr(),
-        PlanCustomPath: Some(plan),
-        ReparameterizeCustomPathByChild: None,
-    });
+static PATH_METHODS: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMethods {
+    CustomName: custom_scan::NAME.as_ptr(),
+    PlanCustomPath: Some(plan),
+    ReparameterizeCustomPathByChild: None,
+});
 
 #[pg_guard]
 unsafe extern "C-unwind" fn plan(

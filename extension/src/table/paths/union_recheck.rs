@@ -11,9 +11,8 @@ use pgrx::{
 };
 
 use crate::{
-    pg::{executor::ExecScan, node},
+    pg::{executor::ExecScan, executor::Methods, node},
     pushdown,
-    table::custom_scan::Methods,
 };
 
 const NAME: &CStr = c"Union Recheck";
