@@ -69,6 +69,12 @@ ANALYZE decoupled, by_rows, by_partitions;
 CALL compare($$SELECT id, v FROM @ WHERE id + v < 9 GROUP BY id, v$$, '{by_rows}');
 DROP INDEX by_rows_sum;
 DROP STATISTICS by_rows_pairs;
+CALL compare($$SELECT v, grouping(v), count(*) FROM @ GROUP BY ROLLUP (v)$$);
+SET parallel_setup_cost = 0;
+SET min_parallel_table_scan_size = 0;
+CALL compare($$SELECT a.v, count(*) FROM @ AS a JOIN heap AS b USING (id) GROUP BY 1$$, '{decoupled}');
+RESET parallel_setup_cost;
+RESET min_parallel_table_scan_size;
 CALL compare($$SELECT * FROM @ WHERE ts < '2021-02-01' ORDER BY ts DESC LIMIT 3$$, '{by_rows, by_partitions}');
 EXPLAIN (ANALYZE, VERBOSE) SELECT * FROM by_rows WHERE id = 3 \g /dev/null
 
