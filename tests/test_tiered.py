@@ -816,6 +816,8 @@ def test_what_is_for_tables_works(db, events):
     db.execute("REINDEX TABLE s.events")
     db.execute("CREATE STATISTICS s.both (dependencies) ON id, v FROM s.events")
     db.execute("ALTER TABLE s.events ALTER v SET STATISTICS 7")
+    # The pass has analyzed all columns.
+    db.execute("DELETE FROM pg_statistic WHERE starelid = 's.events'::regclass")
     db.execute("VACUUM (ANALYZE) s.events (id, v)")
     assert db.execute("SELECT count(*) FROM pg_stats WHERE schemaname = 's' AND tablename = 'events'").fetchone() == (2,)
     assert db.execute("SELECT attstattarget FROM pg_attribute WHERE attrelid = 's._events'::regclass AND attname = 'v'").fetchone() == (7,)

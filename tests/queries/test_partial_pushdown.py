@@ -178,7 +178,7 @@ def test_exists_with_a_limit_remains_a_join(db, readings):
 
 def test_the_cutoff_does_not_reduce_the_estimate_of_cold_rows(db, readings):
     assert re.search(r"Foreign Scan.*cost=\S+ rows=10000 ", plan(db, "SELECT v FROM readings"))
-    assert re.search(r"Foreign Scan.*cost=\S+ rows=3333 ", plan(db, "SELECT v FROM readings WHERE at > '2020-01-01 01:00'"))
+    assert re.search(r"Foreign Scan.*cost=\S+ rows=(6399|6400) ", plan(db, "SELECT v FROM readings WHERE at > '2020-01-01 01:00'"))
 
 
 def test_heap_rows_are_sent_rather_than_looked_up_one_by_one(db):

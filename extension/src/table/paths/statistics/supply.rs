@@ -188,7 +188,7 @@ unsafe fn of_real_table(
             Rows::Cold => cold(),
             Rows::All => column.statistics(true).or_else(|| is_mostly_cold(&table, rel).then(cold)?),
         };
-        let row = row.or_else(|| column.statistics(false))?;
+        let row = row.inspect(|row| remove_correlation(*row)).or_else(|| column.statistics(false))?;
         // With the number of its own values, each tier would be expected to have any given value, even a unique one.
         if let Some(all) = scope.is_summand.then(|| column.statistics(true)).flatten() {
             let distinct = |row| &raw mut (*pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_statistic>()).stadistinct;
@@ -197,6 +197,17 @@ unsafe fn of_real_table(
             *distinct(row) = (*distinct(all)).max(-*distinct(all) * rows as f32);
         }
         Some(row)
+    }
+}
+
+/// PostgreSQL uses a correlation to choose an index for the heap part, about whose order the cold rows say nothing.
+unsafe fn remove_correlation(row: HeapTuple) {
+    // SAFETY: the row is a copy from `pg_statistic`, in which the kind zero marks a slot as unused.
+    let row = unsafe { &mut *pg_sys::GETSTRUCT(row).cast::<pg_sys::FormData_pg_statistic>() };
+    for kind in [&mut row.stakind1, &mut row.stakind2, &mut row.stakind3, &mut row.stakind4, &mut row.stakind5] {
+        if *kind as u32 == pg_sys::STATISTIC_KIND_CORRELATION {
+            *kind = 0;
+        }
     }
 }
 
