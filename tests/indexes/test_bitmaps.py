@@ -161,6 +161,20 @@ def test_a_costly_expression_is_computed_only_if_the_operator_class_asks_for_a_r
             assert (len(calls) >= 10) == is_rechecked
 
 
+def test_the_cold_part_survives_the_shrinking_of_a_drained_index(shop):
+    with shop.connect() as db:
+        db.execute("CREATE TABLE logs (line text) USING iceberg; CREATE INDEX by_line ON logs USING gin (line gin_trgm_ops)")
+        for batch in range(20):
+            db.execute(f"INSERT INTO logs SELECT md5(i || '.{batch}') FROM generate_series(1, 200) AS i")
+        db.execute("SELECT coldfront.drain('logs')")
+        db.execute("VACUUM logs")
+        prewarm(db, "by_line")
+        before = db.execute("SELECT pg_relation_size('by_line')").fetchone()
+        db.execute("SELECT coldfront._shrink_indexes('logs'::regclass)")
+        assert db.execute("SELECT pg_relation_size('by_line')").fetchone() < before
+        assert status(db, "by_line").state == "ready"
+
+
 def test_a_gin_index_is_smaller_than_on_a_heap(shop):
     with shop.connect() as db, db.transaction(force_rollback=True):
         for name in "by_props", "by_words", "by_trigrams":

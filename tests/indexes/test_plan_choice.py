@@ -13,7 +13,7 @@ FORMS = [*TIERED, "iceberg"]
 # The devices below 200 have 150 rows each, and the 30,000 others one each.
 ROWS = """SELECT i, CASE WHEN i > 58000 THEN timestamp '2090-01-01' ELSE '2020-01-01' END + i * interval '1 minute',
                  CASE WHEN i % 2 = 0 THEN i / 2 % 200 ELSE i + 200 END, i % 7 FROM generate_series(1, 60000) AS i"""
-REPORT = "SELECT v, count(*) FROM events WHERE ts >= '2020-01-05' AND ts < '{}' GROUP BY 1"
+REPORT = "SELECT sum(v), count(*) FROM events WHERE ts >= '2020-01-05' AND ts < '{}'"
 
 
 @pytest.fixture(scope="module")

@@ -14,6 +14,7 @@ use coldfront_core::types::ColumnType;
 use futures::future::try_join_all;
 
 use super::base::{self, Id, Result, id_of};
+use super::files::copy_reader::CopyReader;
 use super::files::cursor::Cursor;
 use super::source::data_file::{OpenFile, ReadPages};
 use super::source::schema::Field;
@@ -47,6 +48,7 @@ pub struct Hits {
     pub bytes: Vec<u8>,
     /// The offsets of the values of one row.
     offsets: Vec<usize>,
+    copies: CopyReader,
 }
 
 /// The columns that a lookup returns.
@@ -110,9 +112,12 @@ impl Projection {
                 Some(copy) => {
                     copy.used_ms.store(state.used_ms.load(Relaxed), Relaxed);
                     // The row then comes from its pages, so any number of damaged copies cost one attempt.
-                    let found = Cursor::open(&copy.run.segments, (&[], 0, position), false, true);
+                    let mut reader = std::mem::take(&mut hits.copies);
+                    let found = reader.row(&copy.run, position);
                     let found = found.inspect_err(|_| _ = target.table.remove_damaged(&target.index));
-                    found.ok().flatten().map(|row| self.project(row.payload(), &self.in_copy, hits))
+                    let values = found.ok().flatten().map(|row| self.project(row, &self.in_copy, hits));
+                    hits.copies = reader;
+                    values
                 }
                 None if target.table.has_all_copies.load(Relaxed) => {
                     target.store.rows.get(&(self.id, state.files[file].id, position)).map(|row| {

@@ -27,6 +27,8 @@ CREATE OR REPLACE FUNCTION coldfront._shrink_indexes(p_table oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 1 AS $$
 DECLARE
     v_indexes regclass[] := ARRAY(SELECT index_id FROM coldfront._emptied_indexes() WHERE table_id = p_table);
+    v_index   regclass;
+    v_file    oid;
 BEGIN
     FOR v_attempt IN 1..10 LOOP
         BEGIN
@@ -34,10 +36,13 @@ BEGIN
                FROM pg_class WHERE oid = p_table AND pg_relation_size(p_table) = 0;
             EXIT WHEN NOT FOUND;
             -- Rows may have arrived since VACUUM. Without the guard, the indexes of the cold rows are kept.
-            PERFORM coldfront._unguarded(format('REINDEX INDEX %s', indexrelid::regclass))
-               FROM pg_index
-              WHERE indrelid = p_table AND indexrelid = ANY (v_indexes) AND indisvalid
-                AND pg_relation_size(p_table) = 0;
+            FOR v_index, v_file IN SELECT indexrelid, pg_relation_filenode(indexrelid)
+                                     FROM pg_index
+                                    WHERE indrelid = p_table AND indexrelid = ANY (v_indexes) AND indisvalid
+                                      AND pg_relation_size(p_table) = 0 LOOP
+                PERFORM coldfront._unguarded(format('REINDEX INDEX %s', v_index));
+                PERFORM coldfront._keep_computed_keys(v_index, v_file, pg_relation_filenode(v_index));
+            END LOOP;
             RETURN;
         EXCEPTION WHEN lock_not_available OR undefined_table THEN
             PERFORM pg_sleep(0.002);

@@ -135,6 +135,14 @@ CREATE OR REPLACE FUNCTION coldfront._concurrent_duplicates_query(p_index regcla
      WHERE current_setting('application_name') !~ '^coldfront-archiver' OR coldfront._replaced_index(p_index) IS NULL;
 $$;
 
+-- Records that the keys of the cold rows, which were computed for an index's former file, stay valid for its new one.
+CREATE OR REPLACE FUNCTION coldfront._keep_computed_keys(p_index oid, p_former_file oid, p_file oid) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO coldfront.index_origin AS o VALUES (p_index, p_file, p_former_file)
+        ON CONFLICT (index) DO UPDATE
+       SET file = p_file, origin = CASE o.file WHEN p_former_file THEN o.origin ELSE p_former_file END;
+$$;
+
 -- Lets an index that the archiver is rebuilding keep the computed keys of its cold rows.
 CREATE OR REPLACE FUNCTION coldfront._continue_index(p_index regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$

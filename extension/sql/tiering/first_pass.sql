@@ -392,11 +392,8 @@ BEGIN
     END IF;
     PERFORM coldfront._announce_new_heap(p_table);
     FOR v_pair IN SELECT * FROM coldfront._index_pairs(p_table) LOOP
-        -- The keys of the cold rows, which were computed for the former file, stay valid.
-        INSERT INTO coldfront.index_origin AS o
-        VALUES (v_pair.original, pg_relation_filenode(v_pair.counterpart), pg_relation_filenode(v_pair.original))
-            ON CONFLICT (index) DO UPDATE
-           SET file = excluded.file, origin = CASE o.file WHEN excluded.origin THEN o.origin ELSE excluded.origin END;
+        PERFORM coldfront._keep_computed_keys(v_pair.original, pg_relation_filenode(v_pair.original),
+                                              pg_relation_filenode(v_pair.counterpart));
         PERFORM coldfront._exchange_files(v_pair.original, v_pair.counterpart);
     END LOOP;
     PERFORM coldfront._exchange_files(p_table, v_hot);

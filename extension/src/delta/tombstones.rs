@@ -15,8 +15,10 @@ use crate::{
     pg::{index, predicate},
 };
 
-/// After this many index lookups, a scan reads all tombstones into a bitmap.
+/// After this many index lookups, or the second number for each page of a small delta, a scan reads all tombstones into a
+/// bitmap.
 const LOOKUPS_MAX: u32 = 1000;
+const LOOKUPS_PER_PAGE: u32 = 8;
 
 /// Lives for one statement. The delta is closed when the statement ends or fails.
 pub struct Tombstones {
@@ -26,6 +28,7 @@ pub struct Tombstones {
     /// The delta refers to no row in a data file, so lookups can be skipped.
     is_empty: bool,
     lookups: Cell<u32>,
+    pages: OnceCell<u32>,
     all: OnceCell<RowSet>,
 }
 
@@ -38,7 +41,15 @@ impl Tombstones {
             let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
             let index = index::valid_unique(delta, &INDEX_COLUMNS);
             let is_empty = !search::may_have_changes(delta);
-            Self { delta, index, snapshot, is_empty, lookups: Cell::new(0), all: OnceCell::new() }
+            Self {
+                delta,
+                index,
+                snapshot,
+                is_empty,
+                lookups: Cell::new(0),
+                pages: OnceCell::new(),
+                all: OnceCell::new(),
+            }
         }
     }
 
@@ -57,7 +68,10 @@ impl Tombstones {
         if self.is_empty {
             return false;
         }
-        if self.lookups.get() == LOOKUPS_MAX {
+        // SAFETY: the delta is open.
+        let pages = || unsafe { pg_sys::RelationGetNumberOfBlocksInFork(self.delta, pg_sys::ForkNumber::MAIN_FORKNUM) };
+        let paid_pages = self.lookups.get() / LOOKUPS_PER_PAGE;
+        if self.lookups.get() == LOOKUPS_MAX || (paid_pages > 0 && paid_pages > *self.pages.get_or_init(pages)) {
             // SAFETY: the delta is open and the snapshot is registered until `close`.
             let load = || unsafe { search::replaced_rows_in((*self.delta).rd_id, self.snapshot) }.or_raise();
             return self.all.get_or_init(load).contains(id);

@@ -119,6 +119,10 @@ unsafe extern "C-unwind" fn plan(
             scans.price_page(planned);
         }
         (*(*planned).planTree).total_cost += penalty;
+        // A pushed-down query only guesses its rows, whereas the other plan has estimated them.
+        if let Some((other, _)) = &trial {
+            (*(*planned).planTree).plan_rows = (*(**other).planTree).plan_rows;
+        }
         // The verdict may change soon, as it does when an index has been built.
         (*planned).transientPlan |= trial.as_ref().is_some_and(|(planned, _)| (**planned).transientPlan);
         inlined.add_dependencies(planned);

@@ -301,21 +301,21 @@ pub fn analyzed_rows(relation: pg_sys::Oid) -> f64 {
     }
 }
 
-/// Returns how closely the values of a column follow the physical order of the rows, or zero if that is unknown.
-pub fn correlation(relation: pg_sys::Oid, attribute: i16) -> f32 {
-    let (cache, kind) = (pg_sys::SysCacheIdentifier::STATRELATTINH as i32, pg_sys::STATISTIC_KIND_CORRELATION as i32);
+/// Returns the numbers of one kind that ANALYZE has stored for a column, such as the frequencies of its common values.
+pub fn statistic_numbers((relation, attribute): (pg_sys::Oid, i16), kind: u32) -> Vec<f32> {
+    let cache = pg_sys::SysCacheIdentifier::STATRELATTINH as i32;
     let (mut slot, wanted) = (pg_sys::AttStatsSlot::default(), pg_sys::ATTSTATSSLOT_NUMBERS as i32);
-    // SAFETY: the tuple is pinned until it is released, and a slot of this kind has one number.
+    // SAFETY: the tuple is pinned until it is released, and a slot that is not found has no numbers.
     unsafe {
         let tuple = pg_sys::SearchSysCache3(cache, relation.into(), attribute.into(), false.into());
         if tuple.is_null() {
-            return 0.0;
+            return Vec::new();
         }
-        let is_known = pg_sys::get_attstatsslot(&raw mut slot, tuple, kind, pg_sys::InvalidOid, wanted);
-        let correlation = if is_known { *slot.numbers } else { 0.0 };
+        pg_sys::get_attstatsslot(&raw mut slot, tuple, kind as i32, pg_sys::InvalidOid, wanted);
+        let numbers = (0..slot.nnumbers as usize).map(|at| *slot.numbers.add(at)).collect();
         pg_sys::free_attstatsslot(&raw mut slot);
         pg_sys::ReleaseSysCache(tuple);
-        correlation
+        numbers
     }
 }
 

@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys::{self, NodeTag as Tag};
 
-use crate::pg::node;
+use crate::pg::{node, privilege};
 
 /// Whether a condition on the range table entry `relid` may be evaluated by a nested query as well.
 ///
@@ -46,6 +46,19 @@ pub unsafe fn uses_row(expression: *mut pg_sys::Node, relid: pg_sys::Index) -> b
     // SAFETY: the walk visits only valid nodes.
     unsafe {
         node::walk(expression, &mut |it, _| own_column(it, relid).map_or(node::Step::Into, |_| node::Step::Found))
+    }
+}
+
+/// Returns the attributes of `relid` that a tree reads, in ascending order. Zero stands for the whole row.
+///
+/// # Safety
+/// The tree is null or valid.
+pub unsafe fn attributes(tree: *mut pg_sys::Node, relid: pg_sys::Index) -> Vec<i16> {
+    let mut used = std::ptr::null_mut();
+    // SAFETY: the tree is only read, and the set has the offset that is taken off again.
+    unsafe {
+        pg_sys::pull_varattnos(tree, relid, &raw mut used);
+        privilege::column_numbers(used)
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod cold_rows;
 mod costly_condition;
+mod early_filter;
 mod explain;
 mod heap_rows;
 mod heap_sort;

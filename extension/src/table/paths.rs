@@ -101,7 +101,8 @@ pub unsafe extern "C-unwind" fn replace(
                 ((*rel).partial_pathlist, (*rel).consider_parallel) = (std::ptr::null_mut(), false);
             }
             let restrictions = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
-            let paths = node::members::<pg_sys::Path>(std::mem::take(&mut (*rel).pathlist));
+            let (mut paths, rows_at_first) =
+                (node::members::<pg_sys::Path>(std::mem::take(&mut (*rel).pathlist)), (*rel).rows);
             if restrictions.iter().any(|info| pgrx::is_a((**info).clause.cast(), Tag::T_CurrentOfExpr)) {
                 (*rel).pathlist = node::list(paths.into_iter().filter(|path| (**path).pathtype == Tag::T_TidScan));
                 return;
@@ -124,8 +125,26 @@ pub unsafe extern "C-unwind" fn replace(
                 }
                 _ => {}
             }
+            if (*rel).rows > rows_at_first && !(*rel).ppilist.is_null() {
+                add_inner_paths(root, rel, &mut paths);
+            }
             paths.into_iter().for_each(|own| add_paths(rel, table, (&costs, &conditions, &wanted), is_lookup, own));
         });
+    }
+}
+
+/// Adds the paths for the inner side of a nested loop that PostgreSQL has discarded. If a past period leaves no hot row, a key
+/// from a join seemed to gain nothing, but it does for the cold rows.
+unsafe fn add_inner_paths(root: *mut PlannerInfo, rel: *mut RelOptInfo, paths: &mut Vec<*mut pg_sys::Path>) {
+    // SAFETY: the relation's list of paths is empty before and afterward.
+    unsafe {
+        let mut missing = node::members::<pg_sys::ParamPathInfo>((*rel).ppilist);
+        missing.retain(|parameters| paths.iter().all(|path| (**path).param_info != *parameters));
+        if !missing.is_empty() {
+            pg_sys::create_index_paths(root, rel);
+            let made = node::members::<pg_sys::Path>(std::mem::take(&mut (*rel).pathlist));
+            paths.extend(made.into_iter().filter(|path| missing.contains(&(**path).param_info)));
+        }
     }
 }
 
@@ -192,7 +211,11 @@ unsafe fn add_paths(
             let cold = costs.of_scan((&conditions, &joins), path.rows, is_lookup, (order, wanted));
             let heap_rows = if costs.verdict == Verdict::Excluded { path.rows } else { (*own).rows };
             let total = (*own).total_cost + heap_rows * if sorts { SORT_COST } else { HOT_ROW_COST };
-            path.startup_cost = cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost };
+            // A sorted scan returns no cold row until it has found the first hot one, or that there is none.
+            let first_row =
+                if order.is_empty() { 0.0 } else { (total - (*own).startup_cost) / (weight * heap_rows).max(1.0) };
+            path.startup_cost =
+                cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost + first_row };
             path.total_cost = cold.startup_cost + cold.run_cost + weight * total;
             path.pathkeys = pg_sys::list_copy_head(costs.root.query_pathkeys, order.len() as i32);
             ((*custom).custom_paths, (*custom).custom_private) =

@@ -68,7 +68,15 @@ impl Query<'_> {
         let mut keys = self.by_rarity();
         let counts = Vec::from_iter(0..keys.len());
         keys.truncate(counts.partition_point(|count| !suffice(&keys[..*count])));
-        suffice(&keys).then_some(keys)
+        suffice(&keys).then_some(())?;
+        // For `(a & b) | c`, the rarest keys may include both `a` and `b`, of which one is enough.
+        for at in (0..keys.len()).rev().take(TESTED_KEYS_MAX).skip(1) {
+            let key = keys.remove(at);
+            if !suffice(&keys) {
+                keys.insert(at, key);
+            }
+        }
+        Some(keys)
     }
 
     /// Returns the candidates among `within`, or among all rows. The result is `None` if the index cannot narrow them down.

@@ -112,6 +112,7 @@ pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> io::Result<(T, &[u8])> {
 ///
 /// The bytes are those of the value in an array of [`crate::types::ColumnType::arrow_type`], in little-endian order. A
 /// boolean has one byte, and a list is a sequence of values like a row.
+#[inline]
 pub fn push_value(row: &mut Vec<u8>, value: Option<&[u8]>) {
     let length = value.map_or(0, |bytes| bytes.len() as u32 + 1);
     match u8::try_from(length) {
@@ -127,6 +128,7 @@ pub struct Values<'a>(pub &'a [u8]);
 impl<'a> Iterator for Values<'a> {
     type Item = Option<&'a [u8]>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let length = match *self.0.split_off_first()? {
             0 => return Some(None),

@@ -24,6 +24,13 @@ pub struct Entry<'a> {
     pub payload: &'a [u8],
 }
 
+impl Entry<'_> {
+    /// Returns the offset and the length of the block to which an entry of an inner block leads.
+    pub fn child(mut self) -> (u64, u64) {
+        (take_number(&mut self.payload), take_number(&mut self.payload))
+    }
+}
+
 /// Adds to the integer with which a key ends.
 pub fn shift(key: &mut [u8], by: i64) {
     if let Some(last) = key.last_chunk_mut() {
@@ -82,11 +89,13 @@ impl Block {
         &self.0[2 + 2 * self.count()..self.word(1)]
     }
 
+    #[inline]
     pub fn entry_bytes(&self, index: usize) -> &[u8] {
         let end = if index + 1 < self.count() { self.word(index + 2) } else { self.0.len() };
         &self.0[self.word(index + 1)..end]
     }
 
+    #[inline]
     pub fn entry(&self, index: usize) -> Entry<'_> {
         let mut rest = self.entry_bytes(index);
         let head = take_number(&mut rest);

@@ -107,10 +107,7 @@ impl<'a> Cursor<'a> {
     fn descend(&mut self, choose: impl Fn(&Block) -> usize) -> Result<()> {
         let Segment { file, outline } = &self.segments[self.segment];
         while self.path.len() < outline.height {
-            let extent = match self.payload() {
-                [] => outline.root,
-                mut child => (block::take_number(&mut child), block::take_number(&mut child)),
-            };
+            let extent = self.path.last().map_or(outline.root, |(parent, index)| parent.entry(*index).child());
             let block = Block(if self.uses_cache { file.read_cached(extent) } else { file.read(extent) }?);
             let index = choose(&block);
             self.path.push((block, index));

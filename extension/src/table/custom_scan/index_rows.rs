@@ -15,14 +15,16 @@ use pgrx::{
 };
 
 use super::{
+    early_filter::EarlyFilter,
     key_batches::KeyBatches,
     plan::{Plan, SeekPlan},
 };
 use crate::{
     engine::row_set::RowSet,
     error::Result,
-    pg::{expressions, interrupts, memory},
+    pg::{expressions, interrupts, memory, node},
     table::{
+        comparisons,
         indexes::{
             bitmap::{Bitmap, Evaluation},
             ranges,
@@ -98,6 +100,7 @@ pub struct IndexRows {
     direction: Option<bool>,
     /// Set if rows may have to be sorted.
     sort: Option<Comparator>,
+    filter: Option<EarlyFilter>,
     memory: pg_sys::MemoryContext,
     prefetch_memory: Option<pg_sys::MemoryContext>,
     prefetched: Prefetched,
@@ -117,7 +120,7 @@ impl IndexRows {
     pub unsafe fn new(
         (node, plan): (&ScanState, &Plan),
         planned: &SeekPlan,
-        reader: Reader,
+        mut reader: Reader,
         conditions: &[*mut pg_sys::Node],
     ) -> Self {
         // SAFETY: the operands have neither columns nor subplans, and their states live as long as the executor.
@@ -136,7 +139,19 @@ impl IndexRows {
                 let mut operands: Vec<_> = operands.map(|it| (it.value, compile(it))).collect();
                 operands.sort_unstable();
                 let may_sort = direction.is_none() || (bitmap.is_some() && !plan.order.is_empty());
+                let filters = planned.discards_rows && plan.costly_condition.is_none();
+                let tested = if filters {
+                    comparisons::attributes(node::list(conditions.iter().copied()).cast(), relid)
+                } else {
+                    Vec::new()
+                };
+                if filters || may_sort {
+                    reader.defer_parsing(&Vec::from_iter(
+                        plan.order.iter().map(|key| key.attribute).chain(tested.clone()),
+                    ));
+                }
                 Self {
+                    filter: filters.then(|| EarlyFilter::new(node, conditions, tested)),
                     operands: Operands(operands),
                     reader,
                     scanned_us: 0,
@@ -373,11 +388,16 @@ impl IndexRows {
     /// The scan has started, and the slot has the table's row type.
     pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<Step> {
         loop {
-            if let Some((rows, row)) = self.pending.pop_front() {
-                // SAFETY: the memory of the rows is reset only when none is pending.
-                let id = unsafe { self.reader.store(&rows, row, slot) };
-                self.returned.push(id);
-                return Ok(Step::Row(id));
+            while let Some((rows, row)) = self.pending.pop_front() {
+                self.returned.push(rows.id(row));
+                // SAFETY: the memory of the rows is reset only when none is pending, and the slot copies the values.
+                unsafe {
+                    if self.filter.as_ref().is_none_or(|filter| filter.passes(&rows, row)) {
+                        return Ok(Step::Row(
+                            PgMemoryContexts::For(self.memory).switch_to(|_| self.reader.store(&rows, row, slot)),
+                        ));
+                    }
+                }
             }
             if self.ranges.is_empty() {
                 self.files_to_scan = std::mem::take(&mut self.uncovered);

@@ -49,6 +49,8 @@ pub struct SeekPlan {
     pub bitmap: Option<(BitmapPlan, u32)>,
     /// Otherwise the scan reads ranges of `index`. If this is false, `index` is merely one of those of the bitmap.
     pub reads_ranges: bool,
+    /// Other conditions will probably discard most of the rows.
+    pub discards_rows: bool,
 }
 
 impl Plan {

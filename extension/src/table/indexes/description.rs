@@ -20,7 +20,7 @@ use crate::{
     fdw,
     pg::{catalog, compat, inval, memory::in_temporary_context, node},
     scan::output::Output,
-    table::lake::Lake,
+    table::{comparisons, lake::Lake},
     validity::{Basis, Facts},
 };
 
@@ -30,6 +30,14 @@ pub struct Stored {
     pub typmod: i32,
     /// The attribute number in the foreign table.
     pub foreign_attribute: i16,
+}
+
+impl Stored {
+    /// Whether the lake has the values as text that PostgreSQL must parse.
+    pub fn is_parsed(&self) -> bool {
+        use coldfront_core::types::ColumnType::{AsText, Jsonb, Nested};
+        matches!(self.column.ty, Jsonb | Nested | AsText { .. })
+    }
 }
 
 pub struct ColdIndex {
@@ -335,7 +343,7 @@ impl Indexes {
 fn attributes(parts: &[Part], all: &Expressions) -> Vec<i16> {
     let trees = parts.iter().map(|part| part.expression).chain([all.predicate.cast()]);
     // SAFETY: each tree is null, or belongs to `all`.
-    let mut found: Vec<_> = trees.flat_map(|tree| unsafe { expressions::attributes(tree) }).collect();
+    let mut found: Vec<_> = trees.flat_map(|tree| unsafe { comparisons::attributes(tree, 1) }).collect();
     found.extend(parts.iter().map(|part| part.attribute).filter(|attribute| *attribute != 0));
     found.sort_unstable();
     found.dedup();

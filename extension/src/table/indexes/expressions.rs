@@ -42,19 +42,6 @@ pub unsafe fn is_same(mut own: *mut Node, other: *mut Node, relid: pg_sys::Index
     }
 }
 
-/// Returns the attributes that a tree of an index reads, in ascending order. Zero stands for the whole row.
-///
-/// # Safety
-/// The tree is null or valid.
-pub unsafe fn attributes(tree: *mut Node) -> Vec<i16> {
-    let mut used = null_mut();
-    // SAFETY: the tree is only read, and the set has the offset that is taken off again.
-    unsafe {
-        pg_sys::pull_varattnos(tree, 1, &raw mut used);
-        privilege::column_numbers(used)
-    }
-}
-
 /// Whether the text of a tree may refer to anything that is not built in.
 fn has_user_objects(tree: &str) -> bool {
     let numbers = tree.split(' ').filter_map(|word| word.trim_end_matches(['}', ')']).parse::<u32>().ok());

@@ -2,6 +2,7 @@
 
 use std::{cell::RefCell, rc::Rc};
 
+use arrow_array::ArrayRef;
 use coldfront_core::{
     frame::{Frame, Scope, Source},
     index::seek::{self, Reply, Seek, Subject},
@@ -18,7 +19,7 @@ use crate::{
     convert::{read, seek_rows},
     delta::{ReadCheck, Tombstones},
     engine::{indexes, row_set::RowSet, rowid, version::Version},
-    error::{Error, Result},
+    error::{Error, OrRaise, Result},
     gucs,
     scan::snapshot,
     table::{
@@ -65,6 +66,8 @@ struct Answer {
 pub struct Rows {
     ids: Vec<u64>,
     columns: Vec<(i16, read::Column)>,
+    /// The columns that are converted only for the rows that are stored in a slot.
+    deferred: Vec<(i16, ArrayRef)>,
 }
 
 /// What a reply has for one range.
@@ -76,6 +79,10 @@ pub struct Found {
 }
 
 impl Rows {
+    pub fn id(&self, row: usize) -> u64 {
+        self.ids[row]
+    }
+
     pub fn value(&self, row: usize, attribute: i16) -> Option<Datum> {
         let (_, column) = self.columns.iter().find(|(own, _)| *own == attribute).expect("the attribute was requested");
         column.get(row)
@@ -89,6 +96,7 @@ pub struct Reader {
     pub index: Rc<ColdIndex>,
     state: State,
     attributes: Vec<i16>,
+    deferred: Vec<i16>,
     subject: Rc<[u8]>,
     snapshot: pg_sys::Snapshot,
     ignores_isolation: bool,
@@ -158,6 +166,7 @@ impl Reader {
             index,
             state,
             attributes,
+            deferred: Vec::new(),
             snapshot,
             ignores_isolation,
             is_for_write: nested.is_for_write,
@@ -181,6 +190,12 @@ impl Reader {
     /// Whether a scan can be restricted to the files that a reply names. It reads the same ones only in a committed state.
     pub fn shares_files_with_scans(&self) -> bool {
         self.can_resume() && self.state.staged.is_empty()
+    }
+
+    /// Puts off the parsing of values until [`Self::store`], except for these attributes. That pays if most rows are not stored.
+    pub fn defer_parsing(&mut self, except: &[i16]) {
+        let is_parsed = |number: &i16| self.indexes.column(*number).is_some_and(|it| it.is_parsed());
+        self.deferred = self.attributes.iter().copied().filter(|it| is_parsed(it) && !except.contains(it)).collect();
     }
 
     pub fn indexes(&self) -> &Indexes {
@@ -296,14 +311,21 @@ impl Reader {
         let stored = || self.attributes.iter().filter_map(|number| Some((*number, self.indexes.column(*number)?)));
         let types: Vec<_> = stored().map(|(_, it)| it.column.ty).collect();
         let arrays = seek_rows::columns(values, reply.rows.len(), &types).ok_or_else(malformed)?;
-        let columns = stored().zip(&arrays).map(|((number, it), array)| {
-            read::column(array, it.column.ty, it.typmod, &it.column.name).map(|column| (number, column))
+        let (deferred, early): (Vec<_>, Vec<_>) =
+            stored().zip(arrays).partition(|((number, _), _)| self.deferred.contains(number));
+        let deferred = deferred.into_iter().map(|((number, _), array)| (number, array)).collect();
+        let columns = early.into_iter().map(|((number, it), array)| {
+            read::column(&array, it.column.ty, it.typmod, &it.column.name).map(|column| (number, column))
         });
         let files: Vec<_> = reply.files.iter().map(|name| rowid::number_of(name)).collect::<Result<_>>()?;
         let id = |(file, position): &(u32, u64)| {
             rowid::pack(*files.get(*file as usize).ok_or_else(malformed)?, *position as i64)
         };
-        Ok(Rows { ids: reply.rows.iter().map(id).collect::<Result<_>>()?, columns: columns.collect::<Result<_>>()? })
+        Ok(Rows {
+            ids: reply.rows.iter().map(id).collect::<Result<_>>()?,
+            columns: columns.collect::<Result<_>>()?,
+            deferred,
+        })
     }
 
     fn is_visible(&self, rows: &Rows, row: usize) -> bool {
@@ -319,8 +341,14 @@ impl Reader {
     /// # Safety
     /// The slot has the table's row type, and the memory context in which the rows were received has not been reset.
     pub unsafe fn store(&mut self, rows: &Rows, row: usize, slot: *mut pg_sys::TupleTableSlot) -> u64 {
-        for (attribute, column) in &rows.columns {
-            let (at, value) = (*attribute as usize - 1, column.get(row));
+        let parse = |(number, array): &(i16, ArrayRef)| {
+            let it = self.indexes.column(*number).expect("the attribute was requested");
+            (*number, read::column(&array.slice(row, 1), it.column.ty, it.typmod, &it.column.name).or_raise())
+        };
+        let parsed: Vec<_> = rows.deferred.iter().map(parse).collect();
+        let early = rows.columns.iter().map(|(attribute, column)| (attribute, column.get(row)));
+        for (attribute, value) in early.chain(parsed.iter().map(|(attribute, column)| (attribute, column.get(0)))) {
+            let at = *attribute as usize - 1;
             (self.values[at], self.nulls[at]) = (value.unwrap_or(Datum::null()), value.is_none());
         }
         // SAFETY: both arrays have an entry for each attribute.

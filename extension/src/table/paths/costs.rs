@@ -172,6 +172,8 @@ impl<'a> Costs<'a> {
         // The values that the plan gets at run time may lie beyond the bounds.
         let may_be_hot = !is_joined && self.verdict == Verdict::Undecided && (is_few || is_page) && !self.is_cold_page;
         let flat = |need, startup_cost| Estimate { need, startup_cost, run_cost: rows * ROW_COST };
+        // SAFETY: the relation outlives this value.
+        let has_few_rows_per_key = || tuples * rows / unsafe { (*self.rel).rows }.max(1.0) <= FEW_ROWS;
         let lake = match self.lake {
             _ if self.verdict == Verdict::Excluded => {
                 return Estimate { need: Need::Nothing, startup_cost: 0.0, run_cost: 0.0 };
@@ -179,7 +181,10 @@ impl<'a> Costs<'a> {
             _ if is_lookup && !is_joined => {
                 return flat(Need::Keys, if is_correlated { BATCHED_KEY_COST } else { 0.0 });
             }
-            Some(lake) if is_batched && is_few && lake.upper_bound.is_some() => {
+            // The keys of a join may all be hot. Further conditions could leave few rows of many that have to be fetched.
+            Some(lake)
+                if is_batched && is_few && lake.upper_bound.is_some() && (is_lookup || has_few_rows_per_key()) =>
+            {
                 return flat(Need::Keys, BATCHED_KEY_COST + rows * COPIED_ROW_COST);
             }
             _ if may_be_hot && order.is_empty() && !is_correlated => return flat(Need::Keys, 0.0),

@@ -5,14 +5,14 @@
 
 use std::{cell::RefCell, rc::Rc};
 
-use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, Node, NodeTag as Tag, PlannerInfo, RelOptInfo};
 
 use super::statistics;
 use crate::{
     fdw::{QUERY_COST, estimate},
-    pg::{catalog, node, privilege},
+    pg::{catalog, node},
     table::{
+        comparisons::{self, attributes},
         indexes::{description::Indexes, observations},
         lake::Lake,
     },
@@ -24,7 +24,7 @@ const US_PER_UNIT: f64 = 5.0;
 pub const SEEK_COST: f64 = 10.0;
 pub const BATCHED_KEY_COST: f64 = 1.0;
 /// A row from an index entry or a row copy.
-pub const COPIED_ROW_COST: f64 = 0.3;
+pub const COPIED_ROW_COST: f64 = 0.27;
 /// A position in a posting list, and in an entry of its own.
 pub const POSTING_COST: f64 = 0.005;
 pub const ENTRY_COST: f64 = 0.025;
@@ -44,10 +44,13 @@ pub const ENGINE_ROW_COST: f64 = 0.003;
 pub const ROW_COST: f64 = 0.04;
 const VALUE_COST: f64 = 0.005;
 /// Each byte of a value that PostgreSQL has to parse, such as `jsonb` or an array.
-const PARSED_BYTE_COST: f64 = 0.003;
+const PARSED_BYTE_COST: f64 = 0.004;
 
-/// A query reads whole row groups, and the engine has this many requests to the store under way.
-const GROUP_ROWS: f64 = 120_000.0;
+/// A query reads whole row groups, which have up to this many rows. Archived partitions have files of their own, of which
+/// there are usually at least the second number.
+const GROUP_ROWS: f64 = 250_000.0;
+const PARTITIONS: f64 = 10.0;
+/// The engine has this many requests to the store under way.
 const CONCURRENT_REQUESTS: f64 = 64.0;
 /// With this correlation, the bounds of the files and row groups separate the values of a column.
 const CLUSTERED: f32 = 0.9;
@@ -57,6 +60,8 @@ const COPIED_ROWS: f64 = 1_000_000.0;
 /// A column that the scan reads.
 struct Column {
     attribute: i16,
+    /// The relation and the attribute under which `pg_statistic` describes it.
+    statistics: (pg_sys::Oid, i16),
     bytes: f64,
     is_parsed: bool,
     is_clustered: bool,
@@ -76,6 +81,7 @@ pub struct Prices {
     pub rel: *mut RelOptInfo,
     pub indexes: Option<Rc<Indexes>>,
     pub cold_rows: f64,
+    group_rows: f64,
     columns: Vec<Column>,
     /// The share of the rows that an index has to fetch from Parquet pages.
     uncopied: f64,
@@ -105,11 +111,19 @@ impl Prices {
                     0 => pg_sys::get_typavgwidth(pg_sys::get_atttype(lake.table, attribute), stored.typmod),
                     known => known,
                 };
+                let statistics = (lake.foreign_table, stored.foreign_attribute);
                 let is_clustered = lake.upper_bound.is_some_and(|cutoff| cutoff.key == attribute)
-                    || catalog::correlation(lake.foreign_table, stored.foreign_attribute).abs() >= CLUSTERED;
-                let is_parsed =
-                    matches!(stored.column.ty, ColumnType::Jsonb | ColumnType::Nested | ColumnType::AsText { .. });
-                Some(Column { attribute, bytes: bytes.into(), is_parsed, is_clustered, is_output })
+                    || catalog::statistic_numbers(statistics, pg_sys::STATISTIC_KIND_CORRELATION)
+                        .iter()
+                        .any(|it| it.abs() >= CLUSTERED);
+                Some(Column {
+                    attribute,
+                    bytes: bytes.into(),
+                    is_parsed: stored.is_parsed(),
+                    statistics,
+                    is_clustered,
+                    is_output,
+                })
             };
             let columns = (1..=(*rel).max_attr).filter_map(column).collect();
             let counted = lake.keeps_hot_rows.then(|| estimate::table_rows(&lake.cold.table)).flatten();
@@ -117,7 +131,8 @@ impl Prices {
             let copied = cache.map_or(COPIED_ROWS / cold_rows, |it| f64::from(it.copied_percent) / 100.0);
             let wait = cache.map_or(0.0, |it| f64::from(it.latency_us) / US_PER_UNIT);
             let uncopied = (1.0 - copied).max(0.0);
-            Self { root, rel, indexes, cold_rows, columns, uncopied, wait, shares: RefCell::default() }
+            let group_rows = GROUP_ROWS.min(if lake.cutoff.is_some() { cold_rows / PARTITIONS } else { cold_rows });
+            Self { root, rel, indexes, cold_rows, group_rows, columns, uncopied, wait, shares: RefCell::default() }
         }
     }
 
@@ -144,6 +159,17 @@ impl Prices {
         self.columns.iter().any(|column| column.attribute == attribute && column.is_clustered)
     }
 
+    /// Returns the share of the rows that a key of a join finds, if an average value of the column has the share `average`.
+    ///
+    /// PostgreSQL assumes that all values are equally likely to be asked for. If they were asked for as often as they occur,
+    /// a skewed column would give far more rows. The truth lies between, and an underestimate costs more.
+    pub fn share_of_key(&self, attribute: i16, average: f64) -> f64 {
+        let Some(column) = self.columns.iter().find(|column| column.attribute == attribute) else { return average };
+        let frequencies = catalog::statistic_numbers(column.statistics, pg_sys::STATISTIC_KIND_MCV);
+        let by_occurrence: f32 = frequencies.iter().map(|frequency| frequency * frequency).sum();
+        average.max((average * f64::from(by_occurrence)).sqrt())
+    }
+
     /// Whether the scan reads no other columns than these.
     pub fn reads_only(&self, attributes: &[i32]) -> bool {
         self.columns.iter().all(|column| attributes.contains(&column.attribute.into()))
@@ -158,7 +184,7 @@ impl Prices {
         // SAFETY: the conditions are expressions on the relation.
         unsafe {
             let prunes = |condition: &*mut Node| {
-                crate::table::comparisons::equality(*condition, self.relid()).is_some_and(|comparison| {
+                comparisons::equality(*condition, self.relid()).is_some_and(|comparison| {
                     self.is_clustered(comparison.attribute) && !pg_sys::contain_leaked_vars(*condition)
                 })
             };
@@ -187,7 +213,8 @@ impl Prices {
         cost.per_tuple
     }
 
-    /// The cost of fetching `rows` rows by their positions, if they are scattered among `span` rows.
+    /// The cost of fetching `rows` rows by their positions, if they are scattered among `span` rows. It includes
+    /// [`Self::received_row`].
     pub fn fetch(&self, rows: f64, span: f64) -> f64 {
         let all_pages = (span / PAGE_ROWS).max(1.0);
         let pages = self.uncopied * all_pages * (1.0 - (-rows / all_pages).exp());
@@ -208,7 +235,8 @@ impl Prices {
     pub unsafe fn query(&self, conditions: &[*mut Node], fraction: f64) -> f64 {
         // SAFETY: the conditions are expressions on the relation.
         unsafe {
-            let read = (self.span(conditions) * fraction + GROUP_ROWS).min(self.cold_rows);
+            // One thread reads each row group, so a single one takes as long as two.
+            let read = (self.span(conditions) * fraction).max(2.0 * self.group_rows).min(self.cold_rows);
             let reading: f64 = self.columns.iter().map(|column| READ_COST + column.bytes * READ_BYTE_COST).sum();
             let (plain, complex): (Vec<_>, Vec<_>) =
                 conditions.iter().partition(|it| !pg_sys::contain_leaked_vars(**it));
@@ -217,18 +245,8 @@ impl Prices {
                 false => complex.len() as f64 * ENGINE_TEST_COST,
             };
             let tested = if complex.is_empty() { 0.0 } else { self.cold_rows * self.share(&plain) * fraction };
-            QUERY_COST + read * reading + tested * testing + self.waiting(read / GROUP_ROWS)
+            QUERY_COST + read * reading + tested * testing + self.waiting(read / self.group_rows)
         }
-    }
-}
-
-/// Returns the attributes of `relid` that a tree uses, in ascending order.
-unsafe fn attributes(tree: *mut Node, relid: pg_sys::Index) -> Vec<i16> {
-    let mut used = std::ptr::null_mut();
-    // SAFETY: the tree is only read, and the set has the offset that is taken off again.
-    unsafe {
-        pg_sys::pull_varattnos(tree, relid, &raw mut used);
-        privilege::column_numbers(used)
     }
 }
 

@@ -29,6 +29,8 @@ const ESTIMATE_MARGIN: f64 = 2.0;
 /// A bitmap counts its rows before it fetches any, so it loses little if they are many. If their number is a guess, there is
 /// a good chance that they are very few, and only this share of their cost counts.
 const GUESS_WEIGHT: f64 = 0.25;
+/// A discarded row saves this share of the cost of a received one.
+const UNPARSED_SAVING: f64 = 0.7;
 /// A page also tries a bitmap if it expects to discard this many rows.
 const DISCARDED_ROWS: f64 = 100.0;
 
@@ -50,6 +52,8 @@ pub struct Seek {
     pub lacks_files: bool,
     /// The number of rows that are expected to be fetched.
     fetched: f64,
+    /// The share of them that become tuples.
+    kept: f64,
 }
 
 /// Returns the plan for a scan that names one row by the key of an index.
@@ -61,7 +65,7 @@ pub fn of_lookup(lake: &Lake, index: pg_sys::Oid) -> Option<SeekPlan> {
 /// The limits suit a small table whose rows have copies.
 fn plan_for_ranges((index, variant): (u32, u8)) -> SeekPlan {
     let (first_rows, rows_max) = (FIRST_ROWS[0] as u32, (QUERY_COST / COPIED_ROW_COST) as u32);
-    SeekPlan { index, variant, first_rows, rows_max, bitmap: None, reads_ranges: true }
+    SeekPlan { index, variant, first_rows, rows_max, bitmap: None, reads_ranges: true, discards_rows: false }
 }
 
 /// A cheap test of whether an index could serve a range table entry of a query that has not been planned.
@@ -126,16 +130,24 @@ impl Scan<'_> {
         let (query, span, wanted) = unsafe {
             // The query of a nested loop has many keys, and therefore prunes little by them.
             let fixed = self.fixed_conditions();
-            (prices.query(&fixed, 1.0), prices.span(&fixed), self.wanted_rows())
+            (
+                prices.query(&fixed, if seek.is_page && self.follows_files() { self.matches().1 } else { 1.0 }),
+                prices.span(&fixed),
+                self.wanted_rows(),
+            )
         };
         // A scan that changes over once the index has cost as much as a query takes at most twice the best time.
         let mut rows_max = ROWS_MAX_MIN;
-        while prices.fetch(rows_max, span) - rows_max * prices.received_row() < query {
+        while prices.fetch(rows_max, span)
+            - rows_max * prices.received_row() * if seek.is_page { UNPARSED_SAVING } else { 1.0 }
+            < query
+        {
             rows_max *= 1.25;
         }
         let (plan, at_least_expected) = (&mut seek.plan, rows_max.max(ESTIMATE_MARGIN * seek.fetched));
         plan.first_rows =
             if seek.is_page { seek.fetched.ceil().min(most) } else { (2.0 * seek.fetched).clamp(least, most) } as u32;
+        plan.discards_rows = seek.kept < 0.5;
         plan.rows_max = if is_forced() { u32::MAX } else { at_least_expected as u32 };
         match &mut plan.bitmap {
             Some((_, limit)) => *limit = if seek.is_page || is_forced() { u32::MAX } else { rows_max as u32 },
@@ -237,7 +249,7 @@ impl Scan<'_> {
                 let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(*it));
                 (wanted.is_some() && !self.order.is_empty() && !has_keyset).then_some(())?;
             }
-            let in_ranges = ranges.rows();
+            let in_ranges = ranges.rows() * self.skew(index, &ranges);
             // An index that is used has to be built and kept up to date, which most of a small table is not worth.
             (wanted.is_some() || ranges.names_rows() || in_ranges < prices.cold_rows / 2.0 || is_forced())
                 .then_some(())?;
@@ -253,13 +265,36 @@ impl Scan<'_> {
             let opening = if self.is_repeated() { BATCHED_KEY_COST } else { SEEK_COST };
             Some(Seek {
                 plan: plan_for_ranges((index.oid.to_u32(), index.variant)),
-                cost: opening + fetching + fetched * prices.test(self.conditions),
+                cost: opening + fetching + fetched * prices.test(self.conditions)
+                    - self.unparsed(fetched, prices.share(&others)),
+                kept: prices.share(&others),
                 is_page: wanted.is_some(),
                 lacks_files: index.was_declined_recently(),
                 // A page that expects fewer rows than it wants should still get them with one request.
                 fetched: fetched.max(wanted.unwrap_or(1.0)),
             })
         }
+    }
+
+    /// Returns by how much more than PostgreSQL's estimate a key of a join is expected to find in an index.
+    unsafe fn skew(&self, index: &ColdIndex, ranges: &Ranges) -> f64 {
+        let Some(first) = ranges.search.conditions.first().filter(|_| self.is_joined && !ranges.names_rows()) else {
+            return 1.0;
+        };
+        // SAFETY: the condition belongs to the relation.
+        let (is_fixed, average) = unsafe { (self.fixed_conditions().contains(first), self.prices.share(&[*first])) };
+        if is_fixed || average == 0.0 {
+            1.0
+        } else {
+            self.prices.share_of_key(index.parts[0].attribute, average) / average
+        }
+    }
+
+    /// Returns what it saves that a row which a condition or the LIMIT discards is not converted in full.
+    unsafe fn unparsed(&self, fetched: f64, kept: f64) -> f64 {
+        // SAFETY: the planner's state is valid.
+        let stored = unsafe { self.wanted_rows() }.unwrap_or(fetched).min(fetched * kept);
+        (fetched - stored) * UNPARSED_SAVING * self.prices.received_row()
     }
 
     unsafe fn of_bitmap(&self, bitmap: &bitmaps::Candidate) -> Seek {
@@ -281,6 +316,7 @@ impl Scan<'_> {
                 plan: SeekPlan { bitmap: Some((bitmap.plan.clone(), 0)), reads_ranges: false, ..plan },
                 cost: bitmap.cost + SEEK_COST + fetching,
                 is_page: wanted.is_some(),
+                kept: prices.share(&rechecked),
                 lacks_files: bitmap.lacks_files,
                 fetched: fetched.max(wanted.unwrap_or(1.0)),
             }
