@@ -1,7 +1,9 @@
 """The statistics of cold rows appear and stay current by themselves, and survive an outage of the lake."""
 
 import os
+import re
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from archive import Archiver
@@ -149,3 +151,22 @@ def test_an_outage_leaves_the_statistics_of_both_tiers(bare, db):
     bare.pg.stop()
     del bare.pg.settings["coldfront.engine_autostart"], bare.pg.settings["coldfront.engine_wait_ms"]
     bare.pg.start()
+
+
+def test_the_sample_has_no_row_whose_deletion_is_not_drained_yet(db):
+    db.execute("CREATE TABLE cleaned (id int, word text) USING iceberg")
+    write(db, "cleaned", "INSERT INTO cleaned SELECT i, CASE WHEN i % 10 = 0 THEN '1' ELSE 'a' END FROM generate_series(1, 500) AS i")
+    db.execute("DELETE FROM cleaned WHERE word = 'a'")
+    db.execute("CREATE STATISTICS cleaned_numbers ON (word::int) FROM cleaned; ANALYZE cleaned")
+    assert estimate(db, "SELECT FROM cleaned WHERE word = 'a'") < 5
+
+
+def test_rows_that_compress_well_do_not_make_the_sample_huge(bare, db):
+    """The rows have 120 MB, and their file has almost nothing."""
+    db.execute("CREATE TABLE pages (id int, body text) USING iceberg")
+    write(db, "pages", "INSERT INTO pages SELECT i, i || repeat('<td>abc</td>', 5000) FROM generate_series(1, 2000) AS i")
+    with bare.connect() as fresh:
+        fresh.execute("SET default_statistics_target = 10; ANALYZE pages")
+        peak_kb = int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{fresh.info.backend_pid}/status").read_text())[1])
+    assert peak_kb < 120_000
+    assert 500 < estimate(db, "SELECT FROM pages WHERE id < 1000") < 1500

@@ -152,3 +152,14 @@ def test_a_table_with_extended_statistics_can_be_changed(db, table):
             f"MERGE INTO {table} AS t USING devices AS d ON d.id = device AND {rows} WHEN MATCHED THEN DELETE",
         ]:
             assert db.execute(statement).rowcount == 183
+
+
+@pytest.mark.parametrize("table", TABLES)
+def test_planning_leaves_no_table_open(db, table):
+    messages = []
+    db.add_notice_handler(lambda notice: messages.append(notice.message_primary))
+    for plan in "off", "scan":
+        db.execute(f"SET coldfront.force_plan = {plan}")
+        for query in QUERIES:
+            db.execute(f"EXPLAIN {query.format(table)}")
+    assert messages == []

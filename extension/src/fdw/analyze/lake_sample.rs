@@ -2,24 +2,33 @@
 
 use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
 use coldfront_core::frame::{Scope, TableStats};
-use pgrx::pg_sys::{self, HeapTuple, Relation};
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, HeapTuple, Relation},
+};
 
 use super::file_order::{self, Column};
 use crate::{
     catalog::{table::Table, tier_tree::Cutoff},
-    engine::{query, session},
+    delta,
+    engine::{query, row_set::RowSet, session},
     error::Result,
     fdw::outputs,
-    pg::{catalog, compat, io, sample::Sample},
-    scan::batch::{self, Batch},
+    pg::{catalog, compat, io, memory, sample::Sample},
+    scan::{
+        batch::{self, Batch},
+        output::Output,
+    },
 };
 
 /// The sample is drawn from at most this many times its size. With the default target, that is about 50 row groups.
 const ROWS_PER_SAMPLED_ROW: u64 = 400;
 /// For wide rows, this limit on the size of those row groups applies first. With the default target, it is 1 GB.
 const READ_BYTES_PER_SAMPLED_ROW: u64 = 32 << 10;
-/// The sample is held in memory, without TOAST, so it gets fewer rows if they are larger than this in their files.
-const ROW_BYTES_MAX: u64 = 1 << 10;
+/// The sample is held in memory, without TOAST, so it gets fewer rows if their average size exceeds this.
+const ROW_BYTES_MAX: u64 = 2 << 10;
+/// That size is measured in a smaller number of row groups, which is their number for the sample divided by this.
+const MEASURED_ROWS_DIVISOR: u64 = 16;
 /// ANALYZE has the same minimum.
 const ROWS_MIN: u64 = 100;
 
@@ -34,31 +43,64 @@ pub fn size(foreign_table: pg_sys::Oid) -> Result<TableStats> {
 pub unsafe fn draw(foreign_table: Relation, size: &TableStats, wanted: usize) -> Result<Sample> {
     let (wanted, row_bytes) = ((wanted as u64).max(ROWS_MIN), (size.bytes / size.rows.max(1)).max(1));
     let rows_to_read = (wanted * ROWS_PER_SAMPLED_ROW).min(wanted * READ_BYTES_PER_SAMPLED_ROW / row_bytes);
-    let wanted = (wanted * ROW_BYTES_MAX / row_bytes).clamp(ROWS_MIN, wanted);
     // SAFETY: the table is open, and each batch has its columns.
     unsafe {
         let outputs = outputs::all_columns(foreign_table, (*foreign_table).rd_id)?;
         let table = catalog::cold_table((*foreign_table).rd_id).table;
+        // Only the write transaction knows a table or a column that has not been committed yet.
+        let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
+        let width = variable_width(foreign_table, &outputs, scope, rows_to_read / MEASURED_ROWS_DIVISOR)?;
+        let wanted = (wanted * ROW_BYTES_MAX / width.max(row_bytes)).clamp(ROWS_MIN, wanted);
+        let replaced = match delta::of((*foreign_table).rd_id) {
+            Some(delta) => delta::search::replaced_rows_in(delta, &raw mut pg_sys::SnapshotSelfData)?,
+            None => RowSet::default(),
+        };
+        let without = replaced.send()?.map(|input| format!(" WITHOUT coldfront_input({input})")).unwrap_or_default();
         let sql = format!(
-            "SELECT * FROM ({}, CAST(hash(filename) >> 1 AS BIGINT), file_row_number FROM {table}) \
+            "SELECT * FROM ({}, CAST(hash(filename) >> 1 AS BIGINT), file_row_number FROM {table}{without}) \
              USING SAMPLE reservoir({wanted} ROWS)",
             outputs::select_list(&outputs, false)
         );
         let (mut rows, mut places) = (Vec::new(), Vec::new());
+        let mut lasting = PgMemoryContexts::For(pg_sys::CurrentMemoryContext);
         let mut keep = |arrived: &RecordBatch| {
             let batch = batch::convert(&outputs, false, arrived)?;
-            rows.extend((0..batch.rows).map(|row| tuple(&batch, row, (*foreign_table).rd_att)));
+            lasting.switch_to(|_| rows.extend((0..batch.rows).map(|row| tuple(&batch, row, (*foreign_table).rd_att))));
             let numbers = |at| arrived.column(at).as_primitive::<Int64Type>().values().iter().copied();
             places.extend(numbers(arrived.num_columns() - 2).zip(numbers(arrived.num_columns() - 1)));
             Ok(true)
         };
-        // Only the write transaction knows a table or a column that has not been committed yet.
-        let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
-        query::scan_sample(&sql, scope, rows_to_read, &mut keep)?;
+        query::scan_sample(&sql, scope, rows_to_read, &mut |arrived| memory::in_temporary_context(|| keep(arrived)))?;
         let order = file_order::sort(&places, &ordering_columns(foreign_table, &rows));
         let total = size.rows.max(rows.len() as u64) as f64;
         Ok(Sample { rows: order.into_iter().map(|at| rows[at]).collect(), total })
     }
+}
+
+/// Returns the average size of a row's values of variable length. The size of the files does not reveal it, because
+/// repetitive text shrinks to a thousandth.
+unsafe fn variable_width(foreign_table: Relation, outputs: &[Output], scope: Scope, rows_to_read: u64) -> Result<u64> {
+    // SAFETY: the table is open.
+    let (id, descriptor) = unsafe { ((*foreign_table).rd_id, (*foreign_table).rd_att) };
+    let length = |output: &Output| {
+        let Output::Column { attribute, .. } = output else { return None };
+        // SAFETY: the outputs are columns of the table.
+        let is_variable = unsafe { (*compat::attribute(descriptor, i32::from(*attribute) - 1)).attlen } < 0;
+        is_variable.then(|| format!("CAST(coalesce(sum(strlen(CAST({} AS VARCHAR))), 0) AS BIGINT)", output.of_table()))
+    };
+    let lengths: Vec<_> = outputs.iter().filter_map(length).collect();
+    let mut width = 0;
+    if !lengths.is_empty() {
+        let sql = format!("SELECT count(*), {} FROM {}", lengths.join(", "), catalog::cold_table(id).table);
+        query::scan_sample(&sql, scope, rows_to_read.max(1), &mut |arrived| {
+            let mut numbers = arrived.columns().iter().flat_map(|it| it.as_primitive::<Int64Type>().values().first());
+            if let Some(rows) = numbers.next() {
+                width = numbers.sum::<i64>() / rows.max(&1);
+            }
+            Ok(true)
+        })?;
+    }
+    Ok(width as u64)
 }
 
 /// Returns the columns that may tell the age of a file. A tiered table has exactly one.

@@ -44,7 +44,13 @@ fn describe<'a>(table: Oid) -> Option<&'a RelOptInfo> {
         let entry = &mut **(*root).simple_rte_array.add(1);
         table_rows::restrict_to_hot_rows(entry);
         entry.inh = catalog::relation_kind(table) == b'p';
-        pg_sys::build_simple_rel(root, 1, std::ptr::null_mut()).as_ref()
+        let described = pg_sys::build_simple_rel(root, 1, std::ptr::null_mut());
+        // The directory keeps a partitioned table open. The callers do not use the bounds that it protects.
+        let directory = (*(*root).glob).partition_directory;
+        if !directory.is_null() {
+            pg_sys::DestroyPartitionDirectory(directory);
+        }
+        described.as_ref()
     }
 }
 
