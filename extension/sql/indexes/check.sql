@@ -7,7 +7,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
     SELECT 'warning', format('index %I of %I.%I %s', i.index_name, i.schema_name, i.table_name, f.problem), f.remedy
       FROM coldfront._index_reports(p_wait) AS i,
            jsonb_to_record(i.report) AS r (state text, percent_covered numeric, last_used bigint, reason text,
-                                           lacks_space boolean, evictions bigint, damaged_files bigint),
+                                           lacks_space boolean, evictions bigint, damaged_files bigint,
+                                           omits_searches boolean),
            LATERAL (SELECT format('covers %s%% of the cold rows: %s', r.percent_covered,
                                   coalesce(r.reason, 'it was evicted for lack of space')),
                            concat(CASE WHEN r.lacks_space OR r.reason IS NULL
@@ -23,11 +24,12 @@ CREATE OR REPLACE FUNCTION coldfront._check_indexes(p_wait interval)
                      WHERE r.damaged_files > 0
                     UNION ALL
                     -- The index may be just what the hot rows need, so there has to be a way to accept that.
-                    SELECT 'cannot cover cold rows, so queries scan them; if that is acceptable, say so in its comment',
+                    SELECT concat('cannot cover cold rows', CASE WHEN r.omits_searches THEN ' in some columns' END,
+                                  ', so queries scan them; if that is acceptable, say so in its comment'),
                            format('COMMENT ON INDEX %s IS %L;', i.indexrelid::regclass,
                                   concat_ws(' ', comment, '(hot rows only)'))
                       FROM obj_description(i.indexrelid, 'pg_class') AS comment
-                     WHERE r.state = 'unsupported'
+                     WHERE (r.state = 'unsupported' OR r.omits_searches)
                        AND coalesce(comment, '') NOT ILIKE '%hot rows only%') AS f (problem, remedy);
 $$;
 

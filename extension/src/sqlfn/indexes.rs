@@ -103,6 +103,7 @@ fn report(index: Oid, build: Build) -> Result<Value> {
         "last_used": all.iter().filter_map(|it| it.last_used).max(),
         "reason": all.iter().find_map(|it| it.obstacle.as_ref()),
         "lacks_space": all.iter().any(|it| it.lacks_space),
+        "omits_searches": table.variants(index).any(|it| it.omits_searches),
         "evictions": sum(|it| it.evictions),
         "damaged_files": sum(|it| it.damaged_files),
     }))

@@ -49,6 +49,8 @@ pub struct ColdIndex {
     pub parts: Vec<Part>,
     /// Rows with the same encoded key have equal values in all key columns.
     pub is_exact: bool,
+    /// Each column of a GIN index can be searched alone, and some of them are missing from `parts`.
+    pub omits_searches: bool,
     pub computed: Option<Computed>,
     /// If computed keys begin with a stored column, an index of that column, whose bounds hold for them too.
     pub stored_prefix: Option<Definition>,
@@ -214,7 +216,7 @@ impl Indexes {
                 Some(Stored { column, typmod: own.atttypmod, foreign_attribute: own.attnum })
             };
             let columns = (0..(*(*table).rd_att).natts).map(stored).collect();
-            Self { columns, all: Vec::new() }.describe(index).is_some()
+            Self { columns, all: Vec::new() }.describe(index).is_some_and(|variants| !variants[0].omits_searches)
         }
     }
 
@@ -274,17 +276,16 @@ impl Indexes {
             let included = others.iter().copied().chain(inputs).map(column).collect::<Option<_>>()?;
             let prefix = stored(first).filter(|_| computed.is_some());
             let has_hash = parts.iter().any(|part| part.encoding.is_hash());
+            let is_inverted = (*(*index).rd_rel).relam == pg_sys::GIN_AM_OID;
             Some(ColdIndex {
                 oid: (*index).rd_id,
                 variant,
                 definition: Definition { keys, included, is_unique: form.indisunique && variant == 0 },
                 is_exact: !has_hash && parts.len() == form.indnkeyatts as usize,
+                omits_searches: is_inverted && parts.len() < form.indnkeyatts as usize,
                 computed,
                 stored_prefix: prefix.map(|keys| Definition { keys, included: Vec::new(), is_unique: false }),
-                leading: attributes(
-                    if (*(*index).rd_rel).relam == pg_sys::GIN_AM_OID { &parts } else { first },
-                    expressions,
-                ),
+                leading: attributes(if is_inverted { &parts } else { first }, expressions),
                 parts,
             })
         }
