@@ -175,6 +175,17 @@ def test_the_cold_part_survives_the_shrinking_of_a_drained_index(shop):
         assert status(db, "by_line").state == "ready"
 
 
+def test_a_scan_filters_by_containment_although_the_engine_cannot_read_every_value(shop):
+    rows = """SELECT i AS id, jsonb_build_object('n', i) AS props, ARRAY[i]::text[] AS tags FROM generate_series(1, 3000) AS i
+              UNION ALL VALUES (0, '{"n": 7.0, "big": 1e400}'::jsonb, '{{7,8},{9,NULL}}'::text[]), (-1, NULL, NULL), (-2, '[]', '[2:2]={7}')"""
+    with shop.connect() as db:
+        for form in "heap", "iceberg":
+            db.execute(f"CREATE TABLE {form}.odd USING {form} AS {rows}; GRANT ALL ON {form}.odd TO shop")
+        db.execute("SELECT coldfront.drain('iceberg.odd')")
+    for condition in "tags @> '{7}'", "tags && '{9}' OR id = -1", """props @> '{"n": 7}'""", "NOT props ?| '{n}'":
+        assert shop.compare("iceberg", f"DELETE FROM odd WHERE {condition} RETURNING id").rows < 10, condition
+
+
 def test_a_gin_index_is_smaller_than_on_a_heap(shop):
     with shop.connect() as db, db.transaction(force_rollback=True):
         for name in "by_props", "by_words", "by_trigrams":
@@ -194,11 +205,14 @@ def test_the_dry_run_names_the_indexes_that_would_not_cover_cold_rows(shop, clau
         assert "coldfront: these indexes would not cover the cold rows of public.visits: public.by_stay" in notices
 
 
-def test_check_names_such_an_index_until_it_is_accepted(shop):
+@pytest.mark.parametrize("definition", ["gist (stay)", "gin (tags, price)"])
+def test_check_names_such_an_index_until_it_is_accepted(shop, definition):
     findings = "SELECT problem, remedy FROM coldfront.check() WHERE problem LIKE '%cannot cover%'"
     with shop.connect() as db:
-        db.execute("CREATE TABLE stays (stay daterange) USING iceberg; CREATE INDEX stays_gist ON stays USING gist (stay)")
+        db.execute("CREATE EXTENSION IF NOT EXISTS btree_gin")
+        db.execute("CREATE TABLE IF NOT EXISTS stays (stay daterange, tags text[], price numeric(8,2)) USING iceberg")
+        db.execute(f"CREATE INDEX ON stays USING {definition}")
         ((problem, remedy),) = db.execute(findings)
-        assert "stays_gist" in problem
+        assert "index stays_" in problem
         db.execute(remedy)
         assert db.execute(findings).fetchall() == []

@@ -56,6 +56,21 @@ impl TableScan {
         unsafe { self.deparse(clause, |statement| statement.condition(clause, 0).map(|sql| (sql.clone(), sql))) }
     }
 
+    /// Deparses a search in `jsonb` values or arrays that [`Self::clause`] rejects, because the engine fails on some values,
+    /// such as multidimensional arrays. The result lets those rows pass, so PostgreSQL has to apply the clause too.
+    ///
+    /// # Safety
+    /// As for [`Self::clause`].
+    pub unsafe fn prefilter(&mut self, clause: *mut pg_sys::Node) -> Option<Template> {
+        // SAFETY: `clause` is a valid expression.
+        unsafe { is_plain_search(clause) }.then_some(())?;
+        self.statement.options.allows_fallible = true;
+        // SAFETY: `clause` is a valid expression.
+        let sql = unsafe { self.clause(clause) };
+        self.statement.options.allows_fallible = false;
+        Some(Template::format("coalesce(TRY(coalesce({}, FALSE)), TRUE)", &[&sql.ok()?]))
+    }
+
     /// Deparses a grouping key, a sort key or an aggregate.
     ///
     /// # Safety
@@ -165,4 +180,33 @@ pub unsafe fn bare_column(mut expression: *mut pg_sys::Node) -> Option<(pg_sys::
         let var: pg_sys::Var = *node::cast(expression, pg_sys::NodeTag::T_Var)?;
         Some((var, ColumnType::from_postgres(var.vartype.to_u32(), var.vartypmod).ok()?))
     }
+}
+
+/// Whether a condition only tests columns for equality with constants, or for containing them.
+unsafe fn is_plain_search(condition: *mut pg_sys::Node) -> bool {
+    use pg_sys::{NodeTag::*, *};
+    const SEARCHES: [u32; 8] = [
+        F_JSONB_CONTAINS,
+        F_JSONB_CONTAINED,
+        F_JSONB_EXISTS,
+        F_JSONB_EXISTS_ANY,
+        F_JSONB_EXISTS_ALL,
+        F_ARRAYCONTAINS,
+        F_ARRAYCONTAINED,
+        F_ARRAYOVERLAP,
+    ];
+    // SAFETY: the cast follows a check of the tag.
+    let visit = &mut |found: *mut Node, _| unsafe {
+        let is_plain = match node::cast::<OpExpr, _>(found, T_OpExpr).map(|call| (*call).opno) {
+            Some(operator) => {
+                let function = get_opcode(operator);
+                SEARCHES.contains(&function.to_u32())
+                    || (get_func_leakproof(function) && op_hashjoinable(operator, InvalidOid))
+            }
+            None => matches!((*found).type_, T_Var | T_Const | T_RelabelType | T_BoolExpr | T_List),
+        };
+        if is_plain { node::Step::Into } else { node::Step::Found }
+    };
+    // SAFETY: the condition is an expression.
+    !unsafe { node::walk(condition, visit) }
 }

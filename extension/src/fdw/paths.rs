@@ -86,6 +86,7 @@ pub unsafe extern "C-unwind" fn rel_size(
                 }
                 Err(why) => {
                     why_local.get_or_insert(why.0);
+                    remote.extend(deparser.prefilter((*info).clause.cast()));
                     local.push(info);
                 }
             }

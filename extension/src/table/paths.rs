@@ -212,8 +212,11 @@ unsafe fn add_paths(
             let heap_rows = if costs.verdict == Verdict::Excluded { path.rows } else { (*own).rows };
             let total = (*own).total_cost + heap_rows * if sorts { SORT_COST } else { HOT_ROW_COST };
             // A sorted scan returns no cold row until it has found the first hot one, or that there is none.
-            let first_row =
-                if order.is_empty() { 0.0 } else { (total - (*own).startup_cost) / (weight * heap_rows).max(1.0) };
+            let first_row = if order.is_empty() || !costs.has_hot_rows() {
+                0.0
+            } else {
+                (total - (*own).startup_cost) / (weight * heap_rows).max(1.0)
+            };
             path.startup_cost =
                 cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost + first_row };
             path.total_cost = cold.startup_cost + cold.run_cost + weight * total;

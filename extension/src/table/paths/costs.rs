@@ -126,6 +126,10 @@ impl<'a> Costs<'a> {
             && hot_rows.is_some_and(|rows| rows < wanted)
     }
 
+    pub fn has_hot_rows(&self) -> bool {
+        self.lake.is_some_and(|lake| lake.keeps_hot_rows)
+    }
+
     /// Returns the share of the cost of PostgreSQL's own path that is due to the heap part. It has charged for all rows.
     pub fn heap_weight(&self, own: &pg_sys::Path, wanted: &[SortKey]) -> f64 {
         let Some(lake) = self.lake else { return 1.0 };

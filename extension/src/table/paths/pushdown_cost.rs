@@ -5,15 +5,14 @@
 
 use pgrx::pg_sys::{self, PlannerInfo, RelOptInfo};
 
-use super::{
-    prices::{ENGINE_ROW_COST, ROW_COST},
-    ranges,
-    seeks::Scan,
-};
+use super::{prices::ENGINE_ROW_COST, ranges, seeks::Scan};
 use crate::{fdw::QUERY_COST, pg::node};
 
 /// The engine answers a correlated subquery with a join and often a window function, at this cost for each row.
 const DECORRELATED_ROW_COST: f64 = 0.02;
+
+/// A heap row that is sent to the engine for a join, or is joined beside it.
+const JOINED_HEAP_ROW_COST: f64 = 0.015;
 
 #[derive(Default)]
 pub struct PushdownCost {
@@ -41,7 +40,7 @@ impl PushdownCost {
             let is_join = pg_sys::bms_num_members((*root).all_baserels) > 1;
             let of_path = |path: *mut pg_sys::Path| {
                 let (cost, rows) = heap_cost(path).unwrap_or(((*path).total_cost, (*path).rows));
-                in_parallel(cost + if is_join { rows * ROW_COST } else { 0.0 })
+                in_parallel(cost + if is_join { rows * JOINED_HEAP_ROW_COST } else { 0.0 })
             };
             let of_relation = |rel: &RelOptInfo| {
                 let entry = &**(*root).simple_rte_array.add(rel.relid as usize);

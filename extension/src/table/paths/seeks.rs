@@ -12,6 +12,7 @@ use crate::{
     gucs::{self, indexes::ForcedPlan},
     pg::{expressions, node},
     table::{
+        comparisons,
         custom_scan::SeekPlan,
         indexes::description::{ColdIndex, Indexes},
         lake::Lake,
@@ -228,6 +229,8 @@ impl Scan<'_> {
             || summarizes(query)
             || (self.order.is_empty() && !root.query_pathkeys.is_null());
         match root.limit_tuples {
+            // SAFETY: the planner's state is valid.
+            _ if self.is_joined && unsafe { self.is_test_of_existence() } => Some(1.0),
             _ if needs_all => None,
             known @ 0.0.. => Some(known.max(1.0)),
             _ if !query.limitCount.is_null() => Some(UNKNOWN_LIMIT),
@@ -253,7 +256,9 @@ impl Scan<'_> {
             // An index that is used has to be built and kept up to date, which most of a small table is not worth.
             (wanted.is_some() || ranges.names_rows() || in_ranges < prices.cold_rows / 2.0 || is_forced())
                 .then_some(())?;
-            let fetched = wanted.map_or(in_ranges, |wanted| (wanted / prices.share(&others)).min(in_ranges));
+            let fetched = wanted.map_or(in_ranges, |wanted| {
+                (wanted / prices.share(&others) + in_ranges * self.skipped_share(&others)).min(in_ranges)
+            });
             let stored = std::slice::from_raw_parts(info.indexkeys, info.ncolumns as usize);
             let fetching = match index.computed.is_none() && prices.reads_only(stored) {
                 true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
@@ -273,6 +278,39 @@ impl Scan<'_> {
                 // A page that expects fewer rows than it wants should still get them with one request.
                 fetched: fetched.max(wanted.unwrap_or(1.0)),
             })
+        }
+    }
+
+    /// Whether the relation alone is the inner side of a semi-join or an anti-join, which needs one row for each key.
+    unsafe fn is_test_of_existence(&self) -> bool {
+        // SAFETY: the list holds SpecialJoinInfo nodes, and a parent belongs to the same planner run.
+        unsafe {
+            let named = (*self.prices.rel).top_parent.as_ref().unwrap_or(&*self.prices.rel);
+            node::members::<pg_sys::SpecialJoinInfo>((*self.prices.root).join_info_list).into_iter().any(|join| {
+                [pg_sys::JoinType::JOIN_SEMI, pg_sys::JoinType::JOIN_ANTI].contains(&(*join).jointype)
+                    && pg_sys::bms_equal((*join).syn_righthand, named.relids)
+            })
+        }
+    }
+
+    /// Returns the share of the rows that a page passes before the first one can satisfy these conditions. Keys rise with the
+    /// time, so `WHERE time < x ORDER BY id DESC` begins with all rows after `x`.
+    unsafe fn skipped_share(&self, conditions: &[*mut Node]) -> f64 {
+        let prices = self.prices;
+        let Some(key) = self.order.first().filter(|key| prices.is_clustered(key.attribute)) else { return 0.0 };
+        let wanted = if key.is_descending {
+            [pg_sys::F_SCALARLTSEL, pg_sys::F_SCALARLESEL]
+        } else {
+            [pg_sys::F_SCALARGTSEL, pg_sys::F_SCALARGESEL]
+        };
+        // SAFETY: the conditions belong to the relation.
+        unsafe {
+            let is_start = |condition: &*mut Node| {
+                comparisons::equality(*condition, prices.relid()).is_some_and(|it| {
+                    prices.is_clustered(it.attribute) && wanted.contains(&pg_sys::get_oprrest(it.operator).to_u32())
+                })
+            };
+            1.0 - prices.share(&Vec::from_iter(conditions.iter().copied().filter(is_start)))
         }
     }
 
@@ -306,8 +344,9 @@ impl Scan<'_> {
             let fetched = bitmap.share * prices.cold_rows * fraction;
             let rechecked =
                 Vec::from_iter(self.conditions.iter().copied().filter(|it| !bitmap.conditions.contains(it)));
-            let mut fetching =
-                prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction) + fetched * prices.test(&rechecked);
+            let mut fetching = prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction)
+                + fetched * prices.test(&rechecked)
+                - self.unparsed(fetched, prices.share(&rechecked));
             if bitmap.is_guess {
                 fetching = GUESS_WEIGHT * fetching.min(self.query_cost());
             }
