@@ -27,6 +27,9 @@ pub fn of_pass(lifecycle: &Lifecycle) -> String {
             script.on_table(sql::EXPIRE_PARTITION, &[":leaf"]);
         }
     }
+    if lifecycle.hot_period.is_some() {
+        script.on_table(sql::ANALYZE_COLD_TIER, &[]);
+    }
     script.lines.join("\n")
 }
 
