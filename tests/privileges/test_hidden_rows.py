@@ -348,8 +348,14 @@ def test_updates_and_restores_protect_the_tables_of_an_older_release(bare):
     schemas, set_version = {}, "UPDATE pg_extension SET extversion = %s WHERE extname = 'coldfront'"
     with new_database(bare, "older") as db:
         db.execute(f"{DEFAULTS}; CREATE EXTENSION coldfront VERSION '0.3.0'")
-        # The library then creates tables with the functions of that release, which lack one that it asks before a write.
-        db.execute("CREATE FUNCTION coldfront._lacks_files() RETURNS boolean RETURN false; ALTER EXTENSION coldfront ADD FUNCTION coldfront._lacks_files()")
+        # The library then creates tables with the functions of that release, which lack some that it calls.
+        for function, definition in {
+            "_lacks_files()": "boolean RETURN false",
+            "_has_wrong_generated_values(p_table regclass)": "boolean RETURN false",
+            "_note_wrong_generated_values(p_table regclass)": "void LANGUAGE sql AS ''",
+        }.items():
+            db.execute(f"CREATE FUNCTION coldfront.{function} RETURNS {definition}")
+            db.execute(f"ALTER EXTENSION coldfront ADD FUNCTION coldfront.{function}")
         db.execute(set_version, db.execute("SELECT default_version FROM pg_available_extensions WHERE name = 'coldfront'").fetchone())
         for form in ("wal", "partitions"):
             enter_schema(db)
