@@ -112,7 +112,9 @@ def test_pages_joins_and_writes_use_bitmaps(shop, form):
         assert shop.compare(form, statement, "DELETE FROM notes WHERE id IN (5, 77)").queries == 0, statement
 
 
-@pytest.mark.parametrize("condition", ["tags @> $1::text[]", "body LIKE '%' || btrim($1, '{}') || '%'", WORDS.replace("'{}'", "'!' || btrim($1, '{}') || 'w1'")])
+@pytest.mark.parametrize(
+    "condition", ["tags @> $1::text[]", "body LIKE '%' || btrim($1, '{}') || '%'", WORDS.replace("'{}'", "'!' || btrim($1, '{}') || 'w1'")]
+)
 def test_an_operand_that_needs_all_rows_is_left_to_a_scan(shop, condition):
     prepare = f"SET plan_cache_mode = force_generic_plan; PREPARE search (text) AS SELECT id FROM notes WHERE {condition}"
     assert shop.compare("iceberg", "EXECUTE search ('{}')", prepare).queries == 1

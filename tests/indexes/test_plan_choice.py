@@ -44,6 +44,13 @@ def test_a_report_uses_an_index_only_for_a_short_period(shop, form):
 
 
 @pytest.mark.parametrize("form", FORMS)
+def test_a_correlated_subquery_uses_an_index_only_for_few_outer_rows(shop, form):
+    query = REPORT + " AND v < (SELECT avg(v) FROM events AS peers WHERE peers.device = events.device)"
+    assert shop.compare(form, query.format("2020-01-05 00:10")).queries == 0
+    assert 0 < shop.compare(form, query.format("2020-01-06 06:00")).queries <= 2
+
+
+@pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("end", ["2020-01-05 02:00", "2020-01-12"])
 def test_each_plan_can_be_forced(shop, form, end):
     index, scan, engine = (shop.compare(form, REPORT.format(end), f"SET coldfront.force_plan = {plan}") for plan in ("index", "scan", "engine"))

@@ -10,6 +10,7 @@ pub mod seeks;
 pub mod short_plan;
 pub mod sizes;
 pub mod statistics;
+mod subqueries;
 pub mod union_recheck;
 
 use pgrx::{
@@ -205,6 +206,7 @@ unsafe fn add_paths(
         let is_lookup = is_lookup || (!joins.is_empty() && lookups::find(table, (*rel).relid, &conditions).is_some());
         let child = (!is_lookup).then(|| hot_paths::as_child(own)).flatten();
         let weight = costs.heap_weight(&*own, wanted);
+        let subqueries = subqueries::cost(costs.root, &*rel, &*own, &conditions);
         let add = |order: &[SortKey], sorts: bool| {
             let custom = new_path(rel, (*own).param_info);
             let path = &mut (*custom).path;
@@ -219,7 +221,8 @@ unsafe fn add_paths(
             };
             path.startup_cost =
                 cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost + first_row };
-            path.total_cost = cold.startup_cost + cold.run_cost + weight * total;
+            let testing = if matches!(cold.need, Need::Nothing | Need::LaterRows) { 0.0 } else { subqueries };
+            path.total_cost = cold.startup_cost + cold.run_cost + testing + weight * total;
             path.pathkeys = pg_sys::list_copy_head(costs.root.query_pathkeys, order.len() as i32);
             ((*custom).custom_paths, (*custom).custom_private) =
                 (node::list(child), Notes::pack(cold.need, sorts, (weight * (*own).total_cost, weight * heap_rows)));

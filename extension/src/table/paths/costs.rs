@@ -5,8 +5,9 @@ use std::cell::OnceCell;
 use pgrx::pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo};
 
 use super::{
-    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, Prices, READ_COST, ROW_COST},
+    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, Prices, READ_COST, ROW_COST, SEEK_COST},
     seeks::{self, Scan, Seek, UNKNOWN_LIMIT},
+    subqueries,
 };
 use crate::{
     fdw::{QUERY_COST, estimate},
@@ -175,6 +176,9 @@ impl<'a> Costs<'a> {
         let is_hot_page = !is_joined && self.begins_with_hot_rows(wanted);
         // The values that the plan gets at run time may lie beyond the bounds.
         let may_be_hot = !is_joined && self.verdict == Verdict::Undecided && (is_few || is_page) && !self.is_cold_page;
+        let is_unbatched = is_correlated && !is_joined && subqueries::is_in_expression(self.root);
+        let round_trip = |is_needed| if is_unbatched && is_needed { SEEK_COST } else { 0.0 };
+        let is_cold = self.lake.is_some() && self.verdict == Verdict::Possible;
         let flat = |need, startup_cost| Estimate { need, startup_cost, run_cost: rows * ROW_COST };
         // SAFETY: the relation outlives this value.
         let has_few_rows_per_key = || tuples * rows / unsafe { (*self.rel).rows }.max(1.0) <= FEW_ROWS;
@@ -183,7 +187,7 @@ impl<'a> Costs<'a> {
                 return Estimate { need: Need::Nothing, startup_cost: 0.0, run_cost: 0.0 };
             }
             _ if is_lookup && !is_joined => {
-                return flat(Need::Keys, if is_correlated { BATCHED_KEY_COST } else { 0.0 });
+                return flat(Need::Keys, if is_correlated { BATCHED_KEY_COST + round_trip(is_cold) } else { 0.0 });
             }
             // The keys of a join may all be hot. Further conditions could leave few rows of many that have to be fetched.
             Some(lake)
@@ -209,7 +213,11 @@ impl<'a> Costs<'a> {
                 self.prices.get_or_init(|| Prices::new(std::ptr::from_ref(self.root).cast_mut(), self.rel, lake));
             let scan = Scan { prices, conditions, order, is_joined };
             let found = match scan.choose() {
-                Some(seek) => of_seek(&scan, &seek, may_be_hot),
+                Some(mut seek) => {
+                    // The bounds rarely exclude a value of a column that does not rise with the time.
+                    seek.cost += round_trip(is_cold || prices.span(conditions) == prices.cold_rows);
+                    of_seek(&scan, &seek, may_be_hot)
+                }
                 None if is_batched => flat(if is_few { Need::Keys } else { Need::Scan }, 2.0 * BATCHED_KEY_COST),
                 None if may_be_hot => flat(Need::Keys, if is_correlated { SINGLE_KEY_COST } else { 0.0 }),
                 None => spread(&scan, Need::Scan, scan.query_cost()),
