@@ -67,3 +67,11 @@ def test_a_nested_loop_with_far_more_rows_changes_over_to_queries(shop, form, me
     with shop.session(form) as db:
         counts = usage(db, query)
     assert 0 < counts["Rows From Copies"] + counts["Rows From Pages"] < 10000
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_bitmap_with_far_more_rows_changes_over_to_a_query(shop, form):
+    """The planner cannot see the array, so both statements have the same plan."""
+    query = "SELECT id, v FROM events WHERE device = ANY (ARRAY(SELECT generate_series({}))) OR ts = '2020-01-05'"
+    assert shop.compare(form, query.format("1000, 1199")).queries == 0
+    assert shop.compare(form, query.format("0, 199")).queries == 1

@@ -315,12 +315,14 @@ def test_a_domain_is_not_checked_against_outdated_copies(twins):
 @pytest.mark.parametrize("method", ["trust", "scram-sha-256"])
 def test_other_tables_have_their_turn_during_a_long_index_build(method):
     settings = {**SETTINGS, "fsync": "off", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s"}
-    with Bare(SCRATCH / f"long-pass-{os.getpid()}", **settings) as bare, bare.connect() as db:
+    with Bare(SCRATCH / f"long-pass-{method}-{os.getpid()}", **settings) as bare, bare.connect() as db:
         (bare.pg.data / "pg_hba.conf").write_text(f"local all all {method}\nhost all all 127.0.0.1/32 {method}\n")
         db.execute("SELECT pg_reload_conf()")
         db.execute("""CREATE FUNCTION held(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
                       'BEGIN WHILE NOT pg_try_advisory_xact_lock_shared(1) LOOP PERFORM pg_sleep(0.1); END LOOP; RETURN i; END'""")
-        db.execute(f"CREATE TABLE t ({COLUMNS}); INSERT INTO t {ROWS}; CREATE INDEX ON t (held(id)); CREATE TABLE other AS SELECT id, ts FROM t")
+        db.execute(f"CREATE TABLE t ({COLUMNS}); INSERT INTO t {ROWS}; CREATE INDEX ON t (held(id))")
+        # Few rows are old, so this table gets an ordinary pass. The exchange of a heap would wait for the snapshot of the build.
+        db.execute("CREATE TABLE other AS SELECT id, now() - (id <= 10)::int * interval '5 years' AS ts FROM t")
         db.execute(f"SELECT pg_advisory_lock(1); {TIER}")
         wait_until("the build", lambda: db.execute("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'").fetchone(), 60)
         db.execute(TIER.replace("'t'", "'other'"))
