@@ -61,6 +61,8 @@ build_server() {
         PKG_CONFIG_PATH="$sdk/lib/pkgconfig" CFLAGS='-O1 -g1' CPPFLAGS=-DUSE_VALGRIND LDFLAGS="-Wl,-rpath,$sdk/lib"
     # The variables of a calling make would keep this one from generating its headers.
     unset MAKEFLAGS MAKELEVEL MFLAGS
+    # PostgreSQL's makefiles would pass this variable to the compiler.
+    unset PROFILE
     make -C src/backend generated-headers
     for directory in src/port src/common src/backend src/pl/plpgsql/src; do
         make -j"$(nproc)" -C $directory
