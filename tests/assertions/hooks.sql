@@ -50,10 +50,11 @@ DECLARE
     wanted text[];
     got text[];
 BEGIN
-    EXECUTE format(template, replace(statement, '@', 'heap')) INTO wanted;
+    -- The operators @@ and @> are not placeholders.
+    EXECUTE format(template, regexp_replace(statement, '(?<!@)@(?![@>])', 'heap', 'g')) INTO wanted;
     ASSERT wanted IS NOT NULL, format('%s returns no rows', statement);
     FOREACH name IN ARRAY tables LOOP
-        EXECUTE format(template, replace(statement, '@', name)) INTO got;
+        EXECUTE format(template, regexp_replace(statement, '(?<!@)@(?![@>])', name, 'g')) INTO got;
         ASSERT got = wanted, format('%s returns %s instead of %s for %s', statement, got, wanted, name);
     END LOOP;
 END
