@@ -144,6 +144,13 @@ def test_unusual_arrays_and_forms_give_the_rows_of_the_heap(db, query):
     assert compared_plans(db, query)
 
 
+@pytest.mark.parametrize("search", ["odd && '{1,8}'", "NOT odd && '{7}'", "odd <@ '{1,2,3,4}'"])
+def test_a_search_that_fails_for_some_rows_of_a_batch_keeps_the_others(db, search):
+    db.execute("SET coldfront.whole_queries = off")
+    for plan in compared_plans(db, f"SELECT id, at, n, tags, props FROM t WHERE {search}"):
+        assert "TRY(" in plan, plan
+
+
 @pytest.mark.parametrize(
     "keys",
     [

@@ -68,7 +68,9 @@ impl TableScan {
         // SAFETY: `clause` is a valid expression.
         let sql = unsafe { self.clause(clause) };
         self.statement.options.allows_fallible = false;
-        Some(Template::format("coalesce(TRY(coalesce({}, FALSE)), TRUE)", &[&sql.ok()?]))
+        // After an error, DuckDB's TRY evaluates each row into a vector with room for one value. CASE and coalesce() write at
+        // the row's position in the batch, and so beyond that vector. The operand of TRY must therefore be neither of them.
+        Some(Template::format("coalesce(TRY(({}) IS NOT DISTINCT FROM TRUE), TRUE)", &[&sql.ok()?]))
     }
 
     /// Deparses a grouping key, a sort key or an aggregate.
