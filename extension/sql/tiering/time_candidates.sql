@@ -1,0 +1,97 @@
+-- Finds the columns that tell the age of a table's rows. A wrong choice would move rows that are in use to the lake,
+-- whereas a table without a time column can still be tiered by xmin. A doubtful column is therefore left out.
+
+-- Lists the columns whose definitions allow them to hold times. The kind is time, number or uuid, and "words" is the
+-- name in lower case with spaces between its words.
+CREATE OR REPLACE FUNCTION coldfront._possible_time_columns(p_table regclass)
+    RETURNS TABLE (name name, number smallint, kind text, words text, is_indexed boolean)
+    LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE types (attnum, type) AS (
+        SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = p_table AND attnum > 0 AND NOT attisdropped
+        UNION ALL
+        SELECT attnum, typbasetype FROM types JOIN pg_type ON oid = type AND typtype = 'd')
+    SELECT a.attname, a.attnum, k.kind, w.words,
+           EXISTS (SELECT FROM pg_index WHERE indrelid = p_table AND indisvalid AND a.attnum = ANY (indkey::int2[]))
+      FROM types AS t
+      JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (p_table, t.attnum)
+      JOIN (VALUES ('time', '{timestamptz, timestamp, date}'::regtype[]),
+                   ('number', '{int4, int8, float4, float8, numeric}'),
+                   ('uuid', '{uuid}')) AS k (kind, types) ON t.type = ANY (k.types),
+           lower(regexp_replace(a.attname, '_|(?<=[a-z])(?=[A-Z])', ' ', 'g')) AS w (words)
+     WHERE a.attgenerated <> 'v' AND a.attidentity = ''
+       AND w.words !~ 'birth|\m(born|dob)\M'
+       AND coalesce(coldfront._column_expression(p_table, a.attname), '') NOT LIKE 'nextval(%'
+       -- The ID of another row says at most how old that row is.
+       AND (k.kind = 'time'
+            OR NOT EXISTS (SELECT FROM pg_constraint
+                            WHERE conrelid = p_table AND contype = 'f' AND a.attnum = ANY (conkey)));
+$$;
+
+-- Returns the argument of TABLESAMPLE SYSTEM that reads about this many pages of a table.
+CREATE OR REPLACE FUNCTION coldfront._sample_percent(p_table regclass, p_pages integer) RETURNS float8
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT least(100, 100.0 * p_pages * current_setting('block_size')::integer / greatest(sum(pg_relation_size(t)), 1))
+      FROM unnest(coldfront._relation_tree(p_table)) AS t;
+$$;
+
+-- Describes the values of a column in about 100 pages. Times and UUIDs are converted to Unix seconds. "low" and "high"
+-- leave out 5% of the values at each end, so that placeholders such as 0 and infinity do not decide.
+CREATE OR REPLACE FUNCTION coldfront._sample_times(p_table regclass, p_column name, p_kind text,
+                                                   OUT row_count bigint, OUT value_count bigint, OUT low numeric,
+                                                   OUT high numeric, OUT follows_writes boolean)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_value text := CASE p_kind
+        WHEN 'time' THEN 'extract(epoch FROM %1$I)'
+        WHEN 'number' THEN '%1$I::numeric'
+        -- A UUID of another version has no time, and counts as an impossible one.
+        ELSE $q$ CASE WHEN substr(%1$I::text, 15, 1) <> '7' THEN 0
+                      ELSE ('x' || left(replace(%1$I::text, '-', ''), 12))::bit(48)::bigint / 1000.0 END $q$ END;
+BEGIN
+    -- Only heap tables can be sampled without reading all their rows.
+    IF EXISTS (SELECT FROM unnest(coldfront._relation_tree(p_table)) AS t JOIN pg_class ON oid = t
+                WHERE relkind <> 'p' AND relam <> (SELECT oid FROM pg_am WHERE amname = 'heap')) THEN
+        row_count := 0;
+        RETURN;
+    END IF;
+    EXECUTE format($q$
+        WITH sample (place, value) AS (SELECT row_number() OVER (), %s FROM %s TABLESAMPLE SYSTEM ($1) REPEATABLE (0))
+        SELECT count(*), count(value), percentile_disc(0.05) WITHIN GROUP (ORDER BY value),
+               percentile_disc(0.95) WITHIN GROUP (ORDER BY value),
+               coalesce(corr(place, rank) FILTER (WHERE value IS NOT NULL) > 0.8, false)
+          FROM (SELECT place, value, rank() OVER (ORDER BY value) FROM sample) AS ranked $q$,
+        format(v_value, p_column), p_table)
+       INTO row_count, value_count, low, high, follows_writes USING coldfront._sample_percent(p_table, 100);
+END
+$$;
+
+-- Lists the columns that fit as the time column of a table, best first. The unit is NULL for timestamps and dates.
+CREATE OR REPLACE FUNCTION coldfront._time_candidates(p_table regclass) RETURNS TABLE (name name, time_unit text)
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    WITH sampled AS MATERIALIZED (
+        SELECT * FROM coldfront._possible_time_columns(p_table), coldfront._sample_times(p_table, name, kind))
+    SELECT s.name, u.unit
+      FROM sampled AS s
+      JOIN (VALUES ('time', NULL, 1), ('uuid', 'uuidv7', 1), ('number', 'seconds', 1), ('number', 'milliseconds', 1e3),
+                   ('number', 'microseconds', 1e6), ('number', 'nanoseconds', 1e9))
+           AS u (kind, unit, per_second) USING (kind),
+           LATERAL (SELECT (extract(epoch FROM now()) - low / per_second) / 86400,
+                           (extract(epoch FROM now()) - high / per_second) / 86400) AS age (oldest_days, newest_days)
+     WHERE CASE
+           -- Without rows, only the definition can tell, and it does not give the unit of a number.
+           WHEN row_count = 0
+               THEN CASE kind WHEN 'time' THEN words !~ '\m(expir|delet|cancel|deadline)|\m(due|until|next)\M'
+                              WHEN 'uuid' THEN coldfront._column_expression(p_table, s.name) ~ 'v7\(' END
+           -- The column is mostly NULL, constant or in the future.
+           WHEN value_count * 2 <= row_count OR (low = high AND value_count > 1) OR newest_days < -1 THEN false
+           -- Times that span decades in no order, as birth dates do, describe something other than the row.
+           WHEN kind = 'time' THEN follows_writes OR oldest_days - newest_days < 20 * 365
+           WHEN low / per_second < extract(epoch FROM date '2000-01-01') THEN false
+           WHEN kind = 'uuid' THEN true
+           -- Amounts and counters can be as large as Unix times. A number must also be named like a time, or have
+           -- risen to about the present.
+           ELSE words ~ 'time|stamp|date|epoch|clock|creat|modif|\m(ts|at|on|seen|sent|received)\M'
+                OR (follows_writes AND newest_days < greatest(30, oldest_days / 10)) END
+     -- Rows without a time never leave the heap, so a column that is always filled comes first.
+     ORDER BY value_count >= 0.95 * row_count DESC, follows_writes DESC, is_indexed DESC, kind = 'uuid', number;
+$$;
