@@ -120,6 +120,8 @@ pub enum IdScheme {
     Uuidv7,
     Seconds,
     Milliseconds,
+    Microseconds,
+    Nanoseconds,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -147,7 +149,7 @@ pub struct LifecycleArgs {
     /// Whether the partition key is a timestamp or an ID
     #[arg(long)]
     pub part_mode: Option<PartMode>,
-    /// How the IDs encode their timestamp; seconds and milliseconds are Unix times
+    /// How the IDs encode their timestamp; the units from seconds to nanoseconds are Unix times
     #[arg(long)]
     pub id_scheme: Option<IdScheme>,
     /// Epoch of snowflake IDs

@@ -51,3 +51,6 @@ $$;
 
 DROP FUNCTION IF EXISTS coldfront._estimate_savings(coldfront.partition_config, name);
 DROP FUNCTION IF EXISTS coldfront._row_obstacles(coldfront.partition_config);
+
+-- tier_table() gains an argument. Every role may now call it, so it has no privileges to keep.
+DROP PROCEDURE IF EXISTS coldfront.tier_table;

@@ -68,6 +68,11 @@ async fn show_rows(work: &mut Work<'_>, lifecycle: &Lifecycle, column: &str) -> 
     .fetch_one(&mut work.connection)
     .await
     .during("planning the pass")?;
+    if column == "xmin" {
+        let transaction = cutoff.split('.').next().unwrap_or_default();
+        output::line(format_args!("{}: would archive the rows written before transaction {transaction}", work.table));
+        return Ok(());
+    }
     let shown = with_timestamp(work, lifecycle, &cutoff).await?;
     if restores_rows {
         output::line(format_args!("{}: would restore the cold rows whose {column} is {shown} or later", work.table));

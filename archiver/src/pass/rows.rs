@@ -64,7 +64,9 @@ async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<bool>
         .await
         .during("looking for due rows")?;
     for (id, name) in tiers {
-        if !(Tier { work, lifecycle, pace, id, name }).run().await? {
+        let mut tier = Tier { work, lifecycle, pace, id, name };
+        // With a hot period of zero, a second pass hands the emptied heap over to the drains.
+        if !tier.run().await? || (tier.awaits_handover().await? && !tier.run().await?) {
             return Ok(false);
         }
     }
@@ -98,6 +100,11 @@ impl Tier<'_, '_> {
             }
             (phase,) = self.step("recording the progress", sql::NEXT_ROW_PHASE, 0, None).await?;
         }
+    }
+
+    async fn awaits_handover(&mut self) -> Result<bool> {
+        let query = "SELECT coldfront._awaits_handover($1)";
+        Ok(self.step::<(bool,)>("recording the progress", query, 0, None).await?.0)
     }
 
     /// Brings back the cold rows that a longer hot period covers, until the cutoff could be lowered.

@@ -37,4 +37,5 @@ pub mod vector;
 pub mod warehouse;
 pub mod watermark;
 pub mod write;
+pub mod write_order;
 pub mod zone;

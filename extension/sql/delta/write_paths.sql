@@ -190,7 +190,7 @@ BEGIN
             USING ERRCODE = '55000',
                   HINT = 'Its rows reach the lake at COMMIT. Use coldfront.set_write_path() to change that.';
     END IF;
-    IF NOT (coldfront._has_rows(coldfront._delta(v_entry.foreign_table))
+    IF NOT (coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) OR coldfront._drains_hot_tier(p_relation)
             OR coldfront._owes_mark(coldfront._delta(v_entry.foreign_table))) THEN
         PERFORM coldfront._publish_pending(v_entry.iceberg_table);
         RETURN 0;
@@ -201,6 +201,9 @@ BEGIN
     END IF;
     PERFORM coldfront._lock_to_drain(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
+    IF coldfront._drains_hot_tier(p_relation) THEN
+        RETURN coldfront._drain_hot_tier(p_relation);
+    END IF;
     RETURN coldfront._drain(coldfront._foreign_table(v_entry.foreign_table));
 END
 $$;

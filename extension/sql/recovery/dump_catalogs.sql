@@ -103,7 +103,11 @@ CREATE OR REPLACE FUNCTION coldfront._dumped_labels(p_user oid) RETURNS TABLE (r
                    'kind', CASE t.kind WHEN 'read_only' THEN 'decoupled' ELSE t.kind END,
                    'is_view', nullif(d.is_view, false), 'hot_table', (d.entry).hot_table,
                    'write_path', nullif(t.write_path, 'wal'),
-                   'time_column', coalesce(w.partition_column, t.time_column), 'cutoff', coalesce(w.cutoff, t.cutoff),
+                   'time_column', coalesce(w.partition_column, t.time_column),
+                   -- Transaction IDs mean nothing to another cluster, so a number of rows takes their place.
+                   'cutoff', CASE t.time_column WHEN 'xmin' THEN '0' ELSE coalesce(w.cutoff, t.cutoff) END,
+                   'hot_rows', CASE WHEN t.time_column = 'xmin' AND p.hot_period IS DISTINCT FROM '0'
+                                    THEN (SELECT sum(rows)::bigint FROM coldfront._sample_writes(l.oid, 300)) END,
                    'lifecycle', to_jsonb(p) - '{schema_name,table_name,created_at}'::text[],
                    'maintenance', to_jsonb(m) - '{schema_name,table_name}'::text[],
                    'vectors', coldfront._describe_vectors(d.entry) -> 'config', 'time_travel', g.roles)

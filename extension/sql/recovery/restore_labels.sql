@@ -123,19 +123,23 @@ BEGIN
        FROM jsonb_each(coldfront._format_properties(false))
       WHERE key = 'coldfront.parquet.delta-encoding' AND p_label -> 'properties' ->> key = 'auto';
     INSERT INTO coldfront.restore_step
-    VALUES (v_entry.iceberg_table, 'label', 0, to_jsonb(coldfront._foreign_table(v_entry.foreign_table)::oid))
+    VALUES (v_entry.iceberg_table, 'label', 0, to_jsonb(coldfront._foreign_table(v_entry.foreign_table)::oid)),
+           (v_entry.iceberg_table, 'hot rows', 0, to_jsonb((p_label ->> 'hot_rows')::bigint))
         ON CONFLICT (iceberg_table, step) DO UPDATE SET detail = excluded.detail;
     PERFORM coldfront._hide_base_table(p_table) WHERE p_label ? 'is_view' AND p_label ->> 'kind' = 'decoupled';
 END
 $$;
 
--- Whether a label has created a table, and the table is still this database's. The data that a dump has for any other
--- may be only its heap part, which a restore must load without the lake.
-CREATE OR REPLACE FUNCTION coldfront._restores_cold_rows(p_foreign oid) RETURNS boolean
+-- Returns how many of the first rows stay hot if a table has no time column. The result is NULL unless a label has
+-- created the table, and the table is still this database's. The data that a dump has for any other may be only its
+-- heap part, which a restore must load without the lake.
+CREATE OR REPLACE FUNCTION coldfront._labeled_hot_rows(p_foreign oid) RETURNS bigint
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM coldfront.restore_step JOIN coldfront.lake_token USING (iceberg_table)
-                    WHERE iceberg_table = coldfront._ref_of(p_foreign) AND step = 'label'
-                      AND detail = to_jsonb(p_foreign) AND coldfront._is_this_database(noted_by));
+    SELECT coalesce((SELECT h.detail::bigint FROM coldfront.restore_step AS h
+                      WHERE (h.iceberg_table, h.step) = (l.iceberg_table, 'hot rows')), 0)
+      FROM coldfront.restore_step AS l JOIN coldfront.lake_token USING (iceberg_table)
+     WHERE iceberg_table = coldfront._ref_of(p_foreign) AND step = 'label' AND detail = to_jsonb(p_foreign)
+       AND coldfront._is_this_database(noted_by);
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._restore_configuration(p_schema name, p_name name, p_label jsonb) RETURNS void

@@ -62,7 +62,7 @@ SELECT pg_catalog.pg_extension_config_dump('coldfront.dumped_rows', '');
 CREATE TABLE IF NOT EXISTS coldfront.restore_step (
     -- The name of the Iceberg table in the dump.
     iceberg_table text,
-    -- The table into which a row was restored, or 'layout', 'rows', 'clean' or 'label'.
+    -- The table into which a row was restored, or 'layout', 'rows', 'clean', 'label' or 'hot rows'.
     step          text,
     -- The key of an advisory lock that the restoring session holds until it ends.
     session_key   bigint NOT NULL,

@@ -28,7 +28,8 @@ CREATE TABLE IF NOT EXISTS coldfront.partition_config (
     CHECK ((part_mode = 'id') = (id_scheme IS NOT NULL))
 );
 ALTER TABLE coldfront.partition_config
-    -- Set if the table is tiered by rows, and not by archiving whole partitions.
+    -- Set if the table is tiered by rows, and not by archiving whole partitions. It is xmin if the time of writing
+    -- decides.
     ADD COLUMN IF NOT EXISTS time_column name,
     -- False if the application creates the partitions itself.
     ADD COLUMN IF NOT EXISTS makes_partitions boolean NOT NULL DEFAULT true,
@@ -40,7 +41,7 @@ ALTER TABLE coldfront.partition_config
     ADD COLUMN IF NOT EXISTS sort_by text[],
     DROP CONSTRAINT IF EXISTS partition_config_id_scheme_check,
     ADD CONSTRAINT partition_config_id_scheme_check
-        CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds'));
+        CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds', 'microseconds', 'nanoseconds'));
 COMMENT ON TABLE coldfront.partition_config IS
     'Lifecycle of tiered and partitioned tables, applied by coldfront-archiver';
 
@@ -112,6 +113,8 @@ ALTER TABLE coldfront.row_pass
     ADD COLUMN IF NOT EXISTS rows_copied bigint NOT NULL DEFAULT 0,
     -- How often a first pass has had to begin again after an error.
     ADD COLUMN IF NOT EXISTS failures integer NOT NULL DEFAULT 0,
+    -- How many of its latest searches for changed rows in the lake were too slow to run under an exclusive lock.
+    ADD COLUMN IF NOT EXISTS slow_searches integer NOT NULL DEFAULT 0,
     -- The moved rows that a VACUUM of this pass has removed, and the block down to which it has emptied the heap.
     ADD COLUMN IF NOT EXISTS rows_vacuumed bigint NOT NULL DEFAULT 0,
     ADD COLUMN IF NOT EXISTS packed_to bigint,
@@ -146,6 +149,19 @@ UPDATE coldfront.last_pass SET succeeded_at = finished_at
  WHERE succeeded_at IS NULL
    AND (schema_name, table_name) NOT IN (SELECT schema_name, table_name FROM coldfront.archive_failure);
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.last_pass TO coldfront_admin;
+
+-- See tiering/write_clock.sql. Transaction IDs mean nothing to another cluster, so these rows are not dumped.
+CREATE TABLE IF NOT EXISTS coldfront.write_clock (
+    schema_name name NOT NULL,
+    table_name  name NOT NULL,
+    noted_at    timestamptz NOT NULL,
+    -- The rows below this position in the order of writing are older than noted_at.
+    written     numeric NOT NULL,
+    PRIMARY KEY (schema_name, table_name, noted_at),
+    FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.partition_config ON UPDATE CASCADE ON DELETE CASCADE
+);
+COMMENT ON TABLE coldfront.write_clock IS 'Transaction IDs over time, for the tables without a time column';
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.write_clock TO coldfront_admin;
 
 -- See extension/src/catalog/lake_summary.rs. The rows are derived from the lake, so they are not dumped.
 CREATE TABLE IF NOT EXISTS coldfront.lake_summary (

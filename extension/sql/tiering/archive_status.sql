@@ -33,8 +33,11 @@ DECLARE
     v_since  interval;
     v_lag    interval;
 BEGIN
+    IF p_config.time_column = 'xmin' THEN
+        RETURN coldfront._write_lag(p_config);
+    END IF;
     FOR v_tier IN
-        SELECT n.nspname, c.relname, format_type(a.atttypid, NULL) AS key_type, e.created_at,
+        SELECT n.nspname, c.relname, coldfront._base_type_of(t, a.attname) AS key_type, e.created_at,
                -- Neither a restore nor an earlier release has recorded a cutoff.
                coalesce(p.moved_below, CASE WHEN p.phase <> 'moving rows' AND p.basis IS NULL
                                             THEN (coldfront._table(e)).cutoff END) AS moved_below

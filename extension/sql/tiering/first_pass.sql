@@ -43,10 +43,9 @@ $$;
 -- Whether a table is tiered by rows, and no row is below its cutoff.
 CREATE OR REPLACE FUNCTION coldfront._hides_lake(p_table regclass) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce((SELECT cutoff = coldfront._least_time(p_table) FROM coldfront._table(coldfront._entry_of(p_table))
-                      WHERE kind = 'by_rows'
-                        AND cutoff IN (SELECT coldfront._key_min(unnest('{bigint, integer, uuid, date}'::text[])))),
-                    false);
+    SELECT EXISTS (SELECT FROM coldfront._table(coldfront._entry_of(p_table))
+                    WHERE kind = 'by_rows'
+                      AND cutoff IN (SELECT coldfront._key_min(unnest('{bigint, integer, uuid, date}'::text[]))));
 $$;
 
 -- Whether the first pass could write a new heap for a table. An index on the whole row fits no other table.
@@ -214,7 +213,8 @@ BEGIN
                     CROSS JOIN json_to_record(described::json) AS r (time text, hash bigint, key_column int, key text)
                      LEFT JOIN pg_attribute ON (attrelid, attnum) = (p_table, r.key_column)
                     GROUP BY attname LOOP
-        v_where := format('%I = ANY (%L)', v_tier.time_column, v_group.times)
+        v_where := CASE v_tier.time_column WHEN 'xmin' THEN 'true'
+                        ELSE format('%I = ANY (%L)', v_tier.time_column, v_group.times) END
                    || CASE WHEN v_group.attname IS NULL THEN ''
                            ELSE format(' AND %I = ANY (%L)', v_group.attname, v_group.keys) END;
         EXECUTE format('SELECT array_agg(id) FROM (SELECT id, hash, row_number() OVER (PARTITION BY hash) AS copy '
@@ -241,15 +241,38 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._follow_changes(p_table regclass, p_blocks_max bigint) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_ref  text := (coldfront._entry_of(p_table)).iceberg_table;
-    v_step record;
+    v_ref   text := (coldfront._entry_of(p_table)).iceberg_table;
+    v_step  record;
+    v_began timestamptz;
 BEGIN
     SELECT * INTO STRICT v_step FROM coldfront._copy_changed_blocks(p_table, p_blocks_max);
     IF v_step.removed <> '{}' THEN
+        v_began := clock_timestamp();
         PERFORM coldfront._delete_copies(p_table, v_step.removed);
-        UPDATE coldfront.row_pass SET rows_moved = rows_moved - cardinality(v_step.removed) WHERE iceberg_table = v_ref;
+        UPDATE coldfront.row_pass
+           SET rows_moved = rows_moved - cardinality(v_step.removed),
+               slow_searches = CASE WHEN clock_timestamp() - v_began > '500 ms' THEN slow_searches + 1 ELSE 0 END
+         WHERE iceberg_table = v_ref;
     END IF;
     RETURN v_step.blocks;
+END
+$$;
+
+-- Returns how many of the latest searches of _delete_copies were slow, if another one is pending. Without a time
+-- column, and unless the key rises, each of them reads a column of all copies.
+CREATE OR REPLACE FUNCTION coldfront._slow_searches(p_table regclass) RETURNS integer
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
+DECLARE
+    v_entry      coldfront.tiered_views := coldfront._entry_of(p_table);
+    v_is_pending boolean := false;
+BEGIN
+    IF (coldfront._table(v_entry)).time_column = 'xmin' THEN
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE removed IS NOT NULL)',
+                       coldfront._first_pass_table(p_table, 'changes'))
+           INTO v_is_pending;
+    END IF;
+    RETURN coalesce((SELECT slow_searches FROM coldfront.row_pass
+                      WHERE iceberg_table = v_entry.iceberg_table AND v_is_pending), 0);
 END
 $$;
 
@@ -339,6 +362,10 @@ BEGIN
             EXECUTE format('ANALYZE %s', coldfront._cold_name(v_entry.foreign_table));
             UPDATE coldfront.row_pass SET phase = 'catching up' WHERE iceberg_table = v_entry.iceberg_table;
         END IF;
+    ELSIF coldfront._slow_searches(p_table) > 100 THEN
+        -- Old rows keep changing faster than their copies can be found, so an ordinary pass takes over.
+        UPDATE coldfront.row_pass SET basis = 0, failures = 2 WHERE iceberg_table = v_entry.iceberg_table;
+        RETURN 'outdated';
     ELSIF NOT coldfront._build_counterpart(p_table) THEN
         v_changed := coldfront._follow_changes(p_table, v_step_blocks);
         IF v_changed <= v_last_blocks THEN
@@ -386,6 +413,8 @@ BEGIN
     v_cutoff := coldfront._first_pass_target(p_table);
     IF v_cutoff IS NULL THEN
         RETURN 'outdated';
+    ELSIF coldfront._slow_searches(p_table) > 0 THEN
+        RETURN 'catching up';
     ELSIF EXISTS (SELECT FROM coldfront._index_pairs(p_table) WHERE counterpart IS NULL)
           OR coldfront._follow_changes(p_table, v_last_blocks) = v_last_blocks THEN
         RETURN 'catching up';

@@ -108,8 +108,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: column % of % does not contain % ids, so the age of its rows is unknown',
             quote_ident(v_column), v_name, p_config.id_scheme
             USING ERRCODE = '22023', DETAIL = v_evidence,
-                  HINT = 'Unix times need the id scheme seconds or milliseconds. There is none for serial numbers or '
-                         'random UUIDs. If it is already registered, run coldfront-archiver remove.';
+                  HINT = 'Unix times need an id scheme from seconds to nanoseconds. There is none for serial numbers '
+                         'or random UUIDs. If it is already registered, run coldfront-archiver remove.';
     END IF;
 END
 $$;

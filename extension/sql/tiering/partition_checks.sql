@@ -8,6 +8,8 @@ DECLARE
     v_name     text := format('%I.%I', p_config.schema_name, p_config.table_name);
     v_expected text := CASE WHEN p_config.id_scheme = 'uuidv7' THEN 'uuid'
                             WHEN (p_config.id_scheme, p_key_type) = ('seconds', 'integer') THEN 'integer'
+                            WHEN coldfront._per_second(p_config.id_scheme) IS NOT NULL
+                                 AND p_key_type IN ('real', 'double precision', 'numeric') THEN p_key_type
                             WHEN p_config.id_scheme IS NOT NULL THEN 'bigint' END;
 BEGIN
     IF p_config.hot_period < interval '0' OR p_config.retention_period <= interval '0' THEN
@@ -24,7 +26,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: part_mode % of % %', p_config.part_mode, v_name,
             CASE WHEN p_config.id_scheme IS NULL THEN 'needs an id scheme' ELSE 'takes no id scheme' END
             USING ERRCODE = '22023',
-                  HINT = 'Mode "id" requires the scheme seconds, milliseconds, snowflake or uuidv7. '
+                  HINT = 'Mode "id" requires a unit from seconds to nanoseconds, or the scheme snowflake or uuidv7. '
                          'Mode "time" does not use a scheme.';
     END IF;
     IF p_config.retention_period <= p_config.hot_period THEN
@@ -40,15 +42,26 @@ BEGIN
                   HINT = 'Archived partitions are dropped once Iceberg holds their rows; '
                          'expired cold rows are deleted.';
     END IF;
-    IF v_expected IS NULL AND p_key_type IN ('integer', 'bigint', 'uuid') THEN
+    IF p_config.time_column = 'xmin' THEN
+        IF p_config.retention_period IS NOT NULL OR p_config.id_scheme IS NOT NULL THEN
+            RAISE EXCEPTION 'coldfront: % has no time column, so it cannot have a retention period or a time unit',
+                v_name
+                USING ERRCODE = '22023',
+                      HINT = 'Iceberg does not record when a row was written. Name a time column, or delete old rows '
+                             'yourself.';
+        END IF;
+        RETURN;
+    END IF;
+    IF v_expected IS NULL AND (p_key_type = 'uuid' OR coldfront._is_number_type(p_key_type)) THEN
         RAISE EXCEPTION 'coldfront: the time column of % has type %, which is not a timestamp or a date',
             v_name, p_key_type
             USING ERRCODE = '22023',
                   HINT = CASE p_key_type
                              WHEN 'uuid' THEN 'Use the id scheme uuidv7 only if the values are UUIDs of version 7.'
-                             ELSE 'Set time_unit, or the id scheme, to seconds or milliseconds for Unix times. '
-                                  'Use snowflake only if the values are snowflake ids '
-                                  '(milliseconds shifted left by 22 bits). Serial numbers are not supported.' END;
+                             ELSE 'Set time_unit, or the id scheme, to seconds, milliseconds, microseconds or '
+                                  'nanoseconds for Unix times. Use snowflake only if the values are snowflake ids '
+                                  '(milliseconds shifted left by 22 bits). Serial numbers are not times, so pass '
+                                  'time_column => ''xmin'' to tier by the time since a row was written.' END;
     END IF;
     IF v_expected <> p_key_type THEN
         RAISE EXCEPTION

@@ -180,6 +180,22 @@ CREATE OR REPLACE FUNCTION coldfront._key_to_time(p_key text, p_type text, p_epo
         ELSE p_key::timestamptz END;
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._is_number_type(p_type text) RETURNS boolean
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p_type IN ('integer', 'bigint', 'real', 'double precision', 'numeric');
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._unix_units() RETURNS TABLE (unit text, per_second numeric)
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    VALUES ('seconds', 1), ('milliseconds', 1e3), ('microseconds', 1e6), ('nanoseconds', 1e9);
+$$;
+
+-- Returns NULL unless the unit is that of a Unix time.
+CREATE OR REPLACE FUNCTION coldfront._per_second(p_unit text) RETURNS numeric
+    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT per_second FROM coldfront._unix_units() WHERE unit = p_unit;
+$$;
+
 -- Like _time_to_key and _key_to_time, for the keys of a lifecycle, which may be Unix times.
 CREATE OR REPLACE FUNCTION coldfront._key_at(p_time timestamptz, p_type text, p_config coldfront.partition_config)
     RETURNS text
@@ -187,19 +203,20 @@ CREATE OR REPLACE FUNCTION coldfront._key_at(p_time timestamptz, p_type text, p_
     SELECT CASE WHEN p_time IS NULL THEN NULL
                 WHEN p_type = 'integer'
                     THEN greatest(least(floor(extract(epoch FROM p_time)), 2147483647), -2147483647)::text
-                WHEN p_time = '-infinity' AND p_config.id_scheme IN ('seconds', 'milliseconds')
-                    THEN coldfront._key_min(p_type)
-                WHEN p_config.id_scheme = 'seconds' THEN floor(extract(epoch FROM p_time))::text
-                WHEN p_config.id_scheme = 'milliseconds' THEN floor(extract(epoch FROM p_time) * 1000)::text
-                ELSE coldfront._time_to_key(p_time, p_type, p_config.id_epoch) END;
+                WHEN per_second IS NULL THEN coldfront._time_to_key(p_time, p_type, p_config.id_epoch)
+                WHEN p_time = '-infinity' THEN coldfront._key_min(p_type)
+                -- A bigint has room for only 292 years of nanoseconds.
+                ELSE greatest(least(floor(extract(epoch FROM p_time) * per_second), 9223372036854775807),
+                              -9223372036854775807)::text END
+      FROM coldfront._per_second(p_config.id_scheme) AS per_second;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._time_of(p_key text, p_type text, p_config coldfront.partition_config)
     RETURNS timestamptz
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF p_config.id_scheme IN ('seconds', 'milliseconds') THEN
-        RETURN to_timestamp(p_key::numeric / CASE p_config.id_scheme WHEN 'seconds' THEN 1 ELSE 1000 END);
+    IF coldfront._per_second(p_config.id_scheme) IS NOT NULL THEN
+        RETURN to_timestamp(p_key::numeric / coldfront._per_second(p_config.id_scheme));
     END IF;
     RETURN coldfront._key_to_time(p_key, p_type, p_config.id_epoch);
 END

@@ -152,7 +152,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._key_number(p_key text, p_type text) RETURNS bigint
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
     SELECT CASE WHEN p_type = 'uuid' OR p_key IN ('infinity', '-infinity') THEN NULL
-                WHEN p_type IN ('integer', 'bigint') THEN p_key::bigint
+                WHEN coldfront._is_number_type(p_type) THEN p_key::bigint
                 WHEN p_type = 'date' THEN p_key::date - date '1970-01-01'
                 ELSE (extract(epoch FROM p_key::timestamptz) * 1000000)::bigint END;
 $$;

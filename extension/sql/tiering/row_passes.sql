@@ -25,6 +25,7 @@ DECLARE
 BEGIN
     PERFORM coldfront._refuse_during_restore(p_schema, p_table);
     PERFORM coldfront._discard_stray_first_passes();
+    PERFORM coldfront._note_writes(v_config, NULL);
     FOR relation, name, v_phase IN
         SELECT t, t, p.phase FROM coldfront._leaf_tables(v_root) AS t
           LEFT JOIN coldfront.row_pass AS p ON p.iceberg_table = (coldfront._entry_of(t)).iceberg_table
@@ -32,8 +33,12 @@ BEGIN
     LOOP
         v_is_due := relation = v_root OR coldfront._is_real(relation);
         CONTINUE WHEN v_is_due AND relation <> v_root AND v_phase = 'done' AND NOT v_config.restores_rows
-                      AND pg_relation_size(relation) = 0;
-        IF NOT v_is_due THEN
+                      AND pg_relation_size(relation) = 0 AND NOT coldfront._awaits_handover(relation);
+        IF NOT v_is_due AND v_config.time_column = 'xmin' THEN
+            v_is_due := v_config.hot_period = '0'
+                        OR EXISTS (SELECT FROM coldfront._sample_writes(relation, 300)
+                                    WHERE written::numeric < (SELECT coldfront._due_position(v_config)));
+        ELSIF NOT v_is_due THEN
             EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s WHERE %I < %L)',
                            name, v_config.time_column, coldfront._row_cutoff(v_config))
                INTO v_is_due;
@@ -203,6 +208,13 @@ DECLARE
     v_next bigint := 0;
 BEGIN
     PERFORM coldfront._for_owner(p_table, '_discard_first_pass');
+    -- The transaction IDs of the two databases have diverged, so any row may be among them.
+    IF (coldfront._table(coldfront._entry_of(p_table))).time_column = 'xmin' THEN
+        PERFORM coldfront._set_row_cutoff(p_table, '0')
+          WHERE coldfront._published_cutoff((coldfront._entry_of(p_table)).iceberg_table) <> '-infinity';
+        RETURN QUERY SELECT at FROM coldfront._heap_part_rows(p_table) WHERE NOT coldfront._hides_lake(p_table);
+        RETURN;
+    END IF;
     PERFORM coldfront._set_row_cutoff(p_table,
                                       coldfront._published_cutoff((coldfront._entry_of(p_table)).iceberg_table));
     WHILE v_next IS NOT NULL LOOP

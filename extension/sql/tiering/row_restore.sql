@@ -78,8 +78,9 @@ DECLARE
 BEGIN
     PERFORM coldfront._interrupt_autovacuum(p_table);
     v_version := coldfront._table_version(v_entry.iceberg_table);
-    EXECUTE format('SELECT EXISTS (SELECT FROM %1$s WHERE %2$I >= %3$L AND %2$I < %4$L)',
-                   v.foreign_table, v.time_column, p_from, v.cutoff)
+    EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %s)', v.foreign_table,
+                   CASE v.time_column WHEN 'xmin' THEN (NOT coldfront._hides_lake(p_table))::text
+                        ELSE format('%1$I >= %2$L AND %1$I < %3$L', v.time_column, p_from, v.cutoff) END)
        INTO v_is_left;
     IF v_is_left THEN
         RETURN false;
@@ -129,7 +130,7 @@ CREATE OR REPLACE FUNCTION coldfront._hidden_rows(p_table regclass) RETURNS text
 DECLARE
     v record := coldfront._table(coldfront._entry_of(p_table));
 BEGIN
-    IF coldfront._hides_lake(p_table) THEN
+    IF coldfront._hides_lake(p_table) OR v.time_column = 'xmin' THEN
         RETURN format('FROM %s WHERE false', v.foreign_table);
     END IF;
     RETURN format('FROM %1$s WHERE %2$I IS NULL OR %2$I OPERATOR(pg_catalog.>=) %3$L',

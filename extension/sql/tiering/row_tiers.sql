@@ -65,21 +65,33 @@ CREATE OR REPLACE FUNCTION coldfront._row_lifecycle(p_table regclass) RETURNS co
      ORDER BY c.oid = p_table DESC LIMIT 1;
 $$;
 
+-- Returns the type of a column without its modifier, or the base type if that is a domain.
+CREATE OR REPLACE FUNCTION coldfront._base_type_of(p_table regclass, p_column name) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+    WITH RECURSIVE types (type, depth) AS (
+        SELECT atttypid, 0 FROM pg_attribute
+         WHERE (attrelid, attname) = (p_table, p_column) AND attnum > 0 AND NOT attisdropped
+        UNION ALL
+        SELECT typbasetype, depth + 1 FROM types JOIN pg_type ON oid = type AND typtype = 'd')
+    SELECT format_type(type, NULL) FROM types ORDER BY depth DESC LIMIT 1;
+$$;
+
+-- Returns the type of the cutoffs for a time column.
 CREATE OR REPLACE FUNCTION coldfront._time_type(p_table regclass, p_column name) RETURNS text
-    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_type text := (SELECT format_type(atttypid, NULL) FROM pg_attribute
-                     WHERE (attrelid, attname) = (p_table, p_column) AND attnum > 0 AND NOT attisdropped);
+    v_type text := CASE p_column WHEN 'xmin' THEN 'numeric' ELSE coldfront._base_type_of(p_table, p_column) END;
 BEGIN
     IF v_type IS NULL THEN
         RAISE EXCEPTION 'coldfront: column "%" of % does not exist', p_column, p_table
             USING ERRCODE = '42703',
                   HINT = 'Pass the name as it is stored, without double quotes, to coldfront.tier_table().';
-    ELSIF v_type NOT IN ('timestamp with time zone',
-                         'timestamp without time zone', 'date', 'integer', 'bigint', 'uuid') THEN
+    ELSIF v_type NOT IN ('timestamp with time zone', 'timestamp without time zone', 'date', 'uuid')
+          AND NOT coldfront._is_number_type(v_type) THEN
         RAISE EXCEPTION 'coldfront: time column % of % has unsupported type %', quote_ident(p_column), p_table, v_type
             USING ERRCODE = '0A000',
-                  HINT = 'Supported types are timestamptz, timestamp, date, integer, bigint and uuid (version 7).';
+                  HINT = 'Supported types are timestamptz, timestamp, date, uuid (version 7), and numbers with Unix '
+                         'times. Pass time_column => ''xmin'' to tier by the time since a row was written.';
     END IF;
     RETURN v_type;
 END
@@ -89,9 +101,11 @@ $$;
 -- It moves once in each period, because that needs an exclusive lock.
 CREATE OR REPLACE FUNCTION coldfront._row_cutoff(p_config coldfront.partition_config) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
-    SELECT coldfront._key_at(date_trunc(coldfront._period_unit(p_config.period), now() - p_config.hot_period),
-                             coldfront._time_type(coldfront._configured_table(p_config), p_config.time_column),
-                             p_config);
+    SELECT CASE p_config.time_column
+           WHEN 'xmin' THEN coldfront._due_position(p_config)::text
+           ELSE coldfront._key_at(date_trunc(coldfront._period_unit(p_config.period), now() - p_config.hot_period),
+                                  coldfront._time_type(coldfront._configured_table(p_config), p_config.time_column),
+                                  p_config) END;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._is_below(p_key text, p_other text, p_type text) RETURNS boolean
@@ -104,11 +118,12 @@ BEGIN
 END
 $$;
 
--- Returns the cutoff that a lifecycle calls for, if the table or partition has a higher one.
+-- Returns the cutoff that a lifecycle calls for, if the table or partition has a higher one. The lake does not record
+-- when a row was written, so without a time column a longer hot period brings no rows back.
 CREATE OR REPLACE FUNCTION coldfront._lower_cutoff(p_config coldfront.partition_config, p_table regclass) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT wanted FROM coldfront._row_cutoff(p_config) AS wanted, coldfront._table(coldfront._entry_of(p_table)) AS t
-     WHERE t.time_column = p_config.time_column
+     WHERE t.time_column = p_config.time_column AND t.time_column <> 'xmin'
        AND coldfront._is_below(wanted, t.cutoff, coldfront._time_type(p_table, p_config.time_column));
 $$;
 
@@ -242,7 +257,10 @@ BEGIN
                         p_cutoff <> v_tier.cutoff
                         OR to_regclass(coldfront._first_pass_table(p_table, 'changes')) IS NOT NULL);
     END IF;
-    IF EXISTS (SELECT FROM pg_stat_progress_vacuum WHERE datname = current_database() AND relid = p_table) THEN
+    IF coldfront._is_cutoff_ahead(p_table, p_cutoff) THEN
+        RETURN true;
+    ELSIF p_cutoff <> 'infinity'
+          AND EXISTS (SELECT FROM pg_stat_progress_vacuum WHERE datname = current_database() AND relid = p_table) THEN
         p_config.hot_period := p_config.hot_period + ('1 ' || coldfront._period_unit(p_config.period))::interval;
         p_cutoff := coldfront._row_cutoff(p_config);
     END IF;
@@ -264,7 +282,7 @@ DECLARE
     v_failures integer := 0;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    v_cutoff := coldfront._row_cutoff(v_config);
+    v_cutoff := coldfront._wanted_cutoff(v_config, p_table);
     IF NOT coldfront._cutoff_is_due(p_table, v_config, v_cutoff) THEN
         RETURN;
     END IF;
@@ -298,32 +316,12 @@ BEGIN
     END IF;
     IF v_copies THEN
         PERFORM coldfront._begin_first_pass(p_table, v_cutoff, v_failures);
+    ELSIF coldfront._is_cutoff_ahead(p_table, v_cutoff) THEN
+        -- Older snapshots still see moved rows in the heap, which must stay below the cutoff. The lock comes first.
+        PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
+        PERFORM coldfront._write_row_cutoff(p_table, coldfront._next_transaction_id()::text);
     ELSE
         PERFORM coldfront._set_row_cutoff(p_table, v_cutoff);
-    END IF;
-END
-$$;
-
--- Follows the renaming of a time column, and rejects any other change of it. The lake still has the former columns.
-CREATE OR REPLACE FUNCTION coldfront._follow_time_column(p_table regclass, p_renames jsonb, p_dropped text[])
-    RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_column name := (coldfront._table(v_entry)).time_column;
-    v_config coldfront.partition_config;
-BEGIN
-    IF p_renames ? v_column THEN
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET time_column %L)',
-                                            coldfront._cold_name(v_entry.foreign_table), p_renames ->> v_column));
-        v_config := coldfront._row_lifecycle(p_table);
-        UPDATE coldfront.partition_config SET time_column = p_renames ->> v_column
-         WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
-    ELSIF v_column = ANY (p_dropped)
-          OR (SELECT count(DISTINCT atttypid) FROM pg_attribute
-               WHERE attname = v_column
-                 AND attrelid IN (p_table, coldfront._foreign_table(v_entry.foreign_table))) > 1 THEN
-        PERFORM coldfront._refuse_row_tiers(v_entry, format('drop column %I or change its type', v_column));
     END IF;
 END
 $$;

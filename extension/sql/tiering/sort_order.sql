@@ -82,7 +82,7 @@ $$;
 -- that continues with the time column shows best how the table is read.
 CREATE OR REPLACE FUNCTION coldfront._propose_sort_order(p_table regclass, p_time name) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('%I, %I', a.attname, p_time)
+    SELECT concat_ws(', ', quote_ident(a.attname), quote_ident(nullif(p_time, 'xmin')))
       FROM coldfront._leaf_tables(p_table) AS t
       JOIN pg_index AS i ON indrelid = t AND indisvalid AND indpred IS NULL
       JOIN pg_class AS c ON c.oid = t

@@ -4,21 +4,68 @@
 CREATE OR REPLACE FUNCTION coldfront._guess_time_unit(p_table regclass, p_column name) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_type    text := (SELECT type FROM coldfront._columns(p_table) WHERE name = p_column);
+    v_type    text := coldfront._base_type_of(p_table, p_column);
     v_typical numeric;
 BEGIN
-    IF (v_type IN ('integer', 'bigint')) IS NOT TRUE THEN
+    IF coldfront._is_number_type(v_type) IS NOT TRUE THEN
         RETURN CASE v_type WHEN 'uuid' THEN 'uuidv7' END;
     END IF;
     EXECUTE format('SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY v) FROM (SELECT %1$I FROM %2$s '
                    'WHERE %1$I > 0 LIMIT 10000) AS s (v)',
                    p_column, p_table)
        INTO v_typical;
-    RETURN coalesce((SELECT unit FROM (VALUES ('seconds', 1), ('milliseconds', 1000)) AS u (unit, per_second)
+    RETURN coalesce((SELECT unit FROM coldfront._unix_units()
                       WHERE v_typical / per_second
                             BETWEEN extract(epoch FROM date '2000-01-01') AND extract(epoch FROM now() + '10 years')),
                     CASE WHEN v_type = 'integer' AND v_typical IS NULL THEN 'seconds' END);
 END
+$$;
+
+-- Returns the only column that fits as the time column, or xmin if none does.
+CREATE OR REPLACE FUNCTION coldfront._choose_time_column(p_table regclass) RETURNS name
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_columns name[] := ARRAY(SELECT name FROM coldfront._time_candidates(p_table));
+BEGIN
+    IF cardinality(v_columns) > 1 THEN
+        RAISE EXCEPTION 'coldfront: several columns of % could be its time column: %',
+            p_table, array_to_string(v_columns, ', ')
+            USING ERRCODE = '22023',
+                  HINT = format('Pass, for example, time_column => %L. With ''xmin'', a row ages from its last change.',
+                                v_columns[1]);
+    ELSIF v_columns = '{}' THEN
+        RAISE NOTICE 'coldfront: no column of % fits as a time column, so a row ages from its last change', p_table;
+    ELSE
+        RAISE NOTICE 'coldfront: the time column of % is %', p_table, quote_ident(v_columns[1]);
+    END IF;
+    RETURN coalesce(v_columns[1], 'xmin');
+END
+$$;
+
+-- Lists the mistakes of a first call that no later step would notice.
+CREATE OR REPLACE FUNCTION coldfront._call_obstacles(p_config coldfront.partition_config, p_column name)
+    RETURNS SETOF coldfront._obstacle
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT '22023', format('column %I of %s takes its values from a sequence, so they are not times', p_column, t),
+           'Pass time_column => ''xmin'' to tier the table by the time since a row was written.'
+      FROM coldfront._configured_table(p_config) AS t, coldfront._columns(t)
+     WHERE name = p_column AND p_config.id_scheme IS DISTINCT FROM 'snowflake'
+       AND (identity OR coldfront._column_expression(t, name) LIKE 'nextval(%')
+    UNION ALL
+    SELECT '0A000', format('all rows of %s are in its inheritance children, which this call would not tier', t),
+           'Call coldfront.tier_table() for each child instead.'
+      FROM coldfront._configured_table(p_config) AS t
+     WHERE pg_relation_size(t) = 0
+       AND EXISTS (SELECT FROM coldfront._untiered_children(t) AS child WHERE pg_relation_size(child) > 0);
+$$;
+
+-- Returns the inheritance children of a table, at any depth, that have no cold rows. Partitions are not among them.
+CREATE OR REPLACE FUNCTION coldfront._untiered_children(p_table regclass) RETURNS SETOF regclass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT oid::regclass FROM pg_class
+     WHERE oid = ANY ((coldfront._relation_tree(p_table))[2:]) AND relkind = 'r' AND NOT relispartition
+       AND NOT coldfront._is_real(oid)
+     ORDER BY relname;
 $$;
 
 -- Lists everything that keeps the partitions of a table from being archived whole.
@@ -64,7 +111,7 @@ $$;
 
 -- Describes the rows that are due, from a sample of about 1,000 pages.
 CREATE OR REPLACE FUNCTION coldfront._sample_due_rows(p_config coldfront.partition_config, p_column name,
-                                                      OUT savings text, OUT due_share float8)
+                                                      p_hot_fraction float8, OUT savings text, OUT due_share float8)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table   regclass := coldfront._configured_table(p_config);
@@ -77,10 +124,14 @@ BEGIN
            least(100, 100000.0 * current_setting('block_size')::integer / greatest(sum(pg_relation_size(t)), 1))
       INTO v_bytes, v_percent
       FROM coldfront._leaf_tables(v_table) AS t;
-    EXECUTE format('SELECT count(*) FILTER (WHERE %I < %L), count(*) FROM %s TABLESAMPLE SYSTEM ($1)', p_column,
-                   coldfront._key_at(now() - p_config.hot_period, coldfront._time_type(v_table, p_column), p_config),
-                   v_table)
-       INTO v_due, v_rows USING v_percent;
+    EXECUTE format('SELECT %s, count(*) FROM %s %s TABLESAMPLE SYSTEM ($1)',
+                   CASE p_column
+                   WHEN 'xmin' THEN 'count(*) * (1 - $2)'
+                   ELSE format('count(*) FILTER (WHERE %I < %L)', p_column,
+                               coldfront._key_at(now() - p_config.hot_period, coldfront._time_type(v_table, p_column),
+                                                 p_config)) END,
+                   (SELECT 'ONLY' FROM pg_class WHERE oid = v_table AND relkind = 'r'), v_table)
+       INTO v_due, v_rows USING v_percent, p_hot_fraction;
     due_share := v_due::float8 / greatest(v_rows, 1);
     savings := format('about %s of its %s rows are due, which frees about %s of its %s in PostgreSQL',
                       round(v_due * 100 / v_percent), round(v_rows * 100 / v_percent),
@@ -148,26 +199,40 @@ CREATE OR REPLACE FUNCTION coldfront._complete_lifecycle(p coldfront.partition_c
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table regclass := coldfront._configured_table(p);
+    v_key   record;
 BEGIN
     p.time_column := coalesce(p.time_column,
                               (coldfront._table(coldfront._entry_of(v_table))).time_column);
     IF p.time_column IS NULL AND EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = v_table) THEN
-        p.time_column := (coldfront._range_key(coldfront._hot_table(p.schema_name, p.table_name))).key_column;
+        BEGIN
+            v_key := coldfront._range_key(coldfront._hot_table(p.schema_name, p.table_name));
+            IF p.id_scheme IS NOT NULL OR NOT coldfront._is_number_type(v_key.key_type)
+               OR coldfront._guess_time_unit(v_table, v_key.key_column) IS NOT NULL THEN
+                p.time_column := v_key.key_column;
+            END IF;
+        EXCEPTION WHEN feature_not_supported THEN
+            -- The table is partitioned in another way, and can still be tiered by rows.
+            NULL;
+        END;
     END IF;
-    IF p.time_column IS NULL OR p.hot_period IS NULL THEN
-        RAISE EXCEPTION 'coldfront: tiering % requires a time column and a hot period', v_table
-            USING ERRCODE = '22023',
-                  HINT = 'Pass, for example, time_column => ''created_at'', hot_period => ''3 months''.';
+    IF p.hot_period IS NULL THEN
+        RAISE EXCEPTION 'coldfront: tiering % requires a hot period', v_table
+            USING ERRCODE = '22023', HINT = 'Pass, for example, hot_period => ''3 months''.';
     -- PostgreSQL reads a number without a unit as seconds.
     ELSIF least(nullif(p.hot_period, '0'), p.retention_period) BETWEEN '0' AND '59 minutes 59 seconds' THEN
         RAISE EXCEPTION 'coldfront: a period of % is shorter than an hour', v_table
             USING ERRCODE = '22023', HINT = 'Give it a unit, as in ''90 days''.';
-    ELSIF p.id_scheme NOT IN ('seconds', 'milliseconds', 'snowflake', 'uuidv7') THEN
+    ELSIF p.id_scheme NOT IN ('snowflake', 'uuidv7') AND coldfront._per_second(p.id_scheme) IS NULL THEN
         RAISE EXCEPTION 'coldfront: invalid time unit "%"', p.id_scheme
-            USING ERRCODE = '22023', HINT = 'Valid units are seconds, milliseconds, snowflake and uuidv7.';
+            USING ERRCODE = '22023',
+                  HINT = 'Valid units are seconds, milliseconds, microseconds, nanoseconds, snowflake and uuidv7.';
     ELSIF p.period NOT IN ('monthly', 'weekly', 'daily', 'hourly') THEN
         RAISE EXCEPTION 'coldfront: invalid period "%"', p.period
             USING ERRCODE = '22023', HINT = 'Valid periods are monthly, weekly, daily and hourly.';
+    END IF;
+    IF p.time_column IS NULL THEN
+        p.time_column := CASE WHEN p.hot_period = '0' AND p.retention_period IS NULL THEN 'xmin'
+                              ELSE coldfront._choose_time_column(v_table) END;
     END IF;
     p.id_scheme := coalesce(p.id_scheme, coldfront._guess_time_unit(v_table, p.time_column));
     p.part_mode := CASE WHEN p.id_scheme IS NULL THEN 'time' ELSE 'id' END;
@@ -178,7 +243,8 @@ $$;
 CREATE OR REPLACE PROCEDURE coldfront.tier_table(
     relation regclass, time_column name DEFAULT NULL, hot_period interval DEFAULT NULL,
     retention_period interval DEFAULT NULL, time_unit text DEFAULT NULL, method text DEFAULT NULL,
-    period text DEFAULT NULL, premake integer DEFAULT NULL, dry_run boolean DEFAULT false, sort_by text DEFAULT NULL)
+    period text DEFAULT NULL, premake integer DEFAULT NULL, dry_run boolean DEFAULT false, sort_by text DEFAULT NULL,
+    hot_fraction float8 DEFAULT NULL)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config    coldfront.partition_config := coldfront._own_lifecycle(relation);
@@ -188,6 +254,8 @@ DECLARE
     v_method    text := coalesce(
         lower(method), v_former,
         (SELECT 'rows' FROM pg_class WHERE oid = relation AND (relkind = 'r' OR v_config.time_column IS NOT NULL)));
+    v_was_xmin  boolean := v_config.time_column = 'xmin' OR v_former IS NOT NULL;
+    v_children  text := (SELECT string_agg(c::text, ', ') FROM coldfront._untiered_children(relation) AS c);
     v_has_times boolean;
     v_column    name;
     v_whole     coldfront._obstacle[] := '{}';
@@ -202,6 +270,8 @@ BEGIN
     ELSIF v_method <> v_former
           OR (v_former IS NOT NULL
               AND (time_column <> v_config.time_column OR lower(time_unit) <> v_config.id_scheme)) THEN
+        -- A misspelled column is the likelier cause.
+        PERFORM coldfront._time_type(relation, time_column) WHERE time_column IS NOT NULL;
         RAISE EXCEPTION 'coldfront: % is already tiered in another way', relation
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
@@ -214,6 +284,15 @@ BEGIN
     v_config := coldfront._complete_lifecycle(v_config);
     v_config.sort_by := coalesce(coldfront._sort_keys(relation, sort_by), v_config.sort_by);
     v_column := v_config.time_column;
+    IF hot_fraction NOT BETWEEN 0 AND 1 OR (hot_fraction IS NOT NULL AND v_column <> 'xmin') THEN
+        RAISE EXCEPTION 'coldfront: invalid hot_fraction % for %', hot_fraction, relation
+            USING ERRCODE = '22023',
+                  HINT = 'It must be between 0 and 1, and applies only with time_column => ''xmin''.';
+    ELSIF v_column = 'xmin' THEN
+        v_method := coalesce(v_method, 'rows');
+        hot_fraction := CASE WHEN v_config.hot_period = '0' THEN 0
+                             ELSE coalesce(hot_fraction, CASE WHEN v_was_xmin IS NOT TRUE THEN 0.1 END) END;
+    END IF;
     v_has_times := NOT EXISTS (
         SELECT FROM coldfront._obstacle_of(format('SELECT coldfront._time_type(%L, %L)', relation, v_column)));
     IF v_method IS DISTINCT FROM 'rows' THEN
@@ -225,13 +304,15 @@ BEGIN
     v_method := coalesce(v_method, CASE WHEN v_whole = '{}' THEN 'partitions' ELSE 'rows' END);
     IF v_method = 'rows' THEN
         v_config.period := coalesce(v_config.period,
-                                    (SELECT 'hourly' FROM coldfront._columns(relation)
-                                      WHERE name = v_column AND type <> 'date' AND v_config.hot_period < '2 days'),
-                                    'daily');
+                                    CASE WHEN coldfront._base_type_of(relation, v_column) = 'date'
+                                              OR v_config.hot_period >= '2 days' THEN 'daily' ELSE 'hourly' END);
         v_obstacles := ARRAY(SELECT o FROM coldfront._row_obstacles(v_config, NULL) AS o);
     ELSE
         SELECT coalesce(v_config.period, 'monthly'), NULL, v_whole, '{}'
           INTO v_config.period, v_config.time_column, v_obstacles, v_whole;
+    END IF;
+    IF v_former IS NULL THEN
+        v_obstacles := ARRAY(SELECT o FROM coldfront._call_obstacles(v_config, v_column) AS o) || v_obstacles;
     END IF;
     v_obstacles := v_obstacles || ARRAY(
         SELECT o FROM coldfront._obstacle_of(format('SELECT coldfront._check_ids(%L, false)', v_config)) AS o
@@ -250,9 +331,18 @@ BEGIN
     IF NOT (v_former IS NOT NULL OR NOT v_has_times OR EXISTS (SELECT FROM unnest(v_obstacles) WHERE state = '22023')
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
         SELECT ': ' || savings, due_share INTO v_summary, v_due_share
-          FROM coldfront._sample_due_rows(v_config, v_column);
+          FROM coldfront._sample_due_rows(v_config, v_column, hot_fraction);
     END IF;
-    IF v_former = 'rows' AND v_obstacles = '{}' AND coldfront._has_rows_to_restore(v_config) THEN
+    IF v_obstacles <> '{}' THEN
+        IF v_due_share > 0 THEN
+            RAISE NOTICE 'coldfront: if % had no obstacles%', relation, v_summary;
+        END IF;
+        RETURN;
+    ELSIF v_children IS NOT NULL THEN
+        RAISE WARNING 'coldfront: the rows of the inheritance children of % stay in PostgreSQL', relation
+            USING HINT = format('Call coldfront.tier_table() for each of %s too.', v_children);
+    END IF;
+    IF v_former = 'rows' AND coldfront._has_rows_to_restore(v_config) THEN
         v_summary := ': the cold rows within the hot period come back to PostgreSQL';
     END IF;
     v_summary := concat(v_summary, coldfront._describe_expiry(v_config));
@@ -274,6 +364,7 @@ BEGIN
         RETURN;
     END IF;
     PERFORM coldfront._store_lifecycle(v_config);
+    PERFORM coldfront._note_writes(v_config, hot_fraction);
     PERFORM coldfront._warn_of_publications(NULL, relation);
     PERFORM coldfront._for_owner(oid, '_advance_row_cutoff') FROM pg_class WHERE oid = relation AND relkind = 'r';
     PERFORM coldfront._change_sort_order(relation, v_config.sort_by) WHERE v_former IS NOT NULL AND sort_by IS NOT NULL;

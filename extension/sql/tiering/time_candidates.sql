@@ -72,8 +72,7 @@ CREATE OR REPLACE FUNCTION coldfront._time_candidates(p_table regclass) RETURNS 
         SELECT * FROM coldfront._possible_time_columns(p_table), coldfront._sample_times(p_table, name, kind))
     SELECT s.name, u.unit
       FROM sampled AS s
-      JOIN (VALUES ('time', NULL, 1), ('uuid', 'uuidv7', 1), ('number', 'seconds', 1), ('number', 'milliseconds', 1e3),
-                   ('number', 'microseconds', 1e6), ('number', 'nanoseconds', 1e9))
+      JOIN (VALUES ('time', NULL, 1), ('uuid', 'uuidv7', 1) UNION ALL SELECT 'number', * FROM coldfront._unix_units())
            AS u (kind, unit, per_second) USING (kind),
            LATERAL (SELECT (extract(epoch FROM now()) - low / per_second) / 86400,
                            (extract(epoch FROM now()) - high / per_second) / 86400) AS age (oldest_days, newest_days)

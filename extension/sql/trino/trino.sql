@@ -123,6 +123,9 @@ BEGIN
     IF coldfront._has_inheritance_children(p_relation) THEN
         RAISE EXCEPTION 'coldfront: % has inheritance children, whose rows are not in its Iceberg table', p_relation
             USING ERRCODE = '55000', HINT = 'Read it through PostgreSQL.';
+    ELSIF v_range.key_column = 'xmin' THEN
+        RAISE EXCEPTION 'coldfront: % has no time column that separates its hot and cold rows', p_relation
+            USING ERRCODE = '55000', HINT = 'Read it through PostgreSQL.';
     ELSIF coldfront._is_below(v_range.bound, p_below, v_range.key_type) IS NOT FALSE THEN
         RAISE EXCEPTION 'coldfront: % has rows below % that are not in Iceberg', p_relation, p_below
             USING ERRCODE = '55000',
@@ -224,9 +227,11 @@ BEGIN
         coldfront._engine_ident(p_schema), coldfront._engine_ident(p_name), coldfront._engine_ident(p_name || '$refs'),
         coldfront._in_postgres(format('SELECT coldfront.cold_snapshot(%L, %L) AS snapshot', v_table, v_range.bound)),
         v_columns.names,
-        CASE WHEN v_range.bound = '-infinity' THEN 'false'
+        CASE WHEN lower(v_range.bound) = '-infinity' THEN 'false'
              WHEN v_range.key_type = 'uuid' THEN format('CAST(%s AS varchar) < %L', v_key, v_range.bound)
              WHEN v_range.key_type IN ('integer', 'bigint') THEN format('%s < %s', v_key, v_range.bound)
+             -- Iceberg may store a numeric as text.
+             WHEN v_range.key_type = 'numeric' THEN format('CAST(%s AS decimal(38, 18)) < %s', v_key, v_range.bound)
              ELSE format('%s < %s %L', v_key, split_part(v_range.key_type, ' ', 1),
                          replace(v_range.bound, '+00', ' UTC')) END,
         v_columns.parsed,
@@ -242,7 +247,8 @@ CREATE OR REPLACE FUNCTION coldfront._trino_view(p_entry coldfront.tiered_views,
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table     regclass := coldfront._view_of(p_entry);
-    v_is_tiered boolean := coldfront._kind(p_entry) IN ('by_rows', 'by_partitions');
+    v_is_tiered boolean := coldfront._kind(p_entry) IN ('by_rows', 'by_partitions')
+                           AND NOT coldfront._drains_hot_tier(v_table);
     v_lake      text[] := parse_ident(p_entry.iceberg_table);
     v_schema    text := array_to_string(v_lake[2:cardinality(v_lake) - 1], '.');
     v_name      text := v_lake[cardinality(v_lake)];
@@ -254,6 +260,8 @@ BEGIN
       FROM coldfront._trino_columns(v_table);
     IF coldfront._has_inheritance_children(v_table) THEN
         RETURN '-- There is no view, because the table has inheritance children.';
+    ELSIF v_is_tiered AND (coldfront._table(p_entry)).time_column = 'xmin' THEN
+        RETURN '-- There is no view, because the table has no time column that separates its hot and cold rows.';
     ELSIF NOT v_is_tiered AND coldfront._pending_defaults(p_entry, NULL) IS NOT NULL THEN
         RETURN '-- There is no view until the compactor has written the default of a new column to the data files.';
     ELSIF v_is_tiered AND v_columns.unsupported IS NOT NULL THEN

@@ -11,6 +11,7 @@ pub mod own_tables;
 pub mod real_tables;
 pub mod registry;
 pub mod relocation;
+pub mod row_cutoff;
 pub mod server_identity;
 pub mod sightings;
 pub mod table;

@@ -144,6 +144,19 @@ impl Table {
         catalog::option(self.foreign_table?, "time_column").zip(catalog::option(self.foreign_table?, "cutoff"))
     }
 
+    /// Whether a table is tiered by rows, and no row is below its cutoff (`coldfront._key_min`). The lake then has only the copies
+    /// of a first pass. This needs no column, so it also holds while a statement is changing the time column.
+    pub fn hides_lake(&self) -> bool {
+        const LEAST: [&str; 4] =
+            ["-infinity", "-2147483648", "-9223372036854775808", "00000000-0000-0000-0000-000000000000"];
+        self.row_cutoff().is_some_and(|(_, cutoff)| LEAST.contains(&cutoff.as_str()))
+    }
+
+    /// Whether a table is tiered by rows, and each row is due as soon as it is written. This needs no lock on the table.
+    pub fn has_no_hot_period(&self) -> bool {
+        self.row_cutoff().is_some_and(|(_, cutoff)| cutoff == "infinity")
+    }
+
     pub fn has_hot_table(&self) -> bool {
         match self.kind {
             Kind::TieredByPartitions => true,

@@ -12,8 +12,17 @@ use pgrx::pg_sys;
 use super::{real_tables, table::Table};
 use crate::pg::{catalog, io, node, partition};
 
-const KEY_TYPES: [pg_sys::Oid; 6] =
-    [pg_sys::TIMESTAMPTZOID, pg_sys::TIMESTAMPOID, pg_sys::DATEOID, pg_sys::INT4OID, pg_sys::INT8OID, pg_sys::UUIDOID];
+const KEY_TYPES: [pg_sys::Oid; 9] = [
+    pg_sys::TIMESTAMPTZOID,
+    pg_sys::TIMESTAMPOID,
+    pg_sys::DATEOID,
+    pg_sys::INT4OID,
+    pg_sys::INT8OID,
+    pg_sys::UUIDOID,
+    pg_sys::FLOAT4OID,
+    pg_sys::FLOAT8OID,
+    pg_sys::NUMERICOID,
+];
 
 /// Returns the cold and the hot partition of a locked table that has the shape of a tiered table. Statements on other
 /// partitioned tables thus never wait for the registry.
@@ -33,8 +42,9 @@ pub fn tiers(table: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sys::Oid)> {
 pub struct Cutoff {
     /// The attribute number of the key in the cold partition.
     pub key: i16,
+    /// The type of the key, or the base type if that is a domain.
     ty: pg_sys::Oid,
-    /// The datum, or the bytes of a uuid.
+    /// The datum, or the bytes of a uuid. A `numeric` is rounded down to a `bigint`, whose least value stands for `-Infinity`.
     value: [u64; 2],
 }
 
@@ -55,7 +65,7 @@ impl Cutoff {
         Self::of(cold).map(|cutoff| catalog::column_name(cold, cutoff.key))
     }
 
-    /// Returns the cutoff of a table that is tiered by rows, unless a statement is changing its time column.
+    /// Returns the cutoff of a table that is tiered by rows, unless it has no time column or a statement is changing that.
     pub fn of_rows(table: pg_sys::Oid) -> Option<Self> {
         let described = Table::of(table).filter(|described| described.real_table == Some(table))?;
         let (foreign_table, (name, literal)) = described.foreign_table.zip(described.row_cutoff())?;
@@ -70,7 +80,7 @@ impl Cutoff {
         let key = catalog::column_number(table, &std::ffi::CString::new(name).ok()?)?;
         // SAFETY: the column exists, and the value has its type.
         unsafe {
-            let ty = Some(pg_sys::get_atttype(table, key)).filter(|ty| KEY_TYPES.contains(ty))?;
+            let ty = Some(pg_sys::getBaseType(pg_sys::get_atttype(table, key))).filter(|ty| KEY_TYPES.contains(ty))?;
             Some(Self::new(key, ty, io::input_stored([Some(literal)].into_iter(), ty)[0]))
         }
     }
@@ -81,6 +91,12 @@ impl Cutoff {
         let value = match ty {
             // SAFETY: the datum is a uuid, and both arrays have 16 bytes.
             pg_sys::UUIDOID => unsafe { std::mem::transmute::<[u8; 16], [u64; 2]>(io::uuid_bytes(value)) },
+            // SAFETY: the datum is a numeric.
+            pg_sys::NUMERICOID => unsafe {
+                let whole = io::output_stored(io::call(pg_sys::numeric_floor, &[Some(value)]), ty);
+                let limit = if whole.starts_with('-') { i64::MIN } else { i64::MAX };
+                [whole.parse().unwrap_or(limit) as u64, 0]
+            },
             _ => [value.value() as u64, 0],
         };
         Self { key, ty, value }
@@ -117,9 +133,15 @@ impl Cutoff {
         self.ty
     }
 
-    /// Returns the value. That of a uuid points into the cutoff.
+    /// Returns the value. That of a uuid points into the cutoff, and that of a `numeric` is allocated.
     pub fn datum(&self) -> pg_sys::Datum {
-        if self.ty == pg_sys::UUIDOID { self.value.as_ptr().into() } else { self.value[0].into() }
+        match self.ty {
+            pg_sys::UUIDOID => self.value.as_ptr().into(),
+            pg_sys::NUMERICOID if self.is_minimum() => io::input_stored([Some("-Infinity")].into_iter(), self.ty)[0],
+            // SAFETY: the function takes a bigint.
+            pg_sys::NUMERICOID => unsafe { io::call(pg_sys::int8_numeric, &[Some(self.value[0].into())]) },
+            _ => self.value[0].into(),
+        }
     }
 
     /// Lowers the cutoff to the key of a row, if that is below it. Returns the new value as text.
@@ -131,7 +153,7 @@ impl Cutoff {
         unsafe {
             let key = self.is_above(row).then(|| pg_sys::slot_getattr(row, self.key.into(), &mut false))?;
             *self = Self::new(self.key, self.ty, key);
-            Some(io::output_stored(key, self.ty))
+            Some(io::output_stored(self.datum(), self.ty))
         }
     }
 
@@ -154,6 +176,16 @@ impl Cutoff {
         match self.ty {
             // SAFETY: both datums are uuids.
             pg_sys::UUIDOID => unsafe { io::uuid_bytes(key) < io::uuid_bytes(self.datum()) },
+            // No cutoff exceeds NaN, which PostgreSQL sorts above all numbers.
+            pg_sys::FLOAT4OID => f32::from_bits(key.value() as u32) < f32::from_bits(self.value[0] as u32),
+            pg_sys::FLOAT8OID => f64::from_bits(key.value() as u64) < f64::from_bits(self.value[0]),
+            // SAFETY: both datums are numerics, and that of the cutoff is new.
+            pg_sys::NUMERICOID => unsafe {
+                let cutoff = self.datum();
+                let is_below = io::call(pg_sys::numeric_lt, &[Some(key), Some(cutoff)]).value() != 0;
+                pg_sys::pfree(cutoff.cast_mut_ptr());
+                is_below
+            },
             pg_sys::INT2OID => (key.value() as i16) < self.value[0] as i16,
             pg_sys::DATEOID | pg_sys::INT4OID => (key.value() as i32) < self.value[0] as i32,
             _ => (key.value() as i64) < self.value[0] as i64,
@@ -164,6 +196,8 @@ impl Cutoff {
     pub fn is_minimum(&self) -> bool {
         match self.ty {
             pg_sys::UUIDOID => self.value == [0, 0],
+            pg_sys::FLOAT4OID => f32::from_bits(self.value[0] as u32) == f32::NEG_INFINITY,
+            pg_sys::FLOAT8OID => f64::from_bits(self.value[0]) == f64::NEG_INFINITY,
             pg_sys::DATEOID | pg_sys::INT4OID => self.value[0] as i32 == i32::MIN,
             _ => self.value[0] as i64 == i64::MIN,
         }
@@ -181,6 +215,7 @@ impl Cutoff {
             let (value, none) = (self.datum(), pg_sys::InvalidOid);
             let cutoff = node::copy(pg_sys::makeConst(self.ty, -1, none, ty.typlen.into(), value, false, ty.typbyval));
             let operator = pg_sys::get_opfamily_member(ty.btree_opf, self.ty, self.ty, strategy as i16);
+            let key = node::with_base_type(key);
             let condition =
                 pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, key.cast(), cutoff.cast(), none, none);
             pg_sys::set_opfuncid(condition.cast());

@@ -22,7 +22,7 @@ use super::{
     search, shmem, stale_snapshot, tokens,
 };
 use crate::{
-    catalog::{lake, registry, tier_tree::Cutoff},
+    catalog::{lake, registry, row_cutoff::RowCutoff},
     convert::target::targets,
     engine::{
         client::{Interrupts, decode},
@@ -250,7 +250,7 @@ unsafe fn move_rows(
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         pg_sys::table_endscan(scan);
         if let Some(table) = hot_tier {
-            if let Some(cutoff) = Cutoff::of_rows((*table).rd_id) {
+            if let Some(cutoff) = RowCutoff::of((*table).rd_id) {
                 moved += hot_rows::drain((table, &cutoff), (updated, batch), snapshot, (&mut sender, &mut versions))?;
             }
             pg_sys::table_close(table, pg_sys::NoLock as i32);

@@ -53,6 +53,13 @@ pub fn undrained(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
     of_delta(delta).filter(|table| Table::of(*table).is_none_or(|table| !table.keeps_hot_rows()))
 }
 
+/// Like [`undrained`], and also returns a hot tier with a hot period of zero. Its rows wait for a drain, although they do not
+/// belong to the foreign table.
+pub fn awaiting_drain(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    let is_all_due = |table: &pg_sys::Oid| Table::of(*table).is_some_and(|table| table.has_no_hot_period());
+    undrained(delta).or_else(|| of_delta(delta).filter(is_all_due))
+}
+
 /// Returns the heap part from which a drain takes rows. A table that a statement is changing keeps its rows, because they may not
 /// fit the Iceberg table yet.
 pub fn to_drain(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {

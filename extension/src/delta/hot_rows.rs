@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use coldfront_core::write_order::Position;
 use pgrx::{
     PgMemoryContexts, itemptr,
     pg_sys::{self, ItemPointerData, Relation, TupleTableSlot},
@@ -13,7 +14,10 @@ use pgrx::{
 
 use super::{heap_drain, heap_part, row_copies::Copies, row_versions::Moved};
 use crate::{
-    catalog::tier_tree::Cutoff,
+    catalog::{
+        row_cutoff::{self, RowCutoff},
+        tier_tree::Cutoff,
+    },
     convert::storable,
     error::Result,
     pg::{catalog, internals, interrupts, locks, privilege, xact},
@@ -73,7 +77,7 @@ pub unsafe fn blocks(table: Relation) -> u32 {
     unsafe { pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM) }
 }
 
-unsafe fn is_due(table: Relation, cutoff: &Cutoff, row: *mut TupleTableSlot) -> bool {
+unsafe fn is_due(table: Relation, cutoff: &RowCutoff, row: *mut TupleTableSlot) -> bool {
     // SAFETY: the slot has a row of the open table.
     unsafe { cutoff.is_above(row) && storable::check(table, row).is_ok() }
 }
@@ -121,7 +125,7 @@ unsafe fn is_recent_update(row: *mut TupleTableSlot, horizon: Option<pg_sys::Tra
 /// continue, unless the table has ended.
 pub fn find_due(
     table: pg_sys::Oid,
-    cutoff: &Cutoff,
+    cutoff: &RowCutoff,
     first: u32,
     limit: usize,
 ) -> Result<(Vec<ItemPointerData>, Option<u32>)> {
@@ -144,21 +148,37 @@ pub fn find_due(
     })
 }
 
-/// Estimates which share of the rows of a heap is below a cutoff, from evenly spaced blocks.
-pub fn due_share(table: pg_sys::Oid, cutoff: &Cutoff) -> Result<f64> {
-    const SAMPLE_BLOCKS: u32 = 300;
-    let (mut due, mut all) = (0_u32, 0_u32);
+/// Passes the rows of about `count` evenly spaced blocks to `visit`. Returns for how many rows each of them stands.
+fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(*mut TupleTableSlot)) -> Result<f64> {
     // SAFETY: the table is open, and the calling statement has a snapshot.
     catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
         let size = blocks(table);
-        (0..size).step_by(size.div_ceil(SAMPLE_BLOCKS).max(1) as usize).try_for_each(|block| {
+        let step = size.div_ceil(count.max(1)).max(1);
+        for block in (0..size).step_by(step as usize) {
             scan_blocks(table, block..block + 1, pg_sys::GetActiveSnapshot(), |row| {
-                (due, all) = (due + u32::from(cutoff.is_above(row)), all + 1);
+                visit(row);
                 Ok(true)
-            })
-        })
-    })?;
+            })?;
+        }
+        Ok(f64::from(size) / f64::from(size.div_ceil(step).max(1)))
+    })
+}
+
+/// Estimates which share of the rows of a heap is below a cutoff.
+pub fn due_share(table: pg_sys::Oid, cutoff: &RowCutoff) -> Result<f64> {
+    const SAMPLE_BLOCKS: u32 = 300;
+    let (mut due, mut all) = (0_u32, 0_u32);
+    // SAFETY: the slot has a row from the table's heap.
+    sample(table, SAMPLE_BLOCKS, |row| (due, all) = (due + u32::from(unsafe { cutoff.is_above(row) }), all + 1))?;
     Ok(f64::from(due) / f64::from(all.max(1)))
+}
+
+/// Returns the positions of a [`sample`] in the order of writing, and for how many rows each of them stands.
+pub fn sample_writes(table: pg_sys::Oid, blocks: u32) -> Result<(Vec<Position>, f64)> {
+    let mut positions = Vec::new();
+    // SAFETY: the slot has a row.
+    let weight = sample(table, blocks, |row| positions.extend(unsafe { row_cutoff::position_of(row) }))?;
+    Ok((positions, weight))
 }
 
 /// Returns the smallest time among the hot rows, if it is below the cutoff.
@@ -180,7 +200,7 @@ pub fn oldest(table: pg_sys::Oid, mut cutoff: Cutoff) -> Result<Option<String>> 
 /// # Safety
 /// The snapshot is registered, and the transaction has the locks of a drain. The table is open.
 pub(super) unsafe fn drain(
-    (table, cutoff): (Relation, &Cutoff),
+    (table, cutoff): (Relation, &RowCutoff),
     (updated, batch): (Vec<ItemPointerData>, &mut Batch),
     snapshot: pg_sys::Snapshot,
     (sender, versions): (&mut RowSender, &mut Moved),
@@ -205,11 +225,19 @@ pub(super) unsafe fn drain(
         // The snapshot still sees the rows that this command has deleted, so none may be fetched twice.
         let key = |at: &ItemPointerData| itemptr::item_pointer_get_both(*at);
         let updated: std::collections::BTreeMap<_, _> = updated.into_iter().map(|at| (key(&at), at)).collect();
+        // Writers rely on the drain having its ID before it finds a row due. See `RowCutoff::may_have_been_above`.
+        if !updated.is_empty() || batch.len() > 0 {
+            xact::current_id();
+        }
         for at in updated.values().copied().filter(|at| fetch(*at) && is_due(table, cutoff, row)) {
             take(at)?;
         }
-        let (began, mut granted) = (Instant::now(), BATCH_TIME);
-        let horizon = locks::horizon_of_writers((*table).rd_id);
+        // With a hot period of zero, all writers exclude drains, and other engines expect every row after one.
+        let (horizon, mut granted) = match cutoff.is_above_all() {
+            true => (None, Duration::MAX),
+            false => (locks::horizon_of_writers((*table).rd_id), BATCH_TIME),
+        };
+        let began = Instant::now();
         for at in batch {
             if !updated.contains_key(&key(&at)) && fetch(at) && cutoff.is_above(row) && !is_recent_update(row, horizon)
             {

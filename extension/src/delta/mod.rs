@@ -58,7 +58,7 @@ use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::table::Table,
+    catalog::{row_cutoff::RowCutoff, table::Table},
     engine::{
         session,
         transaction::{Amount, Drain, Transaction},
@@ -105,7 +105,7 @@ pub fn forget_empty() {
     for delta in shmem::urgent_here() {
         // Capture the pending requests before checking for rows.
         let begun = shmem::begin(delta);
-        if catalog::relation_kind(delta) == 0 || !(shmem::owes_mark(delta) || has_stored_rows(delta)) {
+        if catalog::relation_kind(delta) == 0 || !(shmem::owes_mark(delta) || search::awaits_drain(delta)) {
             match shmem::recovery_request().and(shmem::failing(delta)) {
                 // The last drain has not been published yet.
                 Some(failing) => drop(shmem::fail(&begun, &failing.cause(), true)),
@@ -181,6 +181,18 @@ pub fn rows(delta: pg_sys::Oid) -> f64 {
 /// Like [`drain::run`], but first settles the transaction's bulk writes.
 pub fn drain_with_bulk_writes(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<u64> {
     Ok(bulk::before_drain(delta)? + drain::run(foreign_table, delta)?)
+}
+
+/// Like [`drain_with_bulk_writes`], and also moves all due rows of a table that is tiered by rows.
+pub fn drain_hot_tier(table: pg_sys::Oid, foreign_table: pg_sys::Oid, cutoff: &RowCutoff) -> Result<u64> {
+    let delta = of(foreign_table).expect("a real table has a delta");
+    let (settled, mut rows, mut next) = (bulk::before_drain(delta)?, Vec::new(), Some(0));
+    while let Some(first) = next {
+        let (due, following) = hot_rows::find_due(table, cutoff, first, usize::MAX)?;
+        rows.extend(due);
+        next = following;
+    }
+    Ok(settled + drain::run_with_batch(foreign_table, delta, &mut rows.into_iter())?)
 }
 
 /// Schedules the drain of rows that were written while the table had no delta, or another one.

@@ -16,6 +16,11 @@ pub(super) fn has_stored_rows(delta: pg_sys::Oid) -> bool {
     heap_part::undrained(delta).into_iter().chain([delta]).any(|relation| has(relation, |_| true))
 }
 
+/// Whether `coldfront.drain()` would find anything.
+pub(super) fn awaits_drain(delta: pg_sys::Oid) -> bool {
+    heap_part::awaiting_drain(delta).into_iter().chain([delta]).any(|relation| has(relation, |_| true))
+}
+
 /// Whether a delta may refer to rows in data files, which is the case once its index has more than a metapage.
 ///
 /// # Safety
@@ -68,7 +73,7 @@ unsafe fn rows_in(
 /// Returns the current number and size of a delta's rows.
 pub fn amount(delta: pg_sys::Oid) -> Amount {
     let mut found = Amount::default();
-    let heap_part = heap_part::undrained(delta);
+    let heap_part = heap_part::awaiting_drain(delta);
     for relation in heap_part.into_iter().chain([delta]) {
         // SAFETY: the slot has a deformed row of a heap table, and only a delta's row is tested.
         search(relation, |slot| unsafe {

@@ -109,7 +109,7 @@ impl Statement {
     pub fn only_cutoff(&self, at: usize) -> Option<*mut pg_sys::Node> {
         self.levels[at].sources.iter().zip(1..).find_map(|(source, index)| match source {
             Some(Source::Tiers(tiers)) if tiers.has_cold && !tiers.is_all_cold() && self.tables.len() == 1 => {
-                Some(tiers.table.condition(&tiers.table.cold, index))
+                Some(tiers.table.condition(&tiers.table.cold, index)).filter(|cutoff| !cutoff.is_null())
             }
             _ => None,
         })

@@ -17,7 +17,7 @@ use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{row_batches::RowBatches, session, transaction::Write, write};
 use crate::{
-    catalog::tier_tree::Cutoff,
+    catalog::{row_cutoff::RowCutoff, tier_tree::Cutoff},
     convert::{storable, target::targets},
     error::{Error, Result},
     pg::{catalog, subxact, xact},
@@ -29,7 +29,7 @@ pub struct Rewrite {
     transient: Option<pg_sys::Oid>,
     cold: catalog::ColdTable,
     /// Set for a table that is tiered by rows.
-    cutoff: Option<Cutoff>,
+    cutoff: Option<RowCutoff>,
     progress: RefCell<Progress>,
 }
 
@@ -61,12 +61,15 @@ pub fn begin(
     // SAFETY: the table is open.
     let columns = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { targets(opened, |_| true) })?;
     // The input outlives the rollback, because its number is older.
-    let (mut batches, cutoff) = (RowBatches::new(columns, false), Cutoff::of_rows(table));
+    let mut batches = RowBatches::new(columns, false);
     let archived_by = Cutoff::key_name(table);
-    subxact::rehearse(|| {
+    let cutoff = subxact::rehearse(|| {
         redefine();
+        xact::see_last_command();
+        // If the time column changes its type, only the new definition has a cutoff that fits the converted rows.
+        let cutoff = RowCutoff::of(table);
         session::ensure_connected()?;
-        write::stage_from(&cold.table, input(&batches), Origin { is_rewrite: true, archived_by })
+        write::stage_from(&cold.table, input(&batches), Origin { is_rewrite: true, archived_by }).map(|_| cutoff)
     })?;
     batches.open()?;
     let progress = RefCell::new(Progress { batches, reads_cold_rows: false, rows: 0 });
@@ -116,7 +119,9 @@ pub unsafe fn divert(table: pg_sys::Relation, row: *mut pg_sys::TupleTableSlot) 
     unsafe {
         let Some(rewrite) = find(|rewrite| rewrite.transient == Some((*table).rd_id)) else { return Ok(false) };
         // A hot tier takes the rows whose new values the cold tier cannot have.
-        let stays_cold = |cutoff: Cutoff| cutoff.is_above(row) && storable::check(table, row).is_ok();
+        let stays_cold = |cutoff: RowCutoff| {
+            cutoff.time().is_none_or(|time| time.is_above(row)) && storable::check(table, row).is_ok()
+        };
         if !(rewrite.progress.borrow().reads_cold_rows && rewrite.cutoff.is_none_or(stays_cold)) {
             return Ok(false);
         }

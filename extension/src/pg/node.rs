@@ -35,6 +35,32 @@ pub unsafe fn cast<T, N>(node: *mut N, tag: pg_sys::NodeTag) -> Option<*mut T> {
     unsafe { (!node.is_null() && is_a(node.cast(), tag)).then_some(node.cast()) }
 }
 
+/// Removes a cast between binary-compatible types.
+///
+/// # Safety
+/// The expression is valid.
+pub unsafe fn unlabeled(value: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    // SAFETY: the cast follows a check of the tag.
+    unsafe {
+        cast::<pg_sys::RelabelType, _>(value, pg_sys::NodeTag::T_RelabelType).map_or(value, |cast| (*cast).arg.cast())
+    }
+}
+
+/// Casts a value of a domain to its base type, as the parser does for an operand. Any other value stays as it is.
+///
+/// # Safety
+/// The value is an expression of a type without a collation.
+pub unsafe fn with_base_type(value: *mut pg_sys::Node) -> *mut pg_sys::Node {
+    // SAFETY: the value is an expression, and a domain has the representation of its base type.
+    unsafe {
+        let (ty, form) = (pg_sys::exprType(value), pg_sys::CoercionForm::COERCE_IMPLICIT_CAST);
+        match pg_sys::getBaseType(ty) {
+            base if base == ty => value,
+            base => pg_sys::makeRelabelType(value.cast(), base, -1, pg_sys::InvalidOid, form).cast(),
+        }
+    }
+}
+
 /// Returns the elements of a pointer list.
 ///
 /// # Safety

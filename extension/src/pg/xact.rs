@@ -289,9 +289,14 @@ pub fn has_started_up() -> bool {
     unsafe { pg_sys::Mode == pg_sys::ProcessingMode::NormalProcessing }
 }
 
+/// Returns the ID, with its epoch, that the next transaction will get.
+pub fn next_id() -> u64 {
+    // SAFETY: the function only reads a shared counter.
+    unsafe { pg_sys::ReadNextFullTransactionId() }.value
+}
+
 /// Adds the epoch to the ID of a transaction that a running snapshot may still miss.
 pub fn widened(id: pg_sys::TransactionId) -> i64 {
-    // SAFETY: the function only reads a shared counter.
-    let next = unsafe { pg_sys::ReadNextFullTransactionId() }.value as i64;
+    let next = next_id() as i64;
     next - i64::from((next as u32).wrapping_sub(id.into_inner()))
 }

@@ -33,7 +33,7 @@ fn _has_changes(delta: pg_sys::Oid) -> bool {
 
 #[pg_extern]
 fn _heap_part_has_pages(delta: pg_sys::Oid) -> bool {
-    heap_part::undrained(delta).is_some_and(heap_part::has_pages)
+    heap_part::awaiting_drain(delta).is_some_and(heap_part::has_pages)
 }
 
 /// Returns the size and age of a delta's contents, and the number and total duration of drains since server start.

@@ -5,7 +5,7 @@ use pgrx::{iter::TableIterator, name, pg_extern, pg_sys::Oid};
 
 use super::tier_changes::require_ownership;
 use crate::{
-    catalog::{table::Table, tier_tree::Cutoff},
+    catalog::{row_cutoff::RowCutoff, table::Table},
     delta::hot_rows,
     error::{Error, OrRaise},
     pg::privilege,
@@ -21,7 +21,7 @@ fn require_superuser() {
 #[pg_extern]
 fn _due_share(table: Oid, column: &str, cutoff: &str) -> Option<f64> {
     require_superuser();
-    Some(hot_rows::due_share(table, &Cutoff::of_column(table, column, cutoff)?).or_raise())
+    Some(hot_rows::due_share(table, &RowCutoff::of_column(table, column, cutoff)?).or_raise())
 }
 
 #[pg_extern]

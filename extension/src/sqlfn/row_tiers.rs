@@ -5,20 +5,24 @@ use pgrx::{itemptr, iter::TableIterator, name, pg_extern, pg_sys};
 
 use super::{locks::not_locked, tier_changes::require_ownership};
 use crate::{
-    catalog::{table::Table, tier_tree::Cutoff},
+    catalog::{real_tables, row_cutoff::RowCutoff, table::Table, tier_tree::Cutoff},
     delta::{self, drain, hot_rows},
     error::{Error, OrRaise},
     gucs,
-    pg::{catalog, lock_queue::Blocker, locks},
+    pg::{catalog, lock_queue::Blocker, locks, xact},
     table::restore,
     txn,
 };
 
 /// Returns the foreign table and the cutoff of a table that is tiered by rows.
-fn lock(table: pg_sys::Oid) -> (pg_sys::Oid, Cutoff) {
+fn lock(table: pg_sys::Oid) -> (pg_sys::Oid, RowCutoff) {
     require_ownership(table);
+    lock_for_any_role(table)
+}
+
+fn lock_for_any_role(table: pg_sys::Oid) -> (pg_sys::Oid, RowCutoff) {
     locks::relation_to_read(table);
-    Table::foreign_table_of(table).zip(Cutoff::of_rows(table)).unwrap_or_else(|| {
+    Table::foreign_table_of(table).zip(RowCutoff::of(table)).unwrap_or_else(|| {
         let message = format!("coldfront: {} is not tiered by rows", catalog::qualified_name(table));
         Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, message).raise()
     })
@@ -46,9 +50,39 @@ fn _drain_rows(
     TableIterator::once((moved as i64, batch.next().map(|at| itemptr::item_pointer_get_both(at).0.into())))
 }
 
+/// Drains a table together with all its due rows. Like any drain, this is open to administrators who do not own the table.
+#[pg_extern]
+fn _drain_hot_tier(table: pg_sys::Oid) -> i64 {
+    let (foreign_table, cutoff) = lock_for_any_role(table);
+    delta::drain_hot_tier(table, foreign_table, &cutoff).or_raise() as i64
+}
+
+#[pg_extern]
+fn _next_transaction_id() -> i64 {
+    xact::next_id() as i64
+}
+
+/// Returns no rows for a relation that has no heap.
+#[pg_extern]
+fn _sample_writes(
+    table: pg_sys::Oid,
+    blocks: i32,
+) -> TableIterator<'static, (name!(position, String), name!(rows, f64))> {
+    require_ownership(table);
+    locks::relation_to_read(table);
+    // SAFETY: the table is open.
+    let has_heap = catalog::relation_kind(table) == b'r'
+        && catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+            (*(*opened).rd_rel).relam == pg_sys::HEAP_TABLE_AM_OID || real_tables::is_real(opened)
+        });
+    let (positions, rows) =
+        if has_heap { hot_rows::sample_writes(table, blocks as u32).or_raise() } else { Default::default() };
+    TableIterator::new(positions.into_iter().map(move |position| (position.to_string(), rows)))
+}
+
 #[pg_extern]
 fn _restore_batch(table: pg_sys::Oid, from: &str) -> TableIterator<'static, (name!(moved, i64), name!(is_done, bool))> {
-    let (moved, is_done) = restore::batch(table, &lock(table).1.at(from)).or_raise();
+    let (moved, is_done) = restore::batch(table, lock(table).1.at(from).time()).or_raise();
     TableIterator::once((moved as i64, is_done))
 }
 

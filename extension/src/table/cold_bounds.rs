@@ -26,6 +26,7 @@ const REVIEW_US: i64 = 1_000_000;
 #[derive(Clone, Default)]
 pub struct ColdBounds {
     cutoff: Option<Cutoff>,
+    is_hidden: bool,
     summary: Option<Rc<Summary>>,
 }
 
@@ -39,14 +40,16 @@ pub struct ColumnBound {
 impl ColdBounds {
     /// Returns the bounds that hold for hot rows below the cutoff too.
     pub fn of_cutoff(lake: &Lake) -> Self {
-        Self { cutoff: lake.upper_bound.filter(|_| !table_changes::is_changing(lake.table)), summary: None }
+        let cutoff = lake.upper_bound.filter(|_| !table_changes::is_changing(lake.table));
+        Self { cutoff, is_hidden: lake.is_hidden, summary: None }
     }
 
     /// Returns the bounds of the latest state.
     pub fn newest(lake: &Lake) -> Result<Self> {
         let mut bounds = Self::of_cutoff(lake);
         // The summary learns of the transaction's own files only at COMMIT.
-        if bounds.cutoff.is_some()
+        if lake.is_tier()
+            && !table_changes::is_changing(lake.table)
             && gucs::indexes::trust_summaries()
             && !bulk::has_pending()
             && session::with(|s| s.txn.write_count()) == 0
@@ -82,7 +85,8 @@ impl ColdBounds {
     }
 
     pub fn has_no_rows(&self) -> bool {
-        self.cutoff.is_some_and(|cutoff| cutoff.is_minimum())
+        self.is_hidden
+            || self.cutoff.is_some_and(|cutoff| cutoff.is_minimum())
             || self.summary.as_ref().is_some_and(|summary| summary.rows == 0)
     }
 
@@ -96,7 +100,9 @@ impl ColdBounds {
     }
 
     pub fn of_column(&self, attribute: i16, ty: pg_sys::Oid) -> Option<ColumnBound> {
-        self.columns().find(|bound| (bound.above.key, bound.above.ty()) == (attribute, ty))
+        // SAFETY: the type exists.
+        let fits = |bound: Cutoff| bound.ty() == ty || bound.ty() == unsafe { pg_sys::getBaseType(ty) };
+        self.columns().find(|bound| bound.above.key == attribute && fits(bound.above))
     }
 
     /// Whether no cold row has a value in a column.

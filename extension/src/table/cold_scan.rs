@@ -230,11 +230,12 @@ impl ColdScan {
             let mut conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
             self.is_exact = conditions.len() == request.conditions.len();
             conditions.extend(lake.upper_bound.and_then(|cutoff| {
-                // A statement that replaces the time column of a table that is tiered by rows fails later.
+                // A statement may be replacing the time column of a table that is tiered by rows.
                 let key = column(cutoff.key);
                 assert!(key.is_some() || lake.keeps_hot_rows, "a partition key cannot be dropped");
                 Some(cutoff.condition(key?.cast(), true).cast())
             }));
+            conditions.extend(lake.is_hidden.then(|| pg_sys::makeBoolConst(false, false)));
             let conditions = node::list(conditions);
             (*(*query).jointree).quals = pg_sys::make_ands_explicit(conditions).cast();
         }

@@ -108,15 +108,6 @@ impl Equality {
     }
 }
 
-/// Removes a cast between binary-compatible types.
-///
-/// # Safety
-/// The expression is valid.
-pub unsafe fn unlabeled(value: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe { node::cast::<pg_sys::RelabelType, _>(value, Tag::T_RelabelType).map_or(value, |cast| (*cast).arg.cast()) }
-}
-
 /// # Safety
 /// The condition is a valid expression.
 pub unsafe fn equality(condition: *mut pg_sys::Node, relid: pg_sys::Index) -> Option<Equality> {
@@ -126,13 +117,9 @@ pub unsafe fn equality(condition: *mut pg_sys::Node, relid: pg_sys::Index) -> Op
         let [left, right] = node::members::<pg_sys::Node>(call.args)[..] else { return None };
         [(left, right, call.opno), (right, left, pg_sys::get_commutator(call.opno))].into_iter().find_map(
             |(column, value, operator)| {
-                own_column(unlabeled(column), relid).filter(|_| !uses_row(value, relid)).map(|attribute| Equality {
-                    attribute,
-                    column,
-                    operator,
-                    collation: call.inputcollid,
-                    value,
-                })
+                own_column(node::unlabeled(column), relid)
+                    .filter(|_| !uses_row(value, relid))
+                    .map(|attribute| Equality { attribute, column, operator, collation: call.inputcollid, value })
             },
         )
     }

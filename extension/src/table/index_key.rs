@@ -42,7 +42,7 @@ impl Key {
             bounds.has_no_rows()
                 || parts.any(|(column, value)| column.is_some_and(|(number, ty)| bounds.excludes(number, ty, *value)))
         };
-        Ok(lake.upper_bound.is_some() && (excludes(ColdBounds::of_cutoff(lake)) || excludes(ColdBounds::newest(lake)?)))
+        Ok(lake.is_tier() && (excludes(ColdBounds::of_cutoff(lake)) || excludes(ColdBounds::newest(lake)?)))
     }
 
     pub unsafe fn conditions(&self) -> Vec<*mut pg_sys::Node> {

@@ -81,15 +81,14 @@ pub(super) unsafe extern "C-unwind" fn before_write(
         let (lake, rows) = (Lake::of(table).or_raise(), std::slice::from_raw_parts(slots, count));
         // A hot tier accepts any row, because nothing forces it into the lake.
         let is_rewritten_hot_tier = || Table::of((*(*table).rd_rel).relrewrite).is_some_and(|t| t.keeps_hot_rows());
-        let count =
-            if lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows) { 0 } else { count };
+        let is_hot_tier = lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows);
         let check = |slot: &*mut TupleTableSlot| {
             storable::check(table, *slot).inspect_err(|_| internals::blame_copied_row(table, batch, slot)).or_raise()
         };
-        let bytes = if count == 0 { 0 } else { in_temporary_context(|| rows.iter().map(check).sum()) };
+        let bytes = if is_hot_tier { 0 } else { in_temporary_context(|| rows.iter().map(check).sum()) };
         if let Some(lake) = lake {
             lake.lock_to_insert(table, statement::is_running()).or_raise();
-            lake.count(count as u64, bytes);
+            lake.count(if lake.drains_new_rows() { rows.len() as u64 } else { 0 }, bytes);
             serializable::before_write(&lake);
             keys::batches::of_slots(table, rows).or_raise();
         }

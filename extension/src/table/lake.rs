@@ -9,7 +9,7 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::{table::Table, table_changes, tier_tree::Cutoff},
+    catalog::{row_cutoff::RowCutoff, table::Table, table_changes, tier_tree::Cutoff},
     delta::{self, heap_part, stubs::Stubs},
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
@@ -27,8 +27,12 @@ pub struct Lake {
     pub cutoff: Option<Cutoff>,
     /// The table is tiered by rows, so its heap part is the hot tier.
     pub keeps_hot_rows: bool,
-    /// All cold rows are below this cutoff, which is that of either kind of tiering.
+    /// All cold rows are below this cutoff, which is that of either kind of tiering. A table without a time column has none.
     pub upper_bound: Option<Cutoff>,
+    /// Tells which rows of a hot tier are due.
+    pub row_cutoff: Option<RowCutoff>,
+    /// The lake has only the copies of a [first pass](super::first_pass), which no statement may see.
+    pub is_hidden: bool,
     /// Every writer takes the table's write lock, and drains its rows before it commits.
     pub is_on_path_lake: bool,
     /// The delta shows that this session has written on the current timeline, or need not.
@@ -77,7 +81,7 @@ impl Lake {
 
     unsafe fn new(opened: pg_sys::Relation, described: &Table) -> Option<Self> {
         let (table, foreign_table, delta) = (described.real_table?, described.foreign_table?, described.delta?);
-        let cutoff = Cutoff::of(table);
+        let (cutoff, row_cutoff) = (Cutoff::of(table), RowCutoff::of(table));
         // Another server could insert the same key, and it sees only the rows in the lake. A tiered table has one writer.
         // SAFETY: the table is open.
         let shares_keys = cutoff.is_none() && mesh::is_member() && unsafe { index::has_unique(opened) };
@@ -89,11 +93,23 @@ impl Lake {
             cold: catalog::cold_table(foreign_table),
             cutoff,
             keeps_hot_rows: described.keeps_hot_rows(),
-            upper_bound: cutoff.or_else(|| Cutoff::of_rows(table)),
+            upper_bound: cutoff.or(row_cutoff.and_then(RowCutoff::time)),
+            row_cutoff,
+            is_hidden: described.hides_lake(),
             is_on_path_lake,
             has_timeline: Cell::new(is_on_path_lake),
             summary_reviewed: Cell::new(0),
         })
+    }
+
+    /// Whether this is the cold tier of a tiered table, of either kind.
+    pub fn is_tier(&self) -> bool {
+        self.cutoff.is_some() || self.row_cutoff.is_some()
+    }
+
+    /// Whether the next drain takes the rows that are written to the heap part.
+    pub fn drains_new_rows(&self) -> bool {
+        !self.keeps_hot_rows || self.row_cutoff.is_some_and(RowCutoff::is_above_all)
     }
 
     /// Keeps an archive pass from moving rows within a hot tier. Its holder never waits for the lake.
@@ -108,8 +124,10 @@ impl Lake {
     /// # Safety
     /// The slot has a row of the table.
     pub unsafe fn may_move(&self, row: *mut pg_sys::TupleTableSlot) -> bool {
-        // SAFETY: the slot has a row of the table.
-        self.upper_bound.is_none_or(|cutoff| unsafe { cutoff.is_above(row) })
+        let cutoff = self.row_cutoff.or(self.cutoff.map(RowCutoff::Time));
+        // A drain that a snapshot of this transaction misses has an ID of at least TransactionXmin.
+        // SAFETY: the slot has a row of the table, and the variable is process-local.
+        cutoff.is_none_or(|cutoff| unsafe { cutoff.may_have_been_above(row, pg_sys::TransactionXmin) })
     }
 
     /// Keeps drains and compaction from moving rows until the transaction ends.
@@ -126,10 +144,9 @@ impl Lake {
         self.cutoff.is_some_and(|cutoff| cutoff.is_minimum())
     }
 
-    /// Returns the cutoff of a table that is tiered by rows while no row is below it. The lake then has only the copies of a
-    /// [first pass](super::first_pass).
-    pub fn first_pass_cutoff(&self) -> Option<Cutoff> {
-        self.upper_bound.filter(|cutoff| self.keeps_hot_rows && cutoff.is_minimum())
+    /// Returns the cutoff of a table while its lake [is hidden](Self::is_hidden).
+    pub fn first_pass_cutoff(&self) -> Option<RowCutoff> {
+        self.row_cutoff.filter(|_| self.is_hidden)
     }
 
     /// Whether a statement should wait for the other writers only if it has a row to change here. Most statements on a

@@ -321,7 +321,7 @@ unsafe extern "C-unwind" fn plan(
             is_page: is_any_page,
             is_exact_page: is_page && is_exact && !notes.sorts_heap_part && seek.is_some(),
             scans_lake: notes.needs(Need::Scan)
-                || (seek.is_none() && lake.as_ref().is_some_and(|lake| lake.upper_bound.is_none())),
+                || (seek.is_none() && lake.as_ref().is_some_and(|lake| !lake.is_tier())),
             has_index: seek.is_some(),
             saves_request: !(union_skips_lake || notes.needs(Need::Index) || notes.needs(Need::IndexPage)),
             pushdown: match is_whole_statement && (is_any_page || lookup.is_some()) {

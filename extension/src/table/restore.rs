@@ -23,8 +23,9 @@ use crate::{
     txn::joint,
 };
 
-/// Moves rows at or above `from` for as long as writers may wait. Returns their number, and whether none is left.
-pub fn batch(table: pg_sys::Oid, from: &Cutoff) -> Result<(u64, bool)> {
+/// Moves rows, if `from` is given only those at or above it, for as long as writers may wait. Returns their number, and whether
+/// none is left.
+pub fn batch(table: pg_sys::Oid, from: Option<Cutoff>) -> Result<(u64, bool)> {
     // SAFETY: the table is open.
     let lake = catalog::with_relation(table, pg_sys::RowExclusiveLock, |opened| unsafe { Lake::of(opened) })?
         .expect("a table that is tiered by rows has a lake");
@@ -47,13 +48,14 @@ pub fn batch(table: pg_sys::Oid, from: &Cutoff) -> Result<(u64, bool)> {
 }
 
 /// Returns the rows that it has copied to the heap part, and whether those are all.
-unsafe fn copy(table: Relation, lake: &Lake, from: &Cutoff) -> Result<(RowSet, bool)> {
+unsafe fn copy(table: Relation, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bool)> {
     // SAFETY: the table is open, the snapshot is registered, and the slot owns its row whatever the current context is.
     xact::with_newest_snapshot(|snapshot| unsafe {
+        let condition = from.map(|from| from.condition(node::column(1, lake.table, from.key).cast(), false).cast());
         let request = Request {
             descriptor: (*table).rd_att,
             needs: &|_| true,
-            conditions: &[from.condition(node::column(1, lake.table, from.key).cast(), false).cast()],
+            conditions: condition.as_slice(),
             parameters: null_mut(),
             snapshot,
             ignores_isolation: true,

@@ -13,7 +13,7 @@ use pgrx::{
 
 use super::lake::Lake;
 use crate::{
-    catalog::tier_tree::Cutoff,
+    catalog::{row_cutoff::RowCutoff, tier_tree::Cutoff},
     convert::storable,
     delta::bulk::consumers,
     error::{Error, Result},
@@ -21,9 +21,16 @@ use crate::{
     txn::row_sender::{ModifyKind, RowSender},
 };
 
-/// The tables into which one COPY has inserted. A table without a sender needs its rows in the heap part.
+/// The tables into which one COPY has inserted. A table without a target needs its rows in the heap part.
 #[derive(Default)]
-pub(super) struct RestoredRows(RefCell<Vec<(pg_sys::Oid, Option<RowSender>)>>);
+pub(super) struct RestoredRows(RefCell<Vec<(pg_sys::Oid, Option<Target>)>>);
+
+struct Target {
+    sender: RowSender,
+    /// How many more rows stay hot, if the table has no time column. A dump begins with the hot rows, and its label has
+    /// about their number.
+    hot_rows: i64,
+}
 
 impl RestoredRows {
     /// Sends the cold rows among `slots`, moves them to its front and returns their number. Returns `None` if the table's
@@ -40,9 +47,10 @@ impl RestoredRows {
         let mut tables = self.0.borrow_mut();
         if tables.iter().all(|(known, _)| *known != lake.table) {
             // SAFETY: the table is open.
-            tables.push((lake.table, may_bypass().then(|| unsafe { sender(table, lake) }).transpose()?.flatten()));
+            tables.push((lake.table, may_bypass().then(|| unsafe { target(table, lake) }).transpose()?.flatten()));
         }
-        let Some((_, Some(sender))) = tables.iter_mut().find(|(known, _)| *known == lake.table) else {
+        let Some((_, Some(Target { sender, hot_rows }))) = tables.iter_mut().find(|(known, _)| *known == lake.table)
+        else {
             return Ok(None);
         };
         let mut taken = 0;
@@ -51,7 +59,9 @@ impl RestoredRows {
             unsafe {
                 // A hot tier keeps the rows that the lake cannot store, as it does in an archive pass.
                 let is_storable = || in_temporary_context(|| storable::check(table, slots[at]).is_ok());
-                if !lake.keeps_hot_rows || (lake.may_move(slots[at]) && is_storable()) {
+                *hot_rows = hot_rows.saturating_sub(1);
+                let is_due = |cutoff: RowCutoff| cutoff.time().map_or(*hot_rows < 0, |time| time.is_above(slots[at]));
+                if !lake.keeps_hot_rows || (!lake.is_hidden && lake.row_cutoff.is_some_and(is_due) && is_storable()) {
                     sender.add(slots[at]).map_err(|error| error.on_relation(&lake.cold.relation))?;
                     slots.swap(taken, at);
                     taken += 1;
@@ -63,29 +73,28 @@ impl RestoredRows {
 
     /// Adds the rows to their Iceberg tables.
     pub fn finish(&self, command: u32) -> Result<()> {
-        for mut sender in self.0.take().into_iter().filter_map(|(_, sender)| sender) {
+        for Target { mut sender, .. } in self.0.take().into_iter().filter_map(|(_, target)| target) {
             sender.finish(command).map_err(|error| error.on_relation(&sender.plan.relation))?;
         }
         Ok(())
     }
 }
 
-fn is_from_label(lake: &Lake) -> Result<bool> {
+/// Returns `None` unless a label has created the table.
+fn labeled_hot_rows(lake: &Lake) -> Result<Option<i64>> {
     // A database that has not been updated lacks the function.
-    if catalog::installed_function(c"_restores_cold_rows", &[pg_sys::OIDOID]).is_none() {
-        return Ok(false);
+    if catalog::installed_function(c"_labeled_hot_rows", &[pg_sys::OIDOID]).is_none() {
+        return Ok(None);
     }
-    let query = "SELECT coldfront._restores_cold_rows($1)";
+    let query = "SELECT coldfront._labeled_hot_rows($1)";
     let ask = || Spi::connect(|client| client.select(query, None, &[lake.foreign_table.into()])?.first().get_one());
     let found = privilege::as_bootstrap_superuser(ask);
-    found.map(Option::unwrap_or_default).map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string()))
+    found.map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string()))
 }
 
 /// Takes the locks of a writer. Returns `None` if the rows belong in the heap part, or another session could need them there.
-unsafe fn sender(table: Relation, lake: &Rc<Lake>) -> Result<Option<RowSender>> {
-    if !is_from_label(lake)? {
-        return Ok(None);
-    }
+unsafe fn target(table: Relation, lake: &Rc<Lake>) -> Result<Option<Target>> {
+    let Some(hot_rows) = labeled_hot_rows(lake)? else { return Ok(None) };
     // With an ID, PostgreSQL's commit record decides the outcome for both tiers, and new slots wait for it.
     xact::current_id();
     if xact::uses_transaction_snapshot() || !consumers::permit_bypass(lake.table, ModifyKind::Insert, false) {
@@ -98,5 +107,5 @@ unsafe fn sender(table: Relation, lake: &Rc<Lake>) -> Result<Option<RowSender>> 
     };
     lake.count(0, 0);
     sender.archived_by = Cutoff::key_name(lake.table);
-    Ok(Some(sender))
+    Ok(Some(Target { sender, hot_rows }))
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     cold_bounds::{ColdBounds, ColumnBound},
-    comparisons::{own_column, unlabeled},
+    comparisons::own_column,
 };
 use crate::pg::{catalog, compat, expressions, node};
 
@@ -31,7 +31,7 @@ impl SortKey {
         // SAFETY: a class has a list of members, and the type cache frees nothing.
         unsafe {
             let members = compat::members_of_class(key.pk_eclass, rel.relid);
-            let values = || members.iter().map(|member| unlabeled((**member).em_expr.cast()));
+            let values = || members.iter().map(|member| node::unlabeled((**member).em_expr.cast()));
             let column = |value| Some((value, own_column(value, rel.relid).filter(|number| *number > 0)?, None));
             let expression = |value| Some((value, 0, Some(index_with(rel, value)?)));
             let (value, attribute, indexed) = values().find_map(column).or_else(|| values().find_map(expression))?;
@@ -58,7 +58,7 @@ impl SortKey {
     pub fn expression(&self) -> Option<*mut pg_sys::Node> {
         let (index, at) = self.indexed?;
         // SAFETY: the index is open while its expressions are copied.
-        let read = |opened| unsafe { unlabeled(node::members(pg_sys::RelationGetIndexExpressions(opened))[at]) };
+        let read = |opened| unsafe { node::unlabeled(node::members(pg_sys::RelationGetIndexExpressions(opened))[at]) };
         Some(catalog::with_relation(index.into(), pg_sys::AccessShareLock, read))
     }
 
@@ -84,7 +84,7 @@ unsafe fn index_with(rel: &pg_sys::RelOptInfo, value: *mut pg_sys::Node) -> Opti
     unsafe {
         let indexes = node::members::<pg_sys::IndexOptInfo>(rel.indexlist).into_iter().map(|index| &*index);
         let found = indexes.filter(|index| index.indpred.is_null() && !index.hypothetical).find_map(|index| {
-            let is_same = |own| pg_sys::equal(unlabeled(own).cast(), value.cast());
+            let is_same = |own| pg_sys::equal(node::unlabeled(own).cast(), value.cast());
             Some((index.indexoid.to_u32(), node::members(index.indexprs).into_iter().position(is_same)?))
         })?;
         let mut used = std::ptr::null_mut();

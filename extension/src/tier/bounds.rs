@@ -31,13 +31,13 @@ impl Bound {
     /// Reads `key < C` or `key >= C`.
     ///
     /// # Safety
-    /// `clause` is an expression.
+    /// `clause` is null or an expression.
     pub unsafe fn of_clause(clause: *mut pg_sys::Node) -> Option<Self> {
         // SAFETY: the tree is valid. Each cast follows a check of the node tag.
         unsafe {
             let op: *mut pg_sys::OpExpr = node::cast(clause, pg_sys::NodeTag::T_OpExpr)?;
             let [key, cutoff] = node::members::<pg_sys::Node>((*op).args)[..] else { return None };
-            let var: *mut pg_sys::Var = node::cast(key, pg_sys::NodeTag::T_Var)?;
+            let var: *mut pg_sys::Var = node::cast(node::unlabeled(key), pg_sys::NodeTag::T_Var)?;
             let cutoff: *mut pg_sys::Const = node::cast(cutoff, pg_sys::NodeTag::T_Const)?;
             if (*cutoff).constisnull || (*var).varlevelsup != 0 || (*op).inputcollid != pg_sys::InvalidOid {
                 return None;
@@ -83,7 +83,7 @@ impl Bound {
     /// Returns `key >= C`, the complement of a cold bound.
     pub fn beyond(&self) -> Option<*mut pg_sys::Node> {
         // SAFETY: the operator is looked up for the types of both operands.
-        unsafe { self.compare(node::copy(self.key).cast(), GREATER_EQUAL) }
+        unsafe { self.compare(node::with_base_type(node::copy(self.key).cast()), GREATER_EQUAL) }
     }
 
     /// Returns a row-independent condition that must hold for any row of this tier to satisfy `clause`, if one can be
@@ -198,7 +198,7 @@ impl Bound {
     unsafe fn is_key(&self, expression: *mut pg_sys::Node) -> bool {
         // SAFETY: the tag is checked before the cast.
         unsafe {
-            node::cast::<pg_sys::Var, _>(expression, pg_sys::NodeTag::T_Var).is_some_and(|var| {
+            node::cast::<pg_sys::Var, _>(node::unlabeled(expression), pg_sys::NodeTag::T_Var).is_some_and(|var| {
                 (*var).varno == (*self.key).varno && (*var).varattno == (*self.key).varattno && (*var).varlevelsup == 0
             })
         }

@@ -7,6 +7,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{
         real_tables,
+        row_cutoff::RowCutoff,
         table::{Kind, Table},
         table_changes,
         tier_tree::{self, Cutoff},
@@ -22,9 +23,9 @@ pub struct Side {
     pub relation: pg_sys::Oid,
     /// The attribute number for each attribute of the table, or zero for a dropped one.
     pub attributes: Vec<i16>,
-    /// Attribute of the partition key.
+    /// The attribute number of the time column, or zero if there is none.
     pub key: i16,
-    /// `key >= C` or `key < C`, with the range table index that the tier's own query uses.
+    /// `key >= C` or `key < C`, with the range table index that the tier's own query uses. It is null without a time column.
     pub condition: *mut pg_sys::OpExpr,
 }
 
@@ -33,7 +34,7 @@ impl Side {
     pub fn cutoff(&self) -> Option<*mut pg_sys::Const> {
         // SAFETY: the condition has two operands, and the tag is checked before the cast.
         unsafe {
-            let value = node::members::<pg_sys::Node>((*self.condition).args).get(1).copied()?;
+            let value = node::members::<pg_sys::Node>(self.condition.as_ref()?.args).get(1).copied()?;
             node::cast::<pg_sys::Const, _>(value, pg_sys::NodeTag::T_Const).filter(|value| !(**value).constisnull)
         }
     }
@@ -43,12 +44,13 @@ impl Side {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tiered {
     pub table: pg_sys::Oid,
-    /// The attribute number of the partition key.
+    /// The attribute number of the time column, or zero if there is none.
     pub key: i16,
     pub hot: Side,
     pub cold: Side,
     cold_partition: pg_sys::Oid,
-    cutoff: Cutoff,
+    cutoff: Option<Cutoff>,
+    is_all_hot: bool,
 }
 
 impl Tiered {
@@ -57,23 +59,30 @@ impl Tiered {
         let (cold, hot) = tier_tree::tiers(table).unwrap_or((table, table));
         let described = real_tables::is_real_table(cold).then(|| Table::of(cold))??;
         let bound = || match described.kind {
-            Kind::TieredByPartitions => Cutoff::of(cold).zip(partition::key_column(table)),
-            Kind::TieredByRows => Cutoff::of_rows(table).map(|cutoff| (cutoff, cutoff.key)),
+            Kind::TieredByPartitions => Some((Some(Cutoff::of(cold)?), partition::key_column(table)?)),
+            Kind::TieredByRows => {
+                RowCutoff::of(table).map(RowCutoff::time).map(|time| (time, time.map_or(0, |time| time.key)))
+            }
             Kind::Decoupled | Kind::ReadOnly | Kind::Legacy => None,
         };
         let known = described.derived(|| Self::look_up(table, hot, cold, bound()?));
         let mut tiered = Self::clone(known.as_deref().filter(|known| known.table == table)?);
         (!table_changes::is_changing(tiered.cold_partition)).then_some(())?;
+        let Some(cutoff) = tiered.cutoff else { return Some(tiered) };
         for (side, is_cold) in [(&mut tiered.hot, false), (&mut tiered.cold, true)] {
             // SAFETY: the column is the key.
-            side.condition =
-                unsafe { tiered.cutoff.condition(node::column(1, side.relation, side.key).cast(), is_cold) };
+            side.condition = unsafe { cutoff.condition(node::column(1, side.relation, side.key).cast(), is_cold) };
         }
         Some(tiered)
     }
 
     /// Leaves the conditions null, because the result outlives the memory context.
-    fn look_up(table: pg_sys::Oid, hot: pg_sys::Oid, real: pg_sys::Oid, (cutoff, key): (Cutoff, i16)) -> Option<Self> {
+    fn look_up(
+        table: pg_sys::Oid,
+        hot: pg_sys::Oid,
+        real: pg_sys::Oid,
+        (cutoff, key): (Option<Cutoff>, i16),
+    ) -> Option<Self> {
         // SAFETY: the descriptor is valid while the table is open.
         let columns: Vec<_> = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
             let column = |at| {
@@ -91,15 +100,21 @@ impl Tiered {
                 None => Some(0),
             };
             let attributes: Vec<_> = columns.iter().map(attribute).collect::<Option<_>>()?;
-            Some(Side { relation, key: attributes[key as usize - 1], attributes, condition: std::ptr::null_mut() })
+            let key = usize::try_from(key - 1).map_or(0, |at| attributes[at]);
+            Some(Side { relation, key, attributes, condition: std::ptr::null_mut() })
         };
         let (hot, cold) = (side(hot)?, side(Table::foreign_table_of(real)?)?);
-        Some(Self { table, key, hot, cold, cold_partition: real, cutoff })
+        let is_all_hot = cutoff.is_some_and(|cutoff| cutoff.is_minimum()) || Table::of(real)?.hides_lake();
+        Some(Self { table, key, hot, cold, cold_partition: real, cutoff, is_all_hot })
     }
 
-    /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`.
+    /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`. It is null
+    /// without a time column.
     pub fn condition(&self, side: &Side, varno: i32) -> *mut pg_sys::Node {
-        condition_on(side, node::column(varno, self.table, self.key).cast())
+        match self.cutoff {
+            Some(_) => condition_on(side, node::column(varno, self.table, self.key).cast()),
+            None => std::ptr::null_mut(),
+        }
     }
 
     /// Whether the table is tiered by rows. It is then its own hot tier, which can have rows below the cutoff too.
@@ -109,7 +124,7 @@ impl Tiered {
 
     /// Whether nothing has been archived yet.
     pub fn is_all_hot(&self) -> bool {
-        self.cutoff.is_minimum()
+        self.is_all_hot
     }
 
     /// At REPEATABLE READ or SERIALIZABLE, rejects a statement whose snapshot predates a restore of rows to the hot
@@ -174,7 +189,7 @@ pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
     unsafe {
         let out: *mut pg_sys::OpExpr = node::copy(side.condition);
         let cutoff = node::members::<pg_sys::Node>((*out).args)[1];
-        (*out).args = node::list([key, cutoff]);
+        (*out).args = node::list([node::with_base_type(key), cutoff]);
         out.cast()
     }
 }

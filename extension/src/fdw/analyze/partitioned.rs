@@ -32,7 +32,10 @@ pub fn analyze(table: Oid, columns: &[String]) -> Result<()> {
 
 /// Returns the foreign table of a real table, unless the lake has only copies of rows that are still being archived.
 pub fn visible_lake(table: Oid) -> Option<Oid> {
-    let has_copies = || Cutoff::of(table).or_else(|| Cutoff::of_rows(table)).is_some_and(|cutoff| cutoff.is_minimum());
+    let has_copies = || {
+        Cutoff::of(table).is_some_and(|cutoff| cutoff.is_minimum())
+            || Table::of(table).is_some_and(|it| it.hides_lake())
+    };
     (real_tables::is_real_table(table) && !has_copies()).then(|| Table::foreign_table_of(table))?
 }
 

@@ -34,7 +34,7 @@ pub unsafe fn at_start(
     heap: &mut HeapRows,
     cold: &mut ColdRows,
 ) -> Result<()> {
-    if lake.upper_bound.is_none() || lake.holds_rows() {
+    if !lake.is_tier() || lake.holds_rows() {
         return lake.lock_rows();
     }
     lake.lock_hot_places();

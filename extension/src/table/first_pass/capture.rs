@@ -16,19 +16,23 @@ use serde::Serialize;
 
 use super::relations::{self, CHANGES};
 use crate::{
-    catalog::tier_tree::Cutoff,
+    catalog::row_cutoff::RowCutoff,
     convert::{self, row_hash, storable},
     error::OrRaise,
     pg::{catalog, compat, internals, io, memory::in_temporary_context, node, zone},
     table::{lake::Lake, lake_queries},
 };
 
+/// Longer strings are no keys, and would bloat the log.
+const TEXT_KEY_MAX_BYTES: usize = 256;
+
 /// Describes a row well enough to find one with equal values in the lake.
 #[derive(Serialize)]
 pub struct Removed {
-    time: String,
+    time: Option<String>,
     hash: i64,
-    /// The first column of an index, and its value. They keep the search short if many rows have the same time.
+    /// A column, preferably the first of an index, and its value. They keep the search short if many rows have the same time, or
+    /// if the table has no time column.
     key_column: Option<i16>,
     key: Option<String>,
 }
@@ -45,7 +49,7 @@ thread_local! {
 }
 
 /// Runs `f` with the open log of a table, if it has one. For any other table, this takes only a cached test.
-unsafe fn with_log(table: Relation, f: impl FnOnce(Relation, Cutoff)) {
+unsafe fn with_log(table: Relation, f: impl FnOnce(Relation, RowCutoff)) {
     // SAFETY: the table is open, and so is the log if the call has found it.
     unsafe {
         let Some(cutoff) = Lake::of(table).or_raise().and_then(|lake| lake.first_pass_cutoff()) else { return };
@@ -91,7 +95,7 @@ pub unsafe extern "C-unwind" fn note_removed(table: Relation, at: ItemPointerDat
             let mut at = at;
             let is_found = internals::fetch_stored(table, &raw mut at, &raw mut pg_sys::SnapshotAnyData, row);
             assert!(is_found, "a row exists until its removal has committed");
-            match target(log, cutoff).is_above(row) && storable::check(table, row).is_ok() {
+            match target(log, cutoff).may_ever_have_been_above(row) && storable::check(table, row).is_ok() {
                 true => {
                     // The hash of a range or an array of times is that of its text, which the pass computes in UTC too.
                     let described = zone::in_utc(|| describe(table, row, cutoff));
@@ -116,7 +120,7 @@ pub unsafe extern "C-unwind" fn note_removed(table: Relation, at: ItemPointerDat
 ///
 /// # Safety
 /// The log is open.
-pub unsafe fn target(log: Relation, cutoff: Cutoff) -> Cutoff {
+pub unsafe fn target(log: Relation, cutoff: RowCutoff) -> RowCutoff {
     // SAFETY: the log is open, and the comment is null or a C string.
     unsafe {
         let comment = pg_sys::GetComment((*log).rd_id, pg_sys::RelationRelationId, 0);
@@ -125,7 +129,7 @@ pub unsafe fn target(log: Relation, cutoff: Cutoff) -> Cutoff {
     }
 }
 
-unsafe fn describe(table: Relation, row: *mut TupleTableSlot, cutoff: Cutoff) -> Removed {
+unsafe fn describe(table: Relation, row: *mut TupleTableSlot, cutoff: RowCutoff) -> Removed {
     // SAFETY: the slot has a row that the lake can store, so each of its columns has a type there.
     unsafe {
         pg_sys::slot_getallattrs(row);
@@ -147,15 +151,21 @@ unsafe fn describe(table: Relation, row: *mut TupleTableSlot, cutoff: Cutoff) ->
             pg_sys::index_close(opened, pg_sys::NoLock as i32);
             found
         };
-        let is_usable = |(_, number): &(bool, i16)| {
-            *number > 0
-                && *number != cutoff.key
-                && value(*number).is_some()
-                && lake_queries::has_bound(attribute(*number).atttypid)
+        let time_column = cutoff.time().map(|time| time.key);
+        let mut columns: Vec<_> =
+            node::oids(pg_sys::RelationGetIndexList(table)).into_iter().map(first_column).collect();
+        columns.sort_unstable();
+        // Without a time, any condition is better than fetching all rows.
+        let others = (1..=(*(*table).rd_att).natts as i16).filter(|_| time_column.is_none());
+        let is_usable = |number: &i16| {
+            let (ty, Some(value)) = (attribute(*number).atttypid, value(*number)) else { return false };
+            let is_short_text = [pg_sys::TEXTOID, pg_sys::VARCHAROID].contains(&ty)
+                && io::with_text(value, str::len) <= TEXT_KEY_MAX_BYTES;
+            Some(*number) != time_column && (lake_queries::has_bound(ty) || (time_column.is_none() && is_short_text))
         };
-        let indexes = node::oids(pg_sys::RelationGetIndexList(table));
-        let key_column = indexes.into_iter().map(first_column).filter(is_usable).min().map(|(_, number)| number);
-        Removed { time: text(cutoff.key).unwrap_or_default(), hash, key_column, key: key_column.and_then(text) }
+        let key_column =
+            columns.into_iter().map(|(_, number)| number).filter(|number| *number > 0).chain(others).find(is_usable);
+        Removed { time: time_column.and_then(text), hash, key_column, key: key_column.and_then(text) }
     }
 }
 

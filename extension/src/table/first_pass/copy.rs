@@ -21,7 +21,7 @@ use super::{
     relations::{self, CHANGES, HOT, PLACES},
 };
 use crate::{
-    catalog::tier_tree::Cutoff,
+    catalog::row_cutoff::RowCutoff,
     convert::storable,
     delta::{hot_rows, row_copies::Copies},
     engine::{transaction::Write, write},
@@ -118,7 +118,12 @@ impl Pass {
     }
 
     /// Copies blocks that have no copies yet, and returns the number of rows that it has sent.
-    unsafe fn copy_first(&self, blocks: std::ops::Range<u32>, cutoff: &Cutoff, sender: &mut RowSender) -> Result<u64> {
+    unsafe fn copy_first(
+        &self,
+        blocks: std::ops::Range<u32>,
+        cutoff: &RowCutoff,
+        sender: &mut RowSender,
+    ) -> Result<u64> {
         let (mut places, mut sent) = (Vec::from_iter(blocks.clone().map(|_| Places::default())), 0);
         // SAFETY: the relations are open, the table has these blocks, and each slot has one of its stored rows.
         unsafe {

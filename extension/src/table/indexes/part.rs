@@ -7,8 +7,8 @@ use pgrx::pg_sys::{self, Node, Oid, Relation};
 
 use super::encoding::Encoding;
 use crate::{
-    pg::{collation, compat},
-    table::comparisons::{may_ignore_collation, unlabeled},
+    pg::{collation, compat, node},
+    table::comparisons::may_ignore_collation,
     validity::Facts,
 };
 
@@ -74,7 +74,7 @@ impl Part {
         // SAFETY: the index is open, and the expression is valid.
         unsafe {
             Some(Self {
-                expression: unlabeled(expression),
+                expression: node::unlabeled(expression),
                 ..Self::new(index, at, pg_sys::exprType(expression), None)?
             })
         }

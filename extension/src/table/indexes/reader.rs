@@ -332,6 +332,7 @@ impl Reader {
         let id = rows.ids[row];
         // SAFETY: the column has the type of the cutoff.
         self.lake.upper_bound.is_none_or(|it| rows.value(row, it.key).is_some_and(|key| unsafe { it.exceeds(key) }))
+            && !self.lake.is_hidden
             && !self.replaced.contains(id)
             && (self.with_deleted || !self.tombstones.as_ref().is_some_and(|tombstones| tombstones.has(id)))
     }

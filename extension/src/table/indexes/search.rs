@@ -12,10 +12,7 @@ use super::{
 };
 use crate::{
     pg::{io, node},
-    table::{
-        comparisons::{self, unlabeled},
-        sort_keys::SortKey,
-    },
+    table::{comparisons, sort_keys::SortKey},
 };
 
 /// An expression that does not depend on the row, and the type as which its operator takes it.
@@ -130,8 +127,8 @@ unsafe fn is_column(part: &Part, relid: pg_sys::Index, expression: *mut Node) ->
     // SAFETY: both expressions are valid.
     unsafe {
         match part.attribute {
-            0 => expressions::is_same(part.expression, unlabeled(expression), relid),
-            attribute => comparisons::own_column(unlabeled(expression), relid) == Some(attribute),
+            0 => expressions::is_same(part.expression, node::unlabeled(expression), relid),
+            attribute => comparisons::own_column(node::unlabeled(expression), relid) == Some(attribute),
         }
     }
 }

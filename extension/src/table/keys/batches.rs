@@ -17,7 +17,7 @@ use crate::{
     catalog::{real_tables, table_changes},
     error::Result,
     pg::{catalog, memory::in_temporary_context, node},
-    table::{comparisons::unlabeled, index_key::Key, indexes::ranges, lake::Lake},
+    table::{index_key::Key, indexes::ranges, lake::Lake},
 };
 
 /// Fewer rows seldom have two keys that pass the filters.
@@ -58,14 +58,14 @@ pub unsafe fn of_values(writer: &pg_sys::ModifyTableState) -> Result<()> {
         let outputs = node::members::<pg_sys::TargetEntry>((*source).scan.plan.targetlist);
         let rows = node::members::<pg_sys::List>((*source).values_lists);
         look_up(table, rows.len(), &|row, attribute| {
-            let output = unlabeled((**outputs.get(attribute as usize - 1)?).expr.cast());
+            let output = node::unlabeled((**outputs.get(attribute as usize - 1)?).expr.cast());
             let value = match node::cast::<pg_sys::Var, _>(output, Tag::T_Var) {
                 Some(var) => {
                     pg_sys::list_nth(rows[row], Some(i32::from((*var).varattno) - 1).filter(|at| *at >= 0)?).cast()
                 }
                 None => output,
             };
-            constant(unlabeled(value), estate.es_param_list_info)
+            constant(node::unlabeled(value), estate.es_param_list_info)
         })
     }
 }

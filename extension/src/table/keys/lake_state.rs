@@ -70,6 +70,12 @@ impl LakeState {
         let (Committed { is_embedded, hash, .. }, changes) = (committed(lake)?, lake.own_changes());
         // On the path `lake`, other servers may have had the table's write lock since the last transaction.
         let own = (changes > 0 || (lake.is_on_path_lake && !is_embedded)).then(|| (changes, ROLLBACKS.get()));
-        Ok(Self(hash_of((hash, own, lake.upper_bound, (!is_embedded).then(|| sightings::stamp(&lake.cold.table))))))
+        Ok(Self(hash_of((
+            hash,
+            own,
+            lake.upper_bound,
+            lake.is_hidden,
+            (!is_embedded).then(|| sightings::stamp(&lake.cold.table)),
+        ))))
     }
 }

@@ -163,7 +163,7 @@ impl<'a> Costs<'a> {
         // SAFETY: the planner's nodes are only read.
         let (tuples, is_batched, is_correlated) = unsafe {
             let is_key = |key: comparisons::Equality| {
-                (*comparisons::unlabeled(key.value)).type_ == Tag::T_Var && key.batch_hashes().is_some()
+                (*node::unlabeled(key.value)).type_ == Tag::T_Var && key.batch_hashes().is_some()
             };
             (
                 (*self.rel).tuples,
@@ -190,9 +190,7 @@ impl<'a> Costs<'a> {
                 return flat(Need::Keys, if is_correlated { BATCHED_KEY_COST + round_trip(is_cold) } else { 0.0 });
             }
             // The keys of a join may all be hot. Further conditions could leave few rows of many that have to be fetched.
-            Some(lake)
-                if is_batched && is_few && lake.upper_bound.is_some() && (is_lookup || has_few_rows_per_key()) =>
-            {
+            Some(lake) if is_batched && is_few && lake.is_tier() && (is_lookup || has_few_rows_per_key()) => {
                 return flat(Need::Keys, BATCHED_KEY_COST + rows * COPIED_ROW_COST);
             }
             _ if may_be_hot && order.is_empty() && !is_correlated => return flat(Need::Keys, 0.0),

@@ -41,7 +41,7 @@ pub unsafe extern "C-unwind" fn add_cold_rows(root: *mut PlannerInfo, relation: 
         let lake = catalog::with_relation(relation, pg_sys::NoLock, |table| {
             real_tables::is_real(table).then(|| Lake::of(table).ok().flatten()).flatten()
         });
-        let lake = lake.filter(|lake| !lake.is_empty_tier() && lake.first_pass_cutoff().is_none());
+        let lake = lake.filter(|lake| !lake.is_empty_tier() && !lake.is_hidden);
         let Some(rows) = lake.as_ref().and_then(|lake| estimate::table_rows(&lake.cold.table)) else { return };
         // PostgreSQL assumes ten pages for a heap that has never been vacuumed, and autovacuum does not visit an empty one.
         if let Some(lake) = lake.filter(|lake| !lake.keeps_hot_rows && catalog::analyzed_rows(lake.foreign_table) > 0.0)
@@ -95,7 +95,7 @@ pub unsafe fn remove_cold_rows(root: *mut PlannerInfo, rel: *mut RelOptInfo, lak
 /// # Safety
 /// `rel` is the table's relation in this planner run, and joins have not been estimated yet.
 pub unsafe fn estimate_each_tier(root: *mut PlannerInfo, rel: *mut RelOptInfo, lake: &Lake) {
-    if lake.first_pass_cutoff().is_some() || catalog::analyzed_rows(lake.foreign_table) == 0.0 {
+    if lake.is_hidden || catalog::analyzed_rows(lake.foreign_table) == 0.0 {
         return;
     }
     // SAFETY: the restrictions belong to the relation.

@@ -1,0 +1,160 @@
+"""Every usual form of time can tier a table, and a migration can convert or drop the time column."""
+
+import os
+
+import pytest
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from pairs import outcome
+from probe import fails
+
+pytestmark = pytest.mark.coldfront
+
+AGE = "now() - CASE WHEN i <= 80 THEN 200 - i ELSE 100 - i END * interval '1 day'"
+SECONDS = "extract(epoch FROM {})"
+FORMS = {
+    "double precision": SECONDS,
+    "real": SECONDS,
+    "numeric": SECONDS,
+    "numeric(20, 3)": SECONDS + " * 1e3",
+    "bigint": SECONDS + " * 1e9",
+    "microseconds": SECONDS + " * 1e6",
+    "moment": "{}",
+}
+
+
+@pytest.fixture(scope="module")
+def bare():
+    with Bare(SCRATCH / f"time-columns-{os.getpid()}", fsync="off", autovacuum="off") as bare, bare.connect() as db:
+        db.execute("CREATE DOMAIN stamp AS timestamptz; CREATE DOMAIN moment AS stamp CHECK (VALUE > '1990-01-01'); CREATE DOMAIN microseconds AS bigint")
+        yield bare
+
+
+@pytest.fixture
+def db(bare):
+    with bare.connect(prepare_threshold=None) as db:
+        db.execute("DROP TABLE IF EXISTS t, h CASCADE")
+        db.notices = []
+        db.add_notice_handler(lambda notice: db.notices.append(f"{notice.message_primary} {notice.message_detail} {notice.message_hint}"))
+        yield db
+
+
+def create(db, type_name, value):
+    """The first 80 of 100 rows are due."""
+    db.execute(f"""CREATE TABLE h (id int PRIMARY KEY, ts {type_name}); CREATE INDEX ON h (ts); CREATE TABLE t (LIKE h INCLUDING ALL);
+                   INSERT INTO h SELECT i, {value.format(AGE)} FROM generate_series(1, 100) AS i; INSERT INTO t TABLE h""")
+
+
+def tier(bare, db, arguments="hot_period => '30 days'"):
+    db.execute(f"CALL coldfront.tier_table('t', {arguments})")
+    Archiver(bare, bare.dir).run("public.t")
+
+
+def same(db, *statements):
+    for statement in statements:
+        expected = db.execute(statement.replace("@", "h"))
+        assert outcome(db, statement.replace("@", "t")) == (sorted(expected, key=repr) if expected.description else expected.statusmessage), statement
+
+
+def cold_rows(db):
+    return db.execute('SELECT count(*) FROM coldfront_cold."public.t"').fetchone()[0]
+
+
+def compare_ranges(db):
+    same(db, "SELECT t::text FROM @ AS t", "SELECT id FROM @ ORDER BY ts DESC, id LIMIT 30", "SELECT count(*), min(ts)::text FROM @")
+    for (value,) in db.execute("SELECT ts::text FROM h WHERE id IN (40, 80, 90)").fetchall():
+        same(db, *(f"SELECT id FROM @ WHERE ts {operator} '{value}'" for operator in ("=", ">=", "<")))
+
+
+@pytest.mark.parametrize("type_name", FORMS)
+def test_a_time_column_is_found_and_bounds_the_cold_rows(bare, db, type_name):
+    create(db, type_name, FORMS[type_name])
+    tier(bare, db)
+    assert any("the time column of public.t is ts" in notice for notice in db.notices)
+    assert cold_rows(db) == 80
+    compare_ranges(db)
+    recent = db.execute("SELECT ts::text FROM h WHERE id = 90").fetchone()[0]
+    plan = str(db.execute(f"EXPLAIN (VERBOSE) SELECT count(*) FROM t WHERE ts >= '{recent}'").fetchall())
+    assert "Tier: hot" in plan and "Engine" not in plan, plan
+    same(db, f"UPDATE @ SET ts = '{recent}' WHERE id = 70", "DELETE FROM @ WHERE id = 71")
+    tier(bare, db, "hot_period => '150 days', retention_period => '190 days'")
+    db.execute("DELETE FROM h WHERE id < (SELECT min(id) FROM t)")
+    # A real is up to a minute off, which can put a row on the other side of midnight.
+    assert 39 <= cold_rows(db) <= 41
+    compare_ranges(db)
+    db.execute("CALL coldfront.untier_table('t')")
+    same(db, "TABLE @")
+
+
+@pytest.mark.parametrize("type_name", ["double precision", "numeric"])
+def test_numbers_that_are_no_times_keep_their_order(bare, db, type_name):
+    create(db, type_name, SECONDS)
+    same(db, "INSERT INTO @ VALUES (101, 'NaN'), (102, 'Infinity'), (103, '-Infinity'), (104, NULL), (105, -1e30), (106, 0)")
+    tier(bare, db, "'ts', '30 days'")
+    assert cold_rows(db) == 83
+    compare_ranges(db)
+    db.execute("CALL coldfront.untier_table('t')")
+    compare_ranges(db)
+
+
+@pytest.mark.parametrize(
+    ("type_name", "value", "change", "cold"),
+    [
+        ("integer", SECONDS, "bigint", 80),
+        ("integer", SECONDS, "double precision", 80),
+        ("double precision", SECONDS, "bigint USING ts + CASE id WHEN 40 THEN 200 * 86400 ELSE 0 END", 79),
+        ("timestamp", "{}", "timestamptz", 80),
+        ("timestamptz", "{}", "moment", 80),
+        ("date", "{}", "timestamp", 80),
+    ],
+)
+def test_a_conversion_keeps_the_time_column(bare, db, type_name, value, change, cold):
+    create(db, type_name, value)
+    tier(bare, db)
+    same(db, "UPDATE @ SET id = 0 WHERE id = 1", "SET timezone = 'America/Los_Angeles'", f"ALTER TABLE @ ALTER ts TYPE {change}")
+    compare_ranges(db)
+    tier(bare, db, "'ts'")
+    assert cold_rows(db) == cold
+    tier(bare, db, "hot_period => '10 days'")
+    assert cold_rows(db) == cold + 9
+    compare_ranges(db)
+
+
+@pytest.mark.parametrize("change", ["DROP ts", "ALTER ts TYPE timestamptz USING to_timestamp(ts)", "DROP ts, ADD ts text DEFAULT 'x'"])
+def test_a_table_that_loses_its_time_column_stays_tiered(bare, db, change):
+    create(db, "integer", SECONDS)
+    tier(bare, db)
+    same(db, f"ALTER TABLE @ {change}", "TABLE @")
+    assert any("has lost its time column" in notice for notice in db.notices)
+    tier(bare, db, "'xmin'")
+    assert cold_rows(db) == 80
+    tier(bare, db, "hot_fraction => 0")
+    assert cold_rows(db) == 100
+    same(db, "TABLE @")
+
+
+def test_retention_needs_its_time_column(bare, db):
+    create(db, "date", "{}")
+    tier(bare, db, "'ts', '30 days', '10 years'")
+    assert "retention" in str(fails(db, "ALTER TABLE t DROP ts", "0A000"))
+    compare_ranges(db)
+
+
+def test_the_call_names_the_columns_among_which_it_cannot_choose(db):
+    db.execute(f"CREATE TABLE t AS SELECT {AGE} AS created, {AGE} AS paid FROM generate_series(1, 100) AS i")
+    assert "created, paid" in str(fails(db, "CALL coldfront.tier_table('t', hot_period => '30 days')", "22023"))
+
+
+def test_a_serial_key_is_no_time_even_without_rows(db):
+    db.execute("CREATE TABLE t (id serial)")
+    assert "sequence" in fails(db, "CALL coldfront.tier_table('t', 'id', '30 days')", "22023").diag.message_detail
+    db.execute("CALL coldfront.tier_table('t', 'id', '30 days', dry_run => true)")
+    assert "cannot be tiered" in db.notices[-1] and "would be tiered" not in str(db.notices)
+
+
+def test_the_rows_of_inheritance_children_are_not_promised(db):
+    db.execute("CREATE TABLE t (ts date); CREATE TABLE h () INHERITS (t); INSERT INTO h VALUES ('2020-01-01'), ('2020-01-02')")
+    assert "each child" in fails(db, "CALL coldfront.tier_table('t', 'ts', '30 days')", "0A000").diag.message_detail
+    db.execute("INSERT INTO t VALUES ('2020-01-01'); CALL coldfront.tier_table('t', 'ts', '30 days')")
+    assert "for each of public.h" in str(db.notices) and "about 1 of its 1 rows" in db.notices[-1]
