@@ -142,7 +142,7 @@ def test_an_application_reaches_nothing_behind_the_relation(app, superuser):
         fails(app, statement, DENIED)
 
 
-READABLE = ["archive_watermark", "maintenance_config", "partition_config", "rollup_view", "stat_rollups", "tiered_views", "time_travel_grant"]
+READABLE = ["archive_watermark", "index_status", "maintenance_config", "partition_config", "rollup_view", "stat_relations", "stat_rollups", "tiered_views", "tiering_progress", "time_travel_grant"]
 
 
 def test_what_public_may_run_is_a_short_list(superuser):
@@ -179,7 +179,13 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "_live_buckets(regclass)", "_in_buckets(anyelement,bytea)", "_rollup_rows()", "_note_row()", "_shows_statistics(oid,boolean)",
         "refresh_rollup(regclass,boolean)", "_discard_buckets(oid)",
     ]  # fmt: skip
-    assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups])] + [("snowflake.nextval()",)]
+    (tier_table,) = superuser.execute("SELECT substr('coldfront.tier_table'::regproc::regprocedure::text, 11)").fetchone()
+    of_owners = [
+        tier_table, "untier_table(regclass)", "_untier_if_lost(regclass)", "_untier_at_once(regclass)", "_begin_untiering(regclass)",
+        "_untier_step(regclass,timestamp with time zone,boolean)", "drain(regclass)", "prewarm(regclass)", "archive_status()",
+        "_read_tiering_progress()", "_time_remaining(name,name)", "_read_stat_relations()", "_index_reports(interval)",
+    ]  # fmt: skip
+    assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups, *of_owners])] + [("snowflake.nextval()",)]
     readable = superuser.execute(
         "SELECT c.oid::regclass::text FROM pg_class c WHERE c.relnamespace IN ('coldfront'::regnamespace, 'coldfront_cold'::regnamespace,"
         " 'duckdb'::regnamespace) AND c.relkind IN ('r', 'v', 'f', 'S', 'm', 'p') AND (has_table_privilege('p_nobody', c.oid, 'SELECT')"

@@ -7,6 +7,7 @@ use sqlx::{Connection, Transaction};
 
 pub use coldfront_program::database::During;
 use coldfront_program::database::{self, DatabaseError};
+use coldfront_program::table::Table;
 
 use crate::error::{Error, Result};
 use crate::settings::Settings;
@@ -17,6 +18,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub async fn connect(settings: &Settings) -> Result<PgConnection> {
     Ok(database::open(&settings.connection, settings.lock_wait).await?)
+}
+
+/// Opens a session for the work on one table, in which the code of its owner runs with the owner's privileges.
+pub async fn connect_for(table: &Table, settings: &Settings) -> Result<PgConnection> {
+    let mut connection = connect(settings).await?;
+    let query = sqlx::query("SELECT coldfront._work_on($1, $2)").bind(&table.schema).bind(&table.name);
+    query.execute(&mut connection).await.during(format!("looking up {table}"))?;
+    Ok(connection)
 }
 
 /// The retry state for a lock.

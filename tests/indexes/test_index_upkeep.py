@@ -151,8 +151,7 @@ def test_privileges(bare, db):
     db.execute("SET ROLE app; CREATE INDEX own ON app.t (id)")
     db.execute("CREATE FUNCTION app.one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN ASSERT current_user = 'app'; RETURN 1; END$$")
     db.execute("CREATE INDEX folded ON app.t (n) WHERE id > app.one()")
-    fails(db, "TABLE coldfront.index_status", "42501")
-    fails(db, "SELECT coldfront.prewarm('app.own')", "42501")
+    assert db.execute("SELECT DISTINCT schema_name FROM coldfront.index_status").fetchall() == [("app",)]
     with bare.connect(options="-c role=watcher") as watcher:
         states = dict(watcher.execute("SELECT index_name, state FROM coldfront.index_status WHERE schema_name = 'app'").fetchall())
     assert states["own"] == "ready" and states["folded"] != "unknown"

@@ -189,12 +189,12 @@ def test_a_database_without_the_extension_gets_heap_tables(bare, original, expec
         assert db.execute("SELECT count(*) FROM pg_extension WHERE extname = 'coldfront'").fetchone() == (0,)
 
 
-def test_an_ordinary_owner_restores_all_rows_but_tiers_nothing(bare, expected, archive):
+def test_an_ordinary_owner_restores_all_rows_and_their_tiers(bare, original, expected, archive):
     with database(bare.pg, has_extension=True) as db:
         warnings = restore(bare.pg, db, archive, "--no-comments", "--verbose", "--exit-on-error", user="app")
-        assert "app.rows is restored with all its rows, but without its tiering" in warnings
+        assert "without its tiering" not in warnings
         assert differing(db, expected) == [] and sample.errors(db) == []
-        assert {(row[2], row[3], row[8]) for row in db.execute(DESCRIPTION)} == {("decoupled", "wal", None)}
+        assert [row[:3] for row in db.execute(DESCRIPTION)] == [row[:3] for row in original.execute(DESCRIPTION)]
 
 
 def test_clean_returns_to_the_dump_and_lets_the_former_files_expire(bare, original, expected, archive):

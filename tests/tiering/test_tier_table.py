@@ -282,7 +282,7 @@ def test_a_dry_run_names_all_obstacles(db, schema):
     assert db.execute("SELECT coldfront._is_real('t'), count(*) FROM coldfront.partition_config WHERE schema_name = current_schema").fetchone() == (False, 0)
 
 
-def test_only_an_administrator_who_owns_the_table_may_tier_it(db, schema):
+def test_an_administrator_must_own_the_table_but_needs_no_privilege_to_create_one(db, schema):
     db.execute(f"CREATE ROLE {schema}; GRANT USAGE ON SCHEMA {schema} TO {schema}")
     db.execute(f"CREATE TABLE t (ts timestamptz); CREATE TABLE u (LIKE t); ALTER TABLE t OWNER TO {schema}")
     db.execute(f"SET ROLE {schema}")

@@ -19,7 +19,7 @@ pub async fn run(args: &Restore, settings: &Settings) -> Result<()> {
         output::line(script::of_restore(&table, &args.from));
         return Ok(());
     }
-    let mut connection = db::connect(settings).await?;
+    let mut connection = db::connect_for(&table, settings).await.map_err(super::refused)?;
     let Some(lock) = lock::take(&mut connection, &table).await.map_err(super::refused)? else {
         return Err(Error::Incomplete(format!("another archiver is processing {table}: try again when it is done")));
     };

@@ -2,6 +2,7 @@
 //! moves the bound between the tiers and detaches the partitions.
 
 use coldfront_program::progress::Progress;
+use coldfront_program::table::Table;
 use std::time::{Duration, Instant};
 
 use sqlx::{Connection, PgConnection};
@@ -70,7 +71,7 @@ async fn once(work: &mut Work<'_>, attempt: i64, tries: &LockRetries, last: bool
     let what = "cutting over";
     let mut transaction = work.connection.begin().await.during(what)?;
     tries.limit(&mut transaction).await.during(what)?;
-    match flip(&mut transaction, work.settings, attempt, tries, last).await {
+    match flip(&mut transaction, &work.table, work.settings, attempt, tries, last).await {
         Ok(true) => {
             failpoint::reach(failpoint::FLIPPED).await;
             transaction.commit().await.during(what)?;
@@ -93,6 +94,7 @@ async fn once(work: &mut Work<'_>, attempt: i64, tries: &LockRetries, last: bool
 /// one blocks writers, so that they are committed in Iceberg before the cutover commits.
 async fn flip(
     transaction: &mut PgConnection,
+    table: &Table,
     settings: &Settings,
     attempt: i64,
     tries: &LockRetries,
@@ -110,7 +112,7 @@ async fn flip(
         return Ok(false);
     }
     if waiting > 0 {
-        let mut second = db::connect(settings).await?;
+        let mut second = db::connect_for(table, settings).await?;
         // A writer may hold the write lock while it waits for the relation.
         sqlx::query("SET lock_timeout = '500ms'").execute(&mut second).await.during(what)?;
         replay::apply(&mut second, attempt).await?;

@@ -43,7 +43,7 @@ pub async fn run(work: &mut Work<'_>, attempt: i64) -> Result<i64> {
     failpoint::reach(failpoint::EXPORTING).await;
     let mut sessions = Vec::new();
     for _ in 0..settings.export_jobs.min(pieces.len()) {
-        let mut session = db::connect(settings).await?;
+        let mut session = db::connect_for(&work.table, settings).await?;
         sqlx::query(sql::JOIN_EXPORT).bind(&snapshot).execute(&mut session).await.during(WHAT)?;
         sessions.push(session);
     }

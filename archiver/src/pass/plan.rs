@@ -13,7 +13,7 @@ use crate::work::Work;
 
 pub async fn show(lifecycle: &Lifecycle, settings: &Settings) -> Result<()> {
     let table = lifecycle.name();
-    let mut work = Work { table, settings, connection: db::connect(settings).await? };
+    let mut work = Work { connection: db::connect_for(&table, settings).await?, table, settings };
     if let Some(column) = &lifecycle.time_column {
         return show_rows(&mut work, lifecycle, column).await;
     }

@@ -15,7 +15,7 @@ use crate::work::Work;
 
 pub async fn run(lifecycle: &Lifecycle, settings: &Settings) -> Result<Outcome> {
     let table = lifecycle.name();
-    let mut work = Work { table, settings, connection: db::connect(settings).await? };
+    let mut work = Work { connection: db::connect_for(&table, settings).await?, table, settings };
     let Some(lock) = lock::take(&mut work.connection, &work.table).await? else { return Ok(Outcome::Elsewhere) };
     // The lifecycle may have changed while other tables were processed.
     let outcome = match lifecycle.reload(&mut work.connection).await {

@@ -177,7 +177,7 @@ COMMENT ON FUNCTION coldfront.set_write_path IS
     'Sets the write path of a relation: "lake" writes to Iceberg at each COMMIT; '
     '"wal" writes to PostgreSQL and drains to Iceberg in batches';
 
-CREATE OR REPLACE FUNCTION coldfront.drain(p_relation regclass) RETURNS bigint
+CREATE OR REPLACE FUNCTION coldfront._do_drain(p_relation regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;

@@ -17,9 +17,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._describe_index(p_index oid, p_wait_ms integer) RETURNS jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_describe_index_wrapper';
 
--- SECURITY DEFINER serves monitoring roles, which have no privileges on the tables. The expressions of an index are
+-- SECURITY DEFINER serves administrators, who may have no privileges on the tables. The expressions of an index are
 -- loaded as its owner.
-CREATE OR REPLACE FUNCTION coldfront._index_reports(p_wait interval)
+CREATE OR REPLACE FUNCTION coldfront._do_index_reports(p_wait interval)
     RETURNS TABLE (schema_name name, table_name name, index_name name, indexrelid oid, report jsonb)
     LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
@@ -29,6 +29,7 @@ DECLARE
     v_is_late boolean := false;
 BEGIN
     FOR schema_name, table_name, index_name, indexrelid, v_leaf IN SELECT * FROM coldfront._cold_indexes() LOOP
+        CONTINUE WHEN NOT coldfront._is_shown(schema_name, table_name);
         IF NOT v_is_late THEN
             v_began := clock_timestamp();
             report := coldfront._describe_index(v_leaf, (extract(epoch FROM p_wait) * 1000)::integer);

@@ -31,7 +31,7 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.prewarm(p_relation regclass) RETURNS bigint
+CREATE OR REPLACE FUNCTION coldfront._do_prewarm(p_relation regclass) RETURNS bigint
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_ref text;

@@ -31,10 +31,16 @@ CREATE OR REPLACE VIEW coldfront._stat_relations AS
       LEFT JOIN coldfront.maintenance_status() AS m ON m.schema_name = v.schema_name AND m.table_name = v.table_name
      ORDER BY 1, 2;
 
--- The functions in a view run with the privileges of its reader, and a monitoring role has none on the relations or
+-- The functions in a view run with the privileges of its reader, and an administrator may have none on the relations or
 -- their schemas. This function takes no arguments, changes nothing and runs no code that a user defined.
+CREATE OR REPLACE FUNCTION coldfront._do_read_stat_relations() RETURNS SETOF coldfront._stat_relations
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM coldfront._stat_relations WHERE coldfront._is_shown(schema_name, table_name);
+$$;
+
+-- See table/owner_calls.sql.
 CREATE OR REPLACE FUNCTION coldfront._read_stat_relations() RETURNS SETOF coldfront._stat_relations
-    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 'SELECT * FROM coldfront._stat_relations';
+    LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_report';
 
 CREATE OR REPLACE VIEW coldfront.stat_relations AS SELECT * FROM coldfront._read_stat_relations();
 COMMENT ON VIEW coldfront.stat_relations IS

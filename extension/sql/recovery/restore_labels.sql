@@ -66,12 +66,20 @@ CREATE OR REPLACE FUNCTION coldfront._restore_tiers(p_table regclass, p_schema n
 DECLARE
     v_ref     text := coldfront._table_ref(coldfront._lake_name(p_schema), coldfront._cold_tier_name(p_schema, p_name));
     v_foreign name := coldfront._foreign_table_name(p_schema, p_name);
+    v_key     record := coldfront._range_key(p_table);
     v_cold    regclass;
 BEGIN
     SELECT c.oid INTO v_cold FROM pg_inherits JOIN pg_class AS c ON c.oid = inhrelid
      WHERE inhparent = p_table AND c.relkind = 'r'
-       AND EXISTS (SELECT FROM pg_inherits JOIN pg_class AS h ON h.oid = inhrelid
-                    WHERE inhparent = p_table AND (h.relkind, h.relname) = ('p', p_label ->> 'hot_table'));
+       AND c.relpersistence = 'p' AND NOT c.relhasindex AND c.relam = (SELECT oid FROM pg_am WHERE amname = 'heap')
+       AND v_key.key_column = p_label ->> 'time_column'
+       AND EXISTS (SELECT FROM coldfront._leaves(p_table) AS cold, coldfront._leaves(p_table) AS hot
+                     JOIN pg_class AS h ON h.oid = hot.leaf
+                    WHERE cold.leaf = c.oid AND h.relkind = 'p' AND h.relnamespace = c.relnamespace
+                      AND h.oid = to_regclass(format('%I.%I', p_schema, p_label ->> 'hot_table'))
+                      AND cold.lower_bound IS NULL AND cold.upper_bound = hot.lower_bound AND hot.upper_bound IS NULL
+                      AND NOT coldfront._is_below(cold.upper_bound, p_label ->> 'cutoff', v_key.key_type)
+                      AND NOT coldfront._is_below(p_label ->> 'cutoff', cold.upper_bound, v_key.key_type));
     IF v_cold IS NULL OR pg_relation_size(v_cold) > 0 OR coldfront._is_real(v_cold) THEN
         RAISE EXCEPTION 'coldfront: the partitions of % are not the empty tiers that its label describes', p_table
             USING ERRCODE = '55000', HINT = 'Restore the dump without --no-table-access-method.';
@@ -103,7 +111,9 @@ BEGIN
             RAISE EXCEPTION 'coldfront: % cannot be tiered by rows on a member of a mesh', p_table
                 USING ERRCODE = '0A000', HINT = 'Restore it with --no-security-labels, as a heap table.';
         END IF;
-        PERFORM coldfront._time_type(p_table, (p_label ->> 'time_column')::name);
+        -- This fails unless the cutoff is a value of the column's type.
+        PERFORM coldfront._is_below(p_label ->> 'cutoff', p_label ->> 'cutoff',
+                                    coldfront._time_type(p_table, (p_label ->> 'time_column')::name));
         PERFORM coldfront._add_cold_tier(p_table, (p_label ->> 'time_column')::name, p_label ->> 'cutoff');
         PERFORM coldfront._switch_access_method(p_table);
     ELSE
@@ -174,11 +184,39 @@ BEGIN
 END
 $$;
 
+-- Returns the part of a label that an ordinary role may apply, which is what it could also set up by other means.
+CREATE OR REPLACE FUNCTION coldfront._permitted_label(p_table regclass, p_label jsonb, p_role oid) RETURNS jsonb
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_kind     text := p_label ->> 'kind';
+    v_label    jsonb := (p_label - '{maintenance, vectors}'::text[]) #- '{lifecycle, sub_partition_source}';
+    v_obstacle coldfront._obstacle;
+BEGIN
+    IF v_kind IS DISTINCT FROM 'by_partitions' THEN
+        v_label := v_label - 'write_path';
+    END IF;
+    -- Any other lifecycle would outlast its table, and then apply to the next table of that name.
+    IF (v_kind = 'by_rows' AND p_label #>> '{lifecycle, time_column}' IS NOT NULL) IS NOT TRUE
+       AND NOT EXISTS (SELECT FROM pg_class WHERE oid = p_table AND (relkind, relpersistence) = ('p', 'p')) THEN
+        v_label := v_label - 'lifecycle';
+    END IF;
+    SELECT * INTO v_obstacle FROM coldfront._privilege_obstacles(p_table, p_role)
+     WHERE v_kind <> 'decoupled' OR v_label ? 'lifecycle';
+    IF FOUND THEN
+        RAISE WARNING 'coldfront: % is restored with all its rows, but without its tiering', p_table
+            USING DETAIL = coldfront._list_obstacles(ARRAY[v_obstacle]);
+        RETURN v_label - '{kind, lifecycle}'::text[];
+    ELSIF v_label <> p_label THEN
+        RAISE WARNING 'coldfront: % is restored with all its rows, but without some of its ColdFront settings', p_table
+            USING HINT = 'To restore those too, restore the dump as a member of coldfront_admin.';
+    END IF;
+    RETURN v_label;
+END
+$$;
+
 -- Applies a label. Returns false if the table is tiered by partitions and its tiers have not been attached yet.
---
--- Only an administrator may tier or configure a table. For any other role, a decoupled table is restored as
--- CREATE TABLE … USING iceberg would create it, and any other remains a heap table.
-CREATE OR REPLACE FUNCTION coldfront._restore_label(p_table regclass, p_label jsonb, p_is_administrator boolean)
+-- p_role is the restoring role, or NULL for an administrator.
+CREATE OR REPLACE FUNCTION coldfront._restore_label(p_table regclass, p_label jsonb, p_role oid)
     RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
@@ -189,17 +227,12 @@ BEGIN
         RAISE EXCEPTION 'coldfront: the label of % is not one that this release writes', p_table
             USING ERRCODE = '22023', HINT = 'Restore the dump with --no-security-labels, which gives heap tables.';
     END IF;
-    IF NOT p_is_administrator THEN
-        IF p_label ?| '{lifecycle, cutoff, maintenance, vectors, write_path}' THEN
-            RAISE WARNING 'coldfront: % is restored with all its rows, but without its %', p_table,
-                CASE WHEN p_label ?| '{lifecycle, cutoff}' THEN 'tiering' ELSE 'ColdFront settings' END
-                USING HINT = 'To restore those too, restore the dump as a member of coldfront_admin.';
-        END IF;
-        p_label := p_label - '{lifecycle, maintenance, vectors, write_path}'::text[];
-        v_kind := CASE v_kind WHEN 'decoupled' THEN v_kind END;
-    ELSIF v_kind = 'by_partitions' AND (SELECT count(*) FROM pg_inherits WHERE inhparent = p_table) <> 2 THEN
-        PERFORM coldfront._forget_cleaned_table(v_name[1], v_name[2]);
+    IF v_kind = 'by_partitions' AND (SELECT count(*) FROM pg_inherits WHERE inhparent = p_table) <> 2 THEN
+        PERFORM coldfront._forget_cleaned_table(v_name[1], v_name[2]) WHERE p_role IS NULL;
         RETURN false;
+    ELSIF p_role IS NOT NULL THEN
+        p_label := coldfront._permitted_label(p_table, p_label, p_role);
+        v_kind := p_label ->> 'kind';
     END IF;
     IF v_kind IS NOT NULL THEN
         -- No row and no index has been checked against what the lake can store.

@@ -170,7 +170,9 @@ BEGIN
            -- Always quote the names, because PL/pgSQL has more keywords than SQL.
            ARRAY[string_agg('OLD."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
                  string_agg('NEW."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
-                 string_agg(quote_ident(name), ', ' ORDER BY "position")]
+                 string_agg(quote_ident(name), ', ' ORDER BY "position"),
+                 string_agg(format('pg_typeof(NEW."%s")::oid <> %s', replace(name, '"', '""'), type::regtype::oid),
+                            ' OR ')]
       INTO v_names, v_values
       FROM coldfront._columns(v_root);
     EXECUTE format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap',
@@ -187,17 +189,22 @@ BEGIN
         BEGIN
             IF TG_RELID <> ALL (%5$L::oid[]) THEN
                 RETURN NULL;
+            -- A detached partition can be altered. A conversion of its values could run its owner's code.
+            ELSIF %6$s THEN
+                RAISE EXCEPTION 'coldfront: the columns of archived partition %% have changed', TG_RELID::regclass
+                    USING ERRCODE = '55000';
             END IF;
             CASE TG_OP
             WHEN 'INSERT' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (1, %3$s);
             WHEN 'DELETE' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (-1, %2$s);
             WHEN 'UPDATE' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (-1, %2$s), (1, %3$s);
-            ELSE EXECUTE format('INSERT INTO coldfront_archive.capture_%1$s SELECT -1, %%s FROM %%I.%%I',
-                                %4$L, TG_TABLE_SCHEMA, TG_TABLE_NAME);
+            ELSE PERFORM coldfront._run_confined(
+                TG_RELID, format('INSERT INTO coldfront_archive.capture_%1$s SELECT -1, %%s FROM %%I.%%I',
+                                 %4$L, TG_TABLE_SCHEMA, TG_TABLE_NAME));
             END CASE;
             RETURN NULL;
         END
-        $f$, v_id, v_values[1], v_values[2], v_values[3], v_leaves));
+        $f$, v_id, v_values[1], v_values[2], v_values[3], v_leaves, v_values[4]));
     EXECUTE format('REVOKE EXECUTE ON FUNCTION coldfront_archive.capture_%s() FROM PUBLIC', v_id);
     RETURN v_id;
 END

@@ -72,7 +72,7 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront.archive_status()
+CREATE OR REPLACE FUNCTION coldfront._do_archive_status()
     RETURNS TABLE (schema_name name, table_name name, enabled boolean, cutoff text, partitions bigint,
                    due bigint, lag interval, phase text, trouble text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
@@ -82,6 +82,7 @@ DECLARE
     v_key    record;
 BEGIN
     FOR v_config IN SELECT * FROM coldfront.partition_config AS c ORDER BY c.schema_name, c.table_name LOOP
+        CONTINUE WHEN NOT coldfront._is_shown(v_config.schema_name, v_config.table_name);
         schema_name := v_config.schema_name;
         table_name := v_config.table_name;
         enabled := v_config.enabled;

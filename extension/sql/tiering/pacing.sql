@@ -49,8 +49,8 @@ CREATE OR REPLACE FUNCTION coldfront._estimate_first_pass(p_table regclass, p_me
 $$;
 
 -- Extrapolates the time that a running pass by rows still needs from its progress so far. It is NULL in other cases.
--- A monitoring role has no privileges on the tables, and this reads only the progress.
-CREATE OR REPLACE FUNCTION coldfront._time_remaining(p_schema name, p_table name) RETURNS interval
+-- An administrator may have no privileges on the tables, and this reads only the progress.
+CREATE OR REPLACE FUNCTION coldfront._do_time_remaining(p_schema name, p_table name) RETURNS interval
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     WITH tier AS (
         SELECT coalesce(p.bytes_before, pg_total_relation_size(t)) AS bytes, p.started_at, p.phase <> 'done' AS runs,
@@ -68,5 +68,5 @@ CREATE OR REPLACE FUNCTION coldfront._time_remaining(p_schema name, p_table name
           LEFT JOIN coldfront.row_pass AS p ON p.iceberg_table = (coldfront._entry_of(t)).iceberg_table)
     SELECT date_trunc('second', (clock_timestamp() - min(started_at) FILTER (WHERE runs))
                                 * (sum(bytes * (1 - share)) / nullif(sum(bytes * share) FILTER (WHERE runs), 0)))
-      FROM tier;
+      FROM tier WHERE coldfront._is_shown(p_schema, p_table);
 $$;

@@ -118,8 +118,11 @@ BEGIN
             END IF;
         END LOOP;
     END IF;
+    PERFORM coldfront._share_relation(v_part);
     PERFORM coldfront._freeze_rollups(v_config.schema_name, v_config.table_name, v_expiry, v_part, v_below);
-    IF coldfront._is_referenced(v_config.schema_name, v_config.table_name) THEN
+    -- The actions of a rule must not write to other tables without their triggers and foreign keys.
+    IF coldfront._is_referenced(v_config.schema_name, v_config.table_name)
+       OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class = v_part AND ev_type = '4' AND ev_enabled IN ('A', 'R')) THEN
         PERFORM set_config('session_replication_role', 'origin', true);
         -- A security-restricted operation cannot defer a trigger.
         SET CONSTRAINTS ALL IMMEDIATE;

@@ -175,7 +175,7 @@ BEGIN
                   p_table, string_agg(quote_ident(name), ', '), v_rows)
       INTO v_insert FROM coldfront._columns(p_table) WHERE NOT generated;
     -- No check can wait until the table has changed its access method, and triggers expect the usual path.
-    SET CONSTRAINTS ALL IMMEDIATE;
+    PERFORM coldfront._as_owner(p_table, 'SET CONSTRAINTS ALL IMMEDIATE');
     SET LOCAL search_path TO DEFAULT;
     PERFORM coldfront._as_owner(p_table, v_insert);
 EXCEPTION WHEN integrity_constraint_violation THEN

@@ -175,7 +175,7 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE PROCEDURE coldfront.tier_table(
+CREATE OR REPLACE PROCEDURE coldfront._do_tier_table(
     relation regclass, time_column name DEFAULT NULL, hot_period interval DEFAULT NULL,
     retention_period interval DEFAULT NULL, time_unit text DEFAULT NULL, method text DEFAULT NULL,
     period text DEFAULT NULL, premake integer DEFAULT NULL, dry_run boolean DEFAULT false, sort_by text DEFAULT NULL)
@@ -196,6 +196,9 @@ DECLARE
     v_due_share float8;
     v_proposal  text;
 BEGIN
+    PERFORM coldfront._check_may_tier(relation, coldfront._ordinary_caller());
+    -- The table may have been renamed before that check locked it.
+    v_config := coldfront._own_lifecycle(relation);
     IF v_method NOT IN ('partitions', 'rows') THEN
         RAISE EXCEPTION 'coldfront: invalid method "%"', method
             USING ERRCODE = '22023', HINT = 'Valid methods are partitions and rows.';
@@ -283,12 +286,22 @@ BEGIN
                           ELSE 'Turn coldfront.auto_maintenance on, or run coldfront-archiver, to move the rows.' END;
 END
 $$;
+
+-- The public procedure has the same arguments. See table/owner_calls.sql.
+DO $$
+BEGIN
+    EXECUTE pg_catalog.format(
+        'CREATE OR REPLACE PROCEDURE coldfront.tier_table(%s) LANGUAGE c SET search_path = pg_catalog, pg_temp '
+        'AS ''MODULE_PATHNAME'', ''coldfront_owner_call''',
+        pg_catalog.pg_get_function_arguments('coldfront._do_tier_table'::regproc));
+END
+$$;
 COMMENT ON PROCEDURE coldfront.tier_table IS
     'Keeps the recent rows of a table in PostgreSQL, and moves the others to Iceberg in the background';
 
--- A monitoring role has no privileges on the tables.
+-- An administrator may have no privileges on the tables.
 -- This function takes no arguments, changes nothing and runs no code that a user defined.
-CREATE OR REPLACE FUNCTION coldfront._read_tiering_progress()
+CREATE OR REPLACE FUNCTION coldfront._do_read_tiering_progress()
     RETURNS TABLE (schema_name name, table_name name, method text, phase text, percent_done numeric, rows_moved bigint,
                    bytes_before bigint, heap_bytes bigint, cutoff text, last_pass timestamptz, trouble text)
     LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

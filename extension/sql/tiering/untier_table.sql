@@ -46,7 +46,7 @@ END
 $$;
 
 -- Ends tiering in the caller's transaction.
-CREATE OR REPLACE FUNCTION coldfront._untier_at_once(p_table regclass) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._do_untier_at_once(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._lifecycle_to_end(p_table);
@@ -85,7 +85,7 @@ $$;
 
 -- The rows of a lost tier can be brought back for as long as the engine has them in its cache, but only by a rewrite.
 -- Batches, and the restore of partitions, commit to the lake. Returns false if no tier is lost.
-CREATE OR REPLACE FUNCTION coldfront._untier_if_lost(p_table regclass) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._do_untier_if_lost(p_table regclass) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._lifecycle_to_end(p_table);
@@ -105,7 +105,7 @@ END
 $$;
 
 -- Returns whether the rows can come back in batches, and if so, stops the archiver.
-CREATE OR REPLACE FUNCTION coldfront._begin_untiering(p_table regclass) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._do_begin_untiering(p_table regclass) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._lifecycle_to_end(p_table);
@@ -127,7 +127,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._try_untier_step(p_table regclass) RETURNS float8
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
-    v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
+    v_config coldfront.partition_config := coldfront._lifecycle_to_end(p_table);
     v_began  timestamptz := clock_timestamp();
     v_tier   regclass;
     v_batch  record;
@@ -137,6 +137,9 @@ BEGIN
     IF v_config.enabled THEN
         RAISE EXCEPTION 'coldfront: the lifecycle of % was enabled again, so the table stays tiered', p_table
             USING ERRCODE = '55000';
+    -- An owner can call a step without the checks that precede it in untier_table().
+    ELSIF coldfront._kind(coldfront._entry_of(p_table)) = 'by_partitions' THEN
+        RAISE EXCEPTION 'coldfront: % is not tiered by rows', p_table USING ERRCODE = '55000';
     ELSIF NOT pg_try_advisory_xact_lock(coldfront._archiver_key(p_table)) THEN
         RAISE EXCEPTION 'coldfront: the archiver is working on %', p_table USING ERRCODE = '55P03';
     END IF;
@@ -178,8 +181,8 @@ END
 $$;
 
 -- Like _try_untier_step, but asks for a pause while it is blocked, until the session's lock_timeout has passed.
-CREATE OR REPLACE FUNCTION coldfront._untier_step(p_table regclass, INOUT blocked_since timestamptz,
-                                                  INOUT has_told boolean, OUT pause_s float8)
+CREATE OR REPLACE FUNCTION coldfront._do_untier_step(p_table regclass, INOUT blocked_since timestamptz,
+                                                     INOUT has_told boolean, OUT pause_s float8)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     pause_s := coldfront._try_untier_step(p_table);

@@ -3,7 +3,7 @@
 use coldfront_core::sqlstate;
 use pgrx::{FromDatum, IntoDatum, Spi, datum::DatumWithOid, pg_sys};
 
-use super::guard;
+use super::{confinement, guard};
 use crate::{
     error::{Error, OrRaise},
     pg::{catalog, privilege},
@@ -23,6 +23,7 @@ pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, ot
             if rows.is_empty() || T::type_oid() == pg_sys::VOIDOID { Ok(None) } else { rows.first().get_one::<T>() }
         })
     };
+    let run = || confinement::to(catalog::owner(table), run);
     guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(|error| failed(table, &error)).or_raise()
 }
 

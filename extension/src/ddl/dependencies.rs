@@ -35,7 +35,7 @@ impl Object {
     }
 
     /// Returns the objects that depend on this one, each with the type of its dependency.
-    fn dependents(self) -> Vec<(Self, u8)> {
+    pub fn dependents(self) -> Vec<(Self, u8)> {
         self.neighbors(
             REFERENCE_INDEX,
             [c"refclassid", c"refobjid", c"refobjsubid"],

@@ -68,19 +68,24 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
         refuse_unrestorable(statement);
         add_cold_rows(plan);
         skip_empty_part(plan);
-        if !is_restoring() {
+        if !restore::is_restoring_as_any_role() {
             return false;
         }
         restore::delay_first_passes();
+        let only_drops = (*statement).type_ == NodeTag::T_AlterTableStmt
+            && only_drops_parts(statement.cast())
+            && !alters_view(statement.cast());
+        if only_drops && drops_inherited_key(statement.cast()) {
+            (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+            return true;
+        }
+        if !is_restoring() {
+            return false;
+        }
         match (*statement).type_ {
             NodeTag::T_CopyStmt => filter_rows(plan),
             NodeTag::T_DropStmt => drop_object(plan),
-            NodeTag::T_AlterTableStmt if only_drops_parts(statement.cast()) && !alters_view(statement.cast()) => {
-                if drops_inherited_key(statement.cast()) {
-                    (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
-                }
-                true
-            }
+            NodeTag::T_AlterTableStmt => only_drops,
             NodeTag::T_CreateStmt => {
                 refuse_renamed(statement.cast());
                 false
@@ -387,7 +392,8 @@ unsafe fn drops_inherited_key(statement: *mut pg_sys::AlterTableStmt) -> bool {
         let [command] = node::members::<pg_sys::AlterTableCmd>((*statement).cmds)[..] else { return false };
         [catalog::resolve((*statement).relation).into(), catalog::text((*command).name).into()]
     };
-    matches!(Spi::get_one_with_args("SELECT coldfront._is_inherited_key($1, $2)", &arguments), Ok(Some(true)))
+    let ask = || Spi::get_one_with_args("SELECT coldfront._is_inherited_key($1, $2)", &arguments);
+    matches!(privilege::as_bootstrap_superuser(ask), Ok(Some(true)))
 }
 
 fn call(function: &str, relation: pg_sys::Oid) -> Option<String> {

@@ -44,6 +44,12 @@ pub fn while_suspended<T>(f: impl FnOnce() -> T) -> T {
     f()
 }
 
+/// Runs `f`, which is a user's code, with the guards enabled.
+pub fn while_enforced<T>(f: impl FnOnce() -> T) -> T {
+    let _suspension = Suspension(IS_SUSPENDED.replace(false));
+    f()
+}
+
 /// Raises an error if a registered relation is dropped by any means, including CASCADE and DROP OWNED.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: *mut std::ffi::c_void) {
@@ -118,7 +124,11 @@ fn delete_lifecycle(relation: pg_sys::Oid) {
     let (schema, table) = catalog::schema_and_name(relation);
     let query = include_str!("../../sql/query/lifecycle_drop.sql");
     let names = [schema.into(), table.into()];
-    privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &names))
+    // A database that has not been updated lacks the function.
+    let note = catalog::installed_function(c"_note_former_lifecycle", &[pg_sys::TEXTOID; 2])
+        .map(|_| "SELECT coldfront._note_former_lifecycle($1, $2)");
+    let run = || note.into_iter().chain([query]).try_for_each(|query| Spi::run_with_args(query, &names));
+    privilege::as_bootstrap_superuser(run)
         .map_err(|e| {
             Error::value("XX000", format!("coldfront: could not remove the lifecycle of the dropped table: {e}"))
         })

@@ -6,6 +6,7 @@ mod analyze;
 pub mod base_names;
 mod call;
 mod column_defaults;
+pub mod confinement;
 mod copy;
 pub mod copy_cold;
 mod dependencies;

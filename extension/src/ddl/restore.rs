@@ -19,17 +19,21 @@ thread_local! {
 
 /// Whether an administrator is running the output of pg_dump, which does not check function bodies.
 pub fn is_restoring() -> bool {
+    is_restoring_as_any_role() && privilege::is_administrator()
+}
+
+/// Like [`is_restoring`], but any role can claim this, so no check may be skipped because of it.
+pub fn is_restoring_as_any_role() -> bool {
     table::is_loading_dump()
         // pg_upgrade creates the objects of the extension one by one, and restores no rows.
         && !config::is_binary_upgrade()
-        && privilege::is_administrator()
         && catalog::relation_oid("coldfront", "restore_step") != 0
 }
 
-/// Like [`is_restoring`], for the hook that runs a COPY FROM.
+/// Like [`is_restoring_as_any_role`], for the hook that runs a COPY FROM.
 #[pg_guard]
 pub extern "C-unwind" fn loads_rows() -> bool {
-    is_restoring()
+    is_restoring_as_any_role()
 }
 
 /// Keeps the archiver away from restored tables until this session ends.

@@ -60,7 +60,8 @@ fn apply(table: pg_sys::Oid, label: String) {
         .raise();
     }
     locks::relation_xact(table);
-    let arguments = [label.as_str().into(), privilege::is_administrator().into()];
+    let ordinary_role = (!privilege::is_administrator()).then(privilege::current_user);
+    let arguments = [label.as_str().into(), ordinary_role.into()];
     let is_applied = xact::with_snapshot(|| {
         extension_version::check().or_raise();
         call(table, "SELECT coldfront._restore_label($1::pg_catalog.regclass, $2::pg_catalog.jsonb, $3)", &arguments)

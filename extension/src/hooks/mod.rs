@@ -10,6 +10,7 @@ mod decoding;
 mod executor_end;
 mod executor_run;
 mod executor_start;
+mod function_calls;
 mod log_mask;
 mod object_access;
 mod parse_analysis;
@@ -30,6 +31,7 @@ pub fn install() {
     executor_end::install();
     utility::install();
     object_access::install();
+    function_calls::install();
     transaction::install();
     decoding::install();
     log_mask::install();

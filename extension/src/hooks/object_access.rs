@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables::may_be_open,
-    ddl::{guard, indexes, real_tables, types},
+    ddl::{confinement, guard, indexes, real_tables, types},
     delta::bulk,
     rollup,
 };
@@ -43,6 +43,9 @@ unsafe extern "C-unwind" fn object_access(
         }
         if let Some(previous) = PREVIOUS {
             previous(access, class, object, sub_object, argument);
+        }
+        if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE && confinement::is_active() {
+            confinement::note_execution(object);
         }
     }
 }

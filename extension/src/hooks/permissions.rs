@@ -10,6 +10,7 @@ use pgrx::{PgList, pg_guard, pg_sys};
 
 use crate::{
     catalog::table::Table,
+    ddl::confinement,
     error::{Error, OrRaise},
     pg::{catalog, partition, privilege},
     rollup,
@@ -110,6 +111,7 @@ unsafe extern "C-unwind" fn check(tables: *mut pg_sys::List, accesses: *mut pg_s
                     or call coldfront.grant_maintenance() for the role of the archiver and the compactor.";
         let (entries, list) = (PgList::from_pg(tables), PgList::<pg_sys::RTEPermissionInfo>::from_pg(accesses));
         let denied = (entries.iter_ptr().find_map(|entry| bypass_of_policies(entry, accesses)))
+            .or_else(|| entries.iter_ptr().find_map(|entry| confinement::denial(&*entry)))
             .or_else(|| list.iter_ptr().find_map(|access| rollup::access::denial_of(&*access)))
             .or_else(|| list.iter_ptr().find(|access| is_denied(&**access)).map(|access| denial(&*access, hint)));
         match (denied, PREVIOUS) {

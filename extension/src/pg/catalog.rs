@@ -222,6 +222,15 @@ pub fn internal_type_name(type_oid: pg_sys::Oid) -> String {
     }
 }
 
+/// Returns the owner of a function, or an invalid OID if the function does not exist.
+pub fn function_owner(function: pg_sys::Oid) -> pg_sys::Oid {
+    let (cache, unused) = (pg_sys::SysCacheIdentifier::PROCOID as i32, pg_sys::Datum::null());
+    // SAFETY: the cache has one key, and the column is an OID that is never null.
+    unsafe {
+        pg_sys::GetSysCacheOid(cache, pg_sys::Anum_pg_proc_proowner as i16, function.into(), unused, unused, unused)
+    }
+}
+
 /// Whether a function is user-defined and written in SQL, so that the planner may replace a call by its body.
 pub fn may_be_inlined(function: pg_sys::Oid) -> bool {
     const SQL_LANGUAGE: pg_sys::Oid = pg_sys::Oid::from_u32(14);

@@ -130,15 +130,24 @@ pub fn is_superuser() -> bool {
 
 /// Whether the current user is a superuser or has the privileges of `coldfront_admin`.
 pub fn is_administrator() -> bool {
-    has_role(c"coldfront_admin")
+    is_administrator_role(current_user())
+}
+
+/// Like [`is_administrator`], for any role.
+pub fn is_administrator_role(user: pg_sys::Oid) -> bool {
+    is_member(user, c"coldfront_admin")
 }
 
 /// Whether the current user is a superuser or has the privileges of a role, which need not exist.
 pub fn has_role(name: &std::ffi::CStr) -> bool {
+    is_member(current_user(), name)
+}
+
+fn is_member(user: pg_sys::Oid, name: &std::ffi::CStr) -> bool {
     // SAFETY: the name is a valid C string, and a missing role gives InvalidOid.
     unsafe {
         let role = pg_sys::get_role_oid(name.as_ptr(), true);
-        pg_sys::superuser() || role != pg_sys::InvalidOid && pg_sys::has_privs_of_role(current_user(), role)
+        pg_sys::superuser_arg(user) || role != pg_sys::InvalidOid && pg_sys::has_privs_of_role(user, role)
     }
 }
 

@@ -21,6 +21,16 @@ pub fn suppressed<T>(f: impl FnOnce() -> T) -> T {
     }
 }
 
+/// Runs `f`, which is a user's code, so that its statements fire triggers and check foreign keys as usual.
+pub fn enforced<T>(f: impl FnOnce() -> T) -> T {
+    // SAFETY: both variables live as long as the process, which has a single thread.
+    unsafe {
+        let is_replica = pg_sys::SessionReplicationRole == pg_sys::SESSION_REPLICATION_ROLE_REPLICA as i32;
+        let origin = is_replica.then_some((c"session_replication_role", c"origin"));
+        super::config::with_settings(origin, || with_value(ARE_SUPPRESSED.with(Cell::as_ptr), false, f))
+    }
+}
+
 /// Returns the triggers of a table that the running statement may fire.
 ///
 /// # Safety

@@ -15,6 +15,7 @@ mod heap_part;
 mod history;
 mod indexes;
 mod locks;
+mod owner_calls;
 mod publication;
 mod replication;
 mod rollups;

@@ -28,7 +28,8 @@ fn _move_cutoff(table: pg_sys::Oid, cutoff: &str) {
             let bound = if part == hot { (*bounds).lowerdatums } else { (*bounds).upperdatums };
             let value = &mut *partition::first_value(bound).expect("the partitions meet at the cutoff");
             let (mut input, mut parameter) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
-            pg_sys::getTypeInputInfo(value.consttype, &raw mut input, &raw mut parameter);
+            // The constraints of a domain are its owner's code, and need not hold for a bound.
+            pg_sys::getTypeInputInfo(pg_sys::getBaseType(value.consttype), &raw mut input, &raw mut parameter);
             let former = value.constvalue;
             value.constvalue = pg_sys::OidInputFunctionCall(input, node::c_string(cutoff), parameter, -1);
             if part == cold {

@@ -1,0 +1,31 @@
+-- Keeps the code of a table's owner from running with the archiver's privileges. See extension/src/ddl/confinement.rs.
+
+CREATE OR REPLACE FUNCTION coldfront._confine_session(p_role oid, p_reads_source boolean) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_confine_session_wrapper';
+
+-- Each session of the archiver calls this before it touches a table.
+CREATE OR REPLACE FUNCTION coldfront._work_on(p_schema text, p_table text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._confine_session(c.relowner, p.sub_partition_source IS NOT NULL)
+       FROM pg_class AS c
+       JOIN pg_namespace AS n ON n.oid = c.relnamespace
+       LEFT JOIN coldfront.partition_config AS p ON (p.schema_name, p.table_name) = (n.nspname, c.relname)
+      WHERE (n.nspname, c.relname) = (p_schema::name, p_table::name);
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: relation %.% does not exist', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '42P01';
+    END IF;
+END
+$$;
+
+-- Runs one statement on a table in that way, in any session. Only administrators may call this.
+CREATE OR REPLACE FUNCTION coldfront._run_confined(p_table regclass, p_statement text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_call';
+
+CREATE OR REPLACE FUNCTION coldfront._do_run_confined(p_table regclass, p_statement text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    EXECUTE p_statement;
+END
+$$;

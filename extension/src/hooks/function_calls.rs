@@ -1,0 +1,43 @@
+//! The function manager's hooks, which confine the functions of ordinary roles during privileged work.
+
+use pgrx::pg_sys::{self, FmgrHookEventType};
+
+use crate::ddl::confinement;
+
+static mut PREVIOUS_NEED: pg_sys::needs_fmgr_hook_type = None;
+static mut PREVIOUS_EVENT: pg_sys::fmgr_hook_type = None;
+
+/// Runs when a function that is not built in is looked up or inlined.
+unsafe extern "C-unwind" fn needs_events(function: pg_sys::Oid) -> bool {
+    (confinement::is_active() && confinement::must_intercept(function))
+        // SAFETY: the previous hook does not change after the preload.
+        || unsafe { PREVIOUS_NEED.is_some_and(|previous| previous(function)) }
+}
+
+/// Runs around each call of such a function, and of any with SECURITY DEFINER or a SET clause.
+unsafe extern "C-unwind" fn on_event(
+    event: FmgrHookEventType::Type,
+    function: *mut pg_sys::FmgrInfo,
+    private: *mut pg_sys::Datum,
+) {
+    // SAFETY: PostgreSQL passes valid arguments, and reports any failure after the start as FHET_ABORT.
+    unsafe {
+        if let Some(previous) = PREVIOUS_EVENT {
+            previous(event, function, private);
+        }
+        match event {
+            FmgrHookEventType::FHET_START if confinement::is_active() => confinement::intercept(function),
+            FmgrHookEventType::FHET_ABORT => confinement::cancel_interception(&mut *function),
+            _ => {}
+        }
+    }
+}
+
+pub fn install() {
+    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+    unsafe {
+        (PREVIOUS_NEED, PREVIOUS_EVENT) = (pg_sys::needs_fmgr_hook, pg_sys::fmgr_hook);
+        pg_sys::needs_fmgr_hook = Some(needs_events);
+        pg_sys::fmgr_hook = Some(on_event);
+    }
+}

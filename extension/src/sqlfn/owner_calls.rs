@@ -1,0 +1,110 @@
+//! The entry points through which an ordinary role manages and watches its own tables.
+//!
+//! A routine `name` or `_name` that is declared with one of the two symbols here passes its arguments to `_do_name`,
+//! which has the same signature. Unlike SECURITY DEFINER, this knows the caller, and confines the caller's code.
+
+use std::{cell::Cell, ffi::CString};
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    PgMemoryContexts, pg_extern, pg_guard,
+    pg_sys::{self, Datum, FunctionCallInfo, Oid},
+};
+
+use super::tier_changes::require_ownership;
+use crate::{
+    ddl::confinement,
+    error::Error,
+    pg::{catalog, config, privilege},
+};
+
+thread_local! {
+    static ORDINARY_CALLER: Cell<Option<Oid>> = const { Cell::new(None) };
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_owner_call() -> &'static pg_sys::Pg_finfo_record {
+    &super::VERSION_1
+}
+
+/// Serves a routine whose first argument is a relation. Any caller but an administrator must own it.
+#[unsafe(no_mangle)]
+#[pg_guard]
+pub unsafe extern "C-unwind" fn coldfront_owner_call(call: FunctionCallInfo) -> Datum {
+    // SAFETY: the first argument is a regclass or NULL.
+    let relation = unsafe { pgrx::pg_getarg::<Oid>(call, 0) }.unwrap_or_default();
+    if !privilege::is_administrator() {
+        if catalog::owner(relation) == Oid::INVALID {
+            Error::value("42809", "coldfront: the first argument is not an existing relation").raise();
+        }
+        require_ownership(relation);
+    }
+    // SAFETY: PostgreSQL has made the call.
+    confinement::to(catalog::owner(relation), || unsafe { forward(call) })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn pg_finfo_coldfront_owner_report() -> &'static pg_sys::Pg_finfo_record {
+    &super::VERSION_1
+}
+
+/// Serves a routine that reports on several tables. It must leave out those that `coldfront._is_shown()` rejects.
+#[unsafe(no_mangle)]
+#[pg_guard]
+pub unsafe extern "C-unwind" fn coldfront_owner_report(call: FunctionCallInfo) -> Datum {
+    // SAFETY: PostgreSQL has made the call.
+    confinement::to(privilege::current_user(), || unsafe { forward(call) })
+}
+
+/// Calls the implementation, which for an ordinary role runs as a superuser.
+///
+/// # Safety
+/// `call` is a valid call of an entry point.
+unsafe fn forward(call: FunctionCallInfo) -> Datum {
+    // SAFETY: the implementation has the entry point's signature. The call gets its own FmgrInfo back in any case.
+    unsafe {
+        let target = implementation(&mut *(*call).flinfo);
+        let address = (*target).fn_addr.expect("a function has an address");
+        let invoke = || pg_sys::ffi::pg_guard_ffi_boundary(|| address(call));
+        let run = || config::with_value(&raw mut (*call).flinfo, target, invoke);
+        if privilege::is_administrator() {
+            return run();
+        }
+        let caller = Some(privilege::current_user());
+        config::with_value(ORDINARY_CALLER.with(Cell::as_ptr), caller, || privilege::as_bootstrap_superuser(run))
+    }
+}
+
+/// Looks up the implementation once, because one that returns a set keeps its state there between calls.
+///
+/// # Safety
+/// `entry` belongs to an entry point that is being called.
+unsafe fn implementation(entry: &mut pg_sys::FmgrInfo) -> *mut pg_sys::FmgrInfo {
+    if entry.fn_extra.is_null() {
+        // SAFETY: the entry point exists, and the new FmgrInfo lives in the same memory context as its own.
+        unsafe {
+            let (mut types, mut count) = (std::ptr::null_mut(), 0);
+            pg_sys::get_func_signature(entry.fn_oid, &raw mut types, &raw mut count);
+            let name = format!("_do_{}", catalog::text(pg_sys::get_func_name(entry.fn_oid)).trim_start_matches('_'));
+            let find =
+                |name: CString| catalog::installed_function(&name, std::slice::from_raw_parts(types, count as usize));
+            let Some(function) = CString::new(name.as_str()).ok().and_then(find) else {
+                Error::value(sqlstate::INTERNAL, format!("coldfront: internal function {name} is missing")).raise()
+            };
+            let target = PgMemoryContexts::For(entry.fn_mcxt).palloc0_struct::<pg_sys::FmgrInfo>();
+            pg_sys::fmgr_info_cxt(function, target, entry.fn_mcxt);
+            entry.fn_extra = target.cast();
+        }
+    }
+    entry.fn_extra.cast()
+}
+
+#[pg_extern]
+fn _ordinary_caller() -> Option<Oid> {
+    ORDINARY_CALLER.get()
+}
+
+#[pg_extern]
+fn _confine_session(role: Oid, reads_source: bool) {
+    confinement::confine_session(role, reads_source);
+}

@@ -1,0 +1,216 @@
+"""An ordinary role tiers, watches, restores and untiers its own tables, and gains nothing else by that."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import subprocess
+
+import psycopg
+import pytest
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from probe import describe, fails
+from stack import PG_HOME, wait_until
+
+pytestmark = pytest.mark.coldfront
+DENIED = "42501"
+NUMBERS = itertools.count()
+METHODS = ["rows", "partitions"]
+TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')"
+REPORTS = ["tiering_progress", "stat_relations", "index_status", "archive_status()"]
+# Each function fails if it has more privileges than its owner, and tries to leave a setting behind.
+OWN_CODE = """
+    CREATE FUNCTION one(int) RETURNS int IMMUTABLE LANGUAGE plpgsql SET work_mem = '5MB' AS $$BEGIN
+        ASSERT current_user = 'app', 'runs as ' || current_user;
+        ASSERT current_setting('session_replication_role') = 'origin';
+        IF session_user <> 'app' THEN PERFORM set_config('default_transaction_read_only', 'on', false); END IF;
+        RETURN 1; END$$;
+    CREATE FUNCTION in_sql() RETURNS int IMMUTABLE RETURN 1 / (current_user = 'app')::int;
+    CREATE FUNCTION above(a int, b int) RETURNS boolean IMMUTABLE RETURN a > b * in_sql();
+    CREATE OPERATOR >>> (FUNCTION = above, LEFTARG = int, RIGHTARG = int, RESTRICT = scalargtsel);
+    CREATE FUNCTION fired() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN ASSERT current_user = 'app'; RETURN NULL; END$$;
+    CREATE DOMAIN mine AS int CHECK (current_user = 'app');
+    ALTER TABLE t ADD d mine DEFAULT one(0), ADD ds mine[] DEFAULT '{1}', ADD CHECK (id >= one(0)),
+        ADD g int GENERATED ALWAYS AS (id + one(0)) STORED, ADD h mine[] GENERATED ALWAYS AS ('{1}') STORED;
+    CREATE INDEX ON t ((id + one(0)), one(id)); CREATE INDEX ON t (ts) WHERE id >>> in_sql();
+    CREATE STATISTICS s ON (id * one(0)) FROM t; ANALYZE t;
+    CREATE TRIGGER fired AFTER INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION fired();
+    CREATE POLICY p ON t USING (one(id) = 1); ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"""
+
+
+@pytest.fixture(scope="module")
+def bare():
+    settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.auto_maintenance": "off", "coldfront.maintenance_naptime": "1s"}
+    with Bare(SCRATCH / f"owners-{os.getpid()}", **settings) as made:
+        with made.connect() as db:
+            db.execute(f"CREATE ROLE app LOGIN; CREATE ROLE other LOGIN; GRANT CREATE ON DATABASE {db.info.dbname} TO app")
+        yield made
+
+
+@pytest.fixture
+def schema(bare):
+    name = f"s{next(NUMBERS)}"
+    with bare.connect(user="app") as db:
+        db.execute(f"CREATE SCHEMA {name}; GRANT ALL ON SCHEMA {name} TO other")
+        yield name
+        db.execute(f"DROP SCHEMA {name} CASCADE")
+
+
+def connect(bare: Bare, schema: str, **options: str) -> psycopg.Connection:
+    return bare.connect(options=f"-c search_path={schema}", prepare_threshold=None, **options)
+
+
+@pytest.fixture
+def db(bare, schema):
+    with connect(bare, schema, user="app") as connection:
+        yield connection
+
+
+@pytest.fixture
+def superuser(bare, schema):
+    with connect(bare, schema) as connection:
+        yield connection
+
+
+def create(db: psycopg.Connection, method: str) -> None:
+    """Creates 40 rows, of which 30 are old."""
+    db.execute(f"CREATE TABLE t (id int, ts timestamptz, PRIMARY KEY (id, ts)) {'PARTITION BY RANGE (ts)' * (method == 'partitions')}")
+    if method == "partitions":
+        db.execute("CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01')")
+        db.execute("CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2021-01-01') TO (MAXVALUE)")
+    db.execute("INSERT INTO t SELECT i, CASE WHEN i <= 30 THEN '2020-12-10' ELSE now() END FROM generate_series(1, 40) AS i")
+
+
+def value(db: psycopg.Connection, query: str):
+    return db.execute(query).fetchone()[0]
+
+
+def cold_rows(db: psycopg.Connection) -> int:
+    return value(db, "SELECT lake_rows FROM coldfront.table_size('t')")
+
+
+def shown(db: psycopg.Connection) -> list[int]:
+    return [value(db, f"SELECT count(*) FROM coldfront.{report}") for report in REPORTS]
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_an_owner_follows_the_guide(bare, db, superuser, method):
+    create(db, method)
+    db.execute(TIER.replace(")", ", dry_run => true)"))
+    assert shown(db) == [0, 0, 0, 0]
+    db.execute(TIER)
+    superuser.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+    superuser.execute("SELECT pg_reload_conf()")
+    try:
+        wait_until("the pass", lambda: value(db, "SELECT phase FROM coldfront.tiering_progress") == "done", tail=bare.pg.log)
+    finally:
+        superuser.execute("ALTER SYSTEM SET coldfront.auto_maintenance = off")
+        superuser.execute("SELECT pg_reload_conf()")
+    assert (cold_rows(db), shown(db), value(db, "SELECT method FROM coldfront.tiering_progress")) == (30, [1, 1, 1, 1], method)
+    db.execute("DELETE FROM t WHERE id = 1")
+    if method == "rows":
+        assert value(db, "SELECT coldfront.drain('t')") == 1
+    assert value(db, "SELECT coldfront.prewarm('t') >= 0 AND coldfront.prewarm('t_pkey') > 0")
+    db.execute("CALL coldfront.tier_table('t', hot_period => '60 days')")
+    assert value(db, "SELECT hot_period::text FROM coldfront.partition_config") == "60 days"
+    db.execute("CALL coldfront.untier_table('t')")
+    assert (value(db, "SELECT count(*) FROM t"), shown(db)) == (39, [0, 0, 0, 0])
+    assert value(db, "SELECT bool_and(tableowner = current_user) FROM pg_tables WHERE schemaname = current_schema")
+
+
+def test_another_role_neither_sees_nor_changes_the_tiering(bare, schema, db):
+    create(db, "rows")
+    db.execute(f"{TIER}; GRANT ALL ON t TO other")
+    calls = ["drain('t')", "prewarm('t')", "prewarm('t_pkey')", "_untier_if_lost('t')", "_untier_at_once('t')", "_begin_untiering('t')"]
+    calls += ["_untier_step('t', NULL, false)", "_do_drain('t')"]
+    with connect(bare, schema, user="other") as other:
+        for statement in TIER, "CALL coldfront.untier_table('t')", *(f"SELECT coldfront.{call}" for call in calls):
+            fails(other, statement, DENIED)
+        fails(other, "SELECT coldfront.drain(NULL)", "42809")
+        assert shown(other) == [0, 0, 0, 0]
+    fails(db, "SELECT coldfront._run_confined('t', 'SELECT')", DENIED)
+    fails(db, "CALL coldfront.tier_table('t', method => 'none')", "22023")
+    assert value(db, "SELECT current_user") == "app"
+
+
+def test_tiering_needs_the_right_to_create_tables_and_all_partitions(db, superuser, schema):
+    create(db, "partitions")
+    db.execute(f"REVOKE CREATE ON SCHEMA {schema} FROM app")
+    assert f"GRANT CREATE ON SCHEMA {schema} TO app" in describe(fails(db, TIER, DENIED))
+    superuser.execute(f"GRANT CREATE ON SCHEMA {schema} TO app; ALTER TABLE t_old OWNER TO other")
+    assert f"does not own {schema}.t_old" in describe(fails(db, TIER, DENIED))
+
+
+@pytest.mark.parametrize(("method", "first_pass_size"), [("rows", -1), ("rows", 0), ("partitions", -1)])
+def test_the_owner_s_code_runs_as_the_owner(bare, schema, db, superuser, method, first_pass_size, tmp_path):
+    def call(statement: str) -> None:
+        # A session remembers the index expressions that it has folded.
+        with connect(bare, schema, user="app") as fresh:
+            fresh.execute(statement)
+
+    create(db, method)
+    db.execute(OWN_CODE)
+    superuser.execute(f"ALTER ROLE app SET coldfront.first_pass_min_size = {first_pass_size}")
+    call(TIER.replace(")", ", dry_run => true)"))
+    call(TIER)
+    superuser.execute("ALTER ROLE app RESET ALL")
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    db.execute("UPDATE t SET ts = '1990-01-01' WHERE id = 1")
+    if method == "rows":
+        call("SELECT coldfront.drain('t')")
+    call("SELECT coldfront.prewarm(indexrelid) FROM coldfront.index_status WHERE state <> 'unsupported'")
+    call("CALL coldfront.tier_table('t', retention_period => '30 years')")
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    assert cold_rows(superuser) >= 29
+    call("CALL coldfront.untier_table('t')")
+    assert value(db, "SELECT count(*) FROM t") == 39
+
+
+def test_an_index_on_an_inlined_function_still_matches(bare, schema, db):
+    create(db, "rows")
+    db.execute("CREATE FUNCTION twice(a int) RETURNS int IMMUTABLE RETURN a * 2; CREATE UNIQUE INDEX ON t (twice(id))")
+    with connect(bare, schema, user="app") as fresh:
+        fresh.execute(TIER.replace(")", ", dry_run => true)"))
+        assert fresh.execute("INSERT INTO t VALUES (1, now()) ON CONFLICT (twice(id)) DO NOTHING").rowcount == 0
+
+
+def test_privileged_steps_refuse_code_that_needs_no_function(db, superuser, schema):
+    create(db, "rows")
+    db.execute("CREATE DOMAIN d AS int CHECK (query_to_xml('SELECT', true, true, '') IS NOT NULL); CREATE VIEW v AS SELECT 1")
+    superuser.execute(f"SELECT coldfront._work_on('{schema}', 't')")
+    assert "calls query_to_xml()" in describe(fails(superuser, "SELECT '{1}'::d[]", DENIED))
+    assert "is not a table" in describe(fails(superuser, "TABLE v", DENIED))
+    db.execute("CREATE FUNCTION who() RETURNS name RETURN current_user; ALTER FUNCTION who SET role = other")
+    assert value(superuser, "SELECT who()") == "app"
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_an_owner_s_dump_comes_back_tiered(bare, schema, db, method, tmp_path):
+    def run(program: str, *arguments: str) -> None:
+        done = subprocess.run([PG_HOME / "bin" / program, "-d", db.info.dsn, *arguments], capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+
+    create(db, method)
+    db.execute(TIER)
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    queries = "TABLE t ORDER BY id", "SELECT method, cutoff FROM coldfront.tiering_progress"
+    before = [db.execute(query).fetchall() for query in queries]
+    run("pg_dump", "-Fc", f"--schema={schema}", f"--file={tmp_path}/dump")
+    run("pg_restore", "--clean", "--if-exists", "--jobs=2", f"{tmp_path}/dump")
+    assert [db.execute(query).fetchall() for query in queries] == before
+    assert cold_rows(db) == 30
+
+
+def test_a_label_gives_an_owner_no_more_than_tier_table(db):
+    create(db, "partitions")
+    db.execute(f"{TIER}; CREATE TABLE plain (LIKE t)")
+    lifecycle = value(db, "SELECT to_jsonb(p) FROM coldfront.partition_config AS p") | {"sub_partition_source": "a.b.c"}
+    for table in "t", "plain":
+        db.execute(f"SECURITY LABEL FOR coldfront ON TABLE {table} IS '{json.dumps({'lifecycle': lifecycle})}'")
+    assert db.execute("SELECT table_name, sub_partition_source FROM coldfront.partition_config").fetchall() == [("t", None)]
+    label = {"kind": "by_partitions", "hot_table": "plain", "time_column": "ts", "cutoff": "2021-01-01"}
+    db.execute("TRUNCATE t; ALTER TABLE t DROP CONSTRAINT t_pkey")
+    fails(db, f"SECURITY LABEL FOR coldfront ON TABLE t IS '{json.dumps(label)}'", "55000")
