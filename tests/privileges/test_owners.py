@@ -125,7 +125,7 @@ def test_another_role_neither_sees_nor_changes_the_tiering(bare, schema, db):
     create(db, "rows")
     db.execute(f"{TIER}; GRANT ALL ON t TO other")
     calls = ["drain('t')", "prewarm('t')", "prewarm('t_pkey')", "_untier_if_lost('t')", "_untier_at_once('t')", "_begin_untiering('t')"]
-    calls += ["_untier_step('t', NULL, false)", "_do_drain('t')"]
+    calls += ["_untier_step('t', NULL, false)", "_do_drain('t')", "forget_tiering('t')"]
     with connect(bare, schema, user="other") as other:
         for statement in TIER, "CALL coldfront.untier_table('t')", *(f"SELECT coldfront.{call}" for call in calls):
             fails(other, statement, DENIED)
@@ -214,3 +214,41 @@ def test_a_label_gives_an_owner_no_more_than_tier_table(db):
     label = {"kind": "by_partitions", "hot_table": "plain", "time_column": "ts", "cutoff": "2021-01-01"}
     db.execute("TRUNCATE t; ALTER TABLE t DROP CONSTRAINT t_pkey")
     fails(db, f"SECURITY LABEL FOR coldfront ON TABLE t IS '{json.dumps(label)}'", "55000")
+
+
+def replaced(superuser: psycopg.Connection) -> list[str]:
+    return [remedy for (remedy,) in superuser.execute("SELECT remedy FROM coldfront.check() WHERE part = 'tiering'")]
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_a_table_that_replaces_a_tiered_one_is_reported(bare, schema, db, superuser, method, tmp_path):
+    hints = []
+    db.add_notice_handler(lambda notice: "has replaced" in notice.message_primary and hints.append(notice.message_hint))
+    create(db, method)
+    db.execute(TIER.replace(")", ", sort_by => 'id DESC')"))
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    lifecycle = "SELECT hot_period, period, sort_by FROM coldfront.partition_config WHERE table_name = 't'"
+    before = db.execute(lifecycle).fetchall()
+    for migration in (
+        "CREATE TABLE fresh AS TABLE t; DROP TABLE t; ALTER TABLE fresh RENAME TO t; ALTER TABLE t ADD note text",
+        "ALTER TABLE t RENAME TO former; CREATE TABLE t (LIKE former INCLUDING ALL); INSERT INTO t TABLE former; DROP TABLE former",
+    ):
+        hints.clear()
+        db.execute(migration)
+        (remedy,) = replaced(superuser)
+        assert hints == [f"To tier it, run {remedy}"]
+        db.execute(remedy)
+        assert db.execute(lifecycle).fetchall() == before
+    db.execute("CALL coldfront.untier_table('t')")
+    db.execute("DROP TABLE t; CREATE TABLE t ()")
+    assert replaced(superuser) == []
+
+
+def test_the_owner_can_end_that_report(db, superuser):
+    create(db, "partitions")
+    db.execute(f"{TIER}; ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t")
+    assert replaced(superuser) == []
+    db.execute("DROP TABLE t")
+    create(db, "partitions")
+    assert len(replaced(superuser)) == 1
+    assert value(db, "SELECT coldfront.forget_tiering('t')") and replaced(superuser) == []

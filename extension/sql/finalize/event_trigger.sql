@@ -19,3 +19,8 @@ CREATE EVENT TRIGGER coldfront_rollup_drop ON sql_drop EXECUTE FUNCTION coldfron
 ALTER EVENT TRIGGER coldfront_rollup_drop ENABLE ALWAYS;
 CREATE EVENT TRIGGER coldfront_rollup_change ON ddl_command_end WHEN TAG IN ('ALTER VIEW', 'ALTER TABLE')
     EXECUTE FUNCTION coldfront._on_rollup_change();
+
+-- See monitoring/check_replaced.sql.
+CREATE EVENT TRIGGER coldfront_replaced_table ON ddl_command_end
+    WHEN TAG IN ('CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'ALTER TABLE')
+    EXECUTE FUNCTION coldfront._warn_of_replaced_table();

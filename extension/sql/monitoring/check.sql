@@ -35,7 +35,7 @@ BEGIN
     END IF;
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
     FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'copies',
-                                  'tables', 'files', 'indexes', 'restore', 'limits', 'scale', 'roles',
+                                  'tables', 'tiering', 'files', 'indexes', 'restore', 'limits', 'scale', 'roles',
                                   'publications', 'replication', 'mesh', 'durability', 'topology', 'engine', 'space',
                                   'clock'] LOOP
         BEGIN

@@ -38,3 +38,4 @@ DROP EVENT TRIGGER IF EXISTS coldfront_comment;
 DROP EVENT TRIGGER IF EXISTS coldfront_time_travel_drop;
 DROP EVENT TRIGGER IF EXISTS coldfront_rollup_drop;
 DROP EVENT TRIGGER IF EXISTS coldfront_rollup_change;
+DROP EVENT TRIGGER IF EXISTS coldfront_replaced_table;

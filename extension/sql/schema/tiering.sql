@@ -160,3 +160,16 @@ CREATE TABLE IF NOT EXISTS coldfront.lake_summary (
 COMMENT ON TABLE coldfront.lake_summary IS 'The row count of each cold tier, and upper bounds of its indexed columns';
 -- The bounds are values of rows, which policies may hide even from pg_read_all_data.
 ALTER TABLE coldfront.lake_summary ENABLE ROW LEVEL SECURITY;
+
+-- The lifecycles of tiered tables that were dropped or renamed, under their former names. These rows are not dumped.
+CREATE TABLE IF NOT EXISTS coldfront.former_lifecycle (
+    schema_name name NOT NULL,
+    table_name  name NOT NULL,
+    -- Unlike that of the lifecycle, this is also set for a table that was tiered by partitions.
+    time_column name,
+    lifecycle   jsonb NOT NULL,
+    ended_at    timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    has_warned  boolean NOT NULL DEFAULT false,
+    PRIMARY KEY (schema_name, table_name)
+);
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.former_lifecycle TO coldfront_admin;

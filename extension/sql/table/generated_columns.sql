@@ -49,7 +49,9 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._note_wrong_generated_values(p_table regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     UPDATE coldfront.tiered_views SET trusts_generated_columns = false
-     WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
+     WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table
+       -- An update queues a deferred trigger, which fails while a partition is being attached as its owner.
+       AND trusts_generated_columns IS NOT FALSE;
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._note_other_writer() RETURNS trigger

@@ -168,6 +168,9 @@ $$;
 -- all its rows.
 CREATE OR REPLACE FUNCTION coldfront._unbind_table(p_table regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+    SELECT coldfront._note_former_lifecycle(schema_name, table_name)
+      FROM coldfront._entry_of(p_table)
+     WHERE coldfront._is_real(p_table);
     SELECT coldfront._drop_relation(schema_name, table_name, NULL, false)
       FROM coldfront._entry_of(p_table)
      WHERE table_name IS NOT NULL;

@@ -12,6 +12,7 @@ use super::{
     copy, dump_catalogs, dump_start, guard, part_access,
     plan::Plan,
     restore::{self, CLEANED, is_restoring},
+    tier_roles::{self, Role},
     views,
 };
 use crate::{
@@ -75,7 +76,7 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
         let only_drops = (*statement).type_ == NodeTag::T_AlterTableStmt
             && only_drops_parts(statement.cast())
             && !alters_view(statement.cast());
-        if only_drops && drops_inherited_key(statement.cast()) {
+        if (only_drops && drops_inherited_key(statement.cast())) || (!is_restoring() && drops_own_tier(statement)) {
             (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
             return true;
         }
@@ -365,6 +366,22 @@ unsafe fn warn_of_partial_clean(statement: *mut pg_sys::ViewStmt) {
     if !replaces && registry::entry(|entry| entry.has_name(&schema, &name)).is_some() {
         pgrx::warning!("coldfront: only the view of {schema}.{name} is restored; its cold rows stay as they are");
     }
+}
+
+/// Whether `--clean` drops a tier of the user's table. Only an administrator may take a table apart, so for another role
+/// the tier stays until the DROP of the table itself, which follows.
+unsafe fn drops_own_tier(statement: *mut pg_sys::Node) -> bool {
+    // SAFETY: the cast follows a check of the tag, and DROP TABLE names its tables by lists of names.
+    let relation = unsafe {
+        let drop = node::cast::<pg_sys::DropStmt, _>(statement, NodeTag::T_DropStmt);
+        let Some(drop) = drop.filter(|drop| (**drop).removeType == pg_sys::ObjectType::OBJECT_TABLE) else {
+            return false;
+        };
+        let [name] = node::members::<pg_sys::List>((*drop).objects)[..] else { return false };
+        catalog::resolve(pg_sys::makeRangeVarFromNameList(name))
+    };
+    matches!(tier_roles::role(relation), Some((_, Role::Hot | Role::Cold)))
+        && privilege::owns_relation(relation, privilege::current_user())
 }
 
 /// Whether an ALTER TABLE only drops constraints and defaults, as those of `--clean` do.
