@@ -169,6 +169,28 @@ def test_the_owner_s_code_runs_as_the_owner(bare, schema, db, superuser, method,
     assert value(db, "SELECT count(*) FROM t") == 39
 
 
+def test_the_capture_of_changes_runs_none_of_the_owner_s_code(bare, schema, db, superuser):
+    create(db, "partitions")
+    db.execute(f"{OWN_CODE}; {TIER}")
+    for step in "_work_on", "_tier_prepare", "_tier_convert":
+        superuser.execute(f"SELECT coldfront.{step}('{schema}', 't')")
+    attempt = value(superuser, f"SELECT coldfront._attempt_open('{schema}', 't', coldfront._next_cutoff('{schema}', 't'))")
+    superuser.execute(f"SELECT coldfront._attempt_watch({attempt}, 't_old'::regclass)")
+    with connect(bare, schema, user="app") as fresh:
+        fresh.execute("TRUNCATE t_old")
+    assert value(superuser, f"SELECT count(*) FROM coldfront_archive.capture_{attempt}") == 30
+    db.execute("ALTER TABLE t DETACH PARTITION t_old; ALTER TABLE t_old ALTER d TYPE int")
+    fails(db, "INSERT INTO t_old VALUES (1, '2020-06-01')", "55000")
+
+
+def test_a_rule_does_not_escape_foreign_keys_during_retention(bare, schema, db, tmp_path):
+    create(db, "rows")
+    db.execute("CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int REFERENCES parent)")
+    db.execute("CREATE RULE r AS ON DELETE TO t DO ALSO INSERT INTO child VALUES (old.id); ALTER TABLE t ENABLE ALWAYS RULE r")
+    db.execute(TIER.replace(")", ", retention_period => '1 year')"))
+    assert "child_id_fkey" in Archiver(bare, tmp_path).run(f"{schema}.t", code=None).stderr
+
+
 def test_an_index_on_an_inlined_function_still_matches(bare, schema, db):
     create(db, "rows")
     db.execute("CREATE FUNCTION twice(a int) RETURNS int IMMUTABLE RETURN a * 2; CREATE UNIQUE INDEX ON t (twice(id))")

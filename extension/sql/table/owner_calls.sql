@@ -31,6 +31,13 @@ CREATE OR REPLACE FUNCTION coldfront._privilege_obstacles(p_table regclass, p_ro
       FROM pg_class
      WHERE oid IN (SELECT unnest(coldfront._relation_tree(p_table))) AND NOT pg_has_role(p_role, relowner, 'USAGE')
     UNION ALL
+    -- The automatic archiver would read that source as a superuser.
+    SELECT '42501', format('role %s may not change the lifecycle of %s, because it has a sub_partition_source',
+                           p_role::regrole, p_table),
+           'Ask a member of coldfront_admin to change it.'
+      FROM coldfront.partition_config
+     WHERE sub_partition_source IS NOT NULL AND to_regclass(format('%I.%I', schema_name, table_name)) = p_table
+    UNION ALL
     -- The other servers would copy the table's definition as a superuser.
     SELECT '42501', format('role %s may not tier %s on a member of a mesh', p_role::regrole, p_table),
            'Ask a member of coldfront_admin to tier it.'
