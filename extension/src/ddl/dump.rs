@@ -12,6 +12,7 @@ use super::{
     copy, dump_catalogs, dump_start, guard, part_access,
     plan::Plan,
     restore::{self, CLEANED, is_restoring},
+    tier_roles::{self, Role},
     views,
 };
 use crate::{
@@ -68,19 +69,24 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
         refuse_unrestorable(statement);
         add_cold_rows(plan);
         skip_empty_part(plan);
-        if !is_restoring() {
+        if !restore::is_restoring_as_any_role() {
             return false;
         }
         restore::delay_first_passes();
+        let only_drops = (*statement).type_ == NodeTag::T_AlterTableStmt
+            && only_drops_parts(statement.cast())
+            && !alters_view(statement.cast());
+        if (only_drops && drops_inherited_key(statement.cast())) || (!is_restoring() && drops_own_tier(statement)) {
+            (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+            return true;
+        }
+        if !is_restoring() {
+            return false;
+        }
         match (*statement).type_ {
             NodeTag::T_CopyStmt => filter_rows(plan),
             NodeTag::T_DropStmt => drop_object(plan),
-            NodeTag::T_AlterTableStmt if only_drops_parts(statement.cast()) && !alters_view(statement.cast()) => {
-                if drops_inherited_key(statement.cast()) {
-                    (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
-                }
-                true
-            }
+            NodeTag::T_AlterTableStmt => only_drops,
             NodeTag::T_CreateStmt => {
                 refuse_renamed(statement.cast());
                 false
@@ -362,6 +368,22 @@ unsafe fn warn_of_partial_clean(statement: *mut pg_sys::ViewStmt) {
     }
 }
 
+/// Whether `--clean` drops a tier of the user's table. Only an administrator may take a table apart, so for another role
+/// the tier stays until the DROP of the table itself, which follows.
+unsafe fn drops_own_tier(statement: *mut pg_sys::Node) -> bool {
+    // SAFETY: the cast follows a check of the tag, and DROP TABLE names its tables by lists of names.
+    let relation = unsafe {
+        let drop = node::cast::<pg_sys::DropStmt, _>(statement, NodeTag::T_DropStmt);
+        let Some(drop) = drop.filter(|drop| (**drop).removeType == pg_sys::ObjectType::OBJECT_TABLE) else {
+            return false;
+        };
+        let [name] = node::members::<pg_sys::List>((*drop).objects)[..] else { return false };
+        catalog::resolve(pg_sys::makeRangeVarFromNameList(name))
+    };
+    matches!(tier_roles::role(relation), Some((_, Role::Hot | Role::Cold)))
+        && privilege::owns_relation(relation, privilege::current_user())
+}
+
 /// Whether an ALTER TABLE only drops constraints and defaults, as those of `--clean` do.
 unsafe fn only_drops_parts(statement: *mut pg_sys::AlterTableStmt) -> bool {
     use pg_sys::AlterTableType::{AT_ColumnDefault, AT_DropConstraint};
@@ -387,7 +409,8 @@ unsafe fn drops_inherited_key(statement: *mut pg_sys::AlterTableStmt) -> bool {
         let [command] = node::members::<pg_sys::AlterTableCmd>((*statement).cmds)[..] else { return false };
         [catalog::resolve((*statement).relation).into(), catalog::text((*command).name).into()]
     };
-    matches!(Spi::get_one_with_args("SELECT coldfront._is_inherited_key($1, $2)", &arguments), Ok(Some(true)))
+    let ask = || Spi::get_one_with_args("SELECT coldfront._is_inherited_key($1, $2)", &arguments);
+    matches!(privilege::as_bootstrap_superuser(ask), Ok(Some(true)))
 }
 
 fn call(function: &str, relation: pg_sys::Oid) -> Option<String> {
