@@ -90,8 +90,6 @@ REFUSED = {
     "an unsupported type": ("ALTER TABLE {t} ADD COLUMN a money", ['"a"', "money"]),
     "a domain of one": ("CREATE DOMAIN {s}.dom AS xml; ALTER TABLE {t} ADD COLUMN a {s}.dom", ['"a"']),
     "a virtual column": ("ALTER TABLE {t} ADD COLUMN g bigint GENERATED ALWAYS AS (id + 1) VIRTUAL", ["g", "virtual"]),
-    "a reserved column name": ("ALTER TABLE {t} ADD COLUMN filename text", ["filename"]),
-    "columns that differ in case": ('ALTER TABLE {t} ADD COLUMN "V" text', ["case"]),
     "a unique index beside the key": ("CREATE UNIQUE INDEX only_id ON {s}.p99_t (id)", ["only_id", "ts"]),
     "a view on a partition": ("CREATE VIEW {s}.one AS SELECT * FROM {s}.p99_t", ["one", "p99_t"]),
     "a function on a partition": (
@@ -252,7 +250,7 @@ def test_changes_during_an_export_are_replayed(db, schema, archiver):
 
 def test_a_partition_is_written_during_an_export_whatever_its_columns_are_called(db, schema, archiver):
     """Words that only PL/pgSQL keeps for itself, words of SQL, quotes and dollars."""
-    words = ["begin", "by", "declare", "execute", "foreach", "if", "loop", "strict", "while", "old", "new", "select", "Case", "a b", 'q"uote', "$body$", "$f$", "d.ot", "%1$s", "back\\slash", "x" * 63]
+    words = ["coldfront sign", "coldfront net", "c1", "generate_series", "filename", "begin", "by", "declare", "execute", "foreach", "if", "loop", "strict", "while", "old", "new", "select", "Case", "a b", 'q"uote', "$body$", "$f$", "d.ot", "%1$s", "back\\slash", "x" * 63]
     quoted = ['"' + word.replace('"', '""') + '"' for word in words]
     name = make(db, schema, "t", [-3, 0], f"{COLUMNS}, {' int, '.join(quoted)} int", rows=100)
     whole = f"SELECT id, ts, v, n, {', '.join(quoted)} FROM {name} ORDER BY id, ts".replace("%", "%%")

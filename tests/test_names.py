@@ -28,8 +28,8 @@ WORDS = [
     "positional", "ice", "t", "f", "n", "excluded", "old", "new", "array", "row", "interval", "timestamp", "exclude", "replace", "columns",
 ]  # fmt: skip
 NAMES = [*ODD, *RESERVED, *WORDS]
-# What identifies rows inside the engine or in PostgreSQL cannot be a column.
-NOT_FOR_COLUMNS = ["filename", "FileName", "file_row_number", "ctid", "xmin", "tableoid"]
+# What identifies rows in PostgreSQL cannot be a column.
+NOT_FOR_COLUMNS = ["ctid", "xmin", "tableoid"]
 
 
 def label(name: str) -> str:
@@ -223,7 +223,7 @@ def test_names_that_are_too_long_or_empty(db):
     fails(db, create, "42622", params=["names", "ok", Json([{"name": "", "type": "int"}])])
     fails(db, create, "42602", "42601", "42622", params=["names", "", column])
     fails(db, create, "3F000", params=["no such schema", "ok", column])
-    fails(db, create, "42701", params=["names", "ok", Json([{"name": "a", "type": "int"}, {"name": "A", "type": "int"}])])
+    fails(db, create, "42701", params=["names", "ok", Json([{"name": "a", "type": "int"}, {"name": "a", "type": "int"}])])
     assert db.execute("SELECT count(*) FROM coldfront.tiered_views WHERE schema_name = 'names'").fetchone() == (0,)
 
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use coldfront_lake::metadata::{is_tiered_by_rows, now_ms};
+use coldfront_lake::metadata::{columns, is_tiered_by_rows, now_ms};
 use coldfront_lake::order::ascending;
 use coldfront_lake::{history, vectors, write};
-use iceberg::spec::{SortField, TableMetadata};
+use iceberg::spec::{Schema, SortField, TableMetadata};
 
 use crate::cli::{PolicyArgs, Task};
 use crate::error::{Error, Result};
@@ -52,8 +52,13 @@ impl Configured {
     /// Splits the configured sort columns into those that exist and those that no longer do.
     pub fn sort_columns(&self, metadata: &TableMetadata) -> (Vec<String>, Vec<String>) {
         let schema = metadata.current_schema();
-        self.sort_by.iter().flatten().cloned().partition(|name| schema.field_id_by_name(name).is_some())
+        self.sort_by.iter().flatten().cloned().partition(|name| sort_field(schema, name).is_some())
     }
+}
+
+/// Returns the ID of a sort key, which has the name of its column in PostgreSQL or of its field in Iceberg.
+fn sort_field(schema: &Schema, name: &str) -> Option<i32> {
+    columns::field_of(schema, name).map(|field| field.id).or_else(|| schema.field_id_by_name(name))
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -100,7 +105,7 @@ impl Policy {
             return Ok(self.table_order.clone());
         }
         let fields = self.sort_by.iter().map(|name| {
-            let field = metadata.current_schema().field_id_by_name(name).map(ascending);
+            let field = sort_field(metadata.current_schema(), name).map(ascending);
             field.ok_or_else(|| Error::Refused(format!("there is no column \"{name}\" to sort by")))
         });
         vectors::order(metadata).map(Ok).into_iter().chain(fields).collect()

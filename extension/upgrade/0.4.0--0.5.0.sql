@@ -5,6 +5,10 @@
 DROP FUNCTION IF EXISTS coldfront._fetch_arrow(text, int), coldfront._attempt_join(bigint),
                         coldfront._cold_expiry(text, text), coldfront._next_token(text);
 
+-- The engine reserves no column names any more.
+DROP FUNCTION IF EXISTS coldfront._is_reserved_column(text), coldfront._refuse_reserved_column(text),
+                        coldfront._keys_filter(name, text);
+
 -- This part of check() now takes a timeout.
 DROP FUNCTION IF EXISTS coldfront._check_lost_table(coldfront.tiered_views);
 

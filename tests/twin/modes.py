@@ -13,7 +13,7 @@ from script import Column, Script, Table
 from session import Outcome, Session
 
 # A mode says no to a type or to a name at creation with one of these.
-REFUSALS = {"0A000", "42701", "42622", "42939"}
+REFUSALS = {"0A000", "42622"}
 
 
 class Refused(Exception):

@@ -219,6 +219,19 @@ pub fn replace<E>(sql: &str, mut source: impl FnMut(&TableUse) -> Result<String,
     Ok(out + &sql[copied..])
 }
 
+/// Replaces each quoted identifier for which `new_name` returns another one.
+pub fn replace_quoted(sql: &str, new_name: impl Fn(&str) -> Option<String>) -> String {
+    let (mut out, mut copied) = (String::with_capacity(sql.len()), 0);
+    for (_, from, to) in scan(sql).into_iter().filter(|(token, ..)| *token == Token::Quoted) {
+        if let Some(name) = unquoted(&sql[from..to], '"').and_then(|name| new_name(&name)) {
+            out.push_str(&sql[copied..from]);
+            out.push_str(&quote::ident(&name));
+            copied = to;
+        }
+    }
+    out + &sql[copied..]
+}
+
 /// Consumes `opening`, a number and a closing parenthesis.
 fn take_clause<T: std::str::FromStr>(sql: &mut &str, opening: &str) -> Option<T> {
     let (number, rest) = sql.strip_prefix(opening)?.split_once(')')?;

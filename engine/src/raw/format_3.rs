@@ -3,8 +3,11 @@
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::quote::{literal, literals};
+use coldfront_core::sqlstate;
+use iceberg::spec::TableMetadata;
 
 use super::RawTransaction;
+use crate::error::failure;
 use crate::request::Request;
 use crate::txn::RowChange;
 
@@ -13,7 +16,16 @@ const POSITIONS_MAX: usize = 1 << 20;
 
 impl RawTransaction<'_> {
     /// Returns the number of deleted rows.
-    pub fn change_format_3(&mut self, request: &Request, table: &TableRef, change: &RowChange) -> Result<u64, Failure> {
+    pub fn change_format_3(
+        &mut self,
+        request: &Request,
+        table: &TableRef,
+        metadata: &TableMetadata,
+        change: &RowChange,
+    ) -> Result<u64, Failure> {
+        if !change.deleted.is_empty() {
+            require_row_ids(table, metadata)?;
+        }
         let (added, mut deleted) = (&change.added, 0);
         if change.truncate {
             self.execute(request, &format!("DELETE FROM {table}"))?;
@@ -33,6 +45,15 @@ impl RawTransaction<'_> {
         }
         Ok(deleted)
     }
+}
+
+/// In raw SQL, a column of the table hides the virtual column of the same name, so that [`deletion`] would miss its rows.
+fn require_row_ids(table: &TableRef, metadata: &TableMetadata) -> Result<(), Failure> {
+    let find = |name| metadata.current_schema().field_by_name_case_insensitive(name);
+    let Some(field) = ["filename", "file_row_number"].into_iter().find_map(find) else { return Ok(()) };
+    let message =
+        format!("cannot change rows of {table}, because it has format version 3 and a column \"{}\"", field.name);
+    Err(Failure { hint: Some("Rename the column.".to_owned()), ..failure(sqlstate::FEATURE_NOT_SUPPORTED, message) })
 }
 
 /// Builds a statement that deletes rows by their files and positions.

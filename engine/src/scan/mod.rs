@@ -5,6 +5,7 @@
 //! remaining files are fetched ahead of DuckDB. Unknown statistics never prune a file.
 
 mod aggregate;
+mod aliases;
 pub mod changed_times;
 mod cursor;
 mod data_file;
@@ -39,6 +40,7 @@ use crate::duckdb::file_system::Caller;
 use crate::duckdb::table_scan::{Aggregate, Column, FileCursor, Filter, RegisteredScan, Scalar, TableScan, Target};
 use crate::error::failure;
 use crate::storage::{Counters, Footer, Objects, TableIo};
+use aliases::Aliases;
 use cursor::Cursor;
 pub use data_file::DataFile;
 use delete_files::DeleteIndex;
@@ -74,7 +76,8 @@ pub struct Scan {
     /// If this is set, the scan may skip the rows of other clusters.
     pub probe: Option<Probe>,
     pub sample: Option<Sample>,
-    columns: Vec<Column>,
+    /// The columns as DuckDB sees them. Their names depend on all tables of the query, so [`rewrite`] sets them last.
+    columns: OnceLock<Vec<Column>>,
     field_ids: OnceLock<FieldIds>,
     delete_index: OnceCell<DeleteIndex>,
     delete_groups: Mutex<HashMap<Key, SharedGroup>>,
@@ -91,6 +94,7 @@ pub struct Rewritten {
 /// Replaces each lake table in a query with the scan that `open` returns for it.
 pub fn rewrite(sql: &str, mut open: impl FnMut(&TableUse) -> Result<Scan, Failure>) -> Result<Rewritten, Failure> {
     let (mut counters, mut scans) = (None::<Arc<Counters>>, Vec::new());
+    let (mut aliases, mut opened) = (Aliases::default(), Vec::new());
     let sql = lake_names::replace(sql, |table| {
         let mut scan = open(table)?;
         let objects = &scan.io.objects;
@@ -98,12 +102,18 @@ pub fn rewrite(sql: &str, mut open: impl FnMut(&TableUse) -> Result<Scan, Failur
         let shared = counters.get_or_insert_default();
         shared.add(&scan.io.counters);
         scan.io.counters = shared.clone();
-        let registered = RegisteredScan::new(Arc::new(scan));
+        aliases.add_table(&scan.metadata);
+        let scan = Arc::new(scan);
+        opened.push(scan.clone());
+        let registered = RegisteredScan::new(scan);
         let source = registered.sql();
         scans.push(registered);
         Ok::<_, Failure>(source)
     })?;
-    Ok(Rewritten { sql, counters, _scans: scans })
+    for scan in opened {
+        scan.columns.get_or_init(|| schema::columns(&scan.metadata, &aliases));
+    }
+    Ok(Rewritten { sql: aliases.apply(sql), counters, _scans: scans })
 }
 
 impl Scan {
@@ -126,7 +136,7 @@ impl Scan {
         };
         Ok(Self {
             io,
-            columns: schema::columns(&metadata),
+            columns: OnceLock::new(),
             metadata,
             snapshot,
             tombstones: Tombstones::new(),
@@ -186,7 +196,7 @@ impl Scan {
 
 impl TableScan for Scan {
     fn columns(&self) -> &[Column] {
-        &self.columns
+        self.columns.get_or_init(|| schema::columns(&self.metadata, &Aliases::default()))
     }
 
     fn estimated_rows(&self) -> u64 {

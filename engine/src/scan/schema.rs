@@ -2,19 +2,26 @@
 
 use std::collections::HashMap;
 
-use coldfront_lake::metadata::defaults;
+use coldfront_lake::metadata::{columns, defaults};
 use iceberg::spec::{
     DEFAULT_SCHEMA_NAME_MAPPING, MappedField, NameMapping, NestedFieldRef, PrimitiveType, TableMetadata, Type,
 };
 use libduckdb_sys as ffi;
 
+use super::aliases::Aliases;
 use super::statistics::scalar;
 use crate::duckdb::table_scan::Column;
 
 /// Lists all fields in preorder.
-pub fn columns(metadata: &TableMetadata) -> Vec<Column> {
+pub fn columns(metadata: &TableMetadata, aliases: &Aliases) -> Vec<Column> {
     let mut columns = Vec::new();
-    metadata.current_schema().as_struct().fields().iter().for_each(|field| add_column(&mut columns, metadata, field));
+    for field in metadata.current_schema().as_struct().fields() {
+        let at = columns.len();
+        add_column(&mut columns, metadata, field);
+        if let Some(alias) = aliases.get(columns::name_of(field)) {
+            columns[at].name = alias;
+        }
+    }
     columns
 }
 

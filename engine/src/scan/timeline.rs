@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use coldfront_core::history::{Point, State};
+use coldfront_lake::metadata::columns;
 use coldfront_lake::metadata::defaults;
 use coldfront_lake::metadata::summary::RESTORED_SNAPSHOT;
 use coldfront_lake::{Result, history};
@@ -80,7 +81,7 @@ fn states(metadata: &TableMetadata, point: Option<Point>) -> Vec<State> {
         });
         let now = metadata.current_schema();
         let then = snapshot.schema_id().and_then(|id| metadata.schema_by_id(id)).unwrap_or(now);
-        let name = |field: &NestedFieldRef| field.name.clone();
+        let name = |field: &NestedFieldRef| columns::name_of(field).to_owned();
         matches.then(|| State {
             snapshot_id: entry.snapshot_id,
             committed_ms: entry.time_ms,

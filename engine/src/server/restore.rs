@@ -10,6 +10,7 @@ use coldfront_core::{quote, sqlstate};
 use coldfront_lake::commit::{Change, restore};
 use coldfront_lake::history;
 use coldfront_lake::manifest::referenced_data_file;
+use coldfront_lake::metadata::columns;
 use coldfront_lake::metadata::{NewFile, writable};
 use iceberg::TableUpdate;
 use iceberg::spec::{DataContentType, DataFile, SnapshotRef};
@@ -89,7 +90,7 @@ impl Transaction {
     ) -> Result<Vec<NewFile>, Failure> {
         let metadata = self.table_metadata(request, table)?;
         let fields = metadata.current_schema().as_struct().fields();
-        let columns: Vec<String> = fields.iter().map(|field| field.name.clone()).collect();
+        let columns: Vec<String> = fields.iter().map(|field| columns::name_of(field).to_owned()).collect();
         let writer = self.lake.writer(table, metadata, &columns, None, &Origin::default())?;
         let (mut rows, _) = self.read(request, inputs, sql, Delivery::Streamed)?;
         writer.write_all(|| self.connection.call(request, |_| rows.next_chunk()), &|| request.is_cancelled())

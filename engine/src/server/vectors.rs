@@ -7,6 +7,7 @@ use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
 use coldfront_core::vector::{self, Search, Training};
 use coldfront_core::{quote, sqlstate};
+use coldfront_lake::metadata::columns;
 use coldfront_lake::metadata::writable;
 use coldfront_lake::vectors::{self, Centroids, Index, Sample};
 
@@ -38,13 +39,13 @@ impl Transaction {
             failure(sqlstate::NOT_IN_PREREQUISITE_STATE, message)
         };
         writable::check("the table", &metadata).map_err(|cause| refused(&cause))?;
-        let column = metadata.current_schema().as_struct().field_by_name(&training.column);
+        let column = columns::field_of(metadata.current_schema(), &training.column);
         let column = column.filter(|field| vectors::is_vector(field));
         let column = column.ok_or_else(|| refused(&"it is not stored as a list of floats"))?;
 
         let memory_bytes = (self.connection.instance.limits.memory_limit_mb << 20) as usize / MEMORY_FRACTION;
         let mut sample = Sample::new(training.sample as usize, memory_bytes);
-        let sql = format!("SELECT {} FROM {table}", quote::ident(&column.name));
+        let sql = format!("SELECT {} FROM {table}", quote::ident(&training.column));
         let (mut rows, _) = self.read(request, inputs, &sql, Delivery::Streamed)?;
         while let Some(batch) = self.connection.call(request, |_| rows.next_chunk())? {
             let list = batch.column(0).as_list_opt().ok_or_else(|| error::protocol("vectors are not lists"))?;

@@ -7,7 +7,7 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::write::{Action, Origin, RowIds, Rows, Write, Written};
 use coldfront_core::{quote, sqlstate};
 use coldfront_lake::deletes::positions::Positions;
-use coldfront_lake::metadata::NewFile;
+use coldfront_lake::metadata::{NewFile, columns};
 use coldfront_lake::vectors::cluster_column;
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, TableMetadata};
@@ -83,7 +83,7 @@ impl Transaction {
         let inserted = change.added.iter().map(|new| new.file.record_count()).sum();
         let deleted = match context.metadata.format_version() {
             _ if !write.actions.iter().any(Action::changes_rows) => 0,
-            FormatVersion::V3 => self.raw().change_format_3(request, table, &change)?,
+            FormatVersion::V3 => self.raw().change_format_3(request, table, &context.metadata, &change)?,
             _ => self.lake.change_rows(table, change, &is_canceled)?,
         };
         if !updates.is_empty() {
@@ -129,11 +129,11 @@ impl Transaction {
         let (changed, mut unchanged): (Vec<_>, Vec<_>) = fields.partition(|field| writer.columns.contains(&field.name));
         // A new vector must not keep the cluster of the old one.
         unchanged.retain(|field| !changed.iter().any(|vector| cluster_column(metadata, vector) == Some(*field)));
-        let unchanged: Vec<String> = unchanged.into_iter().map(|field| field.name.clone()).collect();
         if unchanged.is_empty() || old.is_empty() {
             return self.insert(context, rows);
         }
-        let columns: Vec<String> = unchanged.iter().map(|name| format!("t.{}", quote::ident(name))).collect();
+        let columns: Vec<String> =
+            unchanged.iter().map(|field| format!("t.{}", quote::ident(columns::name_of(field)))).collect();
         // As an enum, a file name takes a few bytes for each row of the hash table.
         let files = quote::literals(old.keys().map(String::as_str));
         let sql = format!(
@@ -143,7 +143,7 @@ impl Transaction {
             columns.join(", "),
             rows.input,
         );
-        writer.columns.extend(unchanged);
+        writer.columns.extend(unchanged.iter().map(|field| field.name.clone()));
         let (mut joined, _) = self.read(request, &session.inputs, &sql, Delivery::Streamed)?;
         writer.write_all(|| self.connection.call(request, |_| joined.next_chunk()), &|| request.is_cancelled())
     }

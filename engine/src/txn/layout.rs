@@ -3,6 +3,7 @@
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::{partition, sqlstate};
+use coldfront_lake::metadata::columns;
 use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, PartitionField, PrimitiveType, Schema, TableMetadata, Transform};
 use serde_json::{Value, json};
@@ -23,7 +24,8 @@ pub fn partition_by(table: &TableRef, metadata: &TableMetadata, terms: &[String]
             None => {
                 last_id += 1;
                 let is_plain = transform == Transform::Identity && earlier().all(|field| field.name != source.name);
-                (last_id, if is_plain { source.name.clone() } else { format!("{}_{kind}_{last_id}", source.name) })
+                let derived = unused(format!("{}_{kind}_{last_id}", source.name), metadata.current_schema());
+                (last_id, if is_plain { source.name.clone() } else { derived })
             }
         };
         fields.push(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}));
@@ -44,9 +46,21 @@ pub(super) fn free_names(table: &TableRef, metadata: &TableMetadata, schema: &Sc
 
 fn free_name(field: &PartitionField, schema: &Schema) -> String {
     match schema.field_id_by_name(&field.name) {
-        Some(column) if column != field.source_id => format!("{}_{}", field.name, field.field_id),
+        Some(column)
+            if column != field.source_id || !matches!(field.transform, Transform::Identity | Transform::Void) =>
+        {
+            unused(format!("{}_{}", field.name, field.field_id), schema)
+        }
         _ => field.name.clone(),
     }
+}
+
+/// Extends the name of a partition field until no column has it.
+fn unused(mut name: String, schema: &Schema) -> String {
+    while schema.field_by_name_case_insensitive(&name).is_some() {
+        name.push('_');
+    }
+    name
 }
 
 fn use_spec(table: &TableRef, metadata: &TableMetadata, fields: &[Value]) -> Updates {
@@ -62,7 +76,7 @@ pub(super) fn first_spec(table: &TableRef, schema: &Schema, terms: &[String]) ->
     let fields = terms.iter().zip(1000..).map(|(text, id)| {
         let (source, kind, transform) = resolve(table, schema, text)?;
         let prefix = transform.to_string().replace(['[', ']'], "_").replace("bucket", &kind);
-        let name = format!("{prefix}_{}_{}", source.name, source.id);
+        let name = unused(format!("{prefix}_{}_{}", source.name, source.id), schema);
         Ok(json!({"source-id": source.id, "field-id": id, "name": name, "transform": transform}))
     });
     fields.collect()
@@ -127,7 +141,7 @@ fn strip_keyword<'a>(text: &'a str, keywords: &[&'static str]) -> (&'a str, Opti
 }
 
 fn column<'a>(table: &TableRef, schema: &'a Schema, name: &str) -> Result<&'a NestedFieldRef, Failure> {
-    let field = schema.as_struct().field_by_name(name);
+    let field = columns::field_of(schema, name);
     match field {
         Some(field) if field.field_type.is_primitive() => Ok(field),
         Some(_) => {

@@ -9,6 +9,7 @@ use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_core::write::Origin;
 use coldfront_lake::deletes::positions::Positions;
+use coldfront_lake::metadata::columns;
 use coldfront_lake::metadata::{Loaded, NewFile, unknown, writable};
 use coldfront_lake::read::Reader;
 use coldfront_lake::write::{self, DeletedRows, Options, TableWriter};
@@ -93,9 +94,9 @@ impl LakeTransaction {
         self.require_writable(table, &metadata)?;
         let fields = metadata.current_schema().as_struct().fields();
         let spelling = |name: &String| {
-            let names = || fields.iter().map(|field| &field.name);
-            let found = names().find(|own| *own == name).or_else(|| names().find(|own| own.eq_ignore_ascii_case(name)));
-            found.cloned().ok_or_else(|| {
+            let exact = columns::field_of(metadata.current_schema(), name);
+            let found = exact.or_else(|| fields.iter().find(|field| field.name.eq_ignore_ascii_case(name)));
+            found.map(|field| field.name.clone()).ok_or_else(|| {
                 failure(
                     sqlstate::UNDEFINED_COLUMN,
                     format!("column \"{name}\" of Iceberg table {table} does not exist"),
@@ -111,7 +112,7 @@ impl LakeTransaction {
             options.spill_directory.take_if(|_| vectors::files(&metadata).next().is_none());
         }
         options.cluster_by =
-            origin.archived_by.as_ref().and_then(|key| metadata.current_schema().field_id_by_name(key));
+            origin.archived_by.as_ref().and_then(|key| Some(columns::field_of(metadata.current_schema(), key)?.id));
         options.archival = options.cluster_by.is_some();
         let writer = TableWriter::new(self.staging.io(table, &metadata, input), metadata.clone(), options);
         Ok(DataWriter { writer: writer.map_err(|error| objects.failure(&error))?, objects, metadata, columns })

@@ -6,8 +6,9 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_core::write::{Column, ColumnChange};
+use coldfront_lake::metadata::columns::{self, TakenNames};
 use iceberg::TableUpdate;
-use iceberg::spec::{NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableMetadataBuilder, Type};
+use iceberg::spec::{NestedField, NestedFieldRef, PrimitiveType, Schema, TableMetadata, TableMetadataBuilder, Type};
 use serde_json::{Value, json};
 
 use super::layout;
@@ -25,20 +26,19 @@ pub fn alter_schema(
         failure(state, format!("column \"{name}\" of Iceberg table {table} {problem}"))
     };
     for change in changes {
-        // Most engines ignore the case of names, but another writer may have added one that differs only in case.
-        let position = |name: &str| {
-            let exact = fields.iter().position(|field| field.name == name);
-            exact.or_else(|| fields.iter().position(|field| field.name.eq_ignore_ascii_case(name)))
-        };
+        let exact = |name: &str| fields.iter().position(|field| columns::name_of(field) == name);
+        // Most engines ignore the case of names, so another writer may have changed it.
+        let position =
+            |name: &str| exact(name).or_else(|| fields.iter().position(|field| field.name.eq_ignore_ascii_case(name)));
         let existing = |name, state| position(name).ok_or_else(|| refuse(state, name, "does not exist"));
-        let require_free = |name, own: Option<usize>| match position(name) {
+        let require_free = |name, own: Option<usize>| match exact(name) {
             Some(other) if Some(other) != own => Err(refuse(sqlstate::DUPLICATE_COLUMN, name, "already exists")),
             _ => Ok(()),
         };
         match change {
             ColumnChange::Add(column) => {
                 require_free(&column.name, None)?;
-                fields.push(new_field(table, column, &mut last_id)?);
+                fields.push(new_field(table, column, &mut last_id, &mut TakenNames::of(&fields))?);
             }
             ColumnChange::Drop(name) => {
                 let at = existing(name, sqlstate::SYNTAX_OR_ACCESS)?;
@@ -51,7 +51,9 @@ pub fn alter_schema(
             ColumnChange::Rename { from, to } => {
                 let at = existing(from, sqlstate::UNDEFINED_OBJECT)?;
                 require_free(to, Some(at))?;
-                Arc::make_mut(&mut fields[at]).name.clone_from(to);
+                let mut field = fields.remove(at);
+                Arc::make_mut(&mut field).name = TakenNames::of(&fields).choose(to, &field.field_type);
+                fields.insert(at, field);
             }
             ColumnChange::Promote(Column { name, r#type }) => {
                 let (at, wider): (_, Type) =
@@ -93,11 +95,17 @@ fn is_promotion(from: &Type, to: &Type) -> bool {
     }
 }
 
-/// Gives a column and its members the IDs that follow `last_id`.
-pub(super) fn new_field(table: &TableRef, column: &Column, last_id: &mut i32) -> Result<NestedFieldRef, Failure> {
+/// Gives a column a free name, and gives it and its members the IDs that follow `last_id`.
+pub(super) fn new_field(
+    table: &TableRef,
+    column: &Column,
+    last_id: &mut i32,
+    names: &mut TakenNames,
+) -> Result<NestedFieldRef, Failure> {
     let mut field = json!({"id": 0, "name": column.name, "required": false, "type": column.r#type});
     assign_ids(&mut field, last_id);
-    parse(table, field).map(Arc::new)
+    let field: NestedField = parse(table, field)?;
+    Ok(Arc::new(NestedField { name: names.choose(&column.name, &field.field_type), ..field }))
 }
 
 fn assign_ids(value: &mut Value, last_id: &mut i32) {

@@ -7,6 +7,7 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
 use coldfront_core::write::Definition;
+use coldfront_lake::metadata::columns::TakenNames;
 use iceberg::TableUpdate;
 use iceberg::spec::{Schema, TableMetadata, TableProperties};
 use serde_json::{Map, Value, json};
@@ -104,8 +105,8 @@ impl LakeTransaction {
 
 /// Returns the `CreateTableRequest` of the REST protocol.
 fn request(table: &TableRef, definition: &Definition) -> Result<Value, Failure> {
-    let mut last_id = 0;
-    let fields = definition.columns.iter().map(|column| schema::new_field(table, column, &mut last_id));
+    let (mut last_id, mut names) = (0, TakenNames::default());
+    let fields = definition.columns.iter().map(|column| schema::new_field(table, column, &mut last_id, &mut names));
     let schema = Schema::builder().with_fields(fields.collect::<Result<Vec<_>, _>>()?).build();
     let schema = schema.map_err(|error| change::invalid(table, error.message()))?;
     let mut request = json!({

@@ -4,6 +4,7 @@ use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::vector::CLUSTER_PREFIX;
 use coldfront_core::write::{Column, ColumnChange};
+use coldfront_lake::metadata::columns;
 use coldfront_lake::vectors::{self, Centroids, Index};
 use iceberg::TableUpdate;
 use iceberg::spec::NestedFieldRef;
@@ -25,7 +26,8 @@ impl LakeTransaction {
         let (cluster_field, mut updates) = match vectors::cluster_column(&metadata, vector) {
             Some(existing) => (existing.id, Vec::new()),
             None => {
-                let column = Column { name: format!("{CLUSTER_PREFIX}{}", vector.name), r#type: "int".into() };
+                let column =
+                    Column { name: format!("{CLUSTER_PREFIX}{}", columns::name_of(vector)), r#type: "int".into() };
                 (metadata.last_column_id() + 1, alter_schema(table, &metadata, &[ColumnChange::Add(column)])?)
             }
         };
@@ -47,9 +49,9 @@ impl LakeTransaction {
     ) -> Result<(), Failure> {
         let metadata = self.table(table, is_canceled)?;
         let schema = metadata.current_schema();
-        let Some(vector) = schema.as_struct().field_by_name(column) else { return Ok(()) };
+        let Some(vector) = columns::field_of(schema, column) else { return Ok(()) };
         let Some(cluster) = vectors::cluster_column(&metadata, vector) else { return Ok(()) };
-        let mut updates = alter_schema(table, &metadata, &[ColumnChange::Drop(cluster.name.clone())])?;
+        let mut updates = alter_schema(table, &metadata, &[ColumnChange::Drop(columns::name_of(cluster).to_owned())])?;
         updates.push(TableUpdate::RemoveProperties { removals: vec![vectors::index_property(vector.id)] });
         self.update(table, updates)
     }

@@ -17,7 +17,8 @@ BEGIN
                    WHERE iceberg_table = p_ref AND snapshot_id IS NOT NULL LOOP
         CONTINUE WHEN NOT coldfront._lake_has_snapshot(p_ref, v_base);
         RETURN QUERY
-        SELECT (r ->> 'file_row_number')::bigint, r - 'file_row_number'
+        SELECT (r ->> 'file_row_number')::bigint,
+               (SELECT jsonb_object_agg(coldfront._column_of_alias(key), value) FROM jsonb_each(r - 'file_row_number'))
           FROM coldfront._scan_lake(format('SELECT *, file_row_number FROM %s AT (VERSION => %s) '
                                            'WHERE filename = decode(unhex(%L)) AND file_row_number IN (%s)',
                                            p_ref, v_base, encode(convert_to(p_file, 'UTF8'), 'hex'),
@@ -34,6 +35,7 @@ DECLARE
     v_delta     regclass;
     v_conflicts bigint[];
     v_aside     text;
+    v_old_row   text;
     v_unknown   bigint;
     v_table     regclass;
 BEGIN
@@ -74,25 +76,28 @@ BEGIN
                           left(v_entry.table_name,
                                CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)
                           || to_char(clock_timestamp(), '"_conflicts_"YYYYMMDDHH24MISSMS'));
-        EXECUTE format($q$CREATE TABLE %s USING heap AS
-            WITH moved AS (DELETE FROM %s WHERE abs(rowid) = ANY ($1) RETURNING *),
+        v_old_row := coldfront._unused_column(v_foreign, 'coldfront_old_row');
+        EXECUTE format($q$CREATE TABLE %1$s USING heap AS
+            WITH moved AS (DELETE FROM %2$s WHERE abs(%4$I) = ANY ($1) RETURNING *),
                  found AS (SELECT DISTINCT f.filename, b.*
-                             FROM (SELECT filename, array_agg(file_row_number) AS positions
-                                     FROM moved GROUP BY filename) AS f,
+                             FROM (SELECT %5$I, array_agg(%6$I) FROM moved GROUP BY 1) AS f (filename, positions),
                                   coldfront._base_rows($2, f.filename, f.positions) AS b)
-            SELECT CASE WHEN m.rowid < 0 THEN 'DELETE' ELSE 'UPDATE' END AS coldfront_operation,
-                   jsonb_build_object('file', m.filename, 'position', m.file_row_number) AS coldfront_location,
-                   found.content AS coldfront_old_row%s
-              FROM moved AS m LEFT JOIN found USING (filename, file_row_number)$q$,
+            SELECT CASE WHEN m.%4$I < 0 THEN 'DELETE' ELSE 'UPDATE' END AS %7$I,
+                   jsonb_build_object('file', m.%5$I, 'position', m.%6$I) AS %8$I, found.content AS %9$I%3$s
+              FROM moved AS m LEFT JOIN found ON (found.filename, found.file_row_number) = (m.%5$I, m.%6$I)$q$,
             v_aside, v_delta,
             (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position")
-               FROM coldfront._delta_columns(v_delta, 3)))
+               FROM coldfront._delta_columns(v_delta, 3)),
+            coldfront._unused_column(v_table, 'rowid'), coldfront._unused_column(v_table, 'filename'),
+            coldfront._unused_column(v_table, 'file_row_number'),
+            coldfront._unused_column(v_foreign, 'coldfront_operation'),
+            coldfront._unused_column(v_foreign, 'coldfront_location'), v_old_row)
             USING v_conflicts, v_entry.iceberg_table;
         PERFORM coldfront._protect_copy(coldfront._view_of(v_entry), v_aside::regclass);
         IF v_table IS NOT NULL THEN
             EXECUTE format('DROP TABLE %s', v_delta);
         END IF;
-        EXECUTE format('SELECT count(*) FROM %s WHERE coldfront_old_row IS NULL', v_aside) INTO v_unknown;
+        EXECUTE format('SELECT count(*) FROM %s WHERE %I IS NULL', v_aside, v_old_row) INTO v_unknown;
         RAISE WARNING 'coldfront: % committed changes of % were moved to % and are no longer in effect',
             cardinality(v_conflicts), p_relation, v_aside
             USING DETAIL = format('The affected rows are as the other program left them. '

@@ -25,6 +25,15 @@ BEGIN
 END
 $$;
 
+-- Returns the name for a column that is added to a copy of a table's rows. If the table has a column p_name, a number
+-- is appended.
+CREATE OR REPLACE FUNCTION coldfront._unused_column(p_table regclass, p_name text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT name FROM generate_series(0, 1600) AS n, concat(p_name, nullif(n, 0)) AS name
+     WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = p_table AND attname = name)
+     ORDER BY n LIMIT 1;
+$$;
+
 -- Moves the changes with these numbers, and the rows at p_others, to the temporary table that it returns. That table
 -- has the layout of a view's delta.
 CREATE OR REPLACE FUNCTION coldfront._take_undrained(p_table regclass, p_numbers bigint[], p_others tid[])
@@ -42,11 +51,13 @@ BEGIN
              WHERE at IS NOT NULL) AS found
       FULL JOIN unnest(p_others) AS others (at) USING (at);
     PERFORM coldfront._on_heap_part(p_table, format($q$CREATE TABLE %s USING heap AS
-        SELECT CASE WHEN r.at IS NULL THEN d.rowid ELSE coalesce(r.number, 1) END AS rowid,
-               d.filename, d.file_row_number, t.*
+        SELECT CASE WHEN r.at IS NULL THEN d.rowid ELSE coalesce(r.number, 1) END AS %I,
+               d.filename AS %I, d.file_row_number AS %I, t.*
           FROM (SELECT s.* FROM %s AS s JOIN unnest(%L::bigint[]) AS wanted ON wanted = abs(s.rowid)) AS d
           FULL JOIN unnest(%L::bigint[], %L::tid[]) AS r (number, at) ON r.number = abs(d.rowid)
-          LEFT JOIN ONLY %s AS t ON t.ctid = r.at$q$, v_taken, v_delta, p_numbers, v_numbers, v_rows, p_table), false);
+          LEFT JOIN ONLY %s AS t ON t.ctid = r.at$q$,
+        v_taken, coldfront._unused_column(p_table, 'rowid'), coldfront._unused_column(p_table, 'filename'),
+        coldfront._unused_column(p_table, 'file_row_number'), v_delta, p_numbers, v_numbers, v_rows, p_table), false);
     PERFORM coldfront._remove_heap_part_rows(p_table, v_rows);
     EXECUTE format('DELETE FROM %s USING unnest($1) AS wanted WHERE wanted = abs(rowid)', v_delta) USING p_numbers;
     RETURN v_taken;

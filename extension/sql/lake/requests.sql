@@ -29,7 +29,8 @@ COMMENT ON FUNCTION coldfront.ensure_attached IS
     'Checks that the Iceberg catalog responds, accepts the credentials and has the warehouse';
 
 -- Returns uuid, format_version, properties and columns. A column is a field of the Iceberg schema, with the additional
--- key storage, which names its type as _iceberg_storage_type() does.
+-- key storage, which names its type as _iceberg_storage_type() does. The key name has its name in PostgreSQL, and
+-- the key field has its name in the lake.
 CREATE OR REPLACE FUNCTION coldfront._describe_lake_table(p_ref text) RETURNS jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_describe_lake_table_wrapper';
 
@@ -47,6 +48,10 @@ CREATE OR REPLACE FUNCTION coldfront._set_lake_property(p_ref text, p_key text, 
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_action(p_ref, 'set_properties', jsonb_build_object(p_key, p_value));
 $$;
+
+-- Returns the column for a key in a result of _scan_lake(), which can be an alias. See common/core/src/column_names.rs.
+CREATE OR REPLACE FUNCTION coldfront._column_of_alias(p_name text) RETURNS text
+    LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', '_column_of_alias_wrapper';
 
 -- Runs a query on the engine's own scans, as a pushed-down query does, but without the undrained changes.
 CREATE OR REPLACE FUNCTION coldfront._scan_lake(p_sql text) RETURNS SETOF jsonb

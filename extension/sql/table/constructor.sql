@@ -29,7 +29,9 @@ CREATE OR REPLACE FUNCTION coldfront._column_list_of(p_relation regclass) RETURN
                                CASE WHEN not_null AND current_setting('server_version_num')::integer < 180000
                                     THEN 'NOT NULL' END)
                 FROM coldfront._columns(p_relation), coldfront._column_expression(p_relation, name) AS e
-               WHERE name <> coldfront._filler_column() ORDER BY "position")
+               WHERE name <> coldfront._filler_column() OR coldfront._is_real(p_relation)
+                  OR (SELECT count(*) > 1 FROM coldfront._columns(p_relation))
+               ORDER BY "position")
         || ARRAY(SELECT format('CONSTRAINT %I %s', conname, coldfront._constraint_definition(oid))
                    FROM pg_constraint
                   WHERE conrelid = p_relation AND contype IN ('c', 'n') AND convalidated), ', ');

@@ -122,13 +122,6 @@ CREATE OR REPLACE FUNCTION coldfront._foreign_table_name(p_schema text, p_table 
                      || '_' || left(md5(quote_ident(p_schema) || '.' || quote_ident(p_table)), 16) END);
 $$;
 
--- Returns true for the column names that the engine or PostgreSQL uses to identify rows.
-CREATE OR REPLACE FUNCTION coldfront._is_reserved_column(p_name text) RETURNS boolean
-    LANGUAGE sql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT lower(p_name) IN ('filename', 'file_row_number', 'file_index', 'rowid', 'ctid', 'tableoid', 'xmin',
-                             'xmax', 'cmin', 'cmax');
-$$;
-
 -- Each foreign table stores the name of its relation for use in messages. This refreshes those names after a rename.
 CREATE OR REPLACE FUNCTION coldfront._name_cold_tables(p_schema name) RETURNS void
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -169,17 +162,15 @@ BEGIN
     IF v_bad IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: column name "%" must be between 1 and 63 bytes long', v_bad USING ERRCODE = '42622';
     END IF;
-    SELECT min(n) INTO v_bad FROM unnest(p_names) AS n GROUP BY lower(n) HAVING count(*) > 1 LIMIT 1;
+    SELECT min(n) INTO v_bad FROM unnest(p_names) AS n GROUP BY n HAVING count(*) > 1 LIMIT 1;
     IF v_bad IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: column "%" specified more than once', v_bad
-            USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
+        RAISE EXCEPTION 'coldfront: column "%" specified more than once', v_bad USING ERRCODE = '42701';
     END IF;
-    SELECT n INTO v_bad FROM unnest(p_names) AS n
-     WHERE coldfront._is_reserved_column(n) LIMIT 1;
+    SELECT attname INTO v_bad FROM pg_attribute
+     WHERE attrelid = 'pg_class'::regclass AND attnum < 0 AND attname = ANY (p_names) LIMIT 1;
     IF v_bad IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: column name "%" conflicts with a system column name', v_bad
-            USING ERRCODE = '42939',
-                  HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
+            USING ERRCODE = '42939', HINT = 'Choose a different name.';
     END IF;
 END
 $$;

@@ -10,17 +10,6 @@ CREATE OR REPLACE FUNCTION coldfront._storage_of(p_rel regclass) RETURNS TABLE (
            coldfront._column_types(c.names, c.types) AS t;
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._refuse_reserved_column(p_name text) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF coldfront._is_reserved_column(p_name) THEN
-        RAISE EXCEPTION 'coldfront: column name "%" conflicts with a system column name', p_name
-            USING ERRCODE = '42939',
-                  HINT = 'The engine or PostgreSQL uses this name to identify rows. Choose a different name.';
-    END IF;
-END
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._rename_lake_column(p_ref text, p_old text, p_new text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_action(p_ref, 'alter_schema', jsonb_build_array(
@@ -34,12 +23,6 @@ CREATE OR REPLACE FUNCTION coldfront._rename_cold_column(p_entry coldfront.tiere
 DECLARE
     v_cold regclass := coldfront._foreign_table(p_entry.foreign_table);
 BEGIN
-    PERFORM coldfront._refuse_reserved_column(p_new);
-    IF EXISTS (SELECT FROM coldfront._columns(v_cold) AS c WHERE lower(c.name) = lower(p_new) AND c.name <> p_old) THEN
-        RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case',
-            p_new, format('%I.%I', p_entry.schema_name, p_entry.table_name)
-            USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
-    END IF;
     PERFORM coldfront._follow_vector_column(p_entry.iceberg_table, p_old, p_new);
     PERFORM coldfront._rename_lake_column(p_entry.iceberg_table, p_old, p_new);
     EXECUTE format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, p_old, p_new);
@@ -96,12 +79,6 @@ BEGIN
                       JOIN coldfront._storage_of(p_model) AS s USING (name)
                      WHERE NOT EXISTS (SELECT FROM coldfront._columns(p_cold) AS c WHERE c.name = h.name)
                      ORDER BY h."position" LOOP
-        IF EXISTS (SELECT FROM coldfront._columns(p_model) AS o
-                    WHERE lower(o.name) = lower(v_column.name) AND o.name <> v_column.name) THEN
-            RAISE EXCEPTION 'coldfront: column "%" of % differs from another one only in case', v_column.name, p_name
-                USING ERRCODE = '42701', HINT = 'The lake does not distinguish column names that differ only in case.';
-        END IF;
-        PERFORM coldfront._refuse_reserved_column(v_column.name);
         v_changes := v_changes || jsonb_build_object('add', jsonb_build_object(
             'name', v_column.name, 'type', coldfront._iceberg_type(coldfront._declared_type(p_model, v_column.name))));
     END LOOP;

@@ -28,6 +28,8 @@ DECLARE
     v_rows     bigint;
     v_where    text;
     v_ids      tid[];
+    v_numbered text;
+    v_key      name;
 BEGIN
     v := coldfront._attempt(p_attempt);
     IF p_verify THEN
@@ -39,14 +41,16 @@ BEGIN
     IF (v.a).phase <> 'exported' THEN
         RAISE EXCEPTION 'coldfront: archive attempt % has not been exported', p_attempt USING ERRCODE = '55000';
     END IF;
-    EXECUTE format(
-        'CREATE TEMPORARY TABLE coldfront_moved ON COMMIT DROP AS SELECT "coldfront sign", %s FROM %s WHERE false',
-        v.capture_columns, v.capture);
-    EXECUTE format('WITH moved AS (DELETE FROM %s RETURNING "coldfront sign", %s), '
+    -- The temporary tables number the columns as the capture table does, so that no name can collide with theirs.
+    SELECT string_agg('c' || "position", ', ' ORDER BY "position"),
+           min('c' || "position") FILTER (WHERE name = v.key_column)
+      INTO v_numbered, v_key FROM coldfront._columns(v.root);
+    EXECUTE format('CREATE TEMPORARY TABLE coldfront_moved ON COMMIT DROP AS SELECT * FROM %s WHERE false', v.capture);
+    EXECUTE format('WITH moved AS (DELETE FROM %s RETURNING *), '
                    'kept AS (INSERT INTO coldfront_moved SELECT * FROM moved) '
                    'SELECT (SELECT count(*) FROM moved) AS changes, h.rows, h.checksum '
                    'FROM (SELECT %s FROM %s AS h) AS h',
-                   v.capture, v.capture_columns,
+                   v.capture,
                    CASE WHEN p_verify THEN coldfront._checksum(v.root) ELSE '0 AS rows, 0 AS checksum' END,
                    CASE WHEN p_verify THEN v.hot ELSE '(SELECT 1)' END)
        INTO changes, row_count, checksum;
@@ -59,22 +63,23 @@ BEGIN
         EXECUTE format('CREATE TEMPORARY TABLE coldfront_net ON COMMIT DROP AS SELECT * '
                        'FROM ( SELECT %1$s, "coldfront content", sum("coldfront sign") OVER same AS "coldfront net", '
                        'row_number() OVER same AS "coldfront copy"'
-                       '   FROM (SELECT "coldfront sign", %1$s, %2$s AS "coldfront content" FROM coldfront_moved) AS m'
+                       '   FROM (SELECT *, (SELECT %2$s FROM (SELECT %3$s) AS named) AS "coldfront content"'
+                       '           FROM coldfront_moved) AS m'
                        ' WINDOW same AS (PARTITION BY "coldfront content" ORDER BY "coldfront sign" '
                        'ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING)) AS n '
                        'WHERE "coldfront copy" = 1 AND "coldfront net" <> 0',
-                       v.columns, v.content);
+                       v_numbered, v.content, v.capture_columns);
         SELECT coalesce(sum(-"coldfront net"), 0) INTO v_expected FROM coldfront_net WHERE "coldfront net" < 0;
         IF v_expected > 0 THEN
-            v_where := coldfront._keys_filter(v.key_column, v.key_type);
+            v_where := coldfront._keys_filter(v.key_column, v.key_type, v_key);
             -- It does not matter which of several identical rows are deleted.
             EXECUTE format('SELECT array_agg(x.id) FROM ( SELECT ctid AS id, %2$s AS content, '
                            'row_number() OVER (PARTITION BY %2$s) AS copy FROM %1$s WHERE %3$s AND %4$s'
                            -- If the key filter is a range, avoid sorting the unaffected rows in it.
-                           '  AND %5$I IN (SELECT %5$I FROM coldfront_net WHERE "coldfront net" < 0)) AS x '
+                           '  AND %5$I IN (SELECT %6$I FROM coldfront_net WHERE "coldfront net" < 0)) AS x '
                            'JOIN coldfront_net AS n ON n."coldfront content" = x.content '
                            'AND x.copy <= -n."coldfront net"',
-                           v.cold, v.content, v.range, v_where, v.key_column)
+                           v.cold, v.content, v.range, v_where, v.key_column, v_key)
                INTO v_ids;
             EXECUTE format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s AND %s', v.cold, v.range, v_where) USING v_ids;
             GET DIAGNOSTICS v_rows = ROW_COUNT;
@@ -87,7 +92,7 @@ BEGIN
         IF EXISTS (SELECT FROM coldfront_net WHERE "coldfront net" > 0) THEN
             EXECUTE format('INSERT INTO %s (%s) SELECT %s FROM coldfront_net CROSS JOIN generate_series(1, '
                            '"coldfront net") WHERE "coldfront net" > 0 ORDER BY %I',
-                           v.cold, v.columns, v.columns, v.key_column);
+                           v.cold, v.columns, v_numbered, v_key);
         END IF;
         DROP TABLE coldfront_net;
     END IF;
@@ -118,14 +123,15 @@ END
 $$;
 
 -- Returns a filter on the keys of the deleted rows in coldfront_net: a list if there are few, and a range otherwise.
-CREATE OR REPLACE FUNCTION coldfront._keys_filter(p_column name, p_type text) RETURNS text
+-- p_numbered is the name that the key column has there.
+CREATE OR REPLACE FUNCTION coldfront._keys_filter(p_column name, p_type text, p_numbered name) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_keys text[];
 BEGIN
     EXECUTE format('SELECT array_agg(k ORDER BY k::%2$s) FROM (SELECT DISTINCT %1$I::text AS k FROM coldfront_net '
                    'WHERE "coldfront net" < 0) AS d',
-                   p_column, p_type)
+                   p_numbered, p_type)
        INTO v_keys;
     IF cardinality(v_keys) <= 1000 THEN
         RETURN format('%I = ANY (%L::%s[])', p_column, v_keys, p_type);

@@ -31,17 +31,6 @@ CREATE OR REPLACE FUNCTION coldfront._column_obstacles(p_table regclass, p_name 
 DECLARE
     v_column record;
 BEGIN
-    RETURN QUERY
-        SELECT '42939', format('column %I of %s conflicts with a system column name of the engine', name, p_name),
-               'Rename the column.'
-          FROM coldfront._columns(p_table)
-         WHERE coldfront._is_reserved_column(name);
-    RETURN QUERY
-        SELECT '42701', format('%s has two columns whose names differ from %I only in case', p_name, min(name::text)),
-               'The lake does not distinguish such names. Rename one of the columns.'
-          FROM coldfront._columns(p_table)
-         GROUP BY lower(name)
-        HAVING count(*) > 1;
     RETURN QUERY SELECT '0A000', format('column %I of %s is a virtual generated column', name, p_name),
                         'Tiered tables support only STORED generated columns.'
                    FROM coldfront._columns(p_table)

@@ -156,12 +156,26 @@ CREATE OR REPLACE FUNCTION coldfront.stored_text(p_value anyelement) RETURNS tex
 $$;
 COMMENT ON FUNCTION coldfront.stored_text IS 'Returns the text by which Iceberg represents a value whose type it lacks';
 
+-- Returns the name that a column has in the lake, which Trino uses too. A table whose Iceberg table cannot be read must
+-- not keep the others from getting their views, so its columns are assumed to have their own names.
+CREATE OR REPLACE FUNCTION coldfront._trino_names(p_table regclass) RETURNS TABLE (name text, field text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT c ->> 'name', c ->> 'field'
+                   FROM coldfront._describe_lake_table((coldfront._entry_of(p_table)).iceberg_table) AS d,
+                        jsonb_array_elements(d -> 'columns') AS c;
+EXCEPTION WHEN OTHERS THEN
+    RAISE WARNING 'coldfront: could not look up the names that the columns of % have in the lake', p_table
+        USING DETAIL = SQLERRM;
+END
+$$;
+
 -- Returns each column's name and type in Trino, the expression that gives PostgreSQL's value that type, and
 -- the view's output.
 CREATE OR REPLACE FUNCTION coldfront._trino_columns(p_table regclass)
     RETURNS TABLE ("position" smallint, name text, type text, expression text, output text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT c."position", coldfront._engine_ident(c.name), coldfront._trino_type(s.storage),
+    SELECT c."position", coldfront._engine_ident(lake_name), coldfront._trino_type(s.storage),
            format(CASE WHEN s.storage = 'VARCHAR' AND c.type ~ '^(text|character)' AND c.type !~ '\[]' THEN '%1$I::text'
                        WHEN s.storage = 'VARCHAR' THEN 'coldfront.stored_text(%1$I)'
                        -- Trino 434 cannot read arrays of strings from a query.
@@ -174,16 +188,18 @@ CREATE OR REPLACE FUNCTION coldfront._trino_columns(p_table regclass)
                            THEN 'CASE WHEN '
                                 || CASE s.storage WHEN 'TIME' THEN '%1$I = ''24:00''' ELSE 'NOT isfinite(%1$I)' END
                                 || ' THEN (%1$I || '' has no equivalent in Trino'')::%2$s ELSE %1$I::%2$s END'
-                       ELSE '%1$I::%2$s' END || ' AS %1$I',
-                  c.name, c.type),
+                       ELSE '%1$I::%2$s' END || ' AS %3$I',
+                  c.name, c.type, lake_name),
            -- As strings, these numbers would compare and sort wrongly.
            format(CASE WHEN c.type !~ '^numeric' OR s.storage !~ '^VARCHAR'
                             OR (s.storage = 'VARCHAR' AND c.type ~ '\[]')
                            THEN '%s'
                        WHEN s.storage = 'VARCHAR' THEN 'CAST(%1$s AS decimal(38, 18)) AS %1$s'
                        ELSE 'CAST(%1$s AS array(decimal(38, 18))) AS %1$s' END,
-                  coldfront._engine_ident(c.name))
-      FROM coldfront._delta_columns(p_table, 0) AS c,
+                  coldfront._engine_ident(lake_name))
+      FROM coldfront._delta_columns(p_table, 0) AS c
+      LEFT JOIN coldfront._trino_names(p_table) AS n ON n.name = c.name,
+           coalesce(n.field, c.name::text) AS lake_name,
            coldfront._iceberg_storage_type(coldfront._declared_type(p_table, c.name)) AS s (storage);
 $$;
 
@@ -202,7 +218,8 @@ CREATE OR REPLACE FUNCTION coldfront._trino_tiers(p_entry coldfront.tiered_views
 DECLARE
     v_table   regclass := coldfront._view_of(p_entry);
     v_range   record := coldfront._cold_range(p_entry);
-    v_key     text := coldfront._engine_ident(v_range.key_column);
+    v_key     text := coldfront._engine_ident(coalesce(
+        (SELECT field FROM coldfront._trino_names(v_table) WHERE name = v_range.key_column), v_range.key_column));
     v_columns record;
 BEGIN
     SELECT string_agg(name, ', ' ORDER BY "position") AS names,

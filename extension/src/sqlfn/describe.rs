@@ -1,6 +1,7 @@
 //! SQL functions that examine the definition of an Iceberg table.
 
 use coldfront_core::{
+    column_names,
     frame::{Describe, Description, Kind, Scope},
     ident::{NO_NAMESPACE, TableRef},
     quote, sqlstate,
@@ -30,7 +31,17 @@ pub fn request(table: TableRef, scope: Scope) -> Result<Description> {
 }
 
 fn describe(table_ref: &str) -> Description {
-    request(parse_table_ref(table_ref), read_scope()).or_raise()
+    let mut table = request(parse_table_ref(table_ref), read_scope()).or_raise();
+    for column in &mut table.columns {
+        column["field"] = column["name"].take();
+        column["name"] = column["field"].as_str().map(column_names::of_field).into();
+    }
+    table
+}
+
+#[pg_extern]
+fn _column_of_alias(name: &str) -> String {
+    column_names::of_field(name).to_owned()
 }
 
 #[pg_extern]

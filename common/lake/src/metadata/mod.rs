@@ -1,5 +1,6 @@
 //! The parts of a table's metadata that readers, writers and catalogs share.
 
+pub mod columns;
 pub mod defaults;
 pub mod summary;
 pub mod unknown;

@@ -29,6 +29,7 @@ use super::row_group::RowGroup;
 use super::{adapt, bloom, dictionary, noise, pages, recode};
 use crate::error::{InParquet, Result};
 use crate::io::{self, ObjectIo, Upload};
+use crate::metadata::columns;
 
 /// An encoded row group ends when it reaches either limit.
 pub const ROW_GROUP_ROWS: usize = 245_760;
@@ -140,7 +141,7 @@ impl Format {
             indexed_fields: indexed
                 .iter()
                 .flatten()
-                .filter_map(|name| metadata.current_schema().field_id_by_name(name))
+                .filter_map(|name| Some(columns::field_of(metadata.current_schema(), name)?.id))
                 .collect(),
             cluster_field: None,
         }

@@ -15,6 +15,8 @@ use coldfront_core::vector::CLUSTER_PREFIX;
 use iceberg::spec::{NestedFieldRef, NullOrder, PrimitiveType, SortField, TableMetadata, Type};
 pub use kmeans::{Sample, train};
 
+use crate::metadata::columns;
+
 /// The value of this property, followed by the ID of a vector column, is the ID of its cluster column.
 const INDEX_PREFIX: &str = "coldfront.vector-index.";
 /// The value of this property, followed by a column ID, a dot and a generation, is the URL of a file of centroids.
@@ -42,7 +44,7 @@ impl Index {
     }
 
     pub fn of_column(metadata: &TableMetadata, name: &str) -> Option<Self> {
-        Self::of(metadata, metadata.current_schema().as_struct().field_by_name(name)?.id)
+        Self::of(metadata, columns::field_of(metadata.current_schema(), name)?.id)
     }
 
     /// Returns the indexes in the order of their columns.
@@ -95,8 +97,7 @@ pub fn cluster_column<'a>(metadata: &'a TableMetadata, vector: &NestedFieldRef) 
     let fields = metadata.current_schema().as_struct();
     match Index::of(metadata, vector.id) {
         Some(index) => fields.field_by_id(index.cluster_field),
-        None => fields
-            .field_by_name(&format!("{CLUSTER_PREFIX}{}", vector.name))
+        None => columns::field_of(metadata.current_schema(), &format!("{CLUSTER_PREFIX}{}", columns::name_of(vector)))
             .filter(|field| is_vector(vector) && *field.field_type == Type::Primitive(PrimitiveType::Int)),
     }
 }

@@ -5,6 +5,7 @@ use coldfront_core::index::key::{self, NOT_NULL, Order, Value};
 use coldfront_core::index::seek::push_value;
 use coldfront_core::index::{Definition, Keys};
 use coldfront_core::types::ColumnType as T;
+use coldfront_lake::metadata::columns;
 use iceberg::spec::TableMetadata;
 
 use super::data_file::OpenFile;
@@ -48,7 +49,7 @@ impl Layout {
                 lines.push(format!("computed {identity:?}"));
                 for column in inputs {
                     // PostgreSQL reads the inputs with a scan, so they may have any type.
-                    let other = metadata.current_schema().as_struct().field_by_name(&column.name);
+                    let other = columns::field_of(metadata.current_schema(), &column.name);
                     let describe = |cause| other.map(|field| serde_json::json!(**field).to_string()).ok_or(cause);
                     lines.push(schema.field(column).map(|field| field.signature()).or_else(describe)?);
                 }

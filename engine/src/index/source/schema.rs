@@ -2,6 +2,7 @@
 
 use coldfront_core::index::Column;
 use coldfront_core::types::ColumnType;
+use coldfront_lake::metadata::columns;
 use coldfront_lake::metadata::defaults;
 use iceberg::spec::{NestedFieldRef, PrimitiveType, TableMetadata, Type};
 
@@ -78,7 +79,8 @@ impl Schema {
     }
 
     pub fn position(&self, Column { name, ty }: &Column) -> Result<usize> {
-        let found = self.fields.iter().position(|field| field.iceberg.name == *name && field.has_type(*ty));
+        let found =
+            self.fields.iter().position(|field| columns::name_of(&field.iceberg) == name && field.has_type(*ty));
         found.ok_or_else(|| Error::Declined(format!("column \"{name}\" has no Iceberg type that an index can read")))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coldfront_core::frame::{Failure, Storage};
 use coldfront_core::ident::TableRef;
 use coldfront_core::partition::ICEBERG_BUCKET;
-use coldfront_core::quote;
+use coldfront_core::{column_names, quote};
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::read::Reader;
 use coldfront_lake::store::{ObjectUrl, Stores, object_url};
@@ -48,7 +48,7 @@ pub fn layout(metadata: &TableMetadata) -> Value {
     let term = |column: i32, transform: Transform| {
         let is_uuid =
             metadata.current_schema().field_by_id(column)?.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid);
-        let column = quote::ident(metadata.current_schema().name_by_field_id(column)?);
+        let column = quote::ident(column_names::of_field(metadata.current_schema().name_by_field_id(column)?));
         match transform {
             Transform::Void | Transform::Unknown => None,
             Transform::Identity => Some(column),
@@ -78,7 +78,8 @@ pub async fn pending_defaults(
         Some(next) => pending_defaults::endangered(&reader, &metadata, &next).await?,
         None => pending_defaults::in_snapshot(&reader, &metadata, metadata.current_snapshot()).await?,
     };
-    Ok(ids.into_iter().filter_map(|id| metadata.current_schema().name_by_field_id(id)).map(Into::into).collect())
+    let fields = ids.into_iter().filter_map(|id| metadata.current_schema().name_by_field_id(id));
+    Ok(fields.map(|field| column_names::of_field(field).to_owned()).collect())
 }
 
 pub async fn probe_access(stores: &Stores, metadata: &TableMetadata) -> Result<(), LakeError> {
