@@ -164,7 +164,7 @@ def test_a_locked_table_does_not_keep_others_from_being_drained(connect):
         "CREATE UNIQUE INDEX ON t ((t IS NULL))",
         "CREATE UNIQUE INDEX ON t (v) WHERE t IS NOT NULL",
         "ALTER TABLE t ADD EXCLUDE (v WITH =)",
-        "ALTER TABLE t SET UNLOGGED",
+        "ALTER TABLE t SET UNLOGGED, SET ACCESS METHOD iceberg",
         "SELECT * FROM t TABLESAMPLE SYSTEM (50)",
         "SELECT * FROM t WHERE ctid >= '(0,0)' AND ctid < '(9,0)'",
         "CREATE TRIGGER repack_trigger AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",

@@ -43,6 +43,7 @@ mod tiered_tables;
 pub mod time_travel_grants;
 mod triggers;
 pub mod types;
+mod unlogged;
 mod using_iceberg;
 mod view_changes;
 pub mod views;

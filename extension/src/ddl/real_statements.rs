@@ -11,7 +11,7 @@ use super::{
     plan::{Plan, edit},
     real_constraints::{has_invalid_index, is_being_restored},
     real_tables::require_shared_rows,
-    restore,
+    restore, unlogged,
 };
 use crate::{
     catalog::{
@@ -179,6 +179,7 @@ unsafe fn before_alter(plan: &mut Plan) {
         let alter = edit::<pg_sys::AlterTableStmt>(plan);
         let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds);
         pg_sys::LockRelationOid(table, pg_sys::AlterTableGetLockLevel(alter.cmds));
+        unlogged::convert_to_heap(table, alter);
         let foreign_table = Table::foreign_table_of(table);
         // An index build would reject duplicates in the heap part before its key could become unchecked.
         if gucs::tables::unchecked_keys() && commands.iter().any(|command| (**command).subtype == At::AT_AddConstraint)
