@@ -5,7 +5,7 @@ use std::ffi::CStr;
 use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
 
 use super::{
-    analyze, copy, dump, extension_locks, files, former_names, guard, late_locks, like,
+    analyze, copy, current_catalogs, dump, extension_locks, files, former_names, guard, late_locks, like,
     owner::NewOwner,
     plan::{Drops, Plan},
     real_statements, rename, replication, restore_labels, rollups, tiered_tables, triggers, types, using_iceberg,
@@ -22,7 +22,10 @@ use crate::{
 #[pg_guard]
 pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *mut Plan {
     // SAFETY: the utility hook passes a valid PlannedStmt.
-    let plan = unsafe { prepare(statement) };
+    let plan = unsafe {
+        current_catalogs::note_statement((*statement).utilityStmt);
+        prepare(statement)
+    };
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
         && plan.domain.is_none()

@@ -8,6 +8,7 @@ mod call;
 mod column_defaults;
 mod copy;
 pub mod copy_cold;
+pub mod current_catalogs;
 mod dependencies;
 mod detach;
 pub mod dispatch;

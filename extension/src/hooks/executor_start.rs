@@ -8,7 +8,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::registry,
-    ddl::{new_tables, real_tables::settle},
+    ddl::{current_catalogs, new_tables, real_tables::settle},
     delta::{bulk, shmem, stand_ins},
     deparse::table_rows,
     engine::{session, version::Version},
@@ -56,6 +56,9 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
             }
         }
         verification::check_plan(description);
+        if current_catalogs::may_apply() && flags & pg_sys::EXEC_FLAG_BACKWARD as i32 == 0 {
+            current_catalogs::apply(description);
+        }
         if custom_scan::unconnected() != unconnected {
             custom_scan::connect((*description).planstate, std::ptr::null_mut());
         }

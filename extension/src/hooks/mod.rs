@@ -10,6 +10,7 @@ mod decoding;
 mod executor_end;
 mod executor_run;
 mod executor_start;
+mod function_calls;
 mod log_mask;
 mod object_access;
 mod parse_analysis;
@@ -28,6 +29,7 @@ pub fn install() {
     executor_start::install();
     executor_run::install();
     executor_end::install();
+    function_calls::install();
     utility::install();
     object_access::install();
     transaction::install();

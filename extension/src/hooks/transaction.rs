@@ -6,7 +6,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::table_changes,
-    ddl::{dump_catalogs, indexes, real_tables},
+    ddl::{current_catalogs, dump_catalogs, indexes, real_tables},
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
     error::{OrRaise, Result},
@@ -85,6 +85,7 @@ fn end(committed: bool) {
     table::end_transaction();
     indexes::end_transaction(committed);
     rollup::writes::end_transaction();
+    current_catalogs::end_transaction();
     rowid::reset();
 }
 

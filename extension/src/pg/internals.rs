@@ -271,3 +271,32 @@ pub unsafe fn blame_copied_row(
         }
     }
 }
+
+/// Makes some scans of a plan see all committed transactions. A scan takes its snapshot from the executor's state, so
+/// they get a copy of that state, which they only read.
+///
+/// # Safety
+/// The scans belong to `estate` and read heap tables. They have not run yet, and will only run forward.
+pub unsafe fn scan_latest_rows(estate: *mut pg_sys::EState, scans: &[*mut pg_sys::ScanState]) {
+    // SAFETY: all copies live as long as the executor. The new snapshot need not be registered, because the executor's
+    // older one protects every row version that it can see.
+    unsafe {
+        let mut memory = pgrx::PgMemoryContexts::For((*estate).es_query_cxt);
+        let snapshot = memory.copy_ptr_into(pg_sys::GetLatestSnapshot(), size_of::<pg_sys::SnapshotData>());
+        let id_bytes = size_of::<pg_sys::TransactionId>();
+        (*snapshot).xip = memory.copy_ptr_into((*snapshot).xip, (*snapshot).xcnt as usize * id_bytes);
+        (*snapshot).subxip = memory.copy_ptr_into((*snapshot).subxip, (*snapshot).subxcnt as usize * id_bytes);
+        (*snapshot).curcid = (*(*estate).es_snapshot).curcid;
+        // PostgreSQL asserts that a snapshot is in use when it tests a row with it.
+        (*snapshot).active_count = 1;
+        let copy = memory.copy_ptr_into(estate, size_of::<pg_sys::EState>());
+        (*copy).es_snapshot = snapshot;
+        for scan in scans {
+            (**scan).ps.state = copy;
+            // PostgreSQL 16 begins a bitmap scan when the executor starts.
+            if let Some(begun) = (**scan).ss_currentScanDesc.as_mut() {
+                begun.rs_snapshot = snapshot;
+            }
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Tells whether a query belongs to one of the extension's SQL functions.
+//!
+//! Those functions pin `search_path`, and PostgreSQL reports each call of a function that has settings to a hook.
+
+use std::cell::RefCell;
+
+use pgrx::pg_sys;
+
+thread_local! {
+    /// The running functions that have settings or are SECURITY DEFINER, innermost last.
+    static CALLS: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
+}
+
+pub fn enter(function: pg_sys::Oid) {
+    CALLS.with_borrow_mut(|calls| calls.push(function));
+}
+
+pub fn leave() {
+    CALLS.with_borrow_mut(Vec::pop);
+}
+
+pub fn is_running() -> bool {
+    // SAFETY: both lookups accept any value.
+    CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(|function| unsafe {
+        pg_sys::get_func_namespace(function) == pg_sys::get_namespace_oid(c"coldfront".as_ptr(), true)
+    })
+}
