@@ -130,6 +130,12 @@ VACUUM by_rows;
 TRUNCATE copied;
 DROP TABLE copied;
 
+-- The adjusted catalogs, and scans of the current ones during DDL.
+SELECT sum(reltuples) AS counted, count(reloptions) AS optioned, max(relam) AS method FROM pg_class \gset
+BEGIN ISOLATION LEVEL REPEATABLE READ;
+CLUSTER decoupled USING decoupled_pkey;
+COMMIT;
+
 -- A rollup, a drain of the changes above, and a past state.
 CALL coldfront.create_rollup('by_tens', $$SELECT id / 10 AS tens, sum(v) FROM decoupled GROUP BY 1$$);
 CALL coldfront.refresh_rollup('by_tens');

@@ -82,7 +82,7 @@ def progress(db: psycopg.Connection) -> tuple:
 
 
 def assert_is_heap(db: psycopg.Connection) -> None:
-    described = "SELECT amname, reloptions FROM pg_class JOIN pg_am AS m ON m.oid = relam WHERE pg_class.oid = 't'::regclass"
+    described = "SELECT amname, to_jsonb(pg_class) ->> 'reloptions' FROM pg_class JOIN pg_am AS m ON m.oid = relam WHERE pg_class.oid = 't'::regclass"
     assert db.execute(described).fetchone() == ("heap", None)
     assert value(db, "SELECT count(*) FROM pg_depend WHERE objid = 't'::regclass AND refclassid = 'pg_am'::regclass") == 0
     assert value(db, "SELECT count(*) FROM coldfront.tiered_views FULL JOIN coldfront.partition_config USING (table_name)") == 0

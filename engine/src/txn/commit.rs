@@ -9,6 +9,7 @@ use coldfront_core::ident::TableRef;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableCommit};
 use coldfront_lake::error::answer::Outcome;
+use coldfront_lake::metadata::summary::Totals;
 use serde_json::json;
 
 use super::{Change, LakeTransaction, embedded, id};
@@ -51,6 +52,17 @@ impl Prepared {
 impl LakeTransaction {
     pub fn changed_tables(&self) -> Vec<TableRef> {
         self.changes.changed_tables().into_iter().map(|(table, _)| table.clone()).collect()
+    }
+
+    /// Returns the changed tables with their numbers of rows. Equality deletes do not say how many rows they remove.
+    pub fn row_counts(&self) -> Vec<(TableRef, Option<u64>)> {
+        let count = |table: &TableRef| {
+            let metadata = self.changes.state(table)??;
+            let Some(snapshot) = metadata.current_snapshot() else { return Some(0) };
+            Totals::from_summary(snapshot.summary())
+                .map(|totals| totals.records.saturating_sub(totals.position_deletes))
+        };
+        self.changed_tables().iter().map(|table| (table.clone(), count(table))).collect()
     }
 
     pub fn affected_tables(&self) -> Vec<TableRef> {

@@ -86,6 +86,9 @@ GRANT EXECUTE ON ROUTINE coldfront.create_rollup, coldfront.refresh_rollup(regcl
     coldfront.refresh_rollup(regclass, boolean), coldfront._refresh_order,
     coldfront._discard_buckets, coldfront._refresh_step, coldfront._may_commit, coldfront._rollup_status TO PUBLIC;
 
+-- The planner calls these in place of columns of pg_class, which everyone may read.
+GRANT EXECUTE ON FUNCTION coldfront._shown_reltuples, coldfront._shown_reloptions, coldfront._shown_relam TO PUBLIC;
+
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;
 

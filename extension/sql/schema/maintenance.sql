@@ -93,3 +93,10 @@ CREATE TABLE IF NOT EXISTS coldfront.analyzed_state (
     has_failed boolean NOT NULL DEFAULT false
 );
 COMMENT ON TABLE coldfront.analyzed_state IS 'The state in which automatic analysis last found each table';
+
+-- See extension/src/catalog/lake_row_count.rs. The rows are derived from the lake, so they are not dumped.
+CREATE TABLE IF NOT EXISTS coldfront.lake_row_count (
+    iceberg_table text COLLATE "C" PRIMARY KEY,
+    rows          bigint NOT NULL
+) USING heap;
+COMMENT ON TABLE coldfront.lake_row_count IS 'The number of live rows in each Iceberg table, for pg_class.reltuples';

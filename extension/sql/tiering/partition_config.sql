@@ -25,6 +25,7 @@ CREATE OR REPLACE FUNCTION coldfront._follow_drop() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     DELETE FROM coldfront.lake_token WHERE iceberg_table = OLD.iceberg_table;
+    DELETE FROM coldfront.lake_row_count WHERE iceberg_table = OLD.iceberg_table;
     DELETE FROM coldfront.partition_config
      WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name AND time_column IS NOT NULL;
     DELETE FROM coldfront.archive_watermark WHERE schema_name = OLD.schema_name AND table_name = OLD.table_name;

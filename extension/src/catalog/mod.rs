@@ -5,6 +5,7 @@
 pub mod embedded;
 pub mod extension_version;
 pub mod lake;
+pub mod lake_row_count;
 pub mod lake_state;
 pub mod lake_summary;
 pub mod own_tables;

@@ -39,6 +39,7 @@ pub mod replication;
 pub mod restore;
 pub mod restore_labels;
 mod rollups;
+pub mod shown_catalogs;
 mod tier_roles;
 mod tiered_tables;
 pub mod time_travel_grants;

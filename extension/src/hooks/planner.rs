@@ -4,7 +4,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
-    ddl::{identity, replication},
+    ddl::{identity, replication, shown_catalogs},
     deparse::{heap, time_travel},
     legacy::older_views,
     pg::{compat, node, planner},
@@ -56,6 +56,7 @@ unsafe extern "C-unwind" fn plan(
         if crate::pg::replication::is_logical() && replication::may_list_tables(query) {
             replication::omit_own_tables(query);
         }
+        let depends_on_role = shown_catalogs::may_apply(query) && shown_catalogs::apply(query);
         if older_views::may_be_written(query) {
             older_views::convert_targets(query);
         }
@@ -125,6 +126,7 @@ unsafe extern "C-unwind" fn plan(
         }
         // The verdict may change soon, as it does when an index has been built.
         (*planned).transientPlan |= trial.as_ref().is_some_and(|(planned, _)| (**planned).transientPlan);
+        (*planned).dependsOnRole |= depends_on_role;
         inlined.add_dependencies(planned);
         if !relied_on.is_null() {
             generated::add_dependencies(planned, relied_on);

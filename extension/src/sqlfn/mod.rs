@@ -21,6 +21,7 @@ mod rollups;
 mod row_hash;
 mod row_tiers;
 mod secrets;
+mod shown_catalogs;
 mod snowflake;
 mod statistics;
 mod system_columns;

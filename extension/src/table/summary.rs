@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     catalog::{
-        embedded, lake_state,
+        embedded, lake_row_count, lake_state,
         lake_summary::{self, Column, Head, Summary},
         registry,
         table::Table,
@@ -118,17 +118,17 @@ fn store(table: &TableRef, mut summary: Summary) {
     lake_summary::write(table, Some(&summary));
 }
 
-/// Runs `commit`, and brings the summaries of the tables that it changes up to date in the same transaction.
+/// Runs `commit`, and brings the summaries and row counts of the tables that it changes up to date in the same transaction.
 pub fn commit_with(commit: fn() -> Result<()>) -> Result<()> {
     if !session::with(|s| s.txn.needs_commit()) || xact::is_on_standby() || !lake_summary::is_installed() {
         return commit();
     }
     session::with(|s| s.refuse_doomed())?;
     xact::see_last_command();
-    let mut tables: Vec<TableRef> = publication::call(&Protocol::ChangedTables)?;
-    tables.sort_by_key(ToString::to_string);
+    let mut tables: Vec<(TableRef, Option<i64>)> = publication::call(&Protocol::RowCounts)?;
+    tables.sort_by_key(|(table, _)| table.to_string());
     let mut measured = Vec::new();
-    for table in tables {
+    for (table, _) in tables.iter().cloned() {
         locks::commits_xact(&table.to_string());
         let former = lake_summary::newest(&table)?;
         // The commit does not depend on this: without a summary, statements ask the lake.
@@ -143,6 +143,7 @@ pub fn commit_with(commit: fn() -> Result<()>) -> Result<()> {
         measured.extend((former.is_some() || new.is_some()).then_some((table, new)));
     }
     commit()?;
+    tables.iter().for_each(|(table, rows)| lake_row_count::write(&table.to_string(), *rows));
     for (table, new) in measured {
         match new {
             Some(new) => {

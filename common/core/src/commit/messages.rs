@@ -55,6 +55,8 @@ pub struct PlannedTable {
 pub enum Protocol {
     /// Returns the tables that the write transaction has changed.
     ChangedTables,
+    /// Returns the same tables, each with the number of rows that it has now, if its metadata tells.
+    RowCounts,
     /// Publishes the commit that the last `Commit` request prepared.
     Publish,
     /// Determines whether a recorded commit was published, and publishes it if `state` includes the request. With

@@ -37,6 +37,10 @@ pub fn protocol(worker: &mut Worker, request: &Request, frame: &Frame) -> Result
             let writer = worker.scopes.existing(Scope::Write);
             json(Kind::Done, &writer.map(|writer| writer.lake.changed_tables()).unwrap_or_default())
         }
+        Protocol::RowCounts => {
+            let writer = worker.scopes.existing(Scope::Write);
+            json(Kind::Done, &writer.map(|writer| writer.lake.row_counts()).unwrap_or_default())
+        }
         Protocol::Publish => {
             if let Some(Prepared::Rest(commit)) = worker.prepared.take() {
                 commit.publish(&|| request.is_asked_to_stop())?;

@@ -1,0 +1,75 @@
+//! The values that applications read in `pg_class`. See `ddl::shown_catalogs`.
+//!
+//! Like a query of the catalog itself, these functions lock no table and do not contact the engine.
+
+use pgrx::{
+    pg_extern,
+    pg_sys::{self, Oid},
+};
+
+use crate::{
+    catalog::{lake_row_count, real_tables::is_real_table, table::Table},
+    delta::shmem,
+    engine::session,
+    fdw::analyze::partitioned::visible_lake,
+    mesh,
+    pg::{catalog, subxact},
+};
+
+#[pg_extern]
+fn _shown_reltuples(relation: Oid, stored: f32) -> f32 {
+    let count = match catalog::relation_kind(relation) {
+        b'r' | b'v' if Table::of(relation).is_some() => all_rows,
+        b'p' => rows_of_partitions,
+        _ => return stored,
+    };
+    // A lookup fails if another session drops a partition or a table meanwhile.
+    let rows = subxact::attempt(|| count(relation)).flatten();
+    // A table that has never been analyzed keeps the value that says so, unless it is known to have rows.
+    rows.filter(|rows| *rows > 0.0 || stored >= 0.0).map_or(stored, |rows| rows as f32)
+}
+
+fn rows_of_partitions(table: Oid) -> Option<f64> {
+    let mut leaves = catalog::with_descendants(table, pg_sys::NoLock);
+    leaves.retain(|relation| catalog::relation_kind(*relation) != b'p');
+    let rows = |leaf: &Oid| all_rows(*leaf).unwrap_or_else(|| catalog::analyzed_rows(*leaf));
+    leaves.iter().copied().any(is_real_table).then(|| leaves.iter().map(rows).sum())
+}
+
+/// Returns `None` for a relation without cold rows.
+fn all_rows(relation: Oid) -> Option<f64> {
+    let table = Table::of(relation)?;
+    let foreign_table = table.real_table.map_or(table.foreign_table, visible_lake)?;
+    let analyzed = catalog::analyzed_rows(foreign_table);
+    // Only an analysis notices the commits of other programs and servers.
+    let prefers_analysis = analyzed > 0.0 && (Table::is_adopted(foreign_table) || mesh::is_member());
+    Some(match lake_row_count::newest(&table.iceberg_table).filter(|_| !prefers_analysis) {
+        Some(cold) => cold as f64 + heap_rows(&table),
+        None if table.keeps_hot_rows() => analyzed + heap_rows(&table),
+        // The analysis has counted the undrained rows too.
+        None => analyzed.max(heap_rows(&table)),
+    })
+}
+
+/// The stored count of a heap part includes drained rows until the next VACUUM or ANALYZE.
+fn heap_rows(table: &Table) -> f64 {
+    let stored = table.real_table.map_or(0.0, catalog::analyzed_rows);
+    let is_written = |delta| session::with(|s| s.txn.delta_writes().iter().any(|(written, _)| *written == delta));
+    let delta = table.delta.filter(|delta| !table.keeps_hot_rows() && !is_written(*delta));
+    delta.and_then(shmem::rows_since_drain).map_or(stored, |undrained| stored.min(undrained as f64))
+}
+
+/// A table that is not registered keeps its mark, because its owner has to reset that option.
+#[pg_extern]
+fn _shown_reloptions(relation: Oid, mut stored: Vec<String>) -> Option<Vec<String>> {
+    stored.retain(|option| option != "has_cold_rows=true" || Table::of(relation).is_none());
+    Some(stored).filter(|options| !options.is_empty())
+}
+
+/// The definition of a tiered table is that of a heap table. With `USING iceberg`, a copy would be a decoupled table.
+#[pg_extern]
+fn _shown_relam(relation: Oid, stored: Oid) -> Oid {
+    let is_tiered = is_real_table(relation)
+        && Table::of(relation).is_some_and(|table| table.keeps_hot_rows() || table.has_hot_table());
+    if is_tiered { pg_sys::HEAP_TABLE_AM_OID } else { stored }
+}

@@ -1,0 +1,118 @@
+"""What an owner's tools read in the catalogs: the number of rows, the list of tables, and their definitions."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import sqlalchemy
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from table_kinds import KINDS, Table, make_cold, settle
+from twin_tables import NEW, OLD, SETTINGS
+
+TABLES = [Table("app", name.replace("-", "_"), KINDS[name]) for name in ("wal", "rows", "partitions-wal", "view-lake", "partitioned-rows")]
+INSERT = "INSERT INTO {} SELECT generate_series({}), {}"
+
+
+@pytest.fixture(scope="module")
+def site():
+    with Bare(SCRATCH / f"shown-catalogs-{os.getpid()}", **SETTINGS) as bare, bare.connect() as admin:
+        admin.execute("CREATE ROLE app LOGIN; CREATE SCHEMA AUTHORIZATION app; SET ROLE app")
+        for table in TABLES:
+            admin.execute(table.create("id int, ts date"))
+            admin.execute(f"{INSERT.format(table, '1, 90', OLD)}; {INSERT.format(table, '91, 100', NEW)}")
+            admin.execute(f"ANALYZE {table}")
+        admin.execute("RESET ROLE")
+        make_cold(admin, Archiver(bare, bare.dir), TABLES)
+        yield bare
+
+
+@pytest.fixture
+def db(site):
+    with site.connect(user="app") as session:
+        yield session
+
+
+def reltuples(db, table: Table | str) -> float:
+    return db.execute("SELECT reltuples FROM pg_class WHERE oid = %s::regclass", [str(table)]).fetchone()[0]
+
+
+@pytest.mark.parametrize("table", TABLES, ids=str)
+def test_reltuples_counts_all_rows(site, db, table):
+    assert reltuples(db, table) == 100
+    others = [] if table.kind.is_view else ["VACUUM {}", "CREATE INDEX ON {} (id)", "REINDEX TABLE {}", "VACUUM FULL {}"]
+    for statement in ["ANALYZE {}", *others]:
+        db.execute(statement.format(table))
+        assert reltuples(db, table) == 100, statement
+    with db.transaction(force_rollback=True):
+        db.execute(f"TRUNCATE {table}")
+    db.execute(f"DELETE FROM {table} WHERE id <= 20; UPDATE {table} SET id = -id WHERE id <= 30")
+    with site.connect() as admin:
+        settle(admin, Archiver(site, site.dir), table)
+    assert reltuples(db, table) == 80
+    db.execute(INSERT.format(table, "101, 120", NEW))
+    db.execute(f"ANALYZE {table}")
+    assert reltuples(db, table) == 100
+
+
+def test_autovacuum_and_the_planner_keep_the_count_of_the_heap_part(db):
+    (stored,) = db.execute("SELECT to_jsonb(c) -> 'reltuples' FROM pg_class AS c WHERE oid = 'app.rows'::regclass").fetchone()
+    assert (stored,) == db.execute(f"SELECT count(*) FROM app.rows WHERE ts = {NEW}").fetchone()
+
+
+def test_every_form_of_query_counts_all_rows(db):
+    db.execute(
+        """CREATE TEMPORARY VIEW sizes AS SELECT oid AS id, reltuples FROM pg_class;
+           CREATE FUNCTION pg_temp.size() RETURNS real LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+           RETURN (SELECT reltuples FROM pg_class WHERE relname = 'rows')"""
+    )
+    for query in (
+        "SELECT pg_temp.size()",
+        "SELECT reltuples FROM sizes WHERE id = 'app.rows'::regclass",
+        "WITH c AS MATERIALIZED (SELECT * FROM pg_class) SELECT reltuples FROM c WHERE relname = 'rows' AND reltuples > 99",
+        "SELECT (SELECT c.reltuples) FROM pg_class AS c WHERE relname IN ('rows', 'wal') GROUP BY reltuples",
+        "SELECT sum(reltuples) FROM (VALUES ('rows'), ('none')) AS v (n) LEFT JOIN pg_class ON relname = n",
+        "SELECT reltuples FROM pg_class FULL JOIN sizes USING (reltuples) WHERE relname = 'rows' AND id = 'app.wal'::regclass",
+    ):
+        assert db.execute(query).fetchall() == [(100,)], query
+
+
+def test_reltuples_takes_no_lock_and_follows_the_end_of_a_table(site, db):
+    db.execute("CREATE TABLE app.brief USING iceberg AS SELECT 1 AS n")
+    with site.connect() as admin:
+        admin.execute("SELECT coldfront.drain('app.brief')")
+        with admin.transaction():
+            admin.execute("LOCK app.rows, app.partitions_wal; TRUNCATE app.brief")
+            db.execute("SET lock_timeout = '10s'; SELECT sum(reltuples) FROM pg_class")
+            assert reltuples(db, "app.brief") == 1
+        assert reltuples(db, "app.brief") == -1
+        db.execute("DROP TABLE app.brief")
+        assert not admin.execute("SELECT FROM coldfront.lake_row_count WHERE iceberg_table LIKE '%brief%'").rowcount
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT schemaname FROM pg_tables WHERE tableowner = 'app'",
+        "SELECT table_schema FROM information_schema.tables WHERE table_name LIKE '%rows_old'",
+        "SELECT table_schema FROM information_schema.columns WHERE table_name LIKE '%view_lake'",
+    ],
+)
+def test_only_a_superuser_finds_the_parts_in_lists_of_tables(site, query):
+    with site.connect() as db:
+        db.execute(f"PREPARE listing AS {query}")
+        assert ("coldfront_delta",) in set(db.execute("EXECUTE listing"))
+        db.execute("SET ROLE app")
+        assert set(db.execute("EXECUTE listing")) == {("app",)}
+
+
+def test_a_reflected_tiered_table_is_a_heap_table(site, db):
+    db.execute("ALTER TABLE app.rows SET (fillfactor = 90)")
+    engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: site.connect(user="app"), poolclass=sqlalchemy.NullPool)
+    options = sqlalchemy.inspect(engine).get_multi_table_options(schema="app")
+    assert options["app", "rows"] == {"postgresql_with": {"fillfactor": "90"}}
+    assert options["app", "wal"] == {"postgresql_using": "iceberg"}
+    method = "SELECT amname FROM pg_class JOIN pg_am AS m ON m.oid = relam WHERE relname = 'rows'"
+    assert db.execute(method).fetchone() == ("iceberg",)
