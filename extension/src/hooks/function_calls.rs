@@ -1,8 +1,9 @@
-//! The function manager's hooks, which confine the functions of ordinary roles during privileged work.
+//! The function manager's hooks, which confine the functions of ordinary roles during privileged work, and tell
+//! [`own_code`] about calls.
 
 use pgrx::pg_sys::{self, FmgrHookEventType};
 
-use crate::ddl::confinement;
+use crate::{ddl::confinement, pg::own_code};
 
 static mut PREVIOUS_NEED: pg_sys::needs_fmgr_hook_type = None;
 static mut PREVIOUS_EVENT: pg_sys::fmgr_hook_type = None;
@@ -22,6 +23,10 @@ unsafe extern "C-unwind" fn on_event(
 ) {
     // SAFETY: PostgreSQL passes valid arguments, and reports any failure after the start as FHET_ABORT.
     unsafe {
+        // The order keeps the list of calls balanced if the previous hook or the interception raises an error.
+        if event != FmgrHookEventType::FHET_START {
+            own_code::leave();
+        }
         if let Some(previous) = PREVIOUS_EVENT {
             previous(event, function, private);
         }
@@ -29,6 +34,9 @@ unsafe extern "C-unwind" fn on_event(
             FmgrHookEventType::FHET_START if confinement::is_active() => confinement::intercept(function),
             FmgrHookEventType::FHET_ABORT => confinement::cancel_interception(&mut *function),
             _ => {}
+        }
+        if event == FmgrHookEventType::FHET_START {
+            own_code::enter((*function).fn_oid);
         }
     }
 }

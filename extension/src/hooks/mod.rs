@@ -29,9 +29,9 @@ pub fn install() {
     executor_start::install();
     executor_run::install();
     executor_end::install();
+    function_calls::install();
     utility::install();
     object_access::install();
-    function_calls::install();
     transaction::install();
     decoding::install();
     log_mask::install();
