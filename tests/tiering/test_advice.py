@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 
+import psycopg
 import pytest
 from bare import Bare
 from conftest import SCRATCH
+from probe import fails
 
 pytestmark = pytest.mark.coldfront
 
@@ -71,3 +73,78 @@ def test_the_best_column_comes_first(db):
 def test_the_definition_decides_for_an_empty_table(db):
     db.execute("CREATE TABLE t (id serial, n int, u uuid, born date, expires_at date, deleted_at date, created_at timestamptz)")
     assert candidates(db) == [("created_at", None)]
+
+
+@pytest.fixture
+def owner(stack, db, schema):
+    """A session of an ordinary role that owns the test's schema, and in it a table of orders."""
+    db.execute(f"CREATE ROLE {schema} LOGIN; ALTER SCHEMA {schema} OWNER TO {schema}")
+    with stack.connect(user=schema, options=f"-c search_path={schema}") as session:
+        session.execute(f"CREATE TABLE orders AS SELECT i AS order_id, ts FROM {DAYS}; ALTER TABLE orders ADD PRIMARY KEY (order_id)")
+        yield session
+
+
+def advice(db, column, arguments="'250 days', '32 kB'"):
+    return dict(db.execute(f"SELECT relation::text, {column} FROM coldfront.advise({arguments})").fetchall())
+
+
+def test_an_owner_tiers_its_tables_with_the_advised_calls(owner, db, schema):
+    owner.execute(f"""
+        CREATE TABLE products (id int PRIMARY KEY, added date); INSERT INTO products VALUES (0, '2020-01-01'), (1, '2021-01-01');
+        CREATE TABLE items (product int REFERENCES products, parent int REFERENCES orders); INSERT INTO items SELECT i % 2, i FROM {DAYS};
+        CREATE TABLE notes AS SELECT i AS order_id FROM {DAYS};
+        CREATE TABLE unrelated AS SELECT i FROM {DAYS};
+        CREATE TABLE "It's" AS SELECT (unix * 1e6)::bigint AS "%s" FROM {DAYS};
+        CREATE TABLE parted (seen timestamptz, day date) PARTITION BY RANGE (day);
+        CREATE TABLE part PARTITION OF parted FOR VALUES FROM (MINVALUE) TO (MAXVALUE); INSERT INTO parted SELECT ts, ts FROM {DAYS};
+        CREATE TABLE recent AS SELECT now() - i * interval '1 minute' AS ts FROM {DAYS};
+        CREATE TEMPORARY TABLE scratch AS TABLE orders; CREATE TABLE decoupled USING iceberg AS TABLE orders;
+        ANALYZE orders, products""")
+    db.execute("CREATE TABLE of_another_role AS TABLE orders; GRANT ALL ON of_another_role TO PUBLIC")
+    call, period = f"CALL coldfront.tier_table('{schema}.", "hot_period => '250 days'"
+    commands = advice(owner, "command")
+    assert commands == {
+        "orders": f"{call}orders', time_column => 'ts', {period});",
+        "items": f"{call}items', time_column => 'xmin', {period}, hot_fraction => 0.25);",
+        "notes": f"{call}notes', time_column => 'xmin', {period}, hot_fraction => 0.25);",
+        "unrelated": f"{call}unrelated', time_column => 'xmin', {period});",
+        '"It\'s"': f"""{call}"It''s"', time_column => '%s', time_unit => 'microseconds', {period});""",
+        "parted": f"{call}parted', time_column => 'day', {period});",
+    }
+    assert next(iter(commands)) == "orders"
+    assert advice(owner, "round(100.0 * saved_bytes / total_bytes)") == dict.fromkeys(commands, 75) | {"unrelated": 90}
+    assert advice(owner, "obstacles") == dict.fromkeys(commands)
+    assert advice(owner, "command", arguments="") == {}
+    fails(owner, "SELECT coldfront._advise_table('of_another_role', '1 day', 0)", "42501")
+    for command in commands.values():
+        owner.execute(command)
+    assert advice(owner, "command") == {}
+    # A superuser counts as the owner of all tables, but those of PostgreSQL and ColdFront are left out.
+    assert {name for name in advice(db, "command", "'0', '0'") if not name.startswith("test_")} == {"of_another_role", "products", "recent"}
+
+
+def test_the_obstacles_are_those_of_the_call(owner):
+    owner.execute("ALTER TABLE orders SET UNLOGGED")
+    obstacles, command = advice(owner, "ARRAY[obstacles, command]")["orders"]
+    with pytest.raises(psycopg.errors.FeatureNotSupported) as refusal:
+        owner.execute(command)
+    assert "logged" in obstacles and obstacles == refusal.value.diag.message_detail
+
+
+def test_a_locked_table_does_not_hold_up_the_others(owner, db):
+    owner.execute("CREATE TABLE notes AS SELECT order_id FROM orders")
+    with db.transaction(), owner.transaction():
+        db.execute("LOCK orders")
+        owner.execute("SET TRANSACTION READ ONLY")
+        found = advice(owner, "obstacles")
+        db.execute("LOCK notes NOWAIT")
+    assert found["notes"] is None and "another session has locked it" in found["orders"]
+
+
+def test_a_hot_period_of_zero_saves_everything(owner):
+    assert advice(owner, "time_column = 'xmin' AND saved_bytes = total_bytes", "'0', '0'") == {"orders": True}
+
+
+@pytest.mark.parametrize("arguments", ["'90'", "'-1 day'", "NULL", "min_size => NULL", "min_size => 'large'"])
+def test_invalid_arguments(db, arguments):
+    fails(db, f"SELECT coldfront.advise({arguments})", "22023")

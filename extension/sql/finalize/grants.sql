@@ -86,6 +86,9 @@ GRANT EXECUTE ON ROUTINE coldfront.create_rollup, coldfront.refresh_rollup(regcl
     coldfront.refresh_rollup(regclass, boolean), coldfront._refresh_order,
     coldfront._discard_buckets, coldfront._refresh_step, coldfront._may_commit, coldfront._rollup_status TO PUBLIC;
 
+-- These examine only the tables that the caller owns.
+GRANT EXECUTE ON FUNCTION coldfront.advise, coldfront._advise_tables, coldfront._advise_table TO PUBLIC;
+
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;
 

@@ -6,19 +6,15 @@
 CREATE OR REPLACE FUNCTION coldfront._possible_time_columns(p_table regclass)
     RETURNS TABLE (name name, number smallint, kind text, words text, is_indexed boolean)
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    WITH RECURSIVE types (attnum, type) AS (
-        SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = p_table AND attnum > 0 AND NOT attisdropped
-        UNION ALL
-        SELECT attnum, typbasetype FROM types JOIN pg_type ON oid = type AND typtype = 'd')
     SELECT a.attname, a.attnum, k.kind, w.words,
            EXISTS (SELECT FROM pg_index WHERE indrelid = p_table AND indisvalid AND a.attnum = ANY (indkey::int2[]))
-      FROM types AS t
-      JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (p_table, t.attnum)
+      FROM pg_attribute AS a
       JOIN (VALUES ('time', '{timestamptz, timestamp, date}'::regtype[]),
                    ('number', '{int4, int8, float4, float8, numeric}'),
-                   ('uuid', '{uuid}')) AS k (kind, types) ON t.type = ANY (k.types),
+                   ('uuid', '{uuid}')) AS k (kind, types)
+        ON coldfront._base_type_of(p_table, a.attname)::regtype = ANY (k.types),
            lower(regexp_replace(a.attname, '_|(?<=[a-z])(?=[A-Z])', ' ', 'g')) AS w (words)
-     WHERE a.attgenerated <> 'v' AND a.attidentity = ''
+     WHERE a.attrelid = p_table AND a.attgenerated <> 'v' AND a.attidentity = ''
        AND w.words !~ 'birth|\m(born|dob)\M'
        AND coalesce(coldfront._column_expression(p_table, a.attname), '') NOT LIKE 'nextval(%'
        -- The ID of another row says at most how old that row is.
@@ -27,11 +23,18 @@ CREATE OR REPLACE FUNCTION coldfront._possible_time_columns(p_table regclass)
                             WHERE conrelid = p_table AND contype = 'f' AND a.attnum = ANY (conkey)));
 $$;
 
+-- Whether a table, or each of its partitions, is a heap table, of which a sample costs little.
+CREATE OR REPLACE FUNCTION coldfront._can_be_sampled(p_table regclass) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT NOT EXISTS (SELECT FROM coldfront._leaf_tables(p_table) AS t JOIN pg_class ON oid = t
+                        WHERE relam <> (SELECT oid FROM pg_am WHERE amname = 'heap'));
+$$;
+
 -- Returns the argument of TABLESAMPLE SYSTEM that reads about this many pages of a table.
 CREATE OR REPLACE FUNCTION coldfront._sample_percent(p_table regclass, p_pages integer) RETURNS float8
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT least(100, 100.0 * p_pages * current_setting('block_size')::integer / greatest(sum(pg_relation_size(t)), 1))
-      FROM unnest(coldfront._relation_tree(p_table)) AS t;
+      FROM coldfront._leaf_tables(p_table) AS t;
 $$;
 
 -- Describes the values of a column in about 100 pages. Times and UUIDs are converted to Unix seconds. "low" and "high"
@@ -48,19 +51,18 @@ DECLARE
         ELSE $q$ CASE WHEN substr(%1$I::text, 15, 1) <> '7' THEN 0
                       ELSE ('x' || left(replace(%1$I::text, '-', ''), 12))::bit(48)::bigint / 1000.0 END $q$ END;
 BEGIN
-    -- Only heap tables can be sampled without reading all their rows.
-    IF EXISTS (SELECT FROM unnest(coldfront._relation_tree(p_table)) AS t JOIN pg_class ON oid = t
-                WHERE relkind <> 'p' AND relam <> (SELECT oid FROM pg_am WHERE amname = 'heap')) THEN
+    IF NOT coldfront._can_be_sampled(p_table) THEN
         row_count := 0;
         RETURN;
     END IF;
     EXECUTE format($q$
-        WITH sample (place, value) AS (SELECT row_number() OVER (), %s FROM %s TABLESAMPLE SYSTEM ($1) REPEATABLE (0))
+        WITH sample (place, value) AS (
+            SELECT row_number() OVER (), %s FROM %s %s TABLESAMPLE SYSTEM ($1) REPEATABLE (0))
         SELECT count(*), count(value), percentile_disc(0.05) WITHIN GROUP (ORDER BY value),
                percentile_disc(0.95) WITHIN GROUP (ORDER BY value),
                coalesce(corr(place, rank) FILTER (WHERE value IS NOT NULL) > 0.8, false)
           FROM (SELECT place, value, rank() OVER (ORDER BY value) FROM sample) AS ranked $q$,
-        format(v_value, p_column), p_table)
+        format(v_value, p_column), (SELECT 'ONLY' FROM pg_class WHERE oid = p_table AND relkind = 'r'), p_table)
        INTO row_count, value_count, low, high, follows_writes USING coldfront._sample_percent(p_table, 100);
 END
 $$;
@@ -72,8 +74,9 @@ CREATE OR REPLACE FUNCTION coldfront._time_candidates(p_table regclass) RETURNS 
         SELECT * FROM coldfront._possible_time_columns(p_table), coldfront._sample_times(p_table, name, kind))
     SELECT s.name, u.unit
       FROM sampled AS s
-      JOIN (VALUES ('time', NULL, 1), ('uuid', 'uuidv7', 1), ('number', 'seconds', 1), ('number', 'milliseconds', 1e3),
-                   ('number', 'microseconds', 1e6), ('number', 'nanoseconds', 1e9))
+      JOIN (VALUES ('time', NULL, 1), ('uuid', 'uuidv7', 1)
+            UNION ALL
+            SELECT 'number', unit, per_second FROM coldfront._unix_units())
            AS u (kind, unit, per_second) USING (kind),
            LATERAL (SELECT (extract(epoch FROM now()) - low / per_second) / 86400,
                            (extract(epoch FROM now()) - high / per_second) / 86400) AS age (oldest_days, newest_days)
