@@ -127,6 +127,9 @@ test-guest: install ## run the Debian packages under systemd and the image under
 .PHONY: clients
 clients: install ## run dbt, Django, Alembic and pandas on real tables, and pg_partman on a tiered one
 	@ops/dev/client-tools.sh && .local/venv/bin/python -m pytest -q tests/clients/with_*.py
+.PHONY: test-applications
+test-applications: install ## use, upgrade, purge and restore real applications on tiered tables; ONLY=airflow|synapse|recorder PART=tiered|iceberg
+	@ops/dev/application-tools.sh $(ONLY) && .local/venv/bin/python tests/applications/real_applications.py $(if $(ONLY),--only $(ONLY)) $(if $(PART),--part $(PART))
 model: deps ## model-check the write lock and commit protocols (takes minutes)
 	@source ops/dev/env.sh && use_compiler_wrapper && cargo test --locked --release --workspace --test model --test commit_model -- --ignored --nocapture
 .PHONY: smoke
