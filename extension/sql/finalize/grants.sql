@@ -95,6 +95,9 @@ GRANT EXECUTE ON ROUTINE coldfront.create_rollup, coldfront.refresh_rollup(regcl
 -- The planner calls these in place of columns of pg_class, which everyone may read.
 GRANT EXECUTE ON FUNCTION coldfront._shown_reltuples, coldfront._shown_reloptions, coldfront._shown_relam TO PUBLIC;
 
+-- These examine only the tables that the caller owns.
+GRANT EXECUTE ON FUNCTION coldfront.advise, coldfront._advise_tables, coldfront._advise_table TO PUBLIC;
+
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;
 
