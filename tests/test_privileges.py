@@ -185,6 +185,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "_untier_step(regclass,timestamp with time zone,boolean)", "drain(regclass)", "prewarm(regclass)", "archive_status()",
         "_read_tiering_progress()", "_time_remaining(name,name)", "_read_stat_relations()", "_index_reports(interval)", "forget_tiering(regclass)",
     ]  # fmt: skip
+    as_caller += ["_shown_relam(oid,oid)", "_shown_reloptions(oid,text[])", "_shown_reltuples(oid,real)"]
     assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups, *of_owners])] + [("snowflake.nextval()",)]
     readable = superuser.execute(
         "SELECT c.oid::regclass::text FROM pg_class c WHERE c.relnamespace IN ('coldfront'::regnamespace, 'coldfront_cold'::regnamespace,"

@@ -6,6 +6,7 @@ import os
 
 import pytest
 from conftest import SCRATCH
+from probe import fails
 from twin_tables import KINDS, OLD, outcome, server
 
 # Each change is followed by one that undoes it.
@@ -58,6 +59,15 @@ def test_ddl_finds_a_table_under_its_new_name(site):
         other.execute("ALTER TABLE first RENAME TO second")
         db.execute("ALTER TABLE second ADD m int DEFAULT 2; ALTER TABLE second RENAME TO third; COMMIT")
         assert other.execute("TABLE third").fetchall() == [(1, 2)]
+
+
+@pytest.mark.parametrize("statement", ["DROP TABLE newer", "ALTER TABLE newer SET ACCESS METHOD heap"])
+def test_the_removal_of_a_newer_iceberg_table_asks_for_a_retry(site, statement):
+    with site.connect() as db, site.connect() as other:
+        db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        other.execute("CREATE TABLE newer (n int) USING iceberg")
+        fails(db, statement, "40001")
+        db.execute(f"ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; {statement}; COMMIT")
 
 
 def test_the_queries_of_the_application_keep_their_snapshot(site):

@@ -80,7 +80,8 @@ def try_routes(db: psycopg.Connection, table: str, *routes: str) -> None:
 
 
 def assert_is_ordinary(db: psycopg.Connection, table: str) -> None:
-    kinds = "SELECT DISTINCT amname, to_jsonb(c) ->> 'reloptions' FROM coldfront._leaf_tables(%s) AS t JOIN pg_class AS c ON c.oid = t JOIN pg_am AS m ON m.oid = relam"
+    kinds = """SELECT DISTINCT amname, to_jsonb(c) ->> 'reloptions' FROM coldfront._leaf_tables(%s) AS t
+               JOIN pg_class AS c ON c.oid = t JOIN pg_am AS m ON m.oid = relam"""
     assert db.execute(kinds, [table]).fetchall() == [("heap", None)]
     db.execute(f"DELETE FROM {table}_was WHERE id NOT IN (SELECT id FROM {table})")
     change(db, table, "UPDATE {} SET v = v || '+'", "DELETE FROM {} WHERE id = 12", "INSERT INTO {} VALUES (2, current_date, 'again')")

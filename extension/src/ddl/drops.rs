@@ -20,8 +20,10 @@ use crate::{
         table::Table,
         table_changes::{self, Change},
     },
+    engine::copy_guard,
     error::{Error, OrRaise},
     pg::{catalog, config, locks, node, partition, privilege, xact},
+    txn::joint,
 };
 
 /// Prepares the real tables that a statement is about to drop.
@@ -194,10 +196,21 @@ fn drop_columns_of_views(objects: &[Object]) -> bool {
     !columns.is_empty()
 }
 
-/// Removes a table's Iceberg table, foreign table and delta, so that PostgreSQL can drop the rest.
+/// Removes a table's Iceberg table, foreign table and delta.
+pub(super) fn remove_parts(table: pg_sys::Oid) -> Option<()> {
+    if xact::uses_transaction_snapshot() {
+        let name = call::<String>(table, "SELECT (coldfront._entry_of($1::pg_catalog.regclass)).iceberg_table", &[]);
+        // The snapshot does not show that such a table belongs to this database.
+        if name.is_some_and(|name| xact::with_snapshot(|| copy_guard::is_newer_than_snapshot(&name))) {
+            joint::serialization_failure("Its Iceberg table was created meanwhile.").raise();
+        }
+    }
+    call(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[])
+}
+
+/// Removes a table's parts, so that PostgreSQL can drop the rest.
 fn unbind(table: pg_sys::Oid) {
-    let run =
-        || xact::with_snapshot(|| call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]));
+    let run = || xact::with_snapshot(|| remove_parts(table));
     // SAFETY: the lookup accepts any OID, and only the backend's single thread accesses the two variables.
     unsafe {
         // The parts of a table that an extension's script has created are members too, which only such a script may drop.

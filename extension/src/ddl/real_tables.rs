@@ -163,7 +163,7 @@ fn settle_table(table: pg_sys::Oid) {
     let query = "SELECT coldfront._check_new_domains($1::pg_catalog.regclass)";
     let check_domains = is_widened.then(|| call::<String>(table, query, &[])).flatten();
     match created {
-        _ if !is_real => call::<()>(table, "SELECT coldfront._unbind_table($1::pg_catalog.regclass)", &[]),
+        _ if !is_real => super::drops::remove_parts(table),
         Some(options) if !options.has_cold_rows => bind(table, options),
         Some(_) if is_bound && !restore::is_restoring() => Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,

@@ -26,21 +26,28 @@ thread_local! {
     static ACCEPTED: RefCell<Vec<(Option<String>, String)>> = const { RefCell::new(Vec::new()) };
 }
 
+fn with_token<T>(table: &str, action: impl FnOnce(&Lookup<'_>) -> T) -> T {
+    let oid = |name| own_relations::oid("coldfront", name).into();
+    let (relation, index) = (oid("lake_token"), oid("lake_token_pkey"));
+    action(&Lookup { relation, index, keys: &[(TABLE, table)], column: NOTED_BY })
+}
+
+/// Whether this database has got an Iceberg table after the active snapshot was taken.
+pub fn is_newer_than_snapshot(table: &str) -> bool {
+    let Some(snapshot) = xact::active_snapshot().filter(|_| is_installed()) else { return false };
+    // SAFETY: the snapshot stays active during the lookup.
+    with_token(table, |lookup| lookup.newest().is_some() && unsafe { lookup.seen_by(snapshot) }.is_none())
+}
+
 /// Raises 55000 if the table is in a REST catalog, and belongs to the database of which this one is a copy.
 pub fn require_writer(table: &TableRef) -> Result<()> {
     let has_written = || session::with(|s| s.txn.dirty().iter().any(|dirty| dirty.table == *table));
     if embedded::is_used() || has_written() || !is_installed() {
         return Ok(());
     }
-    let oid = |name| own_relations::oid("coldfront", name).into();
     let name = table.to_string();
-    let lookup = Lookup {
-        relation: oid("lake_token"),
-        index: oid("lake_token_pkey"),
-        keys: &[(TABLE, &name)],
-        column: NOTED_BY,
-    };
-    let (stamp, owner) = (server_identity::refresh()?, lookup.newest().and_then(|found| found.value));
+    let (stamp, owner) =
+        (server_identity::refresh()?, with_token(&name, |lookup| lookup.newest()).and_then(|found| found.value));
     let key = owner.clone().map(|owner| (stamp, owner));
     if key.as_ref().is_some_and(|key| ACCEPTED.with_borrow(|accepted| accepted.contains(key))) {
         return Ok(());

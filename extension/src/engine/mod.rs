@@ -1,7 +1,7 @@
 //! The backend's connection to the engine process, and the state of its session and transaction there.
 
 pub mod client;
-mod copy_guard;
+pub mod copy_guard;
 pub mod file_job;
 pub mod heap_catalog;
 pub mod history;
