@@ -1,12 +1,11 @@
 """A table without a time column is tiered by the time since each row was written."""
 
 import os
-import re
 
 import pytest
 from archive import Archiver
-from bare import Bare
 from conftest import SCRATCH
+from orders import Shop
 from pairs import outcome
 from probe import fails
 from recovery import iceberg_table
@@ -14,12 +13,10 @@ from waiting import wait_until
 
 pytestmark = pytest.mark.coldfront
 
-SETTINGS = {"fsync": "off", "autovacuum": "off", "coldfront.drain_ms": "200", "coldfront.pass_batch_rows": "1000"}
-
 
 @pytest.fixture(scope="module")
 def bare():
-    with Bare(SCRATCH / f"write-time-{os.getpid()}", **SETTINGS) as bare:
+    with Shop(SCRATCH / f"write-time-{os.getpid()}") as bare:
         yield bare
 
 
@@ -88,8 +85,9 @@ def test_statements_on_recent_keys_need_neither_the_engine_nor_the_lock_of_drain
             "SELECT * FROM t WHERE id = 950", "SELECT * FROM t WHERE id > 990", "SELECT * FROM t ORDER BY id DESC LIMIT 5",
             "UPDATE t SET n = 1 WHERE id = 950", "DELETE FROM t WHERE id > 995", "INSERT INTO t VALUES (2000)",
         ]:  # fmt: skip
-            plan = str(twins.db.execute(f"EXPLAIN (ANALYZE, VERBOSE) {statement}").fetchall())
-            assert not re.search(r"(Seeks|Scans|Requests): [1-9]|Engine SQL", plan), plan
+            with twins.bare.counting() as work:
+                twins.db.execute(statement)
+            assert work.requests == 0, statement
 
 
 @pytest.mark.parametrize("key", ["", ", PRIMARY KEY (id)", ", PRIMARY KEY (note)"])
@@ -117,7 +115,10 @@ def test_a_hot_period_of_zero_shows_all_rows_to_other_engines(twins):
     twins.db.execute("SELECT coldfront.drain('t')")
     assert in_iceberg() == in_heap()
     twins.same("INSERT INTO @ VALUES (-1, 'for the worker')")
-    wait_until("the background drain", lambda: in_iceberg() == in_heap())
+    for statement in "ALTER SYSTEM SET coldfront.drain_ms = 100", "ALTER SYSTEM RESET coldfront.drain_ms":
+        twins.db.execute(statement)
+        twins.db.execute("SELECT pg_reload_conf()")
+        wait_until("the background drain", lambda: in_iceberg() == in_heap())
     twins.tier("hot_period => '1 day'")
     twins.same("INSERT INTO @ VALUES (-2)")
     twins.archive()
