@@ -47,7 +47,7 @@ for script in "$scripts"/*; do
     put 644 "$script" "$extension_dir/coldfront--${script##*/}.sql"
 done
 
-for program in coldfront-engine coldfront-archiver coldfront-compactor; do
+for program in coldfront-engine coldfront-archiver coldfront-compactor coldfront-endpoint; do
     put 755 "$built/$program" "$prefix/bin/$program"
 done
 put 644 "$DUCKDB_LIB_DIR/libduckdb.so" "$prefix/lib/libduckdb.so"

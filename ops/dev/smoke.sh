@@ -27,7 +27,7 @@ use_compiler_wrapper
 cargo build --locked -p coldfront --lib --no-default-features --features "pg$version" "${CARGO_PROFILE[@]}"
 install -m 755 "$CARGO_TARGET_DIR/$PROFILE/libcoldfront.so" "$library/coldfront.so"
 install -m 644 "$PG_HOME"/share/extension/coldfront* "$share/extension/"
-install -m 755 "$PG_HOME"/bin/coldfront-{engine,archiver,compactor} "$bin/"
+install -m 755 "$PG_HOME"/bin/coldfront-{engine,archiver,compactor,endpoint} "$bin/"
 install -m 644 "$PG_HOME/lib/libduckdb.so" "$bin/../lib/"
 mkdir -p "$share/coldfront"
 cp -r "$PG_HOME/share/coldfront/duckdb" "$share/coldfront/"

@@ -32,7 +32,7 @@ if [ "$PROFILE" = debug ]; then
 fi
 
 env -u DUCKDB_LIB_DIR -u PGRX_PG_CONFIG_PATH \
-    cargo install --locked --git "file://$PWD" coldfront-archiver coldfront-compactor "${options[@]}"
+    cargo install --locked --git "file://$PWD" coldfront-archiver coldfront-compactor coldfront-endpoint "${options[@]}"
 cargo install --locked --git "file://$PWD" coldfront-engine "${options[@]}"
 install -D -m 644 "$DUCKDB_LIB_DIR/libduckdb.so" "$root/lib/libduckdb.so"
 echo "${commit:0:8}"

@@ -19,7 +19,7 @@ Requires: ca-certificates
 Requires(pre): shadow-utils
 
 %description
-This package contains the ColdFront query engine, archiver and compactor,
+This package contains the query engine, archiver, compactor and REST endpoint,
 with systemd units, an example configuration and the documentation.
 
 %package -n coldfront_%{postgresql}
@@ -35,7 +35,7 @@ mkdir -p "%{buildroot}"
 cp -al "%{_topdir}"/rpm/* "%{buildroot}"
 
 %pre
-# The systemd units run the archiver and the compactor as this user.
+# The systemd units run the archiver, the compactor and the endpoint as this user.
 getent passwd _coldfront >/dev/null ||
     useradd --system --user-group --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin _coldfront
 
@@ -45,12 +45,12 @@ getent passwd _coldfront >/dev/null ||
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
     # RPM has no purge that could disable the units later.
-    for unit in coldfront-archiver coldfront-compactor coldfront-engine; do
+    for unit in coldfront-archiver coldfront-compactor coldfront-endpoint coldfront-engine; do
         if systemctl --quiet is-enabled $unit; then
             echo "coldfront: disabling $unit; after a new installation, run: systemctl enable --now $unit"
         fi
     done
-    systemctl disable --now coldfront-archiver coldfront-compactor coldfront-engine || :
+    systemctl disable --now coldfront-archiver coldfront-compactor coldfront-endpoint coldfront-engine || :
 fi
 
 %postun

@@ -79,7 +79,7 @@ stage_programs() { # ROOT
     local program examples=$tree/share/doc/coldfront/examples
     put "$1/usr/lib/coldfront" "$tree/bin" "$tree/share/coldfront/duckdb"
     put "$1/usr/lib/coldfront/lib" "$tree/lib/libduckdb.so"
-    for program in bin/coldfront-{engine,archiver,compactor}; do
+    for program in bin/coldfront-{engine,archiver,compactor,endpoint}; do
         link "$1" usr/lib/coldfront/$program usr/$program
     done
     put "$1/usr/share" "$tree/share/doc"
@@ -92,7 +92,7 @@ stage_extension() { # ROOT SERVER SHARE: SERVER is the directory above PostgreSQ
     local program
     put "$1/$2/lib" "$tree/lib/coldfront.so"
     put "$1/$3" "$tree/share/extension"
-    for program in bin/coldfront-{engine,archiver,compactor}; do
+    for program in bin/coldfront-{engine,archiver,compactor,endpoint}; do
         link "$1" usr/lib/coldfront/$program "$2/$program"
     done
     link "$1" usr/lib/coldfront/duckdb "$3/coldfront/duckdb"
@@ -172,7 +172,7 @@ if wants tar; then
     publish "$tree-$platform.$suffix" "coldfront-*-$platform.tar*"
 fi
 if wants symbols; then
-    stage_symbols "$work/programs-symbols" "$INSTALLED"/bin/coldfront-{engine,archiver,compactor}
+    stage_symbols "$work/programs-symbols" "$INSTALLED"/bin/coldfront-{engine,archiver,compactor,endpoint}
     stage_symbols "$work/extension-symbols" "$LIBRARY"
 fi
 if wants deb; then build_debs; fi

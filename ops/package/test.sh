@@ -79,13 +79,13 @@ server=usr/lib/postgresql/$version share=usr/share/postgresql/$version
 install -m 644 "$extension/$server/lib/coldfront.so" "$system/$server/lib"
 install -m 644 "$extension/$share"/extension/coldfront* "$system/$share/extension"
 rm -r "$extension"
-install -m 755 "$cargo_root"/bin/coldfront-{engine,archiver,compactor} "$system/$server/bin"
+install -m 755 "$cargo_root"/bin/coldfront-{engine,archiver,compactor,endpoint} "$system/$server/bin"
 install -D -m 644 "$cargo_root/lib/libduckdb.so" "$system/$server/bin/../lib/libduckdb.so"
 install -d "$system/$share/coldfront/duckdb"
 cp -rL --remove-destination --no-preserve=mode "$LOCAL"/duckdb/extensions/* "$system/$share/coldfront/duckdb"
 
-# The job needs all three programs, so if the system has no other copy of them, Cargo's are the ones that run.
-for program in coldfront-{engine,archiver,compactor}; do
+# If the system has no other copy of the programs, Cargo's are the ones that run the job.
+for program in coldfront-{engine,archiver,compactor,endpoint}; do
     copies=$(cd "$system" && find . -xdev -name "$program")
     [ "$copies" = "./$server/bin/$program" ] && cmp -s "$system/$copies" "$cargo_root/bin/$program" ||
         { echo "the system must have only Cargo's $program, but has: $copies" >&2; exit 1; }

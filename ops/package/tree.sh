@@ -17,7 +17,7 @@ put_stripped() { # MODE FROM TO
 }
 
 install -d "$tree"/{,bin,lib}
-for program in bin/coldfront-{engine,archiver,compactor}; do
+for program in bin/coldfront-{engine,archiver,compactor,endpoint}; do
     put_stripped 755 "$from/$program" $program
 done
 put_stripped 644 "${LIBRARY:-$from/lib/coldfront.so}" lib/coldfront.so

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 
-def _certify(directory: Path) -> ssl.SSLContext:
+def certify(directory: Path) -> ssl.SSLContext:
     def request(name: str, *options: str) -> None:
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{name}.key"]
         command = ["openssl", "req", "-x509", *key, "-out", f"{name}.pem", "-subj", f"/CN={name}", *options]
@@ -30,7 +30,7 @@ def _certify(directory: Path) -> ssl.SSLContext:
 @contextmanager
 def tls_endpoint(port: int, directory: Path) -> Iterator[int]:
     """Yields the port of the endpoint. Its certificate is signed by a new authority, `ca.pem` in the directory."""
-    context = _certify(directory)
+    context = certify(directory)
 
     def relay(connection: socket.socket, *_) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -26,7 +26,7 @@ from strictyaml import load
 
 pytestmark = pytest.mark.coldfront
 SERVER, SHARE, PROGRAMS = "usr/lib/postgresql/18", "usr/share/postgresql/18", "usr/lib/coldfront"
-UNITS = ["coldfront-engine", "coldfront-archiver", "coldfront-compactor"]
+UNITS = ["coldfront-engine", "coldfront-archiver", "coldfront-compactor", "coldfront-endpoint"]
 DROP_INS = [f"usr/lib/systemd/system/{server}.service.d/coldfront.conf" for server in ("postgresql@", "patroni")]
 CONFIG = "etc/coldfront/coldfront.toml"
 
@@ -154,7 +154,7 @@ def test_a_lack_of_memory_ends_a_program_and_not_the_server(root: Path) -> None:
 @pytest.mark.parametrize("unit", UNITS)
 def test_only_units_that_access_the_lake_may_write_to_a_warehouse_anywhere(unit: str) -> None:
     lines = (REPO / f"ops/systemd/{unit}.service").read_text().splitlines()
-    assert f"ProtectSystem={'strict' if unit == 'coldfront-archiver' else 'full'}" in lines
+    assert f"ProtectSystem={'strict' if unit in ('coldfront-archiver', 'coldfront-endpoint') else 'full'}" in lines
     assert "RemoveIPC=yes" not in lines, "the unit may run as the server's user"
 
 

@@ -39,13 +39,13 @@ def test_functions(db):
 
 def test_metrics():
     """The names come from the source, because a program exposes a metric only after it has recorded a value."""
-    source = "".join(path.read_text() for crate in ("archiver", "common", "compactor", "engine") for path in (REPO / crate).rglob("*.rs"))
-    names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|engine|gateway|rollup)_\w+)"', source))
+    source = "".join(path.read_text() for crate in ("archiver", "common", "compactor", "endpoint", "engine") for path in (REPO / crate).rglob("*.rs"))
+    names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|endpoint|engine|gateway|rollup)_\w+)"', source))
     assert "coldfront_engine_sessions" in names
     assert undocumented(names, "metrics.md") == []
 
 
-@pytest.mark.parametrize("program", ["archiver", "compactor", "engine"])
+@pytest.mark.parametrize("program", ["archiver", "compactor", "endpoint", "engine"])
 def test_commands_and_options(program):
     def usage(*command: str) -> str:
         return subprocess.check_output([PG_HOME / f"bin/coldfront-{program}", *command, "--help"], text=True)

@@ -42,7 +42,7 @@ def test_internal_names_exist():
     """PL/pgSQL and the programs would find a missing function only when they reach the statement that calls it."""
     script = "".join((REPO / name).read_text() for name in tracked("extension/sql/*.sql"))
     defined = set(re.findall(r"CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE|AGGREGATE|VIEW|TYPE|TABLE(?: IF NOT EXISTS)?) coldfront\.(_\w+)", script))
-    sources = tracked("extension/sql/*.sql", "extension/src/*.rs", "archiver/*.rs", "compactor/*.rs", "common/*.rs")
+    sources = tracked("extension/sql/*.sql", "extension/src/*.rs", "archiver/*.rs", "compactor/*.rs", "endpoint/*.rs", "common/*.rs")
     called = {(name, function) for name in sources for function in re.findall(r"\bcoldfront\.(_\w+)\(", without_drops(name))}
     assert len(called) > 1000
     assert sorted((name, function) for name, function in called if function not in defined) == []

@@ -3,7 +3,8 @@
 //! The file is TOML with one table per binary, and every key is optional. Precedence: command line, environment, file,
 //! default. Unknown tables and keys are errors, so that typos are noticed.
 
-use std::num::NonZeroUsize;
+use std::net::SocketAddr;
+use std::num::{NonZeroU16, NonZeroU32, NonZeroUsize};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -14,6 +15,8 @@ pub const ENGINE_MEMORY_LIMIT_MIN_MB: u64 = 64;
 pub const ENGINE_THREADS_MAX: u32 = 1024;
 /// The default size of the disk cache is modest, because it shares a disk with the database.
 pub const ENGINE_CACHE_SIZE_MB: u64 = 1024;
+/// The server demands a password of each connection that begins with this application name.
+pub const ENDPOINT_APPLICATION_NAME: &str = "coldfront-endpoint";
 
 /// The file as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -25,6 +28,8 @@ pub struct ConfigFile {
     pub archiver: ArchiverConfig,
     #[serde(default)]
     pub compactor: CompactorConfig,
+    #[serde(default)]
+    pub endpoint: EndpointConfig,
 }
 
 /// `[engine]`
@@ -106,6 +111,25 @@ pub struct CompactorSchedule {
     pub orphans: Option<String>,
     pub metadata: Option<String>,
     pub verify: Option<String>,
+}
+
+/// `[endpoint]`
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EndpointConfig {
+    /// URL of the server, e.g. `postgres://localhost:5432`. Each request supplies the database, role and password.
+    pub dsn: Option<String>,
+    /// Address of the catalog, which must be a loopback address unless TLS is configured.
+    pub listen: Option<SocketAddr>,
+    pub tls_cert_file: Option<PathBuf>,
+    pub tls_key_file: Option<PathBuf>,
+    /// The maximum number of connections to PostgreSQL.
+    pub sessions: Option<NonZeroU16>,
+    pub token_lifetime_s: Option<NonZeroU32>,
+    /// The file with the key that encrypts tokens.
+    pub token_key_file: Option<PathBuf>,
+    /// Loopback address of `/metrics`, e.g. `127.0.0.1:9191`.
+    pub metrics_listen: Option<String>,
 }
 
 /// Why a configuration file could not be used.

@@ -48,6 +48,8 @@ pub enum Upkeep {
     FilesToPurge { metadata: String },
     /// Returns the files and directories that the metadata file `to` needs, and its predecessor `from` did not.
     AddedFiles { from: Option<String>, to: String },
+    /// Returns the content of a metadata file.
+    ReadMetadata { metadata: String },
     /// Returns whether a metadata file is missing or damaged.
     IsLost { metadata: String },
     /// Returns the manifest list of the current snapshot if it is missing or damaged, and otherwise null. `metadata` is

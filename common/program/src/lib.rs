@@ -1,4 +1,5 @@
-//! Code shared by the archiver and the compactor: settings, schedules, database access, health and progress.
+//! Code shared by the archiver, the compactor and the endpoint: settings, schedules, database access, health and
+//! progress.
 //!
 //! It is separate from `coldfront-core` because a PostgreSQL backend must not link any of it.
 

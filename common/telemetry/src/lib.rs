@@ -1,4 +1,4 @@
-//! Logging and monitoring, shared by the engine, the archiver and the compactor.
+//! Logging and monitoring, shared by all programs.
 
 pub mod http;
 pub mod log;

@@ -95,6 +95,10 @@ GRANT EXECUTE ON ROUTINE coldfront.create_rollup, coldfront.refresh_rollup(regcl
 -- The planner calls these in place of columns of pg_class, which everyone may read.
 GRANT EXECUTE ON FUNCTION coldfront._shown_reltuples, coldfront._shown_reloptions, coldfront._shown_relam TO PUBLIC;
 
+-- coldfront-endpoint calls these as its client. They check the privileges of the session's role.
+GRANT EXECUTE ON FUNCTION coldfront._endpoint_has_catalog, coldfront._endpoint_tables, coldfront._endpoint_load
+    TO PUBLIC;
+
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;
 

@@ -12,7 +12,7 @@ use coldfront_core::{
 use pgrx::{pg_guard, pg_sys};
 
 /// The programs that `coldfront.supervise` accepts.
-pub const PROGRAMS: [&str; 3] = ["engine", "archiver", "compactor"];
+pub const PROGRAMS: [&str; 4] = ["engine", "archiver", "compactor", "endpoint"];
 
 /// Sets the error message and returns `false`, with which a check hook rejects a value.
 fn refuse(message: &str) -> bool {
@@ -84,7 +84,9 @@ pub unsafe extern "C-unwind" fn supervise(
     let is_known = |word: &str| word.is_empty() || PROGRAMS.contains(&word);
     match text.split(',').map(str::trim).all(is_known) {
         true => true,
-        false => refuse("coldfront.supervise must be a list of engine, archiver and compactor, separated by commas"),
+        false => refuse(
+            "coldfront.supervise must be a list of engine, archiver, compactor and endpoint, separated by commas",
+        ),
     }
 }
 

@@ -145,7 +145,7 @@ pub fn supervise() -> String {
     text(&SUPERVISE)
 }
 
-/// Configuration file of the archiver and the compactor, or empty if there is none.
+/// Configuration file of the archiver, the compactor and the endpoint, or empty if there is none.
 pub fn config_file() -> String {
     text(&CONFIG_FILE)
 }
@@ -445,14 +445,14 @@ pub fn init() {
     );
     checked(
         c"coldfront.supervise",
-        c"Lists the programs to run with the server: engine, archiver, compactor, separated by commas.",
+        c"Lists the programs to run with the server: engine, archiver, compactor, endpoint, separated by commas.",
         &SUPERVISE,
         GucContext::Sighup,
         Some(checks::supervise),
     );
     string(
         c"coldfront.config_file",
-        c"Sets the configuration file of the supervised archiver and compactor.",
+        c"Sets the configuration file of the supervised archiver, compactor and endpoint.",
         &CONFIG_FILE,
         GucContext::Sighup,
     );

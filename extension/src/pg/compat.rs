@@ -421,6 +421,9 @@ struct PortStart {
     local_host: [libc::c_char; 64],
     database_name: *const libc::c_char,
     user_name: *const libc::c_char,
+    cmdline_options: *const libc::c_char,
+    guc_options: *const pg_sys::List,
+    application_name: *const libc::c_char,
 }
 
 #[repr(C)]
@@ -430,9 +433,21 @@ struct SockAddr(libc::sockaddr_storage, libc::socklen_t);
 ///
 /// # Safety
 /// The connection's startup packet must have been processed.
-pub unsafe fn login_name(port: *const pg_sys::Port) -> &'static [u8] {
+pub unsafe fn login_name(port: *const pg_sys::Port) -> &'static std::ffi::CStr {
     // SAFETY: the layout is part of the major version's ABI, and the name lasts as long as the process.
-    unsafe { std::ffi::CStr::from_ptr((*port.cast::<PortStart>()).user_name).to_bytes() }
+    unsafe { std::ffi::CStr::from_ptr((*port.cast::<PortStart>()).user_name) }
+}
+
+/// Returns the application name in the startup packet of a connection, which is empty if there was none.
+///
+/// # Safety
+/// The connection's startup packet must have been processed.
+pub unsafe fn login_application(port: *const pg_sys::Port) -> &'static [u8] {
+    // SAFETY: the layout is part of the major version's ABI, and the name is null or lasts as long as the process.
+    unsafe {
+        let name = (*port.cast::<PortStart>()).application_name;
+        if name.is_null() { &[] } else { std::ffi::CStr::from_ptr(name).to_bytes() }
+    }
 }
 
 /// Begins an index scan without ordering operators or instrumentation.

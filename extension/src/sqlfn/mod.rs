@@ -4,6 +4,7 @@ mod check;
 mod delta;
 mod describe;
 mod dump;
+pub mod endpoint;
 mod engine;
 mod engine_rows;
 mod engine_values;

@@ -75,15 +75,38 @@ fn remove_stale_sockets() {
 
 /// Builds the command `coldfront-<name> serve`. The program connects to this server unless a DSN specifies another.
 pub fn serve(name: &str) -> io::Result<Command> {
-    let mut command = Command::new(in_bindir(&format!("coldfront-{name}")));
-    let config = gucs::config_file();
-    if !config.is_empty() {
-        command.arg("--config").arg(config);
-    }
+    let mut command = service(name);
     let dsn = gucs::local_pg_dsn();
     if !dsn.is_empty() {
         // Pass the DSN in the environment, because every user can read a process's arguments.
         command.env(format!("COLDFRONT_{}_DSN", name.to_uppercase()), dsn);
+    }
+    Ok(command)
+}
+
+/// Builds the command `coldfront-endpoint serve`.
+pub fn endpoint() -> io::Result<Command> {
+    let mut command = service("endpoint");
+    // The file is in the data directory, and its prefix keeps it out of backups.
+    command.args(["--token-key-file", "pgsql_tmp_coldfront_endpoint.key"]);
+    // SAFETY: the postmaster sets the string before it starts workers, and it is NUL-terminated.
+    let addresses = unsafe { CStr::from_ptr(pg_sys::ListenAddresses).to_string_lossy() };
+    // The usual rule for the Unix socket is `peer`, which admits none of the endpoint's clients.
+    let loopback = addresses.split(',').find_map(|address| match address.trim() {
+        "*" | "localhost" => Some("localhost"),
+        "0.0.0.0" | "127.0.0.1" => Some("127.0.0.1"),
+        "::" | "::1" => Some("::1"),
+        _ => None,
+    });
+    command.envs(loopback.map(|host| ("PGHOST", host)));
+    Ok(command)
+}
+
+fn service(name: &str) -> Command {
+    let mut command = Command::new(in_bindir(&format!("coldfront-{name}")));
+    let config = gucs::config_file();
+    if !config.is_empty() {
+        command.arg("--config").arg(config);
     }
     // SAFETY: the postmaster sets both before it starts workers; a string setting that has been set is NUL-terminated.
     let (sockets, port) =
@@ -91,7 +114,7 @@ pub fn serve(name: &str) -> io::Result<Command> {
     let directory = sockets.split(',').map(str::trim).find(|directory| directory.starts_with('/'));
     command.env_remove("PGHOSTADDR").env("PGHOST", directory.unwrap_or("localhost")).env("PGPORT", port.to_string());
     command.arg("serve");
-    Ok(command)
+    command
 }
 
 /// Builds the command `coldfront-<name> auto`.

@@ -67,6 +67,7 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
         Service::new(ENGINE, starts_engine, commands::engine, false),
         Service::new("archiver", || runs_maintenance("archiver"), || commands::serve("archiver"), true),
         Service::new("compactor", || runs_maintenance("compactor"), || commands::serve("compactor"), true),
+        Service::new("endpoint", || supervises("endpoint"), commands::endpoint, true),
     ];
     let mut erasures = Erasures::default();
     loop {

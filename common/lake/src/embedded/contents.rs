@@ -15,7 +15,7 @@ pub const STATISTICS: [&str; 2] = ["statistics", "partition-statistics"];
 
 impl Files {
     /// Reads a metadata file as JSON, which keeps the fields that the `iceberg` crate does not know.
-    pub(crate) fn json(&self, location: &str) -> Result<Value> {
+    pub fn json(&self, location: &str) -> Result<Value> {
         let parsed = serde_json::from_slice::<Value>(&self.read(location)?).ok();
         parsed.filter(|metadata| metadata["location"].is_string()).ok_or_else(|| damaged(location))
     }

@@ -9,6 +9,7 @@ use coldfront_core::sqlstate;
 use coldfront_core::upkeep::{RUN_MARK_PREFIX, Upkeep};
 use coldfront_lake::catalog::TableId;
 use coldfront_lake::error::answer::Outcome;
+use coldfront_lake::store::object_url;
 use coldfront_lake::{LakeError, verify};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
@@ -99,6 +100,7 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
         Upkeep::Erase { .. } => unreachable!("it has been answered without a lake"),
         Upkeep::FilesToPurge { metadata } => files()?.files_to_purge(&metadata).map(Value::from),
         Upkeep::AddedFiles { from, to } => files()?.added_files(from.as_deref(), &to).map(|added| json!(added)),
+        Upkeep::ReadMetadata { metadata } => files()?.json(&object_url::resolve(&instance.stores.lake, &metadata)),
         Upkeep::IsLost { metadata } => files()?.is_lost(&metadata).map(Value::from),
         Upkeep::LostManifestList { table, metadata } => {
             let metadata = inspect::load(lake, &table, metadata.as_deref())?;
