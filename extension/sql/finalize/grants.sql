@@ -98,6 +98,10 @@ GRANT EXECUTE ON FUNCTION coldfront._shown_reltuples, coldfront._shown_reloption
 -- These examine only the tables that the caller owns.
 GRANT EXECUTE ON FUNCTION coldfront.advise, coldfront._advise_tables, coldfront._advise_table TO PUBLIC;
 
+-- coldfront-endpoint calls these as its client. They check the privileges of the session's role.
+GRANT EXECUTE ON FUNCTION coldfront._endpoint_has_catalog, coldfront._endpoint_tables, coldfront._endpoint_load
+    TO PUBLIC;
+
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;
 
