@@ -239,6 +239,16 @@ def test_the_copies_of_a_first_pass_are_hidden(site, endpoint, db, schema):
     assert ids(endpoint, schema) == list(range(2, 91))
 
 
+def test_a_hot_period_of_zero_shows_all_rows_after_a_drain(site, endpoint, db, schema):
+    """Two of the columns have aliases in the lake."""
+    db.execute('CREATE TABLE t (id int PRIMARY KEY, "ID" int, _file text); INSERT INTO t SELECT i, -i, i FROM generate_series(1, 5) AS i')
+    db.execute("CALL coldfront.tier_table('t', hot_period => '0')")
+    run_program(site.pg, "archiver", "run", "--table", f"{schema}.t")
+    write(db, "INSERT INTO t VALUES (6); DELETE FROM t WHERE id = 1; UPDATE t SET _file = 'changed' WHERE id = 2")
+    assert ids(endpoint, schema) == [2, 3, 4, 5, 6]
+    assert endpoint.duckdb().execute(f"FROM app.{schema}.t ORDER BY id").fetchall() == db.execute("TABLE t ORDER BY id").fetchall()
+
+
 def test_a_table_with_rows_beyond_its_cutoff_is_unavailable(site, endpoint, db):
     create_partitioned(site.pg, "events", "id int, ts timestamptz NOT NULL", [-5, 0])
     db.execute("INSERT INTO public.events VALUES (1, now() - interval '5 months'), (2, now()); GRANT SELECT ON public.events TO analyst")
