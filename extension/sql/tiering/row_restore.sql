@@ -177,7 +177,9 @@ BEGIN
       INTO v_insert FROM coldfront._columns(p_table) WHERE NOT generated;
     -- No check can wait until the table has changed its access method, and triggers expect the usual path.
     PERFORM coldfront._as_owner(p_table, 'SET CONSTRAINTS ALL IMMEDIATE');
-    SET LOCAL search_path TO DEFAULT;
+    -- If "$user" meant different schemas for the two roles, the owner would have to parse the statement again.
+    PERFORM set_config('search_path', replace(reset_val, '"$user"', relowner::regrole::text), true)
+       FROM pg_settings, pg_class AS c WHERE name = 'search_path' AND c.oid = p_table;
     PERFORM coldfront._as_owner(p_table, v_insert);
 EXCEPTION WHEN integrity_constraint_violation THEN
     RAISE EXCEPTION 'coldfront: % cannot take a row that another program has written beyond its cutoff: %',

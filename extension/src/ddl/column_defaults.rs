@@ -19,7 +19,7 @@ use crate::{
     convert::{column_types::column_type, write::Column},
     error::OrRaise,
     gucs,
-    pg::{catalog, io, privilege},
+    pg::{catalog, config, io, privilege},
 };
 
 /// Every later metadata file of the table repeats the value.
@@ -94,10 +94,12 @@ fn fill(table: pg_sys::Oid, foreign_table: pg_sys::Oid, defaults: &[ColumnDefaul
     // SAFETY: each value has that type, and outlives the statement.
     let values: Vec<_> = defaults.iter().map(|it| unsafe { DatumWithOid::new(it.value, it.type_oid) }).collect();
     let types: Vec<_> = values.iter().map(|value| value.oid().into()).collect();
-    Spi::connect_mut(|client| {
-        let prepared = privilege::as_bootstrap_superuser(|| client.prepare_mut(&update, &types))?;
-        privilege::as_restricted_owner(catalog::owner(table), || client.update(&prepared, None, &values).map(drop))
-    })
-    .map_err(|error| failed(table, &error))
-    .or_raise();
+    let run = || {
+        Spi::connect_mut(|client| {
+            let prepared = privilege::as_bootstrap_superuser(|| client.prepare_mut(&update, &types))?;
+            privilege::as_restricted_owner(catalog::owner(table), || client.update(&prepared, None, &values).map(drop))
+        })
+    };
+    // With "$user" in the path, the two roles could search different schemas, and the owner would parse the statement again.
+    config::with_setting(c"search_path", c"pg_catalog, pg_temp", run).map_err(|error| failed(table, &error)).or_raise();
 }
