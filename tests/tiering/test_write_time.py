@@ -128,7 +128,7 @@ def test_a_hot_period_of_zero_shows_all_rows_to_other_engines(twins):
     twins.db.execute("SELECT coldfront.drain('t')")
     assert twins.hot() == [-3]
     twins.db.execute("CALL coldfront.untier_table('t')")
-    twins.same("TABLE @")
+    twins.same("SELECT t::text FROM @ AS t")
 
 
 def test_each_partition_of_any_kind_is_tiered(twins):
