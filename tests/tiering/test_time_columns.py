@@ -141,6 +141,50 @@ def test_retention_needs_its_time_column(bare, db):
     compare_ranges(db)
 
 
+def test_a_conversion_to_another_unit_cannot_mislead_retention(bare, db):
+    create(db, "bigint", SECONDS + " * 1e3")
+    tier(bare, db, "'ts', '30 days', '10 years'")
+    for type_name in "bigint", "double precision":
+        assert "retention" in str(fails(db, f"ALTER TABLE t ALTER ts TYPE {type_name} USING ts / 1000", "0A000"))
+    compare_ranges(db)
+
+
+def test_retention_is_safe_before_any_partition_has_a_cold_tier(bare, db):
+    db.execute(f"""CREATE TABLE t (id int, ts bigint) PARTITION BY LIST (id); CREATE TABLE t_all PARTITION OF t DEFAULT;
+                   INSERT INTO t SELECT generate_series(1, 9), {SECONDS.format("now()")} * 1e3""")
+    tier(bare, db, "'ts', '30 days', '1 year'")
+    assert "retention" in str(fails(db, "ALTER TABLE t DROP ts", "0A000"))
+    db.execute("UPDATE t SET ts = ts / 1000 WHERE id > 1")
+    assert "in seconds, not in milliseconds" in Archiver(bare, bare.dir).run("public.t", code=None).stderr
+    assert db.execute("SELECT count(*) FROM t").fetchone() == (9,)
+
+
+def test_all_partitions_follow_a_conversion_to_another_unit(bare, db):
+    create(db, "bigint", SECONDS + " * 1e3")
+    parts = "".join(f"CREATE TABLE t_{n} PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER {n});" for n in range(2))
+    db.execute(f"DROP TABLE t; CREATE TABLE t (LIKE h) PARTITION BY HASH (id); {parts} INSERT INTO t TABLE h")
+    tier(bare, db)
+    same(db, "ALTER TABLE @ ALTER ts TYPE bigint USING ts / 1000")
+    tier(bare, db, "'xmin', '0'")
+    same(db, "INSERT INTO @ VALUES (101), (102), (103)")
+    db.execute("SELECT coldfront.drain('t')")
+    assert db.execute("SELECT count(*) FROM coldfront._heap_part_rows('t_0'::regclass)").fetchone() == (0,)
+    compare_ranges(db)
+
+
+def test_the_domain_of_the_time_column_can_be_dropped(bare, db):
+    db.execute("CREATE DOMAIN day AS date")
+    create(db, "day", "{}")
+    tier(bare, db)
+    db.execute("DROP DOMAIN day CASCADE")
+    same(db, "TABLE @")
+
+
+def test_retention_never_deletes_by_a_guessed_column(db):
+    create(db, "date", "{}")
+    fails(db, "CALL coldfront.tier_table('t', hot_period => '30 days', retention_period => '60 days')", "22023")
+
+
 def test_the_call_names_the_columns_among_which_it_cannot_choose(db):
     db.execute(f"CREATE TABLE t AS SELECT {AGE} AS created, {AGE} AS paid FROM generate_series(1, 100) AS i")
     assert "created, paid" in str(fails(db, "CALL coldfront.tier_table('t', hot_period => '30 days')", "22023"))

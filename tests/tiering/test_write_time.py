@@ -102,6 +102,15 @@ def test_the_first_pass_follows_changes_of_copied_rows(twins, key):
     assert twins.hot() == [3, 4, *range(901, 999), 1000]
 
 
+def test_a_rewrite_during_the_first_pass_does_not_make_all_rows_new(twins):
+    twins.create()
+    twins.db.execute("SET coldfront.first_pass_min_size = 0; CALL coldfront.tier_table('t', hot_period => '30 days')")
+    twins.db.execute("SELECT coldfront._for_owner('t'::regclass, '_first_pass_step')")
+    twins.same("ALTER TABLE @ ALTER n TYPE text")
+    twins.archive()
+    assert twins.hot() == list(range(901, 1001))
+
+
 def test_a_hot_period_of_zero_shows_all_rows_to_other_engines(twins):
     def in_iceberg():
         return sorted((row["id"], row["note"]) for row in iceberg_table(twins.bare, "t").scan().to_arrow().to_pylist())
@@ -113,6 +122,8 @@ def test_a_hot_period_of_zero_shows_all_rows_to_other_engines(twins):
     twins.tier("hot_period => '0'")
     twins.same("INSERT INTO @ VALUES (0, 'new')", "UPDATE @ SET note = 'changed' WHERE id < 3", "DELETE FROM @ WHERE id = 9")
     twins.db.execute("SELECT coldfront.drain('t')")
+    assert in_iceberg() == in_heap()
+    twins.same(*["UPDATE @ SET note = note || '!' WHERE id = 20"] * 2, "ALTER TABLE @ ADD added int")
     assert in_iceberg() == in_heap()
     twins.same("INSERT INTO @ VALUES (-1, 'for the worker')")
     for statement in "ALTER SYSTEM SET coldfront.drain_ms = 100", "ALTER SYSTEM RESET coldfront.drain_ms":
@@ -155,4 +166,4 @@ def test_a_restored_dump_has_the_same_hot_rows(twins):
 @pytest.mark.parametrize("argument", ["retention_period => '1 year'", "hot_fraction => 10", "time_unit => 'seconds'"])
 def test_arguments_that_cannot_apply_are_refused(twins, argument):
     twins.create()
-    fails(twins.db, f"CALL coldfront.tier_table('t', hot_period => '30 days', {argument})", "22023")
+    fails(twins.db, f"CALL coldfront.tier_table('t', 'xmin', '30 days', {argument})", "22023")

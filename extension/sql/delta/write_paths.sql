@@ -184,6 +184,10 @@ DECLARE
 BEGIN
     PERFORM coldfront._reject_on_standby();
     SELECT * INTO v_entry FROM coldfront._entry_of(p_relation) AS v WHERE coldfront._view_of(v) = p_relation;
+    -- If a partitioned table is tiered by rows, each partition has its own Iceberg table.
+    IF v_entry.iceberg_table IS NULL AND EXISTS (SELECT FROM coldfront._row_tiered_parts(p_relation)) THEN
+        RETURN (SELECT sum(coldfront._do_drain(t)) FROM coldfront._row_tiered_parts(p_relation) AS t);
+    END IF;
     PERFORM coldfront._use_view(v_entry);
     IF coldfront._write_path(v_entry.foreign_table) IS DISTINCT FROM 'wal' THEN
         RAISE EXCEPTION 'coldfront: cannot drain relation % because it does not use the write path wal', p_relation

@@ -157,6 +157,8 @@ CREATE TABLE IF NOT EXISTS coldfront.write_clock (
     noted_at    timestamptz NOT NULL,
     -- The rows below this position in the order of writing are older than noted_at.
     written     numeric NOT NULL,
+    -- The hot_fraction of tier_table(), if that has chosen the position.
+    fraction    float8,
     PRIMARY KEY (schema_name, table_name, noted_at),
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.partition_config ON UPDATE CASCADE ON DELETE CASCADE
 );

@@ -103,6 +103,13 @@ BEGIN
             quote_ident(v_column), v_name, p_config.id_scheme
             USING ERRCODE = '22023', DETAIL = 'No value lies between 1990 and a hundred years from now.',
                   HINT = 'Choose another unit.';
+    -- A few values in the configured unit must not make retention delete all the others.
+    ELSIF p_config.retention_period IS NOT NULL
+          AND coldfront._per_second(coldfront._guess_time_unit(v_rows, v_column))
+              < coldfront._per_second(p_config.id_scheme) THEN
+        RAISE EXCEPTION 'coldfront: most values in column % of % are Unix times in %, not in %',
+            quote_ident(v_column), v_name, coldfront._guess_time_unit(v_rows, v_column), p_config.id_scheme
+            USING ERRCODE = '22023', HINT = 'Convert the values, or choose another unit.';
     END IF;
     IF v_evidence IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: column % of % does not contain % ids, so the age of its rows is unknown',

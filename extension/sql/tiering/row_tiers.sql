@@ -303,7 +303,11 @@ BEGIN
         PERFORM coldfront._switch_access_method(p_table);
     END IF;
     v_entry := coldfront._entry_of(p_table);
-    IF (coldfront._table(v_entry)).time_column <> v_config.time_column THEN
+    IF v_config.time_column = 'xmin' AND (coldfront._table(v_entry)).time_column <> 'xmin' THEN
+        -- The rows of another partition have shown that a migration has changed the unit of the time column.
+        PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
+        PERFORM coldfront._give_up_time_column(p_table, (coldfront._table(v_entry)).time_column::name);
+    ELSIF (coldfront._table(v_entry)).time_column <> v_config.time_column THEN
         RAISE EXCEPTION 'coldfront: % is already tiered by column %',
             p_table, quote_ident((coldfront._table(v_entry)).time_column)
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';

@@ -230,9 +230,11 @@ BEGIN
         RAISE EXCEPTION 'coldfront: invalid period "%"', p.period
             USING ERRCODE = '22023', HINT = 'Valid periods are monthly, weekly, daily and hourly.';
     END IF;
-    IF p.time_column IS NULL THEN
-        p.time_column := CASE WHEN p.hot_period = '0' AND p.retention_period IS NULL THEN 'xmin'
-                              ELSE coldfront._choose_time_column(v_table) END;
+    IF p.time_column IS NULL AND p.retention_period IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: a retention period for % requires a time column', v_table
+            USING ERRCODE = '22023', HINT = 'Retention deletes rows, so the column is not guessed. Pass time_column.';
+    ELSIF p.time_column IS NULL THEN
+        p.time_column := CASE WHEN p.hot_period = '0' THEN 'xmin' ELSE coldfront._choose_time_column(v_table) END;
     END IF;
     p.id_scheme := coalesce(p.id_scheme, coldfront._guess_time_unit(v_table, p.time_column));
     p.part_mode := CASE WHEN p.id_scheme IS NULL THEN 'time' ELSE 'id' END;
@@ -277,6 +279,11 @@ BEGIN
         PERFORM coldfront._time_type(relation, time_column) WHERE time_column IS NOT NULL;
         RAISE EXCEPTION 'coldfront: % is already tiered in another way', relation
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
+    END IF;
+    -- The stored unit does not fit another column, or one that was converted before any partition had a cold tier.
+    IF time_column <> v_config.time_column
+       OR coldfront._base_type_of(relation, v_config.time_column) ~ '^(timestamp|date)' THEN
+        v_config.id_scheme := NULL;
     END IF;
     SELECT coalesce(time_column, v_config.time_column), coalesce(hot_period, v_config.hot_period),
            coalesce(retention_period, v_config.retention_period), coalesce(lower(time_unit), v_config.id_scheme),

@@ -1,5 +1,4 @@
--- Keeps a table that is tiered by rows working when a migration renames, converts or drops its time column. These
--- functions run while the table already has its new columns, and the lake still has the former ones.
+-- Keeps a table that is tiered by rows working when a migration renames, converts or drops its time column.
 
 -- Returns a cutoff as a value of the time column's new type, or NULL if that type cannot hold the same times.
 CREATE OR REPLACE FUNCTION coldfront._converted_cutoff(p_table regclass, p_column name, p_cutoff text) RETURNS text
@@ -22,6 +21,20 @@ EXCEPTION WHEN data_exception OR feature_not_supported THEN
 END
 $$;
 
+-- Raises an error if retention needs a column that is about to be lost as the time column.
+CREATE OR REPLACE FUNCTION coldfront._keep_for_retention(p_table oid, p_column text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_config coldfront.partition_config := coldfront._row_lifecycle(p_table);
+BEGIN
+    IF v_config.time_column = p_column AND v_config.retention_period IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot drop column % of % or convert it in that way, because retention needs it',
+            quote_ident(p_column), coldfront._configured_table(v_config)
+            USING ERRCODE = '0A000', HINT = 'Remove the retention period, or call coldfront.untier_table() first.';
+    END IF;
+END
+$$;
+
 -- Goes on without a time column, so that the migration succeeds. All hot rows count as written now.
 CREATE OR REPLACE FUNCTION coldfront._give_up_time_column(p_table regclass, p_column name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -29,12 +42,10 @@ DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
     v_config coldfront.partition_config := coldfront._row_lifecycle(p_table);
 BEGIN
-    IF v_config.retention_period IS NOT NULL THEN
-        PERFORM coldfront._refuse_row_tiers(
-            v_entry, format('drop column %I, which retention needs, or convert it to that type', p_column));
-    END IF;
-    -- Nothing would hide them any more.
-    PERFORM coldfront._refuse_hidden_rows(p_table);
+    PERFORM coldfront._keep_for_retention(p_table, p_column);
+    -- Nothing would hide them any more. The CASCADE of a domain has already taken the column that tells them apart.
+    PERFORM coldfront._refuse_hidden_rows(p_table)
+       FROM coldfront._columns(coldfront._foreign_table(v_entry.foreign_table)) WHERE name = p_column;
     PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET time_column ''xmin'', SET cutoff %L)',
                                         coldfront._cold_name(v_entry.foreign_table),
                                         CASE WHEN coldfront._hides_lake(p_table) THEN '-infinity' ELSE '0' END));
@@ -51,6 +62,8 @@ BEGIN
 END
 $$;
 
+-- This runs while the table already has its new columns, and the lake still has the former ones.
+--
 -- A conversion need not keep the order of the values, because the rewrite returns to the heap all rows that end up
 -- at or above the converted cutoff.
 CREATE OR REPLACE FUNCTION coldfront._follow_time_column(p_table regclass, p_renames jsonb, p_dropped text[])
@@ -78,6 +91,20 @@ BEGIN
         ELSE
             PERFORM coldfront._write_row_cutoff(p_table, v_cutoff);
         END IF;
+    END IF;
+END
+$$;
+
+-- Runs after a rewrite. If its USING clause has changed the unit of Unix times, retention could take new rows for old.
+CREATE OR REPLACE FUNCTION coldfront._follow_time_unit(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_config coldfront.partition_config := coldfront._row_lifecycle(p_table);
+BEGIN
+    IF coldfront._per_second(v_config.id_scheme) IS NULL THEN
+        RETURN;
+    ELSIF coldfront._guess_time_unit(p_table, v_config.time_column) <> v_config.id_scheme THEN
+        PERFORM coldfront._give_up_time_column(p_table, v_config.time_column);
     END IF;
 END
 $$;

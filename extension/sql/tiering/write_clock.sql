@@ -35,11 +35,19 @@ BEGIN
     IF p.time_column IS DISTINCT FROM 'xmin' THEN
         RETURN;
     END IF;
+    -- A first pass has to begin again, perhaps after a rewrite, which makes all rows look new.
+    IF p_hot_fraction IS NULL
+       AND EXISTS (SELECT FROM coldfront._leaf_tables(coldfront._configured_table(p)) AS t
+                    WHERE CASE WHEN coldfront._hides_lake(t) THEN coldfront._first_pass_target(t) IS NULL END) THEN
+        p_hot_fraction := max(fraction) FROM coldfront.write_clock
+                           WHERE (schema_name, table_name) = (p.schema_name, p.table_name);
+    END IF;
     IF p_hot_fraction IS NOT NULL THEN
         INSERT INTO coldfront.write_clock
         VALUES (p.schema_name, p.table_name, '-infinity',
-                coldfront._start_of_newest(coldfront._configured_table(p), p_hot_fraction))
-            ON CONFLICT (schema_name, table_name, noted_at) DO UPDATE SET written = excluded.written;
+                coldfront._start_of_newest(coldfront._configured_table(p), p_hot_fraction), p_hot_fraction)
+            ON CONFLICT (schema_name, table_name, noted_at) DO UPDATE
+           SET written = excluded.written, fraction = excluded.fraction;
     END IF;
     -- A note from the future is left by a wrong clock, and must not prevent further ones.
     IF NOT EXISTS (SELECT FROM coldfront.write_clock
@@ -77,7 +85,8 @@ DECLARE
     v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
     v_cutoff text := (coldfront._table(v_entry)).cutoff;
 BEGIN
-    IF p.time_column = 'xmin' AND p.hot_period = '0' AND v_cutoff <> '-infinity' THEN
+    IF p.time_column = 'xmin' AND p.hot_period = '0' AND v_cutoff <> '-infinity'
+       AND (coldfront._table(v_entry)).time_column = 'xmin' THEN
         IF v_cutoff = 'infinity' OR pg_table_size(p_table) < 64 * 1024 * 1024 THEN
             RETURN 'infinity';
         -- A new cutoff would make the pass begin again after each pause.

@@ -103,6 +103,7 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     }
     if is_rewritten {
         table_changes::note(table, Change::Mirrored);
+        call::<()>(table, "SELECT coldfront._follow_time_unit($1::pg_catalog.regclass)", &[]);
     }
     call(table, "SELECT coldfront._add_partition_checks($1::pg_catalog.regclass, $2)", &[retyped?.into()])
 }

@@ -43,6 +43,7 @@ mod rollups;
 pub mod shown_catalogs;
 mod tier_roles;
 mod tiered_tables;
+pub mod time_columns;
 pub mod time_travel_grants;
 mod triggers;
 pub mod types;

@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables::may_be_open,
-    ddl::{confinement, guard, indexes, real_tables, types},
+    ddl::{confinement, guard, indexes, real_tables, time_columns, types},
     delta::bulk,
     rollup,
 };
@@ -31,6 +31,9 @@ unsafe extern "C-unwind" fn object_access(
             bulk::discard(object);
         } else if class == pg_sys::RelationRelationId && sub_object != 0 {
             types::column_changed(object);
+            if access == pg_sys::ObjectAccessType::OAT_DROP {
+                time_columns::column_dropped(object, sub_object);
+            }
         } else if access == pg_sys::ObjectAccessType::OAT_POST_CREATE
             && class == pg_sys::RelationRelationId
             && may_be_open()

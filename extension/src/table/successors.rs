@@ -74,8 +74,9 @@ pub unsafe extern "C-unwind" fn depart(
     let Some(lake) = lake.filter(|lake| !has_no_tombstone(lake)) else { return unnoticed };
     // The drain of a hot tier finds the newest version of a cold row only through its tombstone.
     // SAFETY: `new` has the table's row type.
-    let returns_to_lake =
-        lake.keeps_hot_rows && !new.is_null() && lake.upper_bound.is_some_and(|cutoff| unsafe { cutoff.is_above(new) });
+    let returns_to_lake = lake.keeps_hot_rows
+        && !new.is_null()
+        && (lake.drains_new_rows() || lake.upper_bound.is_some_and(|cutoff| unsafe { cutoff.is_above(new) }));
     // SAFETY: the table is open, and `at` is a row of its heap part.
     if !new.is_null() && !returns_to_lake && unsafe { row_identity::is_kept(table, place, new) } {
         return unnoticed;

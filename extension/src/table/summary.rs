@@ -45,14 +45,17 @@ fn cold_tier(table: &TableRef) -> Option<Rc<Lake>> {
 pub(super) fn wanted_columns(lake: &Lake) -> Vec<(i16, pg_sys::Oid)> {
     // SAFETY: the table is locked, and each tuple is pinned while it is read.
     let mut wanted: Vec<_> = catalog::with_relation(lake.table, pg_sys::NoLock, |table| unsafe {
-        let first_column = |index: pg_sys::Oid| {
+        let key_columns = |index: pg_sys::Oid| {
             let tuple =
                 pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::INDEXRELID as i32, index.into()).as_mut()?;
-            let number = *(*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_index>()).indkey.values.as_ptr();
+            let form = &*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_index>();
+            // Without a time column, the column that rises may follow another one, as in `(room_id, sequence)`.
+            let count = if lake.upper_bound.is_some() { 1 } else { form.indnkeyatts as usize };
+            let numbers = form.indkey.values.as_slice(count).to_vec();
             pg_sys::ReleaseSysCache(tuple);
-            Some((number, pg_sys::get_atttype(lake.table, number)))
+            Some(numbers.into_iter().map(|number| (number, pg_sys::get_atttype(lake.table, number))))
         };
-        node::oids(pg_sys::RelationGetIndexList(table)).into_iter().filter_map(first_column).collect()
+        node::oids(pg_sys::RelationGetIndexList(table)).into_iter().filter_map(key_columns).flatten().collect()
     });
     let time_column = lake.upper_bound.map(|cutoff| cutoff.key);
     wanted.retain(|(number, ty)| lake_queries::has_bound(*ty) && Some(*number) != time_column);
