@@ -123,7 +123,9 @@ def test_a_hot_period_of_zero_shows_all_rows_to_other_engines(twins):
     twins.same("INSERT INTO @ VALUES (0, 'new')", "UPDATE @ SET note = 'changed' WHERE id < 3", "DELETE FROM @ WHERE id = 9")
     twins.db.execute("SELECT coldfront.drain('t')")
     assert in_iceberg() == in_heap()
-    twins.same(*["UPDATE @ SET note = note || '!' WHERE id = 20"] * 2, "ALTER TABLE @ ADD added int")
+    twins.same(*["UPDATE @ SET note = note || '!' WHERE id = 20"] * 2)
+    # The compactor drains only the changes of cold rows.
+    twins.db.execute("SELECT coldfront._drain_changes(iceberg_table) FROM coldfront.tiered_views")
     assert in_iceberg() == in_heap()
     twins.same("INSERT INTO @ VALUES (-1, 'for the worker')")
     for statement in "ALTER SYSTEM SET coldfront.drain_ms = 100", "ALTER SYSTEM RESET coldfront.drain_ms":

@@ -197,7 +197,7 @@ pub fn drain_hot_tier(table: pg_sys::Oid, foreign_table: pg_sys::Oid, cutoff: &R
 
 /// Schedules the drain of rows that were written while the table had no delta, or another one.
 pub fn count_heap_part(table: pg_sys::Oid) -> Option<()> {
-    let delta = of(Table::foreign_table_of(table)?).filter(|delta| has_rows(*delta))?;
+    let delta = of(Table::foreign_table_of(table)?).filter(|delta| has_rows(*delta) || search::awaits_drain(*delta))?;
     let rows = rows(delta).max(1.0) as u64;
     session::with(|s| s.txn.add_delta_write(delta, Amount { rows, bytes: 0 }));
     Some(())
