@@ -75,7 +75,7 @@ torture-power: install ## cut the power of a primary, its standby and an object 
 .PHONY: test-alerts
 test-alerts: install ## provoke every alert in Prometheus, beside a healthy server that must raise none (five minutes); ONLY=scenario
 	@ops/dev/test-tools.sh && .local/venv/bin/python tests/alerts/alerts.py $(ONLY)
-twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|heap CATALOG=rest|embedded INDEXES=pages|copies
+twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|xmin|zero|failover|heap CATALOG=rest|embedded INDEXES=pages|copies
 	@ops/dev/twin.sh
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))
@@ -93,8 +93,8 @@ torture-keys: install ## kill processes and damage indexes while 16 writers upse
 	@.local/venv/bin/python tests/torture/keys/torture_keys.py --rounds $(or $(ROUNDS),300) $(if $(SEED),--seed $(SEED))
 torture-subscription: install ## replicate pgbench to Iceberg tables while the subscriber is killed; SECONDS= KILLS= RATE= SEED=
 	@.local/venv/bin/python tests/torture/subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
-torture-tiering: install ## tier and untier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED=
-	@.local/venv/bin/python tests/torture/tiering/torture_tiering.py $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
+torture-tiering: install ## tier and untier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED= PART=time|xmin|zero|failover
+	@.local/venv/bin/python tests/torture/tiering/torture_tiering.py $(if $(PART),--part $(PART)) $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
 torture-outage: install ## run pgbench on hot rows while the lake is down and transactions are idle; SECONDS= RATE=
 	@.local/venv/bin/python tests/torture/outage/torture_outage.py --seconds $(or $(SECONDS),600) $(if $(RATE),--rate $(RATE))
 pairs: install ## compare pairs of concurrent statements on cold tables and heap tables; PART=changes|joins EVERY=
@@ -105,9 +105,9 @@ torture-mesh: install ## kill, fail over, rebuild and disconnect three servers t
 	@.local/venv/bin/python tests/torture/mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
 crowd: install ## check that none of many writers on three servers starves; SECONDS=
 	@.local/venv/bin/python tests/torture/mesh/crowd.py --seconds $(or $(SECONDS),600)
-fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= ROLLUPS= SESSIONS= SEARCHES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows KEY= CATALOG=rest|embedded
+fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= ROLLUPS= SESSIONS= SEARCHES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows|xmin|zero KIND= KEY= CATALOG=rest|embedded
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
-	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
+	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KIND),--kind $(KIND)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
 bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|space|logged|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|indexes|rollups|idle|scale|plans|searches OPTIONS=
 	@PROFILE=release $(MAKE) install && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 ifeq ($(WHAT)$(BENCH_QUERIES),application)

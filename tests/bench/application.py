@@ -1,5 +1,5 @@
 """Times the statements that Django, Rails, SQLAlchemy and Prisma send (tests/data/application/) on indexed heap tables, on
-tables USING iceberg, and on tables that are tiered by rows and by partitions. The baseline of the last is the same
+tables USING iceberg, and on tables that are tiered by rows, by xmin and by partitions. The baseline of the last is the same
 partitioned table without tiering. The lake is the embedded one, and fsync, drains and automatic maintenance are on.
 
 The layouts take turns with the same parameters, which change with each run. A time is the median after six runs for warming
@@ -13,6 +13,7 @@ examples:
   make bench WHAT=application                      all statements on 2 million rows
   BENCH_SCALE=0.1 make bench WHAT=application      the same on a tenth of the rows
   application.py --rows 20000 --explain keyset     the statements whose names contain this word, with their plans
+  application.py --on xmin --hot                   hot rows without a time column, where the goal is a ratio of 1.15
   application.py --keep --on rows --hot            keep the tables, so that the next run need not load them
 """
 

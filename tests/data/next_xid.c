@@ -8,14 +8,26 @@
 #include "storage/lwlock.h"
 
 PG_MODULE_MAGIC;
-PG_FUNCTION_INFO_V1(skip_xids);
+PG_FUNCTION_INFO_V1(set_next_xid);
 
-/* The next ID becomes a multiple of 2^20, so it is the first of its page in each log, which PostgreSQL then creates. */
+/*
+ * Raises the next ID, with its epoch. PostgreSQL creates a page of each log when it assigns the first ID of that page, and a
+ * multiple of 2^15 is the first in both logs.
+ */
 Datum
-skip_xids(PG_FUNCTION_ARGS)
+set_next_xid(PG_FUNCTION_ARGS)
 {
+	uint64		target = PG_GETARG_INT64(0);
+	FullTransactionId *next = &TransamVariables->nextXid;
+
 	LWLockAcquire(XidGenLock, LW_EXCLUSIVE);
-	TransamVariables->nextXid.value = (TransamVariables->nextXid.value + PG_GETARG_INT64(0)) >> 20 << 20;
+	next->value = Max(next->value, target >> 15 << 15);
+	while (next->value < target || !TransactionIdIsNormal(XidFromFullTransactionId(*next)))
+	{
+		ExtendCLOG(XidFromFullTransactionId(*next));
+		ExtendSUBTRANS(XidFromFullTransactionId(*next));
+		FullTransactionIdAdvance(next);
+	}
 	LWLockRelease(XidGenLock);
 	PG_RETURN_VOID();
 }

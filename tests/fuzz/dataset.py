@@ -11,6 +11,7 @@ from calls import USER_FUNCTIONS
 from index_methods import INSTALL_METHODS, create_indexes
 from table_kinds import HOT_SINCE
 from values import FILE_LIMIT, PAGE_LIMIT, ROW_LIMITS, literal, near
+from write_clock import HOT_PERIODS, check_division, tiering_call
 
 # Neither role has any special attribute. The first owns the tables and views, and the second runs the queries.
 OWNER, USER = "fuzz_owner", "fuzz_user"
@@ -141,6 +142,8 @@ class Dataset:
             self.load_tiered(table, heap, cold)
         elif storage == "rows":
             self.load_tiered_by_rows(table, heap, cold)
+        elif storage in HOT_PERIODS:
+            self.load_tiered_by_xmin(table, heap, cold, HOT_PERIODS[storage])
         else:
             self.load_decoupled(table, heap, cold, "wal" if storage == "wal" else "lake")
         if table.is_indexed:
@@ -182,6 +185,12 @@ class Dataset:
         self.archiver.run(cold)
         moved = self.admin.execute("SELECT rows_moved FROM coldfront.tiering_progress WHERE (schema_name, table_name) = (%s, %s)", [self.cold, table.name])
         assert moved.fetchone() == self.admin.execute(f"SELECT count(*) FROM {heap} WHERE ts < '2025-01-01'").fetchone(), f"{cold} was not archived"
+
+    def load_tiered_by_xmin(self, table: Table, heap: str, cold: str, hot_period: str) -> None:
+        self.owner.execute(f"CREATE TABLE {cold} ({table.declaration()}); INSERT INTO {cold} TABLE {heap}")
+        self.owner.execute(tiering_call(cold, hot_period))
+        self.archiver.run(cold)
+        check_division(self.admin, cold, hot_period)
 
     def small_rows(self, table: Table) -> tuple[str, str]:
         """Returns the rows to load and the rows to insert later."""

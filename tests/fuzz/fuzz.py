@@ -33,7 +33,10 @@ from archive import bound  # noqa: E402
 from bare import Bare  # noqa: E402
 from index_methods import INSTALL_METHODS, create_indexes  # noqa: E402
 from leave import leave  # noqa: E402
+from recovery import followed_by_failover  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
+from wraparound import EPOCH, end_of_epoch, next_xid, skip_to, use_xids_until  # noqa: E402
+from write_clock import HOT_PERIODS  # noqa: E402
 
 import queries  # noqa: E402
 import rollup_steps  # noqa: E402
@@ -47,6 +50,8 @@ MONTHS = range(-7, 2)
 KEYS = ["timestamptz", "timestamp", "date"]
 # What cannot be done; and what cannot be done in a transaction with one snapshot.
 REFUSED = ("0A000", "25001")
+# A shorter run, such as that of `make test`, leaves out the wraparounds and the failover, which would take most of its time.
+FAILOVER_STATEMENTS_MIN = 200
 
 
 @dataclass
@@ -69,6 +74,9 @@ class Side:
 
     db: psycopg.Connection
     schema: str
+
+    def configure(self) -> None:
+        self.db.execute(f"SET search_path = {self.schema}, fuzz, public; SET client_min_messages = warning")
 
     def run(self, sql: str, copied: str | None = None) -> Outcome:
         cursor = self.db.cursor()
@@ -100,7 +108,8 @@ class Fuzz:
         self.open = self.apart = False
         self.savepoints: list[dict[str, str]] = []  # the added columns, as they were at BEGIN and at each savepoint
         for side, make in ((self.heap, partitioned), (self.cold, lambda _, *shape: self.table.make(*shape))):
-            side.db.execute(f"CREATE SCHEMA {side.schema}; SET search_path = {side.schema}, fuzz, public; SET client_min_messages = warning")
+            side.db.execute(f"CREATE SCHEMA {side.schema}")
+            side.configure()
             make(side.db, self.grammar.columns(), self.bounds)
             side.db.execute("CREATE TABLE h AS SELECT i AS id, i % 7 AS i4, 'h' || i AS t FROM generate_series(1, 60) AS i")
         early, late = create_indexes("t", "i4", "t", random.Random(f"{seed}/{mode}/{key}/indexes"), OTHER_INDEXES)
@@ -229,7 +238,7 @@ class Fuzz:
             self.both(*self.grammar.statement())
 
     def run(self, statements: int) -> None:
-        told = 0
+        told = self.ran
         while self.ran < statements and self.differing < 20 and not self.apart:
             self.step()
             if self.ran >= told + 1000:
@@ -238,6 +247,28 @@ class Fuzz:
         if self.open:
             self.give_up()
         self.whole()
+
+    def run_across_failover(self, stack: Stack, statements: int) -> None:
+        """The second quarter passes the end of an epoch, and the third the xmin of frozen rows. The last runs on a former standby."""
+        self.run(statements // 4)
+        end = end_of_epoch(self.heap.db)
+        skip_to(stack, end - 10)
+        self.run(statements // 2)
+        use_xids_until(self.heap.db, end)
+        first = next_xid(self.heap.db)
+        for remainder in range(10):
+            self.both(f"UPDATE t SET id = id WHERE id % 20 = {remainder}")
+        skip_to(stack, first + EPOCH)
+        with followed_by_failover(stack):
+            self.table.archive()
+            self.run(statements * 3 // 4)
+        for side in (self.heap, self.cold):
+            side.db.close()
+            side.db = stack.connect()
+            side.configure()
+        self.table.db = self.cold.db
+        self.table.archive()
+        self.run(statements)
 
 
 def main() -> int:
@@ -255,7 +286,8 @@ def main() -> int:
     rounds.add_arguments(parser)
     arguments = parser.parse_args()
     wanted = arguments.statements, arguments.queries, arguments.routes, arguments.rollups, arguments.sessions, arguments.searches
-    if all(count is None for count in wanted) and not arguments.replay:
+    has_default_counts = all(count is None for count in wanted) and not arguments.replay
+    if has_default_counts:
         arguments.statements, arguments.queries = 0 if arguments.source else 2000, 6000
         arguments.routes = 0 if arguments.source or arguments.mode else 4000
         arguments.rollups = 0 if arguments.source or arguments.mode else 900
@@ -265,6 +297,8 @@ def main() -> int:
     print(f"fuzz: seed {arguments.seed}", flush=True)
     line, differing = run_statements(arguments) if arguments.statements else (f"seed {arguments.seed}", 0)
     counts = Counter(differed=differing)
+    if has_default_counts and not (arguments.source or arguments.mode or arguments.kind):
+        counts += run_without_time_column(arguments)
     if arguments.rollups:
         counts += rollup_steps.run(arguments)
         line += f", {rollup_steps.summary(counts)}"
@@ -285,6 +319,16 @@ def main() -> int:
     return 1 if counts["differed"] or counts["crashes"] else 0
 
 
+def run_without_time_column(arguments: argparse.Namespace) -> Counter:
+    """Runs about one round of each part but the statements, on both kinds of table without a time column."""
+    counts: Counter = Counter()
+    sizes = {"rollups": 100, "sessions": 1000, "searches": 300, "routes": 400, "queries": 1000}
+    for kind in HOT_PERIODS:
+        for part in (rollup_steps, sessions, search_rounds, rounds, queries):
+            counts += part.run(argparse.Namespace(**vars(arguments) | sizes | {"mode": kind, "kind": kind}))
+    return counts
+
+
 def run_statements(arguments: argparse.Namespace) -> tuple[str, int]:
     """Returns the counts for the last line, and the number of differences."""
     ran = differing = failing = 0
@@ -302,7 +346,10 @@ def run_statements(arguments: argparse.Namespace) -> tuple[str, int]:
             if arguments.mode not in (None, mode):
                 continue
             fuzz = Fuzz(stack, arguments.seed, mode, key, arguments.verbose)
-            fuzz.run(arguments.statements)
+            if mode in HOT_PERIODS and arguments.statements >= FAILOVER_STATEMENTS_MIN:
+                fuzz.run_across_failover(stack, arguments.statements)
+            else:
+                fuzz.run(arguments.statements)
             print(f"fuzz: {mode}, {key}: {fuzz.ran} statements, {fuzz.differing} differed", flush=True)
             ran, differing, failing = ran + fuzz.ran, differing + fuzz.differing, failing + fuzz.failing
             refusals, failed = refusals | fuzz.refusals, failed | fuzz.failed

@@ -12,7 +12,7 @@ import signal
 import threading
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager, nullcontext
 
 import calls
 import psycopg
@@ -20,9 +20,12 @@ import smith
 from bare import Bare
 from dataset import USER, Dataset, prepare
 from oracle import SERVER_SETTINGS, Oracle, Verdict
+from recovery import followed_by_failover
 from selects import Select, Selects
 from stack import LOCAL
 from tree import Query, shrink
+from wraparound import end_of_epoch, skip_to, use_xids_until
+from write_clock import HOT_PERIODS
 
 SOURCES = ["generator", "sqlsmith"]
 QUERIES_PER_ROUND, ROUNDS_MIN, VIEWS = 1500, 4, 12
@@ -52,11 +55,23 @@ def summary(counts: Counter) -> str:
     )
 
 
+@contextmanager
+def across_wraparound_and_failover(bare: Bare) -> Iterator[None]:
+    """The transaction IDs wrap around while the block creates its tables, and a standby then takes over."""
+    with bare.connect() as db:
+        end = end_of_epoch(db)
+        skip_to(bare, end - 60)
+        with followed_by_failover(bare):
+            yield
+            use_xids_until(db, end)
+
+
 class Round:
     def __init__(self, bare: Bare, arguments: argparse.Namespace, number: int, functions: calls.Calls):
         self.arguments, self.number, self.seed = arguments, number, f"{arguments.seed}/{number}"
         self.functions = functions
-        self.dataset = Dataset(bare, arguments.seed, number, arguments.mode)
+        with across_wraparound_and_failover(bare) if arguments.mode in HOT_PERIODS else nullcontext():
+            self.dataset = Dataset(bare, arguments.seed, number, arguments.mode)
         self.views: list[Select] = []
         self.definitions: dict[str, str] = {}
         for at in range(VIEWS):

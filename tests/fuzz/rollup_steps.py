@@ -20,7 +20,7 @@ import recovery
 from bare import Bare
 from rollup_tables import ROWS, SETTINGS, Source
 from stack import LOCAL, Stack
-from table_kinds import KINDS, settle
+from table_kinds import ALL_KINDS, KINDS, settle
 
 # A new table keeps the number of files, and so the cost of a step, small. A new server frees their space.
 STEPS_PER_TABLE, STEPS_PER_SERVER = {"wal": 240, "lake": 80}, 3360
@@ -261,9 +261,10 @@ def server(number: int, catalog: str) -> Bare | Stack:
 
 def run(arguments: argparse.Namespace) -> Counter:
     counts, began = Counter(), time.monotonic()
-    kinds = enumerate(itertools.cycle(random.Random(arguments.seed).sample(list(KINDS), len(KINDS))))
+    names = [arguments.kind] if arguments.kind in ALL_KINDS else list(KINDS)
+    kinds = enumerate(itertools.cycle(random.Random(arguments.seed).sample(names, len(names))))
     # Even a short run meets each kind of table, and a longer one each kind of server.
-    scale = min(1, arguments.rollups / sum(STEPS_PER_TABLE[kind.path] for kind in KINDS.values()))
+    scale = min(1, arguments.rollups / sum(STEPS_PER_TABLE[ALL_KINDS[name].path] for name in names))
     per_server = min(STEPS_PER_SERVER, max(300, arguments.rollups // 3))
     for number in itertools.count():
         if counts["rollup steps"] >= arguments.rollups or counts["differed"] >= DIFFERENCES_MAX:
@@ -273,7 +274,7 @@ def run(arguments: argparse.Namespace) -> Counter:
         with server(number, catalog) as site:
             while counts["rollup steps"] < end and not site.keep:
                 table, kind = next(kinds)
-                steps = min(math.ceil(STEPS_PER_TABLE[KINDS[kind].path] * scale), arguments.rollups - counts["rollup steps"])
+                steps = min(math.ceil(STEPS_PER_TABLE[ALL_KINDS[kind].path] * scale), arguments.rollups - counts["rollup steps"])
                 played = Round(site, kind, f"{arguments.seed} {table}").play(steps)
                 played["rollups", "tables", kind] = played["rollups", "catalogs", catalog] = played["rollup steps"]
                 counts += played

@@ -22,7 +22,7 @@ from recovery import run_program
 from search_statements import Generator, Search, literal
 from search_values import EXTENSIONS, Values
 from stack import LOCAL, StackError
-from table_kinds import HEAP, KINDS, Table, make_cold, settle
+from table_kinds import ALL_KINDS, HEAP, Table, make_cold, settle
 
 # Any three rounds from a multiple of three have a table USING iceberg and both methods of tiering.
 FORMS = ["wal", "rows", "partitions-wal", "lake", "partitioned-rows", "partitions-lake"]
@@ -41,7 +41,7 @@ class Round:
         self.rows, self.searches = SIZES[number // 3 % len(SIZES)]
         self.dice = Values(f"{arguments.seed}/searches/{number}")
         self.generator, self.archiver = Generator(self.dice, extensions), Archiver(bare, bare.dir)
-        self.table, self.twin = Table(f"cold{number}", "t", KINDS.get(self.form, HEAP)), Table(f"heap{number}", "t", HEAP)
+        self.table, self.twin = Table(f"cold{number}", "t", ALL_KINDS.get(self.form, HEAP)), Table(f"heap{number}", "t", HEAP)
         self.cold, self.heap = (
             bare.connect(options=f"-c search_path={table.schema},public -c statement_timeout=180s", prepare_threshold=None) for table in (self.table, self.twin)
         )
@@ -191,7 +191,7 @@ def install_extensions(bare: Bare) -> list[str]:
 
 def run(arguments: argparse.Namespace) -> Counter:
     counts = Counter()
-    if KINDS.get(arguments.kind, HEAP).is_view:
+    if ALL_KINDS.get(arguments.kind, HEAP).is_view:
         print("fuzz: no searches, because a view has no indexes")
         return counts
     with Bare(LOCAL / "tests" / f"fuzz-searches-{os.getpid()}", **SETTINGS) as bare, bare.pg.log.open(errors="replace") as log:

@@ -23,6 +23,7 @@ from recovery import standby_of, wait_for_replay
 from stack import LOCAL, Postgres
 from table_kinds import CUTOFF
 from warehouse import metadata_file
+from write_clock import HOT_PERIODS
 
 ROUND_STATEMENTS = 1000
 # The other readers take longer than all statements together, so they judge only the first rounds.
@@ -179,6 +180,12 @@ class Round:
         self.t.settle()
         self.judge(is_settled=True)
 
+    def cold_condition(self) -> str:
+        """Selects the rows of the heap table that the lake must have after a drain and a pass."""
+        if self.form == "xmin":
+            return f'(s, ts) IN (SELECT s, ts FROM coldfront_cold."{self.t.cold}")'
+        return f"ts < '{CUTOFF}'" if self.t.cold.kind.tiering and self.form != "zero" else "true"
+
     def judge(self, is_settled: bool) -> None:
         """Has the two other readers read the new states of the lake. They must find the rows of the heap table if no change is
         undrained, and otherwise those that PostgreSQL reads from the same snapshot."""
@@ -190,7 +197,7 @@ class Round:
         if is_tiered and not is_settled:
             return self.settle()
         self.judged_file, table, listed = location, StaticTable.from_metadata(location), ", ".join(columns)
-        current, cold = table.metadata.current_snapshot_id, f"ts < '{CUTOFF}'" if is_tiered else "true"
+        current, cold = table.metadata.current_snapshot_id, self.cold_condition()
         # A reader that names a snapshot gets the columns of that time. They were judged when they were current.
         passed = {it.snapshot_id for it in table.history() if table.snapshot_by_id(it.snapshot_id).schema_id == table.metadata.current_schema_id}
         for snapshot in [*sorted(passed - self.judged_snapshots - {current}), None]:
@@ -244,10 +251,11 @@ def run(arguments: argparse.Namespace) -> Counter:
     settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.auto_maintenance": "off", "coldfront.warehouse": str(directory / "pg/lake")}
     reader = duckdb.connect(config={"extension_directory": str(LOCAL / "duckdb/extensions"), "autoinstall_known_extensions": False, "threads": 1})
     reader.execute("LOAD avro; LOAD iceberg")
+    forms = [arguments.kind] if arguments.kind in [*FORMS, *HOT_PERIODS] else FORMS
     with Bare(directory, **settings) as site, standby_of(site) as standby:
         site.connect().execute(OBJECTS)
         for number in itertools.count(arguments.first_round or 0):
-            form, left = FORMS[number % len(FORMS)], min(ROUND_STATEMENTS, arguments.sessions - counts["session statements"])
+            form, left = forms[number % len(forms)], min(ROUND_STATEMENTS, arguments.sessions - counts["session statements"])
             if left <= 0 or counts["differed"] >= FINDINGS_MAX:
                 break
             current = Round(site, standby, reader, form, random.Random(f"{arguments.seed}/sessions/{number}"), number < JUDGED_ROUNDS)
@@ -256,7 +264,7 @@ def run(arguments: argparse.Namespace) -> Counter:
                     current.step()
             except (AssertionError, psycopg.Error) as difference:
                 current.counts["differed"] += 1
-                replay = f"--seed {arguments.seed} --first-round {number} --sessions {current.counts['session statements']}"
+                replay = f"--seed {arguments.seed} --first-round {number} --kind {form} --sessions {current.counts['session statements']}"
                 print(f"--- differs on the form {form} ({replay}), after:", *current.log[-12:], str(difference)[:2000], sep="\n", flush=True)
             counts += current.counts
             current.close()

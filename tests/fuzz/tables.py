@@ -13,6 +13,7 @@ from pathlib import Path
 import psycopg
 from archive import Archiver
 from stack import PG_HOME, Stack
+from write_clock import HOT_PERIODS, aging, check_division, tiering_call
 
 # The built-in operator classes for the containment operators that the grammar uses.
 OTHER_INDEXES = ("gin (ta, j)", "gist (ra)", "spgist (ip)")
@@ -105,10 +106,37 @@ class Rows(Wal):
         self.archiver.run(f"{self.schema}.t")
 
 
+class Xmin(Rows):
+    """One table without a time column. Each pass comes up to a month after the last one."""
+
+    hot_period = HOT_PERIODS["xmin"]
+
+    def loaded(self) -> None:
+        self.db.execute(tiering_call("t", self.hot_period))
+        self.archiver.run(f"{self.schema}.t")
+        check_division(self.db, f"{self.schema}.t", self.hot_period)
+
+    def events(self) -> list[Callable[[], None]]:
+        return [self.archive, self.freeze, *super().events()]
+
+    def archive(self) -> None:
+        self.db.execute(aging(f"{self.schema}.t", self.dice.choice([0, 16, 31])))
+        self.archiver.run(f"{self.schema}.t")
+
+    def freeze(self) -> None:
+        self.db.execute("VACUUM (FREEZE) t")
+
+
+class Zero(Xmin):
+    """The same with a hot period of zero, so that each drain moves all rows."""
+
+    hot_period = HOT_PERIODS["zero"]
+
+
 def partitioned(db: psycopg.Connection, columns: str, bounds: list[str]) -> None:
     db.execute(f"CREATE TABLE t ({columns}) PARTITION BY RANGE (ts)")
     for low, high in pairwise(bounds):
         db.execute(f"CREATE TABLE p_{low.replace('-', '_')} PARTITION OF t FOR VALUES FROM ('{low}') TO ('{high}')")
 
 
-MODES = {"tiered": Tiered, "decoupled": Table, "wal": Wal, "rows": Rows}
+MODES = {"tiered": Tiered, "decoupled": Table, "wal": Wal, "rows": Rows, "xmin": Xmin, "zero": Zero}

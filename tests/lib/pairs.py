@@ -7,7 +7,7 @@ import itertools
 import psycopg
 from archive import Archiver
 from bare import Bare
-from table_kinds import KINDS, Table, make_cold, settle
+from table_kinds import ALL_KINDS, Table, make_cold, settle
 
 FORMS = ["wal", "lake", "rows", "partitions-wal", "partitions-lake"]
 # The column by which every table can be tiered. Its default makes a row cold.
@@ -28,7 +28,7 @@ class Pair:
     def __init__(self, bare: Bare, db: psycopg.Connection, form: str, columns: str, *statements: str) -> None:
         """Creates both tables with the columns and TIME. The statements run before the rows become cold."""
         self.db, self.archiver, name = db, Archiver(bare, bare.dir), f"pair{next(_numbers)}"
-        self.cold, self.heap = Table("public", name, KINDS[form]), Table("public", f"{name}_heap", KINDS[form].twin())
+        self.cold, self.heap = Table("public", name, ALL_KINDS[form]), Table("public", f"{name}_heap", ALL_KINDS[form].twin())
         for table in self.cold, self.heap:
             db.execute(table.create(f"{columns}, {TIME}"))
         self.run(*statements)

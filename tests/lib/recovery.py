@@ -156,6 +156,18 @@ def fail_over(site: Stack | Bare, standby: Postgres) -> None:
     promote(standby)
 
 
+@contextmanager
+def followed_by_failover(site: Stack | Bare) -> Iterator[None]:
+    """A standby replays the work of the block, and then replaces the primary at the same address."""
+    with standby_of(site) as standby:
+        yield
+        with site.connect() as db:
+            wait_for_replay(db, standby)
+        standby.stop()
+        standby.port = site.pg.port
+        fail_over(site, standby)
+
+
 def wal_position(db: psycopg.Connection) -> int:
     return int(db.execute("SELECT pg_current_wal_insert_lsn() - '0/0'").fetchone()[0])
 

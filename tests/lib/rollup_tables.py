@@ -6,7 +6,7 @@ import itertools
 
 import psycopg
 from archive import Archiver
-from table_kinds import KINDS, Kind, Table, make_cold
+from table_kinds import ALL_KINDS, Kind, Table, make_cold
 
 COLUMNS = "id bigint, ts timestamptz, k integer, v integer"
 # Five rows a day, from October 2020 to April 2021. The cutoff of a tiered table is in between.
@@ -22,7 +22,7 @@ class Source:
 
     def __init__(self, site, db: psycopg.Connection, kind: str | Kind = "wal") -> None:
         self.db, self.archiver, self.rollups = db, Archiver(site, site.dir), {}
-        self.table = Table("public", f"t{next(_numbers)}", KINDS.get(kind, kind))
+        self.table = Table("public", f"t{next(_numbers)}", ALL_KINDS.get(kind, kind))
         db.execute(self.table.create(COLUMNS))
         db.execute(f"INSERT INTO {self} {ROWS}")
         make_cold(db, self.archiver, [self.table])

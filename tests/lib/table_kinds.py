@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 import psycopg
 from archive import Archiver
+from write_clock import HOT_PERIODS, aging, check_division, tiering_call
 
 CUTOFF = "2021-01-01"
 # The hot period that puts the cutoff of a table that is tiered by rows on a given day, whatever today is.
@@ -23,9 +24,11 @@ class Kind:
     tiering: str | None = None
     is_partitioned: bool = False
     is_view: bool = False
+    # The hot period of a table that is tiered by xmin instead of `ts`.
+    hot_period: str | None = None
 
     def twin(self) -> Kind:
-        return replace(self, path=None, tiering=None)
+        return replace(self, path=None, tiering=None, hot_period=None)
 
 
 HEAP = Kind(None)
@@ -40,6 +43,8 @@ KINDS = {
     "partitioned-wal": Kind("wal", is_partitioned=True),
     "view-lake": Kind("lake", is_view=True),
 }
+# The tables without a time column are not among KINDS, whose users expect `ts` to decide which rows are cold.
+ALL_KINDS = KINDS | {name: Kind("wal", "rows", hot_period=period) for name, period in HOT_PERIODS.items()}
 
 
 @dataclass(frozen=True)
@@ -87,13 +92,17 @@ class Table:
 def make_cold(admin: psycopg.Connection, archiver: Archiver, tables: list[Table]) -> None:
     """Moves the first rows of new tables to the lake, and sets their write paths."""
     for table in tables:
-        if table.kind.tiering:
+        if table.kind.hot_period:
+            admin.execute(tiering_call(str(table), table.kind.hot_period))
+        elif table.kind.tiering:
             admin.execute(f"CALL coldfront.tier_table('{table}', 'ts', {HOT_SINCE.format(CUTOFF)}, method => '{table.kind.tiering}')")
     if any(table.kind.tiering for table in tables):
         archiver.call("run")
     for table in tables:
         if table.kind.tiering == "partitions":
             assert admin.execute("SELECT to_regclass(%s)", [f"{table}_old"]).fetchone() == (None,), f"{table} was not archived"
+        elif table.kind.hot_period:
+            check_division(admin, str(table), table.kind.hot_period)
         elif table.kind.path and not table.kind.tiering:
             drain(admin, table)
         if table.kind.path == "lake" or table.kind.tiering == "partitions":
@@ -109,5 +118,7 @@ def settle(admin: psycopg.Connection, archiver: Archiver, table: Table) -> None:
     """Moves to the lake all rows that belong there."""
     if table.kind.path == "wal":
         drain(admin, table)
+    if table.kind.hot_period:
+        admin.execute(aging(str(table)))
     if table.kind.tiering == "rows":
         archiver.run(str(table))

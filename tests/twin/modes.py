@@ -5,12 +5,17 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import sys
 from datetime import datetime, timezone
 from itertools import pairwise
 from pathlib import Path
 
 from script import Column, Script, Table
 from session import Outcome, Session
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "lib"))
+
+from write_clock import HOT_PERIODS, counting, is_divided, tiering_call  # noqa: E402
 
 # A mode says no to a type or to a name at creation with one of these.
 REFUSALS = {"0A000", "42622"}
@@ -244,12 +249,15 @@ class Rows(Tiered):
             raise Refused("the table has no column ts")
         Heap.create_table(self, admin, table)
 
+    def tiering_call(self, name: str) -> str:
+        return f"CALL coldfront.tier_table({literal(name)}, 'ts', now() - '{self.CUTOFF}' - interval '1 hour')"
+
     def loaded(self, admin: Session, script: Script) -> None:
         for table in filter(self.is_tiered, script.tables):
             name = f"{self.schema}.{table.name}"
             # The archiver would skip a table over which the server's own pass is running.
             made = admin.run(
-                f"DO $$BEGIN CALL coldfront.tier_table({literal(name)}, 'ts', now() - '{self.CUTOFF}' - interval '1 hour');"
+                f"DO $$BEGIN {self.tiering_call(name)};"
                 f" UPDATE coldfront.partition_config SET is_automatic = false WHERE schema_name = {literal(self.schema)}; END$$"
             )
             if made.error in REFUSALS:
@@ -270,6 +278,35 @@ class MarkedRows(Rows):
         return self.name in script.modes
 
 
-MODES = {"heap": SecondHeap, "decoupled": Decoupled, "wal": Wal, "real": Real, "tiered": Tiered, "rows": Rows}
+class Xmin(Rows):
+    """Tables without a time column, of which the archiver moves the half that was written first."""
+
+    name = "xmin"
+
+    @staticmethod
+    def is_tiered(table: Table) -> bool:
+        return True
+
+    def tiering_call(self, name: str) -> str:
+        return tiering_call(name, HOT_PERIODS[self.name])
+
+    def loaded(self, admin: Session, script: Script) -> None:
+        super().loaded(admin, script)
+        self.check_division(admin, script)
+
+    def check_division(self, admin: Session, script: Script) -> None:
+        for table in script.tables:
+            cold, total = map(int, self.must(admin, counting(f"{self.schema}.{table.name}")).rows[0])
+            if not is_divided(cold, total, HOT_PERIODS[self.name]):
+                raise SetUpError(f"{cold} of the {total} rows of {table.name} are cold")
+
+
+class Zero(Xmin):
+    """Tables with a hot period of zero, whose rows each drain moves."""
+
+    name = "zero"
+
+
+MODES = {"heap": SecondHeap, "decoupled": Decoupled, "wal": Wal, "real": Real, "tiered": Tiered, "rows": Rows, "xmin": Xmin, "zero": Zero}
 # The others run only on request.
 ALL = (Decoupled, Wal, Tiered, MarkedRows)

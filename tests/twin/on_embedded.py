@@ -14,12 +14,15 @@ from bare import Bare  # noqa: E402
 from stack import LOCAL, PG_HOME  # noqa: E402
 
 
+def environment(bare: Bare) -> dict[str, str]:
+    pg = bare.pg
+    return {"TWIN_DSN": "", "PGHOST": "127.0.0.1", "PGPORT": str(pg.port), "PGUSER": pg.user, "PGDATABASE": pg.dbname, "PG_BIN": str(PG_HOME / "bin")}
+
+
 def main() -> int:
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories.
     with Bare(LOCAL / "tests" / f"twin-embedded-{os.getpid()}", fsync="off") as bare:
-        pg = bare.pg
-        address = {"PGHOST": "127.0.0.1", "PGPORT": str(pg.port), "PGUSER": pg.user, "PGDATABASE": pg.dbname, "PG_BIN": str(PG_HOME / "bin")}
-        status = subprocess.run([sys.executable, HERE / "run.py", *sys.argv[1:]], env={**os.environ, "TWIN_DSN": "", **address}).returncode
+        status = subprocess.run([sys.executable, HERE / "run.py", *sys.argv[1:]], env=os.environ | environment(bare)).returncode
         bare.keep = status != 0
     return status
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs twin scripts: every statement must do on a ColdFront relation what it does on a heap table.
 
-    run.py [--mode decoupled|wal|real|tiered|rows|heap|all] [--dir DIR] [--show] [FILE …]
+    run.py [--mode decoupled|wal|real|tiered|rows|xmin|zero|heap|all] [--dir DIR] [--show] [FILE …]
 
 The connection comes from PGHOST, PGPORT, PGUSER and PGDATABASE. The last line is `N passed, N failed, N skipped`.
 """

@@ -104,7 +104,7 @@ class Comparison(ExitStack):
 
     def differences_after_drain(self) -> dict[str, str]:
         """A table that is tiered by partitions writes to the lake at commit, so it has nothing to drain."""
-        for layout in {"iceberg", "rows"} & self.clients.keys():
+        for layout in {"iceberg", "rows", "xmin"} & self.clients.keys():
             for table in TABLES:
                 self.admin.execute("SELECT coldfront.drain(%s)", [f"{layout}.{table}"])
         return self.differences(self.shop.sizes)

@@ -20,6 +20,7 @@ from a measurement. They apply it as follows:
 * The order must be descending by created_at or id. In any other order, a cold row could come first.
 * A new row with the next id is hot. A new random key must be compared with the cold rows, unless it includes created_at.
 * The checks and actions of foreign keys belong to the statement.
+* The mark "rows" also applies to the tables that are tiered by xmin, which have the same keys and the same hot rows.
 """
 
 from __future__ import annotations
@@ -61,7 +62,8 @@ def parse(client: str, text: str) -> list[Statement]:
         hot = re.fullmatch(r"(?:no|(rows|partitions|rows partitions)) \(.+\)", marks.get("hot", ""))
         assert hot and marks["send"] in ("text", "unnamed", "prepared"), f"{name} in {client}.sql has a missing or invalid mark"
         steps = tuple(" ".join(step.split()) for step in re.sub(r"(?m)^--.*", "", body).split(";") if step.strip())
-        statements.append(Statement(f"{client}_{name}", steps, tuple((hot[1] or "").split()), marks["send"], marks.get("expect"), marks.get("rival")))
+        methods = tuple((hot[1] or "").replace("rows", "rows xmin").split())
+        statements.append(Statement(f"{client}_{name}", steps, methods, marks["send"], marks.get("expect"), marks.get("rival")))
     return statements
 
 

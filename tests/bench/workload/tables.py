@@ -20,13 +20,16 @@ from archive import Archiver
 from bare import INSTALL
 from everyday import CITIES, CUTOFF, MONTHS, YEAR_MS, Database, below, one_of, pick
 from ports import free_port
+from write_clock import tiering_call
 
 # Each layout is a schema. Its time is divided by that of the same tables without ColdFront.
-BASELINES = {"iceberg": "heap", "rows": "heap", "partitions": "partitioned"}
+BASELINES = {"iceberg": "heap", "rows": "heap", "xmin": "heap", "partitions": "partitioned"}
 PARTITIONED = ("partitioned", "partitions")
 ROWS_MIN = 10_000
 MONTHLY_ROWS_MIN = 100_000
 TENANTS = 5
+# A sample divides a table that is tiered by xmin, so it needs a margin to keep the whole last quarter hot.
+HOT_FRACTION = 0.255
 START = datetime.fromisoformat(MONTHS[0]).replace(tzinfo=UTC)
 
 
@@ -190,10 +193,11 @@ class Shop(Database):
     def tier(self, db: psycopg.Connection, method: str, name: str) -> None:
         """The hot period ends early in the cutoff's month, so that the cutoff stays there for four weeks."""
         (days,) = db.execute("SELECT current_date - %s::date - 2", [CUTOFF]).fetchone()
-        db.execute(f"CALL coldfront.tier_table('{name}', time_column => 'created_at', hot_period => '{days} days', method => '{method}', period => 'monthly')")
+        by_time = f"CALL coldfront.tier_table('{name}', time_column => 'created_at', hot_period => '{days} days', method => '{method}', period => 'monthly')"
+        db.execute(tiering_call(name, "90 days", HOT_FRACTION) if method == "xmin" else by_time)
         archiver = Archiver(self, self.dir)
         # Archiver.run() has a timeout that is too short for millions of rows.
         done = subprocess.run(archiver.command("run", "--table", f"{method}.{name}"), env=archiver.environment(), capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
         (cold,) = db.execute(f"SELECT count(*) FROM coldfront_cold.\"{method}.{name}\"").fetchone()
-        assert 0.74 < cold / self.sizes[name] < 0.76, f"{method}.{name} has {cold} cold rows, which is not three quarters"
+        assert 0.73 < cold / self.sizes[name] < 0.76, f"{method}.{name} has {cold} cold rows, which is not three quarters"

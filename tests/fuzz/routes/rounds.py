@@ -20,7 +20,7 @@ from index_methods import INSTALL_METHODS, create_indexes
 from oracle import CRASH
 from queries import INTERRUPTED, interrupt
 from stack import LOCAL
-from table_kinds import HEAP, KINDS, Table, make_cold, settle
+from table_kinds import ALL_KINDS, HEAP, KINDS, Table, make_cold, settle
 from waiting import WaitExpired, wait_until
 
 from routes.scenes import OWNER, USER, Definition, Scene
@@ -43,7 +43,7 @@ SETTINGS = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--routes", type=int, help="the number of random statements on tables with rules, views, triggers and policies")
-    parser.add_argument("--kind", choices=[*KINDS, "heap"], help="the only kind of table for --routes and --searches; heap checks the generator itself")
+    parser.add_argument("--kind", choices=[*ALL_KINDS, "heap"], help="the only kind of table, except for statements and queries; heap checks the generator")
     parser.add_argument("--first-round", type=int, default=0, metavar="N", help="begin --routes, --sessions or --searches with this round of the seed")
 
 
@@ -64,8 +64,8 @@ class Round:
         self.terms, self.archiver = Terms(self.dice), Archiver(bare, bare.dir)
         # Three rounds have all kinds, and the next three combine them differently.
         rotation = random.Random(f"{arguments.seed}/kinds/{number // 3}").sample(list(KINDS), len(KINDS))[number % 3 :: 3]
-        self.kinds = dict(zip("abc", [arguments.kind] * 3 if arguments.kind in KINDS else rotation, strict=True)) | {"h": "heap"}
-        kinds = {name: KINDS.get(kind, HEAP) for name, kind in self.kinds.items()}
+        self.kinds = dict(zip("abc", [arguments.kind] * 3 if arguments.kind in ALL_KINDS else rotation, strict=True)) | {"h": "heap"}
+        kinds = {name: ALL_KINDS.get(kind, HEAP) for name, kind in self.kinds.items()}
         heap = Side(bare, [Table(f"heap{number}", name, kind.twin()) for name, kind in kinds.items()])
         cold = Side(bare, [Table(f"cold{number}", name, kind.twin() if arguments.kind == "heap" else kind) for name, kind in kinds.items()])
         cold.is_verbose, cold.obeys_settings = arguments.verbose, arguments.kind != "heap"

@@ -1,20 +1,21 @@
 """Tiers and untiers a large unpartitioned table under a write load, and then again while processes are killed.
 
-    torture_tiering.py [--rows N] [--kills N] [--seed S]
+    torture_tiering.py [--rows N] [--kills N] [--seed S] [--part PART]
 
 The first run may not fail a write, and reports the longest one and the space before and after. In all runs, each transaction
 also records its change in a heap table, from which the expected sums follow.
+
+The parts time, xmin and zero tier by a time column, without one, and with a hot period of zero. failover_run.py describes the last part.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import random
 import sys
-import threading
 import time
-import uuid
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,87 +24,23 @@ import psycopg
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lib"))
 
+import failover_run  # noqa: E402
 from bare import Bare  # noqa: E402
 from leave import leave  # noqa: E402
+from ledger_load import CREATE, EXPECTED, IS_RIGHT, Load, query  # noqa: E402
 from probe import Running  # noqa: E402
 from stack import LOCAL, wait_until  # noqa: E402
+from write_clock import HOT_PERIODS, counting, tiering_call  # noqa: E402
 
-WRITERS = 4
 SETTINGS = {"coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s", "shared_buffers": "256MB", "max_wal_size": "2GB"}
 # The part of its command line that identifies each kind of process.
 VICTIMS = {"server": "", "engine": "coldfront-engine", "archiver": "coldfront-archiver", "backend": "[local]"}
-# The table has thirty months of rows, of which three stay hot.
-CREATE = """DROP TABLE IF EXISTS t, ledger; CREATE TABLE ledger (name uuid, rows int, ids bigint, amount bigint);
-    CREATE TABLE t (id bigserial, created timestamptz NOT NULL DEFAULT now(), account int, amount bigint NOT NULL, note text);
-    INSERT INTO t (created, account, amount, note)
-    SELECT now() - (1 - i / {0}.0) * interval '30 months', hashint4(i) % 50000, i % 1000, 'order ' || i % 977 FROM generate_series(1, {0}) AS i;
-    ALTER TABLE t ADD PRIMARY KEY (id); CREATE INDEX ON t (account, created);
-    INSERT INTO ledger SELECT NULL, count(*), sum(id), sum(amount) FROM t"""
-RECORD = "WITH done AS ({} RETURNING id, amount) INSERT INTO ledger SELECT %(name)s, {} FROM done"
-INSERT = RECORD.format("INSERT INTO t (account, amount) VALUES (%(id)s %% 50000, 5)", "1, id, amount")
-UPDATE = RECORD.format("UPDATE t SET amount = amount + 1 WHERE id = %(id)s", "0, 0, 1")
-DELETE = RECORD.format("DELETE FROM t WHERE id = %(id)s", "-1, -id, -amount")
-IS_RIGHT = "SELECT (SELECT (count(*), sum(id), sum(amount))::text FROM t) = (SELECT (sum(rows), sum(ids), sum(amount))::text FROM ledger)"
 PROGRESS = "SELECT phase, percent_done, trouble FROM coldfront.tiering_progress"
-SLOW = """SELECT DISTINCT format('%s %s', a.wait_event, (SELECT left(query, 40) || ', ' || coalesce(wait_event, 'running') FROM pg_stat_activity
-    WHERE pid = (pg_blocking_pids(a.pid))[1])) FROM pg_stat_activity AS a WHERE state = 'active' AND query LIKE 'WITH done%'
-    AND query_start < now() - interval '0.7 s'"""
-# A kill causes these errors.
-EXPECTED = {None, "57P01", "57P02", "57P03", "58000"}
-
-
-class Load:
-    def __init__(self, bare: Bare, rows: int, seed: int) -> None:
-        self.bare, self.rows, self.is_over = bare, rows, threading.Event()
-        self.acknowledged: list[uuid.UUID] = []
-        self.errors: list[psycopg.Error] = []
-        self.seconds: list[float] = []
-        self.threads = [threading.Thread(target=self.write, args=[random.Random(f"{seed}/{n}")], daemon=True) for n in range(WRITERS)]
-        self.threads.append(threading.Thread(target=self.explain_pauses, daemon=True))
-        for thread in self.threads:
-            thread.start()
-
-    def explain_pauses(self) -> None:
-        while not self.is_over.wait(0.2):
-            with suppress(psycopg.Error), self.bare.connect() as db:
-                while not self.is_over.wait(0.2):
-                    for (cause,) in db.execute(SLOW):
-                        print(f"a slow write waits for: {cause}", flush=True)
-
-    def write(self, rng: random.Random) -> None:
-        while not self.is_over.wait(0.2):
-            try:
-                with self.bare.connect() as db:
-                    while not self.is_over.wait(0.01):
-                        # One change in ten is that of an old row.
-                        row = rng.randint(1 if rng.random() < 0.1 else self.rows * 19 // 20, self.rows)
-                        name, began = uuid.uuid4(), time.monotonic()
-                        if db.execute(rng.choices([INSERT, UPDATE, DELETE], [5, 4, 1])[0], {"name": name, "id": row}).rowcount:
-                            self.acknowledged.append(name)
-                        self.seconds.append(time.monotonic() - began)
-            except psycopg.Error as error:
-                self.errors.append(error)
-
-    def stop(self) -> None:
-        self.is_over.set()
-        for thread in self.threads:
-            thread.join(120)
-
-    def violations(self, kills: int) -> list[str]:
-        found = [f"{error.sqlstate}: {error}" for error in self.errors if not kills or error.sqlstate not in EXPECTED]
-        lost = "SELECT count(*) FROM (SELECT unnest(%s::uuid[]) EXCEPT SELECT name FROM ledger) AS lost"
-        if query(self.bare, lost, self.acknowledged) != (0,) or query(self.bare, IS_RIGHT) != (True,):
-            found.append("rows were lost or duplicated")
-        return found
-
-    def report(self) -> str:
-        times = sorted(self.seconds)
-        return f"{len(times)} writes, p99 {times[len(times) * 99 // 100]:.3f} s, longest {times[-1]:.2f} s"
-
-
-def query(bare: Bare, sql: str, *parameters) -> tuple:
-    with bare.connect() as db:
-        return db.execute(sql, parameters or None).fetchone()
+# Each call leaves a tenth of the rows hot, except for the last.
+CALLS = {
+    "time": "CALL coldfront.tier_table('t', time_column => 'created', hot_period => '3 months')",
+    **{name: tiering_call("t", period, hot_fraction=0.1) for name, period in HOT_PERIODS.items()},
+}
 
 
 def kill(bare: Bare, victim: str) -> bool:
@@ -119,16 +56,16 @@ def kill(bare: Bare, victim: str) -> bool:
     return False
 
 
-def run(bare: Bare, rows: int, kills: int, rng: random.Random) -> tuple[list[str], str]:
+def run(bare: Bare, part: str, rows: int, kills: int, rng: random.Random) -> tuple[list[str], str]:
     """Returns the violations and a report."""
     with bare.connect() as db:
         db.execute(CREATE.format(rows))
         db.execute("VACUUM ANALYZE t")
         db.execute("CHECKPOINT")
         (before,) = db.execute("SELECT pg_total_relation_size('t')").fetchone()
-        load, began = Load(bare, rows, rng.randrange(1 << 30)), time.monotonic()
+        load, began = Load(bare, rows, rng.randrange(1 << 30)).start(), time.monotonic()
         wait_until("the writers to begin", lambda: len(load.seconds) > 100)
-        db.execute("CALL coldfront.tier_table('t', time_column => 'created', hot_period => '3 months')")
+        db.execute(CALLS[part])
     violations, killed, shown = [], {}, None
     while (progress := wait_until("the server", lambda: query(bare, PROGRESS), 120, bare.pg.log))[0] != "done":
         if progress != shown:
@@ -148,14 +85,19 @@ def run(bare: Bare, rows: int, kills: int, rng: random.Random) -> tuple[list[str
     violations += load.violations(kills)
     if query(bare, "SELECT count(*) FROM pg_index WHERE indrelid = 't'::regclass AND NOT indisvalid") != (0,):
         violations.append("an invalid index was left")
+    cold, _ = query(bare, counting("public.t"))
+    # A row that was changed meanwhile may be in either tier.
+    (changed,) = query(bare, "SELECT count(DISTINCT id) FROM ledger")
+    if abs(cold - rows * (1 if part == "zero" else 0.9)) > changed + rows / 100:
+        violations.append(f"{cold} of {rows} rows are cold in the part {part}")
     heap, lake = query(bare, "SELECT pg_total_relation_size('t'), lake_bytes FROM coldfront.table_size('t')")
     space = f"{before >> 20} MiB before, {heap >> 20} MiB in PostgreSQL and {lake >> 20} MiB in Iceberg after"
-    return violations, f"{rows} rows in {took:.0f} s, " + (f"kills: {killed}" if kills else f"{load.report()}, {space}")
+    return violations, f"{part}: {rows} rows in {took:.0f} s, " + (f"kills: {killed}" if kills else f"{load.report()}, {space}")
 
 
 def untier(bare: Bare, rows: int, kills: int, rng: random.Random) -> tuple[list[str], str]:
     """Like run(), for the way back."""
-    load, began, violations, killed = Load(bare, rows, rng.randrange(1 << 30)), time.monotonic(), [], 0
+    load, began, violations, killed = Load(bare, rows, rng.randrange(1 << 30)).start(), time.monotonic(), [], 0
     while wait_until("the server", lambda: query(bare, "SELECT coldfront._is_real('t')"), 120, bare.pg.log)[0]:
         with bare.connect() as db:
             call = Running(db, "CALL coldfront.untier_table('t')")
@@ -175,24 +117,39 @@ def untier(bare: Bare, rows: int, kills: int, rng: random.Random) -> tuple[list[
     return violations + load.violations(kills), f"back in {took:.0f} s, " + (f"{killed} kills" if kills else load.report())
 
 
+def there_and_back(directory: Path, part: str, rows: int, kills: int, rng: random.Random) -> list[tuple[list[str], str]]:
+    with Bare(directory, **SETTINGS) as bare:
+        runs = [run(bare, part, rows, 0, rng), untier(bare, rows, 0, rng)]
+        # Both kinds of first pass are killed. Small batches leave the one that writes a new heap enough steps for that.
+        for settings in (["first_pass_min_size = -1"], ["first_pass_min_size = 0", "pass_batch_rows = 5000"]) if kills else ():
+            with bare.connect() as db:
+                for setting in settings:
+                    db.execute(f"ALTER DATABASE {db.info.dbname} SET coldfront.{setting}")
+            runs += [run(bare, part, rows // 5, kills, rng), untier(bare, rows // 5, kills, rng)]
+        bare.keep = any(violations for violations, _ in runs)
+    return runs
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=10_000_000, help="the rows of the first run; those with kills have a fifth of them")
     parser.add_argument("--kills", type=int, default=18)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
+    parser.add_argument("--part", choices=[*CALLS, "failover"], help="all of them if left out")
     chosen = parser.parse_args()
     rng = random.Random(chosen.seed)
     os.umask(0o022)
-    with Bare(LOCAL / "tests" / f"torture-tiering-{os.getpid()}", **SETTINGS) as bare:
-        runs = [step(bare, chosen.rows, 0, rng) for step in (run, untier)]
-        # Both kinds of first pass are killed. Small batches leave the one that writes a new heap enough steps for that.
-        for settings in (["first_pass_min_size = -1"], ["first_pass_min_size = 0", "pass_batch_rows = 5000"]) if chosen.kills else ():
-            with bare.connect() as db:
-                for setting in settings:
-                    db.execute(f"ALTER DATABASE {db.info.dbname} SET coldfront.{setting}")
-            runs += [step(bare, chosen.rows // 5, chosen.kills, rng) for step in (run, untier)]
-        violations = [violation for found, _ in runs for violation in found]
-        bare.keep = bool(violations)
+    runs = []
+    for part in [chosen.part] if chosen.part else [*CALLS, "failover"]:
+        directory = LOCAL / "tests" / f"torture-tiering-{os.getpid()}-{part}"
+        if part in CALLS:
+            runs += there_and_back(directory, part, chosen.rows, chosen.kills, rng)
+            continue
+        # The duration of these runs depends on the writers, which have to use one transaction ID for every ten rows.
+        for number, (hot_period, first_pass_min_size) in enumerate(itertools.product(HOT_PERIODS.values(), ["-1", "0"])):
+            runs.append(failover_run.run(directory.with_suffix(f".{number}"), max(10_000, chosen.rows // 200), hot_period, first_pass_min_size, rng))
+            print(*runs[-1][0][:10], runs[-1][1], sep="\n", flush=True)
+    violations = [violation for found, _ in runs for violation in found]
     print(*violations[:10], sep="\n")
     print(f"torture-tiering: {'; '.join(report for _, report in runs)}; {len(violations)} violations, seed {chosen.seed}")
     return 1 if violations else 0
