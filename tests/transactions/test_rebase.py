@@ -153,6 +153,10 @@ def test_both_versions_of_a_row_stay_and_are_reported(t):
     t.expect("1a 2f 2x 3x", conflicts=1)
     ((problem, remedy),) = t.reports()
     assert "Number of rows: 1." in problem and "(id, v) = (2, a)." in problem
+    t.db.execute("SET ROLE pg_monitor")
+    ((for_monitoring, _),) = t.reports()
+    t.db.execute("RESET ROLE")
+    assert for_monitoring == problem.replace("(2, a)", "(shown only to administrators)")
     assert pq.read_table(table.io.new_input(problem.split()[-1]).open()).to_pylist() == [{"file_path": base.file.file_path, "pos": 1}]
     fails(t.db, "SELECT coldfront.dismiss_conflicts('heap')", "42P01")
     assert t.db.execute("SELECT coldfront.dismiss_conflicts('t', 1)").fetchone() == (0,)

@@ -37,6 +37,7 @@ REVOKE EXECUTE ON ALL ROUTINES IN SCHEMA coldfront FROM PUBLIC;
 GRANT EXECUTE ON ALL ROUTINES IN SCHEMA coldfront TO coldfront_admin;
 GRANT EXECUTE ON FUNCTION coldfront._read_stat_relations(), coldfront._read_tiering_progress(),
     coldfront._time_remaining, coldfront._pushdown_statistics(), coldfront._index_reports TO pg_monitor;
+GRANT EXECUTE ON FUNCTION coldfront.check(interval) TO pg_monitor;
 GRANT EXECUTE ON FUNCTION coldfront._iceberg_storage_type(text), coldfront._merge_moments, coldfront._merge_comoments
     TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront._engine_literal, coldfront._engine_list, coldfront._iceberg_async_active TO PUBLIC;
@@ -54,8 +55,10 @@ GRANT EXECUTE ON ROUTINE coldfront.grant_time_travel, coldfront.revoke_time_trav
 GRANT EXECUTE ON ROUTINE coldfront.tier_table, coldfront.untier_table, coldfront._untier_if_lost,
     coldfront._untier_at_once, coldfront._begin_untiering, coldfront._untier_step, coldfront.drain, coldfront.prewarm,
     coldfront.archive_status, coldfront._read_tiering_progress, coldfront._time_remaining,
-    coldfront._read_stat_relations, coldfront._index_reports, coldfront.forget_tiering TO PUBLIC;
-GRANT SELECT ON coldfront.tiering_progress, coldfront.stat_relations, coldfront.index_status TO PUBLIC;
+    coldfront._read_stat_relations, coldfront._index_reports, coldfront.forget_tiering, coldfront.table_status
+    TO PUBLIC;
+GRANT SELECT ON coldfront.tiering_progress, coldfront.stat_relations, coldfront.index_status, coldfront.status
+    TO PUBLIC;
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.

@@ -14,6 +14,7 @@ CREATE OR REPLACE FUNCTION coldfront._disk_space(p_path text) RETURNS bigint[]
 CREATE OR REPLACE FUNCTION coldfront.check(p_wait interval DEFAULT '10 seconds')
     RETURNS TABLE (severity text, part text, problem text, remedy text)
     -- SECURITY DEFINER is needed to read settings and other sessions. No user-defined code runs here.
+    -- pg_monitor may call this too, so no part may show it a credential or the values of a row.
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
 DECLARE
     v_part text;

@@ -125,6 +125,16 @@ ALTER TABLE coldfront.row_pass
 COMMENT ON TABLE coldfront.row_pass IS 'Progress of the archiver on tables that are tiered by rows';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.row_pass TO coldfront_admin;
 
+-- How much space rows took in the heap, with its indexes, before they moved. See monitoring/status.sql. These rows are
+-- not dumped, because the next pass measures the table again.
+CREATE TABLE IF NOT EXISTS coldfront.heap_measurement (
+    iceberg_table text PRIMARY KEY
+        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    rows          bigint NOT NULL CHECK (rows > 0),
+    bytes         bigint NOT NULL
+) USING heap;
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.heap_measurement TO coldfront_admin;
+
 -- The tables whose last archiver pass failed, with the error. These rows are local to this server.
 CREATE TABLE IF NOT EXISTS coldfront.archive_failure (
     schema_name name NOT NULL,

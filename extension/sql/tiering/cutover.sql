@@ -128,6 +128,11 @@ BEGIN
                                 'delete them from that table, and run the archiver again.',
                                 v.capture);
     END IF;
+    INSERT INTO coldfront.heap_measurement AS m (iceberg_table, rows, bytes)
+    SELECT v.iceberg_table, (v.a).row_count, sum(pg_total_relation_size(oid))
+      FROM pg_class WHERE oid = ANY ((v.a).leaves)
+    HAVING (v.a).row_count > 0 AND count(*) = cardinality((v.a).leaves)
+        ON CONFLICT (iceberg_table) DO UPDATE SET rows = m.rows + excluded.rows, bytes = m.bytes + excluded.bytes;
     FOR v_leaf IN SELECT c.oid::regclass AS relation FROM pg_class c WHERE c.oid = ANY ((v.a).leaves) LOOP
         v_dropped := v_dropped || v_leaf.relation::text;
         EXECUTE format('DROP TABLE %s', v_leaf.relation);

@@ -142,6 +142,14 @@ $$;
 -- Records the next phase, and returns it. The table has just been analyzed if many rows were moved.
 CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    -- The heap is measured when it has the most rows. At other times it includes the space that passes have freed.
+    INSERT INTO coldfront.heap_measurement AS m (iceberg_table, rows, bytes)
+    SELECT p.iceberg_table, p.rows_moved + greatest(c.reltuples, 0)::bigint, p.bytes_before
+      FROM coldfront.row_pass AS p, pg_class AS c
+     WHERE c.oid = p_table AND p.iceberg_table = (coldfront._entry_of(p_table)).iceberg_table
+       AND p.phase = 'moving rows' AND p.rows_moved > 0
+        ON CONFLICT (iceberg_table) DO UPDATE SET rows = excluded.rows, bytes = excluded.bytes
+     WHERE excluded.rows > m.rows;
     UPDATE coldfront.row_pass AS p
        SET moved_below = CASE p.phase WHEN 'moving rows' THEN (coldfront._table(coldfront._entry_of(p_table))).cutoff
                                       ELSE p.moved_below END,

@@ -1,0 +1,132 @@
+"""coldfront.status agrees with a heap table that has the same rows, and answers while the lake does not."""
+
+from __future__ import annotations
+
+import os
+
+import psycopg
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from examples import Block, Terminal
+from probe import engine_of
+from psycopg.rows import namedtuple_row
+
+pytestmark = pytest.mark.coldfront
+
+COLUMNS = "(id bigint, ts timestamptz, note text, PRIMARY KEY (id, ts))"
+# There are 8,000 rows that are 300 days old, 2,000 of 150 days and 2,000 of today.
+ROWS = """SELECT i, now() - CASE WHEN i <= 8000 THEN 300 WHEN i <= 10000 THEN 150 ELSE 0 END * interval '1 day', repeat('note ', 20)
+            FROM generate_series(1, 12000) AS i"""
+
+
+@pytest.fixture(scope="module")
+def bare():
+    settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.partitioned_write_path": "wal"}
+    with Bare(SCRATCH / f"status-{os.getpid()}", **settings) as server:
+        with server.connect() as admin:
+            admin.execute("CREATE ROLE app LOGIN; CREATE SCHEMA app AUTHORIZATION app; CREATE ROLE stranger LOGIN")
+            admin.execute("CREATE ROLE watcher LOGIN IN ROLE pg_monitor; ALTER ROLE app SET search_path = app")
+            admin.execute(f"CREATE TABLE public.twin {COLUMNS}; INSERT INTO public.twin {ROWS}")
+        yield server
+
+
+@pytest.fixture
+def db(bare):
+    with bare.connect(user="app") as owner:
+        yield owner
+        owner.execute("DROP TABLE IF EXISTS t")
+
+
+def status(db, wait: str = "1 minute"):
+    """Returns the only row, so a partition that is listed by itself fails the test."""
+    [row] = db.cursor(row_factory=namedtuple_row).execute("SELECT * FROM coldfront.table_status(%s)", [wait]).fetchall()
+    return row
+
+
+def assert_figures(db, hot_rows: int, cold_rows: int) -> None:
+    row = status(db)
+    assert (row.hot_rows, row.cold_rows, row.state) == (hot_rows, cold_rows, "ok")
+    (heap_bytes,) = db.execute("SELECT pg_total_relation_size('public.twin')").fetchone()
+    assert row.cold_bytes > 0
+    assert row.hot_bytes + row.cold_bytes + row.saved_bytes == pytest.approx(heap_bytes * (hot_rows + cold_rows) / 12000, rel=0.15)
+
+
+def run_pass(bare) -> None:
+    Terminal(bare.pg, bare.pg.dbname).run([Block("a pass", "sh", "coldfront-archiver run --table app.t", None)])
+
+
+@pytest.mark.parametrize(("method", "shape"), [("rows", "plain"), ("rows", "new heap"), ("rows", "partitioned"), ("partitions", "partitioned")])
+def test_the_figures_of_a_tiered_table_follow_passes_and_deletions(bare, db, method, shape):
+    db.execute(f"CREATE TABLE t {COLUMNS} {'PARTITION BY RANGE (ts)' if shape == 'partitioned' else ''}")
+    if shape == "partitioned":
+        for start, end in (400, 280), (280, 130), (130, -100):
+            db.execute(f"CREATE TABLE t_{start} PARTITION OF t FOR VALUES FROM (current_date - {start}) TO (current_date - ({end}))")
+    elif shape == "new heap":
+        db.execute("SET coldfront.first_pass_min_size = 0")
+    db.execute(f"INSERT INTO t {ROWS}; ANALYZE t")
+    db.execute(f"CALL coldfront.tier_table('t', 'ts', '200 days', method => '{method}')")
+    row = status(db)
+    assert (row.hot_period.days, row.hot_rows, row.cold_rows, row.saved_bytes) == (200, 12000, 0, 0)
+    assert row.state == ("moving" if shape == "new heap" else "waiting")
+    run_pass(bare)
+    assert_figures(db, 4000, 8000)
+    assert status(db).saved_bytes > 1_000_000
+
+    db.execute("CALL coldfront.tier_table('t', hot_period => '50 days')")
+    run_pass(bare)
+    assert_figures(db, 2000, 10000)
+
+    db.execute("DELETE FROM t WHERE id <= 3000")
+    db.execute("SELECT coldfront.drain(table_name::text::regclass) FROM coldfront.tiered_views")
+    assert_figures(db, 2000, 7000)
+
+
+def test_the_saving_of_an_iceberg_table_comes_from_its_statistics(db):
+    db.execute(f"CREATE TABLE t {COLUMNS} USING iceberg; INSERT INTO t {ROWS}")
+    db.execute("SELECT coldfront.drain('t')")
+    assert status(db).saved_bytes is None
+    db.execute("ANALYZE t")
+    assert_figures(db, 0, 12000)
+
+
+def test_who_may_watch(bare, db):
+    db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
+    with bare.connect(user="watcher") as watcher, bare.connect(user="stranger") as stranger:
+        watcher.execute("SET default_transaction_read_only = on")
+        assert status(watcher).relation == "app.t"
+        assert watcher.execute("SELECT * FROM coldfront.check('1 minute')").fetchall() == []
+        assert stranger.execute("TABLE coldfront.status").fetchall() == []
+        # Verifying indexes discards files, and reports the values of duplicate keys.
+        for role, call in (stranger, "check()"), (watcher, "check('1 minute', true)"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                role.execute(f"SELECT coldfront.{call}")
+
+
+def test_neither_a_lock_nor_a_hanging_engine_blocks_the_view(bare, db):
+    db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
+    db.execute("SELECT coldfront.drain('t')")
+    with bare.connect() as other, other.transaction():
+        other.execute("LOCK TABLE app.t")
+        assert status(db).state == "locked"
+    engine = engine_of(bare.pg.daemon.process())
+    engine.suspend()
+    try:
+        with bare.connect(user="app") as fresh:
+            row = status(fresh, "200 ms")
+    finally:
+        engine.resume()
+    assert (row.cold_rows, row.cold_bytes, row.saved_bytes, row.state) == (1, None, None, "unreachable")
+    assert status(db).state == "ok"
+
+
+def test_a_failed_pass_shows(bare, db):
+    db.execute("CREATE TABLE t AS SELECT now() - interval '1 year' AS ts")
+    db.execute("CALL coldfront.tier_table('t', 'ts', '50 days')")
+    bare.warehouse.chmod(0)
+    try:
+        with pytest.raises(AssertionError, match="a pass failed"):
+            run_pass(bare)
+    finally:
+        bare.warehouse.chmod(0o700)
+    assert status(db).state == "failing"
