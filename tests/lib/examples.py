@@ -5,6 +5,7 @@ compactor. A `text` block directly after an example is its output. SQL without s
 
 The comparison ignores alignment, row counts, the heading QUERY PLAN and the results of void functions. `…` matches any text.
 To exclude an example, put `<!-- not run: REASON -->` on the line before it.
+To run one without showing its output, put `<!-- output varies -->` on the line after it.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ def blocks(page: Path) -> list[Block]:
         else:
             line = source.count("\n", 0, fence.start("text"))
             found.append(Block(f"{page.name}:{line}", fence["language"], dedent(fence["text"]), fence["reason"]))
+            if source.startswith("\n<!-- output varies -->", fence.end()):
+                found[-1].output = "…"
         previous_end = fence.end()
     return found
 
@@ -67,6 +70,13 @@ class Terminal:
     database: str
     # Maps the hosts and credentials of a page to those of the test.
     placeholders: dict[str, str] = field(default_factory=dict)
+    # Whether the page also shows the notices and warnings of its SQL.
+    shows_notices: bool = False
+    # A pattern for the figures that differ from run to run. The page shows those of one run.
+    varying: str | None = None
+
+    def without_varying(self, output: str) -> str:
+        return re.sub(self.varying, "#", output) if self.varying else output
 
     def failure(self, example: Block) -> str | None:
         """Runs the example. Returns a description if it fails or prints something other than the page shows."""
@@ -82,8 +92,9 @@ class Terminal:
         if done.returncode != 0:
             return f"{example.location} failed:\n{done.stderr}"
         is_compared = example.language == "sql" or example.output is not None
-        if is_compared and not matches(example.output or "", done.stdout):
-            return f"{example.location} printed:\n{done.stdout}\nThe page shows:\n{example.output or 'no output'}"
+        printed = done.stderr + done.stdout if self.shows_notices and example.language == "sql" else done.stdout
+        if is_compared and not matches(self.without_varying(example.output or ""), self.without_varying(printed)):
+            return f"{example.location} printed:\n{printed}\nThe page shows:\n{example.output or 'no output'}"
         return None
 
     def run(self, steps: list[Block]) -> None:

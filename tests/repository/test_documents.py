@@ -82,6 +82,20 @@ def test_page(terminal, page):
     terminal.run(examples(page))
 
 
+def test_the_tutorial():
+    """Every block runs, and the page shows all that it prints. The server's first round of maintenance never comes."""
+    settings = {"fsync": "off", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1h", "coldfront.engine_wait_ms": "60s"}
+    with Bare(SCRATCH / f"tutorial-{os.getpid()}", **settings) as server:
+        with server.connect() as db:
+            db.execute("CREATE DATABASE shop")
+            db.execute("ALTER ROLE CURRENT_USER SET search_path = public")
+        with server.connect(dbname="shop") as db:
+            db.execute("CREATE EXTENSION coldfront")
+        sizes_and_estimates = r"\b\d+ [kM]B\b|about \d+ of its \d+|\d\d:\d\d:\d\d"
+        terminal = Terminal(server.pg, "shop", {"/tmp/": f"{server.run_dir}/"}, shows_notices=True, varying=sizes_and_estimates)
+        terminal.run(blocks(REPO / "docs/tutorial.md"))
+
+
 def test_self_contained_examples(terminal):
     terminal.run([replace(example, output=example.output or "…") for example in SELF_CONTAINED])
 
