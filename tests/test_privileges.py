@@ -184,7 +184,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         tier_table, "untier_table(regclass)", "_untier_if_lost(regclass)", "_untier_at_once(regclass)", "_begin_untiering(regclass)",
         "_untier_step(regclass,timestamp with time zone,boolean)", "drain(regclass)", "prewarm(regclass)", "archive_status()",
         "_read_tiering_progress()", "_time_remaining(name,name)", "_read_stat_relations()", "_index_reports(interval)", "forget_tiering(regclass)",
-        "table_status(interval)",
+        "table_status(interval)", "advise(interval,text)", "_advise_tables(interval,bigint)", "_advise_table(regclass,interval,bigint)",
     ]  # fmt: skip
     as_caller += ["_shown_relam(oid,oid)", "_shown_reloptions(oid,text[])", "_shown_reltuples(oid,real)"]
     assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups, *of_owners])] + [("snowflake.nextval()",)]
