@@ -46,7 +46,7 @@ reset: ## stop the stack and delete its data
 	@ops/dev/stack.sh reset
 psql: ## connect to the stack's database
 	@ops/dev/stack.sh psql
-demo: ## show USING iceberg and tiering on a temporary server with the embedded lake; PSQL=1 then opens psql
+demo: ## tier a real data set on a temporary server; PSQL=1 then opens psql; PICTURE=docs/images/demo.svg draws the output
 	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
 test: $(if $(TOPIC),install,deps) ## run everything that CI runs; TOPIC= runs only the integration tests of a folder in tests/
 ifeq ($(TOPIC),)

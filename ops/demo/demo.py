@@ -1,146 +1,160 @@
-"""All flights out of New York in 2013, in a table that PostgreSQL serves and Iceberg stores, then in a tiered one.
+"""Tiers a year of flights, and shows what that changes and what it does not. demo.sh provides the servers.
 
-demo.py DIRECTORY, which holds flights.csv and airlines.csv. Connects by PGHOST, PGPORT, PGUSER and PGDATABASE.
+    demo.py DATA_DIRECTORY DUCKDB_EXTENSION_DIRECTORY
+
+With PICTURE=FILE in the environment, it also draws its output into that SVG file.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 import time
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
+import duckdb
 import psycopg
+from transcript import Transcript
 
-import tiered
+Row = tuple[Any, ...]
+Connection = psycopg.Connection[Row]
 
-COLUMNS = [
-    ("year", "smallint"), ("month", "smallint"), ("day", "smallint"),
-    ("dep_time", "smallint"), ("sched_dep_time", "smallint"), ("dep_delay", "smallint"),
-    ("arr_time", "smallint"), ("sched_arr_time", "smallint"), ("arr_delay", "smallint"),
-    ("carrier", "char(2)"), ("flight", "integer"), ("tailnum", "varchar(6)"),
-    ("origin", "char(3)"), ("dest", "char(3)"), ("air_time", "smallint"), ("distance", "integer"),
-    ("hour", "smallint"), ("minute", "smallint"), ("time_hour", "timestamp"),
-]  # fmt: skip
-
-
-class Demo:
-    def __init__(self, db: psycopg.Connection):
-        self.db = db
-
-    def say(self, text: str) -> None:
-        print(f"\n\033[1m{text}\033[0m" if sys.stdout.isatty() else f"\n# {text}")
-
-    def run(self, sql: str) -> psycopg.Cursor:
-        """Show a statement, run it, and show what it gave and how long that took."""
-        print("  " + sql.replace("\n", "\n  ") + ";")
-        started = time.monotonic()
-        cursor = self.db.execute(sql)
-        elapsed_ms = (time.monotonic() - started) * 1000
-        if cursor.description:
-            self.table([column.name for column in cursor.description], cursor.fetchall())
-        print(f"    -> {cursor.statusmessage}, {elapsed_ms:,.0f} ms")
-        return cursor
-
-    def value(self, sql: str):
-        return self.db.execute(sql).fetchone()[0]
-
-    def table(self, names: list[str], rows: list[tuple]) -> None:
-        cells = [names, *(["" if value is None else str(value) for value in row] for row in rows)]
-        widths = [max(len(row[i]) for row in cells) for i in range(len(names))]
-        for row in cells:
-            print("    " + "  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip())
-
-    def copy(self, table: str, path: Path, options: str) -> None:
-        sql = f"COPY {table} FROM STDIN WITH ({options})"
-        print(f"  {sql};   -- {path.name}, {path.stat().st_size / 1e6:.0f} MB")
-        started = time.monotonic()
-        with self.db.cursor() as cursor, open(path, "rb") as data:
-            with cursor.copy(sql) as copy:
-                while block := data.read(1 << 16):
-                    copy.write(block)
-            print(f"    -> {cursor.statusmessage}, {(time.monotonic() - started) * 1000:,.0f} ms")
+COLUMNS = """year smallint, month smallint, day smallint, dep_time smallint, sched_dep_time smallint, dep_delay smallint,
+    arr_time smallint, sched_arr_time smallint, arr_delay smallint, carrier text, flight integer, tailnum text, origin text,
+    dest text, air_time smallint, distance integer, hour smallint, minute smallint, departure timestamptz"""
+QUERIES = [
+    "SELECT carrier, avg(dep_delay) FROM flights GROUP BY 1",
+    "SELECT origin, count(DISTINCT tailnum) FROM flights GROUP BY 1",
+    "SELECT * FROM flights ORDER BY id DESC LIMIT 10  -- hot rows",
+    "SELECT * FROM flights WHERE id = 1000  -- a cold row",
+]
+TOTALS = "SELECT count(*), sum(distance) FROM flights"
+RUNS = 7
+WAIT_MAX_SECONDS = 600
 
 
-def create_and_load(demo: Demo, data: Path) -> None:
-    demo.say("Create an Iceberg table, partitioned by month, and an ordinary table")
-    demo.run("CREATE EXTENSION coldfront")
-    columns = ",\n    ".join(", ".join(map(" ".join, COLUMNS[i : i + 4])) for i in range(0, len(COLUMNS), 4))
-    demo.run(f"CREATE TABLE flights (\n    {columns}\n) USING iceberg WITH (partition_by = 'month(time_hour)')")
-    demo.run("CREATE TABLE airlines (carrier char(2) PRIMARY KEY, name text NOT NULL)")
-    demo.say("Load both tables with COPY")
-    demo.copy("flights", data / "flights.csv", "FORMAT csv, HEADER, NULL 'NA'")
-    demo.copy("airlines", data / "airlines.csv", "FORMAT csv, HEADER")
-    demo.say("New rows move to Iceberg in the background; drain() moves any remaining ones now")
-    demo.run("SELECT coldfront.drain('flights')")
+@dataclass
+class Measurement:
+    rows: list[Row]
+    best_ms: float
 
 
-def read(demo: Demo) -> None:
-    demo.say("Query the Iceberg table with ordinary SQL")
-    demo.run("SELECT count(*), min(time_hour), max(time_hour), count(DISTINCT dest) FROM flights")
-    demo.run(
-        "SELECT date_trunc('month', time_hour) AS month, count(*) AS flights, round(avg(dep_delay), 1) AS mean_delay_min\n"
-        "FROM flights GROUP BY 1 ORDER BY 1"
-    )
-    demo.say("Join it with the heap table")
-    demo.run(
-        "SELECT a.name, count(*) AS flights, round(avg(f.arr_delay), 1) AS mean_delay_min\n"
-        "FROM flights f JOIN airlines a USING (carrier) WHERE f.dest = 'LAX' AND f.time_hour >= '2013-06-01'\n"
-        "GROUP BY a.name ORDER BY flights DESC LIMIT 5"
-    )
-    demo.say("EXPLAIN shows which part of a query is pushed down to the engine")
-    demo.run("EXPLAIN (COSTS OFF) SELECT dest, max(distance) FROM flights WHERE month = 7 AND dep_delay > 60 GROUP BY dest")
+def value(db: Connection, query: str) -> object:
+    return db.execute(query).fetchall()[0][0]
 
 
-def write(demo: Demo) -> None:
-    demo.say("Update, delete and insert rows")
-    demo.run("UPDATE flights SET dep_delay = 0 WHERE dep_delay < 0 AND month = 1")
-    demo.run("DELETE FROM flights WHERE dep_time IS NULL")
-    demo.run("INSERT INTO flights (year, month, day, carrier, flight, origin, dest, time_hour)\n"
-             "VALUES (2013, 12, 31, 'ZZ', 1, 'JFK', 'SFO', '2013-12-31 23:00') RETURNING carrier, flight, time_hour")  # fmt: skip
-    demo.say("A transaction that is rolled back leaves nothing behind")
-    demo.run("BEGIN")
-    demo.run("DELETE FROM flights WHERE time_hour >= '2013-12-24'")
-    demo.run("SELECT count(*) FROM flights")
-    demo.run("ROLLBACK")
-    demo.run("SELECT count(*) FROM flights")
+def wait_for(db: Connection, condition: str) -> None:
+    deadline = time.monotonic() + WAIT_MAX_SECONDS
+    while not value(db, condition):
+        if time.monotonic() > deadline:
+            sys.exit(f"demo: timed out waiting for: {condition}")
+        time.sleep(0.5)
 
 
-def roll_up(demo: Demo) -> None:
-    demo.say("A rollup stores a report by day; the server refreshes it every minute")
-    demo.run("CALL coldfront.create_rollup('flights_daily', $$\n"
-             "    SELECT time_hour::date AS day, origin, count(*) AS flights, max(dep_delay) AS worst_delay_min\n"
-             "    FROM flights GROUP BY 1, 2 $$)")  # fmt: skip
-    demo.run("CALL coldfront.refresh_rollup('flights_daily')")
-    report = "SELECT * FROM flights_daily WHERE day = '2013-07-04' ORDER BY origin"
-    demo.run(report)
-    demo.say("It is exact even before the next refresh, because a read computes the days that have changed")
-    demo.run("UPDATE flights SET dep_delay = 60 WHERE time_hour::date = '2013-07-04' AND origin = 'JFK' AND dep_delay > 60")
-    demo.run("SELECT rollup, stale_buckets::text FROM coldfront.stat_rollups")
-    demo.run(report)
+def show(out: Transcript, db: Connection, statement: str, prompt: str = "=#") -> list[Row]:
+    """Runs a statement, and prints it with its result."""
+    out.command(prompt, statement)
+    cursor = db.execute(statement)
+    if cursor.description is None:
+        return []
+    rows = cursor.fetchall()
+    out.table([column.name for column in cursor.description], rows)
+    return rows
 
 
-def show_files(demo: Demo) -> None:
-    demo.say("Other Iceberg clients can open the table through its metadata file")
-    demo.run("SELECT coldfront.drain('flights')")
-    demo.run("SELECT table_name, metadata_location FROM coldfront_catalog.iceberg_tables")
+def measure(db: Connection, query: str) -> Measurement:
+    seconds = []
+    for _ in range(RUNS):
+        started = time.perf_counter()
+        rows = db.execute(query, prepare=False).fetchall()
+        seconds.append(time.perf_counter() - started)
+    return Measurement(sorted(rows), min(seconds) * 1000)
 
 
-def main(data: Path) -> None:
+def load(db: Connection, data: Path) -> None:
+    """Loads the flights of 2013 in the order of their departure, as if that year had just ended."""
+    db.execute("CREATE EXTENSION coldfront")
+    db.execute(f"CREATE TEMPORARY TABLE loaded ({COLUMNS})")
+    with db.cursor().copy("COPY loaded FROM STDIN (FORMAT csv, HEADER, NULL 'NA')") as copy:
+        copy.write((data / "flights.csv").read_bytes())
+    db.execute("UPDATE loaded SET departure = departure + (current_date - date '2014-01-02') * interval '1 day'")
+    db.execute("CREATE TABLE flights AS SELECT row_number() OVER (ORDER BY departure) AS id, * FROM loaded")
+    db.execute("DROP TABLE loaded; ALTER TABLE flights ADD PRIMARY KEY (id)")
+    db.execute("VACUUM ANALYZE flights")
+
+
+def tier(out: Transcript, db: Connection) -> None:
+    out.heading("1. Ask which tables are worth tiering")
+    advice = "coldfront.advise(hot_period => '30 days', min_size => '100 kB')"
+    show(out, db, f"SELECT relation, pg_size_pretty(total_bytes) AS size, time_column\nFROM {advice}")
+
+    out.heading("2. Make one call. Old rows move to Iceberg while the table stays in use")
+    # The table is a little too small to get the faster first pass of large tables by default.
+    db.execute("SET coldfront.first_pass_min_size = 0")
+    show(out, db, "CALL coldfront.tier_table('flights', hot_period => '30 days')")
+    wait_for(db, "SELECT phase = 'done' OR trouble IS NOT NULL FROM coldfront.tiering_progress")
+    if trouble := value(db, "SELECT trouble FROM coldfront.tiering_progress"):
+        sys.exit(f"demo: {trouble}")
+    show(out, db, "SELECT * FROM coldfront.status")
+
+
+def compare_queries(out: Transcript, db: Connection, on_heap: list[Measurement]) -> None:
+    out.heading("3. The same queries give the same answers")
+    # The heap's index was ready when it was measured, so wait for the cold part of the index too.
+    db.execute("SELECT coldfront.prewarm('flights_pkey')")
+    times = []
+    for query, before in zip(QUERIES, on_heap, strict=True):
+        after = measure(db, query)
+        if after.rows != before.rows:
+            sys.exit(f"demo: tiering has changed the answer to: {query}")
+        times.append((query, f"{before.best_ms:.1f} ms", f"{after.best_ms:.1f} ms"))
+    out.table([f"best of {RUNS} runs, with a prewarmed index", "before", "tiered"], times)
+
+
+def read_on_standby(out: Transcript, db: Connection, totals: list[Row]) -> None:
+    out.heading("4. A standby has every row, because the Iceberg files go through the WAL")
+    with psycopg.connect(port=os.environ["STANDBY_PORT"], autocommit=True) as standby:
+        wait_for(standby, f"SELECT pg_last_wal_replay_lsn() >= '{value(db, 'SELECT pg_current_wal_lsn()')}'")
+        if show(out, standby, TOTALS, "standby=#") != totals:
+            sys.exit("demo: the standby has different rows")
+
+
+def read_with_duckdb(out: Transcript, db: Connection, extensions: str) -> int:
+    """Returns the number of rows that DuckDB finds in the Iceberg table."""
+    out.heading("5. Any Iceberg reader can query the cold rows, without PostgreSQL")
+    location = value(db, "SELECT metadata_location FROM coldfront_catalog.iceberg_tables")
+    query = "SELECT count(*) FROM iceberg_scan($metadata_file)"
+    out.command("duckdb>", query)
+    with duckdb.connect(config={"extension_directory": extensions, "autoinstall_known_extensions": False}) as reader:
+        reader.execute("LOAD avro; LOAD iceberg")
+        rows = reader.execute(query, {"metadata_file": location}).fetchall()
+    out.table(["count"], rows)
+    return int(rows[0][0])
+
+
+def main(data: Path, extensions: str) -> None:
+    out = Transcript()
+    print(f"Loading a year of flights from New York into a server in {os.environ['PGHOST']}.\n")
     with psycopg.connect(autocommit=True) as db:
-        demo = Demo(db)
-        create_and_load(demo, data)
-        read(demo)
-        write(demo)
-        roll_up(demo)
-        show_files(demo)
-        tiered.create_and_load(demo, COLUMNS, data)
-        tiered.archive(demo)
-        tiered.write(demo)
-        tiered.expire(demo)
-        flights, trips, hot = (demo.value(f"SELECT count(*) FROM {table}") for table in ("flights", "trips", "_trips"))
-    demo.say("This server is temporary. To explore its tables in psql, run `make demo PSQL=1`")
-    print(f"demo: {flights} rows in the Iceberg table; {hot} hot and {trips - hot} cold rows in the tiered table")
+        load(db, data)
+        on_heap = [measure(db, query) for query in QUERIES]
+        totals = db.execute(TOTALS).fetchall()
+        tier(out, db)
+        compare_queries(out, db, on_heap)
+        read_on_standby(out, db, totals)
+        in_iceberg = read_with_duckdb(out, db, extensions)
+        cold = value(db, "SELECT cold_rows FROM coldfront.status")
+    if in_iceberg != cold:
+        sys.exit(f"demo: DuckDB has found {in_iceberg} of {cold} cold rows")
+    if picture := os.environ.get("PICTURE"):
+        Path(picture).write_text(out.as_svg())
+    print("\nThe servers are temporary. To explore the table in psql, run `make demo PSQL=1`.")
+    if os.environ["PROFILE"] == "debug":
+        print("This is a debug build, which is slower. For real times, add PROFILE=release.")
+    print(f"demo: {in_iceberg} rows in the Iceberg table; {totals[0][0] - in_iceberg} hot and {cold} cold rows in the tiered table")
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]), sys.argv[2])

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the demo on a temporary server with the embedded lake. With PSQL=1, it opens psql before removing the server.
+# Runs the demo on a temporary server with a standby. With PSQL=1, it opens psql before removing them.
 set -euo pipefail
 # shellcheck source=ops/dev/env.sh
 source "$(dirname "$0")/../dev/env.sh"
@@ -11,7 +11,7 @@ for name in $(compgen -e | grep -E '^(PG[A-Z]|COLDFRONT_(ARCHIVER|CONFIG))'); do
 done
 # Socket paths have a length limit, so TMPDIR is not used.
 directory=$(mktemp -d /tmp/coldfront-demo.XXXXXX)
-export PG_BIN=$PG_HOME/bin PGHOST=$directory PGPORT=5432 PGUSER=postgres PGDATABASE=postgres
+export PG_BIN=$PG_HOME/bin PGHOST=$directory PGPORT=5432 PGUSER=postgres PGDATABASE=postgres STANDBY_PORT=5433 PROFILE
 as_server=(env --chdir="$directory" HOME="$directory" LD_LIBRARY_PATH="$PG_HOME/lib" TZ=UTC)
 if [ "$(id -u)" = 0 ]; then
     chown coldfront: "$directory"
@@ -19,14 +19,20 @@ if [ "$(id -u)" = 0 ]; then
 fi
 clean_up() {
     [ $? = 0 ] || [ ! -f "$directory/log" ] || tail -20 "$directory/log" >&2
-    [ ! -f "$directory/data/postmaster.pid" ] || "${as_server[@]}" "$PG_BIN/pg_ctl" -D data -m fast --silent stop
+    for server in standby data; do
+        [ ! -f "$directory/$server/postmaster.pid" ] || "${as_server[@]}" "$PG_BIN/pg_ctl" -D "$server" -m fast --silent stop
+    done
     rm -rf "$directory"
 }
 trap clean_up EXIT
 
+# By default, the demo would wait for up to a minute until the server starts the archiver.
 "${as_server[@]}" "$PG_BIN/initdb" -D data -A trust -U postgres -E UTF8 --no-sync \
     --locale-provider=builtin --locale=C.UTF-8 -c listen_addresses= -c unix_socket_directories="$directory" \
-    -c shared_preload_libraries=coldfront -c coldfront.warehouse="$directory/warehouse" >/dev/null
+    -c coldfront.maintenance_naptime=2s -c hot_standby_feedback=on -c wal_receiver_status_interval=1s >/dev/null
+echo "shared_preload_libraries = coldfront" >>"$directory/data/postgresql.conf"
 "${as_server[@]}" "$PG_BIN/pg_ctl" -D data -l log --silent start
-"$LOCAL/venv/bin/python" -u "$ROOT/ops/demo/demo.py" "${1:-$LOCAL/flights}"
+"${as_server[@]}" "$PG_BIN/pg_basebackup" -D standby --checkpoint=fast --write-recovery-conf --no-sync
+"${as_server[@]}" "$PG_BIN/pg_ctl" -D standby -l standby.log -o "-p $STANDBY_PORT" --silent start
+"$LOCAL/venv/bin/python" -u "$ROOT/ops/demo/demo.py" "${1:-$LOCAL/flights}" "$LOCAL/duckdb/extensions"
 [ "${PSQL:-}" != 1 ] || "$PG_BIN/psql"

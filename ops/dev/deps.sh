@@ -2,7 +2,7 @@
 # Fetches the dependencies into .local/. It returns quickly if they are already there.
 #
 #   deps.sh --duckdb       only DuckDB with its extensions, for a cross build
-#   deps.sh --demo         PostgreSQL 18, DuckDB with its extensions, psycopg and the demo's data set
+#   deps.sh --demo         PostgreSQL 18, DuckDB with its extensions, their Python clients and the demo's data set
 #   deps.sh                also SeaweedFS and the Python packages of the tests
 #   deps.sh EXTENSION…     also these DuckDB extensions, for benchmarks
 #
@@ -194,8 +194,8 @@ fetch_demo_deps() {
     mkdir -p "$DOWNLOADS" "$LOCAL"
     # The Python environment may be re-created, which also invalidates the test dependencies.
     rm -f "$LOCAL/demo-deps.stamp" "$LOCAL/deps.stamp"
-    say "psycopg"
-    python_packages --requirement <(grep -E '^(psycopg|typing_extensions)' "$HERE/requirements.txt")
+    say "psycopg and DuckDB for Python"
+    python_packages --requirement <(grep -E '^(duckdb|psycopg|typing_extensions)' "$HERE/requirements.txt")
     say "PostgreSQL $PG_VERSION"
     postgres
     say "DuckDB $DUCKDB_VERSION: library and extensions ${DUCKDB_EXTENSIONS[*]}"

@@ -7,13 +7,14 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 from stack import REPO
 
 # The files that existed before the linter was introduced. Never add to this list.
 PREDATE_THE_LINTER = """
-    ops/demo/demo.py ops/demo/tiered.py tests/bench/archive.py tests/bench/bench.py tests/bench/compact.py
+    tests/bench/archive.py tests/bench/bench.py tests/bench/compact.py
     tests/conftest.py tests/fuzz/fuzz.py tests/fuzz/grammar.py tests/lib/archive.py tests/lib/compact.py
     tests/lib/foreign.py tests/lib/gate.py tests/lib/lake.py tests/lib/leave.py tests/lib/probe.py tests/lib/program.py
     tests/lib/stack.py tests/test_archiver.py tests/test_archiver_crashes.py tests/test_busy_tables.py
@@ -58,18 +59,20 @@ def test_make_demo_names_all_missing_prerequisites_before_fetching_anything(tmp_
 
 def test_the_demo_runs_on_its_own_server_and_removes_it(tmp_path):
     data = REPO / ".local/flights"
-    shutil.copy(data / "airlines.csv", tmp_path)
+    picture = tmp_path / "demo.svg"
     sample = (data / "flights.csv").read_text().splitlines(keepends=True)[::100]
     (tmp_path / "flights.csv").write_text("".join(sample))
     elsewhere = {"PGHOST": str(tmp_path), "PGSERVICE": "absent", "COLDFRONT_ARCHIVER_DSN": f"postgres:///absent?host={tmp_path}", "PSQL": ""}
 
-    done = subprocess.run([REPO / "ops/demo/demo.sh", tmp_path], env={**os.environ, **elsewhere}, capture_output=True, text=True)
+    done = subprocess.run([REPO / "ops/demo/demo.sh", tmp_path], env={**os.environ, **elsewhere, "PICTURE": str(picture)}, capture_output=True, text=True)
 
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "USING iceberg" in done.stdout
-    # The demo deletes the cancelled flights and adds one. It archives before October and expires before April.
-    rows = [line.split(",") for line in sample[1:]]
-    flights = sum(row[3] != "NA" for row in rows) + 1
-    hot, cold = sum(row[-1] >= "2013-10" for row in rows), sum("2013-04" <= row[-1] < "2013-10" for row in rows)
-    assert done.stdout.splitlines()[-1] == f"demo: {flights} rows in the Iceberg table; {hot} hot and {cold} cold rows in the tiered table"
+    lines = done.stdout.splitlines()
+    assert len(lines) <= 50 and max(map(len, lines)) <= 100, "the story should fit on two screens"
+    # The demo treats 2014-01-02 as today, and keeps 30 days hot.
+    cold = sum(line.split(",")[-1] < "2013-12-03" for line in sample[1:])
+    hot = len(sample) - 1 - cold
+    assert lines[-1] == f"demo: {cold} rows in the Iceberg table; {hot} hot and {cold} cold rows in the tiered table"
+    drawn = "".join(ElementTree.parse(picture).getroot().itertext()).strip()
+    assert "coldfront.tier_table(" in drawn and drawn in done.stdout
     assert not Path(re.search(r"/tmp/coldfront-demo\.\w+", done.stdout)[0]).exists()
