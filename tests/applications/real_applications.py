@@ -7,6 +7,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import sys
 import time
 import traceback
@@ -170,6 +171,8 @@ def main() -> int:
                     parts[part](APPLICATIONS[name], bare.pg, report)
                 except Exception:
                     report.fail(f"{name}, {part}:\n{traceback.format_exc()}")
+            for line in re.findall(r'.*(?:worker "coldfront.* exited with exit code 1|terminated by signal).*', bare.pg.log.read_text()):
+                report.fail(f"{name}: {line}")
             bare.keep = report.failures > failures
     print(report.summary())
     return 1 if report.failures else 0
