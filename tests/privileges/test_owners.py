@@ -274,3 +274,19 @@ def test_the_owner_can_end_that_report(db, superuser):
     create(db, "partitions")
     assert len(replaced(superuser)) == 1
     assert value(db, "SELECT coldfront.forget_tiering('t')") and replaced(superuser) == []
+
+
+def test_a_new_column_gets_its_default_if_the_search_path_depends_on_the_role(db, schema):
+    """The bootstrap superuser has a schema of its name, so "$user" means something else while it prepares a statement."""
+    db.execute(f'SET search_path = "$user", {schema}; CREATE TABLE t USING iceberg AS SELECT 1 AS id')
+    db.execute("SELECT coldfront.drain('t')")
+    db.execute("ALTER TABLE t ADD flag boolean DEFAULT false, ADD list int[] DEFAULT '{2}'")
+    assert db.execute("TABLE t").fetchall() == [(1, False, [2])]
+
+
+def test_advice_runs_the_code_of_a_table_as_its_owner(db, superuser):
+    db.execute("CREATE TABLE t AS SELECT id, now() - id * interval '1 day' AS ts FROM generate_series(1, 100) AS id")
+    db.execute(OWN_CODE)
+    for session in (db, superuser):
+        found = session.execute("SELECT time_column, obstacles FROM coldfront.advise('30 days', '0') WHERE relation = 't'::regclass")
+        assert found.fetchall() == [("ts", None)]

@@ -120,8 +120,7 @@ DECLARE
     v_due     bigint;
     v_rows    bigint;
 BEGIN
-    SELECT coalesce(sum(pg_total_relation_size(t)), 0),
-           least(100, 100000.0 * current_setting('block_size')::integer / greatest(sum(pg_relation_size(t)), 1))
+    SELECT coalesce(sum(pg_total_relation_size(t)), 0), coldfront._sample_percent(v_table, 1000)
       INTO v_bytes, v_percent
       FROM coldfront._leaf_tables(v_table) AS t;
     EXECUTE format('SELECT %s, count(*) FROM %s %s TABLESAMPLE SYSTEM ($1)',
