@@ -73,8 +73,10 @@ def db(bare):
 def compared_plans(db, query, layouts=LAYOUTS):
     """Checks that each layout returns the heap's rows, including the scales of numerics, and returns its plan."""
     arrange = list if "ORDER BY" in query else sorted
-    db.execute("SET search_path = heap, public")
-    expected, plans = arrange(map(repr, db.execute(query))), []
+    # PostgreSQL expects one row from a self-join on two columns, and its nested loops would then take minutes.
+    with db.transaction(force_rollback=True):
+        db.execute("SET search_path = heap, public; SET enable_nestloop = off")
+        expected, plans = arrange(map(repr, db.execute(query))), []
     for layout in layouts:
         db.execute(f"SET search_path = {layout}, public")
         plans.append("\n".join(line for (line,) in db.execute(f"EXPLAIN (ANALYZE, VERBOSE, COSTS OFF, TIMING OFF, BUFFERS OFF) {query}")))
