@@ -85,6 +85,7 @@ def test_pg_monitor_reads_the_stat_views(bare):
         with db.transaction(force_rollback=True):
             db.execute("INSERT INTO app.lake VALUES (1)")
             assert monitor.execute("SELECT holds FROM coldfront.stat_activity WHERE pid = %s", [db.info.backend_pid]).fetchall() == [(["app.lake"],)]
-        for statement in (relations, "TABLE coldfront.stat_activity", "SELECT coldfront._read_stat_relations()"):
-            fails(plain, statement, DENIED)
+        # Any other role sees only the tables that it owns.
+        assert plain.execute(relations).fetchall() == plain.execute("SELECT coldfront._read_stat_relations()").fetchall() == []
+        fails(plain, "TABLE coldfront.stat_activity", DENIED)
         fails(monitor, "TABLE coldfront.storage_secret", DENIED)

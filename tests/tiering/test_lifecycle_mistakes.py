@@ -51,7 +51,7 @@ def test_other_numbers_are_refused_at_registration(db, archiver: Archiver, value
 def test_an_empty_table_is_judged_by_its_bounds(db, archiver):
     log(db, 2000000000000)
     assert MISMATCH in archiver.call(*REGISTER, *TIERED, code=2).stderr
-    assert "seconds or milliseconds for Unix times" in archiver.call("register", "--table", "public.log", *TIERED, code=2).stderr
+    assert "nanoseconds for Unix times" in archiver.call("register", "--table", "public.log", *TIERED, code=2).stderr
 
 
 def test_random_uuids_are_refused(db, archiver):

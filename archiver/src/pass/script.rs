@@ -5,6 +5,7 @@ use coldfront_core::quote::literal;
 use coldfront_program::table::Table;
 
 use super::statements as sql;
+use crate::db::WORK_ON;
 use crate::lifecycle::Lifecycle;
 
 const ATTEMPT: &str = ":attempt";
@@ -14,6 +15,7 @@ const RELATION: &str = ":relation";
 pub fn of_pass(lifecycle: &Lifecycle) -> String {
     let mut script = Script::new(&lifecycle.name());
     script.comment(&lifecycle.name().to_string());
+    script.on_table(WORK_ON, &[]);
     let expires = lifecycle.retention_period.is_some();
     if lifecycle.time_column.is_some() {
         by_rows(&mut script, expires);
@@ -36,6 +38,7 @@ pub fn of_pass(lifecycle: &Lifecycle) -> String {
 /// Returns the statements that restore the cold rows from a time on.
 pub fn of_restore(table: &Table, from: &str) -> String {
     let mut script = Script::new(table);
+    script.on_table(WORK_ON, &[]);
     script.on_table(sql::HOLD_LAKE_TABLE, &[]);
     script.on_table(sql::RESTORE, &[&literal(from)]);
     script.on_table(sql::PURGE_INVISIBLE, &[]);

@@ -347,7 +347,7 @@ BEGIN
             RAISE NOTICE 'coldfront: if % had no obstacles%', relation, v_summary;
         END IF;
         RETURN;
-    ELSIF v_children IS NOT NULL THEN
+    ELSIF v_children IS NOT NULL AND v_former IS NULL THEN
         RAISE WARNING 'coldfront: the rows of the inheritance children of % stay in PostgreSQL', relation
             USING HINT = format('Call coldfront.tier_table() for each of %s too.', v_children);
     END IF;
