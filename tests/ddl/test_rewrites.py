@@ -183,7 +183,7 @@ def test_values_beyond_the_lake(t: Twins, form: str) -> None:
     else:
         rewrite(t, change)
         rewrite(t, "ALTER ts TYPE date USING CASE id WHEN 6 THEN '2095-01-01' ELSE ts END")
-        rejected(t, "ALTER ts TYPE timestamp", "0A000", "t")
+        rewrite(t, "ALTER ts TYPE timestamp")
     t.agree()
     lake_agrees(t, "id, ts")
 
