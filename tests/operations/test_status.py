@@ -22,7 +22,7 @@ ROWS = """SELECT i, now() - CASE WHEN i <= 8000 THEN 300 WHEN i <= 10000 THEN 15
 
 @pytest.fixture(scope="module")
 def bare():
-    settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.partitioned_write_path": "wal"}
+    settings = {"fsync": "off", "autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.partitioned_write_path": "wal"}
     with Bare(SCRATCH / f"status-{os.getpid()}", **settings) as server:
         with server.connect() as admin:
             admin.execute("CREATE ROLE app LOGIN; CREATE SCHEMA app AUTHORIZATION app; CREATE ROLE stranger LOGIN")

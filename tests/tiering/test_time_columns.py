@@ -11,7 +11,8 @@ from probe import fails
 
 pytestmark = pytest.mark.coldfront
 
-AGE = "now() - CASE WHEN i <= 80 THEN 200 - i ELSE 100 - i END * interval '1 day'"
+# The hour keeps each row on its day when it is rounded or converted to another time zone.
+AGE = "date_trunc('day', now(), 'UTC') + interval '6 hours' - CASE WHEN i <= 80 THEN 200 - i ELSE 100 - i END * interval '1 day'"
 SECONDS = "extract(epoch FROM {})"
 FORMS = {
     "double precision": SECONDS,
@@ -80,8 +81,7 @@ def test_a_time_column_is_found_and_bounds_the_cold_rows(bare, db, type_name):
     same(db, f"UPDATE @ SET ts = '{recent}' WHERE id = 70", "DELETE FROM @ WHERE id = 71")
     tier(bare, db, "hot_period => '150 days', retention_period => '190 days'")
     db.execute("DELETE FROM h WHERE id < (SELECT min(id) FROM t)")
-    # A real is up to a minute off, which can put a row on the other side of midnight.
-    assert 39 <= cold_rows(db) <= 41
+    assert cold_rows(db) == 40
     compare_ranges(db)
     db.execute("CALL coldfront.untier_table('t')")
     same(db, "TABLE @")

@@ -315,6 +315,9 @@ def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
         first.execute(UPDATE)
         # The second server stands in for one that still has the older library, by passing the check of the version.
         second.execute("UPDATE pg_extension SET extversion = default_version FROM pg_available_extensions WHERE name = extname AND name = 'coldfront'")
+        # This library calls these functions during DDL. They have nothing to do for the tables of this test.
+        for function in "_has_wrong_generated_values", "_note_wrong_generated_values", "_follow_time_unit":
+            second.execute(f"CREATE FUNCTION coldfront.{function}(regclass) RETURNS boolean RETURN false")
         wait_for_new_links(first, second)
         replicate_ddl(first, second, "newer")
         # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.
@@ -328,6 +331,7 @@ def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
         wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
         first.execute(UPDATE)
         wait_for_new_links(first)
+        take_over(first, relations)
         change(first, "kept.direct", "UPDATE {} SET v = 'between' WHERE id < 10")
         # The second server receives these definitions before it can apply them.
         first.execute("CREATE TABLE kept.later USING iceberg AS SELECT 1 AS id")
@@ -341,6 +345,7 @@ def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
         second.execute(UPDATE)
         wait_for_new_links(first, second)
         second.execute("SELECT coldfront._merge_relations()")
+        take_over(second, relations)
         assert second.execute("TABLE kept.later").fetchall() == [(1, 2)]
         assert second.execute("UPDATE kept.direct SET x = 1").rowcount == first.execute("UPDATE kept.direct_was SET x = 1").rowcount
         assert [db.execute("SELECT coldfront.drain('kept.undrained')").fetchone() for db in (first, second)] == [(20,), (20,)]

@@ -4,12 +4,12 @@
 -- the space that today's rows would take in a heap, less the space that they do take. For example, a million rows of
 -- 200 bytes that now take 20 MB in PostgreSQL and 30 MB in Iceberg save 150 MB.
 
--- Estimates the number of rows in a table's own storage. The counters serve until it has been analyzed with rows.
+-- Estimates the number of rows in a table's own storage. A small heap is counted, and a larger one is sampled until it
+-- has been analyzed with rows.
 CREATE OR REPLACE FUNCTION coldfront._estimate_hot_rows(p_table regclass) RETURNS bigint
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN pg_relation_size(p_table) = 0 THEN 0
-                WHEN reltuples > 0 THEN reltuples::bigint
-                ELSE pg_stat_get_live_tuples(p_table) END
+    SELECT CASE WHEN reltuples > 0 AND pg_relation_size(p_table) > pg_size_bytes('1 MB') THEN reltuples::bigint
+                ELSE (SELECT coalesce(sum(rows), 0)::bigint FROM coldfront._sample_writes(p_table, 128)) END
       FROM pg_class WHERE oid = p_table;
 $$;
 
