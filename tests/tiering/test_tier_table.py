@@ -188,7 +188,8 @@ def test_changes_of_the_definition(tiered, db, schema, archiver):
                 f"SELECT coldfront.release_iceberg_table('{schema}', 't')", "SELECT * FROM coldfront.as_of(NULL::t, now())"):  # fmt: skip
         fails(db, sql, "0A000")
     for sql in ("ALTER TABLE t ADD extra int DEFAULT 3", "ALTER TABLE t ALTER kind TYPE bigint", "CREATE UNIQUE INDEX ON t (kind)",
-                "ALTER TABLE t ADD CHECK (id > 4000)", "ALTER TABLE t ALTER extra TYPE text", "ALTER TABLE t ALTER ts TYPE timestamp", "VACUUM FULL t"):  # fmt: skip
+                "ALTER TABLE t ADD CHECK (id > 4000)", "ALTER TABLE t ALTER extra TYPE text",
+                "ALTER TABLE t ALTER ts TYPE timestamp", "VACUUM FULL t"):  # fmt: skip
         tiered.agree(sql, "TABLE t", READS[1])
     tiered.agree("ALTER TABLE t RENAME ts TO at", "ALTER TABLE t RENAME TO u")
     archiver.run(f"{schema}.u")
