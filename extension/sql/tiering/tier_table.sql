@@ -48,9 +48,8 @@ CREATE OR REPLACE FUNCTION coldfront._call_obstacles(p_config coldfront.partitio
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT '22023', format('column %I of %s takes its values from a sequence, so they are not times', p_column, t),
            'Pass time_column => ''xmin'' to tier the table by the time since a row was written.'
-      FROM coldfront._configured_table(p_config) AS t, coldfront._columns(t)
-     WHERE name = p_column AND p_config.id_scheme IS DISTINCT FROM 'snowflake'
-       AND (identity OR coldfront._column_expression(t, name) LIKE 'nextval(%')
+      FROM coldfront._configured_table(p_config) AS t
+     WHERE p_config.id_scheme IS DISTINCT FROM 'snowflake' AND coldfront._is_from_sequence(t, p_column)
     UNION ALL
     SELECT '0A000', format('all rows of %s are in its inheritance children, which this call would not tier', t),
            'Call coldfront.tier_table() for each child instead.'

@@ -1,6 +1,14 @@
 -- Finds the columns that tell the age of a table's rows. A wrong choice would move rows that are in use to the lake,
 -- whereas a table without a time column can still be tiered by xmin. A doubtful column is therefore left out.
 
+-- Whether a column is an identity or a serial column, whose values are never times.
+CREATE OR REPLACE FUNCTION coldfront._is_from_sequence(p_table regclass, p_column name) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_attribute
+                    WHERE (attrelid, attname) = (p_table, p_column)
+                      AND (attidentity <> '' OR coldfront._column_expression(p_table, p_column) LIKE 'nextval(%'));
+$$;
+
 -- Lists the columns whose definitions allow them to hold times. The kind is time, number or uuid, and "words" is the
 -- name in lower case with spaces between its words.
 CREATE OR REPLACE FUNCTION coldfront._possible_time_columns(p_table regclass)
@@ -14,9 +22,9 @@ CREATE OR REPLACE FUNCTION coldfront._possible_time_columns(p_table regclass)
                    ('uuid', '{uuid}')) AS k (kind, types)
         ON coldfront._base_type_of(p_table, a.attname)::regtype = ANY (k.types),
            lower(regexp_replace(a.attname, '_|(?<=[a-z])(?=[A-Z])', ' ', 'g')) AS w (words)
-     WHERE a.attrelid = p_table AND a.attgenerated <> 'v' AND a.attidentity = ''
+     WHERE a.attrelid = p_table AND a.attgenerated <> 'v'
        AND w.words !~ 'birth|\m(born|dob)\M'
-       AND coalesce(coldfront._column_expression(p_table, a.attname), '') NOT LIKE 'nextval(%'
+       AND NOT coldfront._is_from_sequence(p_table, a.attname)
        -- The ID of another row says at most how old that row is.
        AND (k.kind = 'time'
             OR NOT EXISTS (SELECT FROM pg_constraint
