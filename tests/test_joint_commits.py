@@ -204,7 +204,7 @@ def test_a_row_whose_commit_is_under_way_is_waited_for(own_stack, db, other, nam
     other.execute("SET synchronous_commit = on")
     moving = Running(other, f"UPDATE {name} SET ts = '{bound(db, 0)} 12:00+00' WHERE id = {row}")
     with own_stack.connect() as watcher:
-        waits_for(watcher, moving.pid, "IPC")
+        waits_for(watcher, moving.pid, "SyncRep")
         waiting = Running(db, statement.format(t=name, id=row))
         waits_for(watcher, waiting.pid, "Lock")
         watcher.execute("SELECT pg_cancel_backend(%s)", [moving.pid])
@@ -256,7 +256,7 @@ def test_between_the_two_commits(own_stack, db, other, name, move):
     head = "SELECT coldfront._lake_head(iceberg_table) FROM coldfront.tiered_views WHERE schema_name = %s"
     old = db.execute(head, [name.split(".")[0]]).fetchone()
     moving = Running(other, statement)
-    waits_for(db, moving.pid, "IPC")
+    waits_for(db, moving.pid, "SyncRep")
     assert db.execute(head, [name.split(".")[0]]).fetchone() == old
     assert db.execute(whole).fetchall() == before
     assert db.execute(total).fetchone() == expected

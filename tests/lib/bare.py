@@ -46,7 +46,7 @@ class Bare:
         self.pg.start()
         del self.pg.settings["synchronous_standby_names"]
         with self.connect() as watcher:
-            waits_for(watcher, Running(self.connect(), statement).pid, "IPC")
+            waits_for(watcher, Running(self.connect(), statement).pid, "SyncRep")
         self.pg.kill()
 
     def __enter__(self) -> Bare:

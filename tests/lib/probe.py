@@ -113,9 +113,9 @@ def fails(db: psycopg.Connection, sql: str, *states: str, params=None) -> psycop
 
 
 def waits_for(watcher: psycopg.Connection, pid: int, kind: str | tuple[str, ...] = "Extension", timeout_s: float = 30.0) -> None:
-    """Wait until a backend waits for the engine (or, with "Lock", for a lock)."""
+    """Waits until a backend waits for the engine, or else for a given wait event or type of event, such as "SyncRep" or "Lock"."""
     kinds = [kind] if isinstance(kind, str) else list(kind)
-    sql = "SELECT state = 'active' AND wait_event_type = ANY(%s) FROM pg_stat_activity WHERE pid = %s"
+    sql = "SELECT state = 'active' AND ARRAY[wait_event_type, wait_event] && %s::text[] FROM pg_stat_activity WHERE pid = %s"
 
     def is_waiting():
         # A watcher in a transaction would otherwise keep seeing its first result.
