@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys;
 
-use crate::table::statement;
+use crate::table::access::statement;
 
 static mut PREVIOUS: pg_sys::ExecutorEnd_hook_type = None;
 

@@ -3,7 +3,7 @@
 
 use pgrx::pg_sys;
 
-use crate::{catalog::registry, ddl::base_names, pg::compat, table::statement};
+use crate::{catalog::registry, ddl::base_names, pg::compat, table::access::statement};
 
 static mut PREVIOUS_RUN: pg_sys::ExecutorRun_hook_type = None;
 static mut PREVIOUS_FINISH: pg_sys::ExecutorFinish_hook_type = None;

@@ -17,7 +17,7 @@ use crate::{
     pushdown::generated,
     rollup,
     scan::verification,
-    table::{create_as, custom_scan, executor_start},
+    table::{access::executor_start, create_as, scan::custom_scan},
     txn::joint,
     watermark,
 };

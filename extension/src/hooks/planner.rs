@@ -15,13 +15,15 @@ use crate::{
     rollup,
     table::{
         self,
-        paths::{
-            short_plan::{self, ShortPlan, Verdict},
-            sizes,
-            statistics::{definitions, supply},
-            union_recheck,
+        plan::{
+            paths::{
+                short_plan::{self, ShortPlan, Verdict},
+                sizes,
+                statistics::{definitions, supply},
+                union_recheck,
+            },
+            reads::Tiers,
         },
-        reads::Tiers,
     },
     tier::route,
 };
@@ -73,17 +75,17 @@ unsafe extern "C-unwind" fn plan(
         let may_scan =
             || (*query).commandType != pg_sys::CmdType::CMD_INSERT || !(*(*query).jointree).fromlist.is_null();
         if rollup::registry::may_have_any()
-            && (table::reads::may_have_partitioned_table(query) || (real_tables::may_be_open() && may_scan()))
+            && (table::plan::reads::may_have_partitioned_table(query) || (real_tables::may_be_open() && may_scan()))
         {
             rollup::plan::defer_queries(query);
         }
-        let may_have_real_table = real_tables::may_be_open() || table::reads::may_have_partitioned_table(query);
+        let may_have_real_table = real_tables::may_be_open() || table::plan::reads::may_have_partitioned_table(query);
         let relied_on = if may_have_real_table { generated::substitute(query) } else { std::ptr::null_mut() };
         let mut tiers = Tiers::Replaced;
         if may_have_real_table {
-            table::ctid_calls::prepare(query);
+            table::system_columns::ctid_calls::prepare(query);
             // They also treat a real table that is only read like a view on its foreign table.
-            tiers = table::reads::expand(query, options, params, true, std::ptr::null_mut());
+            tiers = table::plan::reads::expand(query, options, params, true, std::ptr::null_mut());
         }
         // 1. Apply OVERRIDING USER VALUE to the identity columns of views.
         identity::override_user_values(query);
@@ -93,11 +95,11 @@ unsafe extern "C-unwind" fn plan(
         let short = trial.as_ref().and_then(|(planned, verdict)| verdict.is_short.then_some(*planned));
         if tiers != Tiers::Replaced && short.is_none() {
             let indexed = trial.as_ref().map_or(std::ptr::null_mut(), |(_, verdict)| verdict.indexed_tables);
-            table::reads::expand(query, options, params, false, indexed);
+            table::plan::reads::expand(query, options, params, false, indexed);
         }
         let penalty = route::prepare(query, params);
         if may_have_real_table && options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 {
-            table::cursor_places::add(query);
+            table::system_columns::cursor_places::add(query);
         }
         let planned = if let Some(short) = short {
             short
@@ -199,7 +201,7 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
             raw_calls::push_conditions(root, rel, entry);
             rollup::plan::pass_conditions(rel, entry);
         } else if real_tables::may_be_open() && is_table(&*entry) {
-            table::paths::replace(root, rel, entry);
+            table::plan::paths::replace(root, rel, entry);
         } else if union_recheck::may_be_needed(&*root, &*entry) {
             union_recheck::cover_paths(rel, entry);
         }
@@ -295,7 +297,7 @@ pub fn install() {
     unsafe {
         for methods in [
             custom_path::scan_methods(),
-            table::custom_scan::methods(),
+            table::scan::custom_scan::methods(),
             union_recheck::methods(),
             heap_rows::sender::methods(),
         ] {

@@ -62,8 +62,8 @@ unsafe extern "C-unwind" fn process_utility(
             if is_load {
                 registry::note_write((*(*(*statement).utilityStmt.cast::<pg_sys::CopyStmt>()).relation).relname);
             }
-            if is_load && table::statement::end(statement as usize) {
-                table::statement::drain_due();
+            if is_load && table::access::statement::end(statement as usize) {
+                table::access::statement::drain_due();
             }
             // A subcommand leaves its changes of real tables to the statement that it is part of.
             if table_changes::position() > position
@@ -75,7 +75,7 @@ unsafe extern "C-unwind" fn process_utility(
         let plan = dispatch::before(statement);
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
         if is_load {
-            table::statement::begin_load(statement as usize, restore::loads_rows());
+            table::access::statement::begin_load(statement as usize, restore::loads_rows());
         }
         let redirected = (*plan.as_ref().map_or(statement, |plan| plan.statement)).utilityStmt;
         let may_change_access = part_access::may_apply(redirected);

@@ -29,7 +29,7 @@ pub extern "C" fn pg_finfo_coldfront_iceberg_method() -> &'static pg_sys::Pg_fin
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_iceberg_method(_info: pg_sys::FunctionCallInfo) -> Datum {
-    Datum::from(table::method::routine())
+    Datum::from(table::access::method::routine())
 }
 
 #[pg_extern]

@@ -9,7 +9,7 @@ use crate::{
     delta::row_versions,
     error::OrRaise,
     pg::{io, locks},
-    table::ctids,
+    table::system_columns::ctids,
 };
 
 #[pg_extern]

@@ -8,7 +8,7 @@ use pgrx::{
     pg_sys::{self, DestReceiver, NodeTag as Tag},
 };
 
-use super::{inserts, statement};
+use super::access::{inserts, statement};
 use crate::{
     catalog::{real_tables, table_changes},
     pg::{node, xact},

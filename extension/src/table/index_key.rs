@@ -3,9 +3,9 @@
 use pgrx::pg_sys::{self, Datum, Relation};
 
 use super::{
-    cold_bounds::ColdBounds,
-    keys::conditions::{self, Comparison},
+    indexes::keys::conditions::{self, Comparison},
     lake::Lake,
+    scan::cold_bounds::ColdBounds,
 };
 use crate::{error::Result, pg::compat};
 

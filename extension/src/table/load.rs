@@ -9,7 +9,7 @@ mod unique;
 use coldfront_core::{files::Rule, ident::TableRef, types::ColumnType};
 use pgrx::pg_sys::{self, Relation};
 
-use super::{lake::Lake, statement};
+use super::{access::statement, lake::Lake};
 use crate::{
     catalog::{real_tables, table_changes},
     convert::target::targets,

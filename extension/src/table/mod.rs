@@ -1,60 +1,30 @@
 //! Real tables: the table access method `iceberg`. `docs/internals/real-tables.md` describes the design.
 //!
-//! The routine is heap's with some callbacks replaced ([`method`]). A table's own storage holds its undrained rows. A cold
-//! row stays in its file, and the callbacks answer for it when the executor locks, changes or looks for it ([`writes`],
-//! [`keys`]). PostgreSQL therefore implements constraints, triggers and row security itself.
+//! The routine is heap's with some callbacks replaced ([`access::method`]). A table's own storage holds its undrained rows. A cold
+//! row stays in its file, and the callbacks answer for it when the executor locks, changes or looks for it ([`access::writes`],
+//! [`indexes::keys`]). PostgreSQL therefore implements constraints, triggers and row security itself.
 //!
-//! Plain reads become reads of the table's foreign table ([`reads`]), to which pushdown applies. Every other scan is a
-//! custom scan ([`paths`], [`custom_scan`]).
+//! Plain reads become reads of the table's foreign table ([`plan::reads`]), to which pushdown applies. Every other scan is a
+//! custom scan ([`plan::paths`], [`scan::custom_scan`]).
 
-mod cold_bounds;
-mod cold_row;
-mod cold_scan;
-mod comparisons;
+pub mod access;
 pub mod create_as;
-pub mod ctid_calls;
-pub mod ctids;
-mod current_of;
-pub mod cursor_places;
-pub mod custom_scan;
-pub mod executor_start;
-mod fetches;
 pub mod first_pass;
-mod hot_paths;
 mod index_key;
-mod index_routine;
 pub mod indexes;
-mod inserts;
-mod keys;
 mod lake;
 mod lake_queries;
 pub mod load;
-mod lookups;
-pub mod method;
-mod moves;
-mod old_rows;
 mod originals;
-mod overtaken;
-pub mod paths;
 mod per_snapshot;
-pub mod reads;
+pub mod plan;
 pub mod restore;
-mod restored_rows;
-mod rollups;
-mod row_locks;
-mod row_search;
-mod sequential;
+pub mod scan;
 pub mod serializable;
-mod sort_keys;
-pub mod statement;
-mod successors;
 pub mod summary;
+pub mod system_columns;
 mod tid;
-mod tier_expansion;
 pub mod validation;
-mod whole_files;
-mod writes;
-mod xmin;
 
 pub use lake::is_loading_dump;
 
@@ -67,27 +37,27 @@ use crate::{
 pub fn end_transaction() {
     heap_part::set_dump(None);
     table_changes::forget_from(0);
-    statement::forget_from(0);
+    access::statement::forget_from(0);
     serializable::reset();
     if real_tables::may_be_open() {
-        keys::lake_state::transaction_changed();
-        old_rows::reset();
-        overtaken::forget();
+        indexes::keys::lake_state::transaction_changed();
+        access::old_rows::reset();
+        access::overtaken::forget();
         stand_ins::end_transaction();
         tid::reset();
-        xmin::forget();
-        current_of::forget();
-        ctids::end_transaction();
+        system_columns::xmin::forget();
+        system_columns::current_of::forget();
+        system_columns::ctids::end_transaction();
     }
 }
 
 pub fn abort_subtransaction(id: u32) {
     table_changes::forget_from(id);
-    statement::forget_from(id);
-    old_rows::abort_subtransaction(id);
-    overtaken::forget();
-    xmin::forget();
-    current_of::forget();
-    ctids::abort_subtransaction();
-    keys::lake_state::transaction_changed();
+    access::statement::forget_from(id);
+    access::old_rows::abort_subtransaction(id);
+    access::overtaken::forget();
+    system_columns::xmin::forget();
+    system_columns::current_of::forget();
+    system_columns::ctids::abort_subtransaction();
+    indexes::keys::lake_state::transaction_changed();
 }

@@ -10,8 +10,8 @@ use pgrx::{
 };
 
 use super::{
-    cold_scan::{ColdScan, Request},
     lake::Lake,
+    scan::cold_scan::{ColdScan, Request},
 };
 use crate::{
     catalog::{table::Table, tier_tree::Cutoff},

@@ -10,7 +10,7 @@ use pgrx::{
     pg_sys::{self, Datum, IndexScanDesc, Relation, Snapshot, TupleTableSlot},
 };
 
-use super::{lake::Lake, sequential};
+use super::{access::sequential, lake::Lake};
 use crate::{
     delta::{dependencies, row_identity, shmem},
     error::OrRaise,

@@ -9,8 +9,8 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
 use super::{
-    cold_scan::{ColdScan, Request},
     lake::Lake,
+    scan::cold_scan::{ColdScan, Request},
 };
 use crate::{
     error::{Error, Result},

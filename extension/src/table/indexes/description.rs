@@ -20,7 +20,7 @@ use crate::{
     fdw,
     pg::{catalog, compat, inval, memory::in_temporary_context, node},
     scan::output::Output,
-    table::{comparisons, lake::Lake},
+    table::{lake::Lake, scan::comparisons},
     validity::{Basis, Facts},
 };
 

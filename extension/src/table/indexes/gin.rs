@@ -18,7 +18,7 @@ use super::{
     ranges::with_prefix,
     search::{self, Operand},
 };
-use crate::{pg::node, table::comparisons};
+use crate::{pg::node, table::scan::comparisons};
 
 /// Follows the number of the column in the placeholder. No encoded value begins with this byte.
 const NO_KEYS: u8 = 3;

@@ -15,6 +15,7 @@ pub mod events;
 mod expressions;
 pub mod gin;
 pub mod job;
+pub(super) mod keys;
 pub mod observations;
 mod origin;
 mod part;

@@ -8,7 +8,7 @@ use pgrx::pg_sys::{self, Node, Oid, Relation};
 use super::encoding::Encoding;
 use crate::{
     pg::{collation, compat, node},
-    table::comparisons::may_ignore_collation,
+    table::scan::comparisons::may_ignore_collation,
     validity::Facts,
 };
 

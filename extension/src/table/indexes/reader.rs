@@ -23,9 +23,9 @@ use crate::{
     gucs,
     scan::snapshot,
     table::{
-        cold_scan::{Request, in_scope},
+        access::old_rows,
         lake::Lake,
-        old_rows,
+        scan::cold_scan::{Request, in_scope},
     },
     watermark,
 };

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     pg::{io, node},
-    table::{comparisons, sort_keys::SortKey},
+    table::scan::{comparisons, sort_keys::SortKey},
 };
 
 /// An expression that does not depend on the row, and the type as which its operator takes it.

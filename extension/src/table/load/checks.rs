@@ -17,8 +17,8 @@ use crate::{
         xact,
     },
     table::{
-        cold_scan::{ColdScan, Request},
         lake::Lake,
+        scan::cold_scan::{ColdScan, Request},
         validation::index_rows::large_rows,
     },
 };

@@ -14,9 +14,9 @@ use crate::{
     fdw::Nested,
     pg::{catalog, compat, interrupts, node, privilege, xact},
     table::{
-        cold_scan::{ColdScan, Request},
-        keys::lake_state::LakeState,
+        indexes::keys::lake_state::LakeState,
         lake::Lake,
+        scan::cold_scan::{ColdScan, Request},
     },
 };
 

@@ -1,0 +1,239 @@
+//! The cold rows that the executor may fetch again by TID: for an UPDATE, for RETURNING, for triggers and for EvalPlanQual.
+//!
+//! Asking the engine each time would be too slow. The rows are kept in a temporary file until the transaction ends, because
+//! deferred triggers run only then. A scan that feeds an UPDATE or DELETE directly keeps only its current row.
+
+use std::{cell::RefCell, collections::HashMap};
+
+use coldfront_core::sqlstate;
+use pgrx::{PgMemoryContexts, pg_sys};
+
+use crate::{
+    delta::bulk::spool::{Place, Spool},
+    error::{Error, Result},
+    pg::{catalog, inval, io, memory::in_temporary_context, node, xact},
+    table::{system_columns::xmin, tid},
+};
+
+#[derive(Default)]
+struct Rows {
+    spool: Spool,
+    places: HashMap<u64, Stored>,
+    /// A scan, the ID of its current row, and that row as a composite datum.
+    current: Vec<(Scan, u64, Vec<u64>)>,
+    /// The rows that lookups have found under that lock. A foreign key looks up the same parent for each of its children.
+    by_key: HashMap<Vec<u8>, u64>,
+}
+
+#[derive(Clone, Copy)]
+struct Scan {
+    address: usize,
+    subxact: u32,
+}
+
+struct Stored {
+    place: Place,
+    /// The row was read under the lock that keeps it at its position.
+    is_for_write: bool,
+    /// The low bits of [`inval::changes`]. The rollback of DROP COLUMN brings back a column that this copy lacks.
+    changes: u32,
+}
+
+/// The number of lookups whose results are kept.
+const KEYS_MAX: usize = 1 << 18;
+
+thread_local! {
+    static ROWS: RefCell<Rows> = RefCell::default();
+}
+
+pub fn reset() {
+    ROWS.take();
+}
+
+/// # Safety
+/// The slot has all columns of a cold row.
+pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: bool) -> Result<()> {
+    ROWS.with_borrow_mut(|rows| {
+        let (known, changes) = (rows.places.get_mut(&id), inval::changes() as u32);
+        let is_for_write = is_for_write || known.as_ref().is_some_and(|known| known.is_for_write);
+        if let Some(known) = known.filter(|known| known.changes == changes) {
+            known.is_for_write = is_for_write;
+            return Ok(());
+        }
+        let place = rows.spool.next_place();
+        // SAFETY: all attributes are deformed first.
+        unsafe {
+            pg_sys::slot_getallattrs(row);
+            rows.spool.push(id, row)?;
+        }
+        rows.places.insert(id, Stored { place, is_for_write, changes });
+        Ok(())
+    })
+}
+
+/// Replaces the current row of a scan for a write.
+///
+/// # Safety
+/// The slot has a tuple with all columns of a cold row, none of which is stored out of line.
+pub unsafe fn set_current(address: usize, row: Option<(u64, *mut pg_sys::TupleTableSlot)>) {
+    ROWS.with_borrow_mut(|rows| {
+        let previous =
+            rows.current.iter().position(|(scan, ..)| scan.address == address).map(|at| rows.current.remove(at));
+        let Some((id, slot)) = row else { return };
+        let mut words = previous.map(|(.., words)| words).unwrap_or_default();
+        // SAFETY: the words have room for the tuple, whose header then gets the length of a composite datum.
+        unsafe {
+            let tuple = &*pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut());
+            words.resize((tuple.t_len as usize).div_ceil(size_of::<u64>()), 0);
+            std::ptr::copy_nonoverlapping(tuple.t_data.cast::<u8>(), words.as_mut_ptr().cast(), tuple.t_len as usize);
+            pgrx::set_varsize_4b(words.as_mut_ptr().cast(), tuple.t_len as i32);
+        }
+        rows.current.push((Scan { address, subxact: xact::current_subxact() }, id, words));
+    });
+}
+
+impl Rows {
+    fn current(&self, id: u64) -> Option<&Vec<u64>> {
+        self.current.iter().rfind(|(_, other, _)| *other == id).map(|(.., words)| words)
+    }
+}
+
+/// Identifies a lookup in a unique index, and the state of the lake.
+///
+/// # Safety
+/// Each value has the type that accompanies it.
+pub unsafe fn key_of(
+    index: pg_sys::Oid,
+    values: impl Iterator<Item = (pg_sys::Oid, Option<pg_sys::Datum>)>,
+    own_changes: u32,
+) -> Vec<u8> {
+    let number = |value: u32| (pg_sys::OIDOID, Some(value.into()));
+    let typed = values.flat_map(|(ty, value)| [number(ty.to_u32()), (ty, value)]);
+    // SAFETY: the numbers have the representation of an OID.
+    unsafe { io::image([number(index.to_u32()), number(own_changes)].into_iter().chain(typed)) }
+}
+
+/// Records that a remembered row is the only cold row with each of its keys. After its deletion, a foreign key looks for
+/// another.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn remember_keys(table: pg_sys::Relation, id: u64, own_changes: u32) -> Result<()> {
+    // SAFETY: each index is open while its columns are read, and the slot has a row of the table.
+    in_temporary_context(|| unsafe {
+        let row = pg_sys::table_slot_create(table, std::ptr::null_mut());
+        fetch((*table).rd_id, id, row)?;
+        for oid in node::oids(pg_sys::RelationGetIndexList(table)) {
+            let index = pg_sys::index_open(oid, pg_sys::AccessShareLock as i32);
+            let form = &*(*index).rd_index;
+            let columns = form.indkey.values.as_slice(form.indnkeyatts as usize);
+            let value = |(at, column): (usize, &i16)| {
+                let mut is_null = false;
+                let value = pg_sys::slot_getattr(row, (*column).into(), &raw mut is_null);
+                (*(*index).rd_opcintype.add(at), (!is_null).then_some(value))
+            };
+            if form.indisunique && form.indisvalid && !form.indisexclusion && !columns.contains(&0) {
+                remember_key(key_of(oid, columns.iter().enumerate().map(value), own_changes), id);
+            }
+            pg_sys::index_close(index, pg_sys::NoLock as i32);
+        }
+        pg_sys::ExecDropSingleTupleTableSlot(row);
+        Ok(())
+    })
+}
+
+/// Records the row that a lookup has found.
+pub fn remember_key(key: Vec<u8>, id: u64) {
+    ROWS.with_borrow_mut(|rows| {
+        if rows.by_key.len() == KEYS_MAX {
+            rows.by_key.clear();
+        }
+        rows.by_key.insert(key, id);
+    });
+}
+
+pub fn by_key(key: &[u8]) -> Option<u64> {
+    ROWS.with_borrow(|rows| rows.by_key.get(key).copied())
+}
+
+/// A rollback may have undone a drain of this transaction, and ends the scans that began in it.
+pub fn abort_subtransaction(subxact: u32) {
+    ROWS.with_borrow_mut(|rows| {
+        rows.by_key.clear();
+        rows.current.retain(|(scan, ..)| scan.subxact < subxact);
+    });
+}
+
+/// Returns the ID of a row that may be changed or locked.
+pub fn to_change(table: pg_sys::Oid, at: pg_sys::ItemPointerData) -> Result<u64> {
+    let is_for_write = |id: &u64| {
+        ROWS.with_borrow(|rows| rows.current(*id).is_some() || rows.places.get(id).is_some_and(|row| row.is_for_write))
+    };
+    tid::row(at).filter(is_for_write).ok_or_else(|| not_locked(table))
+}
+
+/// Returns the error for a row that was found without the lock that keeps drains from moving it.
+pub fn not_locked(table: pg_sys::Oid) -> Error {
+    Error::refused(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        format!("coldfront: cannot find a row of {} by its position", catalog::qualified_name(table)),
+        "Declare the cursor with FOR UPDATE.",
+    )
+}
+
+/// Stores a remembered row in a slot.
+///
+/// # Safety
+/// The slot has the row type of `table`.
+pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    let words = ROWS.with_borrow(|rows| {
+        rows.current(id).cloned().map(Ok).or_else(|| rows.places.get(&id).map(|row| rows.spool.read(row.place)))
+    });
+    let mut words = words.ok_or_else(|| not_locked(table))??;
+    // SAFETY: the row belongs to the table.
+    unsafe { store_spooled(table, id, &mut words, slot) };
+    Ok(())
+}
+
+/// Like [`store`], for a row that was read from a [`Spool`].
+///
+/// # Safety
+/// The row and the slot have the row type of `table`.
+pub unsafe fn store_spooled(table: pg_sys::Oid, id: u64, words: &mut [u64], slot: *mut pg_sys::TupleTableSlot) {
+    // SAFETY: the words hold a composite datum of the table's row type, whose header has its length.
+    unsafe {
+        let data: pg_sys::HeapTupleHeader = words.as_mut_ptr().cast();
+        let mut tuple =
+            pg_sys::HeapTupleData { t_len: pgrx::varsize_4b(data.cast()) as u32, t_data: data, ..Default::default() };
+        store(table, id, slot, true, || pg_sys::heap_copytuple(&raw mut tuple));
+    }
+}
+
+/// Gives a slot the tuple that `form` allocates, with the header of a frozen row. Its `xmin` is right only if the tuple
+/// `is_complete`, that is, has all columns.
+///
+/// # Safety
+/// The tuple has the slot's row type.
+pub unsafe fn store(
+    table: pg_sys::Oid,
+    id: u64,
+    slot: *mut pg_sys::TupleTableSlot,
+    is_complete: bool,
+    form: impl FnOnce() -> pg_sys::HeapTuple,
+) {
+    let at = tid::of_row(id);
+    // SAFETY: the tuple is new, and the slot takes it over.
+    unsafe {
+        let tuple = PgMemoryContexts::For((*slot).tts_mcxt).switch_to(|_| form());
+        let header = &mut *(*tuple).t_data;
+        header.t_choice.t_heap = pg_sys::HeapTupleFields { t_xmin: xmin::of_file(id), ..Default::default() };
+        header.t_infomask |= (pg_sys::HEAP_XMIN_FROZEN | pg_sys::HEAP_XMAX_INVALID) as u16;
+        (header.t_ctid, (*tuple).t_self, (*tuple).t_tableOid) = (at, at, table);
+        pg_sys::ExecForceStoreHeapTuple(tuple, slot, true);
+        ((*slot).tts_tid, (*slot).tts_tableOid) = (at, table);
+        if let Some(recorded) = is_complete.then(|| xmin::recorded(table, slot)).flatten() {
+            let stored = pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut());
+            (*(*stored).t_data).t_choice.t_heap.t_xmin = recorded;
+        }
+    }
+}

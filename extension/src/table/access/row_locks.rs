@@ -1,0 +1,167 @@
+//! The callback that locks a row by TID, and follows a cold row to its newest version in the heap part.
+//!
+//! It lets heap's errors pass, so it holds no value with a destructor.
+
+use std::ptr::null_mut;
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    itemptr::item_pointer_get_both,
+    pg_guard,
+    pg_sys::{
+        self, ItemPointer, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData,
+        TM_Result, TupleTableSlot,
+    },
+};
+
+use super::{
+    cold_row::{ColdRow, set_xmax},
+    old_rows, overtaken,
+    successors::{depart, end_key_locks},
+};
+use crate::{
+    error::{Error, OrRaise},
+    pg::{catalog, internals, xact},
+    table::{originals::heap, tid},
+};
+
+#[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
+pub unsafe extern "C-unwind" fn lock(
+    table: Relation,
+    at: ItemPointer,
+    snapshot: Snapshot,
+    slot: *mut TupleTableSlot,
+    command: u32,
+    mode: LockTupleMode::Type,
+    wait: LockWaitPolicy::Type,
+    flags: u8,
+    failure: *mut TM_FailureData,
+) -> TM_Result::Type {
+    // Heap's error for NOWAIT would name the delta.
+    let stub_wait = if wait == LockWaitPolicy::LockWaitError { LockWaitPolicy::LockWaitSkip } else { wait };
+    // SAFETY: the arguments are those of the callback. The statement's snapshot keeps a successor from being removed.
+    unsafe {
+        // A subscription that has scanned for a row locks a copy of the slot, which has lost the TID but not the tuple.
+        if (*at).ip_posid == pg_sys::InvalidOffsetNumber {
+            *at = stored_tid(slot);
+        }
+        let is_cold = tid::is_cold(*at);
+        let may_follow_key = mode == LockTupleMode::LockTupleKeyShare && xact::uses_transaction_snapshot();
+        if is_cold && xact::uses_transaction_snapshot() {
+            if may_follow_key && overtaken::lock_kept_key(table, *at, slot, stub_wait) {
+                *failure = TM_FailureData::default();
+                return TM_Result::TM_Ok;
+            }
+            overtaken::require_in_place(table, *at);
+        }
+        if is_cold {
+            match lock_cold(table, at, snapshot, slot, mode, stub_wait, failure) {
+                TM_Result::TM_WouldBlock => return would_block(table, wait),
+                TM_Result::TM_Updated if u32::from(flags) & pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION != 0 => {
+                    *at = (*failure).ctid;
+                    refuse_moved(*at);
+                }
+                result => return result,
+            }
+        }
+        let departure = (mode == LockTupleMode::LockTupleExclusive).then(|| depart(table, at, null_mut(), stub_wait));
+        if departure.is_some_and(|departure| departure.is_blocked) {
+            return would_block(table, wait);
+        }
+        let result = heap!(tuple_lock(table, at, snapshot, slot, command, mode, wait, flags, failure));
+        if may_follow_key && result == TM_Result::TM_Updated && overtaken::lock_kept_key(table, *at, slot, stub_wait) {
+            return TM_Result::TM_Ok;
+        }
+        if let Some(mut copy) = overtaken::stand_in(table, *at, result, failure) {
+            return match lock_cold(table, &raw mut copy, snapshot, slot, mode, stub_wait, failure) {
+                TM_Result::TM_WouldBlock => would_block(table, wait),
+                result => result,
+            };
+        }
+        if let Some(departure) = departure.filter(|_| result == TM_Result::TM_Ok) {
+            let departure = if (*failure).traversed { depart(table, at, null_mut(), stub_wait) } else { departure };
+            if !end_key_locks(table, departure, stub_wait) {
+                return would_block(table, wait);
+            }
+        }
+        let is_own_successor = is_cold && result == TM_Result::TM_SelfModified && !(*failure).traversed;
+        (*failure).traversed |= is_cold;
+        if is_own_successor { own_changes(table, *at, slot, failure) } else { result }
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn stored_tid(slot: *mut TupleTableSlot) -> ItemPointerData {
+    // SAFETY: the slot holds a heap tuple.
+    unsafe { (*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_self }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn would_block(table: Relation, wait: LockWaitPolicy::Type) -> TM_Result::Type {
+    if wait == LockWaitPolicy::LockWaitError {
+        // SAFETY: the table is open.
+        let name = catalog::schema_and_name(unsafe { (*table).rd_id }).1;
+        Error::value("55P03", format!("could not obtain lock on row in relation \"{name}\"")).raise();
+    }
+    TM_Result::TM_WouldBlock
+}
+
+#[pg_guard]
+extern "C-unwind" fn refuse_moved(successor: ItemPointerData) {
+    if overtaken::is_moved(successor) {
+        let message = "tuple to be locked was already moved to another partition due to concurrent update";
+        Error::value(sqlstate::SERIALIZATION_FAILURE, message).raise();
+    }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn lock_cold(
+    table: Relation,
+    at: ItemPointer,
+    snapshot: Snapshot,
+    slot: *mut TupleTableSlot,
+    mode: LockTupleMode::Type,
+    wait: LockWaitPolicy::Type,
+    failure: *mut TM_FailureData,
+) -> TM_Result::Type {
+    // SAFETY: the arguments are those of the callback.
+    unsafe {
+        ColdRow::with(table, *at, |row, stubs| {
+            let locked = row.lock(stubs, (mode, wait), (snapshot, null_mut()), failure);
+            old_rows::fetch(row.lake.table, row.id, slot).or_raise();
+            locked.err().unwrap_or_else(|| {
+                set_xmax(slot, pg_sys::GetCurrentTransactionIdIfAny());
+                TM_Result::TM_Ok
+            })
+        })
+    }
+}
+
+/// Describes what this transaction has made of the successor of a cold row. When heap follows an update, it reports the
+/// last of these changes, by whose command the executor decides between skipping the row and an error.
+#[pg_guard]
+unsafe extern "C-unwind" fn own_changes(
+    table: Relation,
+    first: ItemPointerData,
+    slot: *mut TupleTableSlot,
+    failure: *mut TM_FailureData,
+) -> TM_Result::Type {
+    // SAFETY: only this transaction can change these versions, and none of them is removed before it ends.
+    unsafe {
+        let mut at = first;
+        let is_current =
+            |at: &mut ItemPointerData| internals::fetch_stored(table, at, &raw mut pg_sys::SnapshotSelfData, slot);
+        let header = || (*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_data;
+        while !is_current(&mut at) {
+            assert!(internals::fetch_stored(table, &raw mut at, &raw mut pg_sys::SnapshotAnyData, slot));
+            let next = (*header()).t_ctid;
+            if item_pointer_get_both(next) == item_pointer_get_both(at) {
+                return TM_Result::TM_Deleted;
+            }
+            refuse_moved(next);
+            at = next;
+        }
+        (*failure).cmax = pg_sys::HeapTupleHeaderGetCmin(header());
+        TM_Result::TM_SelfModified
+    }
+}

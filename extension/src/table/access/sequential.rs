@@ -1,0 +1,286 @@
+//! The sequential scan of the access method, which returns the heap part and then the cold rows. COPY TO, ALTER TABLE and
+//! other code that bypasses the planner use it, so such code is slow at worst.
+//!
+//! A rewrite gets the older rows first instead, because it may number them, as for a new serial column.
+
+use std::{cell::RefCell, collections::HashMap, ptr::null_mut};
+
+use coldfront_core::sqlstate;
+use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
+
+use super::row_search::RowSearch;
+use crate::{
+    catalog::table_changes::{self, Change},
+    delta::{bulk::View, stand_ins},
+    engine::rewrite,
+    error::{Error, OrRaise},
+    fdw::Nested,
+    pg::{compat, internals, interrupts},
+    rollup::key::KeyType,
+    scan::verification,
+    table::{
+        lake::Lake,
+        scan::{
+            cold_scan::{ColdScan, Request},
+            sort_keys,
+        },
+    },
+};
+
+enum Phase {
+    Start,
+    HeapPart,
+    /// The TIDs of the remaining rows in a hot tier.
+    Sorted(std::vec::IntoIter<pg_sys::ItemPointerData>),
+    Cold(ColdScan),
+    Search(RowSearch),
+    Done,
+}
+
+/// The state of a scan that may reach cold rows. The memory context of the heap scan owns it.
+struct State {
+    scan: pg_sys::TableScanDesc,
+    phase: Phase,
+    view: View,
+    order: Order,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    HeapPartFirst,
+    ColdRowsFirst,
+    /// Each tier is also sorted by the time column. Archiving reuses pages and divides files by period, so the places of
+    /// rows say little about their age.
+    ByTime,
+}
+
+thread_local! {
+    static SCANS: RefCell<HashMap<pg_sys::TableScanDesc, *mut State>> = RefCell::default();
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        SCANS.with_borrow_mut(|all| {
+            // A later scan may have the same address.
+            if all.get(&self.scan).is_some_and(|state| std::ptr::eq(*state, self)) {
+                all.remove(&self.scan);
+            }
+        });
+    }
+}
+
+impl State {
+    unsafe fn of<'a>(scan: pg_sys::TableScanDesc) -> Option<&'a mut Self> {
+        // SAFETY: a state removes its entry when it is dropped.
+        SCANS.with_borrow(|all| all.get(&scan).map(|state| unsafe { &mut **state }))
+    }
+
+    fn switch_to(&mut self, phase: Phase) {
+        match std::mem::replace(&mut self.phase, phase) {
+            Phase::Cold(cold) => cold.close(),
+            Phase::Search(search) => search.close().or_raise(),
+            Phase::Start | Phase::HeapPart | Phase::Sorted(_) | Phase::Done => {}
+        }
+    }
+
+    unsafe fn next_of_heap_part(&self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: heap has started the scan, and the slot has the row type that its caller expects.
+        unsafe {
+            let fetch = || next_in_heap(self.scan, pg_sys::ScanDirection::ForwardScanDirection, slot).then_some(slot);
+            std::iter::from_fn(fetch).any(|row| !self.view.has_original((*row).tts_tid))
+        }
+    }
+
+    unsafe fn next_of_phase(&mut self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+        // SAFETY: the scan has an open table and a registered snapshot, and the slot has the row type of its caller.
+        unsafe {
+            let (table, snapshot) = ((*self.scan).rs_rd, (*self.scan).rs_snapshot);
+            match &mut self.phase {
+                Phase::HeapPart => self.next_of_heap_part(slot),
+                Phase::Sorted(rows) => rows.any(|mut at| internals::fetch_stored(table, &raw mut at, snapshot, slot)),
+                Phase::Cold(cold) => cold.next(slot).or_raise().is_some(),
+                Phase::Search(search) => search.next_into(slot).or_raise(),
+                Phase::Start | Phase::Done => false,
+            }
+        }
+    }
+
+    unsafe fn cold_rows(&self, slot: *mut pg_sys::TupleTableSlot) -> Phase {
+        // SAFETY: the scan has an open table, and its memory context outlives this state.
+        unsafe {
+            let (table, context) = ((*self.scan).rs_rd, pg_sys::GetMemoryChunkContext(self.scan.cast()));
+            let request = Request {
+                descriptor: (*slot).tts_tupleDescriptor,
+                needs: &|_| true,
+                conditions: &[],
+                parameters: null_mut(),
+                snapshot: (*self.scan).rs_snapshot,
+                ignores_isolation: true,
+                nested: Nested { view: self.view.clone(), ..Nested::default() },
+            };
+            match Lake::of(table).or_raise() {
+                Some(lake) if is_search(request.snapshot) => {
+                    // The last row of the heap part may have left a writer to wait for.
+                    let dirty = &mut *request.snapshot;
+                    (dirty.xmin, dirty.xmax) = (pg_sys::InvalidTransactionId, pg_sys::InvalidTransactionId);
+                    Phase::Search(RowSearch::open((table, &lake), &[], context))
+                }
+                Some(lake) if self.order == Order::ByTime => Phase::Cold(ColdScan::by_time(&lake, &request, context)),
+                Some(lake) => Phase::Cold(ColdScan::open(&lake, &request, context)),
+                None if self.order == Order::HeapPartFirst => Phase::Done,
+                None => Phase::HeapPart,
+            }
+        }
+    }
+
+    unsafe fn heap_part_by_time(&self, slot: *mut pg_sys::TupleTableSlot) -> Phase {
+        // SAFETY: the scan has an open table, whose time column has the same number and type in the slot.
+        unsafe {
+            let time = Lake::of((*self.scan).rs_rd).or_raise().and_then(|lake| lake.upper_bound);
+            let Some((column, ty)) = time.and_then(|time| Some((time.key, KeyType::of(time.ty())?))) else {
+                return Phase::HeapPart;
+            };
+            let mut rows = Vec::new();
+            while self.next_of_heap_part(slot) {
+                interrupts::serve();
+                let time = sort_keys::value_of(slot, column).map_or(i64::MAX, |time| ty.key(Some(time)));
+                rows.push((time, (*slot).tts_tid));
+            }
+            rows.sort_by_key(|(time, _)| *time);
+            Phase::Sorted(rows.into_iter().map(|(_, at)| at).collect::<Vec<_>>().into_iter())
+        }
+    }
+}
+
+/// Only a subscription scans with a dirty snapshot, when it looks for the row to change.
+unsafe fn is_search(snapshot: pg_sys::Snapshot) -> bool {
+    // SAFETY: the snapshot is valid.
+    unsafe { (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn begin(
+    table: pg_sys::Relation,
+    snapshot: pg_sys::Snapshot,
+    key_count: i32,
+    keys: *mut pg_sys::ScanKeyData,
+    parallel: pg_sys::ParallelTableScanDesc,
+    flags: u32,
+) -> pg_sys::TableScanDesc {
+    use pg_sys::ScanOptions::{SO_TYPE_BITMAPSCAN, SO_TYPE_SAMPLESCAN, SO_TYPE_SEQSCAN, SO_TYPE_TIDRANGESCAN};
+    // SAFETY: the arguments are those of the callback, and a sequential scan has a snapshot.
+    unsafe {
+        let begin = || pg_sys::heap_beginscan(table, snapshot, key_count, keys, parallel, flags);
+        let is_by_blocks = flags & (SO_TYPE_SAMPLESCAN | SO_TYPE_TIDRANGESCAN) != 0;
+        let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0 && !compat::BEGINS_BITMAP_SCANS_AT_START;
+        if is_by_blocks || (is_by_bitmap && !verification::is_permitted((*table).rd_id, snapshot)) {
+            verification::refuse((*table).rd_id);
+        }
+        // Index builds, VACUUM FULL, CLUSTER, ANALYZE and the widening of a column work on the heap part.
+        if flags & SO_TYPE_SEQSCAN == 0
+            || !parallel.is_null()
+            || table_changes::of((*table).rd_id).contains(&Change::Widened)
+            || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY
+        {
+            return begin();
+        }
+        let Some(lake) = Lake::of(table).or_raise() else { return begin() };
+        if key_count > 0 || !(is_search(snapshot) || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC) {
+            let message = format!("coldfront: cannot scan the cold rows of {} in this way", lake.cold.relation);
+            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Read the table with a query.").raise();
+        }
+        let view = match is_search(snapshot) {
+            true => lake.lock_rows().map(|()| View::default()),
+            false => View::new(Some(lake.delta), (*snapshot).curcid, false),
+        };
+        // Choosing the view can add rows to the heap part.
+        let (view, scan) = (view.or_raise(), begin());
+        let changes = table_changes::of(lake.table);
+        let adds_column = changes.iter().any(|change| matches!(change, Change::ColumnAdded(_)));
+        let order = match changes.iter().any(|change| matches!(change, Change::Rewritten(_))) {
+            true if adds_column && lake.upper_bound.is_some() => Order::ByTime,
+            true => Order::ColdRowsFirst,
+            false => Order::HeapPartFirst,
+        };
+        let state = State { scan, phase: Phase::Start, view, order };
+        let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(state);
+        SCANS.with_borrow_mut(|all| all.insert(scan, state));
+        scan
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn next(
+    scan: pg_sys::TableScanDesc,
+    direction: pg_sys::ScanDirection::Type,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> bool {
+    // SAFETY: `begin` has started the scan, and the slot has the row type that the caller expects.
+    unsafe {
+        // A parallel index build begins such a scan too, but continues it with heap's own routine.
+        if !(*scan).rs_parallel.is_null() && !verification::is_permitted_in_parallel((*(*scan).rs_rd).rd_id) {
+            verification::refuse((*(*scan).rs_rd).rd_id);
+        }
+        let Some(state) = State::of(scan) else { return next_in_heap(scan, direction, slot) };
+        assert_eq!(direction, pg_sys::ScanDirection::ForwardScanDirection, "cold rows are read forward");
+        while !state.next_of_phase(slot) {
+            let phase = match (&state.phase, state.order) {
+                (Phase::Done, _) => return false,
+                (Phase::Start, Order::HeapPartFirst) => Phase::HeapPart,
+                (Phase::Start, _) | (Phase::HeapPart, Order::HeapPartFirst) => state.cold_rows(slot),
+                (Phase::Cold(_), Order::ColdRowsFirst) => Phase::HeapPart,
+                (Phase::Cold(_), Order::ByTime) => state.heap_part_by_time(slot),
+                _ => Phase::Done,
+            };
+            rewrite::note_part((*(*scan).rs_rd).rd_id, matches!(phase, Phase::Cold(_)));
+            state.switch_to(phase);
+        }
+        true
+    }
+}
+
+unsafe fn next_in_heap(
+    scan: pg_sys::TableScanDesc,
+    direction: pg_sys::ScanDirection::Type,
+    slot: *mut pg_sys::TupleTableSlot,
+) -> bool {
+    // SAFETY: heap has started the scan.
+    unsafe {
+        while pg_sys::heap_getnextslot(scan, direction, slot) {
+            if !stand_ins::hide(slot, (*scan).rs_snapshot) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn rescan(
+    scan: pg_sys::TableScanDesc,
+    keys: *mut pg_sys::ScanKeyData,
+    sets_parameters: bool,
+    allows_strategy: bool,
+    allows_sync: bool,
+    allows_page_mode: bool,
+) {
+    // SAFETY: `begin` has started the scan.
+    unsafe {
+        if let Some(state) = State::of(scan) {
+            state.switch_to(Phase::Start);
+        }
+        pg_sys::heap_rescan(scan, keys, sets_parameters, allows_strategy, allows_sync, allows_page_mode);
+    }
+}
+
+#[pg_guard]
+pub unsafe extern "C-unwind" fn end(scan: pg_sys::TableScanDesc) {
+    // SAFETY: `begin` has started the scan, which is ended once.
+    unsafe {
+        if let Some(state) = State::of(scan) {
+            state.switch_to(Phase::Done);
+            SCANS.with_borrow_mut(|all| all.remove(&scan));
+        }
+        pg_sys::heap_endscan(scan);
+    }
+}

@@ -1,0 +1,238 @@
+//! Tracks the running statements that write to real tables, because the callbacks of an access method see only single rows.
+//!
+//! A large statement, and any statement on the write path `lake`, hands its rows to a bulk write. When the outermost statement ends, the tables on the write path `lake`
+//! are drained, which gives them one snapshot for each statement.
+
+use std::{cell::RefCell, rc::Rc};
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Relation},
+};
+
+use super::restored_rows::RestoredRows;
+use crate::{
+    catalog::table_changes,
+    convert::target::targets,
+    delta::{
+        self,
+        bulk::{self, Collector, Storage, consumers},
+    },
+    error::{OrRaise, Result},
+    gucs,
+    pg::{triggers, xact},
+    table::{
+        lake::{DUE, Lake},
+        system_columns::ctids,
+    },
+    txn::row_sender::{ModifyKind, WritePlan},
+};
+
+struct Running {
+    /// The address of the executor state or of the utility statement.
+    key: usize,
+    command: u32,
+    subxact: u32,
+    size: Size,
+    targets: Vec<Target>,
+    /// Set if the statement is the COPY of a restore.
+    restored: Option<Rc<RestoredRows>>,
+}
+
+/// How many rows a statement may hand to a bulk write.
+#[derive(Clone, Copy)]
+pub enum Size {
+    Uncollected,
+    OneRow,
+    Any,
+}
+
+/// One kind of change to one table.
+struct Target {
+    lake: Rc<Lake>,
+    kind: ModifyKind,
+    route: Route,
+}
+
+enum Route {
+    /// The numbers of rows that are still written directly, and of those that make the statement large after them.
+    Counting(u64, u64),
+    Collecting(Rc<RefCell<Collector>>),
+    Direct,
+}
+
+thread_local! {
+    /// The innermost statement comes last.
+    static RUNNING: RefCell<Vec<Running>> = const { RefCell::new(Vec::new()) };
+}
+
+pub fn is_running() -> bool {
+    RUNNING.with_borrow(|running| !running.is_empty())
+}
+
+/// Whether the innermost statement returns system columns of the rows that it writes.
+pub(super) fn returns_system_columns() -> bool {
+    RUNNING.with_borrow(|running| running.last().is_some_and(|it| matches!(it.size, Size::Uncollected)))
+}
+
+/// Begins to track COPY FROM.
+#[pg_guard]
+pub extern "C-unwind" fn begin_load(key: usize, is_restore: bool) {
+    // SAFETY: a transaction is in progress.
+    begin(key, unsafe { pg_sys::GetCurrentCommandId(false) }, Size::Any);
+    RUNNING.with_borrow_mut(|all| all.last_mut().map(|running| running.restored = is_restore.then(Rc::default)));
+}
+
+/// Returns the receiver of cold rows if the running command is the COPY of a restore.
+pub(super) fn restored_rows(command: u32) -> Option<Rc<RestoredRows>> {
+    RUNNING.with_borrow(|all| all.last().filter(|running| running.command == command)?.restored.clone())
+}
+
+/// Lets the running COPY collect its rows although a direct load that was given up has used command IDs.
+pub fn restart_load() {
+    RUNNING.with_borrow_mut(|all| all.last_mut().map(|running| running.command = xact::writing_command()));
+}
+
+pub fn begin(key: usize, command: u32, size: Size) {
+    let running = Running { key, command, subxact: xact::current_subxact(), size, targets: Vec::new(), restored: None };
+    RUNNING.with_borrow_mut(|all| all.push(running));
+}
+
+/// Forgets the statements of an aborted subtransaction and its children. Zero stands for the whole transaction.
+pub fn forget_from(subxact: u32) {
+    RUNNING.with_borrow_mut(|all| all.retain(|running| running.subxact < subxact));
+    if subxact == 0 {
+        DUE.take();
+    }
+}
+
+/// Whether no trigger, index or DDL needs the rows of a change to be in the heap part. [`consumers`] may need them too.
+///
+/// # Safety
+/// The table is open.
+pub unsafe fn can_bypass_heap(table: Relation, kind: ModifyKind) -> bool {
+    // SAFETY: the table is open.
+    unsafe {
+        let has_triggers = triggers::of(table).is_some_and(|triggers| match kind {
+            ModifyKind::Insert => triggers.trig_insert_after_row,
+            ModifyKind::Update => triggers.trig_update_after_row,
+            ModifyKind::Delete => triggers.trig_delete_after_row,
+        });
+        !has_triggers
+            && (kind == ModifyKind::Delete || pg_sys::RelationGetIndexList(table).is_null())
+            && !table_changes::is_changing((*table).rd_id)
+    }
+}
+
+/// Returns the collector for the next row of a command, unless that row is written directly. With `is_large`, the statement
+/// has so many rows that it writes none directly.
+///
+/// # Safety
+/// `table` is open, and `lake` belongs to it.
+pub(super) unsafe fn collector(
+    (table, lake): (Relation, &Rc<Lake>),
+    kind: ModifyKind,
+    command: u32,
+    is_large: bool,
+) -> Result<Option<Rc<RefCell<Collector>>>> {
+    // SAFETY: the table is open.
+    let may_bypass =
+        || unsafe { can_bypass_heap(table, kind) } && consumers::permit_bypass(lake.table, kind, lake.is_on_path_lake);
+    RUNNING.with_borrow_mut(|all| {
+        let Some(running) = all.last_mut().filter(|running| running.command == command) else {
+            return Ok(None);
+        };
+        let known = running.targets.iter().position(|target| (target.lake.table, target.kind) == (lake.table, kind));
+        let at = known.unwrap_or_else(|| {
+            let route = match (running.size, gucs::bulk_rows()) {
+                (Size::Uncollected, _) => Route::Direct,
+                // Conflicts are detected through the heap part and the stubs.
+                _ if xact::is_serializable() => Route::Direct,
+                _ if lake.keeps_hot_rows && kind != ModifyKind::Delete => Route::Direct,
+                // Rows that are written directly would need a second snapshot.
+                _ if lake.is_on_path_lake => Route::Counting(0, 1),
+                (Size::Any, Some(rows)) => {
+                    Route::Counting(bulk::direct_rows(kind, rows), rows - bulk::direct_rows(kind, rows))
+                }
+                _ => Route::Direct,
+            };
+            running.targets.push(Target { lake: lake.clone(), kind, route });
+            running.targets.len() - 1
+        });
+        let route = &mut running.targets[at].route;
+        match route {
+            Route::Counting(direct @ 1.., _) if !is_large => *direct -= 1,
+            Route::Counting(direct, missing) if may_bypass() => {
+                // SAFETY: the table is open.
+                let columns = unsafe { targets(table, |_| true) }?;
+                let plan =
+                    WritePlan { table: lake.cold.table.clone(), relation: lake.cold.relation.clone(), kind, columns };
+                let storage = Storage {
+                    foreign_table: lake.foreign_table,
+                    delta: lake.delta,
+                    heap_part: lake.table,
+                    is_on_path_lake: lake.is_on_path_lake,
+                };
+                let collector = Collector::new(storage, plan, command, *direct + *missing);
+                *route = Route::Collecting(Rc::new(RefCell::new(collector)));
+            }
+            Route::Counting(..) => *route = Route::Direct,
+            Route::Collecting(_) | Route::Direct => {}
+        }
+        Ok(match route {
+            Route::Collecting(collector) if collector.borrow().is_open() => Some(collector.clone()),
+            _ => None,
+        })
+    })
+}
+
+/// Completes the bulk writes of a statement. Returns false if it is not tracked.
+#[pg_guard]
+pub extern "C-unwind" fn end(key: usize) -> bool {
+    let found =
+        RUNNING.with_borrow_mut(|all| all.iter().rposition(|running| running.key == key).map(|at| all.remove(at)));
+    let Some(running) = found else { return false };
+    if let Some(restored) = running.restored {
+        xact::with_snapshot(|| restored.finish(running.command)).or_raise();
+    }
+    for Target { lake, route, .. } in running.targets {
+        if let Route::Collecting(collector) = route {
+            let close = || collector.borrow().close();
+            xact::with_snapshot(close).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+        }
+    }
+    // An INSERT may have uploaded its files before it takes the lock that makes COMMIT drain the table.
+    DUE.with_borrow(Clone::clone).iter().try_for_each(|lake| lake.lock_as_sole_writer()).or_raise();
+    true
+}
+
+/// Drains the tables that the statements have written. One that is still in use waits for a later statement or for COMMIT.
+#[pg_guard]
+pub extern "C-unwind" fn drain_due() {
+    if is_running() {
+        return;
+    }
+    for lake in DUE.take().into_iter().filter(|lake| is_idle(lake.table)) {
+        xact::see_last_command();
+        let drain = || match delta::of(lake.foreign_table).filter(|delta| delta::has_rows(*delta)) {
+            Some(delta) => delta::drain_with_bulk_writes(lake.foreign_table, delta),
+            None => Ok(0),
+        };
+        xact::with_snapshot(drain).map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+        xact::see_last_command();
+    }
+}
+
+/// Whether a table exists, and no cursor, deferred trigger or `ctid` needs its heap part.
+fn is_idle(table: pg_sys::Oid) -> bool {
+    // SAFETY: the write has locked the table, which is open while its references are counted.
+    !table_changes::is_changing(table)
+        && !ctids::are_drains_postponed(table)
+        && unsafe {
+            pg_sys::RelationIdGetRelation(table).as_mut().is_some_and(|opened| {
+                let is_idle = opened.rd_refcnt == 1 && !pg_sys::AfterTriggerPendingOnRel(table);
+                pg_sys::RelationClose(opened);
+                is_idle
+            })
+        }
+}

@@ -1,0 +1,149 @@
+//! Enforces a unique index, which covers the heap part only, for cold rows too, by probing the lake for each new key.
+
+pub mod batches;
+pub mod conditions;
+mod filters;
+mod known;
+pub mod lake_state;
+pub mod probe;
+
+use std::{cell::Cell, ffi::c_char};
+
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, Datum, IndexUniqueCheck, ItemPointer, ItemPointerData, Relation},
+};
+
+use crate::{
+    catalog::real_tables,
+    engine::rowid,
+    error::OrRaise,
+    pg::xact,
+    table::{access::cold_row::is_visible, index_key::Key, lake::Lake, originals::original},
+};
+use lake_state::LakeState;
+
+thread_local! {
+    /// The row that the last write created, if it was an UPDATE that kept all keys.
+    static UNCHANGED: Cell<Option<(pg_sys::Oid, u64)>> = const { Cell::new(None) };
+    /// The state of the lake in which the last check for a duplicate began.
+    static CHECKED: Cell<LakeState> = const { Cell::new(LakeState::UNKNOWN) };
+}
+
+/// Records that a new version of a row has the keys of the old one, so that no cold row can have them.
+pub fn note_unchanged(table: pg_sys::Oid, at: ItemPointerData) {
+    UNCHANGED.set(Some((table, rowid::of_delta(at))));
+}
+
+/// Forgets the last write, before the next one.
+pub fn forget_unchanged() {
+    UNCHANGED.set(None);
+}
+
+/// Whether no cold row has a key. Unless `is_tentative` is set, it waits for a transaction that is removing such a row. With
+/// `is_repeat`, it looks only if the lake has changed since the last call, and does not wait either: the row that it finds
+/// had no writer when it was drained during this statement, and a later writer may be waiting for our index entry.
+#[pg_guard]
+unsafe extern "C-unwind" fn is_free(
+    table: Relation,
+    index: Relation,
+    values: *mut Datum,
+    nulls: *mut bool,
+    is_tentative: bool,
+    is_repeat: bool,
+) -> bool {
+    // SAFETY: both relations are open, and the arrays have an entry for each column of the index.
+    unsafe {
+        let form = &*(*index).rd_index;
+        let values: Vec<_> =
+            (0..form.indnkeyatts as usize).map(|at| (!*nulls.add(at)).then(|| *values.add(at))).collect();
+        let is_distinct = !form.indnullsnotdistinct && values.contains(&None);
+        let Some(lake) = Lake::of(table).or_raise().filter(|_| !is_distinct) else { return true };
+        let key = Key { table, index, values };
+        if key.is_beyond(&lake).or_raise() {
+            CHECKED.set(LakeState::UNKNOWN);
+            return true;
+        }
+        loop {
+            let state = LakeState::of(&lake).or_raise();
+            if CHECKED.replace(state) == state && is_repeat {
+                return true;
+            }
+            let mut dirty =
+                pg_sys::SnapshotData { snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY, ..Default::default() };
+            let rows = probe::rows(&lake, &key, state, false).or_raise();
+            let is_taken = rows.into_iter().any(|id| is_visible(&lake, id, &raw mut dirty));
+            if is_taken && dirty.xmax != pg_sys::InvalidTransactionId && !is_tentative && !is_repeat {
+                xact::wait_for(dirty.xmax);
+            } else if !is_taken || LakeState::of(&lake).or_raise() == state {
+                return !is_taken;
+            }
+            // The writer has ended, or a drain has removed the row and its tombstone since the probe.
+            CHECKED.set(LakeState::UNKNOWN);
+        }
+    }
+}
+
+/// Inserts into a unique index. A drain can move a duplicate between the first probe and the insertion, so the probe is
+/// repeated. The first one makes the statement wait before it has an entry for which others would wait.
+#[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
+pub unsafe extern "C-unwind" fn insert(
+    index: Relation,
+    values: *mut Datum,
+    nulls: *mut bool,
+    at: ItemPointer,
+    table: Relation,
+    check: IndexUniqueCheck::Type,
+    is_unchanged: bool,
+    info: *mut pg_sys::IndexInfo,
+) -> bool {
+    // SAFETY: the arguments are those of the callback, and no value here has a destructor.
+    unsafe {
+        // `is_unchanged` is only a hint. A row with a deferred check may be a duplicate already.
+        let keeps_key = UNCHANGED.get() == Some(((*table).rd_id, rowid::of_delta(*at)))
+            && (*(*index).rd_index).indimmediate
+            && (*info).ii_Predicate.is_null()
+            && (*info).ii_Expressions.is_null();
+        // PostgreSQL checks a key WITHOUT OVERLAPS like an exclusion constraint, by a search after the insertion.
+        let is_checked_here = check != IndexUniqueCheck::UNIQUE_CHECK_NO && !(*(*index).rd_index).indisexclusion;
+        // The last scan of a concurrent build inserts existing rows, which a drain may have copied to the lake meanwhile.
+        let probes = is_checked_here && real_tables::is_real(table) && !keeps_key && !(*info).ii_Concurrent;
+        let is_tentative = check == IndexUniqueCheck::UNIQUE_CHECK_PARTIAL;
+        let probe = |is_repeat| {
+            let is_unique = !probes || is_free(table, index, values, nulls, is_tentative, is_repeat);
+            if !is_unique && !is_tentative {
+                report_duplicate(table, index, values, nulls);
+            }
+            is_unique
+        };
+        let was_unique = probe(false);
+        original!(index, aminsert(index, values, nulls, at, table, check, is_unchanged, info))
+            & was_unique
+            & probe(true)
+    }
+}
+
+/// Raises the B-tree's error for a duplicate. pgrx cannot set the fields that name the constraint.
+unsafe fn report_duplicate(table: Relation, index: Relation, values: *mut Datum, nulls: *mut bool) {
+    unsafe extern "C-unwind" {
+        fn errstart(level: i32, domain: *const c_char) -> bool;
+        fn errcode(code: i32) -> i32;
+        fn errmsg(format: *const c_char, ...) -> i32;
+        fn errdetail(format: *const c_char, ...) -> i32;
+        fn errtableconstraint(table: Relation, name: *const c_char) -> i32;
+        fn errfinish(file: *const c_char, line: i32, function: *const c_char);
+        fn BuildIndexValueDescription(index: Relation, values: *mut Datum, nulls: *mut bool) -> *mut c_char;
+    }
+    // SAFETY: this is the sequence of calls that `ereport` makes, and each format has its arguments.
+    unsafe {
+        let (name, key) = ((*(*index).rd_rel).relname.data.as_ptr(), BuildIndexValueDescription(index, values, nulls));
+        errstart(pg_sys::PGERROR as i32, c"postgres".as_ptr());
+        errcode(pgrx::PgSqlErrorCode::ERRCODE_UNIQUE_VIOLATION as i32);
+        errmsg(c"duplicate key value violates unique constraint \"%s\"".as_ptr(), name);
+        if !key.is_null() {
+            errdetail(c"Key %s already exists.".as_ptr(), key);
+        }
+        errtableconstraint(table, name);
+        errfinish(c"keys.rs".as_ptr(), line!() as i32, c"report_duplicate".as_ptr());
+    }
+}

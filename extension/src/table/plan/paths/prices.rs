@@ -1,0 +1,269 @@
+//! What the ways of reading cold rows cost, in the units of PostgreSQL's planner (`docs/internals/plans.md`).
+//!
+//! One unit stands for about 5 µs, which is what it means for a cached heap. The constants were fitted with
+//! `make bench WHAT=plans`. No result depends on them, and nothing here asks the engine.
+
+use std::{cell::RefCell, rc::Rc};
+
+use pgrx::pg_sys::{self, Node, NodeTag as Tag, PlannerInfo, RelOptInfo};
+
+use super::statistics;
+use crate::{
+    fdw::{QUERY_COST, estimate},
+    pg::{catalog, node},
+    table::{
+        indexes::{description::Indexes, observations},
+        lake::Lake,
+        scan::comparisons::{self, attributes},
+    },
+};
+
+const US_PER_UNIT: f64 = 5.0;
+
+/// A round trip to an index, and a key that shares one with others.
+pub const SEEK_COST: f64 = 10.0;
+pub const BATCHED_KEY_COST: f64 = 1.0;
+/// A row from an index entry or a row copy.
+pub const COPIED_ROW_COST: f64 = 0.27;
+/// A position in a posting list, and in an entry of its own.
+pub const POSTING_COST: f64 = 0.005;
+pub const ENTRY_COST: f64 = 0.025;
+/// A Parquet page of one column, and each byte of the width of that column.
+const PAGE_COST: f64 = 8.0;
+const PAGE_BYTE_COST: f64 = 0.4;
+const PAGE_ROWS: f64 = 2048.0;
+
+/// A value that a query reads, and each of its bytes.
+pub const READ_COST: f64 = 0.0005;
+const READ_BYTE_COST: f64 = 0.00005;
+/// A condition that is more than a comparison, for each row that the engine tests.
+const ENGINE_TEST_COST: f64 = 0.01;
+/// A row that the engine joins, aggregates or sorts.
+pub const ENGINE_ROW_COST: f64 = 0.003;
+/// A row that passes between the engine and PostgreSQL, and each of its values.
+pub const ROW_COST: f64 = 0.04;
+const VALUE_COST: f64 = 0.005;
+/// Each byte of a value that PostgreSQL has to parse, such as `jsonb` or an array.
+const PARSED_BYTE_COST: f64 = 0.004;
+
+/// A query reads whole row groups, which have up to this many rows. Archived partitions have files of their own, of which
+/// there are usually at least the second number.
+const GROUP_ROWS: f64 = 250_000.0;
+const PARTITIONS: f64 = 10.0;
+/// The engine has this many requests to the store under way.
+const CONCURRENT_REQUESTS: f64 = 64.0;
+/// With this correlation, the bounds of the files and row groups separate the values of a column.
+const CLUSTERED: f32 = 0.9;
+/// Until the engine has reported otherwise, this many rows of a table are assumed to get copies.
+const COPIED_ROWS: f64 = 1_000_000.0;
+
+/// A column that the scan reads.
+struct Column {
+    attribute: i16,
+    /// The relation and the attribute under which `pg_statistic` describes it.
+    statistics: (pg_sys::Oid, i16),
+    bytes: f64,
+    is_parsed: bool,
+    is_clustered: bool,
+    /// The plan above the scan uses it.
+    is_output: bool,
+}
+
+impl Column {
+    fn conversion_cost(&self) -> f64 {
+        VALUE_COST + if self.is_parsed { self.bytes * PARSED_BYTE_COST } else { 0.0 }
+    }
+}
+
+/// The prices for one scan of a real table.
+pub struct Prices {
+    pub root: *mut PlannerInfo,
+    pub rel: *mut RelOptInfo,
+    pub indexes: Option<Rc<Indexes>>,
+    pub cold_rows: f64,
+    group_rows: f64,
+    columns: Vec<Column>,
+    /// The share of the rows that an index has to fetch from Parquet pages.
+    uncopied: f64,
+    /// The cost of waiting for the store once, weighted by how often that has been necessary.
+    wait: f64,
+    /// The alternatives of a scan ask for the same selectivities again and again.
+    shares: RefCell<Vec<(Vec<*mut Node>, f64)>>,
+}
+
+impl Prices {
+    /// # Safety
+    /// `rel` scans the table of `lake`, and the result does not outlive the planner's state.
+    pub unsafe fn new(root: *mut PlannerInfo, rel: *mut RelOptInfo, lake: &Lake) -> Self {
+        let indexes = Indexes::of(lake);
+        // SAFETY: the planner's nodes are only read, and the lookups accept any attribute.
+        unsafe {
+            let outputs = attributes((*(*rel).reltarget).exprs.cast(), (*rel).relid);
+            let tested =
+                attributes(pg_sys::extract_actual_clauses((*rel).baserestrictinfo, false).cast(), (*rel).relid);
+            // Zero stands for the whole row, and a statement that needs the `ctid` changes or locks whole rows.
+            let needs_all = outputs.first().is_some_and(|attribute| *attribute <= 0);
+            let column = |attribute: i16| {
+                let is_output = needs_all || outputs.contains(&attribute);
+                let stored =
+                    indexes.as_ref()?.column(attribute).filter(|_| is_output || tested.contains(&attribute))?;
+                let bytes = match pg_sys::get_attavgwidth(lake.foreign_table, stored.foreign_attribute) {
+                    0 => pg_sys::get_typavgwidth(pg_sys::get_atttype(lake.table, attribute), stored.typmod),
+                    known => known,
+                };
+                let statistics = (lake.foreign_table, stored.foreign_attribute);
+                let is_clustered = lake.upper_bound.is_some_and(|cutoff| cutoff.key == attribute)
+                    || catalog::statistic_numbers(statistics, pg_sys::STATISTIC_KIND_CORRELATION)
+                        .iter()
+                        .any(|it| it.abs() >= CLUSTERED);
+                Some(Column {
+                    attribute,
+                    bytes: bytes.into(),
+                    is_parsed: stored.is_parsed(),
+                    statistics,
+                    is_clustered,
+                    is_output,
+                })
+            };
+            let columns = (1..=(*rel).max_attr).filter_map(column).collect();
+            let counted = lake.keeps_hot_rows.then(|| estimate::table_rows(&lake.cold.table)).flatten();
+            let (cold_rows, cache) = (counted.unwrap_or((*rel).tuples).max(1.0), observations::cache(lake.table));
+            let copied = cache.map_or(COPIED_ROWS / cold_rows, |it| f64::from(it.copied_percent) / 100.0);
+            let wait = cache.map_or(0.0, |it| f64::from(it.latency_us) / US_PER_UNIT);
+            let uncopied = (1.0 - copied).max(0.0);
+            let group_rows = GROUP_ROWS.min(if lake.cutoff.is_some() { cold_rows / PARTITIONS } else { cold_rows });
+            Self { root, rel, indexes, cold_rows, group_rows, columns, uncopied, wait, shares: RefCell::default() }
+        }
+    }
+
+    pub fn relid(&self) -> pg_sys::Index {
+        // SAFETY: the relation outlives this value.
+        unsafe { (*self.rel).relid }
+    }
+
+    /// Returns the share of the cold rows that satisfy conditions.
+    ///
+    /// # Safety
+    /// The conditions are expressions on the relation. That holds for the other methods too.
+    pub unsafe fn share(&self, conditions: &[*mut Node]) -> f64 {
+        let known = self.shares.borrow().iter().find(|(own, _)| own == conditions).map(|(_, share)| *share);
+        known.or(conditions.is_empty().then_some(1.0)).unwrap_or_else(|| {
+            // SAFETY: the conditions are expressions on the relation.
+            let share = unsafe { statistics::cold_share(self.root, self.relid(), conditions) };
+            self.shares.borrow_mut().push((conditions.to_vec(), share));
+            share
+        })
+    }
+
+    pub fn is_clustered(&self, attribute: i16) -> bool {
+        self.columns.iter().any(|column| column.attribute == attribute && column.is_clustered)
+    }
+
+    /// Returns the share of the rows that a key of a join finds, if an average value of the column has the share `average`.
+    ///
+    /// PostgreSQL assumes that all values are equally likely to be asked for. If they were asked for as often as they occur,
+    /// a skewed column would give far more rows. The truth lies between, and an underestimate costs more.
+    pub fn share_of_key(&self, attribute: i16, average: f64) -> f64 {
+        let Some(column) = self.columns.iter().find(|column| column.attribute == attribute) else { return average };
+        let frequencies = catalog::statistic_numbers(column.statistics, pg_sys::STATISTIC_KIND_MCV);
+        let by_occurrence: f32 = frequencies.iter().map(|frequency| frequency * frequency).sum();
+        average.max((average * f64::from(by_occurrence)).sqrt())
+    }
+
+    /// Whether the scan reads no other columns than these.
+    pub fn reads_only(&self, attributes: &[i32]) -> bool {
+        self.columns.iter().all(|column| attributes.contains(&column.attribute.into()))
+    }
+
+    /// Returns the number of rows among which the matches of conditions are scattered. A query reads those, because it can
+    /// prune only by comparisons of clustered columns.
+    ///
+    /// # Safety
+    /// As for [`Self::share`].
+    pub unsafe fn span(&self, conditions: &[*mut Node]) -> f64 {
+        // SAFETY: the conditions are expressions on the relation.
+        unsafe {
+            let prunes = |condition: &*mut Node| {
+                comparisons::equality(*condition, self.relid()).is_some_and(|comparison| {
+                    self.is_clustered(comparison.attribute) && !pg_sys::contain_leaked_vars(*condition)
+                })
+            };
+            self.cold_rows * self.share(&Vec::from_iter(conditions.iter().copied().filter(prunes)))
+        }
+    }
+
+    /// The cost of a row that the scan `Iceberg Table` receives. It also needs the columns of its conditions.
+    pub fn received_row(&self) -> f64 {
+        ROW_COST + self.columns.iter().map(Column::conversion_cost).sum::<f64>()
+    }
+
+    /// The cost of a row that a pushed-down query returns.
+    pub fn returned_row(&self) -> f64 {
+        ROW_COST / 2.0 + self.columns.iter().filter(|it| it.is_output).map(Column::conversion_cost).sum::<f64>()
+    }
+
+    /// The cost of evaluating conditions for one row in PostgreSQL.
+    ///
+    /// # Safety
+    /// As for [`Self::share`].
+    pub unsafe fn test(&self, conditions: &[*mut Node]) -> f64 {
+        let mut cost = pg_sys::QualCost::default();
+        // SAFETY: the conditions are expressions.
+        unsafe { pg_sys::cost_qual_eval(&raw mut cost, node::list(conditions.iter().copied()), self.root) };
+        cost.per_tuple
+    }
+
+    /// The cost of fetching `rows` rows by their positions, if they are scattered among `span` rows. It includes
+    /// [`Self::received_row`].
+    pub fn fetch(&self, rows: f64, span: f64) -> f64 {
+        let all_pages = (span / PAGE_ROWS).max(1.0);
+        let pages = self.uncopied * all_pages * (1.0 - (-rows / all_pages).exp());
+        let decoding: f64 = self.columns.iter().map(|column| PAGE_COST + column.bytes * PAGE_BYTE_COST).sum();
+        rows * (COPIED_ROW_COST + self.received_row()) + pages * decoding + self.waiting(pages)
+    }
+
+    /// The cost of requesting this many pages or chunks of each column.
+    fn waiting(&self, pieces: f64) -> f64 {
+        self.wait * (pieces.min(1.0) + pieces * self.columns.len() as f64 / CONCURRENT_REQUESTS)
+    }
+
+    /// The cost of a query that finds the matches of conditions, and stops after a `fraction` of them. It does not include
+    /// what happens to the matches.
+    ///
+    /// # Safety
+    /// As for [`Self::share`].
+    pub unsafe fn query(&self, conditions: &[*mut Node], fraction: f64) -> f64 {
+        // SAFETY: the conditions are expressions on the relation.
+        unsafe {
+            // One thread reads each row group, so a single one takes as long as two.
+            let read = (self.span(conditions) * fraction).max(2.0 * self.group_rows).min(self.cold_rows);
+            let reading: f64 = self.columns.iter().map(|column| READ_COST + column.bytes * READ_BYTE_COST).sum();
+            let (plain, complex): (Vec<_>, Vec<_>) =
+                conditions.iter().partition(|it| !pg_sys::contain_leaked_vars(**it));
+            let testing = match complex.iter().any(|it| stays_in_postgres(*it)) {
+                true => self.received_row() + self.test(&complex),
+                false => complex.len() as f64 * ENGINE_TEST_COST,
+            };
+            let tested = if complex.is_empty() { 0.0 } else { self.cold_rows * self.share(&plain) * fraction };
+            QUERY_COST + read * reading + tested * testing + self.waiting(read / self.group_rows)
+        }
+    }
+}
+
+/// Guesses whether a condition cannot be pushed down, because translating it would take longer than a short statement runs.
+/// The engine has neither text search nor the functions of users and extensions.
+unsafe fn stays_in_postgres(condition: *mut Node) -> bool {
+    // SAFETY: each cast follows a check of the tag.
+    let visit = &mut |found: *mut Node, _| unsafe {
+        let (callee, arguments) = match (*found).type_ {
+            Tag::T_OpExpr => ((*found.cast::<pg_sys::OpExpr>()).opno, (*found.cast::<pg_sys::OpExpr>()).args),
+            Tag::T_FuncExpr => ((*found.cast::<pg_sys::FuncExpr>()).funcid, (*found.cast::<pg_sys::FuncExpr>()).args),
+            _ => return node::Step::Into,
+        };
+        let is_search = node::members::<Node>(arguments).iter().any(|it| pg_sys::exprType(*it) == pg_sys::TSQUERYOID);
+        let is_unknown = is_search || callee.to_u32() >= pg_sys::FirstNormalObjectId;
+        if is_unknown && pg_sys::contain_var_clause(found) { node::Step::Found } else { node::Step::Into }
+    };
+    // SAFETY: the condition is an expression.
+    unsafe { node::walk(condition, visit) }
+}

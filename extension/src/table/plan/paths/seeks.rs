@@ -1,0 +1,366 @@
+//! Compares the indexes through which a scan could read its cold rows with each other, and with a query.
+
+use pgrx::pg_sys::{self, Node, NodeTag as Tag};
+
+use super::{
+    bitmaps,
+    prices::{BATCHED_KEY_COST, COPIED_ROW_COST, ENGINE_ROW_COST, Prices, SEEK_COST},
+    ranges::{self, Ranges, summarizes},
+};
+use crate::{
+    fdw::QUERY_COST,
+    gucs::{self, indexes::ForcedPlan},
+    pg::{expressions, node},
+    table::{
+        indexes::description::{ColdIndex, Indexes},
+        lake::Lake,
+        scan::{comparisons, custom_scan::SeekPlan, sort_keys::SortKey},
+    },
+};
+
+/// The assumed value of a LIMIT that is a parameter.
+pub const UNKNOWN_LIMIT: f64 = 24.0;
+/// The first request of a scan that needs all its rows asks for between these numbers of them.
+const FIRST_ROWS: [f64; 2] = [500.0, 4000.0];
+/// A scan does not give up its index before it has found this many rows, nor before this many times its estimate.
+const ROWS_MAX_MIN: f64 = 128.0;
+const ESTIMATE_MARGIN: f64 = 2.0;
+/// A bitmap counts its rows before it fetches any, so it loses little if they are many. If their number is a guess, there is
+/// a good chance that they are very few, and only this share of their cost counts.
+const GUESS_WEIGHT: f64 = 0.25;
+/// A discarded row saves this share of the cost of a received one.
+const UNPARSED_SAVING: f64 = 0.7;
+/// A page also tries a bitmap if it expects to discard this many rows.
+const DISCARDED_ROWS: f64 = 100.0;
+
+pub struct Scan<'a> {
+    pub prices: &'a Prices,
+    pub conditions: &'a [*mut Node],
+    pub order: &'a [SortKey],
+    pub is_joined: bool,
+}
+
+/// A way to read the cold rows through indexes.
+pub struct Seek {
+    pub plan: SeekPlan,
+    /// The cost of the rows that the query is expected to need.
+    pub cost: f64,
+    /// The scan can stop when the query has enough rows.
+    pub is_page: bool,
+    /// The engine has recently declined a request, so a query will probably have to help.
+    pub lacks_files: bool,
+    /// The number of rows that are expected to be fetched.
+    fetched: f64,
+    /// The share of them that become tuples.
+    kept: f64,
+}
+
+/// Returns the plan for a scan that names one row by the key of an index.
+pub fn of_lookup(lake: &Lake, index: pg_sys::Oid) -> Option<SeekPlan> {
+    gucs::indexes::serve_scans().then(|| Indexes::of(lake))??.find(index, 0)?;
+    Some(plan_for_ranges((index.to_u32(), 0)))
+}
+
+/// The limits suit a small table whose rows have copies.
+fn plan_for_ranges((index, variant): (u32, u8)) -> SeekPlan {
+    let (first_rows, rows_max) = (FIRST_ROWS[0] as u32, (QUERY_COST / COPIED_ROW_COST) as u32);
+    SeekPlan { index, variant, first_rows, rows_max, bitmap: None, reads_ranges: true, discards_rows: false }
+}
+
+/// A cheap test of whether an index could serve a range table entry of a query that has not been planned.
+///
+/// # Safety
+/// The query is valid, and is the statement or a part of it.
+pub unsafe fn may_fit(lake: &Lake, statement: &pg_sys::Query, query: &pg_sys::Query, relid: i32) -> bool {
+    let Some(indexes) = Indexes::of(lake).filter(|indexes| !indexes.all.is_empty()) else { return false };
+    // SAFETY: the query is only read, and the cast follows a check of the tag.
+    unsafe {
+        let has_first_column = |tree: *mut Node| {
+            node::walk(tree, &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+                Some(var)
+                    if ((*var).varno, (*var).varlevelsup) == (relid, depth) && indexes.begin_with((*var).varattno) =>
+                {
+                    node::Step::Found
+                }
+                _ => node::Step::Into,
+            })
+        };
+        let is_restricted = |it: &pg_sys::Query| {
+            !it.limitCount.is_null() || it.jointree.as_ref().is_some_and(|from| !from.quals.is_null())
+        };
+        let may_be_min_or_max = query.hasAggs && query.groupClause.is_null();
+        let is_page = !query.limitCount.is_null() && !query.sortClause.is_null() && !query.hasAggs;
+        // The conditions on a view are those of another query.
+        let may_be_restricted_outside = !std::ptr::eq(statement, query) && is_restricted(statement);
+        has_first_column(query.jointree.cast())
+            || ((is_page || may_be_min_or_max || may_be_restricted_outside)
+                && has_first_column(query.targetList.cast()))
+    }
+}
+
+impl Scan<'_> {
+    /// Returns the cheapest use of indexes, if that is cheaper than a query.
+    ///
+    /// # Safety
+    /// The conditions are repeatable, and belong to the relation. That holds for the other methods too.
+    pub unsafe fn choose(&self) -> Option<Seek> {
+        gucs::indexes::serve_scans().then_some(())?;
+        // SAFETY: the planner's nodes are only read.
+        unsafe {
+            let indexes = ranges::usable_indexes(self.prices, &[]).into_iter().filter(|(index, _)| !index.is_gin());
+            let by_cost = |a: &Seek, b: &Seek| a.cost.total_cmp(&b.cost).then(b.is_page.cmp(&a.is_page));
+            let single = indexes.filter_map(|(index, info)| self.of_ranges(index, info)).min_by(by_cost);
+            let may_gain =
+                single.as_ref().is_none_or(|it| it.cost > 3.0 * SEEK_COST) && self.order.iter().all(SortKey::is_column);
+            let bitmap =
+                may_gain.then(|| bitmaps::choose(self.prices, self.conditions, self.conditions.len())).flatten();
+            let combined = bitmap.as_ref().filter(|it| !it.is_one_search()).map(|it| self.of_bitmap(it));
+            let mut best = single.into_iter().chain(combined).min_by(by_cost)?;
+            (is_forced() || best.cost < QUERY_COST || best.cost < self.query_cost()).then_some(())?;
+            self.set_limits(&mut best, bitmap);
+            Some(best)
+        }
+    }
+
+    /// Decides after how many rows the scan changes its mind.
+    unsafe fn set_limits(&self, seek: &mut Seek, bitmap: Option<bitmaps::Candidate>) {
+        let (prices, [least, most]) = (self.prices, FIRST_ROWS);
+        // SAFETY: the conditions belong to the relation.
+        let (query, span, wanted) = unsafe {
+            // The query of a nested loop has many keys, and therefore prunes little by them.
+            let fixed = self.fixed_conditions();
+            (
+                prices.query(&fixed, if seek.is_page && self.follows_files() { self.matches().1 } else { 1.0 }),
+                prices.span(&fixed),
+                self.wanted_rows(),
+            )
+        };
+        // A scan that changes over once the index has cost as much as a query takes at most twice the best time.
+        let mut rows_max = ROWS_MAX_MIN;
+        while prices.fetch(rows_max, span)
+            - rows_max * prices.received_row() * if seek.is_page { UNPARSED_SAVING } else { 1.0 }
+            < query
+        {
+            rows_max *= 1.25;
+        }
+        let (plan, at_least_expected) = (&mut seek.plan, rows_max.max(ESTIMATE_MARGIN * seek.fetched));
+        plan.first_rows =
+            if seek.is_page { seek.fetched.ceil().min(most) } else { (2.0 * seek.fetched).clamp(least, most) } as u32;
+        plan.discards_rows = seek.kept < 0.5;
+        plan.rows_max = if is_forced() { u32::MAX } else { at_least_expected as u32 };
+        match &mut plan.bitmap {
+            Some((_, limit)) => *limit = if seek.is_page || is_forced() { u32::MAX } else { rows_max as u32 },
+            // The newest rows with a word are found by their time if it is common. If it is rare after all, that would read
+            // the whole table.
+            None if seek.is_page && wanted.is_some_and(|wanted| seek.fetched > wanted + DISCARDED_ROWS) => {
+                plan.bitmap = bitmap.filter(|it| it.is_guess).map(|it| (it.plan, seek.fetched as u32));
+            }
+            None => {}
+        }
+    }
+
+    /// Returns the conditions that are the same for all outer rows.
+    ///
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn fixed_conditions(&self) -> Vec<*mut Node> {
+        // SAFETY: the conditions are expressions of this query level.
+        let is_fixed = |condition: &*mut Node| unsafe {
+            let is_join = self.is_joined && pg_sys::NumRelids(self.prices.root, *condition) > 1;
+            !is_join && ((*self.prices.root).query_level == 1 || !expressions::comes_from_nodes(*condition))
+        };
+        self.conditions.iter().copied().filter(is_fixed).collect()
+    }
+
+    /// Returns the number of cold rows that match, and the fraction of them that the query needs.
+    ///
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn matches(&self) -> (f64, f64) {
+        // SAFETY: the conditions belong to the relation.
+        unsafe {
+            let rows = (self.prices.cold_rows * self.prices.share(self.conditions)).max(1.0);
+            (rows, self.wanted_rows().map_or(1.0, |wanted| (wanted / rows).min(1.0)))
+        }
+    }
+
+    /// Returns the cost of getting the rows that are needed from a query.
+    ///
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn query_cost(&self) -> f64 {
+        let prices = self.prices;
+        // SAFETY: the conditions belong to the relation.
+        unsafe {
+            let (rows, fraction) = self.matches();
+            let read = if self.follows_files() { fraction } else { 1.0 };
+            let sorting = if self.order.is_empty() { 0.0 } else { rows * read * ENGINE_ROW_COST };
+            // A sorted scan asks again for each larger batch of rows.
+            let queries = if self.order.is_empty() || self.wanted_rows().is_some() { 1.0 } else { 2.0 };
+            queries * prices.query(self.conditions, read) + sorting + rows * fraction * prices.received_row()
+        }
+    }
+
+    /// Whether the first rows of the scan are in few files.
+    fn follows_files(&self) -> bool {
+        self.order.first().is_none_or(|key| self.prices.is_clustered(key.attribute))
+    }
+
+    /// # Safety
+    /// As for [`Self::choose`].
+    pub unsafe fn is_repeated(&self) -> bool {
+        // SAFETY: the conditions are expressions.
+        self.is_joined || self.conditions.iter().any(|it| unsafe { expressions::comes_from_nodes(*it) })
+    }
+
+    /// Returns the number of rows after which the query will probably stop this scan.
+    unsafe fn wanted_rows(&self) -> Option<f64> {
+        // SAFETY: the planner's state has a query.
+        let (root, query) = unsafe { (&*self.prices.root, &*(*self.prices.root).parse) };
+        // Nothing tells how many rows a keyset from another relation skips. Equalities are not in this list.
+        // SAFETY: the list holds RestrictInfo nodes.
+        let is_filtered_by_join = unsafe {
+            node::members::<pg_sys::RestrictInfo>((*self.prices.rel).joininfo).iter().any(|it| (**it).is_pushed_down)
+        };
+        let needs_all = self.is_joined
+            || is_filtered_by_join
+            || summarizes(query)
+            || (self.order.is_empty() && !root.query_pathkeys.is_null());
+        match root.limit_tuples {
+            // SAFETY: the planner's state is valid.
+            _ if self.is_joined && unsafe { self.is_test_of_existence() } => Some(1.0),
+            _ if needs_all => None,
+            known @ 0.0.. => Some(known.max(1.0)),
+            _ if !query.limitCount.is_null() => Some(UNKNOWN_LIMIT),
+            _ => Some(root.tuple_fraction).filter(|rows| *rows >= 1.0),
+        }
+    }
+
+    unsafe fn of_ranges(&self, index: &ColdIndex, info: &pg_sys::IndexOptInfo) -> Option<Seek> {
+        let prices = self.prices;
+        // SAFETY: the conditions and the predicate belong to the relation, and `indexkeys` has an entry for each column.
+        unsafe {
+            let ranges = Ranges::new(prices, (index, info), self.conditions);
+            let direction = ranges.search.direction(&index.parts, self.order);
+            (direction.is_some() || self.order.iter().all(SortKey::is_column)).then_some(())?;
+            let wanted = direction.and(self.wanted_rows());
+            let others = Vec::from_iter(self.conditions.iter().copied().filter(|it| !ranges.applies(*it)));
+            if ranges.is_unbounded() {
+                // Nothing tells how many rows a keyset from subqueries skips if the index cannot apply it.
+                let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(*it));
+                (wanted.is_some() && !self.order.is_empty() && !has_keyset).then_some(())?;
+            }
+            let in_ranges = ranges.rows() * self.skew(index, &ranges);
+            // An index that is used has to be built and kept up to date, which most of a small table is not worth.
+            (wanted.is_some() || ranges.names_rows() || in_ranges < prices.cold_rows / 2.0 || is_forced())
+                .then_some(())?;
+            let fetched = wanted.map_or(in_ranges, |wanted| {
+                (wanted / prices.share(&others) + in_ranges * self.skipped_share(&others)).min(in_ranges)
+            });
+            let stored = std::slice::from_raw_parts(info.indexkeys, info.ncolumns as usize);
+            let fetching = match index.computed.is_none() && prices.reads_only(stored) {
+                true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
+                false => {
+                    let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
+                    prices.fetch(fetched, prices.span(&ranges.search.conditions) * passed)
+                }
+            };
+            let opening = if self.is_repeated() { BATCHED_KEY_COST } else { SEEK_COST };
+            Some(Seek {
+                plan: plan_for_ranges((index.oid.to_u32(), index.variant)),
+                cost: opening + fetching + fetched * prices.test(self.conditions)
+                    - self.unparsed(fetched, prices.share(&others)),
+                kept: prices.share(&others),
+                is_page: wanted.is_some(),
+                lacks_files: index.was_declined_recently(),
+                // A page that expects fewer rows than it wants should still get them with one request.
+                fetched: fetched.max(wanted.unwrap_or(1.0)),
+            })
+        }
+    }
+
+    /// Whether the relation alone is the inner side of a semi-join or an anti-join, which needs one row for each key.
+    unsafe fn is_test_of_existence(&self) -> bool {
+        // SAFETY: the list holds SpecialJoinInfo nodes, and a parent belongs to the same planner run.
+        unsafe {
+            let named = (*self.prices.rel).top_parent.as_ref().unwrap_or(&*self.prices.rel);
+            node::members::<pg_sys::SpecialJoinInfo>((*self.prices.root).join_info_list).into_iter().any(|join| {
+                [pg_sys::JoinType::JOIN_SEMI, pg_sys::JoinType::JOIN_ANTI].contains(&(*join).jointype)
+                    && pg_sys::bms_equal((*join).syn_righthand, named.relids)
+            })
+        }
+    }
+
+    /// Returns the share of the rows that a page passes before the first one can satisfy these conditions. Keys rise with the
+    /// time, so `WHERE time < x ORDER BY id DESC` begins with all rows after `x`.
+    unsafe fn skipped_share(&self, conditions: &[*mut Node]) -> f64 {
+        let prices = self.prices;
+        let Some(key) = self.order.first().filter(|key| prices.is_clustered(key.attribute)) else { return 0.0 };
+        let wanted = if key.is_descending {
+            [pg_sys::F_SCALARLTSEL, pg_sys::F_SCALARLESEL]
+        } else {
+            [pg_sys::F_SCALARGTSEL, pg_sys::F_SCALARGESEL]
+        };
+        // SAFETY: the conditions belong to the relation.
+        unsafe {
+            let is_start = |condition: &*mut Node| {
+                comparisons::equality(*condition, prices.relid()).is_some_and(|it| {
+                    prices.is_clustered(it.attribute) && wanted.contains(&pg_sys::get_oprrest(it.operator).to_u32())
+                })
+            };
+            1.0 - prices.share(&Vec::from_iter(conditions.iter().copied().filter(is_start)))
+        }
+    }
+
+    /// Returns by how much more than PostgreSQL's estimate a key of a join is expected to find in an index.
+    unsafe fn skew(&self, index: &ColdIndex, ranges: &Ranges) -> f64 {
+        let Some(first) = ranges.search.conditions.first().filter(|_| self.is_joined && !ranges.names_rows()) else {
+            return 1.0;
+        };
+        // SAFETY: the condition belongs to the relation.
+        let (is_fixed, average) = unsafe { (self.fixed_conditions().contains(first), self.prices.share(&[*first])) };
+        if is_fixed || average == 0.0 {
+            1.0
+        } else {
+            self.prices.share_of_key(index.parts[0].attribute, average) / average
+        }
+    }
+
+    /// Returns what it saves that a row which a condition or the LIMIT discards is not converted in full.
+    unsafe fn unparsed(&self, fetched: f64, kept: f64) -> f64 {
+        // SAFETY: the planner's state is valid.
+        let stored = unsafe { self.wanted_rows() }.unwrap_or(fetched).min(fetched * kept);
+        (fetched - stored) * UNPARSED_SAVING * self.prices.received_row()
+    }
+
+    unsafe fn of_bitmap(&self, bitmap: &bitmaps::Candidate) -> Seek {
+        let prices = self.prices;
+        // SAFETY: the conditions belong to the relation.
+        unsafe {
+            let wanted = self.wanted_rows().filter(|_| self.order.is_empty());
+            let fraction = if wanted.is_some() { self.matches().1 } else { 1.0 };
+            let fetched = bitmap.share * prices.cold_rows * fraction;
+            let rechecked =
+                Vec::from_iter(self.conditions.iter().copied().filter(|it| !bitmap.conditions.contains(it)));
+            let mut fetching = prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction)
+                + fetched * prices.test(&rechecked)
+                - self.unparsed(fetched, prices.share(&rechecked));
+            if bitmap.is_guess {
+                fetching = GUESS_WEIGHT * fetching.min(self.query_cost());
+            }
+            let plan = plan_for_ranges(bitmap.plan.first_index());
+            Seek {
+                plan: SeekPlan { bitmap: Some((bitmap.plan.clone(), 0)), reads_ranges: false, ..plan },
+                cost: bitmap.cost + SEEK_COST + fetching,
+                is_page: wanted.is_some(),
+                kept: prices.share(&rechecked),
+                lacks_files: bitmap.lacks_files,
+                fetched: fetched.max(wanted.unwrap_or(1.0)),
+            }
+        }
+    }
+}
+
+pub fn is_forced() -> bool {
+    gucs::indexes::forced_plan() == ForcedPlan::Index
+}

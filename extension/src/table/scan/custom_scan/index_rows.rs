@@ -1,0 +1,426 @@
+//! Reads the cold rows for the scan through indexes, in growing batches.
+//!
+//! It gives up if the engine declines a request, or if there are many more rows than the plan expects. The scan then runs a
+//! query, and skips the rows that it has returned already. In a nested loop, one query serves a whole batch of outer rows.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    rc::Rc,
+};
+
+use coldfront_core::index::seek::{Range, Seek};
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, Datum, ScanState},
+};
+
+use super::{
+    early_filter::EarlyFilter,
+    key_batches::KeyBatches,
+    plan::{Plan, SeekPlan},
+};
+use crate::{
+    engine::row_set::RowSet,
+    error::Result,
+    pg::{expressions, interrupts, memory, node},
+    table::{
+        indexes::{
+            bitmap::{Bitmap, Evaluation},
+            ranges,
+            reader::{Found, Reader, Rows},
+            search::{Operand, Search},
+        },
+        scan::{comparisons, sort_keys::Comparator},
+    },
+};
+
+const GROWTH: u32 = 4;
+/// The limits of one request.
+const ROWS_MAX: u32 = 8192;
+const RANGES_MAX: usize = 1024;
+const RANGE_POSITIONS_MAX: usize = 512;
+/// A scan that needs all its rows at once keeps at most this many replies, of about a megabyte each.
+const REPLIES_MAX: usize = 64;
+/// A position costs far less than a row, so a step of a bitmap may find this many times the rows that would be fetched.
+const POSITIONS_PER_ROW: u32 = 64;
+/// This limits the memory of a bitmap.
+const POSITIONS_MAX: u32 = 4 << 20;
+
+pub enum Step {
+    Row(u64),
+    End,
+    /// A query has to supply the rows, except for these.
+    GaveUp(RowSet),
+}
+
+/// The first rows of the ranges that the next rescans will probably ask for.
+#[derive(Default)]
+struct Prefetched {
+    rows: Rc<Rows>,
+    by_range: HashMap<(Vec<u8>, Vec<u8>), Found>,
+    uses: usize,
+}
+
+/// The compiled operands of the index conditions, sorted by their expressions.
+struct Operands(Vec<(*mut pg_sys::Node, *mut pg_sys::ExprState)>);
+
+impl Operands {
+    unsafe fn value(&self, node: &ScanState, operand: &Operand) -> Option<Datum> {
+        let at = self.0.binary_search_by_key(&operand.value, |(own, _)| *own).expect("each operand is compiled");
+        // SAFETY: the state was initialized for the node.
+        let (value, is_null) = unsafe { expressions::evaluate(self.0[at].1, node.ps.ps_ExprContext) };
+        (!is_null).then_some(value)
+    }
+}
+
+/// What the scans of a nested loop have found so far.
+#[derive(Default)]
+struct Totals {
+    scans: u64,
+    rows: u64,
+    /// One of them was stopped before the engine had sent its last row.
+    has_stopped_early: bool,
+}
+
+pub struct IndexRows {
+    pub reader: Reader,
+    /// The time of the queries that have taken the place of the index.
+    pub scanned_us: u64,
+    /// After it has given up, the only files that can have the remaining rows, if those are known.
+    pub files_to_scan: Vec<String>,
+    /// The conditions that all rows of the current scan are known to satisfy.
+    pub proven: Vec<*mut pg_sys::Node>,
+    planned: SeekPlan,
+    search: Search,
+    /// The bitmap of the plan, with the number of rows beyond which it is not used.
+    bitmap: Option<(Bitmap, u32)>,
+    operands: Operands,
+    /// Whether the search has to read backward, if the index has the order of the scan.
+    direction: Option<bool>,
+    /// Set if rows may have to be sorted.
+    sort: Option<Comparator>,
+    filter: Option<EarlyFilter>,
+    memory: pg_sys::MemoryContext,
+    prefetch_memory: Option<pg_sys::MemoryContext>,
+    prefetched: Prefetched,
+    totals: Totals,
+    /// The state of the current scan.
+    ranges: VecDeque<Range>,
+    pending: VecDeque<(Rc<Rows>, usize)>,
+    returned: Vec<u64>,
+    batch_rows: u32,
+    /// The files that the bitmap has left to a query.
+    uncovered: Vec<String>,
+}
+
+impl IndexRows {
+    /// # Safety
+    /// The node is initialized and has this plan, and the conditions are among its own.
+    pub unsafe fn new(
+        (node, plan): (&ScanState, &Plan),
+        planned: &SeekPlan,
+        mut reader: Reader,
+        conditions: &[*mut pg_sys::Node],
+    ) -> Self {
+        // SAFETY: the operands have neither columns nor subplans, and their states live as long as the executor.
+        unsafe {
+            let (parent, relid) = ((*node.ps.state).es_query_cxt, (*node.ps.plan.cast::<pg_sys::Scan>()).scanrelid);
+            PgMemoryContexts::For(parent).switch_to(|_| {
+                let parts = if planned.reads_ranges { &reader.index.parts[..] } else { &[] };
+                let search = Search::new(parts, relid, conditions);
+                let direction = search.direction(parts, &plan.order);
+                // A bitmap names its conditions by their positions, so it needs the whole list.
+                let bitmap = planned.bitmap.as_ref().filter(|_| plan.expressions(node).1 == conditions);
+                let bitmap =
+                    bitmap.and_then(|(it, rows)| Some((Bitmap::new(it, reader.indexes(), relid, conditions)?, *rows)));
+                let compile = |it: &Operand| pg_sys::ExecInitExpr(it.value.cast(), (&raw const node.ps).cast_mut());
+                let operands = search.operands().chain(bitmap.iter().flat_map(|(bitmap, _)| bitmap.operands()));
+                let mut operands: Vec<_> = operands.map(|it| (it.value, compile(it))).collect();
+                operands.sort_unstable();
+                let may_sort = direction.is_none() || (bitmap.is_some() && !plan.order.is_empty());
+                let filters = planned.discards_rows && plan.costly_condition.is_none();
+                let tested = if filters {
+                    comparisons::attributes(node::list(conditions.iter().copied()).cast(), relid)
+                } else {
+                    Vec::new()
+                };
+                if filters || may_sort {
+                    reader.defer_parsing(&Vec::from_iter(
+                        plan.order.iter().map(|key| key.attribute).chain(tested.clone()),
+                    ));
+                }
+                Self {
+                    filter: filters.then(|| EarlyFilter::new(node, conditions, tested)),
+                    operands: Operands(operands),
+                    reader,
+                    scanned_us: 0,
+                    files_to_scan: Vec::new(),
+                    proven: Vec::new(),
+                    planned: planned.clone(),
+                    search,
+                    bitmap,
+                    direction,
+                    sort: may_sort.then(|| Comparator::new(&plan.order, node.ps.state)),
+                    memory: memory::child_of(parent, c"coldfront index rows"),
+                    prefetch_memory: None,
+                    prefetched: Prefetched::default(),
+                    totals: Totals::default(),
+                    ranges: VecDeque::new(),
+                    pending: VecDeque::new(),
+                    returned: Vec::new(),
+                    batch_rows: 0,
+                    uncovered: Vec::new(),
+                }
+            })
+        }
+    }
+
+    fn request(&self, ranges: Vec<Range>, rows_max: u32, rows_per_range_max: u32) -> Seek {
+        let (is_backward, scanned_us) = (self.direction.unwrap_or_default(), self.scanned_us);
+        Seek { ranges, is_backward, rows_max, rows_per_range_max, scanned_us, ..Seek::default() }
+    }
+
+    /// Begins a scan with the current values of the parameters, or returns false if it gives up. With `needs_all`, it will
+    /// not give up later.
+    ///
+    /// # Safety
+    /// The node is running.
+    pub unsafe fn start(&mut self, node: &ScanState, batches: Option<&KeyBatches>, needs_all: bool) -> Result<bool> {
+        self.totals.has_stopped_early |= !self.ranges.is_empty();
+        self.reset();
+        // The rows of a reply are in no slot, which an expression would need.
+        let cannot_sort = self.sort.as_ref().is_some_and(Comparator::has_expressions);
+        let needs_all = needs_all || !self.reader.can_resume();
+        // SAFETY: a slot has its own copy of a row, so nothing refers to the last reply.
+        unsafe {
+            if cannot_sort || batches.is_some_and(|batches| self.is_query_cheaper(batches)) {
+                return Ok(false);
+            }
+            self.totals.scans += 1;
+            pg_sys::MemoryContextReset(self.memory);
+            let has_started = PgMemoryContexts::For(self.memory).switch_to(|_| -> Result<bool> {
+                Ok(self.start_bitmap(node, needs_all)? || self.start_ranges(node, batches, needs_all)?)
+            })?;
+            if !has_started {
+                self.ranges.clear();
+            }
+            Ok(has_started)
+        }
+    }
+
+    fn reset(&mut self) {
+        self.files_to_scan.clear();
+        self.uncovered.clear();
+        self.proven.clear();
+        self.ranges.clear();
+        self.pending.clear();
+        self.returned.clear();
+    }
+
+    /// Whether a nested loop has met so many rows that one query should serve the rest of its batch of outer rows.
+    unsafe fn is_query_cheaper(&self, batches: &KeyBatches) -> bool {
+        let (Totals { scans, rows, has_stopped_early }, rows_max) = (&self.totals, u64::from(self.planned.rows_max));
+        // A query would return all rows of each key, although the loop may want only the first.
+        if *has_stopped_early || *rows <= rows_max / 2 {
+            return false;
+        }
+        // The keys cost a query about as much as their first rows cost an index.
+        let further_rows_per_key = (*rows as f64 / *scans as f64 - 1.0).max(0.0);
+        let counts = self.reader.counts;
+        let rows_per_key = further_rows_per_key + counts.rows_from_pages as f64 / *rows as f64;
+        // SAFETY: the join is running its inner side.
+        unsafe { batches.has_current_rows() || batches.remaining_keys() as f64 * rows_per_key > rows_max as f64 }
+    }
+
+    unsafe fn start_bitmap(&mut self, node: &ScanState, needs_all: bool) -> Result<bool> {
+        let Some((bitmap, rows_max)) = &self.bitmap else { return Ok(false) };
+        let needs_all = needs_all || self.sort.is_some();
+        let may_scan_some_files = !needs_all && self.reader.shares_files_with_scans();
+        let mut evaluation = Evaluation {
+            reader: &mut self.reader,
+            // SAFETY: the node is running.
+            values: &|operand| unsafe { self.operands.value(node, operand) },
+            rows_max: POSITIONS_MAX.min(rows_max.saturating_mul(POSITIONS_PER_ROW)),
+            scanned_us: self.scanned_us,
+            uncovered: Default::default(),
+            proven: Vec::new(),
+        };
+        // SAFETY: the values are those of the bitmap's operands.
+        let Some(rows) = unsafe { evaluation.rows(bitmap, None) }? else { return Ok(false) };
+        if rows.len() > *rows_max as usize || !(evaluation.uncovered.is_empty() || may_scan_some_files) {
+            return Ok(false);
+        }
+        // A row of an uncovered file may have keys that the index has not seen.
+        self.proven.extend(evaluation.proven.iter().filter(|_| evaluation.uncovered.is_empty()));
+        self.uncovered.extend(evaluation.uncovered);
+        for (file, positions) in rows.files() {
+            let range = |part: &[u32]| Range { positions: Some((file, part.to_vec())), ..Range::default() };
+            self.ranges.extend(positions.chunks(RANGE_POSITIONS_MAX).map(range));
+        }
+        self.batch_rows = self.planned.first_rows;
+        if needs_all { self.fetch_all(true) } else { Ok(true) }
+    }
+
+    unsafe fn start_ranges(&mut self, node: &ScanState, batches: Option<&KeyBatches>, needs_all: bool) -> Result<bool> {
+        self.reset();
+        // SAFETY: the search was matched to the index, and the node is running.
+        let find =
+            || unsafe { ranges::of(&self.search, &self.reader.index.parts, &|it| self.operands.value(node, it)) };
+        let Some(mut ranges) = self.planned.reads_ranges.then(find).flatten() else { return Ok(false) };
+        if self.direction == Some(true) {
+            ranges.reverse();
+        }
+        let known = match (&ranges[..], batches) {
+            // SAFETY: the node is running.
+            ([only], Some(batches)) => unsafe { self.find_prefetched(node, only, batches) }?,
+            _ => None,
+        };
+        (self.ranges, self.batch_rows) = (ranges.into(), self.planned.first_rows);
+        let is_known = known.map(|found| self.take(&self.prefetched.rows.clone(), [found])).is_some();
+        match needs_all || self.direction.is_none() {
+            true => self.fetch_all(self.direction.is_none()),
+            false => Ok(is_known || self.ranges.is_empty() || self.fetch()?),
+        }
+    }
+
+    /// Fetches the remaining rows and may sort them, or returns false if there are too many.
+    fn fetch_all(&mut self, sorts: bool) -> Result<bool> {
+        let mut replies = 0..REPLIES_MAX;
+        while !self.ranges.is_empty() {
+            interrupts::serve();
+            self.batch_rows = ROWS_MAX;
+            if replies.next().is_none() || self.pending.len() >= self.planned.rows_max as usize {
+                return Ok(false);
+            }
+            if !self.fetch()? {
+                // The files that the engine has named lack the rows of earlier replies, which are discarded.
+                self.files_to_scan.retain(|_| self.pending.is_empty());
+                return Ok(false);
+            }
+        }
+        if let Some(sort) = self.sort.as_mut().filter(|_| sorts) {
+            // SAFETY: the values are those of the attributes by which the comparator sorts.
+            self.pending.make_contiguous().sort_by(|a, b| unsafe {
+                sort.compare(|attribute, _| [a, b].map(|(rows, row)| rows.value(*row, attribute)))
+            });
+        }
+        Ok(true)
+    }
+
+    /// A wrong guess of a later range costs only time, because rows are looked up by their range.
+    unsafe fn find_prefetched(
+        &mut self,
+        node: &ScanState,
+        range: &Range,
+        batches: &KeyBatches,
+    ) -> Result<Option<Found>> {
+        let key = (range.low.clone(), range.high.clone());
+        let was_in_vain = self.prefetched.by_range.len() > 2 && self.prefetched.uses == 1;
+        if !was_in_vain && !self.reader.index.was_declined_recently() && !self.prefetched.by_range.contains_key(&key) {
+            self.prefetched = Prefetched::default();
+            // SAFETY: the node is running, and its last scan has ended.
+            self.prefetched = unsafe {
+                let create = || memory::child_of((*node.ps.state).es_query_cxt, c"coldfront prefetched rows");
+                let memory = *self.prefetch_memory.get_or_insert_with(create);
+                pg_sys::MemoryContextReset(memory);
+                PgMemoryContexts::For(memory).switch_to(|_| self.prefetch(node, batches))?
+            };
+        }
+        Ok(self.prefetched.by_range.get(&key).cloned().inspect(|_| self.prefetched.uses += 1))
+    }
+
+    unsafe fn prefetch(&mut self, node: &ScanState, batches: &KeyBatches) -> Result<Prefetched> {
+        // SAFETY: the values of the outer rows have the types of their parameters.
+        let ranges: Vec<_> = unsafe {
+            let upcoming = |it: &Operand| Some((it.value, batches.upcoming(it.value, RANGES_MAX)?));
+            let lists: Vec<_> = self.search.operands().filter_map(upcoming).collect();
+            let ranges_of = |row: usize| {
+                ranges::of(&self.search, &self.reader.index.parts, &|operand| {
+                    let list = lists.iter().find(|(own, _)| *own == operand.value);
+                    list.map_or_else(|| self.operands.value(node, operand), |(_, values)| values[row])
+                })
+            };
+            let rows = lists.first().map_or(0, |(_, values)| values.len());
+            (0..rows).filter_map(ranges_of).flatten().take(RANGES_MAX).collect()
+        };
+        if ranges.is_empty() {
+            return Ok(Prefetched::default());
+        }
+        let mut request = self.request(ranges, ROWS_MAX, self.planned.first_rows);
+        let (rows, found) = self.reader.seek(&mut request)?.unwrap_or_default();
+        let by_range = request.ranges.into_iter().map(|range| (range.low, range.high)).zip(found).collect();
+        Ok(Prefetched { rows: rows.into(), by_range, uses: 0 })
+    }
+
+    /// Continues with what was found in the first ranges.
+    fn take(&mut self, reply: &Rc<Rows>, found: impl IntoIterator<Item = Found>) {
+        self.batch_rows = ROWS_MAX.min(self.batch_rows.saturating_mul(GROWTH));
+        for Found { rows, resume } in found {
+            self.totals.rows += rows.len() as u64;
+            self.pending.extend(rows.into_iter().map(|row| (reply.clone(), row)));
+            if resume.is_some() {
+                self.ranges[0].resume = resume;
+                break;
+            }
+            self.ranges.pop_front();
+        }
+    }
+
+    /// Returns false if the engine declines.
+    fn fetch(&mut self) -> Result<bool> {
+        let mut room = RANGES_MAX.max(self.batch_rows as usize);
+        let fits = |range: &&Range| {
+            let size = range.positions.as_ref().map_or(1, |(_, positions)| positions.len());
+            room.checked_sub(size).map(|left| room = left).is_some()
+        };
+        let ranges = self.ranges.iter().take_while(fits).cloned().collect();
+        let mut request = self.request(ranges, self.batch_rows.min(self.planned.rows_max), u32::MAX);
+        // SAFETY: the context lives until `close`.
+        let reply = unsafe { PgMemoryContexts::For(self.memory).switch_to(|_| self.reader.seek(&mut request)) }?;
+        if reply.is_none() && request.ranges.len() == self.ranges.len() {
+            self.files_to_scan = std::mem::take(&mut self.reader.files_to_scan);
+        }
+        Ok(reply.map(|(rows, found)| self.take(&rows.into(), found)).is_some())
+    }
+
+    /// # Safety
+    /// The scan has started, and the slot has the table's row type.
+    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<Step> {
+        loop {
+            while let Some((rows, row)) = self.pending.pop_front() {
+                self.returned.push(rows.id(row));
+                // SAFETY: the memory of the rows is reset only when none is pending, and the slot copies the values.
+                unsafe {
+                    if self.filter.as_ref().is_none_or(|filter| filter.passes(&rows, row)) {
+                        return Ok(Step::Row(
+                            PgMemoryContexts::For(self.memory).switch_to(|_| self.reader.store(&rows, row, slot)),
+                        ));
+                    }
+                }
+            }
+            if self.ranges.is_empty() {
+                self.files_to_scan = std::mem::take(&mut self.uncovered);
+                return Ok(if self.files_to_scan.is_empty() { Step::End } else { self.give_up() });
+            }
+            interrupts::serve();
+            // SAFETY: no row of the last reply is pending.
+            unsafe { pg_sys::MemoryContextReset(self.memory) };
+            if self.returned.len() >= self.planned.rows_max as usize || !self.fetch()? {
+                return Ok(self.give_up());
+            }
+        }
+    }
+
+    fn give_up(&mut self) -> Step {
+        let mut returned = RowSet::default();
+        self.returned.iter().for_each(|id| _ = returned.insert(*id));
+        self.ranges.clear();
+        Step::GaveUp(returned)
+    }
+
+    pub fn close(self) {
+        // SAFETY: the contexts were created for this value, and are deleted once.
+        self.prefetch_memory.into_iter().chain([self.memory]).for_each(|it| unsafe { pg_sys::MemoryContextDelete(it) });
+        self.reader.close();
+    }
+}

@@ -1,0 +1,231 @@
+//! Fetches the cold rows for a whole batch of a nested loop's [outer rows](super::outer_rows), and hands them out by key.
+//!
+//! The rows are found by the hash of the key. The scan evaluates all conditions itself, so collisions do no harm.
+
+use std::collections::HashMap;
+
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, Datum, NodeTag as Tag, ScanState},
+};
+
+use super::outer_rows::OuterRows;
+use crate::{
+    delta::bulk::spool::{Place, Spool},
+    error::Result,
+    pg::{
+        expressions, interrupts,
+        memory::{self, in_temporary_context},
+        node,
+    },
+    table::{
+        access::old_rows,
+        scan::{
+            cold_scan::ColdScan,
+            comparisons::{self, Equality},
+        },
+        tid,
+    },
+};
+
+/// With more rows for each key than this, a batch that exceeds the memory gains nothing over a query for each key.
+const ROWS_PER_KEY_MAX: usize = 10_000;
+/// Rows in the temporary file still need 24 bytes of memory each.
+const SPILLED_ROWS_MAX: usize = 4 << 20;
+
+/// A condition `column = parameter`.
+struct Key {
+    equality: Equality,
+    parameter: usize,
+    /// The attribute of the outer row that the parameter stands for.
+    outer: i16,
+    /// The hash functions of the column and of the parameter.
+    hashes: [pg_sys::Oid; 2],
+}
+
+#[derive(Clone, Copy)]
+pub enum Stored {
+    InMemory(pg_sys::HeapTuple),
+    Spilled(Place),
+}
+
+pub type Row = (u64, Stored);
+
+pub struct KeyBatches {
+    join: *mut pg_sys::NestLoopState,
+    keys: Vec<Key>,
+    batch: Option<u64>,
+    memory: pg_sys::MemoryContext,
+    rows: HashMap<u64, Vec<Row>>,
+    /// The rows that exceed the memory of a hash table.
+    spool: Spool,
+    /// A batch had too many rows. Each key then has enough of them to be worth a query.
+    has_overflowed: bool,
+    /// No other condition depends on the outer row, so a batch has no more rows than its scans would find.
+    has_only_keys: bool,
+}
+
+/// If an expression is a parameter that a join sets, returns its number and the attribute of the outer row.
+unsafe fn supplied(join: *mut pg_sys::NestLoopState, value: *mut pg_sys::Node) -> Option<(usize, i16)> {
+    // SAFETY: each cast follows a check of the tag, and the value of a loop's parameter is a column of its outer side.
+    unsafe {
+        let value = &*node::cast::<pg_sys::Param, _>(node::unlabeled(value), Tag::T_Param)?;
+        (value.paramkind == pg_sys::ParamKind::PARAM_EXEC).then_some(())?;
+        let all = node::members::<pg_sys::NestLoopParam>((*(*join).js.ps.plan.cast::<pg_sys::NestLoop>()).nestParams);
+        let own = all.into_iter().find(|it| (**it).paramno == value.paramid)?;
+        Some((value.paramid as usize, (*(*own).paramval).varattno))
+    }
+}
+
+impl KeyBatches {
+    /// Returns `None` unless the join supplies a key of the scan.
+    ///
+    /// # Safety
+    /// The scan of `relid` with these conditions is on the inner side of the initialized join.
+    pub unsafe fn new(
+        join: *mut pg_sys::NestLoopState,
+        relid: pg_sys::Index,
+        conditions: &[*mut pg_sys::Node],
+    ) -> Option<Self> {
+        // SAFETY: the conditions are expressions.
+        unsafe {
+            let key = |condition: &*mut pg_sys::Node| {
+                let equality = comparisons::equality(*condition, relid)?;
+                let (parameter, outer) = supplied(join, equality.value)?;
+                Some(Key { hashes: equality.batch_hashes()?, equality, parameter, outer })
+            };
+            let keys: Vec<_> = conditions.iter().filter_map(key).collect();
+            let has_only_keys =
+                conditions.iter().filter(|it| expressions::comes_from_nodes(**it)).count() == keys.len();
+            let (batch, memory, rows, spool, has_overflowed) = Default::default();
+            (!keys.is_empty()).then_some(Self { join, keys, batch, memory, rows, spool, has_overflowed, has_only_keys })
+        }
+    }
+
+    /// Returns the number of later outer rows that one query could serve in place of an index.
+    ///
+    /// # Safety
+    /// The join is running its inner side.
+    pub unsafe fn remaining_keys(&self) -> usize {
+        // SAFETY: the join is running its inner side.
+        if self.has_only_keys && !self.has_overflowed { unsafe { OuterRows::of(self.join) }.remaining() } else { 0 }
+    }
+
+    /// Whether a query has already fetched the rows for the current outer row.
+    ///
+    /// # Safety
+    /// The join is running its inner side.
+    pub unsafe fn has_current_rows(&self) -> bool {
+        // SAFETY: the join is running its inner side.
+        self.batch.is_some() && !self.has_overflowed && self.batch == unsafe { OuterRows::of(self.join) }.batch()
+    }
+
+    /// Stores a row of the current batch in a slot, and returns its ID.
+    ///
+    /// # Safety
+    /// The slot has the row type of `table`.
+    pub unsafe fn store(&self, table: pg_sys::Oid, (id, row): Row, slot: *mut pg_sys::TupleTableSlot) -> Result<u64> {
+        // SAFETY: a row lives until the next batch, and the spool has rows of the same type.
+        unsafe {
+            match row {
+                Stored::InMemory(row) => pg_sys::ExecForceStoreHeapTuple(row, slot, false),
+                // A plan that uses the version of a row reads all its columns.
+                Stored::Spilled(place) => old_rows::store_spooled(table, id, &mut self.spool.read(place)?, slot),
+            }
+            ((*slot).tts_tid, (*slot).tts_tableOid) = (tid::of_row(id), table);
+        }
+        Ok(id)
+    }
+
+    /// Returns the values that an expression will have in at most `count` outer rows from the current one on, if they are known.
+    ///
+    /// # Safety
+    /// The join is running its inner side, to which the expression belongs.
+    pub unsafe fn upcoming(&self, expression: *mut pg_sys::Node, count: usize) -> Option<Vec<Option<Datum>>> {
+        // SAFETY: the outer rows have the attribute of each parameter.
+        unsafe {
+            let ((_, attribute), outer) = (supplied(self.join, expression)?, OuterRows::of(self.join));
+            outer.batch().map(|_| outer.values(attribute, count))
+        }
+    }
+
+    /// Returns the candidates for the current outer row, or `None` if it needs a query of its own. `open` begins a scan with
+    /// the given conditions.
+    ///
+    /// # Safety
+    /// The node is running, and the slot has its row type.
+    pub unsafe fn rows(
+        &mut self,
+        (node, slot): (&ScanState, *mut pg_sys::TupleTableSlot),
+        conditions: &[*mut pg_sys::Node],
+        open: impl FnOnce(&[*mut pg_sys::Node]) -> ColdScan,
+    ) -> Result<Option<Vec<Row>>> {
+        // SAFETY: the join has set its parameters for the current outer row.
+        unsafe {
+            let (outer, estate) = (OuterRows::of(self.join), &*node.ps.state);
+            if outer.batch().is_some() && !self.has_overflowed && self.batch != outer.batch() {
+                if !self.memory.is_null() {
+                    pg_sys::MemoryContextDelete(self.memory);
+                }
+                self.memory = memory::child_of(estate.es_query_cxt, c"coldfront key batch");
+                let fixed = conditions.iter().copied().filter(|condition| !expressions::comes_from_nodes(*condition));
+                let list = |key: &Key| {
+                    key.equality.with_any(outer.values(key.outer, usize::MAX).into_iter().flatten().collect())
+                };
+                let scan = in_temporary_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>()));
+                self.batch = outer.batch();
+                self.read(scan, slot, SPILLED_ROWS_MAX.min(outer.remaining() * ROWS_PER_KEY_MAX))?;
+            }
+            if outer.batch().is_none() || self.has_overflowed {
+                return Ok(None);
+            }
+            let hash = self.hash(1, |key| {
+                let parameter = &*estate.es_param_exec_vals.add(key.parameter);
+                (!parameter.isnull).then_some(parameter.value)
+            });
+            Ok(Some(hash.and_then(|hash| self.rows.get(&hash)).cloned().unwrap_or_default()))
+        }
+    }
+
+    unsafe fn read(&mut self, mut scan: ColdScan, slot: *mut pg_sys::TupleTableSlot, spilled_max: usize) -> Result<()> {
+        (self.rows, self.spool) = Default::default();
+        // SAFETY: the slot has a row of the table after each fetch.
+        unsafe {
+            let (mut room, mut spilled) = (pg_sys::get_hash_memory_limit() as isize, 0);
+            while spilled <= spilled_max
+                && let Some(id) = scan.next(slot)?
+            {
+                interrupts::serve();
+                let hash = self.hash(0, |key| {
+                    let mut is_null = false;
+                    Some(pg_sys::slot_getattr(slot, key.equality.attribute.into(), &raw mut is_null))
+                        .filter(|_| !is_null)
+                });
+                let stored = if room > 0 {
+                    let copy = PgMemoryContexts::For(self.memory).switch_to(|_| pg_sys::ExecCopySlotHeapTuple(slot));
+                    room -= (*copy).t_len as isize + size_of::<pg_sys::HeapTupleData>() as isize;
+                    Stored::InMemory(copy)
+                } else {
+                    let place = self.spool.next_place();
+                    pg_sys::slot_getallattrs(slot);
+                    self.spool.push(id, slot)?;
+                    spilled += 1;
+                    Stored::Spilled(place)
+                };
+                self.rows.entry(hash.unwrap_or_default()).or_default().push((id, stored));
+            }
+            self.has_overflowed = spilled > spilled_max;
+        }
+        scan.close();
+        Ok(())
+    }
+
+    unsafe fn hash(&self, side: usize, value: impl Fn(&Key) -> Option<Datum>) -> Option<u64> {
+        let add = |seed: u64, key: &Key| {
+            // SAFETY: the value has the type of this side of the operator.
+            let hash = unsafe { pg_sys::OidFunctionCall1Coll(key.hashes[side], key.equality.collation, value(key)?) };
+            Some(seed.rotate_left(21) ^ u64::from(hash.value() as u32))
+        };
+        in_temporary_context(|| self.keys.iter().try_fold(0, add))
+    }
+}

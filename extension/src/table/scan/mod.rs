@@ -1,0 +1,9 @@
+//! Reads the rows of a real table during execution: its heap part through PostgreSQL's scans, and its cold rows through
+//! an index or a query.
+
+pub(super) mod cold_bounds;
+pub(super) mod cold_scan;
+pub(super) mod comparisons;
+pub mod custom_scan;
+pub(super) mod lookups;
+pub(super) mod sort_keys;

@@ -1,0 +1,275 @@
+//! Refuses a `ctid` whose row may have moved since a statement showed it. [`super::ctid_calls`] makes statements report the
+//! values that they show, and those with which they compare the column.
+//!
+//! A cold row stays at its place for as long as its file belongs to the table, unless it is restored. A place in the heap
+//! part is reused after a drain, so a row that was written after the table's first drain shows its place with a
+//! [tag](coldfront_core::tagged_tid). Any session can then tell whether a value means the present occupant.
+
+use std::{
+    cell::RefCell,
+    collections::{HashMap, HashSet},
+    ptr::null_mut,
+};
+
+use coldfront_core::{
+    sqlstate,
+    tagged_tid::{Tags, Tid},
+};
+use pgrx::{
+    itemptr,
+    pg_sys::{self, ItemPointerData, Oid},
+};
+
+use crate::{
+    catalog::real_tables,
+    delta::{
+        bulk::View,
+        row_versions::{self, Moves},
+    },
+    engine::row_set::{self, RowSet},
+    error::{Error, Result},
+    fdw::Nested,
+    pg::{catalog, memory::in_temporary_context, xact},
+    table::{
+        access::old_rows,
+        lake::Lake,
+        per_snapshot::PerSnapshot,
+        scan::cold_scan::{ColdScan, Request},
+        tid,
+    },
+    txn::joint,
+};
+
+/// A session remembers this many places of a table.
+const SHOWN_MAX: usize = 1 << 20;
+
+/// `MaxHeapTuplesPerPage`: a page has a header of 24 bytes, and a tuple takes at least 28 with its line pointer.
+const TAGS: Tags = Tags((pg_sys::BLCKSZ as u64 - 24) / 28);
+
+/// The data files of a table, each named by the ID of its first row.
+struct Files {
+    known: HashSet<u64>,
+    /// The rows that are left in them, if the others may have been restored rather than deleted.
+    rows: Option<RowSet>,
+    is_complete: bool,
+}
+
+impl Files {
+    fn have(&self, id: u64) -> bool {
+        self.rows.as_ref().map_or_else(|| self.known.contains(&row_set::split(id).0), |rows| rows.contains(id))
+    }
+}
+
+#[derive(Default)]
+struct Transaction {
+    /// The tables that have shown a `ctid`, and whether it was a cold one.
+    shown: HashSet<(Oid, bool)>,
+    moves: PerSnapshot<Option<Moves>>,
+    files: PerSnapshot<Files>,
+    /// The tables with storage among a table and its descendants.
+    members: PerSnapshot<Vec<Oid>>,
+}
+
+thread_local! {
+    /// The values that this session has shown since rows last left a table. If such a row is gone, a user has changed it.
+    static SHOWN: RefCell<HashMap<Oid, (Moves, HashSet<Tid>)>> = RefCell::default();
+    static TRANSACTION: RefCell<Transaction> = RefCell::default();
+}
+
+pub fn end_transaction() {
+    TRANSACTION.take();
+}
+
+pub fn abort_subtransaction() {
+    TRANSACTION
+        .with_borrow_mut(|own| *own = Transaction { shown: std::mem::take(&mut own.shown), ..Default::default() });
+}
+
+/// Keeps the statements on the write path `lake` from draining a table, which would invalidate the places in its heap part.
+pub fn postpone_drains(table: Oid) {
+    TRANSACTION.with_borrow_mut(|own| own.shown.insert((table, false)));
+}
+
+pub fn are_drains_postponed(table: Oid) -> bool {
+    TRANSACTION.with_borrow(|own| own.shown.contains(&(table, false)))
+}
+
+/// Returns the real tables among a table and its descendants.
+pub fn real_members(table: Oid) -> Vec<Oid> {
+    let mut tables = catalog::with_descendants(table, pg_sys::NoLock);
+    tables.retain(|table| real_tables::is_real_table(*table));
+    tables
+}
+
+fn moves(table: Oid) -> Option<Moves> {
+    TRANSACTION.with_borrow_mut(|own| own.moves.get(table).copied()).unwrap_or_else(|| {
+        let moves = row_versions::moves(table);
+        TRANSACTION.with_borrow_mut(|own| own.moves.set(table, moves));
+        moves
+    })
+}
+
+fn pointer((block, offset): Tid) -> ItemPointerData {
+    let mut at = ItemPointerData::default();
+    itemptr::item_pointer_set_all(&mut at, block, offset);
+    at
+}
+
+/// Returns the TID that a scan gives the row for which [`show`] has returned a value.
+pub fn without_tag(at: ItemPointerData) -> ItemPointerData {
+    pointer(TAGS.remove(itemptr::item_pointer_get_both(at)))
+}
+
+/// Returns the value that a statement shows for the TID of a row. The statement has locked the table.
+pub fn show(table: Oid, at: ItemPointerData) -> ItemPointerData {
+    let is_cold = tid::is_cold(at);
+    // SAFETY: the relation is open.
+    if !is_cold && !catalog::with_relation(table, pg_sys::NoLock, |table| unsafe { real_tables::is_real(table) }) {
+        return at;
+    }
+    TRANSACTION.with_borrow_mut(|own| own.shown.insert((table, is_cold)));
+    // A trigger takes NEW.ctid and OLD.ctid from the tuple, without a tag, and its queries must agree with those.
+    let Some(moves) = (!is_cold && !xact::is_in_trigger()).then(|| moves(table)).flatten() else { return at };
+    let Some(Occupant { shown, .. }) = occupant(table, at, moves, &raw mut pg_sys::SnapshotAnyData) else { return at };
+    SHOWN.with_borrow_mut(|all| {
+        let known = all.entry(table).or_insert_with(|| (moves, HashSet::new()));
+        if known.0 != moves || known.1.len() == SHOWN_MAX {
+            *known = (moves, HashSet::new());
+        }
+        known.1.insert(shown);
+    });
+    pointer(shown)
+}
+
+/// A tuple of the heap part.
+struct Occupant {
+    shown: Tid,
+    /// A drain has deleted the tuple, but may not have committed.
+    has_moved: bool,
+}
+
+fn occupant(table: Oid, at: ItemPointerData, moves: Moves, snapshot: pg_sys::Snapshot) -> Option<Occupant> {
+    let place = itemptr::item_pointer_get_both(at);
+    // SAFETY: the table is open, only a block that it has is read, and the buffer is locked while its tuple is used.
+    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
+        let blocks = pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM);
+        let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
+        let is_found = place.0 < blocks && pg_sys::heap_fetch(table, snapshot, &raw mut tuple, &raw mut buffer, false);
+        is_found.then(|| {
+            pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
+            let (xmin, next) = ((*tuple.t_data).t_choice.t_heap.t_xmin.into_inner(), (*tuple.t_data).t_ctid);
+            pg_sys::UnlockReleaseBuffer(buffer);
+            Occupant {
+                shown: if moves.may_precede(xmin) { TAGS.add(place, xmin) } else { place },
+                has_moved: itemptr::item_pointer_get_both(next).0 == pg_sys::InvalidBlockNumber,
+            }
+        })
+    })
+}
+
+/// Fails unless a value that is compared with the `ctid` of a table still means what it did.
+pub fn check(table: Oid, at: ItemPointerData) -> Result<()> {
+    let (block, offset) = itemptr::item_pointer_get_both(at);
+    let Some(snapshot) = xact::active_snapshot().filter(|_| offset != pg_sys::InvalidOffsetNumber) else {
+        return Ok(());
+    };
+    let members = TRANSACTION.with_borrow_mut(|own| own.members.get(table).cloned()).unwrap_or_else(|| {
+        let mut members = catalog::with_descendants(table, pg_sys::NoLock);
+        members.retain(|member| catalog::relation_kind(*member) != b'p');
+        TRANSACTION.with_borrow_mut(|own| own.members.set(table, members.clone()));
+        members
+    });
+    for member in members {
+        let lake = match real_tables::is_real_table(member) {
+            // SAFETY: the table is open.
+            true => catalog::with_relation(member, pg_sys::AccessShareLock, |member| unsafe { Lake::of(member) })?,
+            false => None,
+        };
+        let is_valid = match lake {
+            Some(lake) if tid::is_cold(at) => is_in_file(&lake, at, snapshot)?,
+            Some(_) => is_in_heap_part(member, at, snapshot),
+            None => is_plain(at),
+        };
+        if is_valid {
+            return Ok(());
+        }
+    }
+    let name = catalog::qualified_name(table);
+    Err(Error::refused(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        format!("coldfront: cannot use the ctid ({block},{offset}) of {name}, because its row may have moved"),
+        "Select the row by its columns, or read its ctid with FOR UPDATE in the same transaction.",
+    ))
+}
+
+/// Whether a heap table could have shown a value.
+fn is_plain(at: ItemPointerData) -> bool {
+    let value = itemptr::item_pointer_get_both(at);
+    !tid::is_cold(at) && TAGS.remove(value) == value
+}
+
+fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> bool {
+    let Some(moves) = moves(table) else { return is_plain(at) };
+    let value = itemptr::item_pointer_get_both(at);
+    let is_meant = |row: &Occupant| row.shown == value || (is_plain(at) && xact::is_in_trigger());
+    let find = |snapshot| occupant(table, without_tag(at), moves, snapshot);
+    let is_recent =
+        || SHOWN.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)));
+    match find(&raw mut pg_sys::SnapshotAnyData) {
+        Some(row) => is_meant(&row) && (!row.has_moved || is_recent() || find(snapshot).is_some()),
+        None => is_recent(),
+    }
+}
+
+fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> Result<bool> {
+    let has_shown = TRANSACTION.with_borrow(|own| own.shown.contains(&(lake.table, true)));
+    if has_shown && old_rows::to_change(lake.table, at).is_ok() {
+        return Ok(true);
+    }
+    loop {
+        let id = tid::row(at);
+        let look_up = |files: &mut Files| (id.is_some_and(|id| files.have(id)), files.is_complete);
+        let files = match TRANSACTION.with_borrow_mut(|own| own.files.get(lake.table).map(look_up)) {
+            Some((true, _)) => return Ok(has_shown || !id.is_some_and(tid::is_contested)),
+            Some((false, true)) => return Ok(false),
+            found => in_temporary_context(|| list_files(lake, snapshot, found.is_some()))?,
+        };
+        TRANSACTION.with_borrow_mut(|own| own.files.set(lake.table, files));
+    }
+}
+
+/// Gives the rows of a table's files their TIDs. The manifests name nearly all files, but only a scan is `is_complete`.
+fn list_files(lake: &Lake, snapshot: pg_sys::Snapshot, is_complete: bool) -> Result<Files> {
+    // SAFETY: the table is open, the snapshot is active, and the slot has the table's row type.
+    catalog::with_relation(lake.table, pg_sys::NoLock, |table| unsafe {
+        let view = View::new(Some(lake.delta), (*snapshot).curcid, false)?;
+        let request = Request {
+            descriptor: (*table).rd_att,
+            needs: &|_| false,
+            conditions: &[],
+            parameters: null_mut(),
+            snapshot,
+            ignores_isolation: false,
+            nested: Nested { with_deleted: true, view, ..Nested::default() },
+        };
+        let (mut scan, mut rows) = (ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext), RowSet::default());
+        if is_complete {
+            let slot = pg_sys::table_slot_create(table, null_mut());
+            while let Some(id) = scan.next(slot)? {
+                rows.insert(id);
+            }
+            pg_sys::ExecDropSingleTupleTableSlot(slot);
+            scan.close();
+        } else {
+            rows = scan.whole_files()?;
+            for (first, last) in rows.extents() {
+                (first..=last).step_by(tid::PIECE_ROWS as usize).for_each(|id| _ = tid::of_row(id));
+            }
+        }
+        Ok(Files {
+            known: rows.files().collect(),
+            rows: joint::has_restored_rows(lake.table)?.then_some(rows),
+            is_complete,
+        })
+    })
+}
