@@ -17,10 +17,9 @@ pub unsafe fn sorting_distance(query: *mut pg_sys::Query) -> Option<(Metric, [*m
     unsafe {
         let clause = *node::members::<pg_sys::SortGroupClause>((*query).sortClause).first()?;
         let key = pg_sys::get_sortgroupclause_expr(clause, (*query).targetList);
-        let (function, arguments) = match node::cast::<pg_sys::OpExpr, _>(key, pg_sys::NodeTag::T_OpExpr) {
+        let (function, arguments) = match node::cast::<pg_sys::OpExpr>(key) {
             Some(operator) => (pg_sys::get_opcode((*operator).opno), (*operator).args),
-            None => node::cast::<pg_sys::FuncExpr, _>(key, pg_sys::NodeTag::T_FuncExpr)
-                .map(|call| ((*call).funcid, (*call).args))?,
+            None => node::cast::<pg_sys::FuncExpr>(key).map(|call| ((*call).funcid, (*call).args))?,
         };
         Some((metric(function)?, node::members(arguments).try_into().ok()?))
     }

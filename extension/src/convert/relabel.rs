@@ -50,7 +50,7 @@ fn is_relabeling(from: Type, to: Type) -> bool {
             return false;
         }
         let mut value = pg_sys::expression_planner(cast.cast());
-        while let Some(label) = node::cast::<pg_sys::RelabelType, _>(value, Tag::T_RelabelType) {
+        while let Some(label) = node::cast::<pg_sys::RelabelType>(value) {
             value = (*label).arg;
         }
         (*value).type_ == Tag::T_Var

@@ -128,10 +128,10 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         }
         if is_a(node, pg_sys::NodeTag::T_DoStmt) || is_a(node, pg_sys::NodeTag::T_CallStmt) {
             plan.is_block = true;
-        } else if let Some(set) = node::cast::<pg_sys::VariableSetStmt, _>(node, pg_sys::NodeTag::T_VariableSetStmt) {
+        } else if let Some(set) = node::cast::<pg_sys::VariableSetStmt>(node) {
             let name = (*set).name;
             plan.sets_watermark = !name.is_null() && CStr::from_ptr(name) == c"coldfront.min_watermark";
-        } else if let Some(begin) = node::cast::<pg_sys::TransactionStmt, _>(node, pg_sys::NodeTag::T_TransactionStmt) {
+        } else if let Some(begin) = node::cast::<pg_sys::TransactionStmt>(node) {
             use pg_sys::TransactionStmtKind::{TRANS_STMT_BEGIN, TRANS_STMT_START};
             // Wait now, because the transaction may keep the snapshot of its first query.
             if watermark::must_wait() && [TRANS_STMT_BEGIN, TRANS_STMT_START].contains(&(*begin).kind) {

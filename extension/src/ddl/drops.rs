@@ -74,14 +74,14 @@ unsafe fn targets(statement: *mut pg_sys::Node) -> Option<(Vec<Object>, bool)> {
         if !tags.contains(&(*statement).type_) || pg_sys::XactReadOnly || !registry::exists() {
             return None;
         }
-        if let Some(drop) = node::cast::<pg_sys::DropStmt, _>(statement, Tag::T_DropStmt) {
+        if let Some(drop) = node::cast::<pg_sys::DropStmt>(statement) {
             let (kind, cascades) = ((*drop).removeType, (*drop).behavior == DROP_CASCADE);
             (cascades || [Kind::OBJECT_TABLE, Kind::OBJECT_EXTENSION].contains(&kind)).then_some(())?;
             let named: Option<Vec<_>> =
                 node::members((*drop).objects).into_iter().map(|name| find(kind, name)).collect();
             return Some((named?.into_iter().flatten().collect(), cascades));
         }
-        if let Some(drop) = node::cast::<pg_sys::DropOwnedStmt, _>(statement, Tag::T_DropOwnedStmt) {
+        if let Some(drop) = node::cast::<pg_sys::DropOwnedStmt>(statement) {
             let roles = node::members::<pg_sys::RoleSpec>((*drop).roles).into_iter();
             let roles: Vec<_> = roles.map(|role| pg_sys::get_rolespec_oid(role, false)).collect();
             roles.iter().all(|role| pg_sys::has_privs_of_role(privilege::current_user(), *role)).then_some(())?;

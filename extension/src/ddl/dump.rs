@@ -47,7 +47,7 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
     // SAFETY: each cast follows a check of the node's tag.
     unsafe {
         let statement = (*plan.statement).utilityStmt;
-        if let Some(set) = node::cast::<pg_sys::VariableSetStmt, _>(statement, NodeTag::T_VariableSetStmt)
+        if let Some(set) = node::cast::<pg_sys::VariableSetStmt>(statement)
             && catalog::text((*set).name) == "TRANSACTION"
             && config::is_dump_session()
         {
@@ -105,7 +105,7 @@ pub unsafe fn handle(plan: &mut Plan) -> bool {
 unsafe fn has_no_tables_to_lock(statement: *mut pg_sys::Node) -> bool {
     // SAFETY: the cast follows a check of the tag, and the name is null or a C string.
     unsafe {
-        match node::cast::<pg_sys::VariableSetStmt, _>(statement, NodeTag::T_VariableSetStmt) {
+        match node::cast::<pg_sys::VariableSetStmt>(statement) {
             Some(set) => catalog::text((*set).name) == "TRANSACTION SNAPSHOT",
             None => [NodeTag::T_CopyStmt, NodeTag::T_TransactionStmt].contains(&(*statement).type_),
         }
@@ -116,9 +116,9 @@ unsafe fn has_no_tables_to_lock(statement: *mut pg_sys::Node) -> bool {
 unsafe fn reads_whole_table(statement: *mut pg_sys::Node) -> bool {
     // SAFETY: each cast follows a check of the tag, and a cursor has a name and an analyzed query.
     let relation = unsafe {
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>(statement, NodeTag::T_CopyStmt) {
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt>(statement) {
             catalog::resolve((*copy).relation)
-        } else if let Some(fetch) = node::cast::<pg_sys::FetchStmt, _>(statement, NodeTag::T_FetchStmt) {
+        } else if let Some(fetch) = node::cast::<pg_sys::FetchStmt>(statement) {
             return catalog::text((*fetch).portalname) == CURSOR && !heap_part::is_dumping();
         } else if let Some(query) = cursor_query(statement) {
             relations(query).first().copied().unwrap_or_default()
@@ -135,8 +135,8 @@ unsafe fn reads_whole_table(statement: *mut pg_sys::Node) -> bool {
 unsafe fn cursor_query(statement: *mut pg_sys::Node) -> Option<*mut pg_sys::Query> {
     // SAFETY: each cast follows a check of the tag, and a cursor has a name.
     unsafe {
-        let cursor = &*node::cast::<pg_sys::DeclareCursorStmt, _>(statement, NodeTag::T_DeclareCursorStmt)?;
-        node::cast(cursor.query, NodeTag::T_Query).filter(|_| catalog::text(cursor.portalname) == CURSOR)
+        let cursor = &*node::cast::<pg_sys::DeclareCursorStmt>(statement)?;
+        node::cast::<pg_sys::Query>(cursor.query).filter(|_| catalog::text(cursor.portalname) == CURSOR)
     }
 }
 
@@ -162,7 +162,7 @@ fn dumped_rows() -> Option<String> {
 unsafe fn add_cold_rows(plan: &mut Plan) {
     // SAFETY: the tag is checked before the cast.
     unsafe {
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CopyStmt)
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt>((*plan.statement).utilityStmt)
             && let Some(table) = (*copy).relation.as_ref().filter(|_| !(*copy).is_from)
             && let schema @ ("coldfront" | "coldfront_catalog") = &*catalog::text(table.schemaname)
             && let Some(dumped_rows) = dumped_rows()
@@ -183,7 +183,7 @@ unsafe fn add_cold_rows(plan: &mut Plan) {
 unsafe fn skip_empty_part(plan: &mut Plan) {
     // SAFETY: the tag is checked before the cast, and the relation is null or a RangeVar.
     unsafe {
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CopyStmt)
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt>((*plan.statement).utilityStmt)
             && !(*copy).is_from
             && part_access::is_empty_in_dump(catalog::resolve((*copy).relation))
         {
@@ -210,7 +210,7 @@ unsafe fn refuse_unrestorable(statement: *mut pg_sys::Node) {
                 "Run pg_dump without --inserts, --column-inserts and --rows-per-insert.",
             );
         }
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>(statement, NodeTag::T_CopyStmt)
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt>(statement)
             && dumps::cold_rows() == DumpColdRows::On
             && node::range_vars((*copy).query)
                 .into_iter()
@@ -373,7 +373,7 @@ unsafe fn warn_of_partial_clean(statement: *mut pg_sys::ViewStmt) {
 unsafe fn drops_own_tier(statement: *mut pg_sys::Node) -> bool {
     // SAFETY: the cast follows a check of the tag, and DROP TABLE names its tables by lists of names.
     let relation = unsafe {
-        let drop = node::cast::<pg_sys::DropStmt, _>(statement, NodeTag::T_DropStmt);
+        let drop = node::cast::<pg_sys::DropStmt>(statement);
         let Some(drop) = drop.filter(|drop| (**drop).removeType == pg_sys::ObjectType::OBJECT_TABLE) else {
             return false;
         };

@@ -15,7 +15,7 @@ use pgrx::{
     FromDatum, IntoDatum, Spi,
     datum::DatumWithOid,
     pg_guard,
-    pg_sys::{self, NodeTag},
+    pg_sys::{self},
 };
 
 use super::{copy, dump_start};
@@ -173,7 +173,7 @@ fn mentions(text: &str) -> Vec<Mention> {
     let mut found: Vec<_> = unsafe {
         let statements = pg_sys::raw_parser(node::c_string(text), pg_sys::RawParseMode::RAW_PARSE_DEFAULT);
         let [statement] = node::members::<pg_sys::RawStmt>(statements)[..] else { return Vec::new() };
-        let Some(select) = node::cast::<pg_sys::Node, _>((*statement).stmt, NodeTag::T_SelectStmt) else {
+        let Some(select) = node::cast::<pg_sys::SelectStmt>((*statement).stmt) else {
             return Vec::new();
         };
         let mention = |range: *mut pg_sys::RangeVar| {
@@ -183,7 +183,7 @@ fn mentions(text: &str) -> Vec<Mention> {
             let has_alias = !(*range).alias.is_null();
             text.get(offset..)?.starts_with(&written).then_some(Mention { offset, written, name, has_alias })
         };
-        node::range_vars(select).into_iter().filter_map(mention).collect()
+        node::range_vars(select.cast()).into_iter().filter_map(mention).collect()
     };
     found.sort_by_key(|mention| mention.offset);
     found

@@ -152,7 +152,7 @@ pub unsafe extern "C-unwind" fn redirect_writes(statement: *mut pg_sys::Query) {
     // SAFETY: the parser owns the tree. Both relations have the same columns, so only whole rows would need another type.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query)
+            if let Some(query) = node::cast::<pg_sys::Query>(found)
                 && let Some(entry) = target(query)
                 && let Some(table) = behind(entry.relid)
                 && !whole_rows::uses_whole_row(query, (*query).resultRelation)

@@ -192,7 +192,7 @@ unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &Table) -> boo
             return false;
         }
         let analyze = |parsed| {
-            let raw: *mut pg_sys::RawStmt = node::make(pg_sys::NodeTag::T_RawStmt);
+            let raw = node::make::<pg_sys::RawStmt>();
             (*raw).stmt = parsed;
             pg_sys::parse_analyze_fixedparams(raw, c"".as_ptr(), std::ptr::null(), 0, std::ptr::null_mut())
         };

@@ -2,7 +2,7 @@
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag, OverridingKind::OVERRIDING_USER_VALUE},
+    pg_sys::{self, OverridingKind::OVERRIDING_USER_VALUE},
 };
 
 use crate::{
@@ -62,7 +62,7 @@ unsafe fn in_targets(query: *mut pg_sys::Query, targets: *mut pg_sys::List) {
                 continue;
             }
             // A DEFAULT in a VALUES list with several rows would use up a second number.
-            if let Some(given) = node::cast::<pg_sys::Var, _>((*target).expr, NodeTag::T_Var) {
+            if let Some(given) = node::cast::<pg_sys::Var>((*target).expr) {
                 for row in node::members::<pg_sys::List>((*entries[(*given).varno as usize - 1]).values_lists) {
                     let null = pg_sys::makeNullConst((*given).vartype, (*given).vartypmod, (*given).varcollid);
                     (*(*row).elements.add((*given).varattno as usize - 1)).ptr_value = null.cast();
@@ -78,10 +78,9 @@ unsafe fn in_targets(query: *mut pg_sys::Query, targets: *mut pg_sys::List) {
 unsafe fn sequence_of(default: *mut pg_sys::Node) -> Option<pg_sys::Oid> {
     // SAFETY: casts follow tag checks; nextval has one argument, of type regclass.
     unsafe {
-        let call = node::cast::<pg_sys::FuncExpr, _>(pg_sys::strip_implicit_coercions(default), NodeTag::T_FuncExpr)
+        let call = node::cast::<pg_sys::FuncExpr>(pg_sys::strip_implicit_coercions(default))
             .filter(|call| (**call).funcid.to_u32() == pg_sys::F_NEXTVAL)?;
-        let argument =
-            node::cast::<pg_sys::Const, _>(node::members::<pg_sys::Node>((*call).args)[0], NodeTag::T_Const)?;
+        let argument = node::cast::<pg_sys::Const>(node::members::<pg_sys::Node>((*call).args)[0])?;
         Some(((*argument).constvalue.value() as u32).into())
     }
 }

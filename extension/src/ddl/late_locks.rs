@@ -33,22 +33,19 @@ pub unsafe fn lock_first(statement: *mut pg_sys::Node) -> bool {
 /// Lists the relations that an EXECUTE or COPY reads, even inside EXPLAIN or CREATE TABLE AS. The list is empty for
 /// other statements and for null.
 unsafe fn read_by(statement: *mut pg_sys::Node) -> Vec<pg_sys::Oid> {
-    use pg_sys::NodeTag::{T_CopyStmt, T_CreateTableAsStmt, T_ExecuteStmt, T_ExplainStmt, T_Query};
     // SAFETY: tags are checked before the casts; EXPLAIN and CREATE TABLE AS hold an analysed query.
     unsafe {
-        let query = match node::cast::<pg_sys::ExplainStmt, _>(statement, T_ExplainStmt) {
+        let query = match node::cast::<pg_sys::ExplainStmt>(statement) {
             Some(explain) => Some((*explain).query),
-            None => {
-                node::cast::<pg_sys::CreateTableAsStmt, _>(statement, T_CreateTableAsStmt).map(|stmt| (*stmt).query)
-            }
+            None => node::cast::<pg_sys::CreateTableAsStmt>(statement).map(|stmt| (*stmt).query),
         };
-        if let Some(query) = query.and_then(|query| node::cast::<pg_sys::Query, _>(query, T_Query)) {
+        if let Some(query) = query.and_then(|query| node::cast::<pg_sys::Query>(query)) {
             return read_by((*query).utilityStmt);
         }
-        if let Some(execute) = node::cast::<pg_sys::ExecuteStmt, _>(statement, T_ExecuteStmt) {
+        if let Some(execute) = node::cast::<pg_sys::ExecuteStmt>(statement) {
             return read_by_prepared((*execute).name);
         }
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt, _>(statement, T_CopyStmt) {
+        if let Some(copy) = node::cast::<pg_sys::CopyStmt>(statement) {
             return node::range_vars((*copy).query).into_iter().map(|range| catalog::resolve(range)).collect();
         }
         Vec::new()

@@ -20,7 +20,7 @@ pub unsafe fn handle(plan: &mut Plan) {
         let cold_clauses = |statement: *mut pg_sys::PlannedStmt| {
             node::members::<pg_sys::Node>((*(*statement).utilityStmt.cast::<pg_sys::CreateStmt>()).tableElts)
                 .into_iter()
-                .filter_map(|item| node::cast::<pg_sys::TableLikeClause, _>(item, pg_sys::NodeTag::T_TableLikeClause))
+                .filter_map(|item| node::cast::<pg_sys::TableLikeClause>(item))
                 .filter_map(|like| Some((like, source((*like).relation)?)))
         };
         if cold_clauses(plan.statement).next().is_none() {

@@ -120,7 +120,7 @@ pub unsafe extern "C-unwind" fn after(statement: *mut pg_sys::Node) {
 unsafe fn altered_table(statement: *mut pg_sys::Node) -> Option<Oid> {
     // SAFETY: the tag is checked before the cast, and `cmds` is a list of AlterTableCmds.
     unsafe {
-        let alter = &*node::cast::<pg_sys::AlterTableStmt, _>(statement, Tag::T_AlterTableStmt)?;
+        let alter = &*node::cast::<pg_sys::AlterTableStmt>(statement)?;
         node::members::<pg_sys::AlterTableCmd>(alter.cmds)
             .into_iter()
             .any(|command| ROW_SECURITY.contains(&(*command).subtype))

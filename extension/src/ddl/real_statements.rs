@@ -208,7 +208,7 @@ unsafe fn before_alter(plan: &mut Plan) {
             }
         }
         if has_options {
-            let reset: *mut pg_sys::AlterTableCmd = node::make(Tag::T_AlterTableCmd);
+            let reset = node::make::<pg_sys::AlterTableCmd>();
             let mark = pg_sys::makeDefElem(node::c_string(HAS_COLD_ROWS), std::ptr::null_mut(), -1);
             ((*reset).subtype, (*reset).def) = (At::AT_ResetRelOptions, node::list([mark]).cast());
             alter.cmds = pg_sys::lcons(reset.cast(), alter.cmds);
@@ -282,7 +282,7 @@ unsafe fn prepare_type_change(table: pg_sys::Oid, command: &pg_sys::AlterTableCm
         let has_cast =
             pg_sys::can_coerce_type(1, &raw const former, &raw const ty, pg_sys::CoercionContext::COERCION_ASSIGNMENT);
         if !(using.is_null() || (is_plain && has_cast) || (*using).type_ == Tag::T_A_Const) {
-            let wrapped: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
+            let wrapped = node::make::<pg_sys::CoalesceExpr>();
             ((*wrapped).args, (*wrapped).location) = (node::list([using]), -1);
             (*column).raw_default = wrapped.cast();
         }
@@ -294,13 +294,13 @@ unsafe fn prepare_type_change(table: pg_sys::Oid, command: &pg_sys::AlterTableCm
 unsafe fn is_plain_conversion(using: *mut pg_sys::Node, column: &str, new_type: (pg_sys::Oid, i32)) -> bool {
     // SAFETY: `using` is null or a raw expression, and each cast follows a check of the tag.
     unsafe {
-        if let Some(cast) = node::cast::<pg_sys::TypeCast, _>(using, Tag::T_TypeCast) {
+        if let Some(cast) = node::cast::<pg_sys::TypeCast>(using) {
             let mut named = (pg_sys::InvalidOid, -1);
             pg_sys::typenameTypeIdAndMod(std::ptr::null_mut(), (*cast).typeName, &raw mut named.0, &raw mut named.1);
             return named == new_type && is_plain_conversion((*cast).arg, column, new_type);
         }
         using.is_null()
-            || node::cast::<pg_sys::ColumnRef, _>(using, Tag::T_ColumnRef).is_some_and(|reference| {
+            || node::cast::<pg_sys::ColumnRef>(using).is_some_and(|reference| {
                 matches!(node::members::<pg_sys::String>((*reference).fields)[..],
                     [name] if (*name).type_ == Tag::T_String && catalog::text((*name).sval) == column)
             })

@@ -134,7 +134,7 @@ pub unsafe extern "C-unwind" fn omit_own_tables(query: *mut pg_sys::Query) {
     // SAFETY: the planner owns the tree, and both functions have the same arguments and columns.
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
-            if let Some(call) = node::cast::<pg_sys::FuncExpr, _>(found, Tag::T_FuncExpr)
+            if let Some(call) = node::cast::<pg_sys::FuncExpr>(found)
                 && (*call).funcid.to_u32() == pg_sys::F_PG_GET_PUBLICATION_TABLES
                 && let Some(function) = catalog::extension_function(c"_publication_tables", &[pg_sys::TEXTARRAYOID])
             {

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use coldfront_core::sqlstate;
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag},
+    pg_sys::{self},
 };
 
 use super::{call::call, plan::Plan, restore};
@@ -29,7 +29,7 @@ thread_local! {
 pub unsafe fn handle(plan: &mut Plan) -> bool {
     // SAFETY: the tag is checked before the cast, and the object of a table's label is a list of names.
     unsafe {
-        let statement = node::cast::<pg_sys::SecLabelStmt, _>((*plan.statement).utilityStmt, NodeTag::T_SecLabelStmt);
+        let statement = node::cast::<pg_sys::SecLabelStmt>((*plan.statement).utilityStmt);
         let Some(statement) = statement.map(|statement| &*statement).filter(|statement| {
             catalog::text(statement.provider) == "coldfront"
                 && statement.objtype == pg_sys::ObjectType::OBJECT_TABLE
@@ -79,12 +79,12 @@ fn apply(table: pg_sys::Oid, label: String) {
 pub unsafe extern "C-unwind" fn after(statement: *mut pg_sys::Node) {
     // SAFETY: each cast follows a check of the tag, and both kinds of statement have a RangeVar.
     unsafe {
-        if let Some(create) = node::cast::<pg_sys::CreateStmt, _>(statement, NodeTag::T_CreateStmt) {
+        if let Some(create) = node::cast::<pg_sys::CreateStmt>(statement) {
             let table = catalog::resolve((*create).relation);
             if is_heap_table(table) {
                 forget_cleaned_table(table);
             }
-        } else if let Some(alter) = node::cast::<pg_sys::AlterTableStmt, _>(statement, NodeTag::T_AlterTableStmt) {
+        } else if let Some(alter) = node::cast::<pg_sys::AlterTableStmt>(statement) {
             xact::see_last_command();
             let table = catalog::resolve((*alter).relation);
             let take = |pending: &mut Vec<_>| pending.extract_if(.., |(other, _)| *other == table).last();

@@ -11,7 +11,7 @@ use std::{
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Node, NodeTag as Tag, Query, RTEKind, RangeTblEntry, RelationRelationId as PG_CLASS},
+    pg_sys::{self, Node, Query, RTEKind, RangeTblEntry, RelationRelationId as PG_CLASS},
 };
 
 use super::guard;
@@ -100,7 +100,7 @@ unsafe fn entries(query: *mut Query) -> Vec<(i32, *mut RangeTblEntry)> {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<Query, _>(found, Tag::T_Query) {
+            if let Some(query) = node::cast::<Query>(found) {
                 entries.extend((1..).zip(node::members((*query).rtable)));
             }
             Step::Into
@@ -156,12 +156,12 @@ unsafe extern "C-unwind" fn replace_columns(found: *mut Node, context: *mut c_vo
         let levels = context.cast::<Vec<*mut Query>>();
         if found.is_null() {
             null_mut()
-        } else if let Some(query) = node::cast::<Query, _>(found, Tag::T_Query) {
+        } else if let Some(query) = node::cast::<Query>(found) {
             (*levels).push(query);
             pg_sys::query_tree_mutator_impl(query, Some(replace_columns), context, pg_sys::QTW_DONT_COPY_QUERY as i32);
             (*levels).pop();
             found
-        } else if let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+        } else if let Some(var) = node::cast::<pg_sys::Var>(found) {
             let query = (*levels).iter().rev().nth((*var).varlevelsup as usize);
             query.and_then(|query| shown_value(*query, var)).unwrap_or(found)
         } else {

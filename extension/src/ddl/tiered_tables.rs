@@ -198,7 +198,7 @@ unsafe fn queue_cold_partition_first(plan: &mut Plan, table: pg_sys::Oid) {
     let Some(key) = partition::key_column(table) else { return };
     // SAFETY: the statement is an AlterTableStmt, of which a copy is changed. The command is new.
     unsafe {
-        let command: *mut pg_sys::AlterTableCmd = node::make(Tag::T_AlterTableCmd);
+        let command = node::make::<pg_sys::AlterTableCmd>();
         ((*command).subtype, (*command).name) = (At::AT_SetStorage, node::c_string(&catalog::column_name(table, key)));
         (*command).def = pg_sys::makeString(node::c_string("plain")).cast();
         let alter = edit::<pg_sys::AlterTableStmt>(plan);

@@ -2,7 +2,7 @@
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag},
+    pg_sys::{self},
 };
 
 use super::call::call;
@@ -14,7 +14,7 @@ use crate::pg::{catalog, node, xact};
 pub unsafe extern "C-unwind" fn after(statement: *mut pg_sys::Node) {
     // SAFETY: the cast follows a check of the tag, and the statement has a list of existing roles.
     let roles: Vec<_> = unsafe {
-        let Some(drop) = node::cast::<pg_sys::DropOwnedStmt, _>(statement, NodeTag::T_DropOwnedStmt) else { return };
+        let Some(drop) = node::cast::<pg_sys::DropOwnedStmt>(statement) else { return };
         let roles = node::members::<pg_sys::RoleSpec>((*drop).roles).into_iter();
         roles.map(|role| pg_sys::get_rolespec_oid(role, false)).collect()
     };

@@ -39,7 +39,7 @@ pub(super) unsafe fn convert_to_heap(table: pg_sys::Oid, alter: &mut pg_sys::Alt
     pgrx::notice!("coldfront: converting {name} to a heap table, because an Iceberg table cannot be unlogged");
     // SAFETY: the command is new, and the statement is a copy.
     unsafe {
-        let command: *mut pg_sys::AlterTableCmd = node::make(pg_sys::NodeTag::T_AlterTableCmd);
+        let command = node::make::<pg_sys::AlterTableCmd>();
         ((*command).subtype, (*command).name) = (At::AT_SetAccessMethod, node::c_string("heap"));
         alter.cmds = pg_sys::lappend(alter.cmds, command.cast());
     }

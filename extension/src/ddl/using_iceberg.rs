@@ -45,27 +45,25 @@ pub unsafe fn handle(plan: &mut Plan) {
         let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
         let Some(utility) = creation(statement) else { return };
         *method(utility) = c_string("heap");
-        let (relation, options, if_not_exists, is_plain) =
-            match node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt) {
-                Some(create) => {
-                    let is_plain = (*create).partspec.is_null()
-                        && (*create).partbound.is_null()
-                        && (*create).inhRelations.is_null()
-                        && (*create).ofTypename.is_null();
-                    ((*create).relation, &mut (*create).options, (*create).if_not_exists, is_plain)
-                }
-                None => {
-                    let create = utility.cast::<pg_sys::CreateTableAsStmt>();
-                    let into = (*create).into;
-                    let is_plain = (*create).objtype == pg_sys::ObjectType::OBJECT_TABLE;
-                    ((*into).rel, &mut (*into).options, (*create).if_not_exists, is_plain)
-                }
-            };
+        let (relation, options, if_not_exists, is_plain) = match node::cast::<pg_sys::CreateStmt>(utility) {
+            Some(create) => {
+                let is_plain = (*create).partspec.is_null()
+                    && (*create).partbound.is_null()
+                    && (*create).inhRelations.is_null()
+                    && (*create).ofTypename.is_null();
+                ((*create).relation, &mut (*create).options, (*create).if_not_exists, is_plain)
+            }
+            None => {
+                let create = utility.cast::<pg_sys::CreateTableAsStmt>();
+                let into = (*create).into;
+                let is_plain = (*create).objtype == pg_sys::ObjectType::OBJECT_TABLE;
+                ((*into).rel, &mut (*into).options, (*create).if_not_exists, is_plain)
+            }
+        };
         let schema = pg_sys::RangeVarGetCreationNamespace(relation);
         let is_permanent = (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
         let is_table = is_plain || is_a(utility, pg_sys::NodeTag::T_CreateStmt);
-        let is_parent = node::cast::<pg_sys::CreateStmt, _>(utility, pg_sys::NodeTag::T_CreateStmt)
-            .is_some_and(|create| !(*create).partspec.is_null());
+        let is_parent = node::cast::<pg_sys::CreateStmt>(utility).is_some_and(|create| !(*create).partspec.is_null());
         let is_real =
             real_statements::has_mark(*options) || (gucs::tables::creates_real_tables() && !has_older_members());
         // A mesh cannot share partitions and inheritance children.
@@ -108,14 +106,14 @@ pub unsafe fn handle(plan: &mut Plan) {
 
 /// The CREATE TABLE or CREATE TABLE AS that a statement executes, also under EXPLAIN ANALYZE.
 unsafe fn creation(statement: *mut pg_sys::PlannedStmt) -> Option<*mut pg_sys::Node> {
-    use pg_sys::NodeTag::{T_CreateStmt, T_CreateTableAsStmt, T_ExplainStmt, T_Query};
+    use pg_sys::NodeTag::{T_CreateStmt, T_CreateTableAsStmt};
     // SAFETY: casts follow tag checks, which accept null.
     unsafe {
         let mut utility = (*statement).utilityStmt;
-        if let Some(explain) = node::cast::<pg_sys::ExplainStmt, _>(utility, T_ExplainStmt)
+        if let Some(explain) = node::cast::<pg_sys::ExplainStmt>(utility)
             && analyze::has_analyze((*explain).options)
         {
-            utility = (*node::cast::<pg_sys::Query, _>((*explain).query, T_Query)?).utilityStmt;
+            utility = (*node::cast::<pg_sys::Query>((*explain).query)?).utilityStmt;
         }
         (is_a(utility, T_CreateStmt) || is_a(utility, T_CreateTableAsStmt)).then_some(utility)
     }

@@ -2,7 +2,7 @@
 //! from its text, so elements can be compared only if equal ones have equal texts.
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 
 use super::{
     expression::{Expr, NUMERIC_TEXT, Origin, Shippable, not_shippable},
@@ -90,7 +90,7 @@ impl Statement {
                 return not_shippable(UNSUPPORTED);
             }
             let indexes = self.arguments(&node::members((*reference).refupperindexpr), at)?;
-            let call = node::cast::<pg_sys::Aggref, _>((*reference).refexpr, Tag::T_Aggref);
+            let call = node::cast::<pg_sys::Aggref>((*reference).refexpr);
             if let (Some(call), [Expr { origin: Origin::Constant(index, _), .. }]) = (call, &indexes[..])
                 && index == "1"
                 && let Some(first) = self.first_of_aggregate(call, at)
@@ -160,7 +160,7 @@ impl Statement {
     pub unsafe fn set_returning(&mut self, call: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
         // SAFETY: the cast follows a check of the tag.
         unsafe {
-            match node::cast::<pg_sys::FuncExpr, _>(call, Tag::T_FuncExpr).filter(|call| (**call).funcretset) {
+            match node::cast::<pg_sys::FuncExpr>(call).filter(|call| (**call).funcretset) {
                 Some(call) => Ok(self.function(call, at)?.with_storage_type()),
                 None => not_shippable("a function in FROM that depends on other rows"),
             }

@@ -180,7 +180,7 @@ impl Statement {
 unsafe fn without_string_coercion(array: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        node::cast::<pg_sys::ArrayCoerceExpr, _>(array, pg_sys::NodeTag::T_ArrayCoerceExpr)
+        node::cast::<pg_sys::ArrayCoerceExpr>(array)
             .filter(|coercion| (**coercion).resulttype == pg_sys::TEXTARRAYOID)
             .map(|coercion| (*coercion).arg.cast::<pg_sys::Node>())
             .filter(|original| pg_sys::exprType(*original) == pg_sys::VARCHARARRAYOID)
@@ -192,7 +192,7 @@ unsafe fn without_string_coercion(array: *mut pg_sys::Node) -> *mut pg_sys::Node
 unsafe fn numbers_in(left: Expr, word: &str, array: *mut pg_sys::Node) -> Shippable<Expr> {
     // SAFETY: the tag is checked before the cast, and the array's elements have type `numeric`.
     unsafe {
-        let constant: *mut pg_sys::Const = match node::cast(array, pg_sys::NodeTag::T_Const) {
+        let constant: *mut pg_sys::Const = match node::cast::<pg_sys::Const>(array) {
             Some(constant) => constant,
             None => return not_shippable("an array of numerics that is not constant"),
         };

@@ -72,7 +72,7 @@ impl Statement {
         let folded = self.fold(expression)?;
         // SAFETY: a `Known` holds a valid expression, and the cast follows a check of the tag.
         let type_oid = unsafe {
-            if let Some(constant) = node::cast::<pg_sys::Const, _>(folded.0, pg_sys::NodeTag::T_Const) {
+            if let Some(constant) = node::cast::<pg_sys::Const>(folded.0) {
                 return self.constant(constant);
             }
             pg_sys::exprType(expression.0)

@@ -1,6 +1,6 @@
 //! Rewrites expressions to equivalent ones that consist of comparisons, AND, OR and CASE.
 
-use pgrx::pg_sys::{self, BoolExprType, Node, NodeTag as Tag, Oid};
+use pgrx::pg_sys::{self, BoolExprType, Node, Oid};
 
 use super::raising::{self, Values};
 use crate::pg::{io, node};
@@ -29,7 +29,7 @@ pub unsafe fn any_or_all(test: *mut pg_sys::ScalarArrayOpExpr, folded: Option<*m
     unsafe {
         let [left, array] = node::members::<Node>((*test).args)[..] else { return None };
         let array = folded.unwrap_or(array);
-        let elements: Vec<*mut Node> = match node::cast::<pg_sys::Const, _>(array, Tag::T_Const) {
+        let elements: Vec<*mut Node> = match node::cast::<pg_sys::Const>(array) {
             Some(array) if !(*array).constisnull => {
                 let ty = pg_sys::get_element_type((*array).consttype);
                 let (length, by_value) = (pg_sys::get_typlen(ty).into(), pg_sys::get_typbyval(ty));
@@ -40,7 +40,7 @@ pub unsafe fn any_or_all(test: *mut pg_sys::ScalarArrayOpExpr, folded: Option<*m
                 io::array_elements((*array).constvalue).into_iter().map(constant).collect()
             }
             _ => {
-                let array = node::cast::<pg_sys::ArrayExpr, _>(array, Tag::T_ArrayExpr)?;
+                let array = node::cast::<pg_sys::ArrayExpr>(array)?;
                 (!(*array).multidims).then(|| node::members((*array).elements))?
             }
         };
@@ -108,12 +108,12 @@ pub unsafe fn extreme_numeric(extreme: *mut pg_sys::MinMaxExpr) -> Option<*mut N
         let is_greatest = (*extreme).op == pg_sys::MinMaxOp::IS_GREATEST;
         let operator = if is_greatest { NUMERIC_GREATER_OR_EQUAL } else { NUMERIC_LESS_OR_EQUAL };
         arguments.into_iter().reduce(|best, next| {
-            let is_null: *mut pg_sys::NullTest = node::make(Tag::T_NullTest);
+            let is_null = node::make::<pg_sys::NullTest>();
             ((*is_null).arg, (*is_null).nulltesttype) = (next.cast(), pg_sys::NullTestType::IS_NULL);
             let stays = [is_null.cast(), comparison(operator, pg_sys::InvalidOid, best, next)];
-            let branch: *mut pg_sys::CaseWhen = node::make(Tag::T_CaseWhen);
+            let branch = node::make::<pg_sys::CaseWhen>();
             ((*branch).expr, (*branch).result) = (node::connective(BoolExprType::OR_EXPR, stays).cast(), best.cast());
-            let case: *mut pg_sys::CaseExpr = node::make(Tag::T_CaseExpr);
+            let case = node::make::<pg_sys::CaseExpr>();
             ((*case).casetype, (*case).args, (*case).defresult) =
                 (pg_sys::NUMERICOID, node::list([branch]), next.cast());
             case.cast()

@@ -105,7 +105,7 @@ impl Entries {
         // SAFETY: the cast follows a check of the tag, and the datum has the constant's type.
         let constant = |at: usize| unsafe {
             let argument = *node::members::<pg_sys::Node>(arguments).get(at)?;
-            let constant = &*node::cast::<pg_sys::Const, _>(argument, pg_sys::NodeTag::T_Const)?;
+            let constant = &*node::cast::<pg_sys::Const>(argument)?;
             (!constant.constisnull).then(|| io::output(constant.constvalue, constant.consttype))
         };
         let is_ruled_out = |entry: &Entry| {

@@ -100,7 +100,7 @@ impl Statement {
     pub unsafe fn image_key(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
         // SAFETY: the expression belongs to the query at level `at`.
         let (key, is_column) = unsafe {
-            let var = node::cast::<pg_sys::Var, _>(expression, pg_sys::NodeTag::T_Var);
+            let var = node::cast::<pg_sys::Var>(expression);
             let is_column = match var.and_then(|var| self.levels[at].sources.get((*var).varno as usize - 1)) {
                 Some(Some(Source::Table { .. })) => true,
                 Some(Some(Source::Tiers(tiers))) => tiers.is_all_cold(),

@@ -8,7 +8,7 @@
 //! the engine cannot represent causes a [`crate::pushdown::fallback`].
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys::{self, Node, NodeTag as Tag};
+use pgrx::pg_sys::{self, Node};
 
 use super::{
     expression::{Decimals, Expr, Shippable, not_shippable},
@@ -163,7 +163,7 @@ impl Heap {
     pub fn sub_link(&self) -> *mut Node {
         // SAFETY: only the new node is modified.
         unsafe {
-            let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
+            let link = node::make::<pg_sys::SubLink>();
             ((*link).subLinkType, (*link).location) = (pg_sys::SubLinkType::EXPR_SUBLINK, -1);
             let query = self.query();
             (*query).queryId = SENT_QUERY_ID.into();

@@ -74,7 +74,7 @@ pub unsafe fn has_one_row_at_most(query: *mut Query) -> bool {
             return is_one_group(query);
         }
         let count = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy(count));
-        node::cast::<pg_sys::Const, _>(count, Tag::T_Const)
+        node::cast::<pg_sys::Const>(count)
             .is_some_and(|count| !(*count).constisnull && (*count).constvalue.value() <= 1)
     }
 }

@@ -27,7 +27,7 @@ pub unsafe fn has_unsupported_sublink(join: *mut pg_sys::JoinExpr) -> bool {
         };
         // Finds references to the join's query level, including those in subqueries.
         let reads = |one, is_other: bool| {
-            node::walk(one, &mut |found, queries| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+            node::walk(one, &mut |found, queries| match node::cast::<pg_sys::Var>(found) {
                 Some(var) if (*var).varlevelsup == queries && other.contains(&(*var).varno) == is_other => Step::Found,
                 _ => Step::Into,
             })
@@ -89,7 +89,7 @@ pub unsafe fn condition(join: *mut pg_sys::JoinExpr) -> *mut pg_sys::Node {
 pub unsafe fn is_inner_or_unconditional(join: &pg_sys::JoinExpr) -> bool {
     // SAFETY: the cast follows a check of the tag.
     let is_true = unsafe {
-        node::cast::<pg_sys::Const, _>(join.quals, Tag::T_Const)
+        node::cast::<pg_sys::Const>(join.quals)
             .is_some_and(|constant| !(*constant).constisnull && (*constant).constvalue.value() != 0)
     };
     join.jointype == JoinType::JOIN_INNER || (join.jointype == JoinType::JOIN_LEFT && is_true)
@@ -105,10 +105,10 @@ pub unsafe fn conjuncts(condition: *mut pg_sys::Node) -> Vec<*mut pg_sys::Node> 
     }
     // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     unsafe {
-        if let Some(list) = node::cast::<pg_sys::List, _>(condition, Tag::T_List) {
+        if let Some(list) = node::cast::<pg_sys::List>(condition) {
             return node::members(list);
         }
-        match node::cast::<pg_sys::BoolExpr, _>(condition, Tag::T_BoolExpr) {
+        match node::cast::<pg_sys::BoolExpr>(condition) {
             Some(all) if (*all).boolop == pg_sys::BoolExprType::AND_EXPR => {
                 node::members::<pg_sys::Node>((*all).args).into_iter().flat_map(|one| conjuncts(one)).collect()
             }
@@ -124,7 +124,7 @@ pub unsafe fn conjuncts(condition: *mut pg_sys::Node) -> Vec<*mut pg_sys::Node> 
 pub unsafe fn relations(item: *mut pg_sys::Node) -> Vec<i32> {
     // SAFETY: each node of the join tree is a JoinExpr or a RangeTblRef.
     unsafe {
-        match node::cast::<pg_sys::JoinExpr, _>(item, Tag::T_JoinExpr) {
+        match node::cast::<pg_sys::JoinExpr>(item) {
             Some(join) => [relations((*join).larg), relations((*join).rarg), vec![(*join).rtindex]].concat(),
             None => vec![(*item.cast::<pg_sys::RangeTblRef>()).rtindex],
         }
@@ -139,7 +139,7 @@ pub unsafe fn reads_only(expression: *mut pg_sys::Node, relations: &[i32]) -> bo
     let mut has_columns = false;
     // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     let reads_more = unsafe {
-        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Var>(found) {
             Some(var) if (*var).varlevelsup == 0 && relations.contains(&(*var).varno) => {
                 has_columns = true;
                 Step::Past
@@ -156,7 +156,7 @@ pub unsafe fn reads_only(expression: *mut pg_sys::Node, relations: &[i32]) -> bo
 unsafe fn equality(condition: *mut pg_sys::Node, sides: &[Vec<i32>; 2]) -> Option<[*mut pg_sys::Node; 2]> {
     // SAFETY: the tag is checked before the cast.
     unsafe {
-        let operator: *mut pg_sys::OpExpr = node::cast(condition, Tag::T_OpExpr)?;
+        let operator: *mut pg_sys::OpExpr = node::cast::<pg_sys::OpExpr>(condition)?;
         if operators::operator(pg_sys::get_opcode((*operator).opno))?.symbol != "=" {
             return None;
         }
@@ -173,11 +173,11 @@ unsafe fn equality(condition: *mut pg_sys::Node, sides: &[Vec<i32>; 2]) -> Optio
 unsafe fn when(conditions: Vec<*mut pg_sys::Node>, value: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: the input expressions are valid, and each new node has the tag of its type.
     unsafe {
-        let branch: *mut pg_sys::CaseWhen = node::make(Tag::T_CaseWhen);
+        let branch = node::make::<pg_sys::CaseWhen>();
         (*branch).expr = pg_sys::make_ands_explicit(node::list(conditions));
         (*branch).result = value.cast();
         (*branch).location = -1;
-        let case: *mut pg_sys::CaseExpr = node::make(Tag::T_CaseExpr);
+        let case = node::make::<pg_sys::CaseExpr>();
         (*case).casetype = pg_sys::exprType(value);
         (*case).casecollid = pg_sys::exprCollation(value);
         (*case).args = node::list([branch]);

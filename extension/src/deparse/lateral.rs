@@ -61,7 +61,7 @@ impl Statement {
         }
         // SAFETY: the join tree holds nodes, and the cast follows a check of the tag.
         unsafe {
-            let is_inner = |item: *mut Node| match node::cast::<pg_sys::JoinExpr, _>(item, Tag::T_JoinExpr) {
+            let is_inner = |item: *mut Node| match node::cast::<pg_sys::JoinExpr>(item) {
                 Some(join) => (*join).jointype == JoinType::JOIN_INNER && joins::relations((*join).rarg) == [index],
                 None => joins::relations(item) == [index],
             };
@@ -92,7 +92,7 @@ impl Statement {
             }
             let argument = || node::members::<Node>((*call.cast::<pg_sys::FuncExpr>()).args)[0];
             let is_plain = join == JoinType::JOIN_INNER && !(*entry).funcordinality;
-            match node::cast::<pg_sys::FuncExpr, _>(call, Tag::T_FuncExpr).map(|call| (*call).funcid.to_u32()) {
+            match node::cast::<pg_sys::FuncExpr>(call).map(|call| (*call).funcid.to_u32()) {
                 Some(pg_sys::F_UNNEST_ANYARRAY) if !is_plain => {
                     let element = self.set_returning(call, at)?.ty;
                     let Some(list) = lists::elements(&self.expression(argument(), at)?) else {

@@ -66,7 +66,7 @@ impl Statement {
             let limit = self.constant_count(inspect::row_count((*query).limitCount).ok()?).ok()???;
             let offset = self.constant_count(inspect::row_count((*query).limitOffset).ok()?).ok()??;
             let has_obstacle = node::walk(query.cast(), &mut |found, queries| {
-                let inner = node::cast::<pg_sys::Query, _>(found, Tag::T_Query);
+                let inner = node::cast::<pg_sys::Query>(found);
                 let reads_outer_with = |entry: *mut pg_sys::RangeTblEntry| {
                     (*entry).rtekind == pg_sys::RTEKind::RTE_CTE && (*entry).ctelevelsup >= queries
                 };
@@ -167,7 +167,7 @@ impl Statement {
             }
             let mut rows = 1.0_f64;
             node::walk(content, &mut |found, _| {
-                if let Some(call) = node::cast::<pg_sys::FuncExpr, _>(found, Tag::T_FuncExpr)
+                if let Some(call) = node::cast::<pg_sys::FuncExpr>(found)
                     && (*call).funcretset
                 {
                     rows = rows.max(self.rows_returned(found));
@@ -239,7 +239,7 @@ unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_
         let row = node::row(columns);
         let query = select_from(entry);
         (*query).targetList = node::list([pg_sys::makeTargetEntry(row.cast(), 1, node::c_string("row"), false)]);
-        let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
+        let link = node::make::<pg_sys::SubLink>();
         (*link).subLinkType = pg_sys::SubLinkType::ARRAY_SUBLINK;
         (*link).subselect = query.cast();
         (*link).location = -1;
@@ -254,9 +254,9 @@ unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_
 pub unsafe fn select_from(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::Query {
     // SAFETY: the nodes are new, and the join tree refers to the only entry.
     unsafe {
-        let from: *mut pg_sys::FromExpr = node::make(Tag::T_FromExpr);
+        let from = node::make::<pg_sys::FromExpr>();
         (*from).fromlist = node::list([node::table_ref(1)]);
-        let query: *mut pg_sys::Query = node::make(Tag::T_Query);
+        let query = node::make::<pg_sys::Query>();
         (*query).commandType = pg_sys::CmdType::CMD_SELECT;
         (*query).canSetTag = true;
         (*query).rtable = node::list([entry]);

@@ -4,7 +4,7 @@
 //! PostgreSQL computes the distances of those rows again, sorts by them, and applies any threshold.
 
 use coldfront_core::{ident::TableRef, types::ColumnType, vector::Metric};
-use pgrx::pg_sys::{self, Node, NodeTag as Tag};
+use pgrx::pg_sys::{self, Node};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -89,7 +89,7 @@ impl Nearest {
             if pg_sys::equal(expression.cast(), self.distance.cast()) {
                 return Some(true);
             }
-            let operator = node::cast::<pg_sys::OpExpr, _>(expression, Tag::T_OpExpr)?;
+            let operator = node::cast::<pg_sys::OpExpr>(expression)?;
             let function = pg_sys::get_opcode((*operator).opno).to_u32();
             let operands = node::members::<Node>((*operator).args);
             let (inner, other, is_left) = match operands[..] {
@@ -103,9 +103,7 @@ impl Nearest {
                 pg_sys::F_FLOAT8MI => is_left,
                 pg_sys::F_FLOAT8MUL => {
                     let factor = statement.fold(Known::check(other)?).ok()?.node();
-                    let factor = f64::from_bits(
-                        (*node::cast::<pg_sys::Const, _>(factor, Tag::T_Const)?).constvalue.value() as u64,
-                    );
+                    let factor = f64::from_bits((*node::cast::<pg_sys::Const>(factor)?).constvalue.value() as u64);
                     factor.is_normal().then_some(factor > 0.0)?
                 }
                 _ => return None,
@@ -121,7 +119,7 @@ impl Nearest {
         };
         // SAFETY: the cast follows a check of the tag.
         unsafe {
-            let Some(operator) = node::cast::<pg_sys::OpExpr, _>(condition, Tag::T_OpExpr) else { return false };
+            let Some(operator) = node::cast::<pg_sys::OpExpr>(condition) else { return false };
             let is_less = match pg_sys::get_opcode((*operator).opno).to_u32() {
                 F_FLOAT8LT | F_FLOAT8LE | F_FLOAT84LT | F_FLOAT84LE => true,
                 F_FLOAT8GT | F_FLOAT8GE | F_FLOAT84GT | F_FLOAT84GE => false,
@@ -140,11 +138,10 @@ impl Nearest {
 unsafe fn is_value(expression: *mut Node) -> bool {
     // SAFETY: the expression is valid, and each cast follows a check of the tag.
     unsafe {
-        let is_independent = match node::cast::<pg_sys::SubLink, _>(without_cast(expression), Tag::T_SubLink) {
+        let is_independent = match node::cast::<pg_sys::SubLink>(without_cast(expression)) {
             Some(link) if (*link).subLinkType == pg_sys::SubLinkType::EXPR_SUBLINK => {
-                let has_with_or_locks = node::walk(
-                    (*link).subselect,
-                    &mut |found, _| match node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
+                let has_with_or_locks =
+                    node::walk((*link).subselect, &mut |found, _| match node::cast::<pg_sys::Query>(found) {
                         Some(query) if !(*query).rowMarks.is_null() => Step::Found,
                         Some(query)
                             if node::members::<pg_sys::RangeTblEntry>((*query).rtable)
@@ -154,8 +151,7 @@ unsafe fn is_value(expression: *mut Node) -> bool {
                             Step::Found
                         }
                         _ => Step::Into,
-                    },
-                );
+                    });
                 !has_with_or_locks && node::outer_references((*link).subselect.cast()) == 0
             }
             _ => Known::check(expression).is_some(),
@@ -168,10 +164,10 @@ unsafe fn is_value(expression: *mut Node) -> bool {
 unsafe fn without_cast(expression: *mut Node) -> *mut Node {
     // SAFETY: each cast follows a check of the tag, and a cast function has an argument.
     unsafe {
-        if let Some(relabel) = node::cast::<pg_sys::RelabelType, _>(expression, Tag::T_RelabelType) {
+        if let Some(relabel) = node::cast::<pg_sys::RelabelType>(expression) {
             return without_cast((*relabel).arg.cast());
         }
-        match node::cast::<pg_sys::FuncExpr, _>(expression, Tag::T_FuncExpr) {
+        match node::cast::<pg_sys::FuncExpr>(expression) {
             Some(call) if (*call).funcresulttype == pg_sys::FLOAT4ARRAYOID && !(*call).args.is_null() => {
                 let argument = node::members::<Node>((*call).args)[0];
                 let from = pg_sys::exprType(argument);
@@ -269,7 +265,7 @@ impl Statement {
             }
             key.push(&format!(" {order} NULLS {nulls}"));
 
-            let cold = node::cast::<pg_sys::Var, _>(column, Tag::T_Var).and_then(|var| self.cold_column(&*var, at));
+            let cold = node::cast::<pg_sys::Var>(column).and_then(|var| self.cold_column(&*var, at));
             let mut probing = None;
             if let (Some(vector), Some((relation, attribute)), Some(count)) =
                 (value, cold, inspect::row_count((*query).limitCount)?)
@@ -308,7 +304,7 @@ impl Statement {
             if let Some(known) = Known::check(part) {
                 return Ok(self.known_to_compare(known)?.with_storage_type().sql);
             }
-            let Some(operator) = node::cast::<pg_sys::OpExpr, _>(part, Tag::T_OpExpr) else {
+            let Some(operator) = node::cast::<pg_sys::OpExpr>(part) else {
                 return not_shippable("a threshold with a subquery");
             };
             if (*operator).opno.to_u32() >= pg_sys::FirstNormalObjectId {

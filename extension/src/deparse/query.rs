@@ -151,7 +151,7 @@ impl Statement {
         let Some(count) = count else { return Ok(Some(None)) };
         // SAFETY: the cast follows a check of the tag, and a bigint is passed by value.
         Ok(unsafe {
-            node::cast::<pg_sys::Const, _>(self.fold(count)?.node(), pg_sys::NodeTag::T_Const)
+            node::cast::<pg_sys::Const>(self.fold(count)?.node())
                 .map(|constant| (!(*constant).constisnull).then(|| (*constant).constvalue.value() as i64))
         })
     }
@@ -170,7 +170,7 @@ impl Statement {
                 return not_shippable("WITH RECURSIVE");
             }
             for entry in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
-                let Some(inner) = node::cast::<pg_sys::Query, _>((*entry).ctequery, pg_sys::NodeTag::T_Query) else {
+                let Some(inner) = node::cast::<pg_sys::Query>((*entry).ctequery) else {
                     return not_shippable("a WITH item that is not a query");
                 };
                 if !self.shape.is_used(inner) {
@@ -303,9 +303,7 @@ impl Statement {
             let (sql, columns) = self.set_operation((*query).setOperations, at)?;
             let alias = self.alias('r');
             let mut leftmost = (*query).setOperations;
-            while let Some(operation) =
-                node::cast::<pg_sys::SetOperationStmt, _>(leftmost, pg_sys::NodeTag::T_SetOperationStmt)
-            {
+            while let Some(operation) = node::cast::<pg_sys::SetOperationStmt>(leftmost) {
                 leftmost = (*operation).larg;
             }
             let index = (*leftmost.cast::<pg_sys::RangeTblRef>()).rtindex as usize - 1;

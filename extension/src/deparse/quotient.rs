@@ -32,7 +32,7 @@ impl Statement {
     pub unsafe fn floor_of_quotient(&mut self, argument: *mut pg_sys::Node, at: usize) -> Option<Shippable<Expr>> {
         // SAFETY: the cast follows a check of the tag, and a division has two operands.
         let (dividend, divisor) = unsafe {
-            let division = node::cast::<pg_sys::OpExpr, _>(argument, Tag::T_OpExpr)?;
+            let division = node::cast::<pg_sys::OpExpr>(argument)?;
             (pg_sys::get_opcode((*division).opno) == pg_sys::F_NUMERIC_DIV.into() && self.options.allows_fallible)
                 .then_some(())?;
             let operands = node::members::<pg_sys::Node>((*division).args);
@@ -96,7 +96,7 @@ impl Statement {
     unsafe fn sort_key(&mut self, number: *mut pg_sys::Node, at: usize, is_in_case: bool) -> Shippable<Template> {
         // SAFETY: the tree is valid. Each cast follows a check of the node tag.
         unsafe {
-            if let Some(constant) = node::cast::<pg_sys::Const, _>(number, Tag::T_Const)
+            if let Some(constant) = node::cast::<pg_sys::Const>(number)
                 && (*constant).constisnull
             {
                 return Ok(Template::text("NULL"));
@@ -104,7 +104,7 @@ impl Statement {
             if !is_quotient(number) {
                 return number::order_key(&self.expression(number, at)?);
             }
-            if let Some(case) = node::cast::<pg_sys::CaseExpr, _>(number, Tag::T_CaseExpr) {
+            if let Some(case) = node::cast::<pg_sys::CaseExpr>(number) {
                 return self.case_sort_key(case, at);
             }
             if !is_in_case {
@@ -239,12 +239,12 @@ unsafe fn is_quotient(expression: *mut pg_sys::Node) -> bool {
         if expression.is_null() {
             return false;
         }
-        if let Some(operator) = node::cast::<pg_sys::OpExpr, _>(expression, Tag::T_OpExpr) {
+        if let Some(operator) = node::cast::<pg_sys::OpExpr>(expression) {
             let divides = pg_sys::get_opcode((*operator).opno) == pg_sys::Oid::from(pg_sys::F_NUMERIC_DIV);
             return divides
                 && node::members::<pg_sys::Node>((*operator).args).last().is_some_and(|by| !is_a(*by, Tag::T_Const));
         }
-        let Some(case) = node::cast::<pg_sys::CaseExpr, _>(expression, Tag::T_CaseExpr) else { return false };
+        let Some(case) = node::cast::<pg_sys::CaseExpr>(expression) else { return false };
         is_quotient((*case).defresult.cast())
             || node::members::<pg_sys::CaseWhen>((*case).args)
                 .iter()

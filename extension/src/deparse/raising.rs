@@ -55,7 +55,7 @@ unsafe fn operator_raises(operator: *mut pg_sys::OpExpr) -> bool {
     unsafe {
         let function = get_opcode((*operator).opno);
         let last = node::members::<Node>((*operator).args).pop();
-        let constant = last.and_then(|last| node::cast::<Const, _>(last, Tag::T_Const));
+        let constant = last.and_then(|last| node::cast::<Const>(last));
         match function.to_u32() {
             F_INT2MOD | F_INT4MOD | F_INT8MOD | F_INT4DIV | F_INT24DIV | F_INT42DIV | F_INT8DIV | F_INT84DIV
             | F_INT82DIV => constant.is_none_or(|divisor| matches!((*divisor).constvalue.value() as i16, 0 | -1)),

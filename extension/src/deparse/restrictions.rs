@@ -51,7 +51,7 @@ impl Statement {
             {
                 return Some(condition);
             }
-            let either = node::cast::<pg_sys::BoolExpr, _>(condition, Tag::T_BoolExpr)
+            let either = node::cast::<pg_sys::BoolExpr>(condition)
                 .filter(|either| (**either).boolop == BoolExprType::OR_EXPR)?;
             let of_arm = |arm| {
                 let implied = self.implied_by_all(joins::conjuncts(arm), index, values);

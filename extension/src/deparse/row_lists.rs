@@ -17,7 +17,7 @@ const PAIRS_MAX: usize = 50;
 pub unsafe fn lists(condition: *mut pg_sys::Node) -> Option<Vec<*mut pg_sys::Node>> {
     // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     unsafe {
-        let either: *mut pg_sys::BoolExpr = node::cast(condition, pg_sys::NodeTag::T_BoolExpr)?;
+        let either: *mut pg_sys::BoolExpr = node::cast::<pg_sys::BoolExpr>(condition)?;
         let arms = (*either).args;
         if (*either).boolop != pg_sys::BoolExprType::OR_EXPR || (*arms).length as usize <= PAIRS_MAX {
             return None;
@@ -35,9 +35,9 @@ unsafe fn equalities(arm: *mut pg_sys::Node) -> Vec<Equality> {
     // SAFETY: the expression tree is valid. Each cast follows a check of the node tag.
     unsafe {
         let equality = |part: *mut pg_sys::Node| {
-            let comparison: *mut pg_sys::OpExpr = node::cast(part, pg_sys::NodeTag::T_OpExpr)?;
+            let comparison: *mut pg_sys::OpExpr = node::cast::<pg_sys::OpExpr>(part)?;
             let [left, right] = node::members::<pg_sys::Node>((*comparison).args)[..] else { return None };
-            let value: *mut pg_sys::Const = node::cast(right, pg_sys::NodeTag::T_Const)?;
+            let value: *mut pg_sys::Const = node::cast::<pg_sys::Const>(right)?;
             let is_equality = pg_sys::get_oprrest((*comparison).opno) == pg_sys::Oid::from(pg_sys::F_EQSEL);
             (is_equality && !(*value).constisnull).then_some((comparison, left, value))
         };
@@ -82,7 +82,7 @@ unsafe fn list(first: Equality, arms: &[Vec<Equality>]) -> Option<*mut pg_sys::N
             false,
             false,
         );
-        let any: *mut pg_sys::ScalarArrayOpExpr = node::make(pg_sys::NodeTag::T_ScalarArrayOpExpr);
+        let any = node::make::<pg_sys::ScalarArrayOpExpr>();
         (*any).opno = (*comparison).opno;
         (*any).opfuncid = (*comparison).opfuncid;
         (*any).useOr = true;

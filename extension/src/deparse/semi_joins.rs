@@ -3,7 +3,7 @@
 //! If the engine joins two heap tables, it needs only those rows of the larger one that match a row which is sent for the
 //! smaller one. PostgreSQL can often find them through an index.
 
-use pgrx::pg_sys::{self, Node, NodeTag as Tag, OpExpr, Var};
+use pgrx::pg_sys::{self, Node, OpExpr, Var};
 
 use super::{
     heap::Heap,
@@ -43,7 +43,7 @@ impl Statement {
     unsafe fn semi_join(&self, condition: *mut Node, index: i32, sources: &[Option<Source>]) -> Option<SemiJoin> {
         // SAFETY: each cast follows a check of the tag, and a Var of this level refers to one of the sources.
         unsafe {
-            let equality = node::cast::<OpExpr, _>(condition, Tag::T_OpExpr)?;
+            let equality = node::cast::<OpExpr>(condition)?;
             let [left, right] = node::members::<Node>((*equality).args)[..] else { return None };
             let columns = [plain_column(left)?, plain_column(right)?];
             let side = columns.iter().position(|column| column.varno == index)?;
@@ -66,7 +66,7 @@ impl Statement {
 /// Returns a column of this query level that no outer join can replace with NULL.
 unsafe fn plain_column<'a>(operand: *mut Node) -> Option<&'a Var> {
     // SAFETY: the cast follows a check of the tag.
-    let var = unsafe { &*node::cast::<Var, _>(operand, Tag::T_Var)? };
+    let var = unsafe { &*node::cast::<Var>(operand)? };
     (var.varlevelsup == 0 && var.varattno > 0 && var.varnullingrels.is_null()).then_some(var)
 }
 
@@ -76,7 +76,7 @@ unsafe fn is_among(equality: *mut OpExpr, side: usize, key: *mut Var, table: &He
     unsafe {
         let (query, column) = (table.query(), node::column(1, table.relation, attribute));
         (*query).targetList = node::list([pg_sys::makeTargetEntry(column.cast(), 1, node::c_string("key"), false)]);
-        let value: *mut pg_sys::Param = node::make(Tag::T_Param);
+        let value = node::make::<pg_sys::Param>();
         ((*value).paramkind, (*value).paramid, (*value).location) = (pg_sys::ParamKind::PARAM_SUBLINK, 1, -1);
         ((*value).paramtype, (*value).paramtypmod) = ((*column).vartype, (*column).vartypmod);
         (*value).paramcollid = (*column).varcollid;
@@ -84,7 +84,7 @@ unsafe fn is_among(equality: *mut OpExpr, side: usize, key: *mut Var, table: &He
         operands.swap(0, side);
         let test = node::copy(equality);
         (*test).args = node::list(operands);
-        let link: *mut pg_sys::SubLink = node::make(Tag::T_SubLink);
+        let link = node::make::<pg_sys::SubLink>();
         ((*link).subLinkType, (*link).location) = (pg_sys::SubLinkType::ANY_SUBLINK, -1);
         ((*link).testexpr, (*link).subselect) = (test.cast(), query.cast());
         link.cast()

@@ -268,6 +268,6 @@ unsafe fn with_query(owner: *mut Query, entry: *mut pg_sys::RangeTblEntry) -> Op
     unsafe {
         let name = catalog::text((*entry).ctename);
         let all = node::members::<pg_sys::CommonTableExpr>((*owner).cteList);
-        node::cast((*all.into_iter().find(|with| catalog::text((**with).ctename) == name)?).ctequery, Tag::T_Query)
+        node::cast::<pg_sys::Query>((*all.into_iter().find(|with| catalog::text((**with).ctename) == name)?).ctequery)
     }
 }

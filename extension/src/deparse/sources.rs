@@ -170,7 +170,7 @@ impl Statement {
     pub unsafe fn sublink(&mut self, link: *mut pg_sys::SubLink, at: usize) -> Shippable<Expr> {
         // SAFETY: `link` is a valid SubLink. Each cast follows a check of the node tag.
         unsafe {
-            let Some(query) = node::cast::<pg_sys::Query, _>((*link).subselect, pg_sys::NodeTag::T_Query) else {
+            let Some(query) = node::cast::<pg_sys::Query>((*link).subselect) else {
                 return not_shippable("an unsupported subquery");
             };
             if self.scanned.is_some() {
@@ -190,8 +190,7 @@ impl Statement {
                 }
                 pg_sys::SubLinkType::ANY_SUBLINK => {
                     let [column] = &columns[..] else { return not_shippable("a multi-column IN subquery") };
-                    let Some(test) = node::cast::<pg_sys::OpExpr, _>((*link).testexpr, pg_sys::NodeTag::T_OpExpr)
-                    else {
+                    let Some(test) = node::cast::<pg_sys::OpExpr>((*link).testexpr) else {
                         return not_shippable("an unsupported comparison with a subquery");
                     };
                     let function = pg_sys::get_opcode((*test).opno);
@@ -199,9 +198,7 @@ impl Statement {
                     let is_equality =
                         crate::deparse::operators::operator(function).is_some_and(|found| found.symbol == "=");
                     let mut right = arguments[1];
-                    while let Some(relabel) =
-                        node::cast::<pg_sys::RelabelType, _>(right, pg_sys::NodeTag::T_RelabelType)
-                    {
+                    while let Some(relabel) = node::cast::<pg_sys::RelabelType>(right) {
                         right = (*relabel).arg.cast();
                     }
                     if !is_equality || column.ty == NUMERIC_TEXT || !is_a(right, pg_sys::NodeTag::T_Param) {
@@ -261,7 +258,7 @@ pub unsafe fn plain_view(query: *mut pg_sys::Query) -> Option<(*mut pg_sys::Rang
     unsafe {
         refuse_query(query).ok()?;
         let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
-        let from: *mut pg_sys::RangeTblRef = node::cast(from, pg_sys::NodeTag::T_RangeTblRef)?;
+        let from: *mut pg_sys::RangeTblRef = node::cast::<pg_sys::RangeTblRef>(from)?;
         let entry = pg_sys::list_nth((*query).rtable, (*from).rtindex - 1).cast::<pg_sys::RangeTblEntry>();
         let is_plain = (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION
             && (*(*query).jointree).quals.is_null()
@@ -279,7 +276,7 @@ pub unsafe fn plain_view(query: *mut pg_sys::Query) -> Option<(*mut pg_sys::Rang
             return None;
         }
         let attributes = node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().map(|target| {
-            let var: *mut pg_sys::Var = node::cast((*target).expr, pg_sys::NodeTag::T_Var)?;
+            let var: *mut pg_sys::Var = node::cast::<pg_sys::Var>((*target).expr)?;
             ((*var).varno == (*from).rtindex && (*var).varlevelsup == 0 && (*var).varattno > 0 && !(*target).resjunk)
                 .then_some((*var).varattno)
         });

@@ -1,6 +1,6 @@
 //! Builds queries on the foreign table of a real table, which returns the rows of both its parts.
 
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 
 use crate::{
     catalog::real_tables,
@@ -17,7 +17,7 @@ pub fn empty_query(relation: pg_sys::Oid) -> *mut pg_sys::Query {
         let item = pg_sys::addRangeTableEntryForRelation(state, opened, lock, std::ptr::null_mut(), false, true);
         (*(*item).p_perminfo).requiredPerms = 0;
         pg_sys::table_close(opened, pg_sys::NoLock as i32);
-        let query: *mut pg_sys::Query = node::make(Tag::T_Query);
+        let query = node::make::<pg_sys::Query>();
         ((*query).commandType, (*query).canSetTag) = (pg_sys::CmdType::CMD_SELECT, true);
         ((*query).rtable, (*query).rteperminfos) = ((*state).p_rtable, (*state).p_rteperminfos);
         (*query).jointree = pg_sys::makeFromExpr(node::list([node::table_ref(1)]), std::ptr::null_mut());
@@ -87,7 +87,7 @@ pub unsafe fn bypass_base_table(query: *mut pg_sys::Query, foreign_table: pg_sys
         let cold = empty_query(foreign_table);
         let targets = node::members::<pg_sys::TargetEntry>((*query).targetList);
         let counterpart = |target: &*mut pg_sys::TargetEntry| {
-            let var = &*node::cast::<pg_sys::Var, _>((**target).expr, Tag::T_Var)?;
+            let var = &*node::cast::<pg_sys::Var>((**target).expr)?;
             (var.varlevelsup == 0 && var.varattno > 0).then_some(())?;
             column(foreign_table, &catalog::column_name((*entry).relid, var.varattno))
                 .filter(|cold| (**cold).vartype == var.vartype)

@@ -179,7 +179,7 @@ pub unsafe fn bare_column(mut expression: *mut pg_sys::Node) -> Option<(pg_sys::
         {
             expression = (*expression.cast::<pg_sys::RelabelType>()).arg.cast();
         }
-        let var: pg_sys::Var = *node::cast(expression, pg_sys::NodeTag::T_Var)?;
+        let var: pg_sys::Var = *node::cast::<pg_sys::Var>(expression)?;
         Some((var, ColumnType::from_postgres(var.vartype.to_u32(), var.vartypmod).ok()?))
     }
 }
@@ -199,7 +199,7 @@ unsafe fn is_plain_search(condition: *mut pg_sys::Node) -> bool {
     ];
     // SAFETY: the cast follows a check of the tag.
     let visit = &mut |found: *mut Node, _| unsafe {
-        let is_plain = match node::cast::<OpExpr, _>(found, T_OpExpr).map(|call| (*call).opno) {
+        let is_plain = match node::cast::<OpExpr>(found).map(|call| (*call).opno) {
             Some(operator) => {
                 let function = get_opcode(operator);
                 SEARCHES.contains(&function.to_u32())

@@ -215,7 +215,7 @@ impl Statement {
                 Template::text(if (*call).funcid.to_u32() == pg_sys::F_CONCAT { "concat(" } else { "concat_ws(" });
             for (i, argument) in node::members::<pg_sys::Node>((*call).args).into_iter().enumerate() {
                 sql.push(if i == 0 { "" } else { ", " });
-                if let Some(literal) = node::cast::<pg_sys::Const, _>(argument, pg_sys::NodeTag::T_Const)
+                if let Some(literal) = node::cast::<pg_sys::Const>(argument)
                     && (*literal).consttype == pg_sys::UNKNOWNOID
                     && !(*literal).constisnull
                 {

@@ -8,7 +8,7 @@
 use coldfront_core::sqlstate;
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag as Tag, RTEKind},
+    pg_sys::{self, RTEKind},
 };
 
 use super::{table_rows, template::Piece};
@@ -101,7 +101,7 @@ pub unsafe extern "C-unwind" fn begin(statement: *mut pg_sys::Query) -> i32 {
     // SAFETY: the planner owns the tree. If planning fails, the abort closes the nesting level.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
+            if let Some(query) = node::cast::<pg_sys::Query>(found) {
                 for (entry, index) in node::members((*query).rtable).into_iter().zip(1..) {
                     reads_past |= point(entry).is_some();
                     if let Some(call) = replaceable_call(entry) {
@@ -136,7 +136,7 @@ unsafe fn replaceable_call(entry: *mut pg_sys::RangeTblEntry) -> Option<*mut pg_
             return None;
         }
         let [function] = node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..] else { return None };
-        let call: *mut pg_sys::FuncExpr = node::cast((*function).funcexpr, Tag::T_FuncExpr)?;
+        let call: *mut pg_sys::FuncExpr = node::cast::<pg_sys::FuncExpr>((*function).funcexpr)?;
         let id = (*call).funcid;
         (id.to_u32() >= pg_sys::FirstNormalObjectId
             && matches!(&*catalog::text(pg_sys::get_func_name(id)), "as_of" | "at_snapshot")
@@ -175,7 +175,7 @@ unsafe fn replace(
         let point = pg_sys::list_nth((*call).args, 1).cast::<pg_sys::Node>();
         pg_sys::IncrementVarSublevelsUp(point, 1, 0);
         table_rows::bypass_base_table(rows, cold);
-        let clause: *mut pg_sys::TableSampleClause = node::make(Tag::T_TableSampleClause);
+        let clause = node::make::<pg_sys::TableSampleClause>();
         (*clause).tsmhandler = (*call).funcid;
         (*clause).args = node::list([point]);
         let table = node::members::<pg_sys::RangeTblEntry>((*rows).rtable).into_iter().find(|e| (**e).relid == cold);
@@ -228,7 +228,7 @@ unsafe fn selected_columns(query: *mut pg_sys::Query, index: i32) -> *mut pg_sys
                 if entries.iter().any(|entry| (**entry).joinaliasvars.cast() == found) {
                     return Step::Past;
                 }
-                if let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var)
+                if let Some(var) = node::cast::<pg_sys::Var>(found)
                     && (*var).varlevelsup + own_depth == depth
                 {
                     let attribute = i32::from((*var).varattno);

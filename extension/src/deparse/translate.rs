@@ -110,7 +110,7 @@ impl Statement {
     pub unsafe fn condition(&mut self, expression: *mut pg_sys::Node, at: usize) -> Shippable<Template> {
         // SAFETY: `expression` is a valid expression or list. Each cast follows a check of the node tag.
         unsafe {
-            if let Some(list) = node::cast::<pg_sys::List, _>(expression, Tag::T_List) {
+            if let Some(list) = node::cast::<pg_sys::List>(expression) {
                 return self.joined(list, " AND ", at);
             }
             Ok(self.expression(expression, at)?.sql)

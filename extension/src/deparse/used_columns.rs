@@ -22,7 +22,7 @@ impl Statement {
             let (mut used, mut open) = (Vec::new(), vec![(query.cast::<pg_sys::Node>(), 1)]);
             while let Some((tree, depth)) = open.pop() {
                 node::walk(tree, &mut |found, queries| {
-                    let var = node::cast::<pg_sys::Var, _>(found, Tag::T_Var).map(|var| &*var);
+                    let var = node::cast::<pg_sys::Var>(found).map(|var| &*var);
                     if let Some(var) = var.filter(|var| var.varlevelsup + depth == queries) {
                         used.extend((var.varno == index).then_some(var.varattno));
                         let aliases = node::members((*entries[var.varno as usize - 1]).joinaliasvars);
@@ -47,7 +47,7 @@ impl Statement {
         // SAFETY: the cast follows a check of the tag, and an entry of kind RTE_CTE has a name.
         unsafe {
             node::walk(owner.cast(), &mut |found, _| {
-                let Some(query) = node::cast::<Query, _>(found, Tag::T_Query) else { return Step::Into };
+                let Some(query) = node::cast::<Query>(found) else { return Step::Into };
                 for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
                     if (*entry).rtekind == pg_sys::RTEKind::RTE_CTE && catalog::text((*entry).ctename) == name {
                         used.extend(self.used_columns(query, index));

@@ -7,7 +7,7 @@
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag as Tag},
+    pg_sys::{self},
 };
 
 use super::table_rows;
@@ -90,7 +90,7 @@ fn has_dropped_column(relation: pg_sys::Oid) -> bool {
 pub unsafe fn uses_whole_row(query: *mut pg_sys::Query, index: i32) -> bool {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+        node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var>(found) {
             Some(var) if ((*var).varno, (*var).varlevelsup + 1, (*var).varattno) == (index, depth, 0) => Step::Found,
             _ => Step::Into,
         })
@@ -107,7 +107,7 @@ unsafe extern "C-unwind" fn hide(
         if (*var).varattno != 0 {
             return node::copy(var).cast();
         }
-        let row: *mut pg_sys::ConvertRowtypeExpr = node::make(Tag::T_ConvertRowtypeExpr);
+        let row = node::make::<pg_sys::ConvertRowtypeExpr>();
         ((*row).arg, (*row).resulttype) = (node::copy(var).cast(), (*var).vartype);
         ((*row).convertformat, (*row).location) = (pg_sys::CoercionForm::COERCE_IMPLICIT_CAST, -1);
         row.cast()

@@ -133,8 +133,7 @@ unsafe fn condition(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo
             return None;
         }
         let folded = pg_sys::eval_const_expressions(root, node::connective(pg_sys::BoolExprType::AND_EXPR, needed));
-        let is_true =
-            node::cast::<pg_sys::Const, _>(folded, pg_sys::NodeTag::T_Const).is_some() && !bounds::is_not_true(folded);
+        let is_true = node::cast::<pg_sys::Const>(folded).is_some() && !bounds::is_not_true(folded);
         (!is_true).then_some(folded)
     }
 }

@@ -93,7 +93,7 @@ unsafe fn constant(expression: *mut pg_sys::Node) -> Option<i64> {
         if expression.is_null() {
             return Some(0);
         }
-        let constant: *mut pg_sys::Const = node::cast(expression, pg_sys::NodeTag::T_Const)?;
+        let constant: *mut pg_sys::Const = node::cast::<pg_sys::Const>(expression)?;
         (!(*constant).constisnull).then(|| (*constant).constvalue.value() as i64)
     }
 }

@@ -82,7 +82,7 @@ unsafe fn serves_peer(options: *mut pg_sys::List) -> bool {
     unsafe {
         node::members::<pg_sys::DefElem>(options).into_iter().any(|option| {
             catalog::text((*option).defname) == "publication_names"
-                && node::cast::<pg_sys::String, _>((*option).arg, pg_sys::NodeTag::T_String).is_some_and(|names| {
+                && node::cast::<pg_sys::String>((*option).arg).is_some_and(|names| {
                     let names = catalog::text((*names).sval);
                     names.split([',', '"', ' ']).any(|name| MESH_PUBLICATIONS.contains(&name))
                 })

@@ -48,7 +48,7 @@ unsafe extern "C-unwind" fn process_utility(
 ) {
     // SAFETY: the statement is a valid PlannedStmt; arguments are handed on unchanged.
     unsafe {
-        if node::cast::<pg_sys::TransactionStmt, _>((*statement).utilityStmt, pg_sys::NodeTag::T_TransactionStmt)
+        if node::cast::<pg_sys::TransactionStmt>((*statement).utilityStmt)
             .is_some_and(|end| (*end).kind == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED)
         {
             tokens::committed_prepared();
@@ -56,8 +56,7 @@ unsafe extern "C-unwind" fn process_utility(
         let position = table_changes::position();
         let first_event = events::position();
         let is_reindex = pgrx::is_a((*statement).utilityStmt, pg_sys::NodeTag::T_ReindexStmt);
-        let is_load = node::cast::<pg_sys::CopyStmt, _>((*statement).utilityStmt, pg_sys::NodeTag::T_CopyStmt)
-            .is_some_and(|copy| (*copy).is_from);
+        let is_load = node::cast::<pg_sys::CopyStmt>((*statement).utilityStmt).is_some_and(|copy| (*copy).is_from);
         let settle = || {
             if is_load {
                 registry::note_write((*(*(*statement).utilityStmt.cast::<pg_sys::CopyStmt>()).relation).relname);

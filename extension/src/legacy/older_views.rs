@@ -4,7 +4,7 @@
 use coldfront_core::sqlstate;
 use pgrx::{
     Spi, pg_guard,
-    pg_sys::{self, NodeTag as Tag},
+    pg_sys::{self},
 };
 
 use crate::{
@@ -99,7 +99,7 @@ pub unsafe extern "C-unwind" fn convert_targets(statement: *mut pg_sys::Query) {
     // SAFETY: the planner owns the tree, and each cast follows a check of the tag.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
+            if let Some(query) = node::cast::<pg_sys::Query>(found) {
                 let all = node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter();
                 entries.extend(all.filter(|entry| (**entry).relkind as u8 == b'f'));
             }

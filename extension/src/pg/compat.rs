@@ -81,8 +81,7 @@ pub unsafe fn members_of_class(
 pub fn sort_clause(reference: pg_sys::Index, operator: pg_sys::Oid, nulls_first: bool) -> *mut pg_sys::SortGroupClause {
     // SAFETY: the node is new, and the lookup accepts any operator.
     unsafe {
-        let (clause, mut is_reverse) =
-            (super::node::make::<pg_sys::SortGroupClause>(pg_sys::NodeTag::T_SortGroupClause), false);
+        let (clause, mut is_reverse) = (super::node::make::<pg_sys::SortGroupClause>(), false);
         ((*clause).tleSortGroupRef, (*clause).sortop, (*clause).nulls_first) = (reference, operator, nulls_first);
         (*clause).eqop = pg_sys::get_equality_op_for_ordering_op(operator, &raw mut is_reverse);
         #[cfg(feature = "pg18")]

@@ -97,7 +97,7 @@ pub unsafe fn keep_open(estate: *mut pg_sys::EState, table: pg_sys::Oid) {
     // SAFETY: the executor closes the relations in this list, which otherwise serve triggers, when it ends.
     unsafe {
         pgrx::PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
-            let entry: *mut pg_sys::ResultRelInfo = super::node::make(pg_sys::NodeTag::T_ResultRelInfo);
+            let entry: *mut pg_sys::ResultRelInfo = super::node::make::<pg_sys::ResultRelInfo>();
             pg_sys::InitResultRelInfo(
                 entry,
                 pg_sys::table_open(table, pg_sys::NoLock as i32),

@@ -62,7 +62,7 @@ pub unsafe fn meets_conditions(node: *mut pg_sys::ForeignScanState, row: *mut pg
 pub unsafe fn comes_from_nodes(expression: *mut pg_sys::Node) -> bool {
     // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
-        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, pg_sys::NodeTag::T_Param) {
+        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param>(found) {
             Some(param) if (*param).paramkind == pg_sys::ParamKind::PARAM_EXEC => Step::Found,
             _ => Step::Into,
         })
@@ -108,8 +108,7 @@ unsafe fn is_relative_to_now(operator: *mut pg_sys::OpExpr) -> bool {
     unsafe {
         let [left, right] = node::members::<pg_sys::Node>((*operator).args)[..] else { return false };
         let is_now = (*left).type_ == Tag::T_SQLValueFunction
-            || node::cast::<pg_sys::FuncExpr, _>(left, Tag::T_FuncExpr)
-                .is_some_and(|call| (*call).funcid.to_u32() == pg_sys::F_NOW);
+            || node::cast::<pg_sys::FuncExpr>(left).is_some_and(|call| (*call).funcid.to_u32() == pg_sys::F_NOW);
         let is_sum = matches!(
             pg_sys::get_opcode((*operator).opno).to_u32(),
             pg_sys::F_TIMESTAMPTZ_MI_INTERVAL

@@ -21,6 +21,7 @@ pub mod locks;
 pub mod memory;
 pub mod named_operators;
 pub mod node;
+pub mod node_tags;
 pub mod own_code;
 pub mod own_relations;
 pub mod partition;

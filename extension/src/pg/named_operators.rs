@@ -28,20 +28,22 @@ pub unsafe fn of(expression: *mut Node) -> *mut Node {
 unsafe extern "C-unwind" fn rewrite(found: *mut Node, context: *mut c_void) -> *mut Node {
     // SAFETY: each cast follows a check of the tag. Both comparisons have the layout of `OpExpr`, with two operands.
     unsafe {
-        if let Some(query) = node::cast(found, Tag::T_Query) {
+        if let Some(query) = node::cast::<pg_sys::Query>(found) {
             return pg_sys::query_tree_mutator_impl(query, Some(rewrite), context, 0).cast();
         }
         let found = pg_sys::expression_tree_mutator_impl(found, Some(rewrite), context);
-        if let Some(case) = node::cast::<pg_sys::CaseExpr, _>(found, Tag::T_CaseExpr) {
+        if let Some(case) = node::cast::<pg_sys::CaseExpr>(found) {
             make_searched(case);
         }
-        if let Some(rows) = node::cast::<pg_sys::RowCompareExpr, _>(found, Tag::T_RowCompareExpr)
+        if let Some(rows) = node::cast::<pg_sys::RowCompareExpr>(found)
             && !node::oids((*rows).opnos).into_iter().all(is_built_in)
         {
             return by_columns(&*rows, 0);
         }
-        let comparison = [Tag::T_DistinctExpr, Tag::T_NullIfExpr].into_iter().find_map(|tag| node::cast(found, tag));
-        let Some(equal) = comparison.filter(|it: &*mut pg_sys::OpExpr| !is_built_in((**it).opno)) else { return found };
+        // Both kinds of node use the struct of an operator.
+        let is_comparison = !found.is_null() && matches!((*found).type_, Tag::T_DistinctExpr | Tag::T_NullIfExpr);
+        let comparison = is_comparison.then_some(found.cast::<pg_sys::OpExpr>());
+        let Some(equal) = comparison.filter(|it| !is_built_in((**it).opno)) else { return found };
         let (tag, operands) = ((*found).type_, node::members::<Node>((*equal).args));
         ((*found).type_, (*equal).opresulttype) = (Tag::T_OpExpr, pg_sys::BOOLOID);
         if tag == Tag::T_NullIfExpr {
@@ -85,7 +87,7 @@ unsafe fn make_searched(case: *mut pg_sys::CaseExpr) {
     unsafe {
         let branches = node::members::<pg_sys::CaseWhen>((*case).args);
         let is_plain = |when: &*mut pg_sys::CaseWhen| {
-            node::cast::<pg_sys::OpExpr, _>((**when).expr, Tag::T_OpExpr).is_some_and(|it| is_built_in((*it).opno))
+            node::cast::<pg_sys::OpExpr>((**when).expr).is_some_and(|it| is_built_in((*it).opno))
         };
         if branches.iter().all(is_plain) {
             return;
@@ -104,7 +106,7 @@ unsafe extern "C-unwind" fn place_operand(found: *mut Node, context: *mut c_void
     let unplaced = context.cast::<*mut Node>();
     // SAFETY: the context points to the operand, or to null once that has been placed.
     unsafe {
-        match node::cast::<pg_sys::CaseTestExpr, _>(found, Tag::T_CaseTestExpr) {
+        match node::cast::<pg_sys::CaseTestExpr>(found) {
             _ if (*unplaced).is_null() => found,
             Some(_) => unplaced.replace(null_mut()),
             None => pg_sys::expression_tree_mutator_impl(found, Some(place_operand), context),
@@ -115,7 +117,7 @@ unsafe extern "C-unwind" fn place_operand(found: *mut Node, context: *mut c_void
 fn is_null(operand: *mut Node) -> *mut pg_sys::NullTest {
     // SAFETY: the struct is that of the tag. Its zeroes mean IS NULL, without a look inside a composite value.
     unsafe {
-        let test = node::make::<pg_sys::NullTest>(Tag::T_NullTest);
+        let test = node::make::<pg_sys::NullTest>();
         (*test).arg = operand.cast();
         test
     }
@@ -125,8 +127,7 @@ fn is_null(operand: *mut Node) -> *mut pg_sys::NullTest {
 unsafe fn choice(condition: *mut Node, result: *mut Node, otherwise: *mut Node) -> *mut Node {
     // SAFETY: each struct is that of its tag, and the arguments are expressions.
     unsafe {
-        let (case, when) =
-            (node::make::<pg_sys::CaseExpr>(Tag::T_CaseExpr), node::make::<pg_sys::CaseWhen>(Tag::T_CaseWhen));
+        let (case, when) = (node::make::<pg_sys::CaseExpr>(), node::make::<pg_sys::CaseWhen>());
         ((*when).expr, (*when).result) = (condition.cast(), result.cast());
         ((*case).casetype, (*case).casecollid) = (pg_sys::exprType(otherwise), pg_sys::exprCollation(otherwise));
         ((*case).args, (*case).defresult) = (node::list([when]), otherwise.cast());

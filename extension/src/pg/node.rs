@@ -4,11 +4,19 @@ use std::ffi::{CString, c_char, c_void};
 
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
+use super::node_tags::Tagged;
+
 /// Allocates a zeroed node in the current memory context.
+pub fn make<T: Tagged>() -> *mut T {
+    // SAFETY: the tag is that of `T`.
+    unsafe { make_extended(T::TAG) }
+}
+
+/// Allocates a zeroed struct that adds fields to a node, as the state of a custom scan does.
 ///
 /// # Safety
-/// `T` is the struct that `tag` names.
-pub unsafe fn make<T>(tag: pg_sys::NodeTag) -> *mut T {
+/// `T` begins with the struct that `tag` names.
+pub unsafe fn make_extended<T>(tag: pg_sys::NodeTag) -> *mut T {
     // SAFETY: zeroes are a valid state of every node struct, and its first field is the tag.
     unsafe {
         let node = pg_sys::palloc0(size_of::<T>()).cast::<T>();
@@ -26,13 +34,13 @@ pub unsafe fn copy<T>(node: *mut T) -> *mut T {
     unsafe { pg_sys::copyObjectImpl(node.cast()).cast() }
 }
 
-/// Casts a node to `T` if it has the tag.
+/// Casts a node to `T` if it is a node of that kind.
 ///
 /// # Safety
-/// `node` is null or a node, and `T` is the struct that `tag` names.
-pub unsafe fn cast<T, N>(node: *mut N, tag: pg_sys::NodeTag) -> Option<*mut T> {
+/// `node` is null or a node.
+pub unsafe fn cast<T: Tagged>(node: *mut impl Sized) -> Option<*mut T> {
     // SAFETY: a non-null `node` is valid, and therefore begins with its tag.
-    unsafe { (!node.is_null() && is_a(node.cast(), tag)).then_some(node.cast()) }
+    unsafe { (!node.is_null() && is_a(node.cast(), T::TAG)).then_some(node.cast()) }
 }
 
 /// Removes a cast between binary-compatible types.
@@ -41,9 +49,7 @@ pub unsafe fn cast<T, N>(node: *mut N, tag: pg_sys::NodeTag) -> Option<*mut T> {
 /// The expression is valid.
 pub unsafe fn unlabeled(value: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        cast::<pg_sys::RelabelType, _>(value, pg_sys::NodeTag::T_RelabelType).map_or(value, |cast| (*cast).arg.cast())
-    }
+    unsafe { cast::<pg_sys::RelabelType>(value).map_or(value, |cast| (*cast).arg.cast()) }
 }
 
 /// Casts a value of a domain to its base type, as the parser does for an operand. Any other value stays as it is.
@@ -130,7 +136,7 @@ pub unsafe fn integers(list: *mut pg_sys::List) -> Vec<i32> {
 pub fn table_ref(index: i32) -> *mut pg_sys::RangeTblRef {
     // SAFETY: the tag matches the type of the new node.
     unsafe {
-        let out: *mut pg_sys::RangeTblRef = make(pg_sys::NodeTag::T_RangeTblRef);
+        let out = make::<pg_sys::RangeTblRef>();
         (*out).rtindex = index;
         out
     }
@@ -156,7 +162,7 @@ pub unsafe fn call(function: u32, result: pg_sys::Oid, arguments: &[*mut pg_sys:
 pub unsafe fn subquery_entry(query: *mut pg_sys::Query) -> *mut pg_sys::RangeTblEntry {
     // SAFETY: the entry is new, and it gets one name for each column of the query.
     unsafe {
-        let entry: *mut pg_sys::RangeTblEntry = make(pg_sys::NodeTag::T_RangeTblEntry);
+        let entry = make::<pg_sys::RangeTblEntry>();
         (*entry).rtekind = pg_sys::RTEKind::RTE_SUBQUERY;
         (*entry).subquery = query;
         (*entry).inFromCl = true;
@@ -193,7 +199,7 @@ pub unsafe fn var_like(index: i32, attribute: i16, expression: *mut pg_sys::Node
 pub fn row(fields: Vec<*mut pg_sys::Node>) -> *mut pg_sys::Node {
     // SAFETY: only the new node is written to.
     unsafe {
-        let row: *mut pg_sys::RowExpr = make(pg_sys::NodeTag::T_RowExpr);
+        let row = make::<pg_sys::RowExpr>();
         (*row).colnames = list((1..=fields.len()).map(|n| pg_sys::makeString(c_string(&format!("f{n}")))));
         (*row).args = list(fields);
         (*row).row_typeid = pg_sys::RECORDOID;
@@ -228,7 +234,7 @@ pub unsafe fn outer_references(query: *mut pg_sys::Query) -> usize {
 pub unsafe fn mentions_ctid(tree: *mut pg_sys::Node) -> bool {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        walk(tree, &mut |found, _| match cast::<pg_sys::Var, _>(found, pg_sys::NodeTag::T_Var) {
+        walk(tree, &mut |found, _| match cast::<pg_sys::Var>(found) {
             Some(var) if i32::from((*var).varattno) == pg_sys::SelfItemPointerAttributeNumber => Step::Found,
             _ => Step::Into,
         })
@@ -280,7 +286,7 @@ unsafe fn walk_levels(root: *mut pg_sys::Node, visit: &mut dyn FnMut(*mut pg_sys
         let context = (&raw mut below).cast();
         // SAFETY: the tag is checked before the cast, and `context` points to the vector that `add` expects.
         let queries = unsafe {
-            match cast::<pg_sys::Query, _>(found, pg_sys::NodeTag::T_Query) {
+            match cast::<pg_sys::Query>(found) {
                 Some(query) => {
                     pg_sys::query_tree_walker_impl(query, Some(add), context, 0);
                     queries + 1
@@ -344,8 +350,8 @@ pub fn bigint(value: i64) -> *mut pg_sys::Node {
 pub fn planner_state(params: pg_sys::ParamListInfo) -> *mut pg_sys::PlannerInfo {
     // SAFETY: both nodes are newly allocated and zeroed.
     unsafe {
-        let root: *mut pg_sys::PlannerInfo = make(pg_sys::NodeTag::T_PlannerInfo);
-        (*root).glob = make(pg_sys::NodeTag::T_PlannerGlobal);
+        let root = make::<pg_sys::PlannerInfo>();
+        (*root).glob = make::<pg_sys::PlannerGlobal>();
         (*(*root).glob).boundParams = params;
         root
     }

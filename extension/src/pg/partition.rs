@@ -59,9 +59,7 @@ pub fn bounds(partition: pg_sys::Oid) -> Option<*mut pg_sys::PartitionBoundSpec>
 /// `bound` is NIL or a list of PartitionRangeDatum nodes.
 pub unsafe fn first_value(bound: *mut pg_sys::List) -> Option<*mut pg_sys::Const> {
     // SAFETY: the value of a bound is null or a Const.
-    unsafe {
-        node::cast((**node::members::<pg_sys::PartitionRangeDatum>(bound).first()?).value, pg_sys::NodeTag::T_Const)
-    }
+    unsafe { node::cast::<pg_sys::Const>((**node::members::<pg_sys::PartitionRangeDatum>(bound).first()?).value) }
 }
 
 /// A constraint of a partition, by its name or that of its column.
@@ -83,7 +81,7 @@ pub unsafe fn implies(partition: pg_sys::Relation, given: &[String], wanted: Con
         let (descriptor, mut premises, mut conclusion) = ((*partition).rd_att, Vec::new(), None);
         for column in (0..(*descriptor).natts).map(|at| *compat::attribute(descriptor, at)) {
             if column.attnotnull && !column.attisdropped {
-                let test: *mut pg_sys::NullTest = node::make(pg_sys::NodeTag::T_NullTest);
+                let test = node::make::<pg_sys::NullTest>();
                 (*test).arg =
                     pg_sys::makeVar(1, column.attnum, column.atttypid, column.atttypmod, column.attcollation, 0).cast();
                 (*test).nulltesttype = pg_sys::NullTestType::IS_NOT_NULL;

@@ -45,7 +45,7 @@ pub unsafe extern "C-unwind" fn replace_paths(
         let planned: PushdownPlan = plan::unpack((*function(entry)).funccolnames);
         (*rel).tuples = planned.rows.unwrap_or(ROWS_ASSUMED);
         pg_sys::set_baserel_size_estimates(root, rel);
-        let path: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
+        let path = node::make::<pg_sys::CustomPath>();
         (*path).path.pathtype = Tag::T_CustomScan;
         (*path).path.parent = rel;
         (*path).path.pathtarget = (*rel).reltarget;
@@ -83,7 +83,7 @@ unsafe extern "C-unwind" fn plan(
         planned.sql = inline_constants(planned.sql, &values);
         planned.is_read_fully |= (*root).tuple_fraction <= 0.0;
         planned.is_custom = !(*(*root).glob).boundParams.is_null();
-        let out: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
+        let out = node::make::<pg_sys::CustomScan>();
         (*out).scan.plan.targetlist = targets;
         (*out).scan.plan.qual = pg_sys::extract_actual_clauses(clauses, false);
         (*out).flags = (*path).flags;
@@ -109,14 +109,14 @@ unsafe fn inline_constants(template: Template, values: &[*mut pg_sys::Node]) -> 
     let constant = |n: usize, ty| {
         // SAFETY: the tag is checked before the cast; the value has the type that the template says.
         unsafe {
-            let constant: *mut pg_sys::Const = node::cast(values[n], Tag::T_Const)?;
+            let constant: *mut pg_sys::Const = node::cast::<pg_sys::Const>(values[n])?;
             if (*constant).constisnull { None } else { literal::render(ty, (*constant).constvalue) }
         }
     };
     let array = |n: usize, ty| {
         // SAFETY: the tag is checked before the cast, and the value is an array of the template's type.
         unsafe {
-            let constant: *mut pg_sys::Const = node::cast(values[n], Tag::T_Const)?;
+            let constant: *mut pg_sys::Const = node::cast::<pg_sys::Const>(values[n])?;
             if (*constant).constisnull { None } else { list(&io::array_elements((*constant).constvalue), ty).ok() }
         }
     };

@@ -38,7 +38,7 @@ pub unsafe extern "C-unwind" fn substitute(statement: *mut Query) -> *mut pg_sys
             || entries.iter().any(|entry| !(**entry).subquery.is_null());
         // Short statements are spared the walk.
         node::walk(statement.cast(), &mut |found, _| {
-            tables.extend(node::cast(found, Tag::T_Query).into_iter().flat_map(|query| rewrite(query)));
+            tables.extend(node::cast::<pg_sys::Query>(found).into_iter().flat_map(|query| rewrite(query)));
             if is_nested { Step::Into } else { Step::Past }
         });
     }
@@ -52,7 +52,7 @@ pub unsafe extern "C-unwind" fn add_dependencies(planned: *mut pg_sys::PlannedSt
     unsafe {
         (*planned).relationOids = pg_sys::list_concat((*planned).relationOids, node::oid_list(registry::oid()));
         for table in node::oids(tables) {
-            let item: *mut pg_sys::PlanInvalItem = node::make(Tag::T_PlanInvalItem);
+            let item = node::make::<pg_sys::PlanInvalItem>();
             ((*item).cacheId, (*item).hashValue) = (TRUSTED_TABLE, table.to_u32());
             (*planned).invalItems = pg_sys::lappend((*planned).invalItems, item.cast());
         }
@@ -177,7 +177,7 @@ unsafe extern "C-unwind" fn mutate(found: *mut Node, context: *mut std::ffi::c_v
         }
         let out = if let Some(column) = (*state).keys.is_none().then(|| (*state).column_for(found)).flatten() {
             column.cast()
-        } else if let Some(call) = node::cast::<pg_sys::Aggref, _>(found, Tag::T_Aggref) {
+        } else if let Some(call) = node::cast::<pg_sys::Aggref>(found) {
             let call = &mut *node::copy(call);
             call.aggdirectargs = mutate(call.aggdirectargs.cast(), context).cast();
             ((*state).keys, (*state).ignores_sign) = (None, ignores_sign(found));

@@ -7,7 +7,7 @@ pub mod costs;
 pub mod parallel_path;
 pub mod sender;
 
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -42,7 +42,7 @@ impl HeapRows {
         // SAFETY: the cast follows a check of the tag, and the list holds SubPlan nodes.
         unsafe {
             let parameter: *mut pg_sys::Param =
-                node::cast(parameter, Tag::T_Param).expect("an InitPlan sets a parameter");
+                node::cast::<pg_sys::Param>(parameter).expect("an InitPlan sets a parameter");
             let sets_it = |plan: &*mut pg_sys::SubPlan| node::integers((**plan).setParam) == [(*parameter).paramid];
             let plan = node::members((*root).init_plans).into_iter().find(sets_it);
             self.plan = (*plan.expect("an InitPlan belongs to the query level of its expression")).plan_id;

@@ -255,21 +255,18 @@ fn is_heap(entry: &pg_sys::RangeTblEntry) -> bool {
 unsafe fn reads(query: *mut pg_sys::Query, is_wanted: fn(&pg_sys::RangeTblEntry) -> bool) -> bool {
     // SAFETY: tags are checked before the casts.
     unsafe {
-        node::walk(
-            query.cast(),
-            &mut |found, _| match node::cast::<pg_sys::Query, _>(found, pg_sys::NodeTag::T_Query) {
-                Some(inner) => {
-                    let is_one = |entry: *mut pg_sys::RangeTblEntry| {
-                        (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && is_wanted(&*entry)
-                    };
-                    match node::members::<pg_sys::RangeTblEntry>((*inner).rtable).into_iter().any(is_one) {
-                        true => node::Step::Found,
-                        false => node::Step::Into,
-                    }
+        node::walk(query.cast(), &mut |found, _| match node::cast::<pg_sys::Query>(found) {
+            Some(inner) => {
+                let is_one = |entry: *mut pg_sys::RangeTblEntry| {
+                    (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && is_wanted(&*entry)
+                };
+                match node::members::<pg_sys::RangeTblEntry>((*inner).rtable).into_iter().any(is_one) {
+                    true => node::Step::Found,
+                    false => node::Step::Into,
                 }
-                None => node::Step::Into,
-            },
-        )
+            }
+            None => node::Step::Into,
+        })
     }
 }
 
@@ -285,7 +282,7 @@ unsafe fn reads_cold_outside_split(query: *mut pg_sys::Query) -> bool {
     // SAFETY: the cast follows a check of the tag, and a range table holds entries.
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
-            let Some(inner) = node::cast::<pg_sys::Query, _>(found, pg_sys::NodeTag::T_Query) else {
+            let Some(inner) = node::cast::<pg_sys::Query>(found) else {
                 return node::Step::Into;
             };
             if split.contains(&inner) {
@@ -418,7 +415,7 @@ unsafe fn visit(query: *mut pg_sys::Query, pass: &mut Pass, place: Position, is_
             }
         }
         for with in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
-            if let Some(inner) = node::cast((*with).ctequery, pg_sys::NodeTag::T_Query) {
+            if let Some(inner) = node::cast::<pg_sys::Query>((*with).ctequery) {
                 visit(inner, pass, Position::From, is_fence);
             }
         }
@@ -437,7 +434,7 @@ unsafe extern "C-unwind" fn sub_selects(found: *mut pg_sys::Node, context: *mut 
         if found.is_null() {
             return false;
         }
-        if let Some(query) = node::cast(found, pg_sys::NodeTag::T_Query) {
+        if let Some(query) = node::cast::<pg_sys::Query>(found) {
             let (pass, is_fence) = *context.cast::<(*mut Pass, bool)>();
             visit(query, &mut *pass, Position::SubSelect, is_fence);
             return false;
@@ -507,7 +504,7 @@ unsafe fn record_reason(query: *mut pg_sys::Query, why: &str) {
     // SAFETY: `query` is a valid Query, and tags are checked before the casts.
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
-            if let Some(inner) = node::cast::<pg_sys::Query, _>(found, pg_sys::NodeTag::T_Query) {
+            if let Some(inner) = node::cast::<pg_sys::Query>(found) {
                 for entry in node::members::<pg_sys::RangeTblEntry>((*inner).rtable) {
                     if (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && (*entry).relkind as u8 == b'f' {
                         REASONS.with_borrow_mut(|reasons| reasons.push(((*entry).relid.to_u32(), why.to_owned())));

@@ -7,7 +7,7 @@
 //! and any condition that the planner moves ends up above the scan.
 
 use coldfront_core::{ident::TableRef, types::ColumnType};
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -70,7 +70,7 @@ pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_f
         entries.insert(0, rows(query, &pushed));
         (*query).rtable = node::list(entries);
         (*query).rteperminfos = node::list(permissions);
-        let from: *mut pg_sys::FromExpr = node::make(Tag::T_FromExpr);
+        let from = node::make::<pg_sys::FromExpr>();
         (*from).fromlist = node::list([node::table_ref(ROWS)]);
         (*from).quals = pushed.thresholds;
         (*query).jointree = from;
@@ -118,7 +118,7 @@ unsafe fn relations(
     // SAFETY: the walk visits each query with its own list of privileges, to which its entries refer by number.
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
-            let Some(inner) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) else { return Step::Into };
+            let Some(inner) = node::cast::<pg_sys::Query>(found) else { return Step::Into };
             if !shape.is_used(inner) {
                 return Step::Past;
             }
@@ -127,7 +127,7 @@ unsafe fn relations(
                 if (*entry).relid == pg_sys::InvalidOid {
                     continue;
                 }
-                let copy: *mut pg_sys::RangeTblEntry = node::make(Tag::T_RangeTblEntry);
+                let copy = node::make::<pg_sys::RangeTblEntry>();
                 (*copy).rtekind = pg_sys::RTEKind::RTE_RELATION;
                 (*copy).relid = (*entry).relid;
                 (*copy).relkind = (*entry).relkind;
@@ -170,7 +170,7 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
         };
         // The planner needs a nonempty expression even if there are no values.
         let last = pg_sys::makeBoolConst(true, false);
-        let function: *mut pg_sys::RangeTblFunction = node::make(Tag::T_RangeTblFunction);
+        let function = node::make::<pg_sys::RangeTblFunction>();
         let heaps = pushed.heaps.iter().map(Heap::sub_link);
         (*function).funcexpr = node::list(pushed.values.iter().copied().chain([last]).chain(heaps)).cast();
         (*function).funccolnames = pg_sys::lappend(plan::pack(&planned), fallback_query::query(query, pushed).cast());
@@ -179,7 +179,7 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
         (*function).funccoltypmods = node::int_list(pushed.columns.iter().map(|column| (**column).vartypmod));
         (*function).funccolcollations = node::oid_list(pushed.columns.iter().map(|column| (**column).varcollid));
         let names = (1..=pushed.columns.len()).map(|n| pg_sys::makeString(node::c_string(&format!("c{n}"))));
-        let entry: *mut pg_sys::RangeTblEntry = node::make(Tag::T_RangeTblEntry);
+        let entry = node::make::<pg_sys::RangeTblEntry>();
         (*entry).rtekind = pg_sys::RTEKind::RTE_FUNCTION;
         (*entry).relkind = MARK as std::ffi::c_char;
         (*entry).functions = node::list([function]);

@@ -30,7 +30,7 @@ impl Trial {
     /// Whether an input is a column with so many distinct values that grouping by it would save little.
     unsafe fn rarely_repeats(&self, input: *mut Node) -> bool {
         // SAFETY: the cast follows a check of the tag.
-        let var = unsafe { node::cast::<pg_sys::Var, _>(input, pg_sys::NodeTag::T_Var).map(|var| &*var) };
+        let var = unsafe { node::cast::<pg_sys::Var>(input).map(|var| &*var) };
         var.and_then(|var| Some((var.vartype, self.statement.cold_column(var, self.at)?))).is_some_and(
             |(ty, (table, attribute))| match catalog::distinct_fraction(table, attribute) {
                 Some(fraction) => fraction >= DISTINCT_FRACTION_MAX,

@@ -12,7 +12,7 @@ pub mod values;
 use coldfront_core::types::ColumnType;
 use pgrx::{
     PgLogLevel, PgSqlErrorCode, pg_guard,
-    pg_sys::{self, Node, NodeTag as Tag, panic::ErrorReport},
+    pg_sys::{self, Node, panic::ErrorReport},
 };
 
 use crate::{
@@ -36,7 +36,7 @@ const ROW_FUNCTIONS: &[&str] = &["iceberg_scan", "query", "jsonb_scan", "jsonb_q
 unsafe fn own_call(found: *mut Node, names: &[&str]) -> Option<*mut pg_sys::FuncExpr> {
     // SAFETY: the cast follows a check of the tag, and the called function exists.
     unsafe {
-        let call: *mut pg_sys::FuncExpr = node::cast(found, Tag::T_FuncExpr)?;
+        let call: *mut pg_sys::FuncExpr = node::cast::<pg_sys::FuncExpr>(found)?;
         let function = (*call).funcid;
         ((*call).funcretset
             && function.to_u32() >= pg_sys::FirstNormalObjectId
@@ -68,7 +68,7 @@ pub unsafe extern "C-unwind" fn push_conditions(
         }
         let Some(call) = own_call((*function).funcexpr, &["typed_scan", "typed_query"]) else { return };
         let [source, given] = node::members::<Node>((*call).args)[..] else { return };
-        let is_free = node::cast::<pg_sys::Const, _>(given, Tag::T_Const).is_some_and(|given| (*given).constisnull);
+        let is_free = node::cast::<pg_sys::Const>(given).is_some_and(|given| (*given).constisnull);
         if !is_free || (*entry).funcordinality {
             return;
         }
@@ -157,17 +157,17 @@ pub unsafe extern "C-unwind" fn prepare(statement: *mut pg_sys::Query, params: p
 unsafe fn compared_with_cast(found: *mut Node) -> Option<(u32, *mut Node)> {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
-        let (function, operands) = match node::cast::<pg_sys::OpExpr, _>(found, Tag::T_OpExpr) {
+        let (function, operands) = match node::cast::<pg_sys::OpExpr>(found) {
             Some(operator) if (*operator).opresulttype == pg_sys::BOOLOID => ((*operator).opfuncid, (*operator).args),
             _ => {
-                let list: *mut pg_sys::ScalarArrayOpExpr = node::cast(found, Tag::T_ScalarArrayOpExpr)?;
+                let list: *mut pg_sys::ScalarArrayOpExpr = node::cast::<pg_sys::ScalarArrayOpExpr>(found)?;
                 ((*list).opfuncid, (*list).args)
             }
         };
         let is_cast = |operand: *mut Node| {
-            let relabeled = node::cast::<pg_sys::RelabelType, _>(operand, Tag::T_RelabelType);
-            node::cast::<pg_sys::CoerceViaIO, _>(relabeled.map_or(operand, |it| (*it).arg.cast()), Tag::T_CoerceViaIO)
-                .and_then(|cast| node::cast::<pg_sys::SubscriptingRef, _>((*cast).arg, Tag::T_SubscriptingRef))
+            let relabeled = node::cast::<pg_sys::RelabelType>(operand);
+            node::cast::<pg_sys::CoerceViaIO>(relabeled.map_or(operand, |it| (*it).arg.cast()))
+                .and_then(|cast| node::cast::<pg_sys::SubscriptingRef>((*cast).arg))
                 .is_some_and(|subscript| (*subscript).refcontainertype == pg_sys::JSONBOID)
         };
         match node::members::<Node>(operands)[..] {
@@ -187,7 +187,7 @@ unsafe fn known_strings(operand: *mut Node, params: pg_sys::ParamListInfo) -> Op
             return None;
         }
         let folded = pg_sys::eval_const_expressions(node::planner_state(params), node::copy(operand));
-        let constant = &*node::cast::<pg_sys::Const, _>(folded, Tag::T_Const)?;
+        let constant = &*node::cast::<pg_sys::Const>(folded)?;
         let values = match constant.consttype {
             _ if constant.constisnull => Vec::new(),
             pg_sys::TEXTOID => vec![Some(constant.constvalue)],

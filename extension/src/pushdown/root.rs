@@ -152,7 +152,7 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
             if !clause.is_null() && partial::image_operand(clause, entry).is_some() {
                 continue;
             }
-            let copy: *mut pg_sys::TargetEntry = node::make(Tag::T_TargetEntry);
+            let copy = node::make::<pg_sys::TargetEntry>();
             *copy = *entry;
             let (expression, is_direct) = targets.target((*entry).expr.cast())?;
             (*copy).expr = expression.cast();
@@ -294,7 +294,7 @@ unsafe fn are_groupable(query: *mut pg_sys::Query) -> bool {
 unsafe fn constant_limit(query: *mut pg_sys::Query) -> Option<f64> {
     // SAFETY: the tag is checked before the cast; LIMIT is a bigint.
     unsafe {
-        let limit: *mut pg_sys::Const = node::cast((*query).limitCount, Tag::T_Const)?;
+        let limit: *mut pg_sys::Const = node::cast::<pg_sys::Const>((*query).limitCount)?;
         (!(*limit).constisnull).then(|| (*limit).constvalue.value() as i64 as f64)
     }
 }
@@ -339,10 +339,10 @@ impl Targets<'_> {
             if self.statement.is_group_key(expression, self.at) {
                 return Err(why);
             }
-            if let Some(aggregate) = node::cast::<pg_sys::Aggref, _>(expression, Tag::T_Aggref) {
+            if let Some(aggregate) = node::cast::<pg_sys::Aggref>(expression) {
                 return self.average(aggregate, why);
             }
-            if let Some(window) = node::cast::<pg_sys::WindowFunc, _>(expression, Tag::T_WindowFunc)
+            if let Some(window) = node::cast::<pg_sys::WindowFunc>(expression)
                 && !self.is_conditional
                 && let Ok((sum, count)) = self.statement.average_over(window, self.at)
             {
@@ -372,7 +372,7 @@ impl Targets<'_> {
         let value = unsafe {
             self.statement.options.allows_fallible &= self.statement.is_group_key(expression, self.at)
                 || matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref | Tag::T_WindowFunc | Tag::T_SubLink)
-                || node::cast::<pg_sys::SubscriptingRef, _>(expression, Tag::T_SubscriptingRef)
+                || node::cast::<pg_sys::SubscriptingRef>(expression)
                     .is_some_and(|element| (*(*element).refexpr).type_ == Tag::T_Aggref);
             self.statement.unconverted(expression, self.at)
         };
@@ -409,7 +409,7 @@ impl Targets<'_> {
                 return Ok((var, true));
             };
             // `scale` returns NULL for NaN, which a fallback may meet in a heap table.
-            let origin: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
+            let origin = node::make::<pg_sys::CoalesceExpr>();
             let zero = pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, 0.into(), false, true);
             (*origin).coalescetype = pg_sys::INT4OID;
             (*origin).args = node::list([node::call(pg_sys::F_SCALE, pg_sys::INT4OID, &[expression]), zero.cast()]);
@@ -507,7 +507,7 @@ impl Targets<'_> {
 unsafe fn via_text(value: *mut pg_sys::Node, result: pg_sys::Oid) -> *mut pg_sys::Node {
     // SAFETY: the node is new, and `value` is a valid expression.
     unsafe {
-        let conversion: *mut pg_sys::CoerceViaIO = node::make(Tag::T_CoerceViaIO);
+        let conversion = node::make::<pg_sys::CoerceViaIO>();
         (*conversion).arg = value.cast();
         (*conversion).resulttype = result;
         (*conversion).resultcollid = pg_sys::get_typcollation(result);

@@ -3,7 +3,7 @@
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag as Tag},
+    pg_sys::{self},
 };
 
 use super::{is_cold, may_recheck, reads};
@@ -72,7 +72,7 @@ unsafe fn find_calls(statement: *mut pg_sys::Query, is_in_write: bool) -> Vec<Ca
         let is_in_write = is_in_write || may_recheck(statement);
         let entries = node::members((*statement).rtable).into_iter();
         calls.extend(entries.filter(|entry| is_candidate(*entry)).map(|entry| (entry, is_in_write)));
-        node::walk(statement.cast(), &mut |found, _| match node::cast::<pg_sys::Query, _>(found, Tag::T_Query) {
+        node::walk(statement.cast(), &mut |found, _| match node::cast::<pg_sys::Query>(found) {
             Some(query) if query != statement => {
                 pg_sys::check_stack_depth();
                 calls.extend(find_calls(query, is_in_write));
@@ -118,7 +118,7 @@ unsafe fn is_candidate(entry: *mut pg_sys::RangeTblEntry) -> bool {
     unsafe {
         (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION
             && matches!(node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..], [function]
-            if node::cast::<pg_sys::FuncExpr, _>((*function).funcexpr, Tag::T_FuncExpr).is_some_and(|call| {
+            if node::cast::<pg_sys::FuncExpr>((*function).funcexpr).is_some_and(|call| {
                 (*call).funcretset
                     && catalog::may_be_inlined((*call).funcid)
                     && pg_sys::func_volatile((*call).funcid) as u8 != b'v'

@@ -6,7 +6,7 @@
 use std::ffi::{CStr, CString};
 
 use coldfront_core::ranges::{EVERYTHING, HIGHEST, LOWEST, NULL, Range, Ranges};
-use pgrx::pg_sys::{self, Datum, NodeTag as Tag, Oid};
+use pgrx::pg_sys::{self, Datum, Oid};
 
 use super::key::{DAY_US, EPOCH_DAYS, KeyType};
 use crate::pg::{catalog, memory::in_temporary_context, node, zone};
@@ -54,8 +54,8 @@ enum Argument {
 pub unsafe fn call_of(expression: *mut pg_sys::Node) -> Option<(u32, *mut pg_sys::List)> {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
-        let operator = node::cast::<pg_sys::OpExpr, _>(expression, Tag::T_OpExpr);
-        let function = node::cast::<pg_sys::FuncExpr, _>(expression, Tag::T_FuncExpr);
+        let operator = node::cast::<pg_sys::OpExpr>(expression);
+        let function = node::cast::<pg_sys::FuncExpr>(expression);
         (operator.map(|it| ((*it).opfuncid.to_u32(), (*it).args)))
             .or(function.map(|it| ((*it).funcid.to_u32(), (*it).args)))
     }
@@ -108,9 +108,8 @@ impl Bucket {
             }
             let (id, arguments) = call_of(expression)?;
             let (function, arguments) = (Function::of(id)?, node::members::<pg_sys::Node>(arguments));
-            let constant = |at: usize| {
-                node::cast::<pg_sys::Const, _>(arguments[at], Tag::T_Const).map(|it| &*it).filter(|it| !it.constisnull)
-            };
+            let constant =
+                |at: usize| node::cast::<pg_sys::Const>(arguments[at]).map(|it| &*it).filter(|it| !it.constisnull);
             let factor = || constant(1).map(|it| KeyType(it.consttype).key(Some(it.constvalue))).filter(|it| *it > 0);
             let (operation, input, zone) = match function {
                 Function::Divide => (Operation::Divide(factor()?), 0, None),

@@ -1,7 +1,7 @@
 //! Recognizes and builds the comparisons of a column with a value.
 
 use coldfront_core::ranges::{EVERYTHING, HIGHEST, LOWEST, NULL, Range};
-use pgrx::pg_sys::{self, Datum, Node, NodeTag as Tag, Oid};
+use pgrx::pg_sys::{self, Datum, Node, Oid};
 
 use super::key::KeyType;
 use crate::pg::node;
@@ -22,9 +22,9 @@ pub struct Comparison {
 pub unsafe fn column(expression: *mut Node) -> Option<*mut pg_sys::Var> {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
-        let relabeled = node::cast::<pg_sys::RelabelType, _>(expression, Tag::T_RelabelType);
+        let relabeled = node::cast::<pg_sys::RelabelType>(expression);
         let inner = relabeled.map_or(expression, |outer| (*outer).arg.cast());
-        node::cast::<pg_sys::Var, _>(inner, Tag::T_Var).filter(|column| (**column).varattno > 0)
+        node::cast::<pg_sys::Var>(inner).filter(|column| (**column).varattno > 0)
     }
 }
 
@@ -37,7 +37,7 @@ fn family(ty: Oid) -> Oid {
 unsafe fn varies_by_scan(expression: *mut Node) -> bool {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
+        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param>(found) {
             Some(parameter) if (*parameter).paramkind != pg_sys::ParamKind::PARAM_EXTERN => node::Step::Found,
             _ => node::Step::Into,
         })
@@ -50,8 +50,8 @@ impl Comparison {
     pub unsafe fn of(clause: *mut Node) -> Option<Self> {
         // SAFETY: each cast follows a check of the tag, and the list has two cells.
         unsafe {
-            let single = node::cast::<pg_sys::OpExpr, _>(clause, Tag::T_OpExpr);
-            let array = node::cast::<pg_sys::ScalarArrayOpExpr, _>(clause, Tag::T_ScalarArrayOpExpr);
+            let single = node::cast::<pg_sys::OpExpr>(clause);
+            let array = node::cast::<pg_sys::ScalarArrayOpExpr>(clause);
             let (operator, collation, arguments) = (single.map(|it| ((*it).opno, (*it).inputcollid, (*it).args)))
                 .or(array.map(|it| ((*it).opno, (*it).inputcollid, (*it).args)))?;
             let [left, right] = node::members::<Node>(arguments)[..] else { return None };
@@ -105,7 +105,7 @@ pub unsafe fn restrict(expression: *mut Node, ty: KeyType, range: Range) -> Vec<
             }
         };
         let test = |kind| {
-            let test: *mut pg_sys::NullTest = node::make(Tag::T_NullTest);
+            let test = node::make::<pg_sys::NullTest>();
             ((*test).arg, (*test).nulltesttype, (*test).location) = (value(), kind, -1);
             vec![test.cast::<Node>()]
         };

@@ -122,7 +122,7 @@ unsafe fn fix_zone(query: *mut Query) -> Checked<Option<String>> {
             call
         };
         node::walk(query.cast(), &mut |found, _| {
-            let Some(call) = node::cast::<pg_sys::FuncExpr, _>(found, Tag::T_FuncExpr) else { return Step::Into };
+            let Some(call) = node::cast::<pg_sys::FuncExpr>(found) else { return Step::Into };
             let fixed = match ((*call).funcid.to_u32(), &node::members::<Node>((*call).args)[..]) {
                 (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ, &[unit, time]) => {
                     node::call(pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT, TIMESTAMPTZOID, &[unit, time, zone()])

@@ -11,7 +11,7 @@ use std::ffi::{CStr, CString, c_void};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Node, NodeTag as Tag, Oid, Query, RangeTblEntry, TargetEntry},
+    pg_sys::{self, Node, Oid, Query, RangeTblEntry, TargetEntry},
 };
 
 use super::{bucket::Bucket, conditions};
@@ -19,6 +19,7 @@ use crate::{
     pg::{
         catalog, compat,
         node::{self, Step},
+        node_tags::Tagged,
         privilege,
     },
     validity::Basis,
@@ -37,16 +38,16 @@ pub struct Shape {
     bucket_column: i16,
 }
 
-unsafe fn nth<T>(list: *mut pg_sys::List, at: usize, tag: Tag) -> Option<*mut T> {
-    // SAFETY: the list holds nodes, and the tag names `T`.
-    unsafe { node::cast(*node::members::<Node>(list).get(at)?, tag) }
+unsafe fn nth<T: Tagged>(list: *mut pg_sys::List, at: usize) -> Option<*mut T> {
+    // SAFETY: the list holds nodes.
+    unsafe { node::cast(*node::members::<Node>(list).get(at)?) }
 }
 
 impl Shape {
     /// Returns the table that the view names as its stored table.
     pub fn stored_table(&self) -> Option<Oid> {
         // SAFETY: the call has one argument, which is a regclass.
-        let table = unsafe { &*nth::<pg_sys::Const>((*self.live_buckets).args, 0, Tag::T_Const)? };
+        let table = unsafe { &*nth::<pg_sys::Const>((*self.live_buckets).args, 0)? };
         Some((table.constvalue.value() as u32).into())
     }
 
@@ -55,16 +56,15 @@ impl Shape {
     pub unsafe fn of(view: *mut Query) -> Option<Self> {
         // SAFETY: each cast follows a check of the tag.
         unsafe {
-            let filter = node::cast::<pg_sys::OpExpr, _>((*view).jointree.as_ref()?.quals, Tag::T_OpExpr)?;
-            let in_buckets = nth::<pg_sys::FuncExpr>((*filter).args, 1, Tag::T_FuncExpr)?;
-            let bucket_column = (*nth::<pg_sys::Var>((*in_buckets).args, 0, Tag::T_Var)?).varattno;
-            let select = (*nth::<pg_sys::SubLink>((*in_buckets).args, 1, Tag::T_SubLink)?).subselect.cast::<Query>();
-            let target = nth::<TargetEntry>((*select).targetList, 0, Tag::T_TargetEntry)?;
-            let live_buckets = node::cast::<pg_sys::FuncExpr, _>((*target).expr, Tag::T_FuncExpr)?;
+            let filter = node::cast::<pg_sys::OpExpr>((*view).jointree.as_ref()?.quals)?;
+            let in_buckets = nth::<pg_sys::FuncExpr>((*filter).args, 1)?;
+            let bucket_column = (*nth::<pg_sys::Var>((*in_buckets).args, 0)?).varattno;
+            let select = (*nth::<pg_sys::SubLink>((*in_buckets).args, 1)?).subselect.cast::<Query>();
+            let target = nth::<TargetEntry>((*select).targetList, 0)?;
+            let live_buckets = node::cast::<pg_sys::FuncExpr>((*target).expr)?;
             // The query is planned by itself, so it must not refer to its surroundings.
             let subquery = |query: *mut Query, at| {
-                nth::<RangeTblEntry>((*query).rtable, at, Tag::T_RangeTblEntry)
-                    .filter(|it| !(**it).subquery.is_null() && !(**it).lateral)
+                nth::<RangeTblEntry>((*query).rtable, at).filter(|it| !(**it).subquery.is_null() && !(**it).lateral)
             };
             let union = (*subquery(view, 0)?).subquery;
             let (stored, branch) = (subquery(union, 0)?, (*subquery(union, 1)?).subquery);
@@ -105,14 +105,14 @@ impl Definition {
             let Shape { live, bucket_column, .. } = Shape::of(view)?;
             let query = compat::flatten_groups((*live).subquery).filter(|query| obstacle(*query).is_none())?;
             let keys = grouping_keys(query);
-            let access = nth::<pg_sys::RTEPermissionInfo>((*query).rteperminfos, 0, Tag::T_RTEPermissionInfo)?;
+            let access = nth::<pg_sys::RTEPermissionInfo>((*query).rteperminfos, 0)?;
             let plain = |(number, key): &(i16, *mut Node)| {
                 Some((*number, (*conditions::column(*key).filter(|column| column.cast() == *key)?).varattno))
             };
             let bucket = keys.iter().find(|(number, _)| *number == bucket_column)?.1;
             Some(Self {
                 source: (*access).relid,
-                reads_children: (*nth::<RangeTblEntry>((*query).rtable, 0, Tag::T_RangeTblEntry)?).inh,
+                reads_children: (*nth::<RangeTblEntry>((*query).rtable, 0)?).inh,
                 trees: [query.cast(), bucket].map(|tree| CStr::from_ptr(pg_sys::nodeToString(tree.cast())).to_owned()),
                 bucket: Bucket::of(bucket)?,
                 bucket_column,

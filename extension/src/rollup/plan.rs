@@ -7,7 +7,7 @@ use std::ptr::null_mut;
 
 use pgrx::{
     IntoDatum, pg_guard,
-    pg_sys::{self, FuncExpr, Node, NodeTag as Tag, Oid, Query, RTEKind, RangeTblEntry},
+    pg_sys::{self, FuncExpr, Node, Oid, Query, RTEKind, RangeTblEntry},
 };
 
 use super::{
@@ -33,7 +33,7 @@ fn rows_function() -> Option<Oid> {
 pub unsafe extern "C-unwind" fn reads_rollup(body: *mut Query) -> bool {
     // SAFETY: the tree is valid, and the cast follows a check of the tag.
     unsafe {
-        node::walk(body.cast(), &mut |found, _| match node::cast::<Query, _>(found, Tag::T_Query) {
+        node::walk(body.cast(), &mut |found, _| match node::cast::<Query>(found) {
             Some(query) if Shape::of(query).is_some() => Step::Found,
             _ => Step::Into,
         })
@@ -45,7 +45,7 @@ pub unsafe extern "C-unwind" fn defer_queries(statement: *mut Query) {
     // SAFETY: the planner owns the tree, and the cast follows a check of the tag.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
-            let Some(query) = node::cast::<Query, _>(found, Tag::T_Query) else { return Step::Into };
+            let Some(query) = node::cast::<Query>(found) else { return Step::Into };
             for entry in node::members::<RangeTblEntry>((*query).rtable).into_iter().map(|entry| &mut *entry) {
                 access::check_entry(query, entry);
                 if (entry.rtekind, entry.relkind as u8) == (RTEKind::RTE_SUBQUERY, b'v')
@@ -87,7 +87,7 @@ unsafe fn without_rows(query: *mut Query) -> *mut Query {
                 pg_sys::makeNullConst(pg_sys::exprType(old), pg_sys::exprTypmod(old), pg_sys::exprCollation(old));
             pg_sys::makeTargetEntry(null.cast(), target.resno, target.resname, false)
         });
-        let empty: *mut Query = node::make(Tag::T_Query);
+        let empty = node::make::<Query>();
         ((*empty).commandType, (*empty).targetList) = (pg_sys::CmdType::CMD_SELECT, node::list(nulls));
         (*empty).jointree = pg_sys::makeFromExpr(null_mut(), pg_sys::makeBoolConst(false, false));
         empty
@@ -99,13 +99,13 @@ unsafe fn keep_permissions(branch: *mut Query, removed: *mut Query) {
     // SAFETY: both trees are valid, and the entries are new.
     unsafe {
         node::walk(removed.cast(), &mut |found, _| {
-            let Some(query) = node::cast::<Query, _>(found, Tag::T_Query) else { return Step::Into };
+            let Some(query) = node::cast::<Query>(found) else { return Step::Into };
             for old in
                 node::members::<RangeTblEntry>((*query).rtable).into_iter().filter(|it| (**it).perminfoindex != 0)
             {
                 let access = pg_sys::getRTEPermissionInfo((*query).rteperminfos, old);
                 (*branch).rteperminfos = pg_sys::lappend((*branch).rteperminfos, access.cast());
-                let new: *mut RangeTblEntry = node::make(Tag::T_RangeTblEntry);
+                let new = node::make::<RangeTblEntry>();
                 // The later steps of the planner hook leave the entry of a view alone.
                 ((*new).rtekind, (*new).relkind) = (RTEKind::RTE_RELATION, b'v' as _);
                 ((*new).relid, (*new).rellockmode, (*new).eref) = ((*old).relid, (*old).rellockmode, (*old).eref);
@@ -122,7 +122,7 @@ unsafe fn replace_with_call(entry: &mut RangeTblEntry, call: *mut FuncExpr) {
     unsafe {
         let targets = node::members::<pg_sys::TargetEntry>((*entry.subquery).targetList);
         let columns = || targets.iter().filter(|it| !(***it).resjunk).map(|it| (**it).expr.cast::<Node>());
-        let function: *mut pg_sys::RangeTblFunction = node::make(Tag::T_RangeTblFunction);
+        let function = node::make::<pg_sys::RangeTblFunction>();
         ((*call).funcretset, (*function).funcexpr) = (true, call.cast());
         ((*function).funccolcount, (*function).funccolnames) = (columns().count() as i32, (*entry.eref).colnames);
         (*function).funccoltypes = node::oid_list(columns().map(|it| pg_sys::exprType(it)));
@@ -140,8 +140,8 @@ pub unsafe fn scanned_rollup(scan: *mut pg_sys::FunctionScan) -> Option<Oid> {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
         let [function] = node::members::<pg_sys::RangeTblFunction>((*scan).functions)[..] else { return None };
-        let call = node::cast::<FuncExpr, _>((*function).funcexpr, Tag::T_FuncExpr)?;
-        let view = node::cast::<pg_sys::Const, _>(*node::members::<Node>((*call).args).first()?, Tag::T_Const)?;
+        let call = node::cast::<FuncExpr>((*function).funcexpr)?;
+        let view = node::cast::<pg_sys::Const>(*node::members::<Node>((*call).args).first()?)?;
         (Some((*call).funcid) == rows_function()).then(|| ((*view).constvalue.value() as u32).into())
     }
 }
@@ -152,7 +152,7 @@ pub unsafe extern "C-unwind" fn pass_conditions(rel: *mut pg_sys::RelOptInfo, en
     // SAFETY: the planner owns the function entry and its call. Each cast follows a check of the tag.
     unsafe {
         let [function] = node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..] else { return };
-        let Some(call) = node::cast::<FuncExpr, _>((*function).funcexpr, Tag::T_FuncExpr) else { return };
+        let Some(call) = node::cast::<FuncExpr>((*function).funcexpr) else { return };
         let mut arguments = node::members::<Node>((*call).args);
         if (*function).funccolnames.is_null() || arguments.len() != 1 || Some((*call).funcid) != rows_function() {
             return;
@@ -160,7 +160,7 @@ pub unsafe extern "C-unwind" fn pass_conditions(rel: *mut pg_sys::RelOptInfo, en
         let restrictions = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
         let clauses = || restrictions.iter().map(|it| (**it).clause.cast::<Node>());
         let live_buckets = |clause| {
-            let test = node::cast::<FuncExpr, _>(clause, Tag::T_FuncExpr)?;
+            let test = node::cast::<FuncExpr>(clause)?;
             let [_, buckets, _] = node::members::<Node>((*test).args)[..] else { return None };
             definition::is_in_buckets((*test).funcid).then_some(buckets)
         };

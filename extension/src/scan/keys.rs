@@ -4,7 +4,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys::{self, Datum, NodeTag as Tag};
+use pgrx::pg_sys::{self, Datum};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -46,7 +46,7 @@ enum Test {
 pub unsafe fn of_clause(deparser: &mut TableScan, clause: *mut pg_sys::Node) -> Option<PlannedKey> {
     // SAFETY: each node's tag is checked before it is cast.
     unsafe {
-        if let Some(comparison) = node::cast::<pg_sys::OpExpr, _>(clause, Tag::T_OpExpr) {
+        if let Some(comparison) = node::cast::<pg_sys::OpExpr>(clause) {
             let [left, right] = node::members::<pg_sys::Node>((*comparison).args)[..] else { return None };
             let test = match operators::operator(pg_sys::get_opcode((*comparison).opno))?.symbol {
                 "=" => Test::Equal,
@@ -65,7 +65,7 @@ pub unsafe fn of_clause(deparser: &mut TableScan, clause: *mut pg_sys::Node) -> 
             });
             return Some(PlannedKey { comparison, ..key });
         }
-        let any: *mut pg_sys::ScalarArrayOpExpr = node::cast(clause, Tag::T_ScalarArrayOpExpr)?;
+        let any: *mut pg_sys::ScalarArrayOpExpr = node::cast::<pg_sys::ScalarArrayOpExpr>(clause)?;
         let [column, array] = node::members::<pg_sys::Node>((*any).args)[..] else { return None };
         if !(*any).useOr || operators::operator(pg_sys::get_opcode((*any).opno))?.symbol != "=" {
             return None;
@@ -169,11 +169,11 @@ unsafe fn planned(
 unsafe fn attribute(column: *mut pg_sys::Node) -> Option<i16> {
     // SAFETY: each node's tag is checked before it is cast.
     unsafe {
-        let column = match node::cast::<pg_sys::RelabelType, _>(column, Tag::T_RelabelType) {
+        let column = match node::cast::<pg_sys::RelabelType>(column) {
             Some(relabeled) => (*relabeled).arg.cast(),
             None => column,
         };
-        node::cast::<pg_sys::Var, _>(column, Tag::T_Var).map(|column| (*column).varattno)
+        node::cast::<pg_sys::Var>(column).map(|column| (*column).varattno)
     }
 }
 

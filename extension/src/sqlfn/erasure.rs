@@ -41,8 +41,7 @@ fn erase_deleted_rows(
     txn::refuse_read_only(&name);
     // SAFETY: the context of a procedure's call is null or a node, whose tag is checked before the cast.
     let may_commit = unsafe {
-        node::cast::<pg_sys::CallContext, _>((*call).context, pg_sys::NodeTag::T_CallContext)
-            .is_some_and(|it| !(*it).atomic)
+        node::cast::<pg_sys::CallContext>((*call).context).is_some_and(|it| !(*it).atomic)
             && !pg_sys::IsSubTransaction()
     };
     if !may_commit {

@@ -11,7 +11,7 @@ fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<Stri
     // SAFETY: the text is that of a node tree, and only a list is read as one.
     unsafe {
         let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
-        let all = node::cast(stored, pg_sys::NodeTag::T_List).map_or(vec![stored], |list| node::members(list));
+        let all = node::cast::<pg_sys::List>(stored).map_or(vec![stored], |list| node::members(list));
         let expression = *all.get(usize::try_from(member).ok()?.checked_sub(1)?)?;
         let expression = if names_operators { named_operators::of(expression) } else { expression };
         Some(catalog::text(pg_sys::nodeToString(expression.cast())))
@@ -26,10 +26,9 @@ fn _trigger_condition(tree: &str, table: pg_sys::Oid) -> Option<String> {
     unsafe {
         let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
         let named = Some(named_operators::of(stored)).filter(|named| !pg_sys::equal(named.cast(), stored.cast()))?;
-        let (names, plan) =
-            (["old", "new"].map(node::c_string), node::make::<pg_sys::PlannedStmt>(pg_sys::NodeTag::T_PlannedStmt));
+        let (names, plan) = (["old", "new"].map(node::c_string), node::make::<pg_sys::PlannedStmt>());
         (*plan).rtable = node::list(names.map(|name| {
-            let entry = node::make::<pg_sys::RangeTblEntry>(pg_sys::NodeTag::T_RangeTblEntry);
+            let entry = node::make::<pg_sys::RangeTblEntry>();
             ((*entry).relid, (*entry).eref) = (table, pg_sys::makeAlias(name, std::ptr::null_mut()));
             entry
         }));

@@ -163,8 +163,7 @@ pub unsafe extern "C-unwind" fn coldfront_in_buckets_cost(call: FunctionCallInfo
     // SAFETY: the argument is a request of the planner, and the cast follows a check of its tag.
     unsafe {
         let request = required(argument(call, 0)).cast_mut_ptr::<pg_sys::Node>();
-        let Some(cost) = node::cast::<pg_sys::SupportRequestCost, _>(request, pg_sys::NodeTag::T_SupportRequestCost)
-        else {
+        let Some(cost) = node::cast::<pg_sys::SupportRequestCost>(request) else {
             return Datum::null();
         };
         ((*cost).startup, (*cost).per_tuple) = (0.0, -f64::MIN_POSITIVE);

@@ -5,7 +5,7 @@ use std::ptr::null_mut;
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, DestReceiver, NodeTag as Tag},
+    pg_sys::{self, DestReceiver},
 };
 
 use super::access::{inserts, statement};
@@ -64,7 +64,7 @@ unsafe extern "C-unwind" fn open(this: *mut Receiver, table: pg_sys::Oid) {
     // SAFETY: the statement has locked the table, which `end` closes.
     unsafe {
         let this = &mut *this;
-        (this.target, this.estate) = (node::make(Tag::T_ResultRelInfo), pg_sys::CreateExecutorState());
+        (this.target, this.estate) = (node::make::<pg_sys::ResultRelInfo>(), pg_sys::CreateExecutorState());
         pg_sys::InitResultRelInfo(this.target, pg_sys::table_open(table, pg_sys::NoLock as i32), 0, null_mut(), 0);
         this.command = xact::writing_command();
         statement::begin(std::ptr::from_mut(this) as usize, this.command, statement::Size::Any);

@@ -3,7 +3,7 @@
 //! That pays off if each tier reduces its rows to few groups. With many groups, PostgreSQL would hash or sort nearly all rows
 //! twice, and would then run the rest of the query too, so it is faster to send the hot rows to the engine.
 
-use pgrx::pg_sys::{self, NodeTag as Tag, Query};
+use pgrx::pg_sys::{self, Query};
 
 use super::{
     distribute::{self, distribute, is_grouped},
@@ -34,7 +34,7 @@ pub(super) unsafe fn queries(query: *mut Query) -> Vec<*mut Query> {
     // SAFETY: the tree is valid, and the cast follows a check of the tag.
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
-            all.extend(node::cast::<Query, _>(found, Tag::T_Query));
+            all.extend(node::cast::<Query>(found));
             Step::Into
         });
     }
@@ -101,7 +101,7 @@ pub fn cold_rows(tiered: &Tiered) -> f64 {
 unsafe fn n_distinct(query: *mut Query, key: *mut pg_sys::Node, tiered: &Tiered) -> Option<f32> {
     // SAFETY: a Var of this level refers to an entry of the range table, and to one of that entry's columns.
     unsafe {
-        let var = &*node::cast::<pg_sys::Var, _>(key, Tag::T_Var).filter(|var| (**var).varlevelsup == 0)?;
+        let var = &*node::cast::<pg_sys::Var>(key).filter(|var| (**var).varlevelsup == 0)?;
         let (entry, at) = (quals::entry(query, var.varno), usize::try_from(var.varattno - 1).ok()?);
         if let Some(keys) = compat::group_expressions(entry) {
             return n_distinct(query, node::members(keys)[at], tiered);

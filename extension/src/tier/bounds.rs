@@ -35,10 +35,10 @@ impl Bound {
     pub unsafe fn of_clause(clause: *mut pg_sys::Node) -> Option<Self> {
         // SAFETY: the tree is valid. Each cast follows a check of the node tag.
         unsafe {
-            let op: *mut pg_sys::OpExpr = node::cast(clause, pg_sys::NodeTag::T_OpExpr)?;
+            let op: *mut pg_sys::OpExpr = node::cast::<pg_sys::OpExpr>(clause)?;
             let [key, cutoff] = node::members::<pg_sys::Node>((*op).args)[..] else { return None };
-            let var: *mut pg_sys::Var = node::cast(node::unlabeled(key), pg_sys::NodeTag::T_Var)?;
-            let cutoff: *mut pg_sys::Const = node::cast(cutoff, pg_sys::NodeTag::T_Const)?;
+            let var: *mut pg_sys::Var = node::cast::<pg_sys::Var>(node::unlabeled(key))?;
+            let cutoff: *mut pg_sys::Const = node::cast::<pg_sys::Const>(cutoff)?;
             if (*cutoff).constisnull || (*var).varlevelsup != 0 || (*op).inputcollid != pg_sys::InvalidOid {
                 return None;
             }
@@ -97,7 +97,7 @@ impl Bound {
         }
         // SAFETY: tags are checked before the casts; PostgreSQL's nodes are only read.
         unsafe {
-            if let Some(bool_expr) = node::cast::<pg_sys::BoolExpr, _>(clause, pg_sys::NodeTag::T_BoolExpr) {
+            if let Some(bool_expr) = node::cast::<pg_sys::BoolExpr>(clause) {
                 let parts = node::members::<pg_sys::Node>((*bool_expr).args).into_iter().map(|part| self.needs(part));
                 return match (*bool_expr).boolop {
                     pg_sys::BoolExprType::AND_EXPR => self.all(parts.flatten().collect()),
@@ -108,18 +108,18 @@ impl Bound {
                     _ => None,
                 };
             }
-            if let Some(list) = node::cast::<pg_sys::List, _>(clause, pg_sys::NodeTag::T_List) {
+            if let Some(list) = node::cast::<pg_sys::List>(clause) {
                 let parts =
                     node::members::<pg_sys::Node>(list).into_iter().filter_map(|part| self.needs(part)).collect();
                 return self.all(parts);
             }
-            if let Some(op) = node::cast::<pg_sys::OpExpr, _>(clause, pg_sys::NodeTag::T_OpExpr) {
+            if let Some(op) = node::cast::<pg_sys::OpExpr>(clause) {
                 return self.needs_comparison(op);
             }
-            if let Some(op) = node::cast::<pg_sys::ScalarArrayOpExpr, _>(clause, pg_sys::NodeTag::T_ScalarArrayOpExpr) {
+            if let Some(op) = node::cast::<pg_sys::ScalarArrayOpExpr>(clause) {
                 return self.needs_any(op);
             }
-            if let Some(rows) = node::cast::<pg_sys::RowCompareExpr, _>(clause, pg_sys::NodeTag::T_RowCompareExpr) {
+            if let Some(rows) = node::cast::<pg_sys::RowCompareExpr>(clause) {
                 // The first fields may also be equal, which only the test for cold rows allows for.
                 let [left, right] = [(*rows).largs, (*rows).rargs].map(|fields| node::members(fields)[0]);
                 let first = || comparison(node::oids((*rows).opnos)[0], left, right);
@@ -198,7 +198,7 @@ impl Bound {
     unsafe fn is_key(&self, expression: *mut pg_sys::Node) -> bool {
         // SAFETY: the tag is checked before the cast.
         unsafe {
-            node::cast::<pg_sys::Var, _>(node::unlabeled(expression), pg_sys::NodeTag::T_Var).is_some_and(|var| {
+            node::cast::<pg_sys::Var>(node::unlabeled(expression)).is_some_and(|var| {
                 (*var).varno == (*self.key).varno && (*var).varattno == (*self.key).varattno && (*var).varlevelsup == 0
             })
         }
@@ -242,8 +242,5 @@ unsafe fn is_row_independent(expression: *mut pg_sys::Node) -> bool {
 /// `condition` is an expression.
 pub unsafe fn is_not_true(condition: *mut pg_sys::Node) -> bool {
     // SAFETY: the tag is checked before the cast.
-    unsafe {
-        node::cast::<pg_sys::Const, _>(condition, pg_sys::NodeTag::T_Const)
-            .is_some_and(|c| (*c).constisnull || (*c).constvalue.value() == 0)
-    }
+    unsafe { node::cast::<pg_sys::Const>(condition).is_some_and(|c| (*c).constisnull || (*c).constvalue.value() == 0) }
 }

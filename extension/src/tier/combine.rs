@@ -1,8 +1,6 @@
 //! Builds the expressions that combine the partial results of an aggregate.
 
-use pgrx::pg_sys::{
-    self, Aggref, FLOAT4OID, FLOAT8OID, INT2OID, INT4OID, INT8OID, INTERVALOID, NUMERICOID, Node, NodeTag as Tag, Oid,
-};
+use pgrx::pg_sys::{self, Aggref, FLOAT4OID, FLOAT8OID, INT2OID, INT4OID, INT8OID, INTERVALOID, NUMERICOID, Node, Oid};
 
 use crate::pg::{catalog, node};
 
@@ -34,7 +32,7 @@ pub fn kind(function: Oid) -> Option<Kind> {
 pub(super) unsafe fn aggregate(function: u32, result: Oid, arguments: &[*mut Node], filter: *mut Node) -> *mut Aggref {
     // SAFETY: the node is new, and the expressions are valid.
     unsafe {
-        let call: *mut Aggref = node::make(Tag::T_Aggref);
+        let call = node::make::<Aggref>();
         ((*call).aggfnoid, (*call).aggtype, (*call).aggkind) = (function.into(), result, b'n' as std::ffi::c_char);
         (*call).aggargtypes = node::oid_list(arguments.iter().map(|value| pg_sys::exprType(*value)));
         let entry =
@@ -92,7 +90,7 @@ pub(super) unsafe fn cast(value: *mut Node, to: Oid) -> *mut Node {
 pub(super) unsafe fn or_zero(value: *mut Node) -> *mut Node {
     // SAFETY: the node is new, and the constant has the type of the value.
     unsafe {
-        let either: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
+        let either = node::make::<pg_sys::CoalesceExpr>();
         let ty = pg_sys::exprType(value);
         let zero = pg_sys::makeConst(ty, -1, pg_sys::InvalidOid, 8, 0_i64.into(), false, true);
         ((*either).coalescetype, (*either).args, (*either).location) = (ty, node::list([value, zero.cast()]), -1);
@@ -103,7 +101,7 @@ pub(super) unsafe fn or_zero(value: *mut Node) -> *mut Node {
 pub(super) unsafe fn is_not_null(value: *mut Node) -> *mut Node {
     // SAFETY: only the new node is modified.
     unsafe {
-        let test: *mut pg_sys::NullTest = node::make(Tag::T_NullTest);
+        let test = node::make::<pg_sys::NullTest>();
         ((*test).arg, (*test).nulltesttype, (*test).location) = (value.cast(), pg_sys::NullTestType::IS_NOT_NULL, -1);
         test.cast()
     }
@@ -112,7 +110,7 @@ pub(super) unsafe fn is_not_null(value: *mut Node) -> *mut Node {
 pub(super) unsafe fn float_array(elements: impl IntoIterator<Item = *mut Node>) -> *mut Node {
     // SAFETY: the node is new, and the elements are of type float8.
     unsafe {
-        let array: *mut pg_sys::ArrayExpr = node::make(Tag::T_ArrayExpr);
+        let array = node::make::<pg_sys::ArrayExpr>();
         ((*array).array_typeid, (*array).element_typeid, (*array).location) = (pg_sys::FLOAT8ARRAYOID, FLOAT8OID, -1);
         (*array).elements = node::list(elements);
         array.cast()

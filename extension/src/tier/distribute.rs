@@ -149,7 +149,7 @@ unsafe fn is_repeatable(query: *mut Query) -> bool {
     // SAFETY: the cast follows a check of the tag, and a range table holds entries.
     unsafe {
         let has_obstacle = node::walk(query.cast(), &mut |found, _| {
-            let Some(inner) = node::cast::<Query, _>(found, Tag::T_Query) else { return Step::Into };
+            let Some(inner) = node::cast::<Query>(found) else { return Step::Into };
             let entries = node::members::<RangeTblEntry>((*inner).rtable);
             let is_unstable = |entry: &*mut RangeTblEntry| {
                 (**entry).rtekind == pg_sys::RTEKind::RTE_CTE || !(**entry).tablesample.is_null()
@@ -180,7 +180,7 @@ unsafe fn foreign_tables(query: *mut Query) -> usize {
         let operands = vectors::sorting_distance(query).into_iter().flat_map(|(_, operands)| operands);
         let lookups = node::list(operands.filter(|operand| (**operand).type_ == Tag::T_SubLink));
         node::walk(query.cast(), &mut |found, _| {
-            if let Some(inner) = node::cast::<Query, _>(found, Tag::T_Query) {
+            if let Some(inner) = node::cast::<Query>(found) {
                 let entries = node::members::<RangeTblEntry>((*inner).rtable);
                 count += entries.iter().filter(|entry| (***entry).relkind as u8 == b'f').count();
             }
@@ -197,7 +197,7 @@ pub(super) unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
     unsafe {
         let mut items = node::members::<Node>((*(*query).jointree).fromlist);
         while let Some(item) = items.pop() {
-            if let Some(join) = node::cast::<pg_sys::JoinExpr, _>(item, Tag::T_JoinExpr) {
+            if let Some(join) = node::cast::<pg_sys::JoinExpr>(item) {
                 items.extend(
                     matches!((*join).jointype, JoinType::JOIN_INNER | JoinType::JOIN_LEFT).then_some((*join).larg),
                 );
@@ -261,13 +261,13 @@ unsafe fn union_all(branches: [*mut Query; 2]) -> *mut Query {
             .filter(|entry| !(**entry).resjunk);
         let columns: Vec<_> =
             entries.map(|entry| (entry, node::var_like(1, (*entry).resno, (*entry).expr.cast()))).collect();
-        let operation: *mut pg_sys::SetOperationStmt = node::make(Tag::T_SetOperationStmt);
+        let operation = node::make::<pg_sys::SetOperationStmt>();
         ((*operation).op, (*operation).all) = (pg_sys::SetOperation::SETOP_UNION, true);
         ((*operation).larg, (*operation).rarg) = (node::table_ref(1).cast(), node::table_ref(2).cast());
         (*operation).colTypes = node::oid_list(columns.iter().map(|(_, var)| (**var).vartype));
         (*operation).colTypmods = node::int_list(columns.iter().map(|(_, var)| (**var).vartypmod));
         (*operation).colCollations = node::oid_list(columns.iter().map(|(_, var)| (**var).varcollid));
-        let union: *mut Query = node::make(Tag::T_Query);
+        let union = node::make::<Query>();
         ((*union).commandType, (*union).canSetTag) = (pg_sys::CmdType::CMD_SELECT, true);
         (*union).rtable = node::list(branches.map(|branch| node::subquery_entry(branch)));
         (*union).jointree = pg_sys::makeFromExpr(std::ptr::null_mut(), std::ptr::null_mut());

@@ -25,7 +25,7 @@ pub unsafe fn separate(query: *mut Query, computed: &[*mut Node]) -> *mut Query 
         let mut columns = Columns { computed, all: Vec::new() };
         let targets = over_columns((*query).targetList.cast(), (&raw mut columns).cast());
         let having = over_columns((*query).havingQual, (&raw mut columns).cast());
-        let rows: *mut Query = node::make(Tag::T_Query);
+        let rows = node::make::<Query>();
         ((*rows).commandType, (*rows).canSetTag) = (pg_sys::CmdType::CMD_SELECT, true);
         ((*rows).rtable, (*rows).rteperminfos) = ((*query).rtable, (*query).rteperminfos);
         ((*rows).jointree, (*rows).hasRowSecurity) = ((*query).jointree, (*query).hasRowSecurity);

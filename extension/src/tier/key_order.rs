@@ -3,7 +3,7 @@
 //! Every cold key is less than every hot one. If each tier sorts its own rows, their concatenation is therefore sorted,
 //! and LIMIT does not start the second tier unless the first has too few rows.
 
-use pgrx::pg_sys::{self, NodeTag as Tag, Query};
+use pgrx::pg_sys::{self, Query};
 
 use super::tiered_table::{self, Tiered};
 use crate::pg::node;
@@ -23,7 +23,7 @@ pub unsafe fn first_tier(query: *mut Query, varno: i32, tiered: &Tiered) -> Opti
     unsafe {
         let first = *node::members::<pg_sys::SortGroupClause>((*query).sortClause).first()?;
         let target = pg_sys::get_sortgroupclause_tle(first, (*query).targetList);
-        let var = node::cast::<pg_sys::Var, _>((*target).expr, Tag::T_Var)?;
+        let var = node::cast::<pg_sys::Var>((*target).expr)?;
         ((*var).varno == varno && (*var).varlevelsup == 0 && (*var).varattno == tiered.key && !tiered.is_by_rows())
             .then_some(())?;
         let flags = pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR;
@@ -56,7 +56,7 @@ pub unsafe fn read_sequentially(reader: *mut Query, union: *mut Query, first: Ti
         // Only a parallel Append interleaves its children, and a subquery with a LIMIT never runs in a worker. The
         // planner would discard a LIMIT whose parameter is NULL.
         let hot = tiered_table::sides(union)[0];
-        let limit: *mut pg_sys::CoalesceExpr = node::make(Tag::T_CoalesceExpr);
+        let limit = node::make::<pg_sys::CoalesceExpr>();
         ((*limit).coalescetype, (*limit).location) = (pg_sys::INT8OID, -1);
         (*limit).args = node::list([(*hot).limitCount, node::bigint(i64::MAX)]);
         (*hot).limitCount = limit.cast();

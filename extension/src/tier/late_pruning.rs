@@ -62,7 +62,7 @@ unsafe fn skipped(query: *mut Query, params: pg_sys::ParamListInfo) -> Vec<*mut 
         for reader in queries(query) {
             let mut seen = std::collections::HashSet::new();
             node::walk((*reader).jointree.cast(), &mut |found, _| {
-                if let Some(var) = node::cast::<Var, _>(found, Tag::T_Var)
+                if let Some(var) = node::cast::<Var>(found)
                     && seen.insert(((*var).varlevelsup, (*var).varno, (*var).varattno))
                     && let Some(view) = excluded_view(reader, var)
                 {
@@ -79,7 +79,7 @@ unsafe fn skipped(query: *mut Query, params: pg_sys::ParamListInfo) -> Vec<*mut 
 unsafe fn table_with_key(query: *mut Query, expression: *mut Node) -> Option<(*mut Query, Tiered)> {
     // SAFETY: a Var of this level refers to an entry of the range table, and to one of that entry's columns.
     unsafe {
-        let var = &*node::cast::<Var, _>(expression, Tag::T_Var).filter(|var| (**var).varlevelsup == 0)?;
+        let var = &*node::cast::<Var>(expression).filter(|var| (**var).varlevelsup == 0)?;
         let (entry, at) = (quals::entry(query, var.varno), usize::try_from(var.varattno - 1).ok()?);
         if let Some(keys) = compat::group_expressions(entry) {
             return table_with_key(query, node::members(keys)[at]);
@@ -103,16 +103,16 @@ unsafe fn conditions(item: *mut Node, index: i32) -> Option<Vec<*mut Node>> {
         let below = |item: *mut Node, own: Option<*mut Node>| {
             conditions(item, index).map(|found| found.into_iter().chain(own).collect::<Vec<_>>())
         };
-        if let Some(from) = node::cast::<pg_sys::FromExpr, _>(item, Tag::T_FromExpr) {
+        if let Some(from) = node::cast::<pg_sys::FromExpr>(item) {
             return node::members::<Node>((*from).fromlist)
                 .into_iter()
                 .find_map(|item| below(item, Some((*from).quals)));
         }
-        if let Some(join) = node::cast::<pg_sys::JoinExpr, _>(item, Tag::T_JoinExpr) {
+        if let Some(join) = node::cast::<pg_sys::JoinExpr>(item) {
             let own = |outer| [JoinType::JOIN_INNER, outer].contains(&(*join).jointype).then_some((*join).quals);
             return below((*join).larg, own(JoinType::JOIN_RIGHT))
                 .or_else(|| below((*join).rarg, own(JoinType::JOIN_LEFT)));
         }
-        ((*node::cast::<pg_sys::RangeTblRef, _>(item, Tag::T_RangeTblRef)?).rtindex == index).then(Vec::new)
+        ((*node::cast::<pg_sys::RangeTblRef>(item)?).rtindex == index).then(Vec::new)
     }
 }

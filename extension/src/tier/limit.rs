@@ -23,16 +23,16 @@ unsafe fn is_plain_value(expression: *mut pg_sys::Node) -> bool {
     // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
         let expression = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy(expression));
-        if let Some(cast) = node::cast::<pg_sys::FuncExpr, _>(expression, pg_sys::NodeTag::T_FuncExpr) {
+        if let Some(cast) = node::cast::<pg_sys::FuncExpr>(expression) {
             let arguments = node::members::<pg_sys::Node>((*cast).args);
             let widens = matches!((*cast).funcid.to_u32(), pg_sys::F_INT8_INT2 | pg_sys::F_INT8_INT4);
             return widens && is_plain_value(arguments[0]);
         }
-        if let Some(constant) = node::cast::<pg_sys::Const, _>(expression, pg_sys::NodeTag::T_Const) {
+        if let Some(constant) = node::cast::<pg_sys::Const>(expression) {
             return !(*constant).constisnull;
         }
         expression.is_null()
-            || node::cast::<pg_sys::Param, _>(expression, pg_sys::NodeTag::T_Param)
+            || node::cast::<pg_sys::Param>(expression)
                 .is_some_and(|param| (*param).paramkind == pg_sys::ParamKind::PARAM_EXTERN)
     }
 }
@@ -61,7 +61,7 @@ unsafe fn either(
 ) -> *mut pg_sys::Node {
     // SAFETY: the node is newly allocated, and both operands have type bigint.
     unsafe {
-        let out: *mut pg_sys::MinMaxExpr = node::make(pg_sys::NodeTag::T_MinMaxExpr);
+        let out = node::make::<pg_sys::MinMaxExpr>();
         (*out).minmaxtype = pg_sys::INT8OID;
         (*out).op = which;
         (*out).args = node::list([left, right]);

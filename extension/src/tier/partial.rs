@@ -241,7 +241,7 @@ impl<'a> Phases<'a> {
                 for (expression, _) in self.columns.iter().filter(|(_, role)| *role == Role::Input) {
                     reference += 1;
                     entries.push(entry(entries.len(), node::row(vec![node::copy(*expression)]), reference, true));
-                    let clause: *mut SortGroupClause = node::make(Tag::T_SortGroupClause);
+                    let clause = node::make::<SortGroupClause>();
                     ((*clause).tleSortGroupRef, (*clause).eqop, (*clause).sortop) =
                         (reference, IMAGE_EQUAL, IMAGE_LESS);
                     clauses.push(clause);
@@ -288,7 +288,7 @@ pub unsafe fn make_upper(
 pub unsafe fn image_operand(clause: *mut SortGroupClause, entry: *mut TargetEntry) -> Option<*mut Node> {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        let row = node::cast::<pg_sys::RowExpr, _>((*entry).expr, Tag::T_RowExpr)?;
+        let row = node::cast::<pg_sys::RowExpr>((*entry).expr)?;
         let is_ours = (*clause).eqop == IMAGE_EQUAL && (*entry).resjunk && (*row).location < 0;
         node::members((*row).args).pop().filter(|_| is_ours)
     }

@@ -33,11 +33,11 @@ pub fn guarded(first: *mut pg_sys::Node, second: *mut pg_sys::Node) -> *mut pg_s
 pub fn and_then(first: *mut pg_sys::Node, second: *mut pg_sys::Node) -> *mut pg_sys::Node {
     // SAFETY: only new nodes are written to.
     unsafe {
-        let when: *mut pg_sys::CaseWhen = node::make(pg_sys::NodeTag::T_CaseWhen);
+        let when = node::make::<pg_sys::CaseWhen>();
         (*when).expr = first.cast();
         (*when).result = second.cast();
         (*when).location = -1;
-        let case: *mut pg_sys::CaseExpr = node::make(pg_sys::NodeTag::T_CaseExpr);
+        let case = node::make::<pg_sys::CaseExpr>();
         (*case).casetype = pg_sys::BOOLOID;
         (*case).args = node::list([when]);
         (*case).defresult = pg_sys::makeBoolConst(false, false).cast();

@@ -76,7 +76,7 @@ pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
             }
         }
         for cte in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
-            if let Some(inner) = node::cast((*cte).ctequery, pg_sys::NodeTag::T_Query) {
+            if let Some(inner) = node::cast::<pg_sys::Query>((*cte).ctequery) {
                 optimize(inner, values);
             }
         }
@@ -100,22 +100,22 @@ unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut st
         }
         // PostgreSQL ignores the DISTINCT of an EXISTS subquery too, and therefore does not compute its select list. It
         // also ignores a positive LIMIT, which it could no longer do once each tier has its own.
-        if let Some(link) = node::cast::<pg_sys::SubLink, _>(found, pg_sys::NodeTag::T_SubLink)
+        if let Some(link) = node::cast::<pg_sys::SubLink>(found)
             && (*link).subLinkType == pg_sys::SubLinkType::EXISTS_SUBLINK
-            && let Some(query) = node::cast::<pg_sys::Query, _>((*link).subselect, pg_sys::NodeTag::T_Query)
+            && let Some(query) = node::cast::<pg_sys::Query>((*link).subselect)
             && (*query).limitOffset.is_null()
             && (*query).setOperations.is_null()
         {
             ((*query).distinctClause, (*query).hasDistinctOn) = (std::ptr::null_mut(), false);
             if (*query).rowMarks.is_null() && has_plain_limit(query) && may_read(query) {
                 let count = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy((*query).limitCount));
-                let count = node::cast::<pg_sys::Const, _>(count, pg_sys::NodeTag::T_Const);
+                let count = node::cast::<pg_sys::Const>(count);
                 if count.is_some_and(|count| (*count).constvalue.value() as i64 > 0) {
                     (*query).limitCount = std::ptr::null_mut();
                 }
             }
         }
-        if let Some(query) = node::cast(found, pg_sys::NodeTag::T_Query) {
+        if let Some(query) = node::cast::<pg_sys::Query>(found) {
             optimize(query, &*context.cast::<Values>());
             return false;
         }
@@ -128,7 +128,7 @@ unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &ti
     // SAFETY: `query` is a valid query tree.
     unsafe {
         let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
-        let from: *mut pg_sys::RangeTblRef = node::cast(from, pg_sys::NodeTag::T_RangeTblRef)?;
+        let from: *mut pg_sys::RangeTblRef = node::cast::<pg_sys::RangeTblRef>(from)?;
         let where_clause = (*(*query).jointree).quals;
         let is_plain = (*from).rtindex == varno
             && (*query).commandType == pg_sys::CmdType::CMD_SELECT
@@ -247,7 +247,7 @@ unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut 
             return found;
         }
         let mapper = context.cast::<TierMapper>();
-        if let Some(var) = node::cast::<pg_sys::Var, _>(found, pg_sys::NodeTag::T_Var) {
+        if let Some(var) = node::cast::<pg_sys::Var>(found) {
             if (*var).varlevelsup > 0 {
                 let outer: *mut pg_sys::Var = node::copy(var);
                 (*outer).varlevelsup += IN_UNION;

@@ -47,9 +47,7 @@ unsafe extern "C-unwind" fn take_steps(query: *mut pg_sys::Query, params: pg_sys
         reads::optimize(query, &values);
         if !gucs::allow_mixed_writes() {
             let items = node::members::<pg_sys::CommonTableExpr>((*query).cteList).into_iter();
-            for statement in
-                items.filter_map(|item| node::cast((*item).ctequery, pg_sys::NodeTag::T_Query)).chain([query])
-            {
+            for statement in items.filter_map(|item| node::cast::<pg_sys::Query>((*item).ctequery)).chain([query]) {
                 mixed_writes::refuse(statement, &values).or_raise();
             }
         }

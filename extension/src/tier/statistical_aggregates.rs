@@ -9,7 +9,7 @@
 
 use pgrx::pg_sys::{
     self, Aggref, BOOLOID, F_REGR_AVGX, F_REGR_AVGY, F_REGR_COUNT, F_REGR_SXX, F_REGR_SXY, F_REGR_SYY, FLOAT8ARRAYOID,
-    FLOAT8OID, INT8OID, Node, NodeTag as Tag, Oid,
+    FLOAT8OID, INT8OID, Node, Oid,
 };
 
 use super::{
@@ -134,10 +134,10 @@ unsafe fn is_constant(columns: &[*mut Node]) -> *mut Node {
 unsafe fn zero_if(condition: *mut Node, value: *mut Node) -> *mut Node {
     // SAFETY: the nodes are new, and `value` is of type float8.
     unsafe {
-        let branch: *mut pg_sys::CaseWhen = node::make(Tag::T_CaseWhen);
+        let branch = node::make::<pg_sys::CaseWhen>();
         let zero = node::call(pg_sys::F_FLOAT8MI, FLOAT8OID, &[node::copy(value), node::copy(value)]);
         ((*branch).expr, (*branch).result) = (condition.cast(), zero.cast());
-        let case: *mut pg_sys::CaseExpr = node::make(Tag::T_CaseExpr);
+        let case = node::make::<pg_sys::CaseExpr>();
         ((*case).casetype, (*case).args, (*case).defresult) = (FLOAT8OID, node::list([branch]), value.cast());
         case.cast()
     }
@@ -147,7 +147,7 @@ unsafe fn subscript(array: *mut Node, position: i32) -> *mut Node {
     // SAFETY: the node is new, and `array` is of type float8[].
     unsafe {
         let index = pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, position.into(), false, true);
-        let element: *mut pg_sys::SubscriptingRef = node::make(Tag::T_SubscriptingRef);
+        let element = node::make::<pg_sys::SubscriptingRef>();
         ((*element).refcontainertype, (*element).refelemtype) = (FLOAT8ARRAYOID, FLOAT8OID);
         ((*element).refrestype, (*element).reftypmod) = (FLOAT8OID, -1);
         ((*element).refexpr, (*element).refupperindexpr) = (array.cast(), node::list([index]));

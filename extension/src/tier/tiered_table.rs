@@ -35,7 +35,7 @@ impl Side {
         // SAFETY: the condition has two operands, and the tag is checked before the cast.
         unsafe {
             let value = node::members::<pg_sys::Node>(self.condition.as_ref()?.args).get(1).copied()?;
-            node::cast::<pg_sys::Const, _>(value, pg_sys::NodeTag::T_Const).filter(|value| !(**value).constisnull)
+            node::cast::<pg_sys::Const>(value).filter(|value| !(**value).constisnull)
         }
     }
 }

@@ -73,8 +73,8 @@ impl Values {
     unsafe fn root(&self) -> *mut pg_sys::PlannerInfo {
         // SAFETY: both nodes are newly allocated with the tags of their types.
         unsafe {
-            let root: *mut pg_sys::PlannerInfo = node::make(pg_sys::NodeTag::T_PlannerInfo);
-            let global: *mut pg_sys::PlannerGlobal = node::make(pg_sys::NodeTag::T_PlannerGlobal);
+            let root = node::make::<pg_sys::PlannerInfo>();
+            let global = node::make::<pg_sys::PlannerGlobal>();
             (*global).boundParams = self.params;
             (*root).glob = global;
             root
@@ -89,7 +89,7 @@ impl Values {
 pub(super) unsafe fn has_parameters(tree: *mut pg_sys::Node) -> bool {
     // SAFETY: the tag is checked before the cast.
     unsafe {
-        node::walk(tree, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, pg_sys::NodeTag::T_Param) {
+        node::walk(tree, &mut |found, _| match node::cast::<pg_sys::Param>(found) {
             Some(param) if (*param).paramkind == pg_sys::ParamKind::PARAM_EXTERN => node::Step::Found,
             _ => node::Step::Into,
         })

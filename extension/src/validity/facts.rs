@@ -287,7 +287,7 @@ impl Facts {
 unsafe fn text_of(expression: *mut Node) -> Option<String> {
     // SAFETY: the cast follows a check of the tag, and the value is not NULL.
     unsafe {
-        let constant = node::cast::<pg_sys::Const, _>(expression, Tag::T_Const)?.as_ref()?;
+        let constant = node::cast::<pg_sys::Const>(expression)?.as_ref()?;
         (!constant.constisnull).then(|| io::with_text(constant.constvalue, str::to_owned))
     }
 }

@@ -6,7 +6,7 @@ use coldfront_core::{
     files::{Description, Format, Step},
     quote, sqlstate,
 };
-use pgrx::pg_sys::{self, DefElem, NodeTag};
+use pgrx::pg_sys::{self, DefElem};
 
 use super::options::{Options, option};
 use crate::{
@@ -28,8 +28,7 @@ const FILE_OPTIONS: [&str; 7] = ["format", "header", "delimiter", "quote", "esca
 pub unsafe fn handle(plan: &mut Plan) {
     // SAFETY: the cast follows a check of the tag, and the tree is only changed in a copy.
     unsafe {
-        let Some(original) = node::cast::<pg_sys::CreateStmt, _>((*plan.statement).utilityStmt, NodeTag::T_CreateStmt)
-        else {
+        let Some(original) = node::cast::<pg_sys::CreateStmt>((*plan.statement).utilityStmt) else {
             return;
         };
         if node::members((*original).options).iter().any(|option| is_one_of(*option, &SOURCES)) && super::is_enabled() {
@@ -118,8 +117,7 @@ unsafe fn add_columns(create: &mut pg_sys::CreateStmt, columns: Vec<(String, Str
                 return Err(Error::refused("42602", message, "A name must have between 1 and 63 bytes."));
             }
             let name_of = |it: &*mut pg_sys::Node| {
-                node::cast::<pg_sys::ColumnDef, _>(*it, NodeTag::T_ColumnDef)
-                    .map(|column| catalog::text((*column).colname))
+                node::cast::<pg_sys::ColumnDef>(*it).map(|column| catalog::text((*column).colname))
             };
             let element =
                 match declared.iter().position(|it| name_of(it).is_some_and(|own| own == name || own == *original)) {

@@ -95,7 +95,7 @@ pub unsafe fn run(transfer: *mut Transfer, query_string: *const c_char) -> u64 {
 unsafe extern "C-unwind" fn raw_statement(query: *mut pg_sys::Node) -> *mut pg_sys::RawStmt {
     // SAFETY: the new node is zeroed.
     unsafe {
-        let statement: *mut pg_sys::RawStmt = node::make(pg_sys::NodeTag::T_RawStmt);
+        let statement = node::make::<pg_sys::RawStmt>();
         ((*statement).stmt, (*statement).stmt_location) = (query, -1);
         statement
     }

@@ -33,7 +33,7 @@ pub(super) unsafe fn state<'a>(node: *mut pg_sys::ForeignScanState) -> Option<&'
 pub(super) unsafe fn of_base_scan<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut ForeignScan> {
     // SAFETY: the tag is checked before the cast, and the callback identifies the wrapper that owns the state.
     unsafe {
-        let scan = node::cast::<pg_sys::ForeignScanState, _>(plan, pg_sys::NodeTag::T_ForeignScanState)?;
+        let scan = node::cast::<pg_sys::ForeignScanState>(plan)?;
         let is_own = (*(*scan).fdwroutine).BeginForeignScan? as *const () == begin as *const ();
         (is_own && !(*scan).ss.ss_currentRelation.is_null()).then(|| state(scan))?
     }
@@ -46,7 +46,7 @@ pub(super) unsafe fn of_base_scan<'a>(plan: *mut pg_sys::PlanState) -> Option<&'
 pub unsafe fn whole_files_of<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut WholeFiles> {
     // SAFETY: `plan` is not null if it has a tag.
     unsafe {
-        match node::cast::<pg_sys::ResultState, _>(plan, pg_sys::NodeTag::T_ResultState) {
+        match node::cast::<pg_sys::ResultState>(plan) {
             Some(_) if (*plan).qual.is_null() => whole_files_of((*plan).lefttree),
             _ => of_base_scan(plan).map(|scan| &mut scan.whole_files),
         }

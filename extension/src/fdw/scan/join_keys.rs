@@ -203,12 +203,12 @@ unsafe fn restrict(
             is_complete: false,
         };
         pg_sys::ExecSetExecProcNode(source, Some(if reads_all_first { next_row } else { first_row }));
-        if let Some(join) = node::cast::<pg_sys::HashJoinState, _>(join, Tag::T_HashJoinState) {
+        if let Some(join) = node::cast::<pg_sys::HashJoinState>(join) {
             // Unless this is set, the join fetches an outer row before it builds the hash table.
             (*join).hj_OuterNotEmpty = at == 0;
         } else if at == 0 {
             // A sort then keeps its result for a rescan.
-            node::cast::<pg_sys::SortState, _>(other, Tag::T_SortState).inspect(|sort| (**sort).randomAccess = true);
+            node::cast::<pg_sys::SortState>(other).inspect(|sort| (**sort).randomAccess = true);
             keys.waiting = Some((children[0], (*children[0]).ExecProcNodeReal, other));
             pg_sys::ExecSetExecProcNode(children[0], Some(after_inner_side));
         }
@@ -230,7 +230,7 @@ unsafe fn is_repeatable(plan: *mut pg_sys::Plan) -> bool {
     use pg_sys::NodeTag::{T_CteScan, T_FunctionScan, T_IndexOnlyScan, T_IndexScan, T_SeqScan, T_ValuesScan};
     // SAFETY: the tag is checked before the cast, and the lists hold expressions.
     unsafe {
-        let values = node::cast::<pg_sys::ValuesScan, _>(plan, T_ValuesScan).map(|scan| (*scan).values_lists);
+        let values = node::cast::<pg_sys::ValuesScan>(plan).map(|scan| (*scan).values_lists);
         let mut lists = [(*plan).targetlist, (*plan).qual].into_iter().chain(values);
         matches!((*plan).type_, T_SeqScan | T_IndexScan | T_IndexOnlyScan | T_ValuesScan | T_FunctionScan | T_CteScan)
             && !lists
@@ -285,9 +285,7 @@ unsafe fn without_ctid_checks(value: *mut pg_sys::Expr) -> *mut pg_sys::Expr {
     let names = [(c"_checked_ctid", any), (c"_untagged_ctid", any), (c"_shown_ctid", pg_sys::TIDOID)];
     // SAFETY: the tag is checked before the cast, and these functions have arguments.
     unsafe {
-        match node::cast::<pg_sys::FuncExpr, _>(value, Tag::T_FuncExpr)
-            .filter(|call| (**call).funcresulttype == pg_sys::TIDOID)
-        {
+        match node::cast::<pg_sys::FuncExpr>(value).filter(|call| (**call).funcresulttype == pg_sys::TIDOID) {
             Some(call) if names.map(function).contains(&Some((*call).funcid)) => {
                 without_ctid_checks(node::members((*call).args)[0])
             }
@@ -299,9 +297,9 @@ unsafe fn without_ctid_checks(value: *mut pg_sys::Expr) -> *mut pg_sys::Expr {
 unsafe fn as_var<'a>(expression: *mut pg_sys::Expr) -> Option<&'a pg_sys::Var> {
     // SAFETY: the tags are checked before the casts, and the plan outlives the executor.
     unsafe {
-        let relabel = node::cast::<pg_sys::RelabelType, _>(expression, pg_sys::NodeTag::T_RelabelType);
+        let relabel = node::cast::<pg_sys::RelabelType>(expression);
         let expression = relabel.map_or(expression, |relabel| (*relabel).arg);
-        node::cast::<pg_sys::Var, _>(expression, pg_sys::NodeTag::T_Var)?.as_ref()
+        node::cast::<pg_sys::Var>(expression)?.as_ref()
     }
 }
 

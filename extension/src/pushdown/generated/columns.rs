@@ -73,7 +73,7 @@ unsafe fn passed_on(query: *mut Query) -> Vec<Generated> {
             };
             let mut shown = outputs.iter().map(|output| &**output).filter(|output| !output.resjunk);
             shown
-                .find(|output| node::cast::<Var, _>(output.expr, Tag::T_Var).is_some_and(|var| is_column(&*var)))
+                .find(|output| node::cast::<Var>(output.expr).is_some_and(|var| is_column(&*var)))
                 .map(|output| output.resno)
         };
         let lift = |index, column: Generated| {

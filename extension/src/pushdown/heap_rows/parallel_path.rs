@@ -31,7 +31,7 @@ pub unsafe extern "C-unwind" fn add(root: *mut pg_sys::PlannerInfo, rel: *mut pg
     unsafe {
         let Some(&scan) = node::members::<pg_sys::Path>((*rel).partial_pathlist).first() else { return };
         let Some(&serial) = node::members::<pg_sys::Path>((*rel).pathlist).first() else { return };
-        let sender: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
+        let sender = node::make::<pg_sys::CustomPath>();
         (*sender).path = pg_sys::Path {
             type_: Tag::T_CustomPath,
             pathtype: Tag::T_CustomScan,
@@ -70,7 +70,7 @@ unsafe extern "C-unwind" fn plan(
             Target { attribute, ty: ty.expect("only supported columns are sent"), name: heap::sent_name(attribute) }
         };
         let columns: Vec<Target> = node::members(targets).into_iter().map(column).collect();
-        let scan: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
+        let scan = node::make::<pg_sys::CustomScan>();
         ((*scan).scan.plan.targetlist, (*scan).custom_scan_tlist) = (targets, node::copy(targets));
         ((*scan).custom_plans, (*scan).custom_private) = (children, plan::pack(&columns));
         (*scan).methods = sender::methods();

@@ -64,7 +64,7 @@ pub unsafe fn is_below(plan: *mut PlanState) -> bool {
     // SAFETY: a Gather has a child, and the cast follows a check of the tag.
     unsafe {
         (*plan).type_ == Tag::T_GatherState
-            && node::cast::<CustomScanState, _>((*plan).lefttree, Tag::T_CustomScanState)
+            && node::cast::<CustomScanState>((*plan).lefttree)
                 .is_some_and(|child| std::ptr::eq((*child).methods, &EXECUTION.0))
     }
 }
@@ -86,7 +86,7 @@ pub unsafe fn run_all(gather: *mut PlanState, key: u64) -> bool {
 unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
     // SAFETY: the struct begins with the node that the tag names.
     unsafe {
-        let sender: *mut Sender = node::make(Tag::T_CustomScanState);
+        let sender: *mut Sender = node::make_extended(Tag::T_CustomScanState);
         (*sender).base.methods = &raw const EXECUTION.0;
         sender.cast()
     }

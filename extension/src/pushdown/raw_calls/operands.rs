@@ -4,7 +4,7 @@ use std::ptr::null_mut;
 
 use pgrx::{
     IntoDatum,
-    pg_sys::{self, Node, NodeTag as Tag, Oid},
+    pg_sys::{self, Node, Oid},
 };
 
 use crate::{
@@ -20,7 +20,7 @@ pub unsafe fn depends_on_plan(clause: *mut Node) -> bool {
     // SAFETY: the clause is valid, and the cast follows a check of the tag.
     unsafe {
         pg_sys::contain_subplans(clause)
-            || node::walk(clause, &mut |found, _| match node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
+            || node::walk(clause, &mut |found, _| match node::cast::<pg_sys::Param>(found) {
                 Some(parameter) if (*parameter).paramkind != pg_sys::ParamKind::PARAM_EXTERN => Step::Found,
                 _ => Step::Into,
             })
@@ -52,7 +52,7 @@ pub fn text(value: &str) -> *mut Node {
 pub unsafe fn constant_text(found: *mut Node) -> Option<String> {
     // SAFETY: the cast follows a check of the tag, and the constant is read as its own type.
     unsafe {
-        let constant = &*node::cast::<pg_sys::Const, _>(found, Tag::T_Const)?;
+        let constant = &*node::cast::<pg_sys::Const>(found)?;
         (constant.consttype == pg_sys::TEXTOID && !constant.constisnull)
             .then(|| io::with_text(constant.constvalue, str::to_owned))
     }

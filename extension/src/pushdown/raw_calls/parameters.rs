@@ -4,7 +4,7 @@ use std::{ffi::c_void, ptr::null_mut};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Node, NodeTag as Tag, Oid},
+    pg_sys::{self, Node, Oid},
 };
 
 use super::operands::{cast, jsonb_type};
@@ -52,9 +52,9 @@ unsafe extern "C-unwind" {
 unsafe extern "C-unwind" fn convert(found: *mut Node, context: *mut c_void) -> *mut Node {
     // SAFETY: the parser owns the tree, and each cast follows a check of the tag.
     unsafe {
-        if let Some(query) = node::cast(found, Tag::T_Query) {
+        if let Some(query) = node::cast::<pg_sys::Query>(found) {
             pg_sys::query_tree_mutator_impl(query, Some(convert), context, pg_sys::QTW_DONT_COPY_QUERY as i32).cast()
-        } else if let Some(inferred) = node::cast::<pg_sys::Param, _>(found, Tag::T_Param)
+        } else if let Some(inferred) = node::cast::<pg_sys::Param>(found)
             && (*inferred).paramkind == pg_sys::ParamKind::PARAM_EXTERN
             && let Some(jsonb) = jsonb_type((*inferred).paramtype)
         {

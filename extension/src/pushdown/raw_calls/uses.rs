@@ -72,7 +72,7 @@ impl Scan {
     unsafe fn is_row(&self, found: *mut Node, level: u32) -> bool {
         // SAFETY: the cast follows a check of the tag.
         unsafe {
-            node::cast::<pg_sys::Var, _>(found, Tag::T_Var)
+            node::cast::<pg_sys::Var>(found)
                 .is_some_and(|var| ((*var).varno, (*var).varlevelsup) == (self.index, level))
         }
     }
@@ -81,12 +81,12 @@ impl Scan {
     unsafe fn path(&self, found: *mut Node, level: u32) -> Option<(String, bool)> {
         // SAFETY: each cast follows a check of the tag.
         unsafe {
-            let (row, keys) = match node::cast::<pg_sys::SubscriptingRef, _>(found, Tag::T_SubscriptingRef) {
+            let (row, keys) = match node::cast::<pg_sys::SubscriptingRef>(found) {
                 Some(it) if (*it).refassgnexpr.is_null() => {
                     ((*it).refexpr.cast(), node::members::<Node>((*it).refupperindexpr))
                 }
                 _ => {
-                    let operator: *mut pg_sys::OpExpr = node::cast(found, Tag::T_OpExpr)?;
+                    let operator: *mut pg_sys::OpExpr = node::cast::<pg_sys::OpExpr>(found)?;
                     match ((*operator).opfuncid.to_u32(), &node::members::<Node>((*operator).args)[..]) {
                         (pg_sys::F_JSONB_OBJECT_FIELD | pg_sys::F_JSONB_OBJECT_FIELD_TEXT, &[row, key]) => {
                             (row, vec![key])
@@ -105,12 +105,12 @@ impl Scan {
     unsafe fn column(&self, found: *mut Node) -> Option<(String, Oid, Option<i32>)> {
         // SAFETY: each cast follows a check of the tag.
         unsafe {
-            if let Some(relabeled) = node::cast::<pg_sys::RelabelType, _>(found, Tag::T_RelabelType) {
+            if let Some(relabeled) = node::cast::<pg_sys::RelabelType>(found) {
                 return self.column((*relabeled).arg.cast());
             }
             let ty = pg_sys::exprType(found);
             let mut inner = found;
-            if let Some(call) = node::cast::<pg_sys::FuncExpr, _>(found, Tag::T_FuncExpr) {
+            if let Some(call) = node::cast::<pg_sys::FuncExpr>(found) {
                 use pg_sys::CoercionForm::{COERCE_EXPLICIT_CAST, COERCE_IMPLICIT_CAST};
                 let is_cast = matches!((*call).funcformat, COERCE_EXPLICIT_CAST | COERCE_IMPLICIT_CAST);
                 match node::members::<Node>((*call).args)[..] {
@@ -129,7 +129,7 @@ impl Scan {
                     }
                     _ => return None,
                 }
-            } else if let Some(cast) = node::cast::<pg_sys::CoerceViaIO, _>(found, Tag::T_CoerceViaIO) {
+            } else if let Some(cast) = node::cast::<pg_sys::CoerceViaIO>(found) {
                 inner = (*cast).arg.cast();
                 // A cast from or to JSON adds or removes quotes.
                 if pg_sys::exprType(inner) != pg_sys::TEXTOID || ty == pg_sys::JSONBOID || engine_value::is_type(ty) {

@@ -58,7 +58,7 @@ pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, 
             }
             return convert_results(statement);
         }
-        let view = node::cast::<pg_sys::CreateTableAsStmt, _>(utility, Tag::T_CreateTableAsStmt)
+        let view = node::cast::<pg_sys::CreateTableAsStmt>(utility)
             .map_or(null_mut(), |create| (*(*create).into).viewQuery.cast());
         for query in [pg_sys::UtilityContainsQuery(utility), view].into_iter().filter(|query| !query.is_null()) {
             after_analysis(parser, query);
@@ -130,7 +130,7 @@ fn jsonb_operator(name: &str) -> Oid {
 pub unsafe fn argument_of(found: *mut Node, name: &str) -> Option<*mut Node> {
     // SAFETY: the cast follows a check of the tag, and the called function exists.
     unsafe {
-        let call: *mut pg_sys::FuncExpr = node::cast(found, Tag::T_FuncExpr)?;
+        let call: *mut pg_sys::FuncExpr = node::cast::<pg_sys::FuncExpr>(found)?;
         let [argument] = node::members::<Node>((*call).args)[..] else { return None };
         let ty = pg_sys::exprType(argument);
         (is_type(ty) && (*call).funcid == function(name, ty)).then_some(argument)
@@ -174,7 +174,7 @@ pub unsafe fn adapt(statement: *mut pg_sys::Query) {
                 Tag::T_ScalarArrayOpExpr => {
                     let operator = found.cast::<pg_sys::ScalarArrayOpExpr>();
                     if let [_, right] = node::members::<Node>((*operator).args)[..]
-                        && let Some(array) = node::cast::<pg_sys::ArrayExpr, _>(right, Tag::T_ArrayExpr)
+                        && let Some(array) = node::cast::<pg_sys::ArrayExpr>(right)
                     {
                         compared.extend(node::members::<Node>((*array).elements));
                     }
@@ -217,7 +217,7 @@ pub unsafe fn simplify(request: *mut Node) -> Option<*mut pg_sys::Expr> {
     const OPERATORS: [(&str, &str); 2] = [("_eq", "="), ("_ne", "<>")];
     // SAFETY: the cast follows a check of the tag, and a comparison has two values as its arguments.
     unsafe {
-        let call = (*node::cast::<pg_sys::SupportRequestSimplify, _>(request, Tag::T_SupportRequestSimplify)?).fcall;
+        let call = (*node::cast::<pg_sys::SupportRequestSimplify>(request)?).fcall;
         let name = catalog::text(pg_sys::get_func_name((*call).funcid));
         let operator = jsonb_operator(OPERATORS.iter().find(|(function, _)| *function == name)?.1);
         let [left, right] = node::members::<Node>((*call).args)[..] else { return None };

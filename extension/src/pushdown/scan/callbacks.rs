@@ -52,7 +52,7 @@ static EXECUTION: Methods<pg_sys::CustomExecMethods> = Methods(pg_sys::CustomExe
 pub unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
     // SAFETY: the node is zeroed, and begins with a CustomScanState.
     unsafe {
-        let node: *mut Node = node::make(pg_sys::NodeTag::T_CustomScanState);
+        let node: *mut Node = node::make_extended(pg_sys::NodeTag::T_CustomScanState);
         (*node).base.methods = &raw const EXECUTION.0;
         node.cast()
     }

@@ -49,8 +49,9 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
         }
         let mut writers = node::members::<pg_sys::ModifyTableState>(estate.es_auxmodifytables);
         // The top node is in that list too unless it sets the command tag, which the action of a rule may not.
-        writers
-            .extend(node::cast((*description).planstate, Tag::T_ModifyTableState).filter(|top| !writers.contains(top)));
+        writers.extend(
+            node::cast::<pg_sys::ModifyTableState>((*description).planstate).filter(|top| !writers.contains(top)),
+        );
         triggers::remove_suppressed(estate, &writers);
         let size = match writers.iter().all(|writer| has_one_row((*(**writer).ps.lefttree).plan)) {
             _ if writers.iter().any(|writer| returns_system_column(*writer)) => Size::Uncollected,
@@ -69,7 +70,7 @@ unsafe fn returns_system_column(writer: *mut pg_sys::ModifyTableState) -> bool {
     // SAFETY: the node's plan is a ModifyTable, whose RETURNING lists hold expressions.
     unsafe {
         let lists = (*(*writer).ps.plan.cast::<pg_sys::ModifyTable>()).returningLists;
-        node::walk(lists.cast(), &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+        node::walk(lists.cast(), &mut |found, _| match node::cast::<pg_sys::Var>(found) {
             Some(var) if (*var).varattno < 0 => node::Step::Found,
             _ => node::Step::Into,
         })

@@ -1,7 +1,7 @@
 //! Takes the write lock of a cold partition early for an UPDATE that moves rows there. The executor locks a hot row before it
 //! knows where the row goes, which is the opposite of the order in which the writers of cold rows take the two locks.
 
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 
 use crate::{
     catalog::tier_tree,
@@ -17,7 +17,7 @@ use crate::{
 pub(super) unsafe fn lock_destination(top: *mut pg_sys::PlanState) -> Result<()> {
     // SAFETY: the nodes are initialized, and the statement has locked the tiered table.
     unsafe {
-        let Some(writer) = node::cast::<pg_sys::ModifyTableState, _>(top, Tag::T_ModifyTableState) else {
+        let Some(writer) = node::cast::<pg_sys::ModifyTableState>(top) else {
             return Ok(());
         };
         let table = (*(*(*writer).rootResultRelInfo).ri_RelationDesc).rd_id;
@@ -55,11 +55,11 @@ unsafe fn new_key(writer: &pg_sys::ModifyTableState, table: pg_sys::Oid) -> Opti
         loop {
             let output = node::members::<pg_sys::TargetEntry>(source.as_ref()?.targetlist);
             let value = (**output.get(at)?).expr.cast::<pg_sys::Node>();
-            match node::cast::<pg_sys::Var, _>(value, Tag::T_Var) {
+            match node::cast::<pg_sys::Var>(value) {
                 Some(var) if (*var).varno == pg_sys::OUTER_VAR => at = (*var).varattno as usize - 1,
                 _ => return is_known_early(value).then_some(value),
             }
-            source = match node::cast::<pg_sys::Append, _>(source, Tag::T_Append) {
+            source = match node::cast::<pg_sys::Append>(source) {
                 Some(append) => *node::members((*append).appendplans).first()?,
                 None => (*source).lefttree,
             };

@@ -89,7 +89,7 @@ pub fn create_index(heap: Oid, original: Oid, name: &str) -> Oid {
             statement
         };
         let cloned = &*catalog::with_relation(heap, pg_sys::ShareLock, clone);
-        let statement = &mut *node::make::<pg_sys::IndexStmt>(pg_sys::NodeTag::T_IndexStmt);
+        let statement = &mut *node::make::<pg_sys::IndexStmt>();
         (statement.idxname, statement.transformed) = (node::c_string(name), true);
         (statement.accessMethod, statement.tableSpace) = (cloned.accessMethod, cloned.tableSpace);
         (statement.indexParams, statement.indexIncludingParams) = (cloned.indexParams, cloned.indexIncludingParams);

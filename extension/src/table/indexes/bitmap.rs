@@ -10,7 +10,7 @@ use coldfront_core::index::{
     positions::Positions,
     seek::{Range, Reply, Seek, Task},
 };
-use pgrx::pg_sys::{self, Node, NodeTag as Tag};
+use pgrx::pg_sys::{self, Node};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -65,7 +65,7 @@ impl BitmapPlan {
 pub unsafe fn arms(condition: *mut Node) -> Option<Vec<Vec<*mut Node>>> {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        let call = &*node::cast::<pg_sys::BoolExpr, _>(condition, Tag::T_BoolExpr)?;
+        let call = &*node::cast::<pg_sys::BoolExpr>(condition)?;
         let conditions = |arm| node::members(pg_sys::make_ands_implicit(arm));
         (call.boolop == pg_sys::BoolExprType::OR_EXPR)
             .then(|| node::members(call.args).into_iter().map(conditions).collect())

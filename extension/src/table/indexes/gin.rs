@@ -10,7 +10,7 @@ use coldfront_core::index::{
     key::{self, Value},
     seek::{Range, push_value},
 };
-use pgrx::pg_sys::{self, Datum, FmgrInfo, Node, NodeTag as Tag, Oid, Relation};
+use pgrx::pg_sys::{self, Datum, FmgrInfo, Node, Oid, Relation};
 
 use super::{
     encoding::{Encoding, End},
@@ -40,14 +40,13 @@ impl Condition {
     pub unsafe fn new(parts: &[Part], relid: pg_sys::Index, condition: *mut Node) -> Option<Self> {
         // SAFETY: each cast follows a check of the tag, and the lookups accept any operator.
         unsafe {
-            let (operator, collation, operands, is_array) =
-                match node::cast::<pg_sys::OpExpr, _>(condition, Tag::T_OpExpr) {
-                    Some(call) => ((*call).opno, (*call).inputcollid, (*call).args, false),
-                    None => {
-                        let call = &*node::cast::<pg_sys::ScalarArrayOpExpr, _>(condition, Tag::T_ScalarArrayOpExpr)?;
-                        call.useOr.then_some((call.opno, call.inputcollid, call.args, true))?
-                    }
-                };
+            let (operator, collation, operands, is_array) = match node::cast::<pg_sys::OpExpr>(condition) {
+                Some(call) => ((*call).opno, (*call).inputcollid, (*call).args, false),
+                None => {
+                    let call = &*node::cast::<pg_sys::ScalarArrayOpExpr>(condition)?;
+                    call.useOr.then_some((call.opno, call.inputcollid, call.args, true))?
+                }
+            };
             let operands: [*mut Node; 2] = node::members(operands).try_into().ok()?;
             let is_array_of_row = is_array && comparisons::uses_row(operands[1], relid);
             parts.iter().filter(|_| !is_array_of_row).find_map(|part| {

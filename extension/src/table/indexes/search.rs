@@ -190,7 +190,7 @@ unsafe fn prefix(
             && (part.encoding, part.collation) == (Encoding::Text, collation)
             && is_column(part, relid, column)
             && !comparisons::uses_row(value, relid)
-            && !node::cast::<pg_sys::Const, _>(value, Tag::T_Const).is_some_and(|text| is_empty(&*text));
+            && !node::cast::<pg_sys::Const>(value).is_some_and(|text| is_empty(&*text));
         is_served.then_some(Test::Prefix { text: Operand { value, ty: pg_sys::TEXTOID }, is_pattern })
     }
 }

@@ -118,7 +118,7 @@ unsafe fn kind(expression: *mut Node) -> Kind {
     unsafe {
         node::walk(expression, &mut |found, _| {
             worst = worst.max(own_kind(found));
-            has_floats |= node::cast::<pg_sys::Var, _>(found, Tag::T_Var)
+            has_floats |= node::cast::<pg_sys::Var>(found)
                 .is_some_and(|column| [pg_sys::FLOAT4OID, pg_sys::FLOAT8OID].contains(&(*column).vartype));
             Step::Into
         });

@@ -58,10 +58,10 @@ impl Notes {
     unsafe fn of(path: *mut pg_sys::Path) -> Option<Self> {
         // SAFETY: each cast follows a check of the tag, and the methods identify the provider.
         unsafe {
-            if let Some(projection) = node::cast::<pg_sys::ProjectionPath, _>(path, Tag::T_ProjectionPath) {
+            if let Some(projection) = node::cast::<pg_sys::ProjectionPath>(path) {
                 return Self::of((*projection).subpath);
             }
-            let custom = &*node::cast::<pg_sys::CustomPath, _>(path, Tag::T_CustomPath)?;
+            let custom = &*node::cast::<pg_sys::CustomPath>(path)?;
             std::ptr::eq(custom.methods, &raw const PATH_METHODS.0).then_some(())?;
             let [need, sorts, cost, rows] = node::integers(custom.custom_private)[..] else { return None };
             Some(Self { need: Some(need), sorts_heap_part: sorts == 1, heap_part: (cost.into(), rows.into()) })
@@ -170,7 +170,7 @@ unsafe fn repeatable(
 unsafe fn new_path(rel: *mut RelOptInfo, parameters: *mut pg_sys::ParamPathInfo) -> *mut pg_sys::CustomPath {
     // SAFETY: `parameters` is null or belongs to `rel`, and the path is new.
     unsafe {
-        let custom: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
+        let custom = node::make::<pg_sys::CustomPath>();
         ((*custom).methods, (*custom).flags) = (&raw const PATH_METHODS.0, pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
         let path = &mut (*custom).path;
         (path.pathtype, path.parent, path.pathtarget, path.param_info) =

@@ -77,7 +77,7 @@ pub unsafe extern "C-unwind" fn expand(
     // SAFETY: the planner owns the tree, and its relations are locked.
     unsafe {
         node::walk(statement.cast(), &mut |found, _| {
-            let Some(query) = node::cast::<pg_sys::Query, _>(found, Tag::T_Query) else { return Step::Into };
+            let Some(query) = node::cast::<pg_sys::Query>(found) else { return Step::Into };
             let mut has_subquery = (*query).hasSubLinks || !(*query).cteList.is_null();
             for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
                 has_subquery |= !(*entry).subquery.is_null();
@@ -171,11 +171,10 @@ unsafe fn is_plain_read(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry
     // SAFETY: the query is valid.
     unsafe {
         let is_current_of = |found: *mut pg_sys::Node| {
-            node::cast::<pg_sys::CurrentOfExpr, _>(found, Tag::T_CurrentOfExpr)
-                .is_some_and(|clause| (*clause).cvarno == index as pg_sys::Index)
+            node::cast::<pg_sys::CurrentOfExpr>(found).is_some_and(|clause| (*clause).cvarno == index as pg_sys::Index)
         };
         let uses_system_column = || {
-            node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+            node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var>(found) {
                 Some(var) if (*var).varno == index && (*var).varlevelsup + 1 == depth && (*var).varattno < 0 => {
                     Step::Found
                 }

@@ -1,7 +1,7 @@
 //! Replaces a tiered table that a statement only reads with the union of its tiers. Aggregates, joins and LIMIT can then be
 //! split between PostgreSQL and the engine, which the planner would not do for two partitions.
 
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 
 use crate::{
     deparse::table_rows,
@@ -15,8 +15,8 @@ pub fn union(tiered: &Tiered) -> *mut pg_sys::Query {
     // SAFETY: all nodes are new, and both queries have the same outputs.
     unsafe {
         (*(*cold).jointree).quals = node::copy(tiered.cold.condition).cast();
-        let query: *mut pg_sys::Query = node::make(Tag::T_Query);
-        let union: *mut pg_sys::SetOperationStmt = node::make(Tag::T_SetOperationStmt);
+        let query = node::make::<pg_sys::Query>();
+        let union = node::make::<pg_sys::SetOperationStmt>();
         ((*union).op, (*union).all) = (pg_sys::SetOperation::SETOP_UNION, true);
         ((*union).larg, (*union).rarg) = (node::table_ref(1).cast(), node::table_ref(2).cast());
         for output in node::members::<pg_sys::TargetEntry>((*hot).targetList) {

@@ -131,7 +131,7 @@ impl ColdScan {
             let mut nodes =
                 std::iter::successors((*scan.description).planstate.as_mut(), |node| node.lefttree.as_mut());
             if let Some(foreign) =
-                nodes.find_map(|found| node::cast(std::ptr::from_mut(found), Tag::T_ForeignScanState))
+                nodes.find_map(|found| node::cast::<pg_sys::ForeignScanState>(std::ptr::from_mut(found)))
             {
                 fdw::explain(foreign, output);
             }
@@ -215,7 +215,7 @@ impl ColdScan {
             let translate = |condition: &*mut pg_sys::Node| {
                 let copy = node::copy(*condition);
                 let lacks_column = node::walk(copy, &mut |found, _| {
-                    let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var) else { return node::Step::Into };
+                    let Some(var) = node::cast::<pg_sys::Var>(found) else { return node::Step::Into };
                     column((*var).varattno).filter(|cold| (**cold).vartype == (*var).vartype).map_or(
                         node::Step::Found,
                         |cold| {
@@ -253,7 +253,7 @@ impl ColdScan {
         unsafe extern "C-unwind" fn translate(found: *mut pg_sys::Node, columns: *mut c_void) -> *mut pg_sys::Node {
             // SAFETY: the list has an expression for each attribute, and no reference is to a whole row.
             unsafe {
-                match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+                match node::cast::<pg_sys::Var>(found) {
                     Some(var) => node::copy(node::members(columns.cast())[(*var).varattno as usize - 1]),
                     None => pg_sys::expression_tree_mutator_impl(found, Some(translate), columns),
                 }
@@ -307,7 +307,7 @@ impl ColdScan {
             }));
             // The planner replaces the other parameters with their values.
             let before = request.parameters.as_ref().map_or(0, |list| list.numParams);
-            let (values, count) = (pg_sys::makeParamList(before + 1), node::make::<pg_sys::Param>(Tag::T_Param));
+            let (values, count) = (pg_sys::makeParamList(before + 1), node::make::<pg_sys::Param>());
             ((*count).paramid, (*count).paramtype, (*count).paramtypmod) = (before + 1, pg_sys::INT8OID, -1);
             ((*query).limitCount, (*query).limitOption) = (count.cast(), pg_sys::LimitOption::LIMIT_OPTION_COUNT);
             let all = (*values).params.as_mut_slice(before as usize + 1);

@@ -37,7 +37,7 @@ unsafe fn is_own(var: *mut pg_sys::Var, relid: pg_sys::Index) -> bool {
 /// The expression is valid.
 pub unsafe fn own_column(expression: *mut pg_sys::Node, relid: pg_sys::Index) -> Option<i16> {
     // SAFETY: the cast follows a check of the tag.
-    unsafe { node::cast(expression, Tag::T_Var).filter(|var| is_own(*var, relid)).map(|var| (*var).varattno) }
+    unsafe { node::cast::<pg_sys::Var>(expression).filter(|var| is_own(*var, relid)).map(|var| (*var).varattno) }
 }
 
 /// # Safety
@@ -99,7 +99,7 @@ impl Equality {
             let array = pg_sys::construct_array(first, count, ty.type_id, ty.typlen.into(), ty.typbyval, ty.typalign);
             let kind = pg_sys::get_array_type(ty.type_id);
             let array = pg_sys::makeConst(kind, -1, ty.typcollation, -1, array.into(), false, false);
-            let any: *mut pg_sys::ScalarArrayOpExpr = node::make(Tag::T_ScalarArrayOpExpr);
+            let any = node::make::<pg_sys::ScalarArrayOpExpr>();
             ((*any).opno, (*any).opfuncid) = (self.operator, pg_sys::get_opcode(self.operator));
             ((*any).useOr, (*any).inputcollid, (*any).location) = (true, self.collation, -1);
             (*any).args = node::list([self.column, array.cast()]);
@@ -113,7 +113,7 @@ impl Equality {
 pub unsafe fn equality(condition: *mut pg_sys::Node, relid: pg_sys::Index) -> Option<Equality> {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
-        let call = &*node::cast::<pg_sys::OpExpr, _>(condition, Tag::T_OpExpr)?;
+        let call = &*node::cast::<pg_sys::OpExpr>(condition)?;
         let [left, right] = node::members::<pg_sys::Node>(call.args)[..] else { return None };
         [(left, right, call.opno), (right, left, pg_sys::get_commutator(call.opno))].into_iter().find_map(
             |(column, value, operator)| {

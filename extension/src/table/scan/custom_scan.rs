@@ -104,7 +104,7 @@ pub unsafe fn node(
 ) -> *mut pg_sys::Plan {
     // SAFETY: the node is new.
     unsafe {
-        let scan: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
+        let scan = node::make::<pg_sys::CustomScan>();
         ((*scan).scan.scanrelid, (*scan).scan.plan.targetlist, (*scan).scan.plan.qual) = (relid, targets, quals);
         ((*scan).methods, (*scan).flags) = (methods(), pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
         ((*scan).custom_private, (*scan).custom_exprs) = (private.pack(), expressions);
@@ -116,7 +116,7 @@ pub unsafe fn node(
 unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
     // SAFETY: the struct begins with the node that the tag names.
     unsafe {
-        let node: *mut Node = node::make(Tag::T_CustomScanState);
+        let node: *mut Node = node::make_extended(Tag::T_CustomScanState);
         ((*node).base.methods, (*node).base.slotOps) =
             (&raw const EXEC_METHODS.0, &raw const pg_sys::TTSOpsBufferHeapTuple);
         node.cast()
@@ -195,7 +195,7 @@ pub unsafe extern "C-unwind" fn connect(plan: *mut pg_sys::PlanState, join: *mut
 unsafe fn of_node<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut State> {
     // SAFETY: the tag is checked before the cast, and the methods identify the provider.
     unsafe {
-        let node = node::cast::<CustomScanState, _>(plan, Tag::T_CustomScanState)?;
+        let node = node::cast::<CustomScanState>(plan)?;
         std::ptr::eq((*node).methods, &raw const EXEC_METHODS.0).then(|| state(node))
     }
 }

@@ -67,7 +67,7 @@ pub unsafe extern "C-unwind" fn prepare(statement: *mut Query) {
             || entries.into_iter().any(|entry| !(*entry).subquery.is_null())
         {
             node::walk(statement.cast(), &mut |found, _| {
-                node::cast(found, Tag::T_Query).into_iter().for_each(&mut visit);
+                node::cast::<pg_sys::Query>(found).into_iter().for_each(&mut visit);
                 Step::Into
             });
         } else {
@@ -136,9 +136,8 @@ impl Rewriter {
     unsafe fn table_of(&self, expression: *mut Node) -> Option<Oid> {
         // SAFETY: each cast follows a check of the tag, and a Var refers to an entry of an enclosing query.
         unsafe {
-            let column = node::cast::<pg_sys::CoerceViaIO, _>(expression, Tag::T_CoerceViaIO)
-                .map_or(expression, |cast| (*cast).arg.cast());
-            let var = node::cast::<pg_sys::Var, _>(column, Tag::T_Var)?.as_ref().filter(|var| var.varattno == CTID)?;
+            let column = node::cast::<pg_sys::CoerceViaIO>(expression).map_or(expression, |cast| (*cast).arg.cast());
+            let var = node::cast::<pg_sys::Var>(column)?.as_ref().filter(|var| var.varattno == CTID)?;
             let query = self.queries.iter().rev().nth(var.varlevelsup as usize)?;
             let entry = *node::members::<pg_sys::RangeTblEntry>((**query).rtable).get(var.varno as usize - 1)?;
             Some((*entry).relid)
@@ -188,7 +187,7 @@ impl Rewriter {
 unsafe fn parts(call: *mut Node) -> (Oid, *mut *mut pg_sys::List) {
     // SAFETY: the first two share their struct.
     unsafe {
-        match node::cast::<pg_sys::ScalarArrayOpExpr, _>(call, Tag::T_ScalarArrayOpExpr) {
+        match node::cast::<pg_sys::ScalarArrayOpExpr>(call) {
             Some(call) => ((*call).opno, &raw mut (*call).args),
             None => ((*call.cast::<pg_sys::OpExpr>()).opno, &raw mut (*call.cast::<pg_sys::OpExpr>()).args),
         }
@@ -199,8 +198,8 @@ unsafe fn parts(call: *mut Node) -> (Oid, *mut *mut pg_sys::List) {
 unsafe fn always_true(value: *mut Node) -> *mut Node {
     // SAFETY: both nodes are new.
     unsafe {
-        let is_null: *mut pg_sys::NullTest = node::make(Tag::T_NullTest);
-        let is_known: *mut pg_sys::BooleanTest = node::make(Tag::T_BooleanTest);
+        let is_null = node::make::<pg_sys::NullTest>();
+        let is_known = node::make::<pg_sys::BooleanTest>();
         (*is_null).arg = value.cast();
         ((*is_known).arg, (*is_known).booltesttype) = (is_null.cast(), pg_sys::BoolTestType::IS_NOT_UNKNOWN);
         is_known.cast()

@@ -58,7 +58,7 @@ pub unsafe fn prepare(top: *mut PlanState) {
             let in_with = node::members::<pg_sys::ModifyTableState>((*(*top).state).es_auxmodifytables);
             in_with
                 .into_iter()
-                .chain(node::cast(top, Tag::T_ModifyTableState))
+                .chain(node::cast::<pg_sys::ModifyTableState>(top))
                 .for_each(|writer| prepare_writer(writer));
         }
     }
@@ -68,8 +68,7 @@ unsafe fn prepare_writer(writer: *mut pg_sys::ModifyTableState) {
     let top = writer.cast::<PlanState>();
     // SAFETY: the nodes are initialized, and the only condition of such a scan is a CurrentOfExpr.
     unsafe {
-        let scans =
-            nodes(top).into_iter().filter_map(|it| node::cast::<pg_sys::TidScanState, _>(it, Tag::T_TidScanState));
+        let scans = nodes(top).into_iter().filter_map(|it| node::cast::<pg_sys::TidScanState>(it));
         let scans: Vec<_> = scans.filter(|scan| (**scan).tss_isCurrentOf).collect();
         let Some(first) = scans.first() else { return };
         let clause = node::members((*(**first).ss.ps.plan.cast::<pg_sys::TidScan>()).tidquals)[0];
@@ -122,7 +121,7 @@ unsafe fn cursor(clause: &pg_sys::CurrentOfExpr, parent: *mut PlanState) -> Opti
     unsafe {
         let mut name = clause.cursor_name;
         if name.is_null() {
-            let parameter: *mut pg_sys::Param = node::make(Tag::T_Param);
+            let parameter = node::make::<pg_sys::Param>();
             ((*parameter).paramkind, (*parameter).paramid) = (pg_sys::ParamKind::PARAM_EXTERN, clause.cursor_param);
             ((*parameter).paramtype, (*parameter).paramtypmod) = (pg_sys::REFCURSOROID, -1);
             let state = pg_sys::ExecInitExpr(parameter.cast(), parent);
@@ -276,10 +275,10 @@ unsafe fn conditions(cursor: *mut pg_sys::QueryDesc, lake: &Lake) -> Vec<*mut pg
             .collect();
         let [scan] = found[..] else { return Vec::new() };
         let (plan, source) = ((**scan).plan, relation_of(*scan).unwrap_or_default());
-        let shipped = node::cast::<pg_sys::ForeignScan, _>(plan, Tag::T_ForeignScan).map(|it| (*it).fdw_recheck_quals);
+        let shipped = node::cast::<pg_sys::ForeignScan>(plan).map(|it| (*it).fdw_recheck_quals);
         let translate = |condition: &*mut pg_sys::Node| {
             !node::walk(*condition, &mut |found, _| {
-                let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var) else { return Step::Into };
+                let Some(var) = node::cast::<pg_sys::Var>(found) else { return Step::Into };
                 let name = CString::new(catalog::column_name(source, (*var).varattno)).unwrap_or_default();
                 catalog::column_number(lake.table, &name).map_or(Step::Found, |number| {
                     (*var).varattno = number;

@@ -98,7 +98,7 @@ unsafe fn is_indexed(expression: *mut pg_sys::Node, entry: *mut RangeTblEntry) -
                 })
             }
         };
-        !node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+        !node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Var>(found) {
             Some(var) if !has_index((*var).varattno) => Step::Found,
             None if (*found).type_ == Tag::T_SubLink => Step::Found,
             _ => Step::Into,

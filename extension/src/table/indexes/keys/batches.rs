@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use coldfront_core::index::seek::Seek;
-use pgrx::pg_sys::{self, Datum, Node, NodeTag as Tag, Relation, TupleTableSlot};
+use pgrx::pg_sys::{self, Datum, Node, Relation, TupleTableSlot};
 
 use super::{
     known::{ABSENT_MAX, Known},
@@ -47,7 +47,7 @@ pub unsafe fn of_slots(table: Relation, slots: &[*mut TupleTableSlot]) -> Result
 pub unsafe fn of_values(writer: &pg_sys::ModifyTableState) -> Result<()> {
     // SAFETY: each cast follows a check of the tag, and the source of an INSERT has an output for each attribute.
     unsafe {
-        let source = node::cast::<pg_sys::ValuesScan, _>((*writer.ps.lefttree).plan, Tag::T_ValuesScan);
+        let source = node::cast::<pg_sys::ValuesScan>((*writer.ps.lefttree).plan);
         let Some(source) = source.filter(|_| writer.operation == pg_sys::CmdType::CMD_INSERT) else { return Ok(()) };
         let (table, estate) = ((*writer.resultRelInfo).ri_RelationDesc, &*writer.ps.state);
         let may_change_keys = (*table).trigdesc.as_ref().is_some_and(|triggers| triggers.trig_insert_before_row);
@@ -59,7 +59,7 @@ pub unsafe fn of_values(writer: &pg_sys::ModifyTableState) -> Result<()> {
         let rows = node::members::<pg_sys::List>((*source).values_lists);
         look_up(table, rows.len(), &|row, attribute| {
             let output = node::unlabeled((**outputs.get(attribute as usize - 1)?).expr.cast());
-            let value = match node::cast::<pg_sys::Var, _>(output, Tag::T_Var) {
+            let value = match node::cast::<pg_sys::Var>(output) {
                 Some(var) => {
                     pg_sys::list_nth(rows[row], Some(i32::from((*var).varattno) - 1).filter(|at| *at >= 0)?).cast()
                 }
@@ -73,10 +73,10 @@ pub unsafe fn of_values(writer: &pg_sys::ModifyTableState) -> Result<()> {
 unsafe fn constant(value: *mut Node, parameters: pg_sys::ParamListInfo) -> Option<Datum> {
     // SAFETY: each cast follows a check of the tag, and a list without a hook has all its values.
     unsafe {
-        if let Some(constant) = node::cast::<pg_sys::Const, _>(value, Tag::T_Const) {
+        if let Some(constant) = node::cast::<pg_sys::Const>(value) {
             return (!(*constant).constisnull).then(|| (*constant).constvalue);
         }
-        let wanted = &*node::cast::<pg_sys::Param, _>(value, Tag::T_Param)?;
+        let wanted = &*node::cast::<pg_sys::Param>(value)?;
         let is_external = wanted.paramkind == pg_sys::ParamKind::PARAM_EXTERN;
         let list = parameters.as_ref().filter(|list| is_external && list.paramFetch.is_none())?;
         let found = list.params.as_slice(list.numParams as usize).get(wanted.paramid as usize - 1)?;

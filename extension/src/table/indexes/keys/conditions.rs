@@ -96,7 +96,7 @@ unsafe fn compare(index: Relation, operand: *mut Node, comparison: &Comparison) 
     // SAFETY: the value has the operand's type, and entries of the type cache are never freed.
     unsafe {
         let Some(value) = comparison.value else {
-            let test: *mut pg_sys::NullTest = node::make(Tag::T_NullTest);
+            let test = node::make::<pg_sys::NullTest>();
             (*test).arg = operand.cast();
             return test.cast();
         };

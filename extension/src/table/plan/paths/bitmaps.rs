@@ -1,7 +1,7 @@
 //! Chooses the indexes of a [bitmap](crate::table::indexes::bitmap), much as PostgreSQL does for a heap.
 
 use coldfront_core::index::inverted::{self, Key};
-use pgrx::pg_sys::{self, Node, NodeTag as Tag};
+use pgrx::pg_sys::{self, Node};
 
 use super::{
     prices::{ENTRY_COST, POSTING_COST, Prices, SEEK_COST},
@@ -163,7 +163,7 @@ unsafe fn of_gin(
 unsafe fn may_narrow(index: &ColdIndex, condition: &gin::Condition) -> bool {
     // SAFETY: the cast follows a check of the tag, the constant is the operand, and the planner has locked the index.
     unsafe {
-        let constant = node::cast::<pg_sys::Const, _>(condition.operand.value, Tag::T_Const);
+        let constant = node::cast::<pg_sys::Const>(condition.operand.value);
         let Some(constant) = constant.filter(|it| !(**it).constisnull && !condition.is_array) else { return true };
         catalog::with_relation(index.oid, pg_sys::NoLock, |opened| {
             let query = gin::Class::new(opened, &condition.part).query(condition.strategy, (*constant).constvalue);

@@ -36,7 +36,7 @@ unsafe fn has_range(root: *mut PlannerInfo, rel: *mut pg_sys::RelOptInfo) -> boo
     // SAFETY: the planner's nodes are only read, and each cast follows a check of the tag.
     unsafe {
         let is_own = |found: *mut pg_sys::Node| {
-            node::cast::<pg_sys::Var, _>(found, Tag::T_Var).is_some_and(|var| {
+            node::cast::<pg_sys::Var>(found).is_some_and(|var| {
                 let index = (*var).varno;
                 ((*var).varattno, (*var).varlevelsup) == (CTID, 0)
                     && (index as pg_sys::Index == (*rel).relid
@@ -134,8 +134,7 @@ unsafe fn is_block_number(expression: *mut pg_sys::Node, is_ctid: &dyn Fn(*mut p
                 && contains(found, is_ctid)
         };
         contains(expression, &is_number)
-            && node::cast::<pg_sys::OpExpr, _>(expression, Tag::T_OpExpr)
-                .is_none_or(|call| name_of((*call).opno) != "%")
+            && node::cast::<pg_sys::OpExpr>(expression).is_none_or(|call| name_of((*call).opno) != "%")
     }
 }
 
@@ -181,7 +180,7 @@ unsafe fn is_subquery_output(root: *mut PlannerInfo, found: *mut pg_sys::Node) -
     // SAFETY: a Var of this level refers to an entry of its range table, and the name of a WITH query is in scope.
     unsafe {
         let is_candidate = |var: &*mut pg_sys::Var| (**var).vartype == pg_sys::TIDOID && (**var).varlevelsup == 0;
-        let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var).filter(is_candidate) else { return false };
+        let Some(var) = node::cast::<pg_sys::Var>(found).filter(is_candidate) else { return false };
         let entries = node::members::<pg_sys::RangeTblEntry>((*(*root).parse).rtable);
         entries.get(((*var).varno as usize).wrapping_sub(1)).is_some_and(|entry| match (**entry).rtekind {
             pg_sys::RTEKind::RTE_SUBQUERY => mentions_ctid((**entry).subquery.cast()),
@@ -199,7 +198,7 @@ unsafe fn is_subquery_output(root: *mut PlannerInfo, found: *mut pg_sys::Node) -
 /// Returns the number of a parameter that another node of the plan sets.
 unsafe fn parameter(found: *mut pg_sys::Node) -> Option<i32> {
     // SAFETY: the cast follows a check of the tag.
-    let parameter = unsafe { node::cast::<pg_sys::Param, _>(found, Tag::T_Param)?.as_ref() }?;
+    let parameter = unsafe { node::cast::<pg_sys::Param>(found)?.as_ref() }?;
     (parameter.paramkind == pg_sys::ParamKind::PARAM_EXEC).then_some(parameter.paramid)
 }
 

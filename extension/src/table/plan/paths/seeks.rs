@@ -1,6 +1,6 @@
 //! Compares the indexes through which a scan could read its cold rows with each other, and with a query.
 
-use pgrx::pg_sys::{self, Node, NodeTag as Tag};
+use pgrx::pg_sys::{self, Node};
 
 use super::{
     bitmaps,
@@ -76,7 +76,7 @@ pub unsafe fn may_fit(lake: &Lake, statement: &pg_sys::Query, query: &pg_sys::Qu
     // SAFETY: the query is only read, and the cast follows a check of the tag.
     unsafe {
         let has_first_column = |tree: *mut Node| {
-            node::walk(tree, &mut |found, depth| match node::cast::<pg_sys::Var, _>(found, Tag::T_Var) {
+            node::walk(tree, &mut |found, depth| match node::cast::<pg_sys::Var>(found) {
                 Some(var)
                     if ((*var).varno, (*var).varlevelsup) == (relid, depth) && indexes.begin_with((*var).varattno) =>
                 {

@@ -80,7 +80,7 @@ impl ShortPlan {
         }
         // SAFETY: each cast follows a check of the tag, and a Limit and a LockRows have a child.
         unsafe {
-            let Some(limit) = node::cast::<pg_sys::Limit, _>((*planned).planTree, Tag::T_Limit) else { return };
+            let Some(limit) = node::cast::<pg_sys::Limit>((*planned).planTree) else { return };
             let below = (*limit).plan.lefttree;
             let scan = if (*below).type_ == Tag::T_LockRows { (*below).lefttree } else { below };
             let is_unknown = |count: *mut pg_sys::Node| count.as_ref().is_some_and(|it| it.type_ != Tag::T_Const);

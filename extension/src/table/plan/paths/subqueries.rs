@@ -1,7 +1,7 @@
 //! The costs of correlated subqueries that read real tables. They run once for each outer row, and unlike the inner side of a
 //! nested loop, they cannot send their keys to the engine in batches.
 
-use pgrx::pg_sys::{self, Node, NodeTag as Tag, PlannerInfo, RelOptInfo};
+use pgrx::pg_sys::{self, Node, PlannerInfo, RelOptInfo};
 
 use super::statistics;
 use crate::{catalog::real_tables, pg::node};
@@ -38,7 +38,7 @@ pub unsafe fn cost(root: &PlannerInfo, rel: &RelOptInfo, path: &pg_sys::Path, si
 unsafe fn reads_real_table(root: &PlannerInfo, condition: *mut Node) -> bool {
     // SAFETY: the cast follows a check of the tag. Each subplan has a planner state at its number, which starts at one.
     let visit = &mut |found: *mut Node, _| unsafe {
-        let Some(subplan) = node::cast::<pg_sys::SubPlan, _>(found, Tag::T_SubPlan) else { return node::Step::Into };
+        let Some(subplan) = node::cast::<pg_sys::SubPlan>(found) else { return node::Step::Into };
         let level = node::members::<PlannerInfo>((*root.glob).subroots)[(*subplan).plan_id as usize - 1];
         let is_real = |entry: *mut pg_sys::RangeTblEntry| {
             (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && real_tables::is_real_table((*entry).relid)

@@ -64,9 +64,10 @@ pub fn may_be_needed(root: &pg_sys::PlannerInfo, entry: &pg_sys::RangeTblEntry) 
 unsafe fn whole_row(target: *mut pg_sys::PathTarget) -> Option<(usize, *mut pg_sys::Var)> {
     // SAFETY: the cast follows a check of the tag.
     unsafe {
-        node::members::<pg_sys::Node>((*target).exprs).into_iter().enumerate().find_map(|(at, output)| {
-            Some((at, node::cast::<pg_sys::Var, _>(output, Tag::T_Var).filter(|var| (**var).varattno == 0)?))
-        })
+        node::members::<pg_sys::Node>((*target).exprs)
+            .into_iter()
+            .enumerate()
+            .find_map(|(at, output)| Some((at, node::cast::<pg_sys::Var>(output).filter(|var| (**var).varattno == 0)?)))
     }
 }
 
@@ -84,7 +85,7 @@ pub unsafe extern "C-unwind" fn cover_paths(rel: *mut pg_sys::RelOptInfo, entry:
             return;
         }
         let cover = |child: *mut pg_sys::Path| {
-            let custom: *mut pg_sys::CustomPath = node::make(Tag::T_CustomPath);
+            let custom = node::make::<pg_sys::CustomPath>();
             (*custom).path = pg_sys::Path { type_: Tag::T_CustomPath, pathtype: Tag::T_CustomScan, ..*child };
             ((*custom).methods, (*custom).flags) = (&raw const PATH_METHODS.0, pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
             (*custom).custom_paths = node::list([child]);
@@ -116,7 +117,7 @@ unsafe extern "C-unwind" fn plan(
         let entry =
             |(var, number): (*mut pg_sys::Var, i16)| pg_sys::makeTargetEntry(var.cast(), number, null_mut(), false);
         let joins = (*path).path.param_info.as_ref().map_or(null_mut(), |info| info.ppi_clauses);
-        let scan: *mut pg_sys::CustomScan = node::make(Tag::T_CustomScan);
+        let scan = node::make::<pg_sys::CustomScan>();
         (*scan).custom_scan_tlist = node::list(columns.chain([node::copy(row)]).zip(1..).map(entry));
         (*scan).custom_exprs = pg_sys::extract_actual_clauses(joins, false);
         (*scan).custom_private = node::int_list([position as i32 + 1]);
@@ -130,7 +131,7 @@ unsafe extern "C-unwind" fn plan(
 unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sys::Node {
     // SAFETY: the struct begins with the node that the tag names.
     unsafe {
-        let node: *mut Node = node::make(Tag::T_CustomScanState);
+        let node: *mut Node = node::make_extended(Tag::T_CustomScanState);
         (*node).base.methods = &raw const EXEC_METHODS.0;
         node.cast()
     }

@@ -4,7 +4,7 @@
 //! again, which takes a hundred times as long as fetching it. A bitmap scan of a heap does so only if the operator class asks
 //! for it. The node's condition therefore becomes `is_proven OR condition`, and the flag is set for each row.
 
-use pgrx::pg_sys::{self, Node, NodeTag as Tag, ScanState};
+use pgrx::pg_sys::{self, Node, ScanState};
 
 use crate::pg::node;
 
@@ -44,12 +44,11 @@ impl CostlyCondition {
         // SAFETY: outside of a CASE, this kind of node reads its value from the expression context.
         unsafe {
             let (condition, mut all) = (conditions[at], conditions.to_vec());
-            let flag = node::make::<pg_sys::CaseTestExpr>(Tag::T_CaseTestExpr);
+            let flag = node::make::<pg_sys::CaseTestExpr>();
             ((*flag).typeId, (*flag).typeMod) = (pg_sys::BOOLOID, -1);
             all[at] = node::connective(pg_sys::BoolExprType::OR_EXPR, [flag.cast(), condition]);
             (*scan).ps.qual = pg_sys::ExecInitQual(node::list(all), scan.cast());
-            let bitmap =
-                child.and_then(|it| node::cast::<pg_sys::BitmapHeapScan, _>((*it).plan, Tag::T_BitmapHeapScan));
+            let bitmap = child.and_then(|it| node::cast::<pg_sys::BitmapHeapScan>((*it).plan));
             let holds_for_hot_rows =
                 bitmap.is_some_and(|it| pg_sys::list_member((*it).bitmapqualorig, condition.cast()));
             Self { condition, holds_for_hot_rows }

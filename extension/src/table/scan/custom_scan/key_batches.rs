@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use pgrx::{
     PgMemoryContexts,
-    pg_sys::{self, Datum, NodeTag as Tag, ScanState},
+    pg_sys::{self, Datum, ScanState},
 };
 
 use super::outer_rows::OuterRows;
@@ -69,7 +69,7 @@ pub struct KeyBatches {
 unsafe fn supplied(join: *mut pg_sys::NestLoopState, value: *mut pg_sys::Node) -> Option<(usize, i16)> {
     // SAFETY: each cast follows a check of the tag, and the value of a loop's parameter is a column of its outer side.
     unsafe {
-        let value = &*node::cast::<pg_sys::Param, _>(node::unlabeled(value), Tag::T_Param)?;
+        let value = &*node::cast::<pg_sys::Param>(node::unlabeled(value))?;
         (value.paramkind == pg_sys::ParamKind::PARAM_EXEC).then_some(())?;
         let all = node::members::<pg_sys::NestLoopParam>((*(*join).js.ps.plan.cast::<pg_sys::NestLoop>()).nestParams);
         let own = all.into_iter().find(|it| (**it).paramno == value.paramid)?;

@@ -75,7 +75,7 @@ impl Merge {
         unsafe {
             let output = (*(*parent).ms_sortkeys).ssup_attno;
             let value = (*pg_sys::get_tle_by_resno((*scan.ps.plan).targetlist, output)).expr;
-            let column = node::cast::<pg_sys::Var, _>(value, pg_sys::NodeTag::T_Var);
+            let column = node::cast::<pg_sys::Var>(value);
             if column.zip(plan.order.first()).is_some_and(|(column, key)| (*column).varattno == key.attribute) {
                 self.marker_output = Some(output as usize - 1);
                 MERGE_APPEND.set(MERGE_APPEND.get().or((*parent).ps.ExecProcNodeReal));

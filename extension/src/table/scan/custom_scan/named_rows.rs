@@ -2,7 +2,7 @@
 
 use pgrx::{
     FromDatum,
-    pg_sys::{self, ItemPointerData, Node, NodeTag as Tag, ScanState},
+    pg_sys::{self, ItemPointerData, Node, ScanState},
 };
 
 use crate::{
@@ -35,16 +35,16 @@ pub unsafe fn among(scan: &ScanState) -> Option<Vec<u64>> {
 unsafe fn compared_value(condition: *mut Node) -> Option<(*mut Node, bool)> {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
-        let (operator, operands, is_array) = match node::cast::<pg_sys::OpExpr, _>(condition, Tag::T_OpExpr) {
+        let (operator, operands, is_array) = match node::cast::<pg_sys::OpExpr>(condition) {
             Some(call) => ((*call).opno, (*call).args, false),
             None => {
-                let call = node::cast::<pg_sys::ScalarArrayOpExpr, _>(condition, Tag::T_ScalarArrayOpExpr)?;
+                let call = node::cast::<pg_sys::ScalarArrayOpExpr>(condition)?;
                 (*call).useOr.then_some(((*call).opno, (*call).args, true))?
             }
         };
         let [left, right]: [*mut Node; 2] = node::members(operands).try_into().ok()?;
         let is_ctid = |operand| {
-            let column = node::cast::<pg_sys::Var, _>(operand, Tag::T_Var);
+            let column = node::cast::<pg_sys::Var>(operand);
             column.is_some_and(|column| i32::from((*column).varattno) == pg_sys::SelfItemPointerAttributeNumber)
         };
         let value = if is_ctid(left) { right } else { is_ctid(right).then_some(left)? };

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use pgrx::pg_sys::{self, NodeTag as Tag, ScanState};
+use pgrx::pg_sys::{self, ScanState};
 
 use super::{
     index_rows::{IndexRows, Step},
@@ -48,7 +48,7 @@ pub unsafe fn with_request<T>(
     in_temporary_context(|| unsafe {
         let (copies, mut values) = (node::copy(node::list(conditions.iter().copied())), Vec::new());
         node::walk(copies.cast(), &mut |found, _| {
-            if let Some(parameter) = node::cast::<pg_sys::Param, _>(found, Tag::T_Param) {
+            if let Some(parameter) = node::cast::<pg_sys::Param>(found) {
                 values.push(node::copy(parameter));
                 ((*parameter).paramkind, (*parameter).paramid) = (pg_sys::ParamKind::PARAM_EXTERN, values.len() as i32);
             }

@@ -7,7 +7,7 @@ use std::ffi::CString;
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag as Tag, Oid, RangeTblEntry, RelOptInfo},
+    pg_sys::{self, Oid, RangeTblEntry, RelOptInfo},
 };
 
 use super::supply;
@@ -59,7 +59,7 @@ unsafe fn retarget(expressions: *mut pg_sys::List, rel: &RelOptInfo, number_of: 
     // SAFETY: the expressions are copies that belong to a description, and the cast follows a check of the tag.
     unsafe {
         !node::walk(expressions.cast(), &mut |found, _| {
-            let Some(var) = node::cast::<pg_sys::Var, _>(found, Tag::T_Var) else { return node::Step::Into };
+            let Some(var) = node::cast::<pg_sys::Var>(found) else { return node::Step::Into };
             let Some(number) = number_of((*var).varattno) else { return node::Step::Found };
             ((*var).varno, (*var).varattno) = (rel.relid as i32, number);
             node::Step::Past

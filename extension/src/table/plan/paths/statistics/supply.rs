@@ -247,7 +247,7 @@ pub unsafe fn column_of_union(entry: &RangeTblEntry, output: i16) -> Option<i16>
     unsafe {
         let hot = *tier::sides(entry.subquery).first()?;
         let target = pg_sys::get_tle_by_resno((*hot).targetList, output).as_ref()?;
-        let var = &*node::cast::<pg_sys::Var, _>(target.expr, pg_sys::NodeTag::T_Var)?;
+        let var = &*node::cast::<pg_sys::Var>(target.expr)?;
         (var.varlevelsup == 0 && var.varattno > 0 && !tier::is_split(entry.subquery)).then_some(())?;
         let source = &*node::members::<RangeTblEntry>((*hot).rtable)[var.varno as usize - 1];
         (source.rtekind == pg_sys::RTEKind::RTE_RELATION && source.relid == tiered.hot.relation).then_some(())?;
