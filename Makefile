@@ -135,5 +135,8 @@ model: deps ## model-check the write lock and commit protocols (takes minutes)
 .PHONY: smoke
 smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test and the tests of real tables
 	@ops/dev/smoke.sh $(VERSION)
+.PHONY: reference
+reference: install ## generate the reference pages of the manual from the code
+	@PYTHONPATH=ops/dev:tests/lib .local/venv/bin/python -m reference
 lint: deps ## check formatting, lints, banned crates and licenses
 	@ops/dev/lint.sh

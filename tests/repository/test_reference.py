@@ -2,22 +2,35 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
+import sys
 
 import pytest
-from bare import Bare
-from conftest import SCRATCH
 from stack import PG_HOME, REPO
+
+sys.path.insert(0, str(REPO / "ops/dev"))
+
+from reference import generators, pages  # noqa: E402
+from reference.product import running_product  # noqa: E402
 
 pytestmark = pytest.mark.coldfront
 
 
 @pytest.fixture(scope="module")
-def db():
-    with Bare(SCRATCH / f"reference-{os.getpid()}", fsync="off") as server, server.connect() as connection:
-        yield connection
+def product():
+    with running_product() as running:
+        yield running
+
+
+@pytest.fixture
+def db(product):
+    return product.db
+
+
+def test_no_page_is_stale(product):
+    stale = pages.stale(generators.blocks(product))
+    assert "".join(page.read_text() for page in stale) == "".join(stale.values()), "run `make reference`"
 
 
 def undocumented(names: set[str], page: str) -> list[str]:
