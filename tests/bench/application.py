@@ -22,7 +22,6 @@ from __future__ import annotations
 import argparse
 import hashlib
 import inspect
-import json
 import os
 import shutil
 import subprocess
@@ -37,6 +36,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from cold_indexes import PREWARM  # noqa: E402
 from stack import LOCAL, Postgres  # noqa: E402
+from stamp import write_results  # noqa: E402
 from workload import BASELINES, ROWS_MIN, STATEMENTS, Comparison, Result, Shop, Statement  # noqa: E402
 from workload.tables import TABLES  # noqa: E402
 
@@ -191,7 +191,7 @@ def main() -> int:
     groups, failed = summarize(entries), sum(bool(entry["faults"]) for entry in entries) + bool(differences)
     file = LOCAL / "bench" / f"application-{time.strftime('%Y%m%dT%H%M%S')}.json"
     document = {"rows": options.rows, "rounds": options.rounds, "settings": options.set, "summary": groups, "differences": differences, "statements": entries}
-    file.write_text(json.dumps(document, indent=2) + "\n")
+    write_results(file, document)
     print(f"written to {file}")
     print(f"geomean/max: {', '.join(describe(*group) for group in groups.items())}; {len(entries)} statements, {failed} failed")
     return int(failed > 0)

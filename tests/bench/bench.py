@@ -24,6 +24,7 @@ import queries  # noqa: E402
 import single_rows  # noqa: E402
 from bare import Bare  # noqa: E402
 from stack import LOCAL, PG_HOME, Stack  # noqa: E402
+from stamp import write_results  # noqa: E402
 
 ROWS = int(os.environ.get("BENCH_ROWS", 1_000_000))
 SCAN_ROWS = int(os.environ.get("BENCH_SCAN_ROWS", 5_000_000))
@@ -55,7 +56,7 @@ def report(results: list[dict], name: str) -> None:
         goal = "–" if result["goal"] is None else f"{result['goal']:.2f}"
         print(f"{result['what']:55} {result['against']:32} {result['ratio']:7.2f} {goal:>6}")
     path = LOCAL / "bench" / f"{name}.json"
-    path.write_text(json.dumps(results, indent=2) + "\n")
+    write_results(path, {"results": results})
     print(f"written to {path}")
 
 

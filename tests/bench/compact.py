@@ -35,6 +35,7 @@ from probe import engine  # noqa: E402
 from pyiceberg.schema import Schema  # noqa: E402
 from pyiceberg.types import DoubleType, LongType, NestedField, StringType, TimestampType  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
+from stamp import write_results  # noqa: E402
 
 FILES = int(os.environ.get("BENCH_FILES", 40))
 FILE_ROWS = int(os.environ.get("BENCH_FILE_ROWS", 50_000))
@@ -270,8 +271,7 @@ def main(what: str) -> int:
         goal = "–" if r["goal"] is None else f"{r['goal']:.2f}"
         print(f"{r['what']:60} {r['against']:18} {r['ours']:14,.3f} {r['other']:14,.3f} {r['ratio']:7.2f} {goal:>5}")
     report = LOCAL / "bench" / "compact.json"
-    report.parent.mkdir(exist_ok=True)
-    report.write_text(json.dumps(results, indent=2) + "\n")
+    write_results(report, {"results": results})
     print(f"written to {report}")
     return 0
 

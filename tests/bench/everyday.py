@@ -18,7 +18,6 @@ examples:
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import sys
 import threading
@@ -39,6 +38,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from cold_indexes import PREWARM  # noqa: E402
 from everyday import DIMENSION_NAMES, QUERIES, TABLES, TYPES, Answer, Database, Query, answer, difference, plan  # noqa: E402
 from stack import LOCAL  # noqa: E402
+from stamp import write_results  # noqa: E402
 from tpcds import open_duckdb  # noqa: E402
 
 DEFAULT_ROWS = 5_000_000
@@ -231,7 +231,7 @@ def main() -> int:
         results = run(database, options)
     summary, last_line = summarize(results)
     file = LOCAL / "bench" / f"everyday-{time.strftime('%Y%m%dT%H%M%S')}.json"
-    file.write_text(json.dumps({"rows": options.rows, "rounds": options.rounds, "queries": results, **summary}, indent=2) + "\n")
+    write_results(file, {"rows": options.rows, "rounds": options.rounds, "queries": results, **summary})
     print(f"written to {file}\n{last_line}")
     return int(any(result["faults"] for result in results))
 

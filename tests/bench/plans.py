@@ -36,6 +36,7 @@ from plans_statements import FAMILIES, Statement, generate  # noqa: E402
 from plans_timing import Result, Timer  # noqa: E402
 from scale_figures import IS_SHORT  # noqa: E402
 from stack import LOCAL, StackError, psql_line  # noqa: E402
+from stamp import write_results  # noqa: E402
 
 ROWS, STATEMENTS = (60_000, 120) if IS_SHORT else (600_000, 504)
 ROWS_MIN = 2000
@@ -134,7 +135,7 @@ def run(cluster: Cluster, options: argparse.Namespace) -> int:
     finally:
         # A run that ends early still leaves what it has measured.
         file.parent.mkdir(exist_ok=True)
-        file.write_text(json.dumps({"options": vars(options), "analyzed_by_hand": by_hand, **plans_report.as_json(results)}, indent=1, default=str) + "\n")
+        write_results(file, {"options": vars(options), "analyzed_by_hand": by_hand, **plans_report.as_json(results)})
     plans_report.print_report(results, options.worst)
     line, is_met = plans_report.verdict(results, by_hand)
     print(f"written to {file}\n{line}")

@@ -11,6 +11,8 @@ import sys
 from html import escape
 from pathlib import Path
 
+from stamp import caption
+
 WIDTH, HEIGHT, LEFT, TOP, BOTTOM = 900, 300, 50, 30, 40
 COLOURS = {"ours": "#2a78b5", "heap": "#b9bec4"}
 NAMES = {"ours": "ColdFront", "heap": "heap, with its indexes"}
@@ -43,6 +45,7 @@ def draw(measured: dict, title: str) -> str:
             out.append(f'<rect x="{x:.1f}" y="{top:.1f}" width="{width:.1f}" height="{max(bottom - top, 1):.1f}" fill="{COLOURS[name]}"/>')
         out.append(f'<rect x="{560 + 100 * place}" y="8" width="9" height="9" fill="{COLOURS[name]}"/>')
         out.append(f'<text x="{573 + 100 * place}" y="16">{NAMES[name].split(",")[0]}</text>')
+    out.append(f'<text x="{WIDTH - 10}" y="{HEIGHT - 8}" text-anchor="end" fill="#666">{caption(measured)}</text>')
     every = math.ceil(len(queries) / 33)
     for at, query in enumerate(queries):
         if at % every == 0:

@@ -13,7 +13,6 @@ DuckDB's.
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import sys
@@ -34,6 +33,7 @@ import tpch  # noqa: E402
 from archive import Archiver, tier_by_years  # noqa: E402
 from probe import create  # noqa: E402
 from stack import LOCAL, Stack  # noqa: E402
+from stamp import write_results  # noqa: E402
 from tpcds import open_duckdb  # noqa: E402
 
 SCALE = float(os.environ.get("BENCH_SCALE", 0.5))
@@ -185,7 +185,7 @@ def main(what: str) -> int:
         results = measure(stack, made.queries, "tiered, heap" if is_tiered else "lake")
     summary = {"duckdb": mean([result["ratio"] for result in results]), "heap": mean([result["against_heap"] for result in results])}
     file = LOCAL / "bench" / f"{what}-{time.strftime('%Y%m%dT%H%M%S')}.json"
-    file.write_text(json.dumps({"scale": SCALE, "rounds": ROUNDS, "queries": results, "geomean": summary}, indent=2) + "\n")
+    write_results(file, {"scale": SCALE, "rounds": ROUNDS, "queries": results, "geomean": summary})
     print(f"written to {file}\ngeomean against the heap {summary['heap']:.2f}\ngeomean against duckdb {summary['duckdb']:.2f}")
     return 0
 

@@ -13,7 +13,6 @@ The answers are compared with those of a heap table. Prints a table and writes J
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from pathlib import Path
@@ -25,6 +24,7 @@ import scale_first_pass  # noqa: E402
 import scale_years  # noqa: E402
 from scale_figures import FIGURES, IS_SHORT  # noqa: E402
 from stack import LOCAL  # noqa: E402
+from stamp import write_results  # noqa: E402
 
 PARTS = {
     "large": scale_first_pass.large,
@@ -43,7 +43,7 @@ def main(names: list[str]) -> int:
     os.umask(0o022)
     for name in PARTS if names in ([], ["all"]) else names:
         PARTS[name](LOCAL / "bench" / f"scale-{os.getpid()}")
-    (LOCAL / "bench" / "scale.json").write_text(json.dumps([vars(figure) for figure in FIGURES], indent=2) + "\n")
+    write_results(LOCAL / "bench" / "scale.json", {"results": [vars(figure) for figure in FIGURES]})
     missed = [figure.what for figure in FIGURES if not figure.is_met]
     print(f"{len(FIGURES) - len(missed)} figures met{' in the short form' * IS_SHORT}; missed: {'; '.join(missed) or 'none'}")
     return 1 if missed else 0

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import json
 import os
 import random
 import statistics
@@ -36,6 +35,7 @@ from layouts import HEAP, KINDS, copy_rows, create_like_heap, list_of, move_to_l
 from leave import leave  # noqa: E402
 from scale_figures import FIGURES, IS_SHORT, elapsed_ms, record, value  # noqa: E402
 from stack import LOCAL  # noqa: E402
+from stamp import write_results  # noqa: E402
 
 MATCHES, RUNS, BUDGET_MS = 10, 15, 3000
 FACTOR_MAX, ALLOWANCE_MS, SIZE_RATIO_MAX = 5, 10, 0.5
@@ -159,7 +159,7 @@ def main() -> int:
         for name in options.classes:
             measure(sessions, name, options.kinds, options.rows)
     file = LOCAL / "bench" / f"searches-{time.strftime('%Y%m%dT%H%M%S')}.json"
-    file.write_text(json.dumps({"rows": options.rows, "figures": [vars(figure) for figure in FIGURES]}, indent=2) + "\n")
+    write_results(file, {"rows": options.rows, "figures": [vars(figure) for figure in FIGURES]})
     missed = sum(not figure.is_met for figure in FIGURES)
     print(f"written to {file}\nsearches: {MATCHES} of {options.rows} rows, {len(FIGURES) - missed} figures met, {missed} missed")
     return 1 if missed else 0

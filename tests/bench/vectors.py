@@ -24,6 +24,7 @@ from html import escape
 from statistics import mean, median
 
 import psycopg
+from stamp import STAMP, caption, write_results
 from vector_data import DIMENSIONS, LOCAL, generated, numpy, real
 
 from bare import Bare  # isort: skip
@@ -127,8 +128,9 @@ def panel(result: dict, shift: int) -> list[str]:
 
 def draw(results: list[dict]) -> str:
     width = PANEL_WIDTH * len(results)
-    out = [f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}" font-family="sans-serif" font-size="11">']
-    out.append(f'<rect width="{width}" height="{HEIGHT}" fill="white"/>')
+    out = [f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT + 16}" font-family="sans-serif" font-size="11">']
+    out.append(f'<rect width="{width}" height="100%" fill="white"/>')
+    out.append(f'<text x="{width - 10}" y="{HEIGHT + 10}" text-anchor="end" fill="#666">{caption(STAMP)}</text>')
     return "\n".join([*out, *(line for at, result in enumerate(results) for line in panel(result, at * PANEL_WIDTH)), "</svg>\n"])
 
 
@@ -149,7 +151,7 @@ def main() -> int:
     sets = {"real": lambda: real(QUERIES), "generated": lambda: generated(options.rows, QUERIES)}
     results = [measure(name, *make()) for name, make in sets.items() if options.data in (name, "all")]
     file = LOCAL / "bench" / f"vectors-{time.strftime('%Y%m%d-%H%M%S')}.json"
-    file.write_text(json.dumps(results, indent=1))
+    write_results(file, {"results": results})
     file.with_suffix(".svg").write_text(draw([result for result in results if "exact" in result]))
     print(f"wrote {file} and {file.with_suffix('.svg')}")
     lines = [summary(result) for result in results]
