@@ -164,11 +164,14 @@ pub struct LifecycleArgs {
     /// Whether `run` and `serve` process the table
     #[arg(long)]
     pub enabled: Option<bool>,
+    /// Whether the server runs a pass itself when no other archiver has done so for too long
+    #[arg(long)]
+    pub server_fallback: Option<bool>,
 }
 
 const REGISTER_DEFAULTS: &str = "\
 Defaults: --period monthly, --hot-period none, --retention-period none, --premake 4, --part-mode time (id with --id-scheme),
---id-epoch '2023-01-01 00:00:00+00', --sub-partition-source none, --expiration drop, --enabled true.";
+--id-epoch '2023-01-01 00:00:00+00', --sub-partition-source none, --expiration drop, --enabled true, --server-fallback true.";
 
 #[derive(Debug, Args)]
 #[command(after_help = REGISTER_DEFAULTS)]
@@ -215,6 +218,7 @@ pub enum Format {
 
 #[derive(Debug, Args)]
 pub struct Export {
+    /// Format of the output
     #[arg(long, default_value = "yaml")]
     pub format: Format,
 }

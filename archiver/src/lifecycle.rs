@@ -200,6 +200,7 @@ fn given(lifecycle: &cli::LifecycleArgs) -> Vec<(&'static str, String)> {
         ("sub_partition_source", text(&lifecycle.sub_partition_source)),
         ("expiration", word(lifecycle.expiration)),
         ("enabled", lifecycle.enabled.map(|b| b.to_string())),
+        ("server_fallback", lifecycle.server_fallback.map(|b| b.to_string())),
     ]
     .into_iter()
     .filter_map(|(column, value)| value.map(|value| (column, value)))

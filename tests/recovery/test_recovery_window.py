@@ -322,8 +322,8 @@ def test_recovery_undoes_a_drop(server, db, catalog) -> None:
         for function in "purge_dropped_table", "undrop_table":
             fails(copy, f"SELECT coldfront.{function}('public', 'earlier')", "55000")
         assert earlier.exists()
-        copy.execute("SELECT coldfront.take_over('public', 'lost'), coldfront.take_over('public', 'replaced')")
-        copy.execute("SELECT coldfront.take_over_dropped_tables(); SELECT coldfront.undrop_table('public', 'earlier')")
+        copy.execute("SELECT coldfront.take_over()")
+        copy.execute("SELECT coldfront.undrop_table('public', 'earlier')")
         fails(db, "SELECT coldfront.undrop_table('public', 'lost')", "55000")
         expire(db)
         for table in "lost", "replaced", "earlier":

@@ -124,10 +124,10 @@ def test_make_up_updates_what_another_build_of_the_version_made(stack, database)
         # As the other build had them: one that went, one with another result, none of a third.
         "CREATE FUNCTION coldfront.went() RETURNS int LANGUAGE sql RETURN 1",
         "ALTER EXTENSION coldfront ADD FUNCTION coldfront.went()",
-        "ALTER EXTENSION coldfront DROP FUNCTION coldfront.release_iceberg_table",
-        "DROP FUNCTION coldfront.release_iceberg_table",
+        "ALTER EXTENSION coldfront DROP FUNCTION coldfront.release_iceberg_table(text, text)",
+        "DROP FUNCTION coldfront.release_iceberg_table(text, text)",
         "CREATE FUNCTION coldfront.release_iceberg_table(p_schema text, p_name text) RETURNS int LANGUAGE sql RETURN 1",
-        "ALTER EXTENSION coldfront ADD FUNCTION coldfront.release_iceberg_table",
+        "ALTER EXTENSION coldfront ADD FUNCTION coldfront.release_iceberg_table(text, text)",
         "ALTER EXTENSION coldfront DROP FUNCTION coldfront.set_catalog_token",
         "DROP FUNCTION coldfront.set_catalog_token",
     ):

@@ -13,6 +13,7 @@ pub async fn run(args: &Register, settings: &Settings) -> Result<()> {
     let table = Table::parse(&args.table.table)?;
     let mut lifecycle = args.lifecycle.clone();
     lifecycle.period.get_or_insert(Period::Monthly);
+    lifecycle.server_fallback.get_or_insert(true);
     let statement = lifecycle::insert(&table, &lifecycle);
     // Check this first, because validating a table that is already registered would give a misleading error.
     if !args.print.print_sql && Lifecycle::of(&mut db::connect(settings).await?, &table).await?.is_some() {

@@ -110,5 +110,5 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_aside_conflicts IS
-    'Moves undrained changes whose rows another program has rewritten to a new heap table, which it returns, '
-    'and drains the others';
+    'Moves the undrained changes whose rows another program has rewritten to a new heap table, and drains the '
+    'others. Returns that table, or NULL if nothing conflicts';

@@ -173,9 +173,9 @@ BEGIN
     UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = v_entry.iceberg_table;
 END
 $$;
-COMMENT ON FUNCTION coldfront.set_write_path IS
-    'Sets the write path of a relation: "lake" writes to Iceberg at each COMMIT; '
-    '"wal" writes to PostgreSQL and drains to Iceberg in batches';
+COMMENT ON FUNCTION coldfront.set_write_path(text, text, text) IS
+    'Sets how changes reach Iceberg. With "lake", each COMMIT writes them there. With "wal", they are committed in '
+    'PostgreSQL and drained in batches';
 
 CREATE OR REPLACE FUNCTION coldfront._do_drain(p_relation regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -212,7 +212,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.drain IS
-    'Moves the undrained rows of a relation to the lake and returns their number';
+    'Moves the undrained changes of a table to the lake when the transaction commits, and returns the number of rows';
 
 -- Blocks updates and deletes on a table until the transaction ends. Returns true if the delta contains changes that
 -- refer to rows in data files by position.

@@ -50,7 +50,7 @@ GRANT EXECUTE ON FUNCTION coldfront.snapshots, coldfront.as_of, coldfront.at_sna
     coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table, coldfront._check_past_rows
     TO PUBLIC;
 GRANT EXECUTE ON ROUTINE coldfront.grant_time_travel, coldfront.revoke_time_travel, coldfront._set_time_travel,
-    coldfront.erase_deleted_rows TO PUBLIC;
+    coldfront.erase_deleted_rows, coldfront.archive_now TO PUBLIC;
 -- These serve only the owner of a table. See table/owner_calls.sql.
 GRANT EXECUTE ON ROUTINE coldfront.tier_table, coldfront.untier_table, coldfront._untier_if_lost,
     coldfront._untier_at_once, coldfront._begin_untiering, coldfront._untier_step, coldfront.drain, coldfront.prewarm,
@@ -81,7 +81,9 @@ BEGIN
     END LOOP;
 END
 $$;
-COMMENT ON FUNCTION coldfront.grant_app_access IS 'Lets a role read and write every registered relation';
+COMMENT ON FUNCTION coldfront.grant_app_access IS
+    'Grants SELECT, INSERT, UPDATE and DELETE on all existing tiered tables and Iceberg tables, and USAGE on their '
+    'schemas. If partitions are tiered by rows, the role gets the privileges on their table';
 REVOKE EXECUTE ON FUNCTION coldfront.grant_app_access(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront.grant_app_access(text) TO coldfront_admin;
 
@@ -108,9 +110,7 @@ GRANT EXECUTE ON FUNCTION coldfront._endpoint_has_catalog, coldfront._endpoint_t
 -- The planner calls this in place of pg_get_publication_tables().
 GRANT EXECUTE ON FUNCTION coldfront._publication_tables TO PUBLIC;
 
--- The grants on all functions do not cover procedures. The distances are open to everyone, as pgvector's are.
-REVOKE EXECUTE ON PROCEDURE coldfront.vector_train, coldfront.vector_untrain, coldfront.vector_status FROM PUBLIC;
-GRANT EXECUTE ON PROCEDURE coldfront.vector_train, coldfront.vector_untrain, coldfront.vector_status TO coldfront_admin;
+-- The distances are open to everyone, as pgvector's are.
 DO $$
 DECLARE
     v_function regprocedure;

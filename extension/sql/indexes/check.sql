@@ -84,4 +84,5 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.check(interval, boolean) IS
-    'Like check(interval), and can first compare the indexes of cold rows with the data files';
+    'Checks the installation, and can first compare the indexes with the data files, which "p_wait" does not limit. '
+    'That also finds duplicates in unique indexes. For keys that PostgreSQL computes, it verifies only the checksums';

@@ -16,7 +16,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_storage_secret_session IS
-    'Sets temporary S3 credentials for the lake''s object store';
+    'Sets temporary S3 credentials, which are not renewed. The other arguments are those of "set_storage_secret()"';
 
 CREATE OR REPLACE FUNCTION coldfront.set_storage_secret_identity(
     cloud text, region text DEFAULT 'us-east-1', account text DEFAULT NULL, endpoint text DEFAULT NULL) RETURNS void
@@ -37,7 +37,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_storage_secret_identity IS
-    'Uses the cloud identity of the machine for the lake''s object store';
+    'Uses the machine''s identity for the object store. "cloud" is "aws", "gcp" or "azure". "region" applies to AWS, '
+    'and Azure requires "account"';
 
 CREATE OR REPLACE FUNCTION coldfront.set_catalog_secret_aws(key text, secret text, session_token text DEFAULT NULL)
     RETURNS void
@@ -50,7 +51,7 @@ BEGIN
         'key', key, 'secret', secret, 'session_token', session_token)));
 END
 $$;
-COMMENT ON FUNCTION coldfront.set_catalog_secret_aws IS 'Sets the AWS key that signs requests to the Iceberg catalog';
+COMMENT ON FUNCTION coldfront.set_catalog_secret_aws IS 'Sets the AWS key that signs requests to the catalog (SigV4)';
 
 CREATE OR REPLACE FUNCTION coldfront.set_catalog_secret_identity(cloud text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -62,7 +63,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_catalog_secret_identity IS
-    'Uses the cloud identity of the machine for the Iceberg catalog';
+    'Uses the machine''s identity for the catalog. "cloud" is "aws" or "gcp"';
 
 -- Errors name the property but never its value, which may be a credential.
 CREATE OR REPLACE FUNCTION coldfront.set_catalog_properties(properties jsonb) RETURNS void

@@ -69,7 +69,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_typed_rows IS
-    'Chooses whether duckdb.query() and iceberg_scan() return rows with typed columns, or jsonb';
+    'Chooses whether "duckdb.query()" and "iceberg_scan()" return typed rows or "jsonb" in this database. It '
+    'requires a superuser';
 
 -- An extension script overrides the other settings by which the output of pg_dump is recognized.
 CREATE OR REPLACE FUNCTION coldfront._runs_dump() RETURNS boolean

@@ -2,22 +2,24 @@
 
 CREATE OR REPLACE FUNCTION coldfront.raw_query(query text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'raw_query_wrapper';
-COMMENT ON FUNCTION coldfront.raw_query IS 'Runs engine SQL in this transaction and shows its rows in a notice';
+COMMENT ON FUNCTION coldfront.raw_query IS
+    'Runs a DuckDB statement in this transaction, and shows its rows in a notice';
 
 CREATE OR REPLACE FUNCTION coldfront.query(query text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'query_wrapper';
 COMMENT ON FUNCTION coldfront.query IS
-    'Returns the rows of an engine query as jsonb; use r[''col''] to access a column';
+    'Returns the rows of a DuckDB query as "jsonb". Write "r[''name'']" for a column';
 
 CREATE OR REPLACE FUNCTION coldfront._exec_iceberg_with_claim(p_ref text, p_sql text) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_exec_iceberg_with_claim_wrapper';
 COMMENT ON FUNCTION coldfront._exec_iceberg_with_claim IS
-    'Runs an engine statement under a table''s write lock and returns the number of rows changed';
+    'Runs a DuckDB statement under the table''s write lock, and returns the number of changed rows';
 
 CREATE OR REPLACE FUNCTION coldfront.iceberg_scan(table_name text) RETURNS SETOF jsonb
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'iceberg_scan_wrapper';
 COMMENT ON FUNCTION coldfront.iceberg_scan IS
-    'Returns the rows of the Iceberg table ice.namespace.table as jsonb; use r[''col''] to access a column';
+    'Returns the rows of the Iceberg table "ice.namespace.table" as "jsonb". If the function is called without its '
+    'schema, the columns keep their types';
 
 CREATE OR REPLACE FUNCTION coldfront.typed_query(query text, condition text DEFAULT NULL) RETURNS SETOF record
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_typed_query';
@@ -43,4 +45,4 @@ COMMENT ON FUNCTION coldfront.ensure_pg_attached IS
 CREATE OR REPLACE FUNCTION coldfront._iceberg_async_active() RETURNS boolean
     LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_iceberg_async_active_wrapper';
 COMMENT ON FUNCTION coldfront._iceberg_async_active IS
-    'Returns true if INSERT and COPY upload their files before they take the write lock';
+    'Returns whether coldfront.iceberg_async_parquet is on. Any role can call it';

@@ -48,4 +48,5 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.prewarm IS
-    'Loads the newest data files of a table into the engine''s cache, or builds an index, and returns the bytes';
+    'Loads the newest data files of a table into the cache, or builds the cold part of an index, and returns the '
+    'number of bytes';

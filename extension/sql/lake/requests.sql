@@ -26,7 +26,8 @@ CREATE OR REPLACE FUNCTION coldfront._lake_has_snapshot(p_ref text, p_snapshot b
 CREATE OR REPLACE FUNCTION coldfront.ensure_attached() RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'ensure_attached_wrapper';
 COMMENT ON FUNCTION coldfront.ensure_attached IS
-    'Checks that the Iceberg catalog responds, accepts the credentials and has the warehouse';
+    'Checks that the catalog responds, accepts the credentials and has the warehouse. The call is optional, because '
+    'statements connect on demand';
 
 -- Returns uuid, format_version, properties and columns. A column is a field of the Iceberg schema, with the additional
 -- key storage, which names its type as _iceberg_storage_type() does. The key name has its name in PostgreSQL, and

@@ -346,7 +346,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.dismiss_copies IS
-    'Lets this database remove files again after it has noticed a copy, whether or not the copy still needs them';
+    'Lets this database remove files again after it has noticed a copy, even if the copy still needs them. A clone '
+    'that still takes itself for the owner becomes a copy';
 
 -- Warns before a take-over if the owner of a table has recently left a mark.
 CREATE OR REPLACE FUNCTION coldfront._warn_of_live_owner(p_entry coldfront.tiered_views) RETURNS void

@@ -86,7 +86,8 @@ CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
     SELECT coldfront._store_secret('storage', coldfront._s3_secret(key, secret, endpoint, region, url_style, use_ssl));
 $$;
 COMMENT ON FUNCTION coldfront.set_storage_secret(text, text, text, text, text, boolean) IS
-    'Sets the S3 credentials of the lake''s object store';
+    'Sets S3 credentials. "endpoint" is "http://host:port", "host:port", or NULL for AWS. "url_style" is "path" or '
+    '"vhost". By default, TLS is used unless the endpoint begins with "http://"';
 
 CREATE OR REPLACE FUNCTION coldfront.set_storage_secret(
     p_key_id coldfront.overload_text, p_secret text, p_endpoint text DEFAULT NULL, p_region text DEFAULT 'us-east-1',
@@ -102,7 +103,8 @@ CREATE OR REPLACE FUNCTION coldfront.set_storage_secret_azure(connection_string 
     SELECT coldfront._store_secret('storage',
         jsonb_build_object('Azure', jsonb_build_object('connection_string', connection_string)));
 $$;
-COMMENT ON FUNCTION coldfront.set_storage_secret_azure IS 'Sets the Azure credentials of the lake''s object store';
+COMMENT ON FUNCTION coldfront.set_storage_secret_azure IS
+    'Sets Azure credentials. Without "AccountKey" or "SharedAccessSignature", requests are anonymous';
 
 CREATE OR REPLACE FUNCTION coldfront.set_storage_secret_vended(kind text DEFAULT 's3') RETURNS void
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
@@ -114,7 +116,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.set_storage_secret_vended IS
-    'Uses the storage credentials that the catalog vends for each table';
+    'Uses the storage credentials that the catalog vends with each table. "kind" is "s3", "azure" or "gcs"';
 
 CREATE OR REPLACE FUNCTION coldfront.set_catalog_secret(
     client_id text, client_secret text, token_url text DEFAULT NULL, scope text DEFAULT NULL) RETURNS void
@@ -129,7 +131,8 @@ BEGIN
         'client_id', client_id, 'client_secret', client_secret, 'token_url', token_url, 'scope', scope)));
 END
 $$;
-COMMENT ON FUNCTION coldfront.set_catalog_secret IS 'Sets the OAuth2 client credentials for the Iceberg catalog';
+COMMENT ON FUNCTION coldfront.set_catalog_secret IS
+    'Sets OAuth2 client credentials for the catalog. "token_url" defaults to the catalog''s "/v1/oauth/tokens"';
 
 CREATE OR REPLACE FUNCTION coldfront.set_catalog_token(bearer text) RETURNS void
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$

@@ -111,7 +111,8 @@ BEGIN
 END
 $$;
 COMMENT ON PROCEDURE coldfront.log_warehouse IS
-    'Sends the files of the default warehouse that have not gone through the WAL to standbys and WAL archives';
+    'Writes the files of the default warehouse to the WAL if they have not gone through it, at most "max_rate" a '
+    'second. With "all_tables", it also writes those that have';
 
 CREATE OR REPLACE FUNCTION coldfront._is_on_local_disk(p_directory text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_is_on_local_disk_wrapper';

@@ -7,7 +7,9 @@ COMMENT ON FUNCTION coldfront.last_watermark IS
 
 CREATE OR REPLACE FUNCTION coldfront.watermark_covers(watermark text, other text) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'watermark_covers_wrapper';
-COMMENT ON FUNCTION coldfront.watermark_covers IS 'Returns true if the first token is at least as recent as the second';
+COMMENT ON FUNCTION coldfront.watermark_covers IS
+    'Returns true if the first token is at least as recent as the second. The result holds on the server that issued '
+    'the tokens and on its standbys';
 
 CREATE OR REPLACE FUNCTION coldfront._reach_watermark() RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_reach_watermark_wrapper';
@@ -24,17 +26,21 @@ COMMENT ON FUNCTION coldfront.at_least(text) IS
 
 CREATE OR REPLACE FUNCTION coldfront.head(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'head_wrapper';
-COMMENT ON FUNCTION coldfront.head IS 'Returns the latest watermark of a relation that is known to this server';
+COMMENT ON FUNCTION coldfront.head IS
+    'Returns the table''s position as known to this server. It is at most 10 seconds old, or as old as the cached '
+    'snapshot that reads use';
 
 CREATE OR REPLACE FUNCTION coldfront.head_from_catalog(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'head_from_catalog_wrapper';
 COMMENT ON FUNCTION coldfront.head_from_catalog IS
-    'Returns the latest watermark of a relation from the catalog or, on a standby, from the primary';
+    'Returns the table''s position according to the catalog. On a standby, it returns what has been received from '
+    'the primary';
 
 CREATE OR REPLACE FUNCTION coldfront.served_watermark(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'served_watermark_wrapper';
 COMMENT ON FUNCTION coldfront.served_watermark IS
-    'Returns the watermark at which this session last read a relation, or NULL if it has not read it';
+    'Returns a lower bound of the position that the session''s last read of the table saw, or NULL before the first '
+    'read';
 
 CREATE OR REPLACE FUNCTION coldfront.table_watermark(p_relation regclass) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'table_watermark_wrapper';

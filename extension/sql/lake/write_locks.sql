@@ -10,9 +10,11 @@ BEGIN
     END IF;
 END
 $$;
+COMMENT ON FUNCTION coldfront._reject_on_standby IS 'Raises an error on a standby';
 
 CREATE OR REPLACE FUNCTION coldfront._claim_iceberg_lock(p_ref text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_claim_iceberg_lock_wrapper';
+COMMENT ON FUNCTION coldfront._claim_iceberg_lock IS 'Takes the write lock of a table';
 
 -- Locks for the archiver and the compactor. Like write locks they are cluster-wide, because several databases may share
 -- a lake. They are released at the end of the session or the transaction.
@@ -96,7 +98,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront._claim_iceberg_external IS
-    'Holds a table''s write lock until the end of the transaction, for a program that commits directly to the catalog';
+    'Holds a table''s write lock until the transaction ends, on behalf of a program that commits directly to the '
+    'catalog';
 
 -- Returns the view of a registered relation. Unlike to_regclass(), this needs no privilege on its schema.
 CREATE OR REPLACE FUNCTION coldfront._view_of(p_entry coldfront.tiered_views) RETURNS regclass

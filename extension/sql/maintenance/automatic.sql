@@ -263,7 +263,14 @@ CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name na
         SELECT c.*
           FROM coldfront.partition_config AS c
           LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name)
-         WHERE c.is_automatic AND c.enabled
+         WHERE c.enabled
+           -- A registered table leaves its operator an hour to preview the first pass, and then room for a daily
+           -- schedule. Hourly partitions would run out in that time.
+           AND (c.is_automatic
+                OR c.server_fallback
+                   AND now() > coalesce(l.succeeded_at + CASE c.period WHEN 'hourly' THEN interval '2 hours'
+                                                                       ELSE '25 hours' END,
+                                        c.created_at + '1 hour'))
            AND (EXISTS (SELECT FROM coldfront.row_pass WHERE phase <> 'done')
                 OR (now() - l.finished_at < (SELECT least(10 * setting::integer, 3600) * interval '1 second'
                                                FROM pg_settings

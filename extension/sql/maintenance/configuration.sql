@@ -84,4 +84,4 @@ CREATE OR REPLACE FUNCTION coldfront.maintenance_status()
      ORDER BY 1, 2;
 $$;
 COMMENT ON FUNCTION coldfront.maintenance_status IS
-    'Files, delete files, snapshots and reclaimable bytes of every cold table, as last measured by coldfront-compactor';
+    'Returns the statistics of each table''s files and snapshots, as the compactor last measured them';

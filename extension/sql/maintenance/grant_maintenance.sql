@@ -66,5 +66,5 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.grant_maintenance IS
-    'Grants a role the privileges that the archiver and the compactor need on all managed tables and on '
-    'the listed tables';
+    'Lets a role run the archiver and the compactor on all managed tables and on those in "p_tables". It requires a '
+    'superuser';

@@ -42,7 +42,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.ensure_replicated IS
-    'Creates the publications through which the servers of a mesh communicate';
+    'Creates the publications that the peers in a mesh subscribe to. coldfront.mesh_join() calls it';
 
 -- Earlier versions had these functions.
 DROP FUNCTION IF EXISTS coldfront._mesh_join_here(integer, text, text, text, bigint), coldfront._check_mesh_sequences();
@@ -162,8 +162,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.mesh_join IS
-    'Connects this server to a peer that writes the same cold tables; '
-    'call it on every server for every peer (a call for the server itself does nothing)';
+    'Subscribes this server to a peer. Call it on every server for every peer. A call for the server itself does '
+    'nothing';
 
 -- Calls mesh_join() and releases its lock, for which a peer that is joining this server at the same time may
 -- be waiting.

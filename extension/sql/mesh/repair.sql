@@ -170,4 +170,4 @@ CREATE OR REPLACE FUNCTION coldfront.mesh_status()
       LEFT JOIN pg_stat_replication AS r ON r.pid = l.active_pid
      ORDER BY 1;
 $$;
-COMMENT ON FUNCTION coldfront.mesh_status IS 'Lists the servers of the mesh and any problems with them';
+COMMENT ON FUNCTION coldfront.mesh_status IS 'Returns each server''s last reply, replication lag, writers and errors';

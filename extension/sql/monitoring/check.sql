@@ -57,7 +57,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.check(interval) IS
-    'Reports configuration problems and the commands that fix them; returns no rows if there are none';
+    'Returns the problems of the installation and their remedies, or no rows if there are none. Members of '
+    '"pg_monitor" can call it too, but are not shown the values of conflicting rows';
 
 -- The lake is either embedded, or a REST catalog, which needs both settings.
 CREATE OR REPLACE FUNCTION coldfront._lake_is_configured() RETURNS boolean
@@ -138,7 +139,8 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
     UNION ALL
     SELECT 'error',
            format('the value of %s in line %s of %s is invalid and was ignored', f.name, f.sourceline, f.sourcefile),
-           CASE WHEN f.name = 'coldfront.lakekeeper_endpoint' AND f.setting ~ '^https?://[^@?]+/v1/?$'
+           CASE WHEN f.name IN ('coldfront.catalog_url', 'coldfront.lakekeeper_endpoint')
+                     AND f.setting ~ '^https?://[^@?]+/v1/?$'
                 THEN format(E'ALTER SYSTEM SET %s = %L;\nSELECT pg_reload_conf();', f.name,
                             regexp_replace(f.setting, '/v1/?$', ''))
                 ELSE format(E'sed -i ''%ss/^/# /'' %s\npg_ctl reload -D %s',

@@ -55,4 +55,4 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.dismiss_conflicts IS
-    'Removes the reports of rows that another program changed during a COMMIT, and returns their number';
+    'Removes one or all reports of rows that two writers changed, and returns the number of reports removed';

@@ -123,4 +123,5 @@ $$;
 -- See table/owner_calls.sql.
 CREATE OR REPLACE FUNCTION coldfront.forget_tiering(p_relation regclass) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_call';
-COMMENT ON FUNCTION coldfront.forget_tiering IS 'Ends the report that a table has replaced a tiered table';
+COMMENT ON FUNCTION coldfront.forget_tiering IS
+    'Ends the report that a table has replaced a tiered table, and returns whether there was one';

@@ -70,7 +70,7 @@ CREATE OR REPLACE VIEW coldfront.stat_activity AS
         OR (s.backend_type = 'client backend' AND s.state = 'active' AND s.wait_event_type = 'Extension')
      ORDER BY s.xact_start;
 COMMENT ON VIEW coldfront.stat_activity IS
-    'Sessions that hold or wait for write locks on cold tables, or wait for the engine';
+    'Sessions that hold or wait for the write lock of a table in the lake, or wait for the engine';
 GRANT SELECT ON coldfront.stat_relations, coldfront.stat_activity TO coldfront_admin, pg_monitor;
 
 CREATE OR REPLACE FUNCTION coldfront._pushdown_statistics(

@@ -209,7 +209,9 @@ CREATE OR REPLACE FUNCTION coldfront.table_status(p_wait interval DEFAULT '5 sec
     RETURNS TABLE (relation regclass, hot_period interval, hot_rows bigint, cold_rows bigint, hot_bytes bigint,
                    cold_bytes bigint, saved_bytes bigint, state text)
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_report';
-COMMENT ON FUNCTION coldfront.table_status IS 'Returns the rows of coldfront.status, with the sizes in bytes';
+COMMENT ON FUNCTION coldfront.table_status IS
+    'Returns the rows of coldfront.status, with the sizes in bytes. Once a request to the lake has taken "p_wait", '
+    'it sends no more. Members of "pg_monitor" and the owners of tables can call it too';
 
 CREATE OR REPLACE VIEW coldfront.status AS
     SELECT relation, hot_period, hot_rows, cold_rows, pg_catalog.pg_size_pretty(hot_bytes) AS hot_size,

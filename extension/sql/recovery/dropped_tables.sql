@@ -305,7 +305,8 @@ CREATE OR REPLACE FUNCTION coldfront.take_over_dropped_tables() RETURNS void
     SELECT coldfront._mark_owner(stored_as) FROM coldfront.kept_table WHERE lake IS NULL;
 $$;
 COMMENT ON FUNCTION coldfront.take_over_dropped_tables IS
-    'Makes this database the owner of its dropped tables, when a copy or a restored backup replaces the original';
+    'Makes this database the owner of its dropped tables, so that it can restore and purge them. Call it also after '
+    'changing the address of a REST catalog';
 
 -- Returns the next tables whose recovery window has passed, or whose purge is due for a review. Their number is limited
 -- because each takes a lock.

@@ -110,7 +110,8 @@ BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._await_relocation();
     IF (p_schema IS NULL) <> (p_table IS NULL) THEN
         RAISE EXCEPTION 'coldfront: p_schema and p_table must be given together'
-            USING ERRCODE = '22023', HINT = 'Omit both to make all tables independent.';
+            USING ERRCODE = '22023',
+                  HINT = 'Omit both to make all tables independent, or cast the name of one table to regclass.';
     ELSIF current_setting('transaction_read_only')::boolean THEN
         RAISE EXCEPTION 'coldfront: cannot make tables independent in a read-only transaction' USING ERRCODE = '25006';
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -147,8 +148,9 @@ BEGIN
     RETURN v_count;
 END
 $$;
-COMMENT ON FUNCTION coldfront.make_independent IS
-    'Gives a copy of a database its own Iceberg tables and files, and returns the number of tables';
+COMMENT ON FUNCTION coldfront.make_independent(text, text) IS
+    'Gives a copy of a database its own Iceberg tables and files, for one table or for all, and returns the number '
+    'of copied tables';
 
 -- A table that the catalog does not show counts as this database's own if that has recorded it so.
 CREATE OR REPLACE FUNCTION coldfront._is_own_table(p_entry coldfront.tiered_views) RETURNS boolean

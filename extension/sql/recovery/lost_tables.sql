@@ -50,5 +50,6 @@ BEGIN
     RETURN v_found ->> 'metadata';
 END
 $$;
-COMMENT ON FUNCTION coldfront.salvage_table IS
-    'Resets a table whose metadata is lost to the newest state that the warehouse still has';
+COMMENT ON FUNCTION coldfront.salvage_table(text, text) IS
+    'Resets a table whose metadata file is lost to the newest one that the warehouse still has, and returns that '
+    'file';

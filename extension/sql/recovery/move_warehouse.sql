@@ -77,7 +77,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.relocate_warehouse IS
-    'Makes the tables of a former warehouse use the copies of their files in the current one, and returns their number';
+    'Makes the tables of the former warehouse "p_from" use the copies of their files in coldfront.warehouse, and '
+    'returns the number of tables';
 
 -- A warehouse such as az://container covers every spelling of its container, as in store/object_url.rs.
 CREATE OR REPLACE FUNCTION coldfront._is_in_warehouse(p_file text, p_root text) RETURNS boolean

@@ -412,4 +412,4 @@ BEGIN
     PERFORM coldfront._note_token(v_ref), coldfront._give_token(v_ref), coldfront._take_files(v_ref);
 END
 $$;
-COMMENT ON FUNCTION coldfront.undrop_table IS 'Restores a dropped decoupled table with its rows and its definition';
+COMMENT ON FUNCTION coldfront.undrop_table IS 'Restores a dropped Iceberg table with its rows and its definition';

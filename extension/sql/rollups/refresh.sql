@@ -30,7 +30,8 @@ BEGIN
 END
 $$;
 COMMENT ON PROCEDURE coldfront.refresh_rollup(regclass) IS
-    'Stores the stale buckets of a rollup and of the rollups that it reads, which makes reading it cheaper';
+    'Stores the stale buckets of a rollup that the caller owns, which makes reading it cheaper. If it reads other '
+    'rollups of the caller, those are refreshed first';
 
 -- This is a second procedure because users' grants may depend on the released one.
 CREATE OR REPLACE PROCEDURE coldfront.refresh_rollup(rollup regclass, force boolean)
@@ -41,7 +42,7 @@ BEGIN
 END
 $$;
 COMMENT ON PROCEDURE coldfront.refresh_rollup(regclass, boolean) IS
-    'Like refresh_rollup(regclass), and can recompute all buckets that are not frozen';
+    'Refreshes a rollup. With "force", it recomputes all buckets that are not frozen';
 
 -- Records the outcome of an automatic refresh, unless another refresh is running.
 CREATE OR REPLACE FUNCTION coldfront._note_refresh(p_view oid, p_error text) RETURNS void

@@ -4,7 +4,8 @@
 CREATE OR REPLACE PROCEDURE coldfront.create_rollup(name text, query text)
     LANGUAGE c AS 'MODULE_PATHNAME', 'create_rollup_wrapper';
 COMMENT ON PROCEDURE coldfront.create_rollup IS
-    'Creates a view that always equals an aggregate query, and computes only the buckets that have changed';
+    'Creates a view that always equals an aggregate query, and computes only the buckets that have changed. The name '
+    'may have a schema. Any role that owns the source can call it';
 
 CREATE OR REPLACE FUNCTION coldfront._register_rollup(p_view oid, p_stored oid, p_source oid) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$

@@ -39,6 +39,9 @@ ALTER TABLE coldfront.partition_config
     ADD COLUMN IF NOT EXISTS restores_rows boolean NOT NULL DEFAULT false,
     -- The sort order that a new cold tier gets. Each key begins with its column in double quotes.
     ADD COLUMN IF NOT EXISTS sort_by text[],
+    -- Whether the background worker stands in for an archiver of the operator that does not run. The command
+    -- `register` sets it. An upgrade does not, because a pass moves and deletes rows.
+    ADD COLUMN IF NOT EXISTS server_fallback boolean,
     DROP CONSTRAINT IF EXISTS partition_config_id_scheme_check,
     ADD CONSTRAINT partition_config_id_scheme_check
         CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds', 'microseconds', 'nanoseconds'));

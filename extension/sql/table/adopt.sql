@@ -215,7 +215,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.adopt_iceberg_table IS
-    'Registers an existing Iceberg table as a read-only or writable relation';
+    'Makes an Iceberg table that exists in the catalog available in PostgreSQL, by default only for reading';
 
 CREATE OR REPLACE FUNCTION coldfront.release_iceberg_table(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -248,5 +248,5 @@ BEGIN
     INSERT INTO coldfront.lake_token SELECT (v_token).* WHERE v_token.tokens IS NOT NULL ON CONFLICT DO NOTHING;
 END
 $$;
-COMMENT ON FUNCTION coldfront.release_iceberg_table IS
-    'Removes a relation from PostgreSQL and keeps its Iceberg table with all rows';
+COMMENT ON FUNCTION coldfront.release_iceberg_table(text, text) IS
+    'Removes an Iceberg table from PostgreSQL only. It stays in the lake with all its rows';

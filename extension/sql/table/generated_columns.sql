@@ -82,4 +82,5 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.trust_generated_columns IS
-    'Declares whether all writers of a table compute its generated columns';
+    'Declares whether all writers of a table compute its generated columns. NULL restores the default, and forgets '
+    'earlier writers';

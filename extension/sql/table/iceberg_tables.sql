@@ -3,7 +3,8 @@
 CREATE OR REPLACE FUNCTION coldfront._iceberg_storage_type(p_type text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_iceberg_storage_type_wrapper';
 COMMENT ON FUNCTION coldfront._iceberg_storage_type IS
-    'Returns the engine type that stores a PostgreSQL type, or raises an error if there is none';
+    'Returns the engine''s type for a PostgreSQL type, or raises 0A000 ("feature_not_supported"). Any role can call '
+    'it';
 
 -- Returns the type of a column with its declared dimensions, which format_type() omits.
 CREATE OR REPLACE FUNCTION coldfront._declared_type(p_relation regclass, p_column name) RETURNS text
@@ -215,8 +216,7 @@ BEGIN
     PERFORM coldfront.create_iceberg_table(p_schema, p_table, p_columns, p_partition_cols, 'lake');
 END
 $$;
-COMMENT ON FUNCTION coldfront.create_iceberg_table(text, text, jsonb, text[]) IS
-    'Creates an Iceberg table, and a view of the same name through which it is read and written';
+COMMENT ON FUNCTION coldfront.create_iceberg_table(text, text, jsonb, text[]) IS 'Creates an Iceberg table as a view';
 
 -- This is an overload because privileges, dumps and stored expressions name the signature above.
 CREATE OR REPLACE FUNCTION coldfront.create_iceberg_table(
@@ -244,7 +244,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.create_iceberg_table(coldfront.overload_text, text, jsonb, text[], text) IS
-    'Creates an Iceberg table and its view on the given write path';
+    'Creates an Iceberg table as a view';
 
 -- Administrators cannot see the type of another role's process.
 CREATE OR REPLACE FUNCTION coldfront._is_locked_by_client(p_relations oid[]) RETURNS boolean
@@ -383,5 +383,5 @@ BEGIN
     END IF;
 END
 $$;
-COMMENT ON FUNCTION coldfront.drop_iceberg_table IS
-    'Drops a decoupled table and its Iceberg table, or the cold tier of a tiered table';
+COMMENT ON FUNCTION coldfront.drop_iceberg_table(text, text, boolean) IS
+    'Drops an Iceberg table, or the cold rows of a tiered table, which keeps its hot rows';

@@ -12,7 +12,10 @@ CREATE OR REPLACE FUNCTION coldfront.snapshots(p_relation regclass)
            s['summary']
       FROM coldfront._table_states(p_relation) AS s;
 $$;
-COMMENT ON FUNCTION coldfront.snapshots IS 'Lists the committed states of a relation in the lake, oldest first';
+COMMENT ON FUNCTION coldfront.snapshots IS
+    'Lists the committed states of a table in the lake, oldest first. The operation is that of the transaction''s '
+    'last change: "append", "delete", "overwrite", "replace" (compaction) or "rollback". The summary is Iceberg''s. '
+    'If a catalog keeps no snapshot log, only the current state is listed. The caller needs SELECT on any column';
 
 -- The planner hook replaces a call of these two functions in FROM with a scan of the table. The bodies run only for
 -- calls that it cannot replace, such as those WITH ORDINALITY. The hook relies on the arguments having no names.
@@ -22,7 +25,9 @@ BEGIN
     RETURN QUERY EXECUTE 'SELECT * FROM coldfront.as_of($1, $2)' USING $1, $2;
 END
 $$;
-COMMENT ON FUNCTION coldfront.as_of IS 'Reads an Iceberg table as of a time: coldfront.as_of(NULL::orders, time)';
+COMMENT ON FUNCTION coldfront.as_of IS
+    'Returns the rows that the lake had at a time, as in "as_of(NULL::orders, time)". A time without an available '
+    'state raises 72000 ("snapshot_too_old"), and one in the future 22023 ("invalid_parameter_value")';
 
 CREATE OR REPLACE FUNCTION coldfront.at_snapshot(anyelement, bigint) RETURNS SETOF anyelement
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -31,7 +36,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.at_snapshot IS
-    'Reads a snapshot of an Iceberg table: coldfront.at_snapshot(NULL::orders, snapshot_id)';
+    'Returns the rows of a listed snapshot, as in "at_snapshot(NULL::orders, id)". Any other ID raises 42704 '
+    '("undefined_object")';
 
 -- Raises an error unless the rows of a snapshot satisfy the table's current definition. It runs as the owner.
 CREATE OR REPLACE FUNCTION coldfront._check_past_rows(p_view regclass, p_cold regclass, p_snapshot bigint) RETURNS void
@@ -120,4 +126,6 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.rollback_table IS
-    'Replaces the rows of an Iceberg table with those of a past state, and returns the ID of that state''s snapshot';
+    'Restores the state that the ID or the time selects, and returns its ID. The caller must own the table, which '
+    'must have format version 2. The transaction must use READ COMMITTED and must not have changed the table yet, or '
+    'the function raises 25001 ("active_sql_transaction")';

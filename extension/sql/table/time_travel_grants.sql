@@ -54,13 +54,15 @@ CREATE OR REPLACE FUNCTION coldfront.grant_time_travel(p_relation regclass, p_ro
     SELECT coldfront._set_time_travel(p_relation, p_role, true);
 $$;
 COMMENT ON FUNCTION coldfront.grant_time_travel IS
-    'Lets a role that can read a table read its past states too, including deleted rows';
+    'Lets a role, or "public", read the past states of a table that it can read, including deleted rows. The caller '
+    'must own the table';
 
 CREATE OR REPLACE FUNCTION coldfront.revoke_time_travel(p_relation regclass, p_role text) RETURNS void
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._set_time_travel(p_relation, p_role, false);
 $$;
-COMMENT ON FUNCTION coldfront.revoke_time_travel IS 'Takes back what coldfront.grant_time_travel() has granted';
+COMMENT ON FUNCTION coldfront.revoke_time_travel IS
+    'Takes back what coldfront.grant_time_travel() has granted. The caller must own the table';
 
 -- Only administrators may execute it. It runs as its owner because they cannot delete from the table.
 CREATE OR REPLACE FUNCTION coldfront.restrict_time_travel(p_enabled boolean) RETURNS void
@@ -69,7 +71,7 @@ CREATE OR REPLACE FUNCTION coldfront.restrict_time_travel(p_enabled boolean) RET
     INSERT INTO coldfront.time_travel_grant SELECT 0::oid, 0::oid WHERE NOT p_enabled ON CONFLICT DO NOTHING;
 $$;
 COMMENT ON FUNCTION coldfront.restrict_time_travel IS
-    'Sets whether roles need a grant to read the past states of the tables in this database';
+    'Sets whether roles need a grant to read past states in this database. It requires an administrator';
 
 -- A later table can get the OID of a dropped one. The function runs as its owner to write the table of grants.
 CREATE OR REPLACE FUNCTION coldfront._forget_time_travel_grants() RETURNS event_trigger

@@ -132,4 +132,5 @@ BEGIN
     END LOOP;
 END
 $$;
-COMMENT ON FUNCTION coldfront.archive_status IS 'Cutoff, due partitions and lag of every table with a lifecycle';
+COMMENT ON FUNCTION coldfront.archive_status IS
+    'Returns the cutoff, partitions, pending work, lag and last error of every table that has a lifecycle';

@@ -245,6 +245,11 @@ CREATE OR REPLACE FUNCTION coldfront._check_automatic() RETURNS trigger
 BEGIN
     IF NOT pg_has_role(coalesce((SELECT c.relowner FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
                                   WHERE (n.nspname, c.relname) = (NEW.schema_name, NEW.table_name)), 10), 'USAGE') THEN
+        -- Other administrators may still direct an archiver of their own.
+        IF NOT NEW.is_automatic THEN
+            NEW.server_fallback := false;
+            RETURN NEW;
+        END IF;
         RAISE EXCEPTION 'coldfront: must be owner of table %.% to change its automatic lifecycle',
             quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
             USING ERRCODE = '42501';
@@ -253,4 +258,4 @@ BEGIN
 END
 $$;
 CREATE OR REPLACE TRIGGER check_automatic BEFORE INSERT OR UPDATE ON coldfront.partition_config
-    FOR EACH ROW WHEN (NEW.is_automatic) EXECUTE FUNCTION coldfront._check_automatic();
+    FOR EACH ROW WHEN (NEW.is_automatic OR NEW.server_fallback) EXECUTE FUNCTION coldfront._check_automatic();

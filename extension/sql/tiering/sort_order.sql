@@ -100,3 +100,21 @@ CREATE OR REPLACE FUNCTION coldfront._propose_sort_order(p_table regclass, p_tim
               min(a.attnum)
      LIMIT 1;
 $$;
+
+-- Returns that proposal if the indexes leave no doubt about it. The order slows down conditions on the time alone, so
+-- an index must begin with exactly its two columns, and none with the time column. Without statistics, the first
+-- column might have too few or too many values.
+CREATE OR REPLACE FUNCTION coldfront._choose_sort_order(p_table regclass, p_time name) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT proposal
+      FROM coldfront._propose_sort_order(p_table, p_time) AS proposal, coldfront._leaf_tables(p_table) AS t
+      JOIN pg_index ON indrelid = t AND indisvalid
+      JOIN pg_class AS c ON c.oid = t
+      JOIN pg_namespace AS n ON n.oid = c.relnamespace
+      JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (c.oid, indkey[0])
+      LEFT JOIN pg_attribute AS b ON (b.attrelid, b.attnum) = (c.oid, indkey[1]) AND indnkeyatts > 1
+      LEFT JOIN pg_stats AS s ON (s.schemaname, s.tablename, s.attname) = (n.nspname, c.relname, a.attname)
+     GROUP BY proposal
+    HAVING bool_or(quote_ident(s.attname) || ', ' || quote_ident(b.attname) = proposal AND indpred IS NULL)
+       AND NOT bool_or(a.attname = p_time);
+$$;

@@ -267,14 +267,14 @@ BEGIN
     PERFORM coldfront._check_may_tier(relation, coldfront._ordinary_caller());
     -- The table may have been renamed before that check locked it.
     v_config := coldfront._own_lifecycle(relation);
+    -- A misspelled column must not look like a request to tier the table in another way.
+    PERFORM coldfront._time_type(relation, time_column) WHERE v_former IS NOT NULL AND time_column IS NOT NULL;
     IF v_method NOT IN ('partitions', 'rows') THEN
         RAISE EXCEPTION 'coldfront: invalid method "%"', method
             USING ERRCODE = '22023', HINT = 'Valid methods are partitions and rows.';
     ELSIF v_method <> v_former
           OR (v_former IS NOT NULL
               AND (time_column <> v_config.time_column OR lower(time_unit) <> v_config.id_scheme)) THEN
-        -- A misspelled column is the likelier cause.
-        PERFORM coldfront._time_type(relation, time_column) WHERE time_column IS NOT NULL;
         RAISE EXCEPTION 'coldfront: % is already tiered in another way', relation
             USING ERRCODE = '55000', HINT = 'Call coldfront.untier_table() first.';
     END IF;
@@ -320,6 +320,12 @@ BEGIN
           INTO v_config.period, v_config.time_column, v_obstacles, v_whole;
     END IF;
     IF v_former IS NULL THEN
+        -- No time unit turns serial numbers into times, so the advice to set one would mislead.
+        IF v_config.id_scheme IS NULL AND coldfront._is_from_sequence(relation, v_column) THEN
+            v_whole := '{}';
+            v_obstacles := ARRAY(SELECT o FROM unnest(v_obstacles) AS o
+                                  WHERE (o.hint ^@ 'Set time_unit') IS NOT TRUE);
+        END IF;
         v_obstacles := ARRAY(SELECT o FROM coldfront._call_obstacles(v_config, v_column) AS o) || v_obstacles;
     END IF;
     v_obstacles := v_obstacles || ARRAY(
@@ -354,6 +360,12 @@ BEGIN
         v_summary := ': the cold rows within the hot period come back to PostgreSQL';
     END IF;
     v_summary := concat(v_summary, coldfront._describe_expiry(v_config));
+    v_proposal := coldfront._choose_sort_order(relation, v_column) WHERE v_former IS NULL AND v_config.sort_by IS NULL;
+    IF v_proposal IS NOT NULL THEN
+        v_config.sort_by := coldfront._sort_keys(relation, v_proposal);
+        RAISE NOTICE 'coldfront: the sort order for the cold rows of % is %, as in its index', relation, v_proposal
+            USING HINT = 'Pass sort_by to choose another order, or sort_by => '''' for none.';
+    END IF;
     -- An unpartitioned table gets its Iceberg table below, which warns too.
     PERFORM coldfront._warn_of_unprotected_warehouse() FROM pg_class
       WHERE oid = relation AND (relkind <> 'r' OR dry_run IS NOT FALSE);

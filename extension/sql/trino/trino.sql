@@ -139,7 +139,8 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.cold_snapshot IS
-    'Returns the Iceberg snapshot that has all rows of a tiered table below a time, or raises an error';
+    'Returns the ID of the Iceberg snapshot that has all rows of a tiered table below a time, or raises 55000 '
+    '("object_not_in_prerequisite_state"). Trino''s views call it. The session''s user needs SELECT on the table';
 
 -- Maps a storage type of the engine to Trino's, or to NULL if Trino's PostgreSQL connector has none that agrees.
 CREATE OR REPLACE FUNCTION coldfront._trino_type(p_storage text) RETURNS text
@@ -157,7 +158,9 @@ CREATE OR REPLACE FUNCTION coldfront.stored_text(p_value anyelement) RETURNS tex
     SET intervalstyle = postgres SET extra_float_digits = 1 AS $$
     SELECT format('%s', p_value);
 $$;
-COMMENT ON FUNCTION coldfront.stored_text IS 'Returns the text by which Iceberg represents a value whose type it lacks';
+COMMENT ON FUNCTION coldfront.stored_text IS
+    'Returns a value as the text that Iceberg stores for it, whatever the session''s settings are. Trino''s views '
+    'call it for hot rows';
 
 -- Returns the name that a column has in the lake, which Trino uses too. A table whose Iceberg table cannot be read must
 -- not keep the others from getting their views, so its columns are assumed to have their own names.

@@ -3,7 +3,7 @@
 
 CREATE OR REPLACE FUNCTION coldfront.to_vector(text) RETURNS real[]
     LANGUAGE c IMMUTABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'to_vector_wrapper';
-COMMENT ON FUNCTION coldfront.to_vector IS 'Converts a vector in the format of pgvector, such as [1,2,3], to real[]';
+COMMENT ON FUNCTION coldfront.to_vector IS 'Converts "[1,2,3]" or "{1,2,3}" to "real[]"';
 
 -- There is no operator for two real[], because PostgreSQL would then read the literal '[1,2,3]' as an array. It prefers
 -- text to a polymorphic operand instead. The SQL functions qualify every name, because a SET clause would keep them

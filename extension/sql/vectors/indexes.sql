@@ -171,8 +171,11 @@ BEGIN
     END IF;
 END
 $$;
-COMMENT ON PROCEDURE coldfront.vector_train IS
-    'Trains the vector index of a column, and rewrites the cold rows in the order of their clusters';
+COMMENT ON PROCEDURE coldfront.vector_train(text, text, text, integer, integer, integer) IS
+    'Trains the index of a column on "p_sample" vectors, and rewrites the cold rows. "p_nlist", at most 65,536, '
+    'replaces the configured number of clusters. It raises 55000 ("object_not_in_prerequisite_state") if the column '
+    'has no configuration, no usable vector, or vectors of different dimensions, or if the table does not have '
+    'format version 2';
 
 -- Removes the index and the cluster column of a column, if it has them.
 CREATE OR REPLACE FUNCTION coldfront._drop_vector_index(p_ref text, p_column text) RETURNS void
@@ -196,7 +199,8 @@ BEGIN
      WHERE (schema_name, table_name, column_name) = (p_schema, p_table, p_column);
 END
 $$;
-COMMENT ON PROCEDURE coldfront.vector_untrain IS 'Removes the vector index of a column';
+COMMENT ON PROCEDURE coldfront.vector_untrain(text, text, text) IS
+    'Removes the vector index of a column and its cluster column, and keeps the configuration';
 
 -- Follows the rename of a column, or its removal if p_new is NULL. It must be called before the Iceberg column changes.
 CREATE OR REPLACE FUNCTION coldfront._follow_vector_column(p_ref text, p_old text, p_new text) RETURNS void
@@ -250,7 +254,8 @@ CREATE OR REPLACE FUNCTION coldfront.vector_indexes(p_schema text DEFAULT NULL, 
      WHERE c.schema_name = coalesce(p_schema, c.schema_name) AND c.table_name = coalesce(p_table, c.table_name)
      ORDER BY 1, 2, 3;
 $$;
-COMMENT ON FUNCTION coldfront.vector_indexes IS 'Reports how well the vector indexes prune the cold rows';
+COMMENT ON FUNCTION coldfront.vector_indexes(text, text) IS
+    'Reports how well the index of each configured column narrows a search. It reads all vectors';
 
 CREATE OR REPLACE PROCEDURE coldfront.vector_status(p_schema text DEFAULT NULL, p_table text DEFAULT NULL)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
@@ -259,5 +264,5 @@ BEGIN
     CREATE TEMPORARY TABLE cf_vector_status USING heap AS SELECT * FROM coldfront.vector_indexes(p_schema, p_table);
 END
 $$;
-COMMENT ON PROCEDURE coldfront.vector_status IS
-    'Fills the temporary table cf_vector_status with the result of coldfront.vector_indexes()';
+COMMENT ON PROCEDURE coldfront.vector_status(text, text) IS
+    'Stores the result of coldfront.vector_indexes() in the temporary table "cf_vector_status"';

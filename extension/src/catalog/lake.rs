@@ -41,7 +41,7 @@ fn fingerprint() -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let mut hasher = DefaultHasher::new();
     gucs::warehouse().hash(&mut hasher);
-    gucs::lakekeeper_endpoint().hash(&mut hasher);
+    gucs::catalog_url().hash(&mut hasher);
     hasher.finish()
 }
 
@@ -69,7 +69,7 @@ fn with_secrets(stored: Stored) -> Result<Lake> {
     }
     Ok(Lake {
         warehouse: gucs::warehouse(),
-        catalog_uri: gucs::lakekeeper_endpoint(),
+        catalog_uri: gucs::catalog_url(),
         catalog_auth: stored.catalog.unwrap_or_default(),
         storage: stored.storage,
         properties: stored.properties,
@@ -96,7 +96,7 @@ pub fn require_configured() -> Result<()> {
         return Ok(());
     }
     for (name, value) in
-        [("coldfront.warehouse", gucs::warehouse()), ("coldfront.lakekeeper_endpoint", gucs::lakekeeper_endpoint())]
+        [("coldfront.warehouse", gucs::warehouse()), ("coldfront.lakekeeper_endpoint", gucs::catalog_url())]
     {
         if value.is_empty() {
             return Err(Error::refused(

@@ -1,4 +1,11 @@
 //! The options `partition_by` and `sort_by` of CREATE TABLE and ALTER TABLE, and `uuid_buckets`, which qualifies the first.
+//!
+//! `make reference` copies this list to the manual:
+//!
+//! * `partition_by`: Divides the data files by a list of terms, such as `'month(placed), bucket(4, customer)'`.
+//! * `sort_by`: Orders the rows within new files by a list of columns, as in `ORDER BY`.
+//! * `uuid_buckets`: Allows a `bucket` of a `uuid` column in the `partition_by` of the same statement. DuckDB's own Iceberg
+//!   reader misses rows in such buckets.
 
 use coldfront_core::{partition, sqlstate};
 use pgrx::{Spi, pg_sys};

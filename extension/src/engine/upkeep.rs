@@ -51,6 +51,10 @@ pub fn added_files(from: Option<&str>, to: &str) -> Result<Vec<String>> {
     match embedded::uses_default_warehouse() {
         true => ask(),
         // The role of another Iceberg client can have any settings.
-        false => config::with_settings([(c"coldfront.warehouse", c""), (c"coldfront.lakekeeper_endpoint", c"")], ask),
+        false => config::with_settings(
+            [c"coldfront.warehouse", c"coldfront.catalog_url", c"coldfront.lakekeeper_endpoint"]
+                .map(|name| (name, c"")),
+            ask,
+        ),
     }
 }

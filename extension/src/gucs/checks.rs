@@ -36,18 +36,30 @@ unsafe fn text<'a>(value: *mut *mut c_char) -> Option<std::borrow::Cow<'a, str>>
 }
 
 #[pg_guard]
+pub unsafe extern "C-unwind" fn catalog_url(
+    value: *mut *mut c_char,
+    _extra: *mut *mut c_void,
+    _source: pg_sys::GucSource::Type,
+) -> bool {
+    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
+    unsafe { text(value) }.is_none_or(|url| base_url("coldfront.catalog_url", url.trim()))
+}
+
+#[pg_guard]
 pub unsafe extern "C-unwind" fn lakekeeper_endpoint(
     value: *mut *mut c_char,
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
     // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
-    let Some(text) = (unsafe { text(value) }) else { return true };
-    let url = text.trim();
+    unsafe { text(value) }.is_none_or(|url| base_url("coldfront.lakekeeper_endpoint", url.trim()))
+}
+
+fn base_url(name: &str, url: &str) -> bool {
     if url.trim_end_matches('/').ends_with("/v1") {
-        return refuse("coldfront.lakekeeper_endpoint must not end with /v1, which is appended automatically");
+        return refuse(&format!("{name} must not end with /v1, which is appended automatically"));
     }
-    accept_if_ok("coldfront.lakekeeper_endpoint", address::http_url(url))
+    accept_if_ok(name, address::http_url(url))
 }
 
 #[pg_guard]
@@ -107,26 +119,6 @@ pub unsafe extern "C-unwind" fn local_pg_dsn(
 }
 
 #[pg_guard]
-pub unsafe extern "C-unwind" fn engine_memory_total_mb(
-    value: *mut c_int,
-    _extra: *mut *mut c_void,
-    _source: pg_sys::GucSource::Type,
-) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed integer.
-    memory_limit("coldfront.engine_memory_total_mb", unsafe { *value })
-}
-
-#[pg_guard]
-pub unsafe extern "C-unwind" fn engine_memory_limit_mb(
-    value: *mut c_int,
-    _extra: *mut *mut c_void,
-    _source: pg_sys::GucSource::Type,
-) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed integer.
-    memory_limit("coldfront.engine_memory_limit_mb", unsafe { *value })
-}
-
-#[pg_guard]
 pub unsafe extern "C-unwind" fn role_memory_limit_mb(
     value: *mut c_int,
     _extra: *mut *mut c_void,
@@ -136,7 +128,7 @@ pub unsafe extern "C-unwind" fn role_memory_limit_mb(
     memory_limit("coldfront.role_memory_limit_mb", unsafe { *value })
 }
 
-fn memory_limit(name: &str, limit_mb: c_int) -> bool {
+pub fn memory_limit(name: &str, limit_mb: c_int) -> bool {
     limit_mb == 0
         || u64::from(limit_mb.unsigned_abs()) >= ENGINE_MEMORY_LIMIT_MIN_MB
         || refuse(&format!("{name} must be at least {ENGINE_MEMORY_LIMIT_MIN_MB} MB, or 0 for the default"))

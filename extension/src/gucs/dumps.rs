@@ -66,7 +66,7 @@ pub(super) fn register() {
     GucRegistry::define_enum_guc(
         c"coldfront.dump_cold_rows",
         c"Sets whether pg_dump and pg_dumpall include the rows that are stored in Iceberg.",
-        c"With auto, they only refer to the decoupled and adopted tables of a REST catalog.",
+        c"With \"auto\", they do, except that they only refer to the Iceberg tables of a REST catalog.",
         &DUMP_COLD_ROWS,
         GucContext::Userset,
         GucFlags::default(),

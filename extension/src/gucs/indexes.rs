@@ -45,7 +45,7 @@ pub(super) fn init() {
     GucRegistry::define_enum_guc(
         c"coldfront.force_plan",
         c"Makes the planner read cold rows through an index, by a scan or with query pushdown, whatever the costs are.",
-        c"This is meant for comparing plans.",
+        c"It applies wherever such a plan is possible, and is meant for comparing plans.",
         &FORCE_PLAN,
         GucContext::Userset,
         GucFlags::EXPLAIN,
@@ -53,14 +53,15 @@ pub(super) fn init() {
     GucRegistry::define_bool_guc(
         c"coldfront.cold_indexes",
         c"Enables the planner's use of indexes for cold rows.",
-        c"",
+        c"The checks of keys use them in any case.",
         &COLD_INDEXES,
         GucContext::Userset,
         GucFlags::EXPLAIN,
     );
     GucRegistry::define_bool_guc(
         c"coldfront.lake_summaries",
-        c"Lets statements and key checks skip cold rows by the greatest values that PostgreSQL has recorded.",
+        c"Lets statements and key checks skip the cold rows if they look for a value above the greatest cold \
+          one.",
         c"Turn this off if other programs add rows to tiered tables through a REST catalog.",
         &LAKE_SUMMARIES,
         GucContext::Userset,

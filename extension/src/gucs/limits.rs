@@ -30,8 +30,8 @@ pub(super) fn init() {
     unsafe {
         GucRegistry::define_int_guc_with_hooks(
             c"coldfront.role_memory_limit_mb",
-            c"Sets the memory in the engine that the sessions with the same limits share.",
-            c"0 uses the engine's limit.",
+            c"Sets the memory limit of the engine instance that serves a role.",
+            c"It must be at least 64 MB. 0 means the engine's limit.",
             &MEMORY_MB,
             0,
             i32::MAX,
@@ -44,8 +44,9 @@ pub(super) fn init() {
     }
     GucRegistry::define_int_guc(
         c"coldfront.role_threads",
-        c"Sets the number of threads in the engine that the sessions with the same limits share.",
-        c"0 uses the engine's default.",
+        c"Sets the number of threads of the engine instance that serves a role.",
+        c"0 means one for each 512 MB of the role's memory limit, or the engine's number if the role has no such \
+          limit.",
         &THREADS,
         0,
         checks::THREADS_MAX,
@@ -54,8 +55,8 @@ pub(super) fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.role_memory_total_mb",
-        c"Sets the maximum sum of the memory limits of all sets of limits that are in use.",
-        c"0 means no maximum.",
+        c"Sets how much memory all instances with lowered limits may be promised together.",
+        c"A session fails if it needs another instance that would exceed this sum. 0 means no maximum.",
         &TOTAL_MEMORY_MB,
         0,
         i32::MAX,

@@ -52,7 +52,8 @@ pub(super) fn init() {
     GucRegistry::define_int_guc(
         c"coldfront.pass_batch_rows",
         c"Sets about how many rows one transaction of a pass by rows moves at most.",
-        c"Each batch becomes a data file. A batch that takes long, or for which others wait, ends earlier.",
+        c"Each batch becomes a data file. A batch that takes long, or for which others wait, ends earlier. One \
+          that deletes its rows from the heap has at most 490,000.",
         &PASS_BATCH_ROWS,
         1,
         i32::MAX,
@@ -62,7 +63,8 @@ pub(super) fn init() {
     GucRegistry::define_int_guc(
         c"coldfront.first_pass_min_size",
         c"Sets the size from which the first pass over a table writes a new heap instead of deleting rows.",
-        c"It does so only if most rows are due. -1 turns that method off.",
+        c"It does so only if most rows are due. -1 turns that method off. The value in the session that calls \
+          \"tier_table()\" applies, but for a partition it is that of the archiver.",
         &FIRST_PASS_MIN_MB,
         -1,
         i32::MAX,
@@ -71,7 +73,7 @@ pub(super) fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.pass_max_lag",
-        c"Sets how much WAL a standby or the WAL archive may lack before archive passes wait for it.",
+        c"Sets how far a standby or the WAL archive may fall behind before a pass by rows waits for it.",
         c"-1 lets passes continue regardless.",
         &PASS_MAX_LAG_MB,
         -1,
@@ -81,8 +83,9 @@ pub(super) fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.mark_interval",
-        c"Sets the longest time between the marks by which clones of a server notice each other in a shared lake.",
-        c"Zero turns the detection of clones off.",
+        c"Sets how often a server leaves a mark in a shared lake, so that its clones notice it.",
+        c"After a start, the compactor also waits this long before it removes orphaned files. 0 turns the \
+          detection of clones off.",
         &MARK_INTERVAL_S,
         0,
         86_400,
@@ -91,8 +94,11 @@ pub(super) fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.lock_queue_ms",
-        c"Sets how long statements may queue behind background work that waits for a lock.",
-        c"Background work waits while longer transactions use the table without a break.",
+        c"Sets how long statements may queue behind a drain, the archiver or the compactor that waits for a \
+          lock.",
+        c"That work does not ask for the lock while a transaction stays open for longer than this limit. If such \
+          transactions use a table without a break, the limit grows to a tenth of the time for which they have \
+          delayed the work, up to ten seconds.",
         &LOCK_QUEUE_MS,
         1,
         60_000,
@@ -112,7 +118,7 @@ pub(super) fn init() {
     GucRegistry::define_int_guc(
         c"coldfront.rollup_timeout",
         c"Sets the time after which automatic maintenance cancels one batch of a rollup.",
-        c"All other maintenance waits for that batch.",
+        c"It then continues with its other work, which has waited for that batch.",
         &ROLLUP_TIMEOUT_MS,
         1,
         i32::MAX,
@@ -121,8 +127,9 @@ pub(super) fn init() {
     );
     GucRegistry::define_bool_guc(
         c"coldfront.auto_maintenance",
-        c"Refreshes rollups, and starts the archiver and the compactor when tables need them.",
-        c"A compactor that the operator runs takes precedence.",
+        c"Lets the server archive, compact and analyze tables, and refresh rollups, when they need it.",
+        c"Maintenance and analysis each take one background worker slot while they run. A compactor that you run \
+          yourself takes precedence.",
         &AUTO_MAINTENANCE,
         GucContext::Sighup,
         GucFlags::default(),
@@ -130,7 +137,7 @@ pub(super) fn init() {
     GucRegistry::define_int_guc(
         c"coldfront.maintenance_naptime",
         c"Sets the time between checks for tables that need maintenance.",
-        c"Each check visits every database.",
+        c"Each check visits every database. The metrics of maintenance are updated at the same interval.",
         &NAPTIME_S,
         1,
         86_400,

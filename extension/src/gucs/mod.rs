@@ -1,9 +1,13 @@
 //! The extension's settings. Each has a private static, a description and an accessor.
 //!
+//! The manual has these descriptions too, so run `make reference` after changing one.
+//!
 //! Settings that redirect I/O are superuser-only. Credentials never live in a setting.
 
+mod catalog_url;
 mod checks;
 pub mod dumps;
+mod engine_size;
 pub mod indexes;
 pub mod limits;
 pub mod maintenance;
@@ -23,19 +27,17 @@ use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum, pg_sy
 use crate::pg::config;
 use values::{positive, text};
 
+pub use catalog_url::catalog_url;
+pub use engine_size::{engine_memory_limit_mb, engine_memory_total_mb, engine_threads};
 pub use watermarks::*;
 
 static WAREHOUSE: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
-static LAKEKEEPER_ENDPOINT: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 const DEFAULT_SOCKET: &std::ffi::CStr = c"coldfront/engine.sock";
 static ENGINE_SOCKET: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(DEFAULT_SOCKET));
 static ENGINE_AUTOSTART: GucSetting<bool> = GucSetting::<bool>::new(true);
 static ENGINE_PATH: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ENGINE_EXTENSION_DIR: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ENGINE_METRICS_LISTEN: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
-static ENGINE_MEMORY_TOTAL_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
-static ENGINE_MEMORY_LIMIT_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
-static ENGINE_THREADS: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_SPILL_LIMIT_MB: GucSetting<i32> = GucSetting::<i32>::new(0);
 static ENGINE_CACHE_DIR: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(None);
 static ENGINE_CACHE_SIZE_MB: GucSetting<i32> =
@@ -87,11 +89,6 @@ unsafe extern "C-unwind" fn invalidate_plans(_new: bool, _extra: *mut std::ffi::
 /// Name of the warehouse in the Iceberg catalog.
 pub fn warehouse() -> String {
     text(&WAREHOUSE)
-}
-
-/// Base URI of the Iceberg REST catalog, without `/v1`.
-pub fn lakekeeper_endpoint() -> String {
-    text(&LAKEKEEPER_ENDPOINT)
 }
 
 /// Path of the engine's Unix socket; a relative path starts at the data directory.
@@ -180,21 +177,6 @@ pub fn allow_mixed_writes() -> bool {
     ALLOW_MIXED_WRITES.get()
 }
 
-/// Memory that all of the engine's instances share in MiB, or `None` for the engine's default.
-pub fn engine_memory_total_mb() -> Option<i32> {
-    positive(ENGINE_MEMORY_TOTAL_MB.get())
-}
-
-/// Memory limit of each of the engine's instances in MiB, or `None` for the engine's default.
-pub fn engine_memory_limit_mb() -> Option<i32> {
-    positive(ENGINE_MEMORY_LIMIT_MB.get())
-}
-
-/// Number of engine threads, or `None` for one per core.
-pub fn engine_threads() -> Option<i32> {
-    positive(ENGINE_THREADS.get())
-}
-
 /// Maximum size of the engine's spill directory in MiB, or `None` for the engine's default.
 pub fn engine_spill_limit_mb() -> Option<i32> {
     positive(ENGINE_SPILL_LIMIT_MB.get())
@@ -236,6 +218,8 @@ pub fn peer_alive_window() -> Duration {
 
 /// Defines all settings. Runs once, when the library is loaded.
 pub fn init() {
+    catalog_url::init();
+    engine_size::init();
     limits::init();
     maintenance::init();
     tables::init();
@@ -244,50 +228,55 @@ pub fn init() {
     watermarks::init();
     let checked = |name: &'static CStr,
                    short: &'static CStr,
+                   long: &'static CStr,
                    setting: &'static GucSetting<Option<CString>>,
                    context,
                    check: pg_sys::GucStringCheckHook| {
         // SAFETY: the hook may be called at any time.
         unsafe {
             let flags = GucFlags::SUPERUSER_ONLY;
-            GucRegistry::define_string_guc_with_hooks(name, short, c"", setting, context, flags, check, None, None);
+            GucRegistry::define_string_guc_with_hooks(name, short, long, setting, context, flags, check, None, None);
         }
     };
-    let string = |name, short, setting, context| checked(name, short, setting, context, None);
+    let string = |name, short, long, setting, context| checked(name, short, long, setting, context, None);
     string(
         c"coldfront.warehouse",
-        c"Sets the name of the warehouse in the Iceberg catalog.",
+        c"Sets where the files of Iceberg are stored.",
+        c"The value is an absolute path, a URL, or the name of a warehouse in a REST catalog. Empty selects the \
+          default warehouse, which is in the data directory.",
         &WAREHOUSE,
         GucContext::Suset,
-    );
-    checked(
-        c"coldfront.lakekeeper_endpoint",
-        c"Sets the base URI of the Iceberg REST catalog, without /v1.",
-        &LAKEKEEPER_ENDPOINT,
-        GucContext::Suset,
-        Some(checks::lakekeeper_endpoint),
     );
     string(
         c"coldfront.engine_socket",
         c"Sets the path of the engine's Unix socket, absolute or relative to the data directory.",
+        c"The directory of this path also holds the engine's journal and \"pgsql_tmp\", with the spill files, \
+          the cache and the indexes. With the default, an engine that PostgreSQL starts listens outside the data \
+          directory.",
         &ENGINE_SOCKET,
         GucContext::Postmaster,
     );
     string(
         c"coldfront.engine_path",
-        c"Sets the path of the engine's executable. By default, it is found relative to the library or to postgres.",
+        c"Sets the path of the engine's executable.",
+        c"Empty means \"../bin/coldfront-engine\" relative to the directory of \"coldfront.so\" if that exists, \
+          and otherwise the file in the directory of \"postgres\".",
         &ENGINE_PATH,
         GucContext::Postmaster,
     );
     string(
         c"coldfront.engine_extension_dir",
         c"Sets the directory that contains the engine's DuckDB extensions.",
+        c"Empty means \"../share/coldfront/duckdb\" relative to the directory of \"coldfront.so\" if that \
+          exists, and otherwise \"coldfront/duckdb\" below \"pg_config --sharedir\".",
         &ENGINE_EXTENSION_DIR,
         GucContext::Postmaster,
     );
     checked(
         c"coldfront.engine_metrics_listen",
-        c"Sets the address for the engine's /metrics and /healthz.",
+        c"Sets the address of the engine's \"/metrics\" and \"/healthz\", such as \"127.0.0.1:9190\".",
+        c"They have no authentication. Empty disables them. If the port is in use, the engine keeps trying to \
+          bind it.",
         &ENGINE_METRICS_LISTEN,
         GucContext::Sighup,
         Some(checks::engine_metrics_listen),
@@ -295,67 +284,34 @@ pub fn init() {
     GucRegistry::define_bool_guc(
         c"coldfront.engine_autostart",
         c"Starts the engine with the server and restarts it if it exits.",
-        c"",
+        c"Turning this off stops the engine, so that systemd or another supervisor can run it on the same \
+          socket.",
         &ENGINE_AUTOSTART,
         GucContext::Sighup,
         GucFlags::default(),
     );
-    let number = |name: &'static CStr,
-                  short: &'static CStr,
-                  setting: &'static GucSetting<i32>,
-                  max,
-                  flags,
-                  check: pg_sys::GucIntCheckHook| {
-        let (long, context) = (c"0 means the engine's default.", GucContext::Sighup);
-        // SAFETY: the hook may be called at any time.
-        unsafe {
-            GucRegistry::define_int_guc_with_hooks(
-                name, short, long, setting, 0, max, context, flags, check, None, None,
-            );
-        }
-    };
-    number(
-        c"coldfront.engine_memory_total_mb",
-        c"Sets the maximum memory to be used by the engine for all databases together.",
-        &ENGINE_MEMORY_TOTAL_MB,
-        i32::MAX,
-        GucFlags::UNIT_MB,
-        Some(checks::engine_memory_total_mb),
-    );
-    number(
-        c"coldfront.engine_memory_limit_mb",
-        c"Sets the maximum memory to be used by the engine for each database.",
-        &ENGINE_MEMORY_LIMIT_MB,
-        i32::MAX,
-        GucFlags::UNIT_MB,
-        Some(checks::engine_memory_limit_mb),
-    );
-    number(
-        c"coldfront.engine_threads",
-        c"Sets the number of threads that the engine uses for queries.",
-        &ENGINE_THREADS,
-        checks::THREADS_MAX,
-        GucFlags::default(),
-        None,
-    );
-    number(
+    GucRegistry::define_int_guc(
         c"coldfront.engine_spill_limit_mb",
-        c"Sets the maximum size of the engine's spill directory.",
+        c"Sets the maximum size of the engine's temporary files.",
+        c"The limit applies separately to each instance, and once more to buffered inputs and results. 0 means \
+          20 GB.",
         &ENGINE_SPILL_LIMIT_MB,
+        0,
         i32::MAX,
+        GucContext::Sighup,
         GucFlags::UNIT_MB,
-        None,
     );
     string(
         c"coldfront.engine_cache_dir",
         c"Sets the directory of the engine's disk cache.",
+        c"Empty means \"pgsql_tmp/cache\" in the directory of coldfront.engine_socket.",
         &ENGINE_CACHE_DIR,
         GucContext::Postmaster,
     );
     GucRegistry::define_int_guc(
         c"coldfront.engine_cache_size_mb",
         c"Sets the size of the engine's disk cache.",
-        c"0 disables the disk cache.",
+        c"It needs at least 16 MB, and 0 disables it.",
         &ENGINE_CACHE_SIZE_MB,
         0,
         i32::MAX,
@@ -364,8 +320,8 @@ pub fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.engine_wait_ms",
-        c"Sets the maximum time to wait for an engine that is restarting.",
-        c"",
+        c"Sets how long a statement waits for the engine to start.",
+        c"Once one statement has waited that long in vain, others fail at once until the engine is back.",
         &ENGINE_WAIT_MS,
         0,
         600_000,
@@ -375,7 +331,8 @@ pub fn init() {
     GucRegistry::define_int_guc(
         c"coldfront.recovery_window",
         c"Sets how long the files of earlier states and dropped tables are kept.",
-        c"Backups and point-in-time recovery can reach back this far.",
+        c"Backups and point-in-time recovery can reach back this far. With 0, \"DROP TABLE\" removes the files \
+          immediately.",
         &RECOVERY_WINDOW_S,
         0,
         i32::MAX,
@@ -384,41 +341,47 @@ pub fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.drain_ms",
-        c"Sets the time between drains of tables on the write path wal.",
-        c"0 disables periodic drains.",
+        c"Sets the time between drains, which move committed changes from PostgreSQL to Iceberg.",
+        c"0 disables all automatic drains, including those that coldfront.drain_rows and coldfront.drain_mb \
+          would start.",
         &DRAIN_MS,
         0,
         i32::MAX,
         GucContext::Sighup,
         GucFlags::UNIT_MS,
     );
-    for (name, short, setting, flags) in [
+    for (name, short, long, setting, flags) in [
         (
             c"coldfront.drain_rows",
-            c"Sets the number of undrained rows in a table that triggers a drain.",
+            c"Sets the number of undrained rows at which a table is drained early.",
+            c"0 disables this threshold. Updates wait for a drain, so expensive drains are made rarer: the threshold \
+          doubles if the last drain changed rows in 17 to 32 data files, triples for 33 to 48, and so on.",
             &DRAIN_ROWS,
             GucFlags::default(),
         ),
         (
             c"coldfront.drain_tables",
-            c"Sets the number of tables with few undrained rows that are drained in one interval.",
+            c"Sets how many tables with a small backlog a database drains in one interval.",
+            c"A backlog is small if it is below coldfront.drain_rows and coldfront.drain_mb, and the oldest goes \
+          first. Each drain leaves about four objects for the recovery window, so this bounds their number. 0 \
+          removes the limit.",
             &DRAIN_TABLES,
             GucFlags::default(),
         ),
         (
             c"coldfront.drain_mb",
-            c"Sets the size of undrained rows in a table that triggers a drain.",
+            c"Sets the size of the undrained rows at which a table is drained early.",
+            c"0 disables this threshold.",
             &DRAIN_MB,
             GucFlags::UNIT_MB,
         ),
     ] {
-        let long = c"0 disables this threshold.";
         GucRegistry::define_int_guc(name, short, long, setting, 0, i32::MAX, GucContext::Sighup, flags);
     }
     GucRegistry::define_int_guc(
         c"coldfront.bulk_rows",
-        c"Sets the number of rows from which a statement on the write path wal writes data files directly.",
-        c"0 sends all rows through the delta.",
+        c"Sets the number of rows from which a statement writes data files directly.",
+        c"A wide row counts once for each started kilobyte. 0 sends all rows through PostgreSQL.",
         &BULK_ROWS,
         0,
         i32::MAX,
@@ -437,15 +400,18 @@ pub fn init() {
     );
     GucRegistry::define_enum_guc(
         c"coldfront.commit_wait",
-        c"Sets whether COMMIT on the write path wal waits for its rows to reach the lake.",
-        c"With auto, only a mesh member without a synchronous standby waits.",
+        c"Sets whether COMMIT on the write path \"wal\" waits for its rows to reach the lake.",
+        c"It waits with \"lake\", and does not with \"local\". With \"auto\", only a mesh member without a \
+          synchronous standby waits.",
         &COMMIT_WAIT,
         GucContext::Userset,
         GucFlags::default(),
     );
     checked(
         c"coldfront.supervise",
-        c"Lists the programs to run with the server: engine, archiver, compactor, endpoint, separated by commas.",
+        c"Lists the programs that PostgreSQL runs, separated by commas.",
+        c"They are \"engine\", \"archiver\", \"compactor\" and \"endpoint\". The last three run their \"serve\" \
+          command.",
         &SUPERVISE,
         GucContext::Sighup,
         Some(checks::supervise),
@@ -453,20 +419,24 @@ pub fn init() {
     string(
         c"coldfront.config_file",
         c"Sets the configuration file of the supervised archiver, compactor and endpoint.",
+        c"It must contain the schedules of the archiver and the compactor.",
         &CONFIG_FILE,
         GucContext::Sighup,
     );
     checked(
         c"coldfront.local_pg_dsn",
         c"Sets the connection string of the supervised archiver and compactor.",
+        c"This is an alternative to \"dsn\" in their configuration file. The value is not logged, but prefer a \
+          password file to a password in it. The programs ignore a value that is set for a database, role or \
+          session.",
         &LOCAL_PG_DSN,
         GucContext::Suset,
         Some(checks::local_pg_dsn),
     );
     GucRegistry::define_int_guc(
         c"coldfront.node",
-        c"Sets this server's node number among the servers that share its cold tables.",
-        c"0 means that the tables are not shared.",
+        c"Sets this server's unique number in a mesh.",
+        c"With 0, the server uses \"snowflake.node\" if that is set, and otherwise has no number.",
         &NODE,
         0,
         i32::from(Node::MAX),
@@ -476,13 +446,14 @@ pub fn init() {
     string(
         c"coldfront.loopback_dsn",
         c"Sets the connection string for a superuser connection to this database over a Unix socket.",
+        c"A mesh requires it. The value is not logged.",
         &LOOPBACK_DSN,
         GucContext::Suset,
     );
     GucRegistry::define_int_guc(
         c"coldfront.peer_alive_window_ms",
-        c"Sets the time without a heartbeat after which writers stop waiting for another server.",
-        c"",
+        c"Sets how long writers in a mesh wait for a peer that does not respond.",
+        c"It also limits the wait for a peer in the mesh functions.",
         &PEER_ALIVE_WINDOW_MS,
         2_000,
         3_600_000,
@@ -494,7 +465,8 @@ pub fn init() {
         GucRegistry::define_bool_guc_with_hooks(
             c"coldfront.allow_mixed_writes",
             c"Allows one UPDATE or DELETE to change both hot and cold rows of a tiered table.",
-            c"If off, a statement is rejected unless it is known to affect only one tier.",
+            c"If this is off, a statement is rejected unless it provably affects only one tier. That is checked for \
+          each execution, with its own parameters.",
             &ALLOW_MIXED_WRITES,
             GucContext::Userset,
             GucFlags::default(),
@@ -504,8 +476,8 @@ pub fn init() {
         );
         GucRegistry::define_bool_guc_with_hooks(
             c"coldfront.whole_queries",
-            c"Enables pushdown of whole queries on cold tables.",
-            c"If off, the engine scans each table separately and PostgreSQL runs the rest of the query.",
+            c"Lets the engine run whole queries, including their joins.",
+            c"If this is off, only scans of single tables are pushed down.",
             &WHOLE_QUERIES,
             GucContext::Userset,
             GucFlags::default(),
@@ -518,7 +490,8 @@ pub fn init() {
     GucRegistry::define_string_guc(
         c"coldfront.iceberg_async_parquet",
         c"Makes INSERT and COPY upload their files before they take the table's write lock.",
-        c"",
+        c"Several loads can then run at once on the write path \"lake\". Such a statement does not see the rows \
+          of the writers that it then waits for.",
         &ICEBERG_ASYNC_PARQUET,
         GucContext::Userset,
         GucFlags::default(),

@@ -53,7 +53,8 @@ pub(super) fn init() {
     GucRegistry::define_enum_guc(
         c"coldfront.partitioned_write_path",
         c"Sets the write path that a table gets when it is tiered by partitions.",
-        c"With lake, one transaction at a time can change cold rows, and other engines see its changes at COMMIT.",
+        c"With \"lake\", one transaction at a time can change cold rows, and other engines see its changes at \
+          COMMIT. In a mesh, the path is always \"lake\".",
         &PARTITIONED_WRITE_PATH,
         GucContext::Userset,
         GucFlags::default(),
@@ -61,15 +62,16 @@ pub(super) fn init() {
     GucRegistry::define_bool_guc(
         c"coldfront.real_tables",
         c"Makes USING iceberg create a table instead of a view.",
-        c"Such a table can have keys, triggers and row security.",
+        c"Such a table can have keys, triggers and row security. The setting also controls whether an upgrade \
+          converts views to tables.",
         &REAL_TABLES,
         GucContext::Userset,
         GucFlags::default(),
     );
     GucRegistry::define_bool_guc(
         c"coldfront.unchecked_keys",
-        c"Allows primary keys and unique constraints in CREATE TABLE ... USING iceberg.",
-        c"Uniqueness is not enforced.",
+        c"Makes new primary keys and unique constraints of Iceberg tables unchecked.",
+        c"Such keys are not enforced, so the table accepts duplicates.",
         &UNCHECKED_KEYS,
         GucContext::Userset,
         GucFlags::default(),

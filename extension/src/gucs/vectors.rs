@@ -25,8 +25,8 @@ pub(super) fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.vector_nprobe",
-        c"Sets the number of clusters that a vector search reads.",
-        c"Zero selects the value in coldfront.vector_config.",
+        c"Sets the smallest number of clusters that a vector search reads.",
+        c"0 selects the column's \"nprobe\" in coldfront.vector_config.",
         &NPROBE,
         0,
         i32::MAX,

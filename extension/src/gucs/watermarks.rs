@@ -68,8 +68,8 @@ pub(super) fn init() {
     unsafe {
         GucRegistry::define_string_guc_with_hooks(
             c"coldfront.min_watermark",
-            c"Sets the watermark of a commit that reads must see.",
-            c"Use coldfront.last_watermark() to obtain a watermark. Separate several by commas.",
+            c"Makes statements see at least the commit that a token identifies.",
+            c"coldfront.last_watermark() returns such a token. Separate several by commas.",
             &MIN_WATERMARK,
             GucContext::Userset,
             GucFlags::default(),
@@ -80,7 +80,7 @@ pub(super) fn init() {
     }
     GucRegistry::define_int_guc(
         c"coldfront.watermark_timeout_ms",
-        c"Sets the maximum time to wait for coldfront.min_watermark to be reached.",
+        c"Sets how long a statement waits for coldfront.min_watermark or for a table watermark.",
         c"",
         &WATERMARK_TIMEOUT_MS,
         0,
@@ -90,8 +90,8 @@ pub(super) fn init() {
     );
     GucRegistry::define_int_guc(
         c"coldfront.head_refresh_ms",
-        c"Sets the maximum time before reads see commits made by other programs.",
-        c"0 queries the catalog for every read.",
+        c"Sets how long the engine may cache a table's current snapshot.",
+        c"Reads can miss the commits of other programs for that long. 0 asks the catalog for every read.",
         &HEAD_REFRESH_MS,
         0,
         600_000,
@@ -100,8 +100,8 @@ pub(super) fn init() {
     );
     GucRegistry::define_enum_guc(
         c"coldfront.topology",
-        c"Sets whether other servers or programs write this server's cold tables.",
-        c"With single-node, reads do not ask the catalog for their commits.",
+        c"Sets whether other servers or programs write to this server's tables in the lake.",
+        c"With \"single-node\", reads do not ask the catalog for their commits.",
         &TOPOLOGY,
         GucContext::Sighup,
         GucFlags::default(),

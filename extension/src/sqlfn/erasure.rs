@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::{
     catalog::{embedded::log, extension_version},
     error::{Error, OrRaise, Result},
-    pg::{catalog, node, privilege},
+    pg::{catalog, privilege},
     txn,
     worker::on_request,
 };
@@ -39,23 +39,11 @@ fn erase_deleted_rows(
     super::tier_changes::require_ownership(table);
     let name = catalog::qualified_name(table);
     txn::refuse_read_only(&name);
-    // SAFETY: the context of a procedure's call is null or a node, whose tag is checked before the cast.
-    let may_commit = unsafe {
-        node::cast::<pg_sys::CallContext>((*call).context).is_some_and(|it| !(*it).atomic)
-            && !pg_sys::IsSubTransaction()
-    };
-    if !may_commit {
-        let message =
-            format!("coldfront: cannot erase the deleted rows of {name} inside a transaction block or a function");
-        Error::refused(sqlstate::ACTIVE_SQL_TRANSACTION, message, "Commit first, and send the CALL by itself.").raise();
-    }
     let flags = [(dry_run, "--dry-run"), (no_other_writers, "--no-other-writers")];
     let flags = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag));
-    // SAFETY: the connection is closed below, or by the abort that follows an error.
-    unsafe { pg_sys::SPI_connect_ext(pg_sys::SPI_OPT_NONATOMIC as i32) };
-    erase(table, &name, max_wait, flags).or_raise();
-    // SAFETY: this closes the connection from above.
-    unsafe { pg_sys::SPI_finish() };
+    let action = format!("erase the deleted rows of {name}");
+    // SAFETY: PostgreSQL has made the call.
+    unsafe { on_request::with_commits(call, &action, || erase(table, &name, max_wait, flags)) };
 }
 
 fn erase<'a>(table: pg_sys::Oid, name: &str, max_wait: Interval, flags: impl Iterator<Item = &'a str>) -> Result<()> {
@@ -66,7 +54,7 @@ fn erase<'a>(table: pg_sys::Oid, name: &str, max_wait: Interval, flags: impl Ite
     let fixed = format!("--lock-wait-s {wait_s} --reader-wait-s {wait_s} erase --json --table {}", table.to_u32());
     let mut arguments: Vec<_> = fixed.split(' ').map(str::to_owned).collect();
     arguments.extend(flags.map(str::to_owned));
-    let (status, output) = on_request::compactor(&arguments, Duration::from_secs(wait_s))?;
+    let (status, output) = on_request::program("compactor", &arguments, Duration::from_secs(wait_s))?;
     let report: Report = serde_json::from_str(&output).map_err(|_| {
         let message =
             format!("coldfront: the erasure of {name} is incomplete, because the compactor ended with {status}");

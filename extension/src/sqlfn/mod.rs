@@ -1,5 +1,6 @@
 //! Implementations of SQL functions. The SQL files declare them and document them for users.
 
+mod archive_now;
 mod check;
 mod delta;
 mod describe;

@@ -1,6 +1,7 @@
-//! Runs the compactor for a procedure that a user has called. It logs in as for [automatic maintenance](super::program).
+//! Runs the archiver or the compactor for a procedure that a user has called. It logs in as for
+//! [automatic maintenance](super::program).
 //!
-//! The compactor waits for older transactions, so the procedure keeps none open while it waits in turn.
+//! The program waits for older transactions, so the procedure keeps none open while it waits in turn.
 
 use std::{
     io::{self, Seek},
@@ -16,11 +17,10 @@ use super::{
     program::{self, EXIT_UNREACHABLE, ROLE, RoleLock},
 };
 use crate::{
-    error::{Error, Result},
-    pg::{auth, interrupts, privilege, xact},
+    error::{Error, OrRaise, Result},
+    pg::{auth, interrupts, node, privilege, xact},
 };
 
-const NAME: &str = "compactor";
 const POLL_MS: i64 = 50;
 
 /// Kills the program if an error ends the wait. It is safe against a crash at any point.
@@ -33,11 +33,32 @@ impl Drop for Running {
     }
 }
 
-/// Returns the exit status and the standard output. The caller has connected to SPI in a way that allows commits.
-pub fn compactor(arguments: &[String], max_wait: Duration) -> Result<(ExitStatus, String)> {
+/// Runs the work of a procedure so that it can commit, or raises an error that names the `action` if it cannot.
+///
+/// # Safety
+/// `call` is the current call of that procedure.
+pub unsafe fn with_commits(call: pg_sys::FunctionCallInfo, action: &str, work: impl FnOnce() -> Result<()>) {
+    // SAFETY: the context of a procedure's call is null or a node, whose tag is checked before the cast.
+    let may_commit = unsafe {
+        node::cast::<pg_sys::CallContext>((*call).context).is_some_and(|it| !(*it).atomic)
+            && !pg_sys::IsSubTransaction()
+    };
+    if !may_commit {
+        let message = format!("coldfront: cannot {action} inside a transaction block or a function");
+        Error::refused(sqlstate::ACTIVE_SQL_TRANSACTION, message, "Commit first, and send the CALL by itself.").raise();
+    }
+    // SAFETY: the connection is closed below, or by the abort that follows an error.
+    unsafe { pg_sys::SPI_connect_ext(pg_sys::SPI_OPT_NONATOMIC as i32) };
+    work().or_raise();
+    // SAFETY: this closes the connection from above.
+    unsafe { pg_sys::SPI_finish() };
+}
+
+/// Runs `coldfront-<name>` within [`with_commits`], and returns its exit status and its standard output.
+pub fn program(name: &str, arguments: &[String], max_wait: Duration) -> Result<(ExitStatus, String)> {
     let mut unreachable = None;
     for [database, host, role] in as_superuser(program::logins)? {
-        let mut command = commands::own(NAME, &database, &host, &role);
+        let mut command = commands::own(name, &database, &host, &role);
         command.args(arguments);
         let ended = match role == ROLE {
             true => run_with_password(&mut command, max_wait)?,
@@ -49,7 +70,7 @@ pub fn compactor(arguments: &[String], max_wait: Duration) -> Result<(ExitStatus
         unreachable = Some(ended);
     }
     let no_login =
-        || Error::value(sqlstate::INVALID_AUTHORIZATION, format!("coldfront: {}", program::login_failure(NAME)));
+        || Error::value(sqlstate::INVALID_AUTHORIZATION, format!("coldfront: {}", program::login_failure(name)));
     unreachable.ok_or_else(no_login)
 }
 
@@ -75,7 +96,11 @@ fn run_with_password(command: &mut Command, max_wait: Duration) -> Result<(ExitS
             None if began.elapsed() < max_wait => pause()?,
             None => {
                 let message = format!("coldfront: another program of the server is logged in as {ROLE}");
-                return Err(Error::refused("55P03", message, "Repeat the call later, or with a longer max_wait."));
+                return Err(Error::refused(
+                    "55P03",
+                    message,
+                    "Repeat the call later, or raise its max_wait if it has one.",
+                ));
             }
         }
     };
@@ -87,8 +112,8 @@ fn run_with_password(command: &mut Command, max_wait: Duration) -> Result<(ExitS
 }
 
 fn run(command: &mut Command) -> Result<(ExitStatus, String)> {
-    let failed =
-        |error| Error::value(sqlstate::SYSTEM_ERROR, format!("coldfront: could not run coldfront-{NAME}: {error}"));
+    let path = command.get_program().display().to_string();
+    let failed = |error| Error::value(sqlstate::SYSTEM_ERROR, format!("coldfront: could not run {path}: {error}"));
     let mut output = metrics::capture(command).ok_or_else(io::Error::last_os_error).map_err(failed)?;
     let mut running = Running(children::spawn(command).map_err(failed)?);
     loop {
@@ -97,6 +122,14 @@ fn run(command: &mut Command) -> Result<(ExitStatus, String)> {
         }
         pause()?;
     }
+}
+
+pub fn sleep(time: Duration) -> Result<()> {
+    let began = Instant::now();
+    while began.elapsed() < time {
+        pause()?;
+    }
+    Ok(())
 }
 
 /// Returns a cancel request as an error instead of raising it, so that the role can still be locked again.

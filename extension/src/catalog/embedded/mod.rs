@@ -22,8 +22,7 @@ pub use publish::{create_namespace, is_publishing, publish};
 /// Whether the settings select the embedded lake.
 pub fn is_used() -> bool {
     let warehouse = gucs::warehouse();
-    gucs::lakekeeper_endpoint().is_empty()
-        && (warehouse.is_empty() || warehouse.starts_with('/') || warehouse.contains("://"))
+    gucs::catalog_url().is_empty() && (warehouse.is_empty() || warehouse.starts_with('/') || warehouse.contains("://"))
 }
 
 /// Returns the directory or object store URL that holds the tables' files.

@@ -1,4 +1,10 @@
 //! `CREATE TABLE … () WITH (definition_from = 'path')` takes the columns from files, and `load_from` also loads them.
+//!
+//! `make reference` copies this list to the manual:
+//!
+//! * `definition_from`: Gives the table the columns of the files at this path or URL.
+//! * `load_from`: Gives the table the columns of those files, and also loads their rows.
+//! * `format`, `header`, `delimiter`, `quote`, `escape`, `null`, `encoding`: Describe the files, as in `COPY`.
 
 use std::ffi::{c_char, c_int, c_long};
 
