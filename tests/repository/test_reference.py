@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import re
-import subprocess
 import sys
 
 import pytest
-from stack import PG_HOME, REPO
+from stack import REPO
 
 sys.path.insert(0, str(REPO / "ops/dev"))
 
@@ -38,16 +37,12 @@ def undocumented(names: set[str], page: str) -> list[str]:
     return sorted(names - set(re.findall(r"[\w.-]+", code)))
 
 
-def test_settings(db):
-    names = {name for (name,) in db.execute(r"SELECT name FROM pg_settings WHERE name ~ '^(coldfront|duckdb)\.'")}
-    assert "coldfront.warehouse" in names
-    assert undocumented(names, "settings.md") == []
-
-
-def test_functions(db):
-    names = {name for (name,) in db.execute("SELECT proname FROM pg_proc WHERE pronamespace = 'coldfront'::regnamespace AND proname !~ '^_'")}
-    assert "drain" in names
-    assert undocumented(names, "functions.md") == []
+@pytest.mark.parametrize(("routine", "first"), [("tier_table", 2), ("erase_deleted_rows", 2), ("advise", 3)])
+def test_each_argument_is_explained(db, routine, first):
+    """PostgreSQL has no comments on arguments and result columns, so these tables are not generated."""
+    section = (REPO / "docs/reference/functions.md").read_text().partition(f"### {routine}\n")[2].partition("\n#")[0]
+    (names,) = db.execute("SELECT proargnames[%s:] FROM pg_proc WHERE oid = %s::regproc", [first, f"coldfront.{routine}"]).fetchone()
+    assert re.findall(r"^\| `(\w+)", section, re.MULTILINE) == names
 
 
 def test_metrics():
@@ -56,15 +51,3 @@ def test_metrics():
     names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|endpoint|engine|gateway|rollup)_\w+)"', source))
     assert "coldfront_engine_sessions" in names
     assert undocumented(names, "metrics.md") == []
-
-
-@pytest.mark.parametrize("program", ["archiver", "compactor", "endpoint", "engine"])
-def test_commands_and_options(program):
-    def usage(*command: str) -> str:
-        return subprocess.check_output([PG_HOME / f"bin/coldfront-{program}", *command, "--help"], text=True)
-
-    listing = usage().partition("Commands:\n")[2].partition("\n\n")[0]
-    commands = set(re.findall(r"^  (\S+)", listing, re.MULTILINE)) - {"help"}
-    options = set(re.findall(r"--[a-z][a-z-]+", usage() + "".join(usage(command) for command in commands)))
-    assert "--config" in options
-    assert undocumented(commands | options, "cli.md") == []

@@ -2,9 +2,16 @@
 
 from collections.abc import Callable
 
+from . import features, functions, programs, settings, table_options, views
 from .product import Product
 
 ALL: list[Callable[[Product], dict[str, str]]] = [
+    settings.blocks,
+    functions.blocks,
+    views.blocks,
+    table_options.blocks,
+    programs.blocks,
+    features.blocks,
 ]
 
 
