@@ -1,4 +1,4 @@
-"""The reference lists every setting, public function, metric and command-line option."""
+"""The reference is what `make reference` generates from the installed product."""
 
 from __future__ import annotations
 

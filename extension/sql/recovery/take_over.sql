@@ -281,13 +281,13 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION coldfront.take_over(text, text, text) IS
-    'Makes this database the owner of a table''s files, when a copy or a restored backup replaces the original. It '
-    'also recovers the cold rows of a lost mesh member';
+    'Takes over a table, and keeps the rows of the "database" or of the "lake" if they differ';
 
 CREATE OR REPLACE FUNCTION coldfront.take_over(p_schema text, p_table text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS 'SELECT coldfront.take_over(p_schema, p_table, NULL)';
 COMMENT ON FUNCTION coldfront.take_over(text, text) IS
-    'Takes over a table, and keeps the rows of the "database" or of the "lake" if they differ';
+    'Makes this database the owner of a table''s files, when a copy or a restored backup replaces the original. It '
+    'also recovers the cold rows of a lost mesh member';
 
 CREATE OR REPLACE FUNCTION coldfront.take_over() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

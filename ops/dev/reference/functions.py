@@ -14,7 +14,9 @@ QUERY = """
 SELECT proname AS name, pg_get_function_arguments(oid) AS arguments, pg_get_function_result(oid) AS result, obj_description(oid, 'pg_proc') AS description,
        ARRAY(SELECT name || ' ' || type::regtype FROM unnest(proargnames, proallargtypes, proargmodes) AS a (name, type, mode)
               WHERE mode IN ('o', 't')) AS columns
-  FROM pg_proc WHERE pronamespace = 'coldfront'::regnamespace ORDER BY oid
+  FROM pg_proc WHERE pronamespace = 'coldfront'::regnamespace
+ -- The main form of a routine comes first: it has a comment, and few arguments, but at least one.
+ ORDER BY obj_description(oid, 'pg_proc') IS NULL, pronargs = 0, pronargs, oid
 """
 # The domain overload_text only steers PostgreSQL's choice between two forms. A caller passes text.
 SHORTER = {
