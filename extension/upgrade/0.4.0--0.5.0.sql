@@ -75,3 +75,7 @@ BEGIN
     END IF;
 END
 $$;
+
+-- The checks of which database owns an Iceberg table have new names, because they do not concern foreign tables.
+DROP FUNCTION IF EXISTS coldfront._refuse_foreign, coldfront._refuse_foreign_token, coldfront._is_foreign,
+                        coldfront._raise_foreign;

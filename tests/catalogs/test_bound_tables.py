@@ -87,7 +87,7 @@ STATEMENTS = [
 ]
 
 
-def test_another_warehouse(env, other, filled: psycopg.Connection, schema: str) -> None:
+def test_statements_refuse_the_table_of_another_warehouse(env, other, filled: psycopg.Connection, schema: str) -> None:
     theirs = twin(env, other, schema, "t")
     assert filled.execute("SELECT count(*) FROM t").fetchone() == (10,)
     filled.execute(ELSEWHERE)
@@ -138,7 +138,7 @@ def test_the_embedded_lake_and_back(env, schema: str, db: psycopg.Connection) ->
     assert db.execute(count).fetchone() == (2,)
 
 
-def test_drains(env, other, filled: psycopg.Connection, schema: str) -> None:
+def test_a_drain_does_not_write_to_another_warehouse(env, other, filled: psycopg.Connection, schema: str) -> None:
     theirs = twin(env, other, schema, "t")
     filled.execute("SELECT coldfront.set_write_path(%s, 't', 'wal')", [schema])
     filled.execute(ELSEWHERE)
@@ -154,7 +154,7 @@ def test_drains(env, other, filled: psycopg.Connection, schema: str) -> None:
     assert states(theirs) == 1
 
 
-def test_the_programs(stack: Stack, env, other, filled: psycopg.Connection, schema: str, tmp_path) -> None:
+def test_the_programs_refuse_the_table_of_another_warehouse(stack: Stack, env, other, filled: psycopg.Connection, schema: str, tmp_path) -> None:
     elsewhere = f"-c%20coldfront.warehouse%3D{OTHER}"
     theirs = twin(env, other, schema, "t")
     for task in ("compact", "expire", "orphans", "metadata", "rewrite-manifests"):

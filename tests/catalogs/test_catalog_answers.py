@@ -98,7 +98,7 @@ def test_the_size_of_a_commit_does_not_depend_on_its_statements(t: Case) -> None
     t.assert_like_twin()
 
 
-def test_nor_does_it_depend_on_its_new_columns(t: Case) -> None:
+def test_a_commit_stays_small_with_many_new_columns(t: Case) -> None:
     t.proxy.rules.body_max_bytes = 8000
     t.both(loop(33, "EXECUTE format('ALTER TABLE {0} ADD c%s int; INSERT INTO {0} (id, c%1$s) VALUES (%1$s, 7)', i)"))
     assert not t.warnings
@@ -114,7 +114,7 @@ def test_nor_does_it_depend_on_its_new_columns(t: Case) -> None:
     ],
     ids=["renamed", "dropped", "replaced"],
 )
-def test_nor_on_definitions_that_it_replaces(t: Case, statements: str) -> None:
+def test_a_commit_stays_small_with_many_replaced_definitions(t: Case, statements: str) -> None:
     t.proxy.rules.body_max_bytes = 3500
     t.both(loop(9, statements))
     assert not t.warnings
@@ -254,7 +254,7 @@ def test_a_refusal_of_a_commit_that_was_applied(t: Case) -> None:
     assert t.ids() == [-1] * len(ANSWERS) + [0]
 
 
-def test_maintenance_mode(t: Case) -> None:
+def test_a_joint_commit_is_published_after_maintenance_mode(t: Case) -> None:
     t.proxy.rules.in_maintenance = True
     assert "maintenance mode" in str(fails(t.db, t.insert, "58030"))
     t.both("INSERT INTO {0} VALUES (1, 1)")

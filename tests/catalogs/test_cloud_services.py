@@ -177,7 +177,7 @@ def test_vended_credentials_expire_while_a_table_is_created(lake: Lake, cloud: C
 
 
 @pytest.mark.parametrize("provider, root", [("aws", "s3://lake"), ("gcp", "gs://lake")])
-def test_machine_identity(lake: Lake, cloud: Cloud, provider: str, root: str) -> None:
+def test_a_machine_identity_gives_access_to_the_store(lake: Lake, cloud: Cloud, provider: str, root: str) -> None:
     location = lake.embedded(root)
     lake.call("set_storage_secret_identity", provider, REGION, None, cloud.store.url)
     cloud.has_identity = False
@@ -205,7 +205,7 @@ def test_the_environment_is_used_only_on_request(lake: Lake, cloud: Cloud, token
 
 
 @pytest.mark.parametrize("service", [Glue, S3Tables])
-def test_aws_catalogs(lake: Lake, cloud: Cloud, service: type) -> None:
+def test_aws_catalogs_accept_signed_requests(lake: Lake, cloud: Cloud, service: type) -> None:
     catalog, db = lake.attach(service(cloud)), lake.db
     lake.call("set_storage_secret_identity", "aws", REGION, None, cloud.store.url)
     lake.call("set_catalog_secret_aws", KEY, "wrong")
@@ -244,7 +244,7 @@ def test_aws_catalogs(lake: Lake, cloud: Cloud, service: type) -> None:
     assert list(catalog.tables) == [("public", "p")]
 
 
-def test_polaris(lake: Lake, cloud: Cloud) -> None:
+def test_polaris_works_with_a_realm_and_a_scope(lake: Lake, cloud: Cloud) -> None:
     catalog = lake.attach(Polaris(cloud))
     lake.call("set_storage_secret_vended")
     lake.call("set_catalog_properties", {"header.Polaris-Realm": "realm"})
@@ -259,7 +259,7 @@ def test_polaris(lake: Lake, cloud: Cloud) -> None:
     assert not catalog.tables
 
 
-def test_biglake(lake: Lake, cloud: Cloud) -> None:
+def test_biglake_works_with_a_quota_project(lake: Lake, cloud: Cloud) -> None:
     lake.attach(BigLake(cloud))
     lake.call("set_storage_secret_vended", "gcs")
     lake.call("set_catalog_secret_identity", "gcp")
@@ -341,7 +341,7 @@ def test_invalid_settings_are_refused_and_valid_ones_stay_private(lake: Lake) ->
 
 
 @pytest.mark.parametrize("kind", ["identity", "vended"])
-def test_azure_tokens(lake: Lake, cloud: Cloud, request: pytest.FixtureRequest, token_file: str, kind: str) -> None:
+def test_azure_tokens_give_access_to_the_store(lake: Lake, cloud: Cloud, request: pytest.FixtureRequest, token_file: str, kind: str) -> None:
     azurite, host = request.getfixturevalue("azure"), f"{ACCOUNT}.dfs.core.windows.net"
     endpoint = f"{lake.stack.enter_context(cloud.azure_store(azurite.port, ACCOUNT, AZURE_KEY)).url}/{ACCOUNT}"
     location = lake.embedded(f"abfss://{azurite.container}@{host}")

@@ -23,7 +23,7 @@ def db(own_stack):
 
 
 @pytest.mark.parametrize("pattern", [pytest.param("ddl-columns.sql", id="columns"), pytest.param("*.sql", id="all")])
-def test_twin_scripts(own_stack, pattern):
+def test_twin_scripts_pass_without_the_iceberg_extension(own_stack, pattern):
     command = [sys.executable, REPO / "tests/twin/run.py", *sorted((REPO / "tests/twin").glob(pattern))]
     done = subprocess.run(command, env={**os.environ, "TWIN_DSN": "", **own_stack.environment()}, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

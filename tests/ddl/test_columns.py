@@ -68,7 +68,7 @@ def test_columns_that_were_renamed_in_the_view_alone(db, env, schema, table):
     fails(db, "INSERT INTO t (n) VALUES (0)", "23514")
 
 
-def test_who_may(db, schema, table):
+def test_alter_and_truncate_require_their_privileges(db, schema, table):
     db.execute(f"CREATE ROLE changes; CREATE ROLE empties; GRANT USAGE ON SCHEMA {schema} TO changes, empties; GRANT SELECT, TRUNCATE ON t TO empties")
     try:
         db.execute("SET ROLE empties")
@@ -181,7 +181,7 @@ def test_a_foreign_key_is_refused_as_at_creation(db, table):
     db.execute("ALTER TABLE t ADD IF NOT EXISTS id bigint REFERENCES parent")
 
 
-def test_drop_cascade(db, schema, table):
+def test_drop_cascade_drops_and_reports_what_it_does_on_a_heap(db, schema, table):
     """Takes along, and says, what it does for a heap."""
     said: list[str] = []
     db.execute("SET client_min_messages = notice")

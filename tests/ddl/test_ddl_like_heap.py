@@ -291,11 +291,11 @@ def side(bare):
 
 
 @pytest.mark.parametrize(("name", "path"), [*itertools.product(ROW_SCRIPTS, ["wal", "lake"]), *itertools.product(SCRIPTS, ["wal"])])
-def test_decoupled(bare, name, path):
+def test_decoupled_tables_match_a_heap(bare, name, path):
     compare(bare, (ROW_SCRIPTS | SCRIPTS)[name], path)
 
 
-def test_tiered(bare, tmp_path):
+def test_tiered_tables_match_a_heap(bare, tmp_path):
     compare(bare, TIERED, "lake", Archiver(bare, tmp_path))
 
 

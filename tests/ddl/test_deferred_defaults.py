@@ -206,7 +206,7 @@ def test_adoption_keeps_the_default_protected(t: Twins) -> None:
 
 
 @pytest.mark.parametrize("drop", ["DROP TABLE t", "SELECT coldfront.drop_iceberg_table(current_schema, 't', false)"], ids=["expiring", "kept"])
-def test_a_dropped_table(t: Twins, drop: str) -> None:
+def test_a_dropped_table_keeps_its_defaults_in_the_lake(t: Twins, drop: str) -> None:
     t.create()
     t.alter("ADD n int DEFAULT 5")
     t.db.execute(drop)
@@ -267,7 +267,7 @@ def test_the_rows_are_updated_where_the_default_cannot_wait(t: Twins) -> None:
 
 
 @pytest.mark.parametrize("method", ["rows", "partitions"])
-def test_tiered_tables(t: Twins, method: str) -> None:
+def test_tiered_tables_defer_their_defaults(t: Twins, method: str) -> None:
     is_partitioned = method == "partitions"
     t.db.execute(f"CREATE TABLE h (id int, ts date NOT NULL); CREATE TABLE t (LIKE h) {'PARTITION BY RANGE (ts)' * is_partitioned}")
     for name, first, end in [("old", "2020-01-01", "2021-01-01"), ("new", "2021-01-01", "2100-01-01")] * is_partitioned:

@@ -25,7 +25,7 @@ def kind(stack, request):
     return (request.param, *TYPES[request.param])
 
 
-def test_decoupled_relations_hold_them(db, schema, kind):
+def test_decoupled_tables_store_extension_types(db, schema, kind):
     _, declared, values = kind
     db.execute(f"CREATE TABLE heap (id bigint, v {declared})")
     for number, value in enumerate(values):
@@ -40,7 +40,7 @@ def test_decoupled_relations_hold_them(db, schema, kind):
     )
 
 
-def test_tiered_relations_hold_them(db, schema, kind, archiver):
+def test_tiered_tables_store_extension_types(db, schema, kind, archiver):
     extension, declared, values = kind
     name = make(db, schema, "events", [-3, 0], f"{COLUMNS}, x {declared}", rows=len(values))
     for number, value in enumerate(values, 1):

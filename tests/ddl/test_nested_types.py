@@ -187,7 +187,7 @@ def test_adopting_a_list_as_an_array(stack, db, is_required):
     db.execute(f"SELECT coldfront.release_iceberg_table('nested', '{name}')")
 
 
-def test_a_tiered_table(stack, db, archiver):
+def test_a_tiered_table_stores_nested_values(stack, db, archiver):
     db.execute("RESET DateStyle")
     source = "SELECT make_date(year, 6, 1), given.* FROM given, generate_series(2020, 2023) AS year"
     tier_by_years(db, archiver, "nested.tiered", f"day date NOT NULL, {DEFINITION}", "day", source, range(2020, 2024), "2022-01-01")

@@ -86,7 +86,7 @@ def test_rows_stay_cold(t: Twins, form: str) -> None:
 
 
 @pytest.mark.parametrize("form", ["wal", "rows", "partitions"])
-def test_constraints(t: Twins, form: str) -> None:
+def test_a_rewrite_validates_constraints(t: Twins, form: str) -> None:
     create(t, form)
     t.db.execute("""SET ROLE shop; CREATE DOMAIN short AS text CHECK (VALUE <> '77');
                     CREATE TABLE parent (n numeric PRIMARY KEY); INSERT INTO parent SELECT generate_series(-1, 600); RESET ROLE""")
@@ -106,7 +106,7 @@ def test_constraints(t: Twins, form: str) -> None:
 
 
 @pytest.mark.parametrize("form", ["wal", "rows", "partitions"])
-def test_only_the_lake(t: Twins, form: str) -> None:
+def test_some_changes_rewrite_only_the_cold_rows(t: Twins, form: str) -> None:
     """PostgreSQL keeps the storage of the hot rows for these changes, as it does for a heap table."""
     create(t, form)
     t.db.execute("SET TimeZone = 'UTC'")
@@ -188,7 +188,7 @@ def test_values_beyond_the_lake(t: Twins, form: str) -> None:
     lake_agrees(t, "id, ts")
 
 
-def test_a_large_table(t: Twins) -> None:
+def test_an_interrupted_rewrite_of_a_large_table_fails(t: Twins) -> None:
     """It takes many batches. A rewrite is held at its last row, while something happens that it must not survive."""
     rows = 60_000
     create(t, "wal", rows)

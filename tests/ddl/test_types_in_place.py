@@ -23,7 +23,7 @@ def rejected(t: Twins, sql: str, state: str) -> None:
     t.agree()
 
 
-def test_collations(t: Twins) -> None:
+def test_a_new_collation_applies_to_cold_rows(t: Twins) -> None:
     t.create()
     t.db.execute("""CREATE COLLATION words (provider = icu, locale = 'en-US');
                     CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false)""")
@@ -41,7 +41,7 @@ def test_collations(t: Twins) -> None:
     rejected(t, "INSERT INTO {0} VALUES (12, 'V2')", "23505")
 
 
-def test_domains(t: Twins) -> None:
+def test_a_change_to_a_domain_validates_cold_rows(t: Twins) -> None:
     t.create()
     t.db.execute("""CREATE DOMAIN small AS int CHECK (VALUE < 9); CREATE DOMAIN inner_small AS small; CREATE DOMAIN big AS bigint CHECK (VALUE > 0);
                     CREATE DOMAIN required AS text NOT NULL; CREATE DOMAIN short AS varchar(1); CREATE DOMAIN label AS text COLLATE "C";

@@ -51,7 +51,7 @@ def test_loaders_at_repeatable_read(own_stack, db):
     check(own_stack, db, 24000, 24000, 0)
 
 
-def test_prepare_transaction(own_stack, db):
+def test_prepare_transaction_moves_staged_rows_to_the_delta(own_stack, db):
     db.execute(LOAD)
     db.execute(f"BEGIN; DELETE FROM t; {LOAD}; UPDATE t SET n = 2 WHERE id = 1; {LOAD}; PREPARE TRANSACTION 'load'")
     nothing_staged(own_stack)

@@ -330,7 +330,7 @@ def test_a_join_fetches_only_rows_with_matching_keys(db, path):
     same(db)
 
 
-def test_tiered_table(bare, db, tmp_path):
+def test_large_statements_on_a_tiered_table_bypass_the_delta(bare, db, tmp_path):
     name, archiver = make(db, "public", "events", [-4, -3, -2, -1, 0], rows=500), Archiver(bare, tmp_path)
     db.execute(f"CREATE TABLE twin AS TABLE {name}")
     archiver.call("register", "--table", name, "--hot-period", "1 month", "--premake", "1")

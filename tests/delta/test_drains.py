@@ -75,7 +75,7 @@ def status(db: psycopg.Connection, table: str) -> tuple:
 
 
 @pytest.mark.parametrize(("name", "limit", "width"), [("coldfront.drain_rows", "50", 1), ("coldfront.drain_mb", "1MB", 30_000)])
-def test_much_is_drained_at_once(own_stack, db, t, setting, name, limit, width):
+def test_a_large_delta_is_drained_without_delay(own_stack, db, t, setting, name, limit, width):
     db.execute(f"INSERT INTO {t} SELECT g, 'x' FROM generate_series(1, 10) AS g")
     rows, size, is_dated, holders, drains, _ = status(db, t)
     assert (rows, is_dated, holders, drains) == (10, True, None, 0) and 10 * 30 < size < 10 * 200
@@ -266,7 +266,7 @@ def test_writers_who_leave_no_gap(own_stack, db, t, setting):
             writer.join()
 
 
-def test_metrics(own_stack, db, t, setting):
+def test_metrics_report_undrained_rows_and_drains(own_stack, db, t, setting):
     """What waits, who holds that up, and in the end the drain; and nothing any more of a relation that is gone."""
 
     def shown() -> dict[str, float]:

@@ -129,7 +129,7 @@ def maintain(archiver: Archiver, compactor: Compactor) -> None:
         compactor.orphans_now(f"public.{table}")
 
 
-def test_there_and_back(bare: Moving, rest: RestCatalog, tmp_path: Path) -> None:
+def test_tables_move_to_a_rest_catalog_and_back(bare: Moving, rest: RestCatalog, tmp_path: Path) -> None:
     archiver, compactor, weed = Archiver(bare, tmp_path), Compactor(bare, tmp_path), bare.stack.weed
     with bare.connect() as db, bare.connect(autocommit=False) as late:
         db.execute("SELECT coldfront.set_storage_secret(%s, %s, %s)", [weed.access_key, weed.secret_key, weed.s3_endpoint])

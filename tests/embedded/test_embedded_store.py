@@ -102,7 +102,7 @@ def test_committed_rows_survive_a_kill(bare: InStore, db: psycopg.Connection) ->
         assert again.execute(STATE).fetchone() == (1000, 500500, 999)
 
 
-def test_other_programs(bare: InStore, db: psycopg.Connection, tmp_path: Path) -> None:
+def test_other_programs_can_use_the_embedded_catalog(bare: InStore, db: psycopg.Connection, tmp_path: Path) -> None:
     weed = bare.stack.weed
     uri = f"postgresql+psycopg://{bare.pg.user}@127.0.0.1:{bare.pg.port}/{bare.pg.dbname}?options=-csearch_path%3Dcoldfront_catalog"
     access = {"s3.endpoint": weed.s3_endpoint, "s3.access-key-id": weed.access_key, "s3.secret-access-key": weed.secret_key}

@@ -31,7 +31,7 @@ def bare() -> Iterator[Bare]:
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_scripts(bare: Bare, tmp_path: Path, part: int) -> None:
+def test_scripts_match_a_heap_in_the_embedded_lake(bare: Bare, tmp_path: Path, part: int) -> None:
     for script in SCRIPTS[part::PARTS]:
         (tmp_path / script.name).symlink_to(script)
     dsn = f"host=127.0.0.1 port={bare.pg.port} user={bare.pg.user} dbname={bare.pg.dbname}"

@@ -100,7 +100,7 @@ def test_a_selective_condition_fetches_few_rows(shop, form):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_pages_joins_and_writes_use_bitmaps(shop, form):
+def test_top_n_queries_joins_and_writes_use_bitmaps(shop, form):
     for statement in [
         f"SELECT id FROM notes WHERE {WORDS.format('w77')} ORDER BY ts DESC, id LIMIT 9",
         f"SELECT id FROM notes WHERE {WORDS.format('c4ca4238')} ORDER BY id DESC LIMIT 1",

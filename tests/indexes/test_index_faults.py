@@ -65,7 +65,7 @@ def recover(t: Twins) -> None:
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("how", DAMAGES)
-def test_damaged_files(bare, t, how, restarts):
+def test_damaged_files_change_no_answer(bare, t, how, restarts):
     build(t)
     # One flip per file would seldom hit a block that the queries read.
     for seed in range(20 if how == "flip" else 1):
@@ -108,7 +108,7 @@ def test_a_scan_skips_the_covered_files_without_matches(bare, t):
     part.both("DROP TABLE @")
 
 
-def test_a_tiny_limit(bare, t):
+def test_a_tiny_limit_changes_no_answer(bare, t):
     prewarm(t.db, "t_k_key")
     set_size(t.db, 1)
     wide = "SELECT i, (SELECT string_agg(md5(i || '/' || j), '') FROM generate_series(1, 30) AS j), 0 FROM generate_series(1, 2000) AS i"
@@ -141,7 +141,7 @@ def works_without_files(t: Twins, reason: str) -> None:
     assert t.usage(QUERIES[1])["Uncovered Files"] > 0
 
 
-def test_an_unwritable_directory(bare, t):
+def test_an_unwritable_directory_changes_no_answer(bare, t):
     build(t)
     t.db.execute("REINDEX TABLE t")
     directory(bare.pg).chmod(0o500)
@@ -154,7 +154,7 @@ def test_an_unwritable_directory(bare, t):
 
 
 @pytest.mark.privileged
-def test_a_full_directory(bare, t):
+def test_a_full_directory_changes_no_answer(bare, t):
     path = directory(bare.pg)
     path.mkdir(exist_ok=True)
     mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m,mode=777", "tmpfs", path], capture_output=True, text=True)

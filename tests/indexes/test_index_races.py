@@ -118,7 +118,7 @@ class Race:
 
 
 @pytest.mark.parametrize("level", ["read committed", "repeatable read", "serializable"])
-def test_race(site, standby, level):
+def test_races_with_maintenance_change_no_answer(site, standby, level):
     race, goals = Race(site, level.replace(" ", "_")), Counter({**GOALS, "served on the standby": 5, "compaction": 1})
     with site.connect() as db:
         t = Twins(db, race.name).create("id int PRIMARY KEY, n int", f"SELECT i, 0 FROM generate_series(0, {KEYS + 500}, 2) AS i")

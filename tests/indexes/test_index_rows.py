@@ -96,7 +96,7 @@ def test_many_pages_and_delta_encoding(bare, t, tmp_path):
     compare_sources(t, query)
 
 
-def test_schema_changes(t):
+def test_indexed_rows_match_a_heap_after_schema_changes(t):
     columns = "id int PRIMARY KEY, a text, b text, f real, n numeric(6,2), part int"
     t.create(columns, "SELECT i, 'a' || i, 'b' || i, i / 3.0, i / 7.0, i % 2 FROM generate_series(1, 20) AS i", "WITH (partition_by = 'part')")
     prewarm(t.db, f"{t.name}_pkey")

@@ -115,7 +115,7 @@ def test_a_large_table_keeps_its_index_beside_a_scan(shop):
 
 
 @pytest.mark.parametrize("tiered", TIERED)
-def test_a_page_with_parameters_keeps_its_generic_plan(shop, tiered):
+def test_a_top_n_query_with_parameters_keeps_its_generic_plan(shop, tiered):
     found = {}
     for form in "heap", tiered:
         with shop.session(form) as db:
@@ -135,7 +135,7 @@ def test_a_search_among_cold_rows_is_pushed_down(shop, form, times):
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("rest", ["AND ts < '2020-06-01' ORDER BY ts DESC", "ORDER BY ts"])
-def test_many_lateral_pages_use_the_index(shop, form, rest):
+def test_many_lateral_top_n_queries_use_the_index(shop, form, rest):
     query = f"SELECT sum(o.id) FROM generate_series(1, 900) AS c, LATERAL (SELECT id FROM orders WHERE customer = c {rest} LIMIT 1) AS o"
     assert shop.compare(form, query).queries == 0
 

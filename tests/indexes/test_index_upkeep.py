@@ -75,7 +75,7 @@ def test_the_life_of_an_index(bare, db, kind):
         ("isolated", "BEGIN ISOLATION LEVEL SERIALIZABLE; CREATE INDEX @_i ON @ (v); END", "BEGIN ISOLATION LEVEL SERIALIZABLE; DROP INDEX @_i; END"),
     ],
 )
-def test_other_statements(bare, db, name, creation, removal):
+def test_ddl_builds_and_removes_index_files(bare, db, name, creation, removal):
     t, before = table(db, name), files(bare.pg)
     t.both(creation)
     assert status(db, f"{name}_i").state == "ready" and files(bare.pg) > before
@@ -145,7 +145,7 @@ def test_the_output_of_a_compaction_is_indexed_before_its_commit(bare, db):
     t.compare_indexed("SELECT * FROM @ ORDER BY n LIMIT 2")
 
 
-def test_privileges(bare, db):
+def test_index_status_respects_privileges(bare, db):
     db.execute("CREATE ROLE app; CREATE ROLE watcher IN ROLE pg_monitor; CREATE SCHEMA app AUTHORIZATION app")
     table(db, "app.t").both("ALTER TABLE @ OWNER TO app")
     db.execute("SET ROLE app; CREATE INDEX own ON app.t (id)")

@@ -115,7 +115,7 @@ def test_a_table_that_another_database_archives_to(db, made):
     assert table.properties["coldfront.owner"] == "another"
 
 
-def test_a_partitioned_table(db, made):
+def test_a_partitioned_table_can_be_adopted(db, made):
     schema = Schema(*PLAIN.fields, NestedField(4, "at", TimestampType()))
     spec = PartitionSpec(
         PartitionField(4, 1000, DayTransform(), "at_day"),
@@ -156,7 +156,7 @@ def test_a_table_that_evolved_with_equality_deletes(db, made):
     assert db.execute(f"SELECT * FROM {name} WHERE id = 4").fetchall() == [(4, 5000000000, "s4", 1, "x")]
 
 
-def test_types(db, made):
+def test_iceberg_types_map_to_postgresql_types(db, made):
     kinds = {
         "b": (BooleanType(), "boolean"), "i": (IntegerType(), "integer"), "l": (LongType(), "bigint"), "f": (FloatType(), "real"),
         "d": (DoubleType(), "double precision"), "n": (DecimalType(12, 3), "numeric(12,3)"), "day": (DateType(), "date"),

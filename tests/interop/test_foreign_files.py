@@ -170,7 +170,7 @@ def test_a_default_acl_shares_new_files_with_a_group(bare, catalog):
     assert any(location.rglob("*.parquet")) and [path for path in location.rglob("*") if not path.stat().st_mode & stat.S_IRGRP] == []
 
 
-def test_deletion_vectors(bare, catalog):
+def test_deletion_vectors_hide_their_rows(bare, catalog):
     """PyIceberg cannot commit to format version 3, so the test edits the metadata file. PyIceberg still judges the result."""
     table = catalog.create_table("public.vectors", ROWS.schema)
     table.append(ROWS)

@@ -19,7 +19,7 @@ def lakes(own_stack):
 
 
 @pytest.mark.parametrize(("transform", "creator", "catalog", "path"), cases())
-def test_taking_turns(lakes, transform, creator, catalog, path):
+def test_coldfront_and_pyiceberg_see_each_others_changes(lakes, transform, creator, catalog, path):
     name = f"{creator}_{transform}"
     ours, theirs = ColdFront(lakes[catalog], name, path), PyIceberg(lakes[catalog], name)
     with ours.db:

@@ -39,11 +39,11 @@ def test_sqlalchemy_with_alembic(events):
     run(sys.executable, ORMS / "sqlalchemy_app.py", f"postgresql+psycopg://{address}")
 
 
-def test_django(events):
+def test_django_runs_its_application(events):
     run(sys.executable, ORMS / "django_app.py", *(events[name] for name in ("PGHOST", "PGPORT", "PGDATABASE", "PGUSER")))
 
 
 @pytest.mark.skipif(not (JDBC.exists() and shutil.which("java")), reason="needs Java and the driver, which ops/dev/test-tools.sh installs")
-def test_jdbc(events):
+def test_jdbc_runs_its_application(events):
     url = f"jdbc:postgresql://{events['PGHOST']}:{events['PGPORT']}/{events['PGDATABASE']}?user={events['PGUSER']}"
     run("java", "-cp", str(JDBC), ORMS / "Jdbc.java", url)

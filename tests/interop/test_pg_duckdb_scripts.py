@@ -110,7 +110,7 @@ def test_async_active_follows_the_setting(db):
     assert value(db, "SELECT coldfront._iceberg_async_active()") is True
 
 
-def test_snowflake_ids(stack, db, schema):
+def test_snowflake_ids_are_unique_and_ascending(stack, db, schema):
     db.execute(f"CREATE ROLE {schema}")
 
     def draw(_: int) -> list[int]:

@@ -43,13 +43,13 @@ def read(session: int, server: str, at: float, *versions: int, wanted: Write | N
         ([read(1, "peer", 4)], "did not find"),
     ],
 )
-def test_the_checker(reads, told):
+def test_the_checker_detects_each_violation(reads, told):
     found = violations(History(BOUND, [*WRITES, IN_LAKE], reads))
     assert len(found) == bool(told) and told in "".join(found)
 
 
 @pytest.mark.coldfront
-def test_a_short_run():
+def test_a_short_run_has_no_violation():
     """The short form of `make histories`."""
     with Mesh(SCRATCH / f"histories-{os.getpid()}", len(histories.MEMBERS), **histories.SETTINGS) as mesh:
         made = histories.run(mesh, seconds=5, seed=1)

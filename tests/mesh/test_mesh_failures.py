@@ -146,7 +146,7 @@ def test_failover_to_another_address(mesh, table):
     assert_locks_work(mesh, table)
 
 
-def test_invalidated_slot(mesh, table):
+def test_the_mesh_recovers_from_an_invalidated_slot(mesh, table):
     mesh.lose_slot(0, 1)
     try:
         run(mesh, 0, f"{SHORT_WINDOW}; CREATE TABLE meanwhile (id int) USING iceberg")
@@ -188,7 +188,7 @@ def test_a_copy_leaves_the_member_alone(mesh, table):
     assert_locks_work(mesh, table)
 
 
-def test_rebuilt_server(mesh, table, tmp_path):
+def test_rebuilt_server_rejoins_the_mesh(mesh, table, tmp_path):
     with mesh.connect(2) as db:
         db.execute(f"INSERT INTO {table} (server) VALUES (2), (2)")
         db.execute(f"DELETE FROM {table} WHERE id = 3000000000001")
@@ -245,12 +245,12 @@ def test_a_member_follows_a_take_over_while_its_table_is_in_use(mesh, table):
         run(mesh, 0, "SELECT coldfront.take_over('public', %s)", table)
         token = run(mesh, 0, "SELECT coldfront._last_token(%s)", reference)
         wait_until("the new token", lambda: run(mesh, 1, "SELECT coldfront._last_token(%s)", reference) == token)
-        assert run(mesh, 1, "SELECT coldfront._refuse_foreign(%s)", reference) == token
+        assert run(mesh, 1, "SELECT coldfront._require_lake_owner(%s)", reference) == token
 
 
 @pytest.mark.privileged
 @pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
-def test_network_partition(mesh, table, monkeypatch):
+def test_network_partition_is_reported_and_loses_no_row(mesh, table, monkeypatch):
     """This is the last test, because it moves each server to a network namespace. All of them still reach the lake."""
     try:
         network = Network(len(SERVERS), [mesh.stack.weed.ports["s3"], mesh.stack.weed.ports["iceberg"]])

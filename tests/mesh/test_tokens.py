@@ -217,14 +217,14 @@ def test_rows_that_never_reach_the_lake(servers, a, b):
         assert ids(outsider, t, token) == []
 
 
-def test_prepared_transactions(servers, a, b):
+def test_a_token_covers_a_prepared_transaction(servers, a, b):
     t = servers.table()
     a.execute(f"BEGIN; INSERT INTO {t} VALUES (1); PREPARE TRANSACTION 'p'")
     with servers.a.connect(user="app") as other:
         assert ids(b, t, written(other, "COMMIT PREPARED 'p'")) == [1]
 
 
-def test_a_new_table(servers, admin, b):
+def test_a_token_waits_for_a_new_table(servers, admin, b):
     with servers.b.connect() as db:
         # The peer cannot record the definition while this lock is held.
         db.execute("BEGIN; LOCK coldfront.mesh_relations IN EXCLUSIVE MODE")

@@ -226,7 +226,7 @@ BROKEN: dict[str, tuple[Break, str]] = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_the_remedy_mends_it(setup: Setup, name: str) -> None:
+def test_each_remedy_repairs_its_fault(setup: Setup, name: str) -> None:
     breaks, says = BROKEN[name]
     breaks(setup)
     found = setup.findings()
@@ -295,7 +295,7 @@ def test_the_embedded_lake_needs_no_settings(setup: Setup) -> None:
     assert setup.findings(dbname="alone") == []
 
 
-def test_a_standby(setup: Setup) -> None:
+def test_a_standby_without_feedback_gets_a_warning(setup: Setup) -> None:
     standby = setup.stack.pg.base_backup("standby", "-R", hot_standby_feedback="off")
     try:
         standby.start()

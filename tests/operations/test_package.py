@@ -88,7 +88,7 @@ def server(root: Path, files: list[str], ports: dict[str, int], config: Path) ->
             yield made
 
 
-def test_what_is_in_it(root: Path, files: list[str]) -> None:
+def test_the_packages_contain_the_extension_and_the_programs(root: Path, files: list[str]) -> None:
     control = (REPO / "extension/coldfront.control").read_text()
     version = re.search(r"default_version = '(.*)'", control)[1]
     extension = {f"{SHARE}/extension/{name}" for name in (

@@ -74,7 +74,7 @@ def test_limits_follow_the_settings_but_not_within_a_transaction(db):
     assert db.execute("SELECT sum(id) FROM t").fetchone() == (3,) and db.execute(LIMITS).fetchone() == default
 
 
-def test_the_total(bare, db):
+def test_the_memory_of_all_roles_is_limited(bare, db):
     query = "SELECT max(id) FROM big"
     db.execute("ALTER SYSTEM SET coldfront.role_memory_total_mb = 300")
     db.execute("SELECT pg_reload_conf()")

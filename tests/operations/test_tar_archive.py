@@ -74,7 +74,7 @@ def tier_and_compact(server: Bare, db: psycopg.Connection) -> None:
     assert db.execute("SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'").fetchall() == []
 
 
-def test_search_paths(opt: Path, server: Bare) -> None:
+def test_the_archive_works_through_search_paths(opt: Path, server: Bare) -> None:
     server.pg.settings.update(re.fullmatch(r"(\w+) = '(.*)'", line).groups() for line in guide_lines(r"\w+_path = ", opt))
     with server, server.connect() as admin:
         admin.execute("CREATE DATABASE released")
@@ -86,7 +86,7 @@ def test_search_paths(opt: Path, server: Bare) -> None:
             tier_and_compact(server, db)
 
 
-def test_links(opt: Path, server: Bare) -> None:
+def test_the_archive_works_through_symbolic_links(opt: Path, server: Bare) -> None:
     assert Path(subprocess.check_output(["pg_config", "--pkglibdir"], text=True)).is_relative_to(server.dir.resolve())
     subprocess.run(["sh", "-ec", "\n".join(guide_lines("ln ", opt))], check=True)
     with server, server.connect() as db:

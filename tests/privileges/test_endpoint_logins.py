@@ -158,7 +158,7 @@ def test_slow_clients_are_disconnected(endpoint):
         client.close()
 
 
-def test_tls(site, tmp_path):
+def test_an_endpoint_with_a_certificate_requires_tls(site, tmp_path):
     certify(tmp_path)
     with running(site.pg, f"--tls-cert-file={tmp_path}/server.pem", f"--tls-key-file={tmp_path}/server.key") as endpoint:
         with pytest.raises(requests.ConnectionError):
@@ -173,7 +173,7 @@ def test_tls(site, tmp_path):
     ("--tls-cert-file=empty --tls-key-file=empty", "could not read a private key"),
     ("", "exactly 32 bytes"),
 ])  # fmt: skip
-def test_invalid_settings(tmp_path, options, problem):
+def test_invalid_settings_prevent_the_start(tmp_path, options, problem):
     """The key for tokens is invalid in every case, so the program never gets as far as listening."""
     (tmp_path / "empty").touch()
     command = [PG_HOME / "bin/coldfront-endpoint", "--token-key-file=empty", *options.split(), "serve"]

@@ -138,7 +138,7 @@ def grant_everything(db: psycopg.Connection, role: str) -> None:
 
 
 @pytest.mark.parametrize("form", [*TABLES, "view"])
-def test_column_privileges(bare, db, form):
+def test_column_privileges_cover_all_parts(bare, db, form):
     define(db, form)
     move_to_lake(bare, db, form)
     assert f"statistics of {foreign_table(db)}" in exposed(db, "owner")
@@ -183,7 +183,7 @@ def test_a_revoke_reaches_the_parts(bare, db, revoke):
 
 
 @pytest.mark.parametrize(("form", "is_first"), [*((form, False) for form in TABLES), *((form, True) for form in TIERED)])
-def test_policies(bare, db, form, is_first):
+def test_policies_cover_all_parts(bare, db, form, is_first):
     define(db, form)
     if is_first:
         restrict(db, own_tables(form))
@@ -211,7 +211,7 @@ def test_policies(bare, db, form, is_first):
 
 
 @pytest.mark.parametrize("form", ["wal", "lake", "rows"])
-def test_forced_policies(bare, db, form):
+def test_forced_policies_also_restrict_the_owner(bare, db, form):
     define(db, form)
     restrict(db, ["t"])
     db.execute("ALTER TABLE t FORCE ROW LEVEL SECURITY")

@@ -90,7 +90,7 @@ def twins(bare):
         ("PRIMARY KEY (v)", "23502"),
     ],
 )
-def test_verdicts(twins, constraint, verdict):
+def test_constraints_accept_and_reject_what_they_do_on_a_heap(twins, constraint, verdict):
     load = twins.copy()
     twins.agree(f"CREATE TABLE t ({COLUMNS}, {constraint}); CREATE INDEX ON t (k)", "GRANT INSERT ON t TO loader", "SET ROLE loader")
     outcome = twins.agree("SET constraint_exclusion = on", load)
@@ -121,7 +121,7 @@ def test_keys_before_and_after_a_load(twins, path):
     assert twins.agree("INSERT INTO t VALUES (1000)", twins.copy(800, 1100)) == "23505"
 
 
-def test_a_new_table(twins):
+def test_a_new_table_is_loaded_directly_and_keeps_its_key(twins):
     twins.agree("BEGIN", f"CREATE TABLE t ({COLUMNS}, PRIMARY KEY (id), CHECK (id > 0))", twins.copy(), "TRUNCATE t", twins.copy(), "COMMIT")
     assert twins.has_bypassed_heap() and twins.agree("INSERT INTO t VALUES (1)") == "23505"
 
@@ -140,7 +140,7 @@ def test_rows_that_pass_through_the_session_are_still_a_bulk_write(twins):
     assert twins.agree(twins.copy(301, 600)) == 300 and twins.has_bypassed_heap()
 
 
-def test_concurrent_writers(bare, twins):
+def test_concurrent_writers_cannot_duplicate_a_key(bare, twins):
     twins.agree(f"CREATE TABLE t ({COLUMNS}, PRIMARY KEY (id))")
     with bare.connect(options=f"-c search_path={twins.schema}") as other:
         # The load waits for an uncommitted duplicate.

@@ -346,7 +346,7 @@ def test_the_client_and_the_server_s_disk(bare, db):
     fails(db, "COPY t TO STDOUT (FORMAT parquet)", "22023")
 
 
-def test_privileges(db, files):
+def test_copy_with_files_requires_privileges(db, files):
     url = files.put("a.parquet", numbers(2))
     db.execute(f"CREATE TABLE t () WITH (load_from = '{url}'); GRANT ALL ON t TO guest; SET ROLE guest")
     assert "coldfront_read_files" in fails(db, f"COPY t FROM '{url}'", "42501").diag.message_detail

@@ -75,7 +75,7 @@ def same(db: psycopg.Connection, query: str) -> None:
 
 
 @pytest.mark.parametrize("condition", KEYS)
-def test_keys(db, condition):
+def test_key_conditions_return_the_rows_of_a_heap(db, condition):
     same(db, f"SELECT * FROM k.cold WHERE {condition}")
 
 
@@ -186,7 +186,7 @@ def test_a_file_that_is_no_table_s_may_change(pg, db):
         assert db.execute("SELECT id FROM k.cold WHERE id = 17").fetchall() == [(17,)]
 
 
-def test_columns_change(db):
+def test_lookups_match_a_heap_after_columns_change(db):
     create(db, "k", "changing", "id bigint, v text, n integer")
     db.execute("CREATE TABLE k.changing_heap (id bigint, v text, n integer)")
     for change in (

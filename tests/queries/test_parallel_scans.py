@@ -69,7 +69,7 @@ def test_workers_see_the_transactions_changes(db, table):
 
 
 @pytest.mark.parametrize("setting", ["parallel_leader_participation = on", "parallel_leader_participation = off", "max_parallel_workers = 0"])
-def test_queries(db, setting):
+def test_parallel_queries_match_a_heap(db, setting):
     db.execute(f"SET {setting}")
     for query in QUERIES:
         assert_like_heap(db, query, "wal")

@@ -53,7 +53,7 @@ def compare(db, queries, first: int, search_path: str) -> dict[int, bool]:
 
 
 @pytest.mark.parametrize("first", range(1, 100, TOGETHER))
-def test_queries(session, first):
+def test_queries_match_a_heap_and_are_pushed_down(session, first):
     whole = compare(*session, first, "tpcds_lake")
     assert {number for number, is_whole in whole.items() if not is_whole} == IN_PARTS & set(whole)
 

@@ -27,7 +27,7 @@ def session(stack):
 
 
 @pytest.mark.parametrize("number", tpch.QUERIES)
-def test_query(session, number):
+def test_query_matches_a_heap_and_is_pushed_down(session, number):
     query = tpch.QUERIES[number]
     session.execute("SET search_path = tpch_heap")
     expected = session.execute(query)

@@ -195,7 +195,7 @@ def test_newer_metadata_shows_an_original_that_leaves_no_marks(bare: Bare) -> No
 
 @pytest.mark.parametrize("event", ["restart", "crash", "failover", "new extension"])
 @pytest.mark.parametrize("bare", [OFTEN], indirect=True)
-def test_removal_goes_on_after(bare: Bare, event: str) -> None:
+def test_the_only_running_server_still_removes_orphans(bare: Bare, event: str) -> None:
     server = bare.pg.base_backup("standby", "--no-sync", "-R") if event == "failover" else bare.pg
     with bare.connect() as db:
         has_marked(db)

@@ -157,7 +157,7 @@ def test_the_dump_of_the_owner_restores_every_kind_of_table(bare, original, expe
     ("form", "option"),
     [("-Fp", "--single-transaction"), ("-Fd --jobs=3", "--exit-on-error"), ("--rows-per-insert=50", "-X"), ("-Fc --load-via-partition-root", "-1")],
 )
-def test_formats(bare, original, expected, form, option):
+def test_each_format_restores_all_rows(bare, original, expected, form, option):
     with database(bare.pg) as db:
         assert restore(bare.pg, db, dump(bare.pg, *form.split()), option) == ""
         assert differing(db, expected) == [] and sample.errors(db) == []
@@ -165,7 +165,7 @@ def test_formats(bare, original, expected, form, option):
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda table: table.name)
-def test_one_table(bare, original, expected, table):
+def test_a_dump_of_one_table_restores_all_its_rows(bare, original, expected, table):
     path = dump(bare.pg, f"--table-and-children={table}" if table.kind.is_partitioned else f"--table={table}", user="app")
     with database(bare.pg, has_extension=True) as db:
         db.execute("CREATE SCHEMA app AUTHORIZATION app")

@@ -343,7 +343,7 @@ RUN_BY = {
     "_erasure_limits": "test_an_erasure_names_the_table_that_a_restore_has_replaced",
     "_lock_kept_table": "test_a_restored_backup_purges_and_restores_dropped_tables",
     "_make_independent": "test_independence_keeps_the_definition_and_can_be_rolled_back",
-    "_raise_foreign": "test_each_call_that_a_copy_is_offered",
+    "_raise_other_owner": "test_each_call_that_a_copy_is_offered",
     "_refuse_existing_relation": "test_the_hints_of_dumps_and_restores",
     "_report_copy": "test_each_call_that_a_copy_is_offered",
     "_report_references": "test_dependent_objects_do_not_block_the_way_out",

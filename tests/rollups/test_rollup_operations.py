@@ -206,7 +206,7 @@ def test_copy_is_direct_if_it_doubles_the_table(bare):
             t.check()
 
 
-def test_subscription(bare):
+def test_a_rollup_follows_the_changes_of_a_subscription(bare):
     with bare.connect() as db:
         t = Source(bare, db, "partitions-wal")
         db.execute("CREATE DATABASE origin")

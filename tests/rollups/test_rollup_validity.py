@@ -85,7 +85,7 @@ NAMED_IN_BODIES = {
 
 
 @pytest.mark.parametrize("kind", NAMED_IN_BODIES)
-def test_whatever_a_body_names(bare, db, kind):
+def test_a_rollup_follows_the_objects_that_a_function_body_names(bare, db, kind):
     t, (objects, body, change) = Source(bare, db, HEAP), NAMED_IN_BODIES[kind]
     db.execute(f"{objects}; CREATE FUNCTION by_{kind}(v int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $body$ BEGIN {body} END $body$")
     t.add("named", BY_DAY(f"sum(by_{kind}(v))"))

@@ -33,7 +33,7 @@ def t(bare, db):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_writes(bare, db, kind):
+def test_writes_keep_a_rollup_equal_to_its_query(bare, db, kind):
     t = Source(bare, db, kind)
     assert computed_rows(db, f"TABLE {t.daily}") == 0
     db.execute(f"INSERT INTO {t} VALUES (-1, '2020-10-05 01:00', 1, 1), (-2, '2021-03-05 01:00', 1, 1)")
@@ -120,7 +120,7 @@ def test_ddl_on_partitions(bare, db):
         "id / (2 * 5) * 10",
     ],
 )
-def test_buckets(bare, db, bucket):
+def test_buckets_match_the_query_across_a_clock_change(bare, db, bucket):
     """At 00:01 on 7 November 2010, the clocks of this zone went back to the previous day."""
     t = Source(bare, db, HEAP)
     db.execute("SET timezone = 'America/St_Johns'")
@@ -161,7 +161,7 @@ def test_a_changed_definition_is_followed(db, t):
     fails(db, f"CALL coldfront.refresh_rollup('{t.daily}')", "42704")
 
 
-def test_refusals(db, t):
+def test_unsupported_queries_are_refused_with_their_cause(db, t):
     daily = DAILY.format(t)
     for query, cause in {
         DAILY.format(f"{t} JOIN pg_am ON true"): "a join",
@@ -186,7 +186,7 @@ def test_refusals(db, t):
     assert db.execute(f"SELECT relname FROM pg_class WHERE relname ~ '^_(refused|{t})_'").fetchall() == []
 
 
-def test_transactions(bare, db, t):
+def test_older_snapshots_and_cursors_keep_their_rows(bare, db, t):
     with bare.connect() as other:
         other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
         before = other.execute(f"SELECT * FROM {t.daily} ORDER BY 1, 2").fetchall()

@@ -33,7 +33,7 @@ def db():
 
 @pytest.mark.parametrize("event", EVENTS)
 @pytest.mark.parametrize("kind", KINDS)
-def test_rules(db, kind, event):
+def test_rules_act_as_on_a_heap(db, kind, event):
     statement, key = EVENTS[event]
     variants = [("DO ALSO", "hashjoin"), ("DO INSTEAD", "mergejoin"), (f"WHERE {key} > 15 DO INSTEAD", "hashjoin"), ("DO ALSO", "nestloop")]
     for number, (rule, method) in enumerate(variants):

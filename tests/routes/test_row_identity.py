@@ -178,7 +178,7 @@ def test_a_hot_row_keeps_its_ctid_while_others_move(make):
 
 
 @pytest.mark.parametrize("form", ["wal", "rows"])
-def test_any_session_tells_the_occupants_of_a_place_apart(bare, make, form):
+def test_any_session_distinguishes_tuples_that_reuse_a_tid(bare, make, form):
     """A table editor behind a connection pool reads a ctid in one session, and uses it in another."""
     t, moved = make(form), []
     with connect(bare) as db:

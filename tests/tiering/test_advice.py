@@ -146,5 +146,5 @@ def test_a_hot_period_of_zero_saves_everything(owner):
 
 
 @pytest.mark.parametrize("arguments", ["'90'", "'-1 day'", "NULL", "min_size => NULL", "min_size => 'large'"])
-def test_invalid_arguments(db, arguments):
+def test_invalid_arguments_are_rejected(db, arguments):
     fails(db, f"SELECT coldfront.advise({arguments})", "22023")

@@ -114,7 +114,7 @@ def test_hot_rows_need_no_engine(shop, form, before, statement):
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("statement", PAGES)
-def test_a_page_fetches_few_cold_rows(shop, form, statement):
+def test_a_top_n_query_fetches_few_cold_rows(shop, form, statement):
     work = shop.compare(form, statement, CHANGES)
     assert work.queries <= 2 and work.rows < COLD / 4
 
@@ -148,7 +148,7 @@ def test_keys_reach_the_scan_in_batches(shop, form, join, statement):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_places_reach_the_scan(shop, form):
+def test_tids_from_a_subquery_restrict_the_scan(shop, form):
     work = shop.compare(form, "DELETE FROM orders WHERE (tableoid, ctid) IN (SELECT tableoid, ctid FROM orders WHERE id % 97 = 0) RETURNING id")
     assert work.queries <= 4 and work.rows < COLD / 4
 
@@ -251,7 +251,7 @@ def own(shop):
         orders.create(shop, f"own_{form}", form)
 
 
-def test_a_locked_page_continues_with_the_latest_cold_rows(shop, own):
+def test_a_locking_top_n_query_continues_with_the_latest_cold_rows(shop, own):
     with shop.session("own_by_partitions") as db, shop.session("own_by_partitions") as other, shop.connect() as watcher:
         with other.transaction():
             other.execute(f"UPDATE orders SET note = 'latest' WHERE id = {COLD}")

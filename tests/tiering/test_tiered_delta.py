@@ -99,7 +99,7 @@ def test_partitions_are_archived_beside_waiting_changes(db, archiver, events):
     same(db)
 
 
-def test_columns_follow(db, events):
+def test_undrained_changes_survive_column_changes(db, events):
     both(db, "UPDATE {t} SET v = 'changed' WHERE id = 3")
     for name in ("s.events", "s.twin"):
         db.execute(f"ALTER TABLE {name} ADD COLUMN w int DEFAULT 7")

@@ -87,7 +87,7 @@ def test_mixed_writes_are_off_for_rows_that_move(db):
     "SELECT sum(id{more}) FROM {t}", "SELECT count(*) FROM {t} WHERE id{more} > 10", "SELECT id{more} AS x FROM {t} ORDER BY x LIMIT 3",
     "SELECT max(v) FROM {t} GROUP BY id{more} ORDER BY 1 LIMIT 2",
 ])  # fmt: skip
-def test_long_expressions(db, query):
+def test_long_expressions_match_a_heap(db, query):
     both(db, query.replace("{more}", " + 1" * 1000))
 
 

@@ -42,7 +42,7 @@ def old(bare):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_changed_columns(bare, db, old, form):
+def test_an_older_snapshot_reads_all_rows_after_column_changes(bare, db, old, form):
     t = Pair(bare, db, form, COLUMNS, ROWS, "CREATE INDEX ON @ (id)")
     for name, change in CHANGES.items():
         old.execute(BEGIN)

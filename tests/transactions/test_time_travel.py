@@ -144,7 +144,7 @@ def test_the_point_can_be_any_expression(t):
 
 
 @embedded
-def test_privileges(t):
+def test_past_states_require_privileges(t):
     t.create()
     old, role = commit(t, INSERT), create_role(t)
     t.db.execute(f"SET ROLE {role}")
@@ -206,7 +206,7 @@ def test_newer_constraints_block_a_rollback_and_hide_no_past_rows(t):
 
 @embedded
 @both_paths
-def test_refusals(t, path):
+def test_invalid_requests_for_past_states_are_refused(t, path):
     t.create(path=path)
     old = commit(t, INSERT)
     for time, state in (("'-infinity'", "72000"), ("now() + '1 hour'", "22023"), ("NULL", "22023")):

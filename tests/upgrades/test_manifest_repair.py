@@ -38,7 +38,7 @@ def restore(env, name):
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_repair(db, env, compactor, name):
+def test_the_compactor_repairs_invalid_manifests(db, env, compactor, name):
     table, relation = restore(env, name), f"released.{name}"
     assert audit.faults(table) == FAULTS[name]
     files = {task.file.file_path for task in table.scan().plan_files()}

@@ -49,7 +49,7 @@ BEGIN
     END IF;
     v_table := coldfront._heap_part(v_entry.foreign_table);
     PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(v_foreign);
-    PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
+    PERFORM coldfront._require_lake_owner(v_entry.iceberg_table);
     PERFORM coldfront._invalidate_rollups(v_entry.iceberg_table);
     v_conflicts := coldfront._conflicts(v_foreign);
 

@@ -1,4 +1,4 @@
--- The versions and places of rows, which the system columns xmin and ctid show. See docs/internals/system-columns.md.
+-- The versions and TIDs of rows, which the system columns xmin and ctid return. See docs/internals/system-columns.md.
 
 -- Records the versions of the rows of heap partitions that are about to become cold rows of p_table.
 CREATE OR REPLACE FUNCTION coldfront._keep_row_versions(p_table oid, p_partitions oid[]) RETURNS void
@@ -12,6 +12,6 @@ CREATE OR REPLACE FUNCTION coldfront._checked_ctid(anyelement, oid, internal) RE
 CREATE OR REPLACE FUNCTION coldfront._untagged_ctid(anyelement, oid, internal) RETURNS anyelement
     LANGUAGE c IMMUTABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'coldfront_untagged_ctid';
 
--- Returns the place in the heap part for a ctid that a query has shown.
+-- Returns the TID in the heap part for a ctid that a query has returned.
 CREATE OR REPLACE FUNCTION coldfront._stored_ctid(p_shown tid, p_table oid) RETURNS tid
     LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'coldfront_untagged_ctid';

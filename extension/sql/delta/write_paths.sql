@@ -204,7 +204,7 @@ BEGIN
         RETURN 0;
     END IF;
     PERFORM coldfront._lock_to_drain(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
-    PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
+    PERFORM coldfront._require_lake_owner(v_entry.iceberg_table);
     IF coldfront._drains_hot_tier(p_relation) THEN
         RETURN coldfront._drain_hot_tier(p_relation);
     END IF;

@@ -60,7 +60,7 @@ BEGIN
     -- A table without a mark belongs to the database that knows the token in its metadata.
     RETURN coalesce(coldfront._is_this_database(coldfront._marked_owner(v_uuid)),
                     CASE WHEN coldfront._is_lost(p_ref) THEN true
-                         ELSE NOT coldfront._is_foreign(p_ref, coldfront._lake_token(p_ref)) END);
+                         ELSE NOT coldfront._has_other_owner(p_ref, coldfront._lake_token(p_ref)) END);
 END
 $$;
 
@@ -68,8 +68,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._require_file_owner(p_ref text, p_token text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF coldfront._is_foreign(p_ref, nullif(p_token, '')) OR NOT coldfront._owns_files(p_ref) THEN
-        PERFORM coldfront._raise_foreign(p_ref);
+    IF coldfront._has_other_owner(p_ref, nullif(p_token, '')) OR NOT coldfront._owns_files(p_ref) THEN
+        PERFORM coldfront._raise_other_owner(p_ref);
     END IF;
 END
 $$;

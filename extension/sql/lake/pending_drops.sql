@@ -28,7 +28,7 @@ BEGIN
     ELSE
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, token)
         SELECT p_ref, p_purge, i.uuid,
-               coalesce(k.token, CASE WHEN NOT coldfront._is_foreign(p_ref, i.token) THEN i.token END)
+               coalesce(k.token, CASE WHEN NOT coldfront._has_other_owner(p_ref, i.token) THEN i.token END)
           FROM (SELECT coldfront._lake_uuid(p_ref), coldfront._lake_token(p_ref) OFFSET 0) AS i (uuid, token)
           LEFT JOIN coldfront.kept_table AS k ON k.table_uuid = i.uuid;
     END IF;

@@ -311,7 +311,8 @@ BEGIN
         RETURN;
     END IF;
     v_marks := coldfront._compare_marks(coldfront._owner_id());
-    PERFORM coldfront._raise_foreign(p_ref) FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table)
+    PERFORM coldfront._raise_other_owner(p_ref)
+       FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table)
       WHERE iceberg_table = p_ref AND NOT coldfront._is_this_database(noted_by);
     IF v_marks IS NULL THEN
         RAISE EXCEPTION 'coldfront: cannot remove files of %, because this server is a clone of its owner', p_ref

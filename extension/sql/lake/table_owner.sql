@@ -72,7 +72,7 @@ $$;
 
 -- Returns true if a table with this token belongs to another database. A table without a token predates tokens or was
 -- created by another program. A copy in the same cluster as its original is recognized even before the token changes.
-CREATE OR REPLACE FUNCTION coldfront._is_foreign(p_ref text, p_token text) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._has_other_owner(p_ref text, p_token text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p_token IS NOT NULL
        AND NOT EXISTS (SELECT FROM coldfront.lake_token AS t
@@ -84,27 +84,27 @@ CREATE OR REPLACE FUNCTION coldfront._is_foreign(p_ref text, p_token text) RETUR
 $$;
 
 -- Returns a table's token, or raises an error if the table belongs to another database.
-CREATE OR REPLACE FUNCTION coldfront._refuse_foreign(p_ref text) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._require_lake_owner(p_ref text) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_token text := coldfront._lake_token(p_ref);
 BEGIN
-    PERFORM coldfront._refuse_foreign_token(p_ref, v_token);
+    PERFORM coldfront._require_owner_token(p_ref, v_token);
     RETURN v_token;
 END
 $$;
 
--- Like _refuse_foreign, for a caller that has already read the token.
-CREATE OR REPLACE FUNCTION coldfront._refuse_foreign_token(p_ref text, p_token text) RETURNS void
+-- Like _require_lake_owner, for a caller that has already read the token.
+CREATE OR REPLACE FUNCTION coldfront._require_owner_token(p_ref text, p_token text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF coldfront._is_foreign(p_ref, p_token) THEN
-        PERFORM coldfront._raise_foreign(p_ref);
+    IF coldfront._has_other_owner(p_ref, p_token) THEN
+        PERFORM coldfront._raise_other_owner(p_ref);
     END IF;
 END
 $$;
 
-CREATE OR REPLACE FUNCTION coldfront._raise_foreign(p_ref text) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._raise_other_owner(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_entry coldfront.tiered_views;
@@ -141,7 +141,7 @@ CREATE OR REPLACE FUNCTION coldfront._hold_lake_table(p_schema text, p_table tex
 DECLARE
     v_ref   text :=
         (SELECT iceberg_table FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table);
-    v_token text := coldfront._refuse_foreign(v_ref);
+    v_token text := coldfront._require_lake_owner(v_ref);
 BEGIN
     IF coldfront._last_token(v_ref) IS DISTINCT FROM v_token THEN
         PERFORM coldfront._give_token(v_ref);
@@ -166,7 +166,7 @@ DECLARE
     v_other boolean := coldfront._unbind(p_ref);
     v_token text := CASE WHEN NOT coldfront._is_lost(p_ref) THEN coldfront._token_if_shown(p_ref) END;
 BEGIN
-    IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._is_foreign(p_ref, v_token)
+    IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._has_other_owner(p_ref, v_token)
        AND coldfront._owns_files(p_ref) THEN
         PERFORM coldfront._set_lake_property(p_ref, 'coldfront.owner', '');
     ELSIF NOT v_other THEN
@@ -191,12 +191,12 @@ BEGIN
     PERFORM coldfront._notice_clone();
     -- Without its metadata file a table names no files, so any database may drop it from its own catalog.
     v_foreign := NOT coldfront._is_lost(p_ref)
-        AND (v_other OR coldfront._is_foreign(p_ref, coldfront._token_if_shown(p_ref))
+        AND (v_other OR coldfront._has_other_owner(p_ref, coldfront._token_if_shown(p_ref))
              OR NOT coldfront._owns_files(p_ref));
     IF v_other AND p_purge THEN
         PERFORM coldfront._raise_other_table(p_ref);
     ELSIF v_foreign AND p_purge THEN
-        PERFORM coldfront._raise_foreign(p_ref);
+        PERFORM coldfront._raise_other_owner(p_ref);
     ELSIF v_foreign AND NOT v_other THEN
         PERFORM coldfront._mark_original(p_ref);
     END IF;

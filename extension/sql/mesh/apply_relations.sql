@@ -1,6 +1,7 @@
 -- Applies the table definitions that other servers of a mesh have published. See mesh/relations.sql. A view is dropped
 -- and created again when its definition changes. A real table is altered in place, because it holds undrained rows.
 
+-- Rejects a write to a tiered table that another server owns. Stored triggers and dumps refer to this name.
 CREATE OR REPLACE FUNCTION coldfront._refuse_away_from_home() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -64,7 +64,7 @@ BEGIN
                     format('SELECT coldfront._require_file_owner(%L, NULL) WHERE NOT pg_is_in_recovery()',
                            v_entry.iceberg_table), p_wait);
                 IF v_error.state IS NULL THEN
-                    v_error := coldfront._error_of(format('SELECT coldfront._refuse_foreign(%L)',
+                    v_error := coldfront._error_of(format('SELECT coldfront._require_lake_owner(%L)',
                                                           v_entry.iceberg_table), p_wait);
                 END IF;
             END IF;

@@ -157,5 +157,5 @@ CREATE OR REPLACE FUNCTION coldfront._is_own_table(p_entry coldfront.tiered_view
                 -- Another database may archive to the table of a read-only relation.
                 WHEN coldfront._kind(p_entry) = 'read_only' THEN true
                 ELSE NOT EXISTS (SELECT FROM coldfront._identify(p_entry.iceberg_table)
-                                  WHERE coldfront._is_foreign(p_entry.iceberg_table, token)) END;
+                                  WHERE coldfront._has_other_owner(p_entry.iceberg_table, token)) END;
 $$;

@@ -222,7 +222,7 @@ BEGIN
     v_is_lost := NOT v_is_shown AND coldfront._metadata_location(p.iceberg_table) IS NOT NULL;
     -- The catalog may have hidden the table from the caller's check.
     PERFORM coldfront._raise_other_table(p.iceberg_table) WHERE v_uuid <> p.table_uuid;
-    PERFORM coldfront._refuse_foreign_token(p.iceberg_table, v_token);
+    PERFORM coldfront._require_owner_token(p.iceberg_table, v_token);
     v_uuid := coalesce(v_uuid, CASE WHEN v_is_lost OR NOT coldfront._lake_is_embedded() THEN p.table_uuid END);
     IF v_uuid IS NULL THEN
         PERFORM coldfront._drain_before_drop(p, false, false)

@@ -56,7 +56,7 @@ $$;
 -- Returns true if the Iceberg table of a relation is lost, is not shown by its catalog, or belongs to another database.
 CREATE OR REPLACE FUNCTION coldfront._is_out_of_reach(p_entry coldfront.tiered_views) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce((SELECT coldfront._is_foreign(p_entry.iceberg_table, token)
+    SELECT coalesce((SELECT coldfront._has_other_owner(p_entry.iceberg_table, token)
                             OR NOT coldfront._owns_files(p_entry.iceberg_table)
                             OR coldfront._loss_of(p_entry) IS NOT NULL
                        FROM coldfront._identify(p_entry.iceberg_table)), true);

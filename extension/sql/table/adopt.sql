@@ -179,7 +179,7 @@ BEGIN
                           CASE WHEN v_nested <> '{}'
                                THEN ' To write a list or a struct, give it an array or composite type in p_types.' END);
         END IF;
-        IF coldfront._is_foreign(v_ref, coldfront._lake_token(v_ref)) THEN
+        IF coldfront._has_other_owner(v_ref, coldfront._lake_token(v_ref)) THEN
             RAISE EXCEPTION 'coldfront: cannot adopt % as writable because another database archives to it', v_ref
                 USING ERRCODE = '55000',
                       HINT = 'Release it in that database with coldfront.release_iceberg_table(), '

@@ -96,7 +96,7 @@ CREATE OR REPLACE FUNCTION coldfront._write_defaults(p_entry coldfront.tiered_vi
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF coldfront._may_have_pending_defaults(p_entry) AND coldfront._loss_of(p_entry) IS NULL
-       AND NOT coldfront._is_foreign(p_entry.iceberg_table, coldfront._lake_token(p_entry.iceberg_table))
+       AND NOT coldfront._has_other_owner(p_entry.iceberg_table, coldfront._lake_token(p_entry.iceberg_table))
        AND coldfront._owns_files(p_entry.iceberg_table) THEN
         PERFORM coldfront._lock_relation(coldfront._view_of(p_entry));
         PERFORM coldfront._write_lake_table(p_entry.iceberg_table, '["write_defaults"]');

@@ -19,7 +19,7 @@ BEGIN
     END IF;
     EXECUTE format('SELECT count(*) FROM %s WHERE %s', v.cold, v.range) INTO v_found;
     IF v_found > 0 THEN
-        PERFORM coldfront._refuse_foreign(v.iceberg_table);
+        PERFORM coldfront._require_lake_owner(v.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v.iceberg_table);
         EXECUTE format('DELETE FROM %s WHERE %s', v.cold, v.range);
         GET DIAGNOSTICS v_rows = ROW_COUNT;

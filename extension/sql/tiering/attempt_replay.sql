@@ -148,7 +148,7 @@ DECLARE
     v    record := coldfront._attempt(p_attempt);
     v_id text;
 BEGIN
-    PERFORM coldfront._refuse_foreign(v.iceberg_table);
+    PERFORM coldfront._require_lake_owner(v.iceberg_table);
     PERFORM coldfront._require_published(v.iceberg_table);
     PERFORM coldfront._summarize_export(v.iceberg_table);
     v_id := coldfront._lake_head(v.iceberg_table);

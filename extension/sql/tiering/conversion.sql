@@ -141,7 +141,7 @@ BEGIN
         PERFORM coldfront._free_lake_name(v_new);
         PERFORM coldfront._create_namespace(coldfront._lake_name(p_schema));
         v_token := coldfront._token_if_shown(v_new);
-        IF v_token IS NOT NULL AND NOT coldfront._is_foreign(v_new, v_token) THEN
+        IF v_token IS NOT NULL AND NOT coldfront._has_other_owner(v_new, v_token) THEN
             SELECT (r ->> 'n')::bigint INTO v_rows
               FROM coldfront._scan_lake(format('SELECT count(*) AS n FROM %s', v_new)) AS r;
             IF v_rows = 0 THEN

@@ -320,7 +320,7 @@ BEGIN
         RETURN false;
     END IF;
     EXECUTE format('LOCK TABLE %s IN ROW EXCLUSIVE MODE', coldfront._first_pass_table(p_table, 'places'));
-    PERFORM coldfront._refuse_foreign((coldfront._entry_of(p_table)).iceberg_table);
+    PERFORM coldfront._require_lake_owner((coldfront._entry_of(p_table)).iceberg_table);
     PERFORM coldfront._drop_outdated_counterparts(p_table);
     RETURN true;
 EXCEPTION WHEN undefined_table THEN

@@ -261,7 +261,7 @@ BEGIN
     EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where)
        INTO v_rows;
     IF v_rows > 0 THEN
-        PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
+        PERFORM coldfront._require_lake_owner(v_entry.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v_entry.iceberg_table);
         EXECUTE format('DELETE FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where);
         GET DIAGNOSTICS v_rows = ROW_COUNT;

@@ -144,7 +144,7 @@ CREATE OR REPLACE FUNCTION coldfront._expire_rows(p_schema text, p_table text) R
 DECLARE
     v_table regclass := format('%I.%I', p_schema, p_table);
 BEGIN
-    PERFORM coldfront._refuse_foreign((coldfront._entry_of(t)).iceberg_table)
+    PERFORM coldfront._require_lake_owner((coldfront._entry_of(t)).iceberg_table)
        FROM coldfront._row_tiered_parts(v_table) AS t;
     RETURN coldfront._for_owner(v_table, '_delete_expired');
 END
@@ -187,7 +187,7 @@ BEGIN
         PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table)),
                 coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     END LOOP;
-    PERFORM coldfront._refuse_foreign(v_entry.iceberg_table);
+    PERFORM coldfront._require_lake_owner(v_entry.iceberg_table);
     RETURN coldfront._for_owner(coldfront._view_of(v_entry), '_delete_expired');
 END
 $$;

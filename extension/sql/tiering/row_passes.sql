@@ -102,7 +102,7 @@ BEGIN
     END IF;
     EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', p_table);
     PERFORM coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref));
-    PERFORM coldfront._refuse_foreign(v_ref);
+    PERFORM coldfront._require_lake_owner(v_ref);
 END
 $$;
 

@@ -35,7 +35,7 @@ impl<'a> FileLock<'a> {
     }
 
     /// Waits for the lock, whatever has happened to the row.
-    pub fn acquire_place(&self) {
+    pub fn acquire_unchecked(&self) {
         // SAFETY: the delta is open.
         unsafe { pg_sys::LockTuple(self.delta, &mut self.tag(), pg_sys::ExclusiveLock as i32) };
     }
@@ -51,7 +51,7 @@ impl<'a> FileLock<'a> {
         // SAFETY: the delta is open. A zeroed snapshot with its type set is what InitDirtySnapshot creates.
         unsafe {
             loop {
-                self.acquire_place();
+                self.acquire_unchecked();
                 let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
                 dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
                 let is_replaced = PgMemoryContexts::new("coldfront row lock").switch_to(|_| {

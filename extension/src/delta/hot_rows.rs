@@ -265,7 +265,7 @@ pub fn blocks_others() -> bool {
 /// writers and drains. Tombstones keep the former TIDs of their successors, as they do after VACUUM FULL.
 pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
     let (owner, began) = (catalog::owner(table), Instant::now());
-    // The rows get new places.
+    // The rows get new TIDs.
     Moved::default().record(table);
     // SAFETY: the table is open, and the snapshot is registered.
     let pack = |table: Relation| unsafe {

@@ -1,4 +1,4 @@
-//! Stores rows in a heap part that only change their place. No trigger fires, and logical decoding does not see them.
+//! Stores rows in a heap part that only change their TID. No trigger fires, and logical decoding does not see them.
 
 use std::ptr::null_mut;
 

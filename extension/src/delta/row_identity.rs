@@ -39,7 +39,7 @@ pub unsafe fn of(table: Relation, row: *mut TupleTableSlot) -> Identity {
     }
 }
 
-/// A cheap test that a new version has the identity of the stored row at a place. It may fail to notice that.
+/// A cheap test that a new version has the identity of the stored row at a TID. It may fail to notice that.
 ///
 /// # Safety
 /// The table is open, `at` is a row of its heap part, and the slot has its row type.

@@ -44,7 +44,7 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Whether a transaction may have reused the place of a moved row. A tuple is not removed while a transaction is
+    /// Whether a transaction may have reused the TID of a moved row. A tuple is not removed while a transaction is
     /// running that is older than the one that has deleted it.
     pub fn may_precede(self, xid: u32) -> bool {
         // SAFETY: the function only reads a shared counter.

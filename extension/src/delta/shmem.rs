@@ -190,13 +190,13 @@ pub fn init() {
     );
 }
 
-/// Records that this transaction gives rows new places in a heap part.
+/// Records that this transaction gives rows new TIDs in a heap part.
 pub fn note_packing() {
     let (id, mut state) = (crate::pg::xact::current_id(), STATE.exclusive());
     state.last_packer = state.last_packer.max(id);
 }
 
-/// Whether a snapshot may still see rows in the places from which they have been moved.
+/// Whether a snapshot may still see rows at the TIDs from which they have been moved.
 pub fn may_miss_packing(snapshot: &pg_sys::SnapshotData) -> bool {
     let last = STATE.share().last_packer;
     // The last packing may lie billions of transactions back, so all 64 bits have to be compared.

@@ -193,7 +193,7 @@ impl Stubs {
         }
     }
 
-    /// Describes the first change of a row. This transaction may have [rewritten](Self::follow) its tombstone since.
+    /// Describes the first change of a row. This transaction may have [rewritten](Self::update_successor) its tombstone since.
     fn first_change(&self, id: u64, newest: Tombstone) -> Tombstone {
         if newest.own_command.is_none() {
             return newest;
@@ -247,10 +247,10 @@ impl Stubs {
         // SAFETY: the delta is open.
         unsafe {
             let lock = FileLock::new(self.0, &file, position);
-            lock.acquire_place();
+            lock.acquire_unchecked();
             let holder = lock.bulk_holder();
             if holder.is_none() && self.newest(id).is_none() {
-                let (tuple, values) = self.form(place(id), 0, key_hash, None);
+                let (tuple, values) = self.form(location(id), 0, key_hash, None);
                 // A rollback of this transaction's drain would bring back an earlier stub. Nobody else can lock rows now.
                 match session::with(|s| s.txn.drains().iter().any(|drain| drain.relation == (*self.0).rd_id.to_u32())) {
                     true => pg_sys::heap_insert(self.0, tuple, pg_sys::FirstCommandId, 0, std::ptr::null_mut()),
@@ -265,22 +265,22 @@ impl Stubs {
 
     /// Inserts the tombstone of a row that a bulk write has locked, and that therefore has no stub.
     pub(super) fn add_tombstone(&self, id: u64, successor: Option<Successor>, command: u32) {
-        // SAFETY: the place has values of the right types.
-        unsafe { self.insert_tombstone(place(id), self.next_number(), successor, command) };
+        // SAFETY: the location has values of the right types.
+        unsafe { self.insert_tombstone(location(id), self.next_number(), successor, command) };
     }
 
     /// # Safety
-    /// The place is a text and a bigint, and has no stub.
+    /// The location is a text and a bigint, and has no stub.
     pub(super) unsafe fn insert_tombstone(
         &self,
-        place: Place,
+        location: Location,
         number: i64,
         successor: Option<Successor>,
         command: u32,
     ) {
         // SAFETY: the delta is open.
         unsafe {
-            let (tuple, values) = self.form_tombstone(place, number, successor);
+            let (tuple, values) = self.form_tombstone(location, number, successor);
             pg_sys::heap_insert(self.0, tuple, command, 0, std::ptr::null_mut());
             self.add_index_entries(tuple, values);
         }
@@ -295,12 +295,12 @@ impl Stubs {
     /// Turns a stub that [`Self::lock`] has returned into a tombstone.
     pub fn remove_row(&self, id: u64, stub: Stub, successor: Option<Successor>, command: u32) {
         // SAFETY: the delta is open, and the stub is locked.
-        unsafe { self.replace(stub, self.form_tombstone(place(id), self.next_number(), successor), command) };
+        unsafe { self.replace(stub, self.form_tombstone(location(id), self.next_number(), successor), command) };
     }
 
     /// Passes a change of a row in the heap part on to the tombstone of its cold version, if it has one. `rank` gets the
     /// successor of each tombstone with the row's hash. It returns `None` if that is another row, and the lowest rank wins.
-    pub fn follow(
+    pub fn update_successor(
         &self,
         hash: i64,
         rank: impl Fn(pg_sys::ItemPointerData) -> Option<u8>,
@@ -313,9 +313,9 @@ impl Stubs {
         let ranked = |found: (Stub, _, _)| Some((rank(found.0.tombstone?.successor?)?, found));
         let mut candidates: Vec<_> = self.updates_with(hash).into_iter().filter_map(ranked).collect();
         candidates.sort_by_key(|(rank, _)| *rank);
-        if let Some((stub, place, number)) = candidates.into_iter().map(|(_, found)| found).find(is_free) {
+        if let Some((stub, location, number)) = candidates.into_iter().map(|(_, found)| found).find(is_free) {
             // SAFETY: the delta is open, and the stub is locked.
-            unsafe { self.replace(stub, self.form_tombstone(place, number, successor), command) };
+            unsafe { self.replace(stub, self.form_tombstone(location, number, successor), command) };
         }
     }
 
@@ -365,8 +365,8 @@ impl Stubs {
         self.lock_tuple(stub.at, pg_sys::LockTupleMode::LockTupleExclusive, wait) != pg_sys::TM_Result::TM_WouldBlock
     }
 
-    /// Returns the tombstones whose successors have an identity, with their places and numbers.
-    fn updates_with(&self, key_hash: i64) -> Vec<(Stub, Place, i64)> {
+    /// Returns the tombstones whose successors have an identity, with their locations and numbers.
+    fn updates_with(&self, key_hash: i64) -> Vec<(Stub, Location, i64)> {
         // SAFETY: the delta is open and the snapshot registered during the scan.
         xact::with_newest_snapshot(|snapshot| unsafe {
             let scan = self.begin_scan(Some(key_hash), predicate::untracked(snapshot));
@@ -460,23 +460,23 @@ impl Stubs {
 
     unsafe fn form_tombstone(
         &self,
-        place: Place,
+        location: Location,
         number: i64,
         successor: Option<Successor>,
     ) -> (pg_sys::HeapTuple, [pg_sys::Datum; COLUMNS]) {
         // SAFETY: the delta is open.
-        unsafe { self.form(place, number, successor.map_or(0, |(_, hash)| hash), successor.map(|(at, _)| at)) }
+        unsafe { self.form(location, number, successor.map_or(0, |(_, hash)| hash), successor.map(|(at, _)| at)) }
     }
 
     unsafe fn form(
         &self,
-        place: Place,
+        location: Location,
         number: i64,
         key_hash: i64,
         successor: Option<pg_sys::ItemPointerData>,
     ) -> (pg_sys::HeapTuple, [pg_sys::Datum; COLUMNS]) {
         let (mut values, mut nulls) = ([number.into(); COLUMNS], [false; COLUMNS]);
-        (values[FILE], values[POSITION]) = place;
+        (values[FILE], values[POSITION]) = location;
         values[KEY_HASH] = key_hash.into();
         // SAFETY: the arrays have an entry of the right type for each column of the open delta.
         unsafe {
@@ -499,8 +499,8 @@ impl Stubs {
 }
 
 /// The values of a stub's file and position.
-type Place = (pg_sys::Datum, pg_sys::Datum);
+type Location = (pg_sys::Datum, pg_sys::Datum);
 
-fn place(id: u64) -> Place {
+fn location(id: u64) -> Location {
     rowid::resolve(id, |file, position| (file.into_datum().unwrap_or(pg_sys::Datum::null()), position.into()))
 }

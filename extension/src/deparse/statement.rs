@@ -24,7 +24,7 @@ pub enum Source {
     Table { alias: String, relation: pg_sys::Oid, attributes: Vec<i16> },
     /// A heap table, with its index in [`Statement::heaps`].
     Heap { alias: String, number: usize },
-    /// The view of a tiered table.
+    /// The union of a table's tiers.
     Tiers(Tiers),
     /// A subquery, whose columns are named `c1`, `c2` and so on.
     Query { alias: String, columns: Vec<Column> },
@@ -113,7 +113,7 @@ pub struct Statement {
     pub heaps: Vec<Heap>,
     /// The outputs of subqueries that are replaced with NULL.
     pub unread_outputs: Vec<*mut pg_sys::TargetEntry>,
-    /// The conditions on the view of the tier that is being deparsed, in terms of its hot table.
+    /// The conditions on the union whose tier is being deparsed, in terms of its hot table.
     pub tier_conditions: Vec<*mut pg_sys::Node>,
     pub sends_hot_rows: bool,
     pub reads_tier: bool,

@@ -32,22 +32,22 @@ impl Tiers {
         self.hot.is_none()
     }
 
-    /// Returns the number of the hot table and its attribute for a zero-based position in the view, if hot rows are read.
+    /// Returns the number of the hot table and its attribute for a zero-based position in the union, if hot rows are read.
     pub fn hot_column(&self, position: usize) -> Option<(usize, i16)> {
         Some((self.hot?, *self.table.hot.attributes.get(position)?))
     }
 
-    /// Returns the foreign table and its attribute for a zero-based position in the view, unless hot rows are read.
+    /// Returns the foreign table and its attribute for a zero-based position in the union, unless hot rows are read.
     pub fn cold_column(&self, position: usize) -> Option<(pg_sys::Oid, i16)> {
         self.is_all_cold().then_some((self.table.cold.relation, *self.table.cold.attributes.get(position)?))
     }
 }
 
 impl Statement {
-    /// Deparses the view, whose query may have been reduced to one tier.
+    /// Deparses the union of the tiers, whose query may have been reduced to one tier.
     ///
     /// # Safety
-    /// `entry` is the expanded view of `table` at `index` in the query at level `at`, and its tiers only select and
+    /// `entry` is the union of the tiers of `table` at `index` in the query at level `at`, and its tiers only select and
     /// filter rows.
     pub unsafe fn tiers(
         &mut self,
@@ -125,9 +125,9 @@ impl Statement {
             && sources().any(|source| matches!(source, Source::Tiers(tiers) if is_large(tiers)))
     }
 
-    /// Returns the restrictions of the view as conditions on the hot table.
+    /// Returns the restrictions of the union as conditions on the hot table.
     unsafe fn hot_conditions(&self, table: &Tiered, index: i32, at: usize) -> Vec<*mut pg_sys::Node> {
-        // SAFETY: the conditions are copies, and refer only to columns of the view.
+        // SAFETY: the conditions are copies, and refer only to columns of the union.
         unsafe {
             let conditions = self.restrictions(index, at);
             for var in conditions.iter().flat_map(|one| own_nodes::<pg_sys::Var>(*one, pg_sys::NodeTag::T_Var)) {
@@ -138,11 +138,11 @@ impl Statement {
         }
     }
 
-    /// Deparses the column with a one-based position in the view.
+    /// Deparses the column with a one-based position in the union.
     pub fn tier_column(&mut self, tiers: &Tiers, position: i16) -> Shippable<Expr> {
         let Tiered { hot, cold, .. } = &tiers.table;
         let at = position as usize - 1;
-        // The tiers of a cursor also return the places of their rows.
+        // The tiers of a cursor also return the TIDs of their rows.
         let Some((&hot, &attribute)) = hot.attributes.get(at).zip(cold.attributes.get(at)) else {
             return not_shippable("a system column");
         };

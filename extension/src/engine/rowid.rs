@@ -104,7 +104,7 @@ pub fn of_delta(at: pg_sys::ItemPointerData) -> u64 {
 }
 
 /// Reverses [`of_delta`]. Returns `None` for a row in a data file.
-pub fn delta_place(id: u64) -> Option<pg_sys::ItemPointerData> {
+pub fn delta_tid(id: u64) -> Option<pg_sys::ItemPointerData> {
     (!is_in_file(id)).then(|| to_item_pointer(id & !IS_DELTA))
 }
 

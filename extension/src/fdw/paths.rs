@@ -119,7 +119,7 @@ pub unsafe extern "C-unwind" fn rel_size(
 }
 
 /// Derives a condition without columns that the relation's clauses imply, and folds its constants. This works if one
-/// clause gives a column a constant upper bound, as the view of a tiered table does.
+/// clause gives a column a constant upper bound, as the union of a table's tiers does.
 unsafe fn condition(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo) -> Option<*mut pg_sys::Node> {
     // SAFETY: the planner's clauses are only read.
     unsafe {

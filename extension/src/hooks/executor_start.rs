@@ -117,7 +117,7 @@ unsafe extern "C-unwind" fn reach_watermark(description: *mut pg_sys::QueryDesc)
 /// Returns the number of tables on which the transaction holds write locks and row locks, and a count of the locks on hot
 /// tiers.
 fn lock_counts() -> LockCounts {
-    session::try_with(|s| (s.txn.write_locks().len(), s.txn.row_locks().len(), locks::places_taken()))
+    session::try_with(|s| (s.txn.write_locks().len(), s.txn.row_locks().len(), locks::tid_locks_taken()))
         .unwrap_or_default()
 }
 

@@ -1,32 +1,25 @@
 //! The planner hooks. [`plan`] lists the steps that the extension adds to planning.
 
+mod steps;
+
 use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
-    ddl::{identity, replication, shown_catalogs},
     deparse::{heap, time_travel},
-    legacy::older_views,
-    pg::{compat, node, planner},
-    pushdown::{
-        self, Candidates, cursor, custom_path, generated, heap_rows, placeholder, raw_calls,
-        table_functions::{self, Inlined},
-    },
+    pg::{compat, planner},
+    pushdown::{custom_path, heap_rows, placeholder, raw_calls},
     rollup,
     table::{
         self,
-        plan::{
-            paths::{
-                short_plan::{self, ShortPlan, Verdict},
-                sizes,
-                statistics::{definitions, supply},
-                union_recheck,
-            },
-            reads::Tiers,
+        plan::paths::{
+            sizes,
+            statistics::{definitions, supply},
+            union_recheck,
         },
     },
-    tier::route,
 };
+use steps::Statement;
 
 static mut PREVIOUS_INFO: pg_sys::get_relation_info_hook_type = None;
 static mut PREVIOUS_STATISTICS: pg_sys::get_relation_stats_hook_type = None;
@@ -46,115 +39,36 @@ static mut PREVIOUS_PATHS: [pg_sys::set_rel_pathlist_hook_type; PATHS.len()] = [
 static mut INSTALLED_PATHS: usize = 0;
 static mut PREVIOUS_UPPER_PATHS: pg_sys::create_upper_paths_hook_type = None;
 
+/// Plans a statement. `docs/internals/planner.md` explains each step, and why they have this order.
 unsafe extern "C-unwind" fn plan(
     query: *mut pg_sys::Query,
     text: *const std::ffi::c_char,
     options: i32,
     params: pg_sys::ParamListInfo,
 ) -> *mut pg_sys::PlannedStmt {
-    // SAFETY: the planner owns `query`, and no value here has a destructor that a long jump could skip.
-    unsafe {
-        stay_last();
-        if crate::pg::replication::is_logical() && replication::may_list_tables(query) {
-            replication::omit_own_tables(query);
-        }
-        let depends_on_role = shown_catalogs::may_apply(query) && shown_catalogs::apply(query);
-        if older_views::may_be_written(query) {
-            older_views::convert_targets(query);
-        }
-        // The steps below treat the body of a function in FROM like a subquery, and a past state of a table like the
-        // table itself.
-        let (inlined, level) = match time_travel::may_have_calls(query) {
-            true => {
-                raw_calls::prepare(query, params);
-                (table_functions::inline(query, params, rollup::plan::reads_rollup), time_travel::begin(query))
-            }
-            false => (Inlined::NONE, 0),
-        };
-        // The view of a rollup has a sublink, which satisfies the second test. Its stored table can be a real table.
-        let may_scan =
-            || (*query).commandType != pg_sys::CmdType::CMD_INSERT || !(*(*query).jointree).fromlist.is_null();
-        if rollup::registry::may_have_any()
-            && (table::plan::reads::may_have_partitioned_table(query) || (real_tables::may_be_open() && may_scan()))
-        {
-            rollup::plan::defer_queries(query);
-        }
-        let may_have_real_table = real_tables::may_be_open() || table::plan::reads::may_have_partitioned_table(query);
-        let relied_on = if may_have_real_table { generated::substitute(query) } else { std::ptr::null_mut() };
-        let mut tiers = Tiers::Replaced;
-        if may_have_real_table {
-            table::system_columns::ctid_calls::prepare(query);
-            // They also treat a real table that is only read like a view on its foreign table.
-            tiers = table::plan::reads::expand(query, options, params, true, std::ptr::null_mut());
-        }
-        // 1. Apply OVERRIDING USER VALUE to the identity columns of views.
-        identity::override_user_values(query);
-        // 2. Unless the statement is short, replace its tables with their parts, and push work into the tiers.
-        let scans = may_have_real_table.then(ShortPlan::expect);
-        let trial = (tiers == Tiers::WorthAPlan).then(|| plan_as_it_is(query, text, options, params));
-        let short = trial.as_ref().and_then(|(planned, verdict)| verdict.is_short.then_some(*planned));
-        if tiers != Tiers::Replaced && short.is_none() {
-            let indexed = trial.as_ref().map_or(std::ptr::null_mut(), |(_, verdict)| verdict.indexed_tables);
-            table::plan::reads::expand(query, options, params, false, indexed);
-        }
-        let penalty = route::prepare(query, params);
-        if may_have_real_table && options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 {
-            table::system_columns::cursor_places::add(query);
-        }
-        let planned = if let Some(short) = short {
-            short
-        } else if pushdown::may_read_cold(query) {
-            // This has to look at the statement before pushdown and planning modify it.
-            let may_scroll = cursor::is_undecided(options) && cursor::would_scroll_on_heap(query);
-            // 3. Replace the queries that the engine can run with custom scans.
-            let candidates = Candidates::new(query, options, params);
-            // 4. Let PostgreSQL plan the rest. It reads the remaining cold tables through the foreign data wrapper.
-            let planned = candidates.plan(text, options);
-            // 5. Make a cursor scrollable if it would be on heap tables.
-            if may_scroll {
-                cursor::allow_scrolling(planned);
-            }
-            planned
-        } else {
-            planner::call_next(query, text, options, params)
-        };
-        if let Some(scans) = scans.filter(|_| trial.is_none() || short.is_some()) {
-            scans.price_page(planned);
-        }
-        (*(*planned).planTree).total_cost += penalty;
-        // A pushed-down query only guesses its rows, whereas the other plan has estimated them.
-        if let Some((other, _)) = &trial {
-            (*(*planned).planTree).plan_rows = (*(**other).planTree).plan_rows;
-        }
-        // The verdict may change soon, as it does when an index has been built.
-        (*planned).transientPlan |= trial.as_ref().is_some_and(|(planned, _)| (**planned).transientPlan);
-        (*planned).dependsOnRole |= depends_on_role;
-        inlined.add_dependencies(planned);
-        if !relied_on.is_null() {
-            generated::add_dependencies(planned, relied_on);
-        }
-        time_travel::end(level);
-        planned
-    }
-}
+    stay_last();
+    // SAFETY: these are the planner's arguments, and no value here has a destructor that a long jump could skip.
+    let mut statement = unsafe { Statement::new(query, text, options, params) };
 
-unsafe fn plan_as_it_is(
-    query: *mut pg_sys::Query,
-    text: *const std::ffi::c_char,
-    options: i32,
-    params: pg_sys::ParamListInfo,
-) -> (*mut pg_sys::PlannedStmt, Verdict) {
-    #[pgrx::pg_guard]
-    unsafe extern "C-unwind" fn copy(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
-        // SAFETY: the query is valid.
-        unsafe { node::copy(query) }
-    }
-    let short = ShortPlan::expect();
-    // SAFETY: the planner gets a copy, and no value here has a destructor that a long jump could skip.
-    unsafe {
-        let planned = planner::call_next(copy(query), text, options, params);
-        (planned, short_plan::judge(short, planned))
-    }
+    // Rewrite the statement, so that it names the tables that it really reads and writes.
+    statement.rewrite_catalog_queries();
+    statement.convert_legacy_views();
+    statement.inline_functions_in_from();
+    statement.defer_rollup_queries();
+    statement.prepare_real_tables();
+    statement.override_identity_values();
+
+    // Decide which tables keep their own scans and indexes, and which are read through the engine.
+    statement.try_plan_without_pushdown();
+    statement.expand_remaining_tables();
+    statement.optimize_tiers();
+    statement.add_cursor_tids();
+    statement.make_plan();
+
+    // Tell the plan cache what the plan costs, and when it becomes invalid.
+    statement.correct_estimates();
+    statement.record_dependencies();
+    statement.finish()
 }
 
 fn is_table(entry: &pg_sys::RangeTblEntry) -> bool {

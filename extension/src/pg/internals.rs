@@ -204,8 +204,8 @@ pub unsafe fn set_current_row(scan: *mut pg_sys::TidScanState, at: Option<pg_sys
     unsafe {
         let state = PgMemoryContexts::For((*(*scan).ss.ps.state).es_query_cxt).switch_to(|_| {
             let (value, length) = (at.into_datum().unwrap_or(0.into()), size_of::<pg_sys::ItemPointerData>() as i32);
-            let place = pg_sys::makeConst(pg_sys::TIDOID, -1, pg_sys::InvalidOid, length, value, at.is_none(), false);
-            pg_sys::ExecInitExpr(place.cast(), scan.cast())
+            let tid = pg_sys::makeConst(pg_sys::TIDOID, -1, pg_sys::InvalidOid, length, value, at.is_none(), false);
+            pg_sys::ExecInitExpr(tid.cast(), scan.cast())
         });
         *super::node::members((*scan).tss_tidexprs)[0] =
             TidExpression { state, is_array: false, current_of: std::ptr::null_mut() };

@@ -7,8 +7,8 @@ use pgrx::{IntoDatum, pg_sys};
 use super::lock_queue::{self, Blocker, Request};
 
 thread_local! {
-    /// Counts the locks that [`share_places`] has taken.
-    static PLACES: Cell<usize> = const { Cell::new(0) };
+    /// Counts the locks that [`share_tid_lock`] has taken.
+    static TID_LOCKS: Cell<usize> = const { Cell::new(0) };
     /// The keys of the locks that [`keep_rows`] has taken, and whether its first transaction is still running.
     static KEPT: Cell<Option<([i64; 2], bool)>> = const { Cell::new(None) };
 }
@@ -113,16 +113,16 @@ fn relation_tag(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
     }
 }
 
-/// Keeps the rows of a hot tier in their places. The lock is on its foreign table, because a weak lock on a relation needs
+/// Keeps the TIDs of a hot tier from changing. The lock is on its foreign table, because a weak lock on a relation needs
 /// no shared lock table, and because neither INSERT nor autovacuum uses that relation.
-pub fn share_places(foreign_table: pg_sys::Oid) {
+pub fn share_tid_lock(foreign_table: pg_sys::Oid) {
     // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
     let taken = unsafe { pg_sys::LockAcquire(&relation_tag(foreign_table), pg_sys::RowShareLock as i32, false, false) };
-    PLACES.set(PLACES.get() + usize::from(taken == pg_sys::LockAcquireResult::LOCKACQUIRE_OK));
+    TID_LOCKS.set(TID_LOCKS.get() + usize::from(taken == pg_sys::LockAcquireResult::LOCKACQUIRE_OK));
 }
 
-pub fn places_taken() -> usize {
-    PLACES.get()
+pub fn tid_locks_taken() -> usize {
+    TID_LOCKS.get()
 }
 
 /// Keeps the locks of [`request_rows`] until the session's next transaction has ended, or this one aborts.

@@ -1,6 +1,6 @@
 //! Looks up or replaces a row by key in one of the extension's tables, without SQL.
 //!
-//! Nearly every statement on a cold table does that several times, so the place where a row was last found is tried first.
+//! Nearly every statement on a cold table does that several times, so the TID at which a row was last found is tried first.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -10,7 +10,7 @@ use super::{compat, io};
 
 thread_local! {
     /// By relation and by a hash of the key.
-    static PLACES: RefCell<BTreeMap<(u32, u64), (pg_sys::ItemPointerData, pg_sys::Buffer)>> = const { RefCell::new(BTreeMap::new()) };
+    static LAST_TIDS: RefCell<BTreeMap<(u32, u64), (pg_sys::ItemPointerData, pg_sys::Buffer)>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// A value to look for.
@@ -109,7 +109,7 @@ impl Lookup<'_> {
         }
     }
 
-    /// Returns the row at a place with its pinned buffer, if the snapshot sees it and it has the key.
+    /// Returns the row at a TID with its pinned buffer, if the snapshot sees it and it has the key.
     unsafe fn fetch(
         &self,
         relation: pg_sys::Relation,
@@ -140,8 +140,8 @@ impl Lookup<'_> {
             let descriptor = (*relation).rd_att;
             let hash =
                 self.keys.iter().fold(0, |seed: u64, (_, value)| seed.rotate_left(1) ^ io::hash(value.as_bytes()));
-            let known = PLACES.with_borrow(|all| all.get(&(self.relation.to_u32(), hash)).copied());
-            if let Some((mut tuple, buffer)) = known.and_then(|place| self.fetch(relation, place, snapshot)) {
+            let known = LAST_TIDS.with_borrow(|all| all.get(&(self.relation.to_u32(), hash)).copied());
+            if let Some((mut tuple, buffer)) = known.and_then(|location| self.fetch(relation, location, snapshot)) {
                 let found = read(&Tuple(&raw mut tuple, descriptor));
                 pg_sys::ReleaseBuffer(buffer);
                 pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
@@ -163,8 +163,8 @@ impl Lookup<'_> {
             let scan = pg_sys::systable_beginscan(relation, self.index, true, snapshot, count, keys.as_mut_ptr());
             let tuple = pg_sys::systable_getnext(scan);
             if !tuple.is_null() && (*(*scan).slot).tts_ops == &raw const pg_sys::TTSOpsBufferHeapTuple {
-                let place = ((*tuple).t_self, (*(*scan).slot.cast::<pg_sys::BufferHeapTupleTableSlot>()).buffer);
-                PLACES.with_borrow_mut(|all| all.insert((self.relation.to_u32(), hash), place));
+                let location = ((*tuple).t_self, (*(*scan).slot.cast::<pg_sys::BufferHeapTupleTableSlot>()).buffer);
+                LAST_TIDS.with_borrow_mut(|all| all.insert((self.relation.to_u32(), hash), location));
             }
             let found = (!tuple.is_null()).then(|| read(&Tuple(tuple, descriptor)));
             pg_sys::systable_endscan(scan);

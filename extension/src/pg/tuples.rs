@@ -10,7 +10,7 @@ pub struct Row<'a> {
     attribute: &'a dyn Fn(i16, &mut bool) -> Datum,
 }
 
-/// The transaction that wrote a row, and its place. Freezing keeps both, and a standby has the same.
+/// The transaction that wrote a row, and its TID. Freezing keeps both, and a standby has the same.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct RowVersion(pg_sys::TransactionId, u64);
 
@@ -46,7 +46,7 @@ impl Row<'_> {
         (self.number(column).unwrap_or(0) as u32).into()
     }
 
-    pub fn place(&self) -> pg_sys::ItemPointerData {
+    pub fn tid(&self) -> pg_sys::ItemPointerData {
         // SAFETY: the tuple is pinned.
         unsafe { (*self.tuple).t_self }
     }
@@ -54,7 +54,7 @@ impl Row<'_> {
     pub fn version(&self) -> RowVersion {
         // SAFETY: the tuple is pinned.
         let xmin = unsafe { (*(*self.tuple).t_data).t_choice.t_heap.t_xmin };
-        RowVersion(xmin, pgrx::itemptr::item_pointer_to_u64(self.place()))
+        RowVersion(xmin, pgrx::itemptr::item_pointer_to_u64(self.tid()))
     }
 }
 

@@ -21,13 +21,12 @@ pub mod heap_rows;
 pub mod placeholder;
 mod preaggregate;
 pub mod raw_calls;
+mod reasons;
 mod root;
 mod root_order;
 mod scan;
 mod search;
 pub mod table_functions;
-
-use std::cell::RefCell;
 
 use coldfront_core::frame::FallbackCause;
 use pgrx::{pg_guard, pg_sys};
@@ -40,11 +39,8 @@ use crate::{
     tier::{self, Tiered, aggregation, late_pruning},
 };
 use preaggregate::compares_columns;
-
-thread_local! {
-    /// Why queries of the statement that is being planned were not pushed down, by the OID of each cold table in them.
-    static REASONS: RefCell<Vec<(u32, String)>> = const { RefCell::new(Vec::new()) };
-}
+use reasons::Reasons;
+pub use reasons::reason_not_pushed_down;
 
 /// The variants of a statement that the planner has to compare.
 #[derive(Clone, Copy)]
@@ -76,13 +72,14 @@ impl Candidates {
     pub unsafe fn plan(self, text: *const std::ffi::c_char, options: i32) -> *mut pg_sys::PlannedStmt {
         // SAFETY: the two variants are separate trees, and each is planned at most once.
         unsafe {
-            let Pass { params, heap_pages, joins_heaps, inlined_functions, .. } = self.pass;
-            let planned = (!self.without_heaps.is_null())
-                .then(|| planner::call_next(self.without_heaps, text, options, params))
-                .filter(|local| fallback_plan::is_better(*local, heap_pages, joins_heaps))
-                .unwrap_or_else(|| planner::call_next(self.pushed, text, options, params));
+            let Pass { params, heap_pages, joins_heaps, inlined_functions, reasons, .. } = self.pass;
+            let planned = reasons.while_planning(|| {
+                (!self.without_heaps.is_null())
+                    .then(|| planner::call_next(self.without_heaps, text, options, params))
+                    .filter(|local| fallback_plan::is_better(*local, heap_pages, joins_heaps))
+                    .unwrap_or_else(|| planner::call_next(self.pushed, text, options, params))
+            });
             (*planned).invalItems = pg_sys::list_concat((*planned).invalItems, inlined_functions);
-            REASONS.take();
             planned
         }
     }
@@ -99,24 +96,26 @@ unsafe fn plan_fallback(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the query is a private copy. The boundary turns an ERROR of the planner into an unwinding panic.
     unsafe {
+        let mut reasons = Reasons::default();
         if let Some(cause) = cause {
-            record_reason(query, &format!("a fallback with the cause {}", cause.label()));
+            reasons.record(query, &format!("a fallback with the cause {}", cause.label()));
             let lacks_heaps = cause == FallbackCause::HeapRows;
             if lacks_heaps || was_fallible {
                 let mut pass = Pass {
                     params,
                     may_send_heaps: !lacks_heaps,
                     allows_fallible: lacks_heaps && was_fallible,
+                    reasons,
                     ..Pass::default()
                 };
                 visit(query, &mut pass, Position::Top, false);
+                reasons = pass.reasons;
             }
         }
         pg_sys::ffi::pg_guard_ffi_boundary(|| {
             let level = time_travel::begin(query);
-            let planned = planner::call_next(query, text, 0, params);
+            let planned = reasons.while_planning(|| planner::call_next(query, text, 0, params));
             time_travel::end(level);
-            REASONS.take();
             planned
         })
     }
@@ -140,6 +139,7 @@ struct Pass {
     sends_only_hot_rows: bool,
     /// The plan depends on these, although it does not call them.
     inlined_functions: *mut pg_sys::List,
+    reasons: Reasons,
 }
 
 /// A cheap test of whether a query may read a foreign table. It needs no catalog access.
@@ -169,7 +169,7 @@ enum Position {
     Top,
     /// A subquery that the planner does not pull up, such as one in an expression.
     SubSelect,
-    /// The view of a tiered table. If nothing above it is pushed down, it is cheaper to scan each tier separately.
+    /// The union of a table's tiers. If nothing above it is pushed down, it is cheaper to scan each tier separately.
     Tiers,
     /// A subquery in FROM or WITH. The planner may pull up a simple one to join its tables with others.
     From,
@@ -186,7 +186,6 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
         if relocation::may_need_relocation() && !is_plain_read && reads_cold(query) {
             relocation::await_relocation();
         }
-        REASONS.with_borrow_mut(Vec::clear);
         if !xact::can_use_engine() || !reads_cold(query) {
             return std::ptr::null_mut();
         }
@@ -213,12 +212,11 @@ unsafe extern "C-unwind" fn replace(query: *mut pg_sys::Query, pass: *mut Pass) 
         if original.is_null() || ((*pass).heap_pages <= heap::SMALL_HEAP_PAGES && !(*pass).sends_only_hot_rows) {
             return std::ptr::null_mut();
         }
-        let reasons = REASONS.take();
-        let mut local = Pass { may_send_heaps: false, ..*pass };
+        let mut local = Pass { may_send_heaps: false, reasons: Reasons::default(), ..*pass };
         visit(original, &mut local, Position::Top, false);
         (*pass).inlined_functions = local.inlined_functions;
-        if !reasons.is_empty() {
-            REASONS.set(reasons);
+        if (*pass).reasons.is_empty() {
+            (*pass).reasons = local.reasons;
         }
         original
     }
@@ -326,7 +324,7 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
             may_send_heaps: pass.may_send_heaps,
             allows_fallible: pass.allows_fallible && is_read_fully,
         };
-        let whole = root::build(query, options).inspect_err(|why| record_reason(query, &why.0));
+        let whole = root::build(query, options).inspect_err(|why| pass.reasons.record(query, &why.0));
         let unfinished = match &whole {
             Ok(pushed) if pushed.keeps_distinct && !is_grouped => {
                 Some("DISTINCT on an unsupported type or expression".to_owned())
@@ -354,7 +352,7 @@ unsafe fn push_down(query: *mut pg_sys::Query, pass: &mut Pass, place: Position,
             && (pushed.sends_hot_rows || pushed.reads_tier)
             && late_pruning::may_skip_all(query, pass.params)
         {
-            record_reason(query, "a condition that may exclude the cold tier");
+            pass.reasons.record(query, "a condition that may exclude the cold tier");
             return None;
         }
         // The comparison with a local plan would miss the cost of many groups.
@@ -497,28 +495,4 @@ unsafe fn uses_plain_columns(query: *mut pg_sys::Query) -> bool {
             && compares_columns((*query).targetList.cast())
             && compares_columns((*query).jointree.cast())
     }
-}
-
-/// Records for EXPLAIN why a query was not pushed down. The first reason for a table is that of the outermost query.
-unsafe fn record_reason(query: *mut pg_sys::Query, why: &str) {
-    // SAFETY: `query` is a valid Query, and tags are checked before the casts.
-    unsafe {
-        node::walk(query.cast(), &mut |found, _| {
-            if let Some(inner) = node::cast::<pg_sys::Query>(found) {
-                for entry in node::members::<pg_sys::RangeTblEntry>((*inner).rtable) {
-                    if (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && (*entry).relkind as u8 == b'f' {
-                        REASONS.with_borrow_mut(|reasons| reasons.push(((*entry).relid.to_u32(), why.to_owned())));
-                    }
-                }
-            }
-            node::Step::Into
-        });
-    }
-}
-
-/// Returns why the query that reads a cold table was not pushed down in the statement that is being planned.
-pub fn reason_not_pushed_down(relation: pg_sys::Oid) -> Option<String> {
-    REASONS.with_borrow(|reasons| {
-        reasons.iter().find(|(known, _)| *known == relation.to_u32()).map(|(_, why)| why.clone())
-    })
 }

@@ -17,7 +17,7 @@ use crate::pg::{
 pub struct Change {
     pub buckets: Range,
     pub logged_at: pg_sys::TimestampTz,
-    place: pg_sys::ItemPointerData,
+    tid: pg_sys::ItemPointerData,
 }
 
 /// What a refresh knew about a part. This is a stored format.
@@ -53,7 +53,7 @@ pub fn at_present<T>(f: impl FnOnce() -> T) -> T {
 pub fn changes(view: Oid) -> Vec<Change> {
     rows(["rollup_change", "rollup_change_rollup"], view, |row| {
         let [low, high, logged_at] = [2, 3, 4].map(|column| row.number(column).unwrap_or(0));
-        Change { buckets: (low, high), logged_at, place: row.place() }
+        Change { buckets: (low, high), logged_at, tid: row.tid() }
     })
 }
 
@@ -82,7 +82,7 @@ pub fn add(view: Oid, buckets: &Ranges, logged_at: pg_sys::TimestampTz) {
 pub fn remove(changes: &[Change]) {
     // SAFETY: the table is open, and only the holder of that lock deletes these rows.
     catalog::with_relation(oid("rollup_change"), pg_sys::RowExclusiveLock, |table| unsafe {
-        changes.iter().for_each(|change| pg_sys::CatalogTupleDelete(table, &mut { change.place }));
+        changes.iter().for_each(|change| pg_sys::CatalogTupleDelete(table, &mut { change.tid }));
         pg_sys::CacheInvalidateRelcache(table);
     });
 }

@@ -80,9 +80,9 @@ pub fn computing<T>(view: Oid, live: Live, f: impl FnOnce() -> T) -> T {
     f()
 }
 
-/// Returns the live buckets for the active snapshot. Unless the planner hook has vouched for the call, any role may have
-/// made it, and must not learn which times have changed.
-pub fn live(stored: Oid, is_vouched: bool) -> Result<Live> {
+/// Returns the live buckets for the active snapshot. Only a call that the planner hook has put into a query gets the exact
+/// answer. Any role can also call the function directly, and must not learn from it which times have changed.
+pub fn live(stored: Oid, is_from_planner: bool) -> Result<Live> {
     // ATTACH PARTITION takes no lock that a reader would notice.
     inval::accept();
     let everything = Ranges::of(EVERYTHING);
@@ -99,7 +99,7 @@ pub fn live(stored: Oid, is_vouched: bool) -> Result<Live> {
     };
     // A parallel worker does not know the changes of its transaction, and only COMMIT learns what raw SQL has written.
     // SAFETY: the function only reads the transaction's state.
-    if !is_vouched || unsafe { pg_sys::IsInParallelMode() } || session::with(|s| s.txn.has_raw_writes()) {
+    if !is_from_planner || unsafe { pg_sys::IsInParallelMode() } || session::with(|s| s.txn.has_raw_writes()) {
         return Ok(Live::of(frozen::remove_from(view, everything)));
     }
     let (Live { mut buckets, pins }, _) = survey(&chain, &parts::of(&chain), &log::records(view), Some(&outer))?;

@@ -28,7 +28,7 @@ pub extern "C" fn pg_finfo_coldfront_shown_ctid() -> &'static pg_sys::Pg_finfo_r
 #[unsafe(no_mangle)]
 pub unsafe extern "C-unwind" fn coldfront_shown_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
     // SAFETY: the first argument is a tid.
-    unsafe { map_value(info, |table, at| to_datum(ctids::show(table, *at.cast_mut_ptr()))) }
+    unsafe { map_value(info, |table, at| to_datum(ctids::to_output(table, *at.cast_mut_ptr()))) }
 }
 
 fn to_datum(value: impl IntoDatum) -> Datum {
@@ -87,7 +87,7 @@ pub unsafe extern "C-unwind" fn coldfront_checked_ctid(info: pg_sys::FunctionCal
     // SAFETY: the planner has added the call, and the value has the type.
     unsafe {
         let check =
-            |table, value, ty| places(value, ty).into_iter().try_for_each(|at| ctids::check(table, at)).or_raise();
+            |table, value, ty| tids(value, ty).into_iter().try_for_each(|at| ctids::check(table, at)).or_raise();
         once_for_each_value(info, check, |value, ()| value)
     }
 }
@@ -131,8 +131,8 @@ unsafe fn map_value(info: pg_sys::FunctionCallInfo, map: impl FnOnce(pg_sys::Oid
     }
 }
 
-/// Returns the places in a tid, a text, or an array of either.
-unsafe fn places(value: Datum, ty: pg_sys::Oid) -> Vec<ItemPointerData> {
+/// Returns the TIDs in a tid, a text, or an array of either.
+unsafe fn tids(value: Datum, ty: pg_sys::Oid) -> Vec<ItemPointerData> {
     // SAFETY: the value has the type, and the operators that it is passed to accept no others.
     unsafe {
         match ty {

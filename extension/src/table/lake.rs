@@ -113,9 +113,9 @@ impl Lake {
     }
 
     /// Keeps an archive pass from moving rows within a hot tier. Its holder never waits for the lake.
-    pub fn lock_hot_places(&self) {
+    pub fn lock_hot_tids(&self) {
         if self.keeps_hot_rows {
-            locks::share_places(self.foreign_table);
+            locks::share_tid_lock(self.foreign_table);
         }
     }
 
@@ -132,7 +132,7 @@ impl Lake {
 
     /// Keeps drains and compaction from moving rows until the transaction ends.
     pub fn lock_rows(&self) -> Result<()> {
-        self.lock_hot_places();
+        self.lock_hot_tids();
         match self.is_on_path_lake {
             true => txn::lock_rows_alone(&self.cold.table, &self.cold.relation),
             false => txn::lock_rows(&self.cold.table, &self.cold.relation),

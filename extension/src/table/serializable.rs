@@ -82,7 +82,7 @@ pub fn before_write(lake: &Lake) {
 }
 
 /// An archive pass that shrinks a hot tier moves rows within it, and widens the locks that exist by then. A transaction that
-/// has read the former places later must do so itself, and cannot tell who has changed the copies.
+/// has read the former TIDs later must do so itself, and cannot tell who has changed the copies.
 pub fn before_commit() {
     let tables = HOT_TIERS.take();
     // SAFETY: a transaction that has read at this level keeps its snapshot. Each table is open while its locks are used.

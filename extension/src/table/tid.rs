@@ -1,7 +1,7 @@
 //! The TIDs of cold rows, which are never stored.
 //!
-//! The top bit of the block number is set, and the other 46 bits are a *place*. A data file is cut into *pieces* of 2¹⁵ rows,
-//! each of which occupies consecutive places from a hash of its name on. A `ctid` therefore keeps its meaning in a later
+//! The top bit of the block number is set, and the other 46 bits are an *address*. A data file is cut into *pieces* of 2¹⁵ rows,
+//! each of which occupies consecutive addresses from a hash of its name on. A `ctid` therefore keeps its meaning in a later
 //! transaction, and hardly ever names a row of another file. If two pieces of one transaction overlap, the second is
 //! hashed again, and both are *contested*.
 
@@ -17,7 +17,7 @@ use crate::{engine::rowid, pg::io};
 const IS_COLD: u32 = 1 << 31;
 const OFFSET_BITS: u32 = 15;
 pub const PIECE_ROWS: u64 = 1 << OFFSET_BITS;
-/// The last places are unused, because they would have the invalid block number.
+/// The last addresses are unused, because they would have the invalid block number.
 const STARTS: u64 = (1 << (31 + OFFSET_BITS)) - 2 * PIECE_ROWS;
 
 /// A piece is named by the ID of its first row.
@@ -45,9 +45,13 @@ fn piece_of(id: u64) -> u64 {
 }
 
 pub fn of_row(id: u64) -> pg_sys::ItemPointerData {
-    let place = KNOWN.with_borrow_mut(|known| known.start(piece_of(id))) + id % PIECE_ROWS;
+    let address = KNOWN.with_borrow_mut(|known| known.start(piece_of(id))) + id % PIECE_ROWS;
     let mut tid = pg_sys::ItemPointerData::default();
-    itemptr::item_pointer_set_all(&mut tid, IS_COLD | (place >> OFFSET_BITS) as u32, (place % PIECE_ROWS) as u16 + 1);
+    itemptr::item_pointer_set_all(
+        &mut tid,
+        IS_COLD | (address >> OFFSET_BITS) as u32,
+        (address % PIECE_ROWS) as u16 + 1,
+    );
     tid
 }
 
@@ -76,10 +80,10 @@ impl Pieces {
 pub fn row(tid: pg_sys::ItemPointerData) -> Option<u64> {
     let (block, offset) = itemptr::item_pointer_get_both(tid);
     let offset = Some(u64::from(offset.checked_sub(1)?)).filter(|offset| *offset < PIECE_ROWS)?;
-    let place = u64::from(block & !IS_COLD) << OFFSET_BITS | offset;
+    let address = u64::from(block & !IS_COLD) << OFFSET_BITS | offset;
     let (start, piece) =
-        KNOWN.with_borrow(|known| known.by_start.range(..=place).next_back().map(|(a, b)| (*a, *b)))?;
-    (place - start < PIECE_ROWS).then(|| piece + place - start)
+        KNOWN.with_borrow(|known| known.by_start.range(..=address).next_back().map(|(a, b)| (*a, *b)))?;
+    (address - start < PIECE_ROWS).then(|| piece + address - start)
 }
 
 /// Whether another transaction may have given a row another TID, or its TID to another row.

@@ -78,7 +78,7 @@ unsafe fn has_many_groups(query: *mut Query) -> bool {
         {
             return false;
         }
-        let Some((reader, index)) = distribute::find_view(query) else { return false };
+        let Some((reader, index)) = distribute::find_union(query) else { return false };
         let Some(tiered) = Tiered::of((*quals::entry(reader, index)).relid) else { return false };
         let hot_rows = catalog::analyzed_rows(tiered.hot.relation);
         let rows = hot_rows + cold_rows(&tiered);

@@ -1,6 +1,6 @@
 //! Runs a query once for each tier, and combines the two results.
 //!
-//! `SELECT g, sum(x) FROM view JOIN small … GROUP BY g` becomes `SELECT g, sum(s) FROM (SELECT g, sum(x) AS s FROM hot
+//! `SELECT g, sum(x) FROM events JOIN small … GROUP BY g` becomes `SELECT g, sum(s) FROM (SELECT g, sum(x) AS s FROM hot
 //! JOIN small … GROUP BY g UNION ALL SELECT … FROM cold JOIN small …) GROUP BY g`. DISTINCT and LIMIT are likewise applied
 //! in each tier and again above them. PostgreSQL then runs the hot part with its indexes and parallel workers, while
 //! the engine runs the cold part.
@@ -24,7 +24,7 @@ use crate::{
 /// Distributes a query if it reads one tiered table and no other cold rows, and reduces the number of rows.
 ///
 /// # Safety
-/// `query` is a valid query tree whose views have been expanded.
+/// `query` is a valid query tree whose tiered tables have been replaced with unions.
 pub unsafe fn distribute(query: *mut Query) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {
@@ -42,7 +42,7 @@ pub unsafe fn distribute(query: *mut Query) -> Option<()> {
 /// replace before it uses the copy, because [`tiered_table::is_split`] does not recognize such parts.
 ///
 /// # Safety
-/// `query` is a valid query tree whose views have been expanded.
+/// `query` is a valid query tree whose tiered tables have been replaced with unions.
 pub unsafe fn filter_each_tier(query: *mut Query) -> Option<(*mut Query, *mut Query)> {
     // SAFETY: the query is valid, and it is only read.
     unsafe {
@@ -58,7 +58,7 @@ pub unsafe fn filter_each_tier(query: *mut Query) -> Option<(*mut Query, *mut Qu
 unsafe fn over_tiers(query: *mut Query) -> Option<(*mut Query, *mut Query)> {
     // SAFETY: `query` is valid, and only copies are modified.
     unsafe {
-        if !is_ordinary(query) || find_view(query).is_none() || !is_repeatable(query) {
+        if !is_ordinary(query) || find_union(query).is_none() || !is_repeatable(query) {
             return None;
         }
         let (is_grouped, has_limit) = (is_grouped(&*query), limit::has_plain_limit(query));
@@ -75,10 +75,10 @@ unsafe fn over_tiers(query: *mut Query) -> Option<(*mut Query, *mut Query)> {
         if has_sets && !(phases.inputs().is_empty() && grouping_sets::can_be_combined(upper)) {
             return None;
         }
-        let first_tier = find_view(upper)
+        let first_tier = find_union(upper)
             .filter(|(reader, _)| *reader == upper && has_limit && !is_grouped && (*upper).distinctClause.is_null())
             .and_then(|(_, at)| key_order::first_tier(upper, at, &Tiered::of((*quals::entry(upper, at)).relid)?));
-        let mut view = std::ptr::null_mut();
+        let mut table_entry = std::ptr::null_mut();
         let mut branch = |tier: usize| {
             let lower: *mut Query = node::copy(upper);
             phases.make_lower(lower, is_grouped)?;
@@ -88,7 +88,7 @@ unsafe fn over_tiers(query: *mut Query) -> Option<(*mut Query, *mut Query)> {
             } else if (*lower).distinctClause.is_null() {
                 (*lower).sortClause = std::ptr::null_mut();
             }
-            view = read_only_tier(lower, tier)?;
+            table_entry = read_only_tier(lower, tier)?;
             if tier == 0 {
                 computed_keys::hide(lower);
             }
@@ -96,10 +96,10 @@ unsafe fn over_tiers(query: *mut Query) -> Option<(*mut Query, *mut Query)> {
         };
         let (hot, cold) = (branch(0)?, branch(1)?);
         let union = node::subquery_entry(union_all([hot, cold]));
-        // The entry still stands for the view, whose privileges the branches check.
+        // The entry still stands for the tiered table, whose privileges the branches check.
         ((*union).relid, (*union).relkind, (*union).rellockmode) =
-            ((*view).relid, (*view).relkind, (*view).rellockmode);
-        (*(*union).eref).aliasname = (*(*view).eref).aliasname;
+            ((*table_entry).relid, (*table_entry).relkind, (*table_entry).rellockmode);
+        (*(*union).eref).aliasname = (*(*table_entry).eref).aliasname;
         partial::make_upper(upper, union, [targets, std::ptr::null_mut(), having]);
         if let Some(first_tier) = first_tier {
             key_order::read_sequentially(upper, (*union).subquery, first_tier);
@@ -190,9 +190,9 @@ unsafe fn foreign_tables(query: *mut Query) -> usize {
     count
 }
 
-/// Finds the view of a tiered table such that each row of the query's input derives from exactly one of its rows. Returns
-/// the query that reads the view, and its range table index.
-pub(super) unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
+/// Finds the union of a table's tiers such that each row of the query's input derives from exactly one of its rows. Returns
+/// the query that reads the union, and its range table index.
+pub(super) unsafe fn find_union(query: *mut Query) -> Option<(*mut Query, i32)> {
     // SAFETY: a join tree holds RangeTblRef and JoinExpr nodes, and each cast follows a check of the tag.
     unsafe {
         let mut items = node::members::<Node>((*(*query).jointree).fromlist);
@@ -226,7 +226,7 @@ pub(super) unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
                     .iter()
                     .all(|clause| clause.is_null())
                 && !((*inner).hasAggs || (*inner).hasWindowFuncs);
-            if let Some(found) = is_row_by_row.then(|| find_view(inner)).flatten() {
+            if let Some(found) = is_row_by_row.then(|| find_union(inner)).flatten() {
                 return Some(found);
             }
         }
@@ -234,11 +234,11 @@ pub(super) unsafe fn find_view(query: *mut Query) -> Option<(*mut Query, i32)> {
     }
 }
 
-/// Replaces the view by its hot (0) or cold (1) tier, and returns its entry.
+/// Replaces the union by its hot (0) or cold (1) tier, and returns its entry.
 unsafe fn read_only_tier(query: *mut Query, tier: usize) -> Option<*mut RangeTblEntry> {
-    // SAFETY: the query is a private copy, in which the view has two tiers.
+    // SAFETY: the query is a private copy, in which the union has two tiers.
     unsafe {
-        let (reader, index) = find_view(query)?;
+        let (reader, index) = find_union(query)?;
         let entry = quals::entry(reader, index);
         let side = tiered_table::sides((*entry).subquery)[tier];
         (*entry).subquery = side;

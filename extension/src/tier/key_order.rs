@@ -14,7 +14,7 @@ pub enum Tier {
     Cold,
 }
 
-/// Returns the tier whose rows sort first, if ORDER BY begins with the partition key of the view at `varno`.
+/// Returns the tier whose rows sort first, if ORDER BY begins with the partition key of the union at `varno`.
 ///
 /// # Safety
 /// `query` is a valid query tree.

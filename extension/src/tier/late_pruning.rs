@@ -52,21 +52,21 @@ unsafe fn skipped(query: *mut Query, params: pg_sys::ParamListInfo) -> Vec<*mut 
     let mut tables = Vec::new();
     // SAFETY: the cast follows a check of the tag, and only copies of the conditions are folded.
     unsafe {
-        let excluded_view = |reader: *mut Query, var: *mut Var| {
-            let (view, tiered) = table_with_key(reader, var.cast())?;
+        let excluded_union = |reader: *mut Query, var: *mut Var| {
+            let (union, tiered) = table_with_key(reader, var.cast())?;
             let bound = Bound::of_clause(tiered_table::condition_on(&tiered.cold, var.cast()))?;
             let needed = bound.needs(node::list(conditions((*reader).jointree.cast(), (*var).varno)?).cast())?;
             let now = subxact::attempt(|| Values::new(params).fold_now(needed))?;
-            (bounds::is_not_true(now) || has_parameters(now)).then_some(view)
+            (bounds::is_not_true(now) || has_parameters(now)).then_some(union)
         };
         for reader in queries(query) {
             let mut seen = std::collections::HashSet::new();
             node::walk((*reader).jointree.cast(), &mut |found, _| {
                 if let Some(var) = node::cast::<Var>(found)
                     && seen.insert(((*var).varlevelsup, (*var).varno, (*var).varattno))
-                    && let Some(view) = excluded_view(reader, var)
+                    && let Some(union) = excluded_union(reader, var)
                 {
-                    tables.extend(foreign_tables(view));
+                    tables.extend(foreign_tables(union));
                 }
                 if (*found).type_ == Tag::T_Query { Step::Past } else { Step::Into }
             });

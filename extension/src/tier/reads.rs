@@ -21,7 +21,7 @@ use crate::{
 /// A cheap test of whether a query might read a tiered table.
 ///
 /// # Safety
-/// `query` is a valid query tree whose views have been expanded.
+/// `query` is a valid query tree whose tiered tables have been replaced with unions.
 pub unsafe fn may_read(query: *mut pg_sys::Query) -> bool {
     // SAFETY: `query` is a valid query tree.
     unsafe {
@@ -56,7 +56,7 @@ pub unsafe fn table_of_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::O
 /// Optimizes the reads in a query and all its subqueries.
 ///
 /// # Safety
-/// `query` is a valid query tree whose views have been expanded.
+/// `query` is a valid query tree whose tiered tables have been replaced with unions.
 pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
     // SAFETY: the tree is valid. Each cast follows a check of the node tag.
     unsafe {
@@ -64,12 +64,12 @@ pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
             if (*entry).rtekind != pg_sys::RTEKind::RTE_SUBQUERY {
                 continue;
             }
-            let is_view = (*entry).relkind as u8 == b'v' && tiered_table::is_union((*entry).subquery);
-            match is_view.then(|| tiered_table::Tiered::of((*entry).relid)).flatten() {
+            let is_union = (*entry).relkind as u8 == b'v' && tiered_table::is_union((*entry).subquery);
+            match is_union.then(|| tiered_table::Tiered::of((*entry).relid)).flatten() {
                 Some(tiered) => {
                     let varno = i as i32 + 1;
                     if !prune_tier(query, varno, &tiered, values) {
-                        optimize_view_query(query, varno, &tiered);
+                        optimize_union_query(query, varno, &tiered);
                     }
                 }
                 None => optimize((*entry).subquery, values),
@@ -123,8 +123,8 @@ unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut st
     }
 }
 
-/// Optimizes a query whose only FROM item is the view. Returns `None` if it is unchanged.
-unsafe fn optimize_view_query(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
+/// Optimizes a query whose only FROM item is the union. Returns `None` if it is unchanged.
+unsafe fn optimize_union_query(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
     // SAFETY: `query` is a valid query tree.
     unsafe {
         let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
@@ -210,9 +210,9 @@ unsafe fn prune_tier(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_tabl
 /// The number of query levels from a query that reads the table down to a tier's query.
 const IN_UNION: u32 = 2;
 
-/// Rewrites expressions over the view's columns to use the columns of one tier.
+/// Rewrites expressions over the union's columns to use the columns of one tier.
 struct TierMapper {
-    /// Range table index of the view.
+    /// Range table index of the union.
     varno: i32,
     /// The tier's expression for each column.
     columns: Vec<*mut pg_sys::Node>,
@@ -221,7 +221,7 @@ struct TierMapper {
 
 impl TierMapper {
     unsafe fn new(varno: i32, side: *mut pg_sys::Query) -> Self {
-        // SAFETY: `side` is a valid branch of the view's union.
+        // SAFETY: `side` is a valid branch of the union.
         let columns = unsafe {
             node::members::<pg_sys::TargetEntry>((*side).targetList).into_iter().map(|t| (*t).expr.cast()).collect()
         };
@@ -231,7 +231,7 @@ impl TierMapper {
     /// Rewrites an expression. Returns `None` if it cannot be evaluated in the tier.
     ///
     /// # Safety
-    /// `expression` belongs to the query that reads the view, and has no sublinks.
+    /// `expression` belongs to the query that reads the union, and has no sublinks.
     unsafe fn expression(&mut self, expression: *mut pg_sys::Node) -> Option<*mut pg_sys::Node> {
         // SAFETY: `expression` is valid, and the context is `self`, as the mutator expects.
         let out = unsafe { map_to_tier(expression, (&raw mut *self).cast()) };
@@ -271,7 +271,7 @@ unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut 
     }
 }
 
-/// For `ORDER BY k LIMIT n OFFSET m` above the view, adds `ORDER BY k LIMIT n + m` to each tier.
+/// For `ORDER BY k LIMIT n OFFSET m` above the union, adds `ORDER BY k LIMIT n + m` to each tier.
 unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
     // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
     unsafe {

@@ -194,17 +194,17 @@ pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
     }
 }
 
-/// Returns the query of each tier that a view still reads, hot first.
+/// Returns the query of each tier that a union still reads, hot first.
 ///
 /// # Safety
-/// `view` is the expanded query of a tiered table's view.
-pub unsafe fn sides(view: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
+/// `union` is the query that has replaced a tiered table.
+pub unsafe fn sides(union: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
     // SAFETY: the range table of a valid query holds entries.
     unsafe {
-        if (*view).setOperations.is_null() {
-            return vec![view];
+        if (*union).setOperations.is_null() {
+            return vec![union];
         }
-        node::members::<pg_sys::RangeTblEntry>((*view).rtable)
+        node::members::<pg_sys::RangeTblEntry>((*union).rtable)
             .into_iter()
             .filter(|entry| (**entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY)
             .map(|entry| (*entry).subquery)
@@ -215,11 +215,11 @@ pub unsafe fn sides(view: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
 /// Whether aggregation, DISTINCT or LIMIT has been pushed into the tiers.
 ///
 /// # Safety
-/// `view` is the expanded query of a tiered table's view.
-pub unsafe fn is_split(view: *mut pg_sys::Query) -> bool {
+/// `union` is the query that has replaced a tiered table.
+pub unsafe fn is_split(union: *mut pg_sys::Query) -> bool {
     // SAFETY: only fields of valid queries are read.
     unsafe {
-        sides(view).into_iter().any(|side| {
+        sides(union).into_iter().any(|side| {
             (*side).hasAggs
                 || !((*side).groupClause.is_null() && (*side).distinctClause.is_null() && (*side).limitCount.is_null())
         })

@@ -142,7 +142,7 @@ pub fn version_read(table: &TableRef) -> Result<Version> {
     }
 }
 
-/// Whether a row that the transaction's snapshot sees in a data file may have left its place. Rows that were appended since
+/// Whether a row that the transaction's snapshot sees in a data file may have moved. Rows that were appended since
 /// do not matter.
 pub fn has_lost_rows(table: &TableRef) -> Result<bool> {
     let Version::At(read) = version_read(table)? else { return Ok(false) };

@@ -255,7 +255,7 @@ fn prepare_joint_commit(table: &TableRef) -> Result<()> {
     session::ensure_connected_within(0)?;
     if !session::with(|s| s.txn.has_created(table)) {
         // Like its drains, the bulk writes of a copy of the database must not change the original's table.
-        let check = || Spi::run_with_args("SELECT coldfront._refuse_foreign($1)", &[table.to_string().into()]);
+        let check = || Spi::run_with_args("SELECT coldfront._require_lake_owner($1)", &[table.to_string().into()]);
         let refused = |message| Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, message);
         let check = || privilege::as_bootstrap_superuser(check).map_err(|e| refused(e.to_string())).or_raise();
         subxact::attempt_write(check).map_err(refused)?;

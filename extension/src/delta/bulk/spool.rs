@@ -32,7 +32,7 @@ pub struct Spool {
 }
 
 #[derive(Clone, Copy)]
-pub struct Place {
+pub struct Position {
     block: u32,
     word: u32,
 }
@@ -70,16 +70,16 @@ impl Spool {
         Ok(bytes)
     }
 
-    /// Returns the place at which [`Self::read`] finds the next row that is appended.
-    pub fn next_place(&self) -> Place {
-        Place { block: self.blocks.len() as u32, word: self.buffer.len() as u32 }
+    /// Returns the position at which [`Self::read`] finds the next row that is appended.
+    pub fn next_position(&self) -> Position {
+        Position { block: self.blocks.len() as u32, word: self.buffer.len() as u32 }
     }
 
     /// Returns one row as a composite datum.
-    pub fn read(&self, place: Place) -> Result<Vec<u64>> {
+    pub fn read(&self, position: Position) -> Result<Vec<u64>> {
         let read = |skipped: usize, length: usize| {
-            let start = place.word as usize + skipped;
-            let Some((file, offset, _)) = self.blocks.get(place.block as usize) else {
+            let start = position.word as usize + skipped;
+            let Some((file, offset, _)) = self.blocks.get(position.block as usize) else {
                 return Ok(self.buffer[start..start + length].to_vec());
             };
             let mut words = vec![0; length];

@@ -61,17 +61,17 @@ pub unsafe fn draw(foreign_table: Relation, size: &TableStats, wanted: usize) ->
              USING SAMPLE reservoir({wanted} ROWS)",
             outputs::select_list(&outputs, false)
         );
-        let (mut rows, mut places) = (Vec::new(), Vec::new());
+        let (mut rows, mut locations) = (Vec::new(), Vec::new());
         let mut lasting = PgMemoryContexts::For(pg_sys::CurrentMemoryContext);
         let mut keep = |arrived: &RecordBatch| {
             let batch = batch::convert(&outputs, false, arrived)?;
             lasting.switch_to(|_| rows.extend((0..batch.rows).map(|row| tuple(&batch, row, (*foreign_table).rd_att))));
             let numbers = |at| arrived.column(at).as_primitive::<Int64Type>().values().iter().copied();
-            places.extend(numbers(arrived.num_columns() - 2).zip(numbers(arrived.num_columns() - 1)));
+            locations.extend(numbers(arrived.num_columns() - 2).zip(numbers(arrived.num_columns() - 1)));
             Ok(true)
         };
         query::scan_sample(&sql, scope, rows_to_read, &mut |arrived| memory::in_temporary_context(|| keep(arrived)))?;
-        let order = file_order::sort(&places, &ordering_columns(foreign_table, &rows));
+        let order = file_order::sort(&locations, &ordering_columns(foreign_table, &rows));
         let total = size.rows.max(rows.len() as u64) as f64;
         Ok(Sample { rows: order.into_iter().map(|at| rows[at]).collect(), total })
     }

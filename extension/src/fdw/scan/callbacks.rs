@@ -202,7 +202,7 @@ pub unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>
     };
     Some(JoinSide {
         columns: scan.plan.outputs.iter().filter_map(column).collect(),
-        places: None,
+        row_of_tid: None,
         keys: &mut scan.join_keys,
     })
 }

@@ -40,12 +40,12 @@ pub struct JoinSide<'a> {
     /// The attribute number, name and type of each column whose stored values equal those that the scan returns.
     pub columns: Vec<(i16, String, ColumnType)>,
     /// Set if the scan can be restricted by `ctid`.
-    pub places: Option<Places>,
+    pub row_of_tid: Option<RowOfTid>,
     pub keys: &'a mut Option<SharedKeys>,
 }
 
 /// Returns `None` for a TID in a heap, and otherwise the ID of its row if that is known.
-type Places = fn(pg_sys::ItemPointerData) -> Option<Option<u64>>;
+type RowOfTid = fn(pg_sys::ItemPointerData) -> Option<Option<u64>>;
 type Side<'a> = unsafe fn(*mut pg_sys::PlanState) -> Option<JoinSide<'a>>;
 
 pub struct JoinKeys {
@@ -66,14 +66,14 @@ struct Key {
     position: usize,
     ty: ColumnType,
     /// Set if the key is the `ctid`. The values are then row IDs.
-    places: Option<Places>,
+    row_of_tid: Option<RowOfTid>,
     values: Vec<Option<pg_sys::Datum>>,
 }
 
 impl JoinKeys {
     /// Returns the conditions for the engine.
     pub(super) fn conditions(&self) -> impl Iterator<Item = String> {
-        self.keys.iter().filter_map(|key| match key.places {
+        self.keys.iter().filter_map(|key| match key.row_of_tid {
             // SAFETY: the values have the key's type, and live as long as the executor.
             None => Some(format!("{} IN ({})", key.column, unsafe { literal::as_rows(key.ty, &key.values) }?)),
             Some(_) => among_rows(key.values.iter().flatten().map(|id| id.value() as u64)),
@@ -83,8 +83,8 @@ impl JoinKeys {
 
 /// Returns a condition that the rows with these IDs satisfy, and few others.
 pub(super) fn among_rows(ids: impl Iterator<Item = u64>) -> Option<String> {
-    let place = |id| rowid::resolve(id, |file, at| (quote::literal(file), Some(at.into())));
-    let (mut files, positions): (BTreeSet<_>, Vec<_>) = ids.map(place).unzip();
+    let location = |id| rowid::resolve(id, |file, at| (quote::literal(file), Some(at.into())));
+    let (mut files, positions): (BTreeSet<_>, Vec<_>) = ids.map(location).unzip();
     files.insert("''".to_owned());
     // SAFETY: the positions are values of type bigint.
     let positions = unsafe { literal::as_rows(ColumnType::Int8, &positions) }?;
@@ -252,7 +252,7 @@ unsafe fn key(scan: &JoinSide, plan: *mut pg_sys::Plan, clause: &Clause, at: usi
                 column: String::new(),
                 position,
                 ty: Int8,
-                places: Some(scan.places?),
+                row_of_tid: Some(scan.row_of_tid?),
                 values: Vec::new(),
             });
         }
@@ -272,7 +272,7 @@ unsafe fn key(scan: &JoinSide, plan: *mut pg_sys::Plan, clause: &Clause, at: usi
             column: quote::ident(name),
             position,
             ty,
-            places: None,
+            row_of_tid: None,
             values: Vec::new(),
         })
     }
@@ -385,12 +385,12 @@ unsafe extern "C-unwind" fn record(source: *mut pg_sys::PlanState, row: *mut pg_
         pg_sys::slot_getallattrs(row);
         for key in keys.iter_mut().filter(|key| !*(*row).tts_isnull.add(key.position)) {
             let value = *(*row).tts_values.add(key.position);
-            let value = match key.places.map(|row_of| row_of(*value.cast_mut_ptr())) {
+            let value = match key.row_of_tid.map(|row_of| row_of(*value.cast_mut_ptr())) {
                 None => value,
                 Some(Some(Some(id))) => id.into(),
-                Some(place) => {
+                Some(location) => {
                     // Only a whole scan finds a row of a file that this transaction has not seen yet.
-                    *bytes += place.map_or(0, |_| KEYS_MAX_BYTES + 1);
+                    *bytes += location.map_or(0, |_| KEYS_MAX_BYTES + 1);
                     continue;
                 }
             };

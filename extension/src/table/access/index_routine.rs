@@ -255,7 +255,7 @@ unsafe extern "C-unwind" fn require_permit(table: Relation, snapshot: pg_sys::Sn
 unsafe extern "C-unwind" fn lock_to_search(table: Relation) {
     // SAFETY: the table is open.
     match unsafe { Lake::of(table) }.or_raise() {
-        Some(lake) if lake.keeps_hot_rows => lake.lock_hot_places(),
+        Some(lake) if lake.keeps_hot_rows => lake.lock_hot_tids(),
         Some(lake) => lake.lock_rows().or_raise(),
         None => {}
     }

@@ -18,6 +18,6 @@ pub(super) mod row_locks;
 pub(super) mod row_search;
 pub(super) mod sequential;
 pub mod statement;
-pub(super) mod successors;
+pub(super) mod tombstone_updates;
 pub(super) mod whole_files;
 pub(super) mod writes;

@@ -9,7 +9,7 @@ use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use crate::{
-    delta::bulk::spool::{Place, Spool},
+    delta::bulk::spool::{Position, Spool},
     error::{Error, Result},
     pg::{catalog, inval, io, memory::in_temporary_context, node, xact},
     table::{system_columns::xmin, tid},
@@ -18,7 +18,7 @@ use crate::{
 #[derive(Default)]
 struct Rows {
     spool: Spool,
-    places: HashMap<u64, Stored>,
+    stored: HashMap<u64, Stored>,
     /// A scan, the ID of its current row, and that row as a composite datum.
     current: Vec<(Scan, u64, Vec<u64>)>,
     /// The rows that lookups have found under that lock. A foreign key looks up the same parent for each of its children.
@@ -32,7 +32,7 @@ struct Scan {
 }
 
 struct Stored {
-    place: Place,
+    position: Position,
     /// The row was read under the lock that keeps it at its position.
     is_for_write: bool,
     /// The low bits of [`inval::changes`]. The rollback of DROP COLUMN brings back a column that this copy lacks.
@@ -54,19 +54,19 @@ pub fn reset() {
 /// The slot has all columns of a cold row.
 pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: bool) -> Result<()> {
     ROWS.with_borrow_mut(|rows| {
-        let (known, changes) = (rows.places.get_mut(&id), inval::changes() as u32);
+        let (known, changes) = (rows.stored.get_mut(&id), inval::changes() as u32);
         let is_for_write = is_for_write || known.as_ref().is_some_and(|known| known.is_for_write);
         if let Some(known) = known.filter(|known| known.changes == changes) {
             known.is_for_write = is_for_write;
             return Ok(());
         }
-        let place = rows.spool.next_place();
+        let position = rows.spool.next_position();
         // SAFETY: all attributes are deformed first.
         unsafe {
             pg_sys::slot_getallattrs(row);
             rows.spool.push(id, row)?;
         }
-        rows.places.insert(id, Stored { place, is_for_write, changes });
+        rows.stored.insert(id, Stored { position, is_for_write, changes });
         Ok(())
     })
 }
@@ -167,7 +167,7 @@ pub fn abort_subtransaction(subxact: u32) {
 /// Returns the ID of a row that may be changed or locked.
 pub fn to_change(table: pg_sys::Oid, at: pg_sys::ItemPointerData) -> Result<u64> {
     let is_for_write = |id: &u64| {
-        ROWS.with_borrow(|rows| rows.current(*id).is_some() || rows.places.get(id).is_some_and(|row| row.is_for_write))
+        ROWS.with_borrow(|rows| rows.current(*id).is_some() || rows.stored.get(id).is_some_and(|row| row.is_for_write))
     };
     tid::row(at).filter(is_for_write).ok_or_else(|| not_locked(table))
 }
@@ -187,7 +187,7 @@ pub fn not_locked(table: pg_sys::Oid) -> Error {
 /// The slot has the row type of `table`.
 pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
     let words = ROWS.with_borrow(|rows| {
-        rows.current(id).cloned().map(Ok).or_else(|| rows.places.get(&id).map(|row| rows.spool.read(row.place)))
+        rows.current(id).cloned().map(Ok).or_else(|| rows.stored.get(&id).map(|row| rows.spool.read(row.position)))
     });
     let mut words = words.ok_or_else(|| not_locked(table))??;
     // SAFETY: the row belongs to the table.

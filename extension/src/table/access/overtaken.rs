@@ -1,7 +1,7 @@
 //! Lets a REPEATABLE READ transaction change the rows of a table that was drained after its snapshot.
 //!
 //! The transaction reads the state that its snapshot sees, but its tombstones have to fit the newest one. A cold row is
-//! usually still in its place there. A row of the heap part may have been drained, and is then recognized by its values
+//! usually still at the same position there. A row of the heap part may have been drained, and is then recognized by its values
 //! among the new files, where it gets a [stand-in](stand_ins). Any other row was changed or compacted, which raises 40001.
 //!
 //! The transaction holds the lock that excludes drains, so what is found out about a table stays true. The callbacks call
@@ -20,7 +20,7 @@ use pgrx::{
     pg_sys::{self, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TupleTableSlot},
 };
 
-use super::{old_rows, successors::moved};
+use super::{old_rows, tombstone_updates::moved};
 use crate::{
     delta::{
         base_snapshots, bulk, heap_part, row_identity, row_versions, stand_ins,
@@ -178,7 +178,7 @@ impl Overtaken<'_> {
         found
     }
 
-    fn is_in_place(&mut self, id: u64) -> Result<bool> {
+    fn is_unmoved(&mut self, id: u64) -> Result<bool> {
         if !self.has_lost_rows()? || bulk::is_staged(id) || self.is_live(id)? {
             return Ok(true);
         }
@@ -320,12 +320,12 @@ pub unsafe fn has_lost_rows(table: Relation) -> Result<bool> {
     Ok(unsafe { with(table, |overtaken| overtaken.has_lost_rows()) }? == Some(true))
 }
 
-/// Fails with 40001 unless a cold row that is about to be changed or locked is still in its place.
+/// Fails with 40001 unless a cold row that is about to be changed or locked still has the same file and position.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn require_in_place(table: Relation, at: ItemPointerData) {
+pub unsafe extern "C-unwind" fn require_unmoved(table: Relation, at: ItemPointerData) {
     let Some(id) = tid::row(at) else { return };
     // SAFETY: the table is open.
-    if unsafe { with(table, |overtaken| overtaken.is_in_place(id)) }.or_raise() == Some(false) {
+    if unsafe { with(table, |overtaken| overtaken.is_unmoved(id)) }.or_raise() == Some(false) {
         joint::serialization_failure("A row that this statement needs was changed or compacted.").raise();
     }
 }
@@ -375,7 +375,7 @@ pub unsafe fn is_seen(
 }
 
 /// Takes a FOR KEY SHARE lock on the drained version of a row whose update has kept its key, which is no conflict. The slot
-/// gets the version at `at`. Returns false if there is no such version, or if a cold row is still in its place.
+/// gets the version at `at`. Returns false if there is no such version, or if a cold row still has the same file and position.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn lock_kept_key(
     table: Relation,
@@ -387,7 +387,7 @@ pub unsafe extern "C-unwind" fn lock_kept_key(
     unsafe {
         let lock = |overtaken: &mut Overtaken| {
             if let Some(id) = tid::is_cold(at).then(|| tid::row(at)).flatten() {
-                if overtaken.is_in_place(id)? {
+                if overtaken.is_unmoved(id)? {
                     return Ok(false);
                 }
                 old_rows::fetch(overtaken.lake.table, id, slot)?;

@@ -17,7 +17,7 @@ use pgrx::{
 use super::{
     cold_row::{ColdRow, set_xmax},
     old_rows, overtaken,
-    successors::{depart, end_key_locks},
+    tombstone_updates::{end_key_locks, prepare_change},
 };
 use crate::{
     error::{Error, OrRaise},
@@ -52,7 +52,7 @@ pub unsafe extern "C-unwind" fn lock(
                 *failure = TM_FailureData::default();
                 return TM_Result::TM_Ok;
             }
-            overtaken::require_in_place(table, *at);
+            overtaken::require_unmoved(table, *at);
         }
         if is_cold {
             match lock_cold(table, at, snapshot, slot, mode, stub_wait, failure) {
@@ -64,8 +64,9 @@ pub unsafe extern "C-unwind" fn lock(
                 result => return result,
             }
         }
-        let departure = (mode == LockTupleMode::LockTupleExclusive).then(|| depart(table, at, null_mut(), stub_wait));
-        if departure.is_some_and(|departure| departure.is_blocked) {
+        let heap_change =
+            (mode == LockTupleMode::LockTupleExclusive).then(|| prepare_change(table, at, null_mut(), stub_wait));
+        if heap_change.is_some_and(|heap_change| heap_change.is_blocked) {
             return would_block(table, wait);
         }
         let result = heap!(tuple_lock(table, at, snapshot, slot, command, mode, wait, flags, failure));
@@ -78,9 +79,10 @@ pub unsafe extern "C-unwind" fn lock(
                 result => result,
             };
         }
-        if let Some(departure) = departure.filter(|_| result == TM_Result::TM_Ok) {
-            let departure = if (*failure).traversed { depart(table, at, null_mut(), stub_wait) } else { departure };
-            if !end_key_locks(table, departure, stub_wait) {
+        if let Some(heap_change) = heap_change.filter(|_| result == TM_Result::TM_Ok) {
+            let heap_change =
+                if (*failure).traversed { prepare_change(table, at, null_mut(), stub_wait) } else { heap_change };
+            if !end_key_locks(table, heap_change, stub_wait) {
                 return would_block(table, wait);
             }
         }

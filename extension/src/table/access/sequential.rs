@@ -49,7 +49,7 @@ struct State {
 enum Order {
     HeapPartFirst,
     ColdRowsFirst,
-    /// Each tier is also sorted by the time column. Archiving reuses pages and divides files by period, so the places of
+    /// Each tier is also sorted by the time column. Archiving reuses pages and divides files by period, so the TIDs of
     /// rows say little about their age.
     ByTime,
 }

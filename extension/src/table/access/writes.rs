@@ -18,7 +18,7 @@ use super::{
     old_rows,
     overtaken::{self, stand_in},
     rollups, statement,
-    successors::{depart, follow, moved},
+    tombstone_updates::{moved, prepare_change, update_tombstone},
 };
 use crate::{
     delta::row_identity,
@@ -82,7 +82,7 @@ pub unsafe extern "C-unwind" fn update(
         rollups::note_old(table, at);
         rollups::note_new(table, &raw const new, 1);
         if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
-            overtaken::require_in_place(table, *at);
+            overtaken::require_unmoved(table, *at);
         }
         if tid::is_cold(*at) && crosscheck.is_null() && collect_change(table, at, new, command) {
             (*mode, *indexes) = (LockTupleMode::LockTupleExclusive, pg_sys::TU_UpdateIndexes::TU_None);
@@ -93,11 +93,11 @@ pub unsafe extern "C-unwind" fn update(
             *indexes = pg_sys::TU_UpdateIndexes::TU_All;
             update_cold(table, at, new, command, snapshot, crosscheck, waits, failure, mode)
         } else {
-            let departure = depart(table, at, new, blocking(waits));
-            if departure.is_blocked {
+            let heap_change = prepare_change(table, at, new, blocking(waits));
+            if heap_change.is_blocked {
                 return TM_Result::TM_BeingModified;
             }
-            // The TID may be that of the slot, which gets the place of the new version.
+            // The TID may be that of the slot, which gets the TID of the new version.
             let former = *at;
             let result =
                 heap!(tuple_update(table, at, new, command, snapshot, crosscheck, waits, failure, mode, indexes));
@@ -105,8 +105,8 @@ pub unsafe extern "C-unwind" fn update(
                 capture::note_removed(table, former);
                 capture::note_new(table, &raw const new, 1);
             }
-            if result == TM_Result::TM_Ok && departure.is_followed {
-                follow(table, departure, new, false, command);
+            if result == TM_Result::TM_Ok && heap_change.affects_tombstone {
+                update_tombstone(table, heap_change, new, false, command);
             }
             match stand_in(table, *at, result, failure) {
                 Some(mut copy) => {
@@ -198,15 +198,15 @@ pub unsafe extern "C-unwind" fn delete(
     unsafe {
         rollups::note_old(table, at);
         if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
-            overtaken::require_in_place(table, *at);
+            overtaken::require_unmoved(table, *at);
         }
         if tid::is_cold(*at) && crosscheck.is_null() && !moves && collect_change(table, at, null_mut(), command) {
             TM_Result::TM_Ok
         } else if tid::is_cold(*at) {
             delete_cold(table, at, command, snapshot, crosscheck, waits, failure, moves)
         } else {
-            let departure = depart(table, at, null_mut(), blocking(waits));
-            if departure.is_blocked {
+            let heap_change = prepare_change(table, at, null_mut(), blocking(waits));
+            if heap_change.is_blocked {
                 return TM_Result::TM_BeingModified;
             }
             count_deletion(table);
@@ -214,8 +214,8 @@ pub unsafe extern "C-unwind" fn delete(
             if result == TM_Result::TM_Ok {
                 capture::note_removed(table, *at);
             }
-            if result == TM_Result::TM_Ok && departure.is_followed {
-                follow(table, departure, null_mut(), moves, command);
+            if result == TM_Result::TM_Ok && heap_change.affects_tombstone {
+                update_tombstone(table, heap_change, null_mut(), moves, command);
             }
             match stand_in(table, *at, result, failure) {
                 Some(mut copy) => {

@@ -1,7 +1,7 @@
 //! Notes the changes of a table during its first pass, in the transactions that make them.
 //!
 //! An entry names a block whose rows have changed. That is enough to update the new heap, because the pass can compare the
-//! block with its [places](super::places). The lake does not know where its rows came from, so the entry for a removed row
+//! block with its [map](super::block_map). The lake does not know where its rows came from, so the entry for a removed row
 //! also describes that row, if it may have been copied there.
 
 use std::{cell::Cell, ops::RangeInclusive, ptr::null_mut};

@@ -16,9 +16,9 @@ use pgrx::{
 };
 
 use super::{
+    block_map::{BlockMap, HotRow},
     capture::{self, Entry},
-    places::{HotRow, Places},
-    relations::{self, CHANGES, HOT, PLACES},
+    relations::{self, BLOCK_MAPS, CHANGES, HOT},
 };
 use crate::{
     catalog::row_cutoff::RowCutoff,
@@ -53,7 +53,7 @@ pub struct Step {
 struct Pass {
     table: Relation,
     log: Relation,
-    places: Relation,
+    maps: Relation,
     hot: Relation,
     copies: Copies,
     snapshot: Snapshot,
@@ -67,23 +67,22 @@ pub fn inconsistent(table: Oid, why: &str) -> Error {
 
 impl Pass {
     fn with<T>(table: Oid, f: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
-        let [Some(places), Some(log), Some(hot)] = [PLACES, CHANGES, HOT].map(|kind| relations::find(kind, table))
+        let [Some(maps), Some(log), Some(hot)] = [BLOCK_MAPS, CHANGES, HOT].map(|kind| relations::find(kind, table))
         else {
             return Err(inconsistent(table, "its tables are missing"));
         };
         // SAFETY: the relations are locked as they are opened, and the snapshot is registered during the call.
         unsafe {
             let opened = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);
-            let [places, log, hot] =
-                [places, log, hot].map(|it| pg_sys::table_open(it, pg_sys::RowExclusiveLock as i32));
+            let [maps, log, hot] = [maps, log, hot].map(|it| pg_sys::table_open(it, pg_sys::RowExclusiveLock as i32));
             xact::see_last_command();
             let result = xact::with_newest_snapshot(|snapshot| {
-                let pass = Self { table: opened, log, places, hot, copies: Copies::for_new_heap(hot), snapshot };
+                let pass = Self { table: opened, log, maps, hot, copies: Copies::for_new_heap(hot), snapshot };
                 let result = f(&pass)?;
                 pass.copies.close();
                 Ok(result)
             })?;
-            [opened, places, log, hot].into_iter().for_each(|it| pg_sys::table_close(it, pg_sys::NoLock as i32));
+            [opened, maps, log, hot].into_iter().for_each(|it| pg_sys::table_close(it, pg_sys::NoLock as i32));
             Ok(result)
         }
     }
@@ -124,13 +123,13 @@ impl Pass {
         cutoff: &RowCutoff,
         sender: &mut RowSender,
     ) -> Result<u64> {
-        let (mut places, mut sent) = (Vec::from_iter(blocks.clone().map(|_| Places::default())), 0);
+        let (mut maps, mut sent) = (Vec::from_iter(blocks.clone().map(|_| BlockMap::default())), 0);
         // SAFETY: the relations are open, the table has these blocks, and each slot has one of its stored rows.
         unsafe {
             self.with_scratch(|scratch| {
                 hot_rows::scan_blocks(self.table, blocks.clone(), self.snapshot, |row| {
                     let (block, offset) = item_pointer_get_both((*row).tts_tid);
-                    let of_block = &mut places[(block - blocks.start) as usize];
+                    let of_block = &mut maps[(block - blocks.start) as usize];
                     if cutoff.is_above(row) && storable::check(self.table, row).is_ok() {
                         sender.add(row)?;
                         of_block.set_cold(offset, true);
@@ -142,7 +141,7 @@ impl Pass {
                 })
             })?;
             in_temporary_context(|| {
-                places.iter().zip(blocks.clone()).for_each(|(places, block)| places.store(self.places, block));
+                maps.iter().zip(blocks.clone()).for_each(|(map, block)| map.store(self.maps, block));
                 // The copies include these changes.
                 capture::take(self.log, blocks.start..=blocks.end - 1, usize::MAX, self.snapshot);
             });
@@ -155,23 +154,23 @@ impl Pass {
         let block = entries[0].block;
         // SAFETY: the relations are open, and only a block that the table has is read.
         unsafe {
-            let mut places = Places::take(self.places, block, self.snapshot);
+            let mut map = BlockMap::take(self.maps, block, self.snapshot);
             // If an offset was reused, the row that was copied is the one that was removed first.
             let mut gone: Vec<_> = entries.iter().filter_map(|entry| entry.removed.as_ref()).collect();
             gone.sort_by_key(|(_, position, _)| *position);
             for (offset, _, described) in gone {
-                if places.is_cold(*offset) {
-                    places.set_cold(*offset, false);
+                if map.is_cold(*offset) {
+                    map.set_cold(*offset, false);
                     removed.push(described.clone());
                 }
             }
-            let (mut former, mut cold_rows) = (std::mem::take(&mut places.hot), 0);
+            let (mut former, mut cold_rows) = (std::mem::take(&mut map.hot), 0);
             let mut visit = |row, scratch| {
                 let (offset, xmin) = identity(row);
                 match former.iter().position(|known| (known.offset, known.xmin) == (offset, xmin)) {
-                    Some(at) => places.hot.push(former.swap_remove(at)),
-                    None if places.is_cold(offset) => cold_rows += 1,
-                    None => places.hot.push(self.copy_hot(row, scratch)),
+                    Some(at) => map.hot.push(former.swap_remove(at)),
+                    None if map.is_cold(offset) => cold_rows += 1,
+                    None => map.hot.push(self.copy_hot(row, scratch)),
                 }
                 Ok(true)
             };
@@ -180,7 +179,7 @@ impl Pass {
                     hot_rows::scan_blocks(self.table, block..block + 1, self.snapshot, |row| visit(row, scratch))
                 })?;
             }
-            if cold_rows != places.cold_rows() {
+            if cold_rows != map.cold_rows() {
                 return Err(inconsistent((*self.table).rd_id, "a row was removed without a trace"));
             }
             for HotRow { copy: (block, offset), .. } in former {
@@ -190,7 +189,7 @@ impl Pass {
                     return Err(inconsistent((*self.table).rd_id, "a row of the new heap has changed"));
                 }
             }
-            places.store(self.places, block);
+            map.store(self.maps, block);
         }
         Ok(())
     }

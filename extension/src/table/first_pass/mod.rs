@@ -8,12 +8,12 @@
 //! |---|---|
 //! | [`copy`] | Bringing the copies of some blocks up to date |
 //! | [`capture`] | Noting the blocks that other sessions change meanwhile |
-//! | [`places`] | Where the rows of each block have gone |
+//! | [`block_map`] | Where the rows of each block have gone |
 //! | [`new_heap`] | Creating the new heap and its indexes, and describing what its rows depend on |
 //! | [`relations`] | Finding and reading the pass's own tables |
 
+mod block_map;
 pub(super) mod capture;
 pub mod copy;
 pub mod new_heap;
-mod places;
 mod relations;

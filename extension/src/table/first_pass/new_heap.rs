@@ -4,7 +4,7 @@ use std::{ffi::CString, ptr::null_mut};
 
 use pgrx::pg_sys::{self, Datum, Oid};
 
-use super::relations::{self, CHANGES, HOT, PLACES, SCHEMA};
+use super::relations::{self, BLOCK_MAPS, CHANGES, HOT, SCHEMA};
 use crate::{
     delta::row_versions::Moved,
     error::Result,
@@ -127,12 +127,12 @@ fn key_order(index: Oid) -> Vec<(Oid, Oid, i16)> {
     })
 }
 
-/// Describes what the copies depend on. If that changes, they are of no use: the rows have other places or columns, or the
+/// Describes what the copies depend on. If that changes, they are of no use: the rows have other TIDs or columns, or the
 /// lake has other text for them, as after the renaming of an enum's label.
 pub fn basis(table: Oid) -> i64 {
     let mut facts = Facts::new();
-    // The places name rows of the new heap, and none of the three tables may have been truncated.
-    for own in [PLACES, CHANGES, HOT].into_iter().filter_map(|kind| relations::find(kind, table)) {
+    // The block maps name rows of the new heap, and none of the three tables may have been truncated.
+    for own in [BLOCK_MAPS, CHANGES, HOT].into_iter().filter_map(|kind| relations::find(kind, table)) {
         let file = |row: &Row| row.oid(pg_sys::Anum_pg_class_relfilenode as i16);
         // SAFETY: the key of the cache is an OID.
         facts.add_text(&format!("{:?}", unsafe {
@@ -156,7 +156,7 @@ pub fn basis(table: Oid) -> i64 {
     facts.finish().fingerprint.cast_signed()
 }
 
-/// Tells those who rely on the places or the versions of the table's rows that all of them have changed. The caller has locked
+/// Tells those who rely on the TIDs or the versions of the table's rows that all of them have changed. The caller has locked
 /// the table exclusively, and replaces its files in this transaction.
 pub fn announce(table: Oid, foreign_table: Oid) -> Result<()> {
     // SAFETY: the table is open, and so is each of its indexes while its predicate locks become those of the table.

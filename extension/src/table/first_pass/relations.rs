@@ -9,8 +9,8 @@ use crate::pg::{catalog, index, predicate};
 pub const SCHEMA: &str = "coldfront_archive";
 /// The log of [`super::capture`].
 pub const CHANGES: &str = "changes";
-/// The table of [`super::places`].
-pub const PLACES: &str = "places";
+/// The table of [`super::block_map`].
+pub const BLOCK_MAPS: &str = "places";
 /// The new heap.
 pub const HOT: &str = "hot";
 

@@ -13,6 +13,8 @@ pub mod statistics;
 mod subqueries;
 pub mod union_recheck;
 
+use std::cell::LazyCell;
+
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
@@ -29,7 +31,7 @@ use crate::{
         system_columns::xmin,
     },
 };
-use costs::{Costs, FEW_ROWS, Need, PAGE_ROWS_MAX, Verdict};
+use costs::{Costs, FEW_ROWS, Need, TOP_N_ROWS_MAX, Verdict};
 use prices::Prices;
 use pushdown_cost::PushdownCost;
 use short_plan::PlannedScan;
@@ -47,11 +49,16 @@ struct Notes {
     sorts_heap_part: bool,
     /// The cost and the rows of the heap part alone.
     heap_part: (f64, f64),
+    /// The prices with which the path was estimated, or null if it needed none.
+    prices: *const Prices,
 }
 
 impl Notes {
-    fn pack(need: Need, sorts_heap_part: bool, (cost, rows): (f64, f64)) -> *mut pg_sys::List {
-        node::int_list([need as i32, sorts_heap_part.into(), cost as i32, rows as i32])
+    fn pack(need: Need, sorts_heap_part: bool, (cost, rows): (f64, f64), prices: Option<&Prices>) -> *mut pg_sys::List {
+        // Unlike a plan, a path never leaves the planner's memory, so it can hold an address.
+        let address = prices.map_or(0, |prices| std::ptr::from_ref(prices) as u64);
+        let (high, low) = ((address >> 32) as i32, address as i32);
+        node::int_list([need as i32, sorts_heap_part.into(), cost as i32, rows as i32, high, low])
     }
 
     /// Returns `None` for a path of any other kind.
@@ -63,8 +70,9 @@ impl Notes {
             }
             let custom = &*node::cast::<pg_sys::CustomPath>(path)?;
             std::ptr::eq(custom.methods, &raw const PATH_METHODS.0).then_some(())?;
-            let [need, sorts, cost, rows] = node::integers(custom.custom_private)[..] else { return None };
-            Some(Self { need: Some(need), sorts_heap_part: sorts == 1, heap_part: (cost.into(), rows.into()) })
+            let [need, sorts, cost, rows, high, low] = node::integers(custom.custom_private)[..] else { return None };
+            let prices = (u64::from(high as u32) << 32 | u64::from(low as u32)) as *const Prices;
+            Some(Self { need: Some(need), sorts_heap_part: sorts == 1, heap_part: (cost.into(), rows.into()), prices })
         }
     }
 
@@ -123,7 +131,7 @@ pub unsafe extern "C-unwind" fn replace(
             let wanted = if costs.stops_early() { costs.useful_order((*root).query_pathkeys) } else { Vec::new() };
             match lake.as_deref() {
                 Some(lake) if costs.verdict == Verdict::Excluded => sizes::remove_cold_rows(root, rel, lake, &paths),
-                // A lookup and a page of hot rows are too short for a second estimate, and would not gain from it.
+                // A lookup and a top-N query on hot rows are too short for a second estimate, and would not gain from it.
                 Some(lake) if !is_lookup && !costs.begins_with_hot_rows(&wanted) => {
                     sizes::estimate_each_tier(root, rel, lake)
                 }
@@ -209,7 +217,7 @@ unsafe fn add_paths(
         let is_lookup = is_lookup || (!joins.is_empty() && lookups::find(table, (*rel).relid, &conditions).is_some());
         let child = (!is_lookup).then(|| hot_paths::as_child(own)).flatten();
         let weight = costs.heap_weight(&*own, wanted);
-        let subqueries = subqueries::cost(costs.root, &*rel, &*own, &conditions);
+        let subqueries = LazyCell::new(|| subqueries::cost(costs.root, &*rel, &*own, &conditions));
         let add = |order: &[SortKey], sorts: bool| {
             let custom = new_path(rel, (*own).param_info);
             let path = &mut (*custom).path;
@@ -224,21 +232,22 @@ unsafe fn add_paths(
             };
             path.startup_cost =
                 cold.startup_cost + weight * if sorts { total } else { (*own).startup_cost + first_row };
-            let testing = if matches!(cold.need, Need::Nothing | Need::LaterRows) { 0.0 } else { subqueries };
+            let testing = if matches!(cold.need, Need::Nothing | Need::LaterRows) { 0.0 } else { *subqueries };
             path.total_cost = cold.startup_cost + cold.run_cost + testing + weight * total;
             path.pathkeys = pg_sys::list_copy_head(costs.root.query_pathkeys, order.len() as i32);
-            ((*custom).custom_paths, (*custom).custom_private) =
-                (node::list(child), Notes::pack(cold.need, sorts, (weight * (*own).total_cost, weight * heap_rows)));
+            let heap_part = (weight * (*own).total_cost, weight * heap_rows);
+            (*custom).custom_paths = node::list(child);
+            (*custom).custom_private = Notes::pack(cold.need, sorts, heap_part, costs.known_prices());
             pg_sys::add_path(rel, path);
         };
         add(&[], false);
-        let is_page = costs.stops_early() && !is_lookup && joins.is_empty();
+        let is_top_n = costs.stops_early() && !is_lookup && joins.is_empty();
         let presorted = child.map(|child| costs.useful_order((*child).pathkeys)).unwrap_or_default();
-        if !presorted.is_empty() && (is_page || costs.verdict == Verdict::Excluded) {
+        if !presorted.is_empty() && (is_top_n || costs.verdict == Verdict::Excluded) {
             add(&presorted, false);
         }
         let columns = wanted.iter().take_while(|key| key.is_column()).count();
-        if is_page && costs.verdict != Verdict::Excluded && columns > presorted.len() {
+        if is_top_n && costs.verdict != Verdict::Excluded && columns > presorted.len() {
             add(&wanted[..columns], true);
         }
     }
@@ -259,13 +268,13 @@ unsafe extern "C-unwind" fn plan(
     clauses: *mut pg_sys::List,
     children: *mut pg_sys::List,
 ) -> *mut pg_sys::Plan {
-    // SAFETY: the planner passes valid nodes, and has locked the relation.
+    // SAFETY: the planner passes valid nodes, and has locked the relation. The prices last as long as the path.
     unsafe {
         let (relid, quals) = ((*rel).relid, pg_sys::extract_actual_clauses(clauses, false));
         let conditions = repeatable(rel, node::members(clauses));
         let (entry, mut lookup, mut lake) = (&**(*root).simple_rte_array.add(relid as usize), None, None);
         let has_all_conditions = conditions.len() == node::members::<pg_sys::Node>(quals).len();
-        // A page may discard many rows, which is cheapest where they are found. A writer reads its child ahead of time.
+        // A top-N scan may discard many rows, which is cheapest where they are found. A writer reads its child ahead of time.
         let filters = !(*path).path.pathkeys.is_null()
             && (*root).rowMarks.is_null()
             && (*root).all_result_relids.is_null()
@@ -303,13 +312,15 @@ unsafe extern "C-unwind" fn plan(
         let is_alone = pg_sys::bms_num_members((*root).all_baserels) == 1;
         let is_whole_statement = is_alone && (*root).query_level == 1 && (*(*root).glob).subplans.is_null();
         let needs_prices = !(notes.needs(Need::Nothing) || (lookup.is_some() && is_whole_statement));
-        let prices = lake.as_deref().filter(|_| needs_prices).map(|lake| Prices::new(root, rel, lake));
-        let cold =
-            prices.as_ref().map(|prices| seeks::Scan { prices, conditions: &conditions, order: &order, is_joined });
+        let prices = lake
+            .as_deref()
+            .filter(|_| needs_prices)
+            .map(|lake| notes.prices.as_ref().unwrap_or_else(|| Prices::of(root, rel, lake)));
+        let cold = prices.map(|prices| seeks::Scan { prices, conditions: &conditions, order: &order, is_joined });
         let chosen = cold.as_ref().filter(|_| lookup.is_none() || is_joined).and_then(|cold| cold.choose());
         let seek = chosen.map(|it| it.plan).or_else(|| seeks::of_lookup(lake.as_deref()?, lookup.as_ref()?.index));
-        let is_page = notes.needs(Need::LaterRows) && is_alone;
-        let is_any_page = is_page || (notes.needs(Need::IndexPage) && is_alone);
+        let is_top_n = notes.needs(Need::LaterRows) && is_alone;
+        let is_any_top_n = is_top_n || (notes.needs(Need::IndexTopN) && is_alone);
         // The union of the tiers also skips the lake if the cutoff excludes it, unless a join takes its rows to the engine.
         let union_skips_lake = notes.needs(Need::Nothing)
             && is_whole_statement
@@ -321,18 +332,18 @@ unsafe extern "C-unwind" fn plan(
         let named = (*rel).top_parent.as_ref().unwrap_or(&*rel);
         PlannedScan {
             table: (**(*root).simple_rte_array.add(named.relid as usize)).relid,
-            is_page: is_any_page,
-            is_exact_page: is_page && is_exact && !notes.sorts_heap_part && seek.is_some(),
+            is_top_n: is_any_top_n,
+            is_exact_top_n: is_top_n && is_exact && !notes.sorts_heap_part && seek.is_some(),
             scans_lake: notes.needs(Need::Scan)
                 || (seek.is_none() && lake.as_ref().is_some_and(|lake| !lake.is_tier())),
             has_index: seek.is_some(),
-            saves_request: !(union_skips_lake || notes.needs(Need::Index) || notes.needs(Need::IndexPage)),
-            pushdown: match is_whole_statement && (is_any_page || lookup.is_some()) {
+            saves_request: !(union_skips_lake || notes.needs(Need::Index) || notes.needs(Need::IndexTopN)),
+            pushdown: match is_whole_statement && (is_any_top_n || lookup.is_some()) {
                 true => PushdownCost::default(),
                 false => PushdownCost::new(root, cold.as_ref(), |path| Some(Notes::of(path)?.heap_part)),
             },
         }
-        .count();
+        .record();
         let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);
         let plan = custom_scan::Plan {
             attributes: (1..=(*rel).max_attr)
@@ -345,14 +356,14 @@ unsafe extern "C-unwind" fn plan(
             // Row locks, joins and policies may discard some rows.
             first_batch: order
                 .first()
-                .map_or(0, |_| (2.0 * (*root).limit_tuples).clamp(FEW_ROWS, 2.0 * PAGE_ROWS_MAX) as i64),
+                .map_or(0, |_| (2.0 * (*root).limit_tuples).clamp(FEW_ROWS, 2.0 * TOP_N_ROWS_MAX) as i64),
             sorts_heap_part: notes.sorts_heap_part,
             is_joined,
             seek,
             costly_condition: (!is_fetched_again && lookup.is_none() && has_all_conditions)
                 .then(|| custom_scan::CostlyCondition::choose(root, &conditions))
                 .flatten(),
-            is_only_a_page: is_page && is_whole_statement,
+            is_only_top_n: is_top_n && is_whole_statement,
             may_stop_early: std::iter::successors(root.as_ref(), |level| level.parent_root.as_ref())
                 .any(|level| level.tuple_fraction > 0.0),
             order,

@@ -32,10 +32,12 @@ use crate::{
 #[repr(C)]
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tiers {
+    /// No table is left to replace.
     Replaced,
+    /// Some tables have not been replaced yet, but the statement cannot be short.
     Left,
-    /// The statement may be short.
-    WorthAPlan,
+    /// Some tables have not been replaced yet, and the statement should first be planned with them.
+    MayBeShort,
 }
 
 /// A cheap test of whether a statement might use a tiered table.
@@ -145,7 +147,7 @@ pub unsafe extern "C-unwind" fn expand(
     match has_kept || has_decoupled {
         true if is_cursor || has_foreign_table || forced == ForcedPlan::Engine => Tiers::Left,
         true if has_decoupled && !has_index && forced != ForcedPlan::Scan => Tiers::Left,
-        true => Tiers::WorthAPlan,
+        true => Tiers::MayBeShort,
         false => Tiers::Replaced,
     }
 }

@@ -215,7 +215,7 @@ unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
         let columns = columns.map(|column| (column.attribute, column.name, column.ty)).collect();
         Some(JoinSide {
             columns,
-            places: Some(|at| tid::is_cold(at).then(|| tid::row(at))),
+            row_of_tid: Some(|at| tid::is_cold(at).then(|| tid::row(at))),
             keys: &mut state.cold.nested.join_keys,
         })
     }
@@ -257,7 +257,7 @@ pub unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_alone: bo
     }
 }
 
-/// A page may skip thousands of hot rows, which therefore pass no guard.
+/// A top-N scan may skip thousands of hot rows, which therefore pass no guard.
 unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
     // SAFETY: `begin` has initialized the node. No value with a destructor is alive, so an error may jump out.
     unsafe {

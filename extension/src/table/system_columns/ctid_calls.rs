@@ -25,7 +25,7 @@ const CTID: i16 = pg_sys::SelfItemPointerAttributeNumber as i16;
 const XMIN: i16 = pg_sys::MinTransactionIdAttributeNumber as i16;
 
 struct Rewriter {
-    show: Oid,
+    to_output: Oid,
     check: Oid,
     untag: Oid,
     /// The enclosing queries, of which the innermost comes last.
@@ -75,12 +75,12 @@ pub unsafe extern "C-unwind" fn prepare(statement: *mut Query) {
         }
         let function = |name, ty| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
         if tables.iter().any(|table| may_have_moved_rows(*table))
-            && let Some(show) = function(c"_shown_ctid", pg_sys::TIDOID)
+            && let Some(to_output) = function(c"_shown_ctid", pg_sys::TIDOID)
             && let Some(check) = function(c"_checked_ctid", pg_sys::ANYELEMENTOID)
             && let Some(untag) = function(c"_untagged_ctid", pg_sys::ANYELEMENTOID)
         {
             let only_table = tables.first().copied().filter(|_| tables.len() == 1);
-            *statement = *Rewriter { show, check, untag, queries: Vec::new(), only_table }.query(statement);
+            *statement = *Rewriter { to_output, check, untag, queries: Vec::new(), only_table }.query(statement);
         }
     }
 }
@@ -119,7 +119,7 @@ impl Rewriter {
                     let table = node::copy(found.cast::<pg_sys::Var>());
                     ((*table).varattno, (*table).vartype) = (pg_sys::TableOidAttributeNumber as i16, pg_sys::OIDOID);
                     (*table).varattnosyn = (*table).varattno;
-                    return call(self.show, found, table.cast());
+                    return call(self.to_output, found, table.cast());
                 }
                 Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_ScalarArrayOpExpr => {
                     if let Some(checked) = self.comparison(found) {
@@ -144,7 +144,7 @@ impl Rewriter {
         }
     }
 
-    /// Rewrites the call of an operator, if it tests places for equality.
+    /// Rewrites the call of an operator, if it tests TIDs for equality.
     unsafe fn comparison(&mut self, found: *mut Node) -> Option<*mut Node> {
         // SAFETY: the node is one of the calls that `parts` accepts, and only its copy is changed.
         unsafe {
@@ -174,7 +174,7 @@ impl Rewriter {
                 operands[1 - value] = call(self.untag, self.node(operands[1 - value]), table.cast());
             }
             *parts(copy).1 = node::list(operands);
-            // A condition of its own runs once, before the statement can show the same place. A list also stays hashable.
+            // A condition of its own runs once, before the statement can return the same TID. A list also stays hashable.
             Some(match is_checked_first {
                 true => pg_sys::make_andclause(node::list([always_true(checked), copy])).cast(),
                 false => copy,

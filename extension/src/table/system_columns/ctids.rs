@@ -1,9 +1,9 @@
-//! Refuses a `ctid` whose row may have moved since a statement showed it. [`super::ctid_calls`] makes statements report the
-//! values that they show, and those with which they compare the column.
+//! Refuses a `ctid` whose row may have moved since a statement returned it. [`super::ctid_calls`] makes statements report the
+//! values that they return, and those with which they compare the column.
 //!
-//! A cold row stays at its place for as long as its file belongs to the table, unless it is restored. A place in the heap
-//! part is reused after a drain, so a row that was written after the table's first drain shows its place with a
-//! [tag](coldfront_core::tagged_tid). Any session can then tell whether a value means the present occupant.
+//! A cold row stays at its TID for as long as its file belongs to the table, unless it is restored. A TID in the heap
+//! part is reused after a drain, so a row that was written after the table's first drain returns its TID with a
+//! [tag](coldfront_core::tagged_tid). Any session can then tell whether a value means the current tuple.
 
 use std::{
     cell::RefCell,
@@ -40,8 +40,8 @@ use crate::{
     txn::joint,
 };
 
-/// A session remembers this many places of a table.
-const SHOWN_MAX: usize = 1 << 20;
+/// A session remembers this many TIDs of a table.
+const RETURNED_MAX: usize = 1 << 20;
 
 /// `MaxHeapTuplesPerPage`: a page has a header of 24 bytes, and a tuple takes at least 28 with its line pointer.
 const TAGS: Tags = Tags((pg_sys::BLCKSZ as u64 - 24) / 28);
@@ -62,8 +62,8 @@ impl Files {
 
 #[derive(Default)]
 struct Transaction {
-    /// The tables that have shown a `ctid`, and whether it was a cold one.
-    shown: HashSet<(Oid, bool)>,
+    /// The tables of which a statement has returned a `ctid`, and whether it was a cold one.
+    returned: HashSet<(Oid, bool)>,
     moves: PerSnapshot<Option<Moves>>,
     files: PerSnapshot<Files>,
     /// The tables with storage among a table and its descendants.
@@ -71,8 +71,8 @@ struct Transaction {
 }
 
 thread_local! {
-    /// The values that this session has shown since rows last left a table. If such a row is gone, a user has changed it.
-    static SHOWN: RefCell<HashMap<Oid, (Moves, HashSet<Tid>)>> = RefCell::default();
+    /// The values that this session has returned since rows last left a table. If such a row is gone, a user has changed it.
+    static RETURNED: RefCell<HashMap<Oid, (Moves, HashSet<Tid>)>> = RefCell::default();
     static TRANSACTION: RefCell<Transaction> = RefCell::default();
 }
 
@@ -81,17 +81,18 @@ pub fn end_transaction() {
 }
 
 pub fn abort_subtransaction() {
-    TRANSACTION
-        .with_borrow_mut(|own| *own = Transaction { shown: std::mem::take(&mut own.shown), ..Default::default() });
+    TRANSACTION.with_borrow_mut(|own| {
+        *own = Transaction { returned: std::mem::take(&mut own.returned), ..Default::default() }
+    });
 }
 
-/// Keeps the statements on the write path `lake` from draining a table, which would invalidate the places in its heap part.
+/// Keeps the statements on the write path `lake` from draining a table, which would invalidate the TIDs in its heap part.
 pub fn postpone_drains(table: Oid) {
-    TRANSACTION.with_borrow_mut(|own| own.shown.insert((table, false)));
+    TRANSACTION.with_borrow_mut(|own| own.returned.insert((table, false)));
 }
 
 pub fn are_drains_postponed(table: Oid) -> bool {
-    TRANSACTION.with_borrow(|own| own.shown.contains(&(table, false)))
+    TRANSACTION.with_borrow(|own| own.returned.contains(&(table, false)))
 }
 
 /// Returns the real tables among a table and its descendants.
@@ -115,52 +116,55 @@ fn pointer((block, offset): Tid) -> ItemPointerData {
     at
 }
 
-/// Returns the TID that a scan gives the row for which [`show`] has returned a value.
+/// Returns the TID that a scan gives the row for which [`to_output`] has returned a value.
 pub fn without_tag(at: ItemPointerData) -> ItemPointerData {
     pointer(TAGS.remove(itemptr::item_pointer_get_both(at)))
 }
 
-/// Returns the value that a statement shows for the TID of a row. The statement has locked the table.
-pub fn show(table: Oid, at: ItemPointerData) -> ItemPointerData {
+/// Converts the TID of a row to the `ctid` that a statement returns. The statement has locked the table.
+pub fn to_output(table: Oid, at: ItemPointerData) -> ItemPointerData {
     let is_cold = tid::is_cold(at);
     // SAFETY: the relation is open.
     if !is_cold && !catalog::with_relation(table, pg_sys::NoLock, |table| unsafe { real_tables::is_real(table) }) {
         return at;
     }
-    TRANSACTION.with_borrow_mut(|own| own.shown.insert((table, is_cold)));
+    TRANSACTION.with_borrow_mut(|own| own.returned.insert((table, is_cold)));
     // A trigger takes NEW.ctid and OLD.ctid from the tuple, without a tag, and its queries must agree with those.
     let Some(moves) = (!is_cold && !xact::is_in_trigger()).then(|| moves(table)).flatten() else { return at };
-    let Some(Occupant { shown, .. }) = occupant(table, at, moves, &raw mut pg_sys::SnapshotAnyData) else { return at };
-    SHOWN.with_borrow_mut(|all| {
+    let Some(Tuple { returned, .. }) = fetch_tuple(table, at, moves, &raw mut pg_sys::SnapshotAnyData) else {
+        return at;
+    };
+    RETURNED.with_borrow_mut(|all| {
         let known = all.entry(table).or_insert_with(|| (moves, HashSet::new()));
-        if known.0 != moves || known.1.len() == SHOWN_MAX {
+        if known.0 != moves || known.1.len() == RETURNED_MAX {
             *known = (moves, HashSet::new());
         }
-        known.1.insert(shown);
+        known.1.insert(returned);
     });
-    pointer(shown)
+    pointer(returned)
 }
 
 /// A tuple of the heap part.
-struct Occupant {
-    shown: Tid,
+struct Tuple {
+    returned: Tid,
     /// A drain has deleted the tuple, but may not have committed.
     has_moved: bool,
 }
 
-fn occupant(table: Oid, at: ItemPointerData, moves: Moves, snapshot: pg_sys::Snapshot) -> Option<Occupant> {
-    let place = itemptr::item_pointer_get_both(at);
+fn fetch_tuple(table: Oid, at: ItemPointerData, moves: Moves, snapshot: pg_sys::Snapshot) -> Option<Tuple> {
+    let stored_tid = itemptr::item_pointer_get_both(at);
     // SAFETY: the table is open, only a block that it has is read, and the buffer is locked while its tuple is used.
     catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
         let blocks = pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM);
         let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
-        let is_found = place.0 < blocks && pg_sys::heap_fetch(table, snapshot, &raw mut tuple, &raw mut buffer, false);
+        let is_found =
+            stored_tid.0 < blocks && pg_sys::heap_fetch(table, snapshot, &raw mut tuple, &raw mut buffer, false);
         is_found.then(|| {
             pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
             let (xmin, next) = ((*tuple.t_data).t_choice.t_heap.t_xmin.into_inner(), (*tuple.t_data).t_ctid);
             pg_sys::UnlockReleaseBuffer(buffer);
-            Occupant {
-                shown: if moves.may_precede(xmin) { TAGS.add(place, xmin) } else { place },
+            Tuple {
+                returned: if moves.may_precede(xmin) { TAGS.add(stored_tid, xmin) } else { stored_tid },
                 has_moved: itemptr::item_pointer_get_both(next).0 == pg_sys::InvalidBlockNumber,
             }
         })
@@ -202,7 +206,7 @@ pub fn check(table: Oid, at: ItemPointerData) -> Result<()> {
     ))
 }
 
-/// Whether a heap table could have shown a value.
+/// Whether a heap table could have returned a value.
 fn is_plain(at: ItemPointerData) -> bool {
     let value = itemptr::item_pointer_get_both(at);
     !tid::is_cold(at) && TAGS.remove(value) == value
@@ -211,10 +215,11 @@ fn is_plain(at: ItemPointerData) -> bool {
 fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> bool {
     let Some(moves) = moves(table) else { return is_plain(at) };
     let value = itemptr::item_pointer_get_both(at);
-    let is_meant = |row: &Occupant| row.shown == value || (is_plain(at) && xact::is_in_trigger());
-    let find = |snapshot| occupant(table, without_tag(at), moves, snapshot);
-    let is_recent =
-        || SHOWN.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)));
+    let is_meant = |row: &Tuple| row.returned == value || (is_plain(at) && xact::is_in_trigger());
+    let find = |snapshot| fetch_tuple(table, without_tag(at), moves, snapshot);
+    let is_recent = || {
+        RETURNED.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)))
+    };
     match find(&raw mut pg_sys::SnapshotAnyData) {
         Some(row) => is_meant(&row) && (!row.has_moved || is_recent() || find(snapshot).is_some()),
         None => is_recent(),
@@ -222,15 +227,15 @@ fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) 
 }
 
 fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> Result<bool> {
-    let has_shown = TRANSACTION.with_borrow(|own| own.shown.contains(&(lake.table, true)));
-    if has_shown && old_rows::to_change(lake.table, at).is_ok() {
+    let has_returned = TRANSACTION.with_borrow(|own| own.returned.contains(&(lake.table, true)));
+    if has_returned && old_rows::to_change(lake.table, at).is_ok() {
         return Ok(true);
     }
     loop {
         let id = tid::row(at);
         let look_up = |files: &mut Files| (id.is_some_and(|id| files.have(id)), files.is_complete);
         let files = match TRANSACTION.with_borrow_mut(|own| own.files.get(lake.table).map(look_up)) {
-            Some((true, _)) => return Ok(has_shown || !id.is_some_and(tid::is_contested)),
+            Some((true, _)) => return Ok(has_returned || !id.is_some_and(tid::is_contested)),
             Some((false, true)) => return Ok(false),
             found => in_temporary_context(|| list_files(lake, snapshot, found.is_some()))?,
         };

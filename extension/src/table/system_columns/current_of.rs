@@ -1,7 +1,7 @@
-//! Runs WHERE CURRENT OF for a cursor without FOR UPDATE, whose rows have their places ([`super::cursor_places`]).
+//! Runs WHERE CURRENT OF for a cursor without FOR UPDATE, whose rows have their TIDs ([`super::cursor_tids`]).
 //!
 //! Such a cursor reads without the lock that keeps rows where they are. The statement therefore takes that lock, verifies
-//! that the row has not moved, and hands the place to its TID scans.
+//! that the row has not moved, and hands the TID to its TID scans.
 
 use std::{
     cell::RefCell,
@@ -15,7 +15,7 @@ use pgrx::{
     pg_sys::{self, ItemPointerData, NodeTag as Tag, Oid, PlanState},
 };
 
-use super::{ctids, cursor_places};
+use super::{ctids, cursor_tids};
 use crate::{
     catalog::{real_tables, table::Table},
     delta::bulk::View,
@@ -52,7 +52,7 @@ pub fn forget() {
 /// # Safety
 /// The executor has started, and `top` is the root of its plan.
 pub unsafe fn prepare(top: *mut PlanState) {
-    if cursor_places::are_planned() {
+    if cursor_tids::are_planned() {
         // SAFETY: the list holds the initialized ModifyTable nodes of WITH queries.
         unsafe {
             let in_with = node::members::<pg_sys::ModifyTableState>((*(*top).state).es_auxmodifytables);
@@ -73,7 +73,7 @@ unsafe fn prepare_writer(writer: *mut pg_sys::ModifyTableState) {
         let Some(first) = scans.first() else { return };
         let clause = node::members((*(**first).ss.ps.plan.cast::<pg_sys::TidScan>()).tidquals)[0];
         let Some(cursor) = cursor(&*clause, top) else { return };
-        let Some((table, at)) = current_place((*cursor).planstate) else { return };
+        let Some((table, at)) = current_tid((*cursor).planstate) else { return };
         let targets: Vec<_> = scans.iter().map(|scan| (*(**scan).ss.ss_currentRelation).rd_id).collect();
         // A statement on another partition of the cursor's table changes no row. PostgreSQL rejects any other.
         let source = (*node::members::<pg_sys::RangeTblEntry>((*(*cursor).plannedstmt).rtable)[0]).relid;
@@ -115,7 +115,7 @@ unsafe fn nodes(top: *mut PlanState) -> Vec<*mut PlanState> {
     all
 }
 
-/// Returns the query of the cursor that a clause names, if its rows have places. PostgreSQL handles any other.
+/// Returns the query of the cursor that a clause names, if its rows have TIDs. PostgreSQL handles any other.
 unsafe fn cursor(clause: &pg_sys::CurrentOfExpr, parent: *mut PlanState) -> Option<*mut pg_sys::QueryDesc> {
     // SAFETY: the parameter is a refcursor, which is stored like a text, and a portal's query has a plan.
     unsafe {
@@ -132,7 +132,7 @@ unsafe fn cursor(clause: &pg_sys::CurrentOfExpr, parent: *mut PlanState) -> Opti
         }
         let portal = pg_sys::GetPortalByName(name).as_ref()?;
         let query = portal.queryDesc.as_ref().filter(|query| !query.planstate.is_null())?;
-        place_output(query.planstate)?;
+        tid_output(query.planstate)?;
         if portal.atStart || portal.atEnd {
             Error::value("24000", format!("cursor \"{}\" is not positioned on a row", catalog::text(name))).raise();
         }
@@ -140,22 +140,22 @@ unsafe fn cursor(clause: &pg_sys::CurrentOfExpr, parent: *mut PlanState) -> Opti
     }
 }
 
-unsafe fn place_output(top: *mut PlanState) -> Option<usize> {
+unsafe fn tid_output(top: *mut PlanState) -> Option<usize> {
     // SAFETY: the node has a plan, whose outputs have a name or null.
     unsafe {
         node::members::<pg_sys::TargetEntry>((*(*top).plan).targetlist).into_iter().position(|output| {
             (*output).resjunk
                 && !(*output).resname.is_null()
-                && CStr::from_ptr((*output).resname) == cursor_places::OUTPUT
+                && CStr::from_ptr((*output).resname) == cursor_tids::OUTPUT
         })
     }
 }
 
 /// Returns the table and the TID of a cursor's current row.
-unsafe fn current_place(top: *mut PlanState) -> Option<(Oid, ItemPointerData)> {
+unsafe fn current_tid(top: *mut PlanState) -> Option<(Oid, ItemPointerData)> {
     // SAFETY: the slot keeps its row until the cursor moves, and has the two outputs.
     unsafe {
-        let (output, row) = (place_output(top)?, last_row(top)?);
+        let (output, row) = (tid_output(top)?, last_row(top)?);
         pg_sys::slot_getallattrs(row);
         let (at, relation) = (*(*row).tts_values.add(output), *(*row).tts_values.add(output + 1));
         let relation = Oid::from(relation.value() as u32);
@@ -163,7 +163,7 @@ unsafe fn current_place(top: *mut PlanState) -> Option<(Oid, ItemPointerData)> {
             return Some((relation, *at.cast_mut_ptr()));
         }
         let id = rowid::from_item_pointer(at.cast_mut_ptr());
-        Some((Table::real_table_of(relation)?, rowid::delta_place(id).unwrap_or_else(|| tid::of_row(id))))
+        Some((Table::real_table_of(relation)?, rowid::delta_tid(id).unwrap_or_else(|| tid::of_row(id))))
     }
 }
 
@@ -194,7 +194,7 @@ unsafe fn last_row(plan: *mut PlanState) -> Option<*mut pg_sys::TupleTableSlot> 
     }
 }
 
-/// Keeps a row in its place until the transaction ends, and makes it available to the callbacks that change it.
+/// Keeps a row from moving until the transaction ends, and makes it available to the callbacks that change it.
 unsafe fn hold_row(
     (table, lake): (pg_sys::Relation, &Lake),
     at: ItemPointerData,
@@ -210,7 +210,7 @@ unsafe fn hold_row(
         VERIFIED.with_borrow(|all| all.get(&lake.table).is_some_and(has_row))
     };
     // SAFETY: the table is open, and the cursor's executor has started.
-    let is_in_place = unsafe {
+    let is_unmoved = unsafe {
         match tid::is_cold(at).then(|| tid::row(at)).flatten() {
             Some(id) if is_verified(id) => true,
             Some(id) => {
@@ -228,7 +228,7 @@ unsafe fn hold_row(
         }
     };
     let why = "The row has moved since the cursor was opened. A cursor with FOR UPDATE keeps its rows in place.";
-    is_in_place.then_some(()).ok_or_else(|| joint::serialization_failure(why))
+    is_unmoved.then_some(()).ok_or_else(|| joint::serialization_failure(why))
 }
 
 /// Reads all cold rows that a cursor may return, so that its later rows need no query.
@@ -311,7 +311,7 @@ unsafe fn has_left_heap_part(table: pg_sys::Relation, mut at: ItemPointerData) -
         while next(at, &raw mut pg_sys::SnapshotSelfData).is_none() {
             match next(at, &raw mut pg_sys::SnapshotAnyData).map(|next| (next, itemptr::item_pointer_get_both(next))) {
                 None | Some((_, (pg_sys::InvalidBlockNumber, _))) => return true,
-                Some((_, place)) if place == itemptr::item_pointer_get_both(at) => break,
+                Some((_, tid)) if tid == itemptr::item_pointer_get_both(at) => break,
                 Some((next, _)) => at = next,
             }
         }

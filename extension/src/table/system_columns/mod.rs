@@ -4,5 +4,5 @@
 pub mod ctid_calls;
 pub mod ctids;
 pub(super) mod current_of;
-pub mod cursor_places;
+pub mod cursor_tids;
 pub(super) mod xmin;

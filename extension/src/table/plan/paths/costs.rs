@@ -19,7 +19,7 @@ use crate::{
     tier::bounds,
 };
 
-/// What a page that may do without the lake is worth, against a plan that certainly needs it.
+/// What a top-N scan that may do without the lake is worth, against a plan that certainly needs it.
 const INDEPENDENCE: f64 = QUERY_COST / 5.0;
 /// The weight of the cost of an index under `coldfront.force_plan = index`.
 const FORCED_WEIGHT: f64 = 0.01;
@@ -27,8 +27,8 @@ const FORCED_WEIGHT: f64 = 0.01;
 const SINGLE_KEY_COST: f64 = QUERY_COST / 20.0;
 /// Pushdown could save nothing on this number of rows.
 pub const FEW_ROWS: f64 = 100.0;
-/// A greater LIMIT is not a page.
-pub const PAGE_ROWS_MAX: f64 = 10_000.0;
+/// A top-N query has ORDER BY and a LIMIT of at most this many rows.
+pub const TOP_N_ROWS_MAX: f64 = 10_000.0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Need {
@@ -37,7 +37,7 @@ pub enum Need {
     /// The scan is sorted, and the hot rows come first.
     LaterRows,
     /// An index supplies the first rows.
-    IndexPage,
+    IndexTopN,
     /// Few rows match, which may all be hot.
     Keys,
     /// Indexes find the rows.
@@ -79,11 +79,11 @@ pub struct Costs<'a> {
     rel: *mut RelOptInfo,
     lake: Option<&'a Lake>,
     /// A statement on hot rows is planned without these.
-    prices: OnceCell<Prices>,
+    prices: OnceCell<&'a Prices>,
     bounds: ColdBounds,
     pub verdict: Verdict,
     /// The query has a LIMIT, and its conditions exclude the rows at or above the cutoff.
-    is_cold_page: bool,
+    is_cold_top_n: bool,
 }
 
 impl<'a> Costs<'a> {
@@ -100,10 +100,15 @@ impl<'a> Costs<'a> {
         // SAFETY: the planner's nodes are only read.
         unsafe {
             let verdict = Verdict::of(root, bounds.needs((*rel).relid, conditions));
-            let is_cold_page = !(*(*root).parse).limitCount.is_null()
+            let is_cold_top_n = !(*(*root).parse).limitCount.is_null()
                 && Verdict::of(root, bounds.hot_rows_need((*rel).relid, conditions)) == Verdict::Excluded;
-            Self { root: &*root, rel, lake, prices: OnceCell::new(), bounds, verdict, is_cold_page }
+            Self { root: &*root, rel, lake, prices: OnceCell::new(), bounds, verdict, is_cold_top_n }
         }
+    }
+
+    /// Returns the prices if an estimate has needed them.
+    pub fn known_prices(&self) -> Option<&'a Prices> {
+        self.prices.get().copied()
     }
 
     /// Whether the query will probably stop after its first rows.
@@ -113,14 +118,14 @@ impl<'a> Costs<'a> {
         !query.limitCount.is_null() && !query.hasAggs && !query.hasWindowFuncs && query.groupClause.is_null()
     }
 
-    /// Whether the query wants a page that begins with hot rows.
+    /// Whether this is a top-N query that begins with hot rows.
     pub fn begins_with_hot_rows(&self, order: &[SortKey]) -> bool {
-        !self.is_cold_page
-            && self.root.limit_tuples <= PAGE_ROWS_MAX
+        !self.is_cold_top_n
+            && self.root.limit_tuples <= TOP_N_ROWS_MAX
             && order.first().is_some_and(|key| key.before_cold_rows(&self.bounds).is_some())
     }
 
-    /// Whether a page that begins with the hot partitions is expected to go on to this one.
+    /// Whether a top-N scan that begins with the hot partitions is expected to go on to this one.
     fn reaches_cold_partition(&self) -> bool {
         // SAFETY: the relation and its parent are nodes of the same planner run.
         let hot_rows = unsafe { (*self.rel).top_parent.as_ref().map(|parent| parent.rows - (*self.rel).rows) };
@@ -152,7 +157,7 @@ impl<'a> Costs<'a> {
     }
 
     /// Estimates a scan for `rows` rows. `joins` are those of its conditions that have values of other relations, and
-    /// `wanted` is the order of the query's page.
+    /// `wanted` is the sort order of a top-N query.
     ///
     /// # Safety
     /// The conditions belong to the relation.
@@ -175,10 +180,11 @@ impl<'a> Costs<'a> {
             )
         };
         let (is_joined, is_few) = (!joins.is_empty(), is_lookup || rows <= FEW_ROWS);
-        let is_page = !order.is_empty() && self.root.limit_tuples <= PAGE_ROWS_MAX;
-        let is_hot_page = !is_joined && self.begins_with_hot_rows(wanted);
+        let is_top_n = !order.is_empty() && self.root.limit_tuples <= TOP_N_ROWS_MAX;
+        let is_hot_top_n = !is_joined && self.begins_with_hot_rows(wanted);
         // The values that the plan gets at run time may lie beyond the bounds.
-        let may_be_hot = !is_joined && self.verdict == Verdict::Undecided && (is_few || is_page) && !self.is_cold_page;
+        let may_be_hot =
+            !is_joined && self.verdict == Verdict::Undecided && (is_few || is_top_n) && !self.is_cold_top_n;
         let is_unbatched = is_correlated && !is_joined && subqueries::is_in_expression(self.root);
         let round_trip = |is_needed| if is_unbatched && is_needed { SEEK_COST } else { 0.0 };
         let is_cold = self.lake.is_some() && self.verdict == Verdict::Possible;
@@ -197,8 +203,8 @@ impl<'a> Costs<'a> {
                 return flat(Need::Keys, BATCHED_KEY_COST + rows * COPIED_ROW_COST);
             }
             _ if may_be_hot && order.is_empty() && !is_correlated => return flat(Need::Keys, 0.0),
-            // No index may tempt the planner away from a page that does without the lake.
-            _ if is_hot_page && !self.reaches_cold_partition() => {
+            // No index may tempt the planner away from a top-N scan that does without the lake.
+            _ if is_hot_top_n && !self.reaches_cold_partition() => {
                 return if order.is_empty() {
                     flat(Need::Scan, QUERY_COST + tuples * READ_COST)
                 } else {
@@ -211,7 +217,7 @@ impl<'a> Costs<'a> {
         // SAFETY: the conditions belong to the relation.
         unsafe {
             let prices =
-                self.prices.get_or_init(|| Prices::new(std::ptr::from_ref(self.root).cast_mut(), self.rel, lake));
+                self.prices.get_or_init(|| Prices::of(std::ptr::from_ref(self.root).cast_mut(), self.rel, lake));
             let scan = Scan { prices, conditions, order, is_joined };
             let found = match scan.choose() {
                 Some(mut seek) => {
@@ -225,7 +231,7 @@ impl<'a> Costs<'a> {
             };
             // The union of the tiers reads the hot partitions first too if it is sorted by their key.
             let is_by_time = lake.cutoff.zip(order.first()).is_some_and(|(cutoff, key)| cutoff.key == key.attribute);
-            match is_hot_page {
+            match is_hot_top_n {
                 true if order.is_empty() => Estimate { startup_cost: found.startup_cost + INDEPENDENCE, ..found },
                 true if found.need != Need::Scan || !is_by_time => Estimate { need: Need::LaterRows, ..found },
                 _ => found,
@@ -248,8 +254,8 @@ impl<'a> Costs<'a> {
 }
 
 unsafe fn of_seek(scan: &Scan, seek: &Seek, may_be_hot: bool) -> Estimate {
-    let need = match seek.is_page {
-        true => Need::IndexPage,
+    let need = match seek.is_top_n {
+        true => Need::IndexTopN,
         false if may_be_hot => Need::Keys,
         false => Need::Index,
     };

@@ -5,7 +5,10 @@
 
 use std::{cell::RefCell, rc::Rc};
 
-use pgrx::pg_sys::{self, Node, NodeTag as Tag, PlannerInfo, RelOptInfo};
+use pgrx::{
+    PgMemoryContexts,
+    pg_sys::{self, Node, NodeTag as Tag, PlannerInfo, RelOptInfo},
+};
 
 use super::statistics;
 use crate::{
@@ -92,9 +95,11 @@ pub struct Prices {
 }
 
 impl Prices {
+    /// The prices are freed with the planner's memory, so that a path can pass them on to its plan.
+    ///
     /// # Safety
     /// `rel` scans the table of `lake`, and the result does not outlive the planner's state.
-    pub unsafe fn new(root: *mut PlannerInfo, rel: *mut RelOptInfo, lake: &Lake) -> Self {
+    pub unsafe fn of<'a>(root: *mut PlannerInfo, rel: *mut RelOptInfo, lake: &Lake) -> &'a Self {
         let indexes = Indexes::of(lake);
         // SAFETY: the planner's nodes are only read, and the lookups accept any attribute.
         unsafe {
@@ -132,7 +137,9 @@ impl Prices {
             let wait = cache.map_or(0.0, |it| f64::from(it.latency_us) / US_PER_UNIT);
             let uncopied = (1.0 - copied).max(0.0);
             let group_rows = GROUP_ROWS.min(if lake.cutoff.is_some() { cold_rows / PARTITIONS } else { cold_rows });
-            Self { root, rel, indexes, cold_rows, group_rows, columns, uncopied, wait, shares: RefCell::default() }
+            let prices =
+                Self { root, rel, indexes, cold_rows, group_rows, columns, uncopied, wait, shares: RefCell::default() };
+            &*PgMemoryContexts::For((*root).planner_cxt).leak_and_drop_on_delete(prices)
         }
     }
 

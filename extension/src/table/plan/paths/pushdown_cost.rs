@@ -14,7 +14,7 @@ const DECORRELATED_ROW_COST: f64 = 0.02;
 /// A heap row that is sent to the engine for a join, or is joined beside it.
 const JOINED_HEAP_ROW_COST: f64 = 0.015;
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub struct PushdownCost {
     /// The cost of the cold rows if they are needed, without that of starting the statement's query.
     cold: Option<f64>,

@@ -30,7 +30,7 @@ const ESTIMATE_MARGIN: f64 = 2.0;
 const GUESS_WEIGHT: f64 = 0.25;
 /// A discarded row saves this share of the cost of a received one.
 const UNPARSED_SAVING: f64 = 0.7;
-/// A page also tries a bitmap if it expects to discard this many rows.
+/// A top-N scan also tries a bitmap if it expects to discard this many rows.
 const DISCARDED_ROWS: f64 = 100.0;
 
 pub struct Scan<'a> {
@@ -46,7 +46,7 @@ pub struct Seek {
     /// The cost of the rows that the query is expected to need.
     pub cost: f64,
     /// The scan can stop when the query has enough rows.
-    pub is_page: bool,
+    pub is_top_n: bool,
     /// The engine has recently declined a request, so a query will probably have to help.
     pub lacks_files: bool,
     /// The number of rows that are expected to be fetched.
@@ -89,11 +89,11 @@ pub unsafe fn may_fit(lake: &Lake, statement: &pg_sys::Query, query: &pg_sys::Qu
             !it.limitCount.is_null() || it.jointree.as_ref().is_some_and(|from| !from.quals.is_null())
         };
         let may_be_min_or_max = query.hasAggs && query.groupClause.is_null();
-        let is_page = !query.limitCount.is_null() && !query.sortClause.is_null() && !query.hasAggs;
+        let is_top_n = !query.limitCount.is_null() && !query.sortClause.is_null() && !query.hasAggs;
         // The conditions on a view are those of another query.
         let may_be_restricted_outside = !std::ptr::eq(statement, query) && is_restricted(statement);
         has_first_column(query.jointree.cast())
-            || ((is_page || may_be_min_or_max || may_be_restricted_outside)
+            || ((is_top_n || may_be_min_or_max || may_be_restricted_outside)
                 && has_first_column(query.targetList.cast()))
     }
 }
@@ -108,7 +108,7 @@ impl Scan<'_> {
         // SAFETY: the planner's nodes are only read.
         unsafe {
             let indexes = ranges::usable_indexes(self.prices, &[]).into_iter().filter(|(index, _)| !index.is_gin());
-            let by_cost = |a: &Seek, b: &Seek| a.cost.total_cmp(&b.cost).then(b.is_page.cmp(&a.is_page));
+            let by_cost = |a: &Seek, b: &Seek| a.cost.total_cmp(&b.cost).then(b.is_top_n.cmp(&a.is_top_n));
             let single = indexes.filter_map(|(index, info)| self.of_ranges(index, info)).min_by(by_cost);
             let may_gain =
                 single.as_ref().is_none_or(|it| it.cost > 3.0 * SEEK_COST) && self.order.iter().all(SortKey::is_column);
@@ -130,7 +130,7 @@ impl Scan<'_> {
             // The query of a nested loop has many keys, and therefore prunes little by them.
             let fixed = self.fixed_conditions();
             (
-                prices.query(&fixed, if seek.is_page && self.follows_files() { self.matches().1 } else { 1.0 }),
+                prices.query(&fixed, if seek.is_top_n && self.follows_files() { self.matches().1 } else { 1.0 }),
                 prices.span(&fixed),
                 self.wanted_rows(),
             )
@@ -138,21 +138,21 @@ impl Scan<'_> {
         // A scan that changes over once the index has cost as much as a query takes at most twice the best time.
         let mut rows_max = ROWS_MAX_MIN;
         while prices.fetch(rows_max, span)
-            - rows_max * prices.received_row() * if seek.is_page { UNPARSED_SAVING } else { 1.0 }
+            - rows_max * prices.received_row() * if seek.is_top_n { UNPARSED_SAVING } else { 1.0 }
             < query
         {
             rows_max *= 1.25;
         }
         let (plan, at_least_expected) = (&mut seek.plan, rows_max.max(ESTIMATE_MARGIN * seek.fetched));
         plan.first_rows =
-            if seek.is_page { seek.fetched.ceil().min(most) } else { (2.0 * seek.fetched).clamp(least, most) } as u32;
+            if seek.is_top_n { seek.fetched.ceil().min(most) } else { (2.0 * seek.fetched).clamp(least, most) } as u32;
         plan.discards_rows = seek.kept < 0.5;
         plan.rows_max = if is_forced() { u32::MAX } else { at_least_expected as u32 };
         match &mut plan.bitmap {
-            Some((_, limit)) => *limit = if seek.is_page || is_forced() { u32::MAX } else { rows_max as u32 },
+            Some((_, limit)) => *limit = if seek.is_top_n || is_forced() { u32::MAX } else { rows_max as u32 },
             // The newest rows with a word are found by their time if it is common. If it is rare after all, that would read
             // the whole table.
-            None if seek.is_page && wanted.is_some_and(|wanted| seek.fetched > wanted + DISCARDED_ROWS) => {
+            None if seek.is_top_n && wanted.is_some_and(|wanted| seek.fetched > wanted + DISCARDED_ROWS) => {
                 plan.bitmap = bitmap.filter(|it| it.is_guess).map(|it| (it.plan, seek.fetched as u32));
             }
             None => {}
@@ -271,9 +271,9 @@ impl Scan<'_> {
                 cost: opening + fetching + fetched * prices.test(self.conditions)
                     - self.unparsed(fetched, prices.share(&others)),
                 kept: prices.share(&others),
-                is_page: wanted.is_some(),
+                is_top_n: wanted.is_some(),
                 lacks_files: index.was_declined_recently(),
-                // A page that expects fewer rows than it wants should still get them with one request.
+                // A top-N scan that expects fewer rows than it wants should still get them with one request.
                 fetched: fetched.max(wanted.unwrap_or(1.0)),
             })
         }
@@ -291,7 +291,7 @@ impl Scan<'_> {
         }
     }
 
-    /// Returns the share of the rows that a page passes before the first one can satisfy these conditions. Keys rise with the
+    /// Returns the share of the rows that a top-N scan passes before the first one can satisfy these conditions. Keys rise with the
     /// time, so `WHERE time < x ORDER BY id DESC` begins with all rows after `x`.
     unsafe fn skipped_share(&self, conditions: &[*mut Node]) -> f64 {
         let prices = self.prices;
@@ -352,7 +352,7 @@ impl Scan<'_> {
             Seek {
                 plan: SeekPlan { bitmap: Some((bitmap.plan.clone(), 0)), reads_ranges: false, ..plan },
                 cost: bitmap.cost + SEEK_COST + fetching,
-                is_page: wanted.is_some(),
+                is_top_n: wanted.is_some(),
                 kept: prices.share(&rechecked),
                 lacks_files: bitmap.lacks_files,
                 fetched: fetched.max(wanted.unwrap_or(1.0)),

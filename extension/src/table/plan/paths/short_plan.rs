@@ -11,7 +11,7 @@ use super::pushdown_cost::PushdownCost;
 use crate::{
     fdw::QUERY_COST,
     gucs::{self, indexes::ForcedPlan},
-    pg::node,
+    pg::{node, planner},
 };
 
 /// The cost of planning a statement a second time.
@@ -21,13 +21,15 @@ const INDEPENDENT_PLAN_COST: f64 = 5.0 * QUERY_COST;
 /// A plan with more scans of real tables is not short.
 const SCANS_MAX: usize = 256;
 
+/// What the comparison needs to know about one scan of a real table.
+#[derive(Clone, Copy)]
 pub struct PlannedScan {
     /// The table as the statement names it.
     pub table: pg_sys::Oid,
     /// The scan is the only relation of its query, and stops early.
-    pub is_page: bool,
-    /// It is a page that begins with hot rows, and an index returns exactly its rows.
-    pub is_exact_page: bool,
+    pub is_top_n: bool,
+    /// It is a top-N scan that begins with hot rows, and an index returns exactly its rows.
+    pub is_exact_top_n: bool,
     pub scans_lake: bool,
     pub has_index: bool,
     /// The scan may need only hot rows, whereas pushdown might ask the engine.
@@ -36,12 +38,14 @@ pub struct PlannedScan {
 }
 
 thread_local! {
-    /// The number of scans that this process has planned, and the last of them, newest first.
+    /// The number of scans that this process has planned, and the last of them, newest first. PostgreSQL's callback can
+    /// return nothing but a plan node, so it leaves them here. The count is never reset, which keeps a [`ScanMark`] valid
+    /// across errors and nested calls of the planner.
     static PLANNED: RefCell<(usize, VecDeque<PlannedScan>)> = const { RefCell::new((0, VecDeque::new())) };
 }
 
 impl PlannedScan {
-    pub fn count(self) {
+    pub fn record(self) {
         PLANNED.with_borrow_mut(|(count, last)| {
             *count += 1;
             last.truncate(SCANS_MAX - 1);
@@ -50,32 +54,37 @@ impl PlannedScan {
     }
 }
 
-/// The number of scans before the plan.
+/// A position in the sequence of scans that this process has planned.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct ShortPlan(usize);
+pub struct ScanMark(usize);
 
-#[repr(C)]
-pub struct Verdict {
-    /// The plan is better than one with pushdown.
-    pub is_short: bool,
-    /// The OIDs of the tables that should keep their indexes if the others are replaced.
-    pub indexed_tables: *mut pg_sys::List,
-}
-
-impl ShortPlan {
+impl ScanMark {
     /// Call this before the statement is planned.
-    pub fn expect() -> Self {
+    pub fn now() -> Self {
         Self(PLANNED.with_borrow(|(count, _)| *count))
     }
 
-    /// Lets the plan cache keep the generic plan of a page whose LIMIT is a parameter. PostgreSQL assumes a tenth of the
-    /// table, and would plan each execution, although no other plan is better for any size of the page.
+    /// Returns the scans that have been planned since the mark, or `None` if there are more than [`SCANS_MAX`].
+    fn scans(self) -> Option<Vec<PlannedScan>> {
+        PLANNED.with_borrow(|(count, last)| {
+            let new = count - self.0;
+            (new <= SCANS_MAX).then(|| last.iter().take(new).copied().collect())
+        })
+    }
+
+    /// Returns the scan that has been planned since the mark, if there is exactly one.
+    fn only_scan(self) -> Option<PlannedScan> {
+        PLANNED.with_borrow(|(count, last)| (*count == self.0 + 1).then(|| last[0]))
+    }
+
+    /// Lets the plan cache keep the generic plan of a top-N query whose LIMIT is a parameter. PostgreSQL assumes a tenth of the
+    /// table, and would plan each execution, although no other plan is better for any value of the LIMIT.
     ///
     /// # Safety
     /// The plan is valid.
-    pub unsafe fn price_page(self, planned: *mut pg_sys::PlannedStmt) {
-        if !PLANNED.with_borrow(|(count, last)| *count == self.0 + 1 && last[0].is_exact_page) {
+    pub unsafe fn correct_top_n_cost(self, planned: *mut pg_sys::PlannedStmt) {
+        if !self.only_scan().is_some_and(|scan| scan.is_exact_top_n) {
             return;
         }
         // SAFETY: each cast follows a check of the tag, and a Limit and a LockRows have a child.
@@ -91,7 +100,7 @@ impl ShortPlan {
     }
 }
 
-/// Whether a plan passes on the rows of a page and of the indexes of hot partitions, and discards none.
+/// Whether a plan passes on the rows of a top-N scan and of the indexes of hot partitions, and discards none.
 unsafe fn only_reads_indexes(plan: *mut pg_sys::Plan) -> bool {
     // SAFETY: each cast follows a check of the tag.
     unsafe {
@@ -106,28 +115,81 @@ unsafe fn only_reads_indexes(plan: *mut pg_sys::Plan) -> bool {
     }
 }
 
+/// The plan of a statement without pushdown, and the result of the comparison.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct Trial {
+    pub planned: *mut pg_sys::PlannedStmt,
+    /// The plan is better than one with pushdown.
+    pub is_short: bool,
+    /// The OIDs of the tables that should keep their indexes if the others are replaced.
+    pub indexed_tables: *mut pg_sys::List,
+}
+
+impl Trial {
+    /// Plans a copy of a statement. An error leaves this function by a long jump.
+    ///
+    /// # Safety
+    /// The arguments are valid for the planner, and the long jump skips no Rust destructor.
+    pub unsafe fn plan(
+        query: *mut pg_sys::Query,
+        text: *const std::ffi::c_char,
+        options: i32,
+        params: pg_sys::ParamListInfo,
+    ) -> Self {
+        let mark = ScanMark::now();
+        // SAFETY: the planner gets a copy, and no value here has a destructor.
+        unsafe { conclude(mark, planner::call_next(guarded_copy(query), text, options, params)) }
+    }
+}
+
 #[pg_guard]
-pub unsafe extern "C-unwind" fn judge(since: ShortPlan, planned: *mut pg_sys::PlannedStmt) -> Verdict {
+unsafe extern "C-unwind" fn guarded_copy(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
+    // SAFETY: the query is valid.
+    unsafe { node::copy(query) }
+}
+
+#[pg_guard]
+unsafe extern "C-unwind" fn conclude(mark: ScanMark, planned: *mut pg_sys::PlannedStmt) -> Trial {
     // SAFETY: the plan is valid.
     let cost = unsafe { (*(*planned).planTree).total_cost };
-    PLANNED.with_borrow(|(count, last)| {
-        let (scans, is_complete) = (|| last.iter().take(count - since.0), count - since.0 <= SCANS_MAX);
-        let scanned = || scans().filter(|scan| scan.scans_lake);
-        let indexed = || scans().filter(|scan| scan.has_index && !scan.scans_lake);
-        let mut alternative = PLANNING_COST + PushdownCost::total(scans().map(|scan| &scan.pushdown));
-        if scanned().next().is_none() && (*count == since.0 || scans().any(|scan| scan.saves_request)) {
-            alternative = alternative.max(INDEPENDENT_PLAN_COST);
-        }
-        // A page has been compared with a query already. The cost of its plan is no guide if the LIMIT is a parameter.
-        let has_only_pages = scans().any(|scan| scan.is_page) && scans().all(|scan| scan.is_page != scan.scans_lake);
-        // Without an index, this plan can only run the same queries as pushdown, and return more rows from them.
-        let has_advantage = scanned().next().is_none() || indexed().next().is_some();
-        // The tables that are scanned can still be pushed down by themselves.
-        let gain_of_scans: f64 = scanned().map(|scan| scan.pushdown.saved_transfer).sum();
-        let is_cheaper = is_complete && has_advantage && (cost - gain_of_scans < alternative || has_only_pages);
-        let is_short =
-            (is_cheaper && gain_of_scans < QUERY_COST / 2.0) || gucs::indexes::forced_plan() != ForcedPlan::Off;
-        let kept = indexed().filter(|_| is_cheaper && !is_short);
-        Verdict { is_short, indexed_tables: node::oid_list(kept.map(|scan| scan.table)) }
-    })
+    let verdict = match mark.scans() {
+        _ if gucs::indexes::forced_plan() != ForcedPlan::Off => Verdict::Short,
+        Some(scans) => judge(&scans, cost),
+        None => Verdict::PushDown { except: Vec::new() },
+    };
+    match verdict {
+        Verdict::Short => Trial { planned, is_short: true, indexed_tables: std::ptr::null_mut() },
+        Verdict::PushDown { except } => Trial { planned, is_short: false, indexed_tables: node::oid_list(except) },
+    }
+}
+
+enum Verdict {
+    Short,
+    PushDown { except: Vec<pg_sys::Oid> },
+}
+
+/// Compares a plan that has these scans and this total cost with pushdown.
+fn judge(scans: &[PlannedScan], cost: f64) -> Verdict {
+    let scanned = || scans.iter().filter(|scan| scan.scans_lake);
+    let indexed = || scans.iter().filter(|scan| scan.has_index && !scan.scans_lake);
+    let mut alternative = PLANNING_COST + PushdownCost::total(scans.iter().map(|scan| &scan.pushdown));
+    if scanned().next().is_none() && (scans.is_empty() || scans.iter().any(|scan| scan.saves_request)) {
+        alternative = alternative.max(INDEPENDENT_PLAN_COST);
+    }
+    // A top-N scan has been compared with a query already. The cost of its plan is no guide if the LIMIT is a parameter.
+    let has_only_top_n =
+        scans.iter().any(|scan| scan.is_top_n) && scans.iter().all(|scan| scan.is_top_n != scan.scans_lake);
+    // Without an index, this plan can only run the same queries as pushdown, and return more rows from them.
+    let has_advantage = scanned().next().is_none() || indexed().next().is_some();
+    // The tables that are scanned can still be pushed down by themselves.
+    let gain_of_scans: f64 = scanned().map(|scan| scan.pushdown.saved_transfer).sum();
+    let is_cheaper = has_advantage && (cost - gain_of_scans < alternative || has_only_top_n);
+    if !is_cheaper {
+        Verdict::PushDown { except: Vec::new() }
+    } else if gain_of_scans < QUERY_COST / 2.0 {
+        Verdict::Short
+    } else {
+        Verdict::PushDown { except: indexed().map(|scan| scan.table).collect() }
+    }
 }

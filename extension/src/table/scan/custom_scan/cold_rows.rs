@@ -203,7 +203,7 @@ impl ColdRows {
         lake: &Rc<Lake>,
         latest: pg_sys::Snapshot,
     ) -> Result<bool> {
-        if plan.is_only_a_page || !lake.locks_late() {
+        if plan.is_only_top_n || !lake.locks_late() {
             return Ok(lake.locks_late());
         }
         // SAFETY: the node is running, and both snapshots are registered.

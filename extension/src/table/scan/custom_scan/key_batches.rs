@@ -11,7 +11,7 @@ use pgrx::{
 
 use super::outer_rows::OuterRows;
 use crate::{
-    delta::bulk::spool::{Place, Spool},
+    delta::bulk::spool::{Position, Spool},
     error::Result,
     pg::{
         expressions, interrupts,
@@ -46,7 +46,7 @@ struct Key {
 #[derive(Clone, Copy)]
 pub enum Stored {
     InMemory(pg_sys::HeapTuple),
-    Spilled(Place),
+    Spilled(Position),
 }
 
 pub type Row = (u64, Stored);
@@ -130,7 +130,7 @@ impl KeyBatches {
             match row {
                 Stored::InMemory(row) => pg_sys::ExecForceStoreHeapTuple(row, slot, false),
                 // A plan that uses the version of a row reads all its columns.
-                Stored::Spilled(place) => old_rows::store_spooled(table, id, &mut self.spool.read(place)?, slot),
+                Stored::Spilled(position) => old_rows::store_spooled(table, id, &mut self.spool.read(position)?, slot),
             }
             ((*slot).tts_tid, (*slot).tts_tableOid) = (tid::of_row(id), table);
         }
@@ -206,11 +206,11 @@ impl KeyBatches {
                     room -= (*copy).t_len as isize + size_of::<pg_sys::HeapTupleData>() as isize;
                     Stored::InMemory(copy)
                 } else {
-                    let place = self.spool.next_place();
+                    let position = self.spool.next_position();
                     pg_sys::slot_getallattrs(slot);
                     self.spool.push(id, slot)?;
                     spilled += 1;
-                    Stored::Spilled(place)
+                    Stored::Spilled(position)
                 };
                 self.rows.entry(hash.unwrap_or_default()).or_default().push((id, stored));
             }

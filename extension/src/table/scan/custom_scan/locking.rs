@@ -37,7 +37,7 @@ pub unsafe fn at_start(
     if !lake.is_tier() || lake.holds_rows() {
         return lake.lock_rows();
     }
-    lake.lock_hot_places();
+    lake.lock_hot_tids();
     cold.lacks_lock = true;
     // SAFETY: the conditions belong to the node, and only those that do not depend on other nodes are evaluated.
     unsafe {
@@ -49,7 +49,7 @@ pub unsafe fn at_start(
         known.retain(|condition| !expressions::comes_from_nodes(*condition));
         if lake.locks_late() {
             let is_decided = known.len() == cold.conditions.len() || (plan.is_joined && plan.index.is_none());
-            if is_decided && !plan.is_only_a_page {
+            if is_decided && !plan.is_only_top_n {
                 let bounds = ColdBounds::seen_by(lake, (*node.ps.state).es_snapshot)?;
                 let may_match = Gate::new(node, &known, bounds).is_open(node);
                 cold.is_excluded = !(may_match && cold.lock_if_matched((node, plan), &known, lake)?);

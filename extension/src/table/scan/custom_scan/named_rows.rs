@@ -18,7 +18,7 @@ pub unsafe fn among(scan: &ScanState) -> Option<Vec<u64>> {
     // SAFETY: the value has no columns and no subplans, and its type is tid or an array of that.
     unsafe {
         let (value, is_array) = node::members((*scan.ps.plan).qual).into_iter().find_map(|it| compared_value(it))?;
-        let places: Vec<ItemPointerData> = in_temporary_context(|| {
+        let tids: Vec<ItemPointerData> = in_temporary_context(|| {
             let state = pg_sys::ExecInitExprWithParams(value.cast(), (*scan.ps.state).es_param_list_info);
             let (value, is_null) = expressions::evaluate(state, scan.ps.ps_ExprContext);
             match is_array {
@@ -27,7 +27,7 @@ pub unsafe fn among(scan: &ScanState) -> Option<Vec<u64>> {
             }
         });
         // Only a whole scan finds a row of a file that this transaction has not seen yet.
-        places.into_iter().filter(|at| tid::is_cold(*at)).map(tid::row).collect()
+        tids.into_iter().filter(|at| tid::is_cold(*at)).map(tid::row).collect()
     }
 }
 

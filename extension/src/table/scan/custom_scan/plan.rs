@@ -23,8 +23,8 @@ pub struct Plan {
     pub operators: Vec<u32>,
     /// Other relations supply values of the conditions.
     pub is_joined: bool,
-    /// The statement returns a page of this table that begins with hot rows, and reads nothing else.
-    pub is_only_a_page: bool,
+    /// The statement is a top-N query on this table that begins with hot rows, and reads nothing else.
+    pub is_only_top_n: bool,
     /// A LIMIT, a cursor or EXISTS may stop this query or one that contains it.
     pub may_stop_early: bool,
     pub order: Vec<SortKey>,

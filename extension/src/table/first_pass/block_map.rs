@@ -20,13 +20,13 @@ pub struct HotRow {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Places {
+pub struct BlockMap {
     /// A bit for each offset whose row is in the lake.
     cold: Vec<u8>,
     pub hot: Vec<HotRow>,
 }
 
-impl Places {
+impl BlockMap {
     pub fn is_cold(&self, offset: u16) -> bool {
         self.cold.get(usize::from(offset / 8)).is_some_and(|bits| bits & 1 << (offset % 8) != 0)
     }
@@ -44,15 +44,15 @@ impl Places {
     /// Removes the record of a block, and returns it.
     ///
     /// # Safety
-    /// The table of places is open, and the snapshot is registered.
+    /// The table of block maps is open, and the snapshot is registered.
     pub unsafe fn take(table: Relation, block: u32, snapshot: Snapshot) -> Self {
         let mut found = Self::default();
         // SAFETY: the second column is a bytea that `store` has written.
         unsafe {
             relations::scan(table, block..=block, snapshot, |tuple| {
-                let parse = |bytes: &[u8]| decode(bytes).map(|(places, _)| places).ok();
+                let parse = |bytes: &[u8]| decode(bytes).map(|(map, _)| map).ok();
                 let stored = relations::column(table, tuple, 2).and_then(|stored| io::with_varlena(stored, parse));
-                found = stored.expect("the places of a block can be decoded");
+                found = stored.expect("the map of a block can be decoded");
                 internals::delete_moved(table, &raw mut (*tuple).t_self)
             });
         }
@@ -60,7 +60,7 @@ impl Places {
     }
 
     /// # Safety
-    /// The table of places is open, and has no record of the block.
+    /// The table of block maps is open, and has no record of the block.
     pub unsafe fn store(&self, table: Relation, block: u32) {
         if self.cold_rows() > 0 || !self.hot.is_empty() {
             // SAFETY: the columns are a bigint and a bytea.

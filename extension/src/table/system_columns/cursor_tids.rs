@@ -1,7 +1,7 @@
-//! Gives the rows of a cursor their places, so that WHERE CURRENT OF can find them without FOR UPDATE ([`super::current_of`]).
+//! Gives the rows of a cursor their TIDs, so that WHERE CURRENT OF can find them without FOR UPDATE ([`super::current_of`]).
 //!
-//! PostgreSQL would take the place from the cursor's scan of the table, but the plan scans the foreign table instead, and may
-//! store or sort its rows. The place therefore travels with each row, in two hidden outputs.
+//! PostgreSQL would take the TID from the cursor's scan of the table, but the plan scans the foreign table instead, and may
+//! store or sort its rows. The TID therefore travels with each row, in two hidden outputs.
 
 use std::{
     cell::Cell,
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The name of the output with the `ctid`. The next output has the relation, which may be a foreign table.
-pub const OUTPUT: &CStr = c"coldfront place";
+pub const OUTPUT: &CStr = c"coldfront tid";
 
 thread_local! {
     static ARE_PLANNED: Cell<bool> = const { Cell::new(false) };
@@ -64,7 +64,7 @@ unsafe fn only_entry(query: *mut Query) -> Option<*mut RangeTblEntry> {
     }
 }
 
-/// Whether indexes could order a query that [`find_sources`] has accepted. The engine sorts by other keys, without places.
+/// Whether indexes could order a query that [`find_sources`] has accepted. The engine sorts by other keys, without TIDs.
 unsafe fn may_need_no_sort(query: *mut Query) -> bool {
     // SAFETY: the query is valid, and its sort keys refer to its outputs.
     unsafe {
@@ -106,7 +106,7 @@ unsafe fn is_indexed(expression: *mut pg_sys::Node, entry: *mut RangeTblEntry) -
     }
 }
 
-/// Collects the relations that an entry reads. Returns false if some of its rows have no place.
+/// Collects the relations that an entry reads. Returns false if some of its rows have no TID.
 unsafe fn find_sources(entry: *mut RangeTblEntry, sources: &mut Vec<pg_sys::Oid>) -> bool {
     // SAFETY: the entry is valid, and the set operations of a query are a tree of such nodes over its range table.
     unsafe {

@@ -27,19 +27,20 @@ pub fn moved() -> ItemPointerData {
 /// What a statement is about to do to a row of the heap part.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct Departure {
+pub struct HeapChange {
+    /// Another transaction has locked the key, and the statement must not wait.
     pub is_blocked: bool,
-    /// The row loses the identity `hash`, which a tombstone may have.
-    pub is_followed: bool,
-    /// The row loses its key, which others can have locked on a tombstone.
+    /// A tombstone may refer to this version of the row by `hash`, and must be updated after the change.
+    pub affects_tombstone: bool,
+    /// The change removes the row's key, on which others may hold FOR KEY SHARE locks through the tombstone.
     ends_key_locks: bool,
     hash: i64,
-    /// The table may have equal rows, which only their places tell apart.
+    /// The table may have equal rows, which only their TIDs tell apart.
     is_keyless: bool,
     at: ItemPointerData,
 }
 
-impl Departure {
+impl HeapChange {
     fn is_at(&self, successor: ItemPointerData) -> bool {
         !self.is_keyless || itemptr::item_pointer_get_both(successor) == itemptr::item_pointer_get_both(self.at)
     }
@@ -52,34 +53,34 @@ impl Departure {
 /// Runs before a row of the heap part is deleted, locked exclusively or replaced by `new`, which may be null. If that takes
 /// its key away, it waits for those who have locked the key on a cold version. It takes no lock, so that they can go on.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn depart(
+pub unsafe extern "C-unwind" fn prepare_change(
     table: Relation,
     at: ItemPointer,
     new: *mut TupleTableSlot,
     wait: LockWaitPolicy::Type,
-) -> Departure {
+) -> HeapChange {
     // SAFETY: the table is open, and `at` is valid.
-    let (lake, place) = unsafe { (Lake::of(table).or_raise(), *at) };
-    let unnoticed = Departure {
+    let (lake, tid) = unsafe { (Lake::of(table).or_raise(), *at) };
+    let without_tombstone = HeapChange {
         is_blocked: false,
-        is_followed: false,
+        affects_tombstone: false,
         ends_key_locks: false,
         hash: 0,
         is_keyless: false,
-        at: place,
+        at: tid,
     };
     // A tombstone is as old as its successor, so none can appear for this row later. Most updates need not lock the delta.
     let has_no_tombstone =
         |lake: &Lake| new.is_null() && Stubs::with(lake.delta, pg_sys::RowShareLock, Stubs::has_no_pages);
-    let Some(lake) = lake.filter(|lake| !has_no_tombstone(lake)) else { return unnoticed };
+    let Some(lake) = lake.filter(|lake| !has_no_tombstone(lake)) else { return without_tombstone };
     // The drain of a hot tier finds the newest version of a cold row only through its tombstone.
     // SAFETY: `new` has the table's row type.
     let returns_to_lake = lake.keeps_hot_rows
         && !new.is_null()
         && (lake.drains_new_rows() || lake.upper_bound.is_some_and(|cutoff| unsafe { cutoff.is_above(new) }));
     // SAFETY: the table is open, and `at` is a row of its heap part.
-    if !new.is_null() && !returns_to_lake && unsafe { row_identity::is_kept(table, place, new) } {
-        return unnoticed;
+    if !new.is_null() && !returns_to_lake && unsafe { row_identity::is_kept(table, tid, new) } {
+        return without_tombstone;
     }
     // SAFETY: as above.
     in_temporary_context(|| unsafe {
@@ -88,47 +89,49 @@ pub unsafe extern "C-unwind" fn depart(
         let old = pg_sys::ffi::pg_guard_ffi_boundary(fetch).then(|| row_identity::of(table, slot));
         pg_sys::ExecDropSingleTupleTableSlot(slot);
         let new = (!new.is_null()).then(|| row_identity::of(table, new));
-        let is_followed = |old: &row_identity::Identity| {
+        let affects_tombstone = |old: &row_identity::Identity| {
             returns_to_lake || old.key.is_empty() || new.as_ref().is_none_or(|new| new.hash != old.hash)
         };
-        let Some(old) = old.filter(is_followed) else { return unnoticed };
-        let departure = Departure { is_followed: true, hash: old.hash, is_keyless: old.key.is_empty(), ..unnoticed };
+        let Some(old) = old.filter(affects_tombstone) else { return without_tombstone };
+        let heap_change =
+            HeapChange { affects_tombstone: true, hash: old.hash, is_keyless: old.key.is_empty(), ..without_tombstone };
         if lake.keeps_hot_rows && !lake.holds_rows() {
             if Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.with_key_locks(old.hash, |_| true))
                 .is_empty()
             {
-                return unnoticed;
+                return without_tombstone;
             }
             // The row may be above the cutoff now, but a drain would remove its tombstone.
             lake.lock_rows().or_raise();
         }
         if new.is_some_and(|new| new.key == old.key) {
-            return departure;
+            return heap_change;
         }
-        let tombstones = Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| departure.tombstones(stubs));
+        let tombstones = Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| heap_change.tombstones(stubs));
         let mut others: Vec<_> = tombstones.iter().flat_map(Stub::holders).collect();
         others.retain(|xid| !pg_sys::TransactionIdIsCurrentTransactionId(*xid));
         let is_blocked = !others.is_empty() && wait != LockWaitPolicy::LockWaitBlock;
         others.into_iter().filter(|_| !is_blocked).for_each(xact::wait_for);
-        Departure { is_blocked, ends_key_locks: !tombstones.is_empty(), ..departure }
+        HeapChange { is_blocked, ends_key_locks: !tombstones.is_empty(), ..heap_change }
     })
 }
 
 /// Runs once the row is changed or locked. It keeps further key locks out, and waits for those that were taken meanwhile.
 /// Returns false instead of blocking if `wait` says so.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn end_key_locks(table: Relation, from: Departure, wait: LockWaitPolicy::Type) -> bool {
-    let exclude = |stubs: &Stubs| from.tombstones(stubs).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
+pub unsafe extern "C-unwind" fn end_key_locks(table: Relation, change: HeapChange, wait: LockWaitPolicy::Type) -> bool {
+    let exclude = |stubs: &Stubs| change.tombstones(stubs).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
     // SAFETY: the table is open.
-    let lake = from.ends_key_locks.then(|| unsafe { Lake::of(table) }.or_raise()).flatten();
+    let lake = change.ends_key_locks.then(|| unsafe { Lake::of(table) }.or_raise()).flatten();
     lake.is_none_or(|lake| in_temporary_context(|| Stubs::with(lake.delta, pg_sys::RowShareLock, exclude)))
 }
 
-/// Runs after a row of the heap part has lost its identity. `new` is its next version, or null.
+/// Runs after a row of the heap part has been updated or deleted. If the row replaces a cold row, the tombstone of that one
+/// is pointed at `new`, which is the next version, or null after a deletion.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn follow(
+pub unsafe extern "C-unwind" fn update_tombstone(
     table: Relation,
-    from: Departure,
+    change: HeapChange,
     new: *mut TupleTableSlot,
     moves: bool,
     command: u32,
@@ -136,19 +139,21 @@ pub unsafe extern "C-unwind" fn follow(
     // SAFETY: the table is open, and `new` is null or a stored row of it.
     in_temporary_context(|| unsafe {
         let Some(lake) = Lake::of(table).or_raise() else { return };
-        end_key_locks(table, from, LockWaitPolicy::LockWaitBlock);
+        end_key_locks(table, change, LockWaitPolicy::LockWaitBlock);
         let successor = (!new.is_null()).then(|| ((*new).tts_tid, row_identity::of(table, new).hash));
         let successor = successor.or(moves.then(|| (moved(), 0)));
         // VACUUM FULL and a restore leave tombstones whose successors are stale. Any of those can stand for the row.
-        let rank = |at| match from.is_at(at) {
+        let rank = |at| match change.is_at(at) {
             true => Some(0),
-            false => (identity_at(table, at) != Some(from.hash)).then_some(1),
+            false => (identity_at(table, at) != Some(change.hash)).then_some(1),
         };
-        Stubs::with(lake.delta, pg_sys::RowExclusiveLock, |stubs| stubs.follow(from.hash, rank, successor, command));
+        Stubs::with(lake.delta, pg_sys::RowExclusiveLock, |stubs| {
+            stubs.update_successor(change.hash, rank, successor, command)
+        });
     });
 }
 
-/// Returns the identity of the current row at a place in the heap part, which need not exist.
+/// Returns the identity of the current row at a TID in the heap part, which need not exist.
 unsafe fn identity_at(table: Relation, mut at: ItemPointerData) -> Option<i64> {
     // SAFETY: the table is open, and only a block that it has is read.
     unsafe {
