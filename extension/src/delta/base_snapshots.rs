@@ -1,5 +1,9 @@
 //! Maintains `coldfront.delta_base`, which lists the Iceberg snapshots that the row positions in a delta refer to.
 //!
+//! A tombstone names a file and a position, which are valid in the snapshot in which its statement found the row: its
+//! *base*. A reader of that snapshot, or of one that only appends to it, can trust the tombstones. Without the list,
+//! [readers](super::read_check) would have to look them up in the files of each new snapshot.
+//!
 //! A base is committed no later than the changes that rely on it, and the drain of those changes deletes it. `None` stands for an
 //! unknown snapshot. The table is missing until the extension is updated from release 0.2.0; no base is known then.
 

@@ -1,4 +1,12 @@
-//! Moves the rows of a delta to data files, exactly once and in one Iceberg snapshot.
+//! Moves the recent changes of a table from PostgreSQL to the lake, exactly once and in one Iceberg snapshot.
+//!
+//! A drain deletes the undrained rows and the tombstones, and sends both to the engine. The deletions and the new
+//! Iceberg snapshot belong to one [joint commit](crate::txn::commit). With two commits, a reader or a crash between
+//! them would find the rows twice or not at all.
+//!
+//! The drain first waits for the transactions that update, delete or lock such rows, and only then takes its snapshot.
+//! Otherwise it could copy a row to the lake while another transaction was replacing it. Rows that are inserted
+//! meanwhile are invisible to that snapshot, and stay for the next drain.
 
 use std::collections::HashSet;
 

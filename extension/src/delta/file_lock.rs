@@ -1,7 +1,8 @@
-//! Locks on rows in data files, which have no tuple header to store a lock in.
+//! Short locks on rows in data files, which have no tuple header to store a lock in.
 //!
-//! They are tuple locks in PostgreSQL's lock manager. A transaction holds one only until it has added a stub to the delta,
-//! which carries all locks from then on.
+//! A cold row is locked through its [stub](super::stubs), which has to be created first. Two transactions could both
+//! find that the row has none, and each insert and lock its own. They therefore hold a tuple lock in PostgreSQL's lock
+//! manager from that search until the stub exists. A bulk write holds the same lock while it sets the row's bit.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

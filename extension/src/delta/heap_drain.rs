@@ -1,4 +1,8 @@
 //! Removes the rows that leave the heap part of a real table.
+//!
+//! Each tuple is marked as if it had moved to another partition. After an ordinary deletion, an UPDATE with an older
+//! snapshot could conclude that the row was gone, and silently skip it. The mark tells it that the row still exists
+//! elsewhere.
 
 use pgrx::pg_sys;
 

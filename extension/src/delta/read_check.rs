@@ -1,8 +1,11 @@
 //! Verifies, before a scan returns its first row, that a delta fits the state of the lake that the scan has opened.
 //!
-//! A delta names changed rows by file and position. If another program has moved such a row, a scan would return its old version.
-//! The positions are valid if the scan reads the snapshot in which they were found ([`base_snapshots`]), or one that only appends to it.
-//! Only otherwise are they looked up in the files ([`conflicts`]).
+//! A tombstone names its row by file and position, and other Iceberg writers know nothing of it. Suppose that a user
+//! deletes a row, and Spark compacts its file before the next drain. The tombstone matches nothing in the new file, so
+//! the deleted row would reappear. The scan raises an error instead.
+//!
+//! The positions are valid if the scan reads the snapshot in which they were found ([`base_snapshots`]), or one that
+//! only appends to it. Only otherwise are they looked up in the files ([`conflicts`]).
 
 use std::{cell::RefCell, collections::HashMap};
 

@@ -1,6 +1,10 @@
 //! Identifies the rows of a real table by their values, because TIDs survive neither pruning nor a dump.
 //!
 //! A tombstone has the hash of its row's newest version, which pairs the two for as long as they are undrained.
+//!
+//! For example, `coldfront.set_aside_conflicts()` has to find the new version that belongs to the tombstone of an
+//! UPDATE. After VACUUM FULL, the TID in that tombstone may name an unrelated row, which must not be set aside in its
+//! stead.
 
 use pgrx::{
     IntoDatum,

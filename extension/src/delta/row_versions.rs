@@ -1,5 +1,8 @@
 //! Keeps the `xmin` of the rows that have moved to the lake most recently, in `coldfront.row_version`.
 //!
+//! Data files have no column for it. Without these entries, a drain between an application's SELECT and its
+//! `UPDATE … WHERE xmin = $1` would change the row's version, and the UPDATE would match nothing.
+//!
 //! An entry pairs the hash of a row's values with its transaction, so it does not depend on where the row is. A tuple holds
 //! a run of entries, and has a number that grows with each entry. A table's greatest number therefore also tells whether
 //! rows have left its heap part. The locks of a drain serialize the writers of a table's entries.

@@ -1,5 +1,9 @@
-//! DDL at REPEATABLE READ and SERIALIZABLE. On a heap it checks or rewrites all committed rows, while cold rows can only be read
-//! with the transaction's snapshot. The two agree unless the table has changed since that snapshot was taken.
+//! Keeps DDL at REPEATABLE READ and SERIALIZABLE from missing cold rows.
+//!
+//! On a heap, DDL checks or rewrites all committed rows, whatever its transaction's snapshot sees. Cold rows can be
+//! read only with that snapshot. If another transaction has added a cold row since, a new constraint would be accepted
+//! without a check of that row. The statement therefore fails with 40001 if the table has changed since the snapshot
+//! was taken.
 
 use pgrx::pg_sys;
 

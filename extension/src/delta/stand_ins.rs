@@ -3,6 +3,9 @@
 //!
 //! The transaction changes such a row by changing its copy, the *stand-in*. The drain's deletion of the original stays
 //! invisible to the transaction, so its scans have to skip the original once they see a tombstone of the stand-in.
+//!
+//! Otherwise a SELECT after its own UPDATE would return both the original and the new version, and a row that it had
+//! deleted would still be there.
 
 use std::{
     cell::{Cell, RefCell},

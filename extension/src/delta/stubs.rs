@@ -1,9 +1,15 @@
 //! Stubs, which give the cold rows of a real table the tuple header that a Parquet row lacks.
 //!
-//! The delta of a real table has no rows of its own. The first transaction that locks a cold row inserts a stub for its
-//! file and position, with the number zero. Such a stub has no meaning by itself, so it is visible at once and may outlive
-//! its transaction. Locking the stub locks the row. Deleting or updating the row turns the stub into a tombstone.
-//! That of an update has the TID and the [identity](super::row_identity) of the new version.
+//! PostgreSQL stores a row lock in the row's header. Locks in shared memory are no substitute, because a SELECT FOR
+//! UPDATE of a million rows would exhaust the lock table. The first transaction that locks a cold row therefore inserts
+//! a *stub* into the delta: a tuple with the row's file and position, and the number zero. Locking the stub locks the
+//! row, with all of heap's lock modes.
+//!
+//! A stub has no meaning by itself, so it is inserted frozen, and may outlive its transaction. If it were visible only
+//! after a commit, a second transaction could not share a lock on it.
+//!
+//! Deleting or updating the row turns the stub into a *tombstone*, which hides the row from the snapshots that see it.
+//! The tombstone of an update has the TID and the [identity](super::row_identity) of the new version.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,10 @@
 //! The `ExecutorStart` hook, which waits for `coldfront.min_watermark`, restarts statements with a stale snapshot, and
 //! verifies their scans.
 //!
-//! A statement that waited for a write lock during its start will change the latest rows. It must not compare them with
-//! older versions of other rows, so it starts again with a snapshot from after the wait.
+//! PostgreSQL takes a statement's snapshot before the executor starts, and a writer takes ColdFront's locks during that
+//! start. Suppose that an UPDATE waits there for a drain. Its snapshot still sees the drained rows in the heap part,
+//! where they can no longer be changed. No row has been returned or changed yet, so at READ COMMITTED the hook undoes
+//! the start and repeats it with a snapshot from after the wait.
 
 use pgrx::{pg_guard, pg_sys};
 

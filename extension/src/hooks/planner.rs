@@ -1,4 +1,9 @@
-//! The planner hooks. [`plan`] lists the steps that the extension adds to planning.
+//! The planner hooks. `docs/internals/planner.md` explains which statement gets which scan.
+//!
+//! [`plan`] runs around PostgreSQL's planner, and rewrites the statement before that sees it. The other hooks run
+//! inside the planner, and correct what it knows about each real table. Without them it would take the heap part for
+//! the whole table: it would expect a few rows where the lake has millions, and choose an index scan that finds none of
+//! those.
 
 mod steps;
 

@@ -1,6 +1,9 @@
 //! Transaction callbacks.
 //!
 //! Everything that can fail runs at PRE_COMMIT, because an error during COMMIT or ABORT would terminate the backend.
+//!
+//! The order within PRE_COMMIT matters too. A commit to a REST catalog may not be reversible, so it comes after the
+//! checks. If one of them failed afterward, the client would get an error for changes that the lake had kept.
 
 use pgrx::{pg_guard, pg_sys};
 

@@ -1,4 +1,9 @@
 //! Decides which Iceberg snapshot a scan reads. [`choose`] is the rule.
+//!
+//! A scan opens only when its first row is needed, which can be long after its statement began. If it simply read the
+//! newest state, a cursor would see later commits, and the two sides of a self-join could see different rows. The
+//! version therefore follows from the statement's PostgreSQL snapshot, and all scans of one executor share it. A scan
+//! for rows to change is the exception: it needs the latest version, because its changes will be applied to that one.
 
 use coldfront_core::{ident::TableRef, sqlstate};
 

@@ -1,5 +1,10 @@
 //! Tells PostgreSQL what a SERIALIZABLE transaction reads of a real table, in terms that stay valid when rows move.
 //!
+//! PostgreSQL attaches predicate locks to tuples, pages and relations, and a cold row has neither a tuple nor a page.
+//! If two transactions each read the cold row that the other one changes, PostgreSQL alone could miss the cycle and
+//! commit both. A read therefore also locks a page number that is computed from the row's identity, or from the key
+//! that it has looked up, and a writer checks the same number.
+//!
 //! New rows always enter the heap part, where PostgreSQL finds their conflicts itself. Changes of cold rows are the subject
 //! of [`dependencies`].
 

@@ -1,7 +1,11 @@
 //! Keeps the [summary](lake_summary) of each cold tier in step with its Iceberg table.
 //!
-//! It has the first column of each index. Bounds only grow, so a measurement reads only the files that can raise them, and the
-//! latest summary also serves older snapshots.
+//! The summary has an upper bound for the first column of each index, by which scans and key checks skip the lake. It
+//! is written in the transaction that commits the rows. If it were written afterward, a row with `id` 1001 could be
+//! cold while the bound was still 1000: a lookup would miss that row, and an INSERT could duplicate its key.
+//!
+//! Bounds only grow, so a measurement reads only the files that can raise them, and the latest summary also serves
+//! older snapshots.
 
 use std::rc::Rc;
 

@@ -1,5 +1,9 @@
 //! The TIDs of cold rows, which are never stored.
 //!
+//! The executor identifies the row to change or lock by a TID of 48 bits, whereas a cold row is identified by the name
+//! of its file and its position there. Numbering the files as they are read would fit, but a `ctid` that a client had
+//! saved would then name a row of some other file in its next transaction.
+//!
 //! The top bit of the block number is set, and the other 46 bits are an *address*. A data file is cut into *pieces* of 2¹⁵ rows,
 //! each of which occupies consecutive addresses from a hash of its name on. A `ctid` therefore keeps its meaning in a later
 //! transaction, and hardly ever names a row of another file. If two pieces of one transaction overlap, the second is

@@ -4,6 +4,10 @@
 //! JOIN small … GROUP BY g UNION ALL SELECT … FROM cold JOIN small …) GROUP BY g`. DISTINCT and LIMIT are likewise applied
 //! in each tier and again above them. PostgreSQL then runs the hot part with its indexes and parallel workers, while
 //! the engine runs the cold part.
+//!
+//! This is correct only if each input row derives from exactly one row of the tiered table, and if the rest of the
+//! query gives the same rows both times. In `customers LEFT JOIN events`, a customer with only hot events would get an
+//! additional null-extended row from the cold branch. [`find_union`] and [`is_repeatable`] rule out such queries.
 
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry};
 

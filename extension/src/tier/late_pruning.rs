@@ -2,6 +2,10 @@
 //!
 //! That happens if a condition has `now()` or a parameter, or belongs to a join or an outer query. The prediction only chooses
 //! between plans that return the same rows.
+//!
+//! For example, `WHERE ts > now() - interval '1 hour'` cannot remove the cold tier from a plan, because the plan may be
+//! cached and `now()` is not a constant. The executor skips that tier all the same. If the query were pushed down as a
+//! whole, it would instead send its hot rows to the engine, and depend on the engine although it reads no cold row.
 
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry, Var};
 

@@ -1,7 +1,10 @@
-//! Plans the statements on tiered tables.
+//! Optimizes the reads of tiered tables. PostgreSQL itself routes their writes.
 //!
-//! PostgreSQL itself routes the writes of a tiered table to its partitions. A read arrives here as the union of both tiers:
-//! [`bounds`] prunes them, and [`reads`] and [`distribute`] push work into them.
+//! A table arrives here as `SELECT … FROM hot UNION ALL SELECT … FROM cold WHERE key < C`, which the comments call *the
+//! union*. `C` is the cutoff. PostgreSQL would push conditions into both branches, but would aggregate above them, so
+//! `SELECT sum(x) FROM events` would fetch every cold row. [`bounds`] finds the tiers that a query does not need, and
+//! [`reads`], [`distribute`] and [`aggregation`] move work into the branches, where the engine can do the cold tier's
+//! share.
 
 pub mod aggregation;
 pub mod bounds;

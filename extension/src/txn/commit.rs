@@ -1,4 +1,12 @@
 //! Commits the engine's transaction together with PostgreSQL's. See `docs/internals/commit-protocol.md`.
+//!
+//! An Iceberg catalog has no two-phase commit, so a single step has to decide the outcome. If a drain committed to the
+//! catalog first and PostgreSQL then crashed, its rows would be both in the lake and in the heap part.
+//!
+//! The embedded catalog is a table, so PostgreSQL's commit covers it. With a REST catalog, a transaction that has also
+//! changed PostgreSQL, or several Iceberg tables, is *joint*. [`pre_commit`] records its Iceberg commit in a table,
+//! PostgreSQL's commit record decides, and [`finish`] or a background worker publishes it afterward. Any other
+//! transaction is *lone*, and its publication comes first and decides.
 
 use std::cell::{Cell, RefCell};
 

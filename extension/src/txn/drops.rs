@@ -1,4 +1,8 @@
 //! Renames or removes dropped tables in the lake after PostgreSQL's commit record. See `sql/lake/pending_drops.sql`.
+//!
+//! DROP TABLE can be rolled back, but the removal of files cannot. If the statement removed them itself,
+//! `BEGIN; DROP TABLE events; ROLLBACK` would leave a table without its cold rows. It therefore only adds a row to
+//! `coldfront.pending_drop`. The commit callback does the work, and a background worker repeats it after a failure.
 
 use std::cell::{Cell, RefCell};
 

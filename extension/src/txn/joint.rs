@@ -1,7 +1,12 @@
 //! Decides whether a PostgreSQL snapshot can read a cold table, and in which version.
 //!
-//! A statement is planned with the latest cutoff, whatever its snapshot is. Each transaction that moves a cutoff
-//! therefore leaves a note in `coldfront.joint_commit`, which older snapshots find with a dirty read.
+//! The heap and the lake must be read as of the same moment. A snapshot from before a drain still sees the drained rows
+//! in the heap part, and would get them twice if it read the newest version of the lake.
+//!
+//! A moved cutoff is harder, because a statement is planned with the latest one, whatever its snapshot is. After a
+//! restore, an older snapshot would find the restored rows in neither tier: they are too new for it in the heap, and
+//! above the cutoff in the lake. Each transaction that moves a cutoff therefore leaves a note in
+//! `coldfront.joint_commit`. Older snapshots find it with a dirty read, and fail with 40001 if no version fits.
 
 use std::{cell::RefCell, collections::HashMap};
 

@@ -1,4 +1,13 @@
 //! The locks that a transaction takes before it changes a cold table.
+//!
+//! The *write lock* ([`lock_table`]) admits one writer of the Iceberg table at a time. Without it, two transactions
+//! would build on the same Iceberg snapshot, and the second would fail at COMMIT.
+//!
+//! The lock of [`lock_rows`] keeps rows from moving. Transactions that change or lock rows share it, and drains and
+//! compaction take it exclusively. Without it, the compactor could replace a file between the scan of a DELETE and its
+//! commit, and the tombstones would name a file that the table no longer has.
+//!
+//! A transaction that needs both takes the second one first, as a drain does, so that the two cannot deadlock.
 
 use coldfront_core::{ident::TableRef, sqlstate};
 use pgrx::pg_sys;

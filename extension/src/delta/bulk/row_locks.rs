@@ -1,5 +1,8 @@
 //! Locks on the rows of data files that a bulk write updates or deletes. Each lock is one bit.
 //!
+//! A bulk write leaves no stubs, because a DELETE of ten million cold rows would otherwise write ten million tuples. It
+//! still needs row locks: without them, a concurrent UPDATE could give a row a new version that survives the DELETE.
+//!
 //! The bitmaps are rows of the unlogged table `coldfront.bulk_lock`. Their owner inserts and deletes them at once, and
 //! then sets their bits in place. A dirty snapshot sees such a row exactly as long as its (sub)transaction is in
 //! progress, so the locks need no cleanup, and waiting for one is an ordinary wait for a transaction.

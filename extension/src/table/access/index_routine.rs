@@ -1,5 +1,9 @@
 //! Makes the indexes of a real table, which cover its heap part only, answer for cold rows too.
 //!
+//! Unique checks, ON CONFLICT and subscriptions use an index directly, without a plan that the planner hooks could
+//! change. Left alone, `INSERT … ON CONFLICT (id) DO UPDATE` would find no entry for a cold row, and insert its key a
+//! second time.
+//!
 //! PostgreSQL calls the table before it uses an open index. That is when the index gets a copy of its routine whose
 //! insertion also [probes the lake](keys), and whose searches with a dirty snapshot end with the matching cold rows.
 

@@ -1,5 +1,9 @@
-//! Takes the write lock of a cold partition early for an UPDATE that moves rows there. The executor locks a hot row before it
-//! knows where the row goes, which is the opposite of the order in which the writers of cold rows take the two locks.
+//! Takes the write lock of a cold partition early for an UPDATE that moves rows there.
+//!
+//! The executor locks a hot row before it knows to which partition the new version goes. On the write path `lake`, it
+//! would then wait for the cold partition's write lock. The holder of that lock may be about to change the same hot
+//! row, and the two would deadlock. If the new partition key is known before the first row, the write lock is therefore
+//! taken first.
 
 use pgrx::pg_sys::{self};
 

@@ -1,7 +1,11 @@
-//! The cold rows that the executor may fetch again by TID: for an UPDATE, for RETURNING, for triggers and for EvalPlanQual.
+//! Keeps the cold rows that the executor may fetch again by TID.
 //!
-//! Asking the engine each time would be too slow. The rows are kept in a temporary file until the transaction ends, because
-//! deferred triggers run only then. A scan that feeds an UPDATE or DELETE directly keeps only its current row.
+//! The scan of an UPDATE passes on only the TID and the changed columns, and the executor then fetches the old row for
+//! the other columns. RETURNING, triggers and EvalPlanQual fetch rows in the same way. In a heap that is a buffer
+//! lookup, but an UPDATE of a million cold rows would need a million requests to the engine.
+//!
+//! Scans therefore save their rows in a temporary file. It lasts until the transaction ends, because deferred triggers
+//! run only then. A scan that feeds an UPDATE or DELETE directly keeps only its current row.
 
 use std::{cell::RefCell, collections::HashMap};
 

@@ -1,5 +1,9 @@
 //! Lets a REPEATABLE READ transaction change the rows of a table that was drained after its snapshot.
 //!
+//! Suppose that the transaction reads a row in the heap part, a background drain moves that row to the lake, and the
+//! transaction then updates it. Heap reports a concurrent change, because the drain has deleted the tuple. Without this
+//! module, the application would get a serialization failure although no user has changed the row.
+//!
 //! The transaction reads the state that its snapshot sees, but its tombstones have to fit the newest one. A cold row is
 //! usually still at the same position there. A row of the heap part may have been drained, and is then recognized by its values
 //! among the new files, where it gets a [stand-in](stand_ins). Any other row was changed or compacted, which raises 40001.

@@ -1,5 +1,9 @@
 //! The callback that locks a row by TID, and follows a cold row to its newest version in the heap part.
 //!
+//! In a heap, `t_ctid` leads from an updated tuple to its next version. For a cold row, the first link of that chain is
+//! its tombstone, and heap follows the rest. Without that link, a SELECT FOR UPDATE that had waited for an UPDATE of a
+//! cold row would take the row for deleted, and skip it.
+//!
 //! It lets heap's errors pass, so it holds no value with a destructor.
 
 use std::ptr::null_mut;

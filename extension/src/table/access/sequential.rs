@@ -1,7 +1,10 @@
-//! The sequential scan of the access method, which returns the heap part and then the cold rows. COPY TO, ALTER TABLE and
-//! other code that bypasses the planner use it, so such code is slow at worst.
+//! The sequential scan of the access method, which returns the heap part and then the cold rows.
 //!
-//! A rewrite gets the older rows first instead, because it may number them, as for a new serial column.
+//! COPY TO, ALTER TABLE and other extensions scan a table without the planner. With heap's scan, `ADD CHECK` would
+//! accept a constraint that cold rows violate, and COPY would omit them. With this one, such code is slow at worst.
+//! Index builds, VACUUM FULL, CLUSTER and ANALYZE work on stored tuples, and still get only the heap part.
+//!
+//! A rewrite gets the older rows first, because it may number them, as for a new serial column.
 
 use std::{cell::RefCell, collections::HashMap, ptr::null_mut};
 

@@ -1,7 +1,12 @@
-//! Tracks the running statements that write to real tables, because the callbacks of an access method see only single rows.
+//! Tracks the running statements that write to real tables.
 //!
-//! A large statement, and any statement on the write path `lake`, hands its rows to a bulk write. When the outermost statement ends, the tables on the write path `lake`
-//! are drained, which gives them one snapshot for each statement.
+//! The callbacks of an access method see single rows, and cannot tell an INSERT of one row from an INSERT of ten
+//! million. Without a count for each statement, a load would write all its rows to the heap part, only for a drain to
+//! delete them again. A large statement hands its rows to a bulk write instead, unless a trigger or an index needs them
+//! in the heap part. So does a statement of any size on the write path `lake`.
+//!
+//! When the outermost statement ends, the tables on that path are drained, which gives them one snapshot for each
+//! statement.
 
 use std::{cell::RefCell, rc::Rc};
 

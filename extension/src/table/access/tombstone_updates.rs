@@ -1,4 +1,15 @@
 //! Keeps the tombstone of an updated cold row in step with the row's later versions in the heap part.
+//!
+//! An UPDATE of a cold row leaves a tombstone in the delta and a new version in the heap part. The tombstone refers to
+//! that version, its *successor*, by TID and by [identity](row_identity). If a second UPDATE changed the key and left
+//! the tombstone alone, nothing would connect the two once the first version had been pruned.
+//!
+//! The tombstone also carries the FOR KEY SHARE locks that were taken on the cold row. Suppose that one transaction has
+//! locked a cold parent row for a foreign key, and another has updated a column outside the key. Heap sees no lock of
+//! the first transaction on the new version, and would let a third one delete the parent.
+//!
+//! [`prepare_change`] therefore runs before heap's routine and waits for such locks, and [`update_tombstone`] runs
+//! after it.
 
 use std::ptr::null_mut;
 

@@ -1,7 +1,14 @@
 //! The callbacks that update and delete rows by TID.
 //!
-//! A row of the heap part is heap's business. A cold row is locked and removed through its stub, and its new version goes
-//! to the heap part. The callbacks without `#[pg_guard]` let heap's errors pass, so they hold no value with a destructor.
+//! A row of the heap part is passed to heap's own routine. A cold row is in an immutable file, so it is locked through
+//! its [stub](crate::delta::stubs), which then becomes a tombstone. The new version of an updated row goes to the heap
+//! part.
+//!
+//! The callbacks report a concurrent change as heap does, with the TID of the newer version. If two sessions run
+//! `SET n = n + 1` on one cold row at READ COMMITTED, the second waits for the stub and then updates the first one's
+//! result. Otherwise each would insert a new version, and the table would have the row twice.
+//!
+//! The callbacks without `#[pg_guard]` let heap's errors pass, so they hold no value with a destructor.
 
 use std::ptr::null_mut;
 

@@ -1,4 +1,8 @@
 //! Enforces a unique index, which covers the heap part only, for cold rows too, by probing the lake for each new key.
+//!
+//! A drain can run between the probe and the insertion into the B-tree. Suppose that the key 7 is in the heap part when
+//! an INSERT of another 7 probes the lake. A drain then moves the row, and the B-tree finds only a deleted tuple, so
+//! both checks pass. [`insert`] therefore probes again afterward if the lake has changed.
 
 pub mod batches;
 pub mod conditions;

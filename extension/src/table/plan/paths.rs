@@ -1,4 +1,10 @@
-//! Plans the scan of a real table. PostgreSQL's own paths would read the heap part only, so all of them are replaced.
+//! Plans the scan of a real table that has not been replaced with a subquery, such as the target of an UPDATE.
+//!
+//! PostgreSQL's indexes cover only the heap part. If the planner could keep its own index scan,
+//! `DELETE FROM events WHERE id = 7` would silently do nothing once that row had moved to the lake. [`replace`]
+//! therefore takes PostgreSQL's paths away, and adds a custom path for each of them. It reads the heap part in the same
+//! way, reads the cold rows too, and has the cost of both. When the planner has chosen one, [`plan`] turns it into the
+//! custom scan `Iceberg Table`.
 
 mod bitmaps;
 mod blocks;

@@ -1,10 +1,14 @@
-//! Replaces each real table that a statement only reads with a subquery on its foreign table, as the rewriter would for a
-//! view. Pushdown, parallel scans and the statistics of cold rows then apply to it. A tiered table becomes a union
-//! ([`tier_expansion`]).
+//! Replaces each real table that a statement only reads with a subquery on its foreign table, as the rewriter would for
+//! a view. A tiered table becomes the union of its tiers ([`tier_expansion`]).
 //!
-//! A short statement gains nothing from that, and would lose the indexes, the order and the independence of the hot tier. If its
-//! only cold rows are those of tiered tables, or if an index may fit, it is first planned as it is.
-//! [`super::paths::short_plan`] judges that plan.
+//! Pushdown and parallel scans work on foreign tables. Without the replacement, `SELECT count(*) FROM events` would
+//! fetch every cold row from the engine, only to count it in PostgreSQL. A subquery has no system columns and cannot be
+//! locked, so a table stays as it is if the statement needs either.
+//!
+//! The replacement also hides the indexes on cold rows, which would turn a search for ten rows into a scan. [`expand`]
+//! therefore runs twice. The first call leaves tiered tables alone, and other tables too if an index may fit. The
+//! statement is then planned on trial, and the second call follows unless [`super::paths::short_plan`] accepts that
+//! plan.
 
 use pgrx::{
     pg_guard,

@@ -1,5 +1,11 @@
 //! Replaces a tiered table that a statement only reads with the union of its tiers. Aggregates, joins and LIMIT can then be
 //! split between PostgreSQL and the engine, which the planner would not do for two partitions.
+//!
+//! The cold branch always has the condition `key < C`, where `C` is the cutoff. The archiver copies a partition to the
+//! lake before it moves the cutoff, so without that condition a query would return the copied rows from both tiers.
+//!
+//! The union's range table entry keeps the OID of the table and gets the `relkind` of a view, as if the rewriter had
+//! expanded it. That is how [`crate::tier`] tells it from a UNION ALL that the user has written.
 
 use pgrx::pg_sys::{self};
 

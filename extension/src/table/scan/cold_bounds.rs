@@ -1,4 +1,11 @@
 //! What PostgreSQL knows about the values of a cold tier without asking the lake: its cutoff and its [summary].
+//!
+//! If the greatest cold `id` is 1000, then `WHERE id = 5000` cannot match a cold row, and a new row with that key
+//! cannot be a duplicate of one. Without these bounds, such statements on hot rows would ask the engine, and fail while
+//! it is down.
+//!
+//! A bound that is too low would hide rows. The summary is therefore ignored whenever it might not cover what the
+//! statement sees, as it does not cover the files that the transaction itself has written.
 
 use std::rc::Rc;
 

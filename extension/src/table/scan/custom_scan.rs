@@ -1,6 +1,11 @@
-//! The scan of a real table that a statement changes, locks, reads by key or reads under row security, and of a tiered table
-//! in a [short statement](crate::table::plan::reads). It returns the heap part and then the cold rows, or [merges](merge) the two in
-//! order. The node itself evaluates all conditions; those that it passes to the engine only save work.
+//! The custom scan `Iceberg Table`, which returns both the heap part and the cold rows of a real table.
+//!
+//! It serves a table that a statement changes, locks, reads by key or reads under row security, and the tables of a
+//! [short statement](crate::table::plan::paths::short_plan). A foreign scan would not do for an UPDATE, for example,
+//! because the executor needs a TID that it can pass to the table's access method.
+//!
+//! The scan returns the heap part and then the cold rows, or [merges](merge) the two in order. The node itself
+//! evaluates all conditions; those that it passes to the engine only save work.
 
 mod cold_rows;
 mod costly_condition;

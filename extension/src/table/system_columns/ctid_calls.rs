@@ -1,5 +1,9 @@
 //! Prepares a statement that uses the system columns of a real table.
 //!
+//! The `ctid` that a client gets can have a tag, which the TID inside the executor lacks. If `WHERE ctid = $1` compared
+//! the two directly, it would not find the row. A value whose row has moved would also match nothing, instead of
+//! raising an error.
+//!
 //! A value that the statement compares with a `ctid` passes through `_checked_ctid()` and `_untagged_ctid()`, and a `ctid`
 //! that it uses in any other way through `_shown_ctid()`. [`super::ctids`] has the rules of these functions.
 

@@ -1,9 +1,16 @@
-//! Refuses a `ctid` whose row may have moved since a statement returned it. [`super::ctid_calls`] makes statements report the
-//! values that they return, and those with which they compare the column.
+//! Refuses a `ctid` whose row may have moved since a statement returned it.
 //!
-//! A cold row stays at its TID for as long as its file belongs to the table, unless it is restored. A TID in the heap
-//! part is reused after a drain, so a row that was written after the table's first drain returns its TID with a
-//! [tag](coldfront_core::tagged_tid). Any session can then tell whether a value means the current tuple.
+//! Clients read a `ctid` and later run `DELETE … WHERE ctid = '(0,1)'`. On a heap, that finds the row unless it was
+//! changed or the table was rewritten. Here a background drain may have moved the row to the lake, and a new row may
+//! have received its TID. The DELETE would then silently remove nothing, or the wrong row.
+//!
+//! A tuple that was written after the table's first drain is therefore returned with a
+//! [tag](coldfront_core::tagged_tid) from its `xmin`, by which any session can tell whether a value means the current
+//! tuple. A cold row needs no tag: it keeps its TID for as long as its file belongs to the table, unless it is restored
+//! to the heap.
+//!
+//! [`super::ctid_calls`] makes statements call [`to_output`] for the values that they return, and [`check`] for those
+//! with which they compare the column.
 
 use std::{
     cell::RefCell,

@@ -2,6 +2,9 @@
 //!
 //! Such a cursor reads without the lock that keeps rows where they are. The statement therefore takes that lock, verifies
 //! that the row has not moved, and hands the TID to its TID scans.
+//!
+//! Suppose that the compactor rewrites the row's file between FETCH and DELETE. A tombstone for the old file would not
+//! remove the row from the new one, so the statement fails with 40001 instead.
 
 use std::{
     cell::RefCell,

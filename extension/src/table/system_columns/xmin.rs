@@ -1,5 +1,9 @@
 //! The `xmin` of cold rows, which applications use as a row version.
 //!
+//! Optimistic locking runs `UPDATE … WHERE id = $1 AND xmin = $2`, but a Parquet row has no `xmin`. If all cold rows
+//! had the same one, the statement would miss a concurrent change that had been drained since. If a drain changed the
+//! value, the application would see a conflict where there is none.
+//!
 //! A row that has moved recently keeps the `xmin` that it had in the heap ([`row_versions`]). Any other row gets a number that
 //! derives from the name of its data file. Files are immutable, so each new version of such a row has another number.
 

@@ -1,4 +1,9 @@
 //! Predicts what a scan of a real table will need of the lake, and what that costs. No result depends on a prediction.
+//!
+//! A scan may need no cold rows, a few that an index finds, or a query in the engine ([`Need`]). PostgreSQL's own costs
+//! know nothing of that. For example, `ORDER BY ts DESC LIMIT 10` on a tiered table usually ends within the hot rows if
+//! it reads them in order. A scan with a sort above it might look as cheap, but would read the cold rows too, and would
+//! fail while the lake is down. The unsorted path is therefore charged for a query, and the sorted one is not.
 
 use std::cell::OnceCell;
 

@@ -1,4 +1,11 @@
-//! Compares the plan that a statement has without pushdown with what [pushdown would cost](super::pushdown_cost).
+//! Decides whether a statement is *short*, which means that it runs better without pushdown.
+//!
+//! Pushdown rewrites a statement before PostgreSQL plans it, so PostgreSQL cannot compare the two as it compares paths.
+//! A copy of the statement is therefore planned without pushdown first. Each scan of a real table in this [`Trial`]
+//! records what [pushdown would cost](super::pushdown_cost) for its table, and [`judge`] compares the totals.
+//!
+//! Either fixed choice would be wrong for some statements. A join that finds one customer's orders through an index
+//! would scan the lake if it were always pushed down, and a yearly report would fetch every row if it never were.
 
 use std::{cell::RefCell, collections::VecDeque};
 

@@ -1,4 +1,9 @@
 //! Corrects the planner's estimates for a real table, whose size and statistics describe only its heap part.
+//!
+//! A table with a hundred million cold rows can have an empty heap part. The planner would take it for tiny, and might
+//! scan it once for each row of another table. [`add_cold_rows`] prevents that as soon as the planner opens the table.
+//! When the conditions are known, the estimate is refined: the cold rows are subtracted again if the conditions exclude
+//! them, and otherwise each tier is estimated with its own statistics.
 
 use pgrx::{
     pg_guard,

@@ -2,6 +2,10 @@
 //!
 //! After a lock wait, PostgreSQL runs the plan again with one saved row in place of each table. It saves the row of a
 //! flattened UNION ALL too, but no node of the Append uses it. This custom scan stands above the Append and does.
+//!
+//! Suppose that `UPDATE accounts … FROM events WHERE …` waits for a row of `accounts`. The recheck has to join the new
+//! version of that row with the same event as before. Without this node it would scan the tiers again, and could
+//! continue with another event.
 
 use std::{ffi::CStr, ptr::null_mut};
 

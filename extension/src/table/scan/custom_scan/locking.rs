@@ -3,6 +3,10 @@
 //! A drain moves only rows below the cutoff, so a statement that meets none neither waits for it nor delays it. At READ
 //! COMMITTED, the decision has to be made as the statement starts, because only then can it restart with a newer snapshot. In
 //! doubt it takes the lock. A transaction snapshot cannot be renewed anyway, so there the lock is taken with the first such row.
+//!
+//! Both simpler rules would fail. If every writer took the lock, an UPDATE of today's row would wait while a drain
+//! uploads files. If a writer at READ COMMITTED took it only on reaching an old row, a drain might have moved that row
+//! since the statement's snapshot, and the statement would get a serialization failure that a heap table never raises.
 
 use std::rc::Rc;
 

@@ -1,5 +1,8 @@
 //! Merges the sorted rows of the heap part with the sorted cold rows, which it opens only when they could come next.
 //!
+//! For `ORDER BY ts DESC LIMIT 10`, an ordinary merge would fetch the first cold row just to compare it, and so ask the
+//! engine each time. But a hot row at or above the cutoff is known to precede all cold rows, and is returned at once.
+//!
 //! Merge Append begins by fetching a row from each of its children. A scan below it therefore first returns a *marker*: a row
 //! with a key that sorts before all cold rows. The lake is opened only once the marker has reached the top, where
 //! [`skip_markers`] removes it.
