@@ -1,7 +1,8 @@
-//! Locks on rows in data files, which have no tuple header to store a lock in.
+//! Short locks on rows in data files, which have no tuple header to store a lock in.
 //!
-//! They are tuple locks in PostgreSQL's lock manager. A transaction holds one only until it has added a stub to the delta,
-//! which carries all locks from then on.
+//! A cold row is locked through its [stub](super::stubs), which has to be created first. Two transactions could both
+//! find that the row has none, and each insert and lock its own. They therefore hold a tuple lock in PostgreSQL's lock
+//! manager from that search until the stub exists. A bulk write holds the same lock while it sets the row's bit.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -35,7 +36,7 @@ impl<'a> FileLock<'a> {
     }
 
     /// Waits for the lock, whatever has happened to the row.
-    pub fn acquire_place(&self) {
+    pub fn acquire_unchecked(&self) {
         // SAFETY: the delta is open.
         unsafe { pg_sys::LockTuple(self.delta, &mut self.tag(), pg_sys::ExclusiveLock as i32) };
     }
@@ -51,7 +52,7 @@ impl<'a> FileLock<'a> {
         // SAFETY: the delta is open. A zeroed snapshot with its type set is what InitDirtySnapshot creates.
         unsafe {
             loop {
-                self.acquire_place();
+                self.acquire_unchecked();
                 let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
                 dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
                 let is_replaced = PgMemoryContexts::new("coldfront row lock").switch_to(|_| {

@@ -1,8 +1,10 @@
 //! The `ExecutorStart` hook, which waits for `coldfront.min_watermark`, restarts statements with a stale snapshot, and
 //! verifies their scans.
 //!
-//! A statement that waited for a write lock during its start will change the latest rows. It must not compare them with
-//! older versions of other rows, so it starts again with a snapshot from after the wait.
+//! PostgreSQL takes a statement's snapshot before the executor starts, and a writer takes ColdFront's locks during that
+//! start. Suppose that an UPDATE waits there for a drain. Its snapshot still sees the drained rows in the heap part,
+//! where they can no longer be changed. No row has been returned or changed yet, so at READ COMMITTED the hook undoes
+//! the start and repeats it with a snapshot from after the wait.
 
 use pgrx::{pg_guard, pg_sys};
 
@@ -117,7 +119,7 @@ unsafe extern "C-unwind" fn reach_watermark(description: *mut pg_sys::QueryDesc)
 /// Returns the number of tables on which the transaction holds write locks and row locks, and a count of the locks on hot
 /// tiers.
 fn lock_counts() -> LockCounts {
-    session::try_with(|s| (s.txn.write_locks().len(), s.txn.row_locks().len(), locks::places_taken()))
+    session::try_with(|s| (s.txn.write_locks().len(), s.txn.row_locks().len(), locks::tid_locks_taken()))
         .unwrap_or_default()
 }
 

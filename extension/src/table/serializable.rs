@@ -1,5 +1,10 @@
 //! Tells PostgreSQL what a SERIALIZABLE transaction reads of a real table, in terms that stay valid when rows move.
 //!
+//! PostgreSQL attaches predicate locks to tuples, pages and relations, and a cold row has neither a tuple nor a page.
+//! If two transactions each read the cold row that the other one changes, PostgreSQL alone could miss the cycle and
+//! commit both. A read therefore also locks a page number that is computed from the row's identity, or from the key
+//! that it has looked up, and a writer checks the same number.
+//!
 //! New rows always enter the heap part, where PostgreSQL finds their conflicts itself. Changes of cold rows are the subject
 //! of [`dependencies`].
 
@@ -82,7 +87,7 @@ pub fn before_write(lake: &Lake) {
 }
 
 /// An archive pass that shrinks a hot tier moves rows within it, and widens the locks that exist by then. A transaction that
-/// has read the former places later must do so itself, and cannot tell who has changed the copies.
+/// has read the former TIDs later must do so itself, and cannot tell who has changed the copies.
 pub fn before_commit() {
     let tables = HOT_TIERS.take();
     // SAFETY: a transaction that has read at this level keeps its snapshot. Each table is open while its locks are used.

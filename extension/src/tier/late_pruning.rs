@@ -2,6 +2,10 @@
 //!
 //! That happens if a condition has `now()` or a parameter, or belongs to a join or an outer query. The prediction only chooses
 //! between plans that return the same rows.
+//!
+//! For example, `WHERE ts > now() - interval '1 hour'` cannot remove the cold tier from a plan, because the plan may be
+//! cached and `now()` is not a constant. The executor skips that tier all the same. If the query were pushed down as a
+//! whole, it would instead send its hot rows to the engine, and depend on the engine although it reads no cold row.
 
 use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry, Var};
 
@@ -52,21 +56,21 @@ unsafe fn skipped(query: *mut Query, params: pg_sys::ParamListInfo) -> Vec<*mut 
     let mut tables = Vec::new();
     // SAFETY: the cast follows a check of the tag, and only copies of the conditions are folded.
     unsafe {
-        let excluded_view = |reader: *mut Query, var: *mut Var| {
-            let (view, tiered) = table_with_key(reader, var.cast())?;
+        let excluded_union = |reader: *mut Query, var: *mut Var| {
+            let (union, tiered) = table_with_key(reader, var.cast())?;
             let bound = Bound::of_clause(tiered_table::condition_on(&tiered.cold, var.cast()))?;
             let needed = bound.needs(node::list(conditions((*reader).jointree.cast(), (*var).varno)?).cast())?;
             let now = subxact::attempt(|| Values::new(params).fold_now(needed))?;
-            (bounds::is_not_true(now) || has_parameters(now)).then_some(view)
+            (bounds::is_not_true(now) || has_parameters(now)).then_some(union)
         };
         for reader in queries(query) {
             let mut seen = std::collections::HashSet::new();
             node::walk((*reader).jointree.cast(), &mut |found, _| {
                 if let Some(var) = node::cast::<Var>(found)
                     && seen.insert(((*var).varlevelsup, (*var).varno, (*var).varattno))
-                    && let Some(view) = excluded_view(reader, var)
+                    && let Some(union) = excluded_union(reader, var)
                 {
-                    tables.extend(foreign_tables(view));
+                    tables.extend(foreign_tables(union));
                 }
                 if (*found).type_ == Tag::T_Query { Step::Past } else { Step::Into }
             });

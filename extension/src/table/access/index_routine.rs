@@ -1,5 +1,9 @@
 //! Makes the indexes of a real table, which cover its heap part only, answer for cold rows too.
 //!
+//! Unique checks, ON CONFLICT and subscriptions use an index directly, without a plan that the planner hooks could
+//! change. Left alone, `INSERT … ON CONFLICT (id) DO UPDATE` would find no entry for a cold row, and insert its key a
+//! second time.
+//!
 //! PostgreSQL calls the table before it uses an open index. That is when the index gets a copy of its routine whose
 //! insertion also [probes the lake](keys), and whose searches with a dirty snapshot end with the matching cold rows.
 
@@ -255,7 +259,7 @@ unsafe extern "C-unwind" fn require_permit(table: Relation, snapshot: pg_sys::Sn
 unsafe extern "C-unwind" fn lock_to_search(table: Relation) {
     // SAFETY: the table is open.
     match unsafe { Lake::of(table) }.or_raise() {
-        Some(lake) if lake.keeps_hot_rows => lake.lock_hot_places(),
+        Some(lake) if lake.keeps_hot_rows => lake.lock_hot_tids(),
         Some(lake) => lake.lock_rows().or_raise(),
         None => {}
     }

@@ -1,7 +1,11 @@
-//! The cold rows that the executor may fetch again by TID: for an UPDATE, for RETURNING, for triggers and for EvalPlanQual.
+//! Keeps the cold rows that the executor may fetch again by TID.
 //!
-//! Asking the engine each time would be too slow. The rows are kept in a temporary file until the transaction ends, because
-//! deferred triggers run only then. A scan that feeds an UPDATE or DELETE directly keeps only its current row.
+//! The scan of an UPDATE passes on only the TID and the changed columns, and the executor then fetches the old row for
+//! the other columns. RETURNING, triggers and EvalPlanQual fetch rows in the same way. In a heap that is a buffer
+//! lookup, but an UPDATE of a million cold rows would need a million requests to the engine.
+//!
+//! Scans therefore save their rows in a temporary file. It lasts until the transaction ends, because deferred triggers
+//! run only then. A scan that feeds an UPDATE or DELETE directly keeps only its current row.
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -9,7 +13,7 @@ use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use crate::{
-    delta::bulk::spool::{Place, Spool},
+    delta::bulk::spool::{Position, Spool},
     error::{Error, Result},
     pg::{catalog, inval, io, memory::in_temporary_context, node, xact},
     table::{system_columns::xmin, tid},
@@ -18,7 +22,7 @@ use crate::{
 #[derive(Default)]
 struct Rows {
     spool: Spool,
-    places: HashMap<u64, Stored>,
+    stored: HashMap<u64, Stored>,
     /// A scan, the ID of its current row, and that row as a composite datum.
     current: Vec<(Scan, u64, Vec<u64>)>,
     /// The rows that lookups have found under that lock. A foreign key looks up the same parent for each of its children.
@@ -32,7 +36,7 @@ struct Scan {
 }
 
 struct Stored {
-    place: Place,
+    position: Position,
     /// The row was read under the lock that keeps it at its position.
     is_for_write: bool,
     /// The low bits of [`inval::changes`]. The rollback of DROP COLUMN brings back a column that this copy lacks.
@@ -54,19 +58,19 @@ pub fn reset() {
 /// The slot has all columns of a cold row.
 pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: bool) -> Result<()> {
     ROWS.with_borrow_mut(|rows| {
-        let (known, changes) = (rows.places.get_mut(&id), inval::changes() as u32);
+        let (known, changes) = (rows.stored.get_mut(&id), inval::changes() as u32);
         let is_for_write = is_for_write || known.as_ref().is_some_and(|known| known.is_for_write);
         if let Some(known) = known.filter(|known| known.changes == changes) {
             known.is_for_write = is_for_write;
             return Ok(());
         }
-        let place = rows.spool.next_place();
+        let position = rows.spool.next_position();
         // SAFETY: all attributes are deformed first.
         unsafe {
             pg_sys::slot_getallattrs(row);
             rows.spool.push(id, row)?;
         }
-        rows.places.insert(id, Stored { place, is_for_write, changes });
+        rows.stored.insert(id, Stored { position, is_for_write, changes });
         Ok(())
     })
 }
@@ -167,7 +171,7 @@ pub fn abort_subtransaction(subxact: u32) {
 /// Returns the ID of a row that may be changed or locked.
 pub fn to_change(table: pg_sys::Oid, at: pg_sys::ItemPointerData) -> Result<u64> {
     let is_for_write = |id: &u64| {
-        ROWS.with_borrow(|rows| rows.current(*id).is_some() || rows.places.get(id).is_some_and(|row| row.is_for_write))
+        ROWS.with_borrow(|rows| rows.current(*id).is_some() || rows.stored.get(id).is_some_and(|row| row.is_for_write))
     };
     tid::row(at).filter(is_for_write).ok_or_else(|| not_locked(table))
 }
@@ -187,7 +191,7 @@ pub fn not_locked(table: pg_sys::Oid) -> Error {
 /// The slot has the row type of `table`.
 pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
     let words = ROWS.with_borrow(|rows| {
-        rows.current(id).cloned().map(Ok).or_else(|| rows.places.get(&id).map(|row| rows.spool.read(row.place)))
+        rows.current(id).cloned().map(Ok).or_else(|| rows.stored.get(&id).map(|row| rows.spool.read(row.position)))
     });
     let mut words = words.ok_or_else(|| not_locked(table))??;
     // SAFETY: the row belongs to the table.

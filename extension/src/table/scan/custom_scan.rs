@@ -1,6 +1,11 @@
-//! The scan of a real table that a statement changes, locks, reads by key or reads under row security, and of a tiered table
-//! in a [short statement](crate::table::plan::reads). It returns the heap part and then the cold rows, or [merges](merge) the two in
-//! order. The node itself evaluates all conditions; those that it passes to the engine only save work.
+//! The custom scan `Iceberg Table`, which returns both the heap part and the cold rows of a real table.
+//!
+//! It serves a table that a statement changes, locks, reads by key or reads under row security, and the tables of a
+//! [short statement](crate::table::plan::paths::short_plan). A foreign scan would not do for an UPDATE, for example,
+//! because the executor needs a TID that it can pass to the table's access method.
+//!
+//! The scan returns the heap part and then the cold rows, or [merges](merge) the two in order. The node itself
+//! evaluates all conditions; those that it passes to the engine only save work.
 
 mod cold_rows;
 mod costly_condition;
@@ -215,7 +220,7 @@ unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
         let columns = columns.map(|column| (column.attribute, column.name, column.ty)).collect();
         Some(JoinSide {
             columns,
-            places: Some(|at| tid::is_cold(at).then(|| tid::row(at))),
+            row_of_tid: Some(|at| tid::is_cold(at).then(|| tid::row(at))),
             keys: &mut state.cold.nested.join_keys,
         })
     }
@@ -257,7 +262,7 @@ pub unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_alone: bo
     }
 }
 
-/// A page may skip thousands of hot rows, which therefore pass no guard.
+/// A top-N scan may skip thousands of hot rows, which therefore pass no guard.
 unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
     // SAFETY: `begin` has initialized the node. No value with a destructor is alive, so an error may jump out.
     unsafe {

@@ -3,6 +3,10 @@
 //! A drain moves only rows below the cutoff, so a statement that meets none neither waits for it nor delays it. At READ
 //! COMMITTED, the decision has to be made as the statement starts, because only then can it restart with a newer snapshot. In
 //! doubt it takes the lock. A transaction snapshot cannot be renewed anyway, so there the lock is taken with the first such row.
+//!
+//! Both simpler rules would fail. If every writer took the lock, an UPDATE of today's row would wait while a drain
+//! uploads files. If a writer at READ COMMITTED took it only on reaching an old row, a drain might have moved that row
+//! since the statement's snapshot, and the statement would get a serialization failure that a heap table never raises.
 
 use std::rc::Rc;
 
@@ -37,7 +41,7 @@ pub unsafe fn at_start(
     if !lake.is_tier() || lake.holds_rows() {
         return lake.lock_rows();
     }
-    lake.lock_hot_places();
+    lake.lock_hot_tids();
     cold.lacks_lock = true;
     // SAFETY: the conditions belong to the node, and only those that do not depend on other nodes are evaluated.
     unsafe {
@@ -49,7 +53,7 @@ pub unsafe fn at_start(
         known.retain(|condition| !expressions::comes_from_nodes(*condition));
         if lake.locks_late() {
             let is_decided = known.len() == cold.conditions.len() || (plan.is_joined && plan.index.is_none());
-            if is_decided && !plan.is_only_a_page {
+            if is_decided && !plan.is_only_top_n {
                 let bounds = ColdBounds::seen_by(lake, (*node.ps.state).es_snapshot)?;
                 let may_match = Gate::new(node, &known, bounds).is_open(node);
                 cold.is_excluded = !(may_match && cold.lock_if_matched((node, plan), &known, lake)?);
