@@ -77,14 +77,14 @@ def panel(drawn: dict, lines: list[tuple[str, list]], began: float, ended: float
     values = [float(value) for _, points in lines for _, value in points if value not in ("NaN", "+Inf", "-Inf")]
     largest = max([*values, 0]) or 1
     floor, size = top + height - 30, height - 60
-    most = f"up to {max([*values, 0]):.3g} {drawn['fieldConfig']['defaults'].get('unit', '')}"
+    most = f"up to {max([*values, 0]):.3g} {drawn['fieldConfig']['defaults'].get('unit', '')}".removesuffix(" short")
     out.append(f'<text x="{left + width - 6}" y="{top + 15}" text-anchor="end" fill="#777">{most}</text>')
     for at, (name, points) in enumerate(lines[: len(COLOURS)]):
         placed = [f"{left + 6 + (float(t) - began) / (ended - began) * (width - 12):.0f},{floor - max(float(v), 0) / largest * size:.0f}"
                   for t, v in points if v not in ("NaN", "+Inf", "-Inf")]  # fmt: skip
         out.append(f'<polyline fill="none" stroke="{COLOURS[at]}" stroke-width="1.5" points="{" ".join(placed)}"/>')
         x, y = left + 6 + (at % 4) * (width - 12) / 4, top + height - 17 + 11 * (at // 4)
-        out.append(f'<text x="{x:.0f}" y="{y:.0f}" font-size="9" fill="{COLOURS[at]}">{escape(name[:20])}</text>')
+        out.append(f'<text x="{x:.0f}" y="{y:.0f}" font-size="9" fill="{COLOURS[at]}">{escape(name[: int((width - 12) / 4 / 5.5)])}</text>')
     return "".join(out)
 
 
@@ -110,7 +110,7 @@ def main(target: str) -> int:
     config = directory / "coldfront.toml"
     config.write_text(CONFIG.format(database="coldfront", **ports))
     settings = {"coldfront.engine_metrics_listen": f"127.0.0.1:{ports['engine']}", "coldfront.supervise": "engine, archiver, compactor",
-                "coldfront.config_file": str(config), "coldfront.drain_ms": "5000"}  # fmt: skip
+                "coldfront.config_file": str(config), "coldfront.drain_ms": "5000", "coldfront.maintenance_naptime": "2"}  # fmt: skip
     with Stack(directory / "stack", settings=settings) as stack, Prometheus(directory, list(ports.values()), every_s=STEP) as prometheus:
         began = time.time()
         work(stack, time.monotonic() + SECONDS)

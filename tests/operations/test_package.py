@@ -208,6 +208,8 @@ def metrics(server: Stack, ports: dict[str, int]) -> dict[str, set[str]]:
         db.execute("ALTER SYSTEM SET coldfront.maintenance_naptime = 1")
         db.execute("SELECT pg_reload_conf()")
         wait_until("a report on maintenance", lambda: "coldfront_engine_report_due" in scrape(ports["engine"]), 60, server.pg.log)
+        db.execute("ANALYZE m.cold")
+        wait_until("a report with a saving", lambda: "coldfront_status_saved_bytes{" in scrape(ports["engine"]), 60, server.pg.log)
         assert db.execute("SELECT count(*) FROM m.events").fetchone() == (15,)
         # Only raw SQL sends requests to the gateway.
         assert db.execute("SELECT count(*) FROM coldfront.query('FROM ice.m.cold')").fetchone() == (2,)

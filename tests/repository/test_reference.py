@@ -40,7 +40,7 @@ def test_functions(db):
 def test_metrics():
     """The names come from the source, because a program exposes a metric only after it has recorded a value."""
     source = "".join(path.read_text() for crate in ("archiver", "common", "compactor", "endpoint", "engine") for path in (REPO / crate).rglob("*.rs"))
-    names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|endpoint|engine|gateway|rollup)_\w+)"', source))
+    names = set(re.findall(r'"(coldfront_(?:archiver|compactor|delta|endpoint|engine|gateway|rollup|status)_\w+)"', source))
     assert "coldfront_engine_sessions" in names
     assert undocumented(names, "metrics.md") == []
 

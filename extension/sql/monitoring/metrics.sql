@@ -54,3 +54,21 @@ CREATE OR REPLACE FUNCTION coldfront._compactor_gauges(p_tasks text[])
       LEFT JOIN coldfront.damaged_file AS d ON d.iceberg_table = v.iceberg_table AND NOT d.is_discarded
      GROUP BY 2;
 $$;
+
+-- Returns coldfront.status and the number of problems that check() finds. Unlike the other gauges, these take requests
+-- to the lake. An unknown figure has no series.
+CREATE OR REPLACE FUNCTION coldfront._status_gauges()
+    RETURNS TABLE (metric text, relation text, task text, value float8)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'coldfront_status_' || g.name, s.relation::text, '', g.value
+      FROM coldfront.table_status() AS s,
+           LATERAL (VALUES ('hot_period_seconds', extract(epoch FROM hot_period)::float8),
+                           ('hot_rows', hot_rows), ('cold_rows', cold_rows),
+                           ('hot_bytes', hot_bytes), ('cold_bytes', cold_bytes), ('saved_bytes', saved_bytes),
+                           ('unhealthy', (state IN ('failing', 'damaged', 'unreachable'))::integer)) AS g (name, value)
+     WHERE g.value IS NOT NULL
+    UNION ALL
+    SELECT format('coldfront_status_check_%ss', severity), '', '', count(c.part)
+      FROM unnest('{error, warning}'::text[]) AS s (severity) LEFT JOIN coldfront.check() AS c USING (severity)
+     GROUP BY severity;
+$$;
