@@ -25,8 +25,9 @@ from stack import LOCAL, Postgres, Stack  # noqa: E402
 
 os.umask(0o022)  # PostgreSQL's user has to pass through our directories
 SCRATCH = LOCAL / "tests"
-# Tests count files, snapshots and requests, so nothing may compact their tables unless they ask for it.
+# Tests count files, snapshots and requests, so nothing may compact or inspect their tables unless they ask for it.
 Postgres.DEFAULTS["coldfront.auto_maintenance"] = "off"
+Postgres.DEFAULTS["coldfront.status_interval"] = "0"
 # Most tests of tiering by partitions look into the lake right after a commit. The others select the path "wal" themselves.
 Postgres.DEFAULTS["coldfront.partitioned_write_path"] = "lake"
 # A killed process does not lose the kernel's buffers, so syncs would only make the tests slower.

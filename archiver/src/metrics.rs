@@ -1,4 +1,4 @@
-//! The names and help texts of the archiver's metrics. All except [`PASSES_TOTAL`] have the label `table`.
+//! The names, labels and help texts of the archiver's metrics.
 
 use coldfront_telemetry::maintenance::{ARCHIVER_FAILURES, GAUGES};
 use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
@@ -9,7 +9,6 @@ pub const CHANGES_TOTAL: &str = "coldfront_archiver_replayed_changes_total";
 pub const EXPIRED_ROWS_TOTAL: &str = "coldfront_archiver_expired_rows_total";
 pub const PARTITIONS_TOTAL: &str = "coldfront_archiver_partitions_total";
 pub const FAILURES_TOTAL: &str = ARCHIVER_FAILURES.0;
-/// This metric also has the label `phase`.
 pub const PHASE_SECONDS: &str = "coldfront_archiver_phase_seconds";
 pub const PASSES_TOTAL: &str = "coldfront_archiver_passes_total";
 
@@ -26,12 +25,13 @@ pub fn from_zero(table: &str) {
 }
 
 const COUNTERS: &[Described] = &[
-    (ROWS_TOTAL, "Rows moved to Iceberg"),
-    (BYTES_TOTAL, "Heap bytes of the partitions moved to Iceberg"),
-    (CHANGES_TOTAL, "Row changes captured during an export and replayed in Iceberg"),
-    (EXPIRED_ROWS_TOTAL, "Cold rows deleted because they were past retention"),
-    (PARTITIONS_TOTAL, "Partitions processed, by action (label done: made, archived, expired)"),
+    (ROWS_TOTAL, &["table"], "Rows moved to Iceberg"),
+    (BYTES_TOTAL, &["table"], "Heap bytes moved to Iceberg"),
+    (CHANGES_TOTAL, &["table"], "Row changes captured during an export and replayed in Iceberg"),
+    (EXPIRED_ROWS_TOTAL, &["table"], "Cold rows deleted because they were past retention"),
+    (PARTITIONS_TOTAL, &["table", "done"], "Partitions that were `made`, `archived` or `expired`"),
     ARCHIVER_FAILURES,
-    (PASSES_TOTAL, "Passes over all tables"),
+    (PASSES_TOTAL, &[], "Passes over all tables"),
 ];
-const HISTOGRAMS: &[Described] = &[(PHASE_SECONDS, "Duration of each phase of a pass, in seconds")];
+const HISTOGRAMS: &[Described] =
+    &[(PHASE_SECONDS, &["table", "phase"], "Duration of each phase of a pass, in seconds")];

@@ -1,4 +1,4 @@
-//! The names and help texts of the compactor's metrics. All have the labels `table` and `task`.
+//! The names, labels and help texts of the compactor's metrics.
 
 use coldfront_telemetry::maintenance::{COMPACTOR_FAILURES, GAUGES};
 use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
@@ -20,17 +20,21 @@ pub const TASK_SECONDS: &str = "coldfront_compactor_task_seconds";
 pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histograms: HISTOGRAMS, buckets: TASK_BUCKETS };
 
 const COUNTERS: &[Described] = &[
-    (RUNS_TOTAL, "Runs of a task over a table"),
+    (RUNS_TOTAL, &["table", "task"], "Runs of a task over a table"),
     COMPACTOR_FAILURES,
-    (FILES_REWRITTEN_TOTAL, "Data files that compaction replaced"),
-    (FILES_WRITTEN_TOTAL, "Data files that compaction wrote"),
-    (ROWS_TOTAL, "Rows that compaction wrote"),
-    (BYTES_READ_TOTAL, "Bytes of the files that compaction replaced"),
-    (BYTES_WRITTEN_TOTAL, "Bytes of the files that compaction wrote"),
-    (CONFLICTS_TOTAL, "Rewritten groups of files that were discarded because of concurrent changes"),
-    (SNAPSHOTS_EXPIRED_TOTAL, "Snapshots expired"),
-    (OBJECTS_REMOVED_TOTAL, "Objects removed from the store"),
-    (BYTES_REMOVED_TOTAL, "Bytes of objects that the orphan task removed"),
-    (REQUESTS_TOTAL, "Requests to the catalog and the object store"),
+    (FILES_REWRITTEN_TOTAL, &["table", "task"], "Data files that compaction replaced"),
+    (FILES_WRITTEN_TOTAL, &["table", "task"], "Data files that compaction wrote"),
+    (ROWS_TOTAL, &["table", "task"], "Rows that compaction wrote"),
+    (BYTES_READ_TOTAL, &["table", "task"], "Bytes of the files that compaction replaced"),
+    (BYTES_WRITTEN_TOTAL, &["table", "task"], "Bytes of the files that compaction wrote"),
+    (
+        CONFLICTS_TOTAL,
+        &["table", "task"],
+        "Rewritten groups of files that were discarded because of concurrent changes",
+    ),
+    (SNAPSHOTS_EXPIRED_TOTAL, &["table", "task"], "Snapshots expired"),
+    (OBJECTS_REMOVED_TOTAL, &["table", "task"], "Objects removed from the store"),
+    (BYTES_REMOVED_TOTAL, &["table", "task"], "Bytes of the objects that the task `orphans` removed"),
+    (REQUESTS_TOTAL, &["table", "task"], "Requests to the catalog and the object store"),
 ];
-const HISTOGRAMS: &[Described] = &[(TASK_SECONDS, "Duration of a task, in seconds")];
+const HISTOGRAMS: &[Described] = &[(TASK_SECONDS, &["table", "task"], "Duration of a task, in seconds")];

@@ -11,9 +11,9 @@ const REQUESTS: &str = "coldfront_endpoint_requests_total";
 const DURATION: &str = "coldfront_endpoint_request_seconds";
 
 const ALL: Metrics = Metrics {
-    counters: &[(REQUESTS, "Requests, by the HTTP status of the response")],
+    counters: &[(REQUESTS, &["status"], "Requests whose headers were accepted, by the HTTP status of the response")],
     gauges: &[],
-    histograms: &[(DURATION, "Duration of requests")],
+    histograms: &[(DURATION, &[], "Duration of requests")],
     buckets: REQUEST_BUCKETS,
 };
 

@@ -93,6 +93,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         let if_in_use = IfInUse::Retry { setting: "coldfront.engine_metrics_listen" };
         let server = server.clone();
         http::start(address, if_in_use, recorder, move || server.health())?;
+        metrics::note_served();
     }
     let accepting = server.clone();
     std::thread::Builder::new().name("accept".into()).spawn(move || accepting.run())?;

@@ -1,32 +1,25 @@
-//! The names and help texts of the engine's metrics. Their values are computed elsewhere.
+//! The names, labels and help texts of the engine's metrics. Their values are computed elsewhere.
 //!
-//! To add a metric, define a constant and add it to the list for its type.
+//! To add a metric, define a constant and add it to the list for its type. Then run `make reference`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use coldfront_core::frame::FallbackCause;
 use coldfront_core::sqlstate;
 use coldfront_telemetry::maintenance;
-use coldfront_telemetry::metrics::{Metrics, REQUEST_BUCKETS, Recorder, RecorderError};
+use coldfront_telemetry::metrics::{Described, Metrics, REQUEST_BUCKETS, Recorder, RecorderError};
 
-/// Labels: `method`, `route`, `status`.
 pub const GATEWAY_REQUESTS_TOTAL: &str = "coldfront_gateway_requests_total";
-/// Labels: `method`, `route`.
 pub const GATEWAY_REQUEST_SECONDS: &str = "coldfront_gateway_request_seconds";
-/// Label: `cause`.
 pub const GATEWAY_UPSTREAM_FAILURES_TOTAL: &str = coldfront_lake::rest::metric::FAILURES_TOTAL;
-/// Label: `cause` (`connect`, `lost`, `status`, `throttled`, `token`).
 pub const GATEWAY_UPSTREAM_RETRIES_TOTAL: &str = coldfront_lake::rest::metric::RETRIES_TOTAL;
-/// Label: `outcome` (`ok`, `failed`).
 pub const GATEWAY_TOKEN_REQUESTS_TOTAL: &str = coldfront_lake::rest::metric::TOKEN_REQUESTS_TOTAL;
-/// Label: `outcome` (`committed`, `refused`, `not_sent`, `unknown`).
 pub const GATEWAY_COMMITS_TOTAL: &str = coldfront_lake::rest::metric::COMMITS_TOTAL;
 pub const GATEWAY_REGISTRATIONS: &str = "coldfront_gateway_registrations";
 
 pub const SESSIONS: &str = "coldfront_engine_sessions";
-/// Labels: `kind` (`hello`, `query`, `fetch`, `exec`, `commit`, `rollback`, `stats`), `outcome` (`ok` or a SQLSTATE).
 pub const STATEMENTS_TOTAL: &str = "coldfront_engine_statements_total";
-/// Label: `kind`.
 pub const STATEMENT_SECONDS: &str = "coldfront_engine_statement_seconds";
-/// Label: `cause`.
 pub const PUSHDOWN_FALLBACKS_TOTAL: &str = "coldfront_engine_pushdown_fallbacks_total";
 pub const ROWS_SENT_TOTAL: &str = "coldfront_engine_rows_sent_total";
 pub const SENT_BYTES_TOTAL: &str = "coldfront_engine_sent_bytes_total";
@@ -37,11 +30,10 @@ pub const PARKED_STREAMS_TOTAL: &str = "coldfront_engine_parked_streams_total";
 pub const SPILLED_BYTES_TOTAL: &str = "coldfront_engine_spilled_bytes_total";
 pub const SPILL_BYTES: &str = "coldfront_engine_spill_bytes";
 pub const SPILL_LIMIT_BYTES: &str = "coldfront_engine_spill_limit_bytes";
-/// Label: `database`.
 pub const REPORT_DUE: &str = "coldfront_engine_report_due_timestamp_seconds";
+pub const STATUS_DUE: &str = "coldfront_status_due_timestamp_seconds";
 pub const STAGED_REMOVED_TOTAL: &str = "coldfront_engine_staged_objects_removed_total";
 
-/// Label: `tier` (`memory`, `disk`).
 pub const CACHE_HITS: &str = "coldfront_engine_cache_hits_total";
 pub const CACHE_MISSES: &str = "coldfront_engine_cache_misses_total";
 pub const CACHE_ERRORS: &str = "coldfront_engine_cache_errors_total";
@@ -52,14 +44,13 @@ pub const STORE_READ_BYTES: &str = "coldfront_engine_store_read_bytes_total";
 
 pub const INDEX_SEEKS_TOTAL: &str = "coldfront_engine_index_seeks_total";
 pub const INDEX_DECLINED_TOTAL: &str = "coldfront_engine_index_declined_seeks_total";
-/// Label: `kind` (`run`, `copy`).
 pub const INDEX_EVICTIONS_TOTAL: &str = "coldfront_engine_index_evictions_total";
 pub const INDEX_DAMAGED_TOTAL: &str = "coldfront_engine_index_damaged_files_total";
 pub const INDEX_BUILDS_TOTAL: &str = "coldfront_engine_index_builds_total";
 pub const INDEX_MERGES_TOTAL: &str = "coldfront_engine_index_merges_total";
 pub const INDEX_BYTES: &str = "coldfront_engine_index_bytes";
 
-/// The delta metrics describe relations on the write path `wal`. Labels: `database`, `table`.
+/// The delta metrics describe relations on the write path `wal`.
 pub const DELTA_ROWS: &str = "coldfront_delta_rows";
 pub const DELTA_BYTES: &str = "coldfront_delta_bytes";
 pub const DELTA_OLDEST: &str = "coldfront_delta_oldest_timestamp_seconds";
@@ -69,41 +60,57 @@ pub const DELTA_DRAIN_SECONDS_TOTAL: &str = "coldfront_delta_drain_seconds_total
 /// Earlier releases exported the two counters only as these gauges.
 pub const DELTA_DRAINS: &str = "coldfront_delta_drains";
 pub const DELTA_DRAIN_SECONDS: &str = "coldfront_delta_drain_seconds";
-/// The metrics of rollups have the labels `database` and `rollup`.
+
 pub const ROLLUP_STALE_SINCE: &str = "coldfront_rollup_stale_since_timestamp_seconds";
 pub const ROLLUP_REFRESHED: &str = "coldfront_rollup_refreshed_timestamp_seconds";
 pub const ROLLUP_PROGRESS: &str = "coldfront_rollup_progress_ratio";
 pub const ROLLUP_FAILED: &str = "coldfront_rollup_failed";
 
 /// Counters with their help texts.
-pub const COUNTERS: &[(&str, &str)] = &[
-    (GATEWAY_REQUESTS_TOTAL, "Requests served by the Iceberg gateway"),
-    (GATEWAY_UPSTREAM_FAILURES_TOTAL, "Requests to the Iceberg catalog that failed, by cause"),
-    (GATEWAY_UPSTREAM_RETRIES_TOTAL, "Retried requests to the Iceberg catalog"),
-    (GATEWAY_TOKEN_REQUESTS_TOTAL, "Access tokens requested from an OAuth2 endpoint"),
-    (GATEWAY_COMMITS_TOTAL, "Iceberg commits handled by the gateway, by outcome"),
-    (STATEMENTS_TOTAL, "Completed statements, by kind and outcome"),
-    (PUSHDOWN_FALLBACKS_TOTAL, "Queries that were planned for pushdown and then executed by PostgreSQL, by cause"),
-    (ROWS_SENT_TOTAL, "Rows sent to PostgreSQL"),
-    (SENT_BYTES_TOTAL, "Bytes of Arrow data sent to PostgreSQL"),
-    (ROWS_RECEIVED_TOTAL, "Rows received from PostgreSQL"),
-    (RECEIVED_BYTES_TOTAL, "Bytes of Arrow data received from PostgreSQL"),
-    (PARKED_STREAMS_TOTAL, "Result streams buffered so that another statement of their transaction could run"),
-    (SPILLED_BYTES_TOTAL, "Bytes of parked streams and spooled inputs written to disk"),
-    (CACHE_HITS, "Blocks of table files that were found in the cache, by tier"),
-    (CACHE_MISSES, "Blocks of table files that had to be read from the store"),
-    (CACHE_ERRORS, "Failures of the disk cache, such as damaged entries"),
-    (INDEX_SEEKS_TOTAL, "Lookups that an index on cold rows answered"),
-    (INDEX_DECLINED_TOTAL, "Lookups that were left to a scan because an index did not cover their files"),
-    (INDEX_BUILDS_TOTAL, "Runs built from data files"),
-    (INDEX_MERGES_TOTAL, "Runs that have replaced other runs"),
-    (INDEX_EVICTIONS_TOTAL, "Runs and row copies removed for lack of space, by kind"),
-    (INDEX_DAMAGED_TOTAL, "Runs and row copies discarded because a file was missing or damaged"),
-    (STORE_READS, "Requests that read table files from the store"),
-    (STORE_READ_BYTES, "Bytes of table files that were read from the store"),
-    (STAGED_REMOVED_TOTAL, "Staged objects removed because their transaction did not commit"),
-    (DELTA_DRAINS_TOTAL, "Drains since the server started"),
-    (DELTA_DRAIN_SECONDS_TOTAL, "Time spent in drains since the server started"),
+pub const COUNTERS: &[Described] = &[
+    (GATEWAY_REQUESTS_TOTAL, &["method", "route", "status"], "Requests served by the Iceberg gateway"),
+    (
+        GATEWAY_UPSTREAM_FAILURES_TOTAL,
+        &["cause"],
+        "Failed catalog requests: `connect`, `lost`, `status`, `throttled`, `credentials` or `abandoned`",
+    ),
+    (
+        GATEWAY_UPSTREAM_RETRIES_TOTAL,
+        &["cause"],
+        "Retried catalog requests: `connect`, `lost`, `status`, `throttled` or `token`",
+    ),
+    (GATEWAY_TOKEN_REQUESTS_TOTAL, &["outcome"], "Requests for an OAuth2 token: `ok` or `failed`"),
+    (GATEWAY_COMMITS_TOTAL, &["outcome"], "Commits to a REST catalog: `committed`, `refused`, `not_sent` or `unknown`"),
+    (STATEMENTS_TOTAL, &["kind", "outcome"], "Completed statements, whose outcome is `ok` or a SQLSTATE"),
+    (
+        PUSHDOWN_FALLBACKS_TOTAL,
+        &["cause"],
+        "Queries that were planned for pushdown and then executed by PostgreSQL, by cause",
+    ),
+    (ROWS_SENT_TOTAL, &[], "Rows sent to PostgreSQL"),
+    (SENT_BYTES_TOTAL, &[], "Bytes of Arrow data sent to PostgreSQL"),
+    (ROWS_RECEIVED_TOTAL, &[], "Rows received from PostgreSQL"),
+    (RECEIVED_BYTES_TOTAL, &[], "Bytes of Arrow data received from PostgreSQL"),
+    (PARKED_STREAMS_TOTAL, &[], "Result streams buffered so that another statement of their transaction could run"),
+    (SPILLED_BYTES_TOTAL, &[], "Bytes of buffered inputs and results that were written to disk"),
+    (CACHE_HITS, &["tier"], "Blocks of table files that were found in the cache, in `memory` or on `disk`"),
+    (CACHE_MISSES, &[], "Blocks of table files that had to be read from the store"),
+    (CACHE_ERRORS, &[], "Failures of the disk cache, such as damaged entries"),
+    (INDEX_SEEKS_TOTAL, &[], "Lookups that an index on cold rows answered"),
+    (INDEX_DECLINED_TOTAL, &[], "Lookups that were left to a scan because an index did not cover their files"),
+    (INDEX_BUILDS_TOTAL, &[], "Parts of indexes that were built from data files"),
+    (INDEX_MERGES_TOTAL, &[], "Parts of indexes that were built by merging other parts"),
+    (
+        INDEX_EVICTIONS_TOTAL,
+        &["kind"],
+        "Parts of indexes (`run`) and row copies (`copy`) that were removed for lack of space",
+    ),
+    (INDEX_DAMAGED_TOTAL, &[], "Parts of indexes and row copies that were discarded because of a lost or damaged file"),
+    (STORE_READS, &[], "Requests that read table files from the store"),
+    (STORE_READ_BYTES, &[], "Bytes of table files that were read from the store"),
+    (STAGED_REMOVED_TOTAL, &[], "Objects removed from the store because their transaction did not commit"),
+    (DELTA_DRAINS_TOTAL, &["database", "table"], "Drains since the server started"),
+    (DELTA_DRAIN_SECONDS_TOTAL, &["database", "table"], "Time spent in drains since the server started"),
     maintenance::ARCHIVER_FAILURES,
     maintenance::COMPACTOR_FAILURES,
 ];
@@ -157,45 +164,83 @@ pub const FROM_ZERO: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// Gauges with their help texts.
-pub const GAUGES: &[(&str, &str)] = &[
-    (GATEWAY_REGISTRATIONS, "Lakes registered with the Iceberg gateway"),
-    (CACHE_MEMORY_BYTES, "Bytes of blocks and metadata in the memory cache"),
-    (CACHE_DISK_CAPACITY_BYTES, "Capacity of the disk cache, or 0 if it is not open"),
-    (INDEX_BYTES, "Bytes of indexes and row copies on disk"),
-    (SESSIONS, "Connected sessions"),
-    (INSTANCES, "Open DuckDB instances"),
-    (SPILL_BYTES, "Bytes of parked streams and spooled inputs currently on disk"),
-    (SPILL_LIMIT_BYTES, "The limit on the bytes of parked streams and spooled inputs on disk"),
+pub const GAUGES: &[Described] = &[
+    (GATEWAY_REGISTRATIONS, &[], "Lakes registered with the Iceberg gateway"),
+    (CACHE_MEMORY_BYTES, &[], "Bytes of blocks and metadata in the memory cache"),
+    (CACHE_DISK_CAPACITY_BYTES, &[], "Capacity of the disk cache, or 0 if it is not open"),
+    (INDEX_BYTES, &[], "Bytes of indexes and row copies on disk"),
+    (SESSIONS, &[], "Connected sessions"),
+    (INSTANCES, &[], "Open DuckDB instances"),
+    (SPILL_BYTES, &[], "Bytes of buffered inputs and results that are on disk now"),
+    (SPILL_LIMIT_BYTES, &[], "The limit on the bytes of buffered inputs and results on disk"),
 ];
 
 /// Gauges whose labels are known only at run time.
-pub const LABELLED_GAUGES: &[(&str, &str)] = &[
-    (REPORT_DUE, "Unix time at which the database should next report the state of its maintenance"),
-    (DELTA_ROWS, "Rows waiting to be drained to the lake"),
-    (DELTA_BYTES, "Bytes of rows waiting to be drained"),
-    (DELTA_OLDEST, "Commit time of the oldest row waiting to be drained, or 0 if there is none"),
-    (DELTA_HOLDERS, "Open transactions that block the next drain"),
-    (DELTA_DRAINS, "Deprecated name of coldfront_delta_drains_total"),
-    (DELTA_DRAIN_SECONDS, "Deprecated name of coldfront_delta_drain_seconds_total"),
-    (ROLLUP_STALE_SINCE, "Time of the oldest change that awaits a refresh, or 0 if there is none"),
-    (ROLLUP_REFRESHED, "Time at which a refresh last stored buckets"),
-    (ROLLUP_PROGRESS, "Completed share of the latest refresh"),
-    (ROLLUP_FAILED, "Whether the latest automatic refresh failed"),
+pub const LABELLED_GAUGES: &[Described] = &[
+    (REPORT_DUE, &["database"], "Unix time at which the next report on maintenance is due, or 0 if all have failed"),
+    (DELTA_ROWS, &["database", "table"], "Rows waiting to be drained to the lake"),
+    (DELTA_BYTES, &["database", "table"], "Bytes of rows waiting to be drained"),
+    (DELTA_OLDEST, &["database", "table"], "Unix time of the oldest row waiting to be drained, or 0 if there is none"),
+    (DELTA_HOLDERS, &["database", "table"], "Open transactions that block the next drain"),
+    (DELTA_DRAINS, &["database", "table"], "Deprecated name of `coldfront_delta_drains_total`"),
+    (DELTA_DRAIN_SECONDS, &["database", "table"], "Deprecated name of `coldfront_delta_drain_seconds_total`"),
+    (
+        ROLLUP_STALE_SINCE,
+        &["database", "rollup"],
+        "Unix time of the oldest change that awaits a refresh, or 0 if there is none",
+    ),
+    (ROLLUP_REFRESHED, &["database", "rollup"], "Unix time at which a refresh last stored buckets"),
+    (ROLLUP_PROGRESS, &["database", "rollup"], "Completed share of the latest refresh"),
+    (ROLLUP_FAILED, &["database", "rollup"], "1 if the latest automatic refresh failed"),
+];
+
+/// The gauges that `coldfront._status_gauges()` returns, and the time of the next report.
+const STATUS_GAUGES: &[Described] = &[
+    (
+        "coldfront_status_hot_period_seconds",
+        &["database", "table"],
+        "How long the rows of a tiered table stay in PostgreSQL",
+    ),
+    ("coldfront_status_hot_rows", &["database", "table"], "Rows in PostgreSQL"),
+    ("coldfront_status_cold_rows", &["database", "table"], "Rows in Iceberg"),
+    ("coldfront_status_hot_bytes", &["database", "table"], "Size in PostgreSQL, including indexes"),
+    ("coldfront_status_cold_bytes", &["database", "table"], "Size of the data files and their indexes"),
+    ("coldfront_status_saved_bytes", &["database", "table"], "Estimated saving against a heap table"),
+    ("coldfront_status_state", &["database", "table", "state"], "1 for the current state of the table"),
+    ("coldfront_status_unhealthy", &["database", "table"], "1 if the state is `failing`, `damaged` or `unreachable`"),
+    ("coldfront_status_check_errors", &["database"], "Errors that `coldfront.check()` reports"),
+    ("coldfront_status_check_warnings", &["database"], "Warnings that `coldfront.check()` reports"),
+    (STATUS_DUE, &["database"], "Unix time at which these gauges should next be renewed"),
 ];
 
 /// Histograms with their help texts; all in seconds.
-pub const HISTOGRAMS: &[(&str, &str)] = &[
-    (GATEWAY_REQUEST_SECONDS, "Time from the headers of a gateway request to the headers of its response"),
-    (STATEMENT_SECONDS, "Time from a statement's arrival to its response, in seconds"),
+pub const HISTOGRAMS: &[Described] = &[
+    (
+        GATEWAY_REQUEST_SECONDS,
+        &["method", "route"],
+        "Time from the headers of a gateway request to the headers of its response",
+    ),
+    (STATEMENT_SECONDS, &["kind"], "Time from a statement's arrival to its response, in seconds"),
 ];
+
+static ARE_SERVED: AtomicBool = AtomicBool::new(false);
+
+pub fn note_served() {
+    ARE_SERVED.store(true, Ordering::Relaxed);
+}
+
+/// Whether the engine has an address for its metrics. Without one, the costly metrics are not collected.
+pub fn are_served() -> bool {
+    ARE_SERVED.load(Ordering::Relaxed)
+}
 
 /// Starts recording, and exports every series that is known in advance with the value zero.
 pub fn install() -> Result<Recorder, RecorderError> {
-    let gauges = &[GAUGES, LABELLED_GAUGES, maintenance::GAUGES].concat();
+    let gauges = &[GAUGES, LABELLED_GAUGES, STATUS_GAUGES, maintenance::GAUGES].concat();
     let recorder =
         Metrics { counters: COUNTERS, gauges, histograms: HISTOGRAMS, buckets: REQUEST_BUCKETS }.install()?;
     // A missing gauge would look like an engine that is down.
-    for (name, _) in GAUGES {
+    for (name, ..) in GAUGES {
         ::metrics::gauge!(*name).increment(0.0);
     }
     for (name, labels) in FROM_ZERO {

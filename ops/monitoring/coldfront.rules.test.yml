@@ -4,19 +4,19 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
-      - series: 'up{job="coldfront", instance="a:9187"}'
+      - series: 'up{job="coldfront", instance="a:9190"}'
         values: "1 1 0x10"
-      - series: 'coldfront_gateway_commits_total{instance="a:9187", outcome="unknown"}'
+      - series: 'coldfront_gateway_commits_total{instance="a:9190", outcome="unknown"}'
         values: "0x5 1x20"
       - series: 'coldfront_archiver_lag_seconds{instance="a:9188", table="app.events"}'
         values: "200000x200"
-      - series: 'coldfront_engine_statements_total{instance="a:9187", kind="query", outcome="08001"}'
+      - series: 'coldfront_engine_statements_total{instance="a:9190", kind="query", outcome="08001"}'
         values: "0+1x30"
-      - series: 'coldfront_engine_statements_total{instance="a:9187", kind="query", outcome="23514"}'
+      - series: 'coldfront_engine_statements_total{instance="a:9190", kind="query", outcome="23514"}'
         values: "0+9x30"
-      - series: 'coldfront_delta_oldest_timestamp_seconds{instance="a:9187", database="app", table="app.events"}'
+      - series: 'coldfront_delta_oldest_timestamp_seconds{instance="a:9190", database="app", table="app.events"}'
         values: "0x9 600x30"
-      - series: 'coldfront_delta_oldest_timestamp_seconds{instance="a:9187", database="app", table="app.orders"}'
+      - series: 'coldfront_delta_oldest_timestamp_seconds{instance="a:9190", database="app", table="app.orders"}'
         values: "0x40"
     alert_rule_test:
       - eval_time: 20m
@@ -24,7 +24,7 @@ tests:
       - eval_time: 30m
         alertname: ColdfrontDrainsLag
         exp_alerts:
-          - exp_labels: {severity: warning, instance: "a:9187", database: app, table: app.events}
+          - exp_labels: {severity: warning, instance: "a:9190", database: app, table: app.events}
             exp_annotations:
               summary: "app.events has had undrained rows for 20m 0s"
               runbook: rows-do-not-reach-the-lake
@@ -33,16 +33,16 @@ tests:
       - eval_time: 5m
         alertname: ColdfrontDown
         exp_alerts:
-          - exp_labels: {severity: critical, job: coldfront, instance: "a:9187"}
+          - exp_labels: {severity: critical, job: coldfront, instance: "a:9190"}
             exp_annotations:
-              summary: "a:9187 is not responding: the engine, the archiver or the compactor is not running"
+              summary: "a:9190 is not responding: the engine, the archiver or the compactor is not running"
               runbook: a-program-is-down
       - eval_time: 4m
         alertname: ColdfrontCommitInDoubt
       - eval_time: 8m
         alertname: ColdfrontCommitInDoubt
         exp_alerts:
-          - exp_labels: {severity: critical, outcome: unknown, instance: "a:9187"}
+          - exp_labels: {severity: critical, outcome: unknown, instance: "a:9190"}
             exp_annotations:
               summary: "The outcome of a catalog commit is unknown (SQLSTATE 08007); check the affected table"
               runbook: a-commit-in-doubt
@@ -56,7 +56,7 @@ tests:
       - eval_time: 10m
         alertname: ColdfrontLakeFails
         exp_alerts:
-          - exp_labels: {severity: critical, instance: "a:9187", outcome: "08001"}
+          - exp_labels: {severity: critical, instance: "a:9190", outcome: "08001"}
             exp_annotations:
               summary: "Statements on cold tables are failing with SQLSTATE 08001"
               runbook: statements-on-cold-tables-fail
@@ -90,3 +90,29 @@ tests:
         alertname: ColdfrontArchiverFails
       - eval_time: 40m
         alertname: ColdfrontArchiverFails
+  # One failed check raises no alert, and a healthy result that is not renewed raises one.
+  - interval: 5m
+    input_series:
+      - series: 'coldfront_status_check_errors{database="broken"}'
+        values: "0 1x10"
+      - series: 'coldfront_status_check_errors{database="app"}'
+        values: "0 0 0 0 1 0x6"
+      - series: 'coldfront_status_due_timestamp_seconds{database="broken"}'
+        values: "300+300x10"
+      - series: 'coldfront_status_due_timestamp_seconds{database="stuck"}'
+        values: "300x10"
+    alert_rule_test:
+      - eval_time: 24m
+        alertname: ColdfrontCheckFails
+        exp_alerts:
+          - exp_labels: {severity: critical, database: broken}
+            exp_annotations:
+              summary: "coldfront.check() reports errors in database broken"
+              runbook: the-check-reports-errors
+      - eval_time: 35m
+        alertname: ColdfrontStatusStale
+        exp_alerts:
+          - exp_labels: {severity: warning, database: stuck}
+            exp_annotations:
+              summary: "The status of database stuck is out of date, so new problems may not show"
+              runbook: the-status-is-out-of-date

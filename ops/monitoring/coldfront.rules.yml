@@ -21,6 +21,24 @@ groups:
         annotations:
           summary: "The background workers have stopped reporting on database {{ $labels.database }}"
           runbook: background-workers-do-not-run
+      - alert: ColdfrontCheckFails
+        # Keep this duration above `coldfront.status_interval`, so that one unlucky check raises no alert.
+        expr: coldfront_status_check_errors > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "coldfront.check() reports errors in database {{ $labels.database }}"
+          runbook: the-check-reports-errors
+      - alert: ColdfrontStatusStale
+        # The gauges of the status keep their last values when they cannot be collected.
+        expr: time() - coldfront_status_due_timestamp_seconds > 15 * 60
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The status of database {{ $labels.database }} is out of date, so new problems may not show"
+          runbook: the-status-is-out-of-date
       - alert: ColdfrontCommitInDoubt
         # Only the second counter has the commits that were canceled while the catalog was silent.
         expr: >-

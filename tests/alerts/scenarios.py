@@ -179,6 +179,20 @@ def parallel_queries_take_all_worker_slots(site):
         yield
 
 
+@scenario("status", Alert("CheckFails"))
+def warehouse_of_an_idle_server_is_read_only(site):
+    site.bare.warehouse.chmod(0o500)
+    yield
+    site.bare.warehouse.chmod(0o700)
+
+
+@scenario("status", Alert("StatusStale"))
+def list_of_tiered_tables_stays_locked(site):
+    with site.pg.connect() as holder, holder.transaction():
+        holder.execute("LOCK coldfront.partition_config")
+        yield
+
+
 @contextmanager
 def inaccessible_warehouse(site: Site):
     """No pass succeeds before the fault."""

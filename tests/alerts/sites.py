@@ -37,7 +37,7 @@ class Site(ExitStack):
     def start(self, has_rest_catalog: bool) -> None:
         # The server's periods shrink with those of the rules.
         settings = {"engine_metrics_listen": f"127.0.0.1:{self.ports['engine']}", "maintenance_naptime": "3", "drain_ms": "2000",
-                    "engine_spill_limit_mb": "64", "engine_cache_size_mb": "0"}  # fmt: skip
+                    "status_interval": "10", "engine_spill_limit_mb": "64", "engine_cache_size_mb": "0"}  # fmt: skip
         weed = self.stack.weed
         if has_rest_catalog:
             self.catalog, self.store = (self.enter_context(Gate(weed.ports[name])) for name in ("iceberg", "s3"))

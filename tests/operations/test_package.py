@@ -209,7 +209,15 @@ def metrics(server: Stack, ports: dict[str, int]) -> dict[str, set[str]]:
         db.execute("SELECT pg_reload_conf()")
         wait_until("a report on maintenance", lambda: "coldfront_engine_report_due" in scrape(ports["engine"]), 60, server.pg.log)
         db.execute("ANALYZE m.cold")
+        db.execute("CREATE TABLE m.visits AS SELECT now() AS ts")
+        db.execute("CALL coldfront.create_rollup('m.daily', $$SELECT date_trunc('day', ts, 'UTC'), count(*) FROM m.visits GROUP BY 1$$)")
+        db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+        db.execute("ALTER SYSTEM SET coldfront.status_interval = 5")
+        db.execute("SELECT pg_reload_conf()")
         wait_until("a report with a saving", lambda: "coldfront_status_saved_bytes{" in scrape(ports["engine"]), 60, server.pg.log)
+        wait_until("a report on rollups", lambda: "coldfront_rollup_failed{" in scrape(ports["engine"]), 60, server.pg.log)
+        db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
+        db.execute("SELECT pg_reload_conf()")
         assert db.execute("SELECT count(*) FROM m.events").fetchone() == (15,)
         # Only raw SQL sends requests to the gateway.
         assert db.execute("SELECT count(*) FROM coldfront.query('FROM ice.m.cold')").fetchone() == (2,)
@@ -226,6 +234,19 @@ def test_a_server_runs_from_it(server: Stack, metrics: dict[str, set[str]]) -> N
         kinds = db.execute("SELECT table_name, kind, cold_rows, trouble FROM coldfront.stat_relations").fetchall()
         assert {name: (kind, trouble) for name, kind, _, trouble in kinds} == {
             "cold": ("decoupled", None), "recent": ("decoupled", None), "events": ("tiered", None)}  # fmt: skip
+
+
+def test_the_reference_has_the_types_and_labels_that_are_served(metrics: dict[str, set[str]], ports: dict[str, int]) -> None:
+    rows = re.findall(r"(?m)^\| `(\w+)` \| (\w+) \|(.*?)\|", (REPO / "docs/reference/metrics.md").read_text())
+    documented = {name: (kind, set(re.findall(r"\w+", labels))) for name, kind, labels in rows}
+    text = "".join(scrape(port) for port in ports.values())
+    served = dict(re.findall(r"(?m)^# TYPE (\w+) (\w+)", text))
+    assert len(served) > 70
+    for name, kind in served.items():
+        labels = set(re.findall(r'(\w+)="', " ".join(re.findall(rf"(?m)^{name}(?:_sum)?{{.*", text))))
+        if name.startswith(("coldfront_archiver", "coldfront_compactor")):
+            labels.discard("database")
+        assert documented[name] == (kind, labels), name
 
 
 def selectors(query: str) -> list[tuple[str, set[str]]]:

@@ -130,13 +130,3 @@ def test_a_failed_pass_shows(bare, db):
     finally:
         bare.warehouse.chmod(0o700)
     assert status(db).state == "failing"
-
-
-def test_the_gauges_have_the_known_figures(bare, db):
-    db.execute("CREATE TABLE t USING iceberg AS SELECT 1 AS id")
-    db.execute("SELECT coldfront.drain('t')")
-    with bare.connect() as admin:
-        gauges = dict(admin.execute("SELECT replace(metric, 'coldfront_status_', ''), value FROM coldfront._status_gauges()").fetchall())
-    row = status(db)
-    sizes = {"hot_bytes": row.hot_bytes, "cold_bytes": row.cold_bytes}
-    assert gauges == {"hot_rows": 0, "cold_rows": 1, **sizes, "unhealthy": 0, "check_errors": 0, "check_warnings": 0}

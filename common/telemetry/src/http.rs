@@ -110,10 +110,10 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::metrics::Metrics;
+    use crate::metrics::{Described, Metrics};
 
     static RECORDER: LazyLock<Recorder> = LazyLock::new(|| {
-        let histograms = &[("commit_seconds", "Duration of commits")];
+        let histograms: &[Described] = &[("commit_seconds", &[], "Duration of commits")];
         Metrics { counters: &[], gauges: &[], histograms, buckets: &[0.5] }.install().unwrap()
     });
 

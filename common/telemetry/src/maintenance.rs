@@ -11,20 +11,33 @@ pub const COMPACTOR_LAST_SUCCESS: &str = "coldfront_compactor_last_success_times
 pub const COMPACTOR_FAILED: &str = "coldfront_compactor_failed";
 
 pub const GAUGES: &[Described] = &[
-    ("coldfront_archiver_lag_seconds", "How long the oldest hot rows have been due for archiving"),
+    ("coldfront_archiver_lag_seconds", &["table"], "How long the oldest hot rows have been due for archiving"),
     (
         "coldfront_archiver_last_success_timestamp_seconds",
+        &["table"],
         "Unix time of the last successful pass over the table, or else of its registration",
     ),
-    ("coldfront_archiver_failed", "Whether the last pass over the table failed"),
-    (COMPACTOR_LAST_SUCCESS, "Unix time of the task's last successful run, or else of the table's creation"),
-    (COMPACTOR_FAILED, "Whether the task's last run failed"),
-    ("coldfront_compactor_damaged_files", "Missing or damaged files that the last verification found"),
+    ("coldfront_archiver_failed", &["table"], "1 if the last pass over the table failed"),
+    (
+        COMPACTOR_LAST_SUCCESS,
+        &["table", "task"],
+        "Unix time of the task's last successful run, or else of the table's creation",
+    ),
+    (COMPACTOR_FAILED, &["table", "task"], "1 if the task's last run failed"),
+    (
+        "coldfront_compactor_damaged_files",
+        &["table", "task"],
+        "Missing or damaged files that the last verification found",
+    ),
 ];
 
 pub const ARCHIVER_FAILURES: Described = (
     "coldfront_archiver_failures_total",
+    &["table"],
     "Failed passes over a table; without the label, passes that failed before reaching any table",
 );
-pub const COMPACTOR_FAILURES: Described =
-    ("coldfront_compactor_failures_total", "Failed runs; without a table, rounds that were aborted");
+pub const COMPACTOR_FAILURES: Described = (
+    "coldfront_compactor_failures_total",
+    &["table", "task"],
+    "Failed runs; without a table, rounds that were aborted",
+);

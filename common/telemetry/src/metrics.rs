@@ -6,8 +6,9 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 
 use crate::reported;
 
-/// A metric's name and help text.
-pub type Described = (&'static str, &'static str);
+/// A metric's name, the names of its labels and its help text. `make reference` copies them from the source into the
+/// manual, and tests/operations/test_package.py compares that with what the programs serve.
+pub type Described = (&'static str, &'static [&'static str], &'static str);
 
 /// Histogram buckets for requests, in seconds.
 pub const REQUEST_BUCKETS: &[f64] = &[0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
@@ -47,15 +48,15 @@ impl Metrics<'_> {
         let handle = PrometheusBuilder::new()
             .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), self.buckets)?
             .install_recorder()?;
-        for (name, help) in self.counters {
+        for (name, _, help) in self.counters {
             ::metrics::describe_counter!(*name, *help);
             reported::series().describe(name, "counter", help);
         }
-        for (name, help) in self.gauges {
+        for (name, _, help) in self.gauges {
             ::metrics::describe_gauge!(*name, *help);
             reported::series().describe(name, "gauge", help);
         }
-        for (name, help) in self.histograms {
+        for (name, _, help) in self.histograms {
             ::metrics::describe_histogram!(*name, *help);
         }
         let upkeep = handle.clone();

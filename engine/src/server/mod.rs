@@ -21,6 +21,7 @@ mod session;
 mod shared_inputs;
 mod shared_streams;
 mod staged_input;
+mod status_reports;
 mod stream;
 mod streams;
 mod vectors;

@@ -32,7 +32,13 @@ BEGIN
         CONTINUE WHEN NOT coldfront._is_shown(schema_name, table_name);
         IF NOT v_is_late THEN
             v_began := clock_timestamp();
-            report := coldfront._describe_index(v_leaf, (extract(epoch FROM p_wait) * 1000)::integer);
+            BEGIN
+                report := coldfront._describe_index(v_leaf, (extract(epoch FROM p_wait) * 1000)::integer);
+                -- The rollback keeps the variable. It releases the locks, which would add up over all indexes.
+                RAISE SQLSTATE 'CFSTA';
+            EXCEPTION WHEN SQLSTATE 'CFSTA' THEN
+                NULL;
+            END;
             v_is_late := report ->> 'state' = 'unknown' AND clock_timestamp() >= v_began + p_wait;
         END IF;
         RETURN NEXT;

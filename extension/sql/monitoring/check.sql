@@ -10,12 +10,10 @@ CREATE OR REPLACE FUNCTION coldfront._library_version() RETURNS text
 CREATE OR REPLACE FUNCTION coldfront._disk_space(p_path text) RETURNS bigint[]
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_disk_space_wrapper';
 
--- p_wait is the timeout for each request to the lake.
-CREATE OR REPLACE FUNCTION coldfront.check(p_wait interval DEFAULT '10 seconds')
+-- p_wait is the timeout for each request to the lake, and p_search_time limits the search for missing files.
+CREATE OR REPLACE FUNCTION coldfront._run_checks(p_wait interval, p_search_time interval)
     RETURNS TABLE (severity text, part text, problem text, remedy text)
-    -- SECURITY DEFINER is needed to read settings and other sessions. No user-defined code runs here.
-    -- pg_monitor may call this too, so no part may show it a credential or the values of a row.
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
 DECLARE
     v_part text;
     v_hint text;
@@ -43,17 +41,32 @@ BEGIN
             RETURN QUERY
                 EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',
                                v_part, '_check_' || v_part,
-                               CASE WHEN v_part IN ('lake', 'copies', 'tables', 'files', 'indexes', 'engine')
+                               CASE WHEN v_part = 'files' AND v_wait IS NOT NULL THEN quote_literal(p_search_time)
+                                    WHEN v_part IN ('lake', 'copies', 'tables', 'files', 'indexes', 'engine')
                                     THEN quote_nullable(v_wait) END);
             GET DIAGNOSTICS v_rows = ROW_COUNT;
             IF v_part = 'lake' AND v_rows > 0 THEN
                 v_wait := NULL;
             END IF;
-        EXCEPTION WHEN OTHERS THEN
+        EXCEPTION WHEN lock_not_available THEN
+            -- A long migration is no fault, and an error would raise an alert.
+            RETURN QUERY SELECT 'warning', v_part, 'could not run this check, because a table is locked',
+                                'SELECT * FROM coldfront.check();';
+        WHEN OTHERS THEN
             GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
             RETURN QUERY SELECT 'error', v_part, format('could not run this check: %s', SQLERRM), v_hint;
         END;
     END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront.check(p_wait interval DEFAULT '10 seconds')
+    RETURNS TABLE (severity text, part text, problem text, remedy text)
+    -- SECURITY DEFINER is needed to read settings and other sessions. No user-defined code runs here.
+    -- pg_monitor may call this too, so no part may show it a credential or the values of a row.
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM coldfront._run_checks(p_wait, p_wait);
 END
 $$;
 COMMENT ON FUNCTION coldfront.check(interval) IS

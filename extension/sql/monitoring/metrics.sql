@@ -58,17 +58,22 @@ $$;
 -- Returns coldfront.status and the number of problems that check() finds. Unlike the other gauges, these take requests
 -- to the lake. An unknown figure has no series.
 CREATE OR REPLACE FUNCTION coldfront._status_gauges()
-    RETURNS TABLE (metric text, relation text, task text, value float8)
+    RETURNS TABLE (metric text, relation text, state text, value float8)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'coldfront_status_' || g.name, s.relation::text, '', g.value
+    SELECT 'coldfront_status_' || g.name, s.relation::text, CASE g.name WHEN 'state' THEN s.state ELSE '' END, g.value
       FROM coldfront.table_status() AS s,
            LATERAL (VALUES ('hot_period_seconds', extract(epoch FROM hot_period)::float8),
                            ('hot_rows', hot_rows), ('cold_rows', cold_rows),
                            ('hot_bytes', hot_bytes), ('cold_bytes', cold_bytes), ('saved_bytes', saved_bytes),
-                           ('unhealthy', (state IN ('failing', 'damaged', 'unreachable'))::integer)) AS g (name, value)
-     WHERE g.value IS NOT NULL
+                           ('state', 1),
+                           ('unhealthy', (nullif(s.state, 'locked') IN ('failing', 'damaged', 'unreachable'))::integer))
+               AS g (name, value)
+     -- JSON has no number for an infinite hot period.
+     WHERE g.value IS NOT NULL AND g.value <> 'Infinity'
     UNION ALL
     SELECT format('coldfront_status_check_%ss', severity), '', '', count(c.part)
-      FROM unnest('{error, warning}'::text[]) AS s (severity) LEFT JOIN coldfront.check() AS c USING (severity)
+      FROM unnest('{error, warning}'::text[]) AS s (severity)
+      -- The search takes a request for each file, and object stores charge for requests.
+      LEFT JOIN coldfront._run_checks('10 seconds', p_search_time => '1 second') AS c USING (severity)
      GROUP BY severity;
 $$;

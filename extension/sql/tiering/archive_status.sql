@@ -94,16 +94,23 @@ BEGIN
                       FROM coldfront.archive_failure AS f
                      WHERE f.schema_name = v_config.schema_name AND f.table_name = v_config.table_name);
         IF v_config.time_column IS NOT NULL THEN
-            SELECT coalesce(min((coldfront._table(e)).cutoff) FILTER (WHERE pg_relation_size(t) > 0),
-                            max((coldfront._table(e)).cutoff)),
-                   string_agg(DISTINCT nullif(p.phase, 'done'), ', '), count(*) FILTER (WHERE c.relispartition)
-              INTO cutoff, phase, partitions
-              FROM coldfront._leaf_tables(to_regclass(format('%I.%I', v_config.schema_name, v_config.table_name))) AS t
-              JOIN pg_class AS c ON c.oid = t,
-                   coldfront._entry_of(t) AS e
-              LEFT JOIN coldfront.row_pass AS p USING (iceberg_table);
-            due := 0;
-            lag := coldfront._row_lag(v_config);
+            BEGIN
+                SELECT coalesce(min((coldfront._table(e)).cutoff) FILTER (WHERE pg_relation_size(t) > 0),
+                                max((coldfront._table(e)).cutoff)),
+                       string_agg(DISTINCT nullif(p.phase, 'done'), ', '), count(*) FILTER (WHERE c.relispartition)
+                  INTO cutoff, phase, partitions
+                  FROM coldfront._leaf_tables(to_regclass(format('%I.%I', v_config.schema_name, v_config.table_name)))
+                       AS t
+                  JOIN pg_class AS c ON c.oid = t,
+                       coldfront._entry_of(t) AS e
+                  LEFT JOIN coldfront.row_pass AS p USING (iceberg_table);
+                lag := coldfront._row_lag(v_config);
+                due := 0;
+                -- The rollback keeps the variables. It releases the locks, which would add up over all tables.
+                RAISE SQLSTATE 'CFSTA';
+            EXCEPTION WHEN SQLSTATE 'CFSTA' OR lock_not_available THEN
+                NULL; -- The figures of a locked table are unknown, which must not hide those of the others.
+            END;
             RETURN NEXT;
             CONTINUE;
         END IF;
@@ -125,7 +132,10 @@ BEGIN
                    coldfront._key_at(now() - coalesce(v_config.hot_period, v_config.retention_period),
                                      v_key.key_type, v_config),
                    v_config, coalesce(v_config.hot_period, v_config.retention_period);
-        EXCEPTION WHEN OTHERS THEN
+            RAISE SQLSTATE 'CFSTA';
+        EXCEPTION WHEN SQLSTATE 'CFSTA' THEN
+            NULL;
+        WHEN OTHERS THEN
             trouble := concat_ws('; ', SQLERRM, trouble);
         END;
         RETURN NEXT;

@@ -7,6 +7,7 @@ use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting};
 static AUTO_MAINTENANCE: GucSetting<bool> = GucSetting::<bool>::new(true);
 static NAPTIME_S: GucSetting<i32> = GucSetting::<i32>::new(60);
 static MARK_INTERVAL_S: GucSetting<i32> = GucSetting::<i32>::new(300);
+static STATUS_INTERVAL_S: GucSetting<i32> = GucSetting::<i32>::new(300);
 static LOCK_QUEUE_MS: GucSetting<i32> = GucSetting::<i32>::new(100);
 static ROLLUP_BATCH_ROWS: GucSetting<i32> = GucSetting::<i32>::new(2_000_000);
 static ROLLUP_TIMEOUT_MS: GucSetting<i32> = GucSetting::<i32>::new(600_000);
@@ -37,6 +38,10 @@ pub fn is_enabled() -> bool {
 
 pub fn naptime() -> Duration {
     Duration::from_secs(NAPTIME_S.get().unsigned_abs().into())
+}
+
+pub fn status_interval() -> Duration {
+    Duration::from_secs(STATUS_INTERVAL_S.get().unsigned_abs().into())
 }
 
 pub fn leaves_marks() -> bool {
@@ -133,6 +138,16 @@ pub(super) fn init() {
         c"Each check visits every database.",
         &NAPTIME_S,
         1,
+        86_400,
+        GucContext::Sighup,
+        GucFlags::UNIT_S,
+    );
+    GucRegistry::define_int_guc(
+        c"coldfront.status_interval",
+        c"Sets how often the status of the tables and the result of check() are collected for the metrics.",
+        c"Nothing is collected if this is zero, or if the engine serves no metrics.",
+        &STATUS_INTERVAL_S,
+        0,
         86_400,
         GucContext::Sighup,
         GucFlags::UNIT_S,

@@ -21,7 +21,7 @@ use super::{
     attempt::{attempt, try_transaction},
     databases, metrics, reload_config,
     rounds::Rounds,
-    start_worker,
+    start_worker, status,
     visit::Visit,
 };
 use crate::{
@@ -87,6 +87,7 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
         Rounds::new("maintenance", gucs::maintenance::is_enabled),
         Rounds::new("statistics", gucs::maintenance::is_enabled),
         Rounds::new("marks", gucs::maintenance::leaves_marks).starting_now(gucs::maintenance::mark_period),
+        Rounds::new("status", status::is_wanted).every(status::period),
     ];
     loop {
         let pauses = rounds.iter_mut().map(|job| job.advance(|| BackgroundWorker::transaction(databases)));

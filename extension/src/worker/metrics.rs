@@ -43,18 +43,24 @@ pub extern "C-unwind" fn coldfront_metrics_main(database: pg_sys::Datum) {
     let read = |query: fn() -> pgrx::spi::Result<Value>| {
         try_transaction(query).inspect_err(|cause| pgrx::warning!("coldfront: could not collect metrics: {cause}")).ok()
     };
-    // Without the extension, a schema of its name could belong to anybody.
-    let state = read(|| match ask(HAS_EXTENSION)? {
-        Value::Bool(true) if is_installed() => ask(include_str!("../../sql/query/maintenance_metrics.sql")),
-        _ => Ok(Value::Null),
+    let state = read(|| match has_extension()? {
+        true => ask(include_str!("../../sql/query/maintenance_metrics.sql")),
+        false => Ok(Value::Null),
     });
     // Every database reports these, because the last one with the extension may have been dropped.
     if let Some(databases) = read(|| ask(include_str!("../../sql/query/monitored_databases.sql"))) {
-        send(&json!({"databases": databases, "state": state}));
+        let has_status = !gucs::maintenance::status_interval().is_zero();
+        send(&json!({"databases": databases, "state": state, "has_status": has_status}));
     }
 }
 
-fn ask(query: &str) -> pgrx::spi::Result<Value> {
+/// Whether the extension's SQL may be called. Without the extension, a schema of its name could belong to anybody.
+pub fn has_extension() -> pgrx::spi::Result<bool> {
+    Ok(ask(HAS_EXTENSION)? == Value::Bool(true) && is_installed())
+}
+
+/// Runs a query that returns one `jsonb` value.
+pub fn ask(query: &str) -> pgrx::spi::Result<Value> {
     let found = Spi::connect(|client| client.select(query, None, &[])?.first().get_one::<JsonB>())?;
     Ok(found.map_or(Value::Null, |found| found.0))
 }
@@ -84,26 +90,26 @@ pub fn count_failure(program: &str) {
     send(&json!({"program": program, "metrics": format!("# TYPE {name} counter\n{name} 1\n")}));
 }
 
-/// Uses a session without a lake, whose configuration may be missing or be what fails.
 fn send(report: &Value) {
-    if !are_wanted() {
-        return;
-    }
-    let sent = try_transaction(|| {
-        let hello = frame::Hello {
-            version: frame::PROTOCOL_VERSION,
-            database: xact::database_name(),
-            pid: std::process::id().cast_signed(),
-            lake: frame::Lake::default(),
-            limits: frame::SessionLimits::default(),
-            landmark: None,
-        };
-        let mut connection = Connection::open(&gucs::engine_socket(), &hello, 0).or_raise();
-        connection.call(Kind::Deltas, Kind::Done, report, Interrupts::Serve).or_raise();
-        Ok(())
-    });
     // An engine that is down has an alert of its own.
-    if let Err(cause) = sent {
+    if are_wanted()
+        && let Err(cause) = try_transaction(|| Ok(call_engine(report)))
+    {
         pgrx::debug1!("coldfront: could not report metrics: {cause}");
     }
+}
+
+/// Sends a report or a question, and returns the engine's answer. The session has no lake, whose configuration may be
+/// missing or be what fails.
+pub fn call_engine(report: &Value) -> bool {
+    let hello = frame::Hello {
+        version: frame::PROTOCOL_VERSION,
+        database: xact::database_name(),
+        pid: std::process::id().cast_signed(),
+        lake: frame::Lake::default(),
+        limits: frame::SessionLimits::default(),
+        landmark: None,
+    };
+    let mut connection = Connection::open(&gucs::engine_socket(), &hello, 0).or_raise();
+    connection.call(Kind::Deltas, Kind::Done, report, Interrupts::Serve).or_raise().json().unwrap_or(false)
 }

@@ -22,6 +22,7 @@ mod rollups;
 mod rounds;
 mod standby;
 mod statistics;
+mod status;
 mod supervisor;
 mod upkeep;
 mod visit;

@@ -25,6 +25,11 @@ impl Rounds {
         Self { job, is_enabled, period: naptime, began: Some(Instant::now()), remaining: Vec::new(), worker: None }
     }
 
+    /// Begins a round after each `period`.
+    pub fn every(self, period: fn() -> Duration) -> Self {
+        Self { period, ..self }
+    }
+
     /// Begins the first round at once, and the others after each `period`.
     pub fn starting_now(self, period: fn() -> Duration) -> Self {
         Self { period, began: None, ..self }

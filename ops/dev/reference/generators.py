@@ -2,9 +2,11 @@
 
 from collections.abc import Callable
 
+from . import metrics
 from .product import Product
 
 ALL: list[Callable[[Product], dict[str, str]]] = [
+    metrics.blocks,
 ]
 
 

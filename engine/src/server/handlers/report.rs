@@ -1,7 +1,8 @@
-//! `Deltas` carries what PostgreSQL reports for the metrics: the state of its deltas, or that of its maintenance.
+//! `Deltas` carries what PostgreSQL reports for the metrics: the state of its deltas, its maintenance or its tables.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use coldfront_core::frame::{Delta, Deltas, Failure, Frame, Kind};
 use coldfront_telemetry::maintenance::{ARCHIVER, COMPACTOR};
@@ -10,12 +11,13 @@ use serde::Deserialize;
 
 use super::{json, parse};
 use crate::metrics as names;
+use crate::server::status_reports;
 use crate::server::worker::{Response, Worker};
 
 /// The databases that have reported all their deltas.
 static COMPLETE: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// `extension/src/worker/metrics.rs` sends all but the first.
+/// `metrics.rs` and `status.rs` in `extension/src/worker/` send all but the first.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Report {
@@ -29,7 +31,23 @@ enum Report {
     Round {
         databases: Vec<String>,
         state: Option<State>,
+        /// False if `coldfront.status_interval` is zero.
+        #[serde(default)]
+        has_status: bool,
     },
+    /// Asks whether the sender should collect its status now.
+    IsStatusDue {
+        status_interval: Duration,
+    },
+    Status {
+        status: Status,
+    },
+}
+
+#[derive(Deserialize)]
+struct Status {
+    /// The result of `coldfront._status_gauges()`, unless that failed.
+    gauges: Option<Vec<Row>>,
 }
 
 /// The result of `extension/sql/query/maintenance_metrics.sql`.
@@ -40,7 +58,7 @@ struct State {
     compactor: Vec<Row>,
 }
 
-/// A name, a table, a task and a value.
+/// A name, a table, a task or a state, and a value.
 type Row = (String, String, String, Option<f64>);
 
 pub fn report(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
@@ -59,22 +77,31 @@ pub fn report(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
             }
         }
         Report::Run { program, metrics } => series.add(database, &program, &metrics),
-        Report::Round { databases, state } => {
+        Report::Round { databases, state, has_status } => {
             series.set(database, &[Sample::new(names::REPORT_DUE, &[], state.as_ref().map(|state| state.next_report))]);
             if let Some(State { archiver, compactor, .. }) = state {
                 for (program, rows) in [(ARCHIVER, archiver), (COMPACTOR, compactor)] {
-                    series.replace(database, program, &rows.iter().map(of_row).collect::<Vec<_>>());
+                    series.replace(database, program, &of_rows(&rows, "task"));
                 }
             }
             series.retain_databases(&databases);
             complete.retain(|database| databases.contains(database));
+            status_reports::retain(&mut series, if has_status { &databases } else { &[] });
+        }
+        Report::IsStatusDue { status_interval } => {
+            return json(Kind::Done, &status_reports::begin_if_due(&mut series, database, status_interval));
+        }
+        Report::Status { status } => {
+            status_reports::finish(&mut series, database, status.gauges.map(|rows| of_rows(&rows, "state")));
         }
     }
     json(Kind::Done, &!complete.contains(database))
 }
 
-fn of_row((name, table, task, value): &Row) -> Sample {
-    Sample::new(name, &[("table", table), ("task", task)], *value)
+fn of_rows(rows: &[Row], second_label: &str) -> Vec<Sample> {
+    let sample =
+        |(name, table, second, value): &Row| Sample::new(name, &[("table", table), (second_label, second)], *value);
+    rows.iter().map(sample).collect()
 }
 
 fn of_delta(delta: &Delta) -> [Sample; 8] {
