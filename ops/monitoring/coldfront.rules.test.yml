@@ -12,6 +12,8 @@ tests:
         values: "200000x200"
       - series: 'coldfront_engine_statements_total{instance="a:9190", kind="query", outcome="08001"}'
         values: "0+1x30"
+      - series: 'coldfront_engine_statements_total{instance="a:9190", kind="upkeep", outcome="42501"}'
+        values: "0+1x30"
       - series: 'coldfront_engine_statements_total{instance="a:9190", kind="query", outcome="23514"}'
         values: "0+9x30"
       - series: 'coldfront_delta_oldest_timestamp_seconds{instance="a:9190", database="app", table="app.events"}'

@@ -67,8 +67,8 @@ groups:
           runbook: wrong-credentials
       - alert: ColdfrontLakeFails
         # 08: no connection, 28 and 42501: credentials, 53: memory and disk, 58: the engine, the store or the catalog,
-        # XX001: a damaged file.
-        expr: sum by (instance, outcome) (rate(coldfront_engine_statements_total{outcome=~"08...|28...|42501|53...|58...|XX001"}[5m])) > 0
+        # XX001: a damaged file. Upkeep includes the probes of check(), which a healthy store may refuse.
+        expr: sum by (instance, outcome) (rate(coldfront_engine_statements_total{kind!="upkeep", outcome=~"08...|28...|42501|53...|58...|XX001"}[5m])) > 0
         for: 5m
         labels:
           severity: critical
