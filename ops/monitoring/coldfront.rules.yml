@@ -21,6 +21,24 @@ groups:
         annotations:
           summary: "The background workers have stopped reporting on database {{ $labels.database }}"
           runbook: background-workers-do-not-run
+      - alert: ColdfrontCheckFails
+        # Keep this duration above `coldfront.status_interval`, so that one unlucky check raises no alert.
+        expr: coldfront_status_check_errors > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "coldfront.check() reports errors in database {{ $labels.database }}"
+          runbook: the-check-reports-errors
+      - alert: ColdfrontStatusStale
+        # The gauges of the status keep their last values when they cannot be collected.
+        expr: time() - coldfront_status_due_timestamp_seconds > 15 * 60
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The status of database {{ $labels.database }} is out of date, so new problems may not show"
+          runbook: the-status-is-out-of-date
       - alert: ColdfrontCommitInDoubt
         # Only the second counter has the commits that were canceled while the catalog was silent.
         expr: >-
@@ -49,8 +67,8 @@ groups:
           runbook: wrong-credentials
       - alert: ColdfrontLakeFails
         # 08: no connection, 28 and 42501: credentials, 53: memory and disk, 58: the engine, the store or the catalog,
-        # XX001: a damaged file.
-        expr: sum by (instance, outcome) (rate(coldfront_engine_statements_total{outcome=~"08...|28...|42501|53...|58...|XX001"}[5m])) > 0
+        # XX001: a damaged file. Upkeep includes the probes of check(), which a healthy store may refuse.
+        expr: sum by (instance, outcome) (rate(coldfront_engine_statements_total{kind!="upkeep", outcome=~"08...|28...|42501|53...|58...|XX001"}[5m])) > 0
         for: 5m
         labels:
           severity: critical

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from . import features, functions, programs, settings, table_options, views
+from . import features, functions, metrics, programs, settings, table_options, views
 from .product import Product
 
 ALL: list[Callable[[Product], dict[str, str]]] = [
@@ -12,6 +12,7 @@ ALL: list[Callable[[Product], dict[str, str]]] = [
     table_options.blocks,
     programs.blocks,
     features.blocks,
+    metrics.blocks,
 ]
 
 
