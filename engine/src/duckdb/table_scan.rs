@@ -118,6 +118,9 @@ pub trait TableScan: Send + Sync {
 pub trait FileCursor: Send {
     /// Returns the largest number of threads that is useful.
     fn threads(&self) -> u64;
+    /// Leaves out a column that is needed only for its filter, if all rows are known to pass that filter. Returns whether
+    /// it did. This must be called before the first file is requested.
+    fn omit_filter_column(&mut self, column: usize) -> bool;
     fn next(&mut self, caller: Caller<'_>, boundaries: &[Option<Scalar>]) -> Result<Option<Arc<dyn ScanFile>>, String>;
 }
 

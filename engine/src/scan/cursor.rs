@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::data_file::DataFile;
 use super::file::OpenFile;
-use super::pruning::{Boundaries, Predicates};
+use super::pruning::{Boundaries, Predicates, comparable_field};
 use super::read_ahead::ReadAhead;
 use super::{REQUESTS_MAX, Scan};
 use crate::duckdb::file_system::Caller;
@@ -50,7 +50,7 @@ impl Drop for Opening {
 
 pub struct Cursor {
     execution: Arc<Execution>,
-    waiting: std::iter::Enumerate<std::vec::IntoIter<Arc<DataFile>>>,
+    waiting: VecDeque<(usize, Arc<DataFile>)>,
     window: VecDeque<Opening>,
     opened: usize,
     is_top_n: bool,
@@ -74,7 +74,7 @@ impl Cursor {
         let threads = files.iter().take(expected).map(|file| 1 + file.rows / THREAD_ROWS).sum();
         let read_ahead = ReadAhead::new(&scan.io.objects);
         let execution = Arc::new(Execution { scan, predicates, field_ids, file_count: files.len(), read_ahead });
-        let waiting = files.into_iter().enumerate();
+        let waiting = files.into_iter().enumerate().collect();
         Self { execution, waiting, window: VecDeque::new(), opened: 0, is_top_n: top_n.is_some(), threads, error: None }
     }
 
@@ -109,7 +109,7 @@ impl Cursor {
         // A footer occupies up to two blocks.
         let fitting = (execution.read_ahead.max_bytes / (2 * BLOCK_BYTES)) as usize;
         while self.window.len() < wanted.min(fitting).clamp(1, REQUESTS_MAX)
-            && let Some((position, file)) = self.waiting.next()
+            && let Some((position, file)) = self.waiting.pop_front()
         {
             if !execution.predicates.may_match_file(&file, boundaries) {
                 execution.scan.io.counters.files_pruned.fetch_add(1, Relaxed);
@@ -148,6 +148,17 @@ fn sort_for_top_n(files: &mut Vec<Arc<DataFile>>, field_id: i32, is_descending: 
 impl FileCursor for Cursor {
     fn threads(&self) -> u64 {
         self.threads
+    }
+
+    fn omit_filter_column(&mut self, column: usize) -> bool {
+        let Some(execution) = Arc::get_mut(&mut self.execution) else { return false };
+        let Some((field_id, _)) = comparable_field(&execution.scan.metadata, column) else { return false };
+        let all_rows_pass = self.waiting.len() == execution.file_count
+            && self.waiting.iter().all(|(_, file)| execution.predicates.all_match_on(field_id, &file.statistics));
+        if all_rows_pass {
+            execution.field_ids.retain(|id| *id != field_id);
+        }
+        all_rows_pass
     }
 
     fn next(&mut self, caller: Caller<'_>, boundaries: Boundaries<'_>) -> Result<Option<Arc<dyn ScanFile>>, String> {

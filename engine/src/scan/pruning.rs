@@ -79,10 +79,15 @@ impl Predicates {
     }
 
     pub fn all_match(&self, statistics: &Statistics) -> bool {
-        let passes = |predicate: &Predicate| {
-            statistics.column(predicate.field_id).is_some_and(|column| all_match(&predicate.filter, &column))
-        };
-        !self.has_others && self.file_name.is_empty() && self.columns.iter().all(passes)
+        !self.has_others
+            && self.file_name.is_empty()
+            && self.columns.iter().all(|predicate| predicate.all_match(statistics))
+    }
+
+    /// Whether all rows pass the filters on one field, which must be a [`comparable_field`].
+    pub fn all_match_on(&self, field_id: i32, statistics: &Statistics) -> bool {
+        let mut on_field = self.columns.iter().filter(|predicate| predicate.field_id == field_id);
+        on_field.all(|predicate| predicate.all_match(statistics))
     }
 
     /// Returns the field by which a top-N sorts, and whether it wants the largest values.
@@ -99,6 +104,10 @@ impl Predicates {
 }
 
 impl Predicate {
+    fn all_match(&self, statistics: &Statistics) -> bool {
+        statistics.column(self.field_id).is_some_and(|column| all_match(&self.filter, &column))
+    }
+
     fn may_be_in_buckets(&self, statistics: &Statistics) -> bool {
         self.buckets.iter().all(|(count, wanted)| {
             let mut stored = statistics.buckets.iter().filter(|of| (of.field_id, of.count) == (self.field_id, *count));

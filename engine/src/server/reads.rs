@@ -16,9 +16,6 @@ use crate::request::Request;
 use crate::scan::{self, Probe, Sample, Scan, WholeFiles};
 use crate::storage::Counters;
 
-/// Marks a query that has no rows in some snapshot.
-struct EmptyResult;
-
 impl Transaction {
     /// Returns the state of a table that this transaction reads.
     pub fn table_metadata(&mut self, request: &Request, table: &TableRef) -> Result<Arc<TableMetadata>, Failure> {
@@ -88,27 +85,5 @@ impl Transaction {
         scan.tombstones = rows.into_iter().map(|(file, rows)| (file, Arc::new(rows))).collect();
         scan.add_staged(&inputs.files(&used.staged)?);
         Ok(scan)
-    }
-
-    /// Returns whether a query of one table has a row. The absence of rows is cached for the table's state.
-    pub fn has_row(
-        &mut self,
-        request: &Request,
-        inputs: &SessionInputs,
-        table: &TableRef,
-        sql: &str,
-    ) -> Result<bool, Failure> {
-        let (metadata, objects) = (self.table_metadata(request, table)?, self.connection.instance.objects.clone());
-        let state = (metadata.current_snapshot_id(), metadata.current_schema_id());
-        let key = objects.table(&metadata).key.child(format!("{state:?} {sql}"));
-        if objects.cache.parsed::<EmptyResult>(key).is_some() {
-            return Ok(false);
-        }
-        let (mut rows, _) = self.read(request, inputs, sql, Delivery::Streamed)?;
-        let has_row = self.connection.call(request, |_| rows.next_chunk())?.is_some();
-        if !has_row {
-            objects.cache.add_parsed(key, EmptyResult, 0);
-        }
-        Ok(has_row)
     }
 }

@@ -207,7 +207,6 @@ impl Client {
             stream,
             scope,
             sql,
-            shortcut: None,
             search: None,
             is_raw: true,
             tracked: Vec::new(),

@@ -86,7 +86,6 @@ fn read_batches(
             stream,
             scope,
             sql: sql.to_owned(),
-            shortcut: None,
             search: None,
             is_raw,
             tracked: Vec::new(),

@@ -14,7 +14,6 @@ mod parallel_path;
 mod paths;
 mod rel_state;
 mod scan;
-mod shortcut;
 mod upper;
 
 use pgrx::{PgBox, pg_guard, pg_sys};

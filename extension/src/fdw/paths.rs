@@ -243,7 +243,6 @@ pub unsafe extern "C-unwind" fn plan(
             foreign_table: relation.to_u32(),
             relation: state.cold.relation.clone(),
             sql,
-            shortcut: None,
             keys: state.keys.clone(),
             outputs,
             rescan,

@@ -8,7 +8,7 @@ mod whole_files;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use coldfront_core::frame::{Delivery, Shortcut};
+use coldfront_core::frame::Delivery;
 use pgrx::pg_sys;
 
 use crate::{
@@ -87,19 +87,9 @@ impl Scan for ForeignScan {
             return Ok(Request { sql, delivery: Delivery::WholeFiles, file_choice, ..Request::default() });
         }
         let sql = if for_cache.is_none() { sql + &self.late_conditions() } else { sql };
-        let is_plain_read = !self.access().uses_write_scope() && for_cache.is_none();
-        let shortcut = match &plan.shortcut {
-            // The engine caches the shortcut's test per snapshot, which does not cover uncommitted rows. The rows of a
-            // delta are all below the cutoff.
-            Some(shortcut) if is_plain_read => {
-                Some(Shortcut { table: plan.table.clone(), unless: fill(&shortcut.unless)?, sql: fill(&shortcut.sql)? })
-            }
-            _ => None,
-        };
         Ok(Request {
             search: None,
             sql,
-            shortcut,
             delivery: if plan.is_partial { Delivery::Ahead } else { Delivery::Streamed },
             file_choice: None,
             is_spooled: false,

@@ -5,7 +5,7 @@
 use coldfront_core::types::ColumnType;
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
-use super::{estimate::QUERY_COST, outputs, rel_state, shortcut};
+use super::{estimate::QUERY_COST, outputs, rel_state};
 use crate::{
     deparse::{
         aggregate::{Shape, shape},
@@ -164,8 +164,6 @@ unsafe fn add_aggregate_path(
         }
         let statement = |source, keys: &[String]| statement(source, keys, &items, groups.len());
         let sql = statement(state.source(), &[]);
-        let shortcut = shortcut::without_cutoff(&mut deparser, input)
-            .map(|(unless, source)| plan::Shortcut { unless, sql: statement(source, &[]) });
         let rescan = match &state.rescan_conditions {
             Some((invariant, keys)) if keys.iter().all(|key| key.equal_type().is_some()) => {
                 let columns = outputs::key_columns(relation, keys).ok()?;
@@ -191,7 +189,6 @@ unsafe fn add_aggregate_path(
             foreign_table: deparser.relation.to_u32(),
             relation: state.cold.relation.clone(),
             sql,
-            shortcut,
             keys: state.keys.clone(),
             outputs: items.into_iter().map(|item| item.output).collect(),
             rescan,

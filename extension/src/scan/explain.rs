@@ -30,13 +30,10 @@ impl Explain {
     }
 
     /// Adds the counters that EXPLAIN ANALYZE shows for a scan.
-    pub fn stats(&self, stream: &Stream, has_shortcut: bool) {
+    pub fn stats(&self, stream: &Stream) {
         let stats = stream.current_stats().or_raise();
         self.number(c"Engine Rows", stats.rows);
         self.number(c"Engine Bytes", stats.bytes);
-        if let Some(taken) = stats.shortcut.filter(|_| has_shortcut) {
-            self.text(c"Engine Shortcut Taken", if taken { "yes" } else { "no" });
-        }
         if let Some(clusters) = stats.clusters {
             self.number(c"Engine Clusters Probed", clusters.into());
         }

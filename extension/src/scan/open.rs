@@ -2,7 +2,7 @@
 
 use coldfront_core::{
     allocator,
-    frame::{Delivery, FileChoice, Kind, Query, Scope, Shortcut},
+    frame::{Delivery, FileChoice, Kind, Query, Scope},
     vector::Search,
 };
 
@@ -42,7 +42,6 @@ pub trait Scan {
 #[derive(Default)]
 pub struct Request {
     pub sql: String,
-    pub shortcut: Option<Shortcut>,
     pub search: Option<Search>,
     pub delivery: Delivery,
     pub file_choice: Option<FileChoice>,
@@ -100,7 +99,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
         note_heads(scan.node(), choices)?;
     }
     let versions = pinned(scan.node(), choices, access);
-    let Request { sql, shortcut, search, delivery, file_choice, is_spooled, outputs, with_row_ids, writes } =
+    let Request { sql, search, delivery, file_choice, is_spooled, outputs, with_row_ids, writes } =
         scan.request(&versions)?;
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
 
@@ -124,7 +123,6 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
             stream,
             scope,
             sql,
-            shortcut,
             search,
             is_raw: false,
             delivery,

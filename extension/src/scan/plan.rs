@@ -9,13 +9,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{keys::PlannedKey, output::Output, rescan_cache::RescanPlan};
 use crate::deparse::template::Template;
 
-/// A query with fewer conditions, which is equivalent to the full one if `unless` returns no row.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shortcut {
-    pub unless: Template,
-    pub sql: Template,
-}
-
 /// The plan of a foreign scan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanPlan {
@@ -25,7 +18,6 @@ pub struct ScanPlan {
     /// The user's relation, for messages.
     pub relation: String,
     pub sql: Template,
-    pub shortcut: Option<Shortcut>,
     /// Conditions by which the engine may choose files.
     pub keys: Vec<PlannedKey>,
     pub outputs: Vec<Output>,

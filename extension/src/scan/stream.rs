@@ -27,8 +27,6 @@ pub struct ScanStats {
     pub rows: u64,
     pub bytes: u64,
     pub scans: Option<ScanCounts>,
-    /// Whether the engine took the plan's shortcut at least once. This is unknown until a stream ends.
-    pub shortcut: Option<bool>,
     /// The clusters that approximate searches have probed.
     pub clusters: Option<u32>,
 }
@@ -38,7 +36,6 @@ impl ScanStats {
         if let Some(scans) = end.scans {
             *self.scans.get_or_insert_default() += scans;
         }
-        *self.shortcut.get_or_insert(false) |= end.shortcut;
         if let Some(clusters) = end.clusters {
             self.clusters = Some(self.clusters.unwrap_or(0).saturating_add(clusters));
         }

@@ -57,10 +57,6 @@ impl Bound {
         self.below
     }
 
-    pub fn key(&self) -> *mut pg_sys::Var {
-        self.key
-    }
-
     /// Whether this is the condition that restricts the cold tier of a tiered table.
     pub fn is_cutoff_of(&self, cold: &Side) -> bool {
         // SAFETY: both nodes are valid, and are only read.
@@ -68,22 +64,6 @@ impl Bound {
             (*self.key).varattno == cold.key && pg_sys::equal(self.cutoff.cast(), cutoff.cast())
         };
         self.below && cold.cutoff().is_some_and(is_same)
-    }
-
-    /// Whether both bounds describe the same side of the same cutoff.
-    pub fn equals(&self, other: &Self) -> bool {
-        // SAFETY: both bounds point to valid nodes of the statement, which are only read.
-        unsafe {
-            self.below == other.below
-                && pg_sys::equal(self.key.cast(), other.key.cast())
-                && pg_sys::equal(self.cutoff.cast(), other.cutoff.cast())
-        }
-    }
-
-    /// Returns `key >= C`, the complement of a cold bound.
-    pub fn beyond(&self) -> Option<*mut pg_sys::Node> {
-        // SAFETY: the operator is looked up for the types of both operands.
-        unsafe { self.compare(node::with_base_type(node::copy(self.key).cast()), GREATER_EQUAL) }
     }
 
     /// Returns a row-independent condition that must hold for any row of this tier to satisfy `clause`, if one can be

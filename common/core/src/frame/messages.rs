@@ -206,8 +206,6 @@ pub struct Query {
     pub stream: u32,
     pub scope: Scope,
     pub sql: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shortcut: Option<Shortcut>,
     /// The query may skip the clusters of one table that are far from a vector.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<crate::vector::Search>,
@@ -286,16 +284,6 @@ impl FallbackCause {
             Self::HeapRows => "heap_rows",
         }
     }
-}
-
-/// A cheaper query that returns the same rows if the data meets a condition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shortcut {
-    /// The one table that `unless` reads.
-    pub table: TableRef,
-    /// If this query returns no rows, `sql` replaces the original query. Both run in the same transaction.
-    pub unless: String,
-    pub sql: String,
 }
 
 /// Names an open stream.
@@ -438,9 +426,6 @@ pub struct End {
     /// Bytes of Arrow sent to the client.
     pub bytes: u64,
     pub scans: Option<ScanCounts>,
-    /// The query's shortcut was run.
-    #[serde(default)]
-    pub shortcut: bool,
     /// The number of clusters that an approximate search probed.
     #[serde(default)]
     pub clusters: Option<u32>,

@@ -248,6 +248,11 @@ extern "C" fn cf_cursor_threads(cursor: &Cursor) -> u64 {
     cursor.threads().max(1)
 }
 
+#[unsafe(no_mangle)]
+extern "C" fn cf_cursor_omit_filter_column(cursor: &mut Cursor, column: u64) -> bool {
+    stored_column(column).is_some_and(|column| cursor.omit_filter_column(column))
+}
+
 /// # Safety
 /// `boundaries` refers to an array of `count` values.
 #[unsafe(no_mangle)]

@@ -98,6 +98,29 @@ inline unique_ptr<LogicalOperator> FromMetadata(ClientContext &context, LogicalA
 	return projection;
 }
 
+// If an operator such as count(*) uses no column of its scan, DuckDB lets the scan return the columns of its filters. This
+// gives the scan a constant to return instead, so that RunningList::OmitFilterColumns can tell that they are not used.
+inline void HideFilterColumns(LogicalOperator &parent) {
+	bool replaces_columns = parent.type == LogicalOperatorType::LOGICAL_AGGREGATE_AND_GROUP_BY ||
+	                        parent.type == LogicalOperatorType::LOGICAL_PROJECTION;
+	if (!replaces_columns || parent.children[0]->type != LogicalOperatorType::LOGICAL_GET) {
+		return;
+	}
+	auto &get = parent.children[0]->Cast<LogicalGet>();
+	if (get.function.name != SCAN_FUNCTION || get.table_filters.filters.empty() || !get.projection_ids.empty()) {
+		return;
+	}
+	bool uses_column = false;
+	LogicalOperatorVisitor::EnumerateExpressions(parent, [&](unique_ptr<Expression> *expression) {
+		ExpressionIterator::EnumerateExpression(
+		    *expression, [&](Expression &part) { uses_column |= part.type == ExpressionType::BOUND_COLUMN_REF; });
+	});
+	if (!uses_column) {
+		get.projection_ids.push_back(get.GetColumnIds().size());
+		get.AddColumnId(COLUMN_IDENTIFIER_EMPTY);
+	}
+}
+
 inline void ReplaceAggregates(ClientContext &context, unique_ptr<LogicalOperator> &plan) {
 	for (auto &child : plan->children) {
 		ReplaceAggregates(context, child);
@@ -107,6 +130,7 @@ inline void ReplaceAggregates(ClientContext &context, unique_ptr<LogicalOperator
 			plan = std::move(constants);
 		}
 	}
+	HideFilterColumns(*plan);
 }
 
 } // namespace coldfront

@@ -97,6 +97,7 @@ bool cf_scan_aggregate(Call *, const RustScan *, const FilterNode *, size_t, Agg
 RustCursor *cf_scan_start(Call *, const RustScan *, const FilterNode *, size_t, const column_t *, size_t);
 void cf_scan_free(RustScan *);
 idx_t cf_cursor_threads(const RustCursor *);
+bool cf_cursor_omit_filter_column(RustCursor *, column_t);
 RustFile *cf_cursor_next(Call *, RustCursor *, const Scalar *boundaries, size_t);
 void cf_cursor_free(RustCursor *);
 Text cf_file_url(const RustFile *);

@@ -30,6 +30,23 @@ struct RunningList : LazyList {
 	optional_ptr<ClientContext> context;
 	Owned<RustCursor> cursor {nullptr, cf_cursor_free};
 	vector<shared_ptr<DynamicFilterData>> boundaries;
+	// The positions, among the scan's columns, of those that are neither read nor filtered.
+	set<idx_t> omitted;
+
+	// Omits each column that only a filter needs, if the manifests show that all rows pass that filter. For example, every
+	// query of a cold tier compares the time column with the cutoff, which rarely excludes a row.
+	void OmitFilterColumns(const TableFunctionInitInput &input) {
+		if (!input.filters || !input.CanRemoveFilterColumns()) {
+			return;
+		}
+		auto &outputs = input.projection_ids;
+		for (auto &[position, filter] : input.filters->filters) {
+			bool is_output = std::find(outputs.begin(), outputs.end(), position) != outputs.end();
+			if (!is_output && cf_cursor_omit_filter_column(cursor.get(), input.column_ids[position])) {
+				omitted.insert(position);
+			}
+		}
+	}
 
 	OpenFileInfo GetFile(idx_t index) const override {
 		vector<Value> values;
@@ -157,7 +174,10 @@ struct TableReader : MultiFileReader {
 		if (filters) {
 			for (auto &[position, filter] : filters->filters) {
 				auto column = wanted[position].GetPrimaryIndex();
-				if (IsVirtualColumn(column) || columns[column].type.id() != LogicalTypeId::BLOB) {
+				if (state.file_list.Cast<RunningList>().omitted.count(position)) {
+					// DuckDB does not read a column that has a constant, and nothing uses this one's value.
+					data.constant_map.Add(MultiFileGlobalIndex(position), Value(columns[column].type));
+				} else if (IsVirtualColumn(column) || columns[column].type.id() != LogicalTypeId::BLOB) {
 					adjusted.filters[position] = filter->Copy();
 				} else if (filter->filter_type != TableFilterType::OPTIONAL_FILTER) {
 					BoundReferenceExpression value(columns[column].type, 0);
@@ -226,7 +246,9 @@ inline TableFunction ScanFunction(TableFunction function) {
 		auto result = parquet_init(context, filtered);
 		auto &state = result->Cast<MultiFileGlobalState>();
 		state.filters = input.filters;
-		auto useful = cf_cursor_threads(state.file_list.Cast<RunningList>().cursor.get());
+		auto &list = state.file_list.Cast<RunningList>();
+		list.OmitFilterColumns(input);
+		auto useful = cf_cursor_threads(list.cursor.get());
 		state.max_threads = MinValue(state.max_threads, useful);
 		return result;
 	};

@@ -1,7 +1,7 @@
 //! `Query` opens a result stream, and `Fetch` returns its next batch. `Share`, `FetchShared` and `ShareInput` serve
 //! parallel queries.
 
-use coldfront_core::frame::{Delivery, Failure, Frame, Kind, Query, Scope, SharedFetch, Shortcut, StreamId};
+use coldfront_core::frame::{Delivery, Failure, Frame, Kind, Query, Scope, SharedFetch, StreamId};
 use coldfront_core::{lake_names, sqlstate, write};
 
 use super::{idle_transaction, json, open, parse, transaction};
@@ -56,11 +56,7 @@ fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<O
         worker.tracked.insert(table.clone(), metadata.current_snapshot_id());
     }
     let transaction = idle_transaction(worker, request, query.scope)?;
-    let shortcut = match &query.shortcut {
-        Some(Shortcut { table, unless, sql }) if !transaction.has_row(request, &inputs, table, unless)? => Some(sql),
-        _ => None,
-    };
-    let sql = shortcut.unwrap_or(&query.sql);
+    let sql = &query.sql;
     let probe =
         query.search.as_ref().map(|search| transaction.probe_for(request, &inputs, search)).transpose()?.flatten();
     let (live, counters) = match query.search.as_ref().zip(probe.as_ref()) {
@@ -74,7 +70,7 @@ fn open_scans(worker: &mut Worker, request: &Request, query: &Query) -> Result<O
     };
     let (mut stream, schema) =
         Stream::new(query.scope, live).map_err(|e| stream_failure(worker.opened.as_ref(), request, &e))?;
-    (stream.end.shortcut, stream.counters) = (shortcut.is_some(), counters);
+    stream.counters = counters;
     stream.end.clusters = probe.map(|probe| probe.clusters() as u32);
     Ok((stream, schema))
 }

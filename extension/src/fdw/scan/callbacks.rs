@@ -172,15 +172,11 @@ pub unsafe extern "C-unwind" fn explain(node: *mut pg_sys::ForeignScanState, es:
     unsafe {
         let (plan, out) = (plan_of(node), Explain::new(es));
         out.text(c"Engine SQL", &plan.sql.display());
-        if let Some(shortcut) = &plan.shortcut {
-            out.text(c"Engine Shortcut", &shortcut.sql.display());
-            out.text(c"Engine Shortcut Unless", &shortcut.unless.display());
-        }
         if let Some(reason) = plan.not_pushed_down.filter(|_| (*es).verbose) {
             out.text(c"Engine Does Not Answer Because Of", &reason);
         }
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            out.stats(&scan.node.stream, plan.shortcut.is_some());
+            out.stats(&scan.node.stream);
             if let RescanCache::Filled(rows) = &scan.cache {
                 out.number(c"Engine Rows Kept For All Scans", rows.len() as u64);
             }

@@ -177,7 +177,7 @@ unsafe extern "C-unwind" fn explain_node(
             out.text(c"Engine Does Not Answer Because Of", &reason);
         }
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            out.stats(&scan.node.stream, false);
+            out.stats(&scan.node.stream);
             if let Some(cause) = scan.fallback.as_ref().and_then(|fallback| fallback.cause) {
                 out.text(c"Engine Fallback", cause.label());
             }
