@@ -1,5 +1,14 @@
 //! Pushes ORDER BY with LIMIT, and aggregates, into a foreign scan.
 //!
+//! Most aggregates go through [`crate::pushdown`], which runs before the planner. Only this module covers these cases:
+//!
+//! * A subquery refers to a query that stays in PostgreSQL, as in
+//!   `UPDATE totals SET n = (SELECT sum(x) FROM cold WHERE cold.k = totals.k)`. The planner has turned the reference
+//!   into a parameter, and the rescan cache holds one row for each key instead of all rows of the table.
+//! * A writing statement reads a cold tier, as in `INSERT INTO totals SELECT k, sum(x) FROM tiered GROUP BY k`.
+//! * A parameter excludes the cold tier of an aggregate without GROUP BY. This scan then returns its one row at once,
+//!   whereas a pushed-down query has PostgreSQL plan the aggregate in each execution.
+//!
 //! An average is returned as a sum and a count, which PostgreSQL divides.
 
 use coldfront_core::types::ColumnType;

@@ -480,7 +480,7 @@ unsafe fn is_worthwhile(query: *mut pg_sys::Query, pushed: &root::PushedQuery, p
 }
 
 /// Whether a query of one table only compares, groups and aggregates bare columns. A foreign scan of a cold tier can do
-/// that too, and can often omit the comparison with the cutoff.
+/// that too, and is cheaper if a parameter excludes that tier when the query runs.
 unsafe fn uses_plain_columns(query: *mut pg_sys::Query) -> bool {
     // SAFETY: `query` is a valid Query that the planner owns.
     unsafe {
