@@ -75,7 +75,8 @@ def test_every_statement_in_every_form(db, form):
     for statement in READS + WRITES:
         if "FORMAT" not in form:
             lines = [line for (line,) in db.execute(f"EXPLAIN {form} {statement}")]
-            assert any("Engine SQL" in line for line in lines), lines
+            assert any("Cold Scan on " in line for line in lines), lines
+            assert any("Engine SQL" in line for line in lines) == ("VERBOSE" in form), lines
             continue
         ((found,),) = db.execute(f"EXPLAIN {form} {statement}").fetchall()
         if "XML" in form:
@@ -234,7 +235,7 @@ def test_auto_explain(pg, db):
     assert db.execute("SELECT max(id) FROM e.t WHERE id < 500").fetchone() == (499,)
     db.execute("DO $$ BEGIN PERFORM count(*) FROM e.u; END $$")
     log = pg.pg.log.read_text(errors="replace")
-    assert "Engine SQL" in log and "Engine Rows" in log
+    assert "Cold Scan on u" in log and "Engine Rows" in log
 
 
 def test_a_scan_that_begins_often_asks_the_engine_once_for_all(db):

@@ -108,7 +108,7 @@ def test_where_decides(db, events, change):
     for where, tiers in WHERE.items():
         statement = f"{change} {where.format(**literal)}"
         shown = plan(db, statement.format(t="s.events"))
-        found = {"hot": "Seq Scan" in shown, "cold": "Iceberg Table" in shown}
+        found = {"hot": "Seq Scan" in shown, "cold": "Cold Scan" in shown}
         if tiers in ("hot", "cold"):
             assert found == {"hot": tiers == "hot", "cold": tiers == "cold"}, f"{where}\n{shown}"
         elif tiers == "both":
@@ -894,13 +894,13 @@ def test_reads_give_the_heap_s_answer(db, events):
 def test_aggregates_and_limits_do_not_pull_cold_rows(db, events):
     for read in (READS[0], READS[1], "SELECT id, ts FROM {t} ORDER BY ts LIMIT 3", "SELECT id FROM {t} WHERE id > 2 ORDER BY n, id LIMIT 3"):
         shown = plan(db, read.format(t="s.events").replace("min(v)", "min(id)"), options="ANALYZE, COSTS OFF, TIMING OFF, BUFFERS OFF, SUMMARY OFF")
-        rows = [line for line in shown.splitlines() if "Foreign Scan" in line]
+        rows = [line for line in shown.splitlines() if "Cold Scan" in line]
         assert len(rows) == 1 and float(rows[0].split("rows=")[1].split()[0].rstrip(")")) <= 20, shown
-        assert "LIMIT" in shown or "count(*)" in shown, shown
+        assert re.search("Engine Work: .*(limit|aggregate)", shown), shown
     beyond = plan(db, "SELECT id, ts FROM s.events ORDER BY ts DESC LIMIT 60", options="ANALYZE, COSTS OFF, TIMING OFF, BUFFERS OFF, SUMMARY OFF")
-    assert re.search(r"Iceberg Table.*rows=20", beyond) and "LIMIT" in beyond, beyond
+    assert re.search(r"Cold Scan.*rows=20", beyond) and re.search("Engine Work: .*limit", beyond), beyond
     latest = plan(db, "SELECT id, ts FROM s.events ORDER BY ts DESC LIMIT 3", options="ANALYZE, COSTS OFF, TIMING OFF, BUFFERS OFF, SUMMARY OFF")
-    assert re.search("Iceberg Table.*never executed", latest), latest
+    assert re.search("Cold Scan.*never executed", latest), latest
 
 
 # --- what is computed, or decided, once

@@ -115,8 +115,8 @@ def test_queries_over_drained_and_undrained_rows(db):
         ("SELECT DISTINCT c12, c22 FROM {}", False),
     ]:
         assert rows(db, f"({query.format('mixed')})") == rows(db, f"({query.format('mixed_heap')})"), query
-        plan = db.execute(f"EXPLAIN {query.format('mixed')}").fetchone()[0]
-        assert not is_pushed_down or plan.startswith("Custom Scan"), query
+        plan = db.execute(f"EXPLAIN (FORMAT JSON) {query.format('mixed')}").fetchone()[0][0]["Plan"]
+        assert not is_pushed_down or plan["Node Type"] == "Custom Scan", query
 
 
 @pytest.mark.parametrize("path", ["wal", "lake"])

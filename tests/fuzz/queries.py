@@ -114,7 +114,7 @@ class Round:
         if cold is None:
             events, remark = {"discarded": 1}, verdict.heap.message or "empty or too expensive"
         else:
-            pushed = "Custom Scan (ColdFront)" in cold.plan and not cold.fallback
+            pushed = "Engine Work: query" in cold.plan and not cold.fallback
             events = {"queries": 1, source: 1, "pushed": pushed, "with rows": pushed and cold.rows, "fell back": cold.fallback}
             remark = cold.fallback
         events |= {"crashes": verdict.crash, "differed": verdict.difference and not verdict.crash}

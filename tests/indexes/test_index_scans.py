@@ -89,7 +89,7 @@ def test_a_lookup_is_one_request(shop, form):
 def test_a_report_is_left_to_the_engine(shop, form, condition):
     with shop.session(form) as db:
         shown = plan(db, f"SELECT customer, count(*) FROM orders WHERE {condition} GROUP BY 1")
-    assert "Engine SQL" in shown and "Cold Index" not in shown
+    assert "Engine Work" in shown and "Cold Index" not in shown
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -99,7 +99,7 @@ def test_a_query_takes_over_from_a_wrong_estimate(shop, form, rest):
     shop.compare(form, query)
     with shop.session(form) as db:
         shown = plan(db, query)
-    assert "Cold Index" in shown and "Engine SQL" in shown
+    assert "Cold Index" in shown and "Engine Work" in shown
 
 
 def test_a_large_table_keeps_its_index_beside_a_scan(shop):
@@ -111,7 +111,7 @@ def test_a_large_table_keeps_its_index_beside_a_scan(shop):
     with shop.connect() as db:
         query = "SELECT v, (SELECT sum(id) FROM medium) FROM large WHERE id IN (7, 150000) ORDER BY v"
         assert db.execute(query).fetchall() == [(-150000, 112507500), (-7, 112507500)]
-        assert "Cold Index" in plan(db, query) and "sum(" in plan(db, query).split("Engine SQL")[1]
+        assert "Cold Index" in plan(db, query) and "(aggregate)" in plan(db, query).split("Engine Work")[1]
 
 
 @pytest.mark.parametrize("tiered", TIERED)
@@ -205,5 +205,5 @@ def test_random_conditions_on_each_type(shop, kind):
                 assert found == expected, query
                 if served < 3:
                     shown = plan(db, query.replace("$table", "found"))
-                    served += "Cold Index" in shown and "Engine SQL" not in shown
+                    served += "Cold Index" in shown and "Engine Work" not in shown
             assert served == 3

@@ -60,7 +60,7 @@ def test_malformed_json_raises_an_error_in_the_engine_too(stack, catalog):
         db.execute("""SELECT coldfront.adopt_iceberg_table('public', 'malformed', 'formats', p_types => '{"j": "jsonb"}')""")
         for use in JSON_USES:
             query = f"SELECT count({use}) FROM malformed WHERE id = "
-            assert "coldfront_json" in str(db.execute(f"EXPLAIN {query} 0").fetchall()), use
+            assert "coldfront_json" in str(db.execute(f"EXPLAIN (VERBOSE) {query} 0").fetchall()), use
             # The first use tries every text. The others differ only in how they treat objects, arrays and scalars.
             for number in range(len(MALFORMED)) if use == JSON_USES[0] else (0, 12, 13):
                 fails(db, f"{query} {number}", "22P02")

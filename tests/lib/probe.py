@@ -228,6 +228,6 @@ def new_objects(stack: Stack, known: dict[str, int], suffix: str = ".parquet") -
 
 
 def is_one_engine_query(plan: str) -> bool:
-    """Whether the only scans of a plan are one custom scan, and the InitPlans of the heap rows that it sends."""
+    """Whether the only scans of a plan are one pushed-down query, and the InitPlans of the heap rows that it sends."""
     without_inputs = re.sub(r"^( *)InitPlan.*(\n\1 .*)*", "", plan, flags=re.MULTILINE)
-    return plan.count("Engine SQL") == 1 and re.findall(r"\w+ Scan", without_inputs) == ["Custom Scan"]
+    return re.findall(r"Engine Work: (\w+)", plan) == ["query"] and re.findall(r"\w+ Scan", without_inputs) == ["Cold Scan"]

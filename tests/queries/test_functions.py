@@ -211,7 +211,7 @@ def check(db, entry):
     for expression, has_pair in examples(entry):
         query, keys = query_and_keys(entry, expression, has_pair)
         plan = [line.decode() for (line,) in run(db, "lake", query, keys, "EXPLAIN (VERBOSE) ")]
-        if not plan[0].startswith("Custom Scan"):
+        if not (plan[0].startswith("Cold Scan") and any("Engine Work: query" in line for line in plan)):
             yield f"{query}: {[line for line in plan if 'Because' in line] or plan}"
             continue
         failing = {}
@@ -252,7 +252,7 @@ def test_a_prepared_statement_sees_a_new_enum_label_in_its_place(db):
     db.execute("PREPARE sizes AS SELECT string_agg(size::text, '' ORDER BY size DESC), min(size)::text FROM lake.sizes WHERE size >= 's'; EXECUTE sizes")
     db.execute("ALTER TYPE size ADD VALUE 'm' BEFORE 'l'")
     db.execute("INSERT INTO lake.sizes VALUES ('m')")
-    assert db.execute("EXPLAIN EXECUTE sizes").fetchone()[0].startswith("Custom Scan")
+    assert db.execute("EXPLAIN (FORMAT JSON) EXECUTE sizes").fetchone()[0][0]["Plan"]["Custom Plan Provider"] == "ColdFront"
     assert db.execute("EXECUTE sizes").fetchall() == [("lms", "s")]
     with db.transaction():
         db.execute("ALTER TYPE size ADD VALUE 'xl'")

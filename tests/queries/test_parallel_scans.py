@@ -51,7 +51,7 @@ def plan(db, query, options="ANALYZE"):
 
 
 def assert_like_heap(db, query, table):
-    assert "Parallel Foreign Scan" in plan(db, query.format(table), "COSTS off"), query
+    assert "Parallel Cold Scan" in plan(db, query.format(table), "COSTS off"), query
     assert sorted(db.execute(query.format(table))) == sorted(db.execute(query.format("heap"))), query
 
 
@@ -97,7 +97,7 @@ def test_a_value_that_fails_is_evaluated_only_if_the_scan_runs(db):
     query = "SELECT sum(twice(id)) FROM lake WHERE id < current_setting('app.most')::int AND current_setting('app.runs')::boolean"
     db.execute("SET app.most = '30000'; SET plan_cache_mode = force_generic_plan")
     db.execute(f"PREPARE q AS {query}; EXECUTE q; SET app.most = 'x'")
-    assert "Parallel Foreign Scan" in json.dumps(db.execute("EXPLAIN EXECUTE q").fetchall())
+    assert "Parallel Cold Scan" in json.dumps(db.execute("EXPLAIN EXECUTE q").fetchall())
     assert db.execute("EXECUTE q").fetchall() == [(None,)]
     db.execute("SET app.runs = 'on'")
     fails(db, "EXECUTE q", "22P02")

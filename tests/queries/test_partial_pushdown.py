@@ -115,7 +115,7 @@ def readings(bare, tmp_path_factory):
 def test_the_newest_rows_come_from_the_lake_only_if_the_hot_tier_lacks_them(db, readings):
     latest = "SELECT sum(v) FROM devices, LATERAL (SELECT v FROM readings WHERE device = id ORDER BY at DESC LIMIT 1) AS latest"
     assert db.execute(latest).fetchone() == (sum(range(26992, 27001)) + 9999,)
-    assert re.search(r"Iceberg Table.* loops=1\)", plan(db, latest))
+    assert re.search(r"Cold Scan.* loops=1\)", plan(db, latest))
     page = "SELECT v FROM readings JOIN devices ON id = device ORDER BY at DESC LIMIT 2 OFFSET 1"
     assert db.execute(page).fetchall() == [(26999,), (26998,)]
     assert engine_rows(db, page) == 0
@@ -143,7 +143,7 @@ def test_workers_evaluate_a_function_whose_inputs_rarely_repeat(db):
     db.execute("CREATE FUNCTION band(x float8) RETURNS boolean LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE AS 'BEGIN RETURN x > 5; END'")
     db.execute("CREATE TABLE m USING iceberg AS SELECT i::float8 AS rare, (i % 10)::float8 AS frequent FROM generate_series(1, 10000) AS i")
     db.execute("ANALYZE m; SET parallel_setup_cost = 0; SET min_parallel_table_scan_size = 0")
-    assert "Parallel Foreign Scan" in plan(db, "SELECT band(rare), count(*) FROM m GROUP BY 1")
+    assert "Parallel Cold Scan" in plan(db, "SELECT band(rare), count(*) FROM m GROUP BY 1")
     assert engine_rows(db, "SELECT band(frequent), count(*) FROM m GROUP BY 1") == 10
 
 
@@ -177,8 +177,8 @@ def test_exists_with_a_limit_remains_a_join(db, readings):
 
 
 def test_the_cutoff_does_not_reduce_the_estimate_of_cold_rows(db, readings):
-    assert re.search(r"Foreign Scan.*cost=\S+ rows=10000 ", plan(db, "SELECT v FROM readings"))
-    assert re.search(r"Foreign Scan.*cost=\S+ rows=(6399|6400) ", plan(db, "SELECT v FROM readings WHERE at > '2020-01-01 01:00'"))
+    assert re.search(r"Cold Scan.*cost=\S+ rows=10000 ", plan(db, "SELECT v FROM readings"))
+    assert re.search(r"Cold Scan.*cost=\S+ rows=(6399|6400) ", plan(db, "SELECT v FROM readings WHERE at > '2020-01-01 01:00'"))
 
 
 def test_heap_rows_are_sent_rather_than_looked_up_one_by_one(db):
@@ -192,4 +192,4 @@ def test_heap_rows_are_sent_rather_than_looked_up_one_by_one(db):
 def test_an_unsupported_condition_is_applied_before_a_self_join(db):
     query = "SELECT count(*) FROM t AS a JOIN t AS b USING (g) WHERE opaque(b.id) = 2"
     assert db.execute(query).fetchone() == (0,)
-    assert "Custom Scan" not in plan(db, query)
+    assert set(re.findall(r"Engine Work: (\w+)", plan(db, query))) == {"scan"}

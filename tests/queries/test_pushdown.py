@@ -150,7 +150,7 @@ def test_long_and_deep_conditions(app):
         for mode in MODES:
             assert run(app, mode, query, "jit = off") == expected, (mode, condition[:50])
         # The engine's planning time grows with the square of the number of operands.
-        ((_, lines),) = run(app, "lake", f"EXPLAIN {query}", "jit = off")
+        ((_, lines),) = run(app, "lake", f"EXPLAIN (VERBOSE) {query}", "jit = off")
         (sql,) = (line for (line,) in lines if b"Engine SQL" in line)
         assert sql.count(b" OR ") + sql.count(b" AND ") < 300
 

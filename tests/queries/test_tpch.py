@@ -52,7 +52,7 @@ def test_real_tables_with_keys_run_the_same_queries_in_the_engine(session):
             sent = []
             for schema in "tpch_lake", "tpch_real":
                 session.execute(f"SET LOCAL search_path = {schema}")
-                sent.append([line.replace(schema, "") for (line,) in session.execute(f"EXPLAIN (COSTS OFF) {query}") if "Engine SQL" in line])
+                sent.append([line.replace(schema, "") for (line,) in session.execute(f"EXPLAIN (VERBOSE, COSTS OFF) {query}") if "Engine SQL" in line])
             assert sent[0] and sent[0] == sent[1], number
 
 

@@ -100,7 +100,7 @@ def status(db: psycopg.Connection, table: str) -> dict:
 
 
 def plan(db: psycopg.Connection, sql: str, table: str) -> str:
-    return "\n".join(line for (line,) in db.execute("EXPLAIN (ANALYZE, COSTS OFF) " + sql.format(t=table, q=QUERY)))
+    return "\n".join(line for (line,) in db.execute("EXPLAIN (ANALYZE, VERBOSE, COSTS OFF) " + sql.format(t=table, q=QUERY)))
 
 
 def probed(db: psycopg.Connection, sql: str, table: str) -> int | None:

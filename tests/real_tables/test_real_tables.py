@@ -130,7 +130,7 @@ def test_rows_leave_the_heap_part_and_reads_are_pushed_down(connect):
     db = connect()
     db.execute("INSERT INTO t VALUES (6, 6); UPDATE t SET v = 0 WHERE id = 1; SELECT FROM t WHERE id = 2 FOR UPDATE")
     query = "SELECT v > 2, sum(v) FROM t GROUP BY 1 ORDER BY 1"
-    assert "sum(" in str(db.execute(f"EXPLAIN {query}").fetchall()).split("Engine SQL")[1]
+    assert "sum(" in str(db.execute(f"EXPLAIN (VERBOSE) {query}").fetchall()).split("Engine SQL")[1]
     assert db.execute(query).fetchall() == [(False, 2), (True, 18)]
     assert db.execute("SELECT undrained_rows FROM coldfront.stat_relations WHERE schema_name = current_schema").fetchall() == [(2,)]
     assert drain(db) == 2

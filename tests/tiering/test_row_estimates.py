@@ -137,7 +137,7 @@ def test_a_report_on_a_past_period_runs_in_the_engine(db):
     period = "ts >= current_date - 360 AND ts < current_date - 20"
     report = f"SELECT zone, count(*) FROM plain JOIN devices AS d ON d.id = device WHERE {period} GROUP BY 1"
     plan = "\n".join(line for (line,) in db.execute(f"EXPLAIN {report}"))
-    assert "Cold Index" not in plan and "count" in plan.partition("Engine SQL")[2], plan
+    assert "Cold Index" not in plan and "aggregate" in plan.partition("Engine Work")[2], plan
     assert sum(count for _, count in db.execute(report)) == 340 * 100
 
 

@@ -157,7 +157,7 @@ def test_hot_rows_keep_their_indexes(tiered, db):
     assert "t_ts_idx" in recent and "Engine" not in recent
     db.execute("SET enable_seqscan = off")
     assert "t_kind_ts_idx" in plan("UPDATE t SET note = '' WHERE kind = 5")
-    assert "count(*)" in plan("SELECT kind, count(*) FROM t GROUP BY 1").split("Engine SQL")[1]
+    assert "aggregate" in plan("SELECT kind, count(*) FROM t GROUP BY 1").split("Engine Work")[1]
     for setting in ("enable_indexscan", "enable_bitmapscan"):
         db.execute(f"RESET enable_indexscan; SET {setting} = off")
         tiered.agree(*READS, "UPDATE t SET kind = kind + 1 WHERE kind BETWEEN 450 AND 460 RETURNING id")

@@ -77,7 +77,11 @@ def test_a_time_column_is_found_and_bounds_the_cold_rows(bare, db, type_name):
     compare_ranges(db)
     recent = db.execute("SELECT ts::text FROM h WHERE id = 90").fetchone()[0]
     plan = str(db.execute(f"EXPLAIN (VERBOSE) SELECT count(*) FROM t WHERE ts >= '{recent}'").fetchall())
-    assert "Tier: hot" in plan and "Engine" not in plan, plan
+    assert "Hot Scan on public.t" in plan and "Engine" not in plan, plan
+    # A real cannot hold the time of midnight exactly.
+    shown = next(line for (line,) in db.execute("EXPLAIN DELETE FROM t") if "Cutoff" in line).partition("Cutoff: ts before ")[2]
+    (error,) = db.execute("SELECT extract(epoch FROM %s::timestamptz - date_trunc('day', now() - interval '30 days', 'UTC'))", [shown]).fetchone()
+    assert abs(error) <= (64 if type_name == "real" else 0), shown
     same(db, f"UPDATE @ SET ts = '{recent}' WHERE id = 70", "DELETE FROM @ WHERE id = 71")
     tier(bare, db, "hot_period => '150 days', retention_period => '190 days'")
     db.execute("DELETE FROM h WHERE id < (SELECT min(id) FROM t)")

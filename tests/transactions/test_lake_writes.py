@@ -161,7 +161,7 @@ def test_a_pushed_down_cursor_keeps_its_uncommitted_state(t):
     with t.db.transaction():
         t.db.execute("INSERT INTO t VALUES (1, 'a'), (2, 'b')")
         plan = str(t.rows(f"EXPLAIN ANALYZE {query}"))
-        assert "Custom Scan" in plan and "Fallback" not in plan
+        assert "Engine Work: query" in plan and "Fallback" not in plan
         t.db.execute(f"DECLARE c NO SCROLL CURSOR FOR {query}; DELETE FROM t WHERE id = 1")
         assert (t.rows(query), t.rows("FETCH c")) == ([(1,)], [(2,)])
 

@@ -108,7 +108,7 @@ def test_a_past_state_behaves_like_a_heap_copy(t, path):
     t.db.execute("BEGIN; UPDATE t SET n = 0 WHERE id = 9")
     assert states(t) == listed
     join = "SELECT count(*), sum(p.n - t.n) FROM $p AS p FULL JOIN t USING (id)"
-    plan = str(t.rows("EXPLAIN " + join.replace("$p", at(old))))
+    plan = str(t.rows("EXPLAIN (VERBOSE) " + join.replace("$p", at(old))))
     assert "FULL JOIN" in plan and "AT (VERSION" in plan
     for pushdown in ("on", "off"):
         t.db.execute(f"SET coldfront.whole_queries = {pushdown}")
@@ -140,7 +140,7 @@ def test_the_point_can_be_any_expression(t):
     t.db.execute(f"CREATE VIEW old AS SELECT * FROM {at(snapshots[0])}; ALTER TABLE t ADD k int")
     for source in ("old", at("(TABLE w)"), at("(TABLE w) + 0 * random()::int"), at("(TABLE w)") + " WITH ORDINALITY"):
         assert t.rows(f"WITH w AS (SELECT snapshot_id {each} LIMIT 1) SELECT id FROM {source}") == [(0,)]
-    assert '"id" = ' in str(t.rows(f"EXPLAIN SELECT * FROM {at('(SELECT 1)')} WHERE id = 1"))
+    assert '"id" = ' in str(t.rows(f"EXPLAIN (VERBOSE) SELECT * FROM {at('(SELECT 1)')} WHERE id = 1"))
 
 
 @embedded

@@ -10,6 +10,7 @@ mod decoding;
 mod executor_end;
 mod executor_run;
 mod executor_start;
+mod explain;
 mod function_calls;
 mod log_mask;
 mod object_access;
@@ -29,6 +30,7 @@ pub fn install() {
     executor_start::install();
     executor_run::install();
     executor_end::install();
+    explain::install();
     function_calls::install();
     utility::install();
     object_access::install();

@@ -2,6 +2,8 @@
 //!
 //! Read `docs/internals/postgresql-19.md` before adding that version. Several of its changes cause no compile error.
 
+pub mod explain;
+
 use pgrx::pg_sys;
 
 /// The attributes of `pg_database` and `pg_collation` that hold an ICU locale.

@@ -181,6 +181,17 @@ pub fn has(relation: pg_sys::Oid, privilege: u32) -> bool {
     unsafe { pg_sys::pg_class_aclcheck(relation, current_user(), privilege.into()) == pg_sys::AclResult::ACLCHECK_OK }
 }
 
+/// Whether the current user may read at least one column of a relation.
+pub fn may_select_any_column(relation: pg_sys::Oid) -> bool {
+    let (select, any) = (pg_sys::ACL_SELECT.into(), pg_sys::AclMaskHow::ACLMASK_ANY);
+    // SAFETY: the lookup runs inside a transaction.
+    unsafe {
+        has(relation, pg_sys::ACL_SELECT)
+            || pg_sys::pg_attribute_aclcheck_all(relation, current_user(), select, any)
+                == pg_sys::AclResult::ACLCHECK_OK
+    }
+}
+
 /// Whether the current user may read all rows and columns of a relation.
 pub fn sees_all_of(relation: pg_sys::Oid) -> bool {
     has(relation, pg_sys::ACL_SELECT) && !has_row_security(relation, current_user())

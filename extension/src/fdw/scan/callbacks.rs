@@ -11,7 +11,7 @@ use crate::{
     fdw::nested::Nested,
     pg::{catalog, expressions::comes_from_nodes, node},
     scan::{
-        explain::Explain,
+        explain::{Explain, Tier},
         node::{ScanNode, ScanTable},
         output::Output,
         plan::{self, ScanPlan},
@@ -170,11 +170,9 @@ pub unsafe extern "C-unwind" fn end(node: *mut pg_sys::ForeignScanState) {
 pub unsafe extern "C-unwind" fn explain(node: *mut pg_sys::ForeignScanState, es: *mut pg_sys::ExplainState) {
     // SAFETY: EXPLAIN passes its state and a node of this wrapper.
     unsafe {
-        let (plan, out) = (plan_of(node), Explain::new(es));
-        out.text(c"Engine SQL", &plan.sql.display());
-        if let Some(reason) = plan.not_pushed_down.filter(|_| (*es).verbose) {
-            out.text(c"Engine Does Not Answer Because Of", &reason);
-        }
+        let out = Explain::new(es);
+        out.own_scan((*node).ss.ps.plan, Tier::Cold, &[plan_of(node).foreign_table]);
+        explain_engine_work(node, es);
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
             out.stats(&scan.node.stream);
             if let RescanCache::Filled(rows) = &scan.cache {
@@ -182,6 +180,16 @@ pub unsafe extern "C-unwind" fn explain(node: *mut pg_sys::ForeignScanState, es:
             }
         }
     }
+}
+
+/// Shows what the engine does for a scan, which may be running inside the scan of a real table.
+///
+/// # Safety
+/// `node` is an initialized node of this wrapper, and `es` is the argument of an EXPLAIN callback.
+pub unsafe fn explain_engine_work(node: *mut pg_sys::ForeignScanState, es: *mut pg_sys::ExplainState) {
+    // SAFETY: the node has the plan of this wrapper. Only a scan that aggregates has no open relation.
+    let (plan, aggregates, out) = unsafe { (plan_of(node), (*node).ss.ss_currentRelation.is_null(), Explain::new(es)) };
+    out.engine_work("scan", &plan.sql, aggregates, plan.not_pushed_down.as_deref());
 }
 
 /// Returns a node as a side of a join if it is a base scan of the wrapper.

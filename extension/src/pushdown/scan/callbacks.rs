@@ -14,14 +14,14 @@ use crate::{
     },
     pushdown::placeholder,
     scan::{
-        explain::Explain,
+        explain::{Explain, Tier},
         materialize::Materialize,
         node::{ScanNode, ScanTable},
         shared, statistics, verification,
     },
 };
 
-/// The name of the node in EXPLAIN.
+/// The `Custom Plan Provider` in EXPLAIN, on which programs rely.
 pub const NAME: &CStr = c"ColdFront";
 
 /// PostgreSQL's scan state, followed by a pointer to ours.
@@ -172,10 +172,8 @@ unsafe extern "C-unwind" fn explain_node(
     unsafe {
         let plan = placeholder::plan_of((*node).ss.ps.plan.cast());
         let out = Explain::new(es);
-        out.text(c"Engine SQL", &plan.sql.display());
-        if let Some(reason) = plan.unfinished.filter(|_| (*es).verbose) {
-            out.text(c"Engine Does Not Answer Because Of", &reason);
-        }
+        out.own_scan((*node).ss.ps.plan, Tier::Cold, &plan.foreign_tables);
+        out.engine_work("query", &plan.sql, plan.is_blocking, plan.unfinished.as_deref());
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
             out.stats(&scan.node.stream);
             if let Some(cause) = scan.fallback.as_ref().and_then(|fallback| fallback.cause) {

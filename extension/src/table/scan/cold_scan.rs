@@ -133,7 +133,7 @@ impl ColdScan {
             if let Some(foreign) =
                 nodes.find_map(|found| node::cast::<pg_sys::ForeignScanState>(std::ptr::from_mut(found)))
             {
-                fdw::explain(foreign, output);
+                fdw::explain_engine_work(foreign, output);
             }
             scan.close();
         }

@@ -369,11 +369,12 @@ unsafe extern "C-unwind" fn explain(
     // SAFETY: EXPLAIN passes its state and an initialized node.
     unsafe {
         let (state, out) = (state(node), Explain::new(es));
+        explain::tier(&(*node).ss, &state.plan, &out);
         if let Some(index) = state.plan.index {
             out.text(c"Key", &catalog::schema_and_name(index.into()).1);
         }
         if state.plan.has_only_hot_rows {
-            return out.text(c"Tier", "hot");
+            return;
         }
         explain::cold_rows((&(*node).ss, &state.plan), &state.cold, ancestors, es);
         if (*es).analyze {

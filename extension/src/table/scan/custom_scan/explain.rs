@@ -1,4 +1,4 @@
-//! Shows how the scan reads its cold rows.
+//! Shows which tiers the scan reads, and how it finds its cold rows.
 
 use pgrx::pg_sys::{self, ScanState};
 
@@ -8,14 +8,29 @@ use super::{
     requests::with_request,
 };
 use crate::{
+    catalog::table::Table,
     pg::{catalog, node},
-    scan::explain::Explain,
+    scan::explain::{Explain, Tier},
     table::{
         indexes::{bitmap::Bitmap, description::Indexes, search::Search},
         lake::Lake,
         scan::cold_scan::{ColdScan, Order, Request},
     },
 };
+
+/// # Safety
+/// The node is initialized and has this plan, and its EXPLAIN callback is running.
+pub unsafe fn tier(node: &ScanState, plan: &Plan, out: &Explain) {
+    // SAFETY: an initialized node has its table open.
+    let table = unsafe { (*node.ss_currentRelation).rd_id };
+    let tier = match Table::of(table) {
+        _ if plan.has_only_hot_rows => Tier::Hot,
+        Some(table) if table.keeps_hot_rows() => Tier::Both,
+        _ => Tier::Cold,
+    };
+    // SAFETY: the node is a custom scan.
+    unsafe { out.own_scan(node.ps.plan, tier, &[table.to_u32()]) }
+}
 
 /// # Safety
 /// The node is initialized and has this plan, and the last two arguments are those of an EXPLAIN callback.
