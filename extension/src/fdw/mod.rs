@@ -14,7 +14,6 @@ mod parallel_path;
 mod paths;
 mod rel_state;
 mod scan;
-mod shortcut;
 mod upper;
 
 use pgrx::{PgBox, pg_guard, pg_sys};
@@ -26,7 +25,7 @@ pub use estimate::QUERY_COST;
 pub use nested::Nested;
 pub use outputs::{all_columns, select_list};
 pub use scan::{
-    callbacks::{explain, find_whole_files, join_side},
+    callbacks::{explain_engine_work, find_whole_files, join_side},
     join_keys::{JoinSide, collect_join_keys},
 };
 

@@ -1,11 +1,20 @@
 //! Pushes ORDER BY with LIMIT, and aggregates, into a foreign scan.
 //!
+//! Most aggregates go through [`crate::pushdown`], which runs before the planner. Only this module covers these cases:
+//!
+//! * A subquery refers to a query that stays in PostgreSQL, as in
+//!   `UPDATE totals SET n = (SELECT sum(x) FROM cold WHERE cold.k = totals.k)`. The planner has turned the reference
+//!   into a parameter, and the rescan cache holds one row for each key instead of all rows of the table.
+//! * A writing statement reads a cold tier, as in `INSERT INTO totals SELECT k, sum(x) FROM tiered GROUP BY k`.
+//! * A parameter excludes the cold tier of an aggregate without GROUP BY. This scan then returns its one row at once,
+//!   whereas a pushed-down query has PostgreSQL plan the aggregate in each execution.
+//!
 //! An average is returned as a sum and a count, which PostgreSQL divides.
 
 use coldfront_core::types::ColumnType;
 use pgrx::{PgList, is_a, pg_guard, pg_sys};
 
-use super::{estimate::QUERY_COST, outputs, rel_state, shortcut};
+use super::{estimate::QUERY_COST, outputs, rel_state};
 use crate::{
     deparse::{
         aggregate::{Shape, shape},
@@ -164,8 +173,6 @@ unsafe fn add_aggregate_path(
         }
         let statement = |source, keys: &[String]| statement(source, keys, &items, groups.len());
         let sql = statement(state.source(), &[]);
-        let shortcut = shortcut::without_cutoff(&mut deparser, input)
-            .map(|(unless, source)| plan::Shortcut { unless, sql: statement(source, &[]) });
         let rescan = match &state.rescan_conditions {
             Some((invariant, keys)) if keys.iter().all(|key| key.equal_type().is_some()) => {
                 let columns = outputs::key_columns(relation, keys).ok()?;
@@ -191,7 +198,6 @@ unsafe fn add_aggregate_path(
             foreign_table: deparser.relation.to_u32(),
             relation: state.cold.relation.clone(),
             sql,
-            shortcut,
             keys: state.keys.clone(),
             outputs: items.into_iter().map(|item| item.output).collect(),
             rescan,
