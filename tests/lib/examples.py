@@ -37,9 +37,14 @@ class Block:
         return self.language == "sql" or (self.language == "sh" and calls_program)
 
 
-def blocks(page: Path) -> list[Block]:
+def blocks(page: Path, section: str | None = None) -> list[Block]:
+    """Returns the code blocks of a page, or those below one of its second-level headings."""
     source, found, previous_end = page.read_text(), [], 0
-    for fence in FENCE.finditer(source):
+    start, end = 0, len(source)
+    if section is not None:
+        start = source.index(f"\n## {section}\n")
+        end = (source + "\n## ").index("\n## ", start + 1)
+    for fence in FENCE.finditer(source, start, end):
         if found and fence["language"] == "text" and source[previous_end : fence.start()].isspace():
             found[-1].output = fence["text"]
         else:

@@ -1,7 +1,7 @@
 """The examples in the README and the manual work and print what the pages show. lib/examples.py describes their format.
 
-The pages in TUTORIALS run from top to bottom, each in a new database. On the other pages, only the
-blocks that both create and drop a table are run.
+The pages in TUTORIALS run from top to bottom, each in a new database. The section "Example" of a page on operations
+runs on the table of the guide to tiering. Of the remaining blocks, only those that both create and drop a table are run.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from bare import Bare
 from conftest import SCRATCH
 from examples import Block, Terminal, blocks, examples, matches
 from mesh import Mesh
+from ports import free_port
 from stack import REPO, wait_until
 from stored import RELEASES
 
@@ -32,6 +33,8 @@ SELF_CONTAINED = [
     for example in examples(page)
     if re.search(r"(create_iceberg_table\(|USING iceberg).*(drop_iceberg_table\(|DROP TABLE)", example.text, re.DOTALL)
 ]
+OPERATIONS = [page for page in sorted((REPO / "docs/operations").glob("*.md")) if "\n## Example\n" in page.read_text()]
+FOR_USERS = [README, REPO / "CHANGELOG.md", *(page for page in sorted((REPO / "docs").rglob("*.md")) if page.parent.name != "internals")]
 NOT_RUN_MAX = 2
 _numbers = itertools.count(1)
 
@@ -94,6 +97,26 @@ def test_the_tutorial():
         sizes_and_estimates = r"\b\d+ [kM]B\b|about \d+ of its \d+|\d\d:\d\d:\d\d"
         terminal = Terminal(server.pg, "shop", {"/tmp/": f"{server.run_dir}/"}, shows_notices=True, varying=sizes_and_estimates)
         terminal.run(blocks(REPO / "docs/tutorial.md"))
+
+
+@pytest.mark.parametrize("page", OPERATIONS, ids=lambda page: page.stem)
+def test_example_of_an_operation(page):
+    """Each page gets its own server, because the examples copy it or create databases. Its first round of maintenance never comes."""
+    settings = {"fsync": "off", "coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1h", "coldfront.drain_ms": "0"}
+    with Bare(SCRATCH / f"operations-{page.stem}-{os.getpid()}", **settings, **{"coldfront.engine_wait_ms": "60s"}) as server:
+        with server.connect() as db:
+            db.execute("CREATE DATABASE app")
+            db.execute("ALTER ROLE CURRENT_USER SET search_path = public")
+        with server.connect(dbname="app") as db:
+            db.execute("CREATE EXTENSION coldfront")
+        Terminal(server.pg, "app").run(blocks(GUIDES / "tiering.md", "Start"))
+        places = {"5433": str(free_port()), "/backup/": f"{server.run_dir}/"}
+        terminal = Terminal(server.pg, "app", places, shows_notices=True, varying=r"\b[\d.]+ (bytes|[kKM]i?B)\b")
+        try:
+            terminal.run(blocks(page, "Example"))
+        finally:
+            for restored in server.run_dir.glob("*/postmaster.pid"):
+                server.pg.tool("pg_ctl", "stop", "--mode=immediate", f"--pgdata={restored.parent}", check=False)
 
 
 def test_self_contained_examples(terminal):
@@ -184,6 +207,15 @@ def test_older_releases_are_named_only_where_they_matter():
         "docs/reference/performance.md": 2,  # The releases that were measured
     }
     assert [page for page, count in mentions.items() if count > allowed.get(page, 0)] == []
+
+
+@pytest.mark.parametrize("page", FOR_USERS, ids=lambda page: str(page.relative_to(REPO)))
+def test_users_meet_only_tiered_tables_and_iceberg_tables(page):
+    """The other nouns belong in the internals. A released value such as `decoupled` may appear as code."""
+    prose = re.sub(r"```.*?```|`[^`\n]*`|\]\([^)]*\)", "|", page.read_text(), flags=re.DOTALL)
+    # Installed alert rules link to this heading.
+    prose = prose.replace("### Statements on cold tables fail", "")
+    assert re.findall(r"\bdecoupled\b|\b(?:real|cold|base|hot)(?: (?:and|or) \w+)?\s+tables?\b", prose, re.IGNORECASE) == []
 
 
 def test_the_index_lists_every_page():
