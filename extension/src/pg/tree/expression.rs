@@ -1,0 +1,61 @@
+//! The properties of expressions, and constant folding. PostgreSQL raises an error for a node that is not an expression.
+
+use pgrx::pg_sys::{self, Oid, PlannerInfo};
+
+use super::handle::{Tree, or_null};
+use crate::pg::functions;
+
+impl Tree<'_> {
+    pub fn type_oid(self) -> Oid {
+        // SAFETY: the node is valid.
+        unsafe { pg_sys::exprType(self.as_ptr()) }
+    }
+
+    pub fn typmod(self) -> i32 {
+        // SAFETY: the node is valid.
+        unsafe { pg_sys::exprTypmod(self.as_ptr()) }
+    }
+
+    pub fn collation(self) -> Oid {
+        // SAFETY: the node is valid.
+        unsafe { pg_sys::exprCollation(self.as_ptr()) }
+    }
+
+    pub fn returns_set(self) -> bool {
+        // SAFETY: the node is valid.
+        unsafe { pg_sys::expression_returns_set(self.as_ptr()) }
+    }
+
+    /// Returns the planner's estimate for a call of a set-returning function.
+    pub fn rows_returned(self, root: Tree<PlannerInfo>) -> f64 {
+        // SAFETY: both nodes are valid.
+        unsafe { pg_sys::expression_returns_set_rows(root.as_ptr(), self.as_ptr()) }
+    }
+
+    /// Returns a copy whose constant parts are evaluated. `root` supplies parameters and collects dependencies.
+    pub fn folded(self, root: Option<Tree<PlannerInfo>>) -> Self {
+        // SAFETY: the calls in a valid tree have arguments of the right types, and only a copy is changed.
+        unsafe { Self::new(pg_sys::eval_const_expressions(or_null(root), self.copy().as_ptr())) }
+    }
+
+    /// Like [`Self::folded`], but also evaluates stable functions, as the planner does for its estimates.
+    pub fn estimated(self, root: Tree<PlannerInfo>) -> Self {
+        // SAFETY: the calls in a valid tree have arguments of the right types, and only a copy is changed.
+        unsafe { Self::new(pg_sys::estimate_expression_value(root.as_ptr(), self.copy().as_ptr())) }
+    }
+
+    /// Returns `CAST(expression AS ty)`, if there is such a cast.
+    pub fn cast_to(self, ty: Oid) -> Option<Self> {
+        let (context, form) = (pg_sys::CoercionContext::COERCION_EXPLICIT, pg_sys::CoercionForm::COERCE_EXPLICIT_CAST);
+        let (parser, from) = (std::ptr::null_mut(), self.type_oid());
+        // SAFETY: the expression has the type `from`, and the function needs no state of a parser.
+        unsafe { Self::optional(pg_sys::coerce_to_target_type(parser, self.as_ptr(), from, ty, -1, context, form, -1)) }
+    }
+}
+
+impl Tree<'_, pg_sys::OpExpr> {
+    /// Returns the function that implements the operator. The field `opfuncid` is not always set.
+    pub fn function(self) -> Oid {
+        functions::of_operator(self.opno())
+    }
+}

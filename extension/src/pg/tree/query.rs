@@ -1,0 +1,59 @@
+//! Follows the references by number between the parts of a query.
+
+use pgrx::pg_sys::{Query, RangeTblEntry, SortGroupClause, TargetEntry};
+
+use super::{handle::Tree, list::List};
+use crate::pg::{compat, node};
+
+impl<'a> Tree<'a, Query> {
+    /// Returns the range table entry with a one-based index, such as a `varno`. Panics if there is none.
+    #[track_caller]
+    pub fn entry(self, index: i32) -> Tree<'a, RangeTblEntry> {
+        self.rtable().at(index as usize - 1)
+    }
+
+    /// Returns the items of the FROM clause.
+    pub fn join_items(self) -> List<'a> {
+        self.jointree().map_or(List::EMPTY, |tree| tree.fromlist())
+    }
+
+    /// Returns the WHERE clause, which the planner turns into a list.
+    pub fn where_clause(self) -> Option<Tree<'a>> {
+        self.jointree()?.quals()
+    }
+
+    /// Counts the references to columns of outer queries.
+    pub fn outer_references(self) -> usize {
+        // SAFETY: the query is valid.
+        unsafe { node::outer_references(self.as_ptr()) }
+    }
+}
+
+impl<'a> Tree<'a, RangeTblEntry> {
+    /// Like `subquery()` for an entry that is known to have one. Panics if it has none.
+    #[track_caller]
+    pub fn expect_subquery(self) -> Tree<'a, Query> {
+        self.subquery().expect("the range table entry is a subquery")
+    }
+
+    /// Returns the keys of a grouping entry, which exists since PostgreSQL 18.
+    pub fn group_expressions(self) -> Option<List<'a>> {
+        // SAFETY: the entry is valid, and the list belongs to it.
+        unsafe { compat::group_expressions(self.as_ptr()).map(|keys| List::new(keys)) }
+    }
+
+    /// Builds a `Var` with this range table index for each column, or a NULL constant for one that has been dropped.
+    pub fn columns(self, index: i32) -> List<'a> {
+        // SAFETY: the entry is valid, and the list is new.
+        unsafe { List::new(compat::expand(self.as_ptr(), index).1) }
+    }
+}
+
+impl Tree<'_, SortGroupClause> {
+    /// Returns the entry that the clause refers to. Panics if the list belongs to another query.
+    #[track_caller]
+    pub fn target_in(self, targets: List<TargetEntry>) -> Tree<TargetEntry> {
+        let found = targets.iter().find(|entry| entry.ressortgroupref() == self.tle_sort_group_ref());
+        found.expect("a sort or grouping clause refers to the target list")
+    }
+}

@@ -1,0 +1,68 @@
+//! Looks up data types in the system cache. Like the C functions, some return an invalid OID if there is no answer.
+
+use std::ffi::c_char;
+
+use pgrx::pg_sys::{self, Oid};
+
+use super::catalog;
+
+/// Returns the name of a type, for use in messages.
+pub fn name(ty: Oid) -> String {
+    // SAFETY: the function returns a C string, or raises an error if the type does not exist.
+    unsafe { catalog::text(pg_sys::format_type_be(ty)) }
+}
+
+/// Returns the type on which a domain is ultimately built, or any other type itself.
+pub fn base(ty: Oid) -> Oid {
+    // SAFETY: the lookup raises an error if the type does not exist.
+    unsafe { pg_sys::getBaseType(ty) }
+}
+
+/// Returns the element type of an array type.
+pub fn element(ty: Oid) -> Oid {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::get_element_type(ty) }
+}
+
+pub fn array_of(element: Oid) -> Oid {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::get_array_type(element) }
+}
+
+pub fn collation(ty: Oid) -> Oid {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::get_typcollation(ty) }
+}
+
+/// How the values of a type are laid out.
+#[derive(Default)]
+pub struct Storage {
+    pub length: i16,
+    pub is_by_value: bool,
+    pub alignment: c_char,
+}
+
+pub fn storage(ty: Oid) -> Storage {
+    let mut found = Storage::default();
+    // SAFETY: the out-pointers are valid, and a missing type raises an error.
+    unsafe {
+        pg_sys::get_typlenbyvalalign(ty, &raw mut found.length, &raw mut found.is_by_value, &raw mut found.alignment)
+    };
+    found
+}
+
+/// Returns the type, the type modifier and the collation of a column.
+pub fn of_column(relation: Oid, attribute: i16) -> (Oid, i32, Oid) {
+    let (mut ty, mut typmod, mut collation) = (pg_sys::InvalidOid, -1, pg_sys::InvalidOid);
+    // SAFETY: the out-pointers are valid, and a missing column raises an error.
+    unsafe { pg_sys::get_atttypetypmodcoll(relation, attribute, &raw mut ty, &raw mut typmod, &raw mut collation) };
+    (ty, typmod, collation)
+}
+
+/// Returns the operators by which ASC and DESC sort a type.
+pub fn sort_operators(ty: Oid) -> (Oid, Oid) {
+    let flags = (pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR) as i32;
+    // SAFETY: the lookup returns an entry that is never freed, or raises an error.
+    let entry = unsafe { &*pg_sys::lookup_type_cache(ty, flags) };
+    (entry.lt_opr, entry.gt_opr)
+}
