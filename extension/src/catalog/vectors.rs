@@ -5,24 +5,18 @@ use pgrx::{Spi, pg_sys};
 
 use crate::{
     gucs,
-    pg::{catalog, node, privilege},
+    pg::{catalog, privilege, tree::Tree},
 };
 
 /// Returns the metric and the operands of the first sort key of a query, if that is a distance.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn sorting_distance(query: *mut pg_sys::Query) -> Option<(Metric, [*mut pg_sys::Node; 2])> {
-    // SAFETY: a sort clause refers to the target list, and each cast follows a check of the tag.
-    unsafe {
-        let clause = *node::members::<pg_sys::SortGroupClause>((*query).sortClause).first()?;
-        let key = pg_sys::get_sortgroupclause_expr(clause, (*query).targetList);
-        let (function, arguments) = match node::cast::<pg_sys::OpExpr>(key) {
-            Some(operator) => (pg_sys::get_opcode((*operator).opno), (*operator).args),
-            None => node::cast::<pg_sys::FuncExpr>(key).map(|call| ((*call).funcid, (*call).args))?,
-        };
-        Some((metric(function)?, node::members(arguments).try_into().ok()?))
-    }
+pub fn sorting_distance(query: Tree<pg_sys::Query>) -> Option<(Metric, [Tree; 2])> {
+    let clause = query.sort_clause().first()?;
+    let key = clause.target_in(query.target_list()).expr();
+    let (function, arguments) = match key.downcast::<pg_sys::OpExpr>() {
+        Some(operator) => (operator.function(), operator.args()),
+        None => key.downcast::<pg_sys::FuncExpr>().map(|call| (call.funcid(), call.args()))?,
+    };
+    Some((metric(function)?, arguments.exactly()?))
 }
 
 /// Returns the metric of a function of pgvector or of this extension.

@@ -15,7 +15,7 @@ use crate::{
     delta,
     deparse::whole_rows,
     engine::session,
-    pg::{catalog, compat, config, node},
+    pg::{catalog, compat, config, node, tree::Tree},
 };
 
 /// Returns the real table behind a foreign table, unless ALTER TABLE or a restore is writing its cold rows.
@@ -155,7 +155,7 @@ pub unsafe extern "C-unwind" fn redirect_writes(statement: *mut pg_sys::Query) {
             if let Some(query) = node::cast::<pg_sys::Query>(found)
                 && let Some(entry) = target(query)
                 && let Some(table) = behind(entry.relid)
-                && !whole_rows::uses_whole_row(query, (*query).resultRelation)
+                && !whole_rows::uses_whole_row(Tree::new(query), (*query).resultRelation)
                 && columns(entry.relid, pg_sys::NoLock) == columns(table, entry.rellockmode as u32)
             {
                 (*pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry)).relid = table;

@@ -4,14 +4,13 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{
-    compare,
     expression::{Decimals, Expr, Origin, Shippable, TOO_LONG, not_shippable},
     function_table::{self, Entries},
     functions, linguistic, number,
     statement::Statement,
     template::Template,
 };
-use crate::pg::{catalog, node};
+use crate::pg::{self, tree::Tree};
 
 const MEAN_SCALE_MAX: i8 = 6;
 /// The highest precision at which a sum of squares still fits in 38 digits.
@@ -67,184 +66,131 @@ impl Call {
     }
 }
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses an aggregate call.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn aggregate(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Shippable<Expr> {
-        // SAFETY: `node` is a valid call in the query at level `at`.
-        unsafe {
-            if (*node).agglevelsup != 0 {
-                return not_shippable("an aggregate that belongs to an outer query");
-            }
-            let entries = Entries::of_function((*node).aggfnoid);
-            let result = match entries.has_sql() {
-                true => self.listed_aggregate(node, &entries, at),
-                false => self.call(node, at).and_then(|call| compute(&call)),
-            };
-            result.or_else(|why| self.ordered_set(&*node, at).ok_or(why))
+    pub fn aggregate(&mut self, node: Tree<'a, pg_sys::Aggref>, at: usize) -> Shippable<Expr> {
+        if node.agglevelsup() != 0 {
+            return not_shippable("an aggregate that belongs to an outer query");
         }
+        let entries = Entries::of_function(node.aggfnoid());
+        let result = match entries.has_sql() {
+            true => self.listed_aggregate(node, &entries, at),
+            false => self.call(node, at).and_then(|call| compute(&call)),
+        };
+        result.or_else(|why| self.ordered_set(node, at).ok_or(why))
     }
 
     /// Deparses `(array_agg(x ORDER BY …))[1]`. Returns `None` for any other call.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn first_of_aggregate(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Option<Expr> {
-        // SAFETY: `node` is a valid call in the query at level `at`.
-        unsafe {
-            let is_array = (*node).aggfnoid.to_u32() == pg_sys::F_ARRAY_AGG_ANYNONARRAY;
-            (is_array && (*node).agglevelsup == 0 && (*node).aggdistinct.is_null() && !(*node).aggorder.is_null())
-                .then_some(())?;
-            self.listed_aggregate(node, &Entries::named("first(anyelement)"), at).ok()
-        }
+    pub fn first_of_aggregate(&mut self, node: Tree<'a, pg_sys::Aggref>, at: usize) -> Option<Expr> {
+        let is_array = node.aggfnoid().to_u32() == pg_sys::F_ARRAY_AGG_ANYNONARRAY;
+        (is_array && node.agglevelsup() == 0 && node.aggdistinct().is_empty() && !node.aggorder().is_empty())
+            .then_some(())?;
+        self.listed_aggregate(node, &Entries::named("first(anyelement)"), at).ok()
     }
 
-    unsafe fn listed_aggregate(&mut self, node: *mut pg_sys::Aggref, entries: &Entries, at: usize) -> Shippable<Expr> {
-        // SAFETY: `node` is a valid Aggref, whose arguments are TargetEntry nodes to which its sort clauses refer.
-        unsafe {
-            let name = || compare::function_name((*node).aggfnoid);
-            let inputs =
-                node::members::<pg_sys::TargetEntry>((*node).args).into_iter().filter(|entry| !(**entry).resjunk);
-            let inputs: Vec<*mut pg_sys::Node> = inputs.map(|entry| (*entry).expr.cast()).collect();
-            let arguments = self.arguments(&[node::members((*node).aggdirectargs), inputs].concat(), at)?;
-            let (is_distinct, collation) = (!(*node).aggdistinct.is_null(), (*node).inputcollid);
-            let mut varying = arguments.iter().filter(|argument| !argument.is_known());
-            let is_one_key = varying.next().is_some_and(|key| functions::is_groupable(key.ty, collation))
-                && varying.next().is_none();
-            if is_distinct && !is_one_key {
-                return not_shippable(format!("{}(DISTINCT) on an unsupported type or collation", name()));
-            }
-            let mut clauses =
-                Clauses { is_distinct, filter: self.filter((*node).aggfilter, at)?, ..Clauses::default() };
-            clauses.allows_any_order = entries.needs_order() && !is_distinct && self.reads_large_union(at);
-            // PostgreSQL removes duplicates by sorting.
-            let order = if is_distinct && entries.needs_order() { (*node).aggdistinct } else { (*node).aggorder };
-            for clause in node::members::<pg_sys::SortGroupClause>(order) {
-                let expression = (*pg_sys::get_sortgroupclause_tle(clause, (*node).args)).expr.cast();
-                let key = self.expression(expression, at)?;
-                if (*node).aggkind as u8 != b'n' {
-                    // The SQL of an ordered-set aggregate sorts the values itself.
-                    clauses.direction = super::query::direction(clause, expression)?;
-                } else if is_distinct && linguistic::applies(key.ty, pg_sys::exprCollation(expression)) {
-                    // With DISTINCT, the engine sorts only by the argument itself.
-                    return not_shippable(linguistic::REASON);
-                } else if !key.is_known() {
-                    let term = self.sort_term(clause, expression, key, false)?;
-                    clauses.order =
-                        Some(clauses.order.map_or(term.clone(), |terms| Template::format("{}, {}", &[&terms, &term])));
-                }
-            }
-            self.listed(
-                entries,
-                &function_table::Call { arguments, result: (*node).aggtype, collation, clauses: Some(&clauses) },
-            )
+    fn listed_aggregate(&mut self, node: Tree<'a, pg_sys::Aggref>, entries: &Entries, at: usize) -> Shippable<Expr> {
+        let name = || pg::functions::name(node.aggfnoid());
+        let inputs = node.args().iter().filter(|entry| !entry.resjunk());
+        let inputs = node.aggdirectargs().iter().chain(inputs.map(|entry| entry.expr()));
+        let arguments = self.arguments(inputs, at)?;
+        let (is_distinct, collation) = (!node.aggdistinct().is_empty(), node.inputcollid());
+        let mut varying = arguments.iter().filter(|argument| !argument.is_known());
+        let is_one_key =
+            varying.next().is_some_and(|key| functions::is_groupable(key.ty, collation)) && varying.next().is_none();
+        if is_distinct && !is_one_key {
+            return not_shippable(format!("{}(DISTINCT) on an unsupported type or collation", name()));
         }
+        let mut clauses = Clauses { is_distinct, filter: self.filter(node.aggfilter(), at)?, ..Clauses::default() };
+        clauses.allows_any_order = entries.needs_order() && !is_distinct && self.reads_large_union(at);
+        // PostgreSQL removes duplicates by sorting.
+        let order = if is_distinct && entries.needs_order() { node.aggdistinct() } else { node.aggorder() };
+        for clause in order {
+            let expression = clause.target_in(node.args()).expr();
+            let key = self.expression(expression, at)?;
+            if node.aggkind() != b'n' {
+                // The SQL of an ordered-set aggregate sorts the values itself.
+                clauses.direction = super::query::direction(clause, expression)?;
+            } else if is_distinct && linguistic::applies(key.ty, expression.collation()) {
+                // With DISTINCT, the engine sorts only by the argument itself.
+                return not_shippable(linguistic::REASON);
+            } else if !key.is_known() {
+                let term = self.sort_term(clause, expression, key, false)?;
+                clauses.order =
+                    Some(clauses.order.map_or(term.clone(), |terms| Template::format("{}, {}", &[&terms, &term])));
+            }
+        }
+        self.listed(
+            entries,
+            &function_table::Call { arguments, result: node.aggtype(), collation, clauses: Some(&clauses) },
+        )
     }
 
     /// Deparses a window function, or an aggregate that is used as one. `over` is the window definition.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn function_over(
-        &mut self,
-        node: *mut pg_sys::WindowFunc,
-        over: Template,
-        at: usize,
-    ) -> Shippable<Expr> {
-        // SAFETY: `node` is a valid call in the query at level `at`.
-        unsafe {
-            let entries = Entries::of_function((*node).winfnoid);
-            if !entries.has_sql() {
-                return compute(&self.call_over(node, over, at)?);
-            }
-            let arguments = self.arguments(&node::members((*node).args), at)?;
-            let clauses =
-                Clauses { filter: self.filter((*node).aggfilter, at)?, over: Some(over), ..Clauses::default() };
-            let (result, collation) = ((*node).wintype, (*node).inputcollid);
-            self.listed(&entries, &function_table::Call { arguments, result, collation, clauses: Some(&clauses) })
+    pub fn function_over(&mut self, node: Tree<'a, pg_sys::WindowFunc>, over: Template, at: usize) -> Shippable<Expr> {
+        let entries = Entries::of_function(node.winfnoid());
+        if !entries.has_sql() {
+            return compute(&self.call_over(node, over, at)?);
         }
+        let arguments = self.arguments(node.args(), at)?;
+        let clauses = Clauses { filter: self.filter(node.aggfilter(), at)?, over: Some(over), ..Clauses::default() };
+        let (result, collation) = (node.wintype(), node.inputcollid());
+        self.listed(&entries, &function_table::Call { arguments, result, collation, clauses: Some(&clauses) })
     }
 
     /// Deparses an average over a window as a sum and a count.
-    ///
-    /// # Safety
-    /// `node` is a valid call in the query at level `at`.
-    pub unsafe fn average_over(&mut self, node: *mut pg_sys::WindowFunc, at: usize) -> Shippable<(Expr, Expr)> {
-        // SAFETY: `node` is a valid call in the query at level `at`.
-        unsafe {
-            if !matches!(shape((*node).winfnoid.to_u32()), Some(Shape::Average)) {
-                return not_shippable("a window function other than avg");
-            }
-            let over = self.window_definition(node, at)?;
-            sum_and_count(&self.call_over(node, over, at)?)
+    pub fn average_over(&mut self, node: Tree<'a, pg_sys::WindowFunc>, at: usize) -> Shippable<(Expr, Expr)> {
+        if !matches!(shape(node.winfnoid().to_u32()), Some(Shape::Average)) {
+            return not_shippable("a window function other than avg");
         }
+        let over = self.window_definition(node, at)?;
+        sum_and_count(&self.call_over(node, over, at)?)
     }
 
-    unsafe fn call_over(&mut self, node: *mut pg_sys::WindowFunc, over: Template, at: usize) -> Shippable<Call> {
-        // SAFETY: the node and its children are valid expressions of the query at level `at`.
-        unsafe {
-            let shape = self.shape((*node).winfnoid)?;
-            let argument = match node::members::<pg_sys::Node>((*node).args)[..] {
-                [] => None,
-                [argument, ..] => Some(self.expression(argument, at)?),
-            };
-            if !argument.as_ref().is_none_or(Expr::is_close) {
-                return not_shippable(TOO_LONG);
-            }
-            let filter = self.filter((*node).aggfilter, at)?;
-            let collator = self.order_of_extreme(&shape, argument.as_ref(), (*node).inputcollid)?;
-            Ok(Call { shape, argument, clauses: Clauses { filter, over: Some(over), ..Clauses::default() }, collator })
+    fn call_over(&mut self, node: Tree<'a, pg_sys::WindowFunc>, over: Template, at: usize) -> Shippable<Call> {
+        let shape = self.shape(node.winfnoid())?;
+        let argument = node.args().first().map(|argument| self.expression(argument, at)).transpose()?;
+        if !argument.as_ref().is_none_or(Expr::is_close) {
+            return not_shippable(TOO_LONG);
         }
+        let filter = self.filter(node.aggfilter(), at)?;
+        let collator = self.order_of_extreme(&shape, argument.as_ref(), node.inputcollid())?;
+        Ok(Call { shape, argument, clauses: Clauses { filter, over: Some(over), ..Clauses::default() }, collator })
     }
 
     /// Deparses an average as a sum and a count, which PostgreSQL then divides.
-    ///
-    /// # Safety
-    /// `node` is a valid call in the query at level `at`.
-    pub unsafe fn average(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Shippable<(Expr, Expr)> {
-        // SAFETY: `node` is a valid call in the query at level `at`.
-        unsafe {
-            if (*node).agglevelsup != 0 {
-                return not_shippable("an aggregate that belongs to an outer query");
-            }
-            sum_and_count(&self.call(node, at)?)
+    pub fn average(&mut self, node: Tree<'a, pg_sys::Aggref>, at: usize) -> Shippable<(Expr, Expr)> {
+        if node.agglevelsup() != 0 {
+            return not_shippable("an aggregate that belongs to an outer query");
         }
+        sum_and_count(&self.call(node, at)?)
     }
 
-    unsafe fn call(&mut self, node: *mut pg_sys::Aggref, at: usize) -> Shippable<Call> {
-        // SAFETY: `node` is a valid Aggref, whose arguments are TargetEntry nodes.
-        unsafe {
-            let name = || compare::function_name((*node).aggfnoid);
-            let shape = self.shape((*node).aggfnoid)?;
-            if !(*node).aggorder.is_null() {
-                return not_shippable(format!("ORDER BY in the aggregate {}", name()));
-            }
-            let arguments = node::members::<pg_sys::TargetEntry>((*node).args);
-            let is_distinct = !(*node).aggdistinct.is_null();
-            let argument = match arguments.first() {
-                Some(entry) if matches!(shape, Shape::Count) && !is_distinct => {
-                    Some(self.unconverted((**entry).expr.cast(), at)?)
-                }
-                Some(entry) => Some(self.expression((**entry).expr.cast(), at)?),
-                None => None,
-            };
-            if let Some(argument) = argument.as_ref().filter(|_| is_distinct)
-                && !(functions::is_groupable(argument.ty, (*node).inputcollid) && functions::is_uniform(argument))
-            {
-                return not_shippable(format!("{}(DISTINCT) on an unsupported type or collation", name()));
-            }
-            if is_distinct && matches!(shape, Shape::Deviation(_)) {
-                return not_shippable(format!("DISTINCT in the aggregate {}", name()));
-            }
-            if !argument.as_ref().is_none_or(Expr::is_close) {
-                return not_shippable(TOO_LONG);
-            }
-            let filter = self.filter((*node).aggfilter, at)?;
-            let collator = self.order_of_extreme(&shape, argument.as_ref(), (*node).inputcollid)?;
-            Ok(Call { shape, argument, clauses: Clauses { is_distinct, filter, ..Clauses::default() }, collator })
+    fn call(&mut self, node: Tree<'a, pg_sys::Aggref>, at: usize) -> Shippable<Call> {
+        let name = || pg::functions::name(node.aggfnoid());
+        let shape = self.shape(node.aggfnoid())?;
+        if !node.aggorder().is_empty() {
+            return not_shippable(format!("ORDER BY in the aggregate {}", name()));
         }
+        let is_distinct = !node.aggdistinct().is_empty();
+        let argument = match node.args().first() {
+            Some(entry) if matches!(shape, Shape::Count) && !is_distinct => Some(self.unconverted(entry.expr(), at)?),
+            Some(entry) => Some(self.expression(entry.expr(), at)?),
+            None => None,
+        };
+        if let Some(argument) = argument.as_ref().filter(|_| is_distinct)
+            && !(functions::is_groupable(argument.ty, node.inputcollid()) && functions::is_uniform(argument))
+        {
+            return not_shippable(format!("{}(DISTINCT) on an unsupported type or collation", name()));
+        }
+        if is_distinct && matches!(shape, Shape::Deviation(_)) {
+            return not_shippable(format!("DISTINCT in the aggregate {}", name()));
+        }
+        if !argument.as_ref().is_none_or(Expr::is_close) {
+            return not_shippable(TOO_LONG);
+        }
+        let filter = self.filter(node.aggfilter(), at)?;
+        let collator = self.order_of_extreme(&shape, argument.as_ref(), node.inputcollid())?;
+        Ok(Call { shape, argument, clauses: Clauses { is_distinct, filter, ..Clauses::default() }, collator })
     }
 
     fn order_of_extreme(
@@ -296,19 +242,13 @@ impl Statement {
             }
             other => shape(other),
         };
-        shape.map_or_else(|| not_shippable(format!("the aggregate {}", signature(function))), Ok)
+        // The reason names the argument types, because the aggregate may be shippable for other types.
+        shape.map_or_else(|| not_shippable(format!("the aggregate {}", pg::functions::signature(function))), Ok)
     }
 
-    pub(super) unsafe fn filter(&mut self, condition: *mut pg_sys::Expr, at: usize) -> Shippable<Option<Template>> {
-        // SAFETY: a non-null `condition` is a valid expression of the query at level `at`.
-        (!condition.is_null()).then(|| unsafe { self.condition(condition.cast(), at) }).transpose()
+    pub(super) fn filter(&mut self, condition: Option<Tree<'a>>, at: usize) -> Shippable<Option<Template>> {
+        condition.map(|condition| self.condition(condition, at)).transpose()
     }
-}
-
-/// Returns the name and argument types of an aggregate, because it may be shippable for other types.
-fn signature(function: pg_sys::Oid) -> String {
-    // SAFETY: `format_procedure` returns a palloc'd C string for any OID.
-    unsafe { catalog::text(pg_sys::format_procedure(function)) }
 }
 
 /// Returns the sum and the count from which an average is computed.

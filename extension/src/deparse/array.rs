@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     convert::{self, column_types},
-    pg::node,
+    pg::{tree::Tree, types},
 };
 
 /// Whether the engine and PostgreSQL give each value of a type the same text, and no other value has it.
@@ -38,8 +38,7 @@ fn readable(type_oid: pg_sys::Oid) -> Option<ColumnType> {
 /// Returns the element type of an array that the engine can read.
 pub fn readable_element(array: ColumnType) -> Option<ColumnType> {
     let ColumnType::AsText { type_oid } = array else { return None };
-    // SAFETY: the catalog lookup accepts any OID.
-    readable(unsafe { pg_sys::get_element_type(type_oid.into()) })
+    readable(types::element(type_oid.into()))
 }
 
 /// Returns the element type of an array whose elements the engine can compare.
@@ -58,7 +57,7 @@ pub fn of_texts(elements: impl IntoIterator<Item = Template>) -> Template {
     sql
 }
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses `value = ANY (array)` for an array that depends on the row.
     pub fn array_has(&mut self, array: &Expr, value: &Expr) -> Shippable<Template> {
         if element_type(array.ty).is_none() || !is_element(value.ty) {
@@ -79,91 +78,70 @@ impl Statement {
     }
 
     /// Deparses `array[index]` and the subscripts of `jsonb`.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn subscript(&mut self, reference: *mut pg_sys::SubscriptingRef, at: usize) -> Shippable<Expr> {
+    pub fn subscript(&mut self, reference: Tree<'a, pg_sys::SubscriptingRef>, at: usize) -> Shippable<Expr> {
         const UNSUPPORTED: &str = "a slice, or a subscript of an unsupported type";
-        // SAFETY: the node's children are valid expressions, and a reference that is not a slice has no NULL index.
-        unsafe {
-            if !(*reference).reflowerindexpr.is_null() || !(*reference).refassgnexpr.is_null() {
-                return not_shippable(UNSUPPORTED);
+        if !reference.reflowerindexpr().is_empty() || reference.refassgnexpr().is_some() {
+            return not_shippable(UNSUPPORTED);
+        }
+        // Only a slice can omit an index.
+        let indexes = self.arguments(reference.refupperindexpr().iter().flatten(), at)?;
+        let call = reference.refexpr().downcast::<pg_sys::Aggref>();
+        if let (Some(call), [Expr { origin: Origin::Constant(index, _), .. }]) = (call, &indexes[..])
+            && index == "1"
+            && let Some(first) = self.first_of_aggregate(call, at)
+        {
+            return Ok(first);
+        }
+        let container = self.expression(reference.refexpr(), at)?;
+        self.fallible("a subscript")?;
+        match (readable_element(container.ty), &indexes[..]) {
+            (Some(ty), [index]) => {
+                let sql = Template::format("coldfront_array_element({}, {})", &[&container.sql, &plain(index)]);
+                let general = Expr::computed(sql, ty).needing_cast().with_storage_type();
+                let Some(list) = List::of(&container) else { return Ok(general) };
+                // The engine counts a negative subscript from the end, and returns NULL for zero.
+                let direct = Template::format("list_extract({}, greatest({}, 0))", &[&list.sql, &plain(index)]);
+                Ok(Expr::computed(list.either(&direct, &general.sql), ty))
             }
-            let indexes = self.arguments(&node::members((*reference).refupperindexpr), at)?;
-            let call = node::cast::<pg_sys::Aggref>((*reference).refexpr);
-            if let (Some(call), [Expr { origin: Origin::Constant(index, _), .. }]) = (call, &indexes[..])
-                && index == "1"
-                && let Some(first) = self.first_of_aggregate(call, at)
-            {
-                return Ok(first);
+            _ if container.ty == ColumnType::Jsonb => {
+                let step = |json, index: &Expr| {
+                    Template::format("coldfront_json_step({}, CAST({} AS VARCHAR))", &[&json, &index.sql])
+                };
+                Ok(Expr::computed(indexes.iter().fold(container.sql, step), ColumnType::Jsonb))
             }
-            let container = self.expression((*reference).refexpr.cast(), at)?;
-            self.fallible("a subscript")?;
-            match (readable_element(container.ty), &indexes[..]) {
-                (Some(ty), [index]) => {
-                    let sql = Template::format("coldfront_array_element({}, {})", &[&container.sql, &plain(index)]);
-                    let general = Expr::computed(sql, ty).needing_cast().with_storage_type();
-                    let Some(list) = List::of(&container) else { return Ok(general) };
-                    // The engine counts a negative subscript from the end, and returns NULL for zero.
-                    let direct = Template::format("list_extract({}, greatest({}, 0))", &[&list.sql, &plain(index)]);
-                    Ok(Expr::computed(list.either(&direct, &general.sql), ty))
-                }
-                _ if container.ty == ColumnType::Jsonb => {
-                    let step = |json, index: &Expr| {
-                        Template::format("coldfront_json_step({}, CAST({} AS VARCHAR))", &[&json, &index.sql])
-                    };
-                    Ok(Expr::computed(indexes.iter().fold(container.sql, step), ColumnType::Jsonb))
-                }
-                _ => not_shippable(UNSUPPORTED),
-            }
+            _ => not_shippable(UNSUPPORTED),
         }
     }
 
     /// Deparses `ARRAY[…]`.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn array_constructor(&mut self, array: *mut pg_sys::ArrayExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: the elements are valid expressions of the query at level `at`.
-        unsafe {
-            let ty = ColumnType::AsText { type_oid: (*array).array_typeid.to_u32() };
-            if (*array).multidims || element_type(ty).is_none() {
-                return not_shippable("an ARRAY constructor of an unsupported type");
-            }
-            let elements = self.arguments(&node::members((*array).elements), at)?;
-            let text = |element: &Expr| Template::format("CAST({} AS VARCHAR)", &[&plain(element)]);
-            Ok(Expr::computed(of_texts(elements.iter().map(text)), ty))
+    pub fn array_constructor(&mut self, array: Tree<'a, pg_sys::ArrayExpr>, at: usize) -> Shippable<Expr> {
+        let ty = ColumnType::AsText { type_oid: array.array_typeid().to_u32() };
+        if array.multidims() || element_type(ty).is_none() {
+            return not_shippable("an ARRAY constructor of an unsupported type");
         }
+        let elements = self.arguments(array.elements(), at)?;
+        let text = |element: &Expr| Template::format("CAST({} AS VARCHAR)", &[&plain(element)]);
+        Ok(Expr::computed(of_texts(elements.iter().map(text)), ty))
     }
 
     /// Deparses `(value).field`.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn field_of_composite(&mut self, field: *mut pg_sys::FieldSelect, at: usize) -> Shippable<Expr> {
-        // SAFETY: the node and its child are valid expressions of the query at level `at`.
-        let (composite, field) = unsafe { (self.expression((*field).arg.cast(), at)?, &*field) };
-        let (ColumnType::AsText { type_oid }, Some(ty)) = (composite.ty, readable(field.resulttype)) else {
+    pub fn field_of_composite(&mut self, field: Tree<'a, pg_sys::FieldSelect>, at: usize) -> Shippable<Expr> {
+        let composite = self.expression(field.arg(), at)?;
+        let (ColumnType::AsText { type_oid }, Some(ty)) = (composite.ty, readable(field.resulttype())) else {
             return not_shippable("a field of an unsupported type");
         };
         self.fallible("a field of a composite value")?;
         let attributes = column_types::attributes(type_oid.into());
-        let before = attributes.iter().filter(|attribute| attribute.number < field.fieldnum).count();
+        let before = attributes.iter().filter(|attribute| attribute.number < field.fieldnum()).count();
         let sql = Template::format(&format!("coldfront_record_field({{}}, {before})"), &[&composite.sql]);
         Ok(Expr::computed(sql, ty).needing_cast().with_storage_type())
     }
 
     /// Deparses a call of a set-returning function for a select list.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn set_returning(&mut self, call: *mut pg_sys::Node, at: usize) -> Shippable<Expr> {
-        // SAFETY: the cast follows a check of the tag.
-        unsafe {
-            match node::cast::<pg_sys::FuncExpr>(call).filter(|call| (**call).funcretset) {
-                Some(call) => Ok(self.function(call, at)?.with_storage_type()),
-                None => not_shippable("a function in FROM that depends on other rows"),
-            }
+    pub fn set_returning(&mut self, call: Tree<'a>, at: usize) -> Shippable<Expr> {
+        match call.downcast::<pg_sys::FuncExpr>().filter(|call| call.funcretset()) {
+            Some(call) => Ok(self.function(call, at)?.with_storage_type()),
+            None => not_shippable("a function in FROM that depends on other rows"),
         }
     }
 }

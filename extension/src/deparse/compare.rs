@@ -12,7 +12,7 @@ use super::{
     statement::{self, Statement},
     template::{Piece, Template},
 };
-use crate::pg::{collation, io, node};
+use crate::pg::{collation, functions, tree::Tree, types};
 
 /// Deparses `left operator right`. `function` implements the operator in PostgreSQL.
 pub fn comparison(function: pg_sys::Oid, collation: pg_sys::Oid, left: Expr, right: Expr) -> Shippable<Expr> {
@@ -101,7 +101,7 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
         pg_sys::F_TIMESTAMP_GT_DATE => ("<", false),
         pg_sys::F_TIMESTAMP_GE_DATE => ("<=", false),
         other => {
-            return not_shippable(format!("the operator implemented by {}", function_name(pg_sys::Oid::from(other))));
+            return not_shippable(format!("the operator implemented by {}", functions::name(pg_sys::Oid::from(other))));
         }
     };
     let (date, timestamp) = if is_date_first { (left, right) } else { (right, left) };
@@ -125,96 +125,80 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
     Ok(Template::format(&format!("(CAST({{}} AS TIMESTAMP) {symbol} {{}})"), &[&date.sql, &timestamp.masked().sql]))
 }
 
-/// Returns the name of a function, for use in messages.
-pub fn function_name(function: pg_sys::Oid) -> String {
-    // SAFETY: the result is palloc'd, or null.
-    unsafe { crate::pg::catalog::text(pg_sys::get_func_name(function)) }
-}
-
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses `x = ANY (array)` and `x <> ALL (array)`.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn any_of(&mut self, expression: *mut pg_sys::ScalarArrayOpExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: `expression` is a valid ScalarArrayOpExpr, which always has two arguments.
-        unsafe {
-            let arguments = node::members::<pg_sys::Node>((*expression).args);
-            let function = pg_sys::get_opcode((*expression).opno);
-            let operator = operators::operator(function).map(|found| (found.symbol, found.condition));
-            let operator = operator.or_else(|| Some((enum_operator(function)?, Condition::Always)));
-            let (word, condition) = match operator.map(|(symbol, condition)| (symbol, (*expression).useOr, condition)) {
-                Some(("=", true, condition)) => ("IN", condition),
-                Some(("<>", false, condition)) => ("NOT IN", condition),
-                _ => return not_shippable("ANY or ALL with an unsupported operator"),
-            };
-            check(condition, (*expression).inputcollid)?;
-            let left = self.expression(arguments[0], at)?;
-            let left = if condition == Condition::Padded { left.without_padding() } else { left };
-            if !left.is_close() {
-                return not_shippable(TOO_LONG);
-            }
-            let Some(known) = self.as_known(arguments[1]) else {
-                let array = self.expression(without_string_coercion(arguments[1]), at)?;
-                let pattern = if word == "IN" { "{}" } else { "(NOT {})" };
-                return Ok(Expr::boolean(Template::format(pattern, &[&self.array_has(&array, &left)?])));
-            };
-            let known = self.fold(known)?;
-            let array = known.node();
-            let element = pg_sys::get_element_type(pg_sys::exprType(array));
-            if condition == Condition::Numeric {
-                return numbers_in(left, word, array);
-            }
-            let Some(ty) = statement::value_type(element) else {
-                return not_shippable(format!("an array of {}", statement::type_name(element)));
-            };
-            let value = self.run_time_value(known)?;
-            let left = if has_wrong_bounds(ty) { left.masked() } else { left };
-            let list = Template(vec![Piece::Values(value, ty)]);
-            Ok(Expr::boolean(Template::format(&format!("({{}} {word} {{}})"), &[&left.sql, &list])))
+    pub fn any_of(&mut self, expression: Tree<'a, pg_sys::ScalarArrayOpExpr>, at: usize) -> Shippable<Expr> {
+        let arguments = expression.args().to_vec();
+        let function = functions::of_operator(expression.opno());
+        let operator = operators::operator(function).map(|found| (found.symbol, found.condition));
+        let operator = operator.or_else(|| Some((enum_operator(function)?, Condition::Always)));
+        let (word, condition) = match operator.map(|(symbol, condition)| (symbol, expression.use_or(), condition)) {
+            Some(("=", true, condition)) => ("IN", condition),
+            Some(("<>", false, condition)) => ("NOT IN", condition),
+            _ => return not_shippable("ANY or ALL with an unsupported operator"),
+        };
+        check(condition, expression.inputcollid())?;
+        let left = self.expression(arguments[0], at)?;
+        let left = if condition == Condition::Padded { left.without_padding() } else { left };
+        if !left.is_close() {
+            return not_shippable(TOO_LONG);
         }
+        let Some(known) = self.as_known(arguments[1]) else {
+            let array = self.expression(without_string_coercion(arguments[1]), at)?;
+            let pattern = if word == "IN" { "{}" } else { "(NOT {})" };
+            return Ok(Expr::boolean(Template::format(pattern, &[&self.array_has(&array, &left)?])));
+        };
+        let known = self.fold(known)?;
+        let array = known.node();
+        let element = types::element(array.type_oid());
+        if condition == Condition::Numeric {
+            return numbers_in(left, word, array);
+        }
+        let Some(ty) = statement::value_type(element) else {
+            return not_shippable(format!("an array of {}", types::name(element)));
+        };
+        let value = self.run_time_value(known)?;
+        let left = if has_wrong_bounds(ty) { left.masked() } else { left };
+        let list = Template(vec![Piece::Values(value, ty)]);
+        Ok(Expr::boolean(Template::format(&format!("({{}} {word} {{}})"), &[&left.sql, &list])))
     }
 }
 
 /// Looks through the conversion of `varchar[]` to `text[]`.
-unsafe fn without_string_coercion(array: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        node::cast::<pg_sys::ArrayCoerceExpr>(array)
-            .filter(|coercion| (**coercion).resulttype == pg_sys::TEXTARRAYOID)
-            .map(|coercion| (*coercion).arg.cast::<pg_sys::Node>())
-            .filter(|original| pg_sys::exprType(*original) == pg_sys::VARCHARARRAYOID)
-            .unwrap_or(array)
-    }
+fn without_string_coercion(array: Tree) -> Tree {
+    array
+        .downcast::<pg_sys::ArrayCoerceExpr>()
+        .filter(|coercion| coercion.resulttype() == pg_sys::TEXTARRAYOID)
+        .map(|coercion| coercion.arg())
+        .filter(|original| original.type_oid() == pg_sys::VARCHARARRAYOID)
+        .unwrap_or(array)
 }
 
 /// Deparses IN or NOT IN for a `numeric` array, which must be a constant.
-unsafe fn numbers_in(left: Expr, word: &str, array: *mut pg_sys::Node) -> Shippable<Expr> {
-    // SAFETY: the tag is checked before the cast, and the array's elements have type `numeric`.
-    unsafe {
-        let constant: *mut pg_sys::Const = match node::cast::<pg_sys::Const>(array) {
-            Some(constant) => constant,
-            None => return not_shippable("an array of numerics that is not constant"),
-        };
-        let elements = if (*constant).constisnull { Vec::new() } else { io::array_elements((*constant).constvalue) };
-        if elements.len() > LIST_MAX {
-            return not_shippable(format!("a list of more than {LIST_MAX} numerics"));
-        }
-        let mut all = vec![left];
-        for element in elements {
-            let Some(value) = element else { return not_shippable("an array of numerics that contains NULL") };
-            all.push(number::constant(&io::output(value, pg_sys::NUMERICOID), value)?);
-        }
-        if all.len() == 1 {
-            return not_shippable("an empty array of numerics");
-        }
-        let all = number::comparable(all);
-        let mut sql = Template::format(&format!("({{}} {word} ("), &[&all[0].sql]);
-        for (i, element) in all[1..].iter().enumerate() {
-            sql.push(if i == 0 { "" } else { ", " });
-            sql.append(element.sql.clone());
-        }
-        sql.push("))");
-        Ok(Expr::boolean(sql))
+fn numbers_in(left: Expr, word: &str, array: Tree) -> Shippable<Expr> {
+    let Some(constant) = array.downcast::<pg_sys::Const>() else {
+        return not_shippable("an array of numerics that is not constant");
+    };
+    let elements = constant.elements().unwrap_or_default();
+    if elements.len() > LIST_MAX {
+        return not_shippable(format!("a list of more than {LIST_MAX} numerics"));
     }
+    let mut all = vec![left];
+    for element in elements {
+        let Some((text, value)) = element.output().zip(element.datum()) else {
+            return not_shippable("an array of numerics that contains NULL");
+        };
+        all.push(number::constant(&text, value)?);
+    }
+    if all.len() == 1 {
+        return not_shippable("an empty array of numerics");
+    }
+    let all = number::comparable(all);
+    let mut sql = Template::format(&format!("({{}} {word} ("), &[&all[0].sql]);
+    for (i, element) in all[1..].iter().enumerate() {
+        sql.push(if i == 0 { "" } else { ", " });
+        sql.append(element.sql.clone());
+    }
+    sql.push("))");
+    Ok(Expr::boolean(sql))
 }

@@ -11,7 +11,7 @@ use super::{
     template::{Piece, Template},
     to_char::to_char,
 };
-use crate::pg::{io, node, zone};
+use crate::pg::{io, tree::Tree, zone};
 
 /// The time zone of a conversion.
 #[derive(Clone)]
@@ -117,51 +117,43 @@ pub fn function(function: pg_sys::Oid, arguments: &[Expr]) -> Option<Shippable<E
     })
 }
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses a comparison between different date and time types. A `date` or `timestamp` that is compared with a
     /// `timestamptz` is interpreted in the session's time zone. Returns `None` for any other operator.
-    ///
-    /// # Safety
-    /// `arguments` are valid expressions of the query at level `at`.
-    pub unsafe fn compare_datetimes(
+    pub fn compare_datetimes(
         &mut self,
         function: pg_sys::Oid,
-        arguments: &[*mut pg_sys::Node],
+        arguments: &[Tree<'a>],
         at: usize,
     ) -> Option<Shippable<Expr>> {
         let [left, right] = arguments[..] else { return None };
-        // SAFETY: both arguments are valid expression trees.
-        let is_known = |argument| unsafe { constants::is_known(argument) };
         let (function, casts_right) = timestamptz_comparison(function).or_else(|| {
             // PostgreSQL converts a row-independent date itself, which also works for infinity.
-            timestamp_comparison(function).filter(|(_, is_first)| is_known(if *is_first { right } else { left }))
+            timestamp_comparison(function)
+                .filter(|(_, is_first)| constants::is_known(if *is_first { right } else { left }))
         })?;
-        // SAFETY: both arguments are valid, and the new FuncExpr wraps a copy in the cast for its type.
-        unsafe {
-            let convert = |other: *mut pg_sys::Node| -> *mut pg_sys::Node {
-                let target_type = pg_sys::exprType(if casts_right { left } else { right });
-                let conversion = match (pg_sys::exprType(other), target_type) {
-                    (pg_sys::DATEOID, pg_sys::TIMESTAMPOID) => pg_sys::F_TIMESTAMP_DATE,
-                    (pg_sys::DATEOID, _) => pg_sys::F_TIMESTAMPTZ_DATE,
-                    _ => pg_sys::F_TIMESTAMPTZ_TIMESTAMP,
-                };
-                pg_sys::makeFuncExpr(
-                    conversion.into(),
-                    target_type,
-                    node::list([node::copy(other)]),
-                    pg_sys::InvalidOid,
-                    pg_sys::InvalidOid,
-                    pg_sys::CoercionForm::COERCE_IMPLICIT_CAST,
-                )
-                .cast()
+        let convert = |other: Tree<'a>| {
+            let target_type = if casts_right { left } else { right }.type_oid();
+            let conversion = match (other.type_oid(), target_type) {
+                (pg_sys::DATEOID, pg_sys::TIMESTAMPOID) => pg_sys::F_TIMESTAMP_DATE,
+                (pg_sys::DATEOID, _) => pg_sys::F_TIMESTAMPTZ_DATE,
+                _ => pg_sys::F_TIMESTAMPTZ_TIMESTAMP,
             };
-            let (left, right) = if casts_right { (left, convert(right)) } else { (convert(left), right) };
-            let operands = self.comparands(left, right, at);
-            Some(
-                operands
-                    .and_then(|(left, right)| compare::comparison(function.into(), pg_sys::InvalidOid, left, right)),
-            )
-        }
+            let build = other.builder();
+            let cast = pg_sys::FuncExpr {
+                funcid: conversion.into(),
+                funcresulttype: target_type,
+                funcformat: pg_sys::CoercionForm::COERCE_IMPLICIT_CAST,
+                args: build.list([other.copy()]).as_ptr(),
+                location: -1,
+                ..Default::default()
+            };
+            // SAFETY: the function is the cast from the type of this operand to that of the other one.
+            unsafe { build.make(cast) }.node()
+        };
+        let (left, right) = if casts_right { (left, convert(right)) } else { (convert(left), right) };
+        let operands = self.comparands(left, right, at);
+        Some(operands.and_then(|(left, right)| compare::comparison(function.into(), pg_sys::InvalidOid, left, right)))
     }
 }
 

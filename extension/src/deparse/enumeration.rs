@@ -9,9 +9,9 @@ use super::{
     statement::Statement,
     template::Template,
 };
-use crate::{convert, pg::node};
+use crate::{convert, pg::types};
 
-impl Statement {
+impl Statement<'_> {
     /// Returns the labels of an enum as a list in their order, or `None` for any other type. They are looked up when the
     /// statement runs, because adding a label does not invalidate plans.
     pub fn enum_labels(&mut self, ty: ColumnType) -> Shippable<Option<Template>> {
@@ -21,14 +21,11 @@ impl Statement {
         }
         // The lookup fails while the transaction that has added a label is open.
         self.fallible("the order of an enum")?;
-        // SAFETY: the type is an enum, which has an array type, and the call is built from new nodes.
-        let call = unsafe {
-            let (none, array) = (pg_sys::InvalidOid, pg_sys::get_array_type(type_oid.into()));
-            let arguments = node::list([pg_sys::makeNullConst(type_oid.into(), -1, none)]);
-            let (function, form) = (pg_sys::F_ENUM_RANGE_ANYENUM.into(), pg_sys::CoercionForm::COERCE_EXPLICIT_CALL);
-            Known::check(pg_sys::makeFuncExpr(function, array, arguments, none, none, form).cast())
-        };
-        let Some(call) = call else { return not_shippable("the order of an enum") };
+        let build = self.root.builder();
+        let (null, array) = (build.null(type_oid.into(), -1, pg_sys::InvalidOid), types::array_of(type_oid.into()));
+        // SAFETY: the function takes a value of an enum, and returns an array of that type.
+        let call = unsafe { build.call(pg_sys::F_ENUM_RANGE_ANYENUM, array, &[null]) };
+        let Some(call) = Known::check(call) else { return not_shippable("the order of an enum") };
         Ok(Some(Template::format("coldfront_array_elements({})", &[&self.known(call)?.with_storage_type().sql])))
     }
 }

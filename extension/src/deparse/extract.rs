@@ -18,7 +18,7 @@ enum Field {
     Micros(Template),
 }
 
-impl Statement {
+impl Statement<'_> {
     /// Returns `None` for any other function.
     pub fn extract(&mut self, function: pg_sys::Oid, arguments: &[Expr]) -> Option<Shippable<Expr>> {
         let is_float = match function.to_u32() {

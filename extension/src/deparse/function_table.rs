@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 
 use super::{
     aggregate::Clauses,
-    array, compare, datetime, enumeration,
+    array, datetime, enumeration,
     expression::{Expr, NUMERIC_TEXT, Origin, Shippable, not_shippable},
     functions, interval, lists, number,
     statement::Statement,
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     convert,
-    pg::{catalog, collation, io, node},
+    pg::{self, catalog, collation, tree::List},
 };
 
 /// The engine SQL of a function that the deparser has code for.
@@ -98,16 +98,8 @@ impl Entries {
     }
 
     /// Whether PostgreSQL may raise an error for a call that is pushed down.
-    ///
-    /// # Safety
-    /// `arguments` is null, or the list of the call's arguments.
-    pub unsafe fn may_raise(&self, arguments: *mut pg_sys::List) -> bool {
-        // SAFETY: the cast follows a check of the tag, and the datum has the constant's type.
-        let constant = |at: usize| unsafe {
-            let argument = *node::members::<pg_sys::Node>(arguments).get(at)?;
-            let constant = &*node::cast::<pg_sys::Const>(argument)?;
-            (!constant.constisnull).then(|| io::output(constant.constvalue, constant.consttype))
-        };
+    pub fn may_raise(&self, arguments: List) -> bool {
+        let constant = |at: usize| arguments.get(at)?.downcast::<pg_sys::Const>()?.output();
         let is_ruled_out = |entry: &Entry| {
             let mut restrictions = entry.properties.iter().filter(|property| property.starts_with('$'));
             entry.sql != IN_CODE
@@ -119,13 +111,8 @@ impl Entries {
 }
 
 fn signature(function: pg_sys::Oid) -> String {
-    let (mut types, mut count) = (std::ptr::null_mut(), 0);
-    // SAFETY: the function exists, and the lookup returns an array of `count` types.
-    let types: Vec<String> = unsafe {
-        pg_sys::get_func_signature(function, &raw mut types, &raw mut count);
-        (0..count as usize).map(|at| catalog::internal_type_name(*types.add(at))).collect()
-    };
-    format!("{}({})", compare::function_name(function), types.join(", "))
+    let types: Vec<_> = pg::functions::argument_types(function).into_iter().map(catalog::internal_type_name).collect();
+    format!("{}({})", pg::functions::name(function), types.join(", "))
 }
 
 impl Entry {
@@ -253,7 +240,7 @@ fn is_restricted_constant(restriction: &str, constant: impl Fn(usize) -> Option<
     }
 }
 
-impl Statement {
+impl Statement<'_> {
     /// Deparses a call of a function for which [`Entries::has_sql`] holds.
     pub fn listed(&mut self, entries: &Entries, call: &Call) -> Shippable<Expr> {
         let Some(entry) = entries.0.iter().find(|entry| entry.sql != IN_CODE && entry.accepts(call)) else {

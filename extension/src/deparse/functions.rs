@@ -4,14 +4,17 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{
-    compare, datetime,
+    datetime,
     expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable},
     function_table::{Call, Entries},
     number, quotient,
     statement::Statement,
     template::Template,
 };
-use crate::{convert, pg::node};
+use crate::{
+    convert,
+    pg::{self, tree::Tree},
+};
 
 /// The kind of an arithmetic operator, with its symbol in the engine.
 enum Arithmetic {
@@ -61,21 +64,11 @@ fn arithmetic(function: pg_sys::Oid) -> Option<Arithmetic> {
     })
 }
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses an arithmetic operator. Returns `None` for any other operator.
-    ///
-    /// # Safety
-    /// `arguments` are valid expressions of the query at level `at`.
-    pub unsafe fn arithmetic(
-        &mut self,
-        function: pg_sys::Oid,
-        arguments: &[*mut pg_sys::Node],
-        at: usize,
-    ) -> Option<Shippable<Expr>> {
+    pub fn arithmetic(&mut self, function: pg_sys::Oid, arguments: &[Tree<'a>], at: usize) -> Option<Shippable<Expr>> {
         let kind = arithmetic(function)?;
-        // SAFETY: `arguments` are valid expressions of the query at level `at`.
-        let operands: Shippable<Vec<Expr>> =
-            arguments.iter().map(|argument| unsafe { self.expression(*argument, at) }).collect();
+        let operands: Shippable<Vec<Expr>> = arguments.iter().map(|argument| self.expression(*argument, at)).collect();
         let is_alternative = self.case_depth > 0;
         Some(operands.and_then(|operands| match (&kind, &operands[..]) {
             (Arithmetic::Quotient, [left, right]) if is_alternative && !right.is_known() => {
@@ -129,29 +122,23 @@ impl Statement {
     }
 
     /// Deparses a function call or a cast.
-    ///
-    /// # Safety
-    /// The node is a valid expression of the query at level `at`.
-    pub unsafe fn function(&mut self, call: *mut pg_sys::FuncExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: the node and its children are valid expressions of the query at level `at`.
-        let (function, arguments, result, collation) = unsafe {
-            let arguments = node::members::<pg_sys::Node>((*call).args);
-            match (*call).funcid.to_u32() {
-                pg_sys::F_CONCAT | pg_sys::F_CONCAT_WS => return self.concatenation(call, at),
-                pg_sys::F_FLOOR_NUMERIC => {
-                    if let Some(floor) = self.floor_of_quotient(arguments[0], at) {
-                        return floor;
-                    }
+    pub fn function(&mut self, call: Tree<'a, pg_sys::FuncExpr>, at: usize) -> Shippable<Expr> {
+        let (function, result, collation) = (call.funcid(), call.funcresulttype(), call.inputcollid());
+        match function.to_u32() {
+            pg_sys::F_CONCAT | pg_sys::F_CONCAT_WS => return self.concatenation(call, at),
+            pg_sys::F_FLOOR_NUMERIC => {
+                if let Some(floor) = self.floor_of_quotient(call.args().at(0), at) {
+                    return floor;
                 }
-                pg_sys::FirstNormalObjectId.. => {
-                    if let Some(body) = self.inlined(call) {
-                        return self.unconverted(body, at);
-                    }
-                }
-                _ => {}
             }
-            ((*call).funcid, self.arguments(&arguments, at)?, (*call).funcresulttype, (*call).inputcollid)
-        };
+            pg_sys::FirstNormalObjectId.. => {
+                if let Some(body) = self.inlined(call) {
+                    return self.unconverted(body, at);
+                }
+            }
+            _ => {}
+        }
+        let arguments = self.arguments(call.args(), at)?;
         let arguments = match function.to_u32() {
             pg_sys::F_TEXT_BPCHAR => arguments.into_iter().map(Expr::without_padding).collect(),
             _ => arguments,
@@ -212,7 +199,7 @@ impl Statement {
                 let sql = Template::format("abs({})", &sqls);
                 Ok(Expr { sql, origin: Origin::Computed, decimals, ..argument.clone() })
             }
-            _ => not_shippable(format!("the function {}", compare::function_name(function))),
+            _ => not_shippable(format!("the function {}", pg::functions::name(function))),
         }
     }
 

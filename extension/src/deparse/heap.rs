@@ -8,17 +8,18 @@
 //! the engine cannot represent causes a [`crate::pushdown::fallback`].
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys::{self, Node};
+use pgrx::pg_sys::{self};
 
 use super::{
     expression::{Decimals, Expr, Shippable, not_shippable},
     local_rows,
     statement::{Source, Statement},
+    table_rows,
     template::{Piece, Template},
 };
 use crate::{
     convert::{self, target::Target},
-    pg::{catalog, compat, node},
+    pg::{catalog, compat, node, tree::Tree},
 };
 
 /// Heap tables up to this total size (1 MiB) are sent without comparing plan costs.
@@ -29,7 +30,7 @@ const SENT_QUERY_ID: u32 = u32::from_be_bytes(*b"SEND");
 
 /// A heap table of the statement.
 #[derive(Clone)]
-pub struct Heap {
+pub struct Heap<'a> {
     pub relation: pg_sys::Oid,
     pub pages: u32,
     /// Several FROM items read the rows.
@@ -39,39 +40,32 @@ pub struct Heap {
     /// The column that is sent if the statement only counts the rows.
     filler: Target,
     /// `SELECT FROM table WHERE …`, without a target list.
-    rows: *mut pg_sys::Query,
+    rows: Tree<'a, pg_sys::Query>,
 }
 
-impl Statement {
+impl Statement<'_> {
     /// Deparses a heap table in FROM.
-    ///
-    /// # Safety
-    /// `index` is that of an entry of kind RTE_RELATION in the query at level `at`.
-    pub unsafe fn heap(&mut self, index: i32, alias: String, at: usize) -> Shippable<(Template, Source)> {
+    pub fn heap(&mut self, index: i32, alias: String, at: usize) -> Shippable<(Template, Source)> {
         let query = self.levels[at].query;
-        // SAFETY: `index` is a one-based index into the range table.
-        let entry = unsafe { &mut *pg_sys::list_nth((*query).rtable, index - 1).cast::<pg_sys::RangeTblEntry>() };
-        let (relation, name) = (entry.relid, catalog::qualified_name(entry.relid));
+        let entry = query.entry(index);
+        let (relation, name) = (entry.relid(), catalog::qualified_name(entry.relid()));
         if !self.options.may_send_heaps {
             return not_shippable(format!("{name}, which is in PostgreSQL"));
         }
         let may_send = relation.to_u32() >= pg_sys::FirstNormalObjectId && self.options.may_read_tiers;
-        // SAFETY: `entry` is valid, and the statement holds a lock on its relation.
-        let Some(Tables { pages, columns }) = may_send.then(|| unsafe { Tables::of(entry) }).flatten() else {
+        let Some(Tables { pages, columns }) = may_send.then(|| Tables::of(entry)).flatten() else {
             return not_shippable(format!("{name}, which is not in Iceberg"));
         };
         let mut conditions = std::mem::take(&mut self.tier_conditions);
-        // SAFETY: the entry belongs to the valid query, and the subquery gets copies.
-        let rows = unsafe {
-            conditions.extend(self.restrictions(index, at));
-            select_rows(query, entry, conditions)
-        };
-        // SAFETY: both queries have a join tree.
-        let is_same = |heap: &Heap| unsafe {
-            let other = &*node::members::<pg_sys::RangeTblEntry>((*heap.rows).rtable)[0];
+        conditions.extend(self.restrictions(index, at));
+        // SAFETY: the conditions refer to the entry's relation with the index 1.
+        let rows = unsafe { select_rows(query, entry, conditions) };
+        // SAFETY: nothing changes the entry while it is borrowed.
+        let is_hot = |entry: Tree<pg_sys::RangeTblEntry>| table_rows::has_only_hot_rows(unsafe { &*entry.as_ptr() });
+        let is_same = |heap: &Heap| {
             heap.relation == relation
-                && super::table_rows::has_only_hot_rows(other) == super::table_rows::has_only_hot_rows(entry)
-                && pg_sys::equal((*heap.rows).jointree.cast(), (*rows).jointree.cast())
+                && is_hot(heap.rows.entry(1)) == is_hot(entry)
+                && heap.rows.jointree().zip(rows.jointree()).is_some_and(|(one, other)| one.equals(other))
         };
         // A table that is referenced several times with the same conditions is sent only once.
         let number = match self.heaps.iter().position(is_same) {
@@ -106,7 +100,7 @@ impl Statement {
     }
 }
 
-impl Heap {
+impl<'a> Heap<'a> {
     fn sent_columns(&self) -> &[Target] {
         if self.columns.is_empty() { std::slice::from_ref(&self.filler) } else { &self.columns }
     }
@@ -117,58 +111,49 @@ impl Heap {
     }
 
     pub fn is_filtered(&self) -> bool {
-        // SAFETY: the query has a join tree.
-        unsafe { !(*(*self.rows).jointree).quals.is_null() }
+        self.rows.where_clause().is_some()
     }
 
     /// Returns the same table with one more condition, which has a subquery.
     ///
     /// # Safety
     /// The condition refers to the table as entry 1.
-    pub unsafe fn with_semi_join(&self, condition: *mut Node) -> Self {
-        // SAFETY: only a copy of the query is modified.
+    pub unsafe fn with_semi_join(&self, condition: Tree<'a>) -> Self {
+        let rows = self.rows.copy();
+        let conditions = rows.builder().and(rows.where_clause().into_iter().chain([condition]));
+        // SAFETY: only a copy of the query is modified, and it has a join tree.
         unsafe {
-            let rows = node::copy(self.rows);
-            (*(*rows).jointree).quals = pg_sys::make_and_qual((*(*rows).jointree).quals, condition);
-            (*rows).hasSubLinks = true;
-            Self { rows, ..self.clone() }
+            (*(*rows.as_ptr()).jointree).quals = conditions.as_ptr();
+            (*rows.as_ptr()).hasSubLinks = true;
         }
+        Self { rows, ..self.clone() }
     }
 
     /// Builds the query of the rows to send.
-    pub fn query(&self) -> *mut pg_sys::Query {
-        // SAFETY: the columns exist in the locked table, and only a copy of the query is modified.
-        unsafe {
-            let entry = |(column, position): (&Target, i16)| {
-                let (mut ty, mut typmod, mut collation) = (pg_sys::InvalidOid, 0, pg_sys::InvalidOid);
-                let attribute = column.attribute;
-                pg_sys::get_atttypetypmodcoll(
-                    self.relation,
-                    attribute,
-                    &raw mut ty,
-                    &raw mut typmod,
-                    &raw mut collation,
-                );
-                let var = pg_sys::makeVar(1, attribute, ty, typmod, collation, 0);
-                pg_sys::makeTargetEntry(var.cast(), position, node::c_string(&column.name), false)
-            };
-            let query = node::copy(self.rows);
-            (*query).targetList = node::list(self.sent_columns().iter().zip(1..).map(entry));
-            query
-        }
+    pub fn query(&self) -> Tree<'a, pg_sys::Query> {
+        self.select(self.sent_columns().iter().map(|column| (column.attribute, column.name.as_str())))
+    }
+
+    /// Builds a query of the same rows that returns the given attributes under the given names.
+    pub fn select<'n>(&self, columns: impl IntoIterator<Item = (i16, &'n str)>) -> Tree<'a, pg_sys::Query> {
+        let (build, query) = (self.rows.builder(), self.rows.copy());
+        let target = |((attribute, name), position)| {
+            build.target(build.column(1, self.relation, attribute).node(), position, name)
+        };
+        let targets = build.list(columns.into_iter().zip(1..).map(target));
+        // SAFETY: only a copy of the query is modified, and the columns are those of its only table.
+        unsafe { (*query.as_ptr()).targetList = targets.as_ptr() };
+        query
     }
 
     /// Wraps [`Self::query`] in an expression for which the planner makes an InitPlan. Nothing may evaluate it, because
     /// it has any number of rows and columns.
-    pub fn sub_link(&self) -> *mut Node {
-        // SAFETY: only the new node is modified.
+    pub fn sub_link(&self) -> Tree<'a> {
+        let query = self.query();
+        // SAFETY: the query is a copy, and has at least one output.
         unsafe {
-            let link = node::make::<pg_sys::SubLink>();
-            ((*link).subLinkType, (*link).location) = (pg_sys::SubLinkType::EXPR_SUBLINK, -1);
-            let query = self.query();
-            (*query).queryId = SENT_QUERY_ID.into();
-            (*link).subselect = query.cast();
-            link.cast()
+            (*query.as_ptr()).queryId = SENT_QUERY_ID.into();
+            query.builder().sub_link(pg_sys::SubLinkType::EXPR_SUBLINK, None, query)
         }
     }
 }
@@ -179,30 +164,32 @@ pub fn is_sent(subquery: &pg_sys::Query) -> bool {
 }
 
 /// Builds `SELECT FROM entry WHERE conditions`, which requires the same privileges as the entry does in `query`.
-unsafe fn select_rows(
-    query: *mut pg_sys::Query,
-    entry: *mut pg_sys::RangeTblEntry,
-    conditions: Vec<*mut Node>,
-) -> *mut pg_sys::Query {
+///
+/// # Safety
+/// The conditions refer to the entry's relation with the index 1.
+unsafe fn select_rows<'a>(
+    query: Tree<'a, pg_sys::Query>,
+    entry: Tree<'a, pg_sys::RangeTblEntry>,
+    conditions: Vec<Tree<'a>>,
+) -> Tree<'a, pg_sys::Query> {
     // SAFETY: a relation in a join tree has an entry in the privileges of its query, and only copies are modified.
     unsafe {
-        let privileges = node::copy(pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry));
-        let entry = node::copy(entry);
+        let privileges = node::copy(pg_sys::getRTEPermissionInfo(query.rteperminfos().as_ptr(), entry.as_ptr()));
+        let entry = entry.copy().as_ptr();
         (*entry).perminfoindex = 1;
         let rows = local_rows::select_from(entry);
         (*rows).rteperminfos = node::list([privileges]);
         if !conditions.is_empty() {
-            (*(*rows).jointree).quals = pg_sys::make_ands_explicit(node::list(conditions)).cast();
+            (*(*rows).jointree).quals = query.builder().and(conditions).as_ptr();
         }
-        rows
+        Tree::new(rows)
     }
 }
 
 /// Returns the current size of a table, which the caller has locked, and of its partitions.
 pub fn current_pages(relation: pg_sys::Oid) -> u32 {
     let mut found = Tables::default();
-    // SAFETY: the relation is locked.
-    unsafe { found.add(relation) };
+    found.add(relation);
     found.pages
 }
 
@@ -215,21 +202,18 @@ struct Tables {
 
 impl Tables {
     /// Returns `None` if the relation or one of its partitions is not a heap table, or if it has inheritance children.
-    unsafe fn of(entry: *mut pg_sys::RangeTblEntry) -> Option<Self> {
-        // SAFETY: `entry` is valid, and the statement holds a lock on its relation.
-        unsafe {
-            let mut found = Self::default();
-            // With ONLY, a partitioned table has no rows.
-            let has_all = match (*entry).relkind as u8 {
-                b'p' => (*entry).inh,
-                _ => !(*entry).inh || !has_children((*entry).relid),
-            };
-            (has_all && found.add((*entry).relid)).then_some(found)
-        }
+    fn of(entry: Tree<pg_sys::RangeTblEntry>) -> Option<Self> {
+        let mut found = Self::default();
+        // With ONLY, a partitioned table has no rows.
+        let has_all = match entry.relkind() {
+            b'p' => entry.inh(),
+            _ => !entry.inh() || !has_children(entry.relid()),
+        };
+        (has_all && found.add(entry.relid())).then_some(found)
     }
 
     /// Adds a relation and its partitions, locking them as the planner would. Returns false if one is not a heap table.
-    unsafe fn add(&mut self, relation: pg_sys::Oid) -> bool {
+    fn add(&mut self, relation: pg_sys::Oid) -> bool {
         // SAFETY: the relation is open while it is read, and the partition OIDs are copied before it is closed.
         unsafe {
             let opened = pg_sys::table_open(relation, pg_sys::AccessShareLock as i32);
@@ -253,7 +237,7 @@ impl Tables {
     }
 }
 
-unsafe fn has_children(relation: pg_sys::Oid) -> bool {
+fn has_children(relation: pg_sys::Oid) -> bool {
     // SAFETY: the relation is locked, and it is open while its relcache entry is read.
     unsafe {
         let opened = pg_sys::table_open(relation, pg_sys::NoLock as i32);

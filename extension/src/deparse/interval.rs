@@ -72,7 +72,7 @@ fn shifted(time: &Expr, sign: &str, interval: &Expr) -> Expr {
     Expr::computed(Template::format(&pattern, &[&time.sql, &part(interval, "micros")]), time.ty)
 }
 
-impl Statement {
+impl Statement<'_> {
     /// Deparses a function that computes an interval, or that takes one which is not constant. Returns `None` for any
     /// other call.
     pub fn interval_function(&mut self, function: pg_sys::Oid, arguments: &[Expr]) -> Option<Shippable<Expr>> {

@@ -5,53 +5,38 @@
 //! around that item, and one constant row takes its place in the join.
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry};
+use pgrx::pg_sys::{self, JoinType, Query, RangeTblEntry};
 
 use super::{
     correlation,
     expression::{Expr, Shippable, not_shippable},
-    inspect::own_nodes,
     joins, lists,
     statement::{Source, Statement},
     template::Template,
 };
-use crate::pg::node;
+use crate::pg::tree::{Tree, Walk};
 
 const UNSUPPORTED: &str = "a lateral function in an outer join, with ORDINALITY or with an outer reference";
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Adds the columns of the functions that depend only on the FROM item `owner`, whose SQL is `item`.
-    ///
-    /// # Safety
-    /// `owner` is an entry in the join tree of the query at level `at`, and has been deparsed with this alias.
-    pub unsafe fn with_functions(
-        &mut self,
-        mut item: Template,
-        owner: i32,
-        alias: &str,
-        at: usize,
-    ) -> Shippable<Template> {
+    /// That item has been deparsed with this alias.
+    pub fn with_functions(&mut self, mut item: Template, owner: i32, alias: &str, at: usize) -> Shippable<Template> {
         let query = self.levels[at].query;
-        // SAFETY: the range table holds entries, and each index is that of its entry.
-        unsafe {
-            for (entry, index) in node::members::<RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
-                let Some(join) = join_with_owner(query, entry, index, owner) else { continue };
-                let values = self.function_columns(entry, join, at)?;
-                let (columns, source) = select_list(values, alias, &format!("_cf_f{index}_"));
-                item = Template::format(&format!("(SELECT {alias}.*, {{}} FROM {{}}) AS {alias}"), &[&columns, &item]);
-                self.levels[at].sources[index as usize - 1] = Some(source);
-            }
+        for (entry, index) in query.rtable().iter().zip(1..) {
+            let Some(join) = join_with_owner(query, entry, index, owner) else { continue };
+            let values = self.function_columns(entry, join, at)?;
+            let (columns, source) = select_list(values, alias, &format!("_cf_f{index}_"));
+            item = Template::format(&format!("(SELECT {alias}.*, {{}} FROM {{}}) AS {alias}"), &[&columns, &item]);
+            self.levels[at].sources[index as usize - 1] = Some(source);
         }
         Ok(item)
     }
 
     /// Deparses such a function at its own place in FROM.
-    ///
-    /// # Safety
-    /// `entry` is the valid function entry `index` of the query at level `at`.
-    pub unsafe fn lateral_function(
+    pub fn lateral_function(
         &mut self,
-        entry: *mut RangeTblEntry,
+        entry: Tree<'a, RangeTblEntry>,
         index: i32,
         alias: &str,
         at: usize,
@@ -59,60 +44,52 @@ impl Statement {
         if let Some(source) = self.levels[at].sources[index as usize - 1].take() {
             return Ok((Template::text(&format!("(SELECT TRUE) AS {alias}")), source));
         }
-        // SAFETY: the join tree holds nodes, and the cast follows a check of the tag.
-        unsafe {
-            let is_inner = |item: *mut Node| match node::cast::<pg_sys::JoinExpr>(item) {
-                Some(join) => (*join).jointype == JoinType::JOIN_INNER && joins::relations((*join).rarg) == [index],
-                None => joins::relations(item) == [index],
-            };
-            if !node::members((*(*self.levels[at].query).jointree).fromlist).into_iter().any(is_inner) {
-                return not_shippable(UNSUPPORTED);
-            }
-            let (columns, source) = select_list(self.function_columns(entry, JoinType::JOIN_INNER, at)?, alias, "c");
-            Ok((Template::format(&format!("LATERAL (SELECT {{}}) AS {alias}"), &[&columns]), source))
+        let is_inner = |item: Tree| match item.downcast::<pg_sys::JoinExpr>() {
+            Some(join) => join.jointype() == JoinType::JOIN_INNER && joins::relations(join.rarg()) == [index],
+            None => joins::relations(item) == [index],
+        };
+        if !self.levels[at].query.join_items().iter().any(is_inner) {
+            return not_shippable(UNSUPPORTED);
         }
+        let (columns, source) = select_list(self.function_columns(entry, JoinType::JOIN_INNER, at)?, alias, "c");
+        Ok((Template::format(&format!("LATERAL (SELECT {{}}) AS {alias}"), &[&columns]), source))
     }
 
     /// Deparses the columns of a function for a select list, in which the engine advances all sets together.
-    unsafe fn function_columns(
+    fn function_columns(
         &mut self,
-        entry: *mut RangeTblEntry,
+        entry: Tree<'a, RangeTblEntry>,
         join: JoinType::Type,
         at: usize,
     ) -> Shippable<Vec<Expr>> {
-        // SAFETY: the entry is a function of the query at level `at`, and each function named here has one argument.
-        unsafe {
-            let [function] = node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..] else {
-                return not_shippable(UNSUPPORTED);
-            };
-            let call = (*function).funcexpr;
-            if correlation::is_correlated(self.levels[at].query) || !own_nodes::<Node>(call, Tag::T_SubLink).is_empty()
-            {
-                return not_shippable(UNSUPPORTED);
+        let Some([function]) = entry.functions().exactly() else {
+            return not_shippable(UNSUPPORTED);
+        };
+        let call = function.funcexpr();
+        if correlation::is_correlated(self.levels[at].query) || !call.own_nodes::<pg_sys::SubLink>().is_empty() {
+            return not_shippable(UNSUPPORTED);
+        }
+        let argument = || call.expect_kind::<pg_sys::FuncExpr>().args().at(0);
+        let is_plain = join == JoinType::JOIN_INNER && !entry.funcordinality();
+        match call.downcast::<pg_sys::FuncExpr>().map(|call| call.funcid().to_u32()) {
+            Some(pg_sys::F_UNNEST_ANYARRAY) if !is_plain => {
+                let element = self.set_returning(call, at)?.ty;
+                let Some(list) = lists::elements(&self.expression(argument(), at)?) else {
+                    return not_shippable(UNSUPPORTED);
+                };
+                Ok(array_columns(&list, element, join, entry.funcordinality()))
             }
-            let argument = || node::members::<Node>((*call.cast::<pg_sys::FuncExpr>()).args)[0];
-            let is_plain = join == JoinType::JOIN_INNER && !(*entry).funcordinality;
-            match node::cast::<pg_sys::FuncExpr>(call).map(|call| (*call).funcid.to_u32()) {
-                Some(pg_sys::F_UNNEST_ANYARRAY) if !is_plain => {
-                    let element = self.set_returning(call, at)?.ty;
-                    let Some(list) = lists::elements(&self.expression(argument(), at)?) else {
-                        return not_shippable(UNSUPPORTED);
-                    };
-                    Ok(array_columns(&list, element, join, (*entry).funcordinality))
-                }
-                _ if !is_plain => not_shippable(UNSUPPORTED),
-                Some(pg_sys::F_JSONB_EACH) => self.json_members(argument(), ColumnType::Jsonb, at),
-                Some(pg_sys::F_JSONB_EACH_TEXT) => self.json_members(argument(), ColumnType::Text, at),
-                _ => Ok(vec![self.set_returning(call, at)?]),
-            }
+            _ if !is_plain => not_shippable(UNSUPPORTED),
+            Some(pg_sys::F_JSONB_EACH) => self.json_members(argument(), ColumnType::Jsonb, at),
+            Some(pg_sys::F_JSONB_EACH_TEXT) => self.json_members(argument(), ColumnType::Text, at),
+            _ => Ok(vec![self.set_returning(call, at)?]),
         }
     }
 
     /// Deparses the keys of an object, and its values as `jsonb` or `text`.
-    unsafe fn json_members(&mut self, object: *mut Node, ty: ColumnType, at: usize) -> Shippable<Vec<Expr>> {
+    fn json_members(&mut self, object: Tree<'a>, ty: ColumnType, at: usize) -> Shippable<Vec<Expr>> {
         self.fallible("jsonb_each")?;
-        // SAFETY: the object is an expression of the query at level `at`.
-        let object = unsafe { self.expression(object, at) }?.sql;
+        let object = self.expression(object, at)?.sql;
         let conversion = if ty == ColumnType::Text { "coldfront_json_text" } else { "" };
         let keys = Template::format("unnest(coldfront_json_keys({}))", &[&object]);
         let values = Template::format(&format!("{conversion}(unnest(coldfront_json_values({{}})))"), &[&object]);
@@ -147,26 +124,17 @@ fn select_list(values: Vec<Expr>, alias: &str, prefix: &str) -> (Template, Sourc
 }
 
 /// Returns how the entry `index` is joined, if it is a function that can be computed together with the entry `owner`.
-unsafe fn join_with_owner(
-    query: *mut Query,
-    entry: *mut RangeTblEntry,
-    index: i32,
-    owner: i32,
-) -> Option<JoinType::Type> {
-    // SAFETY: only nodes with the given tag are returned, and the cast follows a check of the tag.
-    unsafe {
-        let calls = (*entry).functions.cast();
-        // The rows that an outer join adds would miss the function.
-        let is_never_nulled = |var: *mut pg_sys::Var| (*var).varnullingrels.is_null();
-        (joins::reads_only(calls, &[owner]) && own_nodes(calls, Tag::T_Var).into_iter().all(is_never_nulled))
-            .then_some(())?;
-        let tree = (*query).jointree;
-        if node::members((*tree).fromlist).into_iter().any(|item| joins::relations(item) == [index]) {
-            return Some(JoinType::JOIN_INNER);
-        }
-        let mut all = own_nodes::<pg_sys::JoinExpr>(tree.cast(), Tag::T_JoinExpr).into_iter().map(|join| &*join);
-        let join =
-            all.find(|join| joins::relations(join.rarg) == [index] && joins::relations(join.larg).contains(&owner))?;
-        joins::is_inner_or_unconditional(join).then_some(join.jointype)
+fn join_with_owner(query: Tree<Query>, entry: Tree<RangeTblEntry>, index: i32, owner: i32) -> Option<JoinType::Type> {
+    let calls = entry.functions();
+    // The rows that an outer join adds would miss the function.
+    let is_never_nulled = |var: Tree<pg_sys::Var>| var.varnullingrels().is_empty();
+    (joins::reads_only(calls, &[owner]) && calls.own_nodes::<pg_sys::Var>().into_iter().all(is_never_nulled))
+        .then_some(())?;
+    if query.join_items().iter().any(|item| joins::relations(item) == [index]) {
+        return Some(JoinType::JOIN_INNER);
     }
+    let mut all = query.jointree().own_nodes::<pg_sys::JoinExpr>().into_iter();
+    let join =
+        all.find(|join| joins::relations(join.rarg()) == [index] && joins::relations(join.larg()).contains(&owner))?;
+    joins::is_inner_or_unconditional(join).then_some(join.jointype())
 }

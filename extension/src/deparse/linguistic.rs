@@ -14,7 +14,7 @@ use super::{
     statement::Statement,
     template::Template,
 };
-use crate::pg::{collation, node};
+use crate::pg::{collation, tree::Tree};
 
 /// Each thread of the engine keeps twice as many strings as a LIMIT needs, outside its memory limit.
 const LEADERS_MAX: i64 = 20_000;
@@ -25,7 +25,7 @@ pub fn applies(ty: ColumnType, collation: pg_sys::Oid) -> bool {
     matches!(ty, ColumnType::Text | ColumnType::Bpchar) && !collation::is_bytewise(collation)
 }
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Returns the argument that names a collation for the engine's functions.
     pub fn collator(&mut self, collation: pg_sys::Oid) -> Shippable<Template> {
         let Some(name) = collation::engine_name(collation) else { return not_shippable(REASON) };
@@ -54,48 +54,36 @@ impl Statement {
     }
 
     /// Like [`Self::string_key`] for the first key below a LIMIT. Most rows then need only a comparison, and sort last.
-    ///
-    /// # Safety
-    /// `clause` is a sort clause for `expression` in the query at level `at`, and `text` is that expression.
-    pub unsafe fn leading_key(
+    /// `clause` sorts by `expression`, of which `text` is the deparsed form.
+    pub fn leading_key(
         &mut self,
-        clause: *mut SortGroupClause,
-        expression: *mut pg_sys::Node,
+        clause: Tree<'a, SortGroupClause>,
+        expression: Tree<'a>,
         text: &Expr,
         at: usize,
     ) -> Option<Expr> {
-        // SAFETY: the nodes belong to the valid query.
-        unsafe {
-            (node::members((*self.levels[at].query).sortClause).first() == Some(&clause)).then_some(())?;
-            let (key, is_outranked) =
-                (self.string_key(text, pg_sys::exprCollation(expression))?, self.is_outranked(at)?);
-            let last = if direction(clause, expression).ok()? == "ASC" { "02" } else { "00" };
-            let pattern = format!("CASE WHEN {{}} THEN unhex('{last}') ELSE {{}} END");
-            Some(Expr::computed(Template::format(&pattern, &[&is_outranked, &key.sql]), key.ty))
-        }
+        (self.levels[at].query.sort_clause().first() == Some(clause)).then_some(())?;
+        let (key, is_outranked) = (self.string_key(text, expression.collation())?, self.is_outranked(at)?);
+        let last = if direction(clause, expression).ok()? == "ASC" { "02" } else { "00" };
+        let pattern = format!("CASE WHEN {{}} THEN unhex('{last}') ELSE {{}} END");
+        Some(Expr::computed(Template::format(&pattern, &[&is_outranked, &key.sql]), key.ty))
     }
 
     /// Returns a test that is true for most rows that `ORDER BY string … LIMIT` discards, and for no others. It remembers
     /// earlier rows, so it must be evaluated exactly where the select list is.
-    ///
-    /// # Safety
-    /// The query at level `at` is a valid query tree.
-    pub unsafe fn is_outranked(&mut self, at: usize) -> Option<Template> {
+    pub fn is_outranked(&mut self, at: usize) -> Option<Template> {
         let query = self.levels[at].query;
-        // SAFETY: a sort clause refers to the target list of its query.
-        unsafe {
-            ((*query).distinctClause.is_null() && !correlation::is_correlated(query)).then_some(())?;
-            let count = |clause| self.constant_count(inspect::row_count(clause).ok()?).ok()?;
-            let rows = count((*query).limitCount)??.checked_add(count((*query).limitOffset)?.unwrap_or(0))?;
-            let clause = *node::members::<SortGroupClause>((*query).sortClause).first()?;
-            let expression = (*pg_sys::get_sortgroupclause_tle(clause, (*query).targetList)).expr.cast();
-            let collation = pg_sys::exprCollation(expression);
-            ((1..=LEADERS_MAX).contains(&rows) && collation::is_deterministic(collation)).then_some(())?;
-            let is_descending = direction(clause, expression).ok()? == "DESC";
-            let text =
-                self.expression(expression, at).ok().filter(|text| applies(text.ty, collation) && !text.is_known())?;
-            let pattern = format!("coldfront_is_outranked({{}}, {rows}, {is_descending}, {{}})");
-            Some(Template::format(&pattern, &[&text.sql, &self.collator(collation).ok()?]))
-        }
+        (query.distinct_clause().is_empty() && !correlation::is_correlated(query)).then_some(())?;
+        let count = |clause| self.constant_count(inspect::row_count(clause).ok()?).ok()?;
+        let rows = count(query.limit_count())??.checked_add(count(query.limit_offset())?.unwrap_or(0))?;
+        let clause = query.sort_clause().first()?;
+        let expression = clause.target_in(query.target_list()).expr();
+        let collation = expression.collation();
+        ((1..=LEADERS_MAX).contains(&rows) && collation::is_deterministic(collation)).then_some(())?;
+        let is_descending = direction(clause, expression).ok()? == "DESC";
+        let text =
+            self.expression(expression, at).ok().filter(|text| applies(text.ty, collation) && !text.is_known())?;
+        let pattern = format!("coldfront_is_outranked({{}}, {rows}, {is_descending}, {{}})");
+        Some(Template::format(&pattern, &[&text.sql, &self.collator(collation).ok()?]))
     }
 }

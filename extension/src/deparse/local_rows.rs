@@ -2,7 +2,7 @@
 //! small LIMIT. PostgreSQL evaluates each to an array of rows when the scan starts, and sends the rows to the engine.
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 
 use super::{
     expression::{Shippable, not_shippable},
@@ -16,10 +16,9 @@ use crate::{
     engine::row_batches::RowBatches,
     error::Result,
     pg::{
-        compat,
         expressions::may_raise,
-        io,
-        node::{self, Step},
+        io, node,
+        tree::{Kind, Step, Tree, Walk},
     },
 };
 
@@ -28,154 +27,132 @@ const ROWS_MAX: f64 = 1_000_000.0;
 /// The highest LIMIT of a subquery that reads tables.
 const LIMIT_MAX: i64 = 10_000;
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses a function or VALUES list in FROM.
-    ///
-    /// # Safety
-    /// `entry` is the valid range table entry `index` of the query at level `at`.
-    pub unsafe fn local_entry(
+    pub fn local_entry(
         &mut self,
-        entry: *mut pg_sys::RangeTblEntry,
+        entry: Tree<'a, pg_sys::RangeTblEntry>,
         index: i32,
         at: usize,
     ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: `entry` is the valid range table entry `index` of the query at level `at`.
-        unsafe {
-            let content: *mut pg_sys::List = match (*entry).rtekind {
-                pg_sys::RTEKind::RTE_VALUES => (*entry).values_lists,
-                _ => (*entry).functions,
-            };
-            self.check_content(self.levels[at].query, entry, content.cast())?;
-            self.local_rows(entry, Some(&self.used_columns(self.levels[at].query, index)))
-        }
+        let content = match entry.rtekind() {
+            pg_sys::RTEKind::RTE_VALUES => entry.values_lists().node(),
+            _ => entry.functions().node(),
+        };
+        self.check_content(self.levels[at].query, entry, content)?;
+        self.local_rows(entry, Some(&self.used_columns(self.levels[at].query, index)))
     }
 
     /// Deparses a subquery in FROM that has a small LIMIT, such as the top groups in a linguistic order.
-    ///
-    /// # Safety
-    /// `entry` is the valid subquery entry `index` of the query at level `at`.
-    pub unsafe fn limited_entry(
+    pub fn limited_entry(
         &mut self,
-        entry: *mut pg_sys::RangeTblEntry,
+        entry: Tree<'a, pg_sys::RangeTblEntry>,
         index: i32,
         at: usize,
     ) -> Option<(Template, Vec<Column>)> {
-        // SAFETY: the subquery is valid, and each cast follows a check of the tag.
-        unsafe {
-            let query = (*entry).subquery;
-            let limit = self.constant_count(inspect::row_count((*query).limitCount).ok()?).ok()???;
-            let offset = self.constant_count(inspect::row_count((*query).limitOffset).ok()?).ok()??;
-            let has_obstacle = node::walk(query.cast(), &mut |found, queries| {
-                let inner = node::cast::<pg_sys::Query>(found);
-                let reads_outer_with = |entry: *mut pg_sys::RangeTblEntry| {
-                    (*entry).rtekind == pg_sys::RTEKind::RTE_CTE && (*entry).ctelevelsup >= queries
-                };
-                let is_obstacle = |inner: *mut pg_sys::Query| {
-                    !(*inner).rowMarks.is_null() || node::members((*inner).rtable).into_iter().any(reads_outer_with)
-                };
-                if inner.is_some_and(is_obstacle) { Step::Found } else { Step::Into }
-            });
-            // PostgreSQL's plan might not run the subquery at all, so it must not be able to fail.
-            let is_safe = self.options.may_read_tiers
-                && (0..=LIMIT_MAX).contains(&limit)
-                && offset.is_none_or(|offset| offset >= 0)
-                && (*query).limitOption == pg_sys::LimitOption::LIMIT_OPTION_COUNT
-                && !has_obstacle
-                && !self.shape.keeps_order(query)
-                && node::outer_references(query) == 0
-                && !pg_sys::contain_volatile_functions(query.cast())
-                && !raising::may_raise(query.cast(), Values::Examined);
-            is_safe.then(|| self.local_rows(entry, Some(&self.used_columns(self.levels[at].query, index))).ok())?
-        }
+        let query = entry.expect_subquery();
+        let limit = self.constant_count(inspect::row_count(query.limit_count()).ok()?).ok()???;
+        let offset = self.constant_count(inspect::row_count(query.limit_offset()).ok()?).ok()??;
+        let has_obstacle = query.walk(|found, queries| {
+            let inner = found.downcast::<pg_sys::Query>();
+            let reads_outer_with = |entry: Tree<pg_sys::RangeTblEntry>| {
+                entry.rtekind() == pg_sys::RTEKind::RTE_CTE && entry.ctelevelsup() >= queries
+            };
+            let is_obstacle = |inner: Tree<pg_sys::Query>| {
+                !inner.row_marks().is_empty() || inner.rtable().iter().any(reads_outer_with)
+            };
+            if inner.is_some_and(is_obstacle) { Step::Found } else { Step::Into }
+        });
+        // PostgreSQL's plan might not run the subquery at all, so it must not be able to fail.
+        let is_safe = self.options.may_read_tiers
+            && (0..=LIMIT_MAX).contains(&limit)
+            && offset.is_none_or(|offset| offset >= 0)
+            && query.limit_option() == pg_sys::LimitOption::LIMIT_OPTION_COUNT
+            && !has_obstacle
+            && !self.shape.keeps_order(query)
+            && query.outer_references() == 0
+            && !query.has_volatile_functions()
+            && !raising::may_raise(query.node(), Values::Examined);
+        is_safe.then(|| self.local_rows(entry, Some(&self.used_columns(self.levels[at].query, index))).ok())?
     }
 
     /// Deparses a subquery that reads no table.
-    ///
-    /// # Safety
-    /// `query` is a valid query tree.
-    pub unsafe fn local_query(&mut self, query: *mut pg_sys::Query) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: `query` is valid, and the new range table entry wraps it.
-        unsafe {
-            let entry = node::subquery_entry(query);
-            self.check_content(query, entry, query.cast())?;
-            self.local_rows(entry, None)
-        }
+    pub fn local_query(&mut self, query: Tree<'a, pg_sys::Query>) -> Shippable<(Template, Vec<Column>)> {
+        let entry = query.builder().subquery_entry(query);
+        self.check_content(query, entry, Some(query.node()))?;
+        self.local_rows(entry, None)
     }
 
     /// Checks that a source in `query` reads no table, and may be evaluated in advance.
-    unsafe fn check_content(
+    fn check_content(
         &self,
-        query: *mut pg_sys::Query,
-        entry: *mut pg_sys::RangeTblEntry,
-        content: *mut pg_sys::Node,
+        query: Tree<'a, pg_sys::Query>,
+        entry: Tree<'a, pg_sys::RangeTblEntry>,
+        content: Option<Tree<'a>>,
     ) -> Shippable<()> {
-        // SAFETY: `entry` and its `content` are valid.
-        unsafe {
-            if reads_anything(content) || pg_sys::contain_volatile_functions(content) {
-                return not_shippable("a function or VALUES list that is volatile or depends on other rows");
-            }
-            if self.shape.is_guarded(query) && may_raise(content) {
-                return not_shippable("a function in a subquery that OR or CASE may skip");
-            }
-            if self.estimate_rows(entry, content) > ROWS_MAX {
-                return not_shippable("a function or VALUES list with too many estimated rows");
-            }
+        if reads_anything(content) || content.has_volatile_functions() {
+            return not_shippable("a function or VALUES list that is volatile or depends on other rows");
+        }
+        if self.shape.is_guarded(query) && content.is_some_and(may_raise) {
+            return not_shippable("a function in a subquery that OR or CASE may skip");
+        }
+        if self.estimate_rows(entry, content) > ROWS_MAX {
+            return not_shippable("a function or VALUES list with too many estimated rows");
         }
         Ok(())
     }
 
     /// Registers a row source as a run-time value. `used` lists the columns that are read; `None` means all.
-    unsafe fn local_rows(
+    fn local_rows(
         &mut self,
-        entry: *mut pg_sys::RangeTblEntry,
+        entry: Tree<'a, pg_sys::RangeTblEntry>,
         used: Option<&[i16]>,
     ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: `entry` is valid, and the new nodes are built from copies.
-        unsafe {
-            let (_, vars) = compat::expand(entry, 1);
-            let (mut sent, mut values, mut columns) = (Vec::new(), Vec::new(), Vec::new());
-            for var in node::members::<pg_sys::Var>(vars) {
-                let ty = ColumnType::from_postgres((*var).vartype.to_u32(), (*var).vartypmod);
-                let is_used = used.is_none_or(|used| used.contains(&(*var).varattno));
-                if is_used {
-                    let ty = ty.ok().filter(|ty| is_exact(*ty));
-                    let Some(ty) = ty else {
-                        return not_shippable("an unsupported column type in a function or VALUES list");
-                    };
-                    sent.push((format!("c{}", (*var).varattno), ty));
-                    values.push(node::copy(var).cast::<pg_sys::Node>());
-                }
-                // Unused columns are never referenced, so any type will do.
-                columns.push(Column { ty: ty.unwrap_or(ColumnType::Int4), display_scale: ColumnScale::Fixed });
+        let (mut sent, mut values, mut columns) = (Vec::new(), Vec::new(), Vec::new());
+        for column in entry.columns(1) {
+            let Some(var) = column.downcast::<pg_sys::Var>() else {
+                // The column has been dropped from the result type of a function.
+                columns.push(Column { ty: ColumnType::Int4, display_scale: ColumnScale::Fixed });
+                continue;
+            };
+            let ty = ColumnType::from_postgres(var.vartype().to_u32(), var.vartypmod());
+            let is_used = used.is_none_or(|used| used.contains(&var.varattno()));
+            if is_used {
+                let ty = ty.ok().filter(|ty| is_exact(*ty));
+                let Some(ty) = ty else {
+                    return not_shippable("an unsupported column type in a function or VALUES list");
+                };
+                sent.push((format!("c{}", var.varattno()), ty));
+                values.push(var.copy().node());
             }
-            if sent.is_empty() {
-                sent.push(("c0".to_owned(), ColumnType::Bool));
-                values.push(pg_sys::makeBoolConst(true, false));
-            }
-            self.values.push(rows_as_array(entry, values));
-            self.has_new_sub_selects = true;
-            Ok((Template(vec![Piece::Rows { value: self.values.len() - 1, columns: sent }]), columns))
+            // Unused columns are never referenced, so any type will do.
+            columns.push(Column { ty: ty.unwrap_or(ColumnType::Int4), display_scale: ColumnScale::Fixed });
         }
+        if sent.is_empty() {
+            sent.push(("c0".to_owned(), ColumnType::Bool));
+            values.push(entry.builder().boolean(true));
+        }
+        // SAFETY: the columns are those of the entry, with the index 1.
+        self.values.push(unsafe { rows_as_array(entry, values) });
+        self.has_new_sub_selects = true;
+        Ok((Template(vec![Piece::Rows { value: self.values.len() - 1, columns: sent }]), columns))
     }
 
     /// Estimates the number of rows in a source.
-    unsafe fn estimate_rows(&self, entry: *mut pg_sys::RangeTblEntry, content: *mut pg_sys::Node) -> f64 {
-        // SAFETY: `entry` and its `content` are valid. Each cast follows a check of the node tag.
-        unsafe {
-            if (*entry).rtekind == pg_sys::RTEKind::RTE_VALUES {
-                return node::members::<pg_sys::List>((*entry).values_lists).len() as f64;
-            }
-            let mut rows = 1.0_f64;
-            node::walk(content, &mut |found, _| {
-                if let Some(call) = node::cast::<pg_sys::FuncExpr>(found)
-                    && (*call).funcretset
-                {
-                    rows = rows.max(self.rows_returned(found));
-                }
-                Step::Into
-            });
-            rows
+    fn estimate_rows(&self, entry: Tree<'a, pg_sys::RangeTblEntry>, content: Option<Tree<'a>>) -> f64 {
+        if entry.rtekind() == pg_sys::RTEKind::RTE_VALUES {
+            return entry.values_lists().len() as f64;
         }
+        let mut rows = 1.0_f64;
+        content.walk(|found, _| {
+            if let Some(call) = found.downcast::<pg_sys::FuncExpr>()
+                && call.funcretset()
+            {
+                rows = rows.max(found.rows_returned(self.root));
+            }
+            Step::Into
+        });
+        rows
     }
 }
 
@@ -203,47 +180,41 @@ fn is_exact(ty: ColumnType) -> bool {
 }
 
 /// Whether a tree depends on a table, an outer query or another plan node.
-unsafe fn reads_anything(content: *mut pg_sys::Node) -> bool {
-    // SAFETY: `content` is a valid tree. Each cast follows a check of the node tag.
-    unsafe {
-        node::walk(content, &mut |found, queries| {
-            let is_outside = match (*found).type_ {
-                Tag::T_Var => (*found.cast::<pg_sys::Var>()).varlevelsup >= queries,
-                Tag::T_Aggref => (*found.cast::<pg_sys::Aggref>()).agglevelsup >= queries,
-                Tag::T_GroupingFunc => (*found.cast::<pg_sys::GroupingFunc>()).agglevelsup >= queries,
-                Tag::T_Param => (*found.cast::<pg_sys::Param>()).paramkind != pg_sys::ParamKind::PARAM_EXTERN,
-                Tag::T_Query => {
-                    let query = found.cast::<pg_sys::Query>();
-                    let reads = |entry: *mut pg_sys::RangeTblEntry| match (*entry).rtekind {
-                        pg_sys::RTEKind::RTE_RELATION | pg_sys::RTEKind::RTE_NAMEDTUPLESTORE => true,
-                        pg_sys::RTEKind::RTE_CTE => (*entry).ctelevelsup > queries,
-                        _ => (*entry).relid != pg_sys::InvalidOid,
-                    };
-                    (*query).commandType != pg_sys::CmdType::CMD_SELECT
-                        || node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().any(reads)
-                }
-                _ => false,
-            };
-            if is_outside { Step::Found } else { Step::Into }
-        })
-    }
+fn reads_anything(content: Option<Tree>) -> bool {
+    content.walk(|found, queries| {
+        let is_outside = match found.kind() {
+            Kind::Var(var) => var.varlevelsup() >= queries,
+            Kind::Aggref(call) => call.agglevelsup() >= queries,
+            Kind::GroupingFunc(call) => call.agglevelsup() >= queries,
+            Kind::Param(param) => param.paramkind() != pg_sys::ParamKind::PARAM_EXTERN,
+            Kind::Query(query) => {
+                let reads = |entry: Tree<pg_sys::RangeTblEntry>| match entry.rtekind() {
+                    pg_sys::RTEKind::RTE_RELATION | pg_sys::RTEKind::RTE_NAMEDTUPLESTORE => true,
+                    pg_sys::RTEKind::RTE_CTE => entry.ctelevelsup() > queries,
+                    _ => entry.relid() != pg_sys::InvalidOid,
+                };
+                query.command_type() != pg_sys::CmdType::CMD_SELECT || query.rtable().iter().any(reads)
+            }
+            _ => false,
+        };
+        if is_outside { Step::Found } else { Step::Into }
+    })
 }
 
 /// Builds `ARRAY(SELECT ROW(columns) FROM entry)`.
-unsafe fn rows_as_array(entry: *mut pg_sys::RangeTblEntry, columns: Vec<*mut pg_sys::Node>) -> *mut pg_sys::Node {
-    // SAFETY: `entry` is valid, and only its copy and new nodes are modified.
+///
+/// # Safety
+/// The columns refer to the entry with the index 1.
+unsafe fn rows_as_array<'a>(entry: Tree<'a, pg_sys::RangeTblEntry>, columns: Vec<Tree<'a>>) -> Tree<'a> {
+    let (build, entry) = (entry.builder(), entry.copy().as_ptr());
+    let targets = build.list([build.target(build.row(columns), 1, "row")]);
+    // SAFETY: only the copy of the entry and the new query are modified, and that query has one output.
     unsafe {
-        let entry = node::copy(entry);
         // The privileges on a view are checked through the range table of the pushed-down query.
         ((*entry).lateral, (*entry).perminfoindex) = (false, 0);
-        let row = node::row(columns);
         let query = select_from(entry);
-        (*query).targetList = node::list([pg_sys::makeTargetEntry(row.cast(), 1, node::c_string("row"), false)]);
-        let link = node::make::<pg_sys::SubLink>();
-        (*link).subLinkType = pg_sys::SubLinkType::ARRAY_SUBLINK;
-        (*link).subselect = query.cast();
-        (*link).location = -1;
-        link.cast()
+        (*query).targetList = targets.as_ptr();
+        build.sub_link(pg_sys::SubLinkType::ARRAY_SUBLINK, None, Tree::new(query))
     }
 }
 

@@ -6,6 +6,9 @@
 //! [`heap`] and [`tier_union`] handle rows that PostgreSQL sends along with a query. [`table_scan`] applies the same rules to
 //! a foreign scan. The result is a [`template`], which the executor fills with values.
 //!
+//! Many methods take a node together with `at`. That is the index in `Statement::levels` of the query that the node
+//! belongs to.
+//!
 //! An expression is *fallible* if the engine may raise an error instead of giving PostgreSQL's result. It is allowed only
 //! in a query that PostgreSQL can then run itself.
 

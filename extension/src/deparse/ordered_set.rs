@@ -12,30 +12,23 @@ use super::{
     statement::Statement,
     template::Template,
 };
-use crate::{convert, pg::node};
+use crate::{convert, pg::tree::Tree};
 
-impl Statement {
-    /// # Safety
-    /// The node is a valid call in the query at level `at`.
-    pub unsafe fn ordered_set(&mut self, call: &pg_sys::Aggref, at: usize) -> Option<Expr> {
-        let function = match call.aggfnoid.to_u32() {
+impl<'a> Statement<'a> {
+    pub fn ordered_set(&mut self, call: Tree<'a, pg_sys::Aggref>, at: usize) -> Option<Expr> {
+        let function = match call.aggfnoid().to_u32() {
             pg_sys::F_PERCENTILE_DISC_FLOAT8_ANYELEMENT => "coldfront_discrete",
             pg_sys::F_PERCENTILE_DISC__FLOAT8_ANYELEMENT => "coldfront_discretes",
             pg_sys::F_MODE => "coldfront_mode",
             _ => return None,
         };
-        // SAFETY: these aggregates have one sort clause, which refers to their argument.
-        let (value, collation, is_descending, fractions, filter) = unsafe {
-            let clause = node::members::<pg_sys::SortGroupClause>(call.aggorder)[0];
-            let expression = (*pg_sys::get_sortgroupclause_tle(clause, call.args)).expr.cast();
-            (
-                self.unconverted(expression, at).ok()?,
-                pg_sys::exprCollation(expression),
-                direction(clause, expression).ok()? == "DESC",
-                self.arguments(&node::members(call.aggdirectargs), at).ok()?,
-                self.filter(call.aggfilter, at).ok()?,
-            )
-        };
+        // These aggregates have one sort clause, which refers to their argument.
+        let clause = call.aggorder().at(0);
+        let expression = clause.target_in(call.args()).expr();
+        let (value, collation) = (self.unconverted(expression, at).ok()?, expression.collation());
+        let is_descending = direction(clause, expression).ok()? == "DESC";
+        let fractions = self.arguments(call.aggdirectargs(), at).ok()?;
+        let filter = self.filter(call.aggfilter(), at).ok()?;
         let numeric = Template::text("'numeric'");
         let (text, order) = match value.ty {
             ColumnType::Text if linguistic::applies(value.ty, collation) => {
@@ -55,7 +48,7 @@ impl Statement {
             sql.append(Template::format(", {}", &[&plain(fraction)]));
         }
         sql.push(")");
-        let result = match call.aggtype {
+        let result = match call.aggtype() {
             pg_sys::NUMERICOID => Expr::computed(sql, NUMERIC_TEXT),
             other => Expr::computed(sql, convert::column_type(other, -1).ok()?).needing_cast().with_storage_type(),
         };

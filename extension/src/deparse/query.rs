@@ -1,7 +1,7 @@
 //! Deparses the clauses of a query, complete subqueries and set operations.
 
 use coldfront_core::types::ColumnType;
-use pgrx::{is_a, pg_sys};
+use pgrx::pg_sys;
 
 use super::{
     constants::Known,
@@ -12,118 +12,91 @@ use super::{
     statement::{Column, ColumnScale, Source, Statement},
     template::{Piece, Template},
 };
-use crate::pg::node;
+use crate::pg::{
+    tree::{List, Tree},
+    types,
+};
 
 /// The engine applies the keys of a join, and the bound of a top-N sort, to the scans below LIMIT and below grouping
 /// sets, which changes their result. It does not look below a window function.
 const FENCE: &str = "SELECT * FROM ({}) AS f QUALIFY row_number() OVER () > 0";
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses FROM, WHERE, GROUP BY and HAVING. The query's WITH clause must have been deparsed already.
-    ///
-    /// # Safety
-    /// The query at level `at` is a valid query tree.
-    pub unsafe fn body(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: the query tree is valid, and each of its lists is read as the node type that it holds.
-        unsafe {
-            let query = self.levels[at].query;
-            let mut sql = self.relations(at)?;
-            if !(*(*query).jointree).quals.is_null() {
-                sql.push(" WHERE ");
-                sql.append(self.condition((*(*query).jointree).quals, at)?);
-            }
-            sql.append(self.group_by(at)?);
-            if !(*query).havingQual.is_null() {
-                sql.push(" HAVING ");
-                sql.append(self.condition((*query).havingQual, at)?);
-            }
-            if (*query).hasDistinctOn {
-                sql.append(self.distinct_on(at)?);
-            }
-            Ok(sql)
+    pub fn body(&mut self, at: usize) -> Shippable<Template> {
+        let query = self.levels[at].query;
+        let mut sql = self.relations(at)?;
+        if let Some(condition) = query.where_clause() {
+            sql.push(" WHERE ");
+            sql.append(self.condition(condition, at)?);
         }
+        sql.append(self.group_by(at)?);
+        if let Some(condition) = query.having_qual() {
+            sql.push(" HAVING ");
+            sql.append(self.condition(condition, at)?);
+        }
+        if query.has_distinct_on() {
+            sql.append(self.distinct_on(at)?);
+        }
+        Ok(sql)
     }
 
     /// Deparses the FROM clause.
-    ///
-    /// # Safety
-    /// The query at level `at` is a valid query tree.
-    pub unsafe fn relations(&mut self, at: usize) -> Shippable<Template> {
+    pub fn relations(&mut self, at: usize) -> Shippable<Template> {
         let mut sql = Template::default();
-        // SAFETY: the join tree of a valid query holds FROM items.
-        unsafe {
-            for (i, item) in node::members((*(*self.levels[at].query).jointree).fromlist).into_iter().enumerate() {
-                sql.push(if i == 0 { " FROM " } else { ", " });
-                sql.append(self.join_item(item, at)?);
-            }
+        for (i, item) in self.levels[at].query.join_items().iter().enumerate() {
+            sql.push(if i == 0 { " FROM " } else { ", " });
+            sql.append(self.join_item(item, at)?);
         }
         Ok(sql)
     }
 
     /// Deparses one ORDER BY item. `key` is its expression or a reference to it.
-    ///
-    /// # Safety
-    /// `clause` is a valid sort clause of the query at level `at`.
-    pub unsafe fn order(&mut self, clause: *mut pg_sys::SortGroupClause, at: usize, key: Expr) -> Shippable<Template> {
-        // SAFETY: `clause` is a valid sort clause of the query at level `at`.
-        unsafe {
-            let query = self.levels[at].query;
-            let expression = (*pg_sys::get_sortgroupclause_tle(clause, (*query).targetList)).expr.cast();
-            let key = self.leading_key(clause, expression, &key, at).unwrap_or(key);
-            // DISTINCT reads all its input before the sort begins.
-            self.sort_term(clause, expression, key, self.has_outer_join && (*query).distinctClause.is_null())
-        }
+    pub fn order(&mut self, clause: Tree<'a, pg_sys::SortGroupClause>, at: usize, key: Expr) -> Shippable<Template> {
+        let query = self.levels[at].query;
+        let expression = clause.target_in(query.target_list()).expr();
+        let key = self.leading_key(clause, expression, &key, at).unwrap_or(key);
+        // DISTINCT reads all its input before the sort begins.
+        self.sort_term(clause, expression, key, self.has_outer_join && query.distinct_clause().is_empty())
     }
 
     /// Deparses a sort key with its direction. `is_above_outer_join` says that a top-N sort could reach below one.
-    ///
-    /// # Safety
-    /// `clause` is a valid sort clause for `expression`.
-    pub unsafe fn sort_term(
+    pub fn sort_term(
         &mut self,
-        clause: *mut pg_sys::SortGroupClause,
-        expression: *mut pg_sys::Node,
+        clause: Tree<'a, pg_sys::SortGroupClause>,
+        expression: Tree<'a>,
         key: Expr,
         is_above_outer_join: bool,
     ) -> Shippable<Template> {
-        // SAFETY: both nodes are valid.
-        unsafe {
-            let key = match self.enum_labels(key.ty)? {
-                Some(labels) => Expr::computed(super::enumeration::rank(&labels, &key.sql), ColumnType::Int4),
-                None => self.string_key(&key, pg_sys::exprCollation(expression)).unwrap_or(key),
-            };
-            if !functions::is_orderable(key.ty, pg_sys::exprCollation(expression)) {
-                return not_shippable("ORDER BY on an unsupported type, or with a collation that is not bytewise");
-            }
-            let direction = direction(clause, expression)?;
-            let nulls = if (*clause).nulls_first { "FIRST" } else { "LAST" };
-            if let Decimals::Written { .. } = key.decimals {
-                return Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&number::order_key(&key)?]));
-            }
-            // A top-N sort by a bare column filters the scan of that column, even below an outer join. The join would
-            // then return NULLs in place of the filtered rows, and they would sort first.
-            // The engine also prunes by a floating-point key, and restores a column from its sort key without the sign
-            // of a zero.
-            if ((*clause).nulls_first && is_above_outer_join) || has_wrong_bounds(key.ty) {
-                return Ok(Template::format(&format!("coalesce({{}}, NULL) {direction} NULLS {nulls}"), &[&key.sql]));
-            }
-            Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&key.sql]))
+        let key = match self.enum_labels(key.ty)? {
+            Some(labels) => Expr::computed(super::enumeration::rank(&labels, &key.sql), ColumnType::Int4),
+            None => self.string_key(&key, expression.collation()).unwrap_or(key),
+        };
+        if !functions::is_orderable(key.ty, expression.collation()) {
+            return not_shippable("ORDER BY on an unsupported type, or with a collation that is not bytewise");
         }
+        let direction = direction(clause, expression)?;
+        let nulls = if clause.nulls_first() { "FIRST" } else { "LAST" };
+        if let Decimals::Written { .. } = key.decimals {
+            return Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&number::order_key(&key)?]));
+        }
+        // A top-N sort by a bare column filters the scan of that column, even below an outer join. The join would
+        // then return NULLs in place of the filtered rows, and they would sort first.
+        // The engine also prunes by a floating-point key, and restores a column from its sort key without the sign
+        // of a zero.
+        if (clause.nulls_first() && is_above_outer_join) || has_wrong_bounds(key.ty) {
+            return Ok(Template::format(&format!("coalesce({{}}, NULL) {direction} NULLS {nulls}"), &[&key.sql]));
+        }
+        Ok(Template::format(&format!("{{}} {direction} NULLS {nulls}"), &[&key.sql]))
     }
 
     /// Returns ` LIMIT n OFFSET m` if `with_offset` is set. Otherwise returns ` LIMIT n`, where `n` includes the rows
     /// that OFFSET skips.
-    ///
-    /// # Safety
-    /// `query` is a valid query tree.
-    pub unsafe fn limit(&mut self, query: *mut pg_sys::Query, with_offset: bool) -> Shippable<Template> {
-        // SAFETY: the query is valid, and each of the two expressions is null or has type bigint.
-        let (count, offset) = unsafe {
-            if (*query).limitOption == pg_sys::LimitOption::LIMIT_OPTION_WITH_TIES {
-                return not_shippable("WITH TIES");
-            }
-            (inspect::row_count((*query).limitCount)?, inspect::row_count((*query).limitOffset)?)
-        };
+    pub fn limit(&mut self, query: Tree<'a, pg_sys::Query>, with_offset: bool) -> Shippable<Template> {
+        if query.limit_option() == pg_sys::LimitOption::LIMIT_OPTION_WITH_TIES {
+            return not_shippable("WITH TIES");
+        }
+        let (count, offset) = (inspect::row_count(query.limit_count())?, inspect::row_count(query.limit_offset())?);
         let (included, skipped) = if with_offset { (None, offset) } else { (offset, None) };
         let mut sql = match (count, self.constant_count(count)?, self.constant_count(included)?) {
             (None, ..) => Template::default(),
@@ -147,239 +120,197 @@ impl Statement {
     }
 
     /// The value of a LIMIT or OFFSET if it is constant. An absent one is NULL.
-    pub fn constant_count(&self, count: Option<Known>) -> Shippable<Option<Option<i64>>> {
+    pub fn constant_count(&self, count: Option<Known<'a>>) -> Shippable<Option<Option<i64>>> {
         let Some(count) = count else { return Ok(Some(None)) };
-        // SAFETY: the cast follows a check of the tag, and a bigint is passed by value.
-        Ok(unsafe {
-            node::cast::<pg_sys::Const>(self.fold(count)?.node())
-                .map(|constant| (!(*constant).constisnull).then(|| (*constant).constvalue.value() as i64))
-        })
+        let constant = self.fold(count)?.node().downcast::<pg_sys::Const>();
+        Ok(constant.map(|constant| constant.datum().map(|count| count.value() as i64)))
     }
 
     /// Deparses the WITH clause as `WITH q1 AS (…), q2 AS (…) `.
-    ///
-    /// # Safety
-    /// The query at level `at` is a valid query tree.
-    pub unsafe fn with_clause(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: the query is valid, and `cteList` holds CommonTableExpr nodes. Each cast follows a check of the node
-        // tag.
-        unsafe {
-            let query = self.levels[at].query;
-            let mut sql = Template::default();
-            if (*query).hasRecursive {
-                return not_shippable("WITH RECURSIVE");
-            }
-            for entry in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
-                let Some(inner) = node::cast::<pg_sys::Query>((*entry).ctequery) else {
-                    return not_shippable("a WITH item that is not a query");
-                };
-                if !self.shape.is_used(inner) {
-                    continue;
-                }
-                let known_as = crate::pg::catalog::text((*entry).ctename);
-                self.limit_outputs(inner, &self.used_columns_of_with(query, &known_as));
-                let (text, columns) = self.sub_query(inner, Some(at), true)?;
-                let name = self.alias('q');
-                sql.push(if self.levels[at].with.is_empty() { "WITH " } else { ", " });
-                sql.push(&name);
-                sql.push(match (*entry).ctematerialized {
-                    pg_sys::CTEMaterialize::CTEMaterializeAlways => " AS MATERIALIZED (",
-                    pg_sys::CTEMaterialize::CTEMaterializeNever => " AS NOT MATERIALIZED (",
-                    _ => " AS (",
-                });
-                sql.append(text);
-                sql.push(")");
-                self.levels[at].with.push((known_as, name, columns));
-            }
-            if !self.levels[at].with.is_empty() {
-                sql.push(" ");
-            }
-            Ok(sql)
+    pub fn with_clause(&mut self, at: usize) -> Shippable<Template> {
+        let query = self.levels[at].query;
+        let mut sql = Template::default();
+        if query.has_recursive() {
+            return not_shippable("WITH RECURSIVE");
         }
+        for entry in query.cte_list() {
+            let Some(inner) = entry.ctequery().downcast::<pg_sys::Query>() else {
+                return not_shippable("a WITH item that is not a query");
+            };
+            if !self.shape.is_used(inner) {
+                continue;
+            }
+            let known_as = entry.ctename();
+            self.limit_outputs(inner, &self.used_columns_of_with(query, &known_as));
+            let (text, columns) = self.sub_query(inner, Some(at), true)?;
+            let name = self.alias('q');
+            sql.push(if self.levels[at].with.is_empty() { "WITH " } else { ", " });
+            sql.push(&name);
+            sql.push(match entry.ctematerialized() {
+                pg_sys::CTEMaterialize::CTEMaterializeAlways => " AS MATERIALIZED (",
+                pg_sys::CTEMaterialize::CTEMaterializeNever => " AS NOT MATERIALIZED (",
+                _ => " AS (",
+            });
+            sql.append(text);
+            sql.push(")");
+            self.levels[at].with.push((known_as, name, columns));
+        }
+        if !self.levels[at].with.is_empty() {
+            sql.push(" ");
+        }
+        Ok(sql)
     }
 
     /// Deparses a complete subquery with the output columns `c1`, `c2` and so on. If `with_scales` is set, extra
     /// columns follow for the numerics whose display scale varies by row.
-    ///
-    /// # Safety
-    /// `query` is a valid query tree.
-    pub unsafe fn sub_query(
+    pub fn sub_query(
         &mut self,
-        query: *mut pg_sys::Query,
+        query: Tree<'a, pg_sys::Query>,
         parent: Option<usize>,
         with_scales: bool,
     ) -> Shippable<(Template, Vec<Column>)> {
         // The engine may evaluate a subquery even for rows that an enclosing CASE excludes.
         let case_depth = std::mem::take(&mut self.case_depth);
-        // SAFETY: `query` is a valid query tree.
-        let written =
-            unsafe { self.select(query, parent, with_scales).or_else(|why| self.local_query(query).map_err(|_| why)) };
+        let written = self.select(query, parent, with_scales).or_else(|why| self.local_query(query).map_err(|_| why));
         self.case_depth = case_depth;
         written
     }
 
-    unsafe fn select(
+    fn select(
         &mut self,
-        query: *mut pg_sys::Query,
+        query: Tree<'a, pg_sys::Query>,
         parent: Option<usize>,
         with_scales: bool,
     ) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: the query tree is valid, and each of its lists is read as the node type that it holds.
-        unsafe {
-            let set = inspect::only_set_returning_target(query);
-            refuse_query(&mut pg_sys::Query { hasTargetSRFs: (*query).hasTargetSRFs && set.is_none(), ..*query })?;
-            let at = self.enter(query, parent);
-            let mut sql = self.with_clause(at)?;
-            let body = match (*query).setOperations.is_null() {
-                true => self.body(at)?,
-                false => self.set_operations(at)?,
+        let set = inspect::only_set_returning_target(query);
+        refuse_clauses(query, set.is_some())?;
+        let at = self.enter(query, parent);
+        let mut sql = self.with_clause(at)?;
+        let body = match query.set_operations().is_none() {
+            true => self.body(at)?,
+            false => self.set_operations(at)?,
+        };
+        let is_distinct = !query.distinct_clause().is_empty() && !query.has_distinct_on();
+        sql.push(if is_distinct { "SELECT DISTINCT " } else { "SELECT " });
+        let mut columns = Vec::new();
+        let mut extra_columns = Template::default();
+        for entry in query.target_list() {
+            if entry.resjunk() {
+                continue;
+            }
+            let value = match set == Some(entry) {
+                true => self.set_returning(entry.expr(), at)?,
+                false if self.unread_outputs.contains(&entry) => Expr::boolean(Template::text("NULL")),
+                false => self.unconverted(entry.expr(), at)?.with_storage_type(),
             };
-            let is_distinct = !(*query).distinctClause.is_null() && !(*query).hasDistinctOn;
-            sql.push(if is_distinct { "SELECT DISTINCT " } else { "SELECT " });
-            let mut columns = Vec::new();
-            let mut extra_columns = Template::default();
-            for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
-                if (*entry).resjunk {
-                    continue;
+            let is_uniform = functions::is_uniform(&value);
+            let is_comparable = is_uniform && functions::is_groupable(value.ty, entry.expr().collation());
+            if is_distinct && !is_comparable {
+                return not_shippable("DISTINCT on an unsupported type or collation");
+            }
+            sql.push(if columns.is_empty() { "" } else { ", " });
+            sql.append(value.sql);
+            let display_scale = match &value.decimals {
+                Decimals::Fixed => ColumnScale::Fixed,
+                Decimals::ByRow(decimals) if with_scales => {
+                    let column = columns.len() + 1;
+                    extra_columns.append(Template::format(&format!(", {{}} AS c{column}s"), &[decimals]));
+                    ColumnScale::ByRow
                 }
-                let value = match set == Some(entry) {
-                    true => self.set_returning((*entry).expr.cast(), at)?,
-                    false if self.unread_outputs.contains(&entry) => Expr::boolean(Template::text("NULL")),
-                    false => self.unconverted((*entry).expr.cast(), at)?.with_storage_type(),
-                };
-                let is_uniform = functions::is_uniform(&value);
-                let is_comparable =
-                    is_uniform && functions::is_groupable(value.ty, pg_sys::exprCollation((*entry).expr.cast()));
-                if is_distinct && !is_comparable {
-                    return not_shippable("DISTINCT on an unsupported type or collation");
+                Decimals::Written { text, is_close } if with_scales => {
+                    let column = columns.len() + 1;
+                    extra_columns.append(Template::format(&format!(", {{}} AS c{column}t"), &[text]));
+                    ColumnScale::Written { is_close: *is_close }
                 }
-                sql.push(if columns.is_empty() { "" } else { ", " });
-                sql.append(value.sql);
-                let display_scale = match &value.decimals {
-                    Decimals::Fixed => ColumnScale::Fixed,
-                    Decimals::ByRow(decimals) if with_scales => {
-                        let column = columns.len() + 1;
-                        extra_columns.append(Template::format(&format!(", {{}} AS c{column}s"), &[decimals]));
-                        ColumnScale::ByRow
-                    }
-                    Decimals::Written { text, is_close } if with_scales => {
-                        let column = columns.len() + 1;
-                        extra_columns.append(Template::format(&format!(", {{}} AS c{column}t"), &[text]));
-                        ColumnScale::Written { is_close: *is_close }
-                    }
-                    Decimals::Written { is_close: false, .. } => return not_shippable(TOO_LONG),
-                    _ => ColumnScale::Unknown,
-                };
-                columns.push(Column { ty: value.ty, display_scale });
-                sql.push(&format!(" AS c{}", columns.len()));
-            }
-            sql.append(extra_columns);
-            if columns.is_empty() {
-                sql.push("TRUE AS c1");
-            }
-            sql.append(body);
-            let (is_limited, keeps_order) = (inspect::is_limited(query), self.shape.keeps_order(query));
-            if is_limited || keeps_order {
-                sql.append(self.window_order(std::ptr::null_mut(), (*query).sortClause, at)?);
-                sql.append(self.limit(query, true)?);
-            }
-            // The engine turns the LIMIT of a correlated query into a window function itself.
-            if (is_limited || !(*query).groupingSets.is_null()) && !keeps_order && !correlation::is_correlated(query) {
-                sql = Template::format(FENCE, &[&sql]);
-            }
-            Ok((sql, columns))
+                Decimals::Written { is_close: false, .. } => return not_shippable(TOO_LONG),
+                _ => ColumnScale::Unknown,
+            };
+            columns.push(Column { ty: value.ty, display_scale });
+            sql.push(&format!(" AS c{}", columns.len()));
         }
+        sql.append(extra_columns);
+        if columns.is_empty() {
+            sql.push("TRUE AS c1");
+        }
+        sql.append(body);
+        let (is_limited, keeps_order) = (inspect::is_limited(query), self.shape.keeps_order(query));
+        if is_limited || keeps_order {
+            sql.append(self.window_order(List::EMPTY, query.sort_clause(), at)?);
+            sql.append(self.limit(query, true)?);
+        }
+        // The engine turns the LIMIT of a correlated query into a window function itself.
+        if (is_limited || !query.grouping_sets().is_empty()) && !keeps_order && !correlation::is_correlated(query) {
+            sql = Template::format(FENCE, &[&sql]);
+        }
+        Ok((sql, columns))
     }
 
     /// Deparses UNION, INTERSECT and EXCEPT as a FROM clause. The target list refers to the leftmost branch.
-    ///
-    /// # Safety
-    /// The query at level `at` is valid and has set operations.
-    pub unsafe fn set_operations(&mut self, at: usize) -> Shippable<Template> {
-        // SAFETY: a set operation tree consists of SetOperationStmt nodes, with RangeTblRefs to subqueries as its
-        // leaves.
-        unsafe {
-            let query = self.levels[at].query;
-            let (sql, columns) = self.set_operation((*query).setOperations, at)?;
-            let alias = self.alias('r');
-            let mut leftmost = (*query).setOperations;
-            while let Some(operation) = node::cast::<pg_sys::SetOperationStmt>(leftmost) {
-                leftmost = (*operation).larg;
-            }
-            let index = (*leftmost.cast::<pg_sys::RangeTblRef>()).rtindex as usize - 1;
-            self.levels[at].sources[index] = Some(Source::Query { alias: alias.clone(), columns });
-            Ok(Template::format(&format!(" FROM ({{}}) AS {alias}"), &[&sql]))
+    pub fn set_operations(&mut self, at: usize) -> Shippable<Template> {
+        let operations = self.levels[at].query.set_operations().expect("the query has set operations");
+        let (sql, columns) = self.set_operation(operations, at)?;
+        let alias = self.alias('r');
+        let mut leftmost = operations;
+        while let Some(operation) = leftmost.downcast::<pg_sys::SetOperationStmt>() {
+            leftmost = operation.larg();
         }
+        let index = leftmost.expect_kind::<pg_sys::RangeTblRef>().rtindex() as usize - 1;
+        self.levels[at].sources[index] = Some(Source::Query { alias: alias.clone(), columns });
+        Ok(Template::format(&format!(" FROM ({{}}) AS {alias}"), &[&sql]))
     }
 
-    unsafe fn set_operation(&mut self, item: *mut pg_sys::Node, at: usize) -> Shippable<(Template, Vec<Column>)> {
-        // SAFETY: a set operation tree consists of SetOperationStmt nodes, with RangeTblRefs to subqueries as its
-        // leaves.
-        unsafe {
-            if is_a(item, pg_sys::NodeTag::T_RangeTblRef) {
-                let index = (*item.cast::<pg_sys::RangeTblRef>()).rtindex - 1;
-                let entry = pg_sys::list_nth((*self.levels[at].query).rtable, index).cast::<pg_sys::RangeTblEntry>();
-                check_entry(entry)?;
-                return self.sub_query((*entry).subquery, Some(at), true);
-            }
-            let operation = item.cast::<pg_sys::SetOperationStmt>();
-            let (left, mut columns) = self.set_operation((*operation).larg, at)?;
-            let (right, others) = self.set_operation((*operation).rarg, at)?;
-            let word = match (*operation).op {
-                pg_sys::SetOperation::SETOP_UNION => "UNION",
-                pg_sys::SetOperation::SETOP_INTERSECT => "INTERSECT",
-                _ => "EXCEPT",
-            };
-            // INTERSECT ALL and EXCEPT ALL compare rows; only UNION ALL does not.
-            let is_append = (*operation).all && (*operation).op == pg_sys::SetOperation::SETOP_UNION;
-            let (left, right) = match is_append {
-                true => (with_scale_columns(left, &columns, &others), with_scale_columns(right, &others, &columns)),
-                false => (left, right),
-            };
-            let collations = node::oids((*operation).colCollations);
-            let types = node::oids((*operation).colTypes);
-            for (i, (column, other)) in columns.iter_mut().zip(&others).enumerate() {
-                let display_scale = combined_scale(column, other);
-                let is_long =
-                    |column: &Column| matches!(column.display_scale, ColumnScale::Written { is_close: false });
-                if display_scale == ColumnScale::Unknown && (is_long(column) || is_long(other)) {
-                    return not_shippable(TOO_LONG);
-                }
-                // If equal numbers have different scales, duplicate elimination could keep either one.
-                let is_same = is_append || display_scale == ColumnScale::Fixed;
-                let ty = number::wider(column.ty, other.ty).filter(|_| is_same);
-                let Some(ty) = ty else { return not_shippable(format!("{word} of columns with different types")) };
-                *column = Column { ty, display_scale };
-                if !is_of_type(column, types[i]) {
-                    return not_shippable(format!("{word} of columns with different types"));
-                }
-                if !is_append && !functions::is_groupable(column.ty, collations[i]) {
-                    return not_shippable(format!("{word} on an unsupported type or collation"));
-                }
-            }
-            let all = if (*operation).all { " ALL" } else { "" };
-            Ok((Template::format(&format!("({{}}) {word}{all} ({{}})"), &[&left, &right]), columns))
+    fn set_operation(&mut self, item: Tree<'a>, at: usize) -> Shippable<(Template, Vec<Column>)> {
+        if let Some(leaf) = item.downcast::<pg_sys::RangeTblRef>() {
+            let entry = self.levels[at].query.entry(leaf.rtindex());
+            check_entry(entry)?;
+            return self.sub_query(entry.expect_subquery(), Some(at), true);
         }
+        let operation = item.expect_kind::<pg_sys::SetOperationStmt>();
+        let (left, mut columns) = self.set_operation(operation.larg(), at)?;
+        let (right, others) = self.set_operation(operation.rarg(), at)?;
+        let word = match operation.op() {
+            pg_sys::SetOperation::SETOP_UNION => "UNION",
+            pg_sys::SetOperation::SETOP_INTERSECT => "INTERSECT",
+            _ => "EXCEPT",
+        };
+        // INTERSECT ALL and EXCEPT ALL compare rows; only UNION ALL does not.
+        let is_append = operation.all() && operation.op() == pg_sys::SetOperation::SETOP_UNION;
+        let (left, right) = match is_append {
+            true => (with_scale_columns(left, &columns, &others), with_scale_columns(right, &others, &columns)),
+            false => (left, right),
+        };
+        let collations = operation.col_collations();
+        let types = operation.col_types();
+        for (i, (column, other)) in columns.iter_mut().zip(&others).enumerate() {
+            let display_scale = combined_scale(column, other);
+            let is_long = |column: &Column| matches!(column.display_scale, ColumnScale::Written { is_close: false });
+            if display_scale == ColumnScale::Unknown && (is_long(column) || is_long(other)) {
+                return not_shippable(TOO_LONG);
+            }
+            // If equal numbers have different scales, duplicate elimination could keep either one.
+            let is_same = is_append || display_scale == ColumnScale::Fixed;
+            let ty = number::wider(column.ty, other.ty).filter(|_| is_same);
+            let Some(ty) = ty else { return not_shippable(format!("{word} of columns with different types")) };
+            *column = Column { ty, display_scale };
+            if !is_of_type(column, types.at(i)) {
+                return not_shippable(format!("{word} of columns with different types"));
+            }
+            if !is_append && !functions::is_groupable(column.ty, collations.at(i)) {
+                return not_shippable(format!("{word} on an unsupported type or collation"));
+            }
+        }
+        let all = if operation.all() { " ALL" } else { "" };
+        Ok((Template::format(&format!("({{}}) {word}{all} ({{}})"), &[&left, &right]), columns))
     }
 }
 
 /// Returns ASC or DESC.
-///
-/// # Safety
-/// `clause` is a valid sort clause for `expression`.
-pub unsafe fn direction(
-    clause: *mut pg_sys::SortGroupClause,
-    expression: *mut pg_sys::Node,
-) -> Shippable<&'static str> {
-    // SAFETY: both nodes are valid, and the type cache has an entry for every type.
-    unsafe {
-        let flags = (pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR) as i32;
-        let operators = pg_sys::lookup_type_cache(pg_sys::exprType(expression), flags);
-        match (*clause).sortop {
-            operator if operator == (*operators).lt_opr => Ok("ASC"),
-            operator if operator == (*operators).gt_opr => Ok("DESC"),
-            _ => not_shippable("ORDER BY with a non-default sort operator"),
-        }
+pub fn direction(clause: Tree<pg_sys::SortGroupClause>, expression: Tree) -> Shippable<&'static str> {
+    let (less, greater) = types::sort_operators(expression.type_oid());
+    match clause.sortop() {
+        operator if operator == less => Ok("ASC"),
+        operator if operator == greater => Ok("DESC"),
+        _ => not_shippable("ORDER BY with a non-default sort operator"),
     }
 }
 
@@ -435,27 +366,26 @@ fn is_of_type(column: &Column, type_oid: pg_sys::Oid) -> bool {
 }
 
 /// Rejects the kinds of query that are never shippable, whatever expressions they contain.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn refuse_query(query: *mut pg_sys::Query) -> Shippable<()> {
-    // SAFETY: `query` is a valid query tree.
-    unsafe {
-        if (*query).commandType != pg_sys::CmdType::CMD_SELECT {
-            return not_shippable("a data-modifying statement in WITH");
-        }
-        if !(*query).rowMarks.is_null() {
-            return not_shippable("row locks");
-        }
-        if (*query).hasTargetSRFs {
-            return not_shippable("a set-returning function in the select list");
-        }
-        if (*query).hasRowSecurity {
-            return not_shippable("row security");
-        }
-        if !(*query).constraintDeps.is_null() {
-            return not_shippable("GROUP BY that relies on functional dependence on a primary key");
-        }
-        Ok(())
+pub fn refuse_query(query: Tree<pg_sys::Query>) -> Shippable<()> {
+    refuse_clauses(query, false)
+}
+
+/// Like [`refuse_query`]. If `allows_sets` is true, the caller deals with set-returning functions in the select list.
+fn refuse_clauses(query: Tree<pg_sys::Query>, allows_sets: bool) -> Shippable<()> {
+    if query.command_type() != pg_sys::CmdType::CMD_SELECT {
+        return not_shippable("a data-modifying statement in WITH");
     }
+    if !query.row_marks().is_empty() {
+        return not_shippable("row locks");
+    }
+    if query.has_target_srfs() && !allows_sets {
+        return not_shippable("a set-returning function in the select list");
+    }
+    if query.has_row_security() {
+        return not_shippable("row security");
+    }
+    if !query.constraint_deps().is_empty() {
+        return not_shippable("GROUP BY that relies on functional dependence on a primary key");
+    }
+    Ok(())
 }

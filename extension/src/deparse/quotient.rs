@@ -2,10 +2,7 @@
 //! keys that sort in numeric order.
 
 use coldfront_core::types::ColumnType;
-use pgrx::{
-    is_a,
-    pg_sys::{self, Datum, NodeTag as Tag},
-};
+use pgrx::pg_sys::{self, Datum};
 
 use super::{
     expression::{Decimals, Expr, Origin, Shippable, not_shippable},
@@ -14,7 +11,7 @@ use super::{
     statement::Statement,
     template::Template,
 };
-use crate::pg::node;
+use crate::pg::tree::Tree;
 
 /// The largest constant divisor. PostgreSQL gives its reciprocal a scale of at most 20.
 const DIVISOR_MAX: u32 = 10_000;
@@ -23,25 +20,17 @@ const GROUP: u32 = 10_000;
 /// The highest precision of a dividend that the engine can compare with every threshold in [`quotient_scale`].
 const DIVIDEND_PRECISION_MAX: u8 = 28;
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses `floor(number / n)` for a positive integer, the usual way to form time buckets. Returns `None` if the
     /// argument of `floor` is anything else.
-    ///
-    /// # Safety
-    /// `argument` is a valid expression of the query at level `at`.
-    pub unsafe fn floor_of_quotient(&mut self, argument: *mut pg_sys::Node, at: usize) -> Option<Shippable<Expr>> {
-        // SAFETY: the cast follows a check of the tag, and a division has two operands.
-        let (dividend, divisor) = unsafe {
-            let division = node::cast::<pg_sys::OpExpr>(argument)?;
-            (pg_sys::get_opcode((*division).opno) == pg_sys::F_NUMERIC_DIV.into() && self.options.allows_fallible)
-                .then_some(())?;
-            let operands = node::members::<pg_sys::Node>((*division).args);
-            let divisor = self.known(self.as_known(operands[1])?).ok()?;
-            let Origin::Constant(divisor, _) = divisor.origin else { return None };
-            let divisor = divisor.strip_suffix(".0").unwrap_or(&divisor).parse::<u32>().ok().filter(|by| *by > 0)?;
-            (self.expression(operands[0], at), divisor)
-        };
-        Some(dividend.and_then(|dividend| {
+    pub fn floor_of_quotient(&mut self, argument: Tree<'a>, at: usize) -> Option<Shippable<Expr>> {
+        let division = argument.downcast::<pg_sys::OpExpr>()?;
+        (division.function() == pg_sys::F_NUMERIC_DIV.into() && self.options.allows_fallible).then_some(())?;
+        let operands = division.args().to_vec();
+        let divisor = self.known(self.as_known(operands[1])?).ok()?;
+        let Origin::Constant(divisor, _) = divisor.origin else { return None };
+        let divisor = divisor.strip_suffix(".0").unwrap_or(&divisor).parse::<u32>().ok().filter(|by| *by > 0)?;
+        Some(self.expression(operands[0], at).and_then(|dividend| {
             let (ColumnType::Numeric { precision, scale: scale @ ..=10 }, Decimals::Fixed | Decimals::ByRow(_)) =
                 (dividend.ty, &dividend.decimals)
             else {
@@ -66,93 +55,75 @@ impl Statement {
 
     /// Deparses a comparison whose operator is implemented by `function`. Returns `None` unless an operand is a
     /// quotient.
-    ///
-    /// # Safety
-    /// `left` and `right` are valid expressions of the query at level `at`.
-    pub unsafe fn compare_quotients(
+    pub fn compare_quotients(
         &mut self,
         function: pg_sys::Oid,
-        left: *mut pg_sys::Node,
-        right: *mut pg_sys::Node,
+        left: Tree<'a>,
+        right: Tree<'a>,
         at: usize,
     ) -> Option<Shippable<Expr>> {
         let operator = operators::operator(function).filter(|operator| operator.condition == Condition::Numeric)?;
-        // SAFETY: `left` and `right` are valid expressions of the query at level `at`.
-        unsafe {
-            if !is_quotient(left) && !is_quotient(right) {
-                return None;
-            }
-            let both = self.sort_key(left, at, false).and_then(|left| Ok((left, self.sort_key(right, at, false)?)));
-            let pattern = format!("({{}} {} {{}})", operator.symbol);
-            Some(both.map(|(left, right)| Expr::boolean(Template::format(&pattern, &[&left, &right]))))
+        if !is_quotient(left) && !is_quotient(right) {
+            return None;
         }
+        let both = self.sort_key(left, at, false).and_then(|left| Ok((left, self.sort_key(right, at, false)?)));
+        let pattern = format!("({{}} {} {{}})", operator.symbol);
+        Some(both.map(|(left, right)| Expr::boolean(Template::format(&pattern, &[&left, &right]))))
     }
 
     /// Returns the sort key of a number. Inside CASE, the engine divides for the same rows as PostgreSQL. Elsewhere
     /// division is fallible, because the engine might divide before it applies a predicate that excludes zero.
-    ///
-    /// # Safety
-    /// `number` is a valid expression of the query at level `at`.
-    unsafe fn sort_key(&mut self, number: *mut pg_sys::Node, at: usize, is_in_case: bool) -> Shippable<Template> {
-        // SAFETY: the tree is valid. Each cast follows a check of the node tag.
-        unsafe {
-            if let Some(constant) = node::cast::<pg_sys::Const>(number)
-                && (*constant).constisnull
-            {
-                return Ok(Template::text("NULL"));
-            }
-            if !is_quotient(number) {
-                return number::order_key(&self.expression(number, at)?);
-            }
-            if let Some(case) = node::cast::<pg_sys::CaseExpr>(number) {
-                return self.case_sort_key(case, at);
-            }
-            if !is_in_case {
-                self.fallible("numeric division by a non-constant value outside CASE")?;
-            }
-            let mut sides = Vec::new();
-            for side in node::members::<pg_sys::Node>((*number.cast::<pg_sys::OpExpr>()).args) {
-                let Some(side) = number::as_text(&self.expression(side, at)?) else {
-                    // The scale of a quotient depends on the scales of its operands.
-                    return not_shippable("division of numeric values whose scale varies by row");
-                };
-                sides.push(side);
-            }
-            let pattern = "coldfront_order(coldfront_quotient({}, {}))";
-            Ok(Template::format(pattern, &sides.iter().collect::<Vec<_>>()))
+    fn sort_key(&mut self, number: Tree<'a>, at: usize, is_in_case: bool) -> Shippable<Template> {
+        if let Some(constant) = number.downcast::<pg_sys::Const>()
+            && constant.constisnull()
+        {
+            return Ok(Template::text("NULL"));
         }
+        if !is_quotient(number) {
+            return number::order_key(&self.expression(number, at)?);
+        }
+        if let Some(case) = number.downcast::<pg_sys::CaseExpr>() {
+            return self.case_sort_key(case, at);
+        }
+        if !is_in_case {
+            self.fallible("numeric division by a non-constant value outside CASE")?;
+        }
+        let mut sides = Vec::new();
+        for side in number.expect_kind::<pg_sys::OpExpr>().args() {
+            let Some(side) = number::as_text(&self.expression(side, at)?) else {
+                // The scale of a quotient depends on the scales of its operands.
+                return not_shippable("division of numeric values whose scale varies by row");
+            };
+            sides.push(side);
+        }
+        let pattern = "coldfront_order(coldfront_quotient({}, {}))";
+        Ok(Template::format(pattern, &sides.iter().collect::<Vec<_>>()))
     }
 
-    unsafe fn case_sort_key(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Template> {
-        // SAFETY: the node and its children are valid expressions of the query at level `at`.
-        unsafe {
-            if !(*case).arg.is_null() {
-                let compared = self.expression((*case).arg.cast(), at)?;
-                self.cases.push(compared);
-            }
-            let sql = self.branches_sort_key(case, at);
-            if !(*case).arg.is_null() {
-                self.cases.pop();
-            }
-            sql
+    fn case_sort_key(&mut self, case: Tree<'a, pg_sys::CaseExpr>, at: usize) -> Shippable<Template> {
+        if let Some(operand) = case.arg() {
+            let compared = self.expression(operand, at)?;
+            self.cases.push(compared);
         }
+        let sql = self.branches_sort_key(case, at);
+        if case.arg().is_some() {
+            self.cases.pop();
+        }
+        sql
     }
 
-    unsafe fn branches_sort_key(&mut self, case: *mut pg_sys::CaseExpr, at: usize) -> Shippable<Template> {
-        // SAFETY: the node and its children are valid expressions of the query at level `at`.
-        unsafe {
-            let mut sql = Template::text("CASE");
-            for branch in node::members::<pg_sys::CaseWhen>((*case).args) {
-                let condition = self.condition((*branch).expr.cast(), at)?;
-                let result = self.sort_key((*branch).result.cast(), at, true)?;
-                sql.append(Template::format(" WHEN {} THEN {}", &[&condition, &result]));
-            }
-            if !(*case).defresult.is_null() {
-                sql.append(Template::format(" ELSE {}", &[&self.sort_key((*case).defresult.cast(), at, true)?]));
-            }
-            sql.push(" END");
-            Ok(sql)
+    fn branches_sort_key(&mut self, case: Tree<'a, pg_sys::CaseExpr>, at: usize) -> Shippable<Template> {
+        let mut sql = Template::text("CASE");
+        for branch in case.args() {
+            let condition = self.condition(branch.expr(), at)?;
+            let result = self.sort_key(branch.result(), at, true)?;
+            sql.append(Template::format(" WHEN {} THEN {}", &[&condition, &result]));
         }
+        if let Some(otherwise) = case.defresult() {
+            sql.append(Template::format(" ELSE {}", &[&self.sort_key(otherwise, at, true)?]));
+        }
+        sql.push(" END");
+        Ok(sql)
     }
 }
 
@@ -230,24 +201,11 @@ fn quotient_scale(dividend: &Expr, precision: u8, scale: u8, by: u32) -> Templat
 
 /// Whether an expression is a `numeric` division, or a CASE with one in a branch. Division by a constant does not
 /// count, because it yields an ordinary decimal.
-///
-/// # Safety
-/// `expression` is null or a valid expression tree.
-unsafe fn is_quotient(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
-    unsafe {
-        if expression.is_null() {
-            return false;
-        }
-        if let Some(operator) = node::cast::<pg_sys::OpExpr>(expression) {
-            let divides = pg_sys::get_opcode((*operator).opno) == pg_sys::Oid::from(pg_sys::F_NUMERIC_DIV);
-            return divides
-                && node::members::<pg_sys::Node>((*operator).args).last().is_some_and(|by| !is_a(*by, Tag::T_Const));
-        }
-        let Some(case) = node::cast::<pg_sys::CaseExpr>(expression) else { return false };
-        is_quotient((*case).defresult.cast())
-            || node::members::<pg_sys::CaseWhen>((*case).args)
-                .iter()
-                .any(|branch| is_quotient((**branch).result.cast()))
+fn is_quotient(expression: Tree) -> bool {
+    if let Some(operator) = expression.downcast::<pg_sys::OpExpr>() {
+        let divides = operator.function() == pg_sys::Oid::from(pg_sys::F_NUMERIC_DIV);
+        return divides && operator.args().last().is_some_and(|by| !by.is::<pg_sys::Const>());
     }
+    let Some(case) = expression.downcast::<pg_sys::CaseExpr>() else { return false };
+    case.defresult().is_some_and(is_quotient) || case.args().iter().any(|branch| is_quotient(branch.result()))
 }

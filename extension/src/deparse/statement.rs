@@ -14,7 +14,7 @@ use super::{
 use crate::{
     catalog::table::Table,
     convert,
-    pg::{catalog, node},
+    pg::{catalog, node, tree::Tree, types},
 };
 
 /// How a range table entry is represented in the engine's SQL.
@@ -68,8 +68,8 @@ impl Column {
 }
 
 /// A query of the statement.
-pub struct Level {
-    pub query: *mut pg_sys::Query,
+pub struct Level<'a> {
+    pub query: Tree<'a, pg_sys::Query>,
     /// The level of the enclosing query.
     pub parent: Option<usize>,
     pub sources: Vec<Option<Source>>,
@@ -88,7 +88,7 @@ pub struct Options {
     pub allows_fallible: bool,
 }
 
-pub struct Statement {
+pub struct Statement<'a> {
     pub options: Options,
     /// The statement has a fallible expression.
     pub is_fallible: bool,
@@ -97,11 +97,11 @@ pub struct Statement {
     /// The column names, if the scanned relation is a function. It has no OID then.
     pub function_columns: Vec<String>,
     /// Carries the parameters that are known while the statement is planned.
-    pub root: *mut pg_sys::PlannerInfo,
-    pub shape: Shape,
-    pub levels: Vec<Level>,
+    pub root: Tree<'a, pg_sys::PlannerInfo>,
+    pub shape: Shape<'a>,
+    pub levels: Vec<Level<'a>>,
     /// Expressions whose values PostgreSQL supplies when the statement runs.
-    pub values: Vec<*mut pg_sys::Node>,
+    pub values: Vec<Tree<'a>>,
     /// The values that must be sent exactly. Those that are only compared may use a substitute for infinity.
     pub exact_values: Vec<(usize, ColumnType)>,
     pub tables: Vec<TableRef>,
@@ -110,11 +110,11 @@ pub struct Statement {
     /// The user-visible names of `tables`.
     pub relations: Vec<String>,
     /// The heap tables whose rows are sent to the engine.
-    pub heaps: Vec<Heap>,
+    pub heaps: Vec<Heap<'a>>,
     /// The outputs of subqueries that are replaced with NULL.
-    pub unread_outputs: Vec<*mut pg_sys::TargetEntry>,
+    pub unread_outputs: Vec<Tree<'a, pg_sys::TargetEntry>>,
     /// The conditions on the union whose tier is being deparsed, in terms of its hot table.
-    pub tier_conditions: Vec<*mut pg_sys::Node>,
+    pub tier_conditions: Vec<Tree<'a>>,
     pub sends_hot_rows: bool,
     pub reads_tier: bool,
     /// The number of sources that are internal to tiered tables.
@@ -144,10 +144,13 @@ pub struct Progress {
     sends_hot_rows: bool,
 }
 
-impl Statement {
-    pub fn new(shape: Shape, options: Options) -> Self {
+impl<'a> Statement<'a> {
+    /// # Safety
+    /// The parameters in `options` are null or valid. They and the current memory context outlive the statement.
+    pub unsafe fn new(shape: Shape<'a>, options: Options) -> Self {
         Self {
-            root: node::planner_state(options.params),
+            // SAFETY: the state is new, and points to nothing else but the parameters.
+            root: unsafe { Tree::new(node::planner_state(options.params)) },
             shape,
             exact_values: Vec::new(),
             levels: Vec::new(),
@@ -224,9 +227,8 @@ impl Statement {
         format!("{letter}{}", self.aliases)
     }
 
-    pub fn enter(&mut self, query: *mut pg_sys::Query, parent: Option<usize>) -> usize {
-        // SAFETY: `query` is a valid query tree from the planner.
-        let entries = unsafe { node::members::<pg_sys::RangeTblEntry>((*query).rtable).len() };
+    pub fn enter(&mut self, query: Tree<'a, pg_sys::Query>, parent: Option<usize>) -> usize {
+        let entries = query.rtable().len();
         self.levels.push(Level { query, parent, sources: vec![None; entries], with: Vec::new() });
         self.levels.len() - 1
     }
@@ -243,93 +245,74 @@ impl Statement {
     }
 
     /// Deparses a column reference, resolving join aliases and grouping expressions.
-    ///
-    /// # Safety
-    /// `var` belongs to the query at `at`.
-    pub unsafe fn column(&mut self, var: *mut pg_sys::Var, at: usize) -> Shippable<Expr> {
-        // SAFETY: `var` is valid, so `varno` is a one-based index into the range table of its query level.
-        unsafe {
-            if (*var).varattno <= 0 {
-                return not_shippable(if (*var).varattno == 0 { "a whole-row reference" } else { "a system column" });
+    pub fn column(&mut self, var: Tree<'a, pg_sys::Var>, at: usize) -> Shippable<Expr> {
+        if var.varattno() <= 0 {
+            return not_shippable(if var.varattno() == 0 { "a whole-row reference" } else { "a system column" });
+        }
+        match self.scanned {
+            Some((index, relation)) if var.varno() as pg_sys::Index == index && var.varlevelsup() == 0 => {
+                return match self.function_columns.get(var.varattno() as usize - 1) {
+                    Some(name) => function_column(name, var),
+                    None => iceberg_column(None, relation, var.varattno()),
+                };
             }
-            match self.scanned {
-                Some((index, relation)) if (*var).varno as pg_sys::Index == index && (*var).varlevelsup == 0 => {
-                    return match self.function_columns.get((*var).varattno as usize - 1) {
-                        Some(name) => function_column(name, &*var),
-                        None => iceberg_column(None, relation, (*var).varattno),
-                    };
-                }
-                Some(_) => return not_shippable("a column of another relation"),
-                None => {}
+            Some(_) => return not_shippable("a column of another relation"),
+            None => {}
+        }
+        let at = self.above(at, var.varlevelsup())?;
+        let index = var.varno() as usize - 1;
+        let entry = self.levels[at].query.entry(var.varno());
+        if let Some(underlying_expression) = underlying_expression(entry, var.varattno()) {
+            return self.unconverted(underlying_expression, at);
+        }
+        match &self.levels[at].sources[index] {
+            Some(Source::Table { alias, relation, attributes }) => {
+                iceberg_column(Some(alias), *relation, attributes[var.varattno() as usize - 1])
             }
-            let at = self.above(at, (*var).varlevelsup)?;
-            let index = (*var).varno as usize - 1;
-            let entry = pg_sys::list_nth((*self.levels[at].query).rtable, index as i32).cast::<pg_sys::RangeTblEntry>();
-            if let Some(underlying_expression) = underlying_expression(entry, (*var).varattno) {
-                return self.unconverted(underlying_expression, at);
+            Some(Source::Heap { alias, number }) => {
+                let (alias, number) = (alias.clone(), *number);
+                self.heap_column(&alias, number, var.varattno())
             }
-            match &self.levels[at].sources[index] {
-                Some(Source::Table { alias, relation, attributes }) => {
-                    iceberg_column(Some(alias), *relation, attributes[(*var).varattno as usize - 1])
-                }
-                Some(Source::Heap { alias, number }) => {
-                    let (alias, number) = (alias.clone(), *number);
-                    self.heap_column(&alias, number, (*var).varattno)
-                }
-                Some(Source::Tiers(tiers)) => self.tier_column(&tiers.clone(), (*var).varattno),
-                Some(Source::Query { alias, columns }) => {
-                    let Some(column) = columns.get((*var).varattno as usize - 1) else {
-                        return not_shippable("an unresolved subquery column");
-                    };
-                    let decimals = column.decimals(alias, (*var).varattno);
-                    Ok(Expr::column(Template::text(&format!("{alias}.c{}", (*var).varattno)), column.ty, decimals))
-                }
-                Some(Source::Function { prefix, types }) => {
-                    let name = Template::text(&format!("{prefix}{}", (*var).varattno));
-                    Ok(Expr::column(name, types[(*var).varattno as usize - 1], Decimals::Fixed))
-                }
-                None => not_shippable("a reference to a relation that is not part of the join"),
+            Some(Source::Tiers(tiers)) => self.tier_column(&tiers.clone(), var.varattno()),
+            Some(Source::Query { alias, columns }) => {
+                let Some(column) = columns.get(var.varattno() as usize - 1) else {
+                    return not_shippable("an unresolved subquery column");
+                };
+                let decimals = column.decimals(alias, var.varattno());
+                Ok(Expr::column(Template::text(&format!("{alias}.c{}", var.varattno())), column.ty, decimals))
             }
+            Some(Source::Function { prefix, types }) => {
+                let name = Template::text(&format!("{prefix}{}", var.varattno()));
+                Ok(Expr::column(name, types[var.varattno() as usize - 1], Decimals::Fixed))
+            }
+            None => not_shippable("a reference to a relation that is not part of the join"),
         }
     }
 
     /// Returns the foreign table and the attribute that a column reference reads directly.
-    pub fn cold_column(&self, var: &pg_sys::Var, at: usize) -> Option<(pg_sys::Oid, i16)> {
-        let position = usize::try_from(var.varattno - 1).ok()?;
-        match self.levels[at].sources.get(var.varno as usize - 1)?.as_ref()? {
+    pub fn cold_column(&self, var: Tree<'a, pg_sys::Var>, at: usize) -> Option<(pg_sys::Oid, i16)> {
+        let position = usize::try_from(var.varattno() - 1).ok()?;
+        match self.levels[at].sources.get(var.varno() as usize - 1)?.as_ref()? {
             Source::Table { relation, attributes, .. } => Some((*relation, attributes[position])),
             Source::Tiers(tiers) => tiers.cold_column(position),
             _ => None,
         }
     }
-
-    /// Returns PostgreSQL's row estimate for a set-returning function.
-    ///
-    /// # Safety
-    /// `call` is a valid call of a set-returning function.
-    pub unsafe fn rows_returned(&self, call: *mut pg_sys::Node) -> f64 {
-        // SAFETY: `call` is valid, and the estimate needs only the bound parameters from `root`.
-        unsafe { pg_sys::expression_returns_set_rows(self.root, call) }
-    }
 }
 
 /// Returns the expression for a column of a join or, since PostgreSQL 18, of a grouping entry. It belongs to the same
 /// query level.
-unsafe fn underlying_expression(entry: *mut pg_sys::RangeTblEntry, attribute: i16) -> Option<*mut pg_sys::Node> {
-    // SAFETY: `entry` is valid, and `attribute` is a one-based index into its list of expressions.
-    unsafe {
-        let list = if (*entry).rtekind == pg_sys::RTEKind::RTE_JOIN {
-            (*entry).joinaliasvars
-        } else {
-            crate::pg::compat::group_expressions(entry)?
-        };
-        Some(pg_sys::list_nth(list, i32::from(attribute) - 1).cast())
+fn underlying_expression(entry: Tree<pg_sys::RangeTblEntry>, attribute: i16) -> Option<Tree> {
+    let position = attribute as usize - 1;
+    match entry.rtekind() {
+        pg_sys::RTEKind::RTE_JOIN => entry.joinaliasvars().at(position),
+        _ => Some(entry.group_expressions()?.at(position)),
     }
 }
 
 /// Deparses a column of raw engine SQL. Its text need not have the form in which the lake stores other types as text.
-fn function_column(name: &str, var: &pg_sys::Var) -> Shippable<Expr> {
-    match ColumnType::from_postgres(var.vartype.to_u32(), var.vartypmod) {
+fn function_column(name: &str, var: Tree<pg_sys::Var>) -> Shippable<Expr> {
+    match ColumnType::from_postgres(var.vartype().to_u32(), var.vartypmod()) {
         Ok(ColumnType::Interval) | Err(_) => not_shippable("a column that the engine returns as text"),
         Ok(ColumnType::Bpchar) => Ok(Expr::computed(Template::text(&quote::ident(name)), convert::PADDED_TEXT)),
         Ok(ty) => Ok(Expr::column(Template::text(&quote::ident(name)), ty, Decimals::Fixed)),
@@ -341,12 +324,7 @@ pub fn iceberg_column(alias: Option<&str>, relation: pg_sys::Oid, attribute: i16
     if catalog::is_nested(relation, attribute) {
         return not_shippable("a column that is nested");
     }
-    // SAFETY: the parser has resolved the column, and the output pointers refer to local variables.
-    let (type_oid, typmod) = unsafe {
-        let (mut type_oid, mut typmod, mut collation) = (pg_sys::InvalidOid, 0, pg_sys::InvalidOid);
-        pg_sys::get_atttypetypmodcoll(relation, attribute, &raw mut type_oid, &raw mut typmod, &raw mut collation);
-        (type_oid, typmod)
-    };
+    let (type_oid, typmod, _) = types::of_column(relation, attribute);
     let name = quote::ident(&catalog::column_name(relation, attribute));
     let name = alias.map_or(name.clone(), |alias| format!("{alias}.{name}"));
     match convert::column_type(type_oid, typmod) {
@@ -370,10 +348,4 @@ pub fn value_type(type_oid: pg_sys::Oid) -> Option<ColumnType> {
         Err(_) if matches!(type_oid, pg_sys::INETOID | pg_sys::CIDROID) => Some(as_text),
         Err(_) => convert::enumeration(type_oid),
     }
-}
-
-/// Returns the name of a type, for use in messages.
-pub fn type_name(type_oid: pg_sys::Oid) -> String {
-    // SAFETY: the result is palloc'd.
-    unsafe { catalog::text(pg_sys::format_type_be(type_oid)) }
 }

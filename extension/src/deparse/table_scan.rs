@@ -2,7 +2,7 @@
 //! and MERGE. Such a scan has no fallback, so it takes only expressions that cannot fail.
 
 use coldfront_core::{quote, types::ColumnType};
-use pgrx::{is_a, pg_sys};
+use pgrx::pg_sys;
 
 use super::{
     expression::{Expr, Shippable, not_shippable},
@@ -12,61 +12,58 @@ use super::{
     statement::{Options, Statement},
     template::Template,
 };
-use crate::pg::{catalog, expressions::may_raise, node};
+use crate::pg::{
+    catalog,
+    expressions::may_raise,
+    functions,
+    tree::{Kind, Tree, Walk},
+};
 
 /// Deparses planner expressions over one cold relation.
-pub struct TableScan {
-    pub root: *mut pg_sys::PlannerInfo,
+pub struct TableScan<'a> {
+    pub root: Tree<'a, pg_sys::PlannerInfo>,
     pub relation: pg_sys::Oid,
     relid: pg_sys::Index,
-    statement: Statement,
+    statement: Statement<'a>,
 }
 
-impl TableScan {
+impl<'a> TableScan<'a> {
     /// `relid` is the relation's range table index, and `values` are the run-time values that the scan has already.
     pub fn new(
-        root: *mut pg_sys::PlannerInfo,
+        root: Tree<'a, pg_sys::PlannerInfo>,
         relid: pg_sys::Index,
         relation: pg_sys::Oid,
-        values: Vec<*mut pg_sys::Node>,
+        values: Vec<Tree<'a>>,
     ) -> Self {
-        let mut statement = Statement::new(Shape::default(), Options::default());
+        // SAFETY: there are no parameters, and the handle of `root` covers the current memory context.
+        let mut statement = unsafe { Statement::new(Shape::default(), Options::default()) };
         (statement.scanned, statement.values) = (Some((relid, relation)), values);
         Self { root, relation, relid, statement }
     }
 
     /// Like [`Self::new`] for a function that returns the rows of engine SQL. Only [`Self::clause`] applies to it.
-    pub fn of_function(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index, columns: Vec<String>) -> Self {
+    pub fn of_function(root: Tree<'a, pg_sys::PlannerInfo>, relid: pg_sys::Index, columns: Vec<String>) -> Self {
         let mut scan = Self::new(root, relid, pg_sys::InvalidOid, Vec::new());
         scan.statement.function_columns = columns;
         scan
     }
 
     /// The expressions that the executor evaluates. A template refers to them by their positions.
-    pub fn values(&mut self) -> &mut Vec<*mut pg_sys::Node> {
+    pub fn values(&mut self) -> &mut Vec<Tree<'a>> {
         &mut self.statement.values
     }
 
     /// Deparses a boolean clause.
-    ///
-    /// # Safety
-    /// `clause` is a valid expression of the query that `root` plans.
-    pub unsafe fn clause(&mut self, clause: *mut pg_sys::Node) -> Shippable<Template> {
-        // SAFETY: `clause` is a valid expression.
-        unsafe { self.deparse(clause, |statement| statement.condition(clause, 0).map(|sql| (sql.clone(), sql))) }
+    pub fn clause(&mut self, clause: Tree<'a>) -> Shippable<Template> {
+        self.deparse(clause, |statement| statement.condition(clause, 0).map(|sql| (sql.clone(), sql)))
     }
 
     /// Deparses a search in `jsonb` values or arrays that [`Self::clause`] rejects, because the engine fails on some values,
     /// such as multidimensional arrays. The result lets those rows pass, so PostgreSQL has to apply the clause too.
-    ///
-    /// # Safety
-    /// As for [`Self::clause`].
-    pub unsafe fn prefilter(&mut self, clause: *mut pg_sys::Node) -> Option<Template> {
-        // SAFETY: `clause` is a valid expression.
-        unsafe { is_plain_search(clause) }.then_some(())?;
+    pub fn prefilter(&mut self, clause: Tree<'a>) -> Option<Template> {
+        is_plain_search(clause).then_some(())?;
         self.statement.options.allows_fallible = true;
-        // SAFETY: `clause` is a valid expression.
-        let sql = unsafe { self.clause(clause) };
+        let sql = self.clause(clause);
         self.statement.options.allows_fallible = false;
         // After an error, DuckDB's TRY evaluates each row into a vector with room for one value. CASE and coalesce() write at
         // the row's position in the batch, and so beyond that vector. The operand of TRY must therefore be neither of them.
@@ -74,54 +71,36 @@ impl TableScan {
     }
 
     /// Deparses a grouping key, a sort key or an aggregate.
-    ///
-    /// # Safety
-    /// `expression` is a valid expression of the query that `root` plans.
-    pub unsafe fn expression(&mut self, expression: *mut pg_sys::Node) -> Shippable<Expr> {
-        // SAFETY: `expression` is a valid expression.
-        unsafe {
-            self.deparse(expression, |statement| {
-                statement.expression(expression, 0).map(|value| (value.sql.clone(), value))
-            })
-        }
+    pub fn expression(&mut self, expression: Tree<'a>) -> Shippable<Expr> {
+        self.deparse(expression, |statement| {
+            statement.expression(expression, 0).map(|value| (value.sql.clone(), value))
+        })
     }
 
     /// Deparses an average as a sum and a count.
-    ///
-    /// # Safety
-    /// `call` is a valid aggregate of the query that `root` plans.
-    pub unsafe fn average(&mut self, call: *mut pg_sys::Aggref) -> Shippable<(Expr, Expr)> {
-        // SAFETY: `call` is a valid aggregate.
-        unsafe {
-            self.deparse(call.cast(), |statement| statement.average(call, 0).map(|both| (both.0.sql.clone(), both)))
-        }
+    pub fn average(&mut self, call: Tree<'a, pg_sys::Aggref>) -> Shippable<(Expr, Expr)> {
+        self.deparse(call.node(), |statement| statement.average(call, 0).map(|both| (both.0.sql.clone(), both)))
     }
 
     /// Deparses one ORDER BY item.
-    ///
-    /// # Safety
-    /// `clause` is a sort clause of the query that `root` plans.
-    pub unsafe fn order(&mut self, clause: *mut pg_sys::SortGroupClause) -> Shippable<Template> {
-        // SAFETY: the clause refers to an entry of the query's target list.
-        unsafe {
-            let expression = (*pg_sys::get_sortgroupclause_tle(clause, (*(*self.root).parse).targetList)).expr.cast();
-            if self.column(expression).is_none() {
-                return not_shippable("ORDER BY on an expression");
-            }
-            let key = self.expression(expression)?;
-            self.statement.sort_term(clause, expression, key, false)
+    pub fn order(&mut self, clause: Tree<'a, pg_sys::SortGroupClause>) -> Shippable<Template> {
+        let query = self.root.parse().expect("the planner has a query");
+        let expression = clause.target_in(query.target_list()).expr();
+        if self.column(expression).is_none() {
+            return not_shippable("ORDER BY on an expression");
         }
+        let key = self.expression(expression)?;
+        self.statement.sort_term(clause, expression, key, false)
     }
 
     /// Runs `write`, which returns SQL and a result, and rejects SQL that could fail in the engine.
-    unsafe fn deparse<T>(
+    fn deparse<T>(
         &mut self,
-        expression: *mut pg_sys::Node,
-        write: impl FnOnce(&mut Statement) -> Shippable<(Template, T)>,
+        expression: Tree<'a>,
+        write: impl FnOnce(&mut Statement<'a>) -> Shippable<(Template, T)>,
     ) -> Shippable<T> {
         let known = self.statement.values.len();
-        // SAFETY: `expression` is valid, and so are the values that are taken from it.
-        let outcome = unsafe {
+        let outcome =
             shape::check_filter(expression).and_then(|()| write(&mut self.statement)).and_then(|(sql, result)| {
                 let statement = &self.statement;
                 // The scan evaluates all values before it starts, whereas PostgreSQL stops at the operand that decides.
@@ -136,57 +115,42 @@ impl TableScan {
                     true => not_shippable("an expression that can raise an error"),
                     false => Ok(result),
                 }
-            })
-        };
+            });
         self.statement.exact_values.clear();
         outcome.inspect_err(|_| self.statement.values.truncate(known))
     }
 
     /// Registers an expression for evaluation by the executor, if it depends on no row and is not volatile.
-    ///
-    /// # Safety
-    /// `expression` is a valid expression of the query that `root` plans.
-    pub unsafe fn value(&mut self, expression: *mut pg_sys::Node) -> Option<usize> {
-        // SAFETY: `expression` is a valid expression.
-        let known = unsafe { self.statement.as_known(expression) }?;
+    pub fn value(&mut self, expression: Tree<'a>) -> Option<usize> {
+        let known = self.statement.as_known(expression)?;
         self.statement.run_time_value(known).ok()
     }
 
     /// Returns the quoted name and the type of a plain column, unless it is nested.
-    ///
-    /// # Safety
-    /// `expression` is a valid expression of the query that `root` plans.
-    pub unsafe fn column(&self, expression: *mut pg_sys::Node) -> Option<(String, ColumnType)> {
-        // SAFETY: the expression is valid.
-        let (var, ty) = unsafe { bare_column(expression) }?;
-        let is_own = var.varno as pg_sys::Index == self.relid && var.varlevelsup == 0 && var.varattno > 0;
-        if !is_own || catalog::is_nested(self.relation, var.varattno) {
+    pub fn column(&self, expression: Tree<'a>) -> Option<(String, ColumnType)> {
+        let (var, ty) = bare_column(expression)?;
+        let is_own = var.varno() as pg_sys::Index == self.relid && var.varlevelsup() == 0 && var.varattno() > 0;
+        if !is_own || catalog::is_nested(self.relation, var.varattno()) {
             return None;
         }
-        Some((quote::ident(&catalog::column_name(self.relation, var.varattno)), ty))
+        Some((quote::ident(&catalog::column_name(self.relation, var.varattno())), ty))
     }
 }
 
 /// Returns an expression as a column with its type, if a foreign scan could group, sort or aggregate it.
-///
-/// # Safety
-/// `expression` is a valid expression tree.
-pub unsafe fn bare_column(mut expression: *mut pg_sys::Node) -> Option<(pg_sys::Var, ColumnType)> {
-    // SAFETY: each cast follows a check of the node's tag.
-    unsafe {
-        while is_a(expression, pg_sys::NodeTag::T_RelabelType)
-            && matches!(pg_sys::exprType(expression), pg_sys::TEXTOID | pg_sys::VARCHAROID)
-        {
-            expression = (*expression.cast::<pg_sys::RelabelType>()).arg.cast();
-        }
-        let var: pg_sys::Var = *node::cast::<pg_sys::Var>(expression)?;
-        Some((var, ColumnType::from_postgres(var.vartype.to_u32(), var.vartypmod).ok()?))
+pub fn bare_column(mut expression: Tree) -> Option<(Tree<pg_sys::Var>, ColumnType)> {
+    while let Some(cast) = expression.downcast::<pg_sys::RelabelType>()
+        && matches!(expression.type_oid(), pg_sys::TEXTOID | pg_sys::VARCHAROID)
+    {
+        expression = cast.arg();
     }
+    let var = expression.downcast::<pg_sys::Var>()?;
+    Some((var, ColumnType::from_postgres(var.vartype().to_u32(), var.vartypmod()).ok()?))
 }
 
 /// Whether a condition only tests columns for equality with constants, or for containing them.
-unsafe fn is_plain_search(condition: *mut pg_sys::Node) -> bool {
-    use pg_sys::{NodeTag::*, *};
+fn is_plain_search(condition: Tree) -> bool {
+    use pg_sys::*;
     const SEARCHES: [u32; 8] = [
         F_JSONB_CONTAINS,
         F_JSONB_CONTAINED,
@@ -197,18 +161,14 @@ unsafe fn is_plain_search(condition: *mut pg_sys::Node) -> bool {
         F_ARRAYCONTAINED,
         F_ARRAYOVERLAP,
     ];
-    // SAFETY: the cast follows a check of the tag.
-    let visit = &mut |found: *mut Node, _| unsafe {
-        let is_plain = match node::cast::<OpExpr>(found).map(|call| (*call).opno) {
-            Some(operator) => {
-                let function = get_opcode(operator);
-                SEARCHES.contains(&function.to_u32())
-                    || (get_func_leakproof(function) && op_hashjoinable(operator, InvalidOid))
-            }
-            None => matches!((*found).type_, T_Var | T_Const | T_RelabelType | T_BoolExpr | T_List),
-        };
-        if is_plain { node::Step::Into } else { node::Step::Found }
+    let is_plain = |found: Tree| match found.kind() {
+        Kind::OpExpr(call) => {
+            let function = call.function();
+            SEARCHES.contains(&function.to_u32())
+                || (functions::is_leakproof(function) && functions::is_hash_joinable(call.opno(), InvalidOid))
+        }
+        Kind::Var(_) | Kind::Const(_) | Kind::RelabelType(_) | Kind::BoolExpr(_) | Kind::List(_) => true,
+        _ => false,
     };
-    // SAFETY: the condition is an expression.
-    !unsafe { node::walk(condition, visit) }
+    !condition.has_node(|found| !is_plain(found))
 }

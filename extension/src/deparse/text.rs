@@ -10,7 +10,7 @@ use super::{
     statement::Statement,
     template::Template,
 };
-use crate::pg::{collation, node};
+use crate::pg::{collation, tree::Tree};
 
 const UNSUPPORTED_REGEX: &str = "a regular expression that the engine might interpret differently";
 /// The engine extracts no group with a higher number.
@@ -30,7 +30,7 @@ fn as_text(value: &Expr) -> Shippable<Template> {
     }
 }
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Returns `None` for any other function.
     pub fn string_function(
         &mut self,
@@ -202,37 +202,30 @@ impl Statement {
     }
 
     /// Deparses `concat` and `concat_ws`, which ignore NULL arguments and keep the padding of `char(n)`.
-    ///
-    /// # Safety
-    /// `call` is a valid call in the query at level `at`.
-    pub unsafe fn concatenation(&mut self, call: *mut pg_sys::FuncExpr, at: usize) -> Shippable<Expr> {
-        // SAFETY: the node and its children are valid expressions of the query at level `at`.
-        unsafe {
-            if (*call).funcvariadic {
-                return not_shippable("concat of an array");
-            }
-            let mut sql =
-                Template::text(if (*call).funcid.to_u32() == pg_sys::F_CONCAT { "concat(" } else { "concat_ws(" });
-            for (i, argument) in node::members::<pg_sys::Node>((*call).args).into_iter().enumerate() {
-                sql.push(if i == 0 { "" } else { ", " });
-                if let Some(literal) = node::cast::<pg_sys::Const>(argument)
-                    && (*literal).consttype == pg_sys::UNKNOWNOID
-                    && !(*literal).constisnull
-                {
-                    sql.push(&quote::literal(&crate::pg::catalog::text((*literal).constvalue.cast_mut_ptr())));
-                    continue;
-                }
-                let text = self.expression(argument, at)?;
-                let length = pg_sys::exprTypmod(argument) - pg_sys::VARHDRSZ as i32;
-                sql.append(match text.ty {
-                    ColumnType::Bpchar if length > 0 => {
-                        Template::format(&format!("rpad({{}}, {length}, ' ')"), &[&text.sql])
-                    }
-                    _ => as_text(&text)?,
-                });
-            }
-            sql.push(")");
-            Ok(Expr::computed(sql, ColumnType::Text))
+    pub fn concatenation(&mut self, call: Tree<'a, pg_sys::FuncExpr>, at: usize) -> Shippable<Expr> {
+        if call.funcvariadic() {
+            return not_shippable("concat of an array");
         }
+        let mut sql = Template::text(if call.funcid().to_u32() == pg_sys::F_CONCAT { "concat(" } else { "concat_ws(" });
+        for (i, argument) in call.args().iter().enumerate() {
+            sql.push(if i == 0 { "" } else { ", " });
+            if let Some(literal) = argument.downcast::<pg_sys::Const>()
+                && literal.consttype() == pg_sys::UNKNOWNOID
+                && let Some(text) = literal.text()
+            {
+                sql.push(&quote::literal(&text));
+                continue;
+            }
+            let text = self.expression(argument, at)?;
+            let length = argument.typmod() - pg_sys::VARHDRSZ as i32;
+            sql.append(match text.ty {
+                ColumnType::Bpchar if length > 0 => {
+                    Template::format(&format!("rpad({{}}, {length}, ' ')"), &[&text.sql])
+                }
+                _ => as_text(&text)?,
+            });
+        }
+        sql.push(")");
+        Ok(Expr::computed(sql, ColumnType::Text))
     }
 }

@@ -5,12 +5,11 @@ use pgrx::pg_sys;
 use super::{
     expression::{Expr, Shippable, not_shippable},
     heap,
-    inspect::own_nodes,
     statement::{Source, Statement, iceberg_column},
     template::Template,
 };
 use crate::{
-    pg::node,
+    pg::tree::{Tree, Walk},
     tier::{self, Tiered},
 };
 
@@ -43,15 +42,13 @@ impl Tiers {
     }
 }
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// Deparses the union of the tiers, whose query may have been reduced to one tier.
     ///
-    /// # Safety
-    /// `entry` is the union of the tiers of `table` at `index` in the query at level `at`, and its tiers only select and
-    /// filter rows.
-    pub unsafe fn tiers(
+    /// `entry` is that union at `index` in the query at level `at`, and its tiers only select and filter rows.
+    pub fn tiers(
         &mut self,
-        entry: *mut pg_sys::RangeTblEntry,
+        entry: Tree<'a, pg_sys::RangeTblEntry>,
         index: i32,
         table: Tiered,
         alias: String,
@@ -60,42 +57,42 @@ impl Statement {
         let mut tiers = Tiers { alias: alias.clone(), hot: None, has_cold: false, table };
         let mut sql = Template::default();
         let (sources, reads_tier) = (self.sources(), self.reads_tier);
-        // SAFETY: each tier's query reads one relation.
-        unsafe {
-            for (i, side) in tier::sides((*entry).subquery).into_iter().enumerate() {
-                let level = self.enter(side, Some(at));
-                self.tier_conditions = self.hot_conditions(&tiers.table, index, at);
-                let body = self.body(level);
-                self.tier_conditions.clear();
-                let body = body?;
-                let index = (*node::members::<pg_sys::RangeTblRef>((*(*side).jointree).fromlist)[0]).rtindex;
-                sql.push(if i == 0 { "SELECT " } else { " UNION ALL BY NAME SELECT " });
-                match &self.levels[level].sources[index as usize - 1] {
-                    // Without a union the columns keep their names, and the engine binds only those that are used.
-                    Some(Source::Table { .. }) if i == 0 => {
-                        tiers.has_cold = true;
-                        sql.push("*");
-                    }
-                    Some(Source::Table { alias, relation, .. }) => {
-                        tiers.has_cold = true;
-                        let pairs = tiers.table.cold.attributes.iter().zip(&tiers.table.hot.attributes);
-                        for (cold, hot) in pairs.filter(|(cold, _)| **cold != 0) {
-                            if let Ok(column) = iceberg_column(Some(alias), *relation, *cold) {
-                                sql.append(Template::format(
-                                    &format!("{{}} AS {}, ", heap::sent_name(*hot)),
-                                    &[&column.sql],
-                                ));
-                            }
-                        }
-                        sql.push("TRUE AS is_cold");
-                    }
-                    source => {
-                        tiers.hot = if let Some(Source::Heap { number, .. }) = source { Some(*number) } else { None };
-                        sql.push("*");
-                    }
+        // SAFETY: the subquery is the union of the tiers, whose queries belong to it.
+        let sides = unsafe { tier::sides(entry.expect_subquery().as_ptr()).into_iter().map(|side| Tree::new(side)) };
+        for (i, side) in sides.enumerate() {
+            let level = self.enter(side, Some(at));
+            self.tier_conditions = self.hot_conditions(&tiers.table, index, at);
+            let body = self.body(level);
+            self.tier_conditions.clear();
+            let body = body?;
+            // Each tier's query reads one relation.
+            let index = side.join_items().at(0).expect_kind::<pg_sys::RangeTblRef>().rtindex();
+            sql.push(if i == 0 { "SELECT " } else { " UNION ALL BY NAME SELECT " });
+            match &self.levels[level].sources[index as usize - 1] {
+                // Without a union the columns keep their names, and the engine binds only those that are used.
+                Some(Source::Table { .. }) if i == 0 => {
+                    tiers.has_cold = true;
+                    sql.push("*");
                 }
-                sql.append(body);
+                Some(Source::Table { alias, relation, .. }) => {
+                    tiers.has_cold = true;
+                    let pairs = tiers.table.cold.attributes.iter().zip(&tiers.table.hot.attributes);
+                    for (cold, hot) in pairs.filter(|(cold, _)| **cold != 0) {
+                        if let Ok(column) = iceberg_column(Some(alias), *relation, *cold) {
+                            sql.append(Template::format(
+                                &format!("{{}} AS {}, ", heap::sent_name(*hot)),
+                                &[&column.sql],
+                            ));
+                        }
+                    }
+                    sql.push("TRUE AS is_cold");
+                }
+                source => {
+                    tiers.hot = if let Some(Source::Heap { number, .. }) = source { Some(*number) } else { None };
+                    sql.push("*");
+                }
             }
+            sql.append(body);
         }
         // The table counts as one source.
         self.in_tiered += self.sources() - sources;
@@ -106,10 +103,11 @@ impl Statement {
 
     /// Returns the cutoff condition of a tiered table with hot rows in the query at level `at`, if the statement reads no
     /// other cold table.
-    pub fn only_cutoff(&self, at: usize) -> Option<*mut pg_sys::Node> {
+    pub fn only_cutoff(&self, at: usize) -> Option<Tree<'a>> {
         self.levels[at].sources.iter().zip(1..).find_map(|(source, index)| match source {
             Some(Source::Tiers(tiers)) if tiers.has_cold && !tiers.is_all_cold() && self.tables.len() == 1 => {
-                Some(tiers.table.condition(&tiers.table.cold, index)).filter(|cutoff| !cutoff.is_null())
+                // SAFETY: the condition is null, or has just been built in the current memory context.
+                unsafe { Tree::optional(tiers.table.condition(&tiers.table.cold, index)) }
             }
             _ => None,
         })
@@ -126,16 +124,14 @@ impl Statement {
     }
 
     /// Returns the restrictions of the union as conditions on the hot table.
-    unsafe fn hot_conditions(&self, table: &Tiered, index: i32, at: usize) -> Vec<*mut pg_sys::Node> {
-        // SAFETY: the conditions are copies, and refer only to columns of the union.
-        unsafe {
-            let conditions = self.restrictions(index, at);
-            for var in conditions.iter().flat_map(|one| own_nodes::<pg_sys::Var>(*one, pg_sys::NodeTag::T_Var)) {
-                (*var).varattno = table.hot.attributes[(*var).varattno as usize - 1];
-                ((*var).varnosyn, (*var).varattnosyn) = (1, (*var).varattno);
-            }
-            conditions
+    fn hot_conditions(&self, table: &Tiered, index: i32, at: usize) -> Vec<Tree<'a>> {
+        let conditions = self.restrictions(index, at);
+        for var in conditions.iter().flat_map(|one| one.own_nodes::<pg_sys::Var>()) {
+            let (attribute, var) = (table.hot.attributes[var.varattno() as usize - 1], var.as_ptr());
+            // SAFETY: the conditions are copies, and the column has the same type in the hot table.
+            unsafe { ((*var).varattno, (*var).varnosyn, (*var).varattnosyn) = (attribute, 1, attribute) };
         }
+        conditions
     }
 
     /// Deparses the column with a one-based position in the union.

@@ -17,9 +17,8 @@ use crate::{
     error::{Error, OrRaise, Result},
     pg::{
         catalog::{self, ColdTable},
-        locks,
-        node::{self, Step},
-        privilege,
+        functions, locks, node, privilege,
+        tree::{Step, Tree, Walk},
     },
 };
 
@@ -52,43 +51,26 @@ pub fn decoupled(view: pg_sys::Oid) -> Result<Table> {
 }
 
 /// Returns the point at which an entry reads its table, if it reads a past state.
-///
-/// # Safety
-/// `entry` is a valid range table entry.
-pub unsafe fn point(entry: *mut pg_sys::RangeTblEntry) -> Option<*mut pg_sys::Node> {
-    // SAFETY: only `replace` gives a foreign table a sampling clause, which has one argument.
-    unsafe {
-        let clause = (*entry).tablesample.as_ref().filter(|_| (*entry).relkind as u8 == b'f')?;
-        Some(pg_sys::list_nth(clause.args, 0).cast())
-    }
+pub fn point(entry: Tree<pg_sys::RangeTblEntry>) -> Option<Tree> {
+    // Only `replace` gives a foreign table a sampling clause, which has one argument.
+    let clause = entry.tablesample().filter(|_| entry.relkind() == b'f')?;
+    Some(clause.args().at(0))
 }
 
 /// Returns the placeholder for a past state whose point is the run-time value with the index `value`.
-///
-/// # Safety
-/// `point` is a valid expression.
-pub unsafe fn piece(cold: &ColdTable, point: *mut pg_sys::Node, value: usize) -> Piece {
-    // SAFETY: `point` is a valid expression.
-    let is_time = unsafe { pg_sys::exprType(point) } == pg_sys::TIMESTAMPTZOID;
+pub fn piece(cold: &ColdTable, point: Tree, value: usize) -> Piece {
+    let is_time = point.type_oid() == pg_sys::TIMESTAMPTZOID;
     Piece::Past { table: cold.table.clone(), relation: cold.relation.clone(), value, is_time }
 }
 
 /// A cheap test of whether a query may have a function in FROM.
-///
-/// # Safety
-/// `query` is a valid Query.
-pub unsafe fn may_have_calls(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the range table of a valid Query holds RangeTblEntry nodes.
-    unsafe {
-        let entries = (*query).rtable;
-        (*query).hasSubLinks
-            || !(*query).cteList.is_null()
-            || (0..entries.as_ref().map_or(0, |list| list.length)).any(|at| {
-                let entry = pg_sys::list_nth(entries, at).cast::<pg_sys::RangeTblEntry>();
-                (*entry).rtekind == RTEKind::RTE_FUNCTION
-                    || (*entry).rtekind == RTEKind::RTE_SUBQUERY && may_have_calls((*entry).subquery)
-            })
-    }
+pub fn may_have_calls(query: Tree<pg_sys::Query>) -> bool {
+    query.has_sub_links()
+        || !query.cte_list().is_empty()
+        || query.rtable().iter().any(|entry| {
+            entry.rtekind() == RTEKind::RTE_FUNCTION
+                || entry.rtekind() == RTEKind::RTE_SUBQUERY && may_have_calls(entry.expect_subquery())
+        })
 }
 
 /// Replaces the calls in a statement. The result must be passed to [`end`] after planning.
@@ -100,12 +82,12 @@ pub unsafe extern "C-unwind" fn begin(statement: *mut pg_sys::Query) -> i32 {
     let mut reads_past = false;
     // SAFETY: the planner owns the tree. If planning fails, the abort closes the nesting level.
     unsafe {
-        node::walk(statement.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<pg_sys::Query>(found) {
-                for (entry, index) in node::members((*query).rtable).into_iter().zip(1..) {
+        Tree::new(statement).walk(|found, _| {
+            if let Some(query) = found.downcast::<pg_sys::Query>() {
+                for (entry, index) in query.rtable().iter().zip(1..) {
                     reads_past |= point(entry).is_some();
                     if let Some(call) = replaceable_call(entry) {
-                        replace(query, entry, index, call);
+                        replace(query.as_ptr(), entry.as_ptr(), index, call.as_ptr());
                     }
                 }
             }
@@ -129,28 +111,20 @@ pub fn end(level: i32) {
 }
 
 /// Any other call runs the function's body, which repeats the call in a form that is replaced.
-unsafe fn replaceable_call(entry: *mut pg_sys::RangeTblEntry) -> Option<*mut pg_sys::FuncExpr> {
-    // SAFETY: a function entry holds RangeTblFunction nodes, and the tag is checked before the cast.
-    unsafe {
-        if (*entry).rtekind != RTEKind::RTE_FUNCTION || (*entry).funcordinality {
-            return None;
-        }
-        let [function] = node::members::<pg_sys::RangeTblFunction>((*entry).functions)[..] else { return None };
-        let call: *mut pg_sys::FuncExpr = node::cast::<pg_sys::FuncExpr>((*function).funcexpr)?;
-        let id = (*call).funcid;
-        (id.to_u32() >= pg_sys::FirstNormalObjectId
-            && matches!(&*catalog::text(pg_sys::get_func_name(id)), "as_of" | "at_snapshot")
-            && catalog::text(pg_sys::get_namespace_name(pg_sys::get_func_namespace(id))) == "coldfront"
-            && pg_sys::get_func_nargs(id) == 2
-            && pg_sys::object_aclcheck(
-                pg_sys::ProcedureRelationId,
-                id,
-                pg_sys::GetUserId(),
-                pg_sys::ACL_EXECUTE.into(),
-            ) == pg_sys::AclResult::ACLCHECK_OK
-            && !pg_sys::contain_volatile_functions(call.cast()))
-        .then_some(call)
+fn replaceable_call(entry: Tree<pg_sys::RangeTblEntry>) -> Option<Tree<pg_sys::FuncExpr>> {
+    if entry.rtekind() != RTEKind::RTE_FUNCTION || entry.funcordinality() {
+        return None;
     }
+    let [function] = entry.functions().exactly()?;
+    let call = function.funcexpr().downcast::<pg_sys::FuncExpr>()?;
+    let id = call.funcid();
+    (id.to_u32() >= pg_sys::FirstNormalObjectId
+        && matches!(&*functions::name(id), "as_of" | "at_snapshot")
+        && functions::schema_name(id) == "coldfront"
+        && functions::argument_types(id).len() == 2
+        && functions::may_execute(id)
+        && !call.has_volatile_functions())
+    .then_some(call)
 }
 
 unsafe fn replace(
@@ -188,7 +162,10 @@ unsafe fn replace(
         table_rows::replace(entry, rows);
         let access = pg_sys::addRTEPermissionInfo(&raw mut (*query).rteperminfos, entry);
         (*access).requiredPerms = pg_sys::ACL_SELECT.into();
-        (*access).selectedCols = selected_columns(query, index);
+        for attribute in selected_columns(Tree::new(query), index) {
+            let member = attribute - pg_sys::FirstLowInvalidHeapAttributeNumber;
+            (*access).selectedCols = pg_sys::bms_add_member((*access).selectedCols, member);
+        }
         // The planner would deny access in a message that calls a table a view.
         if privilege::lacks_select(query, &*entry) {
             privilege::deny(view);
@@ -217,33 +194,27 @@ unsafe fn real_rows(table: pg_sys::Relation, cold: pg_sys::Oid) -> Result<*mut p
 }
 
 /// Returns the columns of a range table entry that a query uses, which the parser records only for relations.
-unsafe fn selected_columns(query: *mut pg_sys::Query, index: i32) -> *mut pg_sys::Bitmapset {
-    // SAFETY: the tree is valid, so a Var of this query's level has a one-based index into its range table.
-    unsafe {
-        let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable);
-        let (mut columns, mut pending) = (std::ptr::null_mut(), vec![(query.cast::<pg_sys::Node>(), 1)]);
-        while let Some((tree, own_depth)) = pending.pop() {
-            node::walk(tree, &mut |found, depth| {
-                // A join lists all of its columns. They count only if a Var refers to them.
-                if entries.iter().any(|entry| (**entry).joinaliasvars.cast() == found) {
-                    return Step::Past;
+fn selected_columns(query: Tree<pg_sys::Query>, index: i32) -> Vec<i32> {
+    let entries = query.rtable();
+    let (mut columns, mut pending) = (Vec::new(), vec![(Some(query.node()), 1)]);
+    while let Some((tree, own_depth)) = pending.pop() {
+        tree.walk(|found, depth| {
+            // A join lists all of its columns. They count only if a Var refers to them.
+            if entries.iter().any(|entry| entry.joinaliasvars().node() == Some(found)) {
+                return Step::Past;
+            }
+            if let Some(var) = found.downcast::<pg_sys::Var>()
+                && var.varlevelsup() + own_depth == depth
+            {
+                let attribute = i32::from(var.varattno());
+                if var.varno() == index {
+                    columns.push(attribute);
                 }
-                if let Some(var) = node::cast::<pg_sys::Var>(found)
-                    && (*var).varlevelsup + own_depth == depth
-                {
-                    let attribute = i32::from((*var).varattno);
-                    if (*var).varno == index {
-                        columns =
-                            pg_sys::bms_add_member(columns, attribute - pg_sys::FirstLowInvalidHeapAttributeNumber);
-                    }
-                    let aliases =
-                        node::members((*entries[(*var).varno as usize - 1]).joinaliasvars).into_iter().zip(1..);
-                    pending
-                        .extend(aliases.filter(|(_, at)| [0, *at].contains(&attribute)).map(|(alias, _)| (alias, 0)));
-                }
-                Step::Into
-            });
-        }
-        columns
+                let aliases = query.entry(var.varno()).joinaliasvars().iter().zip(1..);
+                pending.extend(aliases.filter(|(_, at)| [0, *at].contains(&attribute)).map(|(alias, _)| (alias, 0)));
+            }
+            Step::Into
+        });
     }
+    columns
 }

@@ -12,8 +12,8 @@ use pgrx::{
 
 use super::table_rows;
 use crate::pg::{
-    catalog, compat,
-    node::{self, Step},
+    catalog, compat, node,
+    tree::{Step, Tree, Walk},
 };
 
 /// Protects the references to the replaced tables of one query, including past states. This may replace all nodes below
@@ -28,7 +28,7 @@ pub unsafe fn protect(query: *mut pg_sys::Query) {
             if (*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY
                 && (*entry).relid != pg_sys::InvalidOid
                 && has_dropped_column((*entry).relid)
-                && uses_whole_row(query, index)
+                && uses_whole_row(Tree::new(query), index)
             {
                 let none = std::ptr::null_mut();
                 *query = *pg_sys::replace_rte_variables(query.cast(), index, 0, Some(hide), none, none.cast()).cast();
@@ -69,7 +69,7 @@ pub unsafe fn spell_out(query: *mut pg_sys::Query) {
     // SAFETY: the range table holds entries, and the copy of a query is a query.
     unsafe {
         let entry = node::members::<pg_sys::RangeTblEntry>((*query).rtable)[0];
-        if !(*entry).subquery.is_null() && uses_whole_row(query, 1) {
+        if !(*entry).subquery.is_null() && uses_whole_row(Tree::new(query), 1) {
             let none = std::ptr::null_mut();
             *query = *pg_sys::replace_rte_variables(query.cast(), 1, 0, Some(row), entry.cast(), none).cast();
         }
@@ -84,17 +84,11 @@ fn has_dropped_column(relation: pg_sys::Oid) -> bool {
 }
 
 /// Whether a query refers to the whole row of the range table entry with this index.
-///
-/// # Safety
-/// The query is valid.
-pub unsafe fn uses_whole_row(query: *mut pg_sys::Query, index: i32) -> bool {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var>(found) {
-            Some(var) if ((*var).varno, (*var).varlevelsup + 1, (*var).varattno) == (index, depth, 0) => Step::Found,
-            _ => Step::Into,
-        })
-    }
+pub fn uses_whole_row(query: Tree<pg_sys::Query>, index: i32) -> bool {
+    query.walk(|found, depth| match found.downcast::<pg_sys::Var>() {
+        Some(var) if (var.varno(), var.varlevelsup() + 1, var.varattno()) == (index, depth, 0) => Step::Found,
+        _ => Step::Into,
+    })
 }
 
 #[pg_guard]

@@ -18,6 +18,7 @@ use crate::{
     pg::{
         expressions::comes_from_nodes,
         node::{self, Step},
+        tree::Tree,
     },
     scan::{
         keys::{self, PlannedKey},
@@ -52,9 +53,9 @@ pub unsafe extern "C-unwind" fn rel_size(
         }
         let mut why_local = None;
         let (mut remote, mut keys, mut local, mut is_gated) = (Vec::new(), Vec::new(), Vec::new(), false);
-        let point = time_travel::point(*(*root).simple_rte_array.add((*rel).relid as usize));
+        let point = time_travel::point(Tree::new(*(*root).simple_rte_array.add((*rel).relid as usize)));
         let past = point.map(|point| time_travel::piece(&cold, point, 0));
-        let mut deparser = TableScan::new(root, (*rel).relid, relation, point.into_iter().collect());
+        let mut deparser = TableScan::new(Tree::new(root), (*rel).relid, relation, point.into_iter().collect());
         let may_cache = (*root).query_level > 1 && point.is_none_or(|point| is_known(point));
         let mut rescan_conditions = may_cache.then(|| (Vec::new(), Vec::new()));
         for info in PgList::<pg_sys::RestrictInfo>::from_pg((*rel).baserestrictinfo).iter_ptr() {
@@ -66,15 +67,15 @@ pub unsafe extern "C-unwind" fn rel_size(
                 local.push(info);
                 continue;
             }
-            if let Some(lists) = row_lists::lists((*info).clause.cast()) {
+            if let Some(lists) = row_lists::lists(Tree::new((*info).clause.cast())) {
                 remote.extend(lists.into_iter().filter_map(|list| deparser.clause(list).ok()));
                 local.push(info); // The lists only approximate the condition.
                 continue;
             }
-            match deparser.clause((*info).clause.cast()) {
+            match deparser.clause(Tree::new((*info).clause.cast())) {
                 Ok(clause) => {
                     let key = keys::of_clause(&mut deparser, (*info).clause.cast());
-                    if !comes_from_nodes((*info).clause.cast()) {
+                    if !comes_from_nodes(Tree::optional((*info).clause)) {
                         rescan_conditions.iter_mut().for_each(|(invariant, _)| invariant.push(clause.clone()));
                     } else if let Some(key) = key.clone().filter(PlannedKey::is_comparison) {
                         rescan_conditions.iter_mut().for_each(|(_, parameterized)| parameterized.push(key.clone()));
@@ -86,7 +87,7 @@ pub unsafe extern "C-unwind" fn rel_size(
                 }
                 Err(why) => {
                     why_local.get_or_insert(why.0);
-                    remote.extend(deparser.prefilter((*info).clause.cast()));
+                    remote.extend(deparser.prefilter(Tree::new((*info).clause.cast())));
                     local.push(info);
                 }
             }
@@ -111,7 +112,7 @@ pub unsafe extern "C-unwind" fn rel_size(
             pg_sys::set_baserel_size_estimates(root, rel);
             estimate::ignore_cutoff(root, rel, relation);
         });
-        let values = std::mem::take(deparser.values());
+        let values = deparser.values().drain(..).map(Tree::as_ptr).collect();
         let state =
             RelState { cold, past, remote, keys, rescan_conditions, values, local, why_local, is_gated, condition };
         (*rel).fdw_private = pgrx::PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(state).cast();

@@ -23,7 +23,7 @@ use crate::{
         table_scan::TableScan,
         template::{Piece, Template},
     },
-    pg::{compat, node},
+    pg::{compat, node, tree::Tree},
     scan::{
         output::Output,
         plan::{self, ScanPlan},
@@ -70,10 +70,10 @@ pub unsafe fn limit_clause(
             return None;
         }
         let mut sql = Template::default();
-        let mut deparser = TableScan::new(root, (*rel).relid, relation, Vec::new());
+        let mut deparser = TableScan::new(Tree::new(root), (*rel).relid, relation, Vec::new());
         for (i, clause) in node::members::<pg_sys::SortGroupClause>((*parse).sortClause).into_iter().enumerate() {
             sql.push(if i == 0 { " ORDER BY " } else { ", " });
-            sql.append(deparser.order(clause).ok()?);
+            sql.append(deparser.order(Tree::new(clause)).ok()?);
         }
         let mut value = |node: *mut pg_sys::Node| {
             let is_known = !pg_sys::contain_var_clause(node)
@@ -159,7 +159,8 @@ unsafe fn add_aggregate_path(
         }
         let state = rel_state::state(input);
         let relation = (**(*root).simple_rte_array.add((*input).relid as usize)).relid;
-        let mut deparser = TableScan::new(root, (*input).relid, relation, state.values.clone());
+        let values = state.values.iter().map(|value| Tree::new(*value)).collect();
+        let mut deparser = TableScan::new(Tree::new(root), (*input).relid, relation, values);
         let target = *(*root).upper_targets.as_ptr().add(pg_sys::UpperRelationKind::UPPERREL_GROUP_AGG as usize);
         let (tlist, groups) = scan_target_list(parse, target)?;
         let mut items = Vec::new();
@@ -189,7 +190,7 @@ unsafe fn add_aggregate_path(
             pg_sys::estimate_num_groups(root, list.into_pg(), (*input).rows, std::ptr::null_mut(), std::ptr::null_mut())
         };
         let condition = state.condition.map(|condition| {
-            deparser.values().push(condition);
+            deparser.values().push(Tree::new(condition));
             deparser.values().len() - 1
         });
         let empty_aggregate = groups.is_empty().then(|| items.iter().filter_map(Item::count).collect());
@@ -213,7 +214,7 @@ unsafe fn add_aggregate_path(
         };
         let mut private = PgList::<std::ffi::c_void>::from_pg(plan::pack(&plan));
         private.push(tlist.cast());
-        private.push(node::list(deparser.values().iter().copied()).cast());
+        private.push(node::list(deparser.values().iter().map(|value| value.as_ptr())).cast());
         let total = QUERY_COST + (*input).rows * AGGREGATED_ROW_COST + rows * GROUP_COST;
         let path = compat::create_foreign_upper_path(root, output, target, rows, QUERY_COST, total, private.into_pg());
         (*path).path.parallel_safe = false;
@@ -296,9 +297,9 @@ impl Item {
 unsafe fn group_column(deparser: &mut TableScan, expr: *mut pg_sys::Node, attribute: i16) -> Option<Item> {
     // SAFETY: `expr` is a valid expression of the query.
     unsafe {
-        deparser.column(expr)?;
+        deparser.column(Tree::new(expr))?;
         let key = deparser
-            .expression(expr)
+            .expression(Tree::new(expr))
             .ok()
             .filter(|key| functions::is_groupable(key.ty, pg_sys::exprCollation(expr)))?;
         Item::of(key, pg_sys::exprTypmod(expr), attribute, false)
@@ -311,7 +312,7 @@ unsafe fn aggregate(deparser: &mut TableScan, call: *mut pg_sys::Aggref, attribu
         let shape = shape((*call).aggfnoid.to_u32());
         let argument = node::members::<pg_sys::TargetEntry>((*call).args).first().map(|entry| (**entry).expr.cast());
         let ty = match argument {
-            Some(argument) => Some(deparser.column(argument)?.1),
+            Some(argument) => Some(deparser.column(Tree::new(argument))?.1),
             None => None,
         };
         let may_overflow = matches!(shape, Some(Shape::SumToNumeric | Shape::Average))
@@ -323,13 +324,13 @@ unsafe fn aggregate(deparser: &mut TableScan, call: *mut pg_sys::Aggref, attribu
         }
         if !matches!(shape, Some(Shape::Average)) {
             return Item::of(
-                deparser.expression(call.cast()).ok()?,
+                deparser.expression(Tree::new(call.cast())).ok()?,
                 -1,
                 attribute,
                 matches!(shape, Some(Shape::Count)),
             );
         }
-        let (sum, count) = deparser.average(call).ok()?;
+        let (sum, count) = deparser.average(Tree::new(call)).ok()?;
         let ColumnType::Numeric { scale, .. } = sum.ty else { return None };
         let sql = Template::format("{}, {}", &[&sum.with_storage_type().sql, &count.sql]);
         Some(Item { sql, output: Output::Average { attribute, scale, name: "average".into() }, is_count: false })

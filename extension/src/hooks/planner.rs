@@ -12,7 +12,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::real_tables,
     deparse::{heap, time_travel},
-    pg::{compat, planner},
+    pg::{compat, planner, tree::Tree},
     pushdown::{custom_path, heap_rows, placeholder, raw_calls},
     rollup,
     table::{
@@ -173,7 +173,7 @@ unsafe extern "C-unwind" fn relation_info(
         } else if rollup::registry::may_have_any() {
             rollup::access::check_entry((*root).parse, entry);
         }
-        if time_travel::point(entry).is_some() {
+        if time_travel::point(Tree::new(entry)).is_some() {
             compat::forget_not_null(&mut *rel);
         } else if real_tables::may_be_open() && is_table(&*entry) {
             sizes::add_cold_rows(root, relation, rel);

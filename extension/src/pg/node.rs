@@ -1,4 +1,5 @@
-//! Creates, copies, lists and walks PostgreSQL's parse and plan nodes.
+//! Creates, copies, lists and walks PostgreSQL's parse and plan nodes through raw pointers. Prefer the handles of
+//! [`super::tree`], which are built on these functions.
 
 use std::ffi::{CString, c_char, c_void};
 

@@ -16,6 +16,7 @@ use crate::{
     pg::{
         expressions::{self, comes_from_nodes},
         node,
+        tree::Tree,
     },
     scan::{shared, verification},
 };
@@ -41,7 +42,8 @@ pub fn cause(error: &Error, is_fallible: bool) -> Option<FallbackCause> {
 unsafe extern "C-unwind" fn with_results(found: *mut pg_sys::Node, estate: *mut std::ffi::c_void) -> *mut pg_sys::Node {
     // SAFETY: the context is the running executor, whose plan has the parameters and keeps their values until it ends.
     unsafe {
-        let Some(parameter) = node::cast::<pg_sys::Param>(found).filter(|_| comes_from_nodes(found)) else {
+        let Some(parameter) = node::cast::<pg_sys::Param>(found).filter(|_| comes_from_nodes(Tree::optional(found)))
+        else {
             return pg_sys::expression_tree_mutator_impl(found, Some(with_results), estate);
         };
         let context = pg_sys::CreateExprContext(estate.cast());

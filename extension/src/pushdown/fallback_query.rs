@@ -4,10 +4,11 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use super::root::PushedQuery;
 use crate::{
-    deparse::{inspect::own_nodes, local_rows},
+    deparse::local_rows,
     pg::{
         expressions::comes_from_nodes,
         node::{self, Step},
+        tree::{Tree, Walk},
     },
 };
 
@@ -69,8 +70,8 @@ pub unsafe fn query(original: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut 
 unsafe fn as_subquery(inner: *mut pg_sys::Query, columns: *mut pg_sys::List) -> *mut pg_sys::Query {
     // SAFETY: the columns of a set operation refer to its leftmost branch, by the positions of its result.
     unsafe {
-        for var in own_nodes::<pg_sys::Var>(columns.cast(), Tag::T_Var) {
-            (*var).varno = 1;
+        for var in Tree::optional(columns).own_nodes::<pg_sys::Var>() {
+            (*var.as_ptr()).varno = 1;
         }
         local_rows::select_from(node::subquery_entry(inner))
     }
@@ -95,7 +96,10 @@ pub unsafe fn restrict(
         let fixed: Vec<_> = init_plans.flat_map(|plan| node::integers((*plan).setParam)).collect();
         let needs_plan = &mut |found: *mut pg_sys::Node, _| match (*found).type_ {
             Tag::T_Var if (*found.cast::<pg_sys::Var>()).varno != relid => Step::Found,
-            Tag::T_Param if comes_from_nodes(found) && !fixed.contains(&(*found.cast::<pg_sys::Param>()).paramid) => {
+            Tag::T_Param
+                if comes_from_nodes(Tree::optional(found))
+                    && !fixed.contains(&(*found.cast::<pg_sys::Param>()).paramid) =>
+            {
                 Step::Found
             }
             Tag::T_SubPlan | Tag::T_AlternativeSubPlan | Tag::T_PlaceHolderVar => Step::Found,

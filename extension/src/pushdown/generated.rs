@@ -13,11 +13,12 @@ use pgrx::{
 
 use crate::{
     catalog::registry,
-    deparse::{inspect::own_nodes, operators},
+    deparse::operators,
     error::{Error, OrRaise},
     pg::{
         catalog, compat,
         node::{self, Step},
+        tree::{Tree, Walk},
     },
 };
 use columns::Generated;
@@ -95,9 +96,9 @@ unsafe fn rewrite(query: *mut Query) -> Vec<pg_sys::Oid> {
         }
         if !(*query).groupingSets.is_null() {
             // Two keys must not become the same, because a grouping set may have only one of them.
-            let used = own_nodes::<Var>(query.cast(), Tag::T_Var);
+            let used = Tree::new(query).own_nodes::<Var>();
             columns.retain(|(index, column)| {
-                !used.iter().any(|var| ((**var).varno, (**var).varattno) == (*index, column.position))
+                !used.iter().any(|var| (var.varno(), var.varattno()) == (*index, column.position))
             });
         }
         let mut state = Rewrite { columns, keys: None, ignores_sign: false, tables: Vec::new() };
@@ -124,9 +125,9 @@ impl Rewrite {
         unsafe {
             self.columns.iter().filter(|(_, column)| (*column.expression).type_ == (*found).type_).find_map(
                 |(index, column)| {
-                    let source = &**own_nodes::<Var>(found, Tag::T_Var).first()?;
+                    let source = &*Tree::new(found).own_nodes::<Var>().first()?.as_ptr();
                     let expected = node::copy(column.expression);
-                    for var in own_nodes::<Var>(expected, Tag::T_Var) {
+                    for var in Tree::new(expected).own_nodes::<Var>().into_iter().map(Tree::as_ptr) {
                         ((*var).varno, (*var).varnullingrels) = (*index, source.varnullingrels);
                     }
                     let is_same = pg_sys::equal(expected.cast(), found.cast())

@@ -33,9 +33,13 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{extension_version, relocation},
-    deparse::{heap, inspect::own_nodes, statement::Options, table_scan, time_travel},
+    deparse::{heap, statement::Options, table_scan, time_travel},
     gucs,
-    pg::{catalog, compat, node, planner, xact},
+    pg::{
+        catalog, compat, node, planner,
+        tree::{Tree, Walk},
+        xact,
+    },
     tier::{self, Tiered, aggregation, late_pruning},
 };
 use preaggregate::compares_columns;
@@ -482,11 +486,12 @@ unsafe fn is_worthwhile(query: *mut pg_sys::Query, pushed: &root::PushedQuery, p
 unsafe fn uses_plain_columns(query: *mut pg_sys::Query) -> bool {
     // SAFETY: `query` is a valid Query that the planner owns.
     unsafe {
-        let calls = own_nodes::<pg_sys::Aggref>((*query).targetList.cast(), pg_sys::NodeTag::T_Aggref);
-        let mut arguments = calls.into_iter().flat_map(|call| node::members::<pg_sys::TargetEntry>((*call).args));
+        let calls = Tree::new(query).target_list().own_nodes::<pg_sys::Aggref>();
+        let mut arguments =
+            calls.into_iter().flat_map(|call| node::members::<pg_sys::TargetEntry>(call.args().as_ptr()));
         let keys = compat::flatten_groups(node::copy(query))
             .map(|flat| node::members(pg_sys::get_sortgrouplist_exprs((*flat).groupClause, (*flat).targetList)));
-        let is_column = |value| table_scan::bare_column(value).is_some();
+        let is_column = |value| table_scan::bare_column(Tree::new(value)).is_some();
         arguments.all(|argument| is_column((*argument).expr.cast()))
             && keys.is_some_and(|keys| keys.into_iter().all(is_column))
             && (*query).havingQual.is_null()

@@ -17,7 +17,10 @@ use super::{
 };
 use crate::{
     deparse::{constants::is_known, heap::Heap, nearest::Probing, shape::Shape, template::Template},
-    pg::node::{self, Step},
+    pg::{
+        node::{self, Step},
+        tree::Tree,
+    },
     scan::{output::Output, plan},
 };
 
@@ -99,7 +102,7 @@ pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_f
         // expression that fails. Without row marks, this flag has no other effect, and the parent's conditions are
         // still pushed into the query.
         let targets = node::members::<pg_sys::TargetEntry>(pushed.targets);
-        (*query).hasForUpdate |= targets.into_iter().any(|entry| is_known((*entry).expr.cast()));
+        (*query).hasForUpdate |= targets.into_iter().any(|entry| is_known(Tree::new((*entry).expr.cast())));
         if is_fence && (*query).limitOffset.is_null() {
             (*query).limitOffset =
                 pg_sys::makeConst(pg_sys::INT8OID, -1, pg_sys::InvalidOid, 8, pg_sys::Datum::from(0_i64), false, true)
@@ -119,7 +122,7 @@ unsafe fn relations(
     unsafe {
         node::walk(query.cast(), &mut |found, _| {
             let Some(inner) = node::cast::<pg_sys::Query>(found) else { return Step::Into };
-            if !shape.is_used(inner) {
+            if !shape.is_used(Tree::new(inner)) {
                 return Step::Past;
             }
             let infos = node::members::<pg_sys::RTEPermissionInfo>((*inner).rteperminfos);
@@ -171,7 +174,7 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
         // The planner needs a nonempty expression even if there are no values.
         let last = pg_sys::makeBoolConst(true, false);
         let function = node::make::<pg_sys::RangeTblFunction>();
-        let heaps = pushed.heaps.iter().map(Heap::sub_link);
+        let heaps = pushed.heaps.iter().map(Heap::sub_link).map(Tree::as_ptr);
         (*function).funcexpr = node::list(pushed.values.iter().copied().chain([last]).chain(heaps)).cast();
         (*function).funccolnames = pg_sys::lappend(plan::pack(&planned), fallback_query::query(query, pushed).cast());
         (*function).funccolcount = pushed.columns.len() as i32;

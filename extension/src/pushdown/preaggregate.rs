@@ -11,7 +11,7 @@ use crate::{
         shape::Shape,
         statement::{Options, Statement},
     },
-    pg::{catalog, compat, node},
+    pg::{catalog, compat, node, tree::Tree},
     tier::partial::{self, Inputs, Phases},
 };
 
@@ -19,19 +19,19 @@ use crate::{
 const DISTINCT_FRACTION_MAX: f32 = 0.5;
 
 /// Tries expressions on a statement whose SQL is discarded.
-struct Trial {
-    statement: Statement,
+struct Trial<'a> {
+    statement: Statement<'a>,
     at: usize,
     /// The FROM clause can fail, and PostgreSQL computes the columns of a subquery only where they are used.
     has_raising_input: bool,
 }
 
-impl Trial {
+impl Trial<'_> {
     /// Whether an input is a column with so many distinct values that grouping by it would save little.
     unsafe fn rarely_repeats(&self, input: *mut Node) -> bool {
-        // SAFETY: the cast follows a check of the tag.
-        let var = unsafe { node::cast::<pg_sys::Var>(input).map(|var| &*var) };
-        var.and_then(|var| Some((var.vartype, self.statement.cold_column(var, self.at)?))).is_some_and(
+        // SAFETY: the input is an expression of the query.
+        let var = unsafe { Tree::new(input) }.downcast::<pg_sys::Var>();
+        var.and_then(|var| Some((var.vartype(), self.statement.cold_column(var, self.at)?))).is_some_and(
             |(ty, (table, attribute))| match catalog::distinct_fraction(table, attribute) {
                 Some(fraction) => fraction >= DISTINCT_FRACTION_MAX,
                 None => matches!(ty, pg_sys::FLOAT8OID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID),
@@ -52,22 +52,22 @@ unsafe fn may_scan_in_parallel(query: *mut Query, trial: &Trial, conditions: &[(
     }
 }
 
-impl Inputs for Trial {
+impl Inputs for Trial<'_> {
     unsafe fn can_group(&mut self, expression: *mut Node) -> bool {
         let sub_selects = self.statement.sub_selects;
         // SAFETY: the expression belongs to the query at this level.
-        let key = unsafe { self.statement.image_key(expression, self.at) };
+        let key = unsafe { self.statement.image_key(Tree::new(expression), self.at) };
         key.is_ok_and(|key| !key.is_known()) && self.statement.sub_selects == sub_selects
     }
 
     unsafe fn can_aggregate(&mut self, call: *mut Aggref) -> bool {
         // SAFETY: the call belongs to the query at this level.
-        unsafe { self.statement.aggregate(call, self.at) }.is_ok_and(|value| value.can_be_returned())
+        unsafe { self.statement.aggregate(Tree::new(call), self.at) }.is_ok_and(|value| value.can_be_returned())
     }
 
     unsafe fn may_raise(&self, expression: *mut Node) -> bool {
         // SAFETY: the expression is valid.
-        self.has_raising_input || unsafe { raising::may_raise(expression, Values::Examined) }
+        self.has_raising_input || unsafe { raising::may_raise(Tree::new(expression), Values::Examined) }
     }
 }
 
@@ -91,14 +91,14 @@ pub unsafe fn divide(query: *mut Query, options: Options) -> Option<(*mut Query,
         let lower: *mut Query = node::copy(upper);
         // Only the upper query will have these.
         ((*lower).hasTargetSRFs, (*lower).constraintDeps) = (false, std::ptr::null_mut());
-        refuse_query(lower).ok()?;
-        let mut statement = Statement::new(Shape::check(lower).ok()?, options);
-        let at = statement.enter(lower, None);
+        refuse_query(Tree::new(lower)).ok()?;
+        let mut statement = Statement::new(Shape::check(Tree::new(lower)).ok()?, options);
+        let at = statement.enter(Tree::new(lower), None);
         statement.with_clause(at).and_then(|_| statement.relations(at)).ok()?;
         let is_self_join = statement.reads_a_table_twice();
         let mut trial = Trial { statement, at, has_raising_input: input_may_raise(lower) };
 
-        let conditions = joins::conjuncts((*(*lower).jointree).quals);
+        let conditions = joins::conjuncts(Tree::new(lower).where_clause());
         let is_shippable: Vec<bool> =
             conditions.iter().map(|one| trial.statement.condition(*one, at).is_ok()).collect();
         let is_filtered = is_shippable.contains(&false);
@@ -109,7 +109,8 @@ pub unsafe fn divide(query: *mut Query, options: Options) -> Option<(*mut Query,
         // A condition that stays in PostgreSQL may guard one that can fail.
         let goes_down =
             |(one, is_shippable): &(*mut Node, bool)| *is_shippable && !(is_filtered && trial.may_raise(*one));
-        let (below, above): (Vec<_>, Vec<_>) = conditions.into_iter().zip(is_shippable).partition(goes_down);
+        let (below, above): (Vec<_>, Vec<_>) =
+            conditions.into_iter().map(Tree::as_ptr).zip(is_shippable).partition(goes_down);
         let all = |conditions: Vec<(*mut Node, bool)>| match conditions.is_empty() {
             true => std::ptr::null_mut(),
             false => pg_sys::make_ands_explicit(node::list(conditions.into_iter().map(|(one, _)| one))).cast::<Node>(),
@@ -141,7 +142,7 @@ unsafe fn input_may_raise(query: *mut Query) -> bool {
             ..*query
         };
         (input.limitCount, input.limitOffset, input.windowClause) = Default::default();
-        raising::may_raise((&raw mut input).cast(), Values::Examined)
+        raising::may_raise(Tree::new((&raw mut input).cast()), Values::Examined)
     }
 }
 
@@ -166,7 +167,7 @@ pub(super) unsafe fn compares_columns(part: *mut pg_sys::Node) -> bool {
             _ => false,
         };
         let mut look = |found: *mut pg_sys::Node, _: u32| match is_more(found) {
-            _ if constants::is_known(found) => node::Step::Past,
+            _ if constants::is_known(Tree::new(found)) => node::Step::Past,
             true => node::Step::Found,
             false => node::Step::Into,
         };

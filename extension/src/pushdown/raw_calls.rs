@@ -25,6 +25,7 @@ use crate::{
     pg::{
         catalog, io,
         node::{self, Step},
+        tree::Tree,
     },
 };
 use operands::{depends_on_plan, text};
@@ -73,14 +74,17 @@ pub unsafe extern "C-unwind" fn push_conditions(
             return;
         }
         let names = node::members::<pg_sys::String>((*function).funccolnames);
-        let mut scan =
-            TableScan::of_function(root, (*rel).relid, names.iter().map(|n| catalog::text((**n).sval)).collect());
+        let mut scan = TableScan::of_function(
+            Tree::new(root),
+            (*rel).relid,
+            names.iter().map(|n| catalog::text((**n).sval)).collect(),
+        );
         let mut parts = Vec::new();
         for restriction in node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo) {
             let clause = (*restriction).clause.cast();
             if !(*restriction).pseudoconstant
                 && !depends_on_plan(clause)
-                && let Ok(sql) = scan.clause(clause)
+                && let Ok(sql) = scan.clause(Tree::new(clause))
                 && let Some(pieces) =
                     sql.0.iter().map(|piece| as_text(piece, scan.values())).collect::<Option<Vec<_>>>()
             {
@@ -97,7 +101,7 @@ pub unsafe extern "C-unwind" fn push_conditions(
 }
 
 /// Returns an expression that yields the SQL of a piece when the statement runs.
-unsafe fn as_text(piece: &Piece, values: &[*mut Node]) -> Option<*mut Node> {
+unsafe fn as_text(piece: &Piece, values: &[Tree]) -> Option<*mut Node> {
     // SAFETY: the values are valid expressions, and the function gets an argument of a type that it can render.
     unsafe {
         let rendered = |name, declared, value, type_oid, ty: &ColumnType| {
@@ -108,11 +112,11 @@ unsafe fn as_text(piece: &Piece, values: &[*mut Node]) -> Option<*mut Node> {
         match piece {
             Piece::Text(sql) | Piece::When { when: When::Short, text: sql } => Some(text(sql)),
             Piece::Value(n, ty) => {
-                rendered(c"_engine_literal", pg_sys::ANYELEMENTOID, values[*n], pg_sys::exprType(values[*n]), ty)
+                rendered(c"_engine_literal", pg_sys::ANYELEMENTOID, values[*n].as_ptr(), values[*n].type_oid(), ty)
             }
             Piece::Values(n, ty) => {
-                let element = pg_sys::get_base_element_type(pg_sys::exprType(values[*n]));
-                rendered(c"_engine_list", pg_sys::ANYARRAYOID, values[*n], element, ty)
+                let element = pg_sys::get_base_element_type(values[*n].type_oid());
+                rendered(c"_engine_list", pg_sys::ANYARRAYOID, values[*n].as_ptr(), element, ty)
             }
             _ => None,
         }
@@ -183,7 +187,7 @@ unsafe fn compared_with_cast(found: *mut Node) -> Option<(u32, *mut Node)> {
 unsafe fn known_strings(operand: *mut Node, params: pg_sys::ParamListInfo) -> Option<Vec<String>> {
     // SAFETY: a copy of the valid operand is folded, and the constant is read as its own type unless it is NULL.
     unsafe {
-        if crate::pg::expressions::may_raise(operand) {
+        if crate::pg::expressions::may_raise(Tree::new(operand)) {
             return None;
         }
         let folded = pg_sys::eval_const_expressions(node::planner_state(params), node::copy(operand));

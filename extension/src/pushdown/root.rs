@@ -28,6 +28,7 @@ use crate::{
     pg::{
         expressions,
         node::{self, Step},
+        tree::Tree,
     },
     scan::output::Output,
     tier::{
@@ -44,7 +45,7 @@ pub const ROWS: i32 = 1;
 const CANDIDATES: &str = "SELECT * EXCLUDE (_cf_out) FROM ({}, {} AS _cf_out{}) AS f WHERE _cf_out IS NOT TRUE";
 
 /// A query that has been translated for the engine.
-pub struct PushedQuery {
+pub struct PushedQuery<'a> {
     pub sql: Template,
     /// The engine's result columns, and the scan attribute that each one fills.
     pub outputs: Vec<Output>,
@@ -52,7 +53,7 @@ pub struct PushedQuery {
     pub columns: Vec<*mut pg_sys::Var>,
     /// For each of them, the expression of the query that it holds.
     pub origins: Vec<*mut pg_sys::Node>,
-    pub shape: Shape,
+    pub shape: Shape<'a>,
     pub exact_values: Vec<(usize, ColumnType)>,
     /// The target list over these columns.
     pub targets: *mut pg_sys::List,
@@ -65,8 +66,8 @@ pub struct PushedQuery {
     pub tables: Vec<TableRef>,
     pub foreign_tables: Vec<u32>,
     pub relations: Vec<String>,
-    pub heaps: Vec<Heap>,
-    pub semi_joins: Vec<SemiJoin>,
+    pub heaps: Vec<Heap<'a>>,
+    pub semi_joins: Vec<SemiJoin<'a>>,
     /// The stages that PostgreSQL still performs.
     pub keeps_windows: bool,
     pub keeps_distinct: bool,
@@ -92,8 +93,8 @@ pub struct PushedQuery {
 }
 
 /// The target list under construction.
-struct Targets<'a> {
-    statement: &'a mut Statement,
+struct Targets<'s, 'a> {
+    statement: &'s mut Statement<'a>,
     at: usize,
     /// Engine SQL of each output column.
     items: Vec<Template>,
@@ -110,11 +111,11 @@ struct Targets<'a> {
 /// Translates a query for the engine.
 ///
 /// # Safety
-/// `query` is a valid Query that the planner owns.
-pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<PushedQuery> {
+/// `query` is a valid Query that the planner owns, and it outlives the result.
+pub unsafe fn build<'a>(query: *mut pg_sys::Query, options: Options) -> Shippable<PushedQuery<'a>> {
     // SAFETY: the query is valid, and a translation that fails leaves it unchanged.
     unsafe {
-        let search = Nearest::of(query).and_then(|nearest| translate(query, options, Some(nearest)).ok());
+        let search = Nearest::of(Tree::new(query)).and_then(|nearest| translate(query, options, Some(nearest)).ok());
         search.map_or_else(|| translate(query, options, None), Ok)
     }
 }
@@ -122,9 +123,9 @@ pub unsafe fn build(query: *mut pg_sys::Query, options: Options) -> Shippable<Pu
 unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option<Nearest>) -> Shippable<PushedQuery> {
     // SAFETY: all nodes belong to the valid query, and only copies are modified.
     unsafe {
-        refuse_query(query)?;
-        let mut statement = Statement::new(Shape::check(query)?, options);
-        let at = statement.enter(query, None);
+        refuse_query(Tree::new(query))?;
+        let mut statement = Statement::new(Shape::check(Tree::new(query))?, options);
+        let at = statement.enter(Tree::new(query), None);
         let with = statement.with_clause(at)?;
         let search = nearest.map(|nearest| statement.search(&nearest, &with, at)).transpose()?;
         let body = match &search {
@@ -149,7 +150,7 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
         let mut are_all_direct = true;
         for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
             let clause = pg_sys::get_sortgroupref_clause_noerr((*entry).ressortgroupref, (*query).groupClause);
-            if !clause.is_null() && partial::image_operand(clause, entry).is_some() {
+            if !clause.is_null() && partial::image_operand(Tree::new(clause), Tree::new(entry)).is_some() {
                 continue;
             }
             let copy = node::make::<pg_sys::TargetEntry>();
@@ -184,14 +185,14 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
         sql.append(body);
         if let Some(search) = &search {
             sql.append(statement.order_by(query, at, None, Some(&search.key))?);
-            sql.append(statement.limit(query, false)?);
+            sql.append(statement.limit(Tree::new(query), false)?);
             keeps_order = true;
         } else if !keeps_order {
             match statement.order_by(query, at, is_distinct.then_some(&known[..]), None) {
                 Ok(order) => {
                     sql.append(order);
                     // PostgreSQL applies LIMIT again, and skips the rows of OFFSET.
-                    sql.append(statement.limit(query, false)?);
+                    sql.append(statement.limit(Tree::new(query), false)?);
                 }
                 Err(_) => {
                     keeps_order = true;
@@ -209,16 +210,17 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
             _ => None,
         };
         let sources = statement.sources() - statement.in_tiered;
-        let cutoff = statement.only_cutoff(at);
+        let cutoff = statement.only_cutoff(at).map(Tree::as_ptr);
         let has_rows_without_lake = cutoff.is_some() || (is_grouped && ((*query).groupClause.is_null() || has_sets));
         let condition = if statement.reads_tier || cutoff.is_some() { one_time_condition(query, cutoff) } else { None };
-        let condition = condition.and_then(|condition| statement.run_time_value(Known::check(condition)?).ok());
+        let condition =
+            condition.and_then(|condition| statement.run_time_value(Known::check(Tree::new(condition))?).ok());
         Ok(PushedQuery {
             // A probe applies to every scan of its table.
             probing: search.and_then(|search| search.probing).filter(|probing| sql.uses(&probing.table) == 1),
             thresholds,
             condition,
-            inlined_functions: statement.inlined_functions(),
+            inlined_functions: statement.inlined_functions().as_ptr(),
             semi_joins: statement.semi_joins(),
             sql,
             outputs,
@@ -239,7 +241,7 @@ unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option
             unfinished: None,
             sources,
             has_new_sub_selects: statement.has_new_sub_selects,
-            values: statement.values,
+            values: statement.values.into_iter().map(Tree::as_ptr).collect(),
             tables: statement.tables,
             foreign_tables: statement.foreign_tables,
             relations: statement.relations,
@@ -256,7 +258,7 @@ unsafe fn one_time_condition(
 ) -> Option<*mut pg_sys::Node> {
     // SAFETY: `query` is a valid Query, and its conditions are only read.
     unsafe {
-        let clauses = joins::conjuncts((*(*query).jointree).quals);
+        let clauses: Vec<_> = joins::conjuncts(Tree::new(query).where_clause()).into_iter().map(Tree::as_ptr).collect();
         let bound =
             cutoff.iter().chain(&clauses).find_map(|clause| Bound::of_clause(*clause).filter(Bound::is_cold))?;
         let one_time_condition: Vec<_> = clauses.iter().filter_map(|clause| bound.needs(*clause)).collect();
@@ -299,15 +301,15 @@ unsafe fn constant_limit(query: *mut pg_sys::Query) -> Option<f64> {
     }
 }
 
-impl Targets<'_> {
+impl Targets<'_, '_> {
     /// Adds the columns that PostgreSQL needs to finish a vector search, and returns the thresholds over them.
     unsafe fn of_search(&mut self, search: &Deparsed) -> Shippable<*mut pg_sys::Node> {
         // SAFETY: the expressions belong to the valid query.
         unsafe {
             if let Some((vector, value)) = &search.returned {
-                self.column(*vector, value.clone())?;
+                self.column(vector.as_ptr(), value.clone())?;
             }
-            let thresholds = search.thresholds.iter().map(|threshold| Ok(self.target(*threshold)?.0));
+            let thresholds = search.thresholds.iter().map(|threshold| Ok(self.target(threshold.as_ptr())?.0));
             let thresholds = node::list(thresholds.collect::<Shippable<Vec<_>>>()?);
             Ok(if thresholds.is_null() { thresholds.cast() } else { pg_sys::make_ands_explicit(thresholds).cast() })
         }
@@ -318,7 +320,7 @@ impl Targets<'_> {
     unsafe fn target(&mut self, expression: *mut pg_sys::Node) -> Shippable<(*mut pg_sys::Node, bool)> {
         // SAFETY: the expression belongs to the valid query, and tags are checked before the casts.
         unsafe {
-            if constants::is_known(expression) {
+            if constants::is_known(Tree::new(expression)) {
                 return Ok((node::copy(expression), !pg_sys::contain_volatile_functions(expression)));
             }
             if let Some((_, column)) =
@@ -336,7 +338,7 @@ impl Targets<'_> {
                 Err(why) => why,
             };
             // The operands of a grouping key are not available after grouping.
-            if self.statement.is_group_key(expression, self.at) {
+            if self.statement.is_group_key(Tree::new(expression), self.at) {
                 return Err(why);
             }
             if let Some(aggregate) = node::cast::<pg_sys::Aggref>(expression) {
@@ -344,7 +346,7 @@ impl Targets<'_> {
             }
             if let Some(window) = node::cast::<pg_sys::WindowFunc>(expression)
                 && !self.is_conditional
-                && let Ok((sum, count)) = self.statement.average_over(window, self.at)
+                && let Ok((sum, count)) = self.statement.average_over(Tree::new(window), self.at)
             {
                 return Ok((self.average_column(expression, sum, count)?, false));
             }
@@ -355,7 +357,7 @@ impl Targets<'_> {
                 _ => {}
             }
             let was_conditional = self.is_conditional;
-            self.is_conditional |= expressions::skips_operands(expression);
+            self.is_conditional |= expressions::skips_operands(Tree::new(expression));
             let parts = pg_sys::expression_tree_mutator_impl(expression, Some(part), (&raw mut *self).cast());
             self.is_conditional = was_conditional;
             match self.why.take() {
@@ -370,11 +372,11 @@ impl Targets<'_> {
         let options = self.statement.options;
         // SAFETY: the expression belongs to the valid query.
         let value = unsafe {
-            self.statement.options.allows_fallible &= self.statement.is_group_key(expression, self.at)
+            self.statement.options.allows_fallible &= self.statement.is_group_key(Tree::new(expression), self.at)
                 || matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref | Tag::T_WindowFunc | Tag::T_SubLink)
                 || node::cast::<pg_sys::SubscriptingRef>(expression)
                     .is_some_and(|element| (*(*element).refexpr).type_ == Tag::T_Aggref);
-            self.statement.unconverted(expression, self.at)
+            self.statement.unconverted(Tree::new(expression), self.at)
         };
         self.statement.options = options;
         value
@@ -439,7 +441,7 @@ impl Targets<'_> {
                 return Err(why);
             }
             // Only PostgreSQL has the quotient, so it must do any sorting and comparing.
-            let quotient = match self.statement.average(aggregate, self.at) {
+            let quotient = match self.statement.average(Tree::new(aggregate), self.at) {
                 Ok((sum, count)) => self.average_column(aggregate.cast(), sum, count)?,
                 Err(_) if is_plain => {
                     let (sum, count) = combine::parts_of_average(aggregate);

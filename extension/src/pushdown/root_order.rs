@@ -10,10 +10,10 @@ use crate::{
         statement::Statement,
         template::Template,
     },
-    pg::node,
+    pg::{node, tree::Tree},
 };
 
-impl Statement {
+impl Statement<'_> {
     /// Returns the ORDER BY clause of the outermost query. With DISTINCT, the sort
     /// keys must be output columns, so they are written as column numbers. `first` replaces the first key.
     pub(super) unsafe fn order_by(
@@ -32,13 +32,13 @@ impl Statement {
             for clause in node::members::<pg_sys::SortGroupClause>((*query).sortClause).into_iter().skip(terms) {
                 let entry = pg_sys::get_sortgroupclause_tle(clause, (*query).targetList);
                 let expression: *mut pg_sys::Node = (*entry).expr.cast();
-                if constants::is_known(expression) {
+                if constants::is_known(Tree::new(expression)) {
                     if pg_sys::contain_volatile_functions(expression) {
                         return not_shippable("a volatile function");
                     }
                     continue;
                 }
-                let mut key = self.expression(expression, at)?;
+                let mut key = self.expression(Tree::new(expression), at)?;
                 // A grouping key is a Var even if it is constant. The engine would read it as a column number.
                 if key.is_known() {
                     continue;
@@ -61,7 +61,7 @@ impl Statement {
                 }
                 sql.push(if terms == 0 { " ORDER BY " } else { ", " });
                 terms += 1;
-                sql.append(self.order(clause, at, key)?);
+                sql.append(self.order(Tree::new(clause), at, key)?);
             }
             Ok(sql)
         }

@@ -21,7 +21,9 @@ use crate::{
     pg::{
         catalog, compat, config,
         node::{self, Step},
-        partition, privilege, zone,
+        partition, privilege,
+        tree::Tree,
+        zone,
     },
     validity::{Basis, Facts},
 };
@@ -153,7 +155,7 @@ unsafe fn fold_constants(query: *mut Query) {
             let call = bucket::call_of(found).filter(|(function, _)| Function::of(*function).is_some());
             let Some((_, arguments)) = call else { return Step::Into };
             for cell in std::slice::from_raw_parts_mut((*arguments).elements, (*arguments).length as usize) {
-                if !Basis::of(cell.ptr_value.cast()).is_fixed() {
+                if !Basis::of(Tree::new(cell.ptr_value.cast())).is_fixed() {
                     continue;
                 }
                 let folded = pg_sys::eval_const_expressions(null_mut(), cell.ptr_value.cast());
@@ -215,7 +217,7 @@ unsafe fn build(schema: Oid, name: &str, query: *mut Query, (source, bucket): (O
     let (schema, stored_name, text) = unsafe {
         let stored =
             pg_sys::ChooseRelationName(node::c_string(&format!("_{name}")), null(), c"stored".as_ptr(), schema, false);
-        let query = crate::pg::named_operators::of(query.cast()).cast();
+        let query = crate::pg::named_operators::of(Tree::new(query).node()).as_ptr().cast();
         let text =
             privilege::with_safe_search_path(|| config::with_settings(exact, || pg_sys::pg_get_querydef(query, false)));
         (catalog::text(pg_sys::get_namespace_name(schema)), catalog::text(stored), catalog::text(text))

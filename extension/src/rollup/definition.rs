@@ -21,6 +21,7 @@ use crate::{
         node::{self, Step},
         node_tags::Tagged,
         privilege,
+        tree::Tree,
     },
     validity::Basis,
 };
@@ -128,7 +129,7 @@ impl Definition {
 
     pub fn basis(&self) -> Basis {
         // SAFETY: the text is that of a query.
-        unsafe { Basis::of(pg_sys::stringToNode(self.trees[0].as_ptr()).cast()) }
+        unsafe { Basis::of(Tree::new(pg_sys::stringToNode(self.trees[0].as_ptr()).cast())) }
     }
 
     /// Returns a new expression in which the source is the first range table entry.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     deparse::{operators, table_scan::TableScan},
-    pg::{expressions::evaluate, io, node},
+    pg::{expressions::evaluate, io, node, tree::Tree},
 };
 
 /// A condition on a column, as planned.
@@ -54,7 +54,7 @@ pub unsafe fn of_clause(deparser: &mut TableScan, clause: *mut pg_sys::Node) -> 
                 "<" | "<=" | ">" | ">=" => Test::Range,
                 _ => return None,
             };
-            let (column, value, operator) = match deparser.column(left) {
+            let (column, value, operator) = match deparser.column(Tree::new(left)) {
                 Some(_) => (left, right, (*comparison).opno),
                 None => (right, left, pg_sys::get_commutator((*comparison).opno)),
             };
@@ -149,7 +149,7 @@ unsafe fn planned(
 ) -> Option<PlannedKey> {
     use ColumnType::*;
     // SAFETY: the node is an argument of a planner expression.
-    let (_, column_type) = unsafe { deparser.column(column) }?;
+    let (_, column_type) = unsafe { deparser.column(Tree::new(column)) }?;
     let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok()?;
     let is_supported = match column_type {
         Int2 | Int4 | Int8 => matches!(ty, Int2 | Int4 | Int8),
@@ -161,7 +161,7 @@ unsafe fn planned(
         return None;
     }
     // SAFETY: the node is an argument of a planner expression.
-    let value = unsafe { deparser.value(value) }?;
+    let value = unsafe { deparser.value(Tree::new(value)) }?;
     Some(PlannedKey { test, value, ty, comparison: None })
 }
 

@@ -2,7 +2,7 @@
 
 use pgrx::{pg_extern, pg_sys};
 
-use crate::pg::{catalog, named_operators, node};
+use crate::pg::{catalog, named_operators, node, tree::Tree};
 
 /// Returns a stored expression, or a member of a stored list of them, optionally after [`named_operators::of`]. SQL declares
 /// the argument as a `pg_node_tree`, which only PostgreSQL can make.
@@ -13,8 +13,8 @@ fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<Stri
         let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
         let all = node::cast::<pg_sys::List>(stored).map_or(vec![stored], |list| node::members(list));
         let expression = *all.get(usize::try_from(member).ok()?.checked_sub(1)?)?;
-        let expression = if names_operators { named_operators::of(expression) } else { expression };
-        Some(catalog::text(pg_sys::nodeToString(expression.cast())))
+        let expression = Tree::optional(expression);
+        Some(Tree::serialize(if names_operators { expression.map(named_operators::of) } else { expression }))
     }
 }
 
@@ -25,7 +25,8 @@ fn _trigger_condition(tree: &str, table: pg_sys::Oid) -> Option<String> {
     // SAFETY: the text is that of an expression, whose range table entries 1 and 2 are the old and the new row.
     unsafe {
         let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
-        let named = Some(named_operators::of(stored)).filter(|named| !pg_sys::equal(named.cast(), stored.cast()))?;
+        let stored = Tree::optional(stored)?;
+        let named = Some(named_operators::of(stored)).filter(|named| !named.equals(stored))?.as_ptr();
         let (names, plan) = (["old", "new"].map(node::c_string), node::make::<pg_sys::PlannedStmt>());
         (*plan).rtable = node::list(names.map(|name| {
             let entry = node::make::<pg_sys::RangeTblEntry>();

@@ -11,13 +11,10 @@ use pgrx::{
 use super::engine::{quoted_path, read_scope};
 use crate::{
     convert::{self, read, target::Target},
-    deparse::{
-        expression::NUMERIC_TEXT,
-        statement::{type_name, value_type},
-    },
+    deparse::{expression::NUMERIC_TEXT, statement::value_type},
     engine::{heap_catalog, query::collect},
     error::{Error, OrRaise, Result},
-    pg::{catalog, compat, io},
+    pg::{catalog, compat, io, types},
     scan::fill,
 };
 
@@ -88,7 +85,7 @@ unsafe fn declared_columns(row: pg_sys::TupleDesc) -> Result<Vec<Target>> {
                 sqlstate::FEATURE_NOT_SUPPORTED,
                 format!(
                     "coldfront: column \"{name}\" cannot be read with this declaration of {}",
-                    type_name(column.atttypid)
+                    types::name(column.atttypid)
                 ),
                 "Declare a type that Iceberg tables support, but not a domain. Only numeric may have a modifier.",
             )),
@@ -140,7 +137,7 @@ unsafe fn store_batch(result: &pg_sys::ReturnSetInfo, columns: &[Target], batch:
 
 fn literal_type(type_oid: pg_sys::Oid) -> ColumnType {
     value_type(type_oid).unwrap_or_else(|| {
-        let message = format!("coldfront: cannot send a value of type {} to the engine", type_name(type_oid));
+        let message = format!("coldfront: cannot send a value of type {} to the engine", types::name(type_oid));
         Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message).raise()
     })
 }

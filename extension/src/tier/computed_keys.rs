@@ -7,7 +7,7 @@
 use pgrx::pg_sys::{self, NodeTag as Tag, Query};
 
 use super::{input_query, partial};
-use crate::pg::node;
+use crate::pg::{node, tree::Tree};
 
 /// Moves the FROM and WHERE clauses and the computed keys of a grouped query into a subquery.
 ///
@@ -18,7 +18,8 @@ pub unsafe fn hide(query: *mut Query) {
     unsafe {
         let is_computed = |clause: &*mut pg_sys::SortGroupClause| {
             let entry = pg_sys::get_sortgroupclause_tle(*clause, (*query).targetList);
-            partial::image_operand(*clause, entry).is_none() && (*(*entry).expr).type_ != Tag::T_Var
+            partial::image_operand(Tree::new(*clause), Tree::new(entry)).is_none()
+                && (*(*entry).expr).type_ != Tag::T_Var
         };
         let keys: Vec<_> = node::members((*query).groupClause).into_iter().filter(is_computed).collect();
         if keys.is_empty() || (*query).hasSubLinks {

@@ -9,7 +9,7 @@
 //! query gives the same rows both times. In `customers LEFT JOIN events`, a customer with only hot events would get an
 //! additional null-extended row from the cold branch. [`find_union`] and [`is_repeatable`] rule out such queries.
 
-use pgrx::pg_sys::{self, JoinType, Node, NodeTag as Tag, Query, RangeTblEntry};
+use pgrx::pg_sys::{self, JoinType, Node, Query, RangeTblEntry};
 
 use super::{
     computed_keys, grouping_sets, key_order, limit,
@@ -22,6 +22,7 @@ use crate::{
     pg::{
         compat,
         node::{self, Step},
+        tree::Tree,
     },
 };
 
@@ -181,8 +182,8 @@ unsafe fn foreign_tables(query: *mut Query) -> usize {
     let mut count = 0;
     // SAFETY: the cast follows a check of the tag, and a range table holds entries.
     unsafe {
-        let operands = vectors::sorting_distance(query).into_iter().flat_map(|(_, operands)| operands);
-        let lookups = node::list(operands.filter(|operand| (**operand).type_ == Tag::T_SubLink));
+        let operands = vectors::sorting_distance(Tree::new(query)).into_iter().flat_map(|(_, operands)| operands);
+        let lookups = node::list(operands.filter(|operand| operand.is::<pg_sys::SubLink>()).map(Tree::as_ptr));
         node::walk(query.cast(), &mut |found, _| {
             if let Some(inner) = node::cast::<Query>(found) {
                 let entries = node::members::<RangeTblEntry>((*inner).rtable);

@@ -13,7 +13,7 @@ use super::{
     combine::{self, Kind},
     statistical_aggregates::Moments,
 };
-use crate::pg::{expressions, node};
+use crate::pg::{expressions, node, tree::Tree};
 
 /// The range table index of the lower query.
 const LOWER: i32 = 1;
@@ -282,16 +282,10 @@ pub unsafe fn make_upper(
 }
 
 /// Returns the expression whose identical values a key of a lower query groups.
-///
-/// # Safety
-/// `entry` is the target entry of the valid `clause`.
-pub unsafe fn image_operand(clause: *mut SortGroupClause, entry: *mut TargetEntry) -> Option<*mut Node> {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        let row = node::cast::<pg_sys::RowExpr>((*entry).expr)?;
-        let is_ours = (*clause).eqop == IMAGE_EQUAL && (*entry).resjunk && (*row).location < 0;
-        node::members((*row).args).pop().filter(|_| is_ours)
-    }
+pub fn image_operand<'a>(clause: Tree<'a, SortGroupClause>, entry: Tree<'a, TargetEntry>) -> Option<Tree<'a>> {
+    let row = entry.expr().downcast::<pg_sys::RowExpr>()?;
+    let is_ours = clause.eqop() == IMAGE_EQUAL && entry.resjunk() && row.location() < 0;
+    row.args().last().filter(|_| is_ours)
 }
 
 #[pg_guard]
@@ -340,7 +334,7 @@ unsafe extern "C-unwind" fn over_inputs(found: *mut Node, context: *mut std::ffi
             (*phases).has_failed = true;
             return found;
         }
-        (*phases).is_conditional |= expressions::skips_operands(found);
+        (*phases).is_conditional |= expressions::skips_operands(Tree::new(found));
         let out = pg_sys::expression_tree_mutator_impl(found, Some(over_inputs), context);
         (*phases).is_conditional = was_conditional;
         out

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     catalog::vectors,
-    pg::{collation, node},
+    pg::{collation, node, tree::Tree},
 };
 
 /// A cheap test of whether a query might read a tiered table.
@@ -148,7 +148,7 @@ unsafe fn optimize_union_query(query: *mut pg_sys::Query, varno: i32, tiered: &t
         let keys =
             node::members::<pg_sys::Node>(pg_sys::get_sortgrouplist_exprs((*query).sortClause, (*query).targetList));
         let is_linguistic = |collation| collation != pg_sys::InvalidOid && !collation::is_bytewise(collation);
-        let needs_pushdown = vectors::sorting_distance(query).is_some()
+        let needs_pushdown = vectors::sorting_distance(Tree::new(query)).is_some()
             || keys.into_iter().any(|key| is_linguistic(pg_sys::exprCollation(key)));
         needs_pushdown.then(|| distribute(query)).flatten().or_else(|| split_limit(query, varno, tiered))
     }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use pgrx::pg_sys;
 
-use crate::pg::{expressions::may_raise, node, subxact};
+use crate::pg::{expressions::may_raise, node, subxact, tree::Tree};
 
 /// Folds expressions of one statement.
 pub struct Values {
@@ -50,7 +50,7 @@ impl Values {
         // SAFETY: the expression is only read, and folding keeps no resource but memory.
         unsafe {
             let may_fail = node::walk(expression, &mut |found, _| {
-                if !pg_sys::contain_var_clause(found) && may_raise(found) {
+                if !pg_sys::contain_var_clause(found) && may_raise(Tree::new(found)) {
                     node::Step::Found
                 } else {
                     node::Step::Into

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use pgrx::pg_sys::{self, FirstNormalObjectId, Node, NodeTag as Tag, Oid};
+use pgrx::pg_sys::{self, FirstNormalObjectId, Node, Oid};
 
 use super::{
     basis::{Basis, Gaps},
@@ -13,9 +13,9 @@ use super::{
     settings::Settings,
 };
 use crate::pg::{
-    catalog, collation, inval, io,
-    node::{self, Step},
-    zone,
+    collation, functions, inval, io, node,
+    tree::{Kind, List, Step, Tree, Walk},
+    types, zone,
 };
 
 // `pg_language.dat` fixes these OIDs.
@@ -52,12 +52,9 @@ struct Caller {
 }
 
 impl Basis {
-    /// # Safety
-    /// The tree is a valid expression or query.
-    pub unsafe fn of(tree: *mut pg_sys::Node) -> Self {
+    pub fn of(tree: Tree) -> Self {
         let mut facts = Facts::new();
-        // SAFETY: the tree is valid.
-        unsafe { facts.add_tree(tree) };
+        facts.add_tree(tree);
         facts.finish()
     }
 }
@@ -88,11 +85,9 @@ impl Facts {
         self.text.extend([text, " "]);
     }
 
-    /// # Safety
-    /// The tree is null, or a valid expression, list or query.
-    pub unsafe fn add_tree(&mut self, tree: *mut Node) {
-        // SAFETY: the tree is valid.
-        let text = unsafe { catalog::text(pg_sys::nodeToString(tree.cast())) };
+    /// Adds an expression, a list or a query.
+    pub fn add_tree<'a>(&mut self, tree: impl Walk<'a>) {
+        let text = Tree::serialize(tree.root());
         for (field, word) in std::iter::once("").chain(text.split(' ')).zip(text.split(' ')) {
             self.add_text(if field == ":location" { word.trim_start_matches(|c| c != '}') } else { word });
             let Ok(oid @ 1..) = word.trim_end_matches(['}', ')']).parse::<u32>() else { continue };
@@ -105,41 +100,36 @@ impl Facts {
                 _ => {}
             }
         }
-        // SAFETY: the walk passes valid nodes.
-        let visit = &mut |found, _| unsafe {
+        tree.walk(|found, _| {
             self.add_node(found);
             Step::Into
-        };
-        // SAFETY: the tree is valid.
-        unsafe { node::walk(tree, visit) };
+        });
     }
 
-    unsafe fn add_node(&mut self, found: *mut Node) {
-        // SAFETY: each cast follows a check of the tag. The three kinds of operator nodes have the same layout.
-        unsafe {
-            match (*found).type_ {
-                Tag::T_FuncExpr => {
-                    let call = &*found.cast::<pg_sys::FuncExpr>();
-                    self.add_call(call.funcid, &node::members(call.args));
-                }
-                Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_NullIfExpr => {
-                    self.add_operator((*found.cast::<pg_sys::OpExpr>()).opno);
-                }
-                Tag::T_ScalarArrayOpExpr => self.add_operator((*found.cast::<pg_sys::ScalarArrayOpExpr>()).opno),
-                Tag::T_RowCompareExpr => {
-                    let row = &*found.cast::<pg_sys::RowCompareExpr>();
-                    node::oids(row.opnos).into_iter().for_each(|operator| self.add_operator(operator));
-                    node::oids(row.inputcollids).into_iter().for_each(|collation| self.add_collation(collation));
-                }
-                Tag::T_CoerceViaIO => {
-                    let source = pg_sys::exprType((*found.cast::<pg_sys::CoerceViaIO>()).arg.cast());
-                    self.follows_settings |= !built_in::has_fixed_text(pg_sys::getBaseType(source));
-                    // Only the body of a function can have a cast that is not immutable, such as one to `date`.
-                    self.follows_settings |= self.caller.exists && pg_sys::contain_mutable_functions(found);
-                }
-                Tag::T_SQLValueFunction | Tag::T_NextValueExpr => self.gaps.is_mutable |= !self.caller.is_guessed,
-                tag => self.follows_settings |= !built_in::is_plain(tag),
+    /// # Safety
+    /// The text is a `pg_node_tree` from a system catalog.
+    unsafe fn add_stored_tree(&mut self, text: &str) {
+        // SAFETY: the catalogs store valid trees, and this one is used only during the call.
+        self.add_tree(unsafe { Tree::<Node>::optional(pg_sys::stringToNode(node::c_string(text)).cast()) });
+    }
+
+    fn add_node(&mut self, found: Tree) {
+        match found.kind() {
+            Kind::FuncExpr(call) => self.add_call(call.funcid(), call.args()),
+            Kind::OpExpr(call) | Kind::DistinctExpr(call) | Kind::NullIfExpr(call) => self.add_operator(call.opno()),
+            Kind::ScalarArrayOpExpr(test) => self.add_operator(test.opno()),
+            Kind::RowCompareExpr(row) => {
+                row.opnos().iter().for_each(|operator| self.add_operator(operator));
+                row.inputcollids().iter().for_each(|collation| self.add_collation(collation));
             }
+            Kind::CoerceViaIO(cast) => {
+                let source = cast.arg().type_oid();
+                self.follows_settings |= !built_in::has_fixed_text(types::base(source));
+                // Only the body of a function can have a cast that is not immutable, such as one to `date`.
+                self.follows_settings |= self.caller.exists && found.has_mutable_functions();
+            }
+            Kind::SQLValueFunction(_) | Kind::NextValueExpr(_) => self.gaps.is_mutable |= !self.caller.is_guessed,
+            _ => self.follows_settings |= !built_in::is_plain(found.tag()),
         }
     }
 
@@ -164,18 +154,15 @@ impl Facts {
     }
 
     fn add_operator(&mut self, operator: Oid) {
-        // SAFETY: the lookup accepts any OID.
-        self.add_function(unsafe { pg_sys::get_opcode(operator) });
+        self.add_function(functions::of_operator(operator));
     }
 
     pub fn add_function(&mut self, oid: Oid) {
-        // SAFETY: there are no arguments.
-        unsafe { self.add_call(oid, &[]) };
+        self.add_call(oid, List::EMPTY);
     }
 
-    /// # Safety
-    /// The arguments are valid expressions. They may be missing.
-    unsafe fn add_call(&mut self, oid: Oid, arguments: &[*mut Node]) {
+    /// The arguments may be missing.
+    fn add_call(&mut self, oid: Oid, arguments: List) {
         let Some(function) = definitions::function(oid) else { return };
         let (is_immutable, is_built_in) = (function.volatility == b'i', oid.to_u32() < FirstNormalObjectId);
         // Most built-in functions that are merely stable follow the known settings. People call them from immutable ones.
@@ -190,14 +177,15 @@ impl Facts {
         }
         match built_in::dependence(oid, is_immutable, &function.arguments, function.result) {
             Dependence::Nothing => {}
-            // SAFETY: that argument is a text.
-            Dependence::NamedZone(at) => match arguments.get(at).and_then(|name| unsafe { text_of(*name) }) {
-                Some(name) => {
-                    self.names_abbreviation |= !name.contains('/');
-                    self.add_text(&format!("{:?}", zone::fingerprint(&name)));
+            Dependence::NamedZone(at) => {
+                match arguments.get(at).and_then(|name| name.downcast::<pg_sys::Const>()?.text()) {
+                    Some(name) => {
+                        self.names_abbreviation |= !name.contains('/');
+                        self.add_text(&format!("{:?}", zone::fingerprint(&name)));
+                    }
+                    None => self.follows_settings = true,
                 }
-                None => self.follows_settings = true,
-            },
+            }
             Dependence::SessionZone => self.follows_zone = true,
             Dependence::TextSearch => (self.uses_text_search, self.gaps.is_opaque) = (true, true),
             Dependence::KnownSettings => self.follows_settings = true,
@@ -209,7 +197,7 @@ impl Facts {
     fn add_defaults(&mut self, function: Oid, tree: &str) {
         if self.defaults.insert((function.to_u32(), self.caller)) {
             // SAFETY: the text is that of a list of expressions.
-            unsafe { self.add_tree(pg_sys::stringToNode(node::c_string(tree)).cast()) };
+            unsafe { self.add_stored_tree(tree) };
         }
     }
 
@@ -237,7 +225,7 @@ impl Facts {
             // Such a function is often an immutable alias of a stable one.
             INTERNAL_LANGUAGE => self.follows_settings = true,
             // SAFETY: the column holds a query, or lists of queries.
-            _ if !body.is_empty() => unsafe { self.add_tree(pg_sys::stringToNode(node::c_string(&body)).cast()) },
+            _ if !body.is_empty() => unsafe { self.add_stored_tree(&body) },
             _ => {
                 self.follows_settings = true;
                 self.gaps.follows_search_path |= !self.caller.has_fixed_path;
@@ -261,7 +249,7 @@ impl Facts {
                 self.add_text("constraint");
                 if !tree.is_empty() {
                     // SAFETY: the text is that of an expression.
-                    unsafe { self.add_tree(pg_sys::stringToNode(node::c_string(&tree)).cast()) };
+                    unsafe { self.add_stored_tree(&tree) };
                 }
             }
         }
@@ -280,14 +268,5 @@ impl Facts {
     /// Whether values of all these types may occur in what has been read so far.
     fn may_occur(&self, types: &[Oid]) -> bool {
         types.iter().all(|ty| ty.to_u32() < FirstNormalObjectId || self.types.contains(&ty.to_u32()))
-    }
-}
-
-/// Returns the value of an expression of type `text`, if it is a constant.
-unsafe fn text_of(expression: *mut Node) -> Option<String> {
-    // SAFETY: the cast follows a check of the tag, and the value is not NULL.
-    unsafe {
-        let constant = node::cast::<pg_sys::Const>(expression)?.as_ref()?;
-        (!constant.constisnull).then(|| io::with_text(constant.constvalue, str::to_owned))
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     engine::{row_set::RowSet, session},
     error::{OrRaise, Result},
     fdw::nested::Nested,
-    pg::{catalog, expressions::comes_from_nodes, node},
+    pg::{catalog, expressions::comes_from_nodes, node, tree::Tree},
     scan::{
         explain::{Explain, Tier},
         node::{ScanNode, ScanTable},
@@ -129,7 +129,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             scan.plan.is_target && !scan.plan.locks && scan.plan.outputs.is_empty() && (*node).ss.ps.qual.is_null();
         let runs_ahead = scan.plan.is_partial && shared::only_reads(estate);
         if (scan.reads_for_write() || scan.was_dirty() || runs_ahead)
-            && !comes_from_nodes((*scan_plan).fdw_exprs.cast())
+            && !comes_from_nodes(Tree::optional((*scan_plan).fdw_exprs))
         {
             scan.open_at_start().map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
             scan.is_early = true;

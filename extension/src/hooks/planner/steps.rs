@@ -17,7 +17,7 @@ use crate::{
     ddl::{identity, replication, shown_catalogs},
     deparse::time_travel,
     legacy::older_views,
-    pg::{self, planner},
+    pg::{self, planner, tree::Tree},
     pushdown::{
         self, Candidates, cursor, generated, raw_calls,
         table_functions::{self, Inlined},
@@ -114,7 +114,7 @@ impl Statement {
     pub fn inline_functions_in_from(&mut self) {
         // SAFETY: the planner owns the query, and the parameters belong to it.
         unsafe {
-            if time_travel::may_have_calls(self.query) {
+            if time_travel::may_have_calls(Tree::new(self.query)) {
                 raw_calls::prepare(self.query, self.params);
                 self.inlined = table_functions::inline(self.query, self.params, rollup::plan::reads_rollup);
                 self.settings_level = time_travel::begin(self.query);

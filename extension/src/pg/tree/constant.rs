@@ -20,8 +20,8 @@ impl Tree<'_, pg_sys::Const> {
     pub fn text(self) -> Option<String> {
         let datum = self.datum()?;
         match types::base(self.consttype()) {
-            // SAFETY: these types have the representation of `text`.
             pg_sys::TEXTOID | pg_sys::VARCHAROID | pg_sys::BPCHAROID => {
+                // SAFETY: these types have the representation of `text`.
                 Some(unsafe { io::with_text(datum, str::to_owned) })
             }
             // SAFETY: such a literal is a C string.
@@ -31,7 +31,7 @@ impl Tree<'_, pg_sys::Const> {
     }
 
     /// Returns the elements of an array. Any other type gives `None`.
-    pub fn element_values(self) -> Option<Vec<Option<Datum>>> {
+    fn element_values(self) -> Option<Vec<Option<Datum>>> {
         let array = self.datum().filter(|_| types::element(types::base(self.consttype())) != pg_sys::InvalidOid)?;
         // SAFETY: the value is an array.
         Some(unsafe { io::array_elements(array) })

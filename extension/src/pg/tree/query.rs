@@ -1,6 +1,6 @@
 //! Follows the references by number between the parts of a query.
 
-use pgrx::pg_sys::{Query, RangeTblEntry, SortGroupClause, TargetEntry};
+use pgrx::pg_sys::{self, Query, RangeTblEntry, SortGroupClause, TargetEntry};
 
 use super::{handle::Tree, list::List};
 use crate::pg::{compat, node};
@@ -34,6 +34,11 @@ impl<'a> Tree<'a, RangeTblEntry> {
     #[track_caller]
     pub fn expect_subquery(self) -> Tree<'a, Query> {
         self.subquery().expect("the range table entry is a subquery")
+    }
+
+    /// Returns the name of each column, which is empty for one that has been dropped.
+    pub fn column_names(self) -> List<'a, pg_sys::String> {
+        self.eref().map_or(List::EMPTY, |names| names.colnames())
     }
 
     /// Returns the keys of a grouping entry, which exists since PostgreSQL 18.

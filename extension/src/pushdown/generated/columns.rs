@@ -4,11 +4,11 @@ use pgrx::pg_sys::{self, Node, NodeTag as Tag, Oid, Query, Var};
 
 use crate::{
     catalog::{embedded, real_tables, table::Table, table_changes},
-    deparse::inspect::own_nodes,
     engine::session,
     pg::{
         catalog, compat,
         node::{self, Step},
+        tree::{Tree, Walk},
         xact,
     },
     tier::Tiered,
@@ -77,7 +77,7 @@ unsafe fn passed_on(query: *mut Query) -> Vec<Generated> {
                 .map(|output| output.resno)
         };
         let lift = |index, column: Generated| {
-            for var in own_nodes::<Var>(column.expression, Tag::T_Var) {
+            for var in Tree::optional(column.expression).own_nodes::<Var>().into_iter().map(Tree::as_ptr) {
                 (*var).varattno = output(index, (*var).varattno)?;
             }
             Some(Generated { position: output(index, column.position)?, ..column })
@@ -107,10 +107,8 @@ unsafe fn expression(table: pg_sys::Relation, attribute: i16) -> Option<*mut Nod
 /// another OID.
 unsafe fn is_repeatable(expression: *mut Node) -> bool {
     // SAFETY: the expression is valid.
-    unsafe {
-        own_nodes::<Var>(expression, Tag::T_Var).into_iter().all(|var| (*var).varattno > 0)
-            && Basis::of(expression).is_fixed()
-    }
+    let expression = unsafe { Tree::new(expression) };
+    expression.own_nodes::<Var>().into_iter().all(|var| var.varattno() > 0) && Basis::of(expression).is_fixed()
 }
 
 /// Whether all writers of a table are known to have computed its generated columns.
@@ -142,7 +140,7 @@ impl Generated {
         // SAFETY: each relation is locked, and open while it is read. The relation cache returns copies of expressions.
         unsafe {
             let wanted = catalog::with_relation(self.table, pg_sys::NoLock, |table| expression(table, self.attribute))?;
-            for var in own_nodes::<Var>(wanted, Tag::T_Var) {
+            for var in Tree::optional(wanted).own_nodes::<Var>().into_iter().map(Tree::as_ptr) {
                 (*var).varattno = in_part((*var).varattno)?;
             }
             let (own, indexes) = catalog::with_relation(part, pg_sys::NoLock, |table| {

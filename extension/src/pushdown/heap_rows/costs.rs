@@ -24,14 +24,14 @@ pub fn of_sending(rows: f64, columns: usize) -> f64 {
 /// # Safety
 /// `params` are those of the statement that is being planned.
 pub unsafe fn estimate(heap: &Heap, params: pg_sys::ParamListInfo) -> pg_sys::Plan {
-    let query = heap.query();
+    let query = heap.query().as_ptr();
     // SAFETY: the query is a private copy. The boundary turns an ERROR of the planner into an unwinding panic.
     unsafe { *(*pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, c"".as_ptr(), 0, params))).planTree }
 }
 
 /// # Safety
 /// The arguments belong to one pushed-down query of the statement that is being planned.
-pub unsafe fn add_semi_joins(heaps: &mut [Heap], semi_joins: &[SemiJoin], params: pg_sys::ParamListInfo) {
+pub unsafe fn add_semi_joins<'a>(heaps: &mut [Heap<'a>], semi_joins: &[SemiJoin<'a>], params: pg_sys::ParamListInfo) {
     // SAFETY: each condition was built for the table that it names.
     unsafe {
         let cost = |heap: &Heap| {

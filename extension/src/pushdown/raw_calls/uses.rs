@@ -14,6 +14,7 @@ use crate::{
         catalog,
         expressions::may_raise,
         node::{self, Step},
+        tree::Tree,
     },
 };
 
@@ -184,7 +185,7 @@ impl Scan {
             };
             let is_known = operator != Oid::INVALID
                 && (operator.to_u32() < pg_sys::FirstNormalObjectId || engine_value::is_type(pg_sys::exprType(column)));
-            if !is_known || (is_optional && may_raise(value)) {
+            if !is_known || (is_optional && may_raise(Tree::new(value))) {
                 return None;
             }
             self.compare(column, &catalog::text(pg_sys::get_opname(operator)), value, collation)

@@ -11,6 +11,7 @@ use crate::{
     pg::{
         executor::{ExecScan, Methods},
         expressions, node,
+        tree::Tree,
     },
     pushdown::placeholder,
     scan::{
@@ -72,7 +73,7 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
             let delta = delta::of(foreign_table).filter(|_| plan.sql.reads_present(name));
             ScanTable { name: name.clone(), foreign_table, delta, visible_writes: None }
         });
-        let is_parameterized = expressions::comes_from_nodes((*custom).custom_exprs.cast());
+        let is_parameterized = expressions::comes_from_nodes(Tree::optional((*custom).custom_exprs));
         let mut state = PushdownScan {
             node: ScanNode::new(node.cast(), (*custom).custom_exprs, plan.condition, tables.collect(), None),
             plan,

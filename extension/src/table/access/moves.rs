@@ -10,7 +10,7 @@ use pgrx::pg_sys::{self};
 use crate::{
     catalog::tier_tree,
     error::Result,
-    pg::{catalog, expressions, node, partition, subxact},
+    pg::{catalog, expressions, node, partition, subxact, tree::Tree},
     table::lake::Lake,
 };
 
@@ -76,6 +76,6 @@ unsafe fn is_known_early(value: *mut pg_sys::Node) -> bool {
     unsafe {
         !(pg_sys::contain_var_clause(value)
             || pg_sys::contain_volatile_functions(value)
-            || expressions::comes_from_nodes(value))
+            || expressions::comes_from_nodes(Tree::optional(value)))
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     catalog::{table::Table, table_changes},
     convert::column_types,
     fdw,
-    pg::{catalog, compat, inval, memory::in_temporary_context, node},
+    pg::{catalog, compat, inval, memory::in_temporary_context, node, tree::Tree},
     scan::output::Output,
     table::{lake::Lake, scan::comparisons},
     validity::{Basis, Facts},
@@ -325,7 +325,7 @@ impl Indexes {
                 facts.add_text(&format!("{:?}", (stored.column.ty, stored.typmod, ty)));
                 facts.add_type(ty);
             }
-            [expressions.keys, expressions.predicate].into_iter().for_each(|tree| facts.add_tree(tree.cast()));
+            [expressions.keys, expressions.predicate].into_iter().for_each(|tree| facts.add_tree(Tree::optional(tree)));
         }
         let basis = facts.finish();
         // Keys are computed without the session's search path, under which a name could mean something else.

@@ -29,6 +29,7 @@ use crate::{
         catalog, expressions, internals,
         memory::in_temporary_context,
         node::{self, Step},
+        tree::Tree,
         xact,
     },
     table::{
@@ -291,7 +292,7 @@ unsafe fn conditions(cursor: *mut pg_sys::QueryDesc, lake: &Lake) -> Vec<*mut pg
         };
         let is_safe = |condition: &*mut pg_sys::Node| {
             comparisons::is_repeatable(*condition, (*plan.cast::<pg_sys::Scan>()).scanrelid)
-                && !expressions::comes_from_nodes(*condition)
+                && !expressions::comes_from_nodes(Tree::optional(*condition))
                 && !pg_sys::contain_leaked_vars(*condition)
         };
         let lists = shipped.into_iter().chain([(*plan).qual]);

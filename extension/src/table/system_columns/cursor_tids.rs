@@ -20,6 +20,7 @@ use crate::{
     pg::{
         catalog,
         node::{self, Step},
+        tree::Tree,
     },
 };
 
@@ -112,7 +113,7 @@ unsafe fn find_sources(entry: *mut RangeTblEntry, sources: &mut Vec<pg_sys::Oid>
     unsafe {
         if (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION {
             sources.push((*entry).relid);
-            return time_travel::point(entry).is_none();
+            return time_travel::point(Tree::new(entry)).is_none();
         }
         let query = (*entry).subquery;
         if query.is_null() {

@@ -110,7 +110,8 @@ accessors! {
     RangeTblFunction {
         funcexpr: Tree<'a>,
         funccolcount: i32,
-        funccolnames: List<'a, pg_sys::String>,
+        /// These are `String` nodes, except in the placeholder of a pushed-down query.
+        funccolnames: List<'a>,
         funccoltypes: List<'a, Oid>,
         funccoltypmods: List<'a, i32>,
         funccolcollations: List<'a, Oid>,

@@ -7,7 +7,10 @@ use pgrx::pg_sys::{self, Datum, Node, NodeTag as Tag, Relation};
 
 use crate::{
     deparse::raising::{self, Values},
-    pg::node::{self, Step},
+    pg::{
+        node::{self, Step},
+        tree::Tree,
+    },
     table::scan::comparisons::may_ignore_collation,
     tier,
 };
@@ -59,7 +62,7 @@ unsafe fn may_raise(expression: *mut Node) -> bool {
     // SAFETY: the expression is valid.
     unsafe {
         node::walk(expression, &mut |found, _| if JUDGED.contains(&(*found).type_) { Step::Into } else { Step::Found })
-            || raising::may_raise(expression, Values::Examined)
+            || raising::may_raise(Tree::new(expression), Values::Examined)
     }
 }
 

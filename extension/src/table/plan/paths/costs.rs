@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     fdw::{QUERY_COST, estimate},
-    pg::{expressions, node},
+    pg::{expressions, node, tree::Tree},
     table::{
         lake::Lake,
         scan::{cold_bounds::ColdBounds, comparisons, sort_keys::SortKey},
@@ -181,7 +181,7 @@ impl<'a> Costs<'a> {
             (
                 (*self.rel).tuples,
                 joins.iter().any(|join| comparisons::equality(*join, (*self.rel).relid).is_some_and(is_key)),
-                conditions.iter().any(|condition| expressions::comes_from_nodes(*condition)),
+                conditions.iter().any(|condition| expressions::comes_from_nodes(Tree::optional(*condition))),
             )
         };
         let (is_joined, is_few) = (!joins.is_empty(), is_lookup || rows <= FEW_ROWS);

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     fdw::QUERY_COST,
     gucs::{self, indexes::ForcedPlan},
-    pg::{expressions, node},
+    pg::{expressions, node, tree::Tree},
     table::{
         indexes::description::{ColdIndex, Indexes},
         lake::Lake,
@@ -167,7 +167,8 @@ impl Scan<'_> {
         // SAFETY: the conditions are expressions of this query level.
         let is_fixed = |condition: &*mut Node| unsafe {
             let is_join = self.is_joined && pg_sys::NumRelids(self.prices.root, *condition) > 1;
-            !is_join && ((*self.prices.root).query_level == 1 || !expressions::comes_from_nodes(*condition))
+            !is_join
+                && ((*self.prices.root).query_level == 1 || !expressions::comes_from_nodes(Tree::optional(*condition)))
         };
         self.conditions.iter().copied().filter(is_fixed).collect()
     }
@@ -210,7 +211,7 @@ impl Scan<'_> {
     /// As for [`Self::choose`].
     pub unsafe fn is_repeated(&self) -> bool {
         // SAFETY: the conditions are expressions.
-        self.is_joined || self.conditions.iter().any(|it| unsafe { expressions::comes_from_nodes(*it) })
+        self.is_joined || self.conditions.iter().any(|it| unsafe { expressions::comes_from_nodes(Tree::optional(*it)) })
     }
 
     /// Returns the number of rows after which the query will probably stop this scan.
@@ -247,7 +248,7 @@ impl Scan<'_> {
             let others = Vec::from_iter(self.conditions.iter().copied().filter(|it| !ranges.applies(*it)));
             if ranges.is_unbounded() {
                 // Nothing tells how many rows a keyset from subqueries skips if the index cannot apply it.
-                let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(*it));
+                let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(Tree::optional(*it)));
                 (wanted.is_some() && !self.order.is_empty() && !has_keyset).then_some(())?;
             }
             let in_ranges = ranges.rows() * self.skew(index, &ranges);

@@ -17,6 +17,7 @@ use crate::{
         expressions, interrupts,
         memory::{self, in_temporary_context},
         node,
+        tree::Tree,
     },
     table::{
         access::old_rows,
@@ -96,7 +97,8 @@ impl KeyBatches {
             };
             let keys: Vec<_> = conditions.iter().filter_map(key).collect();
             let has_only_keys =
-                conditions.iter().filter(|it| expressions::comes_from_nodes(**it)).count() == keys.len();
+                conditions.iter().filter(|it| expressions::comes_from_nodes(Tree::optional(**it))).count()
+                    == keys.len();
             let (batch, memory, rows, spool, has_overflowed) = Default::default();
             (!keys.is_empty()).then_some(Self { join, keys, batch, memory, rows, spool, has_overflowed, has_only_keys })
         }
@@ -168,7 +170,10 @@ impl KeyBatches {
                     pg_sys::MemoryContextDelete(self.memory);
                 }
                 self.memory = memory::child_of(estate.es_query_cxt, c"coldfront key batch");
-                let fixed = conditions.iter().copied().filter(|condition| !expressions::comes_from_nodes(*condition));
+                let fixed = conditions
+                    .iter()
+                    .copied()
+                    .filter(|condition| !expressions::comes_from_nodes(Tree::optional(*condition)));
                 let list = |key: &Key| {
                     key.equality.with_any(outer.values(key.outer, usize::MAX).into_iter().flatten().collect())
                 };

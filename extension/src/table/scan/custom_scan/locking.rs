@@ -20,7 +20,7 @@ use super::{
 use crate::{
     delta::bulk::View,
     error::Result,
-    pg::{expressions, node, subxact, xact},
+    pg::{expressions, node, subxact, tree::Tree, xact},
     scan::verification,
     table::{lake::Lake, scan::cold_bounds::ColdBounds},
 };
@@ -50,7 +50,7 @@ pub unsafe fn at_start(
             return Ok(());
         }
         let mut known = cold.conditions.clone();
-        known.retain(|condition| !expressions::comes_from_nodes(*condition));
+        known.retain(|condition| !expressions::comes_from_nodes(Tree::optional(*condition)));
         if lake.locks_late() {
             let is_decided = known.len() == cold.conditions.len() || (plan.is_joined && plan.index.is_none());
             if is_decided && !plan.is_only_top_n {
@@ -78,7 +78,7 @@ unsafe fn may_fail(scan: &ScanState, conditions: &[*mut pg_sys::Node]) -> bool {
             T_Var | T_Const | T_Param => node::Step::Past,
             T_CaseExpr | T_ArrayCoerceExpr if pg_sys::contain_var_clause(found) => node::Step::Found,
             tag if tag == T_List || pg_sys::contain_var_clause(found) => node::Step::Into,
-            _ if !expressions::may_raise(found) => node::Step::Past,
+            _ if !expressions::may_raise(Tree::new(found)) => node::Step::Past,
             _ => {
                 let state = || pg_sys::ExecInitExprWithParams(found.cast(), (*scan.ps.state).es_param_list_info);
                 let value = subxact::attempt(|| expressions::evaluate(state(), scan.ps.ps_ExprContext));
@@ -126,6 +126,6 @@ unsafe fn is_independent(child: *mut pg_sys::PlanState) -> bool {
             T_BitmapHeapScan => (*(*child).plan.cast::<pg_sys::BitmapHeapScan>()).bitmapqualorig.cast(),
             _ => return false,
         };
-        !expressions::comes_from_nodes(conditions) && !pg_sys::contain_subplans(conditions)
+        !expressions::comes_from_nodes(Tree::optional(conditions)) && !pg_sys::contain_subplans(conditions)
     }
 }
