@@ -111,7 +111,7 @@ def test_a_large_table_keeps_its_index_beside_a_scan(shop):
     with shop.connect() as db:
         query = "SELECT v, (SELECT sum(id) FROM medium) FROM large WHERE id IN (7, 150000) ORDER BY v"
         assert db.execute(query).fetchall() == [(-150000, 112507500), (-7, 112507500)]
-        assert "Cold Index" in plan(db, query) and "(aggregate)" in plan(db, query).split("Engine Work")[1]
+        assert "Cold Index" in plan(db, query) and "aggregate" in plan(db, query).split("Engine Work")[1]
 
 
 @pytest.mark.parametrize("tiered", TIERED)

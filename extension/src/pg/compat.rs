@@ -1,5 +1,4 @@
 //! Hides the differences between PostgreSQL's major versions. No other module may depend on the version.
-//!
 //! Read `docs/internals/postgresql-19.md` before adding that version. Several of its changes cause no compile error.
 
 pub mod explain;

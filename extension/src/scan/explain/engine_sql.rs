@@ -12,8 +12,10 @@ use crate::{
 const DAYS_MAX: u64 = 700_000;
 const MICROS_MAX: u64 = 60_000_000_000_000_000;
 
-/// Names the steps that occur anywhere in a statement. An aggregate without GROUP BY has no keyword, so the caller must
-/// know about it.
+/// These reveal a subquery that aggregates without GROUP BY.
+const COMMON_AGGREGATES: [&str; 5] = ["count", "sum", "avg", "min", "max"];
+
+/// Names the steps that occur anywhere in a statement. `aggregates` says whether its outermost query does.
 pub fn steps(template: &Template, aggregates: bool) -> Vec<&'static str> {
     let sql = template.display();
     let has = |keywords: &[&str]| has_keyword(&sql, keywords);
@@ -23,7 +25,7 @@ pub fn steps(template: &Template, aggregates: bool) -> Vec<&'static str> {
     let steps = [
         ("filter", has(&["where"])),
         ("join", has(&["join"]) || template.0.iter().filter(is_table).count() > branches),
-        ("aggregate", aggregates || has(&["group"])),
+        ("aggregate", aggregates || has(&["group"]) || (has(&COMMON_AGGREGATES) && !has(&["over"]))),
         ("window", has(&["over"])),
         ("distinct", sql.starts_with("SELECT DISTINCT ")),
         ("sort", has(&["order"])),
