@@ -3,6 +3,7 @@
 use std::{cell::RefCell, collections::HashMap};
 
 use coldfront_core::ident::TableRef;
+pub use coldfront_core::plan_choice::QUERY_COST;
 use pgrx::pg_sys;
 
 use crate::{
@@ -12,9 +13,6 @@ use crate::{
     pg::{config, node, xact},
     tier::{self, bounds::Bound},
 };
-
-/// The fixed cost of a query in the engine, which covers the catalog lookup, manifests and Parquet footers.
-pub const QUERY_COST: f64 = 1_000.0;
 
 thread_local! {
     /// The latest metadata file of each table in the embedded lake, with its row count. The file never changes, so

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use coldfront_core::lock_backoff::Backoff;
 use pgrx::{PGRXSharedMemory, PgLwLock, pg_guard, pg_sys};
 
 const ENTRIES_MAX: usize = 256;
@@ -14,13 +15,9 @@ const MEMORY: Duration = Duration::from_secs(15 * 60);
 pub struct Delay {
     key: u64,
     saved_at: Instant,
-    pub since: Instant,
+    pub backoff: Backoff,
     /// The transaction that has outlasted the latest wait, and when it first did.
     pub blocker: Option<(pg_sys::VirtualTransactionId, Instant)>,
-    /// How long the latest attempt has queued in vain.
-    pub queued: Duration,
-    /// No attempt may exceed the usual limit before this time.
-    pub rests_until: Instant,
 }
 
 /// A [`Delay`] in shared memory, with flags instead of options. The payload of `None` is uninitialized, and Valgrind
@@ -36,7 +33,7 @@ struct Entry {
 
 impl Entry {
     fn new(delay: Delay, is_used: bool) -> Self {
-        let blocker = delay.blocker.unwrap_or((pg_sys::VirtualTransactionId::default(), delay.since));
+        let blocker = delay.blocker.unwrap_or((pg_sys::VirtualTransactionId::default(), delay.saved_at));
         Self { is_used, delay, has_blocker: delay.blocker.is_some(), blocker }
     }
 
@@ -63,7 +60,7 @@ pub fn init() {
 impl Delay {
     fn new(key: u64) -> Self {
         let now = Instant::now();
-        Self { key, saved_at: now, since: now, blocker: None, queued: Duration::ZERO, rests_until: now }
+        Self { key, saved_at: now, backoff: Backoff::new(now), blocker: None }
     }
 
     /// Removes the history of a request and returns it, or begins one.

@@ -13,18 +13,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use coldfront_core::lock_backoff;
 use pgrx::pg_sys::{self, LOCKTAG, VirtualTransactionId};
 
 use super::{compat, config, interrupts, io, lock_delays::Delay, subxact};
 
 /// The holder of a later lock may be waiting for an earlier one, and would fail after `deadlock_timeout`.
 const LATER_LOCK_TIME: Duration = Duration::from_millis(400);
-/// Starving work may make others queue for its delay divided by this number, up to the following time.
-const DELAY_DIVISOR: u32 = 10;
-const STARVING_QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
-/// If that fails, the usual limit applies for this many times as long as they have queued.
-const REST_FACTOR: u32 = 5;
-const PAUSE_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_MS: i64 = 10;
 
 /// The locks that an operation needs together.
@@ -84,27 +79,19 @@ fn keep_trying(request: &Request, delay: &mut Delay) -> Result<(), Blocker> {
     let mut has_seen_traffic = false;
     loop {
         let began = Instant::now();
-        let earned = if began < delay.rests_until { Duration::ZERO } else { (began - delay.since) / DELAY_DIVISOR };
-        let limit = earned.min(STARVING_QUEUE_TIME_MAX).max(request.queue_time);
-        let ended = outlast_holders(request, delay, deadline, began + earned.min(limit));
-        // A single long transaction earns nothing, because no queue would have helped against it.
-        if delay.blocker.map_or(began, |(_, since)| since).elapsed() > STARVING_QUEUE_TIME_MAX {
-            delay.since = Instant::now();
-        }
+        let round = delay.backoff.round(began, request.queue_time);
+        let ended = outlast_holders(request, delay, deadline, began + round.earned);
+        delay.backoff.note_wait(delay.blocker.map_or(began, |(_, since)| since), Instant::now());
         ended?;
-        let took = began.elapsed();
-        let is_second_generation = std::mem::replace(&mut has_seen_traffic, took <= limit);
-        if took <= limit {
-            // The next holders probably need about as long as the last ones.
-            let time = (2 * took.max(delay.queued)).clamp(request.queue_time, limit);
-            if time > request.queue_time && !is_second_generation {
+        let queue_time = round.queue_time(began.elapsed());
+        let is_second_generation = std::mem::replace(&mut has_seen_traffic, queue_time.is_some());
+        if let Some(time) = queue_time {
+            let is_extended = time > request.queue_time;
+            if is_extended && !is_second_generation {
                 continue;
             }
             let Err(queued) = attempt(request, time) else { return Ok(()) };
-            delay.queued = queued;
-            if time > request.queue_time {
-                delay.rests_until = Instant::now() + REST_FACTOR * queued;
-            }
+            delay.backoff.note_failure(queued, is_extended, Instant::now());
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(Blocker::Traffic);
@@ -167,7 +154,7 @@ fn attempt(request: &Request, time: Duration) -> Result<(), Duration> {
     };
     subxact::attempt(take_all).ok_or_else(|| {
         let queued = began.elapsed();
-        poll(Instant::now() + queued.clamp(PAUSE_MIN, STARVING_QUEUE_TIME_MAX), || false);
+        poll(Instant::now() + lock_backoff::pause_after(queued), || false);
         queued
     })
 }

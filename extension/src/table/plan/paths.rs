@@ -15,6 +15,7 @@ pub mod union_recheck;
 
 use std::cell::LazyCell;
 
+use coldfront_core::plan_choice::{PlannedScan, PushdownCost};
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag, PlannerInfo, RelOptInfo},
@@ -33,8 +34,6 @@ use crate::{
 };
 use costs::{Costs, FEW_ROWS, Need, TOP_N_ROWS_MAX, Verdict};
 use prices::Prices;
-use pushdown_cost::PushdownCost;
-use short_plan::PlannedScan;
 
 /// The cost of sorting a row of the heap part below a LIMIT.
 const SORT_COST: f64 = 0.03;
@@ -330,8 +329,8 @@ unsafe extern "C-unwind" fn plan(
                     && Verdict::of(root, ColdBounds::of_cutoff(lake).needs(relid, &conditions)) == Verdict::Excluded
             });
         let named = (*rel).top_parent.as_ref().unwrap_or(&*rel);
-        PlannedScan {
-            table: (**(*root).simple_rte_array.add(named.relid as usize)).relid,
+        short_plan::record(PlannedScan {
+            table: (**(*root).simple_rte_array.add(named.relid as usize)).relid.to_u32(),
             is_top_n: is_any_top_n,
             is_exact_top_n: is_top_n && is_exact && !notes.sorts_heap_part && seek.is_some(),
             scans_lake: notes.needs(Need::Scan)
@@ -340,10 +339,9 @@ unsafe extern "C-unwind" fn plan(
             saves_request: !(union_skips_lake || notes.needs(Need::Index) || notes.needs(Need::IndexTopN)),
             pushdown: match is_whole_statement && (is_any_top_n || lookup.is_some()) {
                 true => PushdownCost::default(),
-                false => PushdownCost::new(root, cold.as_ref(), |path| Some(Notes::of(path)?.heap_part)),
+                false => pushdown_cost::estimate(root, cold.as_ref(), |path| Some(Notes::of(path)?.heap_part)),
             },
-        }
-        .record();
+        });
         let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);
         let plan = custom_scan::Plan {
             attributes: (1..=(*rel).max_attr)

@@ -3,6 +3,7 @@
 //! Planning that alternative would take longer than many statements run, and PostgreSQL knows nothing of the work within
 //! the engine. The estimate therefore comes from the same [prices](super::prices) as the cost of the scan itself.
 
+use coldfront_core::plan_choice::PushdownCost;
 use pgrx::pg_sys::{self, PlannerInfo, RelOptInfo};
 
 use super::{prices::ENGINE_ROW_COST, ranges, seeks::Scan};
@@ -14,73 +15,53 @@ const DECORRELATED_ROW_COST: f64 = 0.02;
 /// A heap row that is sent to the engine for a join, or is joined beside it.
 const JOINED_HEAP_ROW_COST: f64 = 0.015;
 
-#[derive(Clone, Copy, Default)]
-pub struct PushdownCost {
-    /// The cost of the cold rows if they are needed, without that of starting the statement's query.
-    cold: Option<f64>,
-    /// The address of the scan's query level, and the cost of all heap rows that this level reads.
-    level: (usize, f64),
-    /// The cost of the cold rows that would no longer reach PostgreSQL, even if no other table were pushed down.
-    pub saved_transfer: f64,
+/// `scan` is missing if the cold rows are not needed. `heap_cost` returns the cost and the rows of the heap part for a
+/// path of a real table, and `None` for any other path.
+///
+/// # Safety
+/// The planner is creating the plan of a scan at this level, and the scan's conditions belong to its relation.
+pub unsafe fn estimate(
+    root: *mut PlannerInfo,
+    scan: Option<&Scan>,
+    heap_cost: impl Fn(*mut pg_sys::Path) -> Option<(f64, f64)>,
+) -> PushdownCost {
+    // SAFETY: the array has the size that the planner records, and the paths of its relations are complete.
+    unsafe {
+        let is_join = pg_sys::bms_num_members((*root).all_baserels) > 1;
+        let of_path = |path: *mut pg_sys::Path| {
+            let (cost, rows) = heap_cost(path).unwrap_or(((*path).total_cost, (*path).rows));
+            in_parallel(cost + if is_join { rows * JOINED_HEAP_ROW_COST } else { 0.0 })
+        };
+        let of_relation = |rel: &RelOptInfo| {
+            let entry = &**(*root).simple_rte_array.add(rel.relid as usize);
+            (entry.rtekind == pg_sys::RTEKind::RTE_RELATION && !entry.inh).then_some(())?;
+            let paths = node::members::<pg_sys::Path>(rel.pathlist).into_iter();
+            paths.filter(|path| (**path).param_info.is_null()).map(of_path).reduce(f64::min)
+        };
+        let relations = std::slice::from_raw_parts((*root).simple_rel_array, (*root).simple_rel_array_size as usize);
+        let level = (root as usize, relations.iter().filter_map(|rel| of_relation(rel.as_ref()?)).sum());
+        PushdownCost { level, ..scan.map(|scan| of_cold_rows(scan, is_join)).unwrap_or_default() }
+    }
 }
 
-impl PushdownCost {
-    /// `scan` is missing if the cold rows are not needed. `heap_cost` returns the cost and the rows of the heap part for a
-    /// path of a real table, and `None` for any other path.
-    ///
-    /// # Safety
-    /// The planner is creating the plan of a scan at this level, and the scan's conditions belong to its relation.
-    pub unsafe fn new(
-        root: *mut PlannerInfo,
-        scan: Option<&Scan>,
-        heap_cost: impl Fn(*mut pg_sys::Path) -> Option<(f64, f64)>,
-    ) -> Self {
-        // SAFETY: the array has the size that the planner records, and the paths of its relations are complete.
-        unsafe {
-            let is_join = pg_sys::bms_num_members((*root).all_baserels) > 1;
-            let of_path = |path: *mut pg_sys::Path| {
-                let (cost, rows) = heap_cost(path).unwrap_or(((*path).total_cost, (*path).rows));
-                in_parallel(cost + if is_join { rows * JOINED_HEAP_ROW_COST } else { 0.0 })
-            };
-            let of_relation = |rel: &RelOptInfo| {
-                let entry = &**(*root).simple_rte_array.add(rel.relid as usize);
-                (entry.rtekind == pg_sys::RTEKind::RTE_RELATION && !entry.inh).then_some(())?;
-                let paths = node::members::<pg_sys::Path>(rel.pathlist).into_iter();
-                paths.filter(|path| (**path).param_info.is_null()).map(of_path).reduce(f64::min)
-            };
-            let relations =
-                std::slice::from_raw_parts((*root).simple_rel_array, (*root).simple_rel_array_size as usize);
-            let level = (root as usize, relations.iter().filter_map(|rel| of_relation(rel.as_ref()?)).sum());
-            Self { level, ..scan.map(|scan| Self::of_cold_rows(scan, is_join)).unwrap_or_default() }
+unsafe fn of_cold_rows(scan: &Scan, is_join: bool) -> PushdownCost {
+    let prices = scan.prices;
+    // SAFETY: the conditions belong to the relation.
+    unsafe {
+        let fixed = scan.fixed_conditions();
+        let (rows, query) = (prices.cold_rows * prices.share(&fixed), prices.query(&fixed, 1.0));
+        let (startup, per_row) = match () {
+            () if !scan.is_joined && fixed.len() < scan.conditions.len() => (QUERY_COST, DECORRELATED_ROW_COST),
+            () if is_join => (QUERY_COST / 4.0, ENGINE_ROW_COST),
+            () if ranges::reduces_rows(prices.root) => (0.0, ENGINE_ROW_COST),
+            () => (0.0, prices.returned_row()),
+        };
+        let saved_transfer = if is_join { 0.0 } else { rows * (prices.received_row() - per_row) };
+        PushdownCost {
+            cold: Some(startup + query - QUERY_COST + rows * per_row),
+            saved_transfer,
+            ..PushdownCost::default()
         }
-    }
-
-    unsafe fn of_cold_rows(scan: &Scan, is_join: bool) -> Self {
-        let prices = scan.prices;
-        // SAFETY: the conditions belong to the relation.
-        unsafe {
-            let fixed = scan.fixed_conditions();
-            let (rows, query) = (prices.cold_rows * prices.share(&fixed), prices.query(&fixed, 1.0));
-            let (startup, per_row) = match () {
-                () if !scan.is_joined && fixed.len() < scan.conditions.len() => (QUERY_COST, DECORRELATED_ROW_COST),
-                () if is_join => (QUERY_COST / 4.0, ENGINE_ROW_COST),
-                () if ranges::reduces_rows(prices.root) => (0.0, ENGINE_ROW_COST),
-                () => (0.0, prices.returned_row()),
-            };
-            let saved_transfer = if is_join { 0.0 } else { rows * (prices.received_row() - per_row) };
-            Self { cold: Some(startup + query - QUERY_COST + rows * per_row), saved_transfer, ..Self::default() }
-        }
-    }
-
-    /// Returns the cost of a statement from those of its scans.
-    pub fn total<'a>(scans: impl Iterator<Item = &'a Self>) -> f64 {
-        let (mut total, mut levels, mut needs_engine) = (0.0, Vec::new(), false);
-        for Self { cold, level: (level, heaps), .. } in scans {
-            needs_engine |= cold.is_some();
-            total += cold.unwrap_or(0.0) + if levels.contains(level) { 0.0 } else { *heaps };
-            levels.push(*level);
-        }
-        total + if needs_engine { QUERY_COST } else { 0.0 }
     }
 }
 

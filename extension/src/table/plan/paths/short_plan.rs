@@ -2,40 +2,19 @@
 
 use std::{cell::RefCell, collections::VecDeque};
 
+use coldfront_core::plan_choice::{PlannedScan, Verdict, judge};
 use pgrx::{
     pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
-use super::pushdown_cost::PushdownCost;
 use crate::{
-    fdw::QUERY_COST,
     gucs::{self, indexes::ForcedPlan},
     pg::{node, planner},
 };
 
-/// The cost of planning a statement a second time.
-const PLANNING_COST: f64 = 100.0;
-/// A plan that may do without the engine is kept up to this cost, even if the engine would be faster.
-const INDEPENDENT_PLAN_COST: f64 = 5.0 * QUERY_COST;
 /// A plan with more scans of real tables is not short.
 const SCANS_MAX: usize = 256;
-
-/// What the comparison needs to know about one scan of a real table.
-#[derive(Clone, Copy)]
-pub struct PlannedScan {
-    /// The table as the statement names it.
-    pub table: pg_sys::Oid,
-    /// The scan is the only relation of its query, and stops early.
-    pub is_top_n: bool,
-    /// It is a top-N scan that begins with hot rows, and an index returns exactly its rows.
-    pub is_exact_top_n: bool,
-    pub scans_lake: bool,
-    pub has_index: bool,
-    /// The scan may need only hot rows, whereas pushdown might ask the engine.
-    pub saves_request: bool,
-    pub pushdown: PushdownCost,
-}
 
 thread_local! {
     /// The number of scans that this process has planned, and the last of them, newest first. PostgreSQL's callback can
@@ -44,14 +23,13 @@ thread_local! {
     static PLANNED: RefCell<(usize, VecDeque<PlannedScan>)> = const { RefCell::new((0, VecDeque::new())) };
 }
 
-impl PlannedScan {
-    pub fn record(self) {
-        PLANNED.with_borrow_mut(|(count, last)| {
-            *count += 1;
-            last.truncate(SCANS_MAX - 1);
-            last.push_front(self);
-        });
-    }
+/// Notes a scan for the comparison.
+pub fn record(scan: PlannedScan) {
+    PLANNED.with_borrow_mut(|(count, last)| {
+        *count += 1;
+        last.truncate(SCANS_MAX - 1);
+        last.push_front(scan);
+    });
 }
 
 /// A position in the sequence of scans that this process has planned.
@@ -160,36 +138,9 @@ unsafe extern "C-unwind" fn conclude(mark: ScanMark, planned: *mut pg_sys::Plann
     };
     match verdict {
         Verdict::Short => Trial { planned, is_short: true, indexed_tables: std::ptr::null_mut() },
-        Verdict::PushDown { except } => Trial { planned, is_short: false, indexed_tables: node::oid_list(except) },
-    }
-}
-
-enum Verdict {
-    Short,
-    PushDown { except: Vec<pg_sys::Oid> },
-}
-
-/// Compares a plan that has these scans and this total cost with pushdown.
-fn judge(scans: &[PlannedScan], cost: f64) -> Verdict {
-    let scanned = || scans.iter().filter(|scan| scan.scans_lake);
-    let indexed = || scans.iter().filter(|scan| scan.has_index && !scan.scans_lake);
-    let mut alternative = PLANNING_COST + PushdownCost::total(scans.iter().map(|scan| &scan.pushdown));
-    if scanned().next().is_none() && (scans.is_empty() || scans.iter().any(|scan| scan.saves_request)) {
-        alternative = alternative.max(INDEPENDENT_PLAN_COST);
-    }
-    // A top-N scan has been compared with a query already. The cost of its plan is no guide if the LIMIT is a parameter.
-    let has_only_top_n =
-        scans.iter().any(|scan| scan.is_top_n) && scans.iter().all(|scan| scan.is_top_n != scan.scans_lake);
-    // Without an index, this plan can only run the same queries as pushdown, and return more rows from them.
-    let has_advantage = scanned().next().is_none() || indexed().next().is_some();
-    // The tables that are scanned can still be pushed down by themselves.
-    let gain_of_scans: f64 = scanned().map(|scan| scan.pushdown.saved_transfer).sum();
-    let is_cheaper = has_advantage && (cost - gain_of_scans < alternative || has_only_top_n);
-    if !is_cheaper {
-        Verdict::PushDown { except: Vec::new() }
-    } else if gain_of_scans < QUERY_COST / 2.0 {
-        Verdict::Short
-    } else {
-        Verdict::PushDown { except: indexed().map(|scan| scan.table).collect() }
+        Verdict::PushDown { except } => {
+            let indexed_tables = node::oid_list(except.into_iter().map(pg_sys::Oid::from));
+            Trial { planned, is_short: false, indexed_tables }
+        }
     }
 }
