@@ -323,7 +323,8 @@ def test_the_owner_cannot_make_alter_table_run_code_as_a_superuser(connect):
     # The settings of a dump keep the trigger on the foreign table.
     db.execute(f"""SELECT set_config('search_path', '', false);
         CREATE TRIGGER who BEFORE UPDATE ON coldfront_cold."{schema}.t" EXECUTE FUNCTION {schema}.who(); RESET ALL""")
-    assert fails(db, "ALTER TABLE t ADD w integer DEFAULT 1", "P0001").diag.message_primary == "curious"
+    db.execute("ALTER TABLE t ADD w integer DEFAULT 1")
+    assert db.execute("SELECT DISTINCT w FROM t").fetchall() == [(1,)]
 
 
 def test_the_settings_of_a_dump_alone_do_not_skip_validation(connect):

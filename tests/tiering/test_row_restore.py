@@ -265,6 +265,7 @@ def test_rows_of_other_programs_beyond_the_cutoff_come_back(bare, admin, untier)
         columns = pa.schema([table.schema().as_arrow().field(name) for name in ("id", "ts", "n")])
         table.append(pa.table([[501, 502, 400], times, [7, 7, 7]], schema=columns))
     admin.execute("ALTER TABLE t ADD parent int REFERENCES t INITIALLY DEFERRED, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+    admin.execute("ALTER TABLE t ADD filled int DEFAULT 3")
     with session(bare) as db:
         for change in "ADD r float DEFAULT random()", "SET ACCESS METHOD heap":
             assert "another program" in str(fails(admin, f"ALTER TABLE t {change}", "55000"))
@@ -274,7 +275,7 @@ def test_rows_of_other_programs_beyond_the_cutoff_come_back(bare, admin, untier)
         db.execute(untier)
     assert_is_heap(admin)
     assert admin.execute("SELECT id, ts FROM t WHERE twice = 14 ORDER BY 1").fetchall() == [(400, None), (501, None), (502, times[1])]
-    assert value(admin, "SELECT count(*) FROM t") == 402
+    assert value(admin, "SELECT count(*) FROM t WHERE filled = 3") == 402
 
 
 def test_the_ctid_of_a_restored_row_is_refused(admin, owners_archiver):

@@ -29,8 +29,8 @@ pub enum Action {
     /// Bases the request on the table's latest state, even if the transaction has read an older one. It has no effect
     /// if the transaction has changed the table.
     UseLatest,
-    /// Replaces rows. The input begins with the two columns of [`RowIds`]. Columns that it lacks keep their values.
-    Update(Rows),
+    /// Adds a copy of each row of the table, in which the named columns have the values of the input's only row.
+    CopyWith(Rows),
     /// Deletes rows. Those that do not exist are ignored, and are not counted in [`Written::deleted`].
     Delete(RowIds),
     /// Rewrites the data files from which the transaction has deleted rows, if the table is set to copy-on-write. It
@@ -65,7 +65,7 @@ impl Action {
             self,
             Self::Insert(_)
                 | Self::AddStaged(_)
-                | Self::Update(_)
+                | Self::CopyWith(_)
                 | Self::Delete(_)
                 | Self::Truncate
                 | Self::Restore(_)
@@ -153,7 +153,7 @@ pub struct Origin {
     pub archived_by: Option<String>,
 }
 
-/// The response to a [`Write`]. An updated row counts as both inserted and deleted, and a truncated row as neither.
+/// The response to a [`Write`]. A truncated row does not count as deleted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     pub inserted: u64,

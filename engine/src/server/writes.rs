@@ -1,4 +1,4 @@
-//! Runs the extension's write requests. DuckDB takes part only where rows have to be read or joined.
+//! Runs the extension's write requests. DuckDB takes part only where rows have to be read.
 
 use std::sync::Arc;
 
@@ -6,9 +6,7 @@ use coldfront_core::frame::{Delivery, Failure};
 use coldfront_core::ident::TableRef;
 use coldfront_core::write::{Action, Origin, RowIds, Rows, Write, Written};
 use coldfront_core::{quote, sqlstate};
-use coldfront_lake::deletes::positions::Positions;
 use coldfront_lake::metadata::{NewFile, columns};
-use coldfront_lake::vectors::cluster_column;
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, TableMetadata};
 
@@ -41,10 +39,7 @@ impl Transaction {
                 Action::Insert(rows) => change.added.extend(self.insert(&context, rows)?),
                 Action::AddStaged(input) => change.added.extend(self.staged_files(&context, *input)?),
                 Action::UseLatest => {}
-                Action::Update(rows) => {
-                    row_ids::add_input(&mut change.deleted, &session.inputs, rows.input)?;
-                    change.added.extend(self.new_versions(&context, rows, &change.deleted)?);
-                }
+                Action::CopyWith(values) => change.added.extend(self.copy_with(&context, values)?),
                 Action::Delete(RowIds::Input(input)) => {
                     row_ids::add_input(&mut change.deleted, &session.inputs, *input)?
                 }
@@ -121,31 +116,17 @@ impl Transaction {
         staged.files(context.request)?.ok_or_else(incomplete)
     }
 
-    /// Writes the new versions of updated rows. The columns that the input lacks are joined from the old versions.
-    fn new_versions(&mut self, context: &Context<'_>, rows: &Rows, old: &Positions) -> Result<Vec<NewFile>, Failure> {
+    fn copy_with(&mut self, context: &Context<'_>, values: &Rows) -> Result<Vec<NewFile>, Failure> {
         let Context { session, request, table, metadata } = context;
-        let mut writer = self.lake.writer(table, metadata.clone(), &rows.columns, None, &Origin::default())?;
-        let fields = metadata.current_schema().as_struct().fields().iter();
-        let (changed, mut unchanged): (Vec<_>, Vec<_>) = fields.partition(|field| writer.columns.contains(&field.name));
-        // A new vector must not keep the cluster of the old one.
-        unchanged.retain(|field| !changed.iter().any(|vector| cluster_column(metadata, vector) == Some(*field)));
-        if unchanged.is_empty() || old.is_empty() {
-            return self.insert(context, rows);
-        }
-        let columns: Vec<String> =
-            unchanged.iter().map(|field| format!("t.{}", quote::ident(columns::name_of(field)))).collect();
-        // As an enum, a file name takes a few bytes for each row of the hash table.
-        let files = quote::literals(old.keys().map(String::as_str));
-        let sql = format!(
-            "SELECT s.* EXCLUDE (f, n), {} FROM {table} AS t JOIN coldfront_input({}) AS s (f, n) \
-             ON TRY_CAST(t.filename AS ENUM ({files})) = CAST(s.f AS ENUM ({files})) AND t.file_row_number = s.n \
-             WHERE t.filename IN ({files})",
-            columns.join(", "),
-            rows.input,
-        );
-        writer.columns.extend(unchanged.iter().map(|field| field.name.clone()));
-        let (mut joined, _) = self.read(request, &session.inputs, &sql, Delivery::Streamed)?;
-        writer.write_all(|| self.connection.call(request, |_| joined.next_chunk()), &|| request.is_cancelled())
+        let item = |name: &str| match values.columns.iter().position(|given| given == name) {
+            Some(at) => format!("s.c{at}"),
+            None => format!("t.{}", quote::ident(name)),
+        };
+        let fields = metadata.current_schema().as_struct().fields();
+        let items: Vec<String> = fields.iter().map(|field| item(columns::name_of(field))).collect();
+        let sql =
+            format!("SELECT {} FROM {table} AS t CROSS JOIN coldfront_input({}) AS s", items.join(", "), values.input);
+        self.copy_rows(request, &session.inputs, table, &sql)
     }
 }
 
@@ -155,7 +136,7 @@ pub fn needs_connection(write: &Write, metadata: &TableMetadata) -> bool {
         || write.actions.iter().any(|action| {
             matches!(
                 action,
-                Action::Restore(_) | Action::TrainVectors(_) | Action::Update(_) | Action::Delete(RowIds::Query(_))
+                Action::Restore(_) | Action::TrainVectors(_) | Action::CopyWith(_) | Action::Delete(RowIds::Query(_))
             )
         })
 }

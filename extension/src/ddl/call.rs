@@ -27,7 +27,7 @@ pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, ot
     guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(|error| failed(table, &error)).or_raise()
 }
 
-pub(super) fn failed(table: pg_sys::Oid, error: &pgrx::spi::Error) -> Error {
+fn failed(table: pg_sys::Oid, error: &pgrx::spi::Error) -> Error {
     Error::value(
         sqlstate::INTERNAL,
         format!("coldfront: could not alter table {}: {error}", catalog::qualified_name(table)),

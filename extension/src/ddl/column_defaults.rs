@@ -1,4 +1,4 @@
-//! Gives the cold rows the default of a new column: as a change of metadata if possible, and otherwise with an UPDATE.
+//! Gives the cold rows the default of a new column: as a change of metadata if possible, and otherwise in new data files.
 
 use std::ops::RangeInclusive;
 
@@ -11,15 +11,30 @@ use arrow_array::{
     },
 };
 use arrow_schema::DataType;
-use coldfront_core::{epoch::DAY_MICROS, quote, types::ColumnType};
-use pgrx::{Spi, datum::DatumWithOid, pg_sys};
+use coldfront_core::{
+    epoch::DAY_MICROS,
+    frame::Scope,
+    sqlstate,
+    types::ColumnType,
+    write::{Action, RowIds, Written},
+};
+use pgrx::pg_sys;
 
-use super::call::{call, failed};
+use super::call::call;
 use crate::{
-    convert::{column_types::column_type, write::Column},
-    error::OrRaise,
+    convert::{
+        column_types::column_type,
+        target::{self, Target},
+        write::Column,
+    },
+    engine::{query, row_batches::RowBatches, transaction::Write, write},
+    error::{Error, OrRaise, Result},
     gucs,
-    pg::{catalog, config, io, privilege},
+    pg::{
+        catalog::{self, ColdTable},
+        io, xact,
+    },
+    txn,
 };
 
 /// Every later metadata file of the table repeats the value.
@@ -44,7 +59,8 @@ pub(super) fn apply(table: pg_sys::Oid, foreign_table: pg_sys::Oid, mut defaults
     };
     defaults.retain(|default| !(gucs::tables::defers_defaults() && defer(default) == Some(true)));
     if !defaults.is_empty() {
-        fill(table, foreign_table, &defaults);
+        let cold = catalog::cold_table(foreign_table);
+        fill(table, &cold, &defaults).map_err(|error| error.on_relation(&cold.relation)).or_raise();
     }
 }
 
@@ -84,22 +100,39 @@ fn serialize(default: &ColumnDefault) -> Option<Vec<u8>> {
     Some(bytes).filter(|bytes| bytes.len() <= VALUE_MAX_BYTES)
 }
 
-/// The owner may not look up the foreign table, but could have attached code to it, so the statement runs as the owner.
-/// Each value has its column's type already, so no constraint of a domain runs.
-fn fill(table: pg_sys::Oid, foreign_table: pg_sys::Oid, defaults: &[ColumnDefault]) {
-    let item = |(default, number): (&ColumnDefault, u32)| format!("{} = ${number}", quote::ident(&default.name));
-    let items: Vec<_> = defaults.iter().zip(1..).map(item).collect();
-    let target = quote::ident(&catalog::schema_and_name(foreign_table).1);
-    let update = format!("UPDATE coldfront_cold.{target} SET {}", items.join(", "));
-    // SAFETY: each value has that type, and outlives the statement.
-    let values: Vec<_> = defaults.iter().map(|it| unsafe { DatumWithOid::new(it.value, it.type_oid) }).collect();
-    let types: Vec<_> = values.iter().map(|value| value.oid().into()).collect();
-    let run = || {
-        Spi::connect_mut(|client| {
-            let prepared = privilege::as_bootstrap_superuser(|| client.prepare_mut(&update, &types))?;
-            privilege::as_restricted_owner(catalog::owner(table), || client.update(&prepared, None, &values).map(drop))
-        })
+/// Replaces each cold row with a copy that has the defaults. The rows stay in the engine, so this also preserves those
+/// that other programs have written beyond the cutoff, and values that PostgreSQL cannot represent.
+fn fill(table: pg_sys::Oid, cold: &ColdTable, defaults: &[ColumnDefault]) -> Result<()> {
+    txn::lock_to_change(&cold.table, &cold.relation)?;
+    // A default that the lake cannot store, such as an infinite date, is acceptable if no cold row needs it.
+    if !has_rows(cold)? {
+        return Ok(());
+    }
+    let target = |(default, attribute): (&ColumnDefault, i16)| {
+        let ty = target::column_type(default.type_oid, default.typmod, table, &default.name)?;
+        Ok(Target { attribute, ty, name: default.name.clone() })
     };
-    // With "$user" in the path, the two roles could search different schemas, and the owner would parse the statement again.
-    config::with_setting(c"search_path", c"pg_catalog, pg_temp", run).map_err(|error| failed(table, &error)).or_raise();
+    let mut values = RowBatches::new(defaults.iter().zip(1..).map(target).collect::<Result<_>>()?, false);
+    // SAFETY: each target has the number and the type of its default.
+    unsafe { values.add_values(|attribute| Some(defaults[attribute as usize - 1].value)) }?;
+    values.finish()?;
+    // Unlike a truncation, a deletion lists the removed files in its snapshot, where other programs look for them.
+    let all_rows = RowIds::Query(format!("SELECT filename, file_row_number FROM {}", cold.table));
+    let actions = vec![Action::CopyWith(values.as_rows()), Action::Delete(all_rows)];
+    let Written { inserted, deleted } = write::apply(&cold.table, actions, Write::Rows, xact::writing_command())?;
+    if inserted != deleted {
+        let message = format!("coldfront: the engine stored {inserted} of {deleted} rows of {}", cold.relation);
+        return Err(Error::refused(sqlstate::INTERNAL, message, "Retry the transaction."));
+    }
+    xact::see_last_command();
+    Ok(())
+}
+
+fn has_rows(cold: &ColdTable) -> Result<bool> {
+    let mut is_found = false;
+    query::scan(&format!("SELECT 1 FROM {} LIMIT 1", cold.table), Scope::Write, &mut |batch| {
+        is_found |= batch.num_rows() > 0;
+        Ok(true)
+    })?;
+    Ok(is_found)
 }

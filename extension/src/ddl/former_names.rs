@@ -18,7 +18,7 @@ use crate::{
     pg::{catalog, compat, config, node},
 };
 
-/// Returns the real table behind a foreign table, unless ALTER TABLE or a restore is writing its cold rows.
+/// Returns the real table behind a foreign table, unless DDL or a restore is writing its cold rows.
 fn behind(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
     let is_cold = catalog::relation_kind(relation) == b'f' && catalog::is_cold_schema(relation);
     let is_bypassed = || {

@@ -11,7 +11,7 @@ use std::{
 
 use coldfront_core::{
     sqlstate,
-    write::{Action, Origin, Rows},
+    write::{Action, Origin},
 };
 use pgrx::{PgMemoryContexts, pg_sys};
 
@@ -69,7 +69,7 @@ pub fn begin(
         // If the time column changes its type, only the new definition has a cutoff that fits the converted rows.
         let cutoff = RowCutoff::of(table);
         session::ensure_connected()?;
-        write::stage_from(&cold.table, input(&batches), Origin { is_rewrite: true, archived_by }).map(|_| cutoff)
+        write::stage_from(&cold.table, batches.as_rows(), Origin { is_rewrite: true, archived_by }).map(|_| cutoff)
     })?;
     batches.open()?;
     let progress = RefCell::new(Progress { batches, reads_cold_rows: false, rows: 0 });
@@ -92,15 +92,11 @@ impl Rewrite {
         *rows += 1;
         if batches.complete_row() {
             // The request is repeated so that a failed upload ends the statement early.
-            write::stage(&self.cold.table, input(batches))?;
+            write::stage(&self.cold.table, batches.as_rows())?;
             batches.send()?;
         }
         Ok(())
     }
-}
-
-fn input(batches: &RowBatches) -> Rows {
-    Rows { input: batches.input, columns: batches.targets().iter().map(|column| column.name.clone()).collect() }
 }
 
 /// Notes which part of a table a sequential scan goes on to.
@@ -141,7 +137,7 @@ pub fn finish(table: pg_sys::Oid) -> Result<()> {
     RUNNING.with_borrow_mut(|all| all.retain(|other| other.as_ptr() != Rc::as_ptr(&rewrite)));
     let Progress { batches, rows, .. } = &mut *rewrite.progress.borrow_mut();
     batches.finish()?;
-    let (actions, relation) = (vec![Action::Insert(input(batches))], &rewrite.cold.relation);
+    let (actions, relation) = (vec![Action::Insert(batches.as_rows())], &rewrite.cold.relation);
     let written = write::apply(&rewrite.cold.table, actions, Write::Rows, xact::writing_command())?.inserted;
     if written != *rows {
         let message = format!("coldfront: could not rewrite {relation}: the engine stored {written} of {rows} rows");

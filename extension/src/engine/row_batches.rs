@@ -10,6 +10,7 @@ use coldfront_core::{
     frame::{BATCH_TARGET_BYTES, Kind},
     quote, sqlstate,
     types::ColumnType,
+    write::Rows,
 };
 use pgrx::pg_sys::{self, Datum};
 
@@ -97,6 +98,11 @@ impl RowBatches {
 
     pub fn targets(&self) -> &[Target] {
         &self.targets
+    }
+
+    /// Describes the input for a write request.
+    pub fn as_rows(&self) -> Rows {
+        Rows { input: self.input, columns: self.targets.iter().map(|target| target.name.clone()).collect() }
     }
 
     /// Returns engine SQL that converts each column of the input, aliased `s`, to its storage type.

@@ -1,6 +1,6 @@
 //! The writes that go directly to the lake, in one snapshot for each statement. A restore loads cold rows this way, the
-//! archiver writes and maintains its copy above the cutoff, and ALTER TABLE fills a new column. Users write to real
-//! tables instead, so these writes check no constraint and return no row.
+//! archiver writes and maintains its copy above the cutoff, and ALTER TYPE renames a label of an enum. Users write to real
+//! tables instead, so these writes check no constraint and return no row. An UPDATE is planned, but always refused.
 
 use coldfront_core::sqlstate;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
@@ -34,7 +34,7 @@ struct Modify {
     /// The IDs of the rows changed so far, so that a row that matches twice is changed once, as in a heap table.
     seen: RowSet,
     ctid_attribute: i16,
-    /// The node of an UPDATE or DELETE, until its first row.
+    /// The node of a DELETE, until its first row.
     node: *mut pg_sys::ModifyTableState,
 }
 
@@ -87,9 +87,9 @@ unsafe fn start<'a>(info: *mut pg_sys::ResultRelInfo, estate: *mut pg_sys::EStat
         let foreign_table = (*(*info).ri_RelationDesc).rd_id;
         txn::refuse_read_only(&plan.relation);
         delta::refuse_direct_write(foreign_table, &plan.table, &plan.relation);
-        // A real table has no delta only while ALTER TABLE fills its new columns.
-        let is_allowed =
-            session::with(|s| s.txn.bypasses_delta(&plan.table)) || Table::real_table_of(foreign_table).is_some();
+        // A real table has no delta only while DDL rewrites its cold rows.
+        let is_allowed = plan.kind != ModifyKind::Update
+            && (session::with(|s| s.txn.bypasses_delta(&plan.table)) || Table::real_table_of(foreign_table).is_some());
         lake::require_configured().or_raise();
         session::with(|s| s.refuse_doomed()).or_raise();
         if is_allowed && !plan.kind.uploads_before_lock() {
@@ -142,7 +142,7 @@ pub unsafe extern "C-unwind" fn begin(
 pub unsafe extern "C-unwind" fn begin_insert(node: *mut pg_sys::ModifyTableState, info: *mut pg_sys::ResultRelInfo) {
     // SAFETY: the executor passes valid nodes, and the relation is open.
     unsafe {
-        let plan = modify_plan::describe((*(*info).ri_RelationDesc).rd_id, ModifyKind::Insert, |_| true);
+        let plan = modify_plan::describe((*(*info).ri_RelationDesc).rd_id, ModifyKind::Insert);
         start(info, (*node).ps.state, plan);
     }
 }
@@ -155,7 +155,7 @@ unsafe fn with_state<T: Default>(info: *mut pg_sys::ResultRelInfo, step: impl Fn
         .unwrap_or_default()
 }
 
-/// Inserts, updates or deletes a row.
+/// Inserts or deletes a row.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn change(
     _estate: *mut pg_sys::EState,
@@ -163,7 +163,7 @@ pub unsafe extern "C-unwind" fn change(
     slot: *mut pg_sys::TupleTableSlot,
     plan_slot: *mut pg_sys::TupleTableSlot,
 ) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: `slot` holds the new row of an INSERT or UPDATE, and `plan_slot` the subplan's row with its junk attribute.
+    // SAFETY: `slot` holds the new row of an INSERT, and `plan_slot` the subplan's row with its junk attribute.
     let is_changed = unsafe {
         with_state(info, |state| {
             let kind = state.sender()?.plan.kind;
@@ -171,7 +171,7 @@ pub unsafe extern "C-unwind" fn change(
                 state.remove_whole_files(node);
             }
             match kind {
-                ModifyKind::Update | ModifyKind::Delete if !state.claim(plan_slot) => return Ok(false),
+                ModifyKind::Delete if !state.claim(plan_slot) => return Ok(false),
                 ModifyKind::Delete => state.sender.row_added()?,
                 _ => match &mut state.archived {
                     Some(archived) => archived.add(&mut state.sender, slot)?,

@@ -49,21 +49,18 @@ pub unsafe extern "C-unwind" fn plan(
             pg_sys::CmdType::CMD_DELETE => ModifyKind::Delete,
             _ => ModifyKind::Update,
         };
-        let updated = (*pg_sys::getRTEPermissionInfo((*(*root).parse).rteperminfos, rte)).updatedCols;
-        plan::pack(&describe((*rte).relid, kind, |attribute| {
-            kind == ModifyKind::Insert
-                || pg_sys::bms_is_member(attribute - pg_sys::FirstLowInvalidHeapAttributeNumber, updated)
-        }))
+        plan::pack(&describe((*rte).relid, kind))
     }
 }
 
-/// Describes a write of the given columns to a locked foreign table.
-pub fn describe(relation: pg_sys::Oid, kind: ModifyKind, is_sent: impl Fn(i32) -> bool) -> WritePlan {
+/// Describes a write to a locked foreign table.
+pub fn describe(relation: pg_sys::Oid, kind: ModifyKind) -> WritePlan {
     let mut cold = catalog::cold_table(relation);
     // A restore may load the rows before the registry.
     if !session::with(|s| s.txn.bypasses_delta(&cold.table)) {
         cold = table_uuid::registered_table(relation);
     }
+    let is_sent = |_| kind == ModifyKind::Insert;
     // SAFETY: the relation is open.
     let columns = catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe { targets(opened, is_sent) });
     WritePlan { table: cold.table, relation: cold.relation, kind, columns: columns.or_raise() }

@@ -1,12 +1,12 @@
 //! Sends the rows of one statement to the lake, where they become one snapshot.
 //!
-//! UPDATE and DELETE identify rows by file and position, and the engine buffers them until the statement ends. The rows
+//! A DELETE identifies rows by file and position, and the engine buffers them until the statement ends. The rows
 //! of a large INSERT are written to data files while they arrive.
 
 use coldfront_core::{
     ident::TableRef,
     sqlstate,
-    write::{Action, Origin, RowIds, Rows, Written},
+    write::{Action, Origin, RowIds, Written},
 };
 use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ pub struct WritePlan {
     pub columns: Vec<Target>,
 }
 
-/// Sends the rows of one statement.
+/// Sends the rows of one INSERT or DELETE.
 pub struct RowSender {
     pub plan: WritePlan,
     /// More rows to delete, which are sent as bitmaps.
@@ -75,7 +75,7 @@ impl RowSender {
         Ok(Self::new(WritePlan { table: cold.table, relation: cold.relation, kind: ModifyKind::Insert, columns }))
     }
 
-    /// Sets the ID of the existing row that is updated or deleted next.
+    /// Sets the ID of the existing row that is deleted next.
     pub fn identify(&mut self, id: u64) {
         self.batches.identify(id);
     }
@@ -96,14 +96,9 @@ impl RowSender {
         if self.batches.complete_row() { self.flush(self.plan.kind == ModifyKind::Insert) } else { Ok(()) }
     }
 
-    fn input(&self) -> Rows {
-        let columns = self.plan.columns.iter().map(|column| column.name.clone()).collect();
-        Rows { input: self.batches.input, columns }
-    }
-
     fn stage(&self) -> Result<()> {
         let origin = Origin { is_rewrite: false, archived_by: self.archived_by.clone() };
-        write::stage_from(&self.plan.table, self.input(), origin).map(drop)
+        write::stage_from(&self.plan.table, self.batches.as_rows(), origin).map(drop)
     }
 
     /// Sends the current batch.
@@ -142,9 +137,9 @@ impl RowSender {
             txn::lock_to_change(&self.plan.table, &self.plan.relation)?;
         }
         Ok(Some(match self.plan.kind {
-            ModifyKind::Insert => Action::Insert(self.input()),
-            ModifyKind::Update => Action::Update(self.input()),
+            ModifyKind::Insert => Action::Insert(self.batches.as_rows()),
             ModifyKind::Delete => Action::Delete(RowIds::Input(self.batches.input)),
+            ModifyKind::Update => unreachable!("an UPDATE of a foreign table is refused at its first row"),
         }))
     }
 

@@ -16,7 +16,7 @@ pub fn write(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<Re
     let outcome = apply(worker, request, &write);
     for action in write.actions {
         if let Action::Insert(Rows { input, .. })
-        | Action::Update(Rows { input, .. })
+        | Action::CopyWith(Rows { input, .. })
         | Action::Delete(RowIds::Input(input)) = action
         {
             worker.session.inputs.remove(input);

@@ -10,7 +10,7 @@ use std::{
 use coldfront_core::{
     ident::TableRef,
     sqlstate,
-    write::{Action, RowIds, Rows, Written},
+    write::{Action, RowIds, Written},
 };
 use pgrx::pg_sys;
 use roaring::RoaringTreemap;
@@ -83,8 +83,7 @@ pub struct Settled {
 
 /// Sends a `Stage` request for an input, and returns its files if they are complete.
 pub fn stage(table: &TableRef, upload: &RowBatches) -> Result<Vec<String>> {
-    let columns = upload.targets().iter().map(|target| target.name.clone()).collect();
-    write::stage(table, Rows { input: upload.input, columns })
+    write::stage(table, upload.as_rows())
 }
 
 /// Logs why a large statement uses the delta after all.
