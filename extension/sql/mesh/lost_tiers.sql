@@ -48,7 +48,7 @@ BEGIN
     -- The cutoff is removed and no row is deleted, because rows beyond it may be the only copy of the lost hot rows.
     PERFORM coldfront._construct_table(v_entry.foreign_table, 'lake', coldfront._column_list_of(v_view::regclass),
                                        '{"replaces": true}');
-    RAISE NOTICE 'coldfront: % is now a decoupled table with the cold rows of the former server %',
+    RAISE NOTICE 'coldfront: % is now an Iceberg table with the cold rows of the former server %',
         v_view, v_known.description ->> 'home'
         USING HINT = 'Add its defaults, constraints and write privileges again. '
                      'It also has the rows of any archive pass that was interrupted.';
