@@ -4,19 +4,20 @@
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    pg::{catalog, process},
+};
 
 /// The required extension version, which is that of the library.
 pub const NEEDED: &str = env!("CARGO_PKG_VERSION");
 
 /// Fails if a different version of the extension is installed in this database. Runs SQL.
 pub fn check() -> Result<()> {
+    // SAFETY: only the process's single thread accesses this variable.
+    let created = unsafe { pg_sys::CurrentExtensionObject };
     // An update to an older release runs the scripts of that release.
-    // SAFETY: both variables are plain values of this process, and a transaction is in progress.
-    if unsafe {
-        pg_sys::creating_extension
-            && pg_sys::get_extension_oid(c"coldfront".as_ptr(), true) == { pg_sys::CurrentExtensionObject }
-    } {
+    if process::is_creating_extension() && catalog::extension_oid(c"coldfront") == Some(created) {
         return Ok(());
     }
     let query = "SELECT extversion FROM pg_catalog.pg_extension WHERE extname = 'coldfront'";

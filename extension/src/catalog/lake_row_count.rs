@@ -1,9 +1,9 @@
 //! Reads and writes `coldfront.lake_row_count`, so that `pg_class.reltuples` can count cold rows without the lake.
 
-use pgrx::{IntoDatum, pg_sys};
+use pgrx::pg_sys;
 
 use super::registry;
-use crate::pg::{own_relations, row::Lookup, xact};
+use crate::pg::{handles::Field, own_relations, row::Lookup, xact};
 
 /// Attribute numbers.
 const TABLE: i16 = 1;
@@ -18,17 +18,15 @@ fn with_lookup<T>(table: &str, action: impl FnOnce(&Lookup<'_>) -> T) -> Option<
 
 /// Returns the number of rows that an Iceberg table had after this database's last commit to it.
 pub fn newest(table: &str) -> Option<i64> {
-    // SAFETY: no snapshot is passed, and the column is a bigint.
-    with_lookup(table, |lookup| unsafe { lookup.find(None, |row| row.get(ROWS)) })??
+    with_lookup(table, |lookup| lookup.find(None, |row| row.number(ROWS)))??
 }
 
 /// Records the result of a commit, if the table is registered. The caller holds the lock on the table's commits.
 pub fn write(table: &str, rows: Option<i64>) {
     xact::with_snapshot(|| {
         if newest(table) != rows && registry::entry(|entry| entry.iceberg_table == table).is_some() {
-            let values = rows.map(|rows| [table.into_datum(), rows.into_datum()]);
-            // SAFETY: the values match the table's columns, and its only index is on a plain column.
-            with_lookup(table, |lookup| unsafe { lookup.replace(values) });
+            let values = rows.map(|rows| [Field::object(table), Field::number(rows)]);
+            with_lookup(table, |lookup| lookup.replace(values));
         }
     });
 }

@@ -7,12 +7,17 @@ use coldfront_core::{
     ident::TableRef,
     sqlstate,
 };
-use pgrx::{IntoDatum, pg_sys};
+use pgrx::pg_sys;
 
 use super::{extension_version, server_identity, table_uuid};
 use crate::{
     error::{Error, Result},
-    pg::{own_relations, row::Lookup, xact},
+    pg::{
+        handles::{Field, Snapshot},
+        own_relations,
+        row::Lookup,
+        xact,
+    },
 };
 
 /// Attribute numbers.
@@ -49,20 +54,16 @@ pub fn writer(table: &TableRef) -> Option<String> {
 
 /// Returns the latest row, without its request. A registered table has an implicit row before its first commit.
 pub fn newest(table: &TableRef) -> Result<Option<Row>> {
-    // SAFETY: no snapshot is passed.
-    unsafe { read(table, None) }
+    read(table, None)
 }
 
-/// # Safety
-/// `snapshot` stays registered or active.
-unsafe fn read(table: &TableRef, snapshot: Option<pg_sys::Snapshot>) -> Result<Option<Row>> {
-    // SAFETY: the snapshot stays valid, and the columns have the types that are read.
-    let stored = with_lookup(table, POINTER, |lookup| unsafe {
+fn read(table: &TableRef, snapshot: Option<Snapshot<'_>>) -> Result<Option<Row>> {
+    let stored = with_lookup(table, POINTER, |lookup| {
         lookup.find(snapshot, |row| {
             let pointer = serde_json::from_str(&row.get::<String>(POINTER).unwrap_or_default())?;
             Ok(Row {
-                rows_changed_by: row.get(ROWS_CHANGED_BY).unwrap_or_default(),
-                committed_at: row.get(COMMITTED_AT).unwrap_or_default(),
+                rows_changed_by: row.number(ROWS_CHANGED_BY).unwrap_or_default(),
+                committed_at: row.number(COMMITTED_AT).unwrap_or_default(),
                 state: State { pointer, metadata: row.get(METADATA), request: None },
             })
         })
@@ -89,39 +90,25 @@ pub fn request(table: &TableRef, pointer: &Pointer) -> Result<Option<String>> {
 }
 
 /// Whether a table's rows have changed in a transaction that a snapshot does not see.
-///
-/// # Safety
-/// `snapshot` stays registered or active.
-pub unsafe fn has_changed_since(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<bool> {
-    // SAFETY: the snapshot stays valid.
-    unsafe { Ok(rows_changed_by(table, Some(snapshot))? != rows_changed_by(table, None)?) }
+pub fn has_changed_since(table: &TableRef, snapshot: Snapshot<'_>) -> Result<bool> {
+    Ok(rows_changed_by(table, Some(snapshot))? != rows_changed_by(table, None)?)
 }
 
 /// Returns [`Row::rows_changed_by`] as a snapshot sees it, or its latest value.
-///
-/// # Safety
-/// `snapshot` stays registered or active.
-pub unsafe fn rows_changed_by(table: &TableRef, snapshot: Option<pg_sys::Snapshot>) -> Result<i64> {
-    // SAFETY: the snapshot stays valid, and the column is a bigint.
-    let read = |lookup: &Lookup<'_>| unsafe { lookup.find(snapshot, |row| row.get(ROWS_CHANGED_BY)) };
+pub fn rows_changed_by(table: &TableRef, snapshot: Option<Snapshot<'_>>) -> Result<i64> {
+    let read = |lookup: &Lookup<'_>| lookup.find(snapshot, |row| row.number(ROWS_CHANGED_BY));
     Ok(with_lookup(table, ROWS_CHANGED_BY, read)?.flatten().unwrap_or(0))
 }
 
-/// Returns what the engine needs to find the state that a snapshot sees, or the latest state.
-///
-/// # Safety
-/// `snapshot` is an MVCC snapshot that stays registered or active.
-pub unsafe fn view(table: &TableRef, snapshot: Option<pg_sys::Snapshot>) -> Result<Option<View>> {
+/// Returns what the engine needs to find the state that an MVCC snapshot sees, or the latest state.
+pub fn view(table: &TableRef, snapshot: Option<Snapshot<'_>>) -> Result<Option<View>> {
     let Some(latest) = newest(table)? else { return Ok(None) };
     let mut view =
         View { server: server_identity::server(), latest: latest.state, seen: None, running: Running::default() };
     if let Some(snapshot) = snapshot {
-        // SAFETY: the snapshot is an MVCC snapshot that stays valid.
-        unsafe {
-            view.running = xact::running(snapshot);
-            if has_changed_since(table, snapshot)? {
-                view.seen = read(table, Some(snapshot))?.map(|row| row.state);
-            }
+        view.running = xact::running(snapshot);
+        if has_changed_since(table, snapshot)? {
+            view.seen = read(table, Some(snapshot))?.map(|row| row.state);
         }
     }
     Ok(Some(view))
@@ -131,16 +118,15 @@ pub unsafe fn view(table: &TableRef, snapshot: Option<pg_sys::Snapshot>) -> Resu
 pub fn write(table: &TableRef, row: Option<Row>) -> Result<()> {
     let values = row.map(|Row { rows_changed_by, committed_at, state }| {
         [
-            table.to_string().into_datum(),
-            rows_changed_by.into_datum(),
-            serde_json::to_string(&state.pointer).ok().into_datum(),
-            state.metadata.into_datum(),
-            state.request.into_datum(),
-            committed_at.into_datum(),
+            Field::object(table.to_string()),
+            Field::number(rows_changed_by),
+            Field::object(serde_json::to_string(&state.pointer).ok()),
+            Field::object(state.metadata),
+            Field::object(state.request),
+            Field::number(committed_at),
         ]
     });
-    // SAFETY: the values match the table's columns, and its only index is on a plain column.
-    with_lookup(table, TABLE, |lookup| xact::with_snapshot(|| unsafe { lookup.replace(values) }))?;
+    with_lookup(table, TABLE, |lookup| xact::with_snapshot(|| lookup.replace(values)))?;
     xact::see_last_command();
     Ok(())
 }

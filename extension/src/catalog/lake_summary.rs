@@ -12,13 +12,19 @@ use std::{
 };
 
 use coldfront_core::ident::TableRef;
-use pgrx::{IntoDatum, PGRXSharedMemory, PgAtomic, pg_guard, pg_sys};
+use pgrx::{PGRXSharedMemory, PgAtomic, pg_guard, pg_sys};
 use serde::{Deserialize, Serialize};
 
 use super::{embedded, lake_state};
 use crate::{
     error::Result,
-    pg::{catalog, io, own_relations, row::Lookup, xact},
+    pg::{
+        catalog,
+        handles::{Field, Snapshot},
+        io, own_relations, process,
+        row::Lookup,
+        xact,
+    },
 };
 
 /// Attribute numbers.
@@ -105,8 +111,7 @@ fn slot(fingerprint: u64) -> &'static AtomicU64 {
 /// Makes all sessions distrust a table's summary if it is older than the sequence number that this one has seen.
 pub(super) fn note_seen(table: &TableRef, sequence: impl FnOnce() -> Result<i64>) -> Result<()> {
     // A parallel query cannot take a new snapshot.
-    // SAFETY: the snapshot is static.
-    if let Some(summary) = unsafe { read(table, &raw mut pg_sys::SnapshotSelfData, None) }
+    if let Some(summary) = read(table, Snapshot::including_own_changes(), None)
         && sequence()? > summary.head.sequence
     {
         let fingerprint = fingerprint(table, &summary);
@@ -132,35 +137,28 @@ pub fn is_installed() -> bool {
 
 /// Identifies the latest state of a table that PostgreSQL knows of.
 pub fn state(table: &TableRef) -> Result<String> {
-    // SAFETY: the snapshot is registered.
-    xact::with_newest_snapshot(|snapshot| unsafe { state_in(table, snapshot) })
+    xact::with_newest_snapshot(|snapshot| state_in(table, snapshot))
 }
 
-unsafe fn state_in(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<String> {
-    // SAFETY: the snapshot is registered.
-    unsafe {
-        match embedded::is_used() {
-            true => embedded::read(table, snapshot).map(Option::unwrap_or_default),
-            false => lake_state::rows_changed_by(table, Some(snapshot)).map(|xid| xid.to_string()),
-        }
+fn state_in(table: &TableRef, snapshot: Snapshot<'_>) -> Result<String> {
+    match embedded::is_used() {
+        true => embedded::read(table, snapshot).map(Option::unwrap_or_default),
+        false => lake_state::rows_changed_by(table, Some(snapshot)).map(|xid| xid.to_string()),
     }
 }
 
 /// Returns the latest summary of a table. There is none during a parallel query, which cannot take a new snapshot.
 pub fn newest(table: &TableRef) -> Result<Found> {
-    // SAFETY: the static snapshot is read at once.
-    let Some(now) = (unsafe {
-        (!pg_sys::IsInParallelMode())
-            .then(|| ((*pg_sys::GetLatestSnapshot()).snapXactCompletionCount, pg_sys::GetCurrentCommandId(false)))
-    }) else {
+    if process::is_in_parallel_mode() {
         return Ok(None);
-    };
+    }
+    // SAFETY: the static snapshot is read at once.
+    let now = (unsafe { (*pg_sys::GetLatestSnapshot()).snapXactCompletionCount }, xact::current_command());
     let known = match KNOWN.with_borrow(|all| all.get(table).cloned()) {
         Some((at, found, fingerprint)) if at == now => return Ok(unless_outdated(found, fingerprint)),
         stale => stale.and_then(|(_, found, _)| found).map(|(summary, _)| summary),
     };
-    // SAFETY: the snapshot is registered.
-    let found = xact::with_newest_snapshot(|snapshot| unsafe {
+    let found = xact::with_newest_snapshot(|snapshot| {
         let covered =
             |summary: Rc<Summary>| state_in(table, snapshot).map(|now| (summary.clone(), now == summary.covers));
         read(table, snapshot, known).map(covered).transpose()
@@ -171,13 +169,18 @@ pub fn newest(table: &TableRef) -> Result<Found> {
 }
 
 /// Returns `known` if the row is unchanged, so that what was derived from it stays valid.
-unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot, known: Option<Rc<Summary>>) -> Option<Rc<Summary>> {
-    // SAFETY: the snapshot is registered, and the columns have the types that are read.
-    let stored = with_lookup(table, |lookup| unsafe {
+fn read(table: &TableRef, snapshot: Snapshot<'_>, known: Option<Rc<Summary>>) -> Option<Rc<Summary>> {
+    let stored = with_lookup(table, |lookup| {
         lookup.find(Some(snapshot), |row| {
-            let columns = parse_columns(table, row.get(COLUMNS)?)?;
-            let head = Head { sequence: row.get(SEQUENCE)?, snapshot: row.get(SNAPSHOT)? };
-            Some(Summary { rows: row.get(ROWS)?, covers: row.get(COVERS)?, since: row.get(SINCE)?, columns, head })
+            let columns = parse_columns(table, row.text(COLUMNS)?)?;
+            let head = Head { sequence: row.number(SEQUENCE)?, snapshot: row.number(SNAPSHOT)? };
+            Some(Summary {
+                rows: row.number(ROWS)?,
+                covers: row.get(COVERS)?,
+                since: row.number(SINCE)?,
+                columns,
+                head,
+            })
         })
     })???;
     Some(known.filter(|known| **known == stored).unwrap_or_else(|| Rc::new(stored)))
@@ -198,16 +201,15 @@ fn parse_columns(table: &TableRef, json: &str) -> Option<Vec<Column>> {
 pub fn write(table: &TableRef, summary: Option<&Summary>) {
     let values = summary.map(|Summary { rows, covers, since, columns, head }| {
         [
-            table.to_string().into_datum(),
-            rows.into_datum(),
-            covers.as_str().into_datum(),
-            since.into_datum(),
-            serde_json::to_string(columns).ok().into_datum(),
-            head.sequence.into_datum(),
-            head.snapshot.into_datum(),
+            Field::object(table.to_string()),
+            Field::number(*rows),
+            Field::object(covers.as_str()),
+            Field::number(*since),
+            Field::object(serde_json::to_string(columns).ok()),
+            Field::number(head.sequence),
+            Field::number(head.snapshot),
         ]
     });
-    // SAFETY: the values match the table's columns, and its only index is on a plain column.
-    with_lookup(table, |lookup| xact::with_snapshot(|| unsafe { lookup.replace(values) }));
+    with_lookup(table, |lookup| xact::with_snapshot(|| lookup.replace(values)));
     xact::see_last_command();
 }

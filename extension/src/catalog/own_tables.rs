@@ -14,11 +14,8 @@ pub fn is_own(table: pg_sys::Oid) -> bool {
     match catalog::schema_and_name(table).0.as_str() {
         "coldfront_archive" | "coldfront_cold" | "coldfront_delta" => true,
         // By default, a role that is named coldfront creates its tables in that schema.
-        // SAFETY: the lookups run inside a transaction, and accept any OID.
-        "coldfront" | "coldfront_catalog" => unsafe {
-            let extension = pg_sys::getExtensionOfObject(pg_sys::RelationRelationId, table);
-            extension != pg_sys::InvalidOid && extension == pg_sys::get_extension_oid(c"coldfront".as_ptr(), true)
-        },
+        "coldfront" | "coldfront_catalog" => catalog::extension_of(pg_sys::RelationRelationId, table)
+            .is_some_and(|extension| Some(extension) == catalog::extension_oid(c"coldfront")),
         _ => false,
     }
 }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use pgrx::pg_sys;
 
-use crate::pg::catalog;
+use crate::pg::{catalog, handles::Rel, syscache};
 
 /// The schema of the base tables.
 pub(super) const BASE_SCHEMA: &str = "coldfront_base";
@@ -27,28 +27,17 @@ pub fn may_be_open() -> bool {
     !ROUTINE.get().is_null()
 }
 
-/// # Safety
-/// The relation is open.
-pub unsafe fn is_real(relation: pg_sys::Relation) -> bool {
-    // SAFETY: the relation is open.
-    may_be_open() && unsafe { (*relation).rd_tableam } == ROUTINE.get()
+pub fn is_real(relation: Rel<'_>) -> bool {
+    may_be_open() && relation.read(|entry| entry.rd_tableam) == ROUTINE.get()
 }
 
 /// Like [`is_real`], for a relation that need not be locked or exist.
 pub fn is_real_table(relation: pg_sys::Oid) -> bool {
-    // SAFETY: the tuple is pinned until it is released.
-    unsafe {
-        let tuple = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, relation.into());
-        if tuple.is_null() {
-            return false;
-        }
-        let class = &*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_class>();
-        let (kind, method) = (class.relkind as u8, class.relam);
-        pg_sys::ReleaseSysCache(tuple);
-        kind == b'r'
-            && method != pg_sys::HEAP_TABLE_AM_OID
-            && method == pg_sys::get_table_am_oid(c"iceberg".as_ptr(), true)
-    }
+    // SAFETY: the name is a C string, and a missing access method gives an invalid OID.
+    let iceberg = || unsafe { pg_sys::get_table_am_oid(c"iceberg".as_ptr(), true) };
+    syscache::class(relation).is_some_and(|class| {
+        class.relkind as u8 == b'r' && class.relam != pg_sys::HEAP_TABLE_AM_OID && class.relam == iceberg()
+    })
 }
 
 /// Whether a relation is the real table behind a view.

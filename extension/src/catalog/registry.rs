@@ -11,7 +11,12 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, node},
+    pg::{
+        catalog,
+        handles::{OpenRel, Tuple},
+        inval, node,
+        scans::KeyScan,
+    },
 };
 
 thread_local! {
@@ -113,24 +118,12 @@ pub fn entry(matches: impl Fn(&Entry) -> bool) -> Option<Rc<Entry>> {
 
 /// Uses no index, because pg_upgrade creates those last.
 fn read(registry: pg_sys::Oid) -> Rc<[Rc<Entry>]> {
-    // SAFETY: the registry is open during the scan.
-    unsafe {
-        let opened = pg_sys::table_open(registry, pg_sys::AccessShareLock as i32);
-        // An invalidation that arrives during the scan must count.
-        SOURCE.set(Some(registry));
-        let (no_index, latest) = (pg_sys::InvalidOid, std::ptr::null_mut());
-        let scan = pg_sys::systable_beginscan(opened, no_index, false, latest, 0, std::ptr::null_mut());
-        let rows = std::iter::from_fn(|| Some(pg_sys::systable_getnext(scan)).filter(|row| !row.is_null()));
-        let column = |row, number: i16| {
-            let mut is_null = false;
-            let value = pg_sys::heap_getattr(row, number.into(), (*opened).rd_att, &mut is_null);
-            (!is_null).then_some(value)
-        };
-        let entries = rows.filter_map(|row| Entry::read(|number| column(row, number))).collect();
-        pg_sys::systable_endscan(scan);
-        pg_sys::table_close(opened, pg_sys::AccessShareLock as i32);
-        entries
-    }
+    let opened = OpenRel::briefly(registry, pg_sys::AccessShareLock);
+    // An invalidation that arrives during the scan must count.
+    SOURCE.set(Some(registry));
+    // SAFETY: the scan returns rows of the registry.
+    let entry = |row: Tuple<'_>| unsafe { Entry::read(|number| row.column(number)) };
+    KeyScan::begin(opened.get(), None, None, &[]).collect(entry).into_iter().flatten().collect()
 }
 
 /// Discards the copy if `relation` is the registry, or the invalid OID that stands for all relations.
@@ -142,15 +135,14 @@ pub(super) fn invalidate(relation: pg_sys::Oid) {
 /// restores can disable it, and the SQL of older releases would lack it.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn note_write(table: *const c_char) {
-    // SAFETY: the name is a C string, and the invalidation is only queued.
-    unsafe {
-        if CStr::from_ptr(table) == c"tiered_views" {
-            WAS_WRITTEN.set(true);
-            oid().inspect(|registry| pg_sys::CacheInvalidateRelcacheByRelid(*registry));
-        } else if CStr::from_ptr(table) == c"rollup_view" {
-            // Each process reads the list of rollups again after any invalidation.
-            oid().inspect(|registry| pg_sys::CacheInvalidateRelcacheByRelid(*registry));
-        }
+    // SAFETY: the name is a C string.
+    let table = unsafe { CStr::from_ptr(table) };
+    if table == c"tiered_views" {
+        WAS_WRITTEN.set(true);
+        oid().into_iter().for_each(inval::announce);
+    } else if table == c"rollup_view" {
+        // Each process reads the list of rollups again after any invalidation.
+        oid().into_iter().for_each(inval::announce);
     }
 }
 

@@ -18,7 +18,7 @@ use pgrx::{
 use super::{embedded, extension_version};
 use crate::{
     error::{Error, Result},
-    pg::{catalog, interrupts, locks, privilege, xact},
+    pg::{catalog, handles::Snapshot, interrupts, locks, privilege, process, xact},
 };
 
 /// The end of a worker sets the latch, so this interval is only a safeguard.
@@ -57,18 +57,17 @@ pub fn await_files() {
 }
 
 fn may_wait() -> bool {
-    // SAFETY: `creating_extension` is a process-local variable.
-    !CHECKED.get() && !unsafe { pg_sys::creating_extension } && xact::can_use_engine() && !xact::is_on_standby()
+    !CHECKED.get() && !process::is_creating_extension() && xact::can_use_engine() && !xact::is_on_standby()
 }
 
 fn run_worker_if(query: &str) {
     let ask = || Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<bool>());
     let is_due = || privilege::as_bootstrap_superuser(|| is_installed() && matches!(ask(), Ok(Some(true))));
     // A table can be locked outside a statement, but no new snapshot can be taken during a parallel one.
-    if embedded::is_used() && xact::active_snapshot().map_or_else(|| xact::with_snapshot(is_due), |_| is_due()) {
+    let is_due = || if xact::has_active_snapshot() { is_due() } else { xact::with_snapshot(is_due) };
+    if embedded::is_used() && is_due() {
         // After a failover, all writers arrive at once. They take turns, because there are far fewer worker slots.
-        // SAFETY: `MyDatabaseId` is constant in a connected backend.
-        let database = unsafe { pg_sys::MyDatabaseId };
+        let database = process::database();
         locks::with_advisory(locks::key_of(&format!("upkeep of {}", database.to_u32())), || run_worker(database));
     }
 }
@@ -104,12 +103,8 @@ pub fn require_relocated(table: &TableRef, relation: &str) -> Result<()> {
 }
 
 /// Whether a snapshot sees a table as it was before its relocation.
-///
-/// # Safety
-/// `snapshot` is a valid snapshot that stays registered or active.
-pub unsafe fn is_missed_by(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<bool> {
-    // SAFETY: the snapshot stays valid during the lookup.
-    let was_elsewhere = embedded::is_used() && is_elsewhere(unsafe { embedded::read(table, snapshot) }?);
+pub fn is_missed_by(table: &TableRef, snapshot: Snapshot<'_>) -> Result<bool> {
+    let was_elsewhere = embedded::is_used() && is_elsewhere(embedded::read(table, snapshot)?);
     Ok(was_elsewhere && !is_elsewhere(embedded::newest(table)?))
 }
 

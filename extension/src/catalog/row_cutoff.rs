@@ -4,13 +4,13 @@
 //! be due. If a pass moved any other row, a concurrent `UPDATE` would find that row deleted and would silently skip it.
 
 use coldfront_core::write_order::{self, Position};
-use pgrx::{
-    itemptr,
-    pg_sys::{self, TupleTableSlot},
-};
+use pgrx::{itemptr, pg_sys};
 
 use super::{table::Table, tier_tree::Cutoff};
-use crate::pg::xact;
+use crate::pg::{
+    handles::{Slot, Tuple},
+    xact,
+};
 
 /// The time column of a table that is tiered by the time of writing. No user's column can have this name.
 const XMIN: &str = "xmin";
@@ -60,17 +60,11 @@ impl RowCutoff {
         self == Self::Written(Position::AfterAll)
     }
 
-    /// Whether a row is due now.
-    ///
-    /// # Safety
-    /// The slot has a row that was read from the table's heap.
-    pub unsafe fn is_above(&self, row: *mut TupleTableSlot) -> bool {
-        // SAFETY: the slot has a row of the table.
-        unsafe {
-            match self {
-                Self::Time(cutoff) => cutoff.is_above(row),
-                Self::Written(cutoff) => position_of(row).is_some_and(|position| position < *cutoff),
-            }
+    /// Whether a row that was read from the table's heap is due now.
+    pub fn is_above(&self, row: Slot<'_>) -> bool {
+        match self {
+            Self::Time(cutoff) => cutoff.is_above(row),
+            Self::Written(cutoff) => position_of(row).is_some_and(|position| position < *cutoff),
         }
     }
 
@@ -78,39 +72,25 @@ impl RowCutoff {
     ///
     /// A frozen row from an earlier epoch looks new once the counter of transactions passes its `xmin` again. A pass may have
     /// taken it just before that.
-    ///
-    /// # Safety
-    /// The slot has a row of the table.
-    pub unsafe fn may_have_been_above(&self, row: *mut TupleTableSlot, since: pg_sys::TransactionId) -> bool {
-        // SAFETY: the slot has a row of the table.
-        unsafe {
-            match self {
-                Self::Time(cutoff) => cutoff.is_above(row),
-                Self::Written(cutoff) => Version::of(row).is_none_or(|version| {
-                    let latest = if version.is_frozen { xact::widened(since) as u64 } else { xact::next_id() };
-                    version.position(latest) < *cutoff
-                }),
-            }
+    pub fn may_have_been_above(&self, row: Slot<'_>, since: pg_sys::TransactionId) -> bool {
+        match self {
+            Self::Time(cutoff) => cutoff.is_above(row),
+            Self::Written(cutoff) => Version::of(row).is_none_or(|version| {
+                let latest = if version.is_frozen { xact::widened(since) as u64 } else { xact::next_id() };
+                version.position(latest) < *cutoff
+            }),
         }
     }
 
     /// Like [`Self::may_have_been_above`], for any moment in the past.
-    ///
-    /// # Safety
-    /// The slot has a row that was read from the table's heap.
-    pub unsafe fn may_ever_have_been_above(&self, row: *mut TupleTableSlot) -> bool {
-        // SAFETY: the slot has a row of the table.
-        unsafe { self.is_above(row) || (self.time().is_none() && Version::of(row).is_none_or(|it| it.is_frozen)) }
+    pub fn may_ever_have_been_above(&self, row: Slot<'_>) -> bool {
+        self.is_above(row) || (self.time().is_none() && Version::of(row).is_none_or(|it| it.is_frozen))
     }
 }
 
 /// Returns the position of a row in the order of writing, if the slot has read it from a heap.
-///
-/// # Safety
-/// The slot is not empty.
-pub unsafe fn position_of(row: *mut TupleTableSlot) -> Option<Position> {
-    // SAFETY: the slot has a row.
-    unsafe { Version::of(row) }.map(|version| version.position(xact::next_id()))
+pub fn position_of(row: Slot<'_>) -> Option<Position> {
+    Version::of(row).map(|version| version.position(xact::next_id()))
 }
 
 /// What the header of a stored row says about its writing.
@@ -122,19 +102,11 @@ struct Version {
 }
 
 impl Version {
-    unsafe fn of(row: *mut TupleTableSlot) -> Option<Self> {
-        // SAFETY: the cast follows a check of the slot's kind, and a slot with a buffer has a tuple in that buffer.
-        unsafe {
-            let is_buffer_slot = std::ptr::eq((*row).tts_ops, &raw const pg_sys::TTSOpsBufferHeapTuple);
-            let slot = is_buffer_slot.then(|| &*row.cast::<pg_sys::BufferHeapTupleTableSlot>())?;
-            let tuple = (slot.buffer != pg_sys::InvalidBuffer as i32).then(|| &*slot.base.tuple)?;
-            let header = &*tuple.t_data;
-            Some(Self {
-                xmin: header.t_choice.t_heap.t_xmin.into_inner(),
-                is_frozen: u32::from(header.t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN,
-                tid: itemptr::item_pointer_get_both(tuple.t_self),
-            })
-        }
+    fn of(row: Slot<'_>) -> Option<Self> {
+        // SAFETY: the tuple has the slot's row type, and the slot pins its buffer.
+        let tuple = unsafe { Tuple::new(row.in_buffer()?.0, row.descriptor()) };
+        let (header, tid) = (tuple.header(), itemptr::item_pointer_get_both(tuple.tid()));
+        Some(Self { xmin: header.xmin.into_inner(), is_frozen: header.is_frozen(), tid })
     }
 
     fn position(&self, latest: u64) -> Position {

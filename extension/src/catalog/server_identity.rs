@@ -5,12 +5,11 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path, sync::OnceLock, time::U
 use coldfront_core::{commit::Server, sqlstate};
 use pgrx::{Spi, pg_extern, pg_sys};
 
+use super::embedded;
 use crate::{
     error::{Error, OrRaise, Result},
     pg::{privilege, xact},
 };
-
-use super::embedded;
 
 /// Holds the stamp of the data directory if its most recent recovery was that of a standby.
 const STANDBY_FILE: &str = "coldfront.standby";

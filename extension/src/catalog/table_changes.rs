@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use pgrx::pg_sys;
 
-use crate::pg::xact;
+use crate::pg::{handles::Rel, xact};
 
 /// The storage options that ColdFront takes out of a statement.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -91,12 +91,8 @@ pub fn is_changing(table: pg_sys::Oid) -> bool {
 }
 
 /// Whether the heap part has all rows of the table, so that those in the lake no longer count.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn is_lake_obsolete(table: pg_sys::Relation) -> bool {
-    // SAFETY: the table is open.
-    let (table, file) = unsafe { ((*table).rd_id, (*(*table).rd_rel).relfilenode) };
+pub fn is_lake_obsolete(table: Rel<'_>) -> bool {
+    let (table, file) = (table.oid(), table.class().relfilenode);
     let changes = of(table);
     changes.iter().any(|change| match change {
         Change::Created(_) | Change::Truncated | Change::Detached => true,

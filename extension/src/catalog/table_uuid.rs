@@ -31,8 +31,7 @@ fn entry(table: &TableRef) -> Option<Found> {
 
 /// Returns when a table was registered.
 pub fn registered_at(table: &TableRef) -> Option<i64> {
-    // SAFETY: no snapshot is passed, and a timestamp is represented as a bigint.
-    look_up(table, c"created_at", |lookup| unsafe { lookup.find(None, |row| row.get(lookup.column)) }?)
+    look_up(table, c"created_at", |lookup| lookup.find(None, |row| row.number(lookup.column))?)
 }
 
 /// Looks a table up in the registry. The registry is missing during CREATE EXTENSION, and has no UUIDs in older

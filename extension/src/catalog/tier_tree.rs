@@ -10,7 +10,7 @@
 use pgrx::pg_sys;
 
 use super::{real_tables, table::Table};
-use crate::pg::{catalog, io, node, partition};
+use crate::pg::{catalog, handles::Slot, io, node, partition, tree::Tree, types};
 
 const KEY_TYPES: [pg_sys::Oid; 9] = [
     pg_sys::TIMESTAMPTZOID,
@@ -30,7 +30,7 @@ pub fn tiers(table: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sys::Oid)> {
     (catalog::relation_kind(table) == b'p').then_some(())?;
     // SAFETY: the descriptor has `nparts` entries in the order of their bounds, and is read while the table is open.
     let tiers = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-        let partitions = &*pg_sys::RelationGetPartitionDesc(opened, false);
+        let partitions = &*pg_sys::RelationGetPartitionDesc(opened.as_ptr(), false);
         (partitions.nparts == 2 && *partitions.is_leaf && !*partitions.is_leaf.add(1))
             .then(|| (*partitions.oids, *partitions.oids.add(1)))
     });
@@ -53,11 +53,10 @@ impl Cutoff {
     pub fn of(cold: pg_sys::Oid) -> Option<Self> {
         let table = Table::is_cold_partition(cold).then(|| partition::parent(cold))??;
         let name = std::ffi::CString::new(catalog::column_name(table, partition::key_column(table)?)).ok()?;
-        // SAFETY: the bound is a constant of the key's type, of which only uuid is passed by reference.
-        unsafe {
-            let bound = &*partition::first_value((*partition::bounds(cold)?).upperdatums)?;
-            Some(Self::new(catalog::column_number(cold, &name)?, bound.consttype, bound.constvalue))
-        }
+        // SAFETY: the copy of the bounds is used only within this call.
+        let bound = partition::first_value(unsafe { partition::bounds(cold) }?.upperdatums())?;
+        // SAFETY: the bound is a constant of the key's type.
+        Some(unsafe { Self::new(catalog::column_number(cold, &name)?, bound.consttype(), bound.constvalue()) })
     }
 
     /// Returns the name of the partition key if a real table is the cold partition of a tiered table.
@@ -70,19 +69,20 @@ impl Cutoff {
         let described = Table::of(table).filter(|described| described.real_table == Some(table))?;
         let (foreign_table, (name, literal)) = described.foreign_table.zip(described.row_cutoff())?;
         let column = std::ffi::CString::new(name.as_str()).ok()?;
-        // SAFETY: the column exists.
-        let ty = |relation| Some(unsafe { pg_sys::get_atttype(relation, catalog::column_number(relation, &column)?) });
+        let ty = |relation| Some(catalog::column_type(relation, catalog::column_number(relation, &column)?));
         (ty(table)? == ty(foreign_table)?).then(|| Self::of_column(table, &name, &literal))?
     }
 
     /// Returns a bound for a column of any table, if a cutoff can have that column's type.
     pub fn of_column(table: pg_sys::Oid, name: &str, literal: &str) -> Option<Self> {
         let key = catalog::column_number(table, &std::ffi::CString::new(name).ok()?)?;
-        // SAFETY: the column exists, and the value has its type.
-        unsafe {
-            let ty = Some(pg_sys::getBaseType(pg_sys::get_atttype(table, key))).filter(|ty| KEY_TYPES.contains(ty))?;
-            Some(Self::new(key, ty, io::input_stored([Some(literal)].into_iter(), ty)[0]))
-        }
+        let ty = Some(types::base(catalog::column_type(table, key))).filter(|ty| KEY_TYPES.contains(ty))?;
+        Some(Self::parse(key, ty, literal))
+    }
+
+    fn parse(key: i16, ty: pg_sys::Oid, literal: &str) -> Self {
+        // SAFETY: the input function returns a value of its type.
+        unsafe { Self::new(key, ty, io::input_stored([Some(literal)].into_iter(), ty)[0]) }
     }
 
     /// # Safety
@@ -125,8 +125,7 @@ impl Cutoff {
 
     /// Returns another bound for the same column.
     pub fn at(&self, literal: &str) -> Self {
-        // SAFETY: the input function returns a value of the cutoff's type.
-        unsafe { Self::new(self.key, self.ty, io::input_stored([Some(literal)].into_iter(), self.ty)[0]) }
+        Self::parse(self.key, self.ty, literal)
     }
 
     pub fn ty(&self) -> pg_sys::Oid {
@@ -145,29 +144,29 @@ impl Cutoff {
     }
 
     /// Lowers the cutoff to the key of a row, if that is below it. Returns the new value as text.
-    ///
-    /// # Safety
-    /// The slot has a row of the table.
-    pub unsafe fn lower_to(&mut self, row: *mut pg_sys::TupleTableSlot) -> Option<String> {
-        // SAFETY: the attribute has the type of the cutoff, and is not NULL.
+    pub fn lower_to(&mut self, row: Slot<'_>) -> Option<String> {
+        let key = self.is_above(row).then(|| self.key_of(row))??;
+        // SAFETY: the key and the datum have the type of the cutoff.
         unsafe {
-            let key = self.is_above(row).then(|| pg_sys::slot_getattr(row, self.key.into(), &mut false))?;
             *self = Self::new(self.key, self.ty, key);
             Some(io::output_stored(self.datum(), self.ty))
         }
     }
 
     /// Whether a row has a key, and the cutoff is above it.
-    ///
-    /// # Safety
-    /// The slot has a row of the table.
-    pub unsafe fn is_above(&self, row: *mut pg_sys::TupleTableSlot) -> bool {
-        let mut is_null = true;
-        // SAFETY: the attribute has the type of the cutoff.
-        unsafe {
-            let key = pg_sys::slot_getattr(row, self.key.into(), &raw mut is_null);
-            !is_null && self.exceeds(key)
+    pub fn is_above(&self, row: Slot<'_>) -> bool {
+        // SAFETY: the key has the type of the cutoff.
+        self.key_of(row).is_some_and(|key| unsafe { self.exceeds(key) })
+    }
+
+    /// Returns the key of a row. Its type is checked if the datum will be used as a pointer.
+    fn key_of(&self, row: Slot<'_>) -> Option<pg_sys::Datum> {
+        let key = row.column(self.key)?;
+        if matches!(self.ty, pg_sys::UUIDOID | pg_sys::NUMERICOID) {
+            let ty = row.descriptor().column(self.key).atttypid;
+            assert!(ty == self.ty || types::base(ty) == self.ty, "a row's key has the type of the cutoff");
         }
+        Some(key)
     }
 
     /// # Safety
@@ -207,7 +206,7 @@ impl Cutoff {
     ///
     /// # Safety
     /// `key` is an expression of the key's type.
-    pub unsafe fn condition(&self, key: *mut pg_sys::Node, is_cold: bool) -> *mut pg_sys::OpExpr {
+    pub unsafe fn condition<'a>(&self, key: Tree<'a>, is_cold: bool) -> Tree<'a, pg_sys::OpExpr> {
         let strategy = if is_cold { pg_sys::BTLessStrategyNumber } else { pg_sys::BTGreaterEqualStrategyNumber };
         // SAFETY: entries of the type cache are never freed, and the copy of the constant owns its value.
         unsafe {
@@ -215,11 +214,11 @@ impl Cutoff {
             let (value, none) = (self.datum(), pg_sys::InvalidOid);
             let cutoff = node::copy(pg_sys::makeConst(self.ty, -1, none, ty.typlen.into(), value, false, ty.typbyval));
             let operator = pg_sys::get_opfamily_member(ty.btree_opf, self.ty, self.ty, strategy as i16);
-            let key = node::with_base_type(key);
+            let key = node::with_base_type(key.as_ptr());
             let condition =
                 pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, key.cast(), cutoff.cast(), none, none);
             pg_sys::set_opfuncid(condition.cast());
-            condition.cast()
+            Tree::new(condition.cast())
         }
     }
 }

@@ -6,12 +6,17 @@ use pgrx::pg_sys::{self, Oid};
 use super::registry;
 use crate::{
     error::{Error, Result},
-    pg::{catalog, privilege},
+    pg::{
+        catalog,
+        handles::{OpenRel, Snapshot},
+        privilege,
+        scans::KeyScan,
+    },
 };
 
 /// The attribute numbers of `coldfront.time_travel_grant`. The OID zero stands for all tables, and for PUBLIC.
-const RELATION: i32 = 1;
-const GRANTEE: i32 = 2;
+const RELATION: i16 = 1;
+const GRANTEE: i16 = 2;
 
 /// Whether the current user may read past rows, provided that it may read the table at all.
 pub fn is_allowed(relation: Oid) -> bool {
@@ -50,16 +55,8 @@ pub fn require(table: &TableRef) -> Result<()> {
 
 /// Like a privilege, a grant takes effect when it is committed, whatever the transaction's snapshot is.
 fn grantees(grants: Oid, relation: Oid) -> Vec<Oid> {
-    // SAFETY: the table is open during the scan, the snapshot is static, and both columns are OIDs that are never NULL.
-    catalog::with_relation(grants, pg_sys::AccessShareLock, |opened| unsafe {
-        let latest = &raw mut pg_sys::SnapshotSelfData;
-        let scan = pg_sys::systable_beginscan(opened, pg_sys::InvalidOid, false, latest, 0, std::ptr::null_mut());
-        let rows = std::iter::from_fn(|| Some(pg_sys::systable_getnext(scan)).filter(|row| !row.is_null()));
-        let column =
-            |row, number| Oid::from(pg_sys::heap_getattr(row, number, (*opened).rd_att, &mut false).value() as u32);
-        let own = rows.filter(|row| [relation, pg_sys::InvalidOid].contains(&column(*row, RELATION)));
-        let found = own.map(|row| column(row, GRANTEE)).collect();
-        pg_sys::systable_endscan(scan);
-        found
-    })
+    let grants = OpenRel::open(grants, pg_sys::AccessShareLock);
+    let scan = KeyScan::begin(grants.get(), None, Some(Snapshot::including_own_changes()), &[]);
+    let all = scan.collect(|row| (row.oid(RELATION), row.oid(GRANTEE)));
+    all.into_iter().filter(|(on, _)| [relation, pg_sys::InvalidOid].contains(on)).map(|(_, grantee)| grantee).collect()
 }

@@ -5,7 +5,7 @@ use pgrx::{Spi, pg_sys};
 
 use crate::{
     gucs,
-    pg::{catalog, privilege, tree::Tree},
+    pg::{catalog, functions, privilege, tree::Tree},
 };
 
 /// Returns the metric and the operands of the first sort key of a query, if that is a distance.
@@ -24,21 +24,16 @@ fn metric(function: pg_sys::Oid) -> Option<Metric> {
     if function.to_u32() < pg_sys::FirstNormalObjectId {
         return None;
     }
-    // SAFETY: the function exists, and the lookups return palloc'd names.
-    unsafe {
-        let metric = match catalog::text(pg_sys::get_func_name(function)).as_str() {
-            "cosine_distance" => Metric::Cosine,
-            "l2_distance" => Metric::Euclidean,
-            "negative_inner_product" | "vector_negative_inner_product" | "halfvec_negative_inner_product" => {
-                Metric::NegativeInnerProduct
-            }
-            _ => return None,
-        };
-        let extension = pg_sys::getExtensionOfObject(pg_sys::ProcedureRelationId, function);
-        let is_known =
-            [c"vector", c"coldfront"].iter().any(|name| pg_sys::get_extension_oid(name.as_ptr(), true) == extension);
-        (extension != pg_sys::InvalidOid && is_known).then_some(metric)
-    }
+    let metric = match functions::name(function).as_str() {
+        "cosine_distance" => Metric::Cosine,
+        "l2_distance" => Metric::Euclidean,
+        "negative_inner_product" | "vector_negative_inner_product" | "halfvec_negative_inner_product" => {
+            Metric::NegativeInnerProduct
+        }
+        _ => return None,
+    };
+    let extension = catalog::extension_of(pg_sys::ProcedureRelationId, function)?;
+    [c"vector", c"coldfront"].iter().any(|name| catalog::extension_oid(name) == Some(extension)).then_some(metric)
 }
 
 /// Returns the number of clusters that a search reads at least, or `None` if the search has to be exact.

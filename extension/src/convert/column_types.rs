@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 
 use crate::{
     error::{Error, Result},
-    pg::{cast, catalog, compat},
+    pg::{cast, catalog, syscache, type_parts, types},
 };
 
 /// The type of a `bpchar` that is stored with its trailing spaces, because its column has no length to restore them from.
@@ -49,8 +49,7 @@ pub fn column_type(type_oid: pg_sys::Oid, typmod: i32) -> std::result::Result<Co
         Err(why) => why,
     };
     let as_text = ColumnType::AsText { type_oid: type_oid.to_u32() };
-    // SAFETY: the catalog lookups run inside a transaction and accept any OID.
-    let (kind, element) = unsafe { (pg_sys::get_typtype(type_oid) as u8, pg_sys::get_element_type(type_oid)) };
+    let (kind, element) = (type_parts::kind(type_oid), types::element(type_oid));
     match kind {
         b'd' => {
             let (base, typmod) = base_type(type_oid, typmod);
@@ -75,14 +74,12 @@ pub fn column_type(type_oid: pg_sys::Oid, typmod: i32) -> std::result::Result<Co
 
 /// Returns the column type if the type is an enum. The lake stores enum values by label.
 pub fn enumeration(type_oid: pg_sys::Oid) -> Option<ColumnType> {
-    // SAFETY: the catalog lookups run inside a transaction and accept any OID.
-    let is_enum = unsafe { pg_sys::get_typtype(type_oid) } as u8 == b'e';
+    let is_enum = type_parts::kind(type_oid) == b'e';
     is_enum.then_some(ColumnType::AsText { type_oid: type_oid.to_u32() })
 }
 
 fn is_extension_type(type_oid: pg_sys::Oid) -> bool {
-    // SAFETY: the catalog lookups run inside a transaction and accept any OID.
-    unsafe { pg_sys::getExtensionOfObject(pg_sys::TypeRelationId, type_oid) != pg_sys::InvalidOid }
+    catalog::extension_of(pg_sys::TypeRelationId, type_oid).is_some()
 }
 
 /// Returns the cast functions from a vector type to `real[]` and back.
@@ -122,8 +119,7 @@ pub struct Attribute {
 
 /// Whether a type was made by `CREATE TYPE … AS (…)`. The row type of a table changes too easily to be stored.
 pub fn is_composite(type_oid: pg_sys::Oid) -> bool {
-    // SAFETY: the catalog lookup accepts any OID.
-    let relation = unsafe { pg_sys::get_typ_typrelid(type_oid) };
+    let relation = syscache::read(type_oid, |ty: &pg_sys::FormData_pg_type| ty.typrelid).unwrap_or(pg_sys::InvalidOid);
     relation != pg_sys::InvalidOid && catalog::relation_kind(relation) == pg_sys::RELKIND_COMPOSITE_TYPE
 }
 
@@ -145,18 +141,11 @@ pub fn base_type(type_oid: pg_sys::Oid, mut typmod: i32) -> (pg_sys::Oid, i32) {
 
 /// Returns the attributes of a composite type that were not dropped.
 pub fn attributes(composite: pg_sys::Oid) -> Vec<Attribute> {
-    // SAFETY: the type is composite, and the copy of its descriptor is freed after it was read.
-    unsafe {
-        let descriptor = pg_sys::lookup_rowtype_tupdesc_copy(composite, -1);
-        let all = (0..(*descriptor).natts).map(|at| &*compat::attribute(descriptor, at));
-        let attribute = |it: &pg_sys::FormData_pg_attribute| Attribute {
-            number: it.attnum,
-            name: catalog::text(it.attname.data.as_ptr()),
-            type_oid: it.atttypid,
-            typmod: it.atttypmod,
-        };
-        let attributes = all.filter(|it| !it.attisdropped).map(attribute).collect();
-        pg_sys::FreeTupleDesc(descriptor);
-        attributes
-    }
+    let attribute = |it: &pg_sys::FormData_pg_attribute| Attribute {
+        number: it.attnum,
+        name: catalog::name(&it.attname),
+        type_oid: it.atttypid,
+        typmod: it.atttypmod,
+    };
+    type_parts::attributes(composite).iter().filter(|it| !it.attisdropped).map(attribute).collect()
 }

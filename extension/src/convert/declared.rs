@@ -55,14 +55,10 @@ pub fn resolve(text: &str) -> Result<Resolved> {
             dimensions: dimensions?,
         });
     }
+    let (type_oid, typmod) = parse(text)?;
     // SAFETY: `parse` returns the OID of an existing type, whose formatted name is a palloc'd C string.
-    let (type_oid, typmod, declared) = unsafe {
-        let (type_oid, typmod) = parse(text)?;
-        (
-            type_oid,
-            typmod,
-            catalog::text(pg_sys::format_type_extended(type_oid, typmod, pg_sys::FORMAT_TYPE_TYPEMOD_GIVEN as u16)),
-        )
+    let declared = unsafe {
+        catalog::text(pg_sys::format_type_extended(type_oid, typmod, pg_sys::FORMAT_TYPE_TYPEMOD_GIVEN as u16))
     };
     let types = column_type(type_oid, typmod).and_then(|ty| match ty {
         ColumnType::Float4Array | ColumnType::Vector { .. } => Ok((ty, Storage::floats())),

@@ -6,7 +6,7 @@
 use pgrx::pg_sys::{self, Datum};
 
 use super::column_types::{attributes, base_type, is_composite};
-use crate::pg::{io, node};
+use crate::pg::{io, node, types};
 
 /// Works like [`io::input_stored`].
 pub fn parse(texts: &[&str], type_oid: pg_sys::Oid) -> Vec<Datum> {
@@ -14,17 +14,13 @@ pub fn parse(texts: &[&str], type_oid: pg_sys::Oid) -> Vec<Datum> {
     if !has_domain_inside(base) {
         return io::input_stored(texts.iter().copied().map(Some), base);
     }
-    // SAFETY: a type with a domain inside is a composite type or an array.
-    texts
-        .iter()
-        .map(|text| unsafe { if is_composite(base) { record(text, base) } else { array(text, base) } })
-        .collect()
+    // A type with a domain inside is a composite type or an array.
+    texts.iter().map(|text| if is_composite(base) { record(text, base) } else { array(text, base) }).collect()
 }
 
 fn has_domain_inside(type_oid: pg_sys::Oid) -> bool {
     let is_or_has = |inner| base_type(inner, -1).0 != inner || has_domain_inside(inner);
-    // SAFETY: the catalog lookup accepts any OID.
-    match unsafe { pg_sys::get_element_type(type_oid) } {
+    match types::element(type_oid) {
         pg_sys::InvalidOid => is_composite(type_oid) && attributes(type_oid).iter().any(|it| is_or_has(it.type_oid)),
         element => is_or_has(element),
     }
@@ -43,14 +39,14 @@ unsafe fn convert(text: Datum, type_oid: pg_sys::Oid) -> Datum {
     unsafe { io::with_text(text, |text| parse(&[text], type_oid)[0]) }
 }
 
-unsafe fn array(text: &str, type_oid: pg_sys::Oid) -> Datum {
-    // SAFETY: the type is an array. An array's dimensions and lower bounds follow its header, and the new array has as
-    // many elements as they say.
+fn array(text: &str, type_oid: pg_sys::Oid) -> Datum {
+    let element = types::element(type_oid);
+    // This raises an error unless the type is an array.
+    let (base, _) = base_type(element, -1);
+    // The base type knows its own delimiter, which is not always a comma.
+    let is_flat = !has_domain_inside(base);
+    // SAFETY: an array's dimensions and lower bounds follow its header, and the new array has as many elements as they say.
     unsafe {
-        let element = pg_sys::get_element_type(type_oid);
-        let (base, _) = base_type(element, -1);
-        // The base type knows its own delimiter, which is not always a comma.
-        let is_flat = !has_domain_inside(base);
         let parsed = split(pg_sys::F_ARRAY_IN, text, if is_flat { base } else { pg_sys::TEXTOID }, -1);
         let header = parsed.cast_mut_ptr::<pg_sys::ArrayType>();
         if is_flat {
@@ -59,19 +55,28 @@ unsafe fn array(text: &str, type_oid: pg_sys::Oid) -> Datum {
         }
         let item = |text: Option<Datum>| (text.map_or(Datum::null(), |text| convert(text, element)), text.is_none());
         let (mut values, mut nulls): (Vec<_>, Vec<_>) = io::array_elements(parsed).into_iter().map(item).unzip();
-        let (mut length, mut by_value, mut alignment) = (0, false, 0);
-        pg_sys::get_typlenbyvalalign(element, &raw mut length, &raw mut by_value, &raw mut alignment);
+        let types::Storage { length, is_by_value, alignment } = types::storage(element);
         let (count, lengths) = ((*header).ndim, header.add(1).cast::<i32>());
         let (values, nulls, bounds) = (values.as_mut_ptr(), nulls.as_mut_ptr(), lengths.add(count as usize));
-        pg_sys::construct_md_array(values, nulls, count, lengths, bounds, element, length.into(), by_value, alignment)
-            .into()
+        pg_sys::construct_md_array(
+            values,
+            nulls,
+            count,
+            lengths,
+            bounds,
+            element,
+            length.into(),
+            is_by_value,
+            alignment,
+        )
+        .into()
     }
 }
 
-unsafe fn record(text: &str, type_oid: pg_sys::Oid) -> Datum {
+fn record(text: &str, type_oid: pg_sys::Oid) -> Datum {
     let attributes = attributes(type_oid);
-    // SAFETY: the type is composite. The anonymous record has a text for each of its attributes, and the arrays have an
-    // entry for each attribute of its descriptor, including dropped ones.
+    // SAFETY: the type is composite, or `attributes` would have raised an error. The anonymous record has a text for each
+    // of its attributes, and the arrays have an entry for each attribute of its descriptor, including dropped ones.
     unsafe {
         let texts = pg_sys::CreateTemplateTupleDesc(attributes.len() as i32);
         (1..=attributes.len() as i16)

@@ -11,7 +11,7 @@ use pgrx::{
     varlena,
 };
 
-use crate::pg::{catalog, io};
+use crate::pg::{functions, io, syscache, types};
 
 /// The note has the type and the name of each column.
 const ROW: u8 = b'r';
@@ -23,15 +23,11 @@ const OTHER_LITERAL: u8 = b'l';
 
 /// Whether a type is one of the two, which have the same representation.
 pub fn is_type(type_oid: Oid) -> bool {
-    // SAFETY: the lookups accept any OID, and a type's subscript handler exists.
-    unsafe {
-        type_oid.to_u32() >= pg_sys::FirstNormalObjectId && {
-            // Only a superuser can give a type a handler.
-            let handler = pg_sys::get_typsubscript(type_oid, std::ptr::null_mut());
-            handler.to_u32() >= pg_sys::FirstNormalObjectId
-                && catalog::text(pg_sys::get_func_name(handler)) == "_coldfront_subscripts"
-        }
-    }
+    let is_user_defined = |object: Oid| object.to_u32() >= pg_sys::FirstNormalObjectId;
+    // Only a superuser can give a type a handler.
+    is_user_defined(type_oid)
+        && syscache::read(type_oid, |ty: &pg_sys::FormData_pg_type| ty.typsubscript)
+            .is_some_and(|handler| is_user_defined(handler) && functions::name(handler) == "_coldfront_subscripts")
 }
 
 /// Returns the type as which a column of the engine is compared and cast, unless its JSON has to decide.
@@ -210,14 +206,13 @@ impl Value<'_> {
             (pg_sys::INT4OID, Ok(number)) if i32::try_from(number).is_ok() => return (number as i32).into_datum(),
             _ => {}
         }
+        if types::element(target) != Oid::INVALID && self.json_type() == "array" {
+            return Some(parse(&self.array_text(), target));
+        } else if source == target || source == pg_sys::TEXTOID || source == pg_sys::JSONBOID {
+            return Some(parse(&text, target));
+        }
         // SAFETY: the cast function gets a value of its source type. Only a modifier needs further arguments.
         unsafe {
-            let element = pg_sys::get_element_type(target);
-            if element != Oid::INVALID && self.json_type() == "array" {
-                return Some(parse(&self.array_text(), target));
-            } else if source == target || source == pg_sys::TEXTOID || source == pg_sys::JSONBOID {
-                return Some(parse(&text, target));
-            }
             pg_sys::find_coercion_pathway(
                 target,
                 source,

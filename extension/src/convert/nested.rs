@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 use serde_json::{Value, json};
 
 use super::column_types::{Attribute, attributes, base_type, column_type, enumeration, is_composite};
-use crate::pg::locks;
+use crate::pg::{locks, syscache, types};
 
 /// The type that a new column has in the lake.
 #[derive(PartialEq)]
@@ -113,24 +113,10 @@ pub fn to_json(value: &str) -> String {
 
 /// Returns the element type of an array whose text is a list with commas, which excludes `box[]` and `int2vector`.
 pub fn element_type(type_oid: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    // SAFETY: the catalog lookups accept any OID, and the output pointers refer to local variables.
-    unsafe {
-        let element = pg_sys::get_element_type(type_oid);
-        if element == pg_sys::InvalidOid || pg_sys::get_array_type(element) != type_oid {
-            return None;
-        }
-        let (mut length, mut by_value, mut alignment, mut delimiter) = (0, false, 0, 0);
-        let (mut parameter, mut function) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
-        pg_sys::get_type_io_data(
-            element,
-            pg_sys::IOFuncSelector::IOFunc_output,
-            &raw mut length,
-            &raw mut by_value,
-            &raw mut alignment,
-            &raw mut delimiter,
-            &raw mut parameter,
-            &raw mut function,
-        );
-        (delimiter as u8 == b',').then_some(element)
+    let element = types::element(type_oid);
+    if element == pg_sys::InvalidOid {
+        return None;
     }
+    let (array, delimiter) = syscache::read(element, |ty: &pg_sys::FormData_pg_type| (ty.typarray, ty.typdelim as u8))?;
+    (array == type_oid && delimiter == b',').then_some(element)
 }

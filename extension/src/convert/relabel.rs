@@ -7,7 +7,7 @@ use super::{
     column_types::{base_type, column_type},
     nested::Storage,
 };
-use crate::pg::node;
+use crate::pg::{node, syscache};
 
 /// A type and its modifier.
 pub type Type = (Oid, i32);
@@ -32,8 +32,7 @@ pub fn may_change_equality(from: Oid, to: Oid) -> bool {
 }
 
 fn category(ty: Oid) -> u8 {
-    // SAFETY: the type exists.
-    unsafe { pg_sys::TypeCategory(ty) as u8 }
+    syscache::read(ty, |ty: &pg_sys::FormData_pg_type| ty.typcategory as u8).expect("the type exists")
 }
 
 /// Like ALTER TABLE, this lets the planner remove a conversion that cannot change any value.

@@ -6,60 +6,64 @@
 
 use pgrx::{PgSqlErrorCode, pg_sys};
 
-use super::{plan::Plan, views::registered};
+use super::{plan::Plan, syntax, views::registered};
 use crate::{
     catalog::{extension_version, real_tables, registry, table::Table},
     fdw::analyze::{partitioned, report_failure, tolerating_failures},
-    pg::{catalog, compat, config, locks, node, partition, privilege, xact},
+    pg::{
+        catalog, compat, config, locks, node, partition, privilege, process,
+        tree::{List, Tree},
+        xact,
+    },
 };
 
 /// Lists the relations with cold rows that the user may analyze in a separate statement. PostgreSQL warns about the others.
-///
-/// # Safety
-/// The plan's statement is a PlannedStmt with a VacuumStmt.
-pub unsafe fn handle(plan: &mut Plan) {
-    // SAFETY: rels holds VacuumRelations and options DefElems; only copies are changed, because the original may be cached.
-    unsafe {
-        let original = (*plan.statement).utilityStmt.cast::<pg_sys::VacuumStmt>();
-        if xact::is_on_standby() || (*original).is_vacuumcmd && !has_analyze((*original).options) {
-            return;
-        }
-        let (mut cold, mut others) = (Vec::new(), Vec::new());
-        let unnamed = |relation, columns| pg_sys::makeVacuumRelation(std::ptr::null_mut(), relation, columns);
-        for item in node::members::<pg_sys::VacuumRelation>(node::copy((*original).rels)) {
-            if let Some(entry) = registered((*item).relation).filter(|it| !it.has_hot_table() && may_analyze(it.view()))
-            {
-                // The name stays only for the warning about a view that is skipped.
-                (*item).oid = entry.view();
-                cold.push(item);
-            } else {
-                let table = catalog::resolve((*item).relation);
-                let mut found = with_cold_rows(table);
-                found.retain(|relation| *relation == table || (*(*item).relation).inh);
-                cold.extend(found.into_iter().map(|relation| unnamed(relation, (*item).va_cols)));
-                others.push(item);
-            }
-        }
-        if (*original).rels.is_null() {
-            cold.extend(all_with_cold_rows().into_iter().map(|relation| unnamed(relation, std::ptr::null_mut())));
-        }
-        if cold.is_empty() {
-            return;
-        }
-        let analyze = node::copy(original);
-        (*analyze).rels = node::list(cold);
-        plan.analyze = Some(analyze);
-        if (*original).is_vacuumcmd {
-            let is_shared = |option: &*mut pg_sys::DefElem| {
-                matches!(catalog::text((**option).defname).as_str(), "verbose" | "skip_locked")
-            };
-            (*analyze).options = node::list(node::members((*analyze).options).into_iter().filter(is_shared));
-        } else if !(*original).rels.is_null() {
-            plan.is_done = others.is_empty();
-            plan.statement = node::copy(plan.statement);
-            (*(*plan.statement).utilityStmt.cast::<pg_sys::VacuumStmt>()).rels = node::list(others);
+pub fn handle(plan: &mut Plan) {
+    let original = plan.utility().expect_kind::<pg_sys::VacuumStmt>();
+    if xact::is_on_standby() || original.is_vacuumcmd() && !has_analyze(original.options()) {
+        return;
+    }
+    let (mut cold, mut others) = (Vec::new(), Vec::new());
+    let unnamed = |relation, columns: List<pg_sys::String>| {
+        // SAFETY: the node is new, and its list holds the names of columns.
+        unsafe { Tree::new(pg_sys::makeVacuumRelation(std::ptr::null_mut(), relation, columns.as_ptr())) }
+    };
+    for item in original.rels().iter().map(Tree::copy) {
+        if let Some(entry) = registered(item.relation()).filter(|it| !it.has_hot_table() && may_analyze(it.view())) {
+            // The name stays only for the warning about a view that is skipped.
+            item.set_oid(entry.view());
+            cold.push(item);
+        } else {
+            let table = syntax::resolve(item.relation());
+            let mut found = with_cold_rows(table);
+            found.retain(|relation| *relation == table || item.relation().is_some_and(|name| name.inh()));
+            cold.extend(found.into_iter().map(|relation| unnamed(relation, item.va_cols())));
+            others.push(item);
         }
     }
+    if original.rels().is_empty() {
+        cold.extend(all_with_cold_rows().into_iter().map(|relation| unnamed(relation, List::EMPTY)));
+    }
+    if cold.is_empty() {
+        return;
+    }
+    let analyze = original.copy();
+    set_relations(analyze, cold);
+    plan.analyze = Some(analyze);
+    if original.is_vacuumcmd() {
+        let is_shared = |option: &Tree<pg_sys::DefElem>| matches!(option.defname().as_str(), "verbose" | "skip_locked");
+        let options = analyze.builder().list(analyze.options().iter().filter(is_shared));
+        // SAFETY: the private copy keeps some of its own options.
+        unsafe { (*analyze.as_ptr()).options = options.as_ptr() };
+    } else if !original.rels().is_empty() {
+        plan.is_done = others.is_empty();
+        set_relations(plan.edit(), others);
+    }
+}
+
+fn set_relations<'a>(copy: Tree<'a, pg_sys::VacuumStmt>, items: Vec<Tree<'a, pg_sys::VacuumRelation>>) {
+    // SAFETY: the statement is a private copy, in the memory context of its new items.
+    unsafe { (*copy.as_ptr()).rels = copy.builder().list(items).as_ptr() };
 }
 
 /// Returns the real tables in a partition tree, each before the partitioned tables above it, if the user may analyze them.
@@ -91,66 +95,61 @@ fn all_with_cold_rows() -> Vec<pg_sys::Oid> {
 }
 
 /// Whether the options of VACUUM or EXPLAIN turn ANALYZE on.
-///
-/// # Safety
-/// `options` is a list of DefElems.
-pub unsafe fn has_analyze(options: *mut pg_sys::List) -> bool {
-    // SAFETY: `options` is a list of DefElems.
-    unsafe { has_option(options, "analyze") }
+pub fn has_analyze(options: List<pg_sys::DefElem>) -> bool {
+    has_option(options, "analyze")
 }
 
-unsafe fn has_option(options: *mut pg_sys::List, name: &str) -> bool {
-    // SAFETY: every DefElem has a name.
-    unsafe {
-        let mut options = node::members::<pg_sys::DefElem>(options).into_iter();
-        options.rfind(|option| catalog::text((**option).defname) == name).is_some_and(|on| pg_sys::defGetBoolean(on))
-    }
+fn has_option(options: List<pg_sys::DefElem>, name: &str) -> bool {
+    options.to_vec().into_iter().rfind(|option| option.defname() == name).is_some_and(|option| option.is_true())
 }
 
 fn may_analyze(view: pg_sys::Oid) -> bool {
     let user = privilege::current_user();
-    // SAFETY: a catalog lookup inside a transaction.
-    let owns_database = unsafe { pg_sys::object_ownercheck(pg_sys::DatabaseRelationId, pg_sys::MyDatabaseId, user) };
+    let owns_database = privilege::owns(pg_sys::DatabaseRelationId, process::database(), user);
     owns_database || compat::may_maintain(view, user)
 }
 
 /// Analyzes the cold rows of the relations that still exist, and that SKIP_LOCKED does not exclude.
 ///
 /// # Safety
-/// [`handle`] built the statement.
-pub unsafe fn run(statement: *mut pg_sys::VacuumStmt) {
-    // SAFETY: rels holds VacuumRelations. An ANALYZE that is not at the top level stays in the current transaction, and
-    // needs an active snapshot.
-    unsafe {
-        let is_vacuum = std::mem::take(&mut (*statement).is_vacuumcmd);
-        // PostgreSQL leaves no snapshot if it has used a transaction for each table, so that locks do not pile up.
-        let has_own_transactions = !pg_sys::ActiveSnapshotSet();
-        for item in node::members::<pg_sys::VacuumRelation>((*statement).rels) {
-            let relation = std::mem::replace(&mut (*item).oid, pg_sys::InvalidOid);
-            match lock(relation, has_option((*statement).options, "skip_locked")) {
-                Ok(None) => {
-                    let columns = node::members::<pg_sys::String>((*item).va_cols);
-                    let columns: Vec<_> = columns.into_iter().map(|name| catalog::text((*name).sval)).collect();
-                    if let Err(error) = xact::with_snapshot(|| partitioned::analyze(relation, &columns)) {
-                        tolerating_failures(|| report_failure(&catalog::qualified_name(relation), error));
-                    }
+/// [`handle`] built the statement, and PostgreSQL has just run the original. This may end the transaction.
+pub unsafe fn run(statement: Tree<pg_sys::VacuumStmt>) {
+    let is_vacuum = statement.is_vacuumcmd();
+    statement.set_is_vacuumcmd(false);
+    // PostgreSQL leaves no snapshot if it has used a transaction for each table, so that locks do not pile up.
+    let has_own_transactions = !xact::has_active_snapshot();
+    for item in statement.rels() {
+        let relation = item.oid();
+        item.set_oid(pg_sys::InvalidOid);
+        match lock(relation, has_option(statement.options(), "skip_locked")) {
+            Ok(None) => {
+                let columns: Vec<_> = item.va_cols().iter().map(|name| name.sval()).collect();
+                if let Err(error) = xact::with_snapshot(|| partitioned::analyze(relation, &columns)) {
+                    tolerating_failures(|| report_failure(&catalog::qualified_name(relation), error));
                 }
-                Ok(Some(foreign_table)) => {
-                    let (schema, name) = (node::c_string("coldfront_cold"), node::c_string(&foreign_table));
-                    (*item).relation = pg_sys::makeRangeVar(schema, name, -1);
-                    (*statement).rels = node::list([item]);
+            }
+            Ok(Some(foreign_table)) => {
+                let name = item.builder().range_var("coldfront_cold", &foreign_table);
+                // SAFETY: the statement is private. An ANALYZE that is not at the top level stays in the current
+                // transaction, and needs an active snapshot.
+                unsafe {
+                    (*item.as_ptr()).relation = name.as_ptr();
+                    (*statement.as_ptr()).rels = node::list([item.as_ptr()]);
                     let state = pg_sys::make_parsestate(std::ptr::null_mut());
-                    let analyze = || tolerating_failures(|| pg_sys::ExecVacuum(state, statement, false));
+                    let analyze = || tolerating_failures(|| pg_sys::ExecVacuum(state, statement.as_ptr(), false));
                     xact::with_snapshot(|| privilege::as_bootstrap_superuser(analyze));
                 }
-                // PostgreSQL has warned about the relations that it has tried itself.
-                Err(_) if is_vacuum || (*item).relation.is_null() => {}
-                Err((code, reason)) => {
-                    let name = catalog::text((*(*item).relation).relname);
+            }
+            // PostgreSQL has warned about the relations that it has tried itself.
+            Err((code, reason)) => {
+                if let Some(name) = item.relation().filter(|_| !is_vacuum).map(|name| name.relname()) {
                     pgrx::ereport!(WARNING, code, format!("skipping analyze of \"{name}\" --- {reason}"));
                 }
             }
-            if has_own_transactions {
+        }
+        if has_own_transactions {
+            // SAFETY: PostgreSQL has ended transactions for this statement too, whose memory outlives them.
+            unsafe {
                 pg_sys::CommitTransactionCommand();
                 pg_sys::StartTransactionCommand();
             }
@@ -161,10 +160,8 @@ pub unsafe fn run(statement: *mut pg_sys::VacuumStmt) {
 /// Locks the parts of a table, and returns the name of its foreign table unless it is partitioned, or the reason to skip it.
 fn lock(relation: pg_sys::Oid, skips_locked: bool) -> Result<Option<String>, (PgSqlErrorCode, &'static str)> {
     let lock = |part| {
-        // SAFETY: any OID can be locked, and the entry is looked up afterward.
-        let try_lock = || unsafe { pg_sys::ConditionalLockRelationOid(part, pg_sys::ShareUpdateExclusiveLock as i32) };
         match skips_locked {
-            true if try_lock() => {}
+            true if locks::try_relation_in(part, pg_sys::ShareUpdateExclusiveLock) => {}
             true => return Err((PgSqlErrorCode::ERRCODE_LOCK_NOT_AVAILABLE, "lock not available")),
             false => locks::relation_to_read(part),
         }

@@ -16,7 +16,7 @@ use super::{dependencies::Object, guard};
 use crate::{
     catalog::table::Table,
     error::Error,
-    pg::{catalog, config, privilege, triggers},
+    pg::{catalog, config, functions, privilege, tree::Tree, triggers},
 };
 
 thread_local! {
@@ -39,8 +39,7 @@ fn is_ordinary(role: Oid) -> bool {
 }
 
 fn with_role<T>(role: Option<Oid>, f: impl FnOnce() -> T) -> T {
-    // SAFETY: the variable lives as long as the process.
-    unsafe { config::with_value(ROLE.with(Cell::as_ptr), role, f) }
+    config::with_local(&ROLE, role, f)
 }
 
 /// Runs `f` so that the code of ordinary roles has only the privileges of `role`, unless that is an administrator.
@@ -88,8 +87,7 @@ pub extern "C-unwind" fn must_intercept(function: Oid) -> bool {
 pub extern "C-unwind" fn note_execution(function: Oid) {
     EXECUTED.set(function);
     if is_parsing_literal() && privilege::is_administrator() && !is_immutable(function) && !is_untrusted(function) {
-        // SAFETY: the function exists, so it has a name.
-        let name = unsafe { catalog::text(pg_sys::get_func_name(function)) };
+        let name = functions::name(function);
         Error::refused(
             sqlstate::INSUFFICIENT_PRIVILEGE,
             format!("coldfront: a domain's constraint calls {name}(), which would run with another role's privileges"),
@@ -116,11 +114,9 @@ fn is_parsing_literal() -> bool {
 /// event at the end of a call would come too late to undo the settings that the function has changed.
 ///
 /// # Safety
-/// `function` is valid. If the call fails to begin, the caller passes it to [`cancel_interception`].
+/// If the call fails to begin, the caller passes `function` to [`cancel_interception`].
 #[pg_guard]
-pub unsafe extern "C-unwind" fn intercept(function: *mut pg_sys::FmgrInfo) {
-    // SAFETY: `function` is valid.
-    let function = unsafe { &mut *function };
+pub unsafe extern "C-unwind" fn intercept(function: &mut pg_sys::FmgrInfo) {
     if is_untrusted(function.fn_oid) {
         INTERCEPTED.set(function.fn_addr.replace(call_confined));
     }
@@ -151,16 +147,16 @@ unsafe extern "C-unwind" fn call_confined(call: pg_sys::FunctionCallInfo) -> pg_
 
 /// Returns the error for a privileged statement that reads an ordinary role's view or foreign table. Its owner could
 /// have given it the name of the intended table, or attached it as a partition.
-pub fn denial(entry: &pg_sys::RangeTblEntry) -> Option<Error> {
+pub fn denial(entry: Tree<pg_sys::RangeTblEntry>) -> Option<Error> {
     let is_denied = is_active()
-        && b"vf".contains(&(entry.relkind as u8))
+        && b"vf".contains(&entry.relkind())
         && !READS_SOURCE.get()
         && privilege::is_administrator()
-        && is_ordinary(catalog::owner(entry.relid))
-        && !catalog::is_cold_schema(entry.relid)
-        && Table::find(entry.relid).is_none();
+        && is_ordinary(catalog::owner(entry.relid()))
+        && !catalog::is_cold_schema(entry.relid())
+        && Table::find(entry.relid()).is_none();
     is_denied.then(|| {
-        let name = catalog::qualified_name(entry.relid);
+        let name = catalog::qualified_name(entry.relid());
         Error::refused(
             sqlstate::INSUFFICIENT_PRIVILEGE,
             format!("coldfront: cannot read {name} with another role's privileges, because it is not a table"),

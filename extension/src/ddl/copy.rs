@@ -3,15 +3,12 @@
 //!
 //! PostgreSQL supports none of these itself. Privileges are checked on the view, as for INSERT and SELECT.
 
-use std::ffi::{CString, c_char};
+use std::ffi::CString;
 
 use coldfront_core::quote;
-use pgrx::{PgList, pg_sys};
+use pgrx::pg_sys;
 
-use super::{
-    copy_cold::Target,
-    plan::{Plan, edit},
-};
+use super::{copy_cold::Target, plan::Plan, syntax};
 use crate::{
     catalog::table::Table,
     error::Error,
@@ -20,35 +17,28 @@ use crate::{
         catalog,
         node::{self, c_string},
         privilege,
+        tree::Tree,
     },
 };
 
-/// # Safety
-/// The plan's statement is a PlannedStmt with a CopyStmt.
-pub unsafe fn handle(plan: &mut Plan) {
-    // SAFETY: the tree is only changed in a copy, because the original may be cached.
-    unsafe {
-        let original = (*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-        if (*original).relation.is_null() {
-            return;
-        }
-        let mut view = catalog::resolve((*original).relation);
-        if !matches!((catalog::relation_kind(view), (*original).is_from), (b'v', _) | (b'p', false)) {
-            return;
-        }
-        if (*original).is_from {
-            // Lock the view before its tables, and resolve its name again, because concurrent DDL may have replaced it.
-            view = catalog::resolve_to_write((*original).relation);
-        }
-        if registered(view).is_none() {
-            return;
-        }
-        plan.statement = node::copy(plan.statement);
-        let copy = (*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-        match (*copy).is_from {
-            true => plan.copy_cold = Some(target(copy)),
-            false => select_from_relation(copy),
-        }
+pub fn handle(plan: &mut Plan) {
+    let original = plan.utility().expect_kind::<pg_sys::CopyStmt>();
+    let Some(name) = original.relation() else { return };
+    let mut view = syntax::resolve(name);
+    if !matches!((catalog::relation_kind(view), original.is_from()), (b'v', _) | (b'p', false)) {
+        return;
+    }
+    if original.is_from() {
+        // Lock the view before its tables, and resolve its name again, because concurrent DDL may have replaced it.
+        view = syntax::resolve_to_write(name);
+    }
+    if registered(view).is_none() {
+        return;
+    }
+    let copy = plan.edit::<pg_sys::CopyStmt>();
+    match copy.is_from() {
+        true => plan.copy_cold = Some(target(copy)),
+        false => select_from_relation(copy),
     }
 }
 
@@ -60,50 +50,37 @@ fn registered_view(relation: pg_sys::Oid) -> Option<Table> {
     (catalog::relation_kind(relation) == b'v').then(|| registered(relation)).flatten()
 }
 
-/// Locks the relation of a COPY FROM, and returns the table that gets the rows.
-///
-/// # Safety
-/// The statement is a copy that may be changed.
-pub unsafe fn target(copy: *mut pg_sys::CopyStmt) -> Target {
-    // SAFETY: COPY FROM always has a relation.
-    unsafe {
-        let relation = lock((*copy).relation, pg_sys::RowExclusiveLock);
-        let Some(entry) = registered_view(relation) else {
-            return Target { statement: copy, view: None, table: relation };
-        };
-        require_insert(copy, relation, || default_columns(relation));
-        // The foreign table of a read-only view raises the error.
-        let table = older_views::base_table(&entry).unwrap_or_else(|| entry.cold());
-        (*copy).attlist = to_stored_names((*copy).attlist, relation, table);
-        Target { statement: copy, view: Some(relation), table }
-    }
+/// Locks the relation of a COPY FROM, and returns the table that gets the rows. The statement must come from
+/// [`Plan::edit`].
+pub fn target(copy: Tree<pg_sys::CopyStmt>) -> Target {
+    let relation = lock(copy, pg_sys::RowExclusiveLock);
+    let Some(entry) = registered_view(relation) else {
+        return Target { statement: copy, view: None, table: relation };
+    };
+    require_insert(copy, relation, || default_columns(relation));
+    // The foreign table of a read-only view raises the error.
+    let table = older_views::base_table(&entry).unwrap_or_else(|| entry.cold());
+    use_stored_names(copy, relation, table);
+    Target { statement: copy, view: Some(relation), table }
 }
 
-unsafe fn lock(range: *mut pg_sys::RangeVar, mode: u32) -> pg_sys::Oid {
-    // SAFETY: the name is valid, and the function raises an error if it finds no relation.
-    unsafe { pg_sys::RangeVarGetRelidExtended(range, mode as i32, 0, None, std::ptr::null_mut()) }
+fn lock(copy: Tree<pg_sys::CopyStmt>, mode: u32) -> pg_sys::Oid {
+    syntax::require(copy.relation().expect("the COPY names a relation"), mode)
 }
 
 /// Replaces the relation of a COPY TO with a query. Like PostgreSQL's COPY, it leaves out the children of a plain table.
-///
-/// # Safety
-/// The statement is a copy that may be changed, and has a relation.
-pub unsafe fn select_from_relation(copy: *mut pg_sys::CopyStmt) {
-    // SAFETY: the column list holds String nodes.
-    unsafe {
-        let relation = lock((*copy).relation, pg_sys::AccessShareLock);
-        let columns = match names((*copy).attlist) {
-            listed if listed.is_empty() => default_columns(relation),
-            listed => listed,
-        };
-        let list: Vec<String> = columns.iter().map(|name| quote::ident(name)).collect();
-        let (schema, name) = catalog::schema_and_name(relation);
-        let only = if catalog::relation_kind(relation) == b'r' { "ONLY " } else { "" };
-        let text = format!("SELECT {} FROM {only}{}.{}", list.join(", "), quote::ident(&schema), quote::ident(&name));
-        (*copy).query = (*parse(c_string(&text))).stmt;
-        (*copy).relation = std::ptr::null_mut();
-        (*copy).attlist = std::ptr::null_mut();
-    }
+/// The statement must come from [`Plan::edit`].
+pub fn select_from_relation(copy: Tree<pg_sys::CopyStmt>) {
+    let relation = lock(copy, pg_sys::AccessShareLock);
+    let columns = match syntax::listed_columns(copy) {
+        listed if listed.is_empty() => default_columns(relation),
+        listed => listed,
+    };
+    let list: Vec<String> = columns.iter().map(|name| quote::ident(name)).collect();
+    let (schema, name) = catalog::schema_and_name(relation);
+    let only = if catalog::relation_kind(relation) == b'r' { "ONLY " } else { "" };
+    let text = format!("SELECT {} FROM {only}{}.{}", list.join(", "), quote::ident(&schema), quote::ident(&name));
+    use_query(copy, &text);
 }
 
 /// Returns the columns of a COPY without a column list, which are all except generated columns.
@@ -121,60 +98,41 @@ fn default_columns(named: pg_sys::Oid) -> Vec<String> {
 }
 
 /// Checks the privileges that COPY FROM needs. `all_columns` are those of a COPY without a column list.
-unsafe fn require_insert(copy: *mut pg_sys::CopyStmt, view: pg_sys::Oid, all_columns: impl FnOnce() -> Vec<String>) {
-    // SAFETY: `copy` is a CopyStmt whose column list holds String nodes, and the catalog lookups run in a transaction.
-    unsafe {
-        let user = privilege::current_user();
-        let insert = pg_sys::ACL_INSERT as pg_sys::AclMode;
-        let columns = if (*copy).attlist.is_null() { all_columns() } else { names((*copy).attlist) };
-        let allowed = pg_sys::pg_class_aclcheck(view, user, insert) == pg_sys::AclResult::ACLCHECK_OK
-            || (!columns.is_empty() && columns.iter().all(|name| catalog::may_insert_column(view, name, user)));
-        let (_, name) = catalog::schema_and_name(view);
-        if !allowed {
-            Error::value("42501", format!("permission denied for view {name}")).raise();
-        }
-        let role =
-            if (*copy).is_program { pg_sys::ROLE_PG_EXECUTE_SERVER_PROGRAM } else { pg_sys::ROLE_PG_READ_SERVER_FILES };
-        if !(*copy).filename.is_null() && !pg_sys::has_privs_of_role(user, pg_sys::Oid::from(role)) {
-            Error::value("42501", "permission denied to COPY from a file or a program").raise();
-        }
+fn require_insert(copy: Tree<pg_sys::CopyStmt>, view: pg_sys::Oid, all_columns: impl FnOnce() -> Vec<String>) {
+    let user = privilege::current_user();
+    let columns = if copy.attlist().is_empty() { all_columns() } else { syntax::listed_columns(copy) };
+    let may_insert = |name: &String| {
+        let number = CString::new(name.as_str()).ok().and_then(|name| catalog::column_number(view, &name));
+        number.is_some_and(|number| privilege::user_has_on_column(view, number, user, pg_sys::ACL_INSERT))
+    };
+    let allowed = privilege::has(view, pg_sys::ACL_INSERT) || (!columns.is_empty() && columns.iter().all(may_insert));
+    let (_, name) = catalog::schema_and_name(view);
+    if !allowed {
+        Error::value("42501", format!("permission denied for view {name}")).raise();
     }
-}
-
-pub(super) unsafe fn names(list: *mut pg_sys::List) -> Vec<String> {
-    // SAFETY: the list holds String nodes.
-    unsafe { PgList::<pg_sys::String>::from_pg(list).iter_ptr().map(|node| catalog::text((*node).sval)).collect() }
+    let role =
+        if copy.is_program() { pg_sys::ROLE_PG_EXECUTE_SERVER_PROGRAM } else { pg_sys::ROLE_PG_READ_SERVER_FILES };
+    if copy.filename().is_some() && !privilege::has_privileges_of(user, pg_sys::Oid::from(role)) {
+        Error::value("42501", "permission denied to COPY from a file or a program").raise();
+    }
 }
 
 /// Maps view column names to those of its table by position, because view columns may have been renamed.
-unsafe fn to_stored_names(list: *mut pg_sys::List, view: pg_sys::Oid, table: pg_sys::Oid) -> *mut pg_sys::List {
-    // SAFETY: the list holds String nodes; new ones are palloc'd beside the copied statement.
-    unsafe {
-        let (shown, stored) = (catalog::column_names(view), catalog::column_names(table));
-        let mut out = PgList::<pg_sys::Node>::new();
-        for name in names(list) {
-            let stored_name = shown.iter().position(|s| *s == name).and_then(|at| stored.get(at)).unwrap_or(&name);
-            out.push(pg_sys::makeString(c_string(stored_name)).cast());
-        }
-        out.into_pg()
-    }
+fn use_stored_names(copy: Tree<pg_sys::CopyStmt>, view: pg_sys::Oid, table: pg_sys::Oid) {
+    let (shown, stored) = (catalog::column_names(view), catalog::column_names(table));
+    let names = syntax::listed_columns(copy)
+        .into_iter()
+        .map(|name| c_string(shown.iter().position(|s| *s == name).and_then(|at| stored.get(at)).unwrap_or(&name)));
+    // SAFETY: the new String nodes are allocated beside the copied statement.
+    unsafe { (*copy.as_ptr()).attlist = node::list(names.map(|name| pg_sys::makeString(name))) };
 }
 
-/// Replaces the relation of the plan's COPY TO with a query.
-pub(super) unsafe fn use_query(plan: &mut Plan, query: &str) {
-    // SAFETY: the statement is a CopyStmt. It is only changed in a copy, because it may be cached.
+/// Replaces the relation of a COPY TO with a query. The statement must come from [`Plan::edit`].
+pub(super) fn use_query(copy: Tree<pg_sys::CopyStmt>, query: &str) {
+    let query = syntax::parse(copy, query).at(0).stmt();
+    // SAFETY: the raw query is allocated beside the copied statement, which then needs no relation.
     unsafe {
-        let copy = edit::<pg_sys::CopyStmt>(plan);
-        copy.query = (*parse(node::c_string(query))).stmt;
-        (copy.relation, copy.attlist) = (std::ptr::null_mut(), std::ptr::null_mut());
-    }
-}
-
-/// Parses a single SQL statement.
-pub(super) unsafe fn parse(text: *const c_char) -> *mut pg_sys::RawStmt {
-    // SAFETY: `text` is a C string that the extension has built.
-    unsafe {
-        let list = pg_sys::raw_parser(text, pg_sys::RawParseMode::RAW_PARSE_DEFAULT);
-        PgList::<pg_sys::RawStmt>::from_pg(list).get_ptr(0).expect("the text contains one statement")
+        let copy = &mut *copy.as_ptr();
+        (copy.query, copy.relation, copy.attlist) = (query.as_ptr(), std::ptr::null_mut(), std::ptr::null_mut());
     }
 }

@@ -9,7 +9,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     error::Error,
-    pg::{catalog, node, privilege},
+    pg::{catalog, node, privilege, tree::Tree},
 };
 
 unsafe extern "C-unwind" {
@@ -19,9 +19,9 @@ unsafe extern "C-unwind" {
 
 /// A COPY FROM whose privileges on the view, if there is one, have been checked.
 #[derive(Clone, Copy)]
-pub struct Target {
+pub struct Target<'a> {
     /// A private copy of the statement, with the table's column names.
-    pub statement: *mut pg_sys::CopyStmt,
+    pub statement: Tree<'a, pg_sys::CopyStmt>,
     pub view: Option<pg_sys::Oid>,
     pub table: pg_sys::Oid,
 }
@@ -51,7 +51,7 @@ pub unsafe extern "C-unwind" fn begin(
     // SAFETY: the statement is a CopyStmt; the range table has the one locked entry that CopyFrom expects.
     unsafe {
         let copy = *copy;
-        let (statement, lock) = (&*copy.statement, pg_sys::RowExclusiveLock as i32);
+        let (statement, lock) = (&*copy.statement.as_ptr(), pg_sys::RowExclusiveLock as i32);
         let relation = pg_sys::table_open(copy.table, lock);
         *opened = relation;
         if !(*relation).rd_islocaltemp {

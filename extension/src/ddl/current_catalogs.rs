@@ -12,7 +12,7 @@ use pgrx::{
 };
 
 use super::guard;
-use crate::pg::{internals, own_code, own_relations, xact};
+use crate::pg::{internals, own_code, own_relations, tree::Tree, xact};
 
 /// The extension's tables whose rows are renamed or dropped together with a relation.
 const DEFINITIONS: [&str; 6] =
@@ -22,13 +22,12 @@ thread_local! {
     static HAS_RUN_DDL: Cell<bool> = const { Cell::new(false) };
 }
 
-/// # Safety
-/// `statement` is a utility statement that is about to run.
-pub unsafe fn note_statement(statement: *mut pg_sys::Node) {
-    // SAFETY: the statement is a valid node.
-    let is_ddl = || unsafe {
-        matches!((*statement).type_, Tag::T_TruncateStmt | Tag::T_ReindexStmt)
-            || pg_sys::GetCommandLogLevel(statement) == pg_sys::LogStmtLevel::LOGSTMT_DDL
+pub fn note_statement(statement: Tree) {
+    // SAFETY: the function accepts any node.
+    let level = || unsafe { pg_sys::GetCommandLogLevel(statement.as_ptr()) };
+    let is_ddl = || {
+        matches!(statement.tag(), Tag::T_TruncateStmt | Tag::T_ReindexStmt)
+            || level() == pg_sys::LogStmtLevel::LOGSTMT_DDL
     };
     if xact::uses_transaction_snapshot() && is_ddl() {
         HAS_RUN_DDL.set(true);

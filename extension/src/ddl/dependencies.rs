@@ -3,9 +3,9 @@
 
 use std::{collections::HashSet, ffi::CStr};
 
-use pgrx::pg_sys::{self, Datum, Oid};
+use pgrx::pg_sys::{self, Oid};
 
-use crate::pg::interrupts;
+use crate::pg::{catalog, interrupts, process, tuples};
 
 /// The OIDs of catalogs and their indexes that the generated bindings lack.
 const DEPEND: Oid = Oid::from_u32(2608);
@@ -91,8 +91,7 @@ pub fn dropped_with(roots: &[Object], cascades: bool) -> Vec<Object> {
 pub fn owned_by(role: Oid) -> Vec<Object> {
     let keys = [(c"refclassid", pg_sys::AuthIdRelationId), (c"refobjid", role)];
     let rows = scan(SHARED_DEPEND, SHARED_REFERENCE_INDEX, &keys, [c"dbid", c"classid", c"objid", c"deptype"]);
-    // SAFETY: the variable is constant in a connected backend.
-    let this_database = unsafe { pg_sys::MyDatabaseId }.to_u32();
+    let this_database = process::database().to_u32();
     rows.into_iter()
         .filter(|[database, .., kind]| *database == this_database && *kind as u8 == b'o')
         .map(|[_, class, id, _]| Object { class: class.into(), id: id.into(), column: 0 })
@@ -101,23 +100,10 @@ pub fn owned_by(role: Oid) -> Vec<Object> {
 
 /// Returns columns of the catalog rows that have the given OIDs. Each column must be an OID, an integer or a `"char"`.
 pub fn scan<const N: usize>(catalog: Oid, index: Oid, keys: &[(&CStr, Oid)], columns: [&CStr; N]) -> Vec<[u32; N]> {
-    // SAFETY: the catalog is open during the scan, all keys are initialized, and no datum is dereferenced.
-    unsafe {
-        let number = |name: &CStr| pg_sys::get_attnum(catalog, name.as_ptr());
-        let (columns, mut wanted) = (columns.map(number), vec![pg_sys::ScanKeyData::default(); keys.len()]);
-        for (key, (name, value)) in wanted.iter_mut().zip(keys) {
-            let equal = pg_sys::BTEqualStrategyNumber as u16;
-            pg_sys::ScanKeyInit(key, number(name), equal, pg_sys::F_OIDEQ.into(), Datum::from(*value));
-        }
-        let relation = pg_sys::table_open(catalog, pg_sys::AccessShareLock as i32);
-        let (has_index, latest, count) = (index != Oid::INVALID, std::ptr::null_mut(), wanted.len() as i32);
-        let scan = pg_sys::systable_beginscan(relation, index, has_index, latest, count, wanted.as_mut_ptr());
-        let value = |row, column: i16| pg_sys::heap_getattr(row, column.into(), (*relation).rd_att, &mut false).value();
-        let rows = std::iter::from_fn(|| Some(pg_sys::systable_getnext(scan)).filter(|row| !row.is_null()))
-            .map(|row| columns.map(|column| value(row, column) as u32))
-            .collect();
-        pg_sys::systable_endscan(scan);
-        pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
-        rows
-    }
+    let number = |name| catalog::column_number(catalog, name).expect("the catalog has the column");
+    let (columns, keys): (_, Vec<_>) =
+        (columns.map(number), keys.iter().map(|(name, value)| (number(name), *value)).collect());
+    tuples::matching_all((catalog, index), &keys, None, |row| {
+        columns.map(|column| row.number(column).unwrap_or(0) as u32)
+    })
 }

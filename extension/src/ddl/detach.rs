@@ -3,10 +3,13 @@
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::dependencies::{self, CONSTRAINTS};
+use super::{
+    dependencies::{self, CONSTRAINTS},
+    syntax,
+};
 use crate::{
     catalog::real_tables,
-    pg::{catalog, locks, partition, privilege, xact},
+    pg::{catalog, handles::OpenRel, locks, partition, privilege, tree::Tree, xact},
 };
 
 unsafe extern "C-unwind" {
@@ -21,16 +24,12 @@ struct Reference {
     index: Oid,
 }
 
-/// # Safety
-/// `parent` is the RangeVar of the ALTER TABLE to which the command belongs.
-pub unsafe fn prepare(parent: *mut pg_sys::RangeVar, detach: &pg_sys::PartitionCmd) {
-    // SAFETY: both names are RangeVars, and the flag is a plain variable of this process.
-    let (parent, table, is_read_only) =
-        unsafe { (catalog::resolve(parent), catalog::resolve(detach.name), pg_sys::XactReadOnly) };
+pub fn prepare(parent: Option<Tree<pg_sys::RangeVar>>, detach: Tree<pg_sys::PartitionCmd>) {
+    let (parent, table) = (syntax::resolve(parent), syntax::resolve(detach.name()));
     let is_attached = || partition::parent(table) == Some(parent);
     // A concurrent DETACH keeps the link during its check.
-    if detach.concurrent
-        || is_read_only
+    if detach.concurrent()
+        || xact::is_read_only()
         || !is_attached()
         || !privilege::owns_relation(parent, privilege::current_user())
     {
@@ -73,11 +72,9 @@ impl Reference {
                 tgconstraint: self.constraint,
                 ..Default::default()
             };
-            let referencing = pg_sys::table_open(self.table, pg_sys::ShareLock as i32);
-            catalog::with_relation(partition, pg_sys::NoLock, |referenced| {
-                pg_sys::RI_PartitionRemove_Check(&raw mut trigger, referencing, referenced)
-            });
-            pg_sys::table_close(referencing, pg_sys::NoLock as i32);
+            let referencing = OpenRel::table(self.table, pg_sys::ShareLock);
+            let referenced = OpenRel::open(partition, pg_sys::NoLock);
+            pg_sys::RI_PartitionRemove_Check(&raw mut trigger, referencing.get().as_ptr(), referenced.get().as_ptr());
         }
     }
 

@@ -1,8 +1,6 @@
 //! Dispatches a utility statement to the handlers that run before and after it.
 
-use std::ffi::CStr;
-
-use pgrx::{PgMemoryContexts, is_a, pg_guard, pg_sys};
+use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use super::{
     analyze, copy, current_catalogs, dump, extension_locks, files, former_names, guard, late_locks, like,
@@ -14,24 +12,21 @@ use super::{
 use crate::{
     engine::session,
     error::OrRaise,
-    pg::{config, node, xact},
+    pg::{config, tree::Tree, xact},
     watermark,
 };
 
 /// Runs the handlers. Returns null if the statement needs no special handling.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn before(statement: *mut pg_sys::PlannedStmt) -> *mut Plan {
-    // SAFETY: the utility hook passes a valid PlannedStmt.
-    let plan = unsafe {
-        current_catalogs::note_statement((*statement).utilityStmt);
-        prepare(statement)
-    };
+pub extern "C-unwind" fn before(statement: Tree<pg_sys::PlannedStmt>) -> *mut Plan {
+    statement.utility_stmt().into_iter().for_each(current_catalogs::note_statement);
+    let plan = prepare(statement);
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
         && plan.domain.is_none()
         && plan.owner.is_none()
         && plan.view.is_none()
-        && plan.to_hide.is_null()
+        && plan.to_hide.is_none()
         && plan.renamed.is_none()
         && plan.replication.is_none()
         && plan.drops.entries.is_empty()
@@ -87,7 +82,7 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
 }
 
 /// Calls the handlers for the statement's node type.
-unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
+fn prepare(statement: Tree<pg_sys::PlannedStmt>) -> Plan {
     let mut plan = Plan {
         statement,
         analyze: None,
@@ -101,7 +96,7 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
         is_done: false,
         renamed: None,
         replication: None,
-        to_hide: std::ptr::null_mut(),
+        to_hide: None,
         drops: Drops::default(),
         sets_watermark: false,
         is_block: false,
@@ -111,74 +106,71 @@ unsafe fn prepare(statement: *mut pg_sys::PlannedStmt) -> Plan {
     if !xact::can_use_engine() || guard::is_suspended() {
         return plan;
     }
-    // SAFETY: casts follow tag checks.
-    unsafe {
-        rollups::handle(&mut plan);
-        plan.replication = replication::before((*statement).utilityStmt);
-        if restore_labels::handle(&mut plan) || dump::handle(&mut plan) {
-            return plan;
+    let original = plan.utility();
+    rollups::handle(&mut plan);
+    plan.replication = replication::before(original);
+    if restore_labels::handle(&mut plan) || dump::handle(&mut plan) {
+        return plan;
+    }
+    views::handle(&mut plan);
+    former_names::redirect(&mut plan);
+    tiered_tables::redirect(&mut plan);
+    let node = plan.utility();
+    real_statements::handle(&mut plan);
+    if plan.is_done {
+        return plan;
+    }
+    if node.is::<pg_sys::DoStmt>() || node.is::<pg_sys::CallStmt>() {
+        plan.is_block = true;
+    } else if let Some(set) = node.downcast::<pg_sys::VariableSetStmt>() {
+        plan.sets_watermark = set.name() == Some(c"coldfront.min_watermark");
+    } else if let Some(begin) = node.downcast::<pg_sys::TransactionStmt>() {
+        use pg_sys::TransactionStmtKind::{TRANS_STMT_BEGIN, TRANS_STMT_START};
+        // Wait now, because the transaction may keep the snapshot of its first query.
+        if watermark::must_wait() && [TRANS_STMT_BEGIN, TRANS_STMT_START].contains(&begin.kind()) {
+            watermark::await_minimum().or_raise();
         }
-        views::handle(&mut plan);
-        former_names::redirect(&mut plan);
-        tiered_tables::redirect(&mut plan);
-        let node = (*plan.statement).utilityStmt;
-        real_statements::handle(&mut plan);
-        if plan.is_done {
-            return plan;
+    } else if node.is::<pg_sys::CopyStmt>() {
+        if !files::handle(&mut plan) {
+            copy::handle(&mut plan);
         }
-        if is_a(node, pg_sys::NodeTag::T_DoStmt) || is_a(node, pg_sys::NodeTag::T_CallStmt) {
-            plan.is_block = true;
-        } else if let Some(set) = node::cast::<pg_sys::VariableSetStmt>(node) {
-            let name = (*set).name;
-            plan.sets_watermark = !name.is_null() && CStr::from_ptr(name) == c"coldfront.min_watermark";
-        } else if let Some(begin) = node::cast::<pg_sys::TransactionStmt>(node) {
-            use pg_sys::TransactionStmtKind::{TRANS_STMT_BEGIN, TRANS_STMT_START};
-            // Wait now, because the transaction may keep the snapshot of its first query.
-            if watermark::must_wait() && [TRANS_STMT_BEGIN, TRANS_STMT_START].contains(&(*begin).kind) {
-                watermark::await_minimum().or_raise();
-            }
-        } else if is_a(node, pg_sys::NodeTag::T_CopyStmt) {
-            if !files::handle(&mut plan) {
-                copy::handle(&mut plan);
-            }
-            plan.has_snapshot = late_locks::lock_first((*plan.statement).utilityStmt);
-        } else if is_a(node, pg_sys::NodeTag::T_ExecuteStmt)
-            || is_a(node, pg_sys::NodeTag::T_ExplainStmt)
-            || is_a(node, pg_sys::NodeTag::T_CreateTableAsStmt)
-        {
-            plan.has_snapshot = late_locks::lock_first(node);
-            using_iceberg::handle(&mut plan);
-        } else if is_a(node, pg_sys::NodeTag::T_CreateStmt) || is_a(node, pg_sys::NodeTag::T_CreateForeignTableStmt) {
-            files::create::handle(&mut plan);
-            like::handle(&mut plan);
-            using_iceberg::handle(&mut plan);
-        } else if is_a(node, pg_sys::NodeTag::T_DropStmt) {
-            guard::refuse_drop_of_tier(node.cast());
-            using_iceberg::before_drop(&mut plan);
-            extension_locks::before_drop(&*node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_AlterExtensionStmt) {
-            extension_locks::before_update(&*node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_AlterDomainStmt) {
-            plan.domain = types::AlteredDomain::new(node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_AlterTableStmt) {
-            guard::refuse_alter(node.cast());
-            plan.owner = NewOwner::of(node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_VacuumStmt) {
-            analyze::handle(&mut plan);
-        } else if is_a(node, pg_sys::NodeTag::T_RenameStmt) {
-            plan.renamed = rename::before_rename(node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_AlterObjectSchemaStmt) {
-            plan.renamed = rename::before_move(node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_ViewStmt) {
-            guard::refuse_replace(node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_CreateTrigStmt) {
-            guard::refuse_attached("trigger", (*node.cast::<pg_sys::CreateTrigStmt>()).relation);
-            triggers::refuse_inert(node.cast());
-        } else if is_a(node, pg_sys::NodeTag::T_CreatePolicyStmt) {
-            guard::refuse_attached("policy", (*node.cast::<pg_sys::CreatePolicyStmt>()).table);
-        } else if is_a(node, pg_sys::NodeTag::T_RuleStmt) {
-            guard::refuse_attached("rule", (*node.cast::<pg_sys::RuleStmt>()).relation);
-        }
+        plan.has_snapshot = late_locks::lock_first(plan.utility());
+    } else if node.is::<pg_sys::ExecuteStmt>()
+        || node.is::<pg_sys::ExplainStmt>()
+        || node.is::<pg_sys::CreateTableAsStmt>()
+    {
+        plan.has_snapshot = late_locks::lock_first(node);
+        using_iceberg::handle(&mut plan);
+    } else if node.is::<pg_sys::CreateStmt>() || node.is::<pg_sys::CreateForeignTableStmt>() {
+        files::create::handle(&mut plan);
+        like::handle(&mut plan);
+        using_iceberg::handle(&mut plan);
+    } else if let Some(drop) = node.downcast::<pg_sys::DropStmt>() {
+        guard::refuse_drop_of_tier(drop);
+        using_iceberg::before_drop(&mut plan);
+        extension_locks::before_drop(drop);
+    } else if let Some(alter) = node.downcast::<pg_sys::AlterExtensionStmt>() {
+        extension_locks::before_update(alter);
+    } else if let Some(alter) = node.downcast::<pg_sys::AlterDomainStmt>() {
+        plan.domain = types::AlteredDomain::new(alter);
+    } else if let Some(alter) = node.downcast::<pg_sys::AlterTableStmt>() {
+        guard::refuse_alter(alter);
+        plan.owner = NewOwner::of(alter);
+    } else if node.is::<pg_sys::VacuumStmt>() {
+        analyze::handle(&mut plan);
+    } else if let Some(rename) = node.downcast::<pg_sys::RenameStmt>() {
+        plan.renamed = rename::before_rename(rename);
+    } else if let Some(alter) = node.downcast::<pg_sys::AlterObjectSchemaStmt>() {
+        plan.renamed = rename::before_move(alter);
+    } else if let Some(create) = node.downcast::<pg_sys::ViewStmt>() {
+        guard::refuse_replace(create);
+    } else if let Some(create) = node.downcast::<pg_sys::CreateTrigStmt>() {
+        guard::refuse_attached("trigger", create.relation());
+        triggers::refuse_inert(create);
+    } else if let Some(create) = node.downcast::<pg_sys::CreatePolicyStmt>() {
+        guard::refuse_attached("policy", create.table());
+    } else if let Some(create) = node.downcast::<pg_sys::RuleStmt>() {
+        guard::refuse_attached("rule", create.relation());
     }
     plan
 }

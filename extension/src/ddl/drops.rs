@@ -13,6 +13,7 @@ use pgrx::{
 use super::{
     call::call,
     dependencies::{self, Object},
+    syntax,
 };
 use crate::{
     catalog::{
@@ -22,17 +23,13 @@ use crate::{
     },
     engine::copy_guard,
     error::{Error, OrRaise},
-    pg::{catalog, config, locks, node, partition, privilege, xact},
+    pg::{catalog, config, locks, partition, privilege, tree::Tree, xact},
     txn::joint,
 };
 
 /// Prepares the real tables that a statement is about to drop.
-///
-/// # Safety
-/// `statement` is a utility statement.
-pub unsafe fn prepare(statement: *mut pg_sys::Node) {
-    // SAFETY: `statement` is a utility statement.
-    let Some((roots, cascades)) = (unsafe { targets(statement) }) else { return };
+pub fn prepare(statement: Tree) {
+    let Some((roots, cascades)) = targets(statement) else { return };
     let mut objects = lock_dropped(&roots, cascades);
     // Without the extension, nothing could restore the tables or remove their files, so the guard refuses.
     if registry::oid().is_none_or(|registry| objects.contains(&Object::relation(registry))) {
@@ -67,77 +64,73 @@ pub fn verify(table: pg_sys::Oid) {
 
 /// Returns the objects that a statement names, and whether it cascades. Returns `None` for other statements, and for those
 /// that PostgreSQL is going to refuse for lack of privileges.
-unsafe fn targets(statement: *mut pg_sys::Node) -> Option<(Vec<Object>, bool)> {
-    // SAFETY: each cast follows a check of the tag, which also determines the members of each list.
-    unsafe {
-        let tags = [Tag::T_DropStmt, Tag::T_DropOwnedStmt, Tag::T_AlterTableStmt];
-        if !tags.contains(&(*statement).type_) || pg_sys::XactReadOnly || !registry::exists() {
-            return None;
-        }
-        if let Some(drop) = node::cast::<pg_sys::DropStmt>(statement) {
-            let (kind, cascades) = ((*drop).removeType, (*drop).behavior == DROP_CASCADE);
-            (cascades || [Kind::OBJECT_TABLE, Kind::OBJECT_EXTENSION].contains(&kind)).then_some(())?;
-            let named: Option<Vec<_>> =
-                node::members((*drop).objects).into_iter().map(|name| find(kind, name)).collect();
-            return Some((named?.into_iter().flatten().collect(), cascades));
-        }
-        if let Some(drop) = node::cast::<pg_sys::DropOwnedStmt>(statement) {
-            let roles = node::members::<pg_sys::RoleSpec>((*drop).roles).into_iter();
-            let roles: Vec<_> = roles.map(|role| pg_sys::get_rolespec_oid(role, false)).collect();
-            roles.iter().all(|role| pg_sys::has_privs_of_role(privilege::current_user(), *role)).then_some(())?;
-            let owned = roles.into_iter().flat_map(dependencies::owned_by);
-            return Some((owned.collect(), (*drop).behavior == DROP_CASCADE));
-        }
-        let alter = &*statement.cast::<pg_sys::AlterTableStmt>();
-        let commands = node::members::<pg_sys::AlterTableCmd>(alter.cmds).into_iter().map(|command| &*command);
-        let mut drops = commands
-            .filter(|command| {
-                (command.subtype, command.behavior) == (pg_sys::AlterTableType::AT_DropColumn, DROP_CASCADE)
-            })
-            .peekable();
-        let table = drops.peek().map(|_| catalog::resolve(alter.relation))?;
-        (catalog::relation_kind(table) != 0 && !real_tables::is_base_table(table)).then_some(())?;
-        privilege::owns_relation(table, privilege::current_user()).then(|| locks::relation_xact(table))?;
-        let columns = drops.filter_map(|command| catalog::column_number(table, std::ffi::CStr::from_ptr(command.name)));
-        Some((
-            columns.filter(|column| *column > 0).map(|column| Object { column, ..Object::relation(table) }).collect(),
-            true,
-        ))
+fn targets(statement: Tree) -> Option<(Vec<Object>, bool)> {
+    let tags = [Tag::T_DropStmt, Tag::T_DropOwnedStmt, Tag::T_AlterTableStmt];
+    if !tags.contains(&statement.tag()) || xact::is_read_only() || !registry::exists() {
+        return None;
     }
+    if let Some(drop) = statement.downcast::<pg_sys::DropStmt>() {
+        let (kind, cascades) = (drop.remove_type(), drop.behavior() == DROP_CASCADE);
+        (cascades || [Kind::OBJECT_TABLE, Kind::OBJECT_EXTENSION].contains(&kind)).then_some(())?;
+        let named: Option<Vec<_>> = (0..drop.objects().len()).map(|at| find(drop, at)).collect();
+        return Some((named?.into_iter().flatten().collect(), cascades));
+    }
+    if let Some(drop) = statement.downcast::<pg_sys::DropOwnedStmt>() {
+        let roles: Vec<_> = drop.roles().iter().map(|role| role.oid()).collect();
+        roles.iter().all(|role| privilege::has_privileges_of(privilege::current_user(), *role)).then_some(())?;
+        let owned = roles.into_iter().flat_map(dependencies::owned_by);
+        return Some((owned.collect(), drop.behavior() == DROP_CASCADE));
+    }
+    let alter = statement.expect_kind::<pg_sys::AlterTableStmt>();
+    let mut drops = alter
+        .cmds()
+        .iter()
+        .filter(|command| {
+            (command.subtype(), command.behavior()) == (pg_sys::AlterTableType::AT_DropColumn, DROP_CASCADE)
+        })
+        .peekable();
+    let table = drops.peek().map(|_| syntax::resolve(alter.relation()))?;
+    (catalog::relation_kind(table) != 0 && !real_tables::is_base_table(table)).then_some(())?;
+    privilege::owns_relation(table, privilege::current_user()).then(|| locks::relation_xact(table))?;
+    let columns = drops.filter_map(|command| catalog::column_number(table, command.column_name()));
+    Some((
+        columns.filter(|column| *column > 0).map(|column| Object { column, ..Object::relation(table) }).collect(),
+        true,
+    ))
 }
 
-/// Looks up an object of a DROP. Returns `None` if the user may not drop it, and `Some(None)` if it does not exist.
-unsafe fn find(kind: Kind::Type, name: *mut pg_sys::Node) -> Option<Option<Object>> {
+/// Looks up one object of a DROP. Returns `None` if the user may not drop it, and `Some(None)` if it does not exist.
+fn find(drop: Tree<pg_sys::DropStmt>, position: usize) -> Option<Option<Object>> {
+    let (kind, name) = (drop.remove_type(), drop.objects().at(position));
     let user = privilege::current_user();
+    let owns_schema =
+        |schema| schema != pg_sys::InvalidOid && privilege::owns(pg_sys::NamespaceRelationId, schema, user);
+    let kinds: &[u8] = match kind {
+        Kind::OBJECT_TABLE => b"rp",
+        Kind::OBJECT_VIEW => b"v",
+        Kind::OBJECT_MATVIEW => b"m",
+        Kind::OBJECT_FOREIGN_TABLE => b"f",
+        Kind::OBJECT_SEQUENCE => b"S",
+        Kind::OBJECT_INDEX => b"iI",
+        _ => b"",
+    };
+    if !kinds.is_empty() {
+        let relation = syntax::resolve(name.to_range_var());
+        if !kinds.contains(&catalog::relation_kind(relation)) {
+            return Some(None);
+        }
+        let may_drop = privilege::owns_relation(relation, user) || owns_schema(catalog::schema_of(relation));
+        return may_drop.then_some(Some(Object::relation(relation)));
+    }
+    let (mut relation, lock) = (std::ptr::null_mut(), pg_sys::AccessExclusiveLock as i32);
     // SAFETY: `name` has the form that the kind of object requires, and a relation that the lookup has opened is closed.
     unsafe {
-        let owns_schema = |schema| {
-            schema != pg_sys::InvalidOid && pg_sys::object_ownercheck(pg_sys::NamespaceRelationId, schema, user)
-        };
-        let kinds: &[u8] = match kind {
-            Kind::OBJECT_TABLE => b"rp",
-            Kind::OBJECT_VIEW => b"v",
-            Kind::OBJECT_MATVIEW => b"m",
-            Kind::OBJECT_FOREIGN_TABLE => b"f",
-            Kind::OBJECT_SEQUENCE => b"S",
-            Kind::OBJECT_INDEX => b"iI",
-            _ => b"",
-        };
-        if !kinds.is_empty() {
-            let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name.cast()));
-            if !kinds.contains(&catalog::relation_kind(relation)) {
-                return Some(None);
-            }
-            let may_drop = privilege::owns_relation(relation, user) || owns_schema(pg_sys::get_rel_namespace(relation));
-            return may_drop.then_some(Some(Object::relation(relation)));
-        }
-        let (mut relation, lock) = (std::ptr::null_mut(), pg_sys::AccessExclusiveLock as i32);
-        let address = pg_sys::get_object_address(kind, name, &raw mut relation, lock, true);
+        let address = pg_sys::get_object_address(kind, name.as_ptr(), &raw mut relation, lock, true);
         if address.objectId == pg_sys::InvalidOid {
             return Some(None);
         }
         if !owns_schema(pg_sys::get_object_namespace(&raw const address)) {
-            pg_sys::check_object_ownership(user, kind, address, name, relation);
+            pg_sys::check_object_ownership(user, kind, address, name.as_ptr(), relation);
         }
         if !relation.is_null() {
             pg_sys::relation_close(relation, pg_sys::NoLock as i32);

@@ -12,6 +12,7 @@ use super::{
     copy, dump_catalogs, dump_start, guard, part_access,
     plan::Plan,
     restore::{self, CLEANED, is_restoring},
+    syntax,
     tier_roles::{self, Role},
     views,
 };
@@ -23,7 +24,10 @@ use crate::{
     delta::heap_part::{self, Dump},
     error::{Error, OrRaise},
     gucs::dumps::{self, DumpColdRows},
-    pg::{catalog, config, node, privilege},
+    pg::{
+        catalog, config, privilege,
+        tree::{Tree, or_null},
+    },
     rollup,
 };
 
@@ -37,94 +41,82 @@ thread_local! {
 
 /// Returns true if no other handler may see the statement. A dump has its own statements for each part of a relation,
 /// so their effects must not be propagated to the other parts.
-///
-/// # Safety
-/// The plan's statement is a PlannedStmt with a utility statement.
-pub unsafe fn handle(plan: &mut Plan) -> bool {
+pub fn handle(plan: &mut Plan) -> bool {
     if !config::has_dump_settings() {
         return false;
     }
-    // SAFETY: each cast follows a check of the node's tag.
-    unsafe {
-        let statement = (*plan.statement).utilityStmt;
-        if let Some(set) = node::cast::<pg_sys::VariableSetStmt>(statement)
-            && catalog::text((*set).name) == "TRANSACTION"
-            && config::is_dump_session()
-        {
-            dump_catalogs::begin();
-            dump_start::begin();
-        } else if (*statement).type_ == NodeTag::T_LockStmt {
-            dump_start::note_table_locks();
-        } else if has_no_tables_to_lock(statement) {
-            dump_start::end();
+    let statement = plan.utility();
+    if let Some(set) = statement.downcast::<pg_sys::VariableSetStmt>()
+        && set.name() == Some(c"TRANSACTION")
+        && config::is_dump_session()
+    {
+        dump_catalogs::begin();
+        dump_start::begin();
+    } else if statement.tag() == NodeTag::T_LockStmt {
+        dump_start::note_table_locks();
+    } else if has_no_tables_to_lock(statement) {
+        dump_start::end();
+    }
+    if part_access::is_dumped_flag(statement) {
+        plan.skip();
+        return true;
+    }
+    if heap_part::is_in_dump() && reads_whole_table(statement) {
+        plan.settings = Some(config::allow_all_relation_kinds());
+        return false;
+    }
+    refuse_unrestorable(statement);
+    add_cold_rows(plan);
+    skip_empty_part(plan);
+    if !restore::is_restoring_as_any_role() {
+        return false;
+    }
+    restore::delay_first_passes();
+    let only_drops = statement.tag() == NodeTag::T_AlterTableStmt
+        && only_drops_parts(statement.expect_kind())
+        && !alters_view(statement.expect_kind());
+    if (only_drops && drops_inherited_key(statement.expect_kind())) || (!is_restoring() && drops_own_tier(statement)) {
+        plan.skip();
+        return true;
+    }
+    if !is_restoring() {
+        return false;
+    }
+    match statement.tag() {
+        NodeTag::T_CopyStmt => filter_rows(plan),
+        NodeTag::T_DropStmt => drop_object(plan),
+        NodeTag::T_AlterTableStmt => only_drops,
+        NodeTag::T_CreateStmt => {
+            refuse_renamed(statement.expect_kind());
+            false
         }
-        if part_access::is_dumped_flag(statement) {
-            (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
-            return true;
+        NodeTag::T_ViewStmt => {
+            refuse_alias(statement.expect_kind());
+            warn_of_partial_clean(statement.expect_kind());
+            true
         }
-        if heap_part::is_in_dump() && reads_whole_table(statement) {
-            plan.settings = Some(config::allow_all_relation_kinds());
-            return false;
-        }
-        refuse_unrestorable(statement);
-        add_cold_rows(plan);
-        skip_empty_part(plan);
-        if !restore::is_restoring_as_any_role() {
-            return false;
-        }
-        restore::delay_first_passes();
-        let only_drops = (*statement).type_ == NodeTag::T_AlterTableStmt
-            && only_drops_parts(statement.cast())
-            && !alters_view(statement.cast());
-        if (only_drops && drops_inherited_key(statement.cast())) || (!is_restoring() && drops_own_tier(statement)) {
-            (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
-            return true;
-        }
-        if !is_restoring() {
-            return false;
-        }
-        match (*statement).type_ {
-            NodeTag::T_CopyStmt => filter_rows(plan),
-            NodeTag::T_DropStmt => drop_object(plan),
-            NodeTag::T_AlterTableStmt => only_drops,
-            NodeTag::T_CreateStmt => {
-                refuse_renamed(statement.cast());
-                false
-            }
-            NodeTag::T_ViewStmt => {
-                refuse_alias(statement.cast());
-                warn_of_partial_clean(statement.cast());
-                true
-            }
-            _ => false,
-        }
+        _ => false,
     }
 }
 
 /// Whether a statement shows that a dump is past its start, or is a parallel worker, whose leader has locked the tables.
-unsafe fn has_no_tables_to_lock(statement: *mut pg_sys::Node) -> bool {
-    // SAFETY: the cast follows a check of the tag, and the name is null or a C string.
-    unsafe {
-        match node::cast::<pg_sys::VariableSetStmt>(statement) {
-            Some(set) => catalog::text((*set).name) == "TRANSACTION SNAPSHOT",
-            None => [NodeTag::T_CopyStmt, NodeTag::T_TransactionStmt].contains(&(*statement).type_),
-        }
+fn has_no_tables_to_lock(statement: Tree) -> bool {
+    match statement.downcast::<pg_sys::VariableSetStmt>() {
+        Some(set) => set.name() == Some(c"TRANSACTION SNAPSHOT"),
+        None => [NodeTag::T_CopyStmt, NodeTag::T_TransactionStmt].contains(&statement.tag()),
     }
 }
 
 /// Whether a statement of pg_dump reads a table that it dumps with all rows. This also decides which rows tables show.
-unsafe fn reads_whole_table(statement: *mut pg_sys::Node) -> bool {
-    // SAFETY: each cast follows a check of the tag, and a cursor has a name and an analyzed query.
-    let relation = unsafe {
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt>(statement) {
-            catalog::resolve((*copy).relation)
-        } else if let Some(fetch) = node::cast::<pg_sys::FetchStmt>(statement) {
-            return catalog::text((*fetch).portalname) == CURSOR && !heap_part::is_dumping();
-        } else if let Some(query) = cursor_query(statement) {
-            relations(query).first().copied().unwrap_or_default()
-        } else {
-            return false;
-        }
+fn reads_whole_table(statement: Tree) -> bool {
+    let relation = if let Some(copy) = statement.downcast::<pg_sys::CopyStmt>() {
+        syntax::resolve(copy.relation())
+    } else if let Some(fetch) = statement.downcast::<pg_sys::FetchStmt>() {
+        return fetch.portalname() == CURSOR && !heap_part::is_dumping();
+    } else if let Some(query) = cursor_query(statement) {
+        relations(query).first().copied().unwrap_or_default()
+    } else {
+        return false;
     };
     let is_whole = dump_catalogs::has_all_rows(relation);
     heap_part::set_dump(Some(if is_whole { Dump::Table } else { Dump::Parts }));
@@ -132,17 +124,13 @@ unsafe fn reads_whole_table(statement: *mut pg_sys::Node) -> bool {
 }
 
 /// Returns the query of a statement that declares the cursor of pg_dump.
-unsafe fn cursor_query(statement: *mut pg_sys::Node) -> Option<*mut pg_sys::Query> {
-    // SAFETY: each cast follows a check of the tag, and a cursor has a name.
-    unsafe {
-        let cursor = &*node::cast::<pg_sys::DeclareCursorStmt>(statement)?;
-        node::cast::<pg_sys::Query>(cursor.query).filter(|_| catalog::text(cursor.portalname) == CURSOR)
-    }
+fn cursor_query(statement: Tree) -> Option<Tree<pg_sys::Query>> {
+    let cursor = statement.downcast::<pg_sys::DeclareCursorStmt>()?;
+    cursor.query().downcast::<pg_sys::Query>().filter(|_| cursor.portalname() == CURSOR)
 }
 
-unsafe fn relations(query: *mut pg_sys::Query) -> Vec<pg_sys::Oid> {
-    // SAFETY: the range table of a query is a list of RangeTblEntries.
-    unsafe { node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().map(|entry| (*entry).relid).collect() }
+fn relations(query: Tree<pg_sys::Query>) -> Vec<pg_sys::Oid> {
+    query.rtable().iter().map(|entry| entry.relid()).collect()
 }
 
 /// Returns the query for the data of `coldfront.dumped_rows`, if the dump has the parts of tables with their cold rows.
@@ -159,146 +147,129 @@ fn dumped_rows() -> Option<String> {
 
 /// If cold rows were requested, replaces the empty table `coldfront.dumped_rows` in a COPY TO by a query. Dropped
 /// tables are then left out, because the dump does not have their rows.
-unsafe fn add_cold_rows(plan: &mut Plan) {
-    // SAFETY: the tag is checked before the cast.
-    unsafe {
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt>((*plan.statement).utilityStmt)
-            && let Some(table) = (*copy).relation.as_ref().filter(|_| !(*copy).is_from)
-            && let schema @ ("coldfront" | "coldfront_catalog") = &*catalog::text(table.schemaname)
-            && let Some(dumped_rows) = dumped_rows()
-        {
-            let query = match (schema, &*catalog::text(table.relname)) {
-                ("coldfront", "dumped_rows") => &dumped_rows,
-                ("coldfront", "kept_table") => "TABLE coldfront.kept_table LIMIT 0",
-                ("coldfront_catalog", "iceberg_tables") if catalog::relation_oid("coldfront", "kept_table") != 0 => {
-                    include_str!("../../sql/query/dumped_catalog.sql")
-                }
-                _ => return,
-            };
-            copy::use_query(plan, query);
-        }
+fn add_cold_rows(plan: &mut Plan) {
+    if let Some(copy) = plan.utility().downcast::<pg_sys::CopyStmt>()
+        && let Some(table) = copy.relation().filter(|_| !copy.is_from())
+        && let schema @ ("coldfront" | "coldfront_catalog") = &*table.schema()
+        && let Some(dumped_rows) = dumped_rows()
+    {
+        let query = match (schema, &*table.relname()) {
+            ("coldfront", "dumped_rows") => &dumped_rows,
+            ("coldfront", "kept_table") => "TABLE coldfront.kept_table LIMIT 0",
+            ("coldfront_catalog", "iceberg_tables") if catalog::relation_oid("coldfront", "kept_table") != 0 => {
+                include_str!("../../sql/query/dumped_catalog.sql")
+            }
+            _ => return,
+        };
+        copy::use_query(plan.edit(), query);
     }
 }
 
-unsafe fn skip_empty_part(plan: &mut Plan) {
-    // SAFETY: the tag is checked before the cast, and the relation is null or a RangeVar.
-    unsafe {
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt>((*plan.statement).utilityStmt)
-            && !(*copy).is_from
-            && part_access::is_empty_in_dump(catalog::resolve((*copy).relation))
-        {
-            copy::use_query(plan, "SELECT LIMIT 0");
-        }
+fn skip_empty_part(plan: &mut Plan) {
+    if let Some(copy) = plan.utility().downcast::<pg_sys::CopyStmt>()
+        && !copy.is_from()
+        && part_access::is_empty_in_dump(syntax::resolve(copy.relation()))
+    {
+        copy::use_query(plan.edit(), "SELECT LIMIT 0");
     }
 }
 
 /// Makes pg_dump fail instead of writing cold rows in a form that would not restore correctly.
-unsafe fn refuse_unrestorable(statement: *mut pg_sys::Node) {
-    // SAFETY: a cursor has a name and an analyzed query, and a COPY has a raw query or null.
-    unsafe {
-        let refuse = |message: &str, hint: &str| Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
-        let has_cold_rows = |relation: pg_sys::Oid| {
-            catalog::is_cold_schema(relation)
-                || (relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") && dumped_rows().is_some())
-        };
-        if let Some(query) = cursor_query(statement)
-            && registry::exists()
-            && relations(query).into_iter().any(has_cold_rows)
-        {
-            refuse(
-                "coldfront: cannot dump cold rows as INSERT statements",
-                "Run pg_dump without --inserts, --column-inserts and --rows-per-insert.",
-            );
-        }
-        if let Some(copy) = node::cast::<pg_sys::CopyStmt>(statement)
-            && dumps::cold_rows() == DumpColdRows::On
-            && node::range_vars((*copy).query)
-                .into_iter()
-                .any(|range| catalog::text((*range).schemaname) == "coldfront_cold")
-        {
-            refuse(
-                "coldfront: cannot dump cold rows twice",
-                "Use either --include-foreign-data or coldfront.dump_cold_rows.",
-            );
-        }
+fn refuse_unrestorable(statement: Tree) {
+    let refuse = |message: &str, hint: &str| Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
+    let has_cold_rows = |relation: pg_sys::Oid| {
+        catalog::is_cold_schema(relation)
+            || (relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") && dumped_rows().is_some())
+    };
+    if let Some(query) = cursor_query(statement)
+        && registry::exists()
+        && relations(query).into_iter().any(has_cold_rows)
+    {
+        refuse(
+            "coldfront: cannot dump cold rows as INSERT statements",
+            "Run pg_dump without --inserts, --column-inserts and --rows-per-insert.",
+        );
+    }
+    if let Some(copy) = statement.downcast::<pg_sys::CopyStmt>()
+        && dumps::cold_rows() == DumpColdRows::On
+        && syntax::range_vars(copy.query()).into_iter().any(|range| range.schema() == "coldfront_cold")
+    {
+        refuse(
+            "coldfront: cannot dump cold rows twice",
+            "Use either --include-foreign-data or coldfront.dump_cold_rows.",
+        );
     }
 }
 
 /// Prepares one of the extension's tables for a COPY FROM, and adds the condition that selects the rows to keep.
-unsafe fn filter_rows(plan: &mut Plan) -> bool {
-    // SAFETY: the statement is a CopyStmt. It is only changed in a copy, because the original may be cached.
-    unsafe {
-        let original = &*(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-        let relation = catalog::resolve(original.relation);
-        let schemas = [&["coldfront", "coldfront_catalog"][..], &PART_SCHEMAS].concat();
-        if !original.is_from
-            || !original.whereClause.is_null()
-            || relation == pg_sys::InvalidOid
-            || !schemas.contains(&catalog::schema_and_name(relation).0.as_str())
-        {
-            return false;
-        }
-        if let Some(condition) = call("_prepare_copy", relation) {
-            let query = (*copy::parse(node::c_string(&format!("SELECT WHERE {condition}")))).stmt;
-            plan.statement = node::copy(plan.statement);
-            (*(*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>()).whereClause =
-                (*query.cast::<pg_sys::SelectStmt>()).whereClause;
-        }
-        true
+fn filter_rows(plan: &mut Plan) -> bool {
+    let original = plan.utility().expect_kind::<pg_sys::CopyStmt>();
+    let relation = syntax::resolve(original.relation());
+    let schemas = [&["coldfront", "coldfront_catalog"][..], &PART_SCHEMAS].concat();
+    if !original.is_from()
+        || original.where_clause().is_some()
+        || relation == pg_sys::InvalidOid
+        || !schemas.contains(&catalog::schema_and_name(relation).0.as_str())
+    {
+        return false;
     }
+    if let Some(condition) = call("_prepare_copy", relation) {
+        let query = syntax::parse(original, &format!("SELECT WHERE {condition}")).at(0).stmt();
+        let (copy, clause) =
+            (plan.edit::<pg_sys::CopyStmt>(), query.expect_kind::<pg_sys::SelectStmt>().where_clause());
+        // SAFETY: the clause is a raw expression in the memory context of the copy.
+        unsafe { (*copy.as_ptr()).whereClause = or_null(clause) };
+    }
+    true
 }
 
 /// Handles the statements of `--clean`, each of which drops one object without CASCADE.
-unsafe fn drop_object(plan: &mut Plan) -> bool {
+fn drop_object(plan: &mut Plan) -> bool {
     use pg_sys::ObjectType::{OBJECT_EXTENSION, OBJECT_FOREIGN_TABLE, OBJECT_TABLE, OBJECT_VIEW};
     CLEANED.set(pg_sys::InvalidOid);
-    // SAFETY: the statement is a DropStmt. It names extensions by String nodes, and relations by lists of names.
-    unsafe {
-        let drop = &*(*plan.statement).utilityStmt.cast::<pg_sys::DropStmt>();
-        let [name] = node::members::<pg_sys::List>(drop.objects)[..] else { return false };
-        match drop.removeType {
-            _ if drop.behavior == pg_sys::DropBehavior::DROP_CASCADE => false,
-            // The extension holds the credentials, which the dump lacks and the rest of the restore may need.
-            OBJECT_EXTENSION if copy::names(drop.objects) == ["coldfront"] => {
-                pgrx::notice!("coldfront: keeping the extension and its credentials during a restore");
-                plan.statement = node::copy(plan.statement);
-                plan.is_done = true;
-                true
+    let drop = plan.utility().expect_kind::<pg_sys::DropStmt>();
+    let Some([name]) = drop.objects().exactly() else { return false };
+    match drop.remove_type() {
+        _ if drop.behavior() == pg_sys::DropBehavior::DROP_CASCADE => false,
+        // The extension holds the credentials, which the dump lacks and the rest of the restore may need.
+        OBJECT_EXTENSION if syntax::extension_names(drop) == ["coldfront"] => {
+            pgrx::notice!("coldfront: keeping the extension and its credentials during a restore");
+            plan.skip();
+            true
+        }
+        OBJECT_TABLE | OBJECT_VIEW | OBJECT_FOREIGN_TABLE => {
+            let relation = syntax::resolve(name.to_range_var());
+            // A dump never drops a view with DROP TABLE.
+            if drop.remove_type() == OBJECT_TABLE && catalog::relation_kind(relation) == b'v' {
+                return false;
             }
-            OBJECT_TABLE | OBJECT_VIEW | OBJECT_FOREIGN_TABLE => {
-                let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
-                // A dump never drops a view with DROP TABLE.
-                if drop.removeType == OBJECT_TABLE && catalog::relation_kind(relation) == b'v' {
-                    return false;
-                }
-                // A dump that knows the tiers of a table drops them first, so this one predates them.
-                if Table::find_as(relation, b"p").is_some_and(|it| it.view() == relation && it.real_table.is_some()) {
-                    return false;
-                }
-                // These go with the foreign table, whose DROP fails if the relation was renamed after the dump.
-                if is_registered_part(relation) {
-                    (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+            // A dump that knows the tiers of a table drops them first, so this one predates them.
+            if Table::find_as(relation, b"p").is_some_and(|it| it.view() == relation && it.real_table.is_some()) {
+                return false;
+            }
+            // These go with the foreign table, whose DROP fails if the relation was renamed after the dump.
+            if is_registered_part(relation) {
+                plan.skip();
+                return true;
+            }
+            if catalog::relation_kind(relation) == b'f' && catalog::is_cold_schema(relation) {
+                // Its real table does not depend on it, and stays if it was renamed after the dump.
+                if Table::real_table_of(relation).is_some_and(|table| !real_tables::is_base_table(table)) {
+                    SPARED.with_borrow_mut(|spared| spared.push(relation));
+                    plan.skip();
                     return true;
                 }
-                if catalog::relation_kind(relation) == b'f' && catalog::is_cold_schema(relation) {
-                    // Its real table does not depend on it, and stays if it was renamed after the dump.
-                    if Table::real_table_of(relation).is_some_and(|table| !real_tables::is_base_table(table)) {
-                        SPARED.with_borrow_mut(|spared| spared.push(relation));
-                        (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
-                        return true;
-                    }
-                    call("_unregister_for_restore", relation);
-                } else if let Some(entry) = Table::find_as(relation, b"r").filter(|entry| is_spared(entry.cold())) {
-                    guard::while_suspended(|| call("_drop_for_restore", entry.cold()));
-                } else if rollup::registry::entry(|rollup| rollup.view == relation).is_some() {
-                    // The stored table has its own DROP if it is restored too. Otherwise its frozen buckets must stay.
-                    privilege::as_bootstrap_superuser(|| call("_unregister_rollup", relation));
-                }
-                CLEANED.set(relation);
-                true
+                call("_unregister_for_restore", relation);
+            } else if let Some(entry) = Table::find_as(relation, b"r").filter(|entry| is_spared(entry.cold())) {
+                guard::while_suspended(|| call("_drop_for_restore", entry.cold()));
+            } else if rollup::registry::entry(|rollup| rollup.view == relation).is_some() {
+                // The stored table has its own DROP if it is restored too. Otherwise its frozen buckets must stay.
+                privilege::as_bootstrap_superuser(|| call("_unregister_rollup", relation));
             }
-            _ => false,
+            CLEANED.set(relation);
+            true
         }
+        _ => false,
     }
 }
 
@@ -307,12 +278,8 @@ fn is_spared(foreign_table: pg_sys::Oid) -> bool {
 }
 
 /// Rejects a real table whose foreign table was spared, because it has not followed the table's rename.
-unsafe fn refuse_renamed(statement: *mut pg_sys::CreateStmt) {
-    // SAFETY: `relation` is a RangeVar, whose names are null or C strings.
-    let name = unsafe {
-        let table = &*(*statement).relation;
-        format!("{}.{}", catalog::text(table.schemaname), catalog::text(table.relname))
-    };
+fn refuse_renamed(statement: Tree<pg_sys::CreateStmt>) {
+    let name = format!("{}.{}", statement.relation().schema(), statement.relation().relname());
     let foreign_table = catalog::relation_oid("coldfront_cold", &name).into();
     if let Some(entry) = is_spared(foreign_table).then(|| Table::find(foreign_table)).flatten() {
         refuse_taken_storage(&name, &entry);
@@ -339,76 +306,59 @@ fn is_registered_part(relation: pg_sys::Oid) -> bool {
 }
 
 /// Rejects a view that would show the rows of a relation that was renamed after the dump.
-unsafe fn refuse_alias(statement: *mut pg_sys::ViewStmt) {
-    // SAFETY: `view` is a RangeVar, whose names are null or C strings, and `query` is a raw SELECT.
-    unsafe {
-        let view = &*(*statement).view;
-        let name = format!("{}.{}", catalog::text(view.schemaname), catalog::text(view.relname));
-        for range in node::range_vars((*statement).query) {
-            if has_view_sources(&catalog::text((*range).schemaname))
-                && let Some(entry) =
-                    Table::find(catalog::relation_oid("coldfront_cold", &catalog::text((*range).relname)).into())
-                && entry.relation() != name
-            {
-                refuse_taken_storage(&name, &entry);
-            }
+fn refuse_alias(statement: Tree<pg_sys::ViewStmt>) {
+    let view = statement.view();
+    let name = format!("{}.{}", view.schema(), view.relname());
+    for range in syntax::range_vars(statement.query()) {
+        if has_view_sources(&range.schema())
+            && let Some(entry) = Table::find(catalog::relation_oid("coldfront_cold", &range.relname()).into())
+            && entry.relation() != name
+        {
+            refuse_taken_storage(&name, &entry);
         }
     }
 }
 
 /// A complete restore creates views before it fills the registry, so a registered name has kept its foreign table.
-unsafe fn warn_of_partial_clean(statement: *mut pg_sys::ViewStmt) {
-    // SAFETY: `view` is a RangeVar, whose names are null or C strings.
-    let (replaces, [schema, name]) = unsafe {
-        let view = &*(*statement).view;
-        ((*statement).replace, [catalog::text(view.schemaname), catalog::text(view.relname)])
-    };
-    if !replaces && registry::entry(|entry| entry.has_name(&schema, &name)).is_some() {
+fn warn_of_partial_clean(statement: Tree<pg_sys::ViewStmt>) {
+    let (schema, name) = (statement.view().schema(), statement.view().relname());
+    if !statement.replace() && registry::entry(|entry| entry.has_name(&schema, &name)).is_some() {
         pgrx::warning!("coldfront: only the view of {schema}.{name} is restored; its cold rows stay as they are");
     }
 }
 
 /// Whether `--clean` drops a tier of the user's table. Only an administrator may take a table apart, so for another role
 /// the tier stays until the DROP of the table itself, which follows.
-unsafe fn drops_own_tier(statement: *mut pg_sys::Node) -> bool {
-    // SAFETY: the cast follows a check of the tag, and DROP TABLE names its tables by lists of names.
-    let relation = unsafe {
-        let drop = node::cast::<pg_sys::DropStmt>(statement);
-        let Some(drop) = drop.filter(|drop| (**drop).removeType == pg_sys::ObjectType::OBJECT_TABLE) else {
-            return false;
-        };
-        let [name] = node::members::<pg_sys::List>((*drop).objects)[..] else { return false };
-        catalog::resolve(pg_sys::makeRangeVarFromNameList(name))
+fn drops_own_tier(statement: Tree) -> bool {
+    let drop = statement.downcast::<pg_sys::DropStmt>();
+    let Some(drop) = drop.filter(|drop| drop.remove_type() == pg_sys::ObjectType::OBJECT_TABLE) else {
+        return false;
     };
+    let Some([name]) = drop.objects().exactly() else { return false };
+    let relation = syntax::resolve(name.to_range_var());
     matches!(tier_roles::role(relation), Some((_, Role::Hot | Role::Cold)))
         && privilege::owns_relation(relation, privilege::current_user())
 }
 
 /// Whether an ALTER TABLE only drops constraints and defaults, as those of `--clean` do.
-unsafe fn only_drops_parts(statement: *mut pg_sys::AlterTableStmt) -> bool {
+fn only_drops_parts(statement: Tree<pg_sys::AlterTableStmt>) -> bool {
     use pg_sys::AlterTableType::{AT_ColumnDefault, AT_DropConstraint};
-    // SAFETY: `cmds` is a list of AlterTableCmds.
-    unsafe {
-        node::members::<pg_sys::AlterTableCmd>((*statement).cmds).into_iter().all(|command| {
-            [AT_DropConstraint, AT_ColumnDefault].contains(&(*command).subtype) && (*command).def.is_null()
-        })
-    }
+    statement
+        .cmds()
+        .iter()
+        .all(|command| [AT_DropConstraint, AT_ColumnDefault].contains(&command.subtype()) && command.def().is_none())
 }
 
 /// Whether an ALTER TABLE names a view with a base table. The statement must reach that table, which the dump may lack.
-unsafe fn alters_view(statement: *mut pg_sys::AlterTableStmt) -> bool {
-    // SAFETY: `relation` is a RangeVar.
-    unsafe { views::registered((*statement).relation) }.is_some_and(|view| view.real_table.is_some())
+fn alters_view(statement: Tree<pg_sys::AlterTableStmt>) -> bool {
+    views::registered(statement.relation()).is_some_and(|view| view.real_table.is_some())
 }
 
 /// Whether an ALTER TABLE drops a key that a hot partition inherits. `--clean` attempts that before it drops the
 /// parent's key, and PostgreSQL would raise an error.
-unsafe fn drops_inherited_key(statement: *mut pg_sys::AlterTableStmt) -> bool {
-    // SAFETY: `cmds` is a list of AlterTableCmds, whose names are null or C strings.
-    let arguments = unsafe {
-        let [command] = node::members::<pg_sys::AlterTableCmd>((*statement).cmds)[..] else { return false };
-        [catalog::resolve((*statement).relation).into(), catalog::text((*command).name).into()]
-    };
+fn drops_inherited_key(statement: Tree<pg_sys::AlterTableStmt>) -> bool {
+    let Some([command]) = statement.cmds().exactly() else { return false };
+    let arguments = [syntax::resolve(statement.relation()).into(), command.name().unwrap_or_default().into()];
     let ask = || Spi::get_one_with_args("SELECT coldfront._is_inherited_key($1, $2)", &arguments);
     matches!(privilege::as_bootstrap_superuser(ask), Ok(Some(true)))
 }

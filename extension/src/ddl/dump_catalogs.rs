@@ -18,13 +18,17 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::{copy, dump_start};
+use super::{dump_start, syntax};
 use crate::{
     catalog::{registry, table::Table},
     delta::heap_part::{self, Dump},
     error::{Error, OrRaise},
     gucs::dumps::{self, DumpColdRows},
-    pg::{catalog, config, node, privilege, subxact, xact},
+    pg::{
+        catalog, config, node, privilege, subxact,
+        tree::{List, Tree},
+        xact,
+    },
 };
 
 /// The catalogs that `coldfront._catalog_in_dump()` may replace.
@@ -121,11 +125,11 @@ pub(super) fn parts_with_rows() -> String {
 /// # Safety
 /// The arguments are those of the parse analysis hook.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: *mut pg_sys::Query) {
+pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: Tree<pg_sys::Query>) {
     // SAFETY: the source text is null or a C string. The new query is in the memory context of the one it overwrites.
     unsafe {
         // The queries of functions, and the replacement itself, have another text than the client's statement.
-        if (*state).p_sourcetext != pg_sys::debug_query_string || (*query).commandType != pg_sys::CmdType::CMD_SELECT {
+        if (*state).p_sourcetext != pg_sys::debug_query_string || query.command_type() != pg_sys::CmdType::CMD_SELECT {
             return;
         }
         dump_start::note_query();
@@ -136,20 +140,26 @@ pub unsafe extern "C-unwind" fn analyzed(state: *mut pg_sys::ParseState, query: 
         // pg_dump resolves the patterns of its options with the user's search path, and those may name parts.
         let replacement = if config::has_dump_settings() { replacement } else { replacement_for_patterns };
         if shows_heap_tables()
-            && let Some(replaced) = replace_catalogs(&text, replacement)
+            && let Some(replaced) = replace_catalogs(query, &text, replacement)
         {
-            let text = node::c_string(&replaced);
-            let new = pg_sys::parse_analyze_fixedparams(copy::parse(text), text, null_mut(), 0, null_mut());
+            let (text, parsed) = (node::c_string(&replaced), syntax::parse(query, &replaced).at(0));
+            let new = pg_sys::parse_analyze_fixedparams(parsed.as_ptr(), text, null_mut(), 0, null_mut());
+            let query = query.as_ptr();
             *query = pg_sys::Query { stmt_location: (*query).stmt_location, stmt_len: (*query).stmt_len, ..*new };
         }
     }
 }
 
 /// Returns a statement with queries in place of its catalogs, or `None` if it needs no change.
-fn replace_catalogs(text: &str, replacement: fn(&'static str) -> Option<String>) -> Option<String> {
+fn replace_catalogs(
+    original: Tree<pg_sys::Query>,
+    text: &str,
+    replacement: fn(&'static str) -> Option<String>,
+) -> Option<String> {
     let mut replaced = text.to_owned();
     // Later names come first, so that the offsets of the others stay valid.
-    for Mention { offset, written, name, has_alias } in mentions(text).into_iter().rev() {
+    for Mention { offset, written, name, has_alias } in mentions(syntax::parse(original, text), text).into_iter().rev()
+    {
         let Some(query) = replacement(name) else {
             continue;
         };
@@ -168,23 +178,19 @@ struct Mention {
 }
 
 /// Returns the catalogs that a single SELECT reads, in the order of its text.
-fn mentions(text: &str) -> Vec<Mention> {
-    // SAFETY: PostgreSQL has just parsed this text, and the names of a RangeVar are null or C strings.
-    let mut found: Vec<_> = unsafe {
-        let statements = pg_sys::raw_parser(node::c_string(text), pg_sys::RawParseMode::RAW_PARSE_DEFAULT);
-        let [statement] = node::members::<pg_sys::RawStmt>(statements)[..] else { return Vec::new() };
-        let Some(select) = node::cast::<pg_sys::SelectStmt>((*statement).stmt) else {
-            return Vec::new();
-        };
-        let mention = |range: *mut pg_sys::RangeVar| {
-            let name = CATALOGS.into_iter().find(|name| catalog::text((*range).relname) == *name)?;
-            let written = if (*range).schemaname.is_null() { name.to_owned() } else { format!("pg_catalog.{name}") };
-            let offset = usize::try_from((*range).location).ok()?;
-            let has_alias = !(*range).alias.is_null();
-            text.get(offset..)?.starts_with(&written).then_some(Mention { offset, written, name, has_alias })
-        };
-        node::range_vars(select.cast()).into_iter().filter_map(mention).collect()
+fn mentions(statements: List<pg_sys::RawStmt>, text: &str) -> Vec<Mention> {
+    let Some([statement]) = statements.exactly() else { return Vec::new() };
+    let Some(select) = statement.stmt().downcast::<pg_sys::SelectStmt>() else {
+        return Vec::new();
     };
+    let mention = |range: Tree<pg_sys::RangeVar>| {
+        let name = CATALOGS.into_iter().find(|name| range.relname() == *name)?;
+        let written = if range.schemaname().is_none() { name.to_owned() } else { format!("pg_catalog.{name}") };
+        let offset = usize::try_from(range.location()).ok()?;
+        let has_alias = range.alias().is_some();
+        text.get(offset..)?.starts_with(&written).then_some(Mention { offset, written, name, has_alias })
+    };
+    let mut found: Vec<_> = syntax::range_vars(select.node()).into_iter().filter_map(mention).collect();
     found.sort_by_key(|mention| mention.offset);
     found
 }

@@ -18,7 +18,7 @@ use crate::{
     engine::session,
     error::{Error, OrRaise},
     mesh,
-    pg::{catalog, locks, privilege, xact},
+    pg::{catalog, locks, privilege, syscache, tree::Tree, xact},
     txn,
 };
 
@@ -31,22 +31,13 @@ struct Table {
 }
 
 /// Rewrites the cold rows for a statement that is about to run.
-///
-/// # Safety
-/// `statement` is an AlterEnumStmt.
-pub unsafe fn prepare(statement: &pg_sys::AlterEnumStmt) {
-    // SAFETY: the statement has a list of names, and both labels if it renames one. The lookups accept any OID.
-    let (enumeration, old, new) = unsafe {
-        if statement.oldVal.is_null() || pg_sys::XactReadOnly || !registry::exists() {
-            return;
-        }
-        let enumeration = types::named_type(statement.typeName);
-        let is_owner = pg_sys::object_ownercheck(pg_sys::TypeRelationId, enumeration, privilege::current_user());
-        if !is_owner || pg_sys::get_typtype(enumeration) as u8 != b'e' {
-            return;
-        }
-        (enumeration, CStr::from_ptr(statement.oldVal), CStr::from_ptr(statement.newVal))
-    };
+pub fn prepare(statement: Tree<pg_sys::AlterEnumStmt>) {
+    let Some(old) = statement.old_val().filter(|_| !xact::is_read_only() && registry::exists()) else { return };
+    let (enumeration, new) = (types::named_type(statement.type_name()), statement.new_val());
+    let is_owner = privilege::owns(pg_sys::TypeRelationId, enumeration, privilege::current_user());
+    if !is_owner || syscache::read(enumeration, |ty: &pg_sys::FormData_pg_type| ty.typtype as u8) != Some(b'e') {
+        return;
+    }
     // The known tables come first, as for ALTER TABLE. The lock on the type waits for those that are being created.
     lock_tables(enumeration);
     locks::type_xact(enumeration, true);
@@ -62,8 +53,7 @@ pub unsafe fn prepare(statement: &pg_sys::AlterEnumStmt) {
     // This reports a missing or duplicate label before the lake changes.
     rename(old, new);
     rename(new, old);
-    // SAFETY: the label is a C string.
-    let label = unsafe { catalog::text(old.as_ptr()) };
+    let label = old.to_string_lossy();
     tables.iter().for_each(|table| xact::with_snapshot(|| table.take_rows(&label)));
     rename(old, new);
     tables.iter().for_each(|table| xact::with_snapshot(|| table.return_rows()));
@@ -114,10 +104,10 @@ fn tables_using(enumeration: pg_sys::Oid) -> Vec<Table> {
 impl Table {
     fn take_rows(&self, label: &str) {
         for relation in [self.oid, self.entry.cold()] {
-            // SAFETY: the relation is locked. Deferred triggers need no cold row, so only an open cursor is refused.
-            catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe {
-                if (*opened).rd_refcnt > 1 {
-                    pg_sys::CheckTableNotInUse(opened, c"rename an enum value of".as_ptr());
+            // Deferred triggers need no cold row, so only an open cursor is refused.
+            catalog::with_relation(relation, pg_sys::NoLock, |opened| {
+                if opened.read(|entry| entry.rd_refcnt) > 1 {
+                    opened.check_not_in_use(c"rename an enum value of");
                 }
             });
         }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use pgrx::{Spi, pg_sys};
 
-use super::copy;
+use super::syntax;
 use crate::{
     catalog::extension_version,
-    pg::{catalog, config, locks, node, privilege, xact},
+    pg::{config, locks, privilege, tree::Tree, xact},
 };
 
 const NAME: &str = "coldfront";
@@ -25,25 +25,17 @@ const MEMBERS: &str = "
       JOIN pg_class AS c ON (c.tableoid, c.oid) = (d.classid, d.objid)
      WHERE e.extname = 'coldfront' AND e.extversion IS DISTINCT FROM $1 AND c.relkind IN ('r', 'v')";
 
-/// # Safety
-/// The statement comes from the parser.
-pub(super) unsafe fn before_update(statement: &pg_sys::AlterExtensionStmt) {
-    // SAFETY: the statement has a name, and its only possible option is the new version.
-    let (name, version) = unsafe {
-        let option = node::members::<pg_sys::DefElem>(statement.options).pop();
-        (catalog::text(statement.extname), option.map(|option| catalog::text(pg_sys::defGetString(option))))
-    };
-    if name == NAME {
+pub(super) fn before_update(statement: Tree<pg_sys::AlterExtensionStmt>) {
+    // The only possible option is the new version.
+    let version = statement.options().last().map(|option| option.text());
+    if statement.extname() == NAME {
         lock_members(version.as_deref().or(Some(extension_version::NEEDED)));
     }
 }
 
-/// # Safety
-/// The statement comes from the parser.
-pub(super) unsafe fn before_drop(statement: &pg_sys::DropStmt) {
-    // SAFETY: a statement that drops extensions names them by String nodes.
-    let names = || unsafe { copy::names(statement.objects) };
-    if statement.removeType == pg_sys::ObjectType::OBJECT_EXTENSION && names().iter().any(|name| name == NAME) {
+pub(super) fn before_drop(statement: Tree<pg_sys::DropStmt>) {
+    let names = || syntax::extension_names(statement);
+    if statement.remove_type() == pg_sys::ObjectType::OBJECT_EXTENSION && names().iter().any(|name| name == NAME) {
         lock_members(None);
     }
 }

@@ -9,13 +9,17 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, ObjectType, RangeVar},
 };
 
-use super::{plan::Plan, tier_roles, views};
+use super::{plan::Plan, syntax, tier_roles, views};
 use crate::{
     catalog::{real_tables, table::Table},
     delta,
     deparse::whole_rows,
     engine::session,
-    pg::{catalog, compat, config, node, tree::Tree},
+    legacy::older_views,
+    pg::{
+        catalog, config, node,
+        tree::{Tree, Walk},
+    },
 };
 
 /// Returns the real table behind a foreign table, unless DDL or a restore is writing its cold rows.
@@ -27,38 +31,32 @@ fn behind(relation: pg_sys::Oid) -> Option<pg_sys::Oid> {
     (is_cold && !is_bypassed()).then(|| Table::real_table_of(relation))?
 }
 
-unsafe fn name_behind(range: *mut RangeVar) -> Option<*mut RangeVar> {
-    // SAFETY: `range` is null or a RangeVar, and the new one gets palloc'd names.
-    unsafe {
-        let is_cold = range.as_ref().is_some_and(|range| catalog::text(range.schemaname) == "coldfront_cold");
-        let (schema, name) = catalog::schema_and_name(is_cold.then(|| behind(catalog::resolve(range)))??);
-        Some(pg_sys::makeRangeVar(node::c_string(&schema), node::c_string(&name), -1))
-    }
+fn name_behind(range: Tree<RangeVar>) -> Option<Tree<RangeVar>> {
+    let is_cold = range.schema() == "coldfront_cold";
+    let (schema, name) = catalog::schema_and_name(is_cold.then(|| behind(syntax::resolve(range)))??);
+    Some(range.builder().range_var(&schema, &name))
 }
 
-/// # Safety
-/// The plan's statement is a PlannedStmt with a utility statement.
-pub unsafe fn redirect(plan: &mut Plan) {
-    // SAFETY: the statement may be cached, so it is changed only in a copy.
-    unsafe {
-        if !config::has_dump_settings() && rewrite((*plan.statement).utilityStmt, false).is_some() {
-            plan.statement = node::copy(plan.statement);
-            rewrite((*plan.statement).utilityStmt, true);
-        }
+pub fn redirect(plan: &mut Plan) {
+    if !config::has_dump_settings() && rewrite(plan.utility(), false).is_some() {
+        plan.statement = plan.statement.copy();
+        rewrite(plan.utility(), true);
     }
 }
 
 /// Returns whether a statement needs to be changed, and changes it if `applies` is set.
-unsafe fn rewrite(statement: *mut pg_sys::Node, applies: bool) -> Option<()> {
+fn rewrite(tree: Tree, applies: bool) -> Option<()> {
+    let statement = tree.as_ptr();
     // SAFETY: each cast follows a check of the tag, and the object type tells how an object is named.
     unsafe {
         let as_table = |kind: &mut ObjectType::Type, range: &dyn Fn() -> *mut RangeVar| {
             let was_view = |table| real_tables::is_real_table(table) || tier_roles::role(table).is_some();
-            let is_real = *kind == ObjectType::OBJECT_VIEW && was_view(catalog::resolve(range()));
+            let is_real = *kind == ObjectType::OBJECT_VIEW && was_view(syntax::resolve(Tree::optional(range())));
             is_real.then(|| *kind = if applies { ObjectType::OBJECT_TABLE } else { *kind })
         };
-        let replace =
-            |range: &mut *mut RangeVar| name_behind(*range).map(|name| *range = if applies { name } else { *range });
+        let replace = |range: &mut *mut RangeVar| {
+            name_behind(Tree::optional(*range)?).map(|name| *range = if applies { name.as_ptr() } else { *range })
+        };
         match (*statement).type_ {
             Tag::T_AlterTableStmt => {
                 let alter = &mut *statement.cast::<pg_sys::AlterTableStmt>();
@@ -71,7 +69,7 @@ unsafe fn rewrite(statement: *mut pg_sys::Node, applies: bool) -> Option<()> {
                 })?;
                 if applies {
                     alter.objtype = ObjectType::OBJECT_TABLE;
-                    commands.into_iter().for_each(|command| remove_view_options(&mut *command));
+                    commands.into_iter().for_each(|command| remove_view_options(Tree::new(command)));
                 }
                 Some(())
             }
@@ -100,7 +98,7 @@ unsafe fn rewrite(statement: *mut pg_sys::Node, applies: bool) -> Option<()> {
                 (drop.removeType == ObjectType::OBJECT_TRIGGER).then_some(())?;
                 let names = node::members::<pg_sys::String>(node::members::<pg_sys::List>(drop.objects)[0]);
                 let [schema, table, _trigger] = names[..] else { return None };
-                let name = &*name_behind(pg_sys::makeRangeVar((*schema).sval, (*table).sval, -1))?;
+                let name = &*name_behind(Tree::new(pg_sys::makeRangeVar((*schema).sval, (*table).sval, -1)))?.as_ptr();
                 if applies {
                     ((*schema).sval, (*table).sval) = (name.schemaname, name.relname);
                 }
@@ -117,60 +115,44 @@ fn is_about_rows(command: At::Type) -> bool {
     triggers.contains(&command) || constraints.contains(&command) || command == At::AT_ColumnDefault
 }
 
-unsafe fn remove_view_options(command: &mut pg_sys::AlterTableCmd) {
-    if matches!(command.subtype, At::AT_SetRelOptions | At::AT_ResetRelOptions) {
-        // SAFETY: the definition of these commands is a list of DefElems.
-        unsafe {
-            let is_kept =
-                |option: &*mut pg_sys::DefElem| !views::OPTIONS.contains(&catalog::text((**option).defname).as_str());
-            command.def = node::list(node::members(command.def.cast()).into_iter().filter(is_kept)).cast();
-        }
+fn remove_view_options(command: Tree<pg_sys::AlterTableCmd>) {
+    if matches!(command.subtype(), At::AT_SetRelOptions | At::AT_ResetRelOptions) {
+        let is_kept = |option: &Tree<pg_sys::DefElem>| !views::OPTIONS.contains(&option.defname().as_str());
+        let kept = command.builder().list(command.options().iter().filter(is_kept));
+        // SAFETY: the command keeps some of its own options.
+        unsafe { (*command.as_ptr()).def = kept.as_ptr().cast() };
     }
 }
 
 /// Whether a statement may change a foreign table.
-///
-/// # Safety
-/// The query is analyzed.
-pub unsafe fn may_write_to_foreign_table(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: a result relation is an entry of the range table.
-    unsafe { (*query).hasModifyingCTE || target(query).is_some() }
-}
-
-unsafe fn target<'a>(query: *mut pg_sys::Query) -> Option<&'a mut pg_sys::RangeTblEntry> {
-    // SAFETY: a result relation is an entry of the range table.
-    unsafe {
-        let at = usize::try_from((*query).resultRelation - 1).ok()?;
-        let entry = &mut *(*(*(*query).rtable).elements.add(at)).ptr_value.cast::<pg_sys::RangeTblEntry>();
-        (entry.relkind as u8 == b'f').then_some(entry)
-    }
+pub fn may_write_to_foreign_table(query: Tree<pg_sys::Query>) -> bool {
+    query.has_modifying_cte() || older_views::target(query, b'f').is_some()
 }
 
 /// Makes the statements that write to the foreign table of a real table write to that table.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn redirect_writes(statement: *mut pg_sys::Query) {
-    // SAFETY: the parser owns the tree. Both relations have the same columns, so only whole rows would need another type.
-    unsafe {
-        node::walk(statement.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<pg_sys::Query>(found)
-                && let Some(entry) = target(query)
-                && let Some(table) = behind(entry.relid)
-                && !whole_rows::uses_whole_row(Tree::new(query), (*query).resultRelation)
-                && columns(entry.relid, pg_sys::NoLock) == columns(table, entry.rellockmode as u32)
-            {
-                (*pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry)).relid = table;
+pub extern "C-unwind" fn redirect_writes(statement: Tree<pg_sys::Query>) {
+    statement.walk(|found, _| {
+        if let Some(query) = found.downcast::<pg_sys::Query>()
+            && let Some(entry) = older_views::target(query, b'f')
+            && let Some(table) = behind(entry.relid())
+            && !whole_rows::uses_whole_row(query, query.result_relation())
+            && columns(entry.relid(), pg_sys::NoLock) == columns(table, entry.rellockmode() as u32)
+        {
+            // SAFETY: both relations have the same columns, so only whole rows would need another type.
+            unsafe {
+                let entry = &mut *entry.as_ptr();
+                (*pg_sys::getRTEPermissionInfo(query.rteperminfos().as_ptr(), entry)).relid = table;
                 (entry.relid, entry.relkind, entry.inh) = (table, b'r' as std::ffi::c_char, false);
             }
-            node::Step::Into
-        });
-    }
+        }
+        node::Step::Into
+    });
 }
 
 /// Returns the name of each attribute. That of a dropped one has its number.
 fn columns(relation: pg_sys::Oid, lock: u32) -> Vec<String> {
-    // SAFETY: the relation is open, and has each attribute.
-    catalog::with_relation(relation, lock, |opened| unsafe {
-        let name = |at| catalog::text((*compat::attribute((*opened).rd_att, at)).attname.data.as_ptr());
-        (0..(*(*opened).rd_att).natts).map(name).collect()
+    catalog::with_relation(relation, lock, |opened| {
+        opened.descriptor().attributes().map(|column| catalog::name(&column.attname)).collect()
     })
 }

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 
 use coldfront_core::sqlstate;
-use pgrx::{PgList, Spi, pg_guard, pg_sys};
+use pgrx::{Spi, pg_guard, pg_sys};
 
 use super::{
-    restore,
+    restore, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     },
     delta,
     error::{Error, OrRaise},
-    pg::{catalog, node, privilege, xact},
+    pg::{catalog, node, privilege, tree::Tree, xact},
 };
 
 thread_local! {
@@ -52,7 +52,7 @@ pub fn while_enforced<T>(f: impl FnOnce() -> T) -> T {
 
 /// Raises an error if a registered relation is dropped by any means, including CASCADE and DROP OWNED.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: *mut std::ffi::c_void) {
+pub extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: Option<&pg_sys::ObjectAccessDrop>) {
     if xact::can_use_engine() && !is_suspended() && !is_internal(argument) {
         if !restore::is_cleaned(relation) {
             refuse_drop(relation);
@@ -63,14 +63,8 @@ pub unsafe extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument
 }
 
 /// Whether a drop is part of another operation, such as the cleanup of temporary tables.
-fn is_internal(argument: *mut std::ffi::c_void) -> bool {
-    // SAFETY: for OAT_DROP the argument is null or an ObjectAccessDrop.
-    unsafe {
-        argument
-            .cast::<pg_sys::ObjectAccessDrop>()
-            .as_ref()
-            .is_some_and(|drop| drop.dropflags & pg_sys::PERFORM_DELETION_INTERNAL as i32 != 0)
-    }
+fn is_internal(argument: Option<&pg_sys::ObjectAccessDrop>) -> bool {
+    argument.is_some_and(|drop| drop.dropflags & pg_sys::PERFORM_DELETION_INTERNAL as i32 != 0)
 }
 
 fn refuse_drop(relation: pg_sys::Oid) {
@@ -96,22 +90,16 @@ fn refuse_drop(relation: pg_sys::Oid) {
 }
 
 /// Rejects DROP TABLE on one of the two partitions of a tiered table.
-///
-/// # Safety
-/// `statement` is a DropStmt.
-pub unsafe fn refuse_drop_of_tier(statement: *mut pg_sys::DropStmt) {
-    // SAFETY: for tables, objects is a list of lists of names.
-    unsafe {
-        if (*statement).removeType != pg_sys::ObjectType::OBJECT_TABLE {
-            return;
-        }
-        for name in PgList::<pg_sys::List>::from_pg((*statement).objects).iter_ptr() {
-            let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
-            if let Some((entry, Role::Hot | Role::Cold)) = tier_roles::role(relation)
-                && privilege::owns_relation(relation, privilege::current_user())
-            {
-                tier_roles::refuse_for_part("drop", relation, &entry);
-            }
+pub fn refuse_drop_of_tier(statement: Tree<pg_sys::DropStmt>) {
+    if statement.remove_type() != pg_sys::ObjectType::OBJECT_TABLE {
+        return;
+    }
+    for name in statement.objects().iter() {
+        let relation = syntax::resolve(name.to_range_var());
+        if let Some((entry, Role::Hot | Role::Cold)) = tier_roles::role(relation)
+            && privilege::owns_relation(relation, privilege::current_user())
+        {
+            tier_roles::refuse_for_part("drop", relation, &entry);
         }
     }
 }
@@ -136,84 +124,66 @@ fn delete_lifecycle(relation: pg_sys::Oid) {
 }
 
 /// Rejects column changes made directly to a cold foreign table or a base table, because the other parts would not follow.
-///
-/// # Safety
-/// `statement` is an AlterTableStmt.
-pub unsafe fn refuse_alter(statement: *mut pg_sys::AlterTableStmt) {
-    // SAFETY: cmds is a list of AlterTableCmds.
-    unsafe {
-        let relation = catalog::resolve((*statement).relation);
-        if catalog::relation_kind(relation) != b'f' && !real_tables::is_base_table(relation) {
-            return;
-        }
-        let changes_columns = PgList::<pg_sys::AlterTableCmd>::from_pg((*statement).cmds).iter_ptr().any(|command| {
-            matches!(
-                (*command).subtype,
-                pg_sys::AlterTableType::AT_AddColumn
-                    | pg_sys::AlterTableType::AT_DropColumn
-                    | pg_sys::AlterTableType::AT_AlterColumnType
-                    | pg_sys::AlterTableType::AT_AddInherit
-                    | pg_sys::AlterTableType::AT_GenericOptions
-                    | pg_sys::AlterTableType::AT_SetAccessMethod
-            )
-        });
-        if changes_columns && let Some(entry) = Table::find(relation) {
-            refuse_columns(&entry);
-        }
+pub fn refuse_alter(statement: Tree<pg_sys::AlterTableStmt>) {
+    let relation = syntax::resolve(statement.relation());
+    if catalog::relation_kind(relation) != b'f' && !real_tables::is_base_table(relation) {
+        return;
+    }
+    let changes_columns = statement.cmds().iter().any(|command| {
+        matches!(
+            command.subtype(),
+            pg_sys::AlterTableType::AT_AddColumn
+                | pg_sys::AlterTableType::AT_DropColumn
+                | pg_sys::AlterTableType::AT_AlterColumnType
+                | pg_sys::AlterTableType::AT_AddInherit
+                | pg_sys::AlterTableType::AT_GenericOptions
+                | pg_sys::AlterTableType::AT_SetAccessMethod
+        )
+    });
+    if changes_columns && let Some(entry) = Table::find(relation) {
+        refuse_columns(&entry);
     }
 }
 
 /// Rejects CREATE OR REPLACE VIEW on a registered view, unless it sets the expected definition. That is allowed because
 /// a dump may create a dummy view first.
-///
-/// # Safety
-/// `statement` is a ViewStmt.
-pub unsafe fn refuse_replace(statement: *mut pg_sys::ViewStmt) {
-    // SAFETY: `view` is a RangeVar, and `query` is a raw SELECT.
-    unsafe {
-        if (*statement).replace
-            && let Some(entry) = Table::find_as(catalog::resolve((*statement).view), b"vfp")
-            && !is_expected_definition((*statement).query, &entry)
-        {
-            refuse_columns(&entry);
-        }
+pub fn refuse_replace(statement: Tree<pg_sys::ViewStmt>) {
+    if statement.replace()
+        && let Some(entry) = Table::find_as(syntax::resolve(statement.view()), b"vfp")
+        && !is_expected_definition(statement.query(), &entry)
+    {
+        refuse_columns(&entry);
     }
 }
 
 /// Whether a raw query is equivalent to the expected definition of the table's view.
-unsafe fn is_expected_definition(query: *mut pg_sys::Node, entry: &Table) -> bool {
-    // SAFETY: `query` is a raw parse tree. It is copied because parse analysis modifies its input.
-    unsafe {
-        let reads_own_table = node::range_vars(query).into_iter().any(|range| {
-            has_view_sources(&catalog::text((*range).schemaname))
-                && catalog::text((*range).relname) == entry.foreign_name
-        });
-        if !reads_own_table {
-            return false;
-        }
-        let analyze = |parsed| {
-            let raw = node::make::<pg_sys::RawStmt>();
-            (*raw).stmt = parsed;
-            pg_sys::parse_analyze_fixedparams(raw, c"".as_ptr(), std::ptr::null(), 0, std::ptr::null_mut())
-        };
-        let found = analyze(node::copy(query));
-        let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
-        privilege::as_bootstrap_superuser(|| {
-            let expected = Spi::get_one_with_args::<String>(include_str!("../../sql/query/view_query.sql"), &names);
-            let Ok(Some(expected)) = expected else { return false };
-            let expected = node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(node::c_string(&expected)));
-            expected.first().is_some_and(|expected| pg_sys::equal(found.cast(), analyze((**expected).stmt).cast()))
-        })
+fn is_expected_definition(query: Tree, entry: &Table) -> bool {
+    let reads_own_table = syntax::range_vars(query)
+        .into_iter()
+        .any(|range| has_view_sources(&range.schema()) && range.relname() == entry.foreign_name);
+    if !reads_own_table {
+        return false;
     }
+    let analyze = |parsed: Tree| {
+        let raw = node::make::<pg_sys::RawStmt>();
+        // SAFETY: the query is a raw parse tree that nothing else uses, because parse analysis modifies its input.
+        unsafe {
+            (*raw).stmt = parsed.as_ptr();
+            Tree::new(pg_sys::parse_analyze_fixedparams(raw, c"".as_ptr(), std::ptr::null(), 0, std::ptr::null_mut()))
+        }
+    };
+    let found = analyze(query.copy());
+    let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
+    privilege::as_bootstrap_superuser(|| {
+        let expected = Spi::get_one_with_args::<String>(include_str!("../../sql/query/view_query.sql"), &names);
+        let Ok(Some(expected)) = expected else { return false };
+        syntax::parse(query, &expected).first().is_some_and(|expected| found.equals(analyze(expected.stmt())))
+    })
 }
 
 /// Rejects triggers, policies and rules on a hot table, which would not apply to archived rows.
-///
-/// # Safety
-/// `range` is null or a RangeVar.
-pub unsafe fn refuse_attached(what: &str, range: *mut pg_sys::RangeVar) {
-    // SAFETY: `range` is null or a valid RangeVar.
-    let relation = unsafe { catalog::resolve(range) };
+pub fn refuse_attached<'a>(what: &str, range: impl Into<Option<Tree<'a, pg_sys::RangeVar>>>) {
+    let relation = syntax::resolve(range);
     // The extension writes and truncates a delta as a superuser.
     if catalog::relation_kind(relation) == b'r'
         && catalog::schema_and_name(relation).0 == "coldfront_delta"

@@ -2,7 +2,7 @@
 //!
 //! No statement fails for their sake. The first lookup builds what is missing, and unused files expire.
 
-use std::{cell::RefCell, collections::BTreeMap, ffi::c_void, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use coldfront_core::index::requests::Build;
 use pgrx::{
@@ -37,9 +37,8 @@ thread_local! {
 
 /// PostgreSQL marks the indexes that ALTER TABLE rebuilds, and those that a new partition inherits, as internal.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn relation_created(relation: Oid, argument: *mut c_void) {
-    // SAFETY: the argument of OAT_POST_CREATE is null or has this type.
-    if unsafe { argument.cast::<pg_sys::ObjectAccessPostCreate>().as_ref() }.is_some_and(|it| !it.is_internal) {
+pub extern "C-unwind" fn relation_created(relation: Oid, argument: Option<&pg_sys::ObjectAccessPostCreate>) {
+    if argument.is_some_and(|it| !it.is_internal) {
         events::note(Event::Created(relation));
     }
 }

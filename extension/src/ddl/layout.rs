@@ -12,7 +12,10 @@ use pgrx::{Spi, pg_sys};
 
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, node, privilege},
+    pg::{
+        privilege,
+        tree::{List, Tree},
+    },
 };
 
 /// The terms of each option that a statement names. RESET gives an empty list.
@@ -24,51 +27,39 @@ pub struct Layout {
 
 impl Layout {
     /// Takes the options out of a list, and returns the rest.
-    ///
-    /// # Safety
-    /// The list holds DefElem nodes.
-    pub unsafe fn take(&mut self, options: *mut pg_sys::List, is_reset: bool) -> *mut pg_sys::List {
-        // SAFETY: the name of a DefElem is a C string.
-        unsafe {
-            let (mut others, mut uuid_buckets) = (Vec::new(), None);
-            for option in node::members::<pg_sys::DefElem>(options) {
-                let value = || if is_reset { Vec::new() } else { terms(&catalog::text(pg_sys::defGetString(option))) };
-                let is_plain = (*option).defnamespace.is_null() && (!is_reset || (*option).arg.is_null());
-                match catalog::text((*option).defname).as_str() {
-                    "partition_by" if is_plain => self.partition_by = Some(value()),
-                    "sort_by" if is_plain => self.sort_by = Some(value()),
-                    "uuid_buckets" if is_plain => uuid_buckets = Some(!is_reset && pg_sys::defGetBoolean(option)),
-                    _ => others.push(option),
-                }
+    pub fn take<'a>(&mut self, options: List<'a, pg_sys::DefElem>, is_reset: bool) -> Vec<Tree<'a, pg_sys::DefElem>> {
+        let (mut others, mut uuid_buckets) = (Vec::new(), None);
+        for option in options {
+            let value = || if is_reset { Vec::new() } else { terms(&option.text()) };
+            let is_plain = option.defnamespace().is_none() && (!is_reset || option.arg().is_none());
+            match option.defname().as_str() {
+                "partition_by" if is_plain => self.partition_by = Some(value()),
+                "sort_by" if is_plain => self.sort_by = Some(value()),
+                "uuid_buckets" if is_plain => uuid_buckets = Some(!is_reset && option.is_true()),
+                _ => others.push(option),
             }
-            match (uuid_buckets, &mut self.partition_by) {
-                (Some(true), Some(terms)) => {
-                    terms.iter_mut().for_each(|term| *term = partition::with_uuid_buckets(term))
-                }
-                (Some(_), None) => Error::refused(
-                    sqlstate::INVALID_PARAMETER,
-                    "coldfront: option uuid_buckets requires partition_by",
-                    "Specify both options in the same list.",
-                )
-                .raise(),
-                _ => {}
-            }
-            node::list(others)
         }
+        match (uuid_buckets, &mut self.partition_by) {
+            (Some(true), Some(terms)) => terms.iter_mut().for_each(|term| *term = partition::with_uuid_buckets(term)),
+            (Some(_), None) => Error::refused(
+                sqlstate::INVALID_PARAMETER,
+                "coldfront: option uuid_buckets requires partition_by",
+                "Specify both options in the same list.",
+            )
+            .raise(),
+            _ => {}
+        }
+        others
     }
 
-    /// Takes the options out of the SET and RESET commands of a statement.
-    ///
-    /// # Safety
-    /// The statement is a copy that may be changed.
-    pub unsafe fn take_from_alter(&mut self, alter: *mut pg_sys::AlterTableStmt) {
-        // SAFETY: the definition of SET (…) and RESET (…) is a list of DefElems.
-        unsafe {
-            for command in node::members::<pg_sys::AlterTableCmd>((*alter).cmds) {
-                let is_reset = (*command).subtype == pg_sys::AlterTableType::AT_ResetRelOptions;
-                if is_reset || (*command).subtype == pg_sys::AlterTableType::AT_SetRelOptions {
-                    (*command).def = self.take((*command).def.cast(), is_reset).cast();
-                }
+    /// Takes the options out of the SET and RESET commands of a statement, which must be a private copy.
+    pub fn take_from_alter(&mut self, alter: Tree<pg_sys::AlterTableStmt>) {
+        for command in alter.cmds() {
+            let is_reset = command.subtype() == pg_sys::AlterTableType::AT_ResetRelOptions;
+            if is_reset || command.subtype() == pg_sys::AlterTableType::AT_SetRelOptions {
+                let rest = alter.builder().list(self.take(command.options(), is_reset));
+                // SAFETY: the command keeps some of its own options.
+                unsafe { (*command.as_ptr()).def = rest.as_ptr().cast() };
             }
         }
     }

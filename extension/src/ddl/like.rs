@@ -5,44 +5,45 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{guard, plan::Plan, views::registered};
+use super::{guard, plan::Plan, syntax, views::registered};
 use crate::{
     catalog::{extension_version, real_tables, table::Table},
     error::{Error, OrRaise},
-    pg::{catalog, locks, node, privilege},
+    pg::{
+        catalog, locks, privilege,
+        tree::{List, Tree},
+    },
 };
 
-/// # Safety
-/// The plan's statement is a PlannedStmt with a CreateStmt, or a CreateForeignTableStmt, which begins with one.
-pub unsafe fn handle(plan: &mut Plan) {
-    // SAFETY: casts follow tag checks; only a copy is changed, because the original may be cached.
-    unsafe {
-        let cold_clauses = |statement: *mut pg_sys::PlannedStmt| {
-            node::members::<pg_sys::Node>((*(*statement).utilityStmt.cast::<pg_sys::CreateStmt>()).tableElts)
-                .into_iter()
-                .filter_map(|item| node::cast::<pg_sys::TableLikeClause>(item))
-                .filter_map(|like| Some((like, source((*like).relation)?)))
-        };
-        if cold_clauses(plan.statement).next().is_none() {
-            return;
-        }
-        extension_version::check().or_raise();
-        plan.statement = node::copy(plan.statement);
-        for (like, entry) in cold_clauses(plan.statement) {
-            locks::relation_to_read(entry.view());
-            privilege::require(entry.view(), pg_sys::ACL_SELECT);
-            let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
-            create_source(&entry, &name, (*like).options).map_err(failed).or_raise();
-            (*like).relation = pg_sys::makeRangeVar(node::c_string("pg_temp"), node::c_string(&name), -1);
-            plan.like_sources.push(name);
-        }
+pub fn handle(plan: &mut Plan) {
+    if cold_clauses(plan.utility()).next().is_none() {
+        return;
+    }
+    extension_version::check().or_raise();
+    plan.statement = plan.statement.copy();
+    for (like, entry) in cold_clauses(plan.utility()) {
+        locks::relation_to_read(entry.view());
+        privilege::require(entry.view(), pg_sys::ACL_SELECT);
+        let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
+        create_source(&entry, &name, like.options()).map_err(failed).or_raise();
+        let source = like.builder().range_var("pg_temp", &name);
+        // SAFETY: the clause belongs to a private copy, in the memory context of the new name.
+        unsafe { (*like.as_ptr()).relation = source.as_ptr() };
+        plan.like_sources.push(name);
     }
 }
 
+fn cold_clauses(statement: Tree) -> impl Iterator<Item = (Tree<pg_sys::TableLikeClause>, Table)> {
+    let elements = statement.as_table_creation().map_or(List::EMPTY, |create| create.table_elts());
+    elements
+        .iter()
+        .filter_map(Tree::downcast::<pg_sys::TableLikeClause>)
+        .filter_map(|like| Some((like, source(like.relation())?)))
+}
+
 /// Returns the entry of a relation whose own definition is not the one to copy.
-unsafe fn source(range: *mut pg_sys::RangeVar) -> Option<Table> {
-    // SAFETY: `range` is a RangeVar.
-    let (view, relation) = unsafe { (registered(range), catalog::resolve(range)) };
+fn source(range: Tree<pg_sys::RangeVar>) -> Option<Table> {
+    let (view, relation) = (registered(range), syntax::resolve(range));
     let has_unchecked_keys =
         || Spi::get_one_with_args(include_str!("../../sql/query/has_unchecked_keys.sql"), &[relation.into()]);
     view.or_else(|| {

@@ -24,8 +24,7 @@ use crate::{
 };
 
 fn is_lake_obsolete(table: pg_sys::Oid) -> bool {
-    // SAFETY: the statement has locked the table, which is open.
-    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { table_changes::is_lake_obsolete(opened) })
+    catalog::with_relation(table, pg_sys::NoLock, table_changes::is_lake_obsolete)
 }
 
 /// Keeps the cold rows out of the transient table that PostgreSQL has created to rewrite a table.
@@ -44,8 +43,7 @@ pub(super) fn begin_rewrite(table: pg_sys::Oid, transient: pg_sys::Oid) {
 /// The statements of [`redefine`] must not run event triggers while the table's rows do not match its columns. A mesh then
 /// learns of the change from the trigger of ALTER TABLE, which the ALTER TYPE of a typed table does not fire.
 fn can_skip_event_triggers(table: pg_sys::Oid) -> bool {
-    // SAFETY: the statement has locked the table, which is open.
-    let row_type = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { (*(*opened).rd_rel).reloftype });
+    let row_type = catalog::with_relation(table, pg_sys::NoLock, |opened| opened.class().reloftype);
     let query = "SELECT coldfront._has_other_event_triggers() WHERE $1 IS NOT NULL";
     (row_type == pg_sys::InvalidOid || !mesh::is_member())
         && (compat::CAN_DISABLE_EVENT_TRIGGERS || call(table, query, &[]) == Some(false))
@@ -84,8 +82,7 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     // PostgreSQL keeps its rows for some changes that Iceberg cannot follow, such as from `numeric(12,2)` to `numeric`.
     if is_rewritten && !is_obsolete {
         let rewrite = open_files(table, None, &changes)?;
-        // SAFETY: the rows have the table's current row type.
-        for_each_cold_row(table, |row| unsafe { rewrite.add(row) }).or_raise();
+        for_each_cold_row(table, |row| rewrite.add(row)).or_raise();
         is_obsolete = true;
     }
     let query = "SELECT coldfront._retyped_columns($1::pg_catalog.regclass)::pg_catalog.text[]";
@@ -114,39 +111,36 @@ fn redefine(table: pg_sys::Oid, changes: &[Change], is_obsolete: bool) -> Option
     let foreign_table = Table::foreign_table_of(table)?;
     let (mut renames, mut added, mut dropped, mut defaults) =
         (serde_json::Map::new(), Vec::new(), Vec::new(), Vec::new());
-    // SAFETY: the statement has locked the table, and missing values are copied before its descriptor can be rebuilt.
-    unsafe {
-        catalog::with_relation(table, pg_sys::NoLock, |opened| {
-            for at in 0..(*(*opened).rd_att).natts {
-                let attribute = &*compat::attribute((*opened).rd_att, at);
-                let name = catalog::text(attribute.attname.data.as_ptr());
-                match table_changes::name_in_lake(changes, attribute.attnum, name.clone()) {
-                    former if attribute.attisdropped => dropped.extend(former.filter(|former| *former != name)),
-                    Some(former) if former != name => drop(renames.insert(former, name.into())),
-                    Some(_) => {}
-                    None => {
-                        let mut is_null = true;
-                        let value = pg_sys::getmissingattr((*opened).rd_att, at + 1, &raw mut is_null);
-                        if !is_null {
-                            let (type_oid, typmod) = (attribute.atttypid, attribute.atttypmod);
-                            let value = io::copy(value, attribute);
-                            defaults.push(ColumnDefault { name: name.clone(), value, type_oid, typmod });
-                        }
-                        added.push(name);
+    catalog::with_relation(table, pg_sys::NoLock, |opened| {
+        let descriptor = opened.descriptor();
+        for attribute in descriptor.attributes() {
+            let name = catalog::name(&attribute.attname);
+            match table_changes::name_in_lake(changes, attribute.attnum, name.clone()) {
+                former if attribute.attisdropped => dropped.extend(former.filter(|former| *former != name)),
+                Some(former) if former != name => drop(renames.insert(former, name.into())),
+                Some(_) => {}
+                None => {
+                    let mut is_null = true;
+                    // SAFETY: the value has the column's type, and is copied before the descriptor can be rebuilt.
+                    let value = unsafe {
+                        let value =
+                            pg_sys::getmissingattr(descriptor.as_ptr(), attribute.attnum.into(), &raw mut is_null);
+                        (!is_null).then(|| io::copy(value, attribute))
+                    };
+                    if let Some(value) = value {
+                        let (type_oid, typmod) = (attribute.atttypid, attribute.atttypmod);
+                        defaults.push(ColumnDefault { name: name.clone(), value, type_oid, typmod });
                     }
+                    added.push(name);
                 }
             }
-        })
-    };
+        }
+    });
     if is_obsolete || changes.iter().any(Change::affects_columns) {
         // An open cursor reads the foreign table, so PostgreSQL's own check has missed it.
         locks::relation_to_read(foreign_table);
-        // SAFETY: the foreign table is locked.
-        unsafe {
-            catalog::with_relation(foreign_table, pg_sys::NoLock, |opened| {
-                pg_sys::CheckTableNotInUse(opened, c"alter or truncate".as_ptr())
-            })
-        };
+
+        catalog::with_relation(foreign_table, pg_sys::NoLock, |opened| opened.check_not_in_use(c"alter or truncate"));
         stale_snapshot::refuse_stale_lake(foreign_table).or_raise();
     }
     let arguments = [JsonB(renames.into()).into(), added.into(), dropped.into(), is_obsolete.into()];

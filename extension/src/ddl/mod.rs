@@ -41,6 +41,7 @@ pub mod restore;
 pub mod restore_labels;
 mod rollups;
 pub mod shown_catalogs;
+mod syntax;
 mod tier_roles;
 mod tiered_tables;
 pub mod time_columns;

@@ -2,11 +2,8 @@
 
 use pgrx::pg_sys;
 
-use super::call::call;
-use crate::{
-    catalog::table::Table,
-    pg::{catalog, node},
-};
+use super::{call::call, syntax};
+use crate::{catalog::table::Table, pg::tree::Tree};
 
 /// A part of a registered relation that is getting a new owner.
 pub struct NewOwner {
@@ -15,16 +12,9 @@ pub struct NewOwner {
 }
 
 impl NewOwner {
-    /// # Safety
-    /// `statement` is an AlterTableStmt.
-    pub unsafe fn of(statement: *mut pg_sys::AlterTableStmt) -> Option<Self> {
-        // SAFETY: `cmds` is a list of AlterTableCmds, and the relation is a RangeVar.
-        let relation = unsafe {
-            node::members::<pg_sys::AlterTableCmd>((*statement).cmds)
-                .into_iter()
-                .find(|command| (**command).subtype == pg_sys::AlterTableType::AT_ChangeOwner)?;
-            catalog::resolve((*statement).relation)
-        };
+    pub fn of(statement: Tree<pg_sys::AlterTableStmt>) -> Option<Self> {
+        statement.cmds().iter().find(|command| command.subtype() == pg_sys::AlterTableType::AT_ChangeOwner)?;
+        let relation = syntax::resolve(statement.relation());
         Table::find_as(relation, b"vfp").map(|entry| Self { entry, relation })
     }
 

@@ -3,22 +3,25 @@
 use pgrx::pg_sys;
 
 use super::{copy_cold::Target, files::transfer::Transfer, owner::NewOwner, rename, replication, types, view_changes};
-use crate::{catalog::table::Table, pg::node};
+use crate::{
+    catalog::table::Table,
+    pg::{node_tags::Tagged, tree::Tree},
+};
 
 /// The actions that the handlers have chosen for a statement.
-pub struct Plan {
+pub struct Plan<'a> {
     /// The statement to run, which may be a modified copy.
-    pub statement: *mut pg_sys::PlannedStmt,
+    pub statement: Tree<'a, pg_sys::PlannedStmt>,
     /// An ANALYZE of foreign tables to run afterwards.
-    pub analyze: Option<*mut pg_sys::VacuumStmt>,
+    pub analyze: Option<Tree<'a, pg_sys::VacuumStmt>>,
     /// Temporary tables that LIKE reads, to be dropped afterwards.
     pub like_sources: Vec<String>,
     /// A domain whose new constraints cold rows must satisfy.
     pub(super) domain: Option<types::AlteredDomain>,
     /// A COPY into a decoupled table that is run in place of the statement.
-    pub copy_cold: Option<Target>,
+    pub copy_cold: Option<Target<'a>>,
     /// Null, or a COPY with files that is run in place of the statement.
-    pub transfer: *mut Transfer,
+    pub transfer: *mut Transfer<'a>,
     /// Null, or the text of a COPY that fills the new table at the very end.
     pub load: *const std::ffi::c_char,
     /// A new owner to give to the other parts of a relation afterwards.
@@ -29,8 +32,8 @@ pub struct Plan {
     pub is_done: bool,
     /// A rename to record in the registry afterwards.
     pub renamed: Option<rename::Pending>,
-    /// Null, or the name of a real table to put behind a view at the very end.
-    pub to_hide: *mut pg_sys::RangeVar,
+    /// The name of a real table to put behind a view at the very end.
+    pub to_hide: Option<Tree<'a, pg_sys::RangeVar>>,
     /// A publication or a subscription to examine afterwards.
     pub(super) replication: Option<replication::Subject>,
     /// Decoupled tables to drop.
@@ -53,11 +56,20 @@ pub struct Drops {
     pub(super) cascade: bool,
 }
 
-/// Replaces the plan's statement with a copy, because the original may be cached, and returns its utility statement.
-pub(super) unsafe fn edit<'a, T>(plan: &mut Plan) -> &'a mut T {
-    // SAFETY: the caller has checked the tag of the utility statement.
-    unsafe {
-        plan.statement = node::copy(plan.statement);
-        &mut *(*plan.statement).utilityStmt.cast()
+impl<'a> Plan<'a> {
+    /// Returns the utility statement that is going to run.
+    pub fn utility(&self) -> Tree<'a> {
+        self.statement.utility_stmt().expect("the plan is that of a utility statement")
+    }
+
+    /// Replaces the statement with a copy, because the original may be cached, and returns its utility statement.
+    pub(super) fn edit<T: Tagged>(&mut self) -> Tree<'a, T> {
+        self.statement = self.statement.copy();
+        self.utility().expect_kind()
+    }
+
+    /// Keeps PostgreSQL from running the statement. The copy tells the dispatcher that the plan has an effect.
+    pub(super) fn skip(&mut self) {
+        (self.statement, self.is_done) = (self.statement.copy(), true);
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     delta,
     engine::{session, transaction::Write},
     error::{Error, OrRaise},
-    pg::{catalog, locks, node, privilege, xact},
+    pg::{catalog, locks, privilege, syscache, xact},
     table::{
         self,
         validation::duplicates::{self, find_violation},
@@ -19,14 +19,14 @@ pub(super) const CHECK_INDEX: &str = "SELECT coldfront._check_index($1::pg_catal
 
 /// Returns the indexes of a table that the caller has locked.
 pub(super) fn indexes(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
-    // SAFETY: the relation is open.
-    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { node::oids(pg_sys::RelationGetIndexList(opened)) })
+    catalog::with_relation(table, pg_sys::NoLock, |opened| opened.indexes())
 }
 
 /// Whether a locked table has an index whose build has failed. A change of type can make it valid.
 pub(super) fn has_invalid_index(table: pg_sys::Oid) -> bool {
-    // SAFETY: the index exists, because its table is locked.
-    indexes(table).into_iter().any(|index| unsafe { !pg_sys::get_index_isvalid(index) })
+    indexes(table)
+        .into_iter()
+        .any(|index| syscache::read(index, |row: &pg_sys::FormData_pg_index| row.indisvalid) != Some(true))
 }
 
 /// Validates all indexes and foreign keys of a table whose cold rows were replaced.
@@ -58,13 +58,12 @@ pub(super) fn check_index(table: pg_sys::Oid, index: pg_sys::Oid, problem: &str)
         return;
     }
     let is_concurrent = catalog::with_relation(table, pg_sys::NoLock, |table| {
-        // SAFETY: both relations are open.
-        catalog::with_relation(index, pg_sys::AccessShareLock, |index| unsafe {
+        catalog::with_relation(index, pg_sys::AccessShareLock, |index| {
             // An earlier release may have accepted the index of a dump.
             if !restore::is_restoring() {
                 table::validation::index_rows::check(table, index).or_raise();
             }
-            !(*(*index).rd_index).indisready && (*index).rd_createSubid != 0
+            !index.index_form().is_ready && index.read(|entry| entry.rd_createSubid) != 0
         })
     });
     // The key hashes of stubs change with the set of key columns, so the holders of row locks must have ended.

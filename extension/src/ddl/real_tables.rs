@@ -24,12 +24,12 @@ use crate::{
     engine::rewrite,
     error::{Error, OrRaise},
     gucs, mesh,
-    pg::{catalog, config, xact},
+    pg::{catalog, config, handles::OpenRel, xact},
 };
 
 /// Notes a change of a relation, or of its column `attribute`.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn object_accessed(
+pub extern "C-unwind" fn object_accessed(
     access: pg_sys::ObjectAccessType::Type,
     relation: pg_sys::Oid,
     attribute: i32,
@@ -62,13 +62,10 @@ fn require_current_sql() {
 }
 
 fn relation_created(relation: pg_sys::Oid) {
-    // SAFETY: the statement that creates the relation has it open, although the catalog does not show it yet.
-    let (class, is_real) = unsafe {
-        let Some(opened) = pg_sys::RelationIdGetRelation(relation).as_mut() else { return };
-        let found = (*opened.rd_rel, real_tables::is_real(opened));
-        pg_sys::RelationClose(opened);
-        found
-    };
+    // The statement that creates the relation has it open, although the catalog does not show it yet.
+    let Some(opened) = OpenRel::without_lock(relation) else { return };
+    let (class, is_real) = (opened.get().class(), real_tables::is_real(opened.get()));
+    drop(opened);
     // A rewrite fills a transient table, and then exchanges their storage.
     let rewritten = Some(class.relrewrite).filter(|table| *table != pg_sys::InvalidOid && class.relkind as u8 != b't');
     let table = rewritten.unwrap_or(relation);
@@ -78,8 +75,7 @@ fn relation_created(relation: pg_sys::Oid) {
     }
     if rewritten.is_some_and(real_tables::is_real_table) {
         require_current_sql();
-        // SAFETY: the rewrite has locked the table.
-        let file = unsafe { catalog::with_relation(table, pg_sys::NoLock, |opened| (*(*opened).rd_rel).relfilenode) };
+        let file = catalog::with_relation(table, pg_sys::NoLock, |opened| opened.class().relfilenode);
         if !is_real {
             mirror::refuse_hidden_rows(table);
         }
@@ -113,8 +109,7 @@ pub extern "C-unwind" fn settle(position: usize) {
         table_changes::forget(relation);
     }
     for index in indexes.into_iter().filter(|_| !config::is_binary_upgrade()) {
-        // SAFETY: the lookup accepts any OID.
-        let table = unsafe { pg_sys::IndexGetRelation(index, true) };
+        let table = catalog::table_of_index(index).unwrap_or_default();
         if widened.contains(&table) {
             let query = "SELECT coldfront._may_gain_duplicates($1::pg_catalog.regclass)";
             xact::with_snapshot(|| {

@@ -5,13 +5,13 @@ use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
 
 use super::{
-    guard,
+    guard, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
     catalog::{extension_version, real_tables, registry, table::Table},
     error::{Error, OrRaise},
-    pg::{catalog, privilege},
+    pg::{catalog, privilege, tree::Tree},
 };
 
 /// The object that a statement is renaming.
@@ -28,42 +28,31 @@ pub enum Pending {
     Schema { old: String, new: String },
 }
 
-/// # Safety
-/// `statement` is a RenameStmt.
-pub unsafe fn before_rename(statement: *mut pg_sys::RenameStmt) -> Option<Pending> {
-    // SAFETY: relation is null or a RangeVar; RENAME of a schema has both names.
-    unsafe {
-        if (*statement).renameType == pg_sys::ObjectType::OBJECT_TABCONSTRAINT {
-            return None;
+pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
+    if statement.rename_type() == pg_sys::ObjectType::OBJECT_TABCONSTRAINT {
+        return None;
+    }
+    if statement.rename_type() == pg_sys::ObjectType::OBJECT_SCHEMA {
+        return registry::exists()
+            .then(|| Pending::Schema { old: statement.subname().unwrap_or_default(), new: statement.newname() });
+    }
+    match pending(statement.relation())? {
+        Pending::Partitioned { relation, .. } if statement.rename_type() == pg_sys::ObjectType::OBJECT_COLUMN => {
+            let (old, new) = (statement.subname().unwrap_or_default(), statement.newname());
+            extension_version::check().is_ok().then_some(Pending::Column { relation, old, new })
         }
-        if (*statement).renameType == pg_sys::ObjectType::OBJECT_SCHEMA {
-            return registry::exists().then(|| Pending::Schema {
-                old: catalog::text((*statement).subname),
-                new: catalog::text((*statement).newname),
-            });
-        }
-        match pending((*statement).relation)? {
-            Pending::Partitioned { relation, .. } if (*statement).renameType == pg_sys::ObjectType::OBJECT_COLUMN => {
-                let (old, new) = (catalog::text((*statement).subname), catalog::text((*statement).newname));
-                extension_version::check().is_ok().then_some(Pending::Column { relation, old, new })
-            }
-            other => Some(other),
-        }
+        other => Some(other),
     }
 }
 
-/// # Safety
-/// `statement` is an AlterObjectSchemaStmt.
-pub unsafe fn before_move(statement: *mut pg_sys::AlterObjectSchemaStmt) -> Option<Pending> {
-    // SAFETY: relation is null or a RangeVar.
-    unsafe { pending((*statement).relation) }
+pub fn before_move(statement: Tree<pg_sys::AlterObjectSchemaStmt>) -> Option<Pending> {
+    pending(statement.relation())
 }
 
 /// Looks up the relation being renamed. Renaming a foreign table, a base table or their columns is rejected, because
 /// those names link the registry to the lake.
-unsafe fn pending(range: *mut pg_sys::RangeVar) -> Option<Pending> {
-    // SAFETY: `range` comes from a parse tree, so it is null or a valid RangeVar.
-    let relation = unsafe { catalog::resolve(range) };
+fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
+    let relation = syntax::resolve(range);
     if let Some((entry, role @ (Role::Hot | Role::Cold))) = tier_roles::role(relation) {
         return Some(Pending::Tier { relation, entry, role });
     }

@@ -11,7 +11,11 @@ use crate::{
     catalog::own_tables::{self, MESH_PUBLICATIONS},
     delta::bulk::consumers,
     error::{Error, OrRaise},
-    pg::{catalog, node, privilege, replication, xact},
+    pg::{
+        catalog, node, privilege, process, replication,
+        tree::{Tree, Walk},
+        xact,
+    },
 };
 
 /// The object that a statement creates or changes.
@@ -20,24 +24,21 @@ pub enum Subject {
     Subscription(String),
 }
 
-/// # Safety
-/// `statement` is a valid utility statement.
-pub unsafe fn before(statement: *mut pg_sys::Node) -> Option<Subject> {
-    // SAFETY: casts follow tag checks, and the names are C strings.
-    let subject = unsafe {
-        let publication = |name| Some(Subject::Publication(catalog::text(name)));
-        let subscription = |name| Some(Subject::Subscription(catalog::text(name)));
-        match (*statement).type_ {
-            Tag::T_CreatePublicationStmt => publication((*statement.cast::<pg_sys::CreatePublicationStmt>()).pubname),
-            Tag::T_AlterPublicationStmt => publication((*statement.cast::<pg_sys::AlterPublicationStmt>()).pubname),
-            Tag::T_CreateSubscriptionStmt => {
-                subscription((*statement.cast::<pg_sys::CreateSubscriptionStmt>()).subname)
-            }
-            Tag::T_AlterSubscriptionStmt => subscription((*statement.cast::<pg_sys::AlterSubscriptionStmt>()).subname),
-            // A table is also published through its parent or its schema.
-            Tag::T_AlterTableStmt | Tag::T_AlterObjectSchemaStmt => None,
-            _ => return None,
+pub fn before(statement: Tree) -> Option<Subject> {
+    let publication = |name| Some(Subject::Publication(name));
+    let subscription = |name| Some(Subject::Subscription(name));
+    let subject = match statement.tag() {
+        Tag::T_CreatePublicationStmt => publication(statement.expect_kind::<pg_sys::CreatePublicationStmt>().pubname()),
+        Tag::T_AlterPublicationStmt => publication(statement.expect_kind::<pg_sys::AlterPublicationStmt>().pubname()),
+        Tag::T_CreateSubscriptionStmt => {
+            subscription(statement.expect_kind::<pg_sys::CreateSubscriptionStmt>().subname())
         }
+        Tag::T_AlterSubscriptionStmt => {
+            subscription(statement.expect_kind::<pg_sys::AlterSubscriptionStmt>().subname())
+        }
+        // A table is also published through its parent or its schema.
+        Tag::T_AlterTableStmt | Tag::T_AlterObjectSchemaStmt => None,
+        _ => return None,
     };
     consumers::before_publishing().or_raise();
     subject
@@ -49,8 +50,7 @@ impl Subject {
         xact::see_last_command();
         match self {
             Self::Subscription(name) => unsubscribe_own_tables(name),
-            // SAFETY: the flag is a plain variable of this process.
-            Self::Publication(_) if unsafe { pg_sys::creating_extension } => {}
+            Self::Publication(_) if process::is_creating_extension() => {}
             Self::Publication(name) => warn_of_publication(name),
         }
     }
@@ -109,38 +109,28 @@ pub fn unsubscribe_own_tables(name: &str) {
 }
 
 /// A cheap test of whether a query may call a function that returns rows.
-///
-/// # Safety
-/// `query` is a valid Query.
-pub unsafe fn may_list_tables(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the range table of a valid Query holds RangeTblEntry nodes.
-    unsafe {
-        let entries = (*query).rtable;
-        (*query).hasTargetSRFs
-            || (*query).hasSubLinks
-            || !(*query).cteList.is_null()
-            || (0..entries.as_ref().map_or(0, |list| list.length)).any(|at| {
-                let entry = &*pg_sys::list_nth(entries, at).cast::<pg_sys::RangeTblEntry>();
-                entry.rtekind == pg_sys::RTEKind::RTE_FUNCTION
-                    || entry.rtekind == pg_sys::RTEKind::RTE_SUBQUERY && may_list_tables(entry.subquery)
-            })
-    }
+pub fn may_list_tables(query: Tree<pg_sys::Query>) -> bool {
+    query.has_target_srfs()
+        || query.has_sub_links()
+        || !query.cte_list().is_empty()
+        || query.rtable().iter().any(|entry| {
+            entry.rtekind() == pg_sys::RTEKind::RTE_FUNCTION
+                || entry.rtekind() == pg_sys::RTEKind::RTE_SUBQUERY && entry.subquery().is_some_and(may_list_tables)
+        })
 }
 
 /// Replaces `pg_get_publication_tables()`, from which subscribers and the view `pg_publication_tables` learn the tables of
 /// a publication, with a function that omits those which logical decoding hides.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn omit_own_tables(query: *mut pg_sys::Query) {
-    // SAFETY: the planner owns the tree, and both functions have the same arguments and columns.
-    unsafe {
-        node::walk(query.cast(), &mut |found, _| {
-            if let Some(call) = node::cast::<pg_sys::FuncExpr>(found)
-                && (*call).funcid.to_u32() == pg_sys::F_PG_GET_PUBLICATION_TABLES
-                && let Some(function) = catalog::extension_function(c"_publication_tables", &[pg_sys::TEXTARRAYOID])
-            {
-                (*call).funcid = function;
-            }
-            node::Step::Into
-        });
-    }
+pub extern "C-unwind" fn omit_own_tables(query: Tree<pg_sys::Query>) {
+    query.walk(|found, _| {
+        if let Some(call) = found.downcast::<pg_sys::FuncExpr>()
+            && call.funcid().to_u32() == pg_sys::F_PG_GET_PUBLICATION_TABLES
+            && let Some(function) = catalog::extension_function(c"_publication_tables", &[pg_sys::TEXTARRAYOID])
+        {
+            // SAFETY: both functions have the same arguments and columns.
+            unsafe { (*call.as_ptr()).funcid = function };
+        }
+        node::Step::Into
+    });
 }

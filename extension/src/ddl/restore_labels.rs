@@ -10,11 +10,11 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::{call::call, plan::Plan, restore};
+use super::{call::call, plan::Plan, restore, syntax};
 use crate::{
     catalog::{extension_version, real_tables, registry, table::Table},
     error::{Error, OrRaise},
-    pg::{catalog, locks, node, partition, privilege, xact},
+    pg::{catalog, locks, partition, privilege, tree::Tree, xact},
 };
 
 thread_local! {
@@ -23,27 +23,18 @@ thread_local! {
 }
 
 /// Returns true if the statement was such a label.
-///
-/// # Safety
-/// The plan's statement is a PlannedStmt with a utility statement.
-pub unsafe fn handle(plan: &mut Plan) -> bool {
-    // SAFETY: the tag is checked before the cast, and the object of a table's label is a list of names.
-    unsafe {
-        let statement = node::cast::<pg_sys::SecLabelStmt>((*plan.statement).utilityStmt);
-        let Some(statement) = statement.map(|statement| &*statement).filter(|statement| {
-            catalog::text(statement.provider) == "coldfront"
-                && statement.objtype == pg_sys::ObjectType::OBJECT_TABLE
-                && !statement.label.is_null()
-        }) else {
-            return false;
-        };
-        pg_sys::PreventCommandIfReadOnly(c"SECURITY LABEL".as_ptr());
-        let name = pg_sys::makeRangeVarFromNameList(statement.object.cast());
-        let table = pg_sys::RangeVarGetRelidExtended(name, pg_sys::NoLock as i32, 0, None, std::ptr::null_mut());
-        apply(table, catalog::text(statement.label));
-        (plan.statement, plan.is_done) = (node::copy(plan.statement), true);
+pub fn handle(plan: &mut Plan) -> bool {
+    if let Some(statement) = plan.utility().downcast::<pg_sys::SecLabelStmt>()
+        && statement.provider().as_deref() == Some("coldfront")
+        && statement.objtype() == pg_sys::ObjectType::OBJECT_TABLE
+        && let Some(label) = statement.label()
+    {
+        xact::require_writable(c"SECURITY LABEL");
+        apply(syntax::require(statement.object().to_range_var(), pg_sys::NoLock), label);
+        plan.skip();
+        return true;
     }
-    true
+    false
 }
 
 fn apply(table: pg_sys::Oid, label: String) {
@@ -72,29 +63,23 @@ fn apply(table: pg_sys::Oid, label: String) {
 }
 
 /// Completes a utility statement of a dump.
-///
-/// # Safety
-/// The statement is a valid node.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn after(statement: *mut pg_sys::Node) {
-    // SAFETY: each cast follows a check of the tag, and both kinds of statement have a RangeVar.
-    unsafe {
-        if let Some(create) = node::cast::<pg_sys::CreateStmt>(statement) {
-            let table = catalog::resolve((*create).relation);
-            if is_heap_table(table) {
-                forget_cleaned_table(table);
-            }
-        } else if let Some(alter) = node::cast::<pg_sys::AlterTableStmt>(statement) {
-            xact::see_last_command();
-            let table = catalog::resolve((*alter).relation);
-            let take = |pending: &mut Vec<_>| pending.extract_if(.., |(other, _)| *other == table).last();
-            if let Some((_, label)) = PENDING.with_borrow_mut(take) {
-                apply(table, label);
-            } else if Table::find_as(table, b"p").is_some_and(|it| it.view() == table && it.real_table.is_none())
-                && partition::children(table).into_iter().any(is_heap_table)
-            {
-                forget_cleaned_table(table);
-            }
+pub extern "C-unwind" fn after(statement: Tree) {
+    if let Some(create) = statement.downcast::<pg_sys::CreateStmt>() {
+        let table = syntax::resolve(create.relation());
+        if is_heap_table(table) {
+            forget_cleaned_table(table);
+        }
+    } else if let Some(alter) = statement.downcast::<pg_sys::AlterTableStmt>() {
+        xact::see_last_command();
+        let table = syntax::resolve(alter.relation());
+        let take = |pending: &mut Vec<_>| pending.extract_if(.., |(other, _)| *other == table).last();
+        if let Some((_, label)) = PENDING.with_borrow_mut(take) {
+            apply(table, label);
+        } else if Table::find_as(table, b"p").is_some_and(|it| it.view() == table && it.real_table.is_none())
+            && partition::children(table).into_iter().any(is_heap_table)
+        {
+            forget_cleaned_table(table);
         }
     }
 }

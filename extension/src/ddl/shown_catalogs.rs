@@ -20,8 +20,10 @@ use crate::{
     delta::heap_part,
     pg::{
         catalog, config,
+        handles::OpenRel,
         node::{self, Step},
-        own_code, privilege,
+        own_code, privilege, process,
+        tree::{Tree, Walk},
     },
 };
 
@@ -29,64 +31,41 @@ use crate::{
 const OID_NOT_EQUAL: u32 = 608;
 
 /// A cheap test of whether a query may read `pg_class`.
-///
-/// # Safety
-/// `query` is a valid Query.
-pub unsafe fn may_apply(query: *mut Query) -> bool {
-    // SAFETY: the range table of a valid Query holds RangeTblEntry nodes.
-    unsafe {
-        let entries = (*query).rtable;
-        (*query).hasSubLinks
-            || !(*query).cteList.is_null()
-            || (0..entries.as_ref().map_or(0, |list| list.length)).any(|at| {
-                let entry = &*pg_sys::list_nth(entries, at).cast::<RangeTblEntry>();
-                entry.relid == PG_CLASS || entry.rtekind == RTEKind::RTE_SUBQUERY
-            })
-    }
+pub fn may_apply(query: Tree<Query>) -> bool {
+    query.has_sub_links()
+        || !query.cte_list().is_empty()
+        || query.rtable().iter().any(|entry| entry.relid() == PG_CLASS || entry.rtekind() == RTEKind::RTE_SUBQUERY)
 }
 
 /// Returns whether the plan depends on the current role.
-///
-/// # Safety
-/// The planner owns the statement.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn apply(statement: *mut Query) -> bool {
-    // SAFETY: the statement is valid, and may be changed.
-    unsafe {
-        if !is_pg_class_locked() || sees_stored_values() {
-            return false;
-        }
-        let entries = entries(statement);
-        let mut scans = entries.iter().map(|(_, entry)| &**entry).filter(|entry| entry.relid == PG_CLASS).peekable();
-        // A statement that changes the catalog must not copy adjusted values into it.
-        if scans.peek().is_none() || scans.any(|entry| entry.rellockmode != pg_sys::AccessShareLock as i32) {
-            return false;
-        }
-        let listings: Vec<_> = entries.iter().map(|(_, entry)| &**entry).filter(|entry| is_listing(entry)).collect();
-        if !privilege::is_superuser() {
-            listings.iter().for_each(|view| omit_parts(view.subquery));
-        }
-        let mut levels = Vec::<*mut Query>::new();
-        replace_columns(statement.cast(), (&raw mut levels).cast());
-        !listings.is_empty()
+pub extern "C-unwind" fn apply(statement: Tree<Query>) -> bool {
+    if !is_pg_class_locked() || sees_stored_values() {
+        return false;
     }
+    let entries = entries(statement);
+    let mut scans = entries.iter().map(|(_, entry)| *entry).filter(|entry| entry.relid() == PG_CLASS).peekable();
+    // A statement that changes the catalog must not copy adjusted values into it.
+    if scans.peek().is_none() || scans.any(|entry| entry.rellockmode() != pg_sys::AccessShareLock as i32) {
+        return false;
+    }
+    let listings: Vec<_> = entries.iter().map(|(_, entry)| *entry).filter(|entry| is_listing(*entry)).collect();
+    if !privilege::is_superuser() {
+        listings.iter().for_each(|view| omit_parts(view.expect_subquery()));
+    }
+    let mut levels = Vec::<Tree<Query>>::new();
+    // SAFETY: the context is the vector that the mutator expects.
+    unsafe { replace_columns(statement.as_ptr().cast(), (&raw mut levels).cast()) };
+    !listings.is_empty()
 }
 
 /// A statement has locked each relation that it reads, so this spares nearly all others a walk through their trees.
 fn is_pg_class_locked() -> bool {
-    // SAFETY: the cache entry of `pg_class` always exists, and is pinned while the local lock table is searched.
-    unsafe {
-        let relation = pg_sys::RelationIdGetRelation(PG_CLASS);
-        let is_locked = pg_sys::CheckRelationLockedByMe(relation, pg_sys::AccessShareLock as i32, false);
-        pg_sys::RelationClose(relation);
-        is_locked
-    }
+    OpenRel::without_lock(PG_CLASS).is_some_and(|opened| opened.get().is_locked_exactly(pg_sys::AccessShareLock))
 }
 
 fn sees_stored_values() -> bool {
-    // SAFETY: only the backend's single thread accesses this variable.
-    let is_script = unsafe { pg_sys::creating_extension };
-    is_script
+    process::is_creating_extension()
         || guard::is_suspended()
         || own_code::is_running()
         || heap_part::is_in_dump()
@@ -95,24 +74,21 @@ fn sees_stored_values() -> bool {
 }
 
 /// Returns the range table entries of a query and its subqueries, each with its index.
-unsafe fn entries(query: *mut Query) -> Vec<(i32, *mut RangeTblEntry)> {
+fn entries(query: Tree<Query>) -> Vec<(i32, Tree<RangeTblEntry>)> {
     let mut entries = Vec::new();
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        node::walk(query.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<Query>(found) {
-                entries.extend((1..).zip(node::members((*query).rtable)));
-            }
-            Step::Into
-        });
-    }
+    query.walk(|found, _| {
+        if let Some(query) = found.downcast::<Query>() {
+            entries.extend((1..).zip(query.rtable()));
+        }
+        Step::Into
+    });
     entries
 }
 
 /// Whether an entry is one of the system views from which tools learn which tables exist.
-fn is_listing(entry: &RangeTblEntry) -> bool {
-    entry.rtekind == RTEKind::RTE_SUBQUERY && entry.relid != pg_sys::InvalidOid && {
-        let (schema, name) = catalog::schema_and_name(entry.relid);
+fn is_listing(entry: Tree<RangeTblEntry>) -> bool {
+    entry.rtekind() == RTEKind::RTE_SUBQUERY && entry.relid() != pg_sys::InvalidOid && {
+        let (schema, name) = catalog::schema_and_name(entry.relid());
         matches!(
             (&*schema, &*name),
             ("information_schema", _) | ("pg_catalog", "pg_tables" | "pg_indexes" | "pg_sequences")
@@ -122,11 +98,11 @@ fn is_listing(entry: &RangeTblEntry) -> bool {
 
 /// Leaves out the relations that belong to a table's owner, but that it cannot name. A condition on the entry itself
 /// applies before any join, like that of a policy.
-unsafe fn omit_parts(view: *mut Query) {
+fn omit_parts(view: Tree<Query>) {
     let none = pg_sys::InvalidOid;
     // SAFETY: the planner owns the view's query, and both operands have the type `oid`.
     unsafe {
-        for (index, entry) in entries(view).into_iter().filter(|(_, entry)| (**entry).relid == PG_CLASS) {
+        for (index, entry) in entries(view).into_iter().filter(|(_, entry)| entry.relid() == PG_CLASS) {
             let is_outside = |name| {
                 let column = node::column(index, PG_CLASS, pg_sys::Anum_pg_class_relnamespace as i16);
                 let schema = pg_sys::get_namespace_oid(node::c_string(name), true);
@@ -143,7 +119,7 @@ unsafe fn omit_parts(view: *mut Query) {
             };
             let conditions = PART_SCHEMAS.into_iter().chain(["coldfront_archive"]).map(is_outside);
             let condition = node::connective(pg_sys::BoolExprType::AND_EXPR, conditions);
-            (*entry).securityQuals = pg_sys::lappend((*entry).securityQuals, condition.cast());
+            (*entry.as_ptr()).securityQuals = pg_sys::lappend(entry.security_quals().as_ptr(), condition.cast());
         }
     }
 }
@@ -153,17 +129,17 @@ unsafe fn omit_parts(view: *mut Query) {
 unsafe extern "C-unwind" fn replace_columns(found: *mut Node, context: *mut c_void) -> *mut Node {
     // SAFETY: each cast follows a check of the tag, and the context is the vector of `apply`.
     unsafe {
-        let levels = context.cast::<Vec<*mut Query>>();
+        let levels = context.cast::<Vec<Tree<Query>>>();
         if found.is_null() {
             null_mut()
         } else if let Some(query) = node::cast::<Query>(found) {
-            (*levels).push(query);
+            (*levels).push(Tree::new(query));
             pg_sys::query_tree_mutator_impl(query, Some(replace_columns), context, pg_sys::QTW_DONT_COPY_QUERY as i32);
             (*levels).pop();
             found
         } else if let Some(var) = node::cast::<pg_sys::Var>(found) {
             let query = (*levels).iter().rev().nth((*var).varlevelsup as usize);
-            query.and_then(|query| shown_value(*query, var)).unwrap_or(found)
+            query.and_then(|query| shown_value(*query, Tree::new(var))).map_or(found, Tree::as_ptr)
         } else {
             pg_sys::expression_tree_mutator_impl(found, Some(replace_columns), context)
         }
@@ -171,35 +147,32 @@ unsafe extern "C-unwind" fn replace_columns(found: *mut Node, context: *mut c_vo
 }
 
 /// Returns the call that replaces a column, which gets the relation's OID and the stored value.
-unsafe fn shown_value(query: *mut Query, var: *mut pg_sys::Var) -> Option<*mut Node> {
-    // SAFETY: the column belongs to an entry of the query, and the function is looked up by the types of its arguments.
+fn shown_value<'a>(query: Tree<Query>, var: Tree<'a, pg_sys::Var>) -> Option<Tree<'a>> {
+    let entry = query.entry(var.varno());
+    (entry.relid() == PG_CLASS).then_some(())?;
+    let name: &CStr = match var.varattno() as u32 {
+        pg_sys::Anum_pg_class_reltuples => c"_shown_reltuples",
+        pg_sys::Anum_pg_class_reloptions => c"_shown_reloptions",
+        pg_sys::Anum_pg_class_relam if reads_options(query, entry) => c"_shown_relam",
+        _ => return None,
+    };
+    // A database that has not been updated lacks the functions.
+    let function = catalog::extension_function(name, &[pg_sys::OIDOID, var.vartype()])?;
+    let (id, var) = (var.copy().as_ptr(), var.as_ptr());
+    // SAFETY: the copy refers to another column of the same entry, and the function was found by its argument types.
     unsafe {
-        let entry = pg_sys::list_nth((*query).rtable, (*var).varno - 1).cast::<RangeTblEntry>();
-        ((*entry).relid == PG_CLASS).then_some(())?;
-        let name: &CStr = match (*var).varattno as u32 {
-            pg_sys::Anum_pg_class_reltuples => c"_shown_reltuples",
-            pg_sys::Anum_pg_class_reloptions => c"_shown_reloptions",
-            pg_sys::Anum_pg_class_relam if reads_options(query, entry) => c"_shown_relam",
-            _ => return None,
-        };
-        // A database that has not been updated lacks the functions.
-        let function = catalog::extension_function(name, &[pg_sys::OIDOID, (*var).vartype])?;
-        let id = node::copy(var);
         ((*id).varattno, (*id).vartype, (*id).varcollid) =
             (pg_sys::Anum_pg_class_oid as i16, pg_sys::OIDOID, pg_sys::InvalidOid);
         ((*id).varnosyn, (*id).varattnosyn) = ((*id).varno as pg_sys::Index, (*id).varattno);
         let call = node::call(function.to_u32(), (*var).vartype, &[id.cast(), var.cast()]);
         pg_sys::exprSetCollation(call, (*var).varcollid);
-        Some(call)
+        Some(Tree::new(call))
     }
 }
 
 /// A tool that copies a definition reads the storage options together with the access method. One that picks heap tables
 /// to work on their pages, as pg_amcheck does, reads only the access method, and needs the stored one.
-unsafe fn reads_options(query: *mut Query, entry: *mut RangeTblEntry) -> bool {
-    // SAFETY: the entry of a table that a statement names has its permissions in the same query.
-    unsafe {
-        let access = pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry);
-        privilege::column_numbers((*access).selectedCols).contains(&(pg_sys::Anum_pg_class_reloptions as i16))
-    }
+fn reads_options(query: Tree<Query>, entry: Tree<RangeTblEntry>) -> bool {
+    let access = privilege::access_of(entry, query.rteperminfos());
+    privilege::column_numbers(access.selected_cols()).contains(&(pg_sys::Anum_pg_class_reloptions as i16))
 }

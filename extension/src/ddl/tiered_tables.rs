@@ -11,103 +11,104 @@ use pgrx::{
 
 use super::{
     call::call,
-    plan::{Plan, edit},
+    plan::Plan,
+    syntax,
     tier_roles::{Role, refuse_for_part, role},
 };
 use crate::{
     catalog::{extension_version, table::Table},
     error::{Error, OrRaise},
     legacy::older_views,
-    pg::{catalog, compat, config, node, partition, privilege, xact},
+    pg::{
+        catalog, compat, config, node, partition, privilege,
+        tree::{Builder, Tree},
+        xact,
+    },
     table,
 };
 
-fn name_of(relation: pg_sys::Oid) -> *mut RangeVar {
+fn name_of(build: Builder, relation: pg_sys::Oid) -> Tree<RangeVar> {
     let (schema, name) = catalog::schema_and_name(relation);
-    // SAFETY: both names are palloc'd.
-    unsafe { pg_sys::makeRangeVar(node::c_string(&schema), node::c_string(&name), -1) }
+    build.range_var(&schema, &name)
 }
 
 /// Returns the name of the tiered table if `range` names its hot table, without ONLY.
-unsafe fn whole_for_hot(range: *mut RangeVar) -> Option<*mut RangeVar> {
-    // SAFETY: `range` is null or a RangeVar.
-    let (entry, _) = unsafe { role(catalog::resolve(range)).filter(|(_, role)| *role == Role::Hot && (*range).inh)? };
+fn whole_for_hot(range: Tree<RangeVar>) -> Option<Tree<RangeVar>> {
+    let (entry, _) = role(syntax::resolve(range)).filter(|(_, role)| *role == Role::Hot && range.inh())?;
     if catalog::relation_kind(entry.view()) == b'v' {
         older_views::refuse_tiered(&entry);
     }
-    Some(name_of(entry.view()))
+    Some(name_of(range.builder(), entry.view()))
 }
 
 /// Returns the name of the hot table if `range` names a tiered table.
-unsafe fn hot_for_whole(range: *mut RangeVar) -> Option<*mut RangeVar> {
-    // SAFETY: `range` is null or a RangeVar.
-    let (entry, _) = role(unsafe { catalog::resolve(range) }).filter(|(_, role)| *role == Role::Whole)?;
-    entry.hot().map(name_of)
+fn hot_for_whole(range: Tree<RangeVar>) -> Option<Tree<RangeVar>> {
+    let (entry, _) = role(syntax::resolve(range)).filter(|(_, role)| *role == Role::Whole)?;
+    entry.hot().map(|hot| name_of(range.builder(), hot))
 }
 
-/// # Safety
-/// The plan's statement is a PlannedStmt with a utility statement.
-pub unsafe fn redirect(plan: &mut Plan) {
+pub fn redirect(plan: &mut Plan) {
     // A dump names each relation of the tree itself.
     if table::is_loading_dump() || config::is_binary_upgrade() {
         return;
     }
-    // SAFETY: each cast follows a check of the tag, and the statement is changed only in a copy.
-    unsafe {
-        let statement = (*plan.statement).utilityStmt;
-        refuse_cold_branches(statement);
-        match (*statement).type_ {
-            Tag::T_CreateStmt => {
-                let create = &*statement.cast::<pg_sys::CreateStmt>();
-                let Some(&parent) = node::members::<RangeVar>(create.inhRelations).first() else { return };
-                let Some((entry, _)) = role(catalog::resolve(parent)).filter(|_| !create.partbound.is_null()) else {
-                    return;
-                };
-                let create = edit::<pg_sys::CreateStmt>(plan);
-                create.inhRelations = node::list(entry.hot().map(name_of));
+    let statement = plan.utility();
+    refuse_cold_branches(statement);
+    match statement.tag() {
+        Tag::T_CreateStmt => {
+            let create = statement.expect_kind::<pg_sys::CreateStmt>();
+            let Some(parent) = create.inh_relations().first() else { return };
+            let Some((entry, _)) = role(syntax::resolve(parent)).filter(|_| create.partbound().is_some()) else {
+                return;
+            };
+            let create = plan.edit::<pg_sys::CreateStmt>();
+            let parents = create.builder().list(entry.hot().map(|hot| name_of(create.builder(), hot)));
+            // SAFETY: the statement is a private copy, in the memory context of the new names.
+            unsafe {
+                let create = &mut *create.as_ptr();
+                create.inhRelations = parents.as_ptr();
                 // The default access method may be iceberg.
                 if create.accessMethod.is_null() && create.partspec.is_null() {
                     create.accessMethod = node::c_string("heap");
                 }
             }
-            Tag::T_AlterTableStmt => redirect_alter(plan),
-            Tag::T_RenameStmt => {
-                let rename = &*statement.cast::<pg_sys::RenameStmt>();
-                let kinds = [pg_sys::ObjectType::OBJECT_COLUMN, pg_sys::ObjectType::OBJECT_TABCONSTRAINT];
-                if let Some(whole) =
-                    kinds.contains(&rename.renameType).then(|| whole_for_hot(rename.relation)).flatten()
-                {
-                    edit::<pg_sys::RenameStmt>(plan).relation = whole;
-                }
-            }
-            _ => {}
         }
+        Tag::T_AlterTableStmt => redirect_alter(plan),
+        Tag::T_RenameStmt => {
+            let rename = statement.expect_kind::<pg_sys::RenameStmt>();
+            let kinds = [pg_sys::ObjectType::OBJECT_COLUMN, pg_sys::ObjectType::OBJECT_TABCONSTRAINT];
+            if let Some(whole) =
+                kinds.contains(&rename.rename_type()).then(|| whole_for_hot(rename.relation()?)).flatten()
+            {
+                let rename = plan.edit::<pg_sys::RenameStmt>();
+                // SAFETY: the statement is a private copy, in the memory context of the new name.
+                unsafe { (*rename.as_ptr()).relation = whole.as_ptr() };
+            }
+        }
+        _ => {}
     }
 }
 
 /// The cold rows of a table with two partition levels belong to no list partition, so they cannot leave with one.
-unsafe fn refuse_cold_branches(statement: *mut pg_sys::Node) {
-    // SAFETY: each cast follows a check of the tag, and the object type or the subtype tells how a table is named.
-    let tables: Vec<_> = unsafe {
-        let ranges = match (*statement).type_ {
-            Tag::T_TruncateStmt => node::members((*statement.cast::<pg_sys::TruncateStmt>()).relations),
-            Tag::T_DropStmt
-                if (*statement.cast::<pg_sys::DropStmt>()).removeType == pg_sys::ObjectType::OBJECT_TABLE =>
-            {
-                let names = node::members((*statement.cast::<pg_sys::DropStmt>()).objects).into_iter();
-                names.map(|name| pg_sys::makeRangeVarFromNameList(name)).collect()
-            }
-            Tag::T_AlterTableStmt => {
-                node::members::<pg_sys::AlterTableCmd>((*statement.cast::<pg_sys::AlterTableStmt>()).cmds)
-                    .into_iter()
-                    .filter(|command| (**command).subtype == At::AT_DetachPartition)
-                    .map(|command| (*(*command).def.cast::<pg_sys::PartitionCmd>()).name)
-                    .collect()
-            }
-            _ => return,
-        };
-        ranges.into_iter().map(|range| catalog::resolve(range)).collect()
+fn refuse_cold_branches(statement: Tree) {
+    let ranges = match statement.tag() {
+        Tag::T_TruncateStmt => statement.expect_kind::<pg_sys::TruncateStmt>().relations().to_vec(),
+        Tag::T_DropStmt
+            if statement.expect_kind::<pg_sys::DropStmt>().remove_type() == pg_sys::ObjectType::OBJECT_TABLE =>
+        {
+            let names = statement.expect_kind::<pg_sys::DropStmt>().objects().iter();
+            names.map(|name| name.to_range_var()).collect()
+        }
+        Tag::T_AlterTableStmt => statement
+            .expect_kind::<pg_sys::AlterTableStmt>()
+            .cmds()
+            .iter()
+            .filter(|command| command.subtype() == At::AT_DetachPartition)
+            .map(|command| command.partition().name())
+            .collect(),
+        _ => return,
     };
+    let tables: Vec<_> = ranges.into_iter().map(syntax::resolve).collect();
     for table in tables.iter().copied().filter(|table| catalog::relation_kind(*table) == b'p') {
         if let Some((entry, Role::Hot)) = partition::parent(table).and_then(role)
             && catalog::relation_kind(entry.view()) == b'p'
@@ -123,39 +124,37 @@ unsafe fn refuse_cold_branches(statement: *mut pg_sys::Node) {
     }
 }
 
-unsafe fn redirect_alter(plan: &mut Plan) {
-    // SAFETY: the statement is an AlterTableStmt, and the subtype of a command determines the type of its definition.
-    unsafe {
-        let alter = &*(*plan.statement).utilityStmt.cast::<pg_sys::AlterTableStmt>();
-        let (relation, commands) =
-            (catalog::resolve(alter.relation), node::members::<pg_sys::AlterTableCmd>(alter.cmds));
-        let has = |is_wanted: &dyn Fn(At::Type) -> bool| commands.iter().any(|command| is_wanted((**command).subtype));
-        if let [attach] = commands[..]
-            && (*attach).subtype == At::AT_AttachPartition
-        {
-            check_generated_values(relation, catalog::resolve((*(*attach).def.cast::<pg_sys::PartitionCmd>()).name));
+fn redirect_alter(plan: &mut Plan) {
+    let alter = plan.utility().expect_kind::<pg_sys::AlterTableStmt>();
+    let (relation, commands) = (syntax::resolve(alter.relation()), alter.cmds());
+    let has = |is_wanted: &dyn Fn(At::Type) -> bool| commands.iter().any(|command| is_wanted(command.subtype()));
+    if let Some([attach]) = commands.exactly()
+        && attach.subtype() == At::AT_AttachPartition
+    {
+        check_generated_values(relation, syntax::resolve(attach.partition().name()));
+    }
+    let target = match commands.exactly() {
+        Some([attach]) if attach.subtype() == At::AT_AttachPartition && catalog::relation_kind(relation) == b'I' => {
+            hot_index(relation, syntax::resolve(attach.partition().name())).map(|index| name_of(alter.builder(), index))
         }
-        let target = match commands[..] {
-            [attach] if (*attach).subtype == At::AT_AttachPartition && catalog::relation_kind(relation) == b'I' => {
-                hot_index(relation, catalog::resolve((*(*attach).def.cast::<pg_sys::PartitionCmd>()).name)).map(name_of)
-            }
-            _ if !has(&|command| !is_about_partitions(command)) => hot_for_whole(alter.relation),
-            _ if has(&|command| command == At::AT_SetAccessMethod) && Table::is_cold_partition(relation) => {
-                role(relation).map(|(entry, _)| refuse_for_part("change the access method of", relation, &entry))
-            }
-            _ if has(&is_about_rows) => whole_for_hot(alter.relation),
-            _ => None,
-        };
-        if let Some(target) = target {
-            edit::<pg_sys::AlterTableStmt>(plan).relation = target;
+        _ if !has(&|command| !is_about_partitions(command)) => alter.relation().and_then(hot_for_whole),
+        _ if has(&|command| command == At::AT_SetAccessMethod) && Table::is_cold_partition(relation) => {
+            role(relation).map(|(entry, _)| refuse_for_part("change the access method of", relation, &entry))
         }
-        let altered = target.map_or(relation, |target| catalog::resolve(target));
-        if commands.iter().any(|command| may_number_rows(*command))
-            && alter.relation.as_ref().is_some_and(|range| range.inh)
-            && role(altered).is_some_and(|(_, role)| role == Role::Whole)
-        {
-            queue_cold_partition_first(plan, altered);
-        }
+        _ if has(&is_about_rows) => alter.relation().and_then(whole_for_hot),
+        _ => None,
+    };
+    if let Some(target) = target {
+        let copy = plan.edit::<pg_sys::AlterTableStmt>();
+        // SAFETY: the statement is a private copy, in the memory context of the new name.
+        unsafe { (*copy.as_ptr()).relation = target.as_ptr() };
+    }
+    let altered = target.map_or(relation, syntax::resolve);
+    if commands.iter().any(may_number_rows)
+        && alter.relation().is_some_and(|range| range.inh())
+        && role(altered).is_some_and(|(_, role)| role == Role::Whole)
+    {
+        queue_cold_partition_first(plan, altered);
     }
 }
 
@@ -176,32 +175,31 @@ fn check_generated_values(parent: pg_sys::Oid, partition: pg_sys::Oid) {
 }
 
 /// Whether a command adds a column whose values may depend on the order in which the rows are visited.
-unsafe fn may_number_rows(command: *mut pg_sys::AlterTableCmd) -> bool {
+fn may_number_rows(command: Tree<pg_sys::AlterTableCmd>) -> bool {
     use pg_sys::ConstrType::{CONSTR_DEFAULT, CONSTR_IDENTITY};
-    // SAFETY: the subtype of a command determines the type of its definition, whose lists hold nodes of these types.
-    unsafe {
-        let is_added = (*command).subtype == At::AT_AddColumn;
-        let Some(column) = is_added.then(|| &*(*command).def.cast::<pg_sys::ColumnDef>()) else { return false };
-        let is_computed = |constraint: *mut pg_sys::Constraint| match (*constraint).contype {
-            CONSTR_DEFAULT => ![Tag::T_A_Const, Tag::T_TypeCast].contains(&(*(*constraint).raw_expr).type_),
-            kind => kind == CONSTR_IDENTITY,
-        };
-        catalog::text(pg_sys::NameListToString((*column.typeName).names)).contains("serial")
-            || node::members(column.constraints).into_iter().any(is_computed)
-    }
+    let is_added = command.subtype() == At::AT_AddColumn;
+    let Some(column) = is_added.then(|| command.column()) else { return false };
+    let is_computed = |constraint: Tree<pg_sys::Constraint>| match constraint.contype() {
+        CONSTR_DEFAULT => {
+            constraint.raw_expr().is_some_and(|value| ![Tag::T_A_Const, Tag::T_TypeCast].contains(&value.tag()))
+        }
+        kind => kind == CONSTR_IDENTITY,
+    };
+    column.type_name().is_some_and(|ty| ty.names().iter().any(|name| name.sval().contains("serial")))
+        || column.constraints().iter().any(is_computed)
 }
 
 /// PostgreSQL rewrites partitions in the order in which a statement first reaches them. ADD COLUMN descends into the hot table
 /// before it reaches the cold partition, whereas SET STORAGE goes level by level. That command changes nothing here, because
 /// every type of time column has plain storage.
-unsafe fn queue_cold_partition_first(plan: &mut Plan, table: pg_sys::Oid) {
+fn queue_cold_partition_first(plan: &mut Plan, table: pg_sys::Oid) {
     let Some(key) = partition::key_column(table) else { return };
     // SAFETY: the statement is an AlterTableStmt, of which a copy is changed. The command is new.
     unsafe {
         let command = node::make::<pg_sys::AlterTableCmd>();
         ((*command).subtype, (*command).name) = (At::AT_SetStorage, node::c_string(&catalog::column_name(table, key)));
         (*command).def = pg_sys::makeString(node::c_string("plain")).cast();
-        let alter = edit::<pg_sys::AlterTableStmt>(plan);
+        let alter = &mut *plan.edit::<pg_sys::AlterTableStmt>().as_ptr();
         alter.cmds = pg_sys::lappend(alter.cmds, command.cast());
     }
 }
@@ -228,8 +226,7 @@ fn is_about_rows(command: At::Type) -> bool {
 /// Returns the index of the hot table to which the index of a partition must be attached instead of `parent`. An index
 /// that was created with ONLY gets its indexes on both tiers here.
 fn hot_index(parent: pg_sys::Oid, index: pg_sys::Oid) -> Option<pg_sys::Oid> {
-    // SAFETY: the lookup accepts any OID.
-    let [table, partition] = [parent, index].map(|index| unsafe { pg_sys::IndexGetRelation(index, true) });
+    let [table, partition] = [parent, index].map(|index| catalog::table_of_index(index).unwrap_or_default());
     let (entry, _) = role(table).filter(|(_, role)| *role == Role::Whole)?;
     let hot = entry.hot().filter(|hot| partition::parent(partition) == Some(*hot))?;
     let arguments = [parent.into(), hot.into(), Table::real_table_of(entry.cold())?.into()];

@@ -6,18 +6,13 @@ use pgrx::{
 };
 
 use super::call::call;
-use crate::pg::{catalog, node, xact};
+use crate::pg::{catalog, tree::Tree, xact};
 
-/// # Safety
-/// The statement is a valid node, and has succeeded.
+/// Runs after a statement has succeeded.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn after(statement: *mut pg_sys::Node) {
-    // SAFETY: the cast follows a check of the tag, and the statement has a list of existing roles.
-    let roles: Vec<_> = unsafe {
-        let Some(drop) = node::cast::<pg_sys::DropOwnedStmt>(statement) else { return };
-        let roles = node::members::<pg_sys::RoleSpec>((*drop).roles).into_iter();
-        roles.map(|role| pg_sys::get_rolespec_oid(role, false)).collect()
-    };
+pub extern "C-unwind" fn after(statement: Tree) {
+    let Some(drop) = statement.downcast::<pg_sys::DropOwnedStmt>() else { return };
+    let roles: Vec<_> = drop.roles().iter().map(|role| role.oid()).collect();
     let grants = catalog::relation_oid("coldfront", "time_travel_grant");
     if grants != 0 {
         let query =

@@ -5,24 +5,22 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use super::views::registered;
-use crate::{error::Error, pg::privilege};
+use crate::{
+    error::Error,
+    pg::{handles::OpenRel, privilege, tree::Tree},
+};
 
 /// Refuses a statement trigger that would not fire.
-///
-/// # Safety
-/// `statement` is a CreateTrigStmt.
-pub unsafe fn refuse_inert(statement: *mut pg_sys::CreateTrigStmt) {
-    // SAFETY: the statement names its table by a RangeVar; the setting is a plain variable of this process.
-    let (trigger, found, is_restore) =
-        unsafe { (&*statement, registered((*statement).relation), !pg_sys::check_function_bodies) };
-    let Some(entry) = found.filter(|_| !trigger.row) else { return };
+pub fn refuse_inert(trigger: Tree<pg_sys::CreateTrigStmt>) {
+    let Some(entry) = registered(trigger.relation()).filter(|_| !trigger.row()) else { return };
     privilege::require(entry.view(), pg_sys::ACL_TRIGGER);
-    if trigger.events as u32 & !instead_events(entry.view()) == 0 {
+    if trigger.events() as u32 & !instead_events(entry.view()) == 0 {
         return;
     }
     let table = entry.relation();
     // Earlier releases accepted such triggers, and their dumps must restore. pg_dump turns check_function_bodies off.
-    if is_restore {
+    // SAFETY: the setting is a plain variable of this process.
+    if !unsafe { pg_sys::check_function_bodies } {
         pgrx::warning!("coldfront: a statement trigger on {table} does not fire without an INSTEAD OF trigger");
         return;
     }
@@ -39,15 +37,11 @@ pub unsafe fn refuse_inert(statement: *mut pg_sys::CreateTrigStmt) {
 
 /// The events for which a view has INSTEAD OF triggers.
 fn instead_events(view: pg_sys::Oid) -> u32 {
+    let opened = OpenRel::open(view, pg_sys::ShareRowExclusiveLock);
     // SAFETY: the view is open while its trigger descriptor, which may be null, is read.
-    unsafe {
-        let relation = pg_sys::relation_open(view, pg_sys::ShareRowExclusiveLock as i32);
-        let events = (*relation).trigdesc.as_ref().map_or(0, |has| {
-            u32::from(has.trig_insert_instead_row) * pg_sys::TRIGGER_TYPE_INSERT
-                + u32::from(has.trig_update_instead_row) * pg_sys::TRIGGER_TYPE_UPDATE
-                + u32::from(has.trig_delete_instead_row) * pg_sys::TRIGGER_TYPE_DELETE
-        });
-        pg_sys::relation_close(relation, pg_sys::NoLock as i32);
-        events
-    }
+    unsafe { opened.get().read(|entry| entry.trigdesc).as_ref() }.map_or(0, |has| {
+        u32::from(has.trig_insert_instead_row) * pg_sys::TRIGGER_TYPE_INSERT
+            + u32::from(has.trig_update_instead_row) * pg_sys::TRIGGER_TYPE_UPDATE
+            + u32::from(has.trig_delete_instead_row) * pg_sys::TRIGGER_TYPE_DELETE
+    })
 }

@@ -13,7 +13,11 @@ use crate::{
     },
     delta::stale_snapshot,
     error::{Error, OrRaise},
-    pg::{catalog, interrupts, locks, node, privilege, xact},
+    pg::{
+        catalog, interrupts, locks, node, privilege, syscache,
+        tree::{List, Tree},
+        xact,
+    },
     txn::joint,
 };
 
@@ -50,8 +54,7 @@ pub extern "C-unwind" fn column_changed(relation: pg_sys::Oid) {
     {
         return;
     }
-    // SAFETY: the catalog lookup accepts any OID.
-    let composite = unsafe { pg_sys::get_rel_type_id(relation) };
+    let composite = syscache::class(relation).map_or(pg_sys::InvalidOid, |class| class.reltype);
     locks::type_xact(composite, true);
     if let Some(Column { entry, name, .. }) = xact::with_snapshot(|| columns_of(composite)).first() {
         let (changed, table) = (catalog::qualified_name(relation), entry.relation());
@@ -65,11 +68,8 @@ pub extern "C-unwind" fn column_changed(relation: pg_sys::Oid) {
 }
 
 impl AlteredDomain {
-    /// # Safety
-    /// `statement` is an AlterDomainStmt that is about to run.
-    pub unsafe fn new(statement: *mut pg_sys::AlterDomainStmt) -> Option<Self> {
-        // SAFETY: typeName is a list of names.
-        let domain = registry::exists().then(|| unsafe { named_type((*statement).typeName) })?;
+    pub fn new(statement: Tree<pg_sys::AlterDomainStmt>) -> Option<Self> {
+        let domain = registry::exists().then(|| named_type(statement.type_name()))?;
         Some(Self { domain, before: constraints_of(domain) })
     }
 
@@ -90,11 +90,9 @@ impl Column {
             let message = format!("cannot alter the domain because {what} uses it in an array or a composite type");
             Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message).raise();
         }
-        // SAFETY: any OID can be locked. The view is locked first, as writers do, and keeps the cutoff in place.
-        unsafe {
-            pg_sys::LockRelationOid(self.entry.view(), pg_sys::AccessShareLock as i32);
-            pg_sys::LockRelationOid(self.entry.cold(), pg_sys::ShareLock as i32);
-        }
+        // The view is locked first, as writers do, and keeps the cutoff in place.
+        locks::relation_in(self.entry.view(), pg_sys::AccessShareLock);
+        locks::relation_in(self.entry.cold(), pg_sys::ShareLock);
         stale_snapshot::refuse_stale_snapshot(self.entry.cold()).or_raise();
         // During a first pass, the heap has all rows, and the lake has copies that may have been deleted since.
         let condition = "SELECT CASE WHEN coldfront._hides_lake($1::pg_catalog.regclass) THEN 'false' \
@@ -159,9 +157,9 @@ fn all_pass(query: &str, check: Option<&str>) -> bool {
     })
 }
 
-pub(super) unsafe fn named_type(names: *mut pg_sys::List) -> pg_sys::Oid {
+pub(super) fn named_type(names: List<pg_sys::String>) -> pg_sys::Oid {
     // SAFETY: the list holds String nodes; PostgreSQL raises an error for an unknown type.
-    unsafe { pg_sys::typenameTypeId(null_mut(), pg_sys::makeTypeNameFromNameList(names)) }
+    unsafe { pg_sys::typenameTypeId(null_mut(), pg_sys::makeTypeNameFromNameList(names.as_ptr())) }
 }
 
 fn constraints_of(domain: pg_sys::Oid) -> Vec<Constraint> {

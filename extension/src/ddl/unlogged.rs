@@ -7,17 +7,12 @@ use pgrx::pg_sys::{self, AlterTableType as At};
 use crate::{
     catalog::table::Table,
     error::Error,
-    pg::{catalog, node},
+    pg::{catalog, node, tree::Tree},
 };
 
-/// Adds SET ACCESS METHOD heap to a statement that makes a real table unlogged.
-///
-/// # Safety
-/// `alter` is a copy of a statement on `table`, which is locked.
-pub(super) unsafe fn convert_to_heap(table: pg_sys::Oid, alter: &mut pg_sys::AlterTableStmt) {
-    // SAFETY: `cmds` is a list of AlterTableCmds.
-    let has =
-        |kind| unsafe { node::members::<pg_sys::AlterTableCmd>(alter.cmds).iter().any(|it| (**it).subtype == kind) };
+/// Adds SET ACCESS METHOD heap to a statement that makes a real table unlogged. The statement must be a private copy.
+pub(super) fn convert_to_heap(table: pg_sys::Oid, alter: Tree<pg_sys::AlterTableStmt>) {
+    let has = |kind| alter.cmds().iter().any(|it| it.subtype() == kind);
     if !has(At::AT_SetUnLogged) || has(At::AT_SetAccessMethod) {
         return;
     }
@@ -41,6 +36,6 @@ pub(super) unsafe fn convert_to_heap(table: pg_sys::Oid, alter: &mut pg_sys::Alt
     unsafe {
         let command = node::make::<pg_sys::AlterTableCmd>();
         ((*command).subtype, (*command).name) = (At::AT_SetAccessMethod, node::c_string("heap"));
-        alter.cmds = pg_sys::lappend(alter.cmds, command.cast());
+        (*alter.as_ptr()).cmds = pg_sys::lappend(alter.cmds().as_ptr(), command.cast());
     }
 }

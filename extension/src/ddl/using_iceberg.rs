@@ -5,14 +5,14 @@
 //! put behind a view.
 
 use coldfront_core::sqlstate;
-use pgrx::{Spi, is_a, pg_sys};
+use pgrx::{Spi, pg_sys};
 
 use super::{
     analyze,
     layout::Layout,
     new_tables,
     plan::{Drops, Plan},
-    real_statements,
+    real_statements, syntax,
 };
 use crate::{
     catalog::{extension_version, table::Table},
@@ -20,158 +20,145 @@ use crate::{
     gucs,
     legacy::older_views::{self, has_older_members},
     mesh,
-    pg::{
-        catalog,
-        node::{self, c_string},
-        privilege,
-    },
+    pg::{catalog, node::c_string, privilege, tree::Tree},
 };
 
 /// Name of the access method.
 const ICEBERG: &str = "iceberg";
 
-/// # Safety
-/// The plan's statement is a PlannedStmt of a utility statement.
-pub unsafe fn handle(plan: &mut Plan) {
-    // SAFETY: casts follow tag checks; the tree is only changed in a copy, because the original may be cached.
-    unsafe {
-        let Some(original) = creation(plan.statement) else { return };
-        new_tables::take_options();
-        let named = *method(original);
-        let requested = if named.is_null() { pg_sys::default_table_access_method } else { named };
-        if catalog::text(requested) != ICEBERG {
-            return;
+pub fn handle(plan: &mut Plan) {
+    let Some(original) = creation(plan.statement) else { return };
+    new_tables::take_options();
+    let named = method(original);
+    // SAFETY: the setting is a C string of this process.
+    let default = || unsafe { catalog::text(pg_sys::default_table_access_method) };
+    if named.clone().unwrap_or_else(default) != ICEBERG {
+        return;
+    }
+    let statement = plan.statement.copy();
+    let Some(utility) = creation(statement) else { return };
+    let (relation, options, if_not_exists, is_plain) = match utility.downcast::<pg_sys::CreateStmt>() {
+        Some(create) => {
+            let is_plain = create.partspec().is_none()
+                && create.partbound().is_none()
+                && create.inh_relations().is_empty()
+                && create.of_typename().is_none();
+            (create.relation(), create.options(), create.if_not_exists(), is_plain)
         }
-        let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
-        let Some(utility) = creation(statement) else { return };
-        *method(utility) = c_string("heap");
-        let (relation, options, if_not_exists, is_plain) = match node::cast::<pg_sys::CreateStmt>(utility) {
-            Some(create) => {
-                let is_plain = (*create).partspec.is_null()
-                    && (*create).partbound.is_null()
-                    && (*create).inhRelations.is_null()
-                    && (*create).ofTypename.is_null();
-                ((*create).relation, &mut (*create).options, (*create).if_not_exists, is_plain)
-            }
-            None => {
-                let create = utility.cast::<pg_sys::CreateTableAsStmt>();
-                let into = (*create).into;
-                let is_plain = (*create).objtype == pg_sys::ObjectType::OBJECT_TABLE;
-                ((*into).rel, &mut (*into).options, (*create).if_not_exists, is_plain)
-            }
-        };
-        let schema = pg_sys::RangeVarGetCreationNamespace(relation);
-        let is_permanent = (*relation).relpersistence as u8 == b'p' && !pg_sys::isAnyTempNamespace(schema);
-        let is_table = is_plain || is_a(utility, pg_sys::NodeTag::T_CreateStmt);
-        let is_parent = node::cast::<pg_sys::CreateStmt>(utility).is_some_and(|create| !(*create).partspec.is_null());
-        let is_real =
-            real_statements::has_mark(*options) || (gucs::tables::creates_real_tables() && !has_older_members());
-        // A mesh cannot share partitions and inheritance children.
-        let takes_default = real_statements::has_mark(*options)
-            || (is_permanent && (is_plain || (is_table && !mesh::is_member())) && !is_internal(relation));
-        plan.statement = statement;
-        if named.is_null() && !(takes_default && (is_real || is_plain)) {
-            *options = Layout::default().take(*options, false);
-            // A partitioned table has no access method, and each of its partitions is considered when it is created.
-            if is_parent {
-                *method(utility) = named;
-            }
-            return;
+        None => {
+            let create = utility.expect_kind::<pg_sys::CreateTableAsStmt>();
+            let into = create.destination();
+            let is_plain = create.objtype() == pg_sys::ObjectType::OBJECT_TABLE;
+            (into.rel(), into.options(), create.if_not_exists(), is_plain)
         }
-        // The search path may find a different table of this name, such as a temporary one.
-        let created = pg_sys::makeRangeVar(pg_sys::get_namespace_name(schema), (*relation).relname, -1);
-        let is_skipped = if_not_exists && catalog::resolve(created) != pg_sys::InvalidOid;
-        if !is_real && !is_skipped {
-            if !(is_plain && is_permanent) {
-                Error::refused(
-                    sqlstate::FEATURE_NOT_SUPPORTED,
-                    format!(
-                        "coldfront: {} must be an ordinary table to be created with USING iceberg",
-                        catalog::text((*relation).relname)
-                    ),
-                    "Omit TEMPORARY, UNLOGGED, PARTITION, INHERITS, OF and MATERIALIZED. \
+    };
+    let schema = relation.creation_schema();
+    // SAFETY: the lookup accepts any OID.
+    let is_permanent = relation.relpersistence() == b'p' && !unsafe { pg_sys::isAnyTempNamespace(schema) };
+    let is_table = is_plain || utility.is::<pg_sys::CreateStmt>();
+    let is_parent = utility.downcast::<pg_sys::CreateStmt>().is_some_and(|create| create.partspec().is_some());
+    let is_real = real_statements::has_mark(options) || (gucs::tables::creates_real_tables() && !has_older_members());
+    // A mesh cannot share partitions and inheritance children.
+    let takes_default = real_statements::has_mark(options)
+        || (is_permanent && (is_plain || (is_table && !mesh::is_member())) && !is_internal(relation));
+    plan.statement = statement;
+    if named.is_none() && !(takes_default && (is_real || is_plain)) {
+        let others = Layout::default().take(options, false);
+        // A partitioned table has no access method, and each of its partitions is considered when it is created.
+        set_storage(utility, (!is_parent).then_some("heap"), others);
+        return;
+    }
+    // The search path may find a different table of this name, such as a temporary one.
+    // SAFETY: both names are C strings in the statement's memory context.
+    let created = unsafe {
+        Tree::new(pg_sys::makeRangeVar(pg_sys::get_namespace_name(schema), (*relation.as_ptr()).relname, -1))
+    };
+    let is_skipped = if_not_exists && syntax::resolve(created) != pg_sys::InvalidOid;
+    if !is_real && !is_skipped {
+        if !(is_plain && is_permanent) {
+            Error::refused(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                format!("coldfront: {} must be an ordinary table to be created with USING iceberg", relation.relname()),
+                "Omit TEMPORARY, UNLOGGED, PARTITION, INHERITS, OF and MATERIALIZED. \
                      To partition the Iceberg table, use WITH (partition_by = '…').",
-                )
-                .raise();
-            }
-            plan.to_hide = created;
+            )
+            .raise();
         }
-        *method(utility) = named;
-        // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
-        if !is_parent {
-            *options = real_statements::before_create(*options);
-        }
+        plan.to_hide = Some(created);
+    }
+    // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
+    if !is_parent {
+        set_storage(utility, named.as_deref(), real_statements::before_create(options));
     }
 }
 
 /// The CREATE TABLE or CREATE TABLE AS that a statement executes, also under EXPLAIN ANALYZE.
-unsafe fn creation(statement: *mut pg_sys::PlannedStmt) -> Option<*mut pg_sys::Node> {
-    use pg_sys::NodeTag::{T_CreateStmt, T_CreateTableAsStmt};
-    // SAFETY: casts follow tag checks, which accept null.
-    unsafe {
-        let mut utility = (*statement).utilityStmt;
-        if let Some(explain) = node::cast::<pg_sys::ExplainStmt>(utility)
-            && analyze::has_analyze((*explain).options)
-        {
-            utility = (*node::cast::<pg_sys::Query>((*explain).query)?).utilityStmt;
-        }
-        (is_a(utility, T_CreateStmt) || is_a(utility, T_CreateTableAsStmt)).then_some(utility)
+fn creation(statement: Tree<pg_sys::PlannedStmt>) -> Option<Tree> {
+    let mut utility = statement.utility_stmt()?;
+    if let Some(explain) = utility.downcast::<pg_sys::ExplainStmt>()
+        && analyze::has_analyze(explain.options())
+    {
+        utility = explain.query().downcast::<pg_sys::Query>()?.utility_stmt()?;
     }
+    (utility.is::<pg_sys::CreateStmt>() || utility.is::<pg_sys::CreateTableAsStmt>()).then_some(utility)
 }
 
 /// Whether a table is created in one of the extension's schemas.
-unsafe fn is_internal(relation: *mut pg_sys::RangeVar) -> bool {
-    // SAFETY: `relation` is a RangeVar, whose schema name is null or a C string.
-    unsafe { !(*relation).schemaname.is_null() && catalog::text((*relation).schemaname).starts_with("coldfront") }
+fn is_internal(relation: Tree<pg_sys::RangeVar>) -> bool {
+    relation.schema().starts_with("coldfront")
 }
 
-/// Returns the access method field of a CREATE TABLE or CREATE TABLE AS.
-unsafe fn method<'a>(statement: *mut pg_sys::Node) -> &'a mut *mut std::ffi::c_char {
-    // SAFETY: casts follow tag checks.
+/// Returns the access method that a CREATE TABLE or CREATE TABLE AS names.
+fn method(statement: Tree) -> Option<String> {
+    match statement.downcast::<pg_sys::CreateStmt>() {
+        Some(create) => create.access_method(),
+        None => statement.expect_kind::<pg_sys::CreateTableAsStmt>().destination().access_method(),
+    }
+}
+
+/// Sets the access method and the options in a private copy of such a statement.
+fn set_storage<'a>(statement: Tree<'a>, method: Option<&str>, options: Vec<Tree<'a, pg_sys::DefElem>>) {
+    let storage = (method.map_or(std::ptr::null_mut(), c_string), statement.builder().list(options).as_ptr());
+    // SAFETY: the method is optional, and both values are in the statement's memory context.
     unsafe {
-        if is_a(statement, pg_sys::NodeTag::T_CreateStmt) {
-            &mut (*statement.cast::<pg_sys::CreateStmt>()).accessMethod
+        if let Some(create) = statement.downcast::<pg_sys::CreateStmt>().map(Tree::as_ptr) {
+            ((*create).accessMethod, (*create).options) = storage;
         } else {
-            &mut (*(*statement.cast::<pg_sys::CreateTableAsStmt>()).into).accessMethod
+            let into = statement.expect_kind::<pg_sys::CreateTableAsStmt>().destination().as_ptr();
+            ((*into).accessMethod, (*into).options) = storage;
         }
     }
 }
 
 /// Removes the views of decoupled tables from a DROP TABLE. [`drop`] drops them afterwards.
-///
-/// # Safety
-/// The plan's statement is a PlannedStmt with a DropStmt.
-pub unsafe fn before_drop(plan: &mut Plan) {
-    // SAFETY: `objects` has lists of names for tables. The tree is only changed in a copy.
-    unsafe {
-        let original = (*plan.statement).utilityStmt.cast::<pg_sys::DropStmt>();
-        let cascade = (*original).behavior == pg_sys::DropBehavior::DROP_CASCADE;
-        if (*original).removeType != pg_sys::ObjectType::OBJECT_TABLE {
-            return;
-        }
-        let (mut entries, mut others) = (Vec::new(), Vec::new());
-        for name in node::members::<pg_sys::List>((*original).objects) {
-            let relation = catalog::resolve(pg_sys::makeRangeVarFromNameList(name));
-            let entry = Table::find_as(relation, b"v");
-            if let Some(entry) = entry.as_ref().filter(|entry| entry.has_hot_table()) {
-                older_views::refuse_tiered(entry);
-            }
-            match entry {
-                Some(entry) => entries.push(entry),
-                None => others.push(node::copy(name)),
-            }
-        }
-        if entries.is_empty() {
-            return;
-        }
-        plan.is_done = others.is_empty();
-        if !plan.is_done {
-            let statement: *mut pg_sys::PlannedStmt = node::copy(plan.statement);
-            (*(*statement).utilityStmt.cast::<pg_sys::DropStmt>()).objects = node::list(others);
-            plan.statement = statement;
-        }
-        plan.drops = Drops { entries, cascade };
+pub fn before_drop(plan: &mut Plan) {
+    let original = plan.utility().expect_kind::<pg_sys::DropStmt>();
+    let cascade = original.behavior() == pg_sys::DropBehavior::DROP_CASCADE;
+    if original.remove_type() != pg_sys::ObjectType::OBJECT_TABLE {
+        return;
     }
+    let (mut entries, mut others) = (Vec::new(), Vec::new());
+    for name in original.objects() {
+        let relation = syntax::resolve(name.to_range_var());
+        let entry = Table::find_as(relation, b"v");
+        if let Some(entry) = entry.as_ref().filter(|entry| entry.has_hot_table()) {
+            older_views::refuse_tiered(entry);
+        }
+        match entry {
+            Some(entry) => entries.push(entry),
+            None => others.push(name.copy()),
+        }
+    }
+    if entries.is_empty() {
+        return;
+    }
+    plan.is_done = others.is_empty();
+    if !plan.is_done {
+        let rest = plan.edit::<pg_sys::DropStmt>();
+        // SAFETY: the statement is a private copy, and keeps some of its names.
+        unsafe { (*rest.as_ptr()).objects = rest.builder().list(others).as_ptr() };
+    }
+    plan.drops = Drops { entries, cascade };
 }
 
 /// Drops decoupled tables and their Iceberg tables. The user must own each table or its schema. The guards stay

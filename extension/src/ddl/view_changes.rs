@@ -3,7 +3,7 @@
 use pgrx::pg_sys;
 
 use super::call::call;
-use crate::pg::{catalog, node};
+use crate::pg::{catalog, node, replication, xact};
 
 /// Work that remains after the statement has run.
 pub enum Pending {
@@ -32,20 +32,21 @@ impl Pending {
 }
 
 fn truncate(table: pg_sys::Oid) {
-    // SAFETY: the table is open and locked exclusively, and the lists describe it.
-    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-        pg_sys::PreventCommandIfReadOnly(c"TRUNCATE TABLE".as_ptr());
-        pg_sys::CheckTableNotInUse(opened, c"TRUNCATE".as_ptr());
-        let ids = || pg_sys::lappend_oid(std::ptr::null_mut(), table);
-        let logged =
-            if pg_sys::wal_level >= pg_sys::WalLevel::WAL_LEVEL_LOGICAL as i32 { ids() } else { std::ptr::null_mut() };
-        pg_sys::ExecuteTruncateGuts(
-            node::list([opened]),
-            ids(),
-            logged,
-            pg_sys::DropBehavior::DROP_RESTRICT,
-            false,
-            false,
-        );
+    catalog::with_relation(table, pg_sys::NoLock, |opened| {
+        xact::require_writable(c"TRUNCATE TABLE");
+        opened.check_not_in_use(c"TRUNCATE");
+        let ids = || node::oid_list([table]);
+        let logged = if replication::is_logical() { ids() } else { std::ptr::null_mut() };
+        // SAFETY: the table is open and locked exclusively, and the lists describe it.
+        unsafe {
+            pg_sys::ExecuteTruncateGuts(
+                node::list([opened.as_ptr()]),
+                ids(),
+                logged,
+                pg_sys::DropBehavior::DROP_RESTRICT,
+                false,
+                false,
+            )
+        };
     });
 }

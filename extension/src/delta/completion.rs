@@ -10,7 +10,7 @@ use crate::{
     catalog::table::Table,
     engine::{session, transaction::Write},
     error::Result,
-    pg::{catalog, xact},
+    pg::{catalog, handles::OpenRel, xact},
 };
 
 /// Drains, before COMMIT, the tables that the transaction has changed in both ways. Then completes the
@@ -35,11 +35,5 @@ fn changed_table(delta: pg_sys::Oid) -> Option<pg_sys::Oid> {
 
 /// Whether this transaction holds an EXCLUSIVE or stronger lock on a relation.
 fn excludes_writers(relation: pg_sys::Oid) -> bool {
-    // SAFETY: the relation is open while the local lock table is searched.
-    unsafe {
-        let opened = pg_sys::relation_open(relation, pg_sys::AccessShareLock as i32);
-        let is_locked = pg_sys::CheckRelationLockedByMe(opened, pg_sys::ExclusiveLock as i32, true);
-        pg_sys::relation_close(opened, pg_sys::NoLock as i32);
-        is_locked
-    }
+    OpenRel::open(relation, pg_sys::AccessShareLock).get().is_locked(pg_sys::ExclusiveLock)
 }

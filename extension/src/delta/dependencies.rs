@@ -6,11 +6,12 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-use pgrx::pg_sys::{self, Oid, Snapshot};
+use pgrx::pg_sys::{self, Oid};
 
 use super::{heap_part, stubs::Stubs};
 use crate::pg::{
     catalog,
+    handles::{Rel, Snapshot},
     predicate::{self, Locks},
 };
 
@@ -35,53 +36,39 @@ fn rows_read(foreign_table: Oid) -> u32 {
 }
 
 /// Records the read of a row, in either part of its table. If `identity` returns `None`, any row may have been read.
-///
-/// # Safety
-/// The snapshot is valid.
-pub unsafe fn read(foreign_table: Oid, delta: Oid, snapshot: Snapshot, identity: impl FnOnce() -> Option<i64>) {
-    // SAFETY: the snapshot is valid, and the delta is open while the locks use it.
-    unsafe {
-        if !predicate::is_tracked(snapshot) {
-            return;
-        }
-        let earlier = rows_read(foreign_table);
-        if earlier > ROWS_MAX {
-            return;
-        }
-        let identity = (earlier < ROWS_MAX).then(identity).flatten();
-        catalog::with_relation(delta, pg_sys::AccessShareLock, |opened| {
-            let locks = Locks::of(opened);
-            if let Some(table) = (earlier == 0).then(|| heap_part::of_delta(delta)).flatten() {
-                locks.for_relation(table).read(READ_PAGE, snapshot);
-            }
-            let rows = locks.for_relation(foreign_table);
-            match identity {
-                Some(hash) => rows.read(predicate::page_of(hash as u64), snapshot),
-                None => rows.read_all(snapshot),
-            }
-        });
-        Stubs::with(delta, pg_sys::AccessShareLock, |stubs| stubs.miss_changes(identity, snapshot));
-        let count = identity.map_or(u32::MAX, |_| earlier + 1);
-        ROWS_READ.with_borrow_mut(|all| all.insert(foreign_table.to_u32(), count));
+pub fn read(foreign_table: Oid, delta: Oid, snapshot: Snapshot<'_>, identity: impl FnOnce() -> Option<i64>) {
+    if !predicate::is_tracked(snapshot) {
+        return;
     }
+    let earlier = rows_read(foreign_table);
+    if earlier > ROWS_MAX {
+        return;
+    }
+    let identity = (earlier < ROWS_MAX).then(identity).flatten();
+    catalog::with_relation(delta, pg_sys::AccessShareLock, |opened| {
+        let locks = Locks::of(opened);
+        if let Some(table) = (earlier == 0).then(|| heap_part::of_delta(delta)).flatten() {
+            locks.for_relation(table).read(READ_PAGE, snapshot);
+        }
+        let rows = locks.for_relation(foreign_table);
+        match identity {
+            Some(hash) => rows.read(predicate::page_of(hash as u64), snapshot),
+            None => rows.read_all(snapshot),
+        }
+    });
+    Stubs::with(delta, pg_sys::AccessShareLock, |stubs| stubs.miss_changes(identity, snapshot));
+    let count = identity.map_or(u32::MAX, |_| earlier + 1);
+    ROWS_READ.with_borrow_mut(|all| all.insert(foreign_table.to_u32(), count));
 }
 
-/// Records that a cold row has just been updated or deleted.
-///
-/// # Safety
-/// `table` is the open real table.
-pub unsafe fn change(table: pg_sys::Relation, foreign_table: Oid, identity: i64) {
-    // SAFETY: the table is open.
-    let locks = unsafe { Locks::of(table) };
+/// Records that a cold row of a real table has just been updated or deleted.
+pub fn change(table: Rel<'_>, foreign_table: Oid, identity: i64) {
+    let locks = Locks::of(table);
     locks.write(MOVED_PAGE);
     locks.for_relation(foreign_table).write(predicate::page_of(identity as u64));
 }
 
 /// Records that a row has just left the heap part.
-///
-/// # Safety
-/// `table` is the open real table.
-pub unsafe fn transfer_locks(table: pg_sys::Relation, at: pg_sys::ItemPointerData) {
-    // SAFETY: the table is open.
-    unsafe { Locks::of(table) }.copy(pgrx::itemptr::item_pointer_get_both(at).0, MOVED_PAGE);
+pub fn transfer_locks(table: Rel<'_>, at: pg_sys::ItemPointerData) {
+    Locks::of(table).copy(pgrx::itemptr::item_pointer_get_both(at).0, MOVED_PAGE);
 }

@@ -42,7 +42,10 @@ use crate::{
     error::{Error, Result},
     pg::{
         catalog::{self, ColdTable},
-        interrupts, io, locks, xact,
+        handles::{OpenRel, RegisteredSnapshot},
+        interrupts, locks,
+        scans::HeapScan,
+        xact,
     },
     txn::{self, joint, row_sender::RowSender},
 };
@@ -93,13 +96,8 @@ fn prepare(cold: &ColdTable, foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> 
 pub fn find_conflicts(foreign_table: pg_sys::Oid, delta: pg_sys::Oid) -> Result<RoaringTreemap> {
     let cold = catalog::cold_table(foreign_table);
     prepare(&cold, foreign_table, delta)?;
-    // SAFETY: the snapshot is registered while it is used.
-    unsafe {
-        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
-        let found = conflicts::find(delta, snapshot, &cold.table.to_string(), Scope::Write, &mut RoaringTreemap::new());
-        pg_sys::UnregisterSnapshot(snapshot);
-        found
-    }
+    let snapshot = RegisteredSnapshot::latest();
+    conflicts::find(delta, snapshot.get(), &cold.table.to_string(), Scope::Write, &mut RoaringTreemap::new())
 }
 
 /// Drains a delta in this transaction; returns how many rows left it.
@@ -122,9 +120,8 @@ fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_c
     prepare(&cold, foreign_table, delta)?;
     let mut begun = shmem::begin(delta);
     let table = heap_part::to_drain(foreign_table);
-    // SAFETY: `delta` belongs to the foreign table.
     let Sent { moved, replaced, changed_files, mut actions, running, versions } =
-        unsafe { move_rows(cold.clone(), delta, table, batch, is_commit) }?;
+        move_rows(cold.clone(), delta, table, batch, is_commit)?;
     base_snapshots::clear(&cold.table);
     begun.changed_files = changed_files;
     let has_rows = moved + replaced > 0;
@@ -216,59 +213,58 @@ fn free_positions(table: &TableRef) -> Result<bool> {
 }
 
 /// Empties a delta and the heap part of its table, if any, and sends their rows to the engine.
-unsafe fn move_rows(
+fn move_rows(
     cold: ColdTable,
     delta: pg_sys::Oid,
     table: Option<pg_sys::Oid>,
     batch: &mut Batch,
     is_commit: bool,
 ) -> Result<Sent> {
-    // SAFETY: the relation is open and the snapshot registered as long as they are used; an error ends both.
-    unsafe {
-        let is_real = heap_part::of_delta(delta).is_some();
-        let hot_tier = table.filter(|_| heap_part::undrained(delta).is_none());
-        let hot_tier = hot_tier.map(|table| pg_sys::table_open(table, pg_sys::RowExclusiveLock as i32));
-        let delta = pg_sys::table_open(delta, pg_sys::RowExclusiveLock as i32);
-        let mut gone = RowBatches::new(targets(delta, layout::is_identity)?, false);
-        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
-        let (running, mut versions) = (xact::running(snapshot), Moved::default());
-        let (mut moved, mut sender) = match (table, hot_tier) {
-            (_, Some(table)) => (0, RowSender::of_table(cold, table, 0)?),
-            (Some(table), None) => heap_drain::drain(table, cold, snapshot, is_commit, &mut versions)?,
-            (None, None) => (0, RowSender::of_table(cold, delta, OWN_COLUMNS)?),
-        };
-        let scan = pg_sys::table_beginscan(delta, snapshot, 0, std::ptr::null_mut());
-        let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
-        let (mut replaced, mut updated, mut files) = (0, Vec::new(), HashSet::new());
-        while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
-            interrupts::serve();
-            pg_sys::slot_getallattrs(slot);
-            if layout::is_change(slot) {
-                gone.add(slot)?;
-                replaced += 1;
-                files.insert(io::with_text(*(*slot).tts_values.add(layout::FILE), str::to_owned));
-                updated.extend(hot_tier.and_then(|_| layout::successor(slot)));
-            }
-            if layout::is_row(slot) {
-                sender.add(slot)?;
-            }
-            moved += u64::from(layout::counts(slot, is_real));
-            pg_sys::simple_heap_delete(delta, &raw mut (*slot).tts_tid);
+    let is_real = heap_part::of_delta(delta).is_some();
+    let hot_tier = table.filter(|_| heap_part::undrained(delta).is_none());
+    let hot_tier = hot_tier.map(|table| OpenRel::table(table, pg_sys::RowExclusiveLock));
+    let delta = OpenRel::table(delta, pg_sys::RowExclusiveLock);
+    let mut gone = RowBatches::new(targets(delta.get(), layout::is_identity)?, false);
+    let snapshot = RegisteredSnapshot::latest();
+    let (running, mut versions) = (xact::running(snapshot.get()), Moved::default());
+    let (mut moved, mut sender) = match (table, &hot_tier) {
+        (_, Some(table)) => (0, RowSender::of_table(cold, table.get(), 0)?),
+        (Some(table), None) => heap_drain::drain(table, cold, snapshot.get(), is_commit, &mut versions)?,
+        (None, None) => (0, RowSender::of_table(cold, delta.get(), OWN_COLUMNS)?),
+    };
+    let mut scan = HeapScan::begin(delta.get(), snapshot.get());
+    let (mut replaced, mut updated, mut files) = (0, Vec::new(), HashSet::new());
+    while let Some(slot) = scan.next() {
+        interrupts::serve();
+        slot.deform_all();
+        if layout::is_change(slot) {
+            // SAFETY: the input was created for the delta's columns.
+            unsafe { gone.add(slot) }?;
+            replaced += 1;
+            files.insert(layout::with_location(slot, |file, _| file.to_owned()));
+            updated.extend(hot_tier.as_ref().and_then(|_| layout::successor(slot)));
         }
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
-        pg_sys::table_endscan(scan);
-        if let Some(table) = hot_tier {
-            if let Some(cutoff) = RowCutoff::of((*table).rd_id) {
-                moved += hot_rows::drain((table, &cutoff), (updated, batch), snapshot, (&mut sender, &mut versions))?;
-            }
-            pg_sys::table_close(table, pg_sys::NoLock as i32);
+        if layout::is_row(slot) {
+            // SAFETY: only the delta of a view has such rows, and the sender was then created for its columns.
+            unsafe { sender.add(slot) }?;
         }
-        pg_sys::UnregisterSnapshot(snapshot);
-        pg_sys::table_close(delta, pg_sys::NoLock as i32);
-        let mut actions = Vec::from_iter(sender.end_input()?);
-        actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
-        Ok(Sent { moved, replaced, changed_files: files.len() as u64, actions, running, versions })
+        moved += u64::from(layout::counts(slot, is_real));
+        delta.get().delete_row(slot.tid());
     }
+    drop(scan);
+    if let Some(table) = hot_tier.as_ref().map(OpenRel::get)
+        && let Some(cutoff) = RowCutoff::of(table.oid())
+    {
+        // SAFETY: the sender was created for the hot tier.
+        moved += unsafe {
+            hot_rows::drain((table, &cutoff), (updated, batch), snapshot.get(), (&mut sender, &mut versions))
+        }?;
+    }
+    // None of these is needed during the wait for the engine.
+    drop((hot_tier, snapshot, delta));
+    let mut actions = Vec::from_iter(sender.end_input()?);
+    actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
+    Ok(Sent { moved, replaced, changed_files: files.len() as u64, actions, running, versions })
 }
 
 /// Returns the error for changes whose rows are no longer in the data files.

@@ -12,7 +12,7 @@ use crate::{
     catalog::{table::Table, table_uuid},
     engine::{transaction::Write, write},
     error::Result,
-    pg::{catalog, xact},
+    pg::{catalog, handles::OpenRel, xact},
     txn,
     watermark::lake,
 };
@@ -24,10 +24,7 @@ thread_local! {
 
 /// Records the path of a table that is about to be switched, unless the transaction has created the table.
 pub fn note_path(foreign_table: pg_sys::Oid) {
-    // SAFETY: the relation is open.
-    let is_new = catalog::with_relation(foreign_table, pg_sys::AccessShareLock, |opened| unsafe {
-        (*opened).rd_createSubid != 0
-    });
+    let is_new = OpenRel::open(foreign_table, pg_sys::AccessShareLock).get().read(|entry| entry.rd_createSubid != 0);
     let (xid, is_wal) = (xact::current_id(), Table::of(foreign_table).is_some_and(|table| table.is_on_path_wal));
     SWITCHED.with_borrow_mut(|switched| {
         switched.retain(|(other, ..)| *other == xid);

@@ -6,23 +6,26 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use pgrx::{PgMemoryContexts, pg_sys};
+use pgrx::pg_sys;
 
 use super::{bulk::lock_bitmaps, layout::INDEX_COLUMNS, tombstones};
-use crate::pg::index;
+use crate::pg::{
+    handles::{Rel, Snapshot},
+    index,
+    memory::in_temporary_context,
+    xact,
+};
 
 /// The lock of one row.
 pub struct FileLock<'a> {
-    delta: pg_sys::Relation,
+    delta: Rel<'a>,
     file: &'a str,
     position: i64,
     hash: u64,
 }
 
 impl<'a> FileLock<'a> {
-    /// # Safety
-    /// `delta` stays open for as long as the value is used.
-    pub unsafe fn new(delta: pg_sys::Relation, file: &'a str, position: i64) -> Self {
+    pub fn new(delta: Rel<'a>, file: &'a str, position: i64) -> Self {
         // All backends of a server run the same library, so they compute the same hash.
         let mut hasher = DefaultHasher::new();
         (file, position).hash(&mut hasher);
@@ -38,48 +41,42 @@ impl<'a> FileLock<'a> {
     /// Waits for the lock, whatever has happened to the row.
     pub fn acquire_unchecked(&self) {
         // SAFETY: the delta is open.
-        unsafe { pg_sys::LockTuple(self.delta, &mut self.tag(), pg_sys::ExclusiveLock as i32) };
+        unsafe { pg_sys::LockTuple(self.delta.as_ptr(), &mut self.tag(), pg_sys::ExclusiveLock as i32) };
     }
 
     /// Returns the other transaction whose bulk write has locked the row.
     pub fn bulk_holder(&self) -> Option<pg_sys::TransactionId> {
-        // SAFETY: the delta is open.
-        lock_bitmaps::holder(unsafe { (*self.delta).rd_id }, self.file, self.position)
+        lock_bitmaps::holder(self.delta.oid(), self.file, self.position)
     }
 
     /// Waits for the lock. Returns false, without holding it, if a delta row refers to the row in the data file.
     pub fn acquire(&self) -> bool {
-        // SAFETY: the delta is open. A zeroed snapshot with its type set is what InitDirtySnapshot creates.
-        unsafe {
-            loop {
-                self.acquire_unchecked();
-                let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
-                dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
-                let is_replaced = PgMemoryContexts::new("coldfront row lock").switch_to(|_| {
-                    // A bulk write may move its rows to the delta before it commits, so its locks are checked first.
-                    if let Some(holder) = self.bulk_holder() {
-                        dirty.xmin = holder;
-                        return true;
-                    }
-                    let index = index::valid_unique(self.delta, &INDEX_COLUMNS);
-                    tombstones::find(self.delta, index, &raw mut dirty, self.file, self.position, drop).is_some()
-                });
-                if !is_replaced {
-                    return true;
-                }
-                self.release();
-                if dirty.xmin == pg_sys::InvalidTransactionId {
-                    return false;
-                }
-                // The transaction that replaced the row may still roll back.
-                pg_sys::XactLockTableWait(dirty.xmin, self.delta, std::ptr::null_mut(), pg_sys::XLTW_Oper::XLTW_None);
+        loop {
+            self.acquire_unchecked();
+            // A bulk write may move its rows to the delta before it commits, so its locks are checked first.
+            let Some(writer) = in_temporary_context(|| self.bulk_holder().or_else(|| self.delta_writer())) else {
+                return true;
+            };
+            self.release();
+            if writer == pg_sys::InvalidTransactionId {
+                return false;
             }
+            // The transaction that replaced the row may still roll back.
+            xact::wait_for(writer);
         }
+    }
+
+    /// If a delta row refers to the row, returns the other transaction that is still inserting it, or an invalid ID.
+    fn delta_writer(&self) -> Option<pg_sys::TransactionId> {
+        let index = index::valid_unique(self.delta, &INDEX_COLUMNS);
+        Snapshot::with_dirty(|dirty| {
+            tombstones::find(self.delta, index, dirty, self.file, self.position, |_| dirty.xmin())
+        })
     }
 
     /// Undoes one successful [`Self::acquire`].
     pub fn release(&self) {
         // SAFETY: the delta is open.
-        unsafe { pg_sys::UnlockTuple(self.delta, &mut self.tag(), pg_sys::ExclusiveLock as i32) };
+        unsafe { pg_sys::UnlockTuple(self.delta.as_ptr(), &mut self.tag(), pg_sys::ExclusiveLock as i32) };
     }
 }

@@ -7,7 +7,13 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{table::Table, table_changes},
     error::Result,
-    pg::{catalog, interrupts, xact},
+    pg::{
+        catalog,
+        handles::{OpenRel, Rel, Slot, Snapshot, Tuple},
+        interrupts, locks,
+        scans::HeapScan,
+        xact,
+    },
 };
 
 /// What the transaction of pg_dump is reading.
@@ -24,8 +30,8 @@ thread_local! {
 }
 
 fn dump() -> Option<Dump> {
-    // SAFETY: the flag is a plain variable of this process. A transaction that may write must see all keys.
-    DUMP.get().filter(|_| unsafe { pg_sys::XactReadOnly })
+    // A transaction that may write must see all keys.
+    DUMP.get().filter(|_| xact::is_read_only())
 }
 
 /// Whether this is a transaction of pg_dump.
@@ -69,74 +75,75 @@ pub fn to_drain(foreign_table: pg_sys::Oid) -> Option<pg_sys::Oid> {
 /// Whether a table has storage that may hold rows. Returns true at once if it is locked exclusively, so that a long
 /// ALTER TABLE does not delay the drains of other tables.
 pub fn has_pages(table: pg_sys::Oid) -> bool {
-    let lock = pg_sys::AccessShareLock as i32;
-    // SAFETY: the relation is open while it is measured, and closing it releases the lock that was taken first.
-    unsafe {
-        !pg_sys::ConditionalLockRelationOid(table, lock)
-            || pg_sys::try_relation_open(table, pg_sys::NoLock as i32).as_mut().is_some_and(|opened| {
-                let pages = pg_sys::RelationGetNumberOfBlocksInFork(opened, pg_sys::ForkNumber::MAIN_FORKNUM);
-                pg_sys::relation_close(opened, lock);
-                pages > 0
-            })
-    }
+    !locks::try_relation_to_read(table)
+        || OpenRel::try_open(table, pg_sys::NoLock)
+            .is_some_and(|opened| opened.releasing(pg_sys::AccessShareLock).get().blocks() > 0)
 }
 
-/// Begins a scan of a relation's own storage, which `heap_getnextslot` continues and `heap_endscan` ends.
+/// Begins a scan of a relation's own storage, which `heap_getnextslot` continues and `heap_endscan` ends. A scan that
+/// ends within one call should be a [`HeapScan`].
 ///
 /// # Safety
-/// The relation is open and stored like a heap table, and the snapshot is registered or static.
+/// The relation is stored like a heap table, the keys fit its columns, and it and the snapshot outlive the scan.
 pub unsafe fn begin_scan(
-    relation: pg_sys::Relation,
-    snapshot: pg_sys::Snapshot,
+    relation: Rel<'_>,
+    snapshot: Snapshot<'_>,
     keys: &mut [pg_sys::ScanKeyData],
 ) -> pg_sys::TableScanDesc {
     use pg_sys::ScanOptions::{SO_ALLOW_PAGEMODE, SO_ALLOW_STRAT, SO_ALLOW_SYNC, SO_TYPE_SEQSCAN};
     let flags = SO_TYPE_SEQSCAN | SO_ALLOW_STRAT | SO_ALLOW_SYNC | SO_ALLOW_PAGEMODE;
     // SAFETY: the relation is open, and the scan copies the keys.
     unsafe {
-        pg_sys::heap_beginscan(relation, snapshot, keys.len() as i32, keys.as_mut_ptr(), std::ptr::null_mut(), flags)
+        pg_sys::heap_beginscan(
+            relation.as_ptr(),
+            snapshot.as_ptr(),
+            keys.len() as i32,
+            keys.as_mut_ptr(),
+            std::ptr::null_mut(),
+            flags,
+        )
     }
 }
 
 /// Passes each row that a snapshot sees to `visit`.
+pub(super) fn for_each(
+    table: Rel<'_>,
+    snapshot: Snapshot<'_>,
+    mut visit: impl FnMut(Slot<'_>) -> Result<()>,
+) -> Result<()> {
+    let mut scan = HeapScan::begin(table, snapshot);
+    while let Some(row) = scan.next() {
+        interrupts::serve();
+        visit(row)?;
+    }
+    Ok(())
+}
+
+/// Inserts a row without index entries. The result has its TID, and its size before any value was toasted.
 ///
 /// # Safety
-/// As for [`begin_scan`].
-pub(super) unsafe fn for_each(
-    table: pg_sys::Relation,
-    snapshot: pg_sys::Snapshot,
-    mut visit: impl FnMut(*mut pg_sys::TupleTableSlot) -> Result<()>,
-) -> Result<()> {
-    // SAFETY: the table is open. After an error, PostgreSQL releases the scan and the slot.
+/// The row has the table's row type.
+pub(super) unsafe fn insert<'a>(table: Rel<'a>, row: Slot<'_>, command: u32, options: u32) -> Tuple<'a> {
+    row.deform_all();
+    let (values, nulls) = row.read(|slot| (slot.tts_values, slot.tts_isnull));
+    // SAFETY: the arrays have a value of the right type for each column.
     unsafe {
-        let (scan, slot) =
-            (begin_scan(table, snapshot, &mut []), pg_sys::table_slot_create(table, std::ptr::null_mut()));
-        while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
-            interrupts::serve();
-            visit(slot)?;
-        }
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
-        pg_sys::heap_endscan(scan);
-        Ok(())
+        let tuple = pg_sys::heap_form_tuple(table.descriptor().as_ptr(), values, nulls);
+        pg_sys::heap_insert(table.as_ptr(), tuple, command, options as i32, std::ptr::null_mut());
+        Tuple::new(tuple, table.descriptor())
     }
 }
 
 /// Returns each row's TID, identity and transaction, and whether an UPDATE wrote it. The caller has locked the table.
 pub fn describe_rows(table: pg_sys::Oid) -> Result<Vec<(pg_sys::ItemPointerData, i64, i64, bool)>> {
     let (mut rows, current) = (Vec::new(), xact::current_id());
-    // SAFETY: the table is open, the snapshot is registered, and each slot has a heap tuple.
-    catalog::with_relation(table, pg_sys::NoLock, |table| unsafe {
+    catalog::with_relation(table, pg_sys::NoLock, |table| {
         xact::with_newest_snapshot(|snapshot| {
             for_each(table, snapshot, |row| {
-                let header = &*(*pg_sys::ExecFetchSlotHeapTuple(row, false, std::ptr::null_mut())).t_data;
-                let age = (current as u32).wrapping_sub(header.t_choice.t_heap.t_xmin.into_inner()) as i32;
-                let is_updated = u32::from(header.t_infomask) & pg_sys::HEAP_UPDATED != 0;
-                rows.push((
-                    (*row).tts_tid,
-                    super::row_identity::of(table, row).hash,
-                    current - i64::from(age),
-                    is_updated,
-                ));
+                let header = row.header();
+                let age = (current as u32).wrapping_sub(header.xmin.into_inner()) as i32;
+                let is_updated = header.has(pg_sys::HEAP_UPDATED);
+                rows.push((row.tid(), super::row_identity::of(table, row).hash, current - i64::from(age), is_updated));
                 Ok(())
             })
         })

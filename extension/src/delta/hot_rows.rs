@@ -1,15 +1,12 @@
 //! The heap part of a table that is tiered by rows. It is the hot tier, so a drain takes only the rows that it is given, and
 //! only if they are below the cutoff. A row that is locked, or that the lake cannot store, stays hot.
 
-use std::{
-    ptr::null_mut,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use coldfront_core::write_order::Position;
 use pgrx::{
-    PgMemoryContexts, itemptr,
-    pg_sys::{self, ItemPointerData, Relation, TupleTableSlot},
+    itemptr,
+    pg_sys::{self, ItemPointerData},
 };
 
 use super::{heap_drain, heap_part, row_copies::Copies, row_versions::Moved};
@@ -20,7 +17,15 @@ use crate::{
     },
     convert::storable,
     error::Result,
-    pg::{catalog, internals, interrupts, locks, privilege, xact},
+    pg::{
+        catalog,
+        handles::{OpenRel, OwnedSlot, RegisteredSnapshot, Rel, Slot, Snapshot},
+        internals, interrupts, locks,
+        memory::RowMemory,
+        privilege,
+        scans::HeapScan,
+        xact,
+    },
     txn::row_sender::RowSender,
 };
 
@@ -41,84 +46,51 @@ fn block_of(at: ItemPointerData) -> u32 {
     itemptr::item_pointer_get_both(at).0
 }
 
-/// Passes the rows of a range of blocks to `visit`, until that returns false.
-///
-/// # Safety
-/// The table is open and has these blocks, and the snapshot is registered.
-pub unsafe fn scan_blocks(
-    table: Relation,
+/// Passes the rows of a range of blocks to `visit`, until that returns false. The table must have these blocks.
+pub fn scan_blocks(
+    table: Rel<'_>,
     blocks: std::ops::Range<u32>,
-    snapshot: pg_sys::Snapshot,
-    mut visit: impl FnMut(*mut TupleTableSlot) -> Result<bool>,
+    snapshot: Snapshot<'_>,
+    mut visit: impl FnMut(Slot<'_>) -> Result<bool>,
 ) -> Result<()> {
     use pg_sys::ScanOptions::{SO_ALLOW_PAGEMODE, SO_ALLOW_STRAT, SO_TYPE_SEQSCAN};
-    // SAFETY: the table is open and has these blocks. After an error, PostgreSQL releases the scan and the slot.
-    unsafe {
-        let flags = SO_TYPE_SEQSCAN | SO_ALLOW_STRAT | SO_ALLOW_PAGEMODE;
-        let scan = pg_sys::heap_beginscan(table, snapshot, 0, null_mut(), null_mut(), flags);
-        pg_sys::heap_setscanlimits(scan, blocks.start, blocks.end - blocks.start);
-        let (row, mut memory) = (pg_sys::table_slot_create(table, null_mut()), PgMemoryContexts::new("coldfront row"));
-        while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, row)
-            && memory.switch_to(|_| visit(row))?
-        {
-            memory.reset();
-            interrupts::serve();
-        }
-        pg_sys::ExecDropSingleTupleTableSlot(row);
-        pg_sys::heap_endscan(scan);
-        Ok(())
+    let mut scan = HeapScan::with_options(table, snapshot, SO_TYPE_SEQSCAN | SO_ALLOW_STRAT | SO_ALLOW_PAGEMODE);
+    // SAFETY: the scan is not synchronized, and has not read a row yet. A block that does not exist raises an error.
+    unsafe { pg_sys::heap_setscanlimits(scan.as_ptr(), blocks.start, blocks.end - blocks.start) };
+    let mut memory = RowMemory::new();
+    while let Some(row) = scan.next()
+        && memory.run(|| visit(row))?
+    {
+        interrupts::serve();
     }
+    Ok(())
 }
 
-/// # Safety
-/// The table is open.
-pub unsafe fn blocks(table: Relation) -> u32 {
-    // SAFETY: the table is open.
-    unsafe { pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM) }
-}
-
-unsafe fn is_due(table: Relation, cutoff: &RowCutoff, row: *mut TupleTableSlot) -> bool {
-    // SAFETY: the slot has a row of the open table.
-    unsafe { cutoff.is_above(row) && storable::check(table, row).is_ok() }
+fn is_due(table: Rel<'_>, cutoff: &RowCutoff, row: Slot<'_>) -> bool {
+    cutoff.is_above(row) && storable::check(table, row).is_ok()
 }
 
 /// Returns false if another transaction has locked a row. It may have done so while the row was above the cutoff, without
 /// excluding drains, and waiting for it here would deadlock as soon as it needs a cold row.
-unsafe fn try_lock(table: Relation, row: *mut TupleTableSlot) -> bool {
-    // SAFETY: the slot has a stored row of the open table, and pins its buffer.
-    unsafe {
-        let mut tuple = *pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut());
-        if u32::from((*tuple.t_data).t_infomask) & pg_sys::HEAP_XMAX_INVALID != 0 {
-            return true;
-        }
-        let (mode, wait) = (pg_sys::LockTupleMode::LockTupleExclusive, pg_sys::LockWaitPolicy::LockWaitSkip);
-        let (command, mut buffer, mut failure) = (pg_sys::GetCurrentCommandId(true), 0, Default::default());
-        let result = pg_sys::heap_lock_tuple(
-            table,
-            &raw mut tuple,
-            command,
-            mode,
-            wait,
-            false,
-            &raw mut buffer,
-            &raw mut failure,
-        );
-        pg_sys::ReleaseBuffer(buffer);
-        result != pg_sys::TM_Result::TM_WouldBlock
-    }
+fn try_lock(table: Rel<'_>, row: Slot<'_>) -> bool {
+    let (mode, wait) = (pg_sys::LockTupleMode::LockTupleExclusive, pg_sys::LockWaitPolicy::LockWaitSkip);
+    row.header().has(pg_sys::HEAP_XMAX_INVALID)
+        || table.lock_tuple(row.tid(), xact::writing_command(), mode, wait, false) != pg_sys::TM_Result::TM_WouldBlock
 }
 
 /// Whether a running statement may still see an earlier version of a row. If that was above the cutoff, the statement does not
 /// exclude drains, and could not follow the update to the lake.
-unsafe fn is_recent_update(row: *mut TupleTableSlot, horizon: Option<pg_sys::TransactionId>) -> bool {
-    // SAFETY: the slot has a stored row.
-    unsafe {
-        let header = &*(*pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut())).t_data;
-        let has = |bits| u32::from(header.t_infomask) & bits == bits;
-        has(pg_sys::HEAP_UPDATED)
-            && !has(pg_sys::HEAP_XMIN_FROZEN)
-            && horizon.is_some_and(|horizon| !pg_sys::TransactionIdPrecedes(header.t_choice.t_heap.t_xmin, horizon))
-    }
+fn is_recent_update(row: Slot<'_>, horizon: Option<pg_sys::TransactionId>) -> bool {
+    let header = row.header();
+    header.has(pg_sys::HEAP_UPDATED)
+        && !header.is_frozen()
+        && horizon.is_some_and(|horizon| !xact::precedes(header.xmin, horizon))
+}
+
+/// Opens a table for `read`, which also gets the snapshot of the calling statement.
+fn read_in_statement<T>(table: pg_sys::Oid, read: impl FnOnce(Rel<'_>, Snapshot<'_>) -> T) -> T {
+    let table = OpenRel::open(table, pg_sys::AccessShareLock);
+    Snapshot::of_statement(|snapshot| read(table.get(), snapshot))
 }
 
 /// Finds about `limit` due rows in the blocks from `first` on, without blocking writers. Also returns the block with which to
@@ -129,18 +101,17 @@ pub fn find_due(
     first: u32,
     limit: usize,
 ) -> Result<(Vec<ItemPointerData>, Option<u32>)> {
-    // SAFETY: the table is open, and the calling statement has a snapshot.
-    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
-        let (mut due, size) = (Vec::new(), blocks(table));
+    read_in_statement(table, |table, snapshot| {
+        let (mut due, size) = (Vec::new(), table.blocks());
         let mut end = first.saturating_add(SEARCH_BLOCKS).min(size);
         if first < end {
-            scan_blocks(table, first..end, pg_sys::GetActiveSnapshot(), |row| {
-                let block = block_of((*row).tts_tid);
+            scan_blocks(table, first..end, snapshot, |row| {
+                let block = block_of(row.tid());
                 if due.len() >= limit && due.last().is_some_and(|last| block_of(*last) < block) {
                     end = block;
                     return Ok(false);
                 }
-                due.extend(is_due(table, cutoff, row).then_some((*row).tts_tid));
+                due.extend(is_due(table, cutoff, row).then_some(row.tid()));
                 Ok(true)
             })?;
         }
@@ -149,13 +120,12 @@ pub fn find_due(
 }
 
 /// Passes the rows of about `count` evenly spaced blocks to `visit`. Returns for how many rows each of them stands.
-fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(*mut TupleTableSlot)) -> Result<f64> {
-    // SAFETY: the table is open, and the calling statement has a snapshot.
-    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
-        let size = blocks(table);
+fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(Slot<'_>)) -> Result<f64> {
+    read_in_statement(table, |table, snapshot| {
+        let size = table.blocks();
         let step = size.div_ceil(count.max(1)).max(1);
         for block in (0..size).step_by(step as usize) {
-            scan_blocks(table, block..block + 1, pg_sys::GetActiveSnapshot(), |row| {
+            scan_blocks(table, block..block + 1, snapshot, |row| {
                 visit(row);
                 Ok(true)
             })?;
@@ -168,25 +138,22 @@ fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(*mut TupleTableS
 pub fn due_share(table: pg_sys::Oid, cutoff: &RowCutoff) -> Result<f64> {
     const SAMPLE_BLOCKS: u32 = 300;
     let (mut due, mut all) = (0_u32, 0_u32);
-    // SAFETY: the slot has a row from the table's heap.
-    sample(table, SAMPLE_BLOCKS, |row| (due, all) = (due + u32::from(unsafe { cutoff.is_above(row) }), all + 1))?;
+    sample(table, SAMPLE_BLOCKS, |row| (due, all) = (due + u32::from(cutoff.is_above(row)), all + 1))?;
     Ok(f64::from(due) / f64::from(all.max(1)))
 }
 
 /// Returns the positions of a [`sample`] in the order of writing, and for how many rows each of them stands.
 pub fn sample_writes(table: pg_sys::Oid, blocks: u32) -> Result<(Vec<Position>, f64)> {
     let mut positions = Vec::new();
-    // SAFETY: the slot has a row.
-    let weight = sample(table, blocks, |row| positions.extend(unsafe { row_cutoff::position_of(row) }))?;
+    let weight = sample(table, blocks, |row| positions.extend(row_cutoff::position_of(row)))?;
     Ok((positions, weight))
 }
 
 /// Returns the smallest time among the hot rows, if it is below the cutoff.
 pub fn oldest(table: pg_sys::Oid, mut cutoff: Cutoff) -> Result<Option<String>> {
     let mut oldest = None;
-    // SAFETY: the table is open, and the calling statement has a snapshot.
-    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
-        heap_part::for_each(table, pg_sys::GetActiveSnapshot(), |row| {
+    read_in_statement(table, |table, snapshot| {
+        heap_part::for_each(table, snapshot, |row| {
             oldest = cutoff.lower_to(row).or(oldest.take());
             Ok(())
         })
@@ -195,64 +162,61 @@ pub fn oldest(table: pg_sys::Oid, mut cutoff: Cutoff) -> Result<Option<String>> 
 }
 
 /// Moves the due rows among `updated`, which are the new versions of cold rows, and then those of the batch. Returns their
-/// number.
+/// number. The transaction has the locks of a drain.
 ///
 /// # Safety
-/// The snapshot is registered, and the transaction has the locks of a drain. The table is open.
+/// The sender was created for the table's columns.
 pub(super) unsafe fn drain(
-    (table, cutoff): (Relation, &RowCutoff),
+    (table, cutoff): (Rel<'_>, &RowCutoff),
     (updated, batch): (Vec<ItemPointerData>, &mut Batch),
-    snapshot: pg_sys::Snapshot,
+    snapshot: Snapshot<'_>,
     (sender, versions): (&mut RowSender, &mut Moved),
 ) -> Result<u64> {
-    // SAFETY: the table is open, and only blocks that it has are read.
-    unsafe {
-        // A deferred check skips a row that is deleted by then, and a running statement would skip it too.
-        pg_sys::CheckTableNotInUse(table, c"drain".as_ptr());
-        let (row, size, mut moved) = (pg_sys::table_slot_create(table, null_mut()), blocks(table), Vec::new());
-        let fetch = |mut at: ItemPointerData| {
-            interrupts::serve();
-            block_of(at) < size && internals::fetch_stored(table, &raw mut at, snapshot, row)
-        };
-        let mut take = |at| {
-            if !try_lock(table, row) {
-                return Ok(());
-            }
-            moved.push(at);
-            versions.add_stored(row);
-            sender.add(row).and_then(|()| heap_drain::remove(table, at))
-        };
-        // The snapshot still sees the rows that this command has deleted, so none may be fetched twice.
-        let key = |at: &ItemPointerData| itemptr::item_pointer_get_both(*at);
-        let updated: std::collections::BTreeMap<_, _> = updated.into_iter().map(|at| (key(&at), at)).collect();
-        // Writers rely on the drain having its ID before it finds a row due. See `RowCutoff::may_have_been_above`.
-        if !updated.is_empty() || batch.len() > 0 {
-            xact::current_id();
+    // A deferred check skips a row that is deleted by then, and a running statement would skip it too.
+    table.check_not_in_use(c"drain");
+    let slot = OwnedSlot::for_table(table);
+    let (row, size, mut moved) = (slot.get(), table.blocks(), Vec::new());
+    let fetch = |at: ItemPointerData| {
+        interrupts::serve();
+        block_of(at) < size && internals::fetch_stored(table, at, snapshot, row)
+    };
+    let mut take = |at| {
+        if !try_lock(table, row) {
+            return Ok(());
         }
-        for at in updated.values().copied().filter(|at| fetch(*at) && is_due(table, cutoff, row)) {
+        moved.push(at);
+        versions.add_stored(row);
+        // SAFETY: the sender was created for the table's columns.
+        unsafe { sender.add(row) }.and_then(|()| heap_drain::remove(table, at))
+    };
+    // The snapshot still sees the rows that this command has deleted, so none may be fetched twice.
+    let key = |at: &ItemPointerData| itemptr::item_pointer_get_both(*at);
+    let updated: std::collections::BTreeMap<_, _> = updated.into_iter().map(|at| (key(&at), at)).collect();
+    // Writers rely on the drain having its ID before it finds a row due. See `RowCutoff::may_have_been_above`.
+    if !updated.is_empty() || batch.len() > 0 {
+        xact::current_id();
+    }
+    for at in updated.values().copied().filter(|at| fetch(*at) && is_due(table, cutoff, row)) {
+        take(at)?;
+    }
+    // With a hot period of zero, all writers exclude drains, and other engines expect every row after one.
+    let (horizon, mut granted) = match cutoff.is_above_all() {
+        true => (None, Duration::MAX),
+        false => (locks::horizon_of_writers(table.oid()), BATCH_TIME),
+    };
+    let began = Instant::now();
+    for at in batch {
+        if !updated.contains_key(&key(&at)) && fetch(at) && cutoff.is_above(row) && !is_recent_update(row, horizon) {
             take(at)?;
         }
-        // With a hot period of zero, all writers exclude drains, and other engines expect every row after one.
-        let (horizon, mut granted) = match cutoff.is_above_all() {
-            true => (None, Duration::MAX),
-            false => (locks::horizon_of_writers((*table).rd_id), BATCH_TIME),
-        };
-        let began = Instant::now();
-        for at in batch {
-            if !updated.contains_key(&key(&at)) && fetch(at) && cutoff.is_above(row) && !is_recent_update(row, horizon)
-            {
-                take(at)?;
-            }
-            if began.elapsed() > granted {
-                granted = began.elapsed() + WAITERS_INTERVAL;
-                if granted > UNDISTURBED_BATCH_TIME || blocks_others() {
-                    break;
-                }
+        if began.elapsed() > granted {
+            granted = began.elapsed() + WAITERS_INTERVAL;
+            if granted > UNDISTURBED_BATCH_TIME || blocks_others() {
+                break;
             }
         }
-        pg_sys::ExecDropSingleTupleTableSlot(row);
-        Ok(moved.len() as u64)
     }
+    Ok(moved.len() as u64)
 }
 
 /// Whether another session waits for a lock of this one.
@@ -267,25 +231,24 @@ pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
     let (owner, began) = (catalog::owner(table), Instant::now());
     // The rows get new TIDs.
     Moved::default().record(table);
-    // SAFETY: the table is open, and the snapshot is registered.
-    let pack = |table: Relation| unsafe {
+    let pack = |table: Rel<'_>| {
         // This snapshot does not see the copies.
-        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
+        let snapshot = RegisteredSnapshot::latest();
         let copies = Copies::open(table);
         internals::forget_insert_targets(table);
-        let (mut end, mut has_room) = (end.min(blocks(table)), true);
+        let (mut end, mut has_room) = (end.min(table.blocks()), true);
         while has_room && end > 0 && began.elapsed() < PACK_TIME {
             end -= 1;
-            scan_blocks(table, end..end + 1, snapshot, |row| {
-                let copy = copies.store(row);
-                heap_drain::remove(table, (*row).tts_tid)?;
+            scan_blocks(table, end..end + 1, snapshot.get(), |row| {
+                // SAFETY: the scan returns rows of the table.
+                let copy = unsafe { copies.store(row) };
+                heap_drain::remove(table, row.tid())?;
                 copies.index(copy);
-                has_room = block_of((*copy).t_self) + 1 < end;
+                has_room = block_of(copy.tid()) + 1 < end;
                 Ok(has_room)
             })?;
         }
         copies.close();
-        pg_sys::UnregisterSnapshot(snapshot);
         Ok((has_room && end > 0).then_some(end))
     };
     // The expressions of indexes are the owner's code.

@@ -2,10 +2,18 @@
 
 use pgrx::{itemptr::item_pointer_get_both, pg_sys};
 
-use crate::{engine::rowid, error::Result, pg::io};
+use crate::{
+    engine::rowid,
+    error::Result,
+    pg::{
+        handles::{Descriptor, Slot},
+        io,
+    },
+};
 
 /// Number of internal columns in a delta: the row number, and the file and position of the replaced row, if any.
 pub(super) const OWN_COLUMNS: usize = 3;
+pub(super) const NUMBER: usize = 0;
 pub(super) const FILE: usize = 1;
 pub(super) const POSITION: usize = 2;
 const TIMELINE_SHIFT: u32 = 47;
@@ -34,77 +42,57 @@ pub(super) fn timeline_bits() -> i64 {
 
 /// Returns each column's zero-based attribute index in the foreign table and in the delta or heap part, which begins with
 /// `own` columns of its own.
-///
-/// # Safety
-/// The arguments are the tuple descriptors of a foreign table and its delta.
-pub(super) unsafe fn column_map(
-    foreign_table: pg_sys::TupleDesc,
-    delta: pg_sys::TupleDesc,
-    own: usize,
-) -> Vec<(usize, usize)> {
-    // SAFETY: both descriptors are valid, and every index is below `natts`.
-    unsafe {
-        let columns = |descriptor: pg_sys::TupleDesc| {
-            (0..(*descriptor).natts)
-                .map(|at| (at as usize, crate::pg::compat::attribute(descriptor, at)))
-                .filter(|(_, attribute)| !(**attribute).attisdropped)
-                .map(|(at, attribute)| (at, (*attribute).attname.data))
-                .collect::<Vec<_>>()
-        };
-        let stored = columns(delta);
-        let position = |name| stored[own..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
-        columns(foreign_table).into_iter().filter_map(|(at, name)| Some((at, position(name)?))).collect()
-    }
+pub(super) fn column_map(foreign_table: Descriptor<'_>, delta: Descriptor<'_>, own: usize) -> Vec<(usize, usize)> {
+    let columns = |descriptor: Descriptor<'_>| -> Vec<_> {
+        let live = descriptor.attributes().enumerate().filter(|(_, attribute)| !attribute.attisdropped);
+        live.map(|(at, attribute)| (at, attribute.attname.data)).collect()
+    };
+    let stored = columns(delta);
+    let position = |name| stored[own..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
+    columns(foreign_table).into_iter().filter_map(|(at, name)| Some((at, position(name)?))).collect()
+}
+
+/// Returns the attribute number of a column of a delta.
+pub(super) const fn attribute(column: usize) -> i16 {
+    column as i16 + 1
+}
+
+/// Returns the number of a delta row. A stub with the number zero only carries locks.
+pub(super) fn number(slot: Slot<'_>) -> i64 {
+    slot.value(NUMBER).map_or(0, |number| number.value() as i64)
 }
 
 /// Whether a delta row is a live row rather than a tombstone.
-///
-/// # Safety
-/// The slot holds a deformed delta row.
-pub unsafe fn is_row(slot: *mut pg_sys::TupleTableSlot) -> bool {
-    // SAFETY: the row is deformed, and its first column is a bigint that is never NULL.
-    unsafe { (*(*slot).tts_values).value() as i64 > 0 }
+pub fn is_row(slot: Slot<'_>) -> bool {
+    number(slot) > 0
 }
 
 /// Whether a delta row updates or deletes a row in a data file.
-///
-/// # Safety
-/// As for [`is_row`].
-pub unsafe fn is_change(slot: *mut pg_sys::TupleTableSlot) -> bool {
-    // SAFETY: the row is deformed, and every delta has both columns. A stub with the number zero only carries locks.
-    unsafe { !*(*slot).tts_isnull.add(FILE) && (*(*slot).tts_values).value() != 0 }
+pub fn is_change(slot: Slot<'_>) -> bool {
+    slot.value(FILE).is_some() && number(slot) != 0
 }
 
 /// Whether a delta row counts as an undrained row. An update of a real table counts once, for its row in the heap part.
-///
-/// # Safety
-/// As for [`is_row`].
-pub unsafe fn counts(slot: *mut pg_sys::TupleTableSlot, is_stub: bool) -> bool {
-    // SAFETY: the row is deformed, and `is_stub` tells its layout.
-    unsafe { is_row(slot) || (is_change(slot) && !(is_stub && successor(slot).is_some())) }
+pub fn counts(slot: Slot<'_>, is_stub: bool) -> bool {
+    is_row(slot) || (is_change(slot) && !(is_stub && successor(slot).is_some()))
+}
+
+/// Passes the file and the position to which a delta row refers to `read`.
+pub(super) fn with_location<T>(slot: Slot<'_>, read: impl FnOnce(&str, i64) -> T) -> T {
+    let (position, file) = slot.value(POSITION).zip(slot.value(FILE)).expect("the delta row refers to a file");
+    assert_eq!(slot.descriptor().attribute(FILE).atttypid, pg_sys::TEXTOID);
+    // SAFETY: the type of the value has just been checked.
+    unsafe { io::with_text(file, |file| read(file, position.value() as i64)) }
 }
 
 /// Returns the ID of the row in a data file that a delta row replaces.
-///
-/// # Safety
-/// The internal columns of the row are deformed, and it refers to a file.
-pub unsafe fn replaced_row(slot: *mut pg_sys::TupleTableSlot) -> Result<u64> {
-    // SAFETY: the file is a text and the position a bigint, and neither is NULL.
-    unsafe {
-        let position = (*(*slot).tts_values.add(POSITION)).value() as i64;
-        io::with_text(*(*slot).tts_values.add(FILE), |file| rowid::of_file(file, position))
-    }
+pub fn replaced_row(slot: Slot<'_>) -> Result<u64> {
+    with_location(slot, rowid::of_file)
 }
 
 /// Returns the later version that a stub's row has in the same table.
-///
-/// # Safety
-/// The slot holds a deformed stub.
-pub unsafe fn successor(slot: *mut pg_sys::TupleTableSlot) -> Option<pg_sys::ItemPointerData> {
-    // SAFETY: the column is a bigint.
-    let (is_null, at) = unsafe { (*(*slot).tts_isnull.add(SUCCESSOR), (*(*slot).tts_values.add(SUCCESSOR)).value()) };
-    let at = (!is_null).then(|| rowid::to_item_pointer(at as u64));
-    at.filter(|at| is_in_table(*at))
+pub fn successor(slot: Slot<'_>) -> Option<pg_sys::ItemPointerData> {
+    slot.value(SUCCESSOR).map(|at| rowid::to_item_pointer(at.value() as u64)).filter(|at| is_in_table(*at))
 }
 
 /// Whether a successor is not the mark of a move to another partition.

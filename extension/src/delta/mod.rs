@@ -64,7 +64,10 @@ use crate::{
         transaction::{Amount, Drain, Transaction},
     },
     error::{Error, Result},
-    pg::catalog,
+    pg::{
+        catalog,
+        handles::{OpenRel, Slot},
+    },
 };
 use lookup::SCHEMA;
 use search::has_stored_rows;
@@ -131,8 +134,7 @@ pub fn has_rows(delta: pg_sys::Oid) -> bool {
 
 /// Like [`has_rows`], without the stubs of rows that were only locked.
 pub fn has_changes(delta: pg_sys::Oid) -> bool {
-    // SAFETY: the first column of a delta is a bigint that is never NULL.
-    let is_change = |row: *mut pg_sys::TupleTableSlot| unsafe { (*(*row).tts_values).value() != 0 };
+    let is_change = |row: Slot<'_>| layout::number(row) != 0;
     match heap_part::of_delta(delta) {
         Some(table) => bulk::rows(delta) > 0 || search::has(table, |_| true) || search::has(delta, is_change),
         None => has_rows(delta),
@@ -165,17 +167,15 @@ pub fn refuse_drop(relation: pg_sys::Oid) {
 
 /// Estimates the number of rows in a delta.
 pub fn rows(delta: pg_sys::Oid) -> f64 {
-    // SAFETY: the relation is open while it is measured; the pointers are valid.
-    unsafe {
-        let relation = pg_sys::table_open(heap_part::undrained(delta).unwrap_or(delta), pg_sys::AccessShareLock as i32);
-        let (mut pages, mut rows, mut visible) = (0, 0.0, 0.0);
-        // PostgreSQL assumes ten pages for a table that has never been vacuumed, but this one may well stay empty.
-        if pg_sys::RelationGetNumberOfBlocksInFork(relation, pg_sys::ForkNumber::MAIN_FORKNUM) > 0 {
-            pg_sys::estimate_rel_size(relation, std::ptr::null_mut(), &raw mut pages, &raw mut rows, &raw mut visible);
-        }
-        pg_sys::table_close(relation, pg_sys::NoLock as i32);
-        rows + bulk::rows(delta) as f64
+    let relation = OpenRel::table(heap_part::undrained(delta).unwrap_or(delta), pg_sys::AccessShareLock);
+    let (mut pages, mut rows, mut visible) = (0, 0.0, 0.0);
+    // PostgreSQL assumes ten pages for a table that has never been vacuumed, but this one may well stay empty.
+    if relation.get().blocks() > 0 {
+        let (relation, no_widths) = (relation.get().as_ptr(), std::ptr::null_mut());
+        // SAFETY: the relation is open, and the out-pointers are valid.
+        unsafe { pg_sys::estimate_rel_size(relation, no_widths, &raw mut pages, &raw mut rows, &raw mut visible) };
     }
+    rows + bulk::rows(delta) as f64
 }
 
 /// Like [`drain::run`], but first settles the transaction's bulk writes.

@@ -18,7 +18,12 @@ use crate::{
     },
     engine::{row_batches::RowBatches, row_set::RowSet, version::Version},
     error::Result,
-    pg::{interrupts, predicate},
+    pg::{
+        catalog,
+        handles::{OpenRel, Rel, Snapshot},
+        interrupts,
+        scans::HeapScan,
+    },
 };
 
 /// The IDs of the inputs that were sent to the engine for one query.
@@ -46,21 +51,12 @@ struct Rows {
 
 impl Overlay {
     /// Sends the changes that a snapshot sees.
-    ///
-    /// # Safety
-    /// `snapshot` is registered.
-    pub unsafe fn send(delta: pg_sys::Oid, snapshot: pg_sys::Snapshot, view: &View, content: Content) -> Result<Self> {
-        // SAFETY: the relation stays open while it is read, and PostgreSQL closes it after an error.
-        let mut found = unsafe {
-            let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-            let found = match content {
-                Content::Rows => Self::read(delta, snapshot, view, true)?,
-                Content::Tombstones if may_have_changes(delta) => Self::read(delta, snapshot, view, false)?,
-                _ => Self::default(),
-            };
-            pg_sys::table_close(delta, pg_sys::NoLock as i32);
-            found
-        };
+    pub fn send(delta: pg_sys::Oid, snapshot: Snapshot<'_>, view: &View, content: Content) -> Result<Self> {
+        let mut found = catalog::with_relation(delta, pg_sys::AccessShareLock, |delta| match content {
+            Content::Rows => Self::read(delta, snapshot, view, true),
+            Content::Tombstones if may_have_changes(delta) => Self::read(delta, snapshot, view, false),
+            _ => Ok(Self::default()),
+        })?;
         found.exclude(&view.replaced())?;
         Ok(Self { staged: view.inputs(), ..found })
     }
@@ -71,53 +67,51 @@ impl Overlay {
         Ok(())
     }
 
-    unsafe fn read(delta: pg_sys::Relation, snapshot: pg_sys::Snapshot, view: &View, with_rows: bool) -> Result<Self> {
-        // SAFETY: `send` keeps the delta open and the snapshot is registered. Each row is deformed before it is used.
-        unsafe {
-            let mut deletes = RowBatches::new(targets(delta, is_identity)?, false);
-            let table = with_rows.then(|| heap_part::of_delta((*delta).rd_id)).flatten();
-            let table = table.map(|table| pg_sys::table_open(table, pg_sys::AccessShareLock as i32));
-            let columns = match table {
-                Some(table) => targets(table, |_| true)?,
-                None => targets(delta, |attribute| attribute as usize > OWN_COLUMNS)?,
-            };
-            let mut rows = RowBatches::new(columns, false);
-            let scan = pg_sys::table_beginscan(delta, predicate::untracked(snapshot), 0, std::ptr::null_mut());
-            let slot = pg_sys::table_slot_create(delta, std::ptr::null_mut());
-            while predicate::next_row(scan, snapshot, slot) {
-                interrupts::serve();
-                pg_sys::slot_getallattrs(slot);
-                if layout::is_change(slot) {
-                    deletes.add(slot)?;
-                }
-                if with_rows && layout::is_row(slot) {
-                    rows.add(slot)?;
-                }
+    fn read(delta: Rel<'_>, snapshot: Snapshot<'_>, view: &View, with_rows: bool) -> Result<Self> {
+        let mut deletes = RowBatches::new(targets(delta, is_identity)?, false);
+        let table = with_rows.then(|| heap_part::of_delta(delta.oid())).flatten();
+        let table = table.map(|table| OpenRel::table(table, pg_sys::AccessShareLock));
+        let columns = match &table {
+            Some(table) => targets(table.get(), |_| true)?,
+            None => targets(delta, |attribute| attribute as usize > OWN_COLUMNS)?,
+        };
+        let mut rows = RowBatches::new(columns, false);
+        let mut scan = HeapScan::untracked(delta, snapshot);
+        while let Some(slot) = scan.next() {
+            interrupts::serve();
+            slot.deform_all();
+            if layout::is_change(slot) {
+                // SAFETY: the input was created for the delta's columns.
+                unsafe { deletes.add(slot) }?;
             }
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
-            pg_sys::table_endscan(scan);
-            if let Some(table) = table {
-                if !heap_part::is_dumping() && heap_part::undrained((*delta).rd_id).is_some() {
-                    heap_part::for_each(table, snapshot, |row| {
-                        match view.has_original((*row).tts_tid) || stand_ins::hide(row, snapshot) {
-                            true => Ok(()),
-                            false => rows.add(row),
-                        }
-                    })?;
-                }
-                pg_sys::table_close(table, pg_sys::NoLock as i32);
+            if with_rows && layout::is_row(slot) {
+                // SAFETY: only the delta of a view has such rows, and the input was then created for its columns.
+                unsafe { rows.add(slot) }?;
             }
-            let column = |(target, value): (&Target, String)| {
-                let name = quote::ident(&target.name);
-                (format!("{} AS {name}", nested::read(target.ty, &name)), value)
-            };
-            let columns = rows.targets().iter().zip(rows.values()).map(column).collect();
-            Ok(Self {
-                deletes: Vec::from_iter(deletes.finish()?),
-                staged: Vec::new(),
-                rows: rows.finish()?.map(|input| Rows { input, columns }),
-            })
         }
+        drop(scan);
+        if let Some(table) = table
+            && !heap_part::is_dumping()
+            && heap_part::undrained(delta.oid()).is_some()
+        {
+            heap_part::for_each(table.get(), snapshot, |row| {
+                match view.has_original(row.tid()) || stand_ins::hide(row, snapshot) {
+                    true => Ok(()),
+                    // SAFETY: the input was created for the table's columns.
+                    false => unsafe { rows.add(row) },
+                }
+            })?;
+        }
+        let column = |(target, value): (&Target, String)| {
+            let name = quote::ident(&target.name);
+            (format!("{} AS {name}", nested::read(target.ty, &name)), value)
+        };
+        let columns = rows.targets().iter().zip(rows.values()).map(column).collect();
+        Ok(Self {
+            deletes: Vec::from_iter(deletes.finish()?),
+            staged: Vec::new(),
+            rows: rows.finish()?.map(|input| Rows { input, columns }),
+        })
     }
 
     /// Returns a table expression with the rows of `files` and those of the delta.

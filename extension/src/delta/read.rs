@@ -1,6 +1,6 @@
 //! Reads the rows of a delta during a scan of its table.
 
-use pgrx::{PgMemoryContexts, pg_sys};
+use pgrx::pg_sys;
 
 use super::{
     bulk::View,
@@ -10,7 +10,12 @@ use super::{
 };
 use crate::{
     engine::rowid,
-    pg::{expressions, interrupts},
+    pg::{
+        expressions,
+        handles::{Rel, Slot, Snapshot},
+        interrupts,
+        tree::Tree,
+    },
 };
 
 /// Builds the scan keys for a delta from its column map.
@@ -27,9 +32,9 @@ pub struct Rows {
 }
 
 struct Open {
-    delta: pg_sys::Relation,
+    delta: Rel<'static>,
     scan: pg_sys::TableScanDesc,
-    slot: *mut pg_sys::TupleTableSlot,
+    slot: Slot<'static>,
     column_map: Vec<(usize, usize)>,
 }
 
@@ -46,24 +51,22 @@ impl Rows {
     /// valid until the next call. `keys` is called when the scan begins.
     ///
     /// # Safety
-    /// `node` is a running scan of the foreign table.
-    pub unsafe fn next(&mut self, node: *mut pg_sys::ForeignScanState, keys: Keys) -> bool {
-        // SAFETY: `node` is a running scan, and slots have an entry for each attribute of their relation.
+    /// `node` is the scan of the foreign table that owns this value, and the keys fit the delta's columns.
+    pub unsafe fn next(&mut self, node: Tree<'_, pg_sys::ForeignScanState>, keys: Keys) -> bool {
+        let into = node.scan_state().slot();
+        let Some(source) = self.source.filter(|_| !self.at_end) else { return false };
+        let own_columns = if self.is_heap_part { 0 } else { OWN_COLUMNS };
+        // SAFETY: the node closes the scan before its executor ends.
+        let open = self.open.get_or_insert_with(|| unsafe { Open::new(source, own_columns, node, keys) });
+        // SAFETY: the scan is open, and its slot keeps each row until the next call. The column map was built for both slots.
         unsafe {
-            let into = (*node).ss.ss_ScanTupleSlot;
-            let Some(source) = self.source.filter(|_| !self.at_end) else { return false };
-            if self.open.is_none() {
-                self.open = Some(Open::new(source, if self.is_heap_part { 0 } else { OWN_COLUMNS }, node, keys));
-            }
-            let Some(open) = &self.open else { return false };
-            let forward = pg_sys::ScanDirection::ForwardScanDirection;
-            while pg_sys::heap_getnextslot(open.scan, forward, open.slot) {
+            while pg_sys::heap_getnextslot(open.scan, pg_sys::ScanDirection::ForwardScanDirection, open.slot.as_ptr()) {
                 interrupts::serve();
-                pg_sys::slot_getallattrs(open.slot);
+                open.slot.deform_all();
                 let is_skipped = match self.is_heap_part {
                     true => {
-                        self.view.has_original((*open.slot).tts_tid)
-                            || stand_ins::hide(open.slot, (*open.scan).rs_snapshot)
+                        self.view.has_original(open.slot.tid())
+                            || stand_ins::hide(open.slot, Snapshot::new((*open.scan).rs_snapshot))
                     }
                     false => !is_row(open.slot),
                 };
@@ -75,10 +78,10 @@ impl Rows {
                     return true;
                 }
             }
-            pg_sys::ExecClearTuple(into);
-            self.at_end = true;
-            false
         }
+        into.clear();
+        self.at_end = true;
+        false
     }
 
     /// Ends the scan, so that the next fetch restarts it. After an error, PostgreSQL releases the resources instead.
@@ -89,52 +92,48 @@ impl Rows {
             // transaction ends.
             unsafe {
                 pg_sys::heap_endscan(open.scan);
-                pg_sys::ExecDropSingleTupleTableSlot(open.slot);
-                pg_sys::table_close(open.delta, pg_sys::NoLock as i32);
+                pg_sys::ExecDropSingleTupleTableSlot(open.slot.as_ptr());
+                pg_sys::table_close(open.delta.as_ptr(), pg_sys::NoLock as i32);
             }
         }
     }
 }
 
 impl Open {
-    unsafe fn new(delta: pg_sys::Oid, own_columns: usize, node: *mut pg_sys::ForeignScanState, keys: Keys) -> Self {
-        // SAFETY: the executor state outlives its nodes and keeps its snapshot registered.
-        unsafe {
-            let estate = (*node).ss.ps.state;
-            PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
-                let delta = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-                let column_map = column_map((*(*node).ss.ss_currentRelation).rd_att, (*delta).rd_att, own_columns);
-                let mut keys = keys(&column_map);
-                Self {
-                    delta,
-                    scan: heap_part::begin_scan(delta, (*estate).es_snapshot, &mut keys),
-                    slot: pg_sys::table_slot_create(delta, std::ptr::null_mut()),
-                    column_map,
-                }
-            })
-        }
+    unsafe fn new(
+        delta: pg_sys::Oid,
+        own_columns: usize,
+        node: Tree<'_, pg_sys::ForeignScanState>,
+        keys: Keys,
+    ) -> Self {
+        let estate = node.plan_state().estate();
+        let foreign_table = node.scan_state().relation().expect("the scan is of one foreign table");
+        // SAFETY: the executor keeps its memory and its snapshot until `close` has released these objects.
+        estate.memory().run(|| unsafe {
+            let delta = Rel::new(pg_sys::table_open(delta, pg_sys::AccessShareLock as i32));
+            let column_map = column_map(foreign_table.descriptor(), delta.descriptor(), own_columns);
+            let scan = heap_part::begin_scan(delta, estate.snapshot(), &mut keys(&column_map));
+            let slot = Slot::new(pg_sys::table_slot_create(delta.as_ptr(), std::ptr::null_mut()));
+            Self { delta, scan, slot, column_map }
+        })
     }
 }
 
 /// Stores a delta row and its row ID in a slot of the foreign table. By-reference values still point into `from`.
 ///
 /// # Safety
-/// `from` holds a deformed delta row, and `column_map` was built for the tables of the two slots.
-pub unsafe fn copy(
-    from: *mut pg_sys::TupleTableSlot,
-    into: *mut pg_sys::TupleTableSlot,
-    column_map: &[(usize, usize)],
-) {
-    // SAFETY: `from` is deformed, and the indexes in `column_map` are within the attributes of both slots.
+/// `column_map` was built for the tables of the two slots, and `from` keeps its row while that of `into` is used.
+pub unsafe fn copy(from: Slot<'_>, into: Slot<'_>, column_map: &[(usize, usize)]) {
+    into.clear();
+    let (values, nulls) = into.read(|slot| (slot.tts_values, slot.tts_isnull));
+    // SAFETY: the indexes in `column_map` are within the attributes of the slot, and pair columns of the same type.
     unsafe {
-        pg_sys::ExecClearTuple(into);
-        let attributes = (*(*into).tts_tupleDescriptor).natts as usize;
-        std::slice::from_raw_parts_mut((*into).tts_isnull, attributes).fill(true);
+        std::slice::from_raw_parts_mut(nulls, into.descriptor().count()).fill(true);
         for (to, at) in column_map {
-            *(*into).tts_values.add(*to) = *(*from).tts_values.add(*at);
-            *(*into).tts_isnull.add(*to) = *(*from).tts_isnull.add(*at);
+            let value = from.value(*at);
+            (*values.add(*to), *nulls.add(*to)) = (value.unwrap_or(pg_sys::Datum::null()), value.is_none());
         }
-        pg_sys::ExecStoreVirtualTuple(into);
-        (*into).tts_tid = rowid::to_item_pointer(rowid::of_delta((*from).tts_tid));
+        pg_sys::ExecStoreVirtualTuple(into.as_ptr());
     }
+    into.set_tid(rowid::to_item_pointer(rowid::of_delta(from.tid())));
 }

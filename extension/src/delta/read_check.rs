@@ -18,7 +18,7 @@ use crate::{
     catalog::table::Table,
     engine::{session, version::Version},
     error::Result,
-    pg::catalog,
+    pg::{catalog, handles::Snapshot},
     txn::joint,
 };
 
@@ -49,13 +49,7 @@ impl ReadCheck {
         scope: Scope,
         writes: bool,
     ) -> Self {
-        // SAFETY: the delta is open while its index is measured.
-        let may_have_changes = unsafe {
-            let relation = pg_sys::table_open(delta, pg_sys::AccessShareLock as i32);
-            let found = search::may_have_changes(relation);
-            pg_sys::table_close(relation, pg_sys::NoLock as i32);
-            found
-        };
+        let may_have_changes = catalog::with_relation(delta, pg_sys::AccessShareLock, search::may_have_changes);
         // On the path `lake`, no change outlasts its transaction.
         let writes = writes && Table::of(foreign_table).is_none_or(|table| table.is_on_path_wal);
         let reads_uncommitted =
@@ -69,25 +63,21 @@ impl ReadCheck {
         (is_needed && self.version == Version::Head && !self.reads_uncommitted).then(|| self.table.clone())
     }
 
+    /// Runs the check with the scan's MVCC snapshot.
+    ///
     /// # Errors
     /// 55000 if the delta does not fit the lake; 40001 if a retry may succeed.
-    ///
-    /// # Safety
-    /// `snapshot` is the scan's registered MVCC snapshot.
-    pub unsafe fn run(&self, snapshot: pg_sys::Snapshot) -> Result<()> {
+    pub fn run(&self, snapshot: Snapshot<'_>) -> Result<()> {
         let read = match self.tracked() {
             Some(table) => Version::of_snapshot(session::with(|s| s.served_snapshot(&table))?),
             None => self.version,
         };
         legacy_drains::refuse_drained_rows(&self.table, self.foreign_table, self.delta)?;
-        // SAFETY: the snapshot is a registered MVCC snapshot.
-        unsafe {
-            if self.may_have_changes
-                && !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?
-                && conflicts::are_possible(self.delta, snapshot)
-            {
-                self.refuse_conflicts(read, snapshot)?;
-            }
+        if self.may_have_changes
+            && !self.extends(read, base_snapshots::seen_by(&self.table, snapshot))?
+            && conflicts::are_possible(self.delta, snapshot)
+        {
+            self.refuse_conflicts(read, snapshot)?;
         }
         match read {
             Version::At(id) if self.writes => base_snapshots::add(&self.table, self.delta, Some(id)),
@@ -109,16 +99,13 @@ impl ReadCheck {
         Ok(bases.iter().all(|base| ancestors.contains(base)))
     }
 
-    /// # Safety
-    /// As for [`Self::run`].
-    unsafe fn refuse_conflicts(&self, read: Version, snapshot: pg_sys::Snapshot) -> Result<()> {
+    fn refuse_conflicts(&self, read: Version, snapshot: Snapshot<'_>) -> Result<()> {
         let cached = VERIFIED.with_borrow_mut(|all| all.remove(&self.delta));
         let cached = cached.filter(|(version, _)| *version == read && !self.reads_uncommitted);
         let mut verified = cached.map(|(_, numbers)| numbers).unwrap_or_default();
         let source = Source { version: read, overlay: None }.of(&self.table.to_string());
         let scope = if self.reads_uncommitted { Scope::Write } else { Scope::Read(0) };
-        // SAFETY: the snapshot is registered.
-        let conflicts = unsafe { conflicts::find(self.delta, snapshot, &source, scope, &mut verified) }?;
+        let conflicts = conflicts::find(self.delta, snapshot, &source, scope, &mut verified)?;
         VERIFIED.with_borrow_mut(|all| all.insert(self.delta, (read, verified)));
         match conflicts.len() {
             0 => Ok(()),

@@ -8,10 +8,13 @@
 
 use pgrx::{
     IntoDatum,
-    pg_sys::{self, IndexAttrBitmapKind, Relation, TupleTableSlot},
+    pg_sys::{self, IndexAttrBitmapKind},
 };
 
-use crate::pg::{compat, io};
+use crate::pg::{
+    handles::{Rel, Slot, Snapshot, Tuple},
+    io,
+};
 
 unsafe extern "C" {
     /// `utils/datum.h`. It compares the stored bytes, and cannot fail for valid values.
@@ -25,73 +28,70 @@ pub struct Identity {
     pub hash: i64,
 }
 
-/// # Safety
-/// The table is open, and the slot holds one of its rows.
-pub unsafe fn of(table: Relation, row: *mut TupleTableSlot) -> Identity {
-    // SAFETY: the set holds attributes of the table, and the row is deformed first.
-    unsafe {
-        let set = pg_sys::RelationGetIndexAttrBitmap(table, IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY);
-        pg_sys::slot_getallattrs(row);
-        let attribute = |at: i32| &*compat::attribute((*table).rd_att, at);
-        let keys = || members(set);
-        let is_null = |at: i32| *(*row).tts_isnull.add(at as usize);
-        let value = |at: i32| (attribute(at).atttypid, (!is_null(at)).then(|| *(*row).tts_values.add(at as usize)));
-        let key = io::image(keys().map(value));
-        let is_unique = (*table).rd_pkindex != pg_sys::InvalidOid || !(key.is_empty() || keys().any(is_null));
-        let hash = if is_unique { io::hash(&key) } else { of_values(row) };
-        Identity { key, hash: hash as i64 }
-    }
+pub fn of(table: Rel<'_>, row: Slot<'_>) -> Identity {
+    let columns = KeyColumns::of(table);
+    row.deform_all();
+    // SAFETY: each value has the type of its attribute.
+    let key = unsafe {
+        io::image(columns.iter().map(|number| (row.descriptor().column(number).atttypid, row.column(number))))
+    };
+    let has_primary_key = table.read(|entry| entry.rd_pkindex) != pg_sys::InvalidOid;
+    let is_unique = has_primary_key || (!key.is_empty() && columns.iter().all(|number| row.column(number).is_some()));
+    let hash = if is_unique { io::hash(&key) } else { of_values(row) };
+    Identity { key, hash: hash as i64 }
 }
 
 /// A cheap test that a new version has the identity of the stored row at a TID. It may fail to notice that.
-///
-/// # Safety
-/// The table is open, `at` is a row of its heap part, and the slot has its row type.
-pub unsafe fn is_kept(table: Relation, at: pg_sys::ItemPointerData, new: *mut TupleTableSlot) -> bool {
-    let (mut old, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
-    // SAFETY: the set holds attributes of the table, and the buffer is pinned while the row is read.
-    unsafe {
-        let set = pg_sys::RelationGetIndexAttrBitmap(table, IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY);
-        let (old, any) = (&raw mut old, &raw mut pg_sys::SnapshotAnyData);
-        let is_same = |at: i32| {
-            let (column, mut was_null, mut is_null) = (&*compat::attribute((*table).rd_att, at), false, false);
-            let before = pg_sys::heap_getattr(old, at + 1, (*table).rd_att, &mut was_null);
-            let after = pg_sys::slot_getattr(new, at + 1, &raw mut is_null);
-            !was_null && !is_null && datumIsEqual(before, after, column.attbyval, column.attlen.into())
-        };
-        let is_found = !set.is_null() && pg_sys::heap_fetch(table, any, old, &raw mut buffer, false);
-        let is_kept = is_found && members(set).all(is_same);
-        if is_found {
-            pg_sys::ReleaseBuffer(buffer);
-        }
-        pg_sys::bms_free(set);
-        is_kept
-    }
+pub fn is_kept(table: Rel<'_>, at: pg_sys::ItemPointerData, new: Slot<'_>) -> bool {
+    let is_same = |old: Tuple<'_>, number| {
+        let (column, new_type) = (old.descriptor().column(number), new.descriptor().column(number).atttypid);
+        let values = old.column(number).zip(new.column(number)).filter(|_| column.atttypid == new_type);
+        // SAFETY: both values have the type of the column.
+        values.is_some_and(|(before, after)| unsafe {
+            datumIsEqual(before, after, column.attbyval, column.attlen.into())
+        })
+    };
+    let columns = KeyColumns::of(table);
+    let has_same_key = |old: Tuple<'_>| columns.iter().all(|number| is_same(old, number));
+    let is_kept = !columns.is_empty() && table.read_tuple(at, Snapshot::any(), has_same_key) == Some(true);
+    columns.free();
+    is_kept
 }
 
-/// Returns the zero-based attributes in a set, which outlives the result.
-unsafe fn members(set: *const pg_sys::Bitmapset) -> impl Iterator<Item = i32> {
-    // SAFETY: the set is null or valid.
-    let next = move |last: &i32| Some(unsafe { pg_sys::bms_next_member(set, *last) }).filter(|member| *member >= 0);
-    std::iter::successors(next(&-1), next).map(|member| member + pg_sys::FirstLowInvalidHeapAttributeNumber - 1)
+/// The columns to which a foreign key could refer, as a set in the current memory context.
+struct KeyColumns(*mut pg_sys::Bitmapset);
+
+impl KeyColumns {
+    fn of(table: Rel<'_>) -> Self {
+        // SAFETY: the table is open.
+        Self(unsafe { pg_sys::RelationGetIndexAttrBitmap(table.as_ptr(), IndexAttrBitmapKind::INDEX_ATTR_BITMAP_KEY) })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_null()
+    }
+
+    /// Returns the attribute numbers.
+    fn iter(&self) -> impl Iterator<Item = i16> {
+        // SAFETY: the set is null or valid.
+        let next =
+            move |last: &i32| Some(unsafe { pg_sys::bms_next_member(self.0, *last) }).filter(|member| *member >= 0);
+        std::iter::successors(next(&-1), next)
+            .map(|member| (member + pg_sys::FirstLowInvalidHeapAttributeNumber) as i16)
+    }
+
+    fn free(self) {
+        // SAFETY: the set is null or a private copy.
+        unsafe { pg_sys::bms_free(self.0) };
+    }
 }
 
 /// Returns the hash of all columns. A row keeps it when it moves to the lake.
-///
-/// # Safety
-/// The slot holds a row.
-pub unsafe fn of_values(row: *mut TupleTableSlot) -> u64 {
-    // SAFETY: the row is deformed first, and has each attribute of its descriptor.
-    unsafe {
-        pg_sys::slot_getallattrs(row);
-        let descriptor = (*row).tts_tupleDescriptor;
-        let value = |at: usize| {
-            let attribute = &*compat::attribute(descriptor, at as i32);
-            let value = (!*(*row).tts_isnull.add(at)).then(|| *(*row).tts_values.add(at));
-            (!attribute.attisdropped).then(|| as_in_lake(attribute.atttypid, value))
-        };
-        io::hash(&io::image((0..(*descriptor).natts as usize).filter_map(value)))
-    }
+pub fn of_values(row: Slot<'_>) -> u64 {
+    row.deform_all();
+    let columns = row.descriptor().attributes().enumerate().filter(|(_, column)| !column.attisdropped);
+    // SAFETY: each value has the type of its attribute.
+    io::hash(&unsafe { io::image(columns.map(|(at, column)| as_in_lake(column.atttypid, row.value(at)))) })
 }
 
 /// Replaces the values that the lake returns with other bytes: it stores -0 as 0, and a tsquery as its text.

@@ -7,14 +7,18 @@
 //! a run of entries, and has a number that grows with each entry. A table's greatest number therefore also tells whether
 //! rows have left its heap part. The locks of a drain serialize the writers of a table's entries.
 
-use std::ptr::null_mut;
-
-use pgrx::{IntoDatum, pg_sys};
+use pgrx::pg_sys;
 
 use super::{heap_part, row_identity};
 use crate::{
     error::Result,
-    pg::{catalog, index, io, predicate, xact},
+    pg::{
+        catalog,
+        handles::{Field, Rel, Slot, Snapshot, Tuple},
+        index, inval,
+        scans::{Key, KeyScan},
+        xact,
+    },
 };
 
 /// The number of entries that each table keeps.
@@ -23,6 +27,11 @@ const ENTRY_BYTES: usize = 12;
 /// Four tuples of this size fit into a page.
 const RUN_BYTES: usize = 160 * ENTRY_BYTES;
 const INDEX_COLUMNS: [usize; 2] = [0, 1];
+/// Attribute numbers.
+const RELATION: i16 = 1;
+const NUMBER: i16 = 2;
+const FIRST_MOVER: i16 = 3;
+const VERSIONS: i16 = 4;
 /// A cutover blocks its table, so it reads at most this many blocks.
 const PARTITION_BLOCKS_MAX: u32 = 1024;
 
@@ -50,8 +59,7 @@ impl Moves {
     /// Whether a transaction may have reused the TID of a moved row. A tuple is not removed while a transaction is
     /// running that is older than the one that has deleted it.
     pub fn may_precede(self, xid: u32) -> bool {
-        // SAFETY: the function only reads a shared counter.
-        let next = unsafe { pg_sys::ReadNextFullTransactionId() }.value as i64;
+        let next = xact::next_id() as i64;
         (1..next - self.first_mover).contains(&xid.wrapping_sub(self.first_mover as u32).into())
     }
 }
@@ -71,26 +79,18 @@ impl Moved {
         self.bytes.is_empty() && !self.is_incomplete
     }
 
-    /// # Safety
-    /// The slot holds a row.
-    pub unsafe fn add(&mut self, row: *mut pg_sys::TupleTableSlot, xmin: u32) {
+    pub fn add(&mut self, row: Slot<'_>, xmin: u32) {
         if self.bytes.len() == KEPT * ENTRY_BYTES {
             *self = Self::unknown();
         }
         if !self.is_incomplete {
-            // SAFETY: the slot holds a row.
-            self.bytes.extend(unsafe { row_identity::of_values(row) }.to_le_bytes().iter().chain(&xmin.to_le_bytes()));
+            self.bytes.extend(row_identity::of_values(row).to_le_bytes().iter().chain(&xmin.to_le_bytes()));
         }
     }
 
-    /// # Safety
-    /// The slot holds a tuple of a heap.
-    pub unsafe fn add_stored(&mut self, row: *mut pg_sys::TupleTableSlot) {
-        // SAFETY: the tuple has a header.
-        unsafe {
-            let header = &*(*pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut())).t_data;
-            self.add(row, header.t_choice.t_heap.t_xmin.into_inner());
-        }
+    /// Adds a row that was read from a heap, with its own `xmin`.
+    pub fn add_stored(&mut self, row: Slot<'_>) {
+        self.add(row, row.header().xmin.into_inner());
     }
 
     /// Stores the entries, and removes the oldest ones.
@@ -98,9 +98,8 @@ impl Moved {
         let Some(store) = store() else { return };
         // A command cannot delete its own tuples.
         xact::see_last_command();
-        // SAFETY: the store is open, and the snapshot is static.
-        catalog::with_relation(store, pg_sys::RowExclusiveLock, |store| unsafe {
-            let current = &raw mut pg_sys::SnapshotSelfData;
+        catalog::with_relation(store, pg_sys::RowExclusiveLock, |store| {
+            let current = Snapshot::including_own_changes();
             let newest = runs(store, table, i64::MAX, current, 1).pop();
             if newest.is_none() {
                 forget_dropped_tables(store);
@@ -109,12 +108,12 @@ impl Moved {
             let last = newest.as_ref().map_or(0, |run| run.moves.number) + added as i64;
             let first_mover = xact::current_id().min(newest.as_ref().map_or(i64::MAX, |run| run.moves.first_mover));
             let mut bytes = self.bytes;
-            if let Some(mut run) = newest.filter(|run| run.bytes.len() < RUN_BYTES && !self.is_incomplete) {
-                pg_sys::simple_heap_delete(store, &raw mut run.at);
+            if let Some(run) = newest.filter(|run| run.bytes.len() < RUN_BYTES && !self.is_incomplete) {
+                store.delete_row(run.at);
                 bytes.splice(..0, run.bytes);
             }
-            for mut run in runs(store, table, last - KEPT as i64, current, usize::MAX) {
-                pg_sys::simple_heap_delete(store, &raw mut run.at);
+            for run in runs(store, table, last - KEPT as i64, current, usize::MAX) {
+                store.delete_row(run.at);
             }
             for start in (0..bytes.len().max(1)).step_by(RUN_BYTES) {
                 let end = bytes.len().min(start + RUN_BYTES);
@@ -129,9 +128,8 @@ impl Moved {
 pub fn record_partitions(table: pg_sys::Oid, partitions: &[pg_sys::Oid]) -> Result<()> {
     let (mut moved, mut blocks) = (Moved::default(), 0_u32);
     for partition in partitions.iter().filter(|partition| catalog::relation_kind(**partition) == b'r') {
-        // SAFETY: the partition is open, and the snapshot is registered.
-        catalog::with_relation(*partition, pg_sys::AccessShareLock, |partition| unsafe {
-            let size = pg_sys::RelationGetNumberOfBlocksInFork(partition, pg_sys::ForkNumber::MAIN_FORKNUM);
+        catalog::with_relation(*partition, pg_sys::AccessShareLock, |partition| {
+            let size = partition.blocks();
             blocks = blocks.saturating_add(size);
             if blocks > PARTITION_BLOCKS_MAX {
                 moved = Moved::unknown();
@@ -155,17 +153,17 @@ pub fn entries(table: pg_sys::Oid) -> Vec<Entry> {
         let (hash, xmin) = bytes.split_first_chunk()?;
         Some((u64::from_le_bytes(*hash), u32::from_le_bytes(*xmin.first_chunk()?)))
     };
-    let runs = xact::active_snapshot().map(|snapshot| newest_runs(table, snapshot, usize::MAX)).unwrap_or_default();
+    let runs = Snapshot::with_active(|snapshot| Some(newest_runs(table, snapshot?, usize::MAX))).unwrap_or_default();
     runs.iter().flat_map(|run| run.bytes.chunks(ENTRY_BYTES)).filter_map(entry).collect()
 }
 
-fn growth(relation: pg_sys::Oid, earlier: pg_sys::Snapshot, later: pg_sys::Snapshot) -> i64 {
+fn growth(relation: pg_sys::Oid, earlier: Snapshot<'_>, later: Snapshot<'_>) -> i64 {
     let number = |snapshot| newest_runs(relation, snapshot, 1).pop().map_or(0, |run| run.moves.number);
     number(later) - number(earlier)
 }
 
 /// Whether some of the rows that have moved between two snapshots have no entry in the later one.
-pub fn have_gaps(table: pg_sys::Oid, earlier: pg_sys::Snapshot, later: pg_sys::Snapshot) -> bool {
+pub fn have_gaps(table: pg_sys::Oid, earlier: Snapshot<'_>, later: Snapshot<'_>) -> bool {
     growth(table, earlier, later) > KEPT as i64
 }
 
@@ -175,24 +173,25 @@ pub fn note_bulk_change(delta: pg_sys::Oid) {
     Moved::default().record(delta);
 }
 
-pub fn has_bulk_changes(delta: pg_sys::Oid, earlier: pg_sys::Snapshot, later: pg_sys::Snapshot) -> bool {
+pub fn has_bulk_changes(delta: pg_sys::Oid, earlier: Snapshot<'_>, later: Snapshot<'_>) -> bool {
     growth(delta, earlier, later) > 0
 }
 
 /// Returns the moves that the active snapshot sees, if there are any.
 pub fn moves(table: pg_sys::Oid) -> Option<Moves> {
-    let snapshot = xact::active_snapshot().unwrap_or(&raw mut pg_sys::SnapshotSelfData);
-    newest_runs(table, snapshot, 1).pop().map(|run| run.moves)
+    let newest = Snapshot::with_active(|snapshot| {
+        newest_runs(table, snapshot.unwrap_or(Snapshot::including_own_changes()), 1).pop()
+    });
+    newest.map(|run| run.moves)
 }
 
 /// Whether a table has entries that are committed or this transaction's.
 pub fn are_recorded(table: pg_sys::Oid) -> bool {
-    newest_runs(table, &raw mut pg_sys::SnapshotSelfData, 1).iter().any(|run| !run.bytes.is_empty())
+    newest_runs(table, Snapshot::including_own_changes(), 1).iter().any(|run| !run.bytes.is_empty())
 }
 
-fn newest_runs(table: pg_sys::Oid, snapshot: pg_sys::Snapshot, limit: usize) -> Vec<Run> {
-    // SAFETY: the store is open, and the snapshot is active or static.
-    let read = |store| unsafe { runs(store, table, i64::MAX, snapshot, limit) };
+fn newest_runs(table: pg_sys::Oid, snapshot: Snapshot<'_>, limit: usize) -> Vec<Run> {
+    let read = |store: Rel<'_>| runs(store, table, i64::MAX, snapshot, limit);
     store().map(|store| catalog::with_relation(store, pg_sys::AccessShareLock, read)).unwrap_or_default()
 }
 
@@ -202,61 +201,36 @@ fn store() -> Option<pg_sys::Oid> {
 }
 
 /// Returns at most `limit` runs of a table whose numbers do not exceed `last`. The index has the newest first.
-unsafe fn runs(
-    store: pg_sys::Relation,
-    table: pg_sys::Oid,
-    last: i64,
-    snapshot: pg_sys::Snapshot,
-    limit: usize,
-) -> Vec<Run> {
-    // SAFETY: the store is open, its columns are not NULL, and each tuple is copied before the scan continues.
-    unsafe {
-        let index = index::valid(store, &INDEX_COLUMNS).expect("the table of row versions has an index");
-        let mut keys = [pg_sys::ScanKeyData::default(); 2];
-        let (is_equal, is_at_most) = (pg_sys::BTEqualStrategyNumber as u16, pg_sys::BTLessEqualStrategyNumber as u16);
-        pg_sys::ScanKeyInit(&raw mut keys[0], 1, is_equal, pg_sys::F_OIDEQ.into(), table.into());
-        pg_sys::ScanKeyInit(&raw mut keys[1], 2, is_at_most, pg_sys::F_INT8LE.into(), last.into());
-        let scan = pg_sys::systable_beginscan(store, index, true, predicate::untracked(snapshot), 2, keys.as_mut_ptr());
-        let run = |tuple: pg_sys::HeapTuple| {
-            let value = |column| pg_sys::heap_getattr(tuple, column, (*store).rd_att, &mut false);
-            Run {
-                at: (*tuple).t_self,
-                moves: Moves { number: value(2).value() as i64, first_mover: value(3).value() as i64 },
-                bytes: io::with_varlena(value(4), <[u8]>::to_vec),
-            }
-        };
-        let found = std::iter::from_fn(|| predicate::next_tuple(scan, snapshot)).take(limit).map(run).collect();
-        pg_sys::systable_endscan(scan);
-        found
-    }
+fn runs(store: Rel<'_>, table: pg_sys::Oid, last: i64, snapshot: Snapshot<'_>, limit: usize) -> Vec<Run> {
+    let index = index::valid(store, &INDEX_COLUMNS).expect("the table of row versions has an index");
+    let keys = [Key::oid(RELATION, table), Key::bigint_at_most(NUMBER, last)];
+    let mut scan = KeyScan::untracked(store, Some(index), snapshot, &keys);
+    let run = |tuple: Tuple<'_>| {
+        let [number, first_mover] = [NUMBER, FIRST_MOVER].map(|column| tuple.number(column).unwrap_or(0));
+        Run {
+            at: tuple.tid(),
+            moves: Moves { number, first_mover },
+            bytes: tuple.bytes(VERSIONS).unwrap_or_default().to_vec(),
+        }
+    };
+    std::iter::from_fn(|| scan.next().map(run)).take(limit).collect()
 }
 
-unsafe fn insert(store: pg_sys::Relation, table: pg_sys::Oid, moves: Moves, bytes: &[u8]) {
-    let mut values =
-        [table.into(), moves.number.into(), moves.first_mover.into(), bytes.into_datum().expect("a slice is not NULL")];
-    // SAFETY: the values have the types of the open store's columns.
-    unsafe {
-        let tuple = pg_sys::heap_form_tuple((*store).rd_att, values.as_mut_ptr(), [false; 4].as_mut_ptr());
-        pg_sys::heap_insert(store, tuple, xact::writing_command(), pg_sys::HEAP_INSERT_NO_LOGICAL as i32, null_mut());
-        index::insert(store, &INDEX_COLUMNS, &mut values[..2], &raw mut (*tuple).t_self);
-    }
+fn insert(store: Rel<'_>, table: pg_sys::Oid, moves: Moves, bytes: &[u8]) {
+    let fields =
+        [Field::number(table), Field::number(moves.number), Field::number(moves.first_mover), Field::object(bytes)];
+    let tuple = store.insert_tuple(&fields, xact::writing_command(), pg_sys::HEAP_INSERT_NO_LOGICAL);
+    index::insert(store, &INDEX_COLUMNS, tuple);
 }
 
 /// Skips the tuples that another transaction is deleting too.
-unsafe fn forget_dropped_tables(store: pg_sys::Relation) {
-    // SAFETY: the store is open, and the snapshot is static.
-    unsafe {
-        let (no_index, current) = (pg_sys::InvalidOid, &raw mut pg_sys::SnapshotSelfData);
-        let scan = pg_sys::systable_beginscan(store, no_index, false, current, 0, null_mut());
-        // A table that was created and drained a moment ago may still be missing from the caches.
-        pg_sys::AcceptInvalidationMessages();
-        while let Some(tuple) = pg_sys::systable_getnext(scan).as_mut() {
-            let table = pg_sys::heap_getattr(tuple, 1, (*store).rd_att, &mut false).value() as u32;
-            if catalog::relation_kind(table.into()) == 0 {
-                let (command, mut failure) = (xact::writing_command(), pg_sys::TM_FailureData::default());
-                pg_sys::heap_delete(store, &raw mut tuple.t_self, command, null_mut(), false, &raw mut failure, false);
-            }
+fn forget_dropped_tables(store: Rel<'_>) {
+    let mut scan = KeyScan::begin(store, None, Some(Snapshot::including_own_changes()), &[]);
+    // A table that was created and drained a moment ago may still be missing from the caches.
+    inval::accept();
+    while let Some(tuple) = scan.next() {
+        if catalog::relation_kind(tuple.oid(RELATION)) == 0 {
+            store.try_delete_tuple(tuple.tid(), xact::writing_command(), false);
         }
-        pg_sys::systable_endscan(scan);
     }
 }

@@ -13,7 +13,11 @@ use pgrx::{PGRXSharedMemory, PgLwLock, pg_guard, pg_sys};
 use super::drain_failures::DrainFailures;
 use crate::{
     engine::transaction::{Amount, Drain},
-    pg::xact::{self, now},
+    pg::{
+        handles::Snapshot,
+        process,
+        xact::{self, now},
+    },
 };
 
 /// Maximum number of deltas tracked at a time, across all databases.
@@ -197,10 +201,10 @@ pub fn note_packing() {
 }
 
 /// Whether a snapshot may still see rows at the TIDs from which they have been moved.
-pub fn may_miss_packing(snapshot: &pg_sys::SnapshotData) -> bool {
+pub fn may_miss_packing(snapshot: Snapshot<'_>) -> bool {
     let last = STATE.share().last_packer;
     // The last packing may lie billions of transactions back, so all 64 bits have to be compared.
-    last != 0 && last >= xact::widened(snapshot.xmin)
+    last != 0 && last >= xact::widened(snapshot.xmin())
 }
 
 /// Records that a batch of cold rows has entered the indexes of a hot tier. Call this before the batch commits.
@@ -213,13 +217,11 @@ pub fn restores() -> u64 {
 }
 
 fn database() -> u32 {
-    // SAFETY: a plain read of process-local state.
-    unsafe { pg_sys::MyDatabaseId }.to_u32()
+    process::database().to_u32()
 }
 
 pub fn server_start() -> i64 {
-    // SAFETY: the postmaster sets this variable before it starts other processes.
-    unsafe { pg_sys::PgStartTime }
+    xact::server_start()
 }
 
 /// Counts rows that a transaction has committed. Returns a sequence number that every later drain covers.

@@ -12,7 +12,13 @@ use crate::{
     catalog::table::Table,
     engine::version::Version,
     error::Result,
-    pg::{catalog, interrupts, xact},
+    pg::{
+        catalog,
+        handles::{OpenRel, RegisteredSnapshot, Snapshot},
+        interrupts,
+        scans::HeapScan,
+        xact,
+    },
     txn::joint,
 };
 
@@ -21,10 +27,7 @@ pub fn refuse_stale_snapshot(foreign_table: pg_sys::Oid) -> Result<()> {
     refuse_stale_lake(foreign_table)?;
     let Some(delta) = lookup::of(foreign_table).filter(|_| xact::uses_transaction_snapshot()) else { return Ok(()) };
     xact::see_last_command();
-    // SAFETY: both functions return an MVCC snapshot, which is registered before another one is taken.
-    require(unsafe {
-        visible_rows(delta, || pg_sys::GetTransactionSnapshot()) == visible_rows(delta, || pg_sys::GetLatestSnapshot())
-    })
+    require(visible_rows(delta, RegisteredSnapshot::of_transaction) == visible_rows(delta, RegisteredSnapshot::latest))
 }
 
 /// Like [`refuse_stale_snapshot`], but ignores the delta.
@@ -33,23 +36,17 @@ pub fn refuse_stale_lake(foreign_table: pg_sys::Oid) -> Result<()> {
         return Ok(());
     }
     let table = catalog::cold_table(foreign_table).table;
-    // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
-    require(unsafe { joint::version(&table, pg_sys::GetTransactionSnapshot()) }? == Version::Head)
+    require(Snapshot::of_transaction(|snapshot| joint::version(&table, snapshot))? == Version::Head)
 }
 
 /// PostgreSQL validates a foreign key with a snapshot that is newer than the transaction's. Fails with 40001 if such a scan of
 /// a real table would miss a change of its cold rows.
-///
-/// # Safety
-/// `snapshot` is a valid MVCC snapshot.
-pub unsafe fn refuse_later_snapshot(foreign_table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Result<()> {
-    // SAFETY: the transaction's snapshot is valid. Two snapshots differ in one of these fields once a transaction has ended.
+pub fn refuse_later_snapshot(foreign_table: pg_sys::Oid, snapshot: Snapshot<'_>) -> Result<()> {
+    // Two MVCC snapshots differ in one of these fields once a transaction has ended.
+    let running = |snapshot: Snapshot<'_>| snapshot.read(|fields| (fields.xmax, fields.xcnt));
     let is_later = xact::has_transaction_snapshot()
         && xact::can_use_engine()
-        && unsafe {
-            let first = &*pg_sys::GetTransactionSnapshot();
-            (first.xmax, first.xcnt) != ((*snapshot).xmax, (*snapshot).xcnt)
-        };
+        && Snapshot::of_transaction(running) != running(snapshot);
     match is_later && Table::real_table_of(foreign_table).is_some() {
         true => refuse_stale_lake(foreign_table),
         false => Ok(()),
@@ -62,30 +59,16 @@ fn require(is_current: bool) -> Result<()> {
 
 /// Whether this transaction holds an ACCESS EXCLUSIVE lock on a relation.
 pub fn is_locked_exclusively(relation: pg_sys::Oid) -> bool {
-    // SAFETY: the relation is open while the local lock table is searched.
-    unsafe {
-        let relation = pg_sys::relation_open(relation, pg_sys::AccessShareLock as i32);
-        let is_locked = pg_sys::CheckRelationLockedByMe(relation, pg_sys::AccessExclusiveLock as i32, false);
-        pg_sys::relation_close(relation, pg_sys::NoLock as i32);
-        is_locked
-    }
+    OpenRel::open(relation, pg_sys::AccessShareLock).get().is_locked_exactly(pg_sys::AccessExclusiveLock)
 }
 
 /// The positions of the rows of a heap table that a snapshot sees.
-unsafe fn visible_rows(table: pg_sys::Oid, snapshot: impl FnOnce() -> pg_sys::Snapshot) -> roaring::RoaringTreemap {
-    // SAFETY: the table is open and the snapshot registered for as long as the scan lasts.
-    unsafe {
-        let relation = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);
-        let snapshot = pg_sys::RegisterSnapshot(snapshot());
-        let scan = pg_sys::table_beginscan(relation, snapshot, 0, std::ptr::null_mut());
-        let mut rows = roaring::RoaringTreemap::new();
-        while let Some(row) = pg_sys::heap_getnext(scan, pg_sys::ScanDirection::ForwardScanDirection).as_ref() {
-            interrupts::serve();
-            rows.insert(pgrx::itemptr::item_pointer_to_u64(row.t_self));
-        }
-        pg_sys::table_endscan(scan);
-        pg_sys::UnregisterSnapshot(snapshot);
-        pg_sys::table_close(relation, pg_sys::NoLock as i32);
-        rows
+fn visible_rows(table: pg_sys::Oid, take_snapshot: fn() -> RegisteredSnapshot) -> roaring::RoaringTreemap {
+    let (table, snapshot) = (OpenRel::table(table, pg_sys::AccessShareLock), take_snapshot());
+    let (mut scan, mut rows) = (HeapScan::begin(table.get(), snapshot.get()), roaring::RoaringTreemap::new());
+    while let Some(row) = scan.next() {
+        interrupts::serve();
+        rows.insert(pgrx::itemptr::item_pointer_to_u64(row.tid()));
     }
+    rows
 }

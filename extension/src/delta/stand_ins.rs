@@ -15,13 +15,18 @@ use std::{
 use pgrx::{
     itemptr::item_pointer_to_u64,
     pg_guard,
-    pg_sys::{self, ItemPointerData, Oid, TupleTableSlot},
+    pg_sys::{self, ItemPointerData, Oid},
 };
 
 use super::{layout::INDEX_COLUMNS, tombstones};
 use crate::{
     engine::{row_set::RowSet, rowid},
-    pg::{catalog, index, memory::in_temporary_context},
+    pg::{
+        catalog,
+        handles::{Slot, Snapshot},
+        index,
+        memory::in_temporary_context,
+    },
 };
 
 #[derive(Default)]
@@ -67,22 +72,18 @@ pub fn include(id: u64) -> bool {
     PAIRS.with_borrow(|pairs| pairs.stand_ins.contains(id))
 }
 
-/// Whether a scan has to skip a row of the heap part. It lets errors pass, and usually costs one comparison.
-///
-/// # Safety
-/// The slot has a stored row of a real table, and the snapshot is the one that has found it.
-pub unsafe fn hide(row: *mut TupleTableSlot, snapshot: pg_sys::Snapshot) -> bool {
+/// Whether a scan has to skip a row of the heap part that its snapshot has found. It lets errors pass, and usually
+/// costs one comparison.
+pub fn hide(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
     #[pg_guard]
-    unsafe extern "C-unwind" fn is_replaced(row: *mut TupleTableSlot, snapshot: pg_sys::Snapshot) -> bool {
-        // SAFETY: the slot names its table, and the delta is open during the lookup.
-        in_temporary_context(|| unsafe {
-            let Some((delta, id)) = pair_of((*row).tts_tableOid, (*row).tts_tid) else { return false };
+    extern "C-unwind" fn is_replaced(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
+        in_temporary_context(|| {
+            let Some((delta, id)) = pair_of(row.table(), row.tid()) else { return false };
             catalog::with_relation(delta, pg_sys::AccessShareLock, |delta| {
                 let index = index::valid_unique(delta, &INDEX_COLUMNS);
                 rowid::resolve(id, |file, position| tombstones::is_replaced(delta, index, snapshot, file, position))
             })
         })
     }
-    // SAFETY: the arguments are passed on unchanged.
-    exist() && unsafe { (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC && is_replaced(row, snapshot) }
+    exist() && snapshot.is_mvcc() && is_replaced(row, snapshot)
 }

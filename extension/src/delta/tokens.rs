@@ -65,8 +65,7 @@ pub fn committed(transaction: &Transaction, ordinal: u64, is_unpublished: bool) 
     if in_lake.is_empty() && transaction.delta_writes().is_empty() {
         return;
     }
-    // SAFETY: the transaction keeps its ID until its callbacks have run.
-    let xid = unsafe { pg_sys::GetTopFullTransactionIdIfAny().value };
+    let xid = xact::id_if_any();
     COMMITS.with_borrow_mut(|commits| {
         commits.begin(in_lake, is_unpublished);
         for (delta, _) in transaction.delta_writes() {

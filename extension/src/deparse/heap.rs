@@ -19,7 +19,12 @@ use super::{
 };
 use crate::{
     convert::{self, target::Target},
-    pg::{catalog, compat, node, tree::Tree},
+    pg::{
+        catalog,
+        handles::{OpenRel, Rel},
+        node,
+        tree::Tree,
+    },
 };
 
 /// Heap tables up to this total size (1 MiB) are sent without comparing plan costs.
@@ -60,8 +65,7 @@ impl Statement<'_> {
         conditions.extend(self.restrictions(index, at));
         // SAFETY: the conditions refer to the entry's relation with the index 1.
         let rows = unsafe { select_rows(query, entry, conditions) };
-        // SAFETY: nothing changes the entry while it is borrowed.
-        let is_hot = |entry: Tree<pg_sys::RangeTblEntry>| table_rows::has_only_hot_rows(unsafe { &*entry.as_ptr() });
+        let is_hot = table_rows::has_only_hot_rows;
         let is_same = |heap: &Heap| {
             heap.relation == relation
                 && is_hot(heap.rows.entry(1)) == is_hot(entry)
@@ -214,53 +218,40 @@ impl Tables {
 
     /// Adds a relation and its partitions, locking them as the planner would. Returns false if one is not a heap table.
     fn add(&mut self, relation: pg_sys::Oid) -> bool {
-        // SAFETY: the relation is open while it is read, and the partition OIDs are copied before it is closed.
-        unsafe {
-            let opened = pg_sys::table_open(relation, pg_sys::AccessShareLock as i32);
-            let kind = (*(*opened).rd_rel).relkind as u8;
-            self.columns = (*(*opened).rd_att).natts as i16;
-            let partitions = if kind == b'p' {
-                let descriptor = &*pg_sys::RelationGetPartitionDesc(opened, true);
+        let opened = OpenRel::table(relation, pg_sys::AccessShareLock);
+        let kind = opened.get().class().relkind as u8;
+        self.columns = opened.get().descriptor().count() as i16;
+        let partitions = if kind == b'p' {
+            // SAFETY: the table is partitioned, and the OIDs are copied while it is open.
+            unsafe {
+                let descriptor = &*pg_sys::RelationGetPartitionDesc(opened.get().as_ptr(), true);
                 (0..descriptor.nparts as usize).map(|at| *descriptor.oids.add(at)).collect()
-            } else {
-                Vec::new()
-            };
-            if kind == b'r' {
-                self.pages = self.pages.saturating_add(pages(opened));
             }
-            let columns = self.columns;
-            pg_sys::table_close(opened, pg_sys::NoLock as i32);
-            let are_heaps = partitions.into_iter().all(|partition| self.add(partition));
-            self.columns = columns;
-            are_heaps && matches!(kind, b'r' | b'p')
+        } else {
+            Vec::new()
+        };
+        if kind == b'r' {
+            self.pages = self.pages.saturating_add(pages(opened.get()));
         }
+        let columns = self.columns;
+        drop(opened);
+        let are_heaps = partitions.into_iter().all(|partition| self.add(partition));
+        self.columns = columns;
+        are_heaps && matches!(kind, b'r' | b'p')
     }
 }
 
 fn has_children(relation: pg_sys::Oid) -> bool {
-    // SAFETY: the relation is locked, and it is open while its relcache entry is read.
-    unsafe {
-        let opened = pg_sys::table_open(relation, pg_sys::NoLock as i32);
-        let has_children = (*(*opened).rd_rel).relhassubclass;
-        pg_sys::table_close(opened, pg_sys::NoLock as i32);
-        has_children
-    }
+    OpenRel::table(relation, pg_sys::NoLock).get().class().relhassubclass
 }
 
 /// Returns the number of pages in a table and its TOAST table.
-unsafe fn pages(relation: pg_sys::Relation) -> u32 {
-    // SAFETY: the relation is open.
-    unsafe {
-        let own = pg_sys::RelationGetNumberOfBlocksInFork(relation, pg_sys::ForkNumber::MAIN_FORKNUM);
-        let toast = (*(*relation).rd_rel).reltoastrelid;
-        if toast == pg_sys::InvalidOid {
-            return own;
-        }
-        let toast = pg_sys::table_open(toast, pg_sys::AccessShareLock as i32);
-        let long = pg_sys::RelationGetNumberOfBlocksInFork(toast, pg_sys::ForkNumber::MAIN_FORKNUM);
-        pg_sys::table_close(toast, pg_sys::AccessShareLock as i32);
-        own.saturating_add(long)
+fn pages(relation: Rel<'_>) -> u32 {
+    let (own, toast) = (relation.blocks(), relation.class().reltoastrelid);
+    if toast == pg_sys::InvalidOid {
+        return own;
     }
+    own.saturating_add(OpenRel::briefly(toast, pg_sys::AccessShareLock).get().blocks())
 }
 
 /// A column is named by its number, because the engine compares names without regard to case.
@@ -271,18 +262,12 @@ pub fn sent_name(attribute: i16) -> String {
 /// Returns `None` if the column cannot be sent.
 fn sent_column(relation: pg_sys::Oid, attribute: i16) -> Option<Target> {
     use ColumnType::*;
-    // SAFETY: the relation is locked, and open while its descriptor is read.
-    let (type_oid, typmod) = unsafe {
-        let opened = pg_sys::table_open(relation, pg_sys::NoLock as i32);
-        let column = *compat::attribute((*opened).rd_att, i32::from(attribute) - 1);
-        pg_sys::table_close(opened, pg_sys::NoLock as i32);
-        // A virtual generated column is not stored in the tuple.
-        if column.attisdropped || column.attgenerated as u8 == b'v' {
-            return None;
-        }
-        (column.atttypid, column.atttypmod)
-    };
-    let ty = convert::column_type(type_oid, typmod).ok()?;
+    let column = *OpenRel::table(relation, pg_sys::NoLock).get().descriptor().column(attribute);
+    // A virtual generated column is not stored in the tuple.
+    if column.attisdropped || column.attgenerated as u8 == b'v' {
+        return None;
+    }
+    let ty = convert::column_type(column.atttypid, column.atttypmod).ok()?;
     let may_fit =
         matches!(ty, Jsonb | Json | Interval | AsText { .. } | Numeric { .. } | Date | Time | Timestamp | Timestamptz);
     (may_fit || always_fits(ty)).then(|| Target { attribute, ty, name: sent_name(attribute) })

@@ -11,7 +11,10 @@ use super::{
     expression::{Shippable, not_shippable},
     inspect::{has_one_row_at_most, is_limited, is_one_group, row_count},
 };
-use crate::pg::tree::{Kind, Step, Tree, Walk};
+use crate::pg::{
+    process,
+    tree::{Kind, Step, Tree, Walk},
+};
 
 /// The most operands of AND and OR in one condition. The engine's planning time grows with the square of their number.
 pub const OPERANDS_MAX: usize = 200;
@@ -75,8 +78,7 @@ impl<'a> Shape<'a> {
         self.uses.push(used);
         let query = used.query;
         let levels = [outer, &[query]].concat();
-        // SAFETY: the function only compares addresses on the stack.
-        unsafe { pg_sys::check_stack_depth() };
+        process::check_stack_depth();
         check_clauses(query)?;
         check_conditions(query)?;
         if used.order == Order::Lost && !query.sort_clause().is_empty() && !has_one_row_at_most(query) {

@@ -102,12 +102,10 @@ impl<'a> Statement<'a> {
             if !self.options.may_read_tiers {
                 return not_shippable("a tiered relation");
             }
-            // SAFETY: the subquery is the union of the tiers.
-            if !unsafe { tier::is_split(subquery.as_ptr()) } {
+            if !tier::is_split(subquery) {
                 return self.tiers(entry, index, tiered.clone(), alias, at);
             }
-            // SAFETY: the query is valid.
-            if unsafe { tier::may_read_sequentially(self.levels[at].query.as_ptr()) } {
+            if tier::may_read_sequentially(self.levels[at].query) {
                 return not_shippable("a LIMIT that one tier alone may satisfy");
             }
         } else if let Some((table, attributes)) = plain_view(subquery).filter(|(of, _)| is_foreign(*of)) {

@@ -14,11 +14,15 @@ use super::{
 use crate::{
     catalog::table::Table,
     convert,
-    pg::{catalog, node, tree::Tree, types},
+    pg::{
+        catalog,
+        tree::{Builder, Params, Tree},
+        types,
+    },
 };
 
 /// How a range table entry is represented in the engine's SQL.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub enum Source {
     /// An Iceberg table. `attributes` maps the columns of its view to those of the foreign table.
     Table { alias: String, relation: pg_sys::Oid, attributes: Vec<i16> },
@@ -79,9 +83,9 @@ pub struct Level<'a> {
 
 /// What a statement may do.
 #[derive(Clone, Copy, Default)]
-pub struct Options {
+pub struct Options<'a> {
     /// The parameters that are known while the statement is planned.
-    pub params: pg_sys::ParamListInfo,
+    pub params: Params<'a>,
     /// It may read heap tables and the cold tiers of tiered tables, because it neither changes nor locks rows.
     pub may_read_tiers: bool,
     pub may_send_heaps: bool,
@@ -89,7 +93,7 @@ pub struct Options {
 }
 
 pub struct Statement<'a> {
-    pub options: Options,
+    pub options: Options<'a>,
     /// The statement has a fallible expression.
     pub is_fallible: bool,
     /// The range table index and the OID of the relation, if the expressions belong to a foreign scan.
@@ -145,12 +149,9 @@ pub struct Progress {
 }
 
 impl<'a> Statement<'a> {
-    /// # Safety
-    /// The parameters in `options` are null or valid. They and the current memory context outlive the statement.
-    pub unsafe fn new(shape: Shape<'a>, options: Options) -> Self {
+    pub fn new(build: Builder<'a>, shape: Shape<'a>, options: Options<'a>) -> Self {
         Self {
-            // SAFETY: the state is new, and points to nothing else but the parameters.
-            root: unsafe { Tree::new(node::planner_state(options.params)) },
+            root: options.params.planner_state(build),
             shape,
             exact_values: Vec::new(),
             levels: Vec::new(),

@@ -35,8 +35,7 @@ impl<'a> TableScan<'a> {
         relation: pg_sys::Oid,
         values: Vec<Tree<'a>>,
     ) -> Self {
-        // SAFETY: there are no parameters, and the handle of `root` covers the current memory context.
-        let mut statement = unsafe { Statement::new(Shape::default(), Options::default()) };
+        let mut statement = Statement::new(root.builder(), Shape::default(), Options::default());
         (statement.scanned, statement.values) = (Some((relid, relation)), values);
         Self { root, relation, relid, statement }
     }

@@ -17,7 +17,7 @@ use crate::{
 const LARGE_ROWS: f64 = 100_000.0;
 
 /// The tiers of a table that a query reads.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Tiers {
     alias: String,
     /// The number of the hot table in [`Statement::heaps`].
@@ -57,9 +57,7 @@ impl<'a> Statement<'a> {
         let mut tiers = Tiers { alias: alias.clone(), hot: None, has_cold: false, table };
         let mut sql = Template::default();
         let (sources, reads_tier) = (self.sources(), self.reads_tier);
-        // SAFETY: the subquery is the union of the tiers, whose queries belong to it.
-        let sides = unsafe { tier::sides(entry.expect_subquery().as_ptr()).into_iter().map(|side| Tree::new(side)) };
-        for (i, side) in sides.enumerate() {
+        for (i, side) in tier::sides(entry.expect_subquery()).into_iter().enumerate() {
             let level = self.enter(side, Some(at));
             self.tier_conditions = self.hot_conditions(&tiers.table, index, at);
             let body = self.body(level);
@@ -106,8 +104,7 @@ impl<'a> Statement<'a> {
     pub fn only_cutoff(&self, at: usize) -> Option<Tree<'a>> {
         self.levels[at].sources.iter().zip(1..).find_map(|(source, index)| match source {
             Some(Source::Tiers(tiers)) if tiers.has_cold && !tiers.is_all_cold() && self.tables.len() == 1 => {
-                // SAFETY: the condition is null, or has just been built in the current memory context.
-                unsafe { Tree::optional(tiers.table.condition(&tiers.table.cold, index)) }
+                tiers.table.condition(&tiers.table.cold, index)
             }
             _ => None,
         })

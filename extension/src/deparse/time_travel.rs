@@ -17,7 +17,9 @@ use crate::{
     error::{Error, OrRaise, Result},
     pg::{
         catalog::{self, ColdTable},
-        functions, locks, node, privilege,
+        config, functions,
+        handles::Rel,
+        locks, node, privilege, syscache,
         tree::{Step, Tree, Walk},
     },
 };
@@ -77,25 +79,22 @@ pub fn may_have_calls(query: Tree<pg_sys::Query>) -> bool {
 ///
 /// A past state may violate constraints that were added later, so constraint exclusion is off until then.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn begin(statement: *mut pg_sys::Query) -> i32 {
+pub extern "C-unwind" fn begin(statement: Tree<pg_sys::Query>) -> i32 {
     use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_USERSET, GucSource::PGC_S_SESSION};
     let mut reads_past = false;
-    // SAFETY: the planner owns the tree. If planning fails, the abort closes the nesting level.
-    unsafe {
-        Tree::new(statement).walk(|found, _| {
-            if let Some(query) = found.downcast::<pg_sys::Query>() {
-                for (entry, index) in query.rtable().iter().zip(1..) {
-                    reads_past |= point(entry).is_some();
-                    if let Some(call) = replaceable_call(entry) {
-                        replace(query.as_ptr(), entry.as_ptr(), index, call.as_ptr());
-                    }
-                }
+    statement.for_each_query(|query| {
+        for (entry, index) in query.rtable().iter().zip(1..) {
+            reads_past |= point(entry).is_some();
+            if let Some(call) = replaceable_call(entry) {
+                replace(query, entry, index, call);
             }
-            Step::Into
-        });
-        if !reads_past {
-            return 0;
         }
+    });
+    if !reads_past {
+        return 0;
+    }
+    // SAFETY: the strings are static. If planning fails, the abort closes the nesting level.
+    unsafe {
         let (level, name) = (pg_sys::NewGUCNestLevel(), c"constraint_exclusion".as_ptr());
         pg_sys::set_config_option(name, c"off".as_ptr(), PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
         level
@@ -105,8 +104,7 @@ pub unsafe extern "C-unwind" fn begin(statement: *mut pg_sys::Query) -> i32 {
 /// Restores the setting that [`begin`] changed.
 pub fn end(level: i32) {
     if level > 0 {
-        // SAFETY: `begin` opened this nesting level.
-        unsafe { pg_sys::AtEOXact_GUC(true, level) };
+        config::end_settings(level);
     }
 }
 
@@ -127,60 +125,49 @@ fn replaceable_call(entry: Tree<pg_sys::RangeTblEntry>) -> Option<Tree<pg_sys::F
     .then_some(call)
 }
 
-unsafe fn replace(
-    query: *mut pg_sys::Query,
-    entry: *mut pg_sys::RangeTblEntry,
-    index: i32,
-    call: *mut pg_sys::FuncExpr,
-) {
-    // SAFETY: the planner owns `query`, and the view is locked and open while its rule is copied.
+fn replace(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>, index: i32, call: Tree<pg_sys::FuncExpr>) {
+    let view = syscache::read(call.funcresulttype(), |ty: &pg_sys::FormData_pg_type| ty.typrelid)
+        .unwrap_or(pg_sys::InvalidOid);
+    locks::relation_to_read(view);
+    let cold = decoupled(view).or_raise().cold();
+    let rows = catalog::with_relation(view, pg_sys::NoLock, |opened| match real_tables::is_real(opened) {
+        true => real_rows(opened, cold).or_raise(),
+        false => query.builder().view_query(opened),
+    });
+    let point = call.args().at(1).as_ptr();
+    // SAFETY: the rows are new and have the result type of the call, whose entry they take over.
     unsafe {
-        let view = pg_sys::get_typ_typrelid((*call).funcresulttype);
-        locks::relation_to_read(view);
-        let cold = decoupled(view).or_raise().cold();
-        let opened = pg_sys::relation_open(view, pg_sys::NoLock as i32);
-        let rows = match real_tables::is_real(opened) {
-            true => real_rows(opened, cold).or_raise(),
-            false => node::copy(pg_sys::get_view_query(opened)),
-        };
-        pg_sys::relation_close(opened, pg_sys::NoLock as i32);
-        pg_sys::AcquireRewriteLocks(rows, true, false);
-
-        let point = pg_sys::list_nth((*call).args, 1).cast::<pg_sys::Node>();
+        pg_sys::AcquireRewriteLocks(rows.as_ptr(), true, false);
         pg_sys::IncrementVarSublevelsUp(point, 1, 0);
         table_rows::bypass_base_table(rows, cold);
         let clause = node::make::<pg_sys::TableSampleClause>();
-        (*clause).tsmhandler = (*call).funcid;
+        (*clause).tsmhandler = call.funcid();
         (*clause).args = node::list([point]);
-        let table = node::members::<pg_sys::RangeTblEntry>((*rows).rtable).into_iter().find(|e| (**e).relid == cold);
-        (*table.expect("a decoupled table's view reads its foreign table")).tablesample = clause;
-        (*rows).hasSubLinks |= pg_sys::checkExprHasSubLink(point);
+        let table = rows.rtable().iter().find(|table| table.relid() == cold);
+        (*table.expect("a decoupled table's view reads its foreign table").as_ptr()).tablesample = clause;
+        (*rows.as_ptr()).hasSubLinks |= pg_sys::checkExprHasSubLink(point);
 
-        (*entry).functions = std::ptr::null_mut();
-        (*entry).relid = view;
-        (*entry).rellockmode = pg_sys::AccessShareLock as i32;
+        (*entry.as_ptr()).functions = std::ptr::null_mut();
+        (*entry.as_ptr()).relid = view;
+        (*entry.as_ptr()).rellockmode = pg_sys::AccessShareLock as i32;
         table_rows::replace(entry, rows);
-        let access = pg_sys::addRTEPermissionInfo(&raw mut (*query).rteperminfos, entry);
+        let access = pg_sys::addRTEPermissionInfo(&raw mut (*query.as_ptr()).rteperminfos, entry.as_ptr());
         (*access).requiredPerms = pg_sys::ACL_SELECT.into();
-        for attribute in selected_columns(Tree::new(query), index) {
+        for attribute in selected_columns(query, index) {
             let member = attribute - pg_sys::FirstLowInvalidHeapAttributeNumber;
             (*access).selectedCols = pg_sys::bms_add_member((*access).selectedCols, member);
         }
-        // The planner would deny access in a message that calls a table a view.
-        if privilege::lacks_select(query, &*entry) {
-            privilege::deny(view);
-        }
+    }
+    // The planner would deny access in a message that calls a table a view.
+    if privilege::lacks_select(query, entry) {
+        privilege::deny(view);
     }
 }
 
-/// # Safety
-/// `table` is an open real table.
-unsafe fn real_rows(table: pg_sys::Relation, cold: pg_sys::Oid) -> Result<*mut pg_sys::Query> {
-    // SAFETY: the table is open.
-    let (id, rows) = unsafe { ((*table).rd_id, table_rows::query(table, cold)) };
+fn real_rows<'a>(table: Rel<'_>, cold: pg_sys::Oid) -> Result<Tree<'a, pg_sys::Query>> {
+    let (id, rows) = (table.oid(), table_rows::query(table, cold));
     // The plan may be cached for other users, so it must not depend on whom the policies restrict.
-    // SAFETY: the table is open.
-    rows.filter(|_| !unsafe { (*(*table).rd_rel).relrowsecurity }).ok_or_else(|| {
+    rows.filter(|_| !table.class().relrowsecurity).ok_or_else(|| {
         let message = format!(
             "coldfront: cannot read past states of {}, because it has row security",
             catalog::qualified_name(id)

@@ -12,36 +12,30 @@ use pgrx::{
 
 use super::table_rows;
 use crate::pg::{
-    catalog, compat, node,
+    catalog, node,
     tree::{Step, Tree, Walk},
 };
 
 /// Protects the references to the replaced tables of one query, including past states. This may replace all nodes below
 /// it with copies.
-///
-/// # Safety
-/// The planner owns the query, and its relations are locked.
-pub unsafe fn protect(query: *mut pg_sys::Query) {
-    // SAFETY: the range table holds entries, and the copy of a query is a query.
-    unsafe {
-        for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
-            if (*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY
-                && (*entry).relid != pg_sys::InvalidOid
-                && has_dropped_column((*entry).relid)
-                && uses_whole_row(Tree::new(query), index)
-            {
-                let none = std::ptr::null_mut();
-                *query = *pg_sys::replace_rte_variables(query.cast(), index, 0, Some(hide), none, none.cast()).cast();
-            }
+pub fn protect(query: Tree<pg_sys::Query>) {
+    for (entry, index) in query.rtable().iter().zip(1..) {
+        if entry.rtekind() == pg_sys::RTEKind::RTE_SUBQUERY
+            && entry.relid() != pg_sys::InvalidOid
+            && has_dropped_column(entry.relid())
+            && uses_whole_row(query, index)
+        {
+            let (query, none) = (query.as_ptr(), std::ptr::null_mut());
+            // SAFETY: the copy of a query is a query, and `hide` keeps the type of each reference.
+            unsafe {
+                *query = *pg_sys::replace_rte_variables(query.cast(), index, 0, Some(hide), none, none.cast()).cast()
+            };
         }
     }
 }
 
 /// Replaces the whole rows of a query's first entry with `ROW(…)` if that is a subquery, so that it can gain outputs.
-///
-/// # Safety
-/// The planner owns the query, which has an entry.
-pub unsafe fn spell_out(query: *mut pg_sys::Query) {
+pub fn spell_out(query: Tree<pg_sys::Query>) {
     #[pg_guard]
     unsafe extern "C-unwind" fn row(
         var: *mut pg_sys::Var,
@@ -56,7 +50,7 @@ pub unsafe fn spell_out(query: *mut pg_sys::Query) {
             let outputs = node::members::<pg_sys::TargetEntry>((*entry.subquery).targetList).into_iter();
             // In the union of two tiers, the output for a dropped column has no name.
             let field = |output: *mut pg_sys::TargetEntry| match (*output).resname.as_ref() {
-                Some(0) => table_rows::dropped_column().cast(),
+                Some(0) => table_rows::dropped_column().as_ptr(),
                 _ => pg_sys::makeVarFromTargetEntry(1, output).cast(),
             };
             let fields = outputs.filter(|output| !(**output).resjunk).map(field);
@@ -66,20 +60,17 @@ pub unsafe fn spell_out(query: *mut pg_sys::Query) {
             row.cast()
         }
     }
-    // SAFETY: the range table holds entries, and the copy of a query is a query.
-    unsafe {
-        let entry = node::members::<pg_sys::RangeTblEntry>((*query).rtable)[0];
-        if !(*entry).subquery.is_null() && uses_whole_row(Tree::new(query), 1) {
-            let none = std::ptr::null_mut();
-            *query = *pg_sys::replace_rte_variables(query.cast(), 1, 0, Some(row), entry.cast(), none).cast();
-        }
+    let entry = query.entry(1);
+    if entry.subquery().is_some() && uses_whole_row(query, 1) {
+        let (query, entry, none) = (query.as_ptr(), entry.as_ptr(), std::ptr::null_mut());
+        // SAFETY: the copy of a query is a query, and `row` gets the entry that it expects.
+        unsafe { *query = *pg_sys::replace_rte_variables(query.cast(), 1, 0, Some(row), entry.cast(), none).cast() };
     }
 }
 
 fn has_dropped_column(relation: pg_sys::Oid) -> bool {
-    // SAFETY: the descriptor is valid while the relation is open.
-    catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe {
-        (0..(*(*opened).rd_att).natts).any(|at| (*compat::attribute((*opened).rd_att, at)).attisdropped)
+    catalog::with_relation(relation, pg_sys::NoLock, |opened| {
+        opened.descriptor().attributes().any(|column| column.attisdropped)
     })
 }
 

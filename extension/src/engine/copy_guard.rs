@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 
 use coldfront_core::{frame::Kind, ident::TableRef, lake_names, sqlstate, upkeep::Upkeep};
-use pgrx::{Spi, datum::DatumWithOid, pg_sys};
+use pgrx::{Spi, datum::DatumWithOid};
 
 use super::{
     client::{Interrupts, decode},
@@ -14,7 +14,7 @@ use super::{
 use crate::{
     catalog::{embedded, server_identity},
     error::{Error, Result},
-    pg::{own_relations, privilege, row::Lookup, xact},
+    pg::{handles::Snapshot, own_relations, privilege, process, row::Lookup, xact},
 };
 
 /// Attribute numbers of `coldfront.lake_token`.
@@ -34,9 +34,10 @@ fn with_token<T>(table: &str, action: impl FnOnce(&Lookup<'_>) -> T) -> T {
 
 /// Whether this database has got an Iceberg table after the active snapshot was taken.
 pub fn is_newer_than_snapshot(table: &str) -> bool {
-    let Some(snapshot) = xact::active_snapshot().filter(|_| is_installed()) else { return false };
-    // SAFETY: the snapshot stays active during the lookup.
-    with_token(table, |lookup| lookup.newest().is_some() && unsafe { lookup.seen_by(snapshot) }.is_none())
+    Snapshot::with_active(|snapshot| {
+        let Some(snapshot) = snapshot.filter(|_| is_installed()) else { return false };
+        with_token(table, |lookup| lookup.newest().is_some() && lookup.seen_by(snapshot).is_none())
+    })
 }
 
 /// Raises 55000 if the table is in a REST catalog, and belongs to the database of which this one is a copy.
@@ -76,14 +77,13 @@ pub fn check_raw_write(sql: &str) -> Result<()> {
 
 /// An update of the extension writes to tables before it has created the functions.
 fn is_installed() -> bool {
-    // SAFETY: `creating_extension` is a process-local variable.
-    !unsafe { pg_sys::creating_extension } && own_relations::oid("coldfront", "server_run") != 0
+    !process::is_creating_extension() && own_relations::oid("coldfront", "server_run") != 0
 }
 
 fn run(query: &str, arguments: &[DatumWithOid<'_>]) -> Result<()> {
     // A transaction that changes only the lake must not get a transaction ID.
     let ask = || privilege::as_bootstrap_superuser(|| Spi::connect(|c| c.select(query, None, arguments).map(drop)));
     let failed = |cause| format!("coldfront: could not determine the owner of a table: {cause}");
-    let asked = xact::active_snapshot().map_or_else(|| xact::with_snapshot(ask), |_| ask());
+    let asked = if xact::has_active_snapshot() { ask() } else { xact::with_snapshot(ask) };
     asked.map_err(|cause| Error::value(sqlstate::INTERNAL, failed(cause)))
 }

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     convert::target::Target,
     error::{Error, Result},
+    pg::handles::Slot,
 };
 
 pub struct FileJob {
@@ -66,7 +67,7 @@ impl FileJob {
 
     /// # Safety
     /// The row has the columns that the job was started with.
-    pub unsafe fn add_row(&mut self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    pub unsafe fn add_row(&mut self, row: Slot<'_>) -> Result<()> {
         // SAFETY: the caller guarantees the row type.
         unsafe { self.input.add(row) }?;
         self.check_after_batch()

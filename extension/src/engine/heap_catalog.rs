@@ -16,7 +16,7 @@ use super::{row_batches::RowBatches, session};
 use crate::{
     convert::{self, target::Target},
     error::{Error, Result},
-    pg::{catalog, compat, node},
+    pg::{catalog, handles::Descriptor, node},
 };
 
 const FETCH_ROWS: std::ffi::c_long = 128;
@@ -63,7 +63,7 @@ fn send(relation: &str) -> Result<String> {
         let (no_name, no_nulls) = (std::ptr::null(), std::ptr::null());
         let text = node::c_string(&query);
         let cursor = pg_sys::SPI_cursor_open_with_args(no_name, text, 0, null_mut(), null_mut(), no_nulls, true, 0);
-        let mut batches = RowBatches::new(targets((*cursor).tupDesc), false);
+        let mut batches = RowBatches::new(targets(Descriptor::new((*cursor).tupDesc)), false);
         batches.keep_negative_zeros();
         let mut memory = PgMemoryContexts::new("coldfront pglocal");
         loop {
@@ -92,18 +92,11 @@ fn send(relation: &str) -> Result<String> {
 }
 
 /// A type that the lake cannot store is sent as text, so that it does not make the other columns unreadable.
-///
-/// # Safety
-/// `row` is a valid tuple descriptor.
-unsafe fn targets(row: pg_sys::TupleDesc) -> Vec<Target> {
-    // SAFETY: `row` is valid, and every index is below `natts`.
-    unsafe {
-        let target = |at: i32| {
-            let column = &*compat::attribute(row, at);
-            let as_text = ColumnType::AsText { type_oid: column.atttypid.to_u32() };
-            let ty = convert::column_type(column.atttypid, column.atttypmod).unwrap_or(as_text);
-            Target { attribute: at as i16 + 1, ty, name: catalog::text(column.attname.data.as_ptr()) }
-        };
-        (0..(*row).natts).map(target).collect()
-    }
+fn targets(row: Descriptor<'_>) -> Vec<Target> {
+    let target = |(column, attribute): (&pg_sys::FormData_pg_attribute, i16)| {
+        let as_text = ColumnType::AsText { type_oid: column.atttypid.to_u32() };
+        let ty = convert::column_type(column.atttypid, column.atttypmod).unwrap_or(as_text);
+        Target { attribute, ty, name: catalog::name(&column.attname) }
+    };
+    row.attributes().zip(1..).map(target).collect()
 }

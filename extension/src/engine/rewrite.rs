@@ -18,9 +18,16 @@ use pgrx::{PgMemoryContexts, pg_sys};
 use super::{row_batches::RowBatches, session, transaction::Write, write};
 use crate::{
     catalog::{row_cutoff::RowCutoff, tier_tree::Cutoff},
-    convert::{storable, target::targets},
+    convert::{
+        storable,
+        target::{SourceColumns, targets},
+    },
     error::{Error, Result},
-    pg::{catalog, subxact, xact},
+    pg::{
+        catalog,
+        handles::{Rel, Slot},
+        subxact, xact,
+    },
 };
 
 pub struct Rewrite {
@@ -30,6 +37,7 @@ pub struct Rewrite {
     cold: catalog::ColdTable,
     /// Set for a table that is tiered by rows.
     cutoff: Option<RowCutoff>,
+    sources: SourceColumns,
     progress: RefCell<Progress>,
 }
 
@@ -58,8 +66,9 @@ pub fn begin(
     cold: catalog::ColdTable,
     redefine: impl FnOnce(),
 ) -> Result<Rc<Rewrite>> {
-    // SAFETY: the table is open.
-    let columns = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { targets(opened, |_| true) })?;
+    let (sources, columns) = catalog::with_relation(table, pg_sys::NoLock, |opened| {
+        targets(opened, |_| true).map(|columns| (SourceColumns::of(opened, &columns), columns))
+    })?;
     // The input outlives the rollback, because its number is older.
     let mut batches = RowBatches::new(columns, false);
     let archived_by = Cutoff::key_name(table);
@@ -73,7 +82,7 @@ pub fn begin(
     })?;
     batches.open()?;
     let progress = RefCell::new(Progress { batches, reads_cold_rows: false, rows: 0 });
-    let rewrite = Rc::new(Rewrite { table, transient, cold, cutoff, progress });
+    let rewrite = Rc::new(Rewrite { table, transient, cold, cutoff, sources, progress });
     RUNNING.with_borrow_mut(|all| {
         all.retain(|other| other.strong_count() > 0);
         all.push(Rc::downgrade(&rewrite));
@@ -83,11 +92,11 @@ pub fn begin(
 }
 
 impl Rewrite {
-    /// # Safety
-    /// The slot has the table's new row type.
-    pub unsafe fn add(&self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    /// Adds a row that has the table's new row type.
+    pub fn add(&self, row: Slot<'_>) -> Result<()> {
         let Progress { batches, rows, .. } = &mut *self.progress.borrow_mut();
-        // SAFETY: the batches have the columns of that row type.
+        self.sources.check(row);
+        // SAFETY: the row has the types for which the batches were created, as has just been checked.
         unsafe { batches.convert(row) }.map_err(|error| error.on_relation(&self.cold.relation))?;
         *rows += 1;
         if batches.complete_row() {
@@ -107,22 +116,15 @@ pub fn note_part(table: pg_sys::Oid, is_cold: bool) {
 }
 
 /// Returns true if a row that is being inserted has gone to the files of a rewrite instead.
-///
-/// # Safety
-/// The table is open, and the slot has its row type.
-pub unsafe fn divert(table: pg_sys::Relation, row: *mut pg_sys::TupleTableSlot) -> Result<bool> {
-    // SAFETY: a transient table has the row type of the table that it replaces.
-    unsafe {
-        let Some(rewrite) = find(|rewrite| rewrite.transient == Some((*table).rd_id)) else { return Ok(false) };
-        // A hot tier takes the rows whose new values the cold tier cannot have.
-        let stays_cold = |cutoff: RowCutoff| {
-            cutoff.time().is_none_or(|time| time.is_above(row)) && storable::check(table, row).is_ok()
-        };
-        if !(rewrite.progress.borrow().reads_cold_rows && rewrite.cutoff.is_none_or(stays_cold)) {
-            return Ok(false);
-        }
-        rewrite.add(row).map(|()| true)
+pub fn divert(table: Rel<'_>, row: Slot<'_>) -> Result<bool> {
+    let Some(rewrite) = find(|rewrite| rewrite.transient == Some(table.oid())) else { return Ok(false) };
+    // A hot tier takes the rows whose new values the cold tier cannot have.
+    let stays_cold =
+        |cutoff: RowCutoff| cutoff.time().is_none_or(|time| time.is_above(row)) && storable::check(table, row).is_ok();
+    if !(rewrite.progress.borrow().reads_cold_rows && rewrite.cutoff.is_none_or(stays_cold)) {
+        return Ok(false);
     }
+    rewrite.add(row).map(|()| true)
 }
 
 /// Returns the table whose rewrite fills this transient table.

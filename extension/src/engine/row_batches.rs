@@ -12,7 +12,7 @@ use coldfront_core::{
     types::ColumnType,
     write::Rows,
 };
-use pgrx::pg_sys::{self, Datum};
+use pgrx::pg_sys::Datum;
 
 use super::{
     client::{Connection, Interrupts, decode},
@@ -22,6 +22,7 @@ use crate::{
     convert::{row, target::Target, write::Column},
     error::{Error, Result},
     gucs,
+    pg::handles::Slot,
 };
 
 /// The maximum number of rows in a batch.
@@ -122,18 +123,10 @@ impl RowBatches {
     ///
     /// # Safety
     /// The slot must have the row type of the relation that the targets belong to.
-    pub unsafe fn convert(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
-        // SAFETY: all attributes are deformed first; each column reads its own attribute of its own type.
-        unsafe {
-            let natts = (*(*slot).tts_tupleDescriptor).natts as i16;
-            if (*slot).tts_nvalid < natts {
-                pg_sys::slot_getsomeattrs_int(slot, i32::from(natts));
-            }
-            self.convert_values(|attribute| {
-                let at = (attribute as usize).checked_sub(1)?;
-                (!*(*slot).tts_isnull.add(at)).then(|| *(*slot).tts_values.add(at))
-            })
-        }
+    pub unsafe fn convert(&mut self, slot: Slot<'_>) -> Result<()> {
+        slot.deform_all();
+        // SAFETY: each column reads its own attribute of its own type.
+        unsafe { self.convert_values(|attribute| slot.value((attribute as usize).checked_sub(1)?)) }
     }
 
     /// Appends values, which are looked up by attribute number.
@@ -158,7 +151,7 @@ impl RowBatches {
     ///
     /// # Safety
     /// The slot must have the row type of the relation that the targets belong to.
-    pub unsafe fn add(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    pub unsafe fn add(&mut self, slot: Slot<'_>) -> Result<()> {
         if !self.is_open() {
             self.open()?;
         }

@@ -99,8 +99,7 @@ pub fn resolve<T>(id: u64, f: impl FnOnce(&str, i64) -> T) -> T {
 
 /// Returns the row ID of a delta row. This limits a delta to 2³¹ pages, or 16 TiB.
 pub fn of_delta(at: pg_sys::ItemPointerData) -> u64 {
-    // SAFETY: the pointer refers to a local ctid.
-    IS_DELTA | unsafe { from_item_pointer(&raw const at) }
+    IS_DELTA | from_item_pointer(at)
 }
 
 /// Reverses [`of_delta`]. Returns `None` for a row in a data file.
@@ -117,11 +116,6 @@ pub fn to_item_pointer(id: u64) -> pg_sys::ItemPointerData {
 }
 
 /// Unpacks a row ID from a ctid.
-///
-/// # Safety
-/// `pointer` points at a ctid.
-pub unsafe fn from_item_pointer(pointer: *const pg_sys::ItemPointerData) -> u64 {
-    // SAFETY: `pointer` points to a valid `ItemPointerData`.
-    let data = unsafe { *pointer };
-    u64::from(data.ip_blkid.bi_hi) << 32 | u64::from(data.ip_blkid.bi_lo) << 16 | u64::from(data.ip_posid)
+pub fn from_item_pointer(at: pg_sys::ItemPointerData) -> u64 {
+    u64::from(at.ip_blkid.bi_hi) << 32 | u64::from(at.ip_blkid.bi_lo) << 16 | u64::from(at.ip_posid)
 }

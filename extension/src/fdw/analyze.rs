@@ -16,7 +16,7 @@ use pgrx::{
 use crate::{
     catalog::{table::Table, table_changes},
     error::{Error, Result},
-    pg::{analysis::Analysis, catalog, config, privilege, sample::Sample},
+    pg::{analysis::Analysis, catalog, config, handles::Rel, locks, privilege, sample::Sample},
 };
 
 /// Converts a row count to the page count that PostgreSQL expects.
@@ -28,8 +28,7 @@ thread_local! {
 
 /// Runs an ANALYZE that keeps the former statistics, with a warning, if it cannot read the lake.
 pub fn tolerating_failures(analyze: impl FnOnce()) {
-    // SAFETY: the variable lives as long as the process, and no reference to its value exists.
-    unsafe { config::with_value(TOLERATES_FAILURES.with(Cell::as_ptr), true, analyze) }
+    config::with_local(&TOLERATES_FAILURES, true, analyze)
 }
 
 /// Raises the error of a sample, unless [`tolerating_failures`] makes it a warning.
@@ -51,7 +50,7 @@ pub unsafe extern "C-unwind" fn analyze(
     unsafe {
         *function = Some(sample);
         // The planner does not use this number, so it is not worth a request.
-        *pages = (catalog::analyzed_rows((*relation).rd_id) / ROWS_PER_PAGE) as pg_sys::BlockNumber + 1;
+        *pages = (catalog::analyzed_rows(Rel::new(relation).oid()) / ROWS_PER_PAGE) as pg_sys::BlockNumber + 1;
     }
     true
 }
@@ -65,47 +64,44 @@ unsafe extern "C-unwind" fn sample(
     total: *mut f64,
     dead: *mut f64,
 ) -> i32 {
-    // SAFETY: PostgreSQL passes an open relation and valid output pointers, and `rows` has room for `wanted` tuples.
+    // SAFETY: PostgreSQL passes an open relation.
+    let relation = unsafe { Rel::new(relation) };
+    let sample = sample_and_analyze_real_table(relation, wanted as usize).unwrap_or_else(|error| {
+        report_failure(&catalog::cold_table(relation.oid()).relation, error);
+        // PostgreSQL changes no statistics if it gets no rows.
+        Sample::without_rows(relation.class().reltuples.into())
+    });
+    let sampled = sample.rows_of(relation);
+    let count = sampled.len().min(wanted as usize);
+    // SAFETY: the output pointers are valid, and `rows` has room for `wanted` tuples.
     unsafe {
-        let sample = sample_and_analyze_real_table(relation, wanted as usize).unwrap_or_else(|error| {
-            report_failure(&catalog::cold_table((*relation).rd_id).relation, error);
-            // PostgreSQL changes no statistics if it gets no rows.
-            Sample { rows: Vec::new(), total: (*(*relation).rd_rel).reltuples.into() }
-        });
-        let count = sample.rows.len().min(wanted as usize);
-        rows.copy_from_nonoverlapping(sample.rows.as_ptr(), count);
+        rows.copy_from_nonoverlapping(sampled.as_ptr(), count);
         (*total, *dead) = (sample.total, 0.0);
-        count as i32
     }
+    count as i32
 }
 
 /// Returns a sample of the foreign table's rows, which include the heap part unless that is a hot tier.
-unsafe fn sample_and_analyze_real_table(foreign_table: Relation, wanted: usize) -> Result<Sample> {
-    // SAFETY: both tables are open, and each sample is converted before it is used with the other table.
-    unsafe {
-        let id = (*foreign_table).rd_id;
-        let real = Table::real_table_of(id).filter(|real| !table_changes::is_changing(*real));
-        let has_extended = real.is_some_and(lock_extended_statistics);
-        let cold = lake_sample::draw(foreign_table, &lake_sample::size(id)?, wanted)?;
-        let Some(real) = real else { return Ok(cold) };
-        Ok(catalog::with_relation(real, pg_sys::AccessShareLock, |table| {
-            let (heap_part, in_lake) = (Sample::of_heap(table, wanted), cold.converted(foreign_table, table));
-            if Table::of(real).is_some_and(|described| described.keeps_hot_rows()) {
-                let visible = partitioned::visible_lake(real).map(|_| in_lake.clone()).unwrap_or_default();
-                analyze_real_table(
-                    table,
-                    &in_lake,
-                    Some(&Sample::merge(vec![visible, heap_part], wanted)),
-                    has_extended,
-                );
-                cold
-            } else {
-                let all = Sample::merge(vec![in_lake, heap_part], wanted);
-                analyze_real_table(table, &all, None, has_extended);
-                all.converted(table, foreign_table)
-            }
-        }))
-    }
+fn sample_and_analyze_real_table(foreign_table: Rel<'_>, wanted: usize) -> Result<Sample> {
+    let id = foreign_table.oid();
+    let real = Table::real_table_of(id).filter(|real| !table_changes::is_changing(*real));
+    let has_extended = real.is_some_and(lock_extended_statistics);
+    let cold = lake_sample::draw(foreign_table, &lake_sample::size(id)?, wanted)?;
+    let Some(real) = real else { return Ok(cold) };
+    Ok(catalog::with_relation(real, pg_sys::AccessShareLock, |table| {
+        // SAFETY: a real table is stored like a heap, and ANALYZE keeps its snapshot and its memory until it ends.
+        let heap_part = unsafe { Sample::of_heap(table, wanted) };
+        let in_lake = cold.converted(foreign_table, table);
+        if Table::of(real).is_some_and(|described| described.keeps_hot_rows()) {
+            let visible = partitioned::visible_lake(real).map(|_| in_lake.clone()).unwrap_or_default();
+            analyze_real_table(table, &in_lake, Some(&Sample::merge(vec![visible, heap_part], wanted)), has_extended);
+            cold
+        } else {
+            let all = Sample::merge(vec![in_lake, heap_part], wanted);
+            analyze_real_table(table, &all, None, has_extended);
+            all.converted(table, foreign_table)
+        }
+    }))
 }
 
 /// Keeps DROP STATISTICS away if a table has extended statistics, and returns whether it has. Other tables do without
@@ -113,31 +109,29 @@ unsafe fn sample_and_analyze_real_table(foreign_table: Relation, wanted: usize) 
 fn lock_extended_statistics(table: pg_sys::Oid) -> bool {
     // SAFETY: the table is open while its list is read.
     catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
-        let has_any = !pg_sys::RelationGetStatExtList(opened).is_null();
+        let has_any = !pg_sys::RelationGetStatExtList(opened.as_ptr()).is_null();
         if has_any {
-            pg_sys::LockRelationOid(table, pg_sys::ShareUpdateExclusiveLock as i32);
+            locks::relation_in(table, pg_sys::ShareUpdateExclusiveLock);
         }
         has_any
     })
 }
 
 /// Stores the statistics for which the foreign table has no place. The lock on that table excludes other writers of them.
-unsafe fn analyze_real_table(table: Relation, foreign_rows: &Sample, both_tiers: Option<&Sample>, has_extended: bool) {
-    // SAFETY: the table is open, and both samples have its row type.
-    unsafe {
-        privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
-            let analysis = Analysis::new(table, &[]);
-            analysis.store_expressions(foreign_rows);
-            // The inherited statistics of a table with children are PostgreSQL's.
-            if (*(*table).rd_rel).relhassubclass {
-                return;
-            }
-            both_tiers.inspect(|sample| analysis.store_columns(sample));
-            if has_extended {
-                analysis.store_extended(foreign_rows);
-            }
-        });
-        // Cached plans depend on the real table.
-        pg_sys::CacheInvalidateRelcache(table);
-    }
+fn analyze_real_table(table: Rel<'_>, foreign_rows: &Sample, both_tiers: Option<&Sample>, has_extended: bool) {
+    privilege::as_restricted_owner(table.class().relowner, || {
+        // SAFETY: the current memory context outlives this function.
+        let analysis = unsafe { Analysis::new(table, &[]) };
+        analysis.store_expressions(foreign_rows);
+        // The inherited statistics of a table with children are PostgreSQL's.
+        if table.class().relhassubclass {
+            return;
+        }
+        both_tiers.inspect(|sample| analysis.store_columns(sample));
+        if has_extended {
+            analysis.store_extended(foreign_rows);
+        }
+    });
+    // Cached plans depend on the real table.
+    table.invalidate();
 }

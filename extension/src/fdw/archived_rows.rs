@@ -6,7 +6,7 @@ use pgrx::pg_sys;
 use crate::{
     convert::KEPT_BUFFER_BYTES,
     error::{Error, Result},
-    pg::{catalog, compat, io},
+    pg::{catalog, handles::Slot, io},
     txn::row_sender::RowSender,
 };
 
@@ -32,8 +32,8 @@ impl ArchivedRows {
     ///
     /// # Safety
     /// The slot has the row type of the sender's relation.
-    pub unsafe fn add(&mut self, sender: &mut RowSender, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
-        // SAFETY: the slot has that row type, and the sender deforms all its attributes before anything can fail.
+    pub unsafe fn add(&mut self, sender: &mut RowSender, slot: Slot<'_>) -> Result<()> {
+        // SAFETY: the slot has that row type.
         unsafe { sender.add(slot).map_err(|error| with_row(error, slot)) }?;
         self.rows += 1;
         if self.rows.is_multiple_of(ROWS_PER_YIELD) {
@@ -45,28 +45,21 @@ impl ArchivedRows {
 
 /// Adds the row's leading values to the error of a value that the lake cannot store, so that an operator can find the row
 /// from the archiver's log.
-///
-/// # Safety
-/// The slot holds a row with all attributes deformed.
-unsafe fn with_row(mut error: Error, slot: *mut pg_sys::TupleTableSlot) -> Error {
+fn with_row(mut error: Error, slot: Slot<'_>) -> Error {
     let Error::Refused { sqlstate, message, .. } = &mut error else { return error };
     // These are the classes of data exceptions and of exceeded limits.
     if !(sqlstate.starts_with("22") || sqlstate.starts_with("54")) {
         return error;
     }
-    // SAFETY: the slot has a value of the attribute's type for each attribute of its descriptor.
-    let shown: Vec<String> = unsafe {
-        let descriptor = (*slot).tts_tupleDescriptor;
-        let show = |at: i32| {
-            let attribute = &*compat::attribute(descriptor, at);
-            let value = *(*slot).tts_values.add(at as usize);
-            let is_short = attribute.attlen != -1 || pg_sys::toast_raw_datum_size(value) <= SHOWN_VALUE_MAX_BYTES;
-            let name = catalog::text(attribute.attname.data.as_ptr());
-            is_short.then(|| format!("{name} = {}", io::output(value, attribute.atttypid)))
-        };
-        let not_null = (0..(*descriptor).natts).filter(|at| !*(*slot).tts_isnull.add(*at as usize));
-        not_null.filter_map(show).take(SHOWN_VALUES_MAX).collect()
+    let show = |column: &pg_sys::FormData_pg_attribute| {
+        let value = slot.column(column.attnum)?;
+        // SAFETY: the value has the type of its column.
+        unsafe {
+            let is_short = column.attlen != -1 || pg_sys::toast_raw_datum_size(value) <= SHOWN_VALUE_MAX_BYTES;
+            is_short.then(|| format!("{} = {}", catalog::name(&column.attname), io::output(value, column.atttypid)))
+        }
     };
+    let shown: Vec<String> = slot.descriptor().attributes().filter_map(show).take(SHOWN_VALUES_MAX).collect();
     message.push_str(&format!("; the failing row has {}", shown.join(", ")));
     error
 }

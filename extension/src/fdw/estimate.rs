@@ -10,7 +10,7 @@ use crate::{
     catalog::{embedded, lake, lake_summary},
     delta::{self, bulk, shmem},
     engine::session,
-    pg::{config, node, xact},
+    pg::{config, planner, tree::Tree, xact},
     tier::{self, bounds::Bound},
 };
 
@@ -53,42 +53,33 @@ pub fn undrained_rows(delta: pg_sys::Oid) -> f64 {
 
 /// Estimates the rows of a cold tier without its cutoff, which all of them satisfy. The planner would take the cutoff
 /// and a lower bound on the key for a narrow range, unless the table has been analyzed.
-///
-/// # Safety
-/// The planner has estimated the size of `rel`, which scans the foreign table `relation`.
-pub unsafe fn ignore_cutoff(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo, relation: pg_sys::Oid) {
-    // SAFETY: the relation's conditions are RestrictInfo nodes, which are only read.
-    unsafe {
-        let bound = |info: *mut pg_sys::RestrictInfo| Bound::of_clause((*info).clause.cast()).filter(Bound::is_cold);
-        let mut conditions = node::members::<pg_sys::RestrictInfo>((*rel).baserestrictinfo);
-        let may_have_cutoff = conditions.iter().any(|info| bound(*info).is_some());
-        if let Some(tiered) = may_have_cutoff.then(|| tier::table_of_cold_tier(root, relation)).flatten() {
-            conditions.retain(|info| !bound(*info).is_some_and(|bound| bound.is_cutoff_of(&tiered.cold)));
-            let (others, join) = (node::list(conditions), pg_sys::JoinType::JOIN_INNER);
-            let selectivity = pg_sys::clauselist_selectivity(root, others, 0, join, std::ptr::null_mut());
-            (*rel).rows = pg_sys::clamp_row_est((*rel).tuples * selectivity);
-        }
+pub fn ignore_cutoff<'a>(
+    root: Tree<'a, pg_sys::PlannerInfo>,
+    rel: Tree<'a, pg_sys::RelOptInfo>,
+    relation: pg_sys::Oid,
+) {
+    let bound = |info: Tree<'a, pg_sys::RestrictInfo>| Bound::of_clause(info.clause()).filter(Bound::is_cold);
+    let conditions = rel.baserestrictinfo();
+    let may_have_cutoff = conditions.iter().any(|info| bound(info).is_some());
+    if let Some(tiered) = may_have_cutoff.then(|| tier::table_of_cold_tier(root, relation)).flatten() {
+        let others =
+            conditions.iter().filter(|info| !bound(*info).is_some_and(|bound| bound.is_cutoff_of(&tiered.cold)));
+        rel.set_rows(planner::clamp_rows(rel.tuples() * root.selectivity(others)));
     }
 }
 
 /// Whether a relation has extended statistics on cold rows, which are stored as inherited ones.
-pub fn has_extended_statistics(rel: &pg_sys::RelOptInfo) -> bool {
-    // SAFETY: the list holds StatisticExtInfo nodes.
-    unsafe { node::members::<pg_sys::StatisticExtInfo>(rel.statlist).into_iter().any(|object| (*object).inherit) }
+pub fn has_extended_statistics(rel: Tree<pg_sys::RelOptInfo>) -> bool {
+    rel.statlist().iter().any(|object| object.inherit())
 }
 
 /// Makes an estimate use those statistics. No hook can supply them, but the planner chooses them by a flag of the entry.
-///
-/// # Safety
-/// `rel` is a base relation of `root` that scans a real table or its foreign table.
-pub unsafe fn with_extended_statistics<T>(
-    root: *mut pg_sys::PlannerInfo,
-    rel: *mut pg_sys::RelOptInfo,
+pub fn with_extended_statistics<T>(
+    root: Tree<pg_sys::PlannerInfo>,
+    rel: Tree<pg_sys::RelOptInfo>,
     estimate: impl FnOnce() -> T,
 ) -> T {
-    // SAFETY: the relation has an entry, whose flag has the former value again at the end.
-    unsafe {
-        let entry = *(*root).simple_rte_array.add((*rel).relid as usize);
-        config::with_value(&raw mut (*entry).inh, has_extended_statistics(&*rel), estimate)
-    }
+    let entry = root.entry(rel.relid()).as_ptr();
+    // SAFETY: the entry is valid, and its flag has the former value again at the end.
+    unsafe { config::with_value(&raw mut (*entry).inh, has_extended_statistics(rel), estimate) }
 }

@@ -3,7 +3,7 @@
 //! tables instead, so these writes check no constraint and return no row. An UPDATE is planned, but always refused.
 
 use coldfront_core::sqlstate;
-use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
+use pgrx::{pg_guard, pg_sys};
 
 use super::{
     archived_rows::ArchivedRows,
@@ -15,7 +15,11 @@ use crate::{
     delta,
     engine::{row_set::RowSet, rowid, session},
     error::{Error, OrRaise, Result},
-    pg::xact,
+    pg::{
+        handles::Slot,
+        tree::{List, Tree},
+        xact,
+    },
     scan::plan,
     txn::{
         self,
@@ -35,7 +39,7 @@ struct Modify {
     seen: RowSet,
     ctid_attribute: i16,
     /// The node of a DELETE, until its first row.
-    node: *mut pg_sys::ModifyTableState,
+    node: Option<Tree<'static, pg_sys::ModifyTableState>>,
 }
 
 impl Modify {
@@ -51,15 +55,17 @@ impl Modify {
     ///
     /// # Safety
     /// `node` is a running DELETE whose subplan has returned its first row.
-    unsafe fn remove_whole_files(&mut self, node: &pg_sys::ModifyTableState) {
+    unsafe fn remove_whole_files(&mut self, node: Tree<pg_sys::ModifyTableState>) {
         // SAFETY: the subplan is initialized, and its scan is not running at the moment.
-        let files = unsafe { callbacks::whole_files_of(node.ps.lefttree) };
+        let files = unsafe { callbacks::whole_files_of(node.plan_state().outer()) };
         if let Some(files) = files.filter(|files| !files.rows.is_empty()) {
             self.seen = files.rows.clone();
             self.sender.whole_files = files.rows.clone();
             files.skip(&self.seen);
-            // SAFETY: the executor state outlives its nodes.
-            unsafe { (*node.ps.state).es_processed += if node.canSetTag { self.seen.len() } else { 0 } };
+            if node.can_set_tag() {
+                let estate = node.plan_state().estate();
+                estate.set_processed(estate.processed() + self.seen.len());
+            }
         }
     }
 
@@ -67,12 +73,10 @@ impl Modify {
     ///
     /// # Safety
     /// `plan_slot` holds the subplan's row.
-    unsafe fn claim(&mut self, plan_slot: *mut pg_sys::TupleTableSlot) -> bool {
+    unsafe fn claim(&mut self, plan_slot: Slot<'_>) -> bool {
+        let ctid = plan_slot.column(self.ctid_attribute).expect("a row to delete has an ID");
         // SAFETY: the junk attribute is a ctid made by the scan of this statement.
-        let id = unsafe {
-            pg_sys::slot_getallattrs(plan_slot);
-            rowid::from_item_pointer((*(*plan_slot).tts_values.add(self.ctid_attribute as usize - 1)).cast_mut_ptr())
-        };
+        let id = unsafe { rowid::from_item_pointer(*ctid.cast_mut_ptr()) };
         self.seen.insert(id) && {
             self.sender.identify(id);
             true
@@ -81,38 +85,31 @@ impl Modify {
 }
 
 /// Creates the state and takes the table's lock, before the statement reads anything.
-unsafe fn start<'a>(info: *mut pg_sys::ResultRelInfo, estate: *mut pg_sys::EState, plan: WritePlan) -> &'a mut Modify {
-    // SAFETY: the relation is open; the state is dropped with the executor's memory context.
-    unsafe {
-        let foreign_table = (*(*info).ri_RelationDesc).rd_id;
-        txn::refuse_read_only(&plan.relation);
-        delta::refuse_direct_write(foreign_table, &plan.table, &plan.relation);
-        // A real table has no delta only while DDL rewrites its cold rows.
-        let is_allowed = plan.kind != ModifyKind::Update
-            && (session::with(|s| s.txn.bypasses_delta(&plan.table)) || Table::real_table_of(foreign_table).is_some());
-        lake::require_configured().or_raise();
-        session::with(|s| s.refuse_doomed()).or_raise();
-        if is_allowed && !plan.kind.uploads_before_lock() {
-            txn::lock_to_change(&plan.table, &plan.relation).or_raise();
-        }
-        // COPY has no plan, and does not set the executor's command ID.
-        let current = xact::writing_command();
-        let mut sender = RowSender::new(plan);
-        if sender.plan.kind == ModifyKind::Insert {
-            sender.archived_by = Table::real_table_of(foreign_table).and_then(Cutoff::key_name);
-        }
-        let state = Modify {
-            archived: sender.archived_by.is_some().then(ArchivedRows::new),
-            sender,
-            command: if (*estate).es_plannedstmt.is_null() { current } else { (*estate).es_output_cid },
-            is_allowed,
-            seen: RowSet::default(),
-            ctid_attribute: 0,
-            node: std::ptr::null_mut(),
-        };
-        let state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
-        (*info).ri_FdwState = state.cast();
-        &mut *state
+fn start(foreign_table: pg_sys::Oid, estate: Tree<pg_sys::EState>, plan: WritePlan) -> Modify {
+    txn::refuse_read_only(&plan.relation);
+    delta::refuse_direct_write(foreign_table, &plan.table, &plan.relation);
+    // A real table has no delta only while DDL rewrites its cold rows.
+    let is_allowed = plan.kind != ModifyKind::Update
+        && (session::with(|s| s.txn.bypasses_delta(&plan.table)) || Table::real_table_of(foreign_table).is_some());
+    lake::require_configured().or_raise();
+    session::with(|s| s.refuse_doomed()).or_raise();
+    if is_allowed && !plan.kind.uploads_before_lock() {
+        txn::lock_to_change(&plan.table, &plan.relation).or_raise();
+    }
+    // COPY has no plan, and does not set the executor's command ID.
+    let current = xact::writing_command();
+    let mut sender = RowSender::new(plan);
+    if sender.plan.kind == ModifyKind::Insert {
+        sender.archived_by = Table::real_table_of(foreign_table).and_then(Cutoff::key_name);
+    }
+    Modify {
+        archived: sender.archived_by.is_some().then(ArchivedRows::new),
+        sender,
+        command: if estate.statement().is_none() { current } else { estate.output_cid() },
+        is_allowed,
+        seen: RowSet::default(),
+        ctid_attribute: 0,
+        node: None,
     }
 }
 
@@ -127,13 +124,17 @@ pub unsafe extern "C-unwind" fn begin(
     if eflags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 != 0 {
         return;
     }
-    // SAFETY: the executor passes valid nodes, and `modify_plan::plan` packed the private list.
+    // SAFETY: the executor passes valid nodes and an open relation, which live as long as the state is used.
     unsafe {
-        let state = start(info, (*node).ps.state, plan::unpack(fdw_private));
-        let subplan = (*node).ps.lefttree;
+        let node = Tree::new(node);
+        let (estate, subplan) = (node.plan_state().estate(), node.plan_state().outer());
+        let state =
+            estate.memory().keep(start((*(*info).ri_RelationDesc).rd_id, estate, plan::unpack(List::new(fdw_private))));
+        (*info).ri_FdwState = state.cast();
         join_keys::collect_join_keys(subplan, callbacks::join_side);
-        state.ctid_attribute = pg_sys::ExecFindJunkAttributeInTlist((*(*subplan).plan).targetlist, c"ctid".as_ptr());
-        state.node = node;
+        (*state).ctid_attribute =
+            pg_sys::ExecFindJunkAttributeInTlist(subplan.plan().targetlist().as_ptr(), c"ctid".as_ptr());
+        (*state).node = Some(node);
     }
 }
 
@@ -142,8 +143,9 @@ pub unsafe extern "C-unwind" fn begin(
 pub unsafe extern "C-unwind" fn begin_insert(node: *mut pg_sys::ModifyTableState, info: *mut pg_sys::ResultRelInfo) {
     // SAFETY: the executor passes valid nodes, and the relation is open.
     unsafe {
-        let plan = modify_plan::describe((*(*info).ri_RelationDesc).rd_id, ModifyKind::Insert);
-        start(info, (*node).ps.state, plan);
+        let (table, estate) = ((*(*info).ri_RelationDesc).rd_id, Tree::new((*node).ps.state));
+        let state = start(table, estate, modify_plan::describe(table, ModifyKind::Insert));
+        (*info).ri_FdwState = estate.memory().keep(state).cast();
     }
 }
 
@@ -167,15 +169,15 @@ pub unsafe extern "C-unwind" fn change(
     let is_changed = unsafe {
         with_state(info, |state| {
             let kind = state.sender()?.plan.kind;
-            if let Some(node) = std::mem::take(&mut state.node).as_ref().filter(|_| kind == ModifyKind::Delete) {
+            if let Some(node) = state.node.take().filter(|_| kind == ModifyKind::Delete) {
                 state.remove_whole_files(node);
             }
             match kind {
-                ModifyKind::Delete if !state.claim(plan_slot) => return Ok(false),
+                ModifyKind::Delete if !state.claim(Slot::new(plan_slot)) => return Ok(false),
                 ModifyKind::Delete => state.sender.row_added()?,
                 _ => match &mut state.archived {
-                    Some(archived) => archived.add(&mut state.sender, slot)?,
-                    None => state.sender.add(slot)?,
+                    Some(archived) => archived.add(&mut state.sender, Slot::new(slot))?,
+                    None => state.sender.add(Slot::new(slot))?,
                 },
             }
             Ok(true)

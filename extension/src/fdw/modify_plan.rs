@@ -7,7 +7,7 @@ use crate::{
     convert::target::targets,
     engine::session,
     error::OrRaise,
-    pg::catalog,
+    pg::{catalog, tree::Tree},
     scan::plan,
     txn::row_sender::{ModifyKind, WritePlan},
 };
@@ -41,16 +41,14 @@ pub unsafe extern "C-unwind" fn plan(
     result_relation: pg_sys::Index,
     _subplan_index: i32,
 ) -> *mut pg_sys::List {
-    // SAFETY: the planner nodes are valid, and the relation is locked by the planner.
-    unsafe {
-        let rte = *(*root).simple_rte_array.add(result_relation as usize);
-        let kind = match (*node).operation {
-            pg_sys::CmdType::CMD_INSERT => ModifyKind::Insert,
-            pg_sys::CmdType::CMD_DELETE => ModifyKind::Delete,
-            _ => ModifyKind::Update,
-        };
-        plan::pack(&describe((*rte).relid, kind))
-    }
+    // SAFETY: the planner passes valid nodes.
+    let (root, operation) = unsafe { (Tree::new(root), (*node).operation) };
+    let kind = match operation {
+        pg_sys::CmdType::CMD_INSERT => ModifyKind::Insert,
+        pg_sys::CmdType::CMD_DELETE => ModifyKind::Delete,
+        _ => ModifyKind::Update,
+    };
+    plan::pack(&describe(root.entry(result_relation).relid(), kind))
 }
 
 /// Describes a write to a locked foreign table.
@@ -61,7 +59,6 @@ pub fn describe(relation: pg_sys::Oid, kind: ModifyKind) -> WritePlan {
         cold = table_uuid::registered_table(relation);
     }
     let is_sent = |_| kind == ModifyKind::Insert;
-    // SAFETY: the relation is open.
-    let columns = catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe { targets(opened, is_sent) });
+    let columns = catalog::with_relation(relation, pg_sys::NoLock, |opened| targets(opened, is_sent));
     WritePlan { table: cold.table, relation: cold.relation, kind, columns: columns.or_raise() }
 }

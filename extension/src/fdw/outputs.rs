@@ -6,89 +6,66 @@ use pgrx::pg_sys;
 use crate::{
     convert::target::column_type,
     error::Result,
-    pg::catalog,
+    pg::{
+        catalog,
+        handles::{OpenRel, Rel},
+        tree::{List, Set, Tree},
+    },
     scan::{keys::PlannedKey, output::Output},
 };
 
 /// Whether the statement writes to this relation.
-pub(super) unsafe fn is_target(root: *mut pg_sys::PlannerInfo, relid: pg_sys::Index) -> bool {
-    // SAFETY: `root` is the state of the running planner.
-    unsafe {
-        (*(*root).parse).resultRelation as pg_sys::Index == relid
-            || pg_sys::bms_is_member(relid as i32, (*root).all_result_relids)
-    }
+pub(super) fn is_target(root: Tree<pg_sys::PlannerInfo>, relid: pg_sys::Index) -> bool {
+    root.query().result_relation() as pg_sys::Index == relid || root.all_result_relids().contains(relid as i32)
 }
 
 /// Returns the columns that upper nodes and local clauses need, and whether row IDs are needed. A physical target list
 /// names all columns, but nothing reads the others.
-pub(super) unsafe fn outputs(
-    rel: *mut pg_sys::RelOptInfo,
+pub(super) fn outputs(
+    rel: Tree<pg_sys::RelOptInfo>,
     relation: pg_sys::Oid,
-    local: *mut pg_sys::List,
+    local: List,
     is_target: bool,
     copies_rows: bool,
 ) -> Result<(Vec<Output>, bool)> {
-    // SAFETY: the planner has locked the relation, and closing it does not release the lock.
-    unsafe {
-        let mut used: *mut pg_sys::Bitmapset = std::ptr::null_mut();
-        pg_sys::pull_varattnos((*(*rel).reltarget).exprs.cast(), (*rel).relid, &raw mut used);
-        pg_sys::pull_varattnos(local.cast(), (*rel).relid, &raw mut used);
-        let opened = pg_sys::RelationIdGetRelation(relation);
-        let offset = pg_sys::FirstLowInvalidHeapAttributeNumber;
-        let whole_row = copies_rows || pg_sys::bms_is_member(-offset, used);
-        let out = columns(opened, relation, |attribute| whole_row || pg_sys::bms_is_member(attribute - offset, used));
-        pg_sys::RelationClose(opened);
-        let ctid = pg_sys::bms_is_member(i32::from(pg_sys::SelfItemPointerAttributeNumber as i16) - offset, used);
-        out.map(|outputs| (outputs, is_target || ctid))
-    }
+    let used = used_attributes(rel, local);
+    let whole_row = copies_rows || used.has_attribute(0);
+    let outputs =
+        columns(open(relation).get(), relation, |attribute| whole_row || used.has_attribute(attribute.into()))?;
+    Ok((outputs, is_target || used.has_attribute(pg_sys::SelfItemPointerAttributeNumber)))
 }
 
-/// # Safety
-/// `opened` is the open relation with the OID `relation`.
-pub unsafe fn all_columns(opened: pg_sys::Relation, relation: pg_sys::Oid) -> Result<Vec<Output>> {
-    // SAFETY: the relation is open.
-    unsafe { columns(opened, relation, |_| true) }
+/// Returns the attributes that the relation's target and some clauses use. Zero stands for the whole row.
+pub(super) fn used_attributes<'a>(rel: Tree<'a, pg_sys::RelOptInfo>, clauses: List<'a>) -> Set<'a> {
+    Set::of_attributes([rel.reltarget().exprs(), clauses].map(|list| (list.node(), rel.relid())))
+}
+
+fn open(relation: pg_sys::Oid) -> OpenRel {
+    OpenRel::without_lock(relation).expect("the planner has locked the relation")
+}
+
+pub fn all_columns(opened: Rel<'_>, relation: pg_sys::Oid) -> Result<Vec<Output>> {
+    columns(opened, relation, |_| true)
 }
 
 /// Returns the column of each key.
 pub fn key_columns(relation: pg_sys::Oid, keys: &[PlannedKey]) -> Result<Vec<Output>> {
-    // SAFETY: the planner has locked the relation, and closing it does not release the lock.
-    unsafe {
-        let opened = pg_sys::RelationIdGetRelation(relation);
-        let one = |key: &PlannedKey| columns(opened, relation, |attribute| key.attribute() == Some(attribute as i16));
-        let found: Result<Vec<Vec<Output>>> = keys.iter().map(one).collect();
-        pg_sys::RelationClose(opened);
-        found.map(|columns| columns.concat())
-    }
+    let opened = open(relation);
+    let one = |key: &PlannedKey| columns(opened.get(), relation, |attribute| key.attribute() == Some(attribute));
+    Ok(keys.iter().map(one).collect::<Result<Vec<_>>>()?.concat())
 }
 
 /// Returns the columns whose attribute numbers satisfy `is_wanted`.
-///
-/// # Safety
-/// `opened` is the open relation with the OID `relation`.
-unsafe fn columns(
-    opened: pg_sys::Relation,
-    relation: pg_sys::Oid,
-    is_wanted: impl Fn(i32) -> bool,
-) -> Result<Vec<Output>> {
-    // SAFETY: the descriptor is valid while the relation is open.
-    unsafe {
-        let descriptor = (*opened).rd_att;
-        let mut out = Vec::new();
-        for i in 0..(*descriptor).natts {
-            let attribute = crate::pg::compat::attribute(descriptor, i);
-            if (*attribute).attisdropped || !is_wanted(i + 1) {
-                continue;
-            }
-            let (name, typmod) = (catalog::text((*attribute).attname.data.as_ptr()), (*attribute).atttypmod);
-            let ty = match column_type((*attribute).atttypid, typmod, relation, &name)? {
-                ColumnType::Jsonb if catalog::is_nested(relation, (i + 1) as i16) => ColumnType::Nested,
-                ty => ty,
-            };
-            out.push(Output::Column { attribute: (i + 1) as i16, ty, typmod, name });
-        }
-        Ok(out)
-    }
+fn columns(opened: Rel<'_>, relation: pg_sys::Oid, is_wanted: impl Fn(i16) -> bool) -> Result<Vec<Output>> {
+    let output = |column: &pg_sys::FormData_pg_attribute| {
+        let (attribute, name, typmod) = (column.attnum, catalog::name(&column.attname), column.atttypmod);
+        let ty = match column_type(column.atttypid, typmod, relation, &name)? {
+            ColumnType::Jsonb if catalog::is_nested(relation, attribute) => ColumnType::Nested,
+            ty => ty,
+        };
+        Ok(Output::Column { attribute, ty, typmod, name })
+    };
+    opened.descriptor().columns().filter(|column| is_wanted(column.attnum)).map(output).collect()
 }
 
 /// Returns the SELECT clause of a base scan.

@@ -4,12 +4,12 @@ use pgrx::pg_sys;
 
 use crate::{
     deparse::template::{Piece, Template},
-    pg::catalog::ColdTable,
+    pg::{catalog::ColdTable, tree::Tree},
     scan::keys::PlannedKey,
 };
 
 /// The planning state in `RelOptInfo.fdw_private`.
-pub struct RelState {
+pub struct RelState<'a> {
     pub cold: ColdTable,
     /// The past state that the scan reads, if any.
     pub(super) past: Option<Piece>,
@@ -20,19 +20,19 @@ pub struct RelState {
     /// If the scan can use the rescan cache, its invariant conditions and its parameterized ones.
     pub rescan_conditions: Option<(Vec<Template>, Vec<PlannedKey>)>,
     /// Expressions whose values the executor supplies to `remote`.
-    pub values: Vec<*mut pg_sys::Node>,
+    pub values: Vec<Tree<'a>>,
     /// RestrictInfos that PostgreSQL evaluates for each row.
-    pub local: Vec<*mut pg_sys::RestrictInfo>,
+    pub local: Vec<Tree<'a, pg_sys::RestrictInfo>>,
     /// Why the first of them is not shippable.
     pub(super) why_local: Option<String>,
     /// The relation has a pseudoconstant condition, which the planner places only above a base scan. If it is false,
     /// the engine is not queried.
     pub is_gated: bool,
     /// A condition without columns that must hold for the scan to find rows.
-    pub condition: Option<*mut pg_sys::Node>,
+    pub condition: Option<Tree<'a>>,
 }
 
-impl RelState {
+impl RelState<'_> {
     /// Returns the FROM and WHERE clauses.
     pub fn source(&self) -> Template {
         self.source_where(&self.remote)
@@ -55,7 +55,7 @@ impl RelState {
 ///
 /// # Safety
 /// [`super::paths::rel_size`] has been called for `rel` in the current planner run.
-pub unsafe fn state<'a>(rel: *mut pg_sys::RelOptInfo) -> &'a RelState {
+pub unsafe fn state<'a>(rel: Tree<'a, pg_sys::RelOptInfo>) -> &'a RelState<'a> {
     // SAFETY: `rel_size` stored a `RelState`, which the planner's memory context owns.
-    unsafe { &*(*rel).fdw_private.cast::<RelState>() }
+    unsafe { &*(*rel.as_ptr()).fdw_private.cast::<RelState>() }
 }

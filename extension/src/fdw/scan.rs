@@ -17,7 +17,7 @@ use crate::{
     deparse::template::Piece,
     engine::{row_set::RowSet, session, version::Version},
     error::Result,
-    pg::xact,
+    pg::{tree::Tree, xact},
     scan::{
         batch::Batch,
         fill::{Bindings, fill},
@@ -232,7 +232,7 @@ impl ForeignScan {
     ///
     /// # Safety
     /// `state` is this scan's node, and its scan slot has been cleared.
-    unsafe fn next(&mut self, state: *mut pg_sys::ForeignScanState) -> Result<bool> {
+    unsafe fn next(&mut self, state: Tree<pg_sys::ForeignScanState>) -> Result<bool> {
         if std::mem::take(&mut self.is_early)
             && self.has_join_keys()
             && session::with(|s| s.txn.changes_of(&self.plan.table)) == self.changes_before
@@ -245,7 +245,7 @@ impl ForeignScan {
         let node = &mut self.node;
         // SAFETY: the scan slot has the plan's outputs, and the node's values are initialized for its context.
         unsafe {
-            let slot = (*state).ss.ss_ScanTupleSlot;
+            let slot = state.scan_state().slot();
             if let RescanCache::Filled(rows) = &mut self.cache
                 && rows.store_next(slot)
             {

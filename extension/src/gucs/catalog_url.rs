@@ -9,6 +9,7 @@ use std::ffi::{CStr, CString, c_char};
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, pg_guard, pg_sys};
 
 use super::{checks, values::text};
+use crate::pg::node;
 
 const NAME: &CStr = c"coldfront.catalog_url";
 const EARLIER_NAME: &CStr = c"coldfront.lakekeeper_endpoint";
@@ -37,9 +38,8 @@ fn source(name: &CStr) -> Option<pg_sys::GucSource::Type> {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn show() -> *const c_char {
-    let url = CString::new(catalog_url()).unwrap_or_default();
-    // SAFETY: the server copies the result before the current memory context is reset.
-    unsafe { pg_sys::pstrdup(url.as_ptr()) }
+    // The server copies the result before the current memory context is reset.
+    node::c_string(&catalog_url())
 }
 
 pub(super) fn init() {
@@ -65,7 +65,7 @@ pub(super) fn init() {
         c"Sets the base URL of an Iceberg REST catalog, without \"/v1\".",
         c"Empty selects the embedded catalog.",
         &URL,
-        Some(checks::catalog_url),
+        Some(checks::hook::<checks::CatalogUrl>),
     );
     define(
         EARLIER_NAME,
@@ -73,6 +73,6 @@ pub(super) fn init() {
         c"If both are set, the one in the more specific place applies, such as that of a database before that of the \
           server. If both are set in the same place, this one applies unless it is empty.",
         &EARLIER_URL,
-        Some(checks::lakekeeper_endpoint),
+        Some(checks::hook::<checks::LakekeeperEndpoint>),
     );
 }

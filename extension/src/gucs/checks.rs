@@ -1,7 +1,10 @@
 //! Check hooks, which reject a value when it is set instead of when a program next starts. They examine only the value,
 //! and never quote it in an error because it may contain a password.
 
-use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::{
+    ffi::{CStr, CString, c_char, c_int, c_void},
+    fmt::Display,
+};
 
 use coldfront_core::{
     address,
@@ -23,98 +26,100 @@ fn refuse(message: &str) -> bool {
     false
 }
 
-fn accept_if_ok(name: &str, outcome: Result<(), impl ToString>) -> bool {
-    outcome.map_or_else(|error| refuse(&format!("{name} {}", error.to_string())), |()| true)
+/// A setting whose value is a string with a syntax. The empty string is always accepted.
+pub trait Syntax {
+    const NAME: &str;
+
+    /// An error is the rest of a message that begins with the name.
+    fn check(text: &str) -> Result<(), impl Display>;
 }
 
+/// The check hook of such a setting.
+///
 /// # Safety
-/// `value` points to a null pointer or to a pointer to a C string.
-unsafe fn text<'a>(value: *mut *mut c_char) -> Option<std::borrow::Cow<'a, str>> {
-    // SAFETY: `value` is valid, and `*value` is a C string unless it is null.
-    let text = unsafe { (!(*value).is_null()).then(|| CStr::from_ptr(*value).to_string_lossy()) };
-    text.filter(|text| !text.is_empty())
-}
-
-#[pg_guard]
-pub unsafe extern "C-unwind" fn catalog_url(
+/// Only the server calls this function.
+pub unsafe extern "C-unwind" fn hook<S: Syntax>(
     value: *mut *mut c_char,
     _extra: *mut *mut c_void,
     _source: pg_sys::GucSource::Type,
 ) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
-    unsafe { text(value) }.is_none_or(|url| base_url("coldfront.catalog_url", url.trim()))
+    let accepts = |text: &str| {
+        text.is_empty() || S::check(text).map_or_else(|error| refuse(&format!("{} {error}", S::NAME)), |()| true)
+    };
+    // SAFETY: the server passes a valid pointer to the proposed string, which may be null. The guard stands in for
+    // `pg_guard`, which does not accept generic functions.
+    unsafe { pgrx::pgrx_extern_c_guard(|| (*value).is_null() || accepts(&CStr::from_ptr(*value).to_string_lossy())) }
 }
 
-#[pg_guard]
-pub unsafe extern "C-unwind" fn lakekeeper_endpoint(
-    value: *mut *mut c_char,
-    _extra: *mut *mut c_void,
-    _source: pg_sys::GucSource::Type,
-) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
-    unsafe { text(value) }.is_none_or(|url| base_url("coldfront.lakekeeper_endpoint", url.trim()))
-}
-
-fn base_url(name: &str, url: &str) -> bool {
+fn base_url(url: &str) -> Result<(), String> {
     if url.trim_end_matches('/').ends_with("/v1") {
-        return refuse(&format!("{name} must not end with /v1, which is appended automatically"));
+        return Err("must not end with /v1, which is appended automatically".into());
     }
-    accept_if_ok(name, address::http_url(url))
+    address::http_url(url).map_err(|error| error.to_string())
 }
 
-#[pg_guard]
-pub unsafe extern "C-unwind" fn min_watermark(
-    value: *mut *mut c_char,
-    _extra: *mut *mut c_void,
-    _source: pg_sys::GucSource::Type,
-) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
-    let Some(text) = (unsafe { text(value) }) else { return true };
-    accept_if_ok("coldfront.min_watermark", Watermark::parse_list(&text).map(drop))
-}
+pub struct CatalogUrl;
 
-#[pg_guard]
-pub unsafe extern "C-unwind" fn engine_metrics_listen(
-    value: *mut *mut c_char,
-    _extra: *mut *mut c_void,
-    _source: pg_sys::GucSource::Type,
-) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
-    let Some(text) = (unsafe { text(value) }) else { return true };
-    let parsed = text.parse::<std::net::SocketAddr>().map_err(|_| address::AddressError::NotListen);
-    accept_if_ok("coldfront.engine_metrics_listen", parsed.map(drop))
-}
+impl Syntax for CatalogUrl {
+    const NAME: &str = "coldfront.catalog_url";
 
-#[pg_guard]
-pub unsafe extern "C-unwind" fn supervise(
-    value: *mut *mut c_char,
-    _extra: *mut *mut c_void,
-    _source: pg_sys::GucSource::Type,
-) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
-    let Some(text) = (unsafe { text(value) }) else { return true };
-    let is_known = |word: &str| word.is_empty() || PROGRAMS.contains(&word);
-    match text.split(',').map(str::trim).all(is_known) {
-        true => true,
-        false => refuse(
-            "coldfront.supervise must be a list of engine, archiver, compactor and endpoint, separated by commas",
-        ),
+    fn check(text: &str) -> Result<(), impl Display> {
+        base_url(text.trim())
     }
 }
 
-#[pg_guard]
-pub unsafe extern "C-unwind" fn local_pg_dsn(
-    value: *mut *mut c_char,
-    _extra: *mut *mut c_void,
-    _source: pg_sys::GucSource::Type,
-) -> bool {
-    // SAFETY: the server passes a valid pointer to the proposed string, which may be null.
-    let Some(text) = (unsafe { text(value) }) else { return true };
-    match conninfo::as_url(&text) {
-        Some(_) => true,
-        None => {
-            refuse("coldfront.local_pg_dsn must be a connection string: postgres://host/database, or host=… dbname=…")
+pub struct LakekeeperEndpoint;
+
+impl Syntax for LakekeeperEndpoint {
+    const NAME: &str = "coldfront.lakekeeper_endpoint";
+
+    fn check(text: &str) -> Result<(), impl Display> {
+        base_url(text.trim())
+    }
+}
+
+pub struct MinWatermark;
+
+impl Syntax for MinWatermark {
+    const NAME: &str = "coldfront.min_watermark";
+
+    fn check(text: &str) -> Result<(), impl Display> {
+        Watermark::parse_list(text).map(drop)
+    }
+}
+
+pub struct EngineMetricsListen;
+
+impl Syntax for EngineMetricsListen {
+    const NAME: &str = "coldfront.engine_metrics_listen";
+
+    fn check(text: &str) -> Result<(), impl Display> {
+        text.parse::<std::net::SocketAddr>().map(drop).map_err(|_| address::AddressError::NotListen)
+    }
+}
+
+pub struct Supervise;
+
+impl Syntax for Supervise {
+    const NAME: &str = "coldfront.supervise";
+
+    fn check(text: &str) -> Result<(), impl Display> {
+        match text.split(',').map(str::trim).all(|word| word.is_empty() || PROGRAMS.contains(&word)) {
+            true => Ok(()),
+            false => Err("must be a list of engine, archiver, compactor and endpoint, separated by commas"),
         }
+    }
+}
+
+pub struct LocalPgDsn;
+
+impl Syntax for LocalPgDsn {
+    const NAME: &str = "coldfront.local_pg_dsn";
+
+    fn check(text: &str) -> Result<(), impl Display> {
+        conninfo::as_url(text)
+            .map(drop)
+            .ok_or("must be a connection string: postgres://host/database, or host=… dbname=…")
     }
 }
 

@@ -24,7 +24,7 @@ use std::{
 use coldfront_bakery::Node;
 use pgrx::{GucContext, GucFlags, GucRegistry, GucSetting, PostgresGucEnum, pg_sys};
 
-use crate::pg::config;
+use crate::pg::{config, inval};
 use values::{positive, text};
 
 pub use catalog_url::catalog_url;
@@ -82,8 +82,7 @@ pub enum CommitWait {
 
 /// Assign hook that invalidates cached plans, because they depend on the setting.
 unsafe extern "C-unwind" fn invalidate_plans(_new: bool, _extra: *mut std::ffi::c_void) {
-    // SAFETY: `ResetPlanCache` only marks cached plans as invalid, and cannot fail.
-    unsafe { pg_sys::ResetPlanCache() };
+    inval::discard_plans();
 }
 
 /// Name of the warehouse in the Iceberg catalog.
@@ -279,7 +278,7 @@ pub fn init() {
           bind it.",
         &ENGINE_METRICS_LISTEN,
         GucContext::Sighup,
-        Some(checks::engine_metrics_listen),
+        Some(checks::hook::<checks::EngineMetricsListen>),
     );
     GucRegistry::define_bool_guc(
         c"coldfront.engine_autostart",
@@ -414,7 +413,7 @@ pub fn init() {
           command.",
         &SUPERVISE,
         GucContext::Sighup,
-        Some(checks::supervise),
+        Some(checks::hook::<checks::Supervise>),
     );
     string(
         c"coldfront.config_file",
@@ -431,7 +430,7 @@ pub fn init() {
           session.",
         &LOCAL_PG_DSN,
         GucContext::Suset,
-        Some(checks::local_pg_dsn),
+        Some(checks::hook::<checks::LocalPgDsn>),
     );
     GucRegistry::define_int_guc(
         c"coldfront.node",

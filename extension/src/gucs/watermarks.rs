@@ -73,7 +73,7 @@ pub(super) fn init() {
             &MIN_WATERMARK,
             GucContext::Userset,
             GucFlags::default(),
-            Some(checks::min_watermark),
+            Some(checks::hook::<checks::MinWatermark>),
             Some(assign_min_watermark),
             None,
         );

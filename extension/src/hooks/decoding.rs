@@ -17,7 +17,10 @@ use pgrx::{
 
 use crate::{
     catalog::own_tables::{self, MESH_PUBLICATIONS},
-    pg::{catalog, internals, inval, node, replication},
+    pg::{
+        internals, inval, replication,
+        tree::{List, Tree},
+    },
     rollup,
 };
 
@@ -67,7 +70,7 @@ unsafe extern "C-unwind" fn attach(context: *mut Context) {
         let callbacks = &mut (*context).callbacks;
         PLUGIN.set(*callbacks);
         callbacks.filter_by_origin_cb = Some(skips_origin);
-        if !serves_peer((*context).output_plugin_options) {
+        if !serves_peer(List::new((*context).output_plugin_options)) {
             callbacks.change_cb = callbacks.change_cb.and(Some(change::<false>));
             callbacks.stream_change_cb = callbacks.stream_change_cb.and(Some(change::<true>));
             callbacks.truncate_cb = callbacks.truncate_cb.and(Some(truncate::<false>));
@@ -77,17 +80,14 @@ unsafe extern "C-unwind" fn attach(context: *mut Context) {
 }
 
 /// Whether the options are those of a peer in a mesh. pgoutput may have cut the list of names after the first.
-unsafe fn serves_peer(options: *mut pg_sys::List) -> bool {
-    // SAFETY: the list holds DefElem nodes, and pgoutput has accepted the value of this one as a string.
-    unsafe {
-        node::members::<pg_sys::DefElem>(options).into_iter().any(|option| {
-            catalog::text((*option).defname) == "publication_names"
-                && node::cast::<pg_sys::String>((*option).arg).is_some_and(|names| {
-                    let names = catalog::text((*names).sval);
-                    names.split([',', '"', ' ']).any(|name| MESH_PUBLICATIONS.contains(&name))
-                })
-        })
-    }
+fn serves_peer(options: List<pg_sys::DefElem>) -> bool {
+    options.iter().any(|option| {
+        option.defname() == "publication_names"
+            && option.arg().and_then(Tree::downcast::<pg_sys::String>).is_some_and(|names| {
+                let names = names.sval();
+                names.split([',', '"', ' ']).any(|name| MESH_PUBLICATIONS.contains(&name))
+            })
+    })
 }
 
 unsafe extern "C-unwind" fn skips_origin(context: *mut Context, origin: pg_sys::RepOriginId) -> bool {

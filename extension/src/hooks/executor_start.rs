@@ -15,7 +15,7 @@ use crate::{
     deparse::table_rows,
     engine::{session, version::Version},
     error::OrRaise,
-    pg::{executor, locks, node, xact},
+    pg::{executor, handles::Snapshot, locks, tree::Tree, xact},
     pushdown::generated,
     rollup,
     scan::verification,
@@ -43,17 +43,17 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
             restrict_parallelism(description);
         }
         if !(*(*description).plannedstmt).invalItems.is_null() {
-            generated::recheck((*description).plannedstmt);
+            generated::recheck(Tree::new((*description).plannedstmt));
         }
         let unconnected = custom_scan::unconnected();
         loop {
             let before = lock_counts();
             PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
             if is_writer(description, flags) {
-                executor_start::lock_targets((*description).planstate);
+                executor_start::lock_targets(Tree::new((*description).planstate));
             }
             // The loop ends because each iteration must have locked another of the statement's tables.
-            if lock_counts() == before || !undo_if_stale(description, &raw const before) {
+            if lock_counts() == before || !undo_if_stale(description, &before) {
                 break;
             }
         }
@@ -94,10 +94,9 @@ unsafe extern "C-unwind" fn restrict_parallelism(description: *mut pg_sys::Query
         let plan = (*description).plannedstmt;
         // The list has an entry for each user-defined function of the plan.
         let may_miss_writes = !(*plan).invalItems.is_null() && (has_lake_writes == Some(true) || bulk::has_pending());
-        let is_hot_tier = |entry: *mut pg_sys::RangeTblEntry| table_rows::has_only_hot_rows(&*entry);
         if may_miss_writes
             || stand_ins::exist()
-            || (xact::is_serializable() && node::members((*plan).rtable).into_iter().any(is_hot_tier))
+            || (xact::is_serializable() && Tree::new(plan).rtable().iter().any(table_rows::has_only_hot_rows))
         {
             let context = pg_sys::GetMemoryChunkContext(description.cast());
             let copy: *mut pg_sys::PlannedStmt = pg_sys::MemoryContextAlloc(context, size_of_val(&*plan)).cast();
@@ -125,17 +124,15 @@ fn lock_counts() -> LockCounts {
 
 /// Undoes the executor's start if a table that it locked was changed after the snapshot. Returns whether it did.
 #[pg_guard]
-unsafe extern "C-unwind" fn undo_if_stale(description: *mut pg_sys::QueryDesc, before: *const LockCounts) -> bool {
+unsafe extern "C-unwind" fn undo_if_stale(description: *mut pg_sys::QueryDesc, before: &LockCounts) -> bool {
     if xact::uses_transaction_snapshot() {
         return false;
     }
-    // SAFETY: `before` points to a local variable of `start`.
-    let before = unsafe { *before };
     let taken = session::with(|s| [&s.txn.write_locks()[before.0..], &s.txn.row_locks()[before.1..]].concat());
     // SAFETY: the statement's snapshot is registered; the executor has just started.
     unsafe {
-        let snapshot = (*description).snapshot;
-        let is_stale = shmem::may_miss_packing(&*snapshot)
+        let snapshot = Snapshot::new((*description).snapshot);
+        let is_stale = shmem::may_miss_packing(snapshot)
             || taken.iter().any(|table| !matches!(joint::version(table, snapshot), Ok(Version::Head)));
         if is_stale {
             executor::undo_start(description);

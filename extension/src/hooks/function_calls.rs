@@ -31,7 +31,7 @@ unsafe extern "C-unwind" fn on_event(
             previous(event, function, private);
         }
         match event {
-            FmgrHookEventType::FHET_START if confinement::is_active() => confinement::intercept(function),
+            FmgrHookEventType::FHET_START if confinement::is_active() => confinement::intercept(&mut *function),
             FmgrHookEventType::FHET_ABORT => confinement::cancel_interception(&mut *function),
             _ => {}
         }

@@ -20,10 +20,11 @@ unsafe extern "C-unwind" fn object_access(
     sub_object: i32,
     argument: *mut std::ffi::c_void,
 ) {
-    // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
+    // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged. The last one is null,
+    // or the struct that belongs to the kind of access.
     unsafe {
         if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::RelationRelationId && sub_object == 0 {
-            guard::relation_dropped(object, argument);
+            guard::relation_dropped(object, argument.cast::<pg_sys::ObjectAccessDrop>().as_ref());
             indexes::relation_dropped(object);
             bulk::discard(object);
         } else if access == pg_sys::ObjectAccessType::OAT_TRUNCATE {
@@ -38,7 +39,7 @@ unsafe extern "C-unwind" fn object_access(
             && class == pg_sys::RelationRelationId
             && may_be_open()
         {
-            indexes::relation_created(object, argument);
+            indexes::relation_created(object, argument.cast::<pg_sys::ObjectAccessPostCreate>().as_ref());
         }
         // CASCADE can drop a column of a table that nothing has opened yet.
         if class == pg_sys::RelationRelationId && (sub_object != 0 || may_be_open()) {

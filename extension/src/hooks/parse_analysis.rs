@@ -7,6 +7,7 @@ use crate::{
     ddl::{dump_catalogs, former_names},
     delta::heap_part,
     legacy::older_views,
+    pg::tree::Tree,
     pushdown::raw_calls::values,
 };
 
@@ -22,6 +23,7 @@ unsafe extern "C-unwind" fn analyzed(
         if let Some(previous) = PREVIOUS {
             previous(pstate, query, jumble);
         }
+        let query = Tree::new(query);
         values::after_analysis(pstate, query);
         if heap_part::is_in_dump() {
             dump_catalogs::analyzed(pstate, query);

@@ -6,13 +6,16 @@
 //! therefore needs the same explicit privileges as any other role.
 
 use coldfront_core::sqlstate;
-use pgrx::{PgList, pg_guard, pg_sys};
+use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::table::Table,
     ddl::confinement,
     error::{Error, OrRaise},
-    pg::{catalog, partition, privilege},
+    pg::{
+        catalog, partition, privilege,
+        tree::{List, Tree},
+    },
     rollup,
     table::restore,
 };
@@ -54,72 +57,67 @@ fn is_restricted_delta(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
 
 /// Returns the error for an entry that reads a foreign table in place of a table with policies. Writes need no test,
 /// because they are redirected to the table or rejected.
-///
-/// # Safety
-/// `accesses` is the list of valid nodes to which the entry refers.
-unsafe fn bypass_of_policies(entry: *mut pg_sys::RangeTblEntry, accesses: *mut pg_sys::List) -> Option<Error> {
-    // SAFETY: an entry with such an index has a node in the list.
-    let access = unsafe {
-        ((*entry).relkind as u8 == b'f' && (*entry).perminfoindex != 0).then_some(())?;
-        &*pg_sys::getRTEPermissionInfo(accesses, entry)
-    };
-    (access.requiredPerms & pg_sys::AclMode::from(pg_sys::ACL_SELECT) != 0).then_some(())?;
-    let table = catalog::qualified_name(restricting_table(access.relid, privilege::checked_user(access))?);
+fn bypass_of_policies(entry: Tree<pg_sys::RangeTblEntry>, accesses: List<pg_sys::RTEPermissionInfo>) -> Option<Error> {
+    (entry.relkind() == b'f' && entry.perminfoindex() != 0).then_some(())?;
+    let access = privilege::access_of(entry, accesses);
+    (access.required_perms() & pg_sys::AclMode::from(pg_sys::ACL_SELECT) != 0).then_some(())?;
+    let table = catalog::qualified_name(restricting_table(access.relid(), privilege::checked_user(access))?);
     Some(denial(access, format!("It would bypass the row security of {table}. Read that table instead.")))
 }
 
-fn denial(access: &pg_sys::RTEPermissionInfo, hint: impl Into<String>) -> Error {
-    let message = format!("coldfront: permission denied for relation {}", catalog::qualified_name(access.relid));
+fn denial(access: Tree<pg_sys::RTEPermissionInfo>, hint: impl Into<String>) -> Error {
+    let message = format!("coldfront: permission denied for relation {}", catalog::qualified_name(access.relid()));
     Error::refused(sqlstate::INSUFFICIENT_PRIVILEGE, message, hint)
 }
 
 /// Whether an access that PostgreSQL has allowed touches a protected relation and rests on a predefined role alone.
-///
-/// # Safety
-/// The column sets of `access` are null or valid.
-unsafe fn is_denied(access: &pg_sys::RTEPermissionInfo) -> bool {
+fn is_denied(access: Tree<pg_sys::RTEPermissionInfo>) -> bool {
     let user = privilege::checked_user(access);
     [
-        (pg_sys::ACL_SELECT, pg_sys::ROLE_PG_READ_ALL_DATA, access.selectedCols),
-        (pg_sys::ACL_INSERT, pg_sys::ROLE_PG_WRITE_ALL_DATA, access.insertedCols),
-        (pg_sys::ACL_UPDATE, pg_sys::ROLE_PG_WRITE_ALL_DATA, access.updatedCols),
-        (pg_sys::ACL_DELETE, pg_sys::ROLE_PG_WRITE_ALL_DATA, std::ptr::null_mut()),
+        (pg_sys::ACL_SELECT, pg_sys::ROLE_PG_READ_ALL_DATA, Some(access.selected_cols())),
+        (pg_sys::ACL_INSERT, pg_sys::ROLE_PG_WRITE_ALL_DATA, Some(access.inserted_cols())),
+        (pg_sys::ACL_UPDATE, pg_sys::ROLE_PG_WRITE_ALL_DATA, Some(access.updated_cols())),
+        (pg_sys::ACL_DELETE, pg_sys::ROLE_PG_WRITE_ALL_DATA, None),
     ]
     .into_iter()
     .filter(|(mode, role, _)| {
-        access.requiredPerms & pg_sys::AclMode::from(*mode) != 0 && privilege::is_ordinary_member(user, (*role).into())
+        access.required_perms() & pg_sys::AclMode::from(*mode) != 0
+            && privilege::is_ordinary_member(user, (*role).into())
     })
     .any(|(mode, _, set)| {
-        // SAFETY: the set is null or one of the valid sets of `access`.
-        let columns = unsafe { privilege::column_numbers(set) };
+        let columns = set.map(privilege::column_numbers).unwrap_or_default();
         let is_protected = match mode {
-            pg_sys::ACL_SELECT => shows_credentials(access.relid, &columns) || is_restricted_delta(access.relid, user),
-            _ => INTERNAL_SCHEMAS.contains(&catalog::schema_and_name(access.relid).0.as_str()),
+            pg_sys::ACL_SELECT => {
+                shows_credentials(access.relid(), &columns) || is_restricted_delta(access.relid(), user)
+            }
+            _ => INTERNAL_SCHEMAS.contains(&catalog::schema_and_name(access.relid()).0.as_str()),
         };
-        is_protected && !privilege::is_granted(access.relid, &columns, user, mode)
+        is_protected && !privilege::is_granted(access.relid(), &columns, user, mode)
     })
 }
 
 /// Runs after PostgreSQL's own check has passed, for queries and for COPY.
 #[pg_guard]
 unsafe extern "C-unwind" fn check(tables: *mut pg_sys::List, accesses: *mut pg_sys::List, raises: bool) -> bool {
-    // SAFETY: the executor passes a range table and its permission nodes. PREVIOUS does not change after the preload.
-    unsafe {
-        restore::refuse_missed_untiering(tables, accesses).or_raise();
-        let hint = "pg_read_all_data does not cover the lake's credentials or rows that policies hide, and \
-                    pg_write_all_data does not cover the internal tables of ColdFront. Grant the privilege explicitly, \
-                    or call coldfront.grant_maintenance() for the role of the archiver and the compactor.";
-        let (entries, list) = (PgList::from_pg(tables), PgList::<pg_sys::RTEPermissionInfo>::from_pg(accesses));
-        let denied = (entries.iter_ptr().find_map(|entry| bypass_of_policies(entry, accesses)))
-            .or_else(|| entries.iter_ptr().find_map(|entry| confinement::denial(&*entry)))
-            .or_else(|| list.iter_ptr().find_map(|access| rollup::access::denial_of(&*access)))
-            .or_else(|| list.iter_ptr().find(|access| is_denied(&**access)).map(|access| denial(&*access, hint)));
-        match (denied, PREVIOUS) {
-            (Some(error), _) if raises => error.raise(),
-            (Some(_), _) => false,
-            (None, Some(previous)) => pg_sys::ffi::pg_guard_ffi_boundary(|| previous(tables, accesses, raises)),
-            (None, None) => true,
-        }
+    // SAFETY: the executor passes a range table and its permission nodes.
+    let (entries, list) =
+        unsafe { (List::<pg_sys::RangeTblEntry>::new(tables), List::<pg_sys::RTEPermissionInfo>::new(accesses)) };
+    restore::refuse_missed_untiering(entries, list).or_raise();
+    let hint = "pg_read_all_data does not cover the lake's credentials or rows that policies hide, and \
+                pg_write_all_data does not cover the internal tables of ColdFront. Grant the privilege explicitly, \
+                or call coldfront.grant_maintenance() for the role of the archiver and the compactor.";
+
+    let denied = (entries.iter().find_map(|entry| bypass_of_policies(entry, list)))
+        .or_else(|| entries.iter().find_map(confinement::denial))
+        .or_else(|| list.iter().find_map(rollup::access::denial_of))
+        .or_else(|| list.iter().find(|access| is_denied(*access)).map(|access| denial(access, hint)));
+    match denied {
+        Some(error) if raises => error.raise(),
+        Some(_) => false,
+        // SAFETY: the previous hook does not change after the preload, and gets the arguments unchanged.
+        None => unsafe {
+            PREVIOUS.is_none_or(|previous| pg_sys::ffi::pg_guard_ffi_boundary(|| previous(tables, accesses, raises)))
+        },
     }
 }
 

@@ -12,7 +12,10 @@ use pgrx::pg_sys;
 use crate::{
     catalog::real_tables,
     deparse::{heap, time_travel},
-    pg::{compat, planner, tree::Tree},
+    pg::{
+        compat, planner,
+        tree::{Params, Tree},
+    },
     pushdown::{custom_path, heap_rows, placeholder, raw_calls},
     rollup,
     table::{
@@ -53,7 +56,7 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::PlannedStmt {
     stay_last();
     // SAFETY: these are the planner's arguments, and no value here has a destructor that a long jump could skip.
-    let mut statement = unsafe { Statement::new(query, text, options, params) };
+    let mut statement = unsafe { Statement::new(Tree::new(query), text, options, Params::new(params)) };
 
     // Rewrite the statement, so that it names the tables that it really reads and writes.
     statement.rewrite_catalog_queries();
@@ -76,8 +79,8 @@ unsafe extern "C-unwind" fn plan(
     statement.finish()
 }
 
-fn is_table(entry: &pg_sys::RangeTblEntry) -> bool {
-    entry.rtekind == pg_sys::RTEKind::RTE_RELATION && entry.relkind as u8 == b'r' && !entry.inh
+fn is_table(entry: Tree<pg_sys::RangeTblEntry>) -> bool {
+    entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && entry.relkind() == b'r' && !entry.inh()
 }
 
 fn is_installed(instance: PathsHook) -> bool {
@@ -114,17 +117,18 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
         if INSTANCE + 1 < INSTALLED_PATHS && !is_installed(PATHS[INSTANCE]) {
             return;
         }
-        if placeholder::is_pushed_query(&*entry) {
+        let (root, rel, entry) = (Tree::new(root), Tree::new(rel), Tree::new(entry));
+        if placeholder::is_pushed_query(entry) {
             custom_path::replace_paths(root, rel, entry);
-        } else if (*entry).rtekind == pg_sys::RTEKind::RTE_FUNCTION {
+        } else if entry.rtekind() == pg_sys::RTEKind::RTE_FUNCTION {
             raw_calls::push_conditions(root, rel, entry);
             rollup::plan::pass_conditions(rel, entry);
-        } else if real_tables::may_be_open() && is_table(&*entry) {
+        } else if real_tables::may_be_open() && is_table(entry) {
             table::plan::paths::replace(root, rel, entry);
-        } else if union_recheck::may_be_needed(&*root, &*entry) {
+        } else if union_recheck::may_be_needed(root, entry) {
             union_recheck::cover_paths(rel, entry);
         }
-        if definitions::may_need_preparation(&*rel, &*entry) {
+        if definitions::may_need_preparation(rel, entry) {
             definitions::prepare_for_joins(rel, entry);
         }
     }
@@ -143,9 +147,10 @@ unsafe extern "C-unwind" fn upper_paths(
         if let Some(previous) = PREVIOUS_UPPER_PATHS {
             previous(root, stage, input, output, extra);
         }
+        let (root, output) = (Tree::new(root), Tree::new(output));
         if stage == pg_sys::UpperRelationKind::UPPERREL_FINAL
-            && (*root).query_level > 1
-            && heap::is_sent(&*(*root).parse)
+            && root.query_level() > 1
+            && heap::is_sent(&*root.query().as_ptr())
         {
             heap_rows::parallel_path::add(root, output);
         }
@@ -167,17 +172,18 @@ unsafe extern "C-unwind" fn relation_info(
         }
         // Another planner hook may not have called ours.
         stay_last();
-        let entry = *(*root).simple_rte_array.add((*rel).relid as usize);
+        let (root, rel) = (Tree::new(root), Tree::new(rel));
+        let entry = root.entry(rel.relid());
         if rollup::access::has_statistics(relation) {
             rollup::access::filter_statistics(root, relation, rel);
         } else if rollup::registry::may_have_any() {
-            rollup::access::check_entry((*root).parse, entry);
+            rollup::access::check_entry(root.query(), entry);
         }
-        if time_travel::point(Tree::new(entry)).is_some() {
-            compat::forget_not_null(&mut *rel);
-        } else if real_tables::may_be_open() && is_table(&*entry) {
+        if time_travel::point(entry).is_some() {
+            compat::forget_not_null(&mut *rel.as_ptr());
+        } else if real_tables::may_be_open() && is_table(entry) {
             sizes::add_cold_rows(root, relation, rel);
-        } else if (*entry).relkind as u8 == b'f' {
+        } else if entry.relkind() == b'f' {
             definitions::lend_to_foreign_table(relation, rel);
         }
     }
@@ -193,7 +199,9 @@ unsafe extern "C-unwind" fn statistics(
     // SAFETY: PostgreSQL passes valid arguments to the hook.
     unsafe {
         PREVIOUS_STATISTICS.is_some_and(|previous| previous(root, entry, attribute, found))
-            || (attribute > 0 && supply::may_apply(&*entry) && supply::for_column(root, entry, attribute, found))
+            || (attribute > 0
+                && supply::may_apply(Tree::new(entry))
+                && supply::for_column(Tree::new(root), Tree::new(entry), attribute, found))
     }
 }
 
@@ -207,7 +215,7 @@ unsafe extern "C-unwind" fn index_statistics(
     // SAFETY: PostgreSQL passes valid arguments to the hook.
     unsafe {
         PREVIOUS_INDEX_STATISTICS.is_some_and(|previous| previous(root, index, attribute, found))
-            || (real_tables::may_be_open() && supply::for_index(root, index, attribute, found))
+            || (real_tables::may_be_open() && supply::for_index(Tree::new(root), index, attribute, found))
     }
 }
 

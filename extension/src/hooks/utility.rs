@@ -9,7 +9,7 @@ use crate::{
         time_travel_grants, views,
     },
     delta::tokens,
-    pg::node,
+    pg::tree::Tree,
     table::{self, indexes::events},
 };
 
@@ -48,15 +48,17 @@ unsafe extern "C-unwind" fn process_utility(
 ) {
     // SAFETY: the statement is a valid PlannedStmt; arguments are handed on unchanged.
     unsafe {
-        if node::cast::<pg_sys::TransactionStmt>((*statement).utilityStmt)
-            .is_some_and(|end| (*end).kind == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED)
+        let utility = Tree::new((*statement).utilityStmt);
+        if utility
+            .downcast::<pg_sys::TransactionStmt>()
+            .is_some_and(|end| end.kind() == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED)
         {
             tokens::committed_prepared();
         }
         let position = table_changes::position();
         let first_event = events::position();
-        let is_reindex = pgrx::is_a((*statement).utilityStmt, pg_sys::NodeTag::T_ReindexStmt);
-        let is_load = node::cast::<pg_sys::CopyStmt>((*statement).utilityStmt).is_some_and(|copy| (*copy).is_from);
+        let is_reindex = utility.tag() == pg_sys::NodeTag::T_ReindexStmt;
+        let is_load = utility.downcast::<pg_sys::CopyStmt>().is_some_and(|copy| copy.is_from());
         let settle = || {
             if is_load {
                 registry::note_write((*(*(*statement).utilityStmt.cast::<pg_sys::CopyStmt>()).relation).relname);
@@ -71,12 +73,12 @@ unsafe extern "C-unwind" fn process_utility(
                 real_tables::settle(position);
             }
         };
-        let plan = dispatch::before(statement);
+        let plan = dispatch::before(Tree::new(statement));
         let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
         if is_load {
             table::access::statement::begin_load(statement as usize, restore::loads_rows());
         }
-        let redirected = (*plan.as_ref().map_or(statement, |plan| plan.statement)).utilityStmt;
+        let redirected = plan.as_ref().map_or(utility, |plan| plan.utility());
         let may_change_access = part_access::may_apply(redirected);
         if may_change_access {
             part_access::before(redirected);
@@ -86,7 +88,7 @@ unsafe extern "C-unwind" fn process_utility(
             if may_change_access {
                 part_access::after(redirected);
             }
-            if (*redirected).type_ == pg_sys::NodeTag::T_DropOwnedStmt {
+            if redirected.tag() == pg_sys::NodeTag::T_DropOwnedStmt {
                 time_travel_grants::after(redirected);
             }
             if table::is_loading_dump() && context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL {
@@ -113,11 +115,12 @@ unsafe extern "C-unwind" fn process_utility(
                 completion.nprocessed = copied;
             }
         } else if !(*plan).is_done {
-            next((*plan).statement, query_string, read_only_tree, context, params, query_env, destination, completion);
+            let changed = (*plan).statement.as_ptr();
+            next(changed, query_string, read_only_tree, context, params, query_env, destination, completion);
         }
         dispatch::after(plan);
         finish();
-        if !to_hide.is_null() {
+        if let Some(to_hide) = to_hide {
             views::hide(to_hide);
         }
         if !load.is_null() {

@@ -16,7 +16,11 @@ use crate::{
     engine::session,
     error::{Error, OrRaise},
     mesh,
-    pg::{catalog, node, privilege, xact},
+    pg::{
+        catalog, node, privilege,
+        tree::{Tree, Walk},
+        xact,
+    },
 };
 
 /// What to do about a tiered table that is still a view.
@@ -35,33 +39,25 @@ pub fn refuse_tiered(entry: &Table) -> ! {
 
 /// Rejects a write to a tiered table that is still a view, before the rewriter gives a misleading reason.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn refuse_tiered_target(query: *mut pg_sys::Query) {
-    // SAFETY: the statement has locked its target, which is open while its query is read.
-    unsafe {
-        let is_union = |view| {
-            catalog::with_relation(view, pg_sys::NoLock, |opened| {
-                !(*pg_sys::get_view_query(opened)).setOperations.is_null()
-            })
-        };
-        if let Some(view) = target(query, b'v').filter(|view| xact::can_use_engine() && is_union(*view))
-            && let Some(entry) = Table::find(view)
-        {
-            refuse_tiered(&entry);
-        }
+pub extern "C-unwind" fn refuse_tiered_target(query: Tree<pg_sys::Query>) {
+    let is_union = |view| {
+        catalog::with_relation(view, pg_sys::NoLock, |opened| {
+            // SAFETY: the view is open while its query is read.
+            unsafe { Tree::new(pg_sys::get_view_query(opened.as_ptr())) }.set_operations().is_some()
+        })
+    };
+    if let Some(view) =
+        target(query, b'v').map(|entry| entry.relid()).filter(|view| xact::can_use_engine() && is_union(*view))
+        && let Some(entry) = Table::find(view)
+    {
+        refuse_tiered(&entry);
     }
 }
 
 /// Returns the target of a statement if it is a relation of this kind.
-///
-/// # Safety
-/// `query` is a valid Query.
-pub unsafe fn target(query: *mut pg_sys::Query, kind: u8) -> Option<pg_sys::Oid> {
-    // SAFETY: a result relation is an entry of the range table.
-    unsafe {
-        let at = usize::try_from((*query).resultRelation - 1).ok()?;
-        let entry = &*(*(*(*query).rtable).elements.add(at)).ptr_value.cast::<pg_sys::RangeTblEntry>();
-        (entry.relkind as u8 == kind).then_some(entry.relid)
-    }
+pub fn target(query: Tree<pg_sys::Query>, kind: u8) -> Option<Tree<pg_sys::RangeTblEntry>> {
+    let at = usize::try_from(query.result_relation() - 1).ok()?;
+    query.rtable().get(at).filter(|entry| entry.relkind() == kind)
 }
 
 /// Returns the base table of a view, which is created if necessary. A read-only view has none.
@@ -84,35 +80,31 @@ pub fn base_table(entry: &Table) -> Option<pg_sys::Oid> {
 }
 
 /// A cheap test of whether a statement might change or lock the rows of such a view.
-///
-/// # Safety
-/// `query` is a rewritten Query.
-pub unsafe fn may_be_written(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the query is valid.
-    unsafe { (*query).hasModifyingCTE || !(*query).rowMarks.is_null() || target(query, b'f').is_some() }
+pub fn may_be_written(query: Tree<pg_sys::Query>) -> bool {
+    query.has_modifying_cte() || !query.row_marks().is_empty() || target(query, b'f').is_some()
 }
 
 /// Converts the views whose foreign tables a statement changes or locks. Each of those becomes the base table.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn convert_targets(statement: *mut pg_sys::Query) {
+pub extern "C-unwind" fn convert_targets(statement: Tree<pg_sys::Query>) {
     let mut entries = Vec::new();
-    // SAFETY: the planner owns the tree, and each cast follows a check of the tag.
-    unsafe {
-        node::walk(statement.cast(), &mut |found, _| {
-            if let Some(query) = node::cast::<pg_sys::Query>(found) {
-                let all = node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter();
-                entries.extend(all.filter(|entry| (**entry).relkind as u8 == b'f'));
-            }
-            node::Step::Into
-        });
-        for entry in entries.iter().filter(|entry| (***entry).rellockmode > pg_sys::AccessShareLock as i32) {
-            if is_older((**entry).relid)
-                && let Some(found) = Table::find((**entry).relid)
-            {
-                xact::with_snapshot(|| base_table(&found));
-            }
+    statement.walk(|found, _| {
+        if let Some(query) = found.downcast::<pg_sys::Query>() {
+            let all = query.rtable().iter();
+            entries.extend(all.filter(|entry| entry.relkind() == b'f'));
         }
-        entries.into_iter().for_each(|entry| (*entry).relkind = catalog::relation_kind((*entry).relid) as _);
+        node::Step::Into
+    });
+    for entry in entries.iter().filter(|entry| entry.rellockmode() > pg_sys::AccessShareLock as i32) {
+        if is_older(entry.relid())
+            && let Some(found) = Table::find(entry.relid())
+        {
+            xact::with_snapshot(|| base_table(&found));
+        }
+    }
+    for entry in entries {
+        // SAFETY: the entry gets the kind that its relation has now.
+        unsafe { (*entry.as_ptr()).relkind = catalog::relation_kind(entry.relid()) as _ };
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::cell::RefCell;
 
-use pgrx::pg_sys;
-
 use crate::{
     error::{Error, Result},
     gucs,
-    pg::remote::{Failure, Remote},
+    pg::{
+        process,
+        remote::{Failure, Remote},
+        xact,
+    },
 };
 
 thread_local! {
@@ -54,8 +56,7 @@ fn rows(loopback: &mut Option<Remote>, sql: &str) -> std::result::Result<Vec<Vec
 fn open() -> std::result::Result<Remote, Failure> {
     let mut remote = Remote::connect(&gucs::loopback_dsn(), "coldfront_loopback")?;
     let reached = remote.rows(OPEN, 1)?.pop().and_then(|mut row| row.pop().flatten()).unwrap_or_default();
-    // SAFETY: both variables are constant once the backend has connected to its database.
-    let (started, database) = unsafe { (pg_sys::PgStartTime, pg_sys::MyDatabaseId.to_u32()) };
+    let (started, database) = (xact::server_start(), process::database().to_u32());
     match reached == format!("{started} {database}") {
         true => Ok(remote),
         false => Err(Failure::of("The connection reached another server or database, or does not use a Unix socket.")),

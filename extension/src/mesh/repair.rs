@@ -17,7 +17,7 @@ use pgrx::{
 use super::ledger::unreadable;
 use crate::{
     error::OrRaise,
-    pg::{interrupts, locks, xact},
+    pg::{interrupts, locks, process, xact},
 };
 
 /// The worker visits every link once, and then the broken ones, for as long as one of them has broken recently.
@@ -39,8 +39,7 @@ pub fn start() {
         .set_function("coldfront_mesh_repair_main")
         .set_type("coldfront mesh repair")
         .enable_spi_access()
-        // SAFETY: `MyDatabaseId` is constant once the backend has connected to its database.
-        .set_argument(Some(pg_sys::Datum::from(unsafe { pg_sys::MyDatabaseId })))
+        .set_argument(Some(pg_sys::Datum::from(process::database())))
         .load_dynamic();
     if worker.is_err() {
         pgrx::log!("coldfront: could not start a worker to repair the mesh; increase max_worker_processes");

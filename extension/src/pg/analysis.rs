@@ -8,7 +8,13 @@ use pgrx::{
     pg_sys::{self, Datum, Oid, Relation, VacAttrStats, ffi::pg_guard_ffi_boundary},
 };
 
-use super::{catalog, compat, expressions, interrupts, memory, node, sample::Sample};
+use super::{
+    catalog, compat, expressions,
+    handles::{OwnedSlot, Rel, SlotKind, Tuple},
+    interrupts, memory,
+    sample::Sample,
+    tree::Tree,
+};
 
 /// `AttributeOpts` of `utils/attoptcache.h`.
 #[repr(C)]
@@ -34,27 +40,27 @@ unsafe extern "C-unwind" {
 }
 
 /// The columns of an open table that are to be analyzed.
-pub struct Analysis {
-    table: Relation,
+pub struct Analysis<'a> {
+    table: Rel<'a>,
     columns: Vec<*mut VacAttrStats>,
 }
 
-impl Analysis {
+impl<'a> Analysis<'a> {
     /// Chooses the columns with the given names, or all if there are none.
     ///
     /// # Safety
-    /// The table stays open, and the current memory context alive, while the result is used.
-    pub unsafe fn new(table: Relation, names: &[String]) -> Self {
+    /// The current memory context stays alive while the result is used.
+    pub unsafe fn new(table: Rel<'a>, names: &[String]) -> Self {
         // SAFETY: each position is within the descriptor.
         unsafe {
             let prepare_column = |at| {
-                let column = &*compat::attribute((*table).rd_att, at);
+                let column = table.descriptor().attribute(at);
                 let is_stored = !column.attisdropped && column.attgenerated as u8 != b'v';
-                let is_named = names.is_empty() || names.contains(&catalog::text(column.attname.data.as_ptr()));
+                let is_named = names.is_empty() || names.contains(&catalog::name(&column.attname));
                 (is_stored && is_named)
-                    .then(|| prepare(table, at, (column.atttypid, column.atttypmod, column.attcollation)))?
+                    .then(|| prepare(table, at as i32, (column.atttypid, column.atttypmod, column.attcollation)))?
             };
-            Self { table, columns: (0..(*(*table).rd_att).natts).filter_map(prepare_column).collect() }
+            Self { table, columns: (0..table.descriptor().count()).filter_map(prepare_column).collect() }
         }
     }
 
@@ -64,27 +70,19 @@ impl Analysis {
         self.columns.iter().map(|column| unsafe { (**column).minrows } as usize).max().unwrap_or(0)
     }
 
-    /// # Safety
-    /// The rows have the table's type.
-    pub unsafe fn store_columns(&self, sample: &Sample) {
+    pub fn store_columns(&self, sample: &Sample) {
+        let (descriptor, rows) = (self.table.descriptor(), (sample.rows_of(self.table), sample.total));
         for column in self.columns.iter().copied() {
             // SAFETY: the column is an attribute of the rows, which outlive its values.
             unsafe {
-                let value = |row| {
-                    let mut is_null = false;
-                    (pg_sys::heap_getattr(row, (*column).tupattnum, (*self.table).rd_att, &mut is_null), is_null)
-                };
-                compute(self.table, column, sample, value);
-            }
+                compute(self.table, column, rows, |row| Tuple::new(row, descriptor).column((*column).tupattnum as i16))
+            };
         }
     }
 
     /// Builds the objects of CREATE STATISTICS.
-    ///
-    /// # Safety
-    /// The rows have the table's type.
-    pub unsafe fn store_extended(&self, sample: &Sample) {
-        let (rows, columns) = (&sample.rows, &self.columns);
+    pub fn store_extended(&self, sample: &Sample) {
+        let (rows, columns) = (sample.rows_of(self.table), &self.columns);
         if rows.is_empty() || columns.is_empty() {
             return;
         }
@@ -93,7 +91,7 @@ impl Analysis {
             let (length, width) = (rows.len() as i32, columns.len() as i32);
             pg_guard_ffi_boundary(|| {
                 BuildRelationExtStatistics(
-                    self.table,
+                    self.table.as_ptr(),
                     true,
                     sample.total,
                     length,
@@ -106,64 +104,54 @@ impl Analysis {
     }
 
     /// Analyzes the expressions of the table's indexes. The planner estimates no rows from those of a partial index.
-    ///
-    /// # Safety
-    /// The rows have the table's type.
-    pub unsafe fn store_expressions(&self, sample: &Sample) {
-        // SAFETY: an index has one expression for each key that is not a column.
-        unsafe {
-            for index in node::oids(pg_sys::RelationGetIndexList(self.table)) {
-                catalog::with_relation(index, pg_sys::AccessShareLock, |index| {
-                    let definition = &*(*index).rd_index;
-                    if !definition.indisvalid || !pg_sys::RelationGetIndexPredicate(index).is_null() {
-                        return;
-                    }
-                    let keys = definition.indkey.values.as_slice(definition.indnkeyatts as usize);
-                    let positions = (0..keys.len()).filter(|at| keys[*at] == 0);
-                    for (at, expression) in positions.zip(node::members(pg_sys::RelationGetIndexExpressions(index))) {
-                        memory::in_temporary_context(|| self.store_expression(index, at, expression, sample));
-                    }
-                });
-            }
+    pub fn store_expressions(&self, sample: &Sample) {
+        for index in self.table.indexes() {
+            catalog::with_relation(index, pg_sys::AccessShareLock, |index| {
+                if !index.index_form().is_valid || !index.index_predicate().is_empty() {
+                    return;
+                }
+                let keys = index.key_attributes();
+                let positions = (0..keys.len()).filter(|at| keys[*at] == 0);
+                for (at, expression) in positions.zip(index.index_expressions()) {
+                    memory::in_temporary_context(|| self.store_expression(index, at, expression, sample));
+                }
+            });
         }
     }
 
-    unsafe fn store_expression(&self, index: Relation, at: usize, expression: *mut pg_sys::Node, sample: &Sample) {
+    fn store_expression(&self, index: Rel<'_>, at: usize, expression: Tree, sample: &Sample) {
         // SAFETY: the expression refers to the table's columns, and each value is copied before its memory is reset.
         unsafe {
-            let collation = match *(*index).rd_indcollation.add(at) {
-                Oid::INVALID => pg_sys::exprCollation(expression),
+            let collation = match index.key_column(at).collation {
+                Oid::INVALID => expression.collation(),
                 declared => declared,
             };
-            let ty = (pg_sys::exprType(expression), pg_sys::exprTypmod(expression), collation);
+            let ty = (expression.type_oid(), expression.typmod(), collation);
             let Some(column) = prepare(index, at as i32, ty) else { return };
             let (is_by_value, length) = ((*(*column).attrtype).typbyval, (*(*column).attrtype).typlen);
             let executor = pg_sys::CreateExecutorState();
-            let state = pg_sys::ExecPrepareExpr(expression.cast(), executor);
+            let state = pg_sys::ExecPrepareExpr(expression.as_ptr().cast(), executor);
             let context = pg_sys::MakePerTupleExprContext(executor);
-            let slot = pg_sys::MakeSingleTupleTableSlot((*self.table).rd_att, &raw const pg_sys::TTSOpsHeapTuple);
-            compute(index, column, sample, |row| {
+            let slot = OwnedSlot::new(self.table.descriptor(), SlotKind::HeapTuple);
+            compute(index, column, (sample.rows_of(self.table), sample.total), |row| {
                 interrupts::serve();
                 pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
-                (*context).ecxt_scantuple = pg_sys::ExecStoreHeapTuple(row, slot, false);
+                (*context).ecxt_scantuple = pg_sys::ExecStoreHeapTuple(row, slot.get().as_ptr(), false);
                 let mut row_memory = pgrx::PgMemoryContexts::For((*context).ecxt_per_tuple_memory);
-                match row_memory.switch_to(|_| expressions::evaluate(state, context)) {
-                    (value, false) => (pg_guard_ffi_boundary(|| datumCopy(value, is_by_value, length.into())), false),
-                    null => null,
-                }
+                let (value, is_null) = row_memory.switch_to(|_| expressions::evaluate(state, context));
+                (!is_null).then(|| pg_guard_ffi_boundary(|| datumCopy(value, is_by_value, length.into())))
             });
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
             pg_sys::FreeExecutorState(executor);
         }
     }
 }
 
 /// Asks a data type how to analyze the attribute at a zero-based position. Returns `None` if it needs no statistics.
-unsafe fn prepare(relation: Relation, at: i32, (ty, typmod, collation): (Oid, i32, Oid)) -> Option<*mut VacAttrStats> {
+unsafe fn prepare(relation: Rel<'_>, at: i32, (ty, typmod, collation): (Oid, i32, Oid)) -> Option<*mut VacAttrStats> {
     // SAFETY: the type exists, and the struct gets every field that `commands/vacuum.h` promises to the type's function.
     unsafe {
         let column = &mut *pg_sys::palloc0(size_of::<VacAttrStats>()).cast::<VacAttrStats>();
-        if compat::set_statistics_target(column, relation, at) == 0 {
+        if compat::set_statistics_target(column, relation.as_ptr(), at) == 0 {
             return None;
         }
         let (cache, unused) = (pg_sys::SysCacheIdentifier::TYPEOID as i32, Datum::null());
@@ -171,7 +159,7 @@ unsafe fn prepare(relation: Relation, at: i32, (ty, typmod, collation): (Oid, i3
             pg_sys::GETSTRUCT(pg_sys::SearchSysCacheCopy(cache, ty.into(), unused, unused, unused)).cast();
         (column.attrtypid, column.attrtypmod, column.attrcollid) = (ty, typmod, collation);
         (column.anl_context, column.tupattnum, column.tupDesc) =
-            (pg_sys::CurrentMemoryContext, at + 1, (*relation).rd_att);
+            (pg_sys::CurrentMemoryContext, at + 1, relation.descriptor().as_ptr());
         let described = &*column.attrtype;
         column.statypid.fill(ty);
         column.statyplen.fill(described.typlen);
@@ -195,27 +183,28 @@ unsafe extern "C-unwind" fn fetch(column: *mut VacAttrStats, row: i32, is_null: 
     }
 }
 
-/// Computes and stores the statistics of one attribute. `value` returns its datum in a row, and whether that is NULL.
+/// Computes and stores the statistics of one attribute. `value` returns its datum in a row, or `None` for NULL.
 unsafe fn compute(
-    relation: Relation,
+    relation: Rel<'_>,
     column: *mut VacAttrStats,
-    sample: &Sample,
-    value: impl FnMut(pg_sys::HeapTuple) -> (Datum, bool),
+    (rows, total): (&[pg_sys::HeapTuple], f64),
+    value: impl FnMut(pg_sys::HeapTuple) -> Option<Datum>,
 ) {
-    let (mut values, mut nulls): (Vec<_>, Vec<_>) = sample.rows.iter().copied().map(value).unzip();
+    let (mut values, mut nulls): (Vec<_>, Vec<_>) =
+        rows.iter().copied().map(value).map(|it| (it.unwrap_or(Datum::null()), it.is_none())).unzip();
     // SAFETY: the arrays outlive the computation, and each boundary turns an ERROR into an unwinding panic.
     memory::in_temporary_context(|| unsafe {
         let Some(function) = (*column).compute_stats.filter(|_| !values.is_empty()) else { return };
         ((*column).exprvals, (*column).exprnulls, (*column).rowstride) = (values.as_mut_ptr(), nulls.as_mut_ptr(), 1);
-        pg_guard_ffi_boundary(|| function(column, Some(fetch), values.len() as i32, sample.total));
-        let options = pg_guard_ffi_boundary(|| get_attribute_options((*relation).rd_id, (*column).tupattnum));
-        let is_partitioned = (*(*relation).rd_rel).relkind as u8 == b'p';
+        pg_guard_ffi_boundary(|| function(column, Some(fetch), values.len() as i32, total));
+        let options = pg_guard_ffi_boundary(|| get_attribute_options(relation.oid(), (*column).tupattnum));
+        let is_partitioned = relation.class().relkind as u8 == b'p';
         let declared = options.as_ref().map(|it| if is_partitioned { it.n_distinct_inherited } else { it.n_distinct });
         if let Some(declared) = declared.filter(|declared| *declared != 0.0) {
             (*column).stadistinct = declared as f32;
         }
         if (*column).stats_valid {
-            store((*relation).rd_id, &*column);
+            store(relation.oid(), &*column);
         }
     });
 }
@@ -250,12 +239,12 @@ unsafe fn store(relation: Oid, column: &VacAttrStats) {
         let fields = catalog_row(relation, column).into_iter();
         let (mut values, mut nulls): (Vec<_>, Vec<_>) =
             fields.map(|it| (it.unwrap_or(Datum::null()), it.is_none())).unzip();
-        assert_eq!(values.len(), (*(*statistics).rd_att).natts as usize, "pg_statistic has the known columns");
-        let row = pg_sys::heap_form_tuple((*statistics).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr());
+        assert_eq!(values.len(), statistics.descriptor().count(), "pg_statistic has the known columns");
+        let row = pg_sys::heap_form_tuple(statistics.descriptor().as_ptr(), values.as_mut_ptr(), nulls.as_mut_ptr());
         let cache = pg_sys::SysCacheIdentifier::STATRELATTINH as i32;
         match pg_sys::SearchSysCacheCopy(cache, values[0], values[1], values[2], Datum::null()).as_mut() {
-            Some(former) => pg_sys::CatalogTupleUpdate(statistics, &raw mut former.t_self, row),
-            None => pg_sys::CatalogTupleInsert(statistics, row),
+            Some(former) => pg_sys::CatalogTupleUpdate(statistics.as_ptr(), &raw mut former.t_self, row),
+            None => pg_sys::CatalogTupleInsert(statistics.as_ptr(), row),
         }
     });
 }

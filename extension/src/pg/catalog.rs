@@ -5,6 +5,11 @@ use std::ffi::{CStr, CString};
 use coldfront_core::ident::TableRef;
 use pgrx::{PgList, pg_sys};
 
+use super::{
+    handles::{OpenRel, Rel, Snapshot},
+    syscache,
+};
+
 /// Copies a C string. A null pointer gives an empty string.
 ///
 /// # Safety
@@ -12,6 +17,51 @@ use pgrx::{PgList, pg_sys};
 pub unsafe fn text(text: *const std::ffi::c_char) -> String {
     // SAFETY: a non-null `text` points to a NUL-terminated string.
     unsafe { if text.is_null() { String::new() } else { CStr::from_ptr(text).to_string_lossy().into_owned() } }
+}
+
+/// Copies a value of type `name`, such as `attname`.
+pub fn name(name: &pg_sys::NameData) -> String {
+    let bytes: Vec<u8> = name.data.iter().map(|byte| *byte as u8).take_while(|byte| *byte != 0).collect();
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+pub fn schema_oid(name: &CStr) -> Option<pg_sys::Oid> {
+    // SAFETY: the name is a C string, and a missing schema gives an invalid OID.
+    Some(unsafe { pg_sys::get_namespace_oid(name.as_ptr(), true) }).filter(|oid| *oid != pg_sys::InvalidOid)
+}
+
+/// Returns the name of a schema, which is empty if it does not exist.
+pub fn schema_name(schema: pg_sys::Oid) -> String {
+    // SAFETY: the lookup returns a palloc'd C string or null, and `text` accepts both.
+    unsafe { text(pg_sys::get_namespace_name(schema)) }
+}
+
+/// Returns the schema of a relation, or an invalid OID if the relation does not exist.
+pub fn schema_of(relation: pg_sys::Oid) -> pg_sys::Oid {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::get_rel_namespace(relation) }
+}
+
+/// Returns the table of an index, or `None` if there is no such index.
+pub fn table_of_index(index: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    syscache::read(index, |index: &pg_sys::FormData_pg_index| index.indrelid)
+}
+
+/// Returns the type of a column, or an invalid OID if it does not exist.
+pub fn column_type(relation: pg_sys::Oid, attribute: i16) -> pg_sys::Oid {
+    // SAFETY: the lookup accepts any values.
+    unsafe { pg_sys::get_atttype(relation, attribute) }
+}
+
+/// Returns the extension of which an object is a member. `class` is the system catalog that lists the object.
+pub fn extension_of(class: pg_sys::Oid, object: pg_sys::Oid) -> Option<pg_sys::Oid> {
+    // SAFETY: the lookup accepts any OIDs.
+    Some(unsafe { pg_sys::getExtensionOfObject(class, object) }).filter(|oid| *oid != pg_sys::InvalidOid)
+}
+
+pub fn extension_oid(name: &CStr) -> Option<pg_sys::Oid> {
+    // SAFETY: the name is a C string, and a missing extension gives an invalid OID.
+    Some(unsafe { pg_sys::get_extension_oid(name.as_ptr(), true) }).filter(|oid| *oid != pg_sys::InvalidOid)
 }
 
 /// Returns the OID of a relation, or zero if it does not exist.
@@ -26,15 +76,18 @@ pub fn relation_oid(schema: &str, name: &str) -> u32 {
 
 /// Returns the attribute number of a user column, if it exists.
 pub fn column_number(relation: pg_sys::Oid, name: &CStr) -> Option<i16> {
-    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
-    Some(unsafe { pg_sys::get_attnum(relation, name.as_ptr()) }).filter(|number| *number > 0)
+    Some(attribute_number(relation, name)).filter(|number| *number > 0)
+}
+
+/// Like [`column_number`], but returns a negative number for a system column, and zero if there is no such column.
+pub fn attribute_number(relation: pg_sys::Oid, name: &CStr) -> i16 {
+    // SAFETY: the name is a valid C string, and a transaction is in progress.
+    unsafe { pg_sys::get_attnum(relation, name.as_ptr()) }
 }
 
 /// Whether a schema exists.
 pub fn has_schema(name: &str) -> bool {
-    let Ok(name) = CString::new(name) else { return false };
-    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
-    unsafe { pg_sys::get_namespace_oid(name.as_ptr(), true) != pg_sys::InvalidOid }
+    CString::new(name).is_ok_and(|name| schema_oid(&name).is_some())
 }
 
 /// Returns `pg_class.relkind`, or zero if the relation does not exist.
@@ -45,11 +98,8 @@ pub fn relation_kind(relation: pg_sys::Oid) -> u8 {
 
 /// Returns the unquoted `schema.name`, for use in messages.
 pub fn qualified_name(relation: pg_sys::Oid) -> String {
-    // SAFETY: each lookup returns a palloc'd C string or null, and `text` accepts both.
-    unsafe {
-        let schema = text(pg_sys::get_namespace_name(pg_sys::get_rel_namespace(relation)));
-        format!("{schema}.{}", text(pg_sys::get_rel_name(relation)))
-    }
+    let (schema, name) = schema_and_name(relation);
+    format!("{schema}.{name}")
 }
 
 /// The options of a cold foreign table.
@@ -100,70 +150,18 @@ pub fn column_name(relation: pg_sys::Oid, attribute: i16) -> String {
 
 /// Returns the schema and the name of a relation.
 pub fn schema_and_name(relation: pg_sys::Oid) -> (String, String) {
-    // SAFETY: each lookup returns a palloc'd C string or null, and `text` accepts both.
-    unsafe {
-        (text(pg_sys::get_namespace_name(pg_sys::get_rel_namespace(relation))), text(pg_sys::get_rel_name(relation)))
-    }
-}
-
-/// Resolves a RangeVar without locking the relation. Returns `InvalidOid` if it does not exist.
-///
-/// # Safety
-/// `range` is null or a RangeVar.
-pub unsafe fn resolve(range: *mut pg_sys::RangeVar) -> pg_sys::Oid {
-    // SAFETY: `range` is null or a valid RangeVar.
-    unsafe {
-        if range.is_null() {
-            return pg_sys::InvalidOid;
-        }
-        pg_sys::RangeVarGetRelidExtended(
-            range,
-            pg_sys::NoLock as i32,
-            pg_sys::RVROption::RVR_MISSING_OK,
-            None,
-            std::ptr::null_mut(),
-        )
-    }
-}
-
-/// Like [`resolve`], but takes a ROW EXCLUSIVE lock, waiting if necessary.
-///
-/// # Safety
-/// `range` is a RangeVar.
-pub unsafe fn resolve_to_write(range: *mut pg_sys::RangeVar) -> pg_sys::Oid {
-    let (lock, missing) = (pg_sys::RowExclusiveLock as i32, pg_sys::RVROption::RVR_MISSING_OK);
-    // SAFETY: `range` is a valid RangeVar.
-    unsafe { pg_sys::RangeVarGetRelidExtended(range, lock, missing, None, std::ptr::null_mut()) }
+    syscache::class(relation).map(|class| (schema_name(class.relnamespace), name(&class.relname))).unwrap_or_default()
 }
 
 /// Returns the owner of a relation.
 pub fn owner(relation: pg_sys::Oid) -> pg_sys::Oid {
-    // SAFETY: the tuple is pinned until ReleaseSysCache.
-    unsafe {
-        let tuple = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, pg_sys::Datum::from(relation));
-        if tuple.is_null() {
-            return pg_sys::InvalidOid;
-        }
-        let owner = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_class>()).relowner;
-        pg_sys::ReleaseSysCache(tuple);
-        owner
-    }
+    syscache::class(relation).map_or(pg_sys::InvalidOid, |class| class.relowner)
 }
 
 /// Returns the names of a relation's columns in order, skipping dropped ones.
 pub fn column_names(relation: pg_sys::Oid) -> Vec<String> {
-    // SAFETY: the relation is open while its descriptor is read.
-    unsafe {
-        let opened = pg_sys::RelationIdGetRelation(relation);
-        let descriptor = (*opened).rd_att;
-        let names = (0..(*descriptor).natts)
-            .map(|i| crate::pg::compat::attribute(descriptor, i))
-            .filter(|attribute| !(**attribute).attisdropped)
-            .map(|attribute| text((*attribute).attname.data.as_ptr()))
-            .collect();
-        pg_sys::RelationClose(opened);
-        names
-    }
+    let opened = OpenRel::without_lock(relation).expect("the relation exists");
+    opened.get().descriptor().columns().map(|column| name(&column.attname)).collect()
 }
 
 /// Whether a column is generated.
@@ -172,25 +170,9 @@ pub fn is_generated(relation: pg_sys::Oid, attribute: i16) -> bool {
     unsafe { pg_sys::get_attgenerated(relation, attribute) != 0 }
 }
 
-/// Whether `user` may insert into one column.
-pub fn may_insert_column(relation: pg_sys::Oid, column: &str, user: pg_sys::Oid) -> bool {
-    let Ok(column) = CString::new(column) else { return false };
-    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
-    unsafe {
-        let attribute = pg_sys::get_attnum(relation, column.as_ptr());
-        attribute > 0
-            && pg_sys::pg_attribute_aclcheck(relation, attribute, user, pg_sys::ACL_INSERT as pg_sys::AclMode)
-                == pg_sys::AclResult::ACLCHECK_OK
-    }
-}
-
 /// Whether a relation is in the schema `coldfront_cold`.
 pub fn is_cold_schema(relation: pg_sys::Oid) -> bool {
-    // SAFETY: names are passed as valid C strings, and a transaction is in progress.
-    unsafe {
-        let cold = pg_sys::get_namespace_oid(c"coldfront_cold".as_ptr(), true);
-        cold != pg_sys::InvalidOid && pg_sys::get_rel_namespace(relation) == cold
-    }
+    schema_oid(c"coldfront_cold").is_some_and(|cold| schema_of(relation) == cold)
 }
 
 /// Whether a column of a foreign table has any of these options.
@@ -210,43 +192,19 @@ pub fn is_nested(relation: pg_sys::Oid, attribute: i16) -> bool {
 
 /// Returns a type's name in `pg_type`, such as `int4`.
 pub fn internal_type_name(type_oid: pg_sys::Oid) -> String {
-    // SAFETY: the tuple is pinned until it is released.
-    unsafe {
-        let tuple = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::TYPEOID as i32, type_oid.into());
-        if tuple.is_null() {
-            return String::new();
-        }
-        let name = text((*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_type>()).typname.data.as_ptr());
-        pg_sys::ReleaseSysCache(tuple);
-        name
-    }
+    syscache::read(type_oid, |ty: &pg_sys::FormData_pg_type| name(&ty.typname)).unwrap_or_default()
 }
 
 /// Returns the owner of a function, or an invalid OID if the function does not exist.
 pub fn function_owner(function: pg_sys::Oid) -> pg_sys::Oid {
-    let (cache, unused) = (pg_sys::SysCacheIdentifier::PROCOID as i32, pg_sys::Datum::null());
-    // SAFETY: the cache has one key, and the column is an OID that is never null.
-    unsafe {
-        pg_sys::GetSysCacheOid(cache, pg_sys::Anum_pg_proc_proowner as i16, function.into(), unused, unused, unused)
-    }
+    syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.proowner).unwrap_or(pg_sys::InvalidOid)
 }
 
 /// Whether a function is user-defined and written in SQL, so that the planner may replace a call by its body.
 pub fn may_be_inlined(function: pg_sys::Oid) -> bool {
     const SQL_LANGUAGE: pg_sys::Oid = pg_sys::Oid::from_u32(14);
-    if function.to_u32() < pg_sys::FirstNormalObjectId {
-        return false;
-    }
-    // SAFETY: the tuple is pinned until it is released.
-    unsafe {
-        let tuple = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::PROCOID as i32, function.into());
-        if tuple.is_null() {
-            return false;
-        }
-        let language = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_proc>()).prolang;
-        pg_sys::ReleaseSysCache(tuple);
-        language == SQL_LANGUAGE
-    }
+    function.to_u32() >= pg_sys::FirstNormalObjectId
+        && syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.prolang) == Some(SQL_LANGUAGE)
 }
 
 /// Returns the transition function and the final function of an aggregate.
@@ -298,16 +256,7 @@ pub fn distinct_fraction(relation: pg_sys::Oid, attribute: i16) -> Option<f32> {
 
 /// Returns `reltuples`, or zero if it is unknown. The relation need not be locked.
 pub fn analyzed_rows(relation: pg_sys::Oid) -> f64 {
-    // SAFETY: the tuple is pinned until it is released.
-    unsafe {
-        let tuple = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, relation.into());
-        if tuple.is_null() {
-            return 0.0;
-        }
-        let rows = (*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_class>()).reltuples;
-        pg_sys::ReleaseSysCache(tuple);
-        rows.max(0.0).into()
-    }
+    syscache::class(relation).map_or(0.0, |class| class.reltuples.max(0.0).into())
 }
 
 /// Returns the numbers of one kind that ANALYZE has stored for a column, such as the frequencies of its common values.
@@ -358,40 +307,24 @@ pub fn with_descendants(table: pg_sys::Oid, lock: u32) -> Vec<pg_sys::Oid> {
 }
 
 /// Opens a relation for `f`. The lock is held until the transaction ends; with `NoLock`, the caller must hold one.
-pub fn with_relation<T>(relation: pg_sys::Oid, lock: u32, f: impl FnOnce(pg_sys::Relation) -> T) -> T {
-    // SAFETY: opening raises an error if the relation does not exist, and PostgreSQL closes it after any other error.
-    unsafe {
-        let opened = pg_sys::relation_open(relation, lock as i32);
-        let result = f(opened);
-        pg_sys::relation_close(opened, pg_sys::NoLock as i32);
-        result
-    }
+pub fn with_relation<T>(relation: pg_sys::Oid, lock: u32, f: impl FnOnce(Rel<'_>) -> T) -> T {
+    f(OpenRel::open(relation, lock).get())
 }
 
 /// Whether a running statement or an open cursor of this session has a relation open.
 pub fn is_in_use(relation: pg_sys::Oid) -> bool {
-    // SAFETY: the entry is closed again once its references have been counted.
-    unsafe {
-        pg_sys::RelationIdGetRelation(relation).as_mut().is_some_and(|opened| {
-            let is_in_use = opened.rd_refcnt > 1;
-            pg_sys::RelationClose(opened);
-            is_in_use
-        })
-    }
+    OpenRel::without_lock(relation).is_some_and(|opened| opened.get().read(|entry| entry.rd_refcnt) > 1)
 }
 
 /// Whether a snapshot may miss a table's row in pg_class. Every statement asks this, so it uses only the system cache.
-///
-/// # Safety
-/// The snapshot is valid.
-pub unsafe fn may_be_redefined(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bool {
-    // SAFETY: the tuple is pinned while it is read, and the snapshot is valid.
+pub fn may_be_redefined(table: pg_sys::Oid, snapshot: Snapshot<'_>) -> bool {
+    // SAFETY: the tuple is pinned while it is read.
     unsafe {
         let found = pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::RELOID as i32, table.into());
         let Some(header) = found.as_ref().map(|tuple| &*tuple.t_data) else { return false };
         let is_frozen = u32::from(header.t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN;
         let xmin = header.t_choice.t_heap.t_xmin.into_inner();
         pg_sys::ReleaseSysCache(found);
-        !is_frozen && xmin.wrapping_sub((*snapshot).xmin.into_inner()) as i32 >= 0
+        !is_frozen && xmin.wrapping_sub(snapshot.xmin().into_inner()) as i32 >= 0
     }
 }

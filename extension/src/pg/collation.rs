@@ -5,6 +5,8 @@ use std::{cell::RefCell, collections::HashMap, ffi::c_void};
 use coldfront_core::case_mapping::{self, Case};
 use pgrx::{IntoDatum, pg_sys};
 
+use super::{io, process, tuples};
+
 /// The [`case_mapping::Exceptions`] of a collation, or `None` if they cannot describe its case conversion.
 type Changes = Option<[String; 2]>;
 
@@ -191,7 +193,7 @@ fn convert(collation: pg_sys::Oid, case: Case, text: &str) -> Option<String> {
     unsafe {
         let text = text.into_datum()?;
         let changed = pg_sys::OidFunctionCall1Coll(pg_sys::Oid::from(function), collation, text);
-        let copy = crate::pg::io::with_text(changed, str::to_owned);
+        let copy = io::with_text(changed, str::to_owned);
         pg_sys::pfree(changed.cast_mut_ptr());
         pg_sys::pfree(text.cast_mut_ptr());
         Some(copy)
@@ -203,11 +205,6 @@ fn locale_is_bytewise(provider: u8, locale: &str) -> bool {
     provider == b'b' || (provider == b'c' && matches!(locale, "C" | "POSIX" | "C.UTF-8" | "C.utf8"))
 }
 
-fn database() -> pg_sys::Oid {
-    // SAFETY: the variable is set once, when the process connects to its database.
-    unsafe { pg_sys::MyDatabaseId }
-}
-
 /// Returns the provider and the `LC_COLLATE` locale of a collation.
 fn locale(collation: pg_sys::Oid) -> Option<(u8, String)> {
     property(collation, [pg_sys::Anum_pg_database_datcollate, pg_sys::Anum_pg_collation_collcollate])
@@ -215,37 +212,16 @@ fn locale(collation: pg_sys::Oid) -> Option<(u8, String)> {
 
 /// Returns the provider of a collation, and a text attribute of `pg_database` for the default one or else of `pg_collation`.
 fn property(collation: pg_sys::Oid, [of_database, of_collation]: [u32; 2]) -> Option<(u8, String)> {
-    let is_default = collation == pg_sys::DEFAULT_COLLATION_OID;
-    let (cache, key) = match is_default {
-        true => (pg_sys::SysCacheIdentifier::DATABASEOID as i32, pg_sys::Datum::from(database())),
-        false => (pg_sys::SysCacheIdentifier::COLLOID as i32, pg_sys::Datum::from(collation)),
+    use pg_sys::SysCacheIdentifier::{COLLOID, DATABASEOID};
+    let (cache, key, provider, attribute) = match collation == pg_sys::DEFAULT_COLLATION_OID {
+        true => (DATABASEOID, process::database(), pg_sys::Anum_pg_database_datlocprovider, of_database),
+        false => (COLLOID, collation, pg_sys::Anum_pg_collation_collprovider, of_collation),
     };
-    // SAFETY: the tuple is pinned until ReleaseSysCache; attributes are read by their catalog numbers.
+    // SAFETY: the key of both caches is an OID, and this module asks only for their text columns.
     unsafe {
-        let tuple = pg_sys::SearchSysCache1(cache, key);
-        if tuple.is_null() {
-            return None;
-        }
-        let (provider, attribute) = if is_default {
-            let form = pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_database>();
-            ((*form).datlocprovider, of_database)
-        } else {
-            let form = pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_collation>();
-            ((*form).collprovider, of_collation)
-        };
-        let locale = attribute_text(cache, tuple, attribute as i16);
-        pg_sys::ReleaseSysCache(tuple);
-        Some((provider as u8, locale))
-    }
-}
-
-/// # Safety
-/// `tuple` is pinned in `cache`, and `attribute` is one of its text columns.
-unsafe fn attribute_text(cache: i32, tuple: pg_sys::HeapTuple, attribute: i16) -> String {
-    // SAFETY: `tuple` is pinned in `cache`, and `attribute` is one of its text columns.
-    unsafe {
-        let mut is_null = false;
-        let datum = pg_sys::SysCacheGetAttr(cache, tuple, attribute, &raw mut is_null);
-        if is_null { String::new() } else { crate::pg::io::with_text(datum, str::to_owned) }
+        tuples::cached(cache, [key.into()], |row| {
+            let text = row.get(attribute as i16).map(|text| io::with_text(text, str::to_owned));
+            (row.number(provider as i16).unwrap_or(0) as u8, text.unwrap_or_default())
+        })
     }
 }

@@ -185,8 +185,7 @@ pub unsafe fn expand(entry: *mut pg_sys::RangeTblEntry, index: i32) -> (*mut pg_
 
 /// Whether a subtransaction can begin now. Before PostgreSQL 17 it cannot during a parallel query.
 pub fn may_begin_subtransaction() -> bool {
-    // SAFETY: the function only reads the state of the current transaction.
-    cfg!(not(feature = "pg16")) || unsafe { !pg_sys::IsInParallelMode() }
+    cfg!(not(feature = "pg16")) || !super::process::is_in_parallel_mode()
 }
 
 /// Replaces references to the RTE_GROUP entry with the grouping expressions, and removes that entry (PostgreSQL 18).
@@ -306,13 +305,14 @@ pub fn forget_not_null(_rel: &mut pg_sys::RelOptInfo) {
 /// Whether a user may VACUUM or ANALYZE a relation: by the privilege MAINTAIN (PostgreSQL 17), or as its owner before
 /// that.
 pub fn may_maintain(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
-    #[cfg(not(feature = "pg16"))]
     // SAFETY: the catalog lookup runs inside a transaction.
-    return unsafe {
-        pg_sys::pg_class_aclcheck(relation, user, pg_sys::ACL_MAINTAIN.into()) == pg_sys::AclResult::ACLCHECK_OK
-    };
-    #[cfg(feature = "pg16")]
-    crate::pg::privilege::owns_relation(relation, user)
+    unsafe {
+        #[cfg(not(feature = "pg16"))]
+        return pg_sys::pg_class_aclcheck(relation, user, pg_sys::ACL_MAINTAIN.into())
+            == pg_sys::AclResult::ACLCHECK_OK;
+        #[cfg(feature = "pg16")]
+        return pg_sys::object_ownercheck(pg_sys::RelationRelationId, relation, user);
+    }
 }
 
 /// Whether an ALTER TABLE subcommand is SET EXPRESSION, which PostgreSQL 17 introduced.
@@ -474,27 +474,6 @@ pub unsafe fn index_beginscan(
     }
 }
 
-/// The kinds of change that the publications of a table send.
-pub struct PublishedActions {
-    pub inserts_or_updates: bool,
-    pub deletes: bool,
-}
-
-/// Returns what the publications of a table and of its ancestors send.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn published_actions(table: pg_sys::Relation) -> PublishedActions {
-    unsafe extern "C-unwind" {
-        /// `utils/relcache.h`; the description begins with one flag for each action, and has fewer than 32 flags.
-        fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut [bool; 32]);
-    }
-    let mut description = [false; 32];
-    // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
-    unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| RelationBuildPublicationDesc(table, &raw mut description)) };
-    PublishedActions { inserts_or_updates: description[0] || description[1], deletes: description[2] }
-}
-
 /// Turns a virtual generated column into a stored one.
 ///
 /// # Safety
@@ -572,7 +551,7 @@ pub const CAN_DISABLE_EVENT_TRIGGERS: bool = !cfg!(feature = "pg16");
 
 /// Runs `f` with the search path that the expressions of an index have while it is built. PostgreSQL 17 restricted it.
 pub fn with_search_path_of_index_builds<T>(f: impl FnOnce() -> T) -> T {
-    if cfg!(feature = "pg16") { f() } else { super::privilege::with_safe_search_path(f) }
+    if cfg!(feature = "pg16") { f() } else { super::config::with_safe_search_path(f) }
 }
 
 /// Gives the analysis of an attribute its statistics target, and returns that. It is negative for the default.

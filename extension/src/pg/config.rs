@@ -1,6 +1,6 @@
 //! Settings of the server and of other extensions.
 
-use std::{ffi::CStr, time::Duration};
+use std::{cell::Cell, ffi::CStr, thread::LocalKey, time::Duration};
 
 use pgrx::pg_sys;
 
@@ -10,13 +10,23 @@ pub fn is_binary_upgrade() -> bool {
     unsafe { pg_sys::IsBinaryUpgrade }
 }
 
-/// Whether a setting exists and has this value.
-fn is_set_to(name: &CStr, value: &CStr) -> bool {
+/// Returns the value of a setting, if it exists.
+pub fn setting(name: &CStr) -> Option<String> {
     // SAFETY: the name is a C string, and the result is a C string or null.
     unsafe {
-        let found = pg_sys::GetConfigOption(name.as_ptr(), true, false);
-        !found.is_null() && CStr::from_ptr(found) == value
+        pg_sys::GetConfigOption(name.as_ptr(), true, false)
+            .as_ref()
+            .map(|value| CStr::from_ptr(value).to_string_lossy().into_owned())
     }
+}
+
+pub fn socket_directories() -> String {
+    setting(c"unix_socket_directories").unwrap_or_default()
+}
+
+/// Whether a setting exists and has this value.
+fn is_set_to(name: &CStr, value: &CStr) -> bool {
+    setting(name).is_some_and(|found| found.as_bytes() == value.to_bytes())
 }
 
 /// Whether the search path is empty, as it is in the sessions of pg_dump and in those that run its output.
@@ -43,8 +53,8 @@ pub fn is_connection_of_dump() -> bool {
 /// Lifts the restriction that keeps pg_dump from reading views and foreign tables, until [`end_settings`].
 pub fn allow_all_relation_kinds() -> i32 {
     let name = c"restrict_nonsystem_relation_kind";
-    // SAFETY: `name` is a C string. The result is null before PostgreSQL 16.4, which lacks the setting.
-    let exists = unsafe { !pg_sys::GetConfigOption(name.as_ptr(), true, false).is_null() };
+    // Versions before PostgreSQL 16.4 lack the setting.
+    let exists = setting(name).is_some();
     begin_settings(exists.then_some((name, c"")))
 }
 
@@ -66,6 +76,14 @@ pub fn with_settings<'a, T>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr
     let result = f();
     end_settings(level);
     result
+}
+
+/// Runs `f` with a search path on which the user cannot supply operators or functions. Literals are parsed as in the
+/// extension's SQL functions, which may have built the statement (`sql/finalize/pinned_settings.sql`).
+pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
+    with_setting(c"search_path", c"pg_catalog, pg_temp", || {
+        with_setting(c"standard_conforming_strings", c"on", || with_setting(c"array_nulls", c"on", f))
+    })
 }
 
 /// Returns the nesting level of the new values.
@@ -90,8 +108,11 @@ pub fn end_settings(level: i32) {
 
 /// Sets a value for the rest of the process, which neither the database's defaults nor a reload change.
 pub fn override_setting(name: &CStr, value: &CStr) {
-    let (context, source) = (pg_sys::GucContext::PGC_SIGHUP, pg_sys::GucSource::PGC_S_OVERRIDE);
-    // SAFETY: the server copies both C strings.
+    set(name, value, pg_sys::GucContext::PGC_SIGHUP, pg_sys::GucSource::PGC_S_OVERRIDE);
+}
+
+fn set(name: &CStr, value: &CStr, context: pg_sys::GucContext::Type, source: pg_sys::GucSource::Type) {
+    // SAFETY: the server copies both C strings, and checks that the context may change the setting.
     unsafe { pg_sys::SetConfigOption(name.as_ptr(), value.as_ptr(), context, source) };
 }
 
@@ -125,25 +146,29 @@ pub unsafe fn with_value<V: Copy, T>(variable: *mut V, value: V, f: impl FnOnce(
     f()
 }
 
+/// Like [`with_value`], for a thread-local variable.
+pub fn with_local<V: Copy, T>(variable: &'static LocalKey<Cell<V>>, value: V, f: impl FnOnce() -> T) -> T {
+    struct Restore<V: Copy + 'static>(&'static LocalKey<Cell<V>>, V);
+    impl<V: Copy> Drop for Restore<V> {
+        fn drop(&mut self) {
+            self.0.set(self.1);
+        }
+    }
+    let _restore = Restore(variable, variable.replace(value));
+    f()
+}
+
 /// Creates a placeholder for a setting that another extension may define later, so that SHOW and SET work. An existing
 /// value is kept.
 pub fn offer_placeholder(name: &CStr, value: &CStr) {
-    // SAFETY: the server copies both C strings. This runs at library load, when any setting may be changed.
-    unsafe {
-        if pg_sys::GetConfigOption(name.as_ptr(), true, false).is_null() {
-            let (context, source) = (pg_sys::GucContext::PGC_USERSET, pg_sys::GucSource::PGC_S_DEFAULT);
-            pg_sys::SetConfigOption(name.as_ptr(), value.as_ptr(), context, source);
-        }
+    if setting(name).is_none() {
+        set(name, value, pg_sys::GucContext::PGC_USERSET, pg_sys::GucSource::PGC_S_DEFAULT);
     }
 }
 
 /// Returns another extension's setting if it exists and is an integer.
 pub fn number_of_other(name: &CStr) -> Option<i32> {
-    // SAFETY: `name` is a valid C string, and the result is null or a C string that the server owns.
-    unsafe {
-        let value = pg_sys::GetConfigOption(name.as_ptr(), true, false);
-        if value.is_null() { None } else { CStr::from_ptr(value).to_str().ok()?.trim().parse().ok() }
-    }
+    setting(name)?.trim().parse().ok()
 }
 
 pub fn is_archiver() -> bool {

@@ -6,7 +6,9 @@ use pgrx::{
 };
 
 use super::{
-    catalog, subxact,
+    catalog,
+    handles::Slot,
+    subxact,
     tree::{Kind, Step, Tree, Walk},
 };
 
@@ -41,7 +43,8 @@ pub unsafe fn raises(state: *mut pg_sys::ExprState, econtext: *mut pg_sys::ExprC
 ///
 /// # Safety
 /// `node` is a running base scan, and `row` has its type.
-pub unsafe fn meets_conditions(node: *mut pg_sys::ForeignScanState, row: *mut pg_sys::TupleTableSlot) -> bool {
+pub unsafe fn meets_conditions(node: Tree<pg_sys::ForeignScanState>, row: Slot<'_>) -> bool {
+    let (node, row) = (node.as_ptr(), row.as_ptr());
     // SAFETY: the conditions were initialized with the node, and they allocate only per-tuple memory.
     unsafe {
         let conditions = (*node).fdw_recheck_quals;

@@ -3,16 +3,16 @@
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::catalog;
+use super::{catalog, syscache};
 
 pub fn name(function: Oid) -> String {
-    // SAFETY: the result is a C string, or null.
-    unsafe { catalog::text(pg_sys::get_func_name(function)) }
+    syscache::read(function, |row: &pg_sys::FormData_pg_proc| catalog::name(&row.proname)).unwrap_or_default()
 }
 
 pub fn schema_name(function: Oid) -> String {
-    // SAFETY: the result is a C string, or null.
-    unsafe { catalog::text(pg_sys::get_namespace_name(pg_sys::get_func_namespace(function))) }
+    syscache::read(function, |row: &pg_sys::FormData_pg_proc| row.pronamespace)
+        .map(catalog::schema_name)
+        .unwrap_or_default()
 }
 
 /// Returns the name and the argument types of a function, for use in messages.
@@ -30,14 +30,22 @@ pub fn argument_types(function: Oid) -> Vec<Oid> {
     }
 }
 
+/// Reads the row of a function in `pg_proc`, or raises an error if there is none.
+fn read<T>(function: Oid, fields: impl FnOnce(&pg_sys::FormData_pg_proc) -> T) -> T {
+    syscache::read(function, fields).unwrap_or_else(|| panic!("cache lookup failed for function {}", function.to_u32()))
+}
+
+/// Returns one of the `PROVOLATILE_` codes.
+pub fn volatility(function: Oid) -> u8 {
+    read(function, |row| row.provolatile as u8)
+}
+
 pub fn is_strict(function: Oid) -> bool {
-    // SAFETY: the lookup raises an error if the function does not exist.
-    unsafe { pg_sys::func_strict(function) }
+    read(function, |row| row.proisstrict)
 }
 
 pub fn is_leakproof(function: Oid) -> bool {
-    // SAFETY: the lookup raises an error if the function does not exist.
-    unsafe { pg_sys::get_func_leakproof(function) }
+    read(function, |row| row.proleakproof)
 }
 
 /// Whether the current user may call a function.
@@ -56,6 +64,20 @@ pub fn of_operator(operator: Oid) -> Oid {
 pub fn operator_name(operator: Oid) -> String {
     // SAFETY: the result is a C string, or null.
     unsafe { catalog::text(pg_sys::get_opname(operator)) }
+}
+
+/// Returns the operator that gives the same result if the operands are swapped.
+pub fn commutator(operator: Oid) -> Oid {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::get_commutator(operator) }
+}
+
+/// Returns the types of the left and the right operand.
+pub fn input_types(operator: Oid) -> (Oid, Oid) {
+    let (mut left, mut right) = (Oid::INVALID, Oid::INVALID);
+    // SAFETY: the out-pointers are valid, and a missing operator raises an error.
+    unsafe { pg_sys::op_input_types(operator, &raw mut left, &raw mut right) };
+    (left, right)
 }
 
 /// Returns the function that estimates the selectivity of an operator.
@@ -97,7 +119,18 @@ impl FamilyMember {
 
     /// Returns the operator of the family that has the same input types and another strategy.
     pub fn with_strategy(&self, strategy: u32) -> Oid {
-        // SAFETY: the lookup accepts any values.
-        unsafe { pg_sys::get_opfamily_member(self.family, self.left, self.right, strategy as i16) }
+        family_member(self.family, self.left, self.right, strategy)
     }
+}
+
+/// Returns the operator of a family that has these input types and this strategy.
+pub fn family_member(family: Oid, left: Oid, right: Oid, strategy: u32) -> Oid {
+    // SAFETY: the lookup accepts any values.
+    unsafe { pg_sys::get_opfamily_member(family, left, right, strategy as i16) }
+}
+
+/// Returns the strategy of an operator in a family, or zero if it is not a member.
+pub fn strategy(operator: Oid, family: Oid) -> u32 {
+    // SAFETY: the lookup accepts any OIDs.
+    unsafe { pg_sys::get_op_opfamily_strategy(operator, family) as u32 }
 }

@@ -5,7 +5,11 @@ use std::cell::RefCell;
 
 use pgrx::{IntoDatum, PgMemoryContexts, pg_sys};
 
-use super::statistics::{self, Counter};
+use super::{
+    handles::{Field, Rel, Slot, Snapshot, Tuple},
+    statistics::{self, Counter},
+    tree::Tree,
+};
 
 thread_local! {
     /// The open relations that [`as_heap`] is presenting as heap tables.
@@ -24,8 +28,9 @@ impl<F: FnMut()> Drop for Finally<F> {
 /// Runs `f` while a table has heap's routine, on which heap's index builds insist.
 ///
 /// # Safety
-/// The table is open, its storage has heap's format, and an ERROR leaves `f` by unwinding.
-pub unsafe fn as_heap<T>(table: pg_sys::Relation, f: impl FnOnce() -> T) -> T {
+/// The table's storage has heap's format, and an ERROR leaves `f` by unwinding.
+pub unsafe fn as_heap<T>(table: Rel<'_>, f: impl FnOnce() -> T) -> T {
+    let table = table.as_ptr();
     // SAFETY: the table stays open until this function returns or unwinds.
     unsafe {
         let own = (*table).rd_tableam;
@@ -49,35 +54,30 @@ pub fn keep_heap_routine() {
 /// Replaces the routine of an index until its relation cache entry is discarded, which cannot happen while it is open.
 ///
 /// # Safety
-/// The index is referenced, and `routine` is static and understands its storage.
-pub unsafe fn set_index_routine(index: pg_sys::Relation, routine: *mut pg_sys::IndexAmRoutine) {
+/// `routine` is static and understands the index's storage.
+pub unsafe fn set_index_routine(index: Rel<'_>, routine: *mut pg_sys::IndexAmRoutine) {
     // SAFETY: the former routine belongs to the index's memory context, so nothing frees the pointer that is stored here.
-    unsafe { (*index).rd_indam = routine };
+    unsafe { (*index.as_ptr()).rd_indam = routine };
 }
 
 /// Inserts a row that every snapshot sees at once, and that stays if the transaction aborts.
-///
-/// # Safety
-/// The heap table is open, and the tuple has its row type.
-pub unsafe fn insert_frozen(table: pg_sys::Relation, tuple: pg_sys::HeapTuple) {
-    let options = (pg_sys::HEAP_INSERT_FROZEN | pg_sys::HEAP_INSERT_NO_LOGICAL) as i32;
-    // SAFETY: the table is open. The command ID of a frozen tuple is never read.
-    unsafe { pg_sys::heap_insert(table, tuple, 0, options, std::ptr::null_mut()) };
+pub fn insert_frozen<'a>(table: Rel<'a>, fields: &[Field]) -> Tuple<'a> {
+    // The command ID of a frozen tuple is never read.
+    table.insert_tuple(fields, 0, pg_sys::HEAP_INSERT_FROZEN | pg_sys::HEAP_INSERT_NO_LOGICAL)
 }
 
-/// Deletes a row that moves to another storage of its table. A writer that still finds it gets a serialization failure,
+/// Deletes a visible row that moves to another storage of its table. A writer that still finds it gets a serialization failure,
 /// and logical decoding skips the record. It also lacks the old key, so that pgoutput sends no DELETE even on a standby
 /// without this library. Returns false if the row was changed concurrently.
-///
-/// # Safety
-/// The table is open, and `at` is a row of its heap storage that this transaction sees.
-pub unsafe fn delete_moved(table: pg_sys::Relation, at: *mut pg_sys::ItemPointerData) -> bool {
+pub fn delete_moved(table: Rel<'_>, mut at: pg_sys::ItemPointerData) -> bool {
+    let (class, at) = (|| table.read(|entry| entry.rd_rel), &raw mut at);
     // SAFETY: the cached row of pg_class is private to this process, and is restored on every path.
     unsafe {
-        let identity = std::mem::replace(&mut (*(*table).rd_rel).relreplident, pg_sys::REPLICA_IDENTITY_NOTHING as _);
-        let _restore = Finally(|| (*(*table).rd_rel).relreplident = identity);
+        let identity = std::mem::replace(&mut (*class()).relreplident, pg_sys::REPLICA_IDENTITY_NOTHING as _);
+        let _restore = Finally(|| (*class()).relreplident = identity);
         let (command, mut failure) = (pg_sys::GetCurrentCommandId(true), pg_sys::TM_FailureData::default());
-        let delete = || pg_sys::heap_delete(table, at, command, std::ptr::null_mut(), true, &raw mut failure, true);
+        let delete =
+            || pg_sys::heap_delete(table.as_ptr(), at, command, std::ptr::null_mut(), true, &raw mut failure, true);
         let is_deleted = super::replication::without_decoding(delete) == pg_sys::TM_Result::TM_Ok;
         statistics::count(table, Counter::Deleted, -i64::from(is_deleted));
         is_deleted
@@ -98,43 +98,42 @@ pub unsafe fn replace_decoder(manager: usize, decode: Decode) -> Option<Decode> 
 /// Inserts the copy of a row that [`delete_moved`] removes. Logical decoding does not see it.
 ///
 /// # Safety
-/// The table is open, and the tuple has its row type.
-pub unsafe fn insert_moved(table: pg_sys::Relation, tuple: pg_sys::HeapTuple) {
+/// The tuple has the table's row type.
+pub unsafe fn insert_moved(table: Rel<'_>, tuple: pg_sys::HeapTuple) {
     let options = pg_sys::TABLE_INSERT_NO_LOGICAL as i32;
     // SAFETY: the arguments are valid.
     unsafe {
-        pg_sys::heap_insert(table, tuple, pg_sys::GetCurrentCommandId(true), options, std::ptr::null_mut());
+        pg_sys::heap_insert(table.as_ptr(), tuple, pg_sys::GetCurrentCommandId(true), options, std::ptr::null_mut());
         statistics::count(table, Counter::Inserted, -1);
     }
 }
 
-/// Fetches a row from the heap storage of a table, whatever its access method is.
-///
-/// # Safety
-/// The table is open and has the block, the snapshot is registered, and the slot can hold a tuple in a buffer.
-pub unsafe fn fetch_stored(
-    table: pg_sys::Relation,
-    at: *mut pg_sys::ItemPointerData,
-    snapshot: pg_sys::Snapshot,
-    slot: *mut pg_sys::TupleTableSlot,
-) -> bool {
+/// Fetches a row from the heap storage of a table, whatever its access method is. The slot must have been made for that
+/// table, and a block that does not exist raises an error.
+pub fn fetch_stored(table: Rel<'_>, mut at: pg_sys::ItemPointerData, snapshot: Snapshot<'_>, slot: Slot<'_>) -> bool {
+    // The rewrite for ADD COLUMN reads with the former descriptor, which is shorter.
+    assert!(
+        slot.can_pin_buffers() && slot.descriptor().count() <= table.descriptor().count(),
+        "the slot belongs to another table"
+    );
+    unsafe extern "C" {
+        /// Declared without pgrx's guard, because it cannot fail and is called for every row.
+        fn GetHeapamTableAmRoutine() -> *const pg_sys::TableAmRoutine;
+    }
     // SAFETY: heap's routine is static. The boundary turns an ERROR into an unwinding panic.
     unsafe {
-        let fetch = (*pg_sys::GetHeapamTableAmRoutine()).tuple_fetch_row_version.expect("heap can fetch rows");
-        pg_sys::ffi::pg_guard_ffi_boundary(|| fetch(table, at, snapshot, slot))
+        let fetch = (*GetHeapamTableAmRoutine()).tuple_fetch_row_version.expect("heap can fetch rows");
+        pg_sys::ffi::pg_guard_ffi_boundary(|| fetch(table.as_ptr(), &raw mut at, snapshot.as_ptr(), slot.as_ptr()))
     }
 }
 
 /// Makes all sessions ask the free space map where to insert, instead of filling the page that they used last.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn forget_insert_targets(table: pg_sys::Relation) {
+pub fn forget_insert_targets(table: Rel<'_>) {
     // SAFETY: the message only closes cached files.
     unsafe {
         pg_sys::CacheInvalidateSmgr(pg_sys::RelFileLocatorBackend {
-            locator: (*table).rd_locator,
-            backend: (*table).rd_backend,
+            locator: table.read(|entry| entry.rd_locator),
+            backend: table.read(|entry| entry.rd_backend),
         });
     }
 }
@@ -142,8 +141,9 @@ pub unsafe fn forget_insert_targets(table: pg_sys::Relation) {
 /// Runs `f`, in which no update of the table is a HOT update.
 ///
 /// # Safety
-/// The table is open, and an ERROR leaves `f` by unwinding.
-pub unsafe fn without_hot_updates<T>(table: pg_sys::Relation, f: impl FnOnce() -> T) -> T {
+/// An ERROR leaves `f` by unwinding.
+pub unsafe fn without_hot_updates<T>(table: Rel<'_>, f: impl FnOnce() -> T) -> T {
+    let table = table.as_ptr();
     // heap_update considers the whole row changed if an index refers to it.
     let whole_row = -pg_sys::FirstLowInvalidHeapAttributeNumber;
     // SAFETY: the first call fills the cached set, which lives in the cache's memory context.
@@ -196,10 +196,10 @@ struct TidExpression {
 }
 
 /// Gives the scan of WHERE CURRENT OF its row, so that it does not ask the cursor, also when a join repeats it.
-///
-/// # Safety
-/// The node is initialized, and has not run.
-pub unsafe fn set_current_row(scan: *mut pg_sys::TidScanState, at: Option<pg_sys::ItemPointerData>) {
+/// The scan must not have run.
+pub fn set_current_row(scan: Tree<pg_sys::TidScanState>, at: Option<pg_sys::ItemPointerData>) {
+    assert!(scan.is_current_of(), "the scan belongs to WHERE CURRENT OF");
+    let scan = scan.as_ptr();
     // SAFETY: such a scan has one expression, and the constant lives as long as the executor.
     unsafe {
         let state = PgMemoryContexts::For((*(*scan).ss.ps.state).es_query_cxt).switch_to(|_| {
@@ -227,12 +227,12 @@ pub unsafe fn copy_position(state: pg_sys::CopyFromState) -> *mut super::compat:
 /// has created the relation. That keeps the link to its statistics, which is only valid while its kind stays the same.
 ///
 /// # Safety
-/// The relation is open. Nothing is written to its storage before it is dropped or rewritten, because the entry no longer
+/// Nothing is written to the relation's storage before it is dropped or rewritten, because the entry no longer
 /// tells that the storage is new.
-pub unsafe fn forget_creation(relation: pg_sys::Relation) {
+pub unsafe fn forget_creation(relation: Rel<'_>) {
     // SAFETY: the entry is valid, and zero is the invalid subtransaction ID.
     unsafe {
-        let entry = &mut *relation;
+        let entry = &mut *relation.as_ptr();
         (entry.rd_createSubid, entry.rd_newRelfilelocatorSubid, entry.rd_firstRelfilelocatorSubid) = (0, 0, 0);
     }
 }
@@ -251,23 +251,20 @@ struct CopyBuffer {
 ///
 /// # Safety
 /// `batch` is null or the argument of a multi-insert into `table`, and `row` points to one of its elements.
-pub unsafe fn blame_copied_row(
-    table: pg_sys::Relation,
-    batch: *const *mut pg_sys::TupleTableSlot,
-    row: *const *mut pg_sys::TupleTableSlot,
-) {
+pub unsafe fn blame_copied_row<'a>(table: Rel<'_>, batch: *const Slot<'a>, row: *const Slot<'a>) {
     type Callback = unsafe extern "C-unwind" fn(*mut std::ffi::c_void);
     unsafe extern "C-unwind" {
         fn CopyFromErrorCallback(state: *mut std::ffi::c_void);
     }
+    let buffer = batch.cast::<CopyBuffer>();
     // SAFETY: if COPY has the innermost context, it is the caller, and passes the first member of its buffer.
     unsafe {
         let is_copy = |callback: Callback| std::ptr::fn_addr_eq(callback, CopyFromErrorCallback as Callback);
         if let Some(context) = pg_sys::error_context_stack.as_ref().filter(|it| it.callback.is_some_and(is_copy))
-            && let Some(buffer) = batch.cast::<CopyBuffer>().as_ref()
-            && (*buffer.target).ri_RelationDesc == table
+            && !buffer.is_null()
+            && (*(*buffer).target).ri_RelationDesc == table.as_ptr()
         {
-            (*copy_position(context.arg.cast())).line = buffer.lines[row.offset_from_unsigned(batch)];
+            (*copy_position(context.arg.cast())).line = (*buffer).lines[row.offset_from_unsigned(batch)];
         }
     }
 }

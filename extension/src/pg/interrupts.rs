@@ -40,41 +40,38 @@ thread_local! {
     static HELD: Cell<bool> = const { Cell::new(false) };
 }
 
+/// Works like `HOLD_INTERRUPTS` for 1, and like `RESUME_INTERRUPTS` for -1.
+fn add_holds(count: i32) {
+    // SAFETY: the counter is process-local, and this module ends only the holds that it has begun.
+    unsafe { pg_sys::InterruptHoldoffCount = pg_sys::InterruptHoldoffCount.wrapping_add_signed(count) };
+}
+
 /// Holds off interrupts until the commit in progress has finished.
 pub fn hold_until_commit() {
     if !HELD.replace(true) {
-        // SAFETY: the counter is process-local, and this is what HOLD_INTERRUPTS does.
-        unsafe { pg_sys::InterruptHoldoffCount += 1 };
+        add_holds(1);
     }
 }
 
 /// Ends the hold at the end of the transaction. After an abort, the error has already reset the counter.
 pub fn end_of_transaction(committed: bool) {
     if HELD.replace(false) && committed {
-        // SAFETY: this undoes the increment in `hold_until_commit`, while the commit's own hold is still in effect.
-        unsafe { pg_sys::InterruptHoldoffCount -= 1 };
+        // The commit's own hold is still in effect.
+        add_holds(-1);
     }
 }
 
 /// Runs `f` without processing interrupts. An error ends the hold by itself.
 pub fn held<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: the counter is process-local, and this is what HOLD_INTERRUPTS does.
-    unsafe { pg_sys::InterruptHoldoffCount += 1 };
+    add_holds(1);
     let result = f();
-    // SAFETY: this undoes the increment above.
-    unsafe { pg_sys::InterruptHoldoffCount -= 1 };
+    add_holds(-1);
     result
 }
 
 /// Sleeps until the latch is set or `timeout_ms` has elapsed.
 pub fn wait_latch(timeout_ms: i64) {
-    let timeout_ms = yielding::before_wait(timeout_ms);
-    let events = pg_sys::WL_LATCH_SET | pg_sys::WL_TIMEOUT | pg_sys::WL_EXIT_ON_PM_DEATH;
-    // SAFETY: MyLatch is valid for the life of the process.
-    unsafe {
-        pg_sys::WaitLatch(pg_sys::MyLatch, events as i32, timeout_ms, pg_sys::PG_WAIT_EXTENSION);
-        pg_sys::ResetLatch(pg_sys::MyLatch);
-    }
+    sleep(yielding::before_wait(timeout_ms), pg_sys::PG_WAIT_EXTENSION);
 }
 
 /// Like [`wait_latch`], but reports a wait for a cold table's write lock in `pg_stat_activity`.
@@ -94,13 +91,17 @@ pub fn wait_for_drain(timeout_ms: i64) {
 }
 
 fn wait_as(name: &std::ffi::CStr, event: &Cell<u32>, timeout_ms: i64) {
+    if event.get() == 0 {
+        event.set(crate::pg::compat::wait_event(name));
+    }
+    sleep(timeout_ms, event.get());
+}
+
+fn sleep(timeout_ms: i64, wait_event: u32) {
     let events = pg_sys::WL_LATCH_SET | pg_sys::WL_TIMEOUT | pg_sys::WL_EXIT_ON_PM_DEATH;
     // SAFETY: MyLatch is valid for the life of the process.
     unsafe {
-        if event.get() == 0 {
-            event.set(crate::pg::compat::wait_event(name));
-        }
-        pg_sys::WaitLatch(pg_sys::MyLatch, events as i32, timeout_ms, event.get());
+        pg_sys::WaitLatch(pg_sys::MyLatch, events as i32, timeout_ms, wait_event);
         pg_sys::ResetLatch(pg_sys::MyLatch);
     }
 }
@@ -131,9 +132,7 @@ pub fn is_terminating() -> bool {
 /// Waits until the socket is ready, the latch is set or `timeout_ms` has elapsed. A negative timeout means no limit.
 pub fn wait_socket(fd: RawFd, ready: Ready, timeout_ms: i64) {
     // PostgreSQL's wait creates and destroys an epoll instance, which takes as long as the engine's quickest responses.
-    let mut socket = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-    // SAFETY: the argument is one valid entry.
-    if matches!(ready, Ready::Read) && unsafe { libc::poll(&raw mut socket, 1, 1) } > 0 {
+    if matches!(ready, Ready::Read) && poll_socket(fd, ready, 1) {
         return;
     }
     let timeout_ms = yielding::before_wait(timeout_ms);
@@ -152,4 +151,14 @@ pub fn wait_socket(fd: RawFd, ready: Ready, timeout_ms: i64) {
             pg_sys::ResetLatch(pg_sys::MyLatch);
         }
     }
+}
+
+/// Whether a socket becomes ready within `timeout_ms`. This ignores the latch, so the time must be short.
+pub fn poll_socket(fd: RawFd, ready: Ready, timeout_ms: i32) -> bool {
+    let events = match ready {
+        Ready::Read => libc::POLLIN,
+        Ready::Write => libc::POLLOUT,
+    };
+    // SAFETY: the pointer refers to one `pollfd`.
+    unsafe { libc::poll(&mut libc::pollfd { fd, events, revents: 0 }, 1, timeout_ms) > 0 }
 }

@@ -55,6 +55,12 @@ pub fn discard_plans() {
     unsafe { pg_sys::ResetPlanCache() };
 }
 
+/// Makes all sessions reload a relation and discard the plans that use it.
+pub fn announce(relation: pg_sys::Oid) {
+    // SAFETY: the function raises an error if the relation does not exist.
+    unsafe { pg_sys::CacheInvalidateRelcacheByRelid(relation) };
+}
+
 /// Processes the invalidations that other processes have sent, as taking a lock does.
 pub fn accept() {
     // SAFETY: a transaction is in progress.

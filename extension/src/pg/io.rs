@@ -16,19 +16,18 @@ struct StoredIntervalStyle(i32);
 
 impl StoredIntervalStyle {
     fn set() -> Self {
+        Self(Self::replace(STORED_INTERVAL_STYLE))
+    }
+
+    fn replace(style: i32) -> i32 {
         // SAFETY: IntervalStyle is a plain int of this single-threaded process.
-        unsafe {
-            let before = pg_sys::IntervalStyle;
-            pg_sys::IntervalStyle = STORED_INTERVAL_STYLE;
-            Self(before)
-        }
+        unsafe { (&raw mut pg_sys::IntervalStyle).replace(style) }
     }
 }
 
 impl Drop for StoredIntervalStyle {
     fn drop(&mut self) {
-        // SAFETY: only the backend's single thread accesses IntervalStyle.
-        unsafe { pg_sys::IntervalStyle = self.0 }
+        Self::replace(self.0);
     }
 }
 
@@ -171,33 +170,32 @@ pub struct StoredStyle {
 
 impl StoredStyle {
     pub fn set() -> Self {
+        let mut style = Self {
+            dates: pg_sys::USE_ISO_DATES as i32,
+            float_digits: 1,
+            bytes: BYTEA_OUTPUT_HEX,
+            array_nulls: true,
+            _intervals: StoredIntervalStyle::set(),
+        };
+        style.swap();
+        style
+    }
+
+    /// Exchanges these values with those of the session.
+    fn swap(&mut self) {
         // SAFETY: these are plain variables of this single-threaded process.
         unsafe {
-            let before = Self {
-                dates: pg_sys::DateStyle,
-                float_digits: pg_sys::extra_float_digits,
-                bytes: bytea_output,
-                array_nulls: pg_sys::Array_nulls,
-                _intervals: StoredIntervalStyle::set(),
-            };
-            pg_sys::DateStyle = pg_sys::USE_ISO_DATES as i32;
-            pg_sys::extra_float_digits = 1;
-            bytea_output = BYTEA_OUTPUT_HEX;
-            pg_sys::Array_nulls = true;
-            before
+            std::ptr::swap(&raw mut pg_sys::DateStyle, &raw mut self.dates);
+            std::ptr::swap(&raw mut pg_sys::extra_float_digits, &raw mut self.float_digits);
+            std::ptr::swap(&raw mut bytea_output, &raw mut self.bytes);
+            std::ptr::swap(&raw mut pg_sys::Array_nulls, &raw mut self.array_nulls);
         }
     }
 }
 
 impl Drop for StoredStyle {
     fn drop(&mut self) {
-        // SAFETY: only the backend's single thread accesses these variables.
-        unsafe {
-            pg_sys::DateStyle = self.dates;
-            pg_sys::extra_float_digits = self.float_digits;
-            bytea_output = self.bytes;
-            pg_sys::Array_nulls = self.array_nulls;
-        }
+        self.swap();
     }
 }
 

@@ -4,7 +4,11 @@ use std::{cell::Cell, time::Duration};
 
 use pgrx::{IntoDatum, pg_sys};
 
-use super::lock_queue::{self, Blocker, Request};
+use super::{
+    config,
+    lock_queue::{self, Blocker, Request},
+    process,
+};
 
 thread_local! {
     /// Counts the locks that [`share_tid_lock`] has taken.
@@ -24,6 +28,34 @@ fn tag(key: i64) -> pg_sys::LOCKTAG {
         locktag_type: pg_sys::LockTagType::LOCKTAG_ADVISORY as u8,
         locktag_lockmethodid: pg_sys::USER_LOCKMETHOD as u8,
     }
+}
+
+/// What releases a lock if the code does not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holder {
+    /// The end of the transaction, or the abort of the subtransaction that has taken it.
+    Transaction,
+    /// The exit of the process.
+    Session,
+}
+
+fn request(tag: &pg_sys::LOCKTAG, mode: u32, holder: Holder, waits: bool) -> pg_sys::LockAcquireResult::Type {
+    // SAFETY: the lock manager copies the tag, and checks the lock method and the mode.
+    unsafe { pg_sys::LockAcquire(tag, mode as i32, holder == Holder::Session, !waits) }
+}
+
+fn acquire(tag: &pg_sys::LOCKTAG, mode: u32, holder: Holder) {
+    request(tag, mode, holder, true);
+}
+
+fn try_acquire(tag: &pg_sys::LOCKTAG, mode: u32, holder: Holder) -> bool {
+    request(tag, mode, holder, false) != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+}
+
+/// If the lock is not held, PostgreSQL warns and this returns false.
+fn release(tag: &pg_sys::LOCKTAG, mode: u32, holder: Holder) -> bool {
+    // SAFETY: the lock manager only reads the tag, and checks the lock method and the mode.
+    unsafe { pg_sys::LockRelease(tag, mode as i32, holder == Holder::Session) }
 }
 
 /// Takes an exclusive lock until the transaction ends. The wait can be interrupted. The lock survives a rollback to a
@@ -49,9 +81,8 @@ fn rows_and_write_lock(table_ref: &str) -> [i64; 2] {
 /// at most `queue_time`.
 pub fn request_rows(table_ref: &str, queue_time: Duration) -> Result<(), Blocker> {
     let (keys, mode) = (rows_and_write_lock(table_ref), pg_sys::ExclusiveLock);
-    // SAFETY: the lock tag is fully initialized. The subtransaction of an attempt that fails releases the lock.
-    let take = |tag: &pg_sys::LOCKTAG, waits: bool| unsafe {
-        pg_sys::LockAcquire(tag, mode as i32, false, !waits) != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+    let take = |tag: &pg_sys::LOCKTAG, waits: bool| {
+        request(tag, mode, Holder::Transaction, waits) != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
     };
     lock_queue::acquire(&Request {
         tags: &keys.map(tag),
@@ -73,10 +104,9 @@ pub fn request_relations(
     queue_time: Duration,
     may_queue: &dyn Fn() -> bool,
 ) -> Result<(), Blocker> {
-    // SAFETY: any OID can be locked. Later users of the relation look it up again.
-    let take = |tag: &pg_sys::LOCKTAG, waits: bool| unsafe {
-        waits.then(|| pg_sys::LockRelationOid(tag.locktag_field2.into(), mode as i32)).is_some()
-            || pg_sys::ConditionalLockRelationOid(tag.locktag_field2.into(), mode as i32)
+    let take = |tag: &pg_sys::LOCKTAG, waits: bool| {
+        waits.then(|| relation_in(tag.locktag_field2.into(), mode)).is_some()
+            || try_relation_in(tag.locktag_field2.into(), mode)
     };
     let [tags, later] = &[relations, later].map(|all| all.iter().copied().map(relation_tag).collect::<Vec<_>>());
     lock_queue::acquire(&Request { tags, later, mode, queue_time, take: &take, may_queue })
@@ -104,8 +134,7 @@ pub fn horizon_of_writers(relation: pg_sys::Oid) -> Option<pg_sys::TransactionId
 
 fn relation_tag(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
     pg_sys::LOCKTAG {
-        // SAFETY: the variable is process-local.
-        locktag_field1: unsafe { pg_sys::MyDatabaseId }.to_u32(),
+        locktag_field1: process::database().to_u32(),
         locktag_field2: relation.to_u32(),
         locktag_type: pg_sys::LockTagType::LOCKTAG_RELATION as u8,
         locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
@@ -116,8 +145,7 @@ fn relation_tag(relation: pg_sys::Oid) -> pg_sys::LOCKTAG {
 /// Keeps the TIDs of a hot tier from changing. The lock is on its foreign table, because a weak lock on a relation needs
 /// no shared lock table, and because neither INSERT nor autovacuum uses that relation.
 pub fn share_tid_lock(foreign_table: pg_sys::Oid) {
-    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
-    let taken = unsafe { pg_sys::LockAcquire(&relation_tag(foreign_table), pg_sys::RowShareLock as i32, false, false) };
+    let taken = request(&relation_tag(foreign_table), pg_sys::RowShareLock, Holder::Transaction, true);
     TID_LOCKS.set(TID_LOCKS.get() + usize::from(taken == pg_sys::LockAcquireResult::LOCKACQUIRE_OK));
 }
 
@@ -132,8 +160,7 @@ pub fn keep_rows(table_ref: &str) {
         // Any wait, and so any error, comes before the first lock of the session.
         keys.into_iter().for_each(advisory_xact);
         for key in keys {
-            // SAFETY: the lock tag is fully initialized, and `end_transaction` or the backend's exit releases the lock.
-            unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
+            acquire(&tag(key), pg_sys::ExclusiveLock, Holder::Session);
         }
         KEPT.set(Some((keys, true)));
     }
@@ -181,13 +208,10 @@ pub fn with_advisory_shared<T>(key: i64, f: impl FnOnce() -> T) -> T {
 }
 
 fn with_advisory_in<T>(key: i64, mode: u32, f: impl FnOnce() -> T) -> T {
-    // SAFETY: the lock tag is fully initialized. After an error, the current resource owner releases the lock.
-    unsafe {
-        pg_sys::LockAcquire(&tag(key), mode as i32, false, false);
-        let result = f();
-        pg_sys::LockRelease(&tag(key), mode as i32, false);
-        result
-    }
+    acquire(&tag(key), mode, Holder::Transaction);
+    let result = f();
+    release(&tag(key), mode, Holder::Transaction);
+    result
 }
 
 /// Whether another process that is in a transaction holds a lock.
@@ -206,8 +230,7 @@ pub fn try_rows_xact(table_ref: &str) -> bool {
 /// Runs `f` if no other transaction may have changed or locked rows of a table. None can begin to until it returns.
 pub fn if_only_writer<T>(table_ref: &str, f: impl FnOnce() -> T) -> Option<T> {
     let result = try_rows_xact(table_ref).then(f)?;
-    // SAFETY: the lock tag is fully initialized, and the current resource owner has just taken the lock.
-    unsafe { pg_sys::LockRelease(&tag(key("coldfront_rows:", table_ref)), pg_sys::ExclusiveLock as i32, false) };
+    release(&tag(key("coldfront_rows:", table_ref)), pg_sys::ExclusiveLock, Holder::Transaction);
     Some(result)
 }
 
@@ -222,118 +245,105 @@ fn lock_for_transaction(key: i64, mode: u32) {
 }
 
 fn acquire_for_transaction(key: i64, mode: u32, no_wait: bool) -> bool {
-    /// Restores the resource owner when dropped, including after an ERROR.
-    struct Restore(pg_sys::ResourceOwner);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            // SAFETY: the variable is process-local, and the saved owner belongs to the statement, which is still
-            // running.
-            unsafe { pg_sys::CurrentResourceOwner = self.0 };
-        }
-    }
-    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
-    unsafe {
-        let _restore = Restore(pg_sys::CurrentResourceOwner);
-        pg_sys::CurrentResourceOwner = pg_sys::TopTransactionResourceOwner;
-        pg_sys::LockAcquire(&tag(key), mode as i32, false, no_wait) != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
-    }
+    let take = || request(&tag(key), mode, Holder::Transaction, !no_wait);
+    // SAFETY: the variable is static, and the transaction's resource owner outlives the call.
+    let outcome =
+        unsafe { config::with_value(&raw mut pg_sys::CurrentResourceOwner, pg_sys::TopTransactionResourceOwner, take) };
+    outcome != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
 }
 
 /// Tries to take an exclusive transaction-level lock without waiting. Returns false if it is not available.
 pub fn try_advisory_xact(key: i64) -> bool {
-    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
-    let taken = unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, false, true) };
-    taken != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+    try_acquire(&tag(key), pg_sys::ExclusiveLock, Holder::Transaction)
 }
 
 /// Takes a shared transaction-level lock, waiting if necessary.
 pub fn advisory_xact_shared(key: i64) {
-    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
-    unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ShareLock as i32, false, false) };
+    acquire(&tag(key), pg_sys::ShareLock, Holder::Transaction);
 }
 
 /// Tries to take an exclusive session-level lock without waiting. Returns false if it is not available.
 pub fn try_session(key: i64) -> bool {
-    // SAFETY: the lock tag is fully initialized, and PostgreSQL releases session locks when the backend exits.
-    let taken = unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, true) };
-    taken != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+    try_acquire(&tag(key), pg_sys::ExclusiveLock, Holder::Session)
 }
 
 /// Takes an exclusive session-level lock, waiting if necessary.
 pub fn session(key: i64) {
-    // SAFETY: the lock tag is fully initialized, and PostgreSQL releases session locks when the backend exits.
-    unsafe { pg_sys::LockAcquire(&tag(key), pg_sys::ExclusiveLock as i32, true, false) };
+    acquire(&tag(key), pg_sys::ExclusiveLock, Holder::Session);
 }
 
 /// Returns the tag of a lock whose key consists of a class and the OID of the database.
 fn tag_in_database(class: u32) -> pg_sys::LOCKTAG {
-    // SAFETY: the variable is process-local.
-    tag((i64::from(class) << 32) | i64::from(unsafe { pg_sys::MyDatabaseId }.to_u32()))
+    tag((i64::from(class) << 32) | i64::from(process::database().to_u32()))
 }
 
 /// Takes a shared lock until the session ends, or until [`release_in_database`].
 pub fn share_in_database(class: u32) {
-    // SAFETY: the lock tag is fully initialized, and PostgreSQL releases session locks when the backend exits.
-    unsafe { pg_sys::LockAcquire(&tag_in_database(class), pg_sys::ShareLock as i32, true, false) };
+    acquire(&tag_in_database(class), pg_sys::ShareLock, Holder::Session);
 }
 
 pub fn release_in_database(class: u32) {
-    // SAFETY: the lock tag is fully initialized. If the lock is not held, PostgreSQL warns.
-    unsafe { pg_sys::LockRelease(&tag_in_database(class), pg_sys::ShareLock as i32, true) };
+    release(&tag_in_database(class), pg_sys::ShareLock, Holder::Session);
 }
 
 /// Excludes [`share_in_database`] until the transaction ends, but not other callers of this function. It never waits.
 pub fn try_exclude_in_database(class: u32) -> bool {
-    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
-    let result = unsafe { pg_sys::LockAcquire(&tag_in_database(class), pg_sys::RowExclusiveLock as i32, false, true) };
-    result != pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+    try_acquire(&tag_in_database(class), pg_sys::RowExclusiveLock, Holder::Transaction)
 }
 
 /// Releases a lock that [`try_session`] or [`session`] took.
 pub fn release_session(key: i64) -> bool {
-    // SAFETY: the lock tag is fully initialized. If the lock is not held, PostgreSQL warns and returns false.
-    unsafe { pg_sys::LockRelease(&tag(key), pg_sys::ExclusiveLock as i32, true) }
+    release(&tag(key), pg_sys::ExclusiveLock, Holder::Session)
 }
 
 /// Returns true if a command that drops, renames, moves or copies this database is waiting for its sessions to end.
 pub fn is_database_locked() -> bool {
-    // SAFETY: the lock tag is fully initialized, and a resource owner of the transaction releases the lock.
-    let taken = unsafe {
-        let database = pg_sys::LOCKTAG {
-            locktag_field1: 0,
-            locktag_field2: pg_sys::DatabaseRelationId.to_u32(),
-            locktag_field3: pg_sys::MyDatabaseId.to_u32(),
-            locktag_field4: 0,
-            locktag_type: pg_sys::LockTagType::LOCKTAG_OBJECT as u8,
-            locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
-        };
-        pg_sys::LockAcquire(&database, pg_sys::RowExclusiveLock as i32, false, true)
+    let database = pg_sys::LOCKTAG {
+        locktag_field1: 0,
+        locktag_field2: pg_sys::DatabaseRelationId.to_u32(),
+        locktag_field3: process::database().to_u32(),
+        locktag_field4: 0,
+        locktag_type: pg_sys::LockTagType::LOCKTAG_OBJECT as u8,
+        locktag_lockmethodid: pg_sys::DEFAULT_LOCKMETHOD as u8,
     };
-    taken == pg_sys::LockAcquireResult::LOCKACQUIRE_NOT_AVAIL
+    !try_acquire(&database, pg_sys::RowExclusiveLock, Holder::Transaction)
+}
+
+/// Locks a relation in any mode. It may have been dropped during the wait, so its users must look it up again.
+pub fn relation_in(relation: pg_sys::Oid, mode: u32) {
+    // SAFETY: any OID can be locked.
+    unsafe { pg_sys::LockRelationOid(relation, mode as i32) };
+}
+
+/// Like [`relation_in`], but returns false instead of waiting.
+pub fn try_relation_in(relation: pg_sys::Oid, mode: u32) -> bool {
+    // SAFETY: any OID can be locked.
+    unsafe { pg_sys::ConditionalLockRelationOid(relation, mode as i32) }
+}
+
+pub fn release_relation(relation: pg_sys::Oid, mode: u32) {
+    // SAFETY: if the lock is not held, PostgreSQL only warns.
+    unsafe { pg_sys::UnlockRelationOid(relation, mode as i32) };
 }
 
 /// Takes an ACCESS EXCLUSIVE lock on a relation, but not on its partitions or underlying tables.
 pub fn relation_xact(relation: pg_sys::Oid) {
-    // SAFETY: any OID can be locked. Later users of the relation look it up again.
-    unsafe { pg_sys::LockRelationOid(relation, pg_sys::AccessExclusiveLock as i32) };
+    relation_in(relation, pg_sys::AccessExclusiveLock);
 }
 
 /// Takes an ACCESS SHARE lock, which protects a relation's definition for the rest of the transaction.
 pub fn relation_to_read(relation: pg_sys::Oid) {
-    // SAFETY: any OID can be locked. Later users of the relation look it up again.
-    unsafe { pg_sys::LockRelationOid(relation, pg_sys::AccessShareLock as i32) };
+    relation_in(relation, pg_sys::AccessShareLock);
 }
 
 /// Like [`relation_to_read`], but returns false instead of waiting.
 pub fn try_relation_to_read(relation: pg_sys::Oid) -> bool {
-    // SAFETY: any OID can be locked. Later users of the relation look it up again.
-    unsafe { pg_sys::ConditionalLockRelationOid(relation, pg_sys::AccessShareLock as i32) }
+    try_relation_in(relation, pg_sys::AccessShareLock)
 }
 
 /// Takes a ROW EXCLUSIVE lock for the rest of the transaction.
 pub fn relation_to_write(relation: pg_sys::Oid) {
-    // SAFETY: any OID can be locked. Later users of the relation look it up again.
-    unsafe { pg_sys::LockRelationOid(relation, pg_sys::RowExclusiveLock as i32) };
+    relation_in(relation, pg_sys::RowExclusiveLock);
 }
 
 /// Locks a type of which the transaction creates a cold column, or whose labels or attributes it changes. Neither of two

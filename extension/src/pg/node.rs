@@ -44,15 +44,6 @@ pub unsafe fn cast<T: Tagged>(node: *mut impl Sized) -> Option<*mut T> {
     unsafe { (!node.is_null() && is_a(node.cast(), T::TAG)).then_some(node.cast()) }
 }
 
-/// Removes a cast between binary-compatible types.
-///
-/// # Safety
-/// The expression is valid.
-pub unsafe fn unlabeled(value: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe { cast::<pg_sys::RelabelType>(value).map_or(value, |cast| (*cast).arg.cast()) }
-}
-
 /// Casts a value of a domain to its base type, as the parser does for an operand. Any other value stays as it is.
 ///
 /// # Safety
@@ -184,18 +175,6 @@ pub fn column(index: i32, relation: pg_sys::Oid, attribute: i16) -> *mut pg_sys:
     }
 }
 
-/// Builds a reference to a column that holds `expression`.
-///
-/// # Safety
-/// `expression` is a valid expression.
-pub unsafe fn var_like(index: i32, attribute: i16, expression: *mut pg_sys::Node) -> *mut pg_sys::Var {
-    // SAFETY: only the type information of the expression is read.
-    unsafe {
-        let (ty, typmod) = (pg_sys::exprType(expression), pg_sys::exprTypmod(expression));
-        pg_sys::makeVar(index, attribute, ty, typmod, pg_sys::exprCollation(expression), 0)
-    }
-}
-
 /// Builds `ROW(fields)`.
 pub fn row(fields: Vec<*mut pg_sys::Node>) -> *mut pg_sys::Node {
     // SAFETY: only the new node is written to.
@@ -207,38 +186,6 @@ pub fn row(fields: Vec<*mut pg_sys::Node>) -> *mut pg_sys::Node {
         (*row).row_format = pg_sys::CoercionForm::COERCE_EXPLICIT_CALL;
         (*row).location = -1;
         row.cast()
-    }
-}
-
-/// Counts the references of a query to columns of outer queries.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn outer_references(query: *mut pg_sys::Query) -> usize {
-    let mut count = 0;
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        walk(query.cast(), &mut |found, queries| {
-            count += usize::from(
-                (*found).type_ == pg_sys::NodeTag::T_Var && (*found.cast::<pg_sys::Var>()).varlevelsup >= queries,
-            );
-            Step::Into
-        });
-    }
-    count
-}
-
-/// Whether a tree uses the `ctid` of any table.
-///
-/// # Safety
-/// As for [`walk`].
-pub unsafe fn mentions_ctid(tree: *mut pg_sys::Node) -> bool {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        walk(tree, &mut |found, _| match cast::<pg_sys::Var>(found) {
-            Some(var) if i32::from((*var).varattno) == pg_sys::SelfItemPointerAttributeNumber => Step::Found,
-            _ => Step::Into,
-        })
     }
 }
 

@@ -19,6 +19,8 @@ macro_rules! tagged {
     )*};
 }
 
+pub(super) use tagged;
+
 tagged! {
     Aggref: T_Aggref,
     Alias: T_Alias,

@@ -6,6 +6,8 @@ use std::cell::RefCell;
 
 use pgrx::pg_sys;
 
+use super::{catalog, syscache};
+
 thread_local! {
     /// The running functions that have settings or are SECURITY DEFINER, innermost last.
     static CALLS: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
@@ -20,8 +22,7 @@ pub fn leave() {
 }
 
 pub fn is_running() -> bool {
-    // SAFETY: both lookups accept any value.
-    CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(|function| unsafe {
-        pg_sys::get_func_namespace(function) == pg_sys::get_namespace_oid(c"coldfront".as_ptr(), true)
-    })
+    let Some(function) = CALLS.with_borrow(|calls| calls.last().copied()) else { return false };
+    syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.pronamespace)
+        == catalog::schema_oid(c"coldfront")
 }

@@ -2,7 +2,12 @@
 
 use pgrx::pg_sys;
 
-use super::{catalog, compat, node};
+use super::{
+    catalog,
+    handles::Rel,
+    node,
+    tree::{List, Tree},
+};
 
 /// The attribute number of `pg_partitioned_table.partattrs`.
 const KEY_COLUMNS: i16 = 5;
@@ -41,10 +46,14 @@ pub fn key_column(table: pg_sys::Oid) -> Option<i16> {
 }
 
 /// Returns a copy of the bounds of a partition.
-pub fn bounds(partition: pg_sys::Oid) -> Option<*mut pg_sys::PartitionBoundSpec> {
+///
+/// # Safety
+/// The current memory context is not reset while the result is used.
+pub unsafe fn bounds<'a>(partition: pg_sys::Oid) -> Option<Tree<'a, pg_sys::PartitionBoundSpec>> {
     // SAFETY: the attribute is the text of a PartitionBoundSpec.
-    let parse =
-        |text: pg_sys::Datum| unsafe { pg_sys::stringToNode(pg_sys::text_to_cstring(text.cast_mut_ptr())).cast() };
+    let parse = |text: pg_sys::Datum| unsafe {
+        Tree::new(pg_sys::stringToNode(pg_sys::text_to_cstring(text.cast_mut_ptr())).cast())
+    };
     with_attribute(
         pg_sys::SysCacheIdentifier::RELOID as i32,
         partition,
@@ -54,12 +63,8 @@ pub fn bounds(partition: pg_sys::Oid) -> Option<*mut pg_sys::PartitionBoundSpec>
 }
 
 /// Returns the first value of a range bound, unless that is MINVALUE or MAXVALUE.
-///
-/// # Safety
-/// `bound` is NIL or a list of PartitionRangeDatum nodes.
-pub unsafe fn first_value(bound: *mut pg_sys::List) -> Option<*mut pg_sys::Const> {
-    // SAFETY: the value of a bound is null or a Const.
-    unsafe { node::cast::<pg_sys::Const>((**node::members::<pg_sys::PartitionRangeDatum>(bound).first()?).value) }
+pub fn first_value(bound: List<pg_sys::PartitionRangeDatum>) -> Option<Tree<pg_sys::Const>> {
+    bound.first()?.value()?.downcast()
 }
 
 /// A constraint of a partition, by its name or that of its column.
@@ -71,27 +76,24 @@ pub enum Constraint<'a> {
 
 /// Whether the planner can prove a constraint from a partition's bounds, its other NOT NULL constraints, and the CHECK
 /// constraints in `given`. The proof can call the functions in these constraints.
-///
-/// # Safety
-/// The partition is open.
-pub unsafe fn implies(partition: pg_sys::Relation, given: &[String], wanted: Constraint) -> bool {
+pub fn implies(partition: Rel<'_>, given: &[String], wanted: Constraint) -> bool {
     // SAFETY: the descriptor is read before any expression is simplified, which could rebuild it. The boundary turns an
     // ERROR into an unwinding panic.
     unsafe {
-        let (descriptor, mut premises, mut conclusion) = ((*partition).rd_att, Vec::new(), None);
-        for column in (0..(*descriptor).natts).map(|at| *compat::attribute(descriptor, at)) {
+        let (descriptor, mut premises, mut conclusion) = (partition.descriptor(), Vec::new(), None);
+        for column in descriptor.attributes() {
             if column.attnotnull && !column.attisdropped {
                 let test = node::make::<pg_sys::NullTest>();
                 (*test).arg =
                     pg_sys::makeVar(1, column.attnum, column.atttypid, column.atttypmod, column.attcollation, 0).cast();
                 (*test).nulltesttype = pg_sys::NullTestType::IS_NOT_NULL;
-                match wanted == Constraint::NotNull(&catalog::text(column.attname.data.as_ptr())) {
+                match wanted == Constraint::NotNull(&catalog::name(&column.attname)) {
                     true => conclusion = Some(test.cast::<pg_sys::Node>()),
                     false => premises.push(test.cast::<pg_sys::Node>()),
                 }
             }
         }
-        let constraints = (*descriptor).constr.as_ref();
+        let constraints = descriptor.constraints();
         for check in constraints.iter().flat_map(|all| (0..all.num_check).map(|at| &*all.check.add(at.into()))) {
             let name = catalog::text(check.ccname);
             if wanted == Constraint::Check(&name) {
@@ -101,7 +103,8 @@ pub unsafe fn implies(partition: pg_sys::Relation, given: &[String], wanted: Con
             }
         }
         let Some(conclusion) = conclusion else { return false };
-        premises.extend(node::members(pg_sys::ffi::pg_guard_ffi_boundary(|| RelationGetPartitionQual(partition))));
+        premises
+            .extend(node::members(pg_sys::ffi::pg_guard_ffi_boundary(|| RelationGetPartitionQual(partition.as_ptr()))));
         let simplify =
             |one| pg_sys::canonicalize_qual(pg_sys::eval_const_expressions(std::ptr::null_mut(), one).cast(), true);
         let conclusions = pg_sys::make_ands_implicit(simplify(conclusion));

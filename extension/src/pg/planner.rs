@@ -1,4 +1,6 @@
-//! Calls PostgreSQL's planner through any previously installed hook.
+//! Calls PostgreSQL's planner through any previously installed hook, and gives access to its state.
+
+mod state;
 
 use pgrx::{PgList, pg_guard, pg_sys};
 
@@ -62,4 +64,10 @@ unsafe extern "C-unwind" fn remove_empty_permissions(planned: *mut pg_sys::Plann
         }
         (*planned).permInfos = kept.into_pg();
     }
+}
+
+/// Rounds an estimate to a whole number of rows, which is at least one.
+pub fn clamp_rows(rows: f64) -> f64 {
+    // SAFETY: the function accepts any number.
+    unsafe { pg_sys::clamp_row_est(rows) }
 }

@@ -2,6 +2,8 @@
 
 use pgrx::pg_sys;
 
+use super::tree::{List, Set, Tree};
+
 /// Restores the user and the security context when dropped, including during unwinding.
 struct Restore {
     user: pg_sys::Oid,
@@ -22,11 +24,16 @@ pub fn as_bootstrap_superuser<T>(f: impl FnOnce() -> T) -> T {
 
 /// Runs `f` as `user`, with SET ROLE forbidden inside.
 pub fn as_user<T>(user: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
+    with_security_flags(user, 0, f)
+}
+
+/// Like [`as_user`], with further flags in the security context.
+fn with_security_flags<T>(user: pg_sys::Oid, flags: u32, f: impl FnOnce() -> T) -> T {
     let mut restore = Restore { user: pg_sys::InvalidOid, context: 0 };
-    // SAFETY: out-pointers are valid; the context only gains a flag.
+    // SAFETY: the out-pointers are valid, and the context only gains flags.
     unsafe {
         pg_sys::GetUserIdAndSecContext(&raw mut restore.user, &raw mut restore.context);
-        pg_sys::SetUserIdAndSecContext(user, restore.context | pg_sys::SECURITY_LOCAL_USERID_CHANGE as i32);
+        pg_sys::SetUserIdAndSecContext(user, restore.context | (pg_sys::SECURITY_LOCAL_USERID_CHANGE | flags) as i32);
     }
     let _restore = restore;
     f()
@@ -35,13 +42,9 @@ pub fn as_user<T>(user: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
 /// Runs `f`, which evaluates expressions that `owner` controls, as that user and without lasting effects on the
 /// session. As in REFRESH MATERIALIZED VIEW, the operation is security-restricted and changes of settings are undone.
 pub fn as_restricted_owner<T>(owner: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
-    as_user(owner, || {
-        let (mut user, mut context) = (pg_sys::InvalidOid, 0_i32);
-        // SAFETY: the out-pointers are valid, and `as_user` restores the context. The nesting level is closed here, or
-        // by the abort that follows an error.
+    with_security_flags(owner, pg_sys::SECURITY_RESTRICTED_OPERATION, || {
+        // SAFETY: the nesting level is closed here, or by the abort that follows an error.
         unsafe {
-            pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut context);
-            pg_sys::SetUserIdAndSecContext(user, context | pg_sys::SECURITY_RESTRICTED_OPERATION as i32);
             let level = pg_sys::NewGUCNestLevel();
             let result = f();
             pg_sys::AtEOXact_GUC(false, level);
@@ -52,15 +55,7 @@ pub fn as_restricted_owner<T>(owner: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
 
 /// Runs `f` so that row security does not apply to the owner of a table, as in the checks of a foreign key.
 pub fn without_forced_row_security<T>(f: impl FnOnce() -> T) -> T {
-    as_user(current_user(), || {
-        let (mut user, mut context) = (pg_sys::InvalidOid, 0_i32);
-        // SAFETY: the out-pointers are valid, and `as_user` restores the context.
-        unsafe {
-            pg_sys::GetUserIdAndSecContext(&raw mut user, &raw mut context);
-            pg_sys::SetUserIdAndSecContext(user, context | pg_sys::SECURITY_NOFORCE_RLS as i32);
-        }
-        f()
-    })
+    with_security_flags(current_user(), pg_sys::SECURITY_NOFORCE_RLS, f)
 }
 
 /// Whether row security restricts what `user` sees of a table.
@@ -86,14 +81,29 @@ pub fn current_user() -> pg_sys::Oid {
 
 /// Whether `user` owns a relation, directly or through a role, or is a superuser.
 pub fn owns_relation(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
-    // SAFETY: the lookup accepts any OID, and raises an error if the relation does not exist.
-    unsafe { pg_sys::object_ownercheck(pg_sys::RelationRelationId, relation, user) }
+    owns(pg_sys::RelationRelationId, relation, user)
+}
+
+/// Like [`owns_relation`], for an object in the system catalog `class`.
+pub fn owns(class: pg_sys::Oid, object: pg_sys::Oid, user: pg_sys::Oid) -> bool {
+    // SAFETY: the lookup accepts any OIDs, and raises an error if the object does not exist.
+    unsafe { pg_sys::object_ownercheck(class, object, user) }
+}
+
+/// Whether `user` inherits the privileges of `role`, or is a superuser.
+pub fn has_privileges_of(user: pg_sys::Oid, role: pg_sys::Oid) -> bool {
+    // SAFETY: the lookup accepts any OIDs.
+    unsafe { pg_sys::has_privs_of_role(user, role) }
+}
+
+pub fn is_superuser_role(user: pg_sys::Oid) -> bool {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::superuser_arg(user) }
 }
 
 /// Whether `user` inherits the privileges of `role` and is not a superuser. PostgreSQL caches both answers.
 pub fn is_ordinary_member(user: pg_sys::Oid, role: pg_sys::Oid) -> bool {
-    // SAFETY: both catalog lookups accept any OID.
-    unsafe { pg_sys::has_privs_of_role(user, role) && !pg_sys::superuser_arg(user) }
+    has_privileges_of(user, role) && !is_superuser_role(user)
 }
 
 /// Whether the ACL of a relation, or that of each of `columns`, gives `user` a privilege. Predefined roles imply
@@ -115,17 +125,13 @@ pub fn is_granted(relation: pg_sys::Oid, columns: &[i16], user: pg_sys::Oid, pri
         };
         let on_relation = pg_sys::aclmask(acl, user, owner, mode, pg_sys::AclMaskHow::ACLMASK_ANY) != 0;
         pg_sys::ReleaseSysCache(tuple);
-        let on_column = |column: &i16| {
-            *column != 0
-                && pg_sys::pg_attribute_aclcheck(relation, *column, user, mode) == pg_sys::AclResult::ACLCHECK_OK
-        };
+        let on_column = |column: &i16| *column != 0 && user_has_on_column(relation, *column, user, privilege);
         on_relation || (!columns.is_empty() && columns.iter().all(on_column))
     }
 }
 
 pub fn is_superuser() -> bool {
-    // SAFETY: a catalog lookup inside a transaction.
-    unsafe { pg_sys::superuser() }
+    is_superuser_role(current_user())
 }
 
 /// Whether the current user is a superuser or has the privileges of `coldfront_admin`.
@@ -145,10 +151,8 @@ pub fn has_role(name: &std::ffi::CStr) -> bool {
 
 fn is_member(user: pg_sys::Oid, name: &std::ffi::CStr) -> bool {
     // SAFETY: the name is a valid C string, and a missing role gives InvalidOid.
-    unsafe {
-        let role = pg_sys::get_role_oid(name.as_ptr(), true);
-        pg_sys::superuser_arg(user) || role != pg_sys::InvalidOid && pg_sys::has_privs_of_role(user, role)
-    }
+    let role = unsafe { pg_sys::get_role_oid(name.as_ptr(), true) };
+    is_superuser_role(user) || role != pg_sys::InvalidOid && has_privileges_of(user, role)
 }
 
 /// Raises an error unless the current user owns a relation or its schema, as DROP TABLE does.
@@ -177,19 +181,33 @@ pub fn may_use_schema_of(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
 
 /// Whether the current user has a privilege on a whole relation.
 pub fn has(relation: pg_sys::Oid, privilege: u32) -> bool {
+    user_has(relation, current_user(), privilege)
+}
+
+/// Like [`has`], for any user. If several privileges are given, one is enough.
+pub fn user_has(relation: pg_sys::Oid, user: pg_sys::Oid, privilege: u32) -> bool {
     // SAFETY: the lookup runs inside a transaction.
-    unsafe { pg_sys::pg_class_aclcheck(relation, current_user(), privilege.into()) == pg_sys::AclResult::ACLCHECK_OK }
+    unsafe { pg_sys::pg_class_aclcheck(relation, user, privilege.into()) == pg_sys::AclResult::ACLCHECK_OK }
 }
 
 /// Whether the current user may read at least one column of a relation.
 pub fn may_select_any_column(relation: pg_sys::Oid) -> bool {
-    let (select, any) = (pg_sys::ACL_SELECT.into(), pg_sys::AclMaskHow::ACLMASK_ANY);
+    has(relation, pg_sys::ACL_SELECT) || may_select_columns(relation, current_user(), pg_sys::AclMaskHow::ACLMASK_ANY)
+}
+
+/// Whether the ACL of any column, or that of each column, lets a user read it.
+fn may_select_columns(relation: pg_sys::Oid, user: pg_sys::Oid, how: pg_sys::AclMaskHow::Type) -> bool {
     // SAFETY: the lookup runs inside a transaction.
     unsafe {
-        has(relation, pg_sys::ACL_SELECT)
-            || pg_sys::pg_attribute_aclcheck_all(relation, current_user(), select, any)
-                == pg_sys::AclResult::ACLCHECK_OK
+        pg_sys::pg_attribute_aclcheck_all(relation, user, pg_sys::ACL_SELECT.into(), how)
+            == pg_sys::AclResult::ACLCHECK_OK
     }
+}
+
+/// Whether the ACL of a column gives a user a privilege.
+pub fn user_has_on_column(relation: pg_sys::Oid, column: i16, user: pg_sys::Oid, privilege: u32) -> bool {
+    // SAFETY: the lookup runs inside a transaction, and raises an error for a missing column.
+    unsafe { pg_sys::pg_attribute_aclcheck(relation, column, user, privilege.into()) == pg_sys::AclResult::ACLCHECK_OK }
 }
 
 /// Whether the current user may read all rows and columns of a relation.
@@ -214,43 +232,39 @@ pub fn deny(relation: pg_sys::Oid) {
 }
 
 /// Returns the role whose privileges an access needs, which for a view's table is the view's owner.
-pub fn checked_user(access: &pg_sys::RTEPermissionInfo) -> pg_sys::Oid {
-    if access.checkAsUser == pg_sys::InvalidOid { current_user() } else { access.checkAsUser }
+pub fn checked_user(access: Tree<pg_sys::RTEPermissionInfo>) -> pg_sys::Oid {
+    if access.check_as_user() == pg_sys::InvalidOid { current_user() } else { access.check_as_user() }
 }
 
 /// The column numbers in a set of an `RTEPermissionInfo`.
-///
-/// # Safety
-/// `set` is null or a valid Bitmapset.
-pub unsafe fn column_numbers(set: *const pg_sys::Bitmapset) -> Vec<i16> {
-    // SAFETY: `set` is null or valid, and bms_next_member accepts both.
-    let next = |member: &i32| Some(unsafe { pg_sys::bms_next_member(set, *member) }).filter(|next| *next >= 0);
-    std::iter::successors(next(&-1), next)
-        .map(|member| (member + pg_sys::FirstLowInvalidHeapAttributeNumber) as i16)
-        .collect()
+pub fn column_numbers(set: Set) -> Vec<i16> {
+    set.iter().map(|member| (member + pg_sys::FirstLowInvalidHeapAttributeNumber) as i16).collect()
+}
+
+/// Returns the permissions of an entry, from the list of its query or plan. Panics if it has none.
+pub fn access_of<'a>(
+    entry: Tree<pg_sys::RangeTblEntry>,
+    accesses: List<'a, pg_sys::RTEPermissionInfo>,
+) -> Tree<'a, pg_sys::RTEPermissionInfo> {
+    let access = (entry.perminfoindex() as usize).checked_sub(1).and_then(|at| accesses.get(at));
+    access.filter(|access| access.relid() == entry.relid()).expect("the entry has permissions in this list")
 }
 
 /// Whether a query must fail because its user may not read the columns of a relation that it uses.
-///
-/// # Safety
-/// `entry` is a relation in the range table of `query`.
-pub unsafe fn lacks_select(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry) -> bool {
-    use pg_sys::{
-        AclMaskHow::{ACLMASK_ALL, ACLMASK_ANY},
-        AclResult::ACLCHECK_OK,
+pub fn lacks_select(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>) -> bool {
+    use pg_sys::AclMaskHow::{ACLMASK_ALL, ACLMASK_ANY};
+
+    if entry.perminfoindex() == 0 {
+        return false;
+    }
+    let (relation, access) = (entry.relid(), access_of(entry, query.rteperminfos()));
+    let (user, select) = (checked_user(access), pg_sys::ACL_SELECT);
+    let is_denied = |column| match column {
+        0 => !may_select_columns(relation, user, ACLMASK_ALL),
+        _ => !user_has_on_column(relation, column, user, select),
     };
-    // SAFETY: an entry with such an index has a node in the list, and the lookups run inside a transaction.
-    entry.perminfoindex != 0
-        && unsafe {
-            let access = &*pg_sys::getRTEPermissionInfo((*query).rteperminfos, std::ptr::from_ref(entry).cast_mut());
-            let (user, select) = (checked_user(access), pg_sys::AclMode::from(pg_sys::ACL_SELECT));
-            let is_denied = |column| match column {
-                0 => pg_sys::pg_attribute_aclcheck_all(entry.relid, user, select, ACLMASK_ALL) != ACLCHECK_OK,
-                _ => pg_sys::pg_attribute_aclcheck(entry.relid, column, user, select) != ACLCHECK_OK,
-            };
-            access.requiredPerms & select != 0
-                && pg_sys::pg_class_aclcheck(entry.relid, user, select) != ACLCHECK_OK
-                && (pg_sys::pg_attribute_aclcheck_all(entry.relid, user, select, ACLMASK_ANY) != ACLCHECK_OK
-                    || column_numbers(access.selectedCols).into_iter().any(is_denied))
-        }
+    access.required_perms() & pg_sys::AclMode::from(select) != 0
+        && !user_has(relation, user, select)
+        && (!may_select_columns(relation, user, ACLMASK_ANY)
+            || column_numbers(access.selected_cols()).into_iter().any(is_denied))
 }

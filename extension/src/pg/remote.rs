@@ -9,7 +9,10 @@ use std::{
 
 use pgrx::{FromDatum, PgMemoryContexts, PgTryBuilder, pg_sys};
 
-use super::{catalog, compat};
+use super::{
+    catalog, compat,
+    handles::{Descriptor, OwnedSlot, SlotKind},
+};
 
 /// The SQLSTATE prefix 57P, packed as `MAKE_SQLSTATE` does.
 const SESSION_ENDED: i32 = (b'5' - b'0') as i32 | ((b'7' - b'0') as i32) << 6 | ((b'P' - b'0') as i32) << 12;
@@ -101,13 +104,10 @@ unsafe fn read(result: *mut pg_sys::WalRcvExecResult, columns: usize) -> Vec<Vec
     let mut rows = Vec::new();
     // SAFETY: the tuple store has `columns` text columns, and the slot is dropped before the result is freed.
     unsafe {
-        let slot = pg_sys::MakeSingleTupleTableSlot((*result).tupledesc, &raw const pg_sys::TTSOpsMinimalTuple);
-        while pg_sys::tuplestore_gettupleslot((*result).tuplestore, true, false, slot) {
-            pg_sys::slot_getsomeattrs_int(slot, columns as i32);
-            let value = |at: usize| String::from_datum(*(*slot).tts_values.add(at), *(*slot).tts_isnull.add(at));
-            rows.push((0..columns).map(value).collect());
+        let slot = OwnedSlot::new(Descriptor::new((*result).tupledesc), SlotKind::MinimalTuple);
+        while pg_sys::tuplestore_gettupleslot((*result).tuplestore, true, false, slot.get().as_ptr()) {
+            rows.push((0..columns).map(|at| String::from_datum(slot.get().value(at)?, false)).collect());
         }
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
     }
     rows
 }

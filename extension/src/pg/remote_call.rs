@@ -78,25 +78,28 @@ impl RemoteCall {
     pub fn advance(&mut self, limit: Duration) -> Option<Result<(), String>> {
         let began = Instant::now();
         loop {
-            // SAFETY: the connection is null or open.
-            let socket = unsafe { pq!(c"PQsocket"(self.connection => Handle) -> c_int) };
+            let socket = self.socket();
             if socket < 0 {
                 return Some(Err(self.message()));
             }
-            if is_ready(socket, self.awaits)
+            if interrupts::poll_socket(socket, self.awaits, 0)
                 && let Some(outcome) = self.step()
             {
                 return Some(outcome);
             }
             let left = limit.checked_sub(began.elapsed())?;
             // The step may have replaced the socket.
-            // SAFETY: the connection is open.
-            match unsafe { pq!(c"PQsocket"(self.connection => Handle) -> c_int) } {
+            match self.socket() {
                 ..0 => {}
                 socket => interrupts::wait_socket(socket, self.awaits, left.as_millis() as i64 + 1),
             }
             interrupts::serve();
         }
+    }
+
+    fn socket(&self) -> c_int {
+        // SAFETY: the connection is null or open.
+        unsafe { pq!(c"PQsocket"(self.connection => Handle) -> c_int) }
     }
 
     fn step(&mut self) -> Option<Result<(), String>> {
@@ -141,13 +144,4 @@ impl Drop for RemoteCall {
         // SAFETY: the connection is null or open, and is not used again.
         unsafe { pq!(c"PQfinish"(self.connection => Handle) -> ()) };
     }
-}
-
-fn is_ready(socket: c_int, ready: Ready) -> bool {
-    let events = match ready {
-        Ready::Read => libc::POLLIN,
-        Ready::Write => libc::POLLOUT,
-    };
-    // SAFETY: the pointer refers to one `pollfd`.
-    unsafe { libc::poll(&mut libc::pollfd { fd: socket, events, revents: 0 }, 1, 0) > 0 }
 }

@@ -4,7 +4,7 @@ use std::ffi::CString;
 
 use pgrx::pg_sys;
 
-use super::{catalog, config, node};
+use super::{catalog, config, handles::Rel, node};
 
 /// The origin that PostgreSQL reserves for changes that must not be replicated.
 pub const NOT_DECODED: pg_sys::RepOriginId = pg_sys::RepOriginId::MAX;
@@ -128,4 +128,24 @@ pub fn is_confirmed(position: u64) -> bool {
         pg_sys::pfree(standbys.cast());
         confirmed >= (*pg_sys::SyncRepConfig).num_sync as usize
     }
+}
+
+/// The kinds of change that the publications of a table send.
+pub struct PublishedActions {
+    pub inserts_or_updates: bool,
+    pub deletes: bool,
+}
+
+/// Returns what the publications of a table and of its ancestors send.
+pub fn published_actions(table: Rel<'_>) -> PublishedActions {
+    unsafe extern "C-unwind" {
+        /// `utils/relcache.h`; the description begins with one flag for each action, and has fewer than 32 flags.
+        fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut [bool; 32]);
+    }
+    let mut description = [false; 32];
+    // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
+    unsafe {
+        pg_sys::ffi::pg_guard_ffi_boundary(|| RelationBuildPublicationDesc(table.as_ptr(), &raw mut description))
+    };
+    PublishedActions { inserts_or_updates: description[0] || description[1], deletes: description[2] }
 }

@@ -4,9 +4,13 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-use pgrx::{FromDatum, IntoDatum, pg_sys};
+use pgrx::pg_sys;
 
-use super::{compat, io};
+use super::{
+    handles::{Field, OpenRel, RegisteredSnapshot, Rel, Snapshot, Tuple},
+    io, process,
+    scans::{Key, KeyScan},
+};
 
 thread_local! {
     /// By relation and by a hash of the key.
@@ -18,7 +22,7 @@ pub struct Lookup<'a> {
     pub relation: pg_sys::Oid,
     /// A unique index of the relation on the columns of the keys.
     pub index: pg_sys::Oid,
-    /// The attribute number and the value of each key column, which must have type text.
+    /// The attribute number and the value of each key column, which must have type text or varchar.
     pub keys: &'a [(i16, &'a str)],
     /// The attribute number of the text column to return.
     pub column: i16,
@@ -29,102 +33,58 @@ pub struct Found {
     pub value: Option<String>,
 }
 
-/// A row during its lookup.
-pub struct Tuple(pg_sys::HeapTuple, pg_sys::TupleDesc);
-
-impl Tuple {
-    /// Whether no transaction has begun to replace or delete this version of the row.
-    pub fn is_latest(&self) -> bool {
-        // SAFETY: the tuple's buffer is pinned. A writer clears the bit before it commits.
-        u32::from(unsafe { (*(*self.0).t_data).t_infomask }) & pg_sys::HEAP_XMAX_INVALID != 0
-    }
-
-    /// # Safety
-    /// The column exists, and its datums have the representation of `T`.
-    pub unsafe fn get<T: FromDatum>(&self, column: i16) -> Option<T> {
-        let mut is_null = false;
-        // SAFETY: the scan that returned the tuple is still open.
-        unsafe { T::from_datum(pg_sys::heap_getattr(self.0, i32::from(column), self.1, &mut is_null), is_null) }
-    }
-}
-
 impl Lookup<'_> {
     /// Returns the latest committed row, including this transaction's changes.
     pub fn newest(&self) -> Option<Found> {
-        // SAFETY: no snapshot is passed, and the column has type text.
-        unsafe { self.find(None, |row| Found { value: row.get(self.column) }) }
+        self.find(None, |row| Found { value: row.get(self.column) })
     }
 
     /// Returns the row that is visible to a snapshot.
-    ///
-    /// # Safety
-    /// `snapshot` is a valid snapshot that stays registered or active.
-    pub unsafe fn seen_by(&self, snapshot: pg_sys::Snapshot) -> Option<Found> {
-        // SAFETY: the snapshot stays valid, and the column has type text.
-        unsafe { self.scan(snapshot, |row| Found { value: row.get(self.column) }) }
+    pub fn seen_by(&self, snapshot: Snapshot<'_>) -> Option<Found> {
+        self.scan(snapshot, |row| Found { value: row.get(self.column) })
     }
 
     /// Reads the row that is visible to a snapshot, or the latest one.
-    ///
-    /// # Safety
-    /// As for [`Self::seen_by`].
-    pub unsafe fn find<T>(&self, snapshot: Option<pg_sys::Snapshot>, read: impl FnOnce(&Tuple) -> T) -> Option<T> {
-        // SAFETY: the latest snapshot is registered while it is used.
-        unsafe {
-            if let Some(snapshot) = snapshot {
-                return self.scan(snapshot, read);
-            }
-            // In parallel mode, only a catalog snapshot can be taken. It is renewed for a relation without a system cache.
-            let latest = match pg_sys::IsInParallelMode() {
-                true => pg_sys::GetNonHistoricCatalogSnapshot(self.relation),
-                false => pg_sys::GetLatestSnapshot(),
-            };
-            let snapshot = pg_sys::RegisterSnapshot(latest);
-            let found = self.scan(snapshot, read);
-            pg_sys::UnregisterSnapshot(snapshot);
-            found
+    pub fn find<T>(&self, snapshot: Option<Snapshot<'_>>, read: impl FnOnce(Tuple<'_>) -> T) -> Option<T> {
+        if let Some(snapshot) = snapshot {
+            return self.scan(snapshot, read);
         }
+        // In parallel mode, only a catalog snapshot can be taken. It is renewed for a relation without a system cache.
+        let latest = match process::is_in_parallel_mode() {
+            true => RegisteredSnapshot::for_catalog(self.relation),
+            false => RegisteredSnapshot::latest(),
+        };
+        self.scan(latest.get(), read)
     }
 
-    /// Inserts, updates or deletes the row. The caller has locked out other writers of it.
-    ///
-    /// # Safety
-    /// The values match the relation's columns, it has no expression index, and a snapshot is active.
-    pub unsafe fn replace<const N: usize>(&self, values: Option<[Option<pg_sys::Datum>; N]>) {
-        // SAFETY: the relation stays open while it is used, and the arrays have an entry for each column.
-        unsafe {
-            let relation = pg_sys::table_open(self.relation, pg_sys::RowExclusiveLock as i32);
-            let new = values.map(|values| {
-                let mut nulls = values.map(|value| value.is_none());
-                let mut values = values.map(|value| value.unwrap_or(pg_sys::Datum::null()));
-                pg_sys::heap_form_tuple((*relation).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr())
-            });
-            match (self.find(None, |row| (*row.0).t_self), new) {
-                (Some(mut old), Some(new)) => pg_sys::CatalogTupleUpdate(relation, &raw mut old, new),
-                (Some(mut old), None) => pg_sys::CatalogTupleDelete(relation, &raw mut old),
-                (None, Some(new)) => pg_sys::CatalogTupleInsert(relation, new),
-                (None, None) => {}
-            }
-            pg_sys::table_close(relation, pg_sys::NoLock as i32);
+    /// Inserts, updates or deletes the row. The caller has locked out other writers of it, and a snapshot is active.
+    pub fn replace<const N: usize>(&self, fields: Option<[Field; N]>) {
+        let table = OpenRel::table(self.relation, pg_sys::RowExclusiveLock);
+        match (self.find(None, |row| row.tid()), &fields) {
+            (Some(old), Some(new)) => table.get().update_row(old, new),
+            (Some(old), None) => table.get().delete_row(old),
+            (None, Some(new)) => table.get().insert_row(new),
+            (None, None) => {}
         }
     }
 
     /// Returns the row at a TID with its pinned buffer, if the snapshot sees it and it has the key.
-    unsafe fn fetch(
+    fn fetch(
         &self,
-        relation: pg_sys::Relation,
+        relation: Rel<'_>,
         (t_self, recent): (pg_sys::ItemPointerData, pg_sys::Buffer),
-        snapshot: pg_sys::Snapshot,
+        snapshot: Snapshot<'_>,
     ) -> Option<(pg_sys::HeapTupleData, pg_sys::Buffer)> {
         let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self, ..Default::default() }, 0);
         // SAFETY: a block that is still in its buffer exists, and the relation's lock prevents a truncation.
         unsafe {
             let (block, fork) = (pgrx::itemptr::item_pointer_get_both(t_self).0, pg_sys::ForkNumber::MAIN_FORKNUM);
-            pg_sys::ReadRecentBuffer((*relation).rd_locator, fork, block, recent).then_some(())?;
-            let is_visible = pg_sys::heap_fetch(relation, snapshot, &raw mut tuple, &raw mut buffer, false);
+            pg_sys::ReadRecentBuffer(relation.read(|entry| entry.rd_locator), fork, block, recent).then_some(())?;
+            let is_visible =
+                pg_sys::heap_fetch(relation.as_ptr(), snapshot.as_ptr(), &raw mut tuple, &raw mut buffer, false);
             pg_sys::ReleaseBuffer(recent);
-            let row = is_visible.then_some(Tuple(&raw mut tuple, (*relation).rd_att))?;
-            if self.keys.iter().all(|(column, value)| row.get::<&[u8]>(*column) == Some(value.as_bytes())) {
+            let row = is_visible.then(|| Tuple::new(&raw mut tuple, relation.descriptor()))?;
+            if self.keys.iter().all(|(column, value)| row.bytes(*column) == Some(value.as_bytes())) {
                 return Some((tuple, buffer));
             }
             pg_sys::ReleaseBuffer(buffer);
@@ -132,44 +92,24 @@ impl Lookup<'_> {
         }
     }
 
-    unsafe fn scan<T>(&self, snapshot: pg_sys::Snapshot, read: impl FnOnce(&Tuple) -> T) -> Option<T> {
-        // SAFETY: the snapshot is registered or active, the relation is open during the scan, and all scan keys are
-        // initialized.
-        unsafe {
-            let relation = pg_sys::table_open(self.relation, pg_sys::AccessShareLock as i32);
-            let descriptor = (*relation).rd_att;
-            let hash =
-                self.keys.iter().fold(0, |seed: u64, (_, value)| seed.rotate_left(1) ^ io::hash(value.as_bytes()));
-            let known = LAST_TIDS.with_borrow(|all| all.get(&(self.relation.to_u32(), hash)).copied());
-            if let Some((mut tuple, buffer)) = known.and_then(|location| self.fetch(relation, location, snapshot)) {
-                let found = read(&Tuple(&raw mut tuple, descriptor));
+    fn scan<T>(&self, snapshot: Snapshot<'_>, read: impl FnOnce(Tuple<'_>) -> T) -> Option<T> {
+        let table = OpenRel::briefly(self.relation, pg_sys::AccessShareLock);
+        let hash = self.keys.iter().fold(0, |seed: u64, (_, value)| seed.rotate_left(1) ^ io::hash(value.as_bytes()));
+        let known = LAST_TIDS.with_borrow(|all| all.get(&(self.relation.to_u32(), hash)).copied());
+        if let Some((mut tuple, buffer)) = known.and_then(|location| self.fetch(table.get(), location, snapshot)) {
+            // SAFETY: the tuple belongs to the table, and its buffer is pinned until it has been read.
+            unsafe {
+                let found = read(Tuple::new(&raw mut tuple, table.get().descriptor()));
                 pg_sys::ReleaseBuffer(buffer);
-                pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
                 return Some(found);
             }
-            let mut keys = vec![pg_sys::ScanKeyData::default(); self.keys.len()];
-            for (key, (column, value)) in keys.iter_mut().zip(self.keys) {
-                pg_sys::ScanKeyInit(
-                    key,
-                    *column,
-                    pg_sys::BTEqualStrategyNumber as u16,
-                    pg_sys::Oid::from(pg_sys::F_TEXTEQ),
-                    value.into_datum().unwrap_or(pg_sys::Datum::null()),
-                );
-                // The key must use the collation by which the index is ordered.
-                key.sk_collation = (*compat::attribute(descriptor, i32::from(*column) - 1)).attcollation;
-            }
-            let count = i32::try_from(keys.len()).unwrap_or(0);
-            let scan = pg_sys::systable_beginscan(relation, self.index, true, snapshot, count, keys.as_mut_ptr());
-            let tuple = pg_sys::systable_getnext(scan);
-            if !tuple.is_null() && (*(*scan).slot).tts_ops == &raw const pg_sys::TTSOpsBufferHeapTuple {
-                let location = ((*tuple).t_self, (*(*scan).slot.cast::<pg_sys::BufferHeapTupleTableSlot>()).buffer);
-                LAST_TIDS.with_borrow_mut(|all| all.insert((self.relation.to_u32(), hash), location));
-            }
-            let found = (!tuple.is_null()).then(|| read(&Tuple(tuple, descriptor)));
-            pg_sys::systable_endscan(scan);
-            pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
-            found
         }
+        let keys: Vec<_> = self.keys.iter().map(|(column, value)| Key::text(*column, value)).collect();
+        let mut scan = KeyScan::begin(table.get(), Some(self.index), Some(snapshot), &keys);
+        let (tuple, slot) = scan.next_with_slot()?;
+        if let Some((_, buffer)) = slot.in_buffer() {
+            LAST_TIDS.with_borrow_mut(|all| all.insert((self.relation.to_u32(), hash), (tuple.tid(), buffer)));
+        }
+        Some(read(tuple))
     }
 }

@@ -2,14 +2,16 @@
 
 use std::ffi::CStr;
 
-use pgrx::pg_sys::{self, HeapTuple, Relation};
+use pgrx::pg_sys::{self, HeapTuple};
 
-use super::{catalog, compat, interrupts};
+use super::{catalog, handles::Rel, interrupts};
 
 /// Rows that all had the same chance to be chosen, in their physical order. They belong to the current memory context.
 #[derive(Clone, Default)]
 pub struct Sample {
-    pub rows: Vec<HeapTuple>,
+    rows: Vec<HeapTuple>,
+    /// The relation whose row type the rows have, if there are any.
+    relation: pg_sys::Oid,
     /// The number of rows that the sample stands for.
     pub total: f64,
 }
@@ -21,15 +23,32 @@ fn random_fraction() -> f64 {
 }
 
 impl Sample {
+    /// # Safety
+    /// The rows have the relation's row type, and their memory outlives the sample and those that are made from it.
+    pub unsafe fn new(relation: Rel<'_>, rows: Vec<HeapTuple>, total: f64) -> Self {
+        Self { rows, relation: relation.oid(), total }
+    }
+
+    pub fn without_rows(total: f64) -> Self {
+        Self { total, ..Self::default() }
+    }
+
+    /// Returns the rows, and panics unless they have the row type of this relation.
+    pub fn rows_of(&self, relation: Rel<'_>) -> &[HeapTuple] {
+        assert!(self.rows.is_empty() || self.relation == relation.oid(), "a sample has the row type of its table");
+        &self.rows
+    }
+
     /// Chooses up to `wanted` rows from as many random pages, as ANALYZE does.
     ///
     /// # Safety
-    /// The table is open and stored like a heap. An active snapshot keeps VACUUM from removing TOAST values.
-    pub unsafe fn of_heap(table: Relation, wanted: usize) -> Self {
+    /// The table is stored like a heap. An active snapshot keeps VACUUM from removing TOAST values. The current memory
+    /// context outlives the sample.
+    pub unsafe fn of_heap(table: Rel<'_>, wanted: usize) -> Self {
         let (mut reservoir, mut seen) = (Vec::<(usize, HeapTuple)>::new(), 0);
         // SAFETY: each row is copied while its page is pinned, and a copy is freed only when it leaves the reservoir.
         unsafe {
-            let pages = pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM);
+            let pages = table.blocks();
             let strategy = pg_sys::GetAccessStrategy(pg_sys::BufferAccessStrategyType::BAS_BULKREAD);
             let mut sampler = pg_sys::BlockSamplerData::default();
             let seed = pg_sys::pg_prng_uint32(&raw mut pg_sys::pg_global_prng_state);
@@ -49,12 +68,15 @@ impl Sample {
             pg_sys::FreeAccessStrategy(strategy);
             reservoir.sort_unstable();
             let total = (seen as f64 * f64::from(pages) / f64::from(chosen_pages.max(1))).round();
-            Self { rows: reservoir.into_iter().map(|(_, row)| row).collect(), total }
+            Self::new(table, reservoir.into_iter().map(|(_, row)| row).collect(), total)
         }
     }
 
     /// Joins the samples of several parts into one of at most `wanted` rows, in which each part has its true share.
     pub fn merge(parts: Vec<Self>, wanted: usize) -> Self {
+        let mut relations = parts.iter().filter(|part| !part.rows.is_empty()).map(|part| part.relation);
+        let relation = relations.next().unwrap_or_default();
+        assert!(relations.all(|other| other == relation), "the parts of a sample have one row type");
         let total: f64 = parts.iter().map(|part| part.total).sum();
         let rates = parts.iter().filter(|part| !part.rows.is_empty()).map(|part| part.rows.len() as f64 / part.total);
         let rate = rates.fold(wanted as f64 / total.max(1.0), f64::min);
@@ -70,38 +92,35 @@ impl Sample {
             }
         }
         rows.truncate(wanted);
-        Self { rows, total }
+        Self { rows, relation, total }
     }
 
     /// Returns the same rows in the row type of another relation. Columns match by name and type, and others are NULL.
-    ///
-    /// # Safety
-    /// Both relations are open, and the rows have the type of `from`.
-    pub unsafe fn converted(&self, from: Relation, to: Relation) -> Self {
+    pub fn converted(&self, from: Rel<'_>, to: Rel<'_>) -> Self {
         // SAFETY: each array has an entry for every attribute of its relation, and a new tuple copies the values.
         unsafe {
             let source_of = |at| {
-                let column = &*compat::attribute((*to).rd_att, at);
-                let number = catalog::column_number((*from).rd_id, CStr::from_ptr(column.attname.data.as_ptr()))?;
-                (pg_sys::get_atttype((*from).rd_id, number) == column.atttypid).then_some(number as usize - 1)
+                let column = to.descriptor().attribute(at);
+                let number = catalog::column_number(from.oid(), CStr::from_ptr(column.attname.data.as_ptr()))?;
+                (catalog::column_type(from.oid(), number) == column.atttypid).then_some(number as usize - 1)
             };
-            let sources: Vec<Option<usize>> = (0..(*(*to).rd_att).natts).map(source_of).collect();
-            let width = (*(*from).rd_att).natts as usize;
+            let sources: Vec<Option<usize>> = (0..to.descriptor().count()).map(source_of).collect();
+            let width = from.descriptor().count();
             let (mut values, mut nulls) = (vec![pg_sys::Datum::null(); width], vec![true; width]);
             let convert = |row: &HeapTuple| {
-                pg_sys::heap_deform_tuple(*row, (*from).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr());
+                pg_sys::heap_deform_tuple(*row, from.descriptor().as_ptr(), values.as_mut_ptr(), nulls.as_mut_ptr());
                 let field = |at: &Option<usize>| at.map_or((pg_sys::Datum::null(), true), |at| (values[at], nulls[at]));
                 let (mut values, mut nulls): (Vec<_>, Vec<_>) = sources.iter().map(field).unzip();
-                pg_sys::heap_form_tuple((*to).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr())
+                pg_sys::heap_form_tuple(to.descriptor().as_ptr(), values.as_mut_ptr(), nulls.as_mut_ptr())
             };
-            Self { rows: self.rows.iter().map(convert).collect(), total: self.total }
+            Self::new(to, self.rows_of(from).iter().map(convert).collect(), self.total)
         }
     }
 }
 
 /// Passes the live rows of a page to `visit`. Unlike a scan, this takes no predicate lock and changes no counter of scans.
 unsafe fn for_each_row(
-    table: Relation,
+    table: Rel<'_>,
     block: pg_sys::BlockNumber,
     strategy: pg_sys::BufferAccessStrategy,
     mut visit: impl FnMut(HeapTuple),
@@ -109,10 +128,10 @@ unsafe fn for_each_row(
     // SAFETY: the page is locked while it is read, and a normal line pointer leads to a tuple.
     unsafe {
         let (fork, mode) = (pg_sys::ForkNumber::MAIN_FORKNUM, pg_sys::ReadBufferMode::RBM_NORMAL);
-        let buffer = pg_sys::ReadBufferExtended(table, fork, block, mode, strategy);
+        let buffer = pg_sys::ReadBufferExtended(table.as_ptr(), fork, block, mode, strategy);
         pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
         let page = pg_sys::BufferGetPage(buffer);
-        let mut row = pg_sys::HeapTupleData { t_tableOid: (*table).rd_id, ..Default::default() };
+        let mut row = pg_sys::HeapTupleData { t_tableOid: table.oid(), ..Default::default() };
         for offset in 1..=pg_sys::PageGetMaxOffsetNumber(page) {
             let item = pg_sys::PageGetItemId(page, offset);
             if (*item).lp_flags() == pg_sys::LP_NORMAL {

@@ -3,9 +3,12 @@
 //! The numbers of live, dead and modified rows keep describing the heap part, because autovacuum depends on them.
 //! PostgreSQL derives those from the transaction's counters, so these functions change only the process's totals.
 
-use pgrx::pg_sys::{self, PgStat_TableCounts, PgStat_TableStatus, Relation};
+use pgrx::pg_sys::{self, PgStat_TableCounts, PgStat_TableStatus};
 
-use super::locks;
+use super::{
+    handles::{OpenRel, Rel},
+    locks,
+};
 
 #[derive(Clone, Copy)]
 pub enum Counter {
@@ -17,14 +20,16 @@ pub enum Counter {
     RowsFetched,
 }
 
-/// Returns `None` if `track_counts` is off.
-unsafe fn pending<'a>(table: Relation) -> Option<&'a mut PgStat_TableStatus> {
+/// Changes the counters that this process has not reported yet. There are none if `track_counts` is off.
+fn with_pending(table: Rel<'_>, change: impl FnOnce(&mut PgStat_TableStatus)) {
     // SAFETY: the table is open, and its entry is not flushed before the transaction has ended.
     unsafe {
-        if (*table).pgstat_info.is_null() && (*table).pgstat_enabled {
-            pg_sys::pgstat_assoc_relation(table);
+        if table.read(|entry| entry.pgstat_info.is_null() && entry.pgstat_enabled) {
+            pg_sys::pgstat_assoc_relation(table.as_ptr());
         }
-        (*table).pgstat_info.as_mut()
+        if let Some(pending) = table.read(|entry| entry.pgstat_info).as_mut() {
+            change(pending);
+        }
     }
 }
 
@@ -40,45 +45,30 @@ fn total(counts: &mut PgStat_TableCounts, counter: Counter) -> &mut i64 {
 }
 
 /// Counts work that heap has not counted. A negative amount takes back what heap has counted in this transaction.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn count(table: Relation, counter: Counter, amount: i64) {
-    // SAFETY: the table is open.
-    if let Some(pending) = unsafe { pending(table) } {
-        *total(&mut pending.counts, counter) += amount;
-    }
+pub fn count(table: Rel<'_>, counter: Counter, amount: i64) {
+    with_pending(table, |pending| *total(&mut pending.counts, counter) += amount);
 }
 
 /// Like [`count`], for a table that need not be open. It counts nothing if it would have to wait for a lock.
 pub fn count_for(table: pg_sys::Oid, counter: Counter, amount: i64) {
-    if !locks::try_relation_to_read(table) {
-        return;
-    }
-    // SAFETY: the table is locked while it is open.
-    unsafe {
-        if let Some(opened) = pg_sys::try_relation_open(table, pg_sys::NoLock as i32).as_mut() {
-            count(opened, counter, amount);
-            pg_sys::relation_close(opened, pg_sys::NoLock as i32);
+    if locks::try_relation_to_read(table) {
+        if let Some(opened) = OpenRel::try_open(table, pg_sys::NoLock) {
+            count(opened.get(), counter, amount);
         }
-        pg_sys::UnlockRelationOid(table, pg_sys::AccessShareLock as i32);
+        locks::release_relation(table, pg_sys::AccessShareLock);
     }
 }
 
 /// TRUNCATE discards the transaction's counters, so what [`count`] has taken back would leave a negative total.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn before_truncation(table: Relation) {
-    // SAFETY: each entry of the list belongs to a subtransaction that is in progress.
-    unsafe {
-        let Some(pending) = pending(table) else { return };
+pub fn before_truncation(table: Rel<'_>) {
+    with_pending(table, |pending| {
         let mut level = pending.trans;
-        while let Some(own) = level.as_mut() {
+        // SAFETY: each entry of the list belongs to a subtransaction that is in progress.
+        while let Some(own) = unsafe { level.as_mut() } {
             pending.counts.tuples_inserted += std::mem::take(&mut own.tuples_inserted);
             pending.counts.tuples_updated += std::mem::take(&mut own.tuples_updated);
             pending.counts.tuples_deleted += std::mem::take(&mut own.tuples_deleted);
             level = own.upper;
         }
-    }
+    });
 }

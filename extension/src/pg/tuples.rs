@@ -1,13 +1,17 @@
 //! Reads rows by an OID, from system catalogs and from the extension's tables, without SQL and without privileges.
 
-use std::ptr::null_mut;
-
 use pgrx::pg_sys::{self, Datum, Oid};
+
+use super::{
+    handles::{OpenRel, Snapshot},
+    scans::{Key, KeyScan},
+    xact,
+};
 
 /// A row during its scan or lookup.
 pub struct Row<'a> {
     pub tuple: pg_sys::HeapTuple,
-    attribute: &'a dyn Fn(i16, &mut bool) -> Datum,
+    attribute: &'a dyn Fn(i16) -> Option<Datum>,
 }
 
 /// The transaction that wrote a row, and its TID. Freezing keeps both, and a standby has the same.
@@ -20,8 +24,7 @@ impl RowVersion {
     }
 
     pub fn is_uncommitted(self) -> bool {
-        // SAFETY: the function accepts any ID.
-        unsafe { pg_sys::TransactionIdIsCurrentTransactionId(self.0) }
+        xact::is_own(self.0)
     }
 }
 
@@ -33,9 +36,7 @@ impl Row<'_> {
     }
 
     pub fn get(&self, column: i16) -> Option<Datum> {
-        let mut is_null = false;
-        let value = (self.attribute)(column, &mut is_null);
-        (!is_null).then_some(value)
+        (self.attribute)(column)
     }
 
     pub fn number(&self, column: i16) -> Option<i64> {
@@ -60,66 +61,30 @@ impl Row<'_> {
 
 /// Reads the latest version of all rows.
 pub fn all<T>(table: Oid, read: impl FnMut(&Row) -> T) -> Vec<T> {
-    // SAFETY: there is neither a key nor a snapshot.
-    unsafe { scan((table, Oid::INVALID), &mut [], null_mut(), read) }
+    matching_all((table, Oid::INVALID), &[], None, read)
 }
 
-/// Reads the rows that have an OID in a column. A null snapshot stands for the latest one.
-///
-/// # Safety
-/// The index begins with that column, and the snapshot is null, registered or active.
-pub unsafe fn matching<T>(
+/// Reads the rows that have an OID in a column, with which the index begins. Without a snapshot, it reads the latest rows.
+pub fn matching<T>(
     table_and_index: (Oid, Oid),
     key: (i16, Oid),
-    snapshot: pg_sys::Snapshot,
+    snapshot: Option<Snapshot<'_>>,
     read: impl FnMut(&Row) -> T,
 ) -> Vec<T> {
-    // SAFETY: the arguments are passed on unchanged.
-    unsafe { matching_all(table_and_index, &[key], snapshot, read) }
+    matching_all(table_and_index, &[key], snapshot, read)
 }
 
 /// Like [`matching`], for several columns.
-///
-/// # Safety
-/// The index begins with those columns, and the snapshot is null, registered or active.
-pub unsafe fn matching_all<T>(
-    table_and_index: (Oid, Oid),
-    values: &[(i16, Oid)],
-    snapshot: pg_sys::Snapshot,
-    read: impl FnMut(&Row) -> T,
-) -> Vec<T> {
-    let (mut keys, equal) = (vec![pg_sys::ScanKeyData::default(); values.len()], pg_sys::BTEqualStrategyNumber as u16);
-    // SAFETY: each key is initialized for a column of OIDs.
-    unsafe {
-        for (key, (column, value)) in keys.iter_mut().zip(values) {
-            pg_sys::ScanKeyInit(key, *column, equal, pg_sys::F_OIDEQ.into(), (*value).into());
-        }
-        scan(table_and_index, &mut keys, snapshot, read)
-    }
-}
-
-unsafe fn scan<T>(
+pub fn matching_all<T>(
     (table, index): (Oid, Oid),
-    keys: &mut [pg_sys::ScanKeyData],
-    snapshot: pg_sys::Snapshot,
+    values: &[(i16, Oid)],
+    snapshot: Option<Snapshot<'_>>,
     mut read: impl FnMut(&Row) -> T,
 ) -> Vec<T> {
-    // SAFETY: the table is open during the scan, which pins each tuple until the next one.
-    unsafe {
-        let opened = pg_sys::table_open(table, pg_sys::AccessShareLock as i32);
-        let uses_index = index != Oid::INVALID;
-        let scan =
-            pg_sys::systable_beginscan(opened, index, uses_index, snapshot, keys.len() as i32, keys.as_mut_ptr());
-        let mut found = Vec::new();
-        while let Some(tuple) = Some(pg_sys::systable_getnext(scan)).filter(|tuple| !tuple.is_null()) {
-            let attribute =
-                |at: i16, is_null: &mut bool| pg_sys::heap_getattr(tuple, at.into(), (*opened).rd_att, is_null);
-            found.push(read(&Row { tuple, attribute: &attribute }));
-        }
-        pg_sys::systable_endscan(scan);
-        pg_sys::table_close(opened, pg_sys::AccessShareLock as i32);
-        found
-    }
+    let keys: Vec<_> = values.iter().map(|(column, value)| Key::oid(*column, *value)).collect();
+    let (opened, index) = (OpenRel::briefly(table, pg_sys::AccessShareLock), (index != Oid::INVALID).then_some(index));
+    KeyScan::begin(opened.get(), index, snapshot, &keys)
+        .collect(|tuple| read(&Row { tuple: tuple.as_ptr(), attribute: &|column| tuple.column(column) }))
 }
 
 /// Reads a row of a system cache.
@@ -132,7 +97,11 @@ pub unsafe fn cached<T, const N: usize>(cache: u32, keys: [Datum; N], read: impl
     unsafe {
         let tuple = pg_sys::SearchSysCache(cache as i32, key(0), key(1), key(2), key(3));
         (!tuple.is_null()).then(|| {
-            let attribute = |at: i16, is_null: &mut bool| pg_sys::SysCacheGetAttr(cache as i32, tuple, at, is_null);
+            let attribute = |column| {
+                let mut is_null = false;
+                let value = pg_sys::SysCacheGetAttr(cache as i32, tuple, column, &raw mut is_null);
+                (!is_null).then_some(value)
+            };
             let found = read(&Row { tuple, attribute: &attribute });
             pg_sys::ReleaseSysCache(tuple);
             found

@@ -4,7 +4,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::catalog;
+use super::{catalog, syscache};
 
 /// Returns the name of a type, for use in messages.
 pub fn name(ty: Oid) -> String {
@@ -61,8 +61,18 @@ pub fn of_column(relation: Oid, attribute: i16) -> (Oid, i32, Oid) {
 
 /// Returns the operators by which ASC and DESC sort a type.
 pub fn sort_operators(ty: Oid) -> (Oid, Oid) {
-    let flags = (pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR) as i32;
-    // SAFETY: the lookup returns an entry that is never freed, or raises an error.
-    let entry = unsafe { &*pg_sys::lookup_type_cache(ty, flags) };
+    let entry = cached(ty, pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR);
     (entry.lt_opr, entry.gt_opr)
+}
+
+/// Returns a copy of the entry in the type cache, in which the fields that the `TYPECACHE_` flags name are filled.
+#[inline]
+pub fn cached(ty: Oid, flags: u32) -> pg_sys::TypeCacheEntry {
+    // SAFETY: the lookup returns an entry, or raises an error.
+    unsafe { *pg_sys::lookup_type_cache(ty, flags as i32) }
+}
+
+/// Whether a type only stands for others, as `anyarray` and `record` do.
+pub fn is_pseudo(ty: Oid) -> bool {
+    syscache::read(ty, |row: &pg_sys::FormData_pg_type| row.typtype as u8) == Some(pg_sys::TYPTYPE_PSEUDO)
 }

@@ -5,7 +5,10 @@ use std::{cell::Cell, ffi::CStr};
 use coldfront_core::commit::Running;
 use pgrx::pg_sys;
 
-use super::config::with_value;
+use super::{
+    config::{with_local, with_value},
+    handles::{RegisteredSnapshot, Snapshot},
+};
 
 /// A command ID that is greater than that of any command.
 pub const LAST_COMMAND: u32 = u32::MAX - 1;
@@ -23,39 +26,40 @@ pub fn database_name() -> String {
     }
 }
 
+fn isolation_level() -> u32 {
+    // SAFETY: only the backend's single thread accesses this variable.
+    unsafe { pg_sys::XactIsoLevel as u32 }
+}
+
 /// Whether the isolation level is REPEATABLE READ or SERIALIZABLE.
 pub fn uses_transaction_snapshot() -> bool {
-    // SAFETY: only the backend's single thread accesses this variable.
-    unsafe { pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32 && !IGNORES_ISOLATION.get() }
+    isolation_level() >= pg_sys::XACT_REPEATABLE_READ && !IGNORES_ISOLATION.get()
 }
 
 /// Runs `f`, whose reads of the lake follow their own snapshots as at READ COMMITTED. PostgreSQL checks constraints with
 /// snapshots that are newer than the transaction's.
 pub fn ignoring_isolation<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: the variable lives as long as the process, which has a single thread.
-    unsafe { with_value(IGNORES_ISOLATION.with(Cell::as_ptr), true, f) }
+    with_local(&IGNORES_ISOLATION, true, f)
 }
 
 /// Runs `f` with a registered snapshot that sees all committed rows and all changes of this transaction.
-pub fn with_newest_snapshot<T>(f: impl FnOnce(pg_sys::Snapshot) -> T) -> T {
-    // SAFETY: registering makes a private copy. After an error, its resource owner releases it.
-    unsafe {
-        let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetLatestSnapshot());
-        (*snapshot).curcid = LAST_COMMAND;
-        let result = f(snapshot);
-        pg_sys::UnregisterSnapshot(snapshot);
-        result
-    }
+pub fn with_newest_snapshot<T>(f: impl FnOnce(Snapshot<'_>) -> T) -> T {
+    with_snapshot_before(LAST_COMMAND, f)
+}
+
+/// Like [`with_newest_snapshot`], without the changes that this transaction has made from a command on.
+pub fn with_snapshot_before<T>(command: u32, f: impl FnOnce(Snapshot<'_>) -> T) -> T {
+    let snapshot = RegisteredSnapshot::latest();
+    // SAFETY: registering has made a private copy.
+    unsafe { (*snapshot.get().as_ptr()).curcid = command };
+    f(snapshot.get())
 }
 
 /// Runs `f` with `snapshot` as the active one.
-///
-/// # Safety
-/// The snapshot is a valid MVCC snapshot.
-pub unsafe fn with_active<T>(snapshot: pg_sys::Snapshot, f: impl FnOnce() -> T) -> T {
+pub fn with_active<T>(snapshot: Snapshot<'_>, f: impl FnOnce() -> T) -> T {
     // SAFETY: the snapshot is popped here, or by the abort that follows an error.
     unsafe {
-        pg_sys::PushActiveSnapshot(snapshot);
+        pg_sys::PushActiveSnapshot(snapshot.as_ptr());
         let result = f();
         pg_sys::PopActiveSnapshot();
         result
@@ -63,8 +67,7 @@ pub unsafe fn with_active<T>(snapshot: pg_sys::Snapshot, f: impl FnOnce() -> T) 
 }
 
 pub fn is_serializable() -> bool {
-    // SAFETY: only the backend's single thread accesses this variable.
-    unsafe { pg_sys::XactIsoLevel == pg_sys::XACT_SERIALIZABLE as i32 }
+    isolation_level() == pg_sys::XACT_SERIALIZABLE
 }
 
 /// Runs `f` as if the transaction were READ COMMITTED and READ WRITE. This replaces the transaction's snapshot, so it
@@ -79,8 +82,13 @@ pub fn as_read_committed<T>(f: impl FnOnce() -> T) -> T {
 
 /// Whether a REPEATABLE READ or SERIALIZABLE transaction has taken its snapshot.
 pub fn has_transaction_snapshot() -> bool {
+    uses_transaction_snapshot() && has_taken_snapshot()
+}
+
+/// Whether the transaction has taken any snapshot, at any isolation level.
+pub fn has_taken_snapshot() -> bool {
     // SAFETY: only the backend's single thread accesses this variable.
-    uses_transaction_snapshot() && unsafe { pg_sys::FirstSnapshotSet }
+    unsafe { pg_sys::FirstSnapshotSet }
 }
 
 /// Whether this process may use the engine: it is in a valid transaction and is not a parallel worker.
@@ -108,8 +116,13 @@ pub fn current_id() -> i64 {
 
 /// Whether the transaction has an ID, which it gets when it first writes to PostgreSQL.
 pub fn has_id() -> bool {
+    id_if_any() != 0
+}
+
+/// Like [`current_id`], but returns zero instead of assigning an ID. A transaction keeps its ID until its callbacks have run.
+pub fn id_if_any() -> u64 {
     // SAFETY: this only reads the transaction state of the current process.
-    unsafe { pg_sys::GetTopTransactionIdIfAny() != pg_sys::InvalidTransactionId }
+    unsafe { pg_sys::GetTopFullTransactionIdIfAny().value }
 }
 
 pub fn is_in_trigger() -> bool {
@@ -122,50 +135,65 @@ pub fn now() -> pg_sys::TimestampTz {
     unsafe { pg_sys::GetCurrentTimestamp() }
 }
 
-/// Returns the active snapshot, if it is an MVCC snapshot.
-pub fn active_snapshot() -> Option<pg_sys::Snapshot> {
-    // SAFETY: the active snapshot is read only if there is one.
-    unsafe {
-        let snapshot = pg_sys::ActiveSnapshotSet().then(|| pg_sys::GetActiveSnapshot())?;
-        ((*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC).then_some(snapshot)
-    }
+pub fn server_start() -> pg_sys::TimestampTz {
+    // SAFETY: the postmaster sets this variable before it starts other processes.
+    unsafe { pg_sys::PgStartTime }
+}
+
+/// Whether an MVCC snapshot is active, as it is during a statement.
+pub fn has_active_snapshot() -> bool {
+    Snapshot::with_active(|snapshot| snapshot.is_some())
+}
+
+pub fn is_read_only() -> bool {
+    // SAFETY: only the backend's single thread accesses this variable.
+    unsafe { pg_sys::XactReadOnly }
+}
+
+/// Raises PostgreSQL's error for a command that writes, if the transaction is read-only.
+pub fn require_writable(command: &CStr) {
+    // SAFETY: the name is only used in the message.
+    unsafe { pg_sys::PreventCommandIfReadOnly(command.as_ptr()) };
+}
+
+/// Whether an ID is that of this transaction, or of one of its subtransactions that has not aborted.
+pub fn is_own(id: pg_sys::TransactionId) -> bool {
+    // SAFETY: the function accepts any ID.
+    unsafe { pg_sys::TransactionIdIsCurrentTransactionId(id) }
+}
+
+/// Compares two IDs, allowing for their wraparound.
+pub fn precedes(one: pg_sys::TransactionId, other: pg_sys::TransactionId) -> bool {
+    // SAFETY: the function accepts any IDs.
+    unsafe { pg_sys::TransactionIdPrecedes(one, other) }
+}
+
+/// Returns the current command ID without marking it as used.
+pub fn current_command() -> u32 {
+    // SAFETY: this only reads the transaction state of the current process.
+    unsafe { pg_sys::GetCurrentCommandId(false) }
 }
 
 /// Returns the top-level transactions that a snapshot considers to be in progress, with 64-bit IDs.
-///
-/// # Safety
-/// `snapshot` is a valid MVCC snapshot.
-pub unsafe fn running(snapshot: pg_sys::Snapshot) -> Running {
+pub fn running(snapshot: Snapshot<'_>) -> Running {
+    let next = next_id();
+    let widen = |xid: pg_sys::TransactionId| next.saturating_sub((next as u32).wrapping_sub(xid.into_inner()).into());
+    let (ids, count) = snapshot.read(|snapshot| (snapshot.xip, snapshot.xcnt));
     // SAFETY: `xip` has `xcnt` entries.
-    unsafe {
-        let next = pg_sys::ReadNextFullTransactionId().value;
-        let widen =
-            |xid: pg_sys::TransactionId| next.saturating_sub((next as u32).wrapping_sub(xid.into_inner()).into());
-        let earlier = (0..(*snapshot).xcnt as usize).map(|at| widen(*(*snapshot).xip.add(at))).collect();
-        Running { from: Some(widen((*snapshot).xmax)), earlier }
-    }
+    let earlier = (0..count as usize).map(|at| widen(unsafe { *ids.add(at) })).collect();
+    Running { from: Some(widen(snapshot.xmax())), earlier }
 }
 
 /// Whether a snapshot was taken before a transaction had ended.
-///
-/// # Safety
-/// `snapshot` is a valid MVCC snapshot.
-pub unsafe fn is_missed_by(id: i64, snapshot: pg_sys::Snapshot) -> bool {
-    // SAFETY: the snapshot is valid, and is asked only about an ID that has not wrapped around.
-    unsafe {
-        let age = pg_sys::ReadNextFullTransactionId().value as i64 - id;
-        age < i32::MAX.into() && pg_sys::XidInMVCCSnapshot((id as u32).into(), snapshot)
-    }
+pub fn is_missed_by(id: i64, snapshot: Snapshot<'_>) -> bool {
+    // A snapshot cannot judge an ID that has wrapped around.
+    next_id() as i64 - id < i32::MAX.into() && snapshot.misses((id as u32).into())
 }
 
 /// Runs `f` with an active snapshot, so that it can run SQL outside a statement.
 pub fn with_snapshot<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: a transaction is in progress. If `f` raises an error, the abort pops the snapshot.
-    unsafe { pg_sys::PushActiveSnapshot(pg_sys::GetTransactionSnapshot()) };
-    let result = f();
-    // SAFETY: `f` has popped any snapshots that it pushed, so ours is on top.
-    unsafe { pg_sys::PopActiveSnapshot() };
-    result
+    // Pushing a snapshot copies it if it is static.
+    Snapshot::of_transaction(|snapshot| with_active(snapshot, f))
 }
 
 /// Makes the changes of the last command visible to new snapshots.

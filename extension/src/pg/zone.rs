@@ -9,7 +9,7 @@ use std::{
 use coldfront_core::zone::Zone;
 use pgrx::pg_sys;
 
-use super::{io, subxact};
+use super::{config, io, subxact};
 
 /// A Unix time before PostgreSQL's earliest timestamp, which is in 4714 BC.
 const BEGINNING: i64 = -211_000_000_000;
@@ -17,45 +17,91 @@ const BEGINNING: i64 = -211_000_000_000;
 const END: i64 = 16_725_225_600;
 
 thread_local! {
-    /// The address and the serialized rules of the most recently used zone.
-    static LAST: RefCell<(usize, String)> = RefCell::default();
-    static FINGERPRINTS: RefCell<HashMap<*const pg_sys::pg_tz, u64>> = RefCell::default();
+    /// The most recently used zone and its serialized rules.
+    static LAST: RefCell<(Option<LoadedZone>, String)> = RefCell::default();
+    static FINGERPRINTS: RefCell<HashMap<LoadedZone, u64>> = RefCell::default();
+}
+
+/// A time zone that PostgreSQL has loaded. It is never freed or moved.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct LoadedZone(*mut pg_sys::pg_tz);
+
+impl LoadedZone {
+    fn of_session() -> Self {
+        // SAFETY: the variable belongs to this process, and is set at its start.
+        Self(unsafe { pg_sys::session_timezone })
+    }
+
+    /// Returns the zone that has this name, regardless of abbreviations.
+    fn load(name: &CStr) -> Option<Self> {
+        // SAFETY: the name is a C string.
+        let zone = unsafe { pg_sys::pg_tzset(name.as_ptr()) };
+        (!zone.is_null()).then_some(Self(zone))
+    }
+
+    /// Returns the zone that a name or an abbreviation means in this session.
+    fn meant_by(name: &CStr) -> Self {
+        // SAFETY: the name is a C string. An unknown name raises an ERROR.
+        Self(unsafe { pg_sys::DecodeTimezoneNameToTz(name.as_ptr()) })
+    }
+
+    /// Returns the offset at a Unix time, and the time and the offset of the next change.
+    fn at(self, time: i64) -> (i64, Option<(i64, i64)>) {
+        let (mut before, mut after, mut change) = (0, 0, 0);
+        // SAFETY: the zone is loaded, and the other pointers refer to local variables.
+        let found = unsafe {
+            pg_sys::pg_next_dst_boundary(&time, &mut before, &mut 0, &mut change, &mut after, &mut 0, self.0)
+        };
+        (before, (found == 1).then_some((change, after)))
+    }
+
+    fn rules(self) -> Zone {
+        let (first, mut next) = self.at(BEGINNING);
+        let mut changes = Vec::new();
+        while let Some((time, offset)) = next {
+            if time >= END {
+                return Zone::new(first, changes, Some(END));
+            }
+            changes.push((time, offset));
+            next = self.at(time).1;
+        }
+        Zone::new(first, changes, None)
+    }
+
+    fn fingerprint(self) -> u64 {
+        let compute = || io::hash(self.rules().to_string().as_bytes());
+        FINGERPRINTS.with_borrow_mut(|all| *all.entry(self).or_insert_with(compute))
+    }
+}
+
+/// Returns the kind of a name, and either its fixed offset or its zone.
+fn decode(name: &CStr) -> (i32, i32, Option<LoadedZone>) {
+    let (mut offset, mut zone) = (0, std::ptr::null_mut());
+    // SAFETY: the C string and the output pointers are valid. An unknown name raises an ERROR.
+    let kind = unsafe { pg_sys::DecodeTimezoneName(name.as_ptr(), &raw mut offset, &raw mut zone) };
+    (kind, offset, (!zone.is_null()).then_some(LoadedZone(zone)))
 }
 
 /// Whether `AT TIME ZONE` resolves a name to a zone or a fixed offset, rather than to an abbreviation whose meaning has
 /// changed over time.
 pub fn is_unambiguous(name: &str) -> bool {
     let Ok(name) = CString::new(name) else { return false };
-    let (mut offset, mut zone) = (0, std::ptr::null_mut());
-    // SAFETY: the C string and the output pointers are valid. An unknown name raises an ERROR.
-    let kind = unsafe { pg_sys::DecodeTimezoneName(name.as_ptr(), &raw mut offset, &raw mut zone) };
-    kind as u32 != pg_sys::TZNAME_DYNTZ
-}
-
-fn fingerprint_of(zone: *const pg_sys::pg_tz) -> u64 {
-    // SAFETY: PostgreSQL never frees or moves a time zone that it has loaded.
-    let compute = || io::hash(unsafe { read(zone) }.to_string().as_bytes());
-    FINGERPRINTS.with_borrow_mut(|all| *all.entry(zone).or_insert_with(compute))
+    decode(&name).0 as u32 != pg_sys::TZNAME_DYNTZ
 }
 
 /// Identifies the rules of the session's zone.
 pub fn fingerprint_of_session() -> u64 {
-    // SAFETY: the variable belongs to this process.
-    fingerprint_of(unsafe { pg_sys::session_timezone })
+    LoadedZone::of_session().fingerprint()
 }
 
 /// Identifies what `AT TIME ZONE` makes of a name in this session. Returns `None` if it does not know the name.
 pub fn fingerprint(name: &str) -> Option<(i32, i32, Option<u64>)> {
     let name = CString::new(name).ok()?;
-    let (mut offset, mut zone) = (0, std::ptr::null_mut());
-    // SAFETY: the C string and the output pointers are valid. An unknown name raises an ERROR.
-    let mut decode = || unsafe { pg_sys::DecodeTimezoneName(name.as_ptr(), &raw mut offset, &raw mut zone) };
-    // SAFETY: the name is a C string.
-    let is_zone = !unsafe { pg_sys::pg_tzset(name.as_ptr()) }.is_null();
-    let kind = if is_zone { decode() } else { subxact::attempt(decode)? };
+    let is_zone = LoadedZone::load(&name).is_some();
+    let (kind, offset, zone) = if is_zone { decode(&name) } else { subxact::attempt(|| decode(&name))? };
     Some(match kind as u32 {
         pg_sys::TZNAME_FIXED_OFFSET => (kind, offset, None),
-        _ => (kind, 0, Some(fingerprint_of(zone))),
+        _ => (kind, 0, zone.map(LoadedZone::fingerprint)),
     })
 }
 
@@ -64,81 +110,28 @@ pub fn fingerprint(name: &str) -> Option<(i32, i32, Option<u64>)> {
 pub fn is_redefined(name: &CStr) -> bool {
     /// A Unix time in January 2020. A name such as `CET` usually stands for the winter time of its zone.
     const WINTER: i64 = 1_579_000_000;
-    let offset = |zone: *mut pg_sys::pg_tz| {
-        let mut offset = 0;
-        // SAFETY: the zone is loaded, and the other pointers refer to local variables.
-        unsafe { pg_sys::pg_next_dst_boundary(&WINTER, &raw mut offset, &mut 0, &mut 0, &mut 0, &mut 0, zone) };
-        offset
-    };
-    // SAFETY: the name is a C string, which PostgreSQL can decode if it names a zone.
-    unsafe {
-        let zone = pg_sys::pg_tzset(name.as_ptr());
-        zone.is_null() || offset(zone) != offset(pg_sys::DecodeTimezoneNameToTz(name.as_ptr()))
-    }
+    let offset = |zone: LoadedZone| zone.at(WINTER).0;
+    LoadedZone::load(name).is_none_or(|zone| offset(zone) != offset(LoadedZone::meant_by(name)))
 }
 
 /// Serializes the rules of a named zone, or of the session's zone, for the engine.
 pub fn text(name: Option<&str>) -> String {
-    // SAFETY: PostgreSQL never frees or moves a time zone that it has loaded.
-    let zone = unsafe {
-        match name.and_then(|name| CString::new(name).ok()) {
-            Some(name) => pg_sys::DecodeTimezoneNameToTz(name.as_ptr()),
-            None => pg_sys::session_timezone,
-        }
+    let zone = match name.and_then(|name| CString::new(name).ok()) {
+        Some(name) => LoadedZone::meant_by(&name),
+        None => LoadedZone::of_session(),
     };
     LAST.with_borrow_mut(|(known, text)| {
-        if *known != zone as usize {
-            // SAFETY: PostgreSQL never frees or moves a time zone that it has loaded.
-            *text = unsafe { read(zone) }.to_string();
-            *known = zone as usize;
+        if *known != Some(zone) {
+            *text = zone.rules().to_string();
+            *known = Some(zone);
         }
         text.clone()
     })
 }
 
-unsafe fn read(zone: *const pg_sys::pg_tz) -> Zone {
-    let (mut first, mut changes, mut time) = (None, Vec::new(), BEGINNING);
-    loop {
-        let (mut before, mut after, mut change) = (0, 0, 0);
-        let (mut was_dst, mut is_dst) = (0, 0);
-        // SAFETY: `zone` is a loaded time zone, and the other pointers refer to local variables.
-        let found = unsafe {
-            pg_sys::pg_next_dst_boundary(
-                &raw const time,
-                &raw mut before,
-                &raw mut was_dst,
-                &raw mut change,
-                &raw mut after,
-                &raw mut is_dst,
-                zone,
-            )
-        };
-        let first = *first.get_or_insert(before);
-        if found != 1 {
-            return Zone::new(first, changes, None);
-        }
-        if change >= END {
-            return Zone::new(first, changes, Some(END));
-        }
-        changes.push((change, after));
-        time = change;
-    }
-}
-
 /// Runs `f` with UTC as the session's time zone, which is restored also during unwinding.
 pub fn in_utc<T>(f: impl FnOnce() -> T) -> T {
-    struct Restore(*mut pg_sys::pg_tz);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            // SAFETY: only the backend's single thread accesses the variable, and a zone is never freed.
-            unsafe { pg_sys::session_timezone = self.0 };
-        }
-    }
-    // SAFETY: likewise. This zone needs no file, so it always exists.
-    let _restore = unsafe {
-        let former = Restore(pg_sys::session_timezone);
-        pg_sys::session_timezone = pg_sys::pg_tzset(c"GMT".as_ptr());
-        former
-    };
-    f()
+    let utc = LoadedZone::load(c"GMT").expect("this zone needs no file");
+    // SAFETY: the variable is static, and accepts any loaded zone.
+    unsafe { config::with_value(&raw mut pg_sys::session_timezone, utc.0, f) }
 }

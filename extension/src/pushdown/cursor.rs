@@ -5,7 +5,7 @@
 
 use pgrx::{pg_guard, pg_sys};
 
-use crate::pg::node;
+use crate::pg::{node, tree::Tree};
 
 /// A result that is estimated to be larger is not stored, because the export of a large table would fill the disk.
 const STORED_BYTES_MAX: f64 = 256.0 * 1024.0 * 1024.0;
@@ -18,19 +18,15 @@ pub fn is_undecided(options: i32) -> bool {
 
 /// Whether a query reads a cold table, and its plan for a heap table would be a scan or a sort.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn would_scroll_on_heap(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the planner's query is valid, and it is only read.
-    unsafe {
-        let from = node::members::<pg_sys::Node>((*(*query).jointree).fromlist);
-        let is_scan = !(*query).hasAggs
-            && from.len() <= 1
-            && from.iter().all(|item| (**item).type_ != pg_sys::NodeTag::T_JoinExpr);
-        !super::may_recheck(query) && (is_scan || !(*query).sortClause.is_null()) && super::reads(query, super::is_cold)
-    }
+pub extern "C-unwind" fn would_scroll_on_heap(query: Tree<pg_sys::Query>) -> bool {
+    let from = query.join_items();
+    let is_scan = !query.has_aggs() && from.len() <= 1 && from.iter().all(|item| !item.is::<pg_sys::JoinExpr>());
+    !super::may_recheck(query) && (is_scan || !query.sort_clause().is_empty()) && super::reads(query, super::is_cold)
 }
 
 #[pg_guard]
-pub unsafe extern "C-unwind" fn allow_scrolling(planned: *mut pg_sys::PlannedStmt) {
+pub extern "C-unwind" fn allow_scrolling(planned: Tree<pg_sys::PlannedStmt>) {
+    let planned = planned.as_ptr();
     // SAFETY: the plan is complete. A Material node does not project, so its target list only describes the columns of
     // its input.
     unsafe {

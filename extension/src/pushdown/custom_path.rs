@@ -15,7 +15,11 @@ use crate::{
         literal,
         template::{Piece, Template},
     },
-    pg::{executor::Methods, io, node},
+    pg::{
+        executor::Methods,
+        io, node,
+        tree::{List, Tree},
+    },
     scan::{fill::list, plan},
 };
 
@@ -35,14 +39,15 @@ static SCAN: Methods<pg_sys::CustomScanMethods> = Methods(pg_sys::CustomScanMeth
 });
 
 #[pg_guard]
-pub unsafe extern "C-unwind" fn replace_paths(
-    root: *mut pg_sys::PlannerInfo,
-    rel: *mut pg_sys::RelOptInfo,
-    entry: *mut pg_sys::RangeTblEntry,
+pub extern "C-unwind" fn replace_paths(
+    root: Tree<pg_sys::PlannerInfo>,
+    rel: Tree<pg_sys::RelOptInfo>,
+    entry: Tree<pg_sys::RangeTblEntry>,
 ) {
+    let planned: PushdownPlan = plan::unpack(function(entry).funccolnames());
+    let (root, rel) = (root.as_ptr(), rel.as_ptr());
     // SAFETY: the planner passes valid nodes. It sizes joins later, using the row count that is set here.
     unsafe {
-        let planned: PushdownPlan = plan::unpack((*function(entry)).funccolnames);
         (*rel).tuples = planned.rows.unwrap_or(ROWS_ASSUMED);
         pg_sys::set_baserel_size_estimates(root, rel);
         let path = node::make::<pg_sys::CustomPath>();
@@ -74,12 +79,13 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::Plan {
     // SAFETY: the planner passes valid nodes, and range table indexes start at one.
     unsafe {
-        let entry = pg_sys::list_nth((*(*root).parse).rtable, (*rel).relid as i32 - 1).cast::<pg_sys::RangeTblEntry>();
+        let state = Tree::new(root);
+        let entry = state.parse().expect("the planner has a query").entry((*rel).relid as i32);
         let function = function(entry);
-        let mut planned: PushdownPlan = plan::unpack((*function).funccolnames);
-        let mut values = node::members::<pg_sys::Node>((*function).funcexpr.cast());
+        let mut planned: PushdownPlan = plan::unpack(function.funccolnames());
+        let mut values = function.funcexpr().as_list().expect("a placeholder has a list of values").to_vec();
         let parameters = values.split_off(values.len() - planned.heaps.len());
-        planned.heaps.iter_mut().zip(parameters).for_each(|(heap, parameter)| heap.find_plan(root, parameter));
+        planned.heaps.iter_mut().zip(parameters).for_each(|(heap, parameter)| heap.find_plan(state, parameter));
         planned.sql = inline_constants(planned.sql, &values);
         planned.is_read_fully |= (*root).tuple_fraction <= 0.0;
         planned.is_custom = !(*(*root).glob).boundParams.is_null();
@@ -87,39 +93,33 @@ unsafe extern "C-unwind" fn plan(
         (*out).scan.plan.targetlist = targets;
         (*out).scan.plan.qual = pg_sys::extract_actual_clauses(clauses, false);
         (*out).flags = (*path).flags;
-        (*out).custom_exprs = node::copy(node::list(values));
+        (*out).custom_exprs = state.builder().list(values.into_iter().map(Tree::copy)).as_ptr();
         let mut read = std::ptr::null_mut();
         for expressions in [(*(*rel).reltarget).exprs, (*out).scan.plan.qual] {
             pg_sys::pull_varattnos(expressions.cast(), (*rel).relid, &raw mut read);
         }
-        let query = node::members::<pg_sys::Query>((*function).funccolnames)[1];
-        node::omit_outputs(query, |column| {
+        let query = function.funccolnames().at(1).expect_kind::<pg_sys::Query>();
+        node::omit_outputs(query.as_ptr(), |column| {
             pg_sys::bms_is_member(i32::from(column) - pg_sys::FirstLowInvalidHeapAttributeNumber, read)
         });
-        let query = fallback_query::restrict(root, query, (*out).scan.plan.qual, (*rel).relid as i32);
-        (*out).custom_private = pg_sys::lappend(plan::pack(&planned), query.cast());
-        (*out).custom_scan_tlist = columns(function, (*rel).relid as i32);
+        let query = fallback_query::restrict(state, query, List::new((*out).scan.plan.qual), (*rel).relid as i32);
+        (*out).custom_private = pg_sys::lappend(plan::pack(&planned), query.as_ptr().cast());
+        (*out).custom_scan_tlist = columns(function, (*rel).relid as i32).as_ptr();
         (*out).methods = &raw const SCAN.0;
         out.cast()
     }
 }
 
 /// Inlines the values that the planner has folded to constants, so that EXPLAIN shows them.
-unsafe fn inline_constants(template: Template, values: &[*mut pg_sys::Node]) -> Template {
-    let constant = |n: usize, ty| {
-        // SAFETY: the tag is checked before the cast; the value has the type that the template says.
-        unsafe {
-            let constant: *mut pg_sys::Const = node::cast::<pg_sys::Const>(values[n])?;
-            if (*constant).constisnull { None } else { literal::render(ty, (*constant).constvalue) }
-        }
-    };
-    let array = |n: usize, ty| {
-        // SAFETY: the tag is checked before the cast, and the value is an array of the template's type.
-        unsafe {
-            let constant: *mut pg_sys::Const = node::cast::<pg_sys::Const>(values[n])?;
-            if (*constant).constisnull { None } else { list(&io::array_elements((*constant).constvalue), ty).ok() }
-        }
-    };
+///
+/// # Safety
+/// The values have the types that the template says.
+unsafe fn inline_constants(template: Template, values: &[Tree]) -> Template {
+    let datum = |n: usize| values[n].downcast::<pg_sys::Const>()?.datum();
+    // SAFETY: the value has the template's type.
+    let constant = |n, ty| unsafe { literal::render(ty, datum(n)?) };
+    // SAFETY: the value is an array of the template's type.
+    let array = |n, ty| unsafe { list(&io::array_elements(datum(n)?), ty).ok() };
     let mut out = Template::default();
     for piece in template.0 {
         match piece {
@@ -138,18 +138,13 @@ unsafe fn inline_constants(template: Template, values: &[*mut pg_sys::Node]) -> 
 }
 
 /// The columns of the scan as a target list.
-unsafe fn columns(function: *mut pg_sys::RangeTblFunction, index: i32) -> *mut pg_sys::List {
-    // SAFETY: `rows` gave the function a type for each column.
-    unsafe {
-        let types = node::oids((*function).funccoltypes);
-        let typmods = node::integers((*function).funccoltypmods);
-        let collations = node::oids((*function).funccolcollations);
-        node::list((0..types.len()).map(|i| {
-            let attribute = i as i16 + 1;
-            let var = pg_sys::makeVar(index, attribute, types[i], typmods[i], collations[i], 0);
-            pg_sys::makeTargetEntry(var.cast(), attribute, std::ptr::null_mut(), false)
-        }))
-    }
+fn columns(function: Tree<pg_sys::RangeTblFunction>, index: i32) -> List<pg_sys::TargetEntry> {
+    let build = function.builder();
+    build.list(function.funccoltypes().iter().enumerate().map(|(at, ty)| {
+        let (attribute, typmod) = (at as i16 + 1, function.funccoltypmods().at(at));
+        let var = build.var(index, attribute, (ty, typmod, function.funccolcollations().at(at)));
+        build.unnamed_target(var.node(), attribute)
+    }))
 }
 
 /// The methods that must be registered, so that PostgreSQL can read a serialized plan.

@@ -15,8 +15,9 @@ use crate::{
     error::Error,
     pg::{
         expressions::{self, comes_from_nodes},
+        handles::Slot,
         node,
-        tree::Tree,
+        tree::{Params, Tree, or_null},
     },
     scan::{shared, verification},
 };
@@ -69,12 +70,13 @@ impl Fallback {
     /// # Safety
     /// `query` was made by [`query`], for a scan of the running executor `estate`.
     pub unsafe fn start(
-        query: *mut pg_sys::Query,
+        query: Tree<pg_sys::Query>,
         cause: Option<FallbackCause>,
-        estate: *mut pg_sys::EState,
+        estate: Tree<pg_sys::EState>,
         user: pg_sys::Oid,
         pushed: &PushdownPlan,
     ) -> Self {
+        let estate = estate.as_ptr();
         // SAFETY: the outer plan holds the locks on the query's relations. Everything is allocated in its executor's
         // context, and the resources belong to its owner, which releases them after an error.
         let executor = unsafe {
@@ -82,12 +84,12 @@ impl Fallback {
                 let (text, params) = ((*estate).es_sourceText, (*estate).es_param_list_info);
                 // Without a cause, the values of the parameters let the planner remove the cold tier.
                 let known = if pushed.is_custom || cause.is_none() { params } else { std::ptr::null_mut() };
-                let query = node::copy(query);
-                (*(*query).jointree).quals = with_results((*(*query).jointree).quals, estate.cast());
-                let plan = super::plan_fallback(query, text, known, cause, pushed.is_fallible);
-                for privileges in node::members::<pg_sys::RTEPermissionInfo>((*plan).permInfos) {
-                    if (*privileges).checkAsUser == pg_sys::InvalidOid {
-                        (*privileges).checkAsUser = user;
+                let query = query.copy();
+                (*(*query.as_ptr()).jointree).quals = with_results(or_null(query.where_clause()), estate.cast());
+                let plan = super::plan_fallback(query, text, Params::new(known), cause, pushed.is_fallible);
+                for privileges in Tree::new(plan).perm_infos() {
+                    if privileges.check_as_user() == pg_sys::InvalidOid {
+                        privileges.set_check_as_user(user);
                     }
                 }
                 let (snapshot, environment) = ((*estate).es_snapshot, (*estate).es_queryEnv);
@@ -109,7 +111,7 @@ impl Fallback {
     ///
     /// # Safety
     /// `slot` is the scan's empty virtual slot.
-    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+    pub unsafe fn next(&mut self, slot: Slot<'_>) -> bool {
         // SAFETY: a row of the plan begins with the scan's columns, and its values stay valid until the next row is
         // read.
         unsafe {
@@ -119,7 +121,7 @@ impl Fallback {
                 return false;
             }
             pg_sys::slot_getallattrs(row);
-            let columns = (*(*slot).tts_tupleDescriptor).natts as usize;
+            let (columns, slot) = (slot.descriptor().count(), slot.as_ptr());
             std::ptr::copy((*row).tts_values, (*slot).tts_values, columns);
             std::ptr::copy((*row).tts_isnull, (*slot).tts_isnull, columns);
             pg_sys::ExecStoreVirtualTuple(slot);

@@ -7,7 +7,10 @@ use pgrx::pg_sys::{self, NodeTag as Tag};
 use super::heap_rows::{HeapRows, costs};
 use crate::{
     deparse::heap::{Heap, SMALL_HEAP_PAGES},
-    pg::node,
+    pg::{
+        process,
+        tree::{Params, Tree},
+    },
 };
 
 const ROWS_PER_HEAP_PAGE: f64 = 32.0;
@@ -25,27 +28,23 @@ const COLD_ROWS_PER_PAGE: f64 = 10.0;
 const REQUEST_COST_PER_PAGE: f64 = 4.0;
 
 /// Whether the local plan is cheaper than sending this many pages. `saves_join` says that the engine needs them for a join.
-///
-/// # Safety
-/// `local` is a valid plan.
-pub unsafe fn is_better(local: *mut pg_sys::PlannedStmt, pages: u32, saves_join: bool) -> bool {
-    // SAFETY: `local` is a valid plan, which is only read.
-    unsafe {
-        let scans = scans(local);
-        let rows_read = |is_counted: fn(Tag) -> bool| -> f64 {
-            scans.iter().filter(|scan| is_counted(scan.type_)).map(|scan| total_rows(scan)).sum()
-        };
-        // The plan's cost includes every execution of a scan that depends on outer rows, but its row count does not.
-        let repeats_requests = scans.iter().any(|scan| scan.type_ == Tag::T_ForeignScan && !scan.extParam.is_null());
-        if repeats_requests && (*(*local).planTree).total_cost > f64::from(pages) * REQUEST_COST_PER_PAGE {
-            return false;
-        }
-        match saves_join && pages <= MODERATE_PAGES {
-            true => f64::from(pages) * ROWS_PER_PAGE > rows_read(|_| true),
-            false => {
-                f64::from(pages) * COLD_ROWS_PER_PAGE
-                    > rows_read(|tag| matches!(tag, Tag::T_ForeignScan | Tag::T_CustomScan))
-            }
+pub fn is_better(local: Tree<pg_sys::PlannedStmt>, pages: u32, saves_join: bool) -> bool {
+    let scans = scans(local);
+    let rows_read = |is_counted: fn(Tag) -> bool| -> f64 {
+        scans.iter().filter(|scan| is_counted(scan.tag())).map(|scan| total_rows(*scan)).sum()
+    };
+    // The plan's cost includes every execution of a scan that depends on outer rows, but its row count does not.
+    let repeats_requests = scans.iter().any(|scan| scan.tag() == Tag::T_ForeignScan && !scan.ext_param().is_empty());
+    if repeats_requests
+        && local.plan_tree().is_some_and(|top| top.total_cost() > f64::from(pages) * REQUEST_COST_PER_PAGE)
+    {
+        return false;
+    }
+    match saves_join && pages <= MODERATE_PAGES {
+        true => f64::from(pages) * ROWS_PER_PAGE > rows_read(|_| true),
+        false => {
+            f64::from(pages) * COLD_ROWS_PER_PAGE
+                > rows_read(|tag| matches!(tag, Tag::T_ForeignScan | Tag::T_CustomScan))
         }
     }
 }
@@ -57,53 +56,38 @@ pub fn has_outgrown(heaps: &[HeapRows]) -> bool {
 }
 
 /// Returns the number of pages that the rows to send would fill.
-///
-/// # Safety
-/// `params` are those of the statement that is being planned.
-pub unsafe fn pages_to_send(heap: &Heap, params: pg_sys::ParamListInfo) -> u32 {
+pub fn pages_to_send(heap: &Heap, params: Params) -> u32 {
     if heap.pages <= SMALL_HEAP_PAGES || !heap.is_filtered() {
         return heap.pages;
     }
-    // SAFETY: the parameters are passed on unchanged.
-    let rows = unsafe { costs::estimate(heap, params) }.plan_rows;
+    let rows = costs::estimate(heap, params).plan_rows;
     // A join may select few rows of a large table by an index, so the local plan is always considered.
     heap.pages.min((rows / ROWS_PER_HEAP_PAGE) as u32).max(SMALL_HEAP_PAGES + 1)
 }
 
 /// The estimate of a parallel scan is that of one process.
-fn total_rows(scan: &pg_sys::Plan) -> f64 {
-    // SAFETY: the setting is a plain variable of this process.
-    let workers = if scan.parallel_aware { unsafe { pg_sys::max_parallel_workers_per_gather } } else { 0 };
-    scan.plan_rows * f64::from(workers + 1)
+fn total_rows(scan: Tree<pg_sys::Plan>) -> f64 {
+    let workers = if scan.parallel_aware() { process::workers_per_gather() } else { 0 };
+    scan.plan_rows() * f64::from(workers + 1)
 }
 
 /// Returns the leaves of a plan.
-unsafe fn scans<'a>(planned: *mut pg_sys::PlannedStmt) -> Vec<&'a pg_sys::Plan> {
-    // SAFETY: all nodes belong to a valid plan, and tags are checked before the casts.
-    unsafe {
-        let mut open = node::members::<pg_sys::Plan>((*planned).subplans);
-        open.push((*planned).planTree);
-        let mut leaves = Vec::new();
-        while let Some(plan) = open.pop() {
-            if plan.is_null() {
-                continue;
-            }
-            let known = open.len();
-            open.extend([(*plan).lefttree, (*plan).righttree].into_iter().filter(|below| !below.is_null()));
-            match (*plan).type_ {
-                Tag::T_Append => {
-                    open.extend(node::members::<pg_sys::Plan>((*plan.cast::<pg_sys::Append>()).appendplans))
-                }
-                Tag::T_MergeAppend => {
-                    open.extend(node::members::<pg_sys::Plan>((*plan.cast::<pg_sys::MergeAppend>()).mergeplans));
-                }
-                Tag::T_SubqueryScan => open.push((*plan.cast::<pg_sys::SubqueryScan>()).subplan),
-                _ => {}
-            }
-            if open.len() == known {
-                leaves.push(&*plan);
-            }
+fn scans(planned: Tree<pg_sys::PlannedStmt>) -> Vec<Tree<pg_sys::Plan>> {
+    let mut open: Vec<_> = planned.subplans().iter().flatten().chain(planned.plan_tree()).collect();
+    let mut leaves = Vec::new();
+    while let Some(plan) = open.pop() {
+        let known = open.len();
+        open.extend(plan.lefttree().into_iter().chain(plan.righttree()));
+        if let Some(append) = plan.downcast::<pg_sys::Append>() {
+            open.extend(append.appendplans());
+        } else if let Some(merge) = plan.downcast::<pg_sys::MergeAppend>() {
+            open.extend(merge.mergeplans());
+        } else if let Some(scan) = plan.downcast::<pg_sys::SubqueryScan>() {
+            open.push(scan.subplan());
         }
-        leaves
+        if open.len() == known {
+            leaves.push(plan);
+        }
     }
+    leaves
 }

@@ -1,14 +1,14 @@
 //! Prepares, during planning, the query that PostgreSQL runs if the engine fails.
 
-use pgrx::pg_sys::{self, NodeTag as Tag};
+use pgrx::pg_sys::{self};
 
 use super::root::PushedQuery;
 use crate::{
     deparse::local_rows,
     pg::{
         expressions::comes_from_nodes,
-        node::{self, Step},
-        tree::{Tree, Walk},
+        node::{self},
+        tree::{Kind, List, Tree, Walk},
     },
 };
 
@@ -16,10 +16,10 @@ use crate::{
 ///
 /// # Safety
 /// `pushed` was built from `original`, which has not been changed since.
-pub unsafe fn query(original: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::Query {
+pub unsafe fn query<'a>(original: Tree<'a, pg_sys::Query>, pushed: &PushedQuery) -> Tree<'a, pg_sys::Query> {
     // SAFETY: only copies are changed, and every clause that remains keeps its target entry.
     unsafe {
-        let mut query = node::copy(original);
+        let mut query = original.copy().as_ptr();
         if pushed.keeps_distinct {
             (*query).distinctClause = std::ptr::null_mut();
         }
@@ -31,7 +31,7 @@ pub unsafe fn query(original: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut 
             (*query).limitCount = std::ptr::null_mut();
             (*query).limitOffset = std::ptr::null_mut();
         }
-        let columns = node::copy(node::list(pushed.origins.iter().copied()));
+        let columns = node::list(pushed.origins.iter().map(|origin| origin.copy().as_ptr()));
         if !(*query).setOperations.is_null() {
             query = as_subquery(query, columns);
         }
@@ -61,7 +61,7 @@ pub unsafe fn query(original: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut 
         }
         (*query).targetList = node::list(entries);
         (*query).queryId = 0;
-        query
+        Tree::new(query)
     }
 }
 
@@ -82,46 +82,38 @@ unsafe fn as_subquery(inner: *mut pg_sys::Query, columns: *mut pg_sys::List) -> 
 ///
 /// # Safety
 /// `query` was made by [`query`], and `clauses` are the scan's conditions.
-pub unsafe fn restrict(
-    root: *mut pg_sys::PlannerInfo,
-    query: *mut pg_sys::Query,
-    clauses: *mut pg_sys::List,
+pub unsafe fn restrict<'a>(
+    root: Tree<pg_sys::PlannerInfo>,
+    query: Tree<'a, pg_sys::Query>,
+    clauses: List<'a>,
     relid: i32,
-) -> *mut pg_sys::Query {
-    // SAFETY: each cast follows a check of the tag, and only copies of the clauses are changed.
+) -> Tree<'a, pg_sys::Query> {
+    // The InitPlans of the statement itself run once, so a rescan cannot change their results.
+    let top = std::iter::successors(Some(root), |level| level.parent_root()).last().unwrap_or(root);
+    let fixed: Vec<_> = top.init_plans().iter().flat_map(|plan| plan.set_param()).collect();
+    let needs_plan = |found: Tree| match found.kind() {
+        Kind::Var(var) => var.varno() != relid,
+        Kind::Param(parameter) => comes_from_nodes(found) && !fixed.contains(&parameter.paramid()),
+        Kind::SubPlan(_) | Kind::AlternativeSubPlan(_) | Kind::PlaceHolderVar(_) => true,
+        _ => false,
+    };
+    let is_portable = |clause: &Tree| !(clause.has_node(needs_plan) || clause.has_volatile_functions());
+    let build = query.builder();
+    let clauses = build.list(clauses.iter().filter(is_portable).map(Tree::copy));
+    if clauses.is_empty() {
+        return query;
+    }
+    let columns = query
+        .target_list()
+        .iter()
+        .filter(|entry| !entry.resjunk())
+        .map(|entry| build.unnamed_target(build.var_like(1, entry.resno(), entry.expr()).node(), entry.resno()));
+    // SAFETY: only the new query and copies of the clauses are changed, and the subquery has the columns of the scan.
     unsafe {
-        // The InitPlans of the statement itself run once, so a rescan cannot change their results.
-        let top = std::iter::successors(root.as_ref(), |level| level.parent_root.as_ref()).last();
-        let init_plans = top.into_iter().flat_map(|top| node::members::<pg_sys::SubPlan>(top.init_plans));
-        let fixed: Vec<_> = init_plans.flat_map(|plan| node::integers((*plan).setParam)).collect();
-        let needs_plan = &mut |found: *mut pg_sys::Node, _| match (*found).type_ {
-            Tag::T_Var if (*found.cast::<pg_sys::Var>()).varno != relid => Step::Found,
-            Tag::T_Param
-                if comes_from_nodes(Tree::optional(found))
-                    && !fixed.contains(&(*found.cast::<pg_sys::Param>()).paramid) =>
-            {
-                Step::Found
-            }
-            Tag::T_SubPlan | Tag::T_AlternativeSubPlan | Tag::T_PlaceHolderVar => Step::Found,
-            _ => Step::Into,
-        };
-        let is_portable = |clause: &*mut pg_sys::Node| {
-            !(node::walk(*clause, needs_plan) || pg_sys::contain_volatile_functions(*clause))
-        };
-        let clauses = node::copy(node::list(node::members(clauses).into_iter().filter(is_portable)));
-        if clauses.is_null() {
-            return query;
-        }
-        let columns =
-            node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().filter(|entry| !(**entry).resjunk);
-        let column = |entry: *mut pg_sys::TargetEntry| {
-            let var = node::var_like(1, (*entry).resno, (*entry).expr.cast());
-            pg_sys::makeTargetEntry(var.cast(), (*entry).resno, std::ptr::null_mut(), false)
-        };
-        pg_sys::ChangeVarNodes(clauses.cast(), relid, 1, 0);
-        let outer = local_rows::select_from(node::subquery_entry(query));
-        (*outer).targetList = node::list(columns.map(column));
-        (*(*outer).jointree).quals = pg_sys::make_ands_explicit(clauses).cast();
-        outer
+        pg_sys::ChangeVarNodes(clauses.as_ptr().cast(), relid, 1, 0);
+        let outer = local_rows::select_from(build.subquery_entry(query).as_ptr());
+        (*outer).targetList = build.list(columns).as_ptr();
+        (*(*outer).jointree).quals = build.and(clauses).as_ptr();
+        Tree::new(outer)
     }
 }

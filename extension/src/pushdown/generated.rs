@@ -16,9 +16,9 @@ use crate::{
     deparse::operators,
     error::{Error, OrRaise},
     pg::{
-        catalog, compat,
+        catalog,
         node::{self, Step},
-        tree::{Tree, Walk},
+        tree::{Kind, List, Tree, Walk},
     },
 };
 use columns::Generated;
@@ -29,26 +29,24 @@ const TRUSTED_TABLE: i32 = -0xCF;
 /// Rewrites a statement whose tables have not been replaced with their parts yet. Returns the OIDs of the tables whose
 /// columns it now relies on.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn substitute(statement: *mut Query) -> *mut pg_sys::List {
+pub extern "C-unwind" fn substitute(statement: Tree<Query>) -> *mut pg_sys::List {
     let mut tables = Vec::new();
-    // SAFETY: the planner owns the tree, and the walk reads the parts of a query after they have been replaced.
-    unsafe {
-        let entries = node::members::<pg_sys::RangeTblEntry>((*statement).rtable);
-        let is_nested = (*statement).hasSubLinks
-            || !(*statement).cteList.is_null()
-            || entries.iter().any(|entry| !(**entry).subquery.is_null());
-        // Short statements are spared the walk.
-        node::walk(statement.cast(), &mut |found, _| {
-            tables.extend(node::cast::<pg_sys::Query>(found).into_iter().flat_map(|query| rewrite(query)));
-            if is_nested { Step::Into } else { Step::Past }
-        });
-    }
+    let entries = statement.rtable();
+    let is_nested = statement.has_sub_links()
+        || !statement.cte_list().is_empty()
+        || entries.iter().any(|entry| entry.subquery().is_some());
+    // The walk reads the parts of a query after they have been replaced. Short statements are spared it.
+    statement.walk(|found, _| {
+        tables.extend(found.downcast::<pg_sys::Query>().into_iter().flat_map(rewrite));
+        if is_nested { Step::Into } else { Step::Past }
+    });
     node::oid_list(tables)
 }
 
 /// Makes a plan depend on the registry, and records the result of [`substitute`] in it.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn add_dependencies(planned: *mut pg_sys::PlannedStmt, tables: *mut pg_sys::List) {
+pub unsafe extern "C-unwind" fn add_dependencies(planned: Tree<pg_sys::PlannedStmt>, tables: *mut pg_sys::List) {
+    let planned = planned.as_ptr();
     // SAFETY: the plan and the items are new, and `tables` holds OIDs.
     unsafe {
         (*planned).relationOids = pg_sys::list_concat((*planned).relationOids, node::oid_list(registry::oid()));
@@ -62,10 +60,10 @@ pub unsafe extern "C-unwind" fn add_dependencies(planned: *mut pg_sys::PlannedSt
 
 /// Refuses a plan that has missed its invalidation, as it can because another writer takes no lock on the table.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn recheck(planned: *mut pg_sys::PlannedStmt) {
-    // SAFETY: the plan is valid, and the list holds nodes of this type.
-    let items = unsafe { node::members::<pg_sys::PlanInvalItem>((*planned).invalItems).into_iter().map(|item| *item) };
-    let mut tables = items.filter(|item| item.cacheId == TRUSTED_TABLE).map(|item| pg_sys::Oid::from(item.hashValue));
+pub extern "C-unwind" fn recheck(planned: Tree<pg_sys::PlannedStmt>) {
+    let items = planned.inval_items().iter();
+    let mut tables =
+        items.filter(|item| item.cache_id() == TRUSTED_TABLE).map(|item| pg_sys::Oid::from(item.hash_value()));
     if let Some(table) = tables.find(|table| !columns::is_trusted(*table)) {
         let message = format!(
             "coldfront: the plan relies on generated columns of {}, to which another program has written meanwhile",
@@ -75,9 +73,9 @@ pub unsafe extern "C-unwind" fn recheck(planned: *mut pg_sys::PlannedStmt) {
     }
 }
 
-struct Rewrite {
+struct Rewrite<'a> {
     /// Each column, with the range table index of the table or subquery that has it.
-    columns: Vec<(i32, Generated)>,
+    columns: Vec<(i32, Generated<'a>)>,
     /// The grouping keys, while the current expression is evaluated once for each group.
     keys: Option<*mut pg_sys::List>,
     /// The consumer of the current expression does not distinguish -0 from 0, as which the lake stores it.
@@ -85,26 +83,26 @@ struct Rewrite {
     tables: Vec<pg_sys::Oid>,
 }
 
-unsafe fn rewrite(query: *mut Query) -> Vec<pg_sys::Oid> {
-    // SAFETY: the query is valid, and each part is replaced with one of the same type.
+fn rewrite(query: Tree<Query>) -> Vec<pg_sys::Oid> {
+    let entries = query.rtable();
+    let of_entry = |index| columns::of(query, index).into_iter().map(move |column| (index, column));
+    let mut columns: Vec<_> = (1..=entries.len() as i32).flat_map(of_entry).collect();
+    if columns.is_empty() || query.is_deep() {
+        return Vec::new();
+    }
+    if !query.grouping_sets().is_empty() {
+        // Two keys must not become the same, because a grouping set may have only one of them.
+        let used = query.own_nodes::<Var>();
+        columns.retain(|(index, column)| {
+            !used.iter().any(|var| (var.varno(), var.varattno()) == (*index, column.position))
+        });
+    }
+    let mut state = Rewrite { columns, keys: None, ignores_sign: false, tables: Vec::new() };
+    let (query, context) = (query.as_ptr(), (&raw mut state).cast());
+    // SAFETY: each part of the query is replaced with one of the same type.
     unsafe {
-        let entries = node::members::<pg_sys::RangeTblEntry>((*query).rtable);
-        let of_entry = |index| columns::of(query, index).into_iter().map(move |column| (index, column));
-        let mut columns: Vec<_> = (1..=entries.len() as i32).flat_map(of_entry).collect();
-        if columns.is_empty() || node::is_deep(query.cast()) {
-            return Vec::new();
-        }
-        if !(*query).groupingSets.is_null() {
-            // Two keys must not become the same, because a grouping set may have only one of them.
-            let used = Tree::new(query).own_nodes::<Var>();
-            columns.retain(|(index, column)| {
-                !used.iter().any(|var| (var.varno(), var.varattno()) == (*index, column.position))
-            });
-        }
-        let mut state = Rewrite { columns, keys: None, ignores_sign: false, tables: Vec::new() };
-        let context = (&raw mut state).cast();
         (*query).jointree = mutate((*query).jointree.cast(), context).cast();
-        for keys in entries.into_iter().filter_map(|entry| compat::group_expressions(entry)) {
+        for keys in entries.into_iter().filter_map(|entry| entry.group_expressions()).map(List::as_ptr) {
             for (at, key) in node::members(keys).into_iter().enumerate() {
                 (*(*keys).elements.add(at)).ptr_value = mutate(key, context).cast();
             }
@@ -118,26 +116,26 @@ unsafe fn rewrite(query: *mut Query) -> Vec<pg_sys::Oid> {
     }
 }
 
-impl Rewrite {
+impl<'a> Rewrite<'a> {
     /// Returns the column that holds an expression.
-    unsafe fn column_for(&mut self, found: *mut Node) -> Option<*mut Var> {
+    fn column_for(&mut self, found: Tree<'a>) -> Option<Tree<'a, Var>> {
         // SAFETY: the expressions are valid, and only copies are modified.
         unsafe {
-            self.columns.iter().filter(|(_, column)| (*column.expression).type_ == (*found).type_).find_map(
+            self.columns.iter().filter(|(_, column)| column.expression.tag() == found.tag()).find_map(
                 |(index, column)| {
-                    let source = &*Tree::new(found).own_nodes::<Var>().first()?.as_ptr();
-                    let expected = node::copy(column.expression);
-                    for var in Tree::new(expected).own_nodes::<Var>().into_iter().map(Tree::as_ptr) {
+                    let source = &*found.own_nodes::<Var>().first()?.as_ptr();
+                    let expected = column.expression.copy();
+                    for var in expected.own_nodes::<Var>().into_iter().map(Tree::as_ptr) {
                         ((*var).varno, (*var).varnullingrels) = (*index, source.varnullingrels);
                     }
-                    let is_same = pg_sys::equal(expected.cast(), found.cast())
+                    let is_same = expected.equals(found)
                     // An outer join makes the column NULL, whatever the expression makes of NULL.
-                    && (source.varnullingrels.is_null() || !pg_sys::contain_nonstrict_functions(expected))
-                    && (self.ignores_sign || !matches!(pg_sys::exprType(found), pg_sys::FLOAT4OID | pg_sys::FLOAT8OID));
+                    && (source.varnullingrels.is_null() || !pg_sys::contain_nonstrict_functions(expected.as_ptr()))
+                    && (self.ignores_sign || !matches!(found.type_oid(), pg_sys::FLOAT4OID | pg_sys::FLOAT8OID));
                     (is_same && column.is_usable()).then(|| {
                         self.tables.push(column.table);
-                        let var = node::var_like(*index, column.position, found);
-                        (*var).varnullingrels = pg_sys::bms_copy(source.varnullingrels);
+                        let var = found.builder().var_like(*index, column.position, found);
+                        (*var.as_ptr()).varnullingrels = pg_sys::bms_copy(source.varnullingrels);
                         var
                     })
                 },
@@ -147,19 +145,17 @@ impl Rewrite {
 }
 
 /// Whether a node only compares, counts or averages floating-point operands. Other aggregates can return -0.
-unsafe fn ignores_sign(found: *mut Node) -> bool {
-    // SAFETY: each cast follows a check of the tag.
-    unsafe {
-        match (*found).type_ {
-            Tag::T_OpExpr => operators::operator(pg_sys::get_opcode((*found.cast::<pg_sys::OpExpr>()).opno)).is_some(),
-            Tag::T_Aggref => {
-                let call = &*found.cast::<pg_sys::Aggref>();
-                call.aggfnoid.to_u32() < pg_sys::FirstGenbkiObjectId
-                    && (call.aggtype == pg_sys::INT8OID
-                        || [pg_sys::F_AVG_FLOAT4, pg_sys::F_AVG_FLOAT8].contains(&call.aggfnoid.to_u32()))
-            }
-            tag => tag == Tag::T_NullTest,
+fn ignores_sign(found: Tree) -> bool {
+    match found.kind() {
+        Kind::OpExpr(call) => operators::operator(call.function()).is_some(),
+        Kind::Aggref(call) => {
+            let function = call.aggfnoid().to_u32();
+            function < pg_sys::FirstGenbkiObjectId
+                && (call.aggtype() == pg_sys::INT8OID
+                    || [pg_sys::F_AVG_FLOAT4, pg_sys::F_AVG_FLOAT8].contains(&function))
         }
+        Kind::NullTest(_) => true,
+        _ => false,
     }
 }
 
@@ -168,26 +164,24 @@ unsafe extern "C-unwind" fn mutate(found: *mut Node, context: *mut std::ffi::c_v
     let state = context.cast::<Rewrite>();
     // SAFETY: the context is the `Rewrite` of this walk, and the cast follows a check of the tag.
     unsafe {
-        if found.is_null() {
-            return found;
-        }
+        let Some(tree) = Tree::optional(found) else { return found };
         let outer = ((*state).keys, (*state).ignores_sign);
         // All occurrences of a key must be rewritten alike.
         if outer.0.is_some_and(|keys| pg_sys::list_member(keys, found.cast())) {
             ((*state).keys, (*state).ignores_sign) = (None, false);
         }
-        let out = if let Some(column) = (*state).keys.is_none().then(|| (*state).column_for(found)).flatten() {
-            column.cast()
+        let out = if let Some(column) = (*state).keys.is_none().then(|| (*state).column_for(tree)).flatten() {
+            column.as_ptr().cast()
         } else if let Some(call) = node::cast::<pg_sys::Aggref>(found) {
             let call = &mut *node::copy(call);
             call.aggdirectargs = mutate(call.aggdirectargs.cast(), context).cast();
-            ((*state).keys, (*state).ignores_sign) = (None, ignores_sign(found));
+            ((*state).keys, (*state).ignores_sign) = (None, ignores_sign(tree));
             (call.args, call.aggfilter) =
                 (mutate(call.args.cast(), context).cast(), mutate(call.aggfilter.cast(), context).cast());
             std::ptr::from_mut(call).cast()
         } else {
             if !matches!((*found).type_, Tag::T_List | Tag::T_TargetEntry) {
-                (*state).ignores_sign = ignores_sign(found);
+                (*state).ignores_sign = ignores_sign(tree);
             }
             pg_sys::expression_tree_mutator_impl(found, Some(mutate), context)
         };

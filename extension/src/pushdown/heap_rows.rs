@@ -15,7 +15,7 @@ use crate::{
     deparse::heap::{self, Heap},
     engine::row_batches::RowBatches,
     error::Result,
-    pg::node,
+    pg::tree::Tree,
 };
 
 /// A heap table in the plan of a custom scan.
@@ -34,39 +34,27 @@ impl HeapRows {
         Self { relation: heap.relation.to_u32(), planned_pages: heap.pages, columns: heap.columns(), plan: 0 }
     }
 
-    /// Finds the InitPlan that sets `parameter`.
-    ///
-    /// # Safety
-    /// The planner has replaced [`Heap::sub_link`] by `parameter` at the query level of `root`.
-    pub unsafe fn find_plan(&mut self, root: *mut pg_sys::PlannerInfo, parameter: *mut pg_sys::Node) {
-        // SAFETY: the cast follows a check of the tag, and the list holds SubPlan nodes.
-        unsafe {
-            let parameter: *mut pg_sys::Param =
-                node::cast::<pg_sys::Param>(parameter).expect("an InitPlan sets a parameter");
-            let sets_it = |plan: &*mut pg_sys::SubPlan| node::integers((**plan).setParam) == [(*parameter).paramid];
-            let plan = node::members((*root).init_plans).into_iter().find(sets_it);
-            self.plan = (*plan.expect("an InitPlan belongs to the query level of its expression")).plan_id;
-        }
+    /// Finds the InitPlan that sets `parameter`, with which the planner has replaced [`Heap::sub_link`].
+    pub fn find_plan(&mut self, root: Tree<pg_sys::PlannerInfo>, parameter: Tree) {
+        let parameter = parameter.downcast::<pg_sys::Param>().expect("an InitPlan sets a parameter");
+        let plan = root.init_plans().iter().find(|plan| plan.set_param().exactly() == Some([parameter.paramid()]));
+        self.plan = plan.expect("an InitPlan belongs to the query level of its expression").plan_id();
     }
 
     pub fn pages(&self) -> u32 {
         heap::current_pages(self.relation.into())
     }
 
-    /// # Safety
-    /// `estate` runs the plan for which [`Self::find_plan`] was called.
-    unsafe fn state(&self, estate: *mut pg_sys::EState) -> *mut pg_sys::PlanState {
-        // SAFETY: a subplan is initialized before the plans that use it.
-        unsafe { pg_sys::list_nth((*estate).es_subplanstates, self.plan - 1).cast() }
+    fn state<'a>(&self, estate: Tree<'a, pg_sys::EState>) -> Tree<'a, pg_sys::PlanState> {
+        estate
+            .subplan_states()
+            .at(self.plan as usize - 1)
+            .expect("a subplan is initialized before the plans that use it")
     }
 
     /// Whether the plan has parallel workers that send the rows.
-    ///
-    /// # Safety
-    /// `estate` runs the plan for which [`Self::find_plan`] was called.
-    pub unsafe fn is_parallel(&self, estate: *mut pg_sys::EState) -> bool {
-        // SAFETY: the subplan is initialized.
-        unsafe { sender::is_below(self.state(estate)) }
+    pub fn is_parallel(&self, estate: Tree<pg_sys::EState>) -> bool {
+        sender::is_below(self.state(estate))
     }
 
     /// Sends the rows. Returns the subquery that replaces the table in the engine's SQL, or `None` if the engine cannot
@@ -74,14 +62,14 @@ impl HeapRows {
     ///
     /// # Safety
     /// `estate` runs the plan for which [`Self::find_plan`] was called.
-    pub unsafe fn send(&self, estate: *mut pg_sys::EState, is_rescan: bool) -> Result<Option<String>> {
+    pub unsafe fn send(&self, estate: Tree<pg_sys::EState>, is_rescan: bool) -> Result<Option<String>> {
         let mut rows = RowBatches::for_query(self.columns.clone());
         // SAFETY: the subplan is initialized, and it returns the columns in their order.
         unsafe {
             let plan = self.state(estate);
-            let caller = pg_sys::MemoryContextSwitchTo((*estate).es_query_cxt);
+            let caller = pg_sys::MemoryContextSwitchTo((*estate.as_ptr()).es_query_cxt);
             if is_rescan {
-                pg_sys::ExecReScan(plan);
+                pg_sys::ExecReScan(plan.as_ptr());
             }
             let is_complete = match sender::is_below(plan) {
                 true => rows.share().map(|key| sender::run_all(plan, key)),
@@ -92,7 +80,7 @@ impl HeapRows {
                 return Ok(Some(format!("({})", rows.into_query()?)));
             }
             // A Gather that has not reached its end still has workers.
-            pg_sys::ExecShutdownNode(plan);
+            pg_sys::ExecShutdownNode(plan.as_ptr());
         }
         rows.end()?;
         Ok(None)

@@ -19,7 +19,7 @@ use crate::{
     deparse::{constants::is_known, heap::Heap, nearest::Probing, shape::Shape, template::Template},
     pg::{
         node::{self, Step},
-        tree::Tree,
+        tree::{Tree, Walk, or_null},
     },
     scan::{output::Output, plan},
 };
@@ -65,19 +65,20 @@ pub struct PushdownPlan {
 ///
 /// # Safety
 /// `pushed` was built from `query`, which the planner owns.
-pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_fence: bool) {
+pub unsafe fn replace_query(query: Tree<pg_sys::Query>, pushed: PushedQuery, is_fence: bool) {
     // SAFETY: the planner owns the query, and the entries are copied before its range table is replaced.
     unsafe {
         let (mut entries, mut permissions) = (Vec::new(), Vec::new());
         relations(query, &pushed.shape, &mut entries, &mut permissions);
         entries.insert(0, rows(query, &pushed));
-        (*query).rtable = node::list(entries);
-        (*query).rteperminfos = node::list(permissions);
+        let (build, query) = (query.builder(), query.as_ptr());
+        (*query).rtable = build.list(entries).as_ptr();
+        (*query).rteperminfos = build.list(permissions).as_ptr();
         let from = node::make::<pg_sys::FromExpr>();
         (*from).fromlist = node::list([node::table_ref(ROWS)]);
-        (*from).quals = pushed.thresholds;
+        (*from).quals = or_null(pushed.thresholds);
         (*query).jointree = from;
-        (*query).targetList = pushed.targets;
+        (*query).targetList = pushed.targets.as_ptr();
         (*query).cteList = std::ptr::null_mut();
         (*query).setOperations = std::ptr::null_mut();
         (*query).groupClause = std::ptr::null_mut();
@@ -101,86 +102,84 @@ pub unsafe fn replace_query(query: *mut pg_sys::Query, pushed: PushedQuery, is_f
         // The original could not be pulled up into its parent, where a constant column might be folded into an
         // expression that fails. Without row marks, this flag has no other effect, and the parent's conditions are
         // still pushed into the query.
-        let targets = node::members::<pg_sys::TargetEntry>(pushed.targets);
-        (*query).hasForUpdate |= targets.into_iter().any(|entry| is_known(Tree::new((*entry).expr.cast())));
+        (*query).hasForUpdate |= pushed.targets.iter().any(|entry| is_known(entry.expr()));
         if is_fence && (*query).limitOffset.is_null() {
-            (*query).limitOffset =
-                pg_sys::makeConst(pg_sys::INT8OID, -1, pg_sys::InvalidOid, 8, pg_sys::Datum::from(0_i64), false, true)
-                    .cast();
+            (*query).limitOffset = node::bigint(0);
         }
     }
 }
 
 /// Collects the tables and views of a query and its subqueries, with their required privileges.
-unsafe fn relations(
-    query: *mut pg_sys::Query,
+fn relations<'a>(
+    query: Tree<'a, pg_sys::Query>,
     shape: &Shape,
-    entries: &mut Vec<*mut pg_sys::RangeTblEntry>,
-    permissions: &mut Vec<*mut pg_sys::RTEPermissionInfo>,
+    entries: &mut Vec<Tree<'a, pg_sys::RangeTblEntry>>,
+    permissions: &mut Vec<Tree<'a, pg_sys::RTEPermissionInfo>>,
 ) {
-    // SAFETY: the walk visits each query with its own list of privileges, to which its entries refer by number.
-    unsafe {
-        node::walk(query.cast(), &mut |found, _| {
-            let Some(inner) = node::cast::<pg_sys::Query>(found) else { return Step::Into };
-            if !shape.is_used(Tree::new(inner)) {
-                return Step::Past;
+    query.walk(|found, _| {
+        let Some(inner) = found.downcast::<pg_sys::Query>() else { return Step::Into };
+        if !shape.is_used(inner) {
+            return Step::Past;
+        }
+        for entry in inner.rtable() {
+            if entry.relid() == pg_sys::InvalidOid {
+                continue;
             }
-            let infos = node::members::<pg_sys::RTEPermissionInfo>((*inner).rteperminfos);
-            for entry in node::members::<pg_sys::RangeTblEntry>((*inner).rtable) {
-                if (*entry).relid == pg_sys::InvalidOid {
-                    continue;
-                }
-                let copy = node::make::<pg_sys::RangeTblEntry>();
-                (*copy).rtekind = pg_sys::RTEKind::RTE_RELATION;
-                (*copy).relid = (*entry).relid;
-                (*copy).relkind = (*entry).relkind;
-                (*copy).rellockmode = (*entry).rellockmode;
-                (*copy).eref = node::copy((*entry).eref);
-                if (*entry).perminfoindex > 0 {
-                    permissions.push(node::copy(infos[(*entry).perminfoindex as usize - 1]));
-                    (*copy).perminfoindex = permissions.len() as pg_sys::Index;
-                }
-                entries.push(copy);
+            let mut copy = pg_sys::RangeTblEntry {
+                rtekind: pg_sys::RTEKind::RTE_RELATION,
+                relid: entry.relid(),
+                relkind: entry.relkind() as std::ffi::c_char,
+                rellockmode: entry.rellockmode(),
+                eref: or_null(entry.eref().map(Tree::copy)),
+                ..Default::default()
+            };
+            if let Some(access) = inner.permissions_of(entry) {
+                permissions.push(access.copy());
+                copy.perminfoindex = permissions.len() as pg_sys::Index;
             }
-            Step::Into
-        });
-    }
+            // SAFETY: the entry of a relation needs no other fields.
+            entries.push(unsafe { query.builder().make(copy) });
+        }
+        Step::Into
+    });
 }
 
 /// Builds the placeholder entry. Its function expression holds the run-time values and then the queries of the heap
 /// tables, which the planner treats like arguments. Its column names hold the plan and the fallback query.
-unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::RangeTblEntry {
+unsafe fn rows<'a>(query: Tree<'a, pg_sys::Query>, pushed: &PushedQuery) -> Tree<'a, pg_sys::RangeTblEntry> {
+    let planned = PushdownPlan {
+        sql: pushed.sql.clone(),
+        outputs: pushed.outputs.clone(),
+        probing: pushed.probing.clone(),
+        tables: pushed.tables.clone(),
+        foreign_tables: pushed.foreign_tables.clone(),
+        heaps: pushed.heaps.iter().map(HeapRows::new).collect(),
+        relations: pushed.relations.join(", "),
+        rows: pushed.rows,
+        condition: pushed.condition,
+        exact_values: pushed.exact_values.clone(),
+        is_read_fully: pushed.is_blocking || (query.limit_count().is_some() && !pushed.keeps_order),
+        is_custom: false,
+        has_rows_without_lake: pushed.has_rows_without_lake,
+        is_fallible: pushed.is_fallible,
+        unfinished: pushed.unfinished.clone(),
+        is_blocking: pushed.is_blocking,
+        is_partial: pushed.reads_tier && pushed.is_blocking && !pushed.sql.may_be_wide(),
+    };
     // SAFETY: `pushed` was built from `query`, and only new nodes are modified.
     unsafe {
-        let planned = PushdownPlan {
-            sql: pushed.sql.clone(),
-            outputs: pushed.outputs.clone(),
-            probing: pushed.probing.clone(),
-            tables: pushed.tables.clone(),
-            foreign_tables: pushed.foreign_tables.clone(),
-            heaps: pushed.heaps.iter().map(HeapRows::new).collect(),
-            relations: pushed.relations.join(", "),
-            rows: pushed.rows,
-            condition: pushed.condition,
-            exact_values: pushed.exact_values.clone(),
-            is_read_fully: pushed.is_blocking || (!(*query).limitCount.is_null() && !pushed.keeps_order),
-            is_custom: false,
-            has_rows_without_lake: pushed.has_rows_without_lake,
-            is_fallible: pushed.is_fallible,
-            unfinished: pushed.unfinished.clone(),
-            is_blocking: pushed.is_blocking,
-            is_partial: pushed.reads_tier && pushed.is_blocking && !pushed.sql.may_be_wide(),
-        };
         // The planner needs a nonempty expression even if there are no values.
-        let last = pg_sys::makeBoolConst(true, false);
+        let last = query.builder().boolean(true);
         let function = node::make::<pg_sys::RangeTblFunction>();
-        let heaps = pushed.heaps.iter().map(Heap::sub_link).map(Tree::as_ptr);
-        (*function).funcexpr = node::list(pushed.values.iter().copied().chain([last]).chain(heaps)).cast();
-        (*function).funccolnames = pg_sys::lappend(plan::pack(&planned), fallback_query::query(query, pushed).cast());
+        let heaps = pushed.heaps.iter().map(Heap::sub_link);
+        (*function).funcexpr =
+            node::list(pushed.values.iter().copied().chain([last]).chain(heaps).map(Tree::as_ptr)).cast();
+        (*function).funccolnames =
+            pg_sys::lappend(plan::pack(&planned), fallback_query::query(query, pushed).as_ptr().cast());
         (*function).funccolcount = pushed.columns.len() as i32;
-        (*function).funccoltypes = node::oid_list(pushed.columns.iter().map(|column| (**column).vartype));
-        (*function).funccoltypmods = node::int_list(pushed.columns.iter().map(|column| (**column).vartypmod));
-        (*function).funccolcollations = node::oid_list(pushed.columns.iter().map(|column| (**column).varcollid));
+        (*function).funccoltypes = node::oid_list(pushed.columns.iter().map(|column| column.vartype()));
+        (*function).funccoltypmods = node::int_list(pushed.columns.iter().map(|column| column.vartypmod()));
+        (*function).funccolcollations = node::oid_list(pushed.columns.iter().map(|column| column.varcollid()));
         let names = (1..=pushed.columns.len()).map(|n| pg_sys::makeString(node::c_string(&format!("c{n}"))));
         let entry = node::make::<pg_sys::RangeTblEntry>();
         (*entry).rtekind = pg_sys::RTEKind::RTE_FUNCTION;
@@ -188,35 +187,26 @@ unsafe fn rows(query: *mut pg_sys::Query, pushed: &PushedQuery) -> *mut pg_sys::
         (*entry).functions = node::list([function]);
         (*entry).eref = pg_sys::makeAlias(c"engine".as_ptr(), node::list(names));
         (*entry).inFromCl = true;
-        entry
+        Tree::new(entry)
     }
 }
 
 /// Returns the node that holds a placeholder's values, plan and columns.
-pub(super) unsafe fn function(entry: *mut pg_sys::RangeTblEntry) -> *mut pg_sys::RangeTblFunction {
-    // SAFETY: `rows` made the entry.
-    unsafe { node::members::<pg_sys::RangeTblFunction>((*entry).functions)[0] }
+pub(super) fn function(entry: Tree<pg_sys::RangeTblEntry>) -> Tree<pg_sys::RangeTblFunction> {
+    entry.functions().at(0)
 }
 
 /// Whether a range table entry stands for a pushed-down query.
-pub fn is_pushed_query(entry: &pg_sys::RangeTblEntry) -> bool {
-    entry.rtekind == pg_sys::RTEKind::RTE_FUNCTION && entry.relkind as u8 == MARK
+pub fn is_pushed_query(entry: Tree<pg_sys::RangeTblEntry>) -> bool {
+    entry.rtekind() == pg_sys::RTEKind::RTE_FUNCTION && entry.relkind() == MARK
 }
 
 /// Returns the private data of a plan node.
-///
-/// # Safety
-/// The node was made by [`plan`].
-pub unsafe fn plan_of(scan: *mut pg_sys::CustomScan) -> PushdownPlan {
-    // SAFETY: `plan` packs a `PushdownPlan` into the private list.
-    unsafe { plan::unpack((*scan).custom_private) }
+pub fn plan_of(scan: Tree<pg_sys::CustomScan>) -> PushdownPlan {
+    plan::unpack(scan.custom_private())
 }
 
 /// The query that a plan node runs if the engine fails.
-///
-/// # Safety
-/// The node was made by [`plan`].
-pub unsafe fn fallback_of(scan: *mut pg_sys::CustomScan) -> *mut pg_sys::Query {
-    // SAFETY: `plan` appends the query to the private list.
-    unsafe { node::members((*scan).custom_private)[1] }
+pub fn fallback_of(scan: Tree<pg_sys::CustomScan>) -> Tree<pg_sys::Query> {
+    scan.custom_private().at(1).expect_kind()
 }

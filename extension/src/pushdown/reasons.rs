@@ -3,11 +3,14 @@
 //! A pass over a statement returns its [`Reasons`]. The foreign scan is planned later, in a callback to which PostgreSQL
 //! passes no argument of ours, so a copy of them is in a thread-local variable while the planner runs.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, marker::PhantomData};
 
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
-use crate::pg::{catalog, node};
+use crate::pg::{
+    catalog, node,
+    tree::{Tree, Walk},
+};
 
 thread_local! {
     /// This owns its strings, because an error in the planner leaves it filled after the planner's memory is gone.
@@ -17,46 +20,38 @@ thread_local! {
 /// Two lists of the same length. They are in the planner's memory, because a long jump would skip a destructor.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
-pub struct Reasons {
+pub struct Reasons<'a> {
     foreign_tables: *mut pg_sys::List,
     texts: *mut pg_sys::List,
+    memory: PhantomData<&'a ()>,
 }
 
-impl Reasons {
+impl<'a> Reasons<'a> {
     pub fn is_empty(&self) -> bool {
         self.foreign_tables.is_null()
     }
 
     /// Records a reason for each foreign table in a query. The first reason for a table is that of the outermost query.
-    ///
-    /// # Safety
-    /// The query is valid, and the current memory context lasts until the statement has been planned.
-    pub unsafe fn record(&mut self, query: *mut pg_sys::Query, why: &str) {
-        // SAFETY: tags are checked before the casts, and a range table holds entries.
+    pub fn record(&mut self, query: Tree<'a, pg_sys::Query>, why: &str) {
+        // SAFETY: each list gets elements of its own kind, in the memory that the handle of the query covers.
         unsafe {
             let text = pg_sys::makeString(PgMemoryContexts::CurrentMemoryContext.pstrdup(why));
-            node::walk(query.cast(), &mut |found, _| {
-                let Some(inner) = node::cast::<pg_sys::Query>(found) else { return node::Step::Into };
-                for entry in node::members::<pg_sys::RangeTblEntry>((*inner).rtable) {
-                    if (*entry).rtekind == pg_sys::RTEKind::RTE_RELATION && (*entry).relkind as u8 == b'f' {
-                        self.foreign_tables = pg_sys::lappend_oid(self.foreign_tables, (*entry).relid);
+            query.for_each_query(|inner| {
+                for entry in inner.rtable() {
+                    if entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && entry.relkind() == b'f' {
+                        self.foreign_tables = pg_sys::lappend_oid(self.foreign_tables, entry.relid());
                         self.texts = pg_sys::lappend(self.texts, text.cast());
                     }
                 }
-                node::Step::Into
             });
         }
     }
 
     /// Lets [`reason_not_pushed_down`] find the reasons while `plan` runs, which may leave by a long jump.
-    ///
-    /// # Safety
-    /// The memory in which the reasons were recorded still exists.
-    pub unsafe fn while_planning(self, plan: impl FnOnce() -> *mut pg_sys::PlannedStmt) -> *mut pg_sys::PlannedStmt {
+    pub fn while_planning(self, plan: impl FnOnce() -> *mut pg_sys::PlannedStmt) -> *mut pg_sys::PlannedStmt {
         CURRENT.take();
         if !self.is_empty() {
-            // SAFETY: the lists still exist.
-            unsafe { make_current(self) };
+            make_current(self);
         }
         let planned = plan();
         CURRENT.take();
@@ -65,7 +60,7 @@ impl Reasons {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn make_current(reasons: Reasons) {
+extern "C-unwind" fn make_current(reasons: Reasons) {
     // SAFETY: `record` has filled the lists with OIDs and with String nodes.
     unsafe {
         let texts = node::members::<pg_sys::String>(reasons.texts).into_iter().map(|text| catalog::text((*text).sval));

@@ -5,10 +5,7 @@
 //! the engine computes its operands.
 
 use coldfront_core::{ident::TableRef, types::ColumnType};
-use pgrx::{
-    pg_guard,
-    pg_sys::{self, NodeTag as Tag},
-};
+use pgrx::pg_sys::{self, NodeTag as Tag};
 
 use crate::{
     convert,
@@ -27,8 +24,9 @@ use crate::{
     },
     pg::{
         expressions,
-        node::{self, Step},
-        tree::Tree,
+        node::{self},
+        tree::{List, Tree, Walk},
+        types,
     },
     scan::output::Output,
     tier::{
@@ -50,17 +48,17 @@ pub struct PushedQuery<'a> {
     /// The engine's result columns, and the scan attribute that each one fills.
     pub outputs: Vec<Output>,
     /// The scan's columns, as PostgreSQL knows them.
-    pub columns: Vec<*mut pg_sys::Var>,
+    pub columns: Vec<Tree<'a, pg_sys::Var>>,
     /// For each of them, the expression of the query that it holds.
-    pub origins: Vec<*mut pg_sys::Node>,
+    pub origins: Vec<Tree<'a>>,
     pub shape: Shape<'a>,
     pub exact_values: Vec<(usize, ColumnType)>,
     /// The target list over these columns.
-    pub targets: *mut pg_sys::List,
-    /// A condition over these columns that PostgreSQL applies to the result of a vector search, or null.
-    pub thresholds: *mut pg_sys::Node,
+    pub targets: List<'a, pg_sys::TargetEntry>,
+    /// A condition over these columns that PostgreSQL applies to the result of a vector search.
+    pub thresholds: Option<Tree<'a>>,
     pub probing: Option<Probing>,
-    pub values: Vec<*mut pg_sys::Node>,
+    pub values: Vec<Tree<'a>>,
     /// The values include subqueries that the original query did not have.
     pub has_new_sub_selects: bool,
     pub tables: Vec<TableRef>,
@@ -81,7 +79,7 @@ pub struct PushedQuery<'a> {
     pub sends_hot_rows: bool,
     pub is_fallible: bool,
     /// The plan's dependencies on the functions whose bodies the SQL contains.
-    pub inlined_functions: *mut pg_sys::List,
+    pub inlined_functions: List<'a, pg_sys::PlanInvalItem>,
     /// The query may return rows even if `condition` is false, because it has hot rows or no GROUP BY.
     pub has_rows_without_lake: bool,
     /// Why PostgreSQL has to finish the aggregation, if the query only prepares it.
@@ -99,172 +97,152 @@ struct Targets<'s, 'a> {
     /// Engine SQL of each output column.
     items: Vec<Template>,
     outputs: Vec<Output>,
-    columns: Vec<*mut pg_sys::Var>,
-    origins: Vec<*mut pg_sys::Node>,
+    columns: Vec<Tree<'a, pg_sys::Var>>,
+    origins: Vec<Tree<'a>>,
     /// The expressions that already have a column, with its index.
-    known: Vec<(*mut pg_sys::Node, usize)>,
+    known: Vec<(Tree<'a>, usize)>,
     why: Option<NotShippable>,
     /// Set inside an expression that PostgreSQL may skip, where nothing that can fail may be computed in advance.
     is_conditional: bool,
 }
 
-/// Translates a query for the engine.
-///
-/// # Safety
-/// `query` is a valid Query that the planner owns, and it outlives the result.
-pub unsafe fn build<'a>(query: *mut pg_sys::Query, options: Options) -> Shippable<PushedQuery<'a>> {
-    // SAFETY: the query is valid, and a translation that fails leaves it unchanged.
-    unsafe {
-        let search = Nearest::of(Tree::new(query)).and_then(|nearest| translate(query, options, Some(nearest)).ok());
-        search.map_or_else(|| translate(query, options, None), Ok)
-    }
+/// Translates a query for the engine, and leaves the query unchanged.
+pub fn build<'a>(query: Tree<'a, pg_sys::Query>, options: Options<'a>) -> Shippable<PushedQuery<'a>> {
+    let search = Nearest::of(query).and_then(|nearest| translate(query, options, Some(nearest)).ok());
+    search.map_or_else(|| translate(query, options, None), Ok)
 }
 
-unsafe fn translate(query: *mut pg_sys::Query, options: Options, nearest: Option<Nearest>) -> Shippable<PushedQuery> {
-    // SAFETY: all nodes belong to the valid query, and only copies are modified.
-    unsafe {
-        refuse_query(Tree::new(query))?;
-        let mut statement = Statement::new(Shape::check(Tree::new(query))?, options);
-        let at = statement.enter(Tree::new(query), None);
-        let with = statement.with_clause(at)?;
-        let search = nearest.map(|nearest| statement.search(&nearest, &with, at)).transpose()?;
-        let body = match &search {
-            Some(search) => search.body.clone(),
-            None if (*query).setOperations.is_null() => statement.body(at)?,
-            None => statement.set_operations(at)?,
-        };
-        let mut targets = Targets {
-            statement: &mut statement,
-            at,
-            items: Vec::new(),
-            outputs: Vec::new(),
-            columns: Vec::new(),
-            origins: Vec::new(),
-            known: Vec::new(),
-            why: None,
-            is_conditional: false,
-        };
-        let thresholds = search.as_ref().map_or(Ok(std::ptr::null_mut()), |search| targets.of_search(search))?;
-        let mut list = Vec::new();
-        // Whether the engine computes every output expression completely.
-        let mut are_all_direct = true;
-        for entry in node::members::<pg_sys::TargetEntry>((*query).targetList) {
-            let clause = pg_sys::get_sortgroupref_clause_noerr((*entry).ressortgroupref, (*query).groupClause);
-            if !clause.is_null() && partial::image_operand(Tree::new(clause), Tree::new(entry)).is_some() {
-                continue;
-            }
-            let copy = node::make::<pg_sys::TargetEntry>();
-            *copy = *entry;
-            let (expression, is_direct) = targets.target((*entry).expr.cast())?;
-            (*copy).expr = expression.cast();
-            are_all_direct &= is_direct;
-            list.push(copy);
+fn translate<'a>(
+    query: Tree<'a, pg_sys::Query>,
+    options: Options<'a>,
+    nearest: Option<Nearest<'a>>,
+) -> Shippable<PushedQuery<'a>> {
+    refuse_query(query)?;
+    let mut statement = Statement::new(query.builder(), Shape::check(query)?, options);
+    let at = statement.enter(query, None);
+    let with = statement.with_clause(at)?;
+    let search = nearest.map(|nearest| statement.search(&nearest, &with, at)).transpose()?;
+    let body = match &search {
+        Some(search) => search.body.clone(),
+        None if query.set_operations().is_none() => statement.body(at)?,
+        None => statement.set_operations(at)?,
+    };
+    let mut targets = Targets {
+        statement: &mut statement,
+        at,
+        items: Vec::new(),
+        outputs: Vec::new(),
+        columns: Vec::new(),
+        origins: Vec::new(),
+        known: Vec::new(),
+        why: None,
+        is_conditional: false,
+    };
+    let thresholds = search.as_ref().map_or(Ok(None), |search| targets.of_search(search))?;
+    let mut list = Vec::new();
+    // Whether the engine computes every output expression completely.
+    let mut are_all_direct = true;
+    for entry in query.target_list() {
+        let clause = query.group_clause().iter().find(|key| key.tle_sort_group_ref() == entry.ressortgroupref());
+        if clause.is_some_and(|clause| partial::image_operand(clause, entry).is_some()) {
+            continue;
         }
-        let Targets { items, outputs, columns, origins, known, .. } = targets;
-        let targets = node::list(list);
-        let keeps_windows = node::walk(targets.cast(), &mut |found, _| match (*found).type_ {
-            Tag::T_WindowFunc => Step::Found,
-            _ => Step::Into,
-        });
-        let is_distinct = !(*query).distinctClause.is_null() && !(*query).hasDistinctOn;
-        // DISTINCT applies to the selected columns only, not to the junk columns that GROUP BY adds.
-        let has_more = node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().any(|e| (*e).resjunk);
-        let are_same_if_equal = are_groupable(query) && !outputs.iter().any(has_ambiguous_text);
-        let keeps_distinct = is_distinct && !(are_all_direct && !has_more && are_same_if_equal);
-        let mut keeps_order = keeps_distinct || keeps_windows;
-        let mut sql = with;
-        sql.push(if is_distinct && !keeps_distinct { "SELECT DISTINCT " } else { "SELECT " });
-        for (i, item) in items.iter().enumerate() {
-            sql.push(if i == 0 { "" } else { ", " });
-            sql.append(item.clone());
-        }
-        if items.is_empty() {
-            sql.push("TRUE");
-        }
-        let (select_list, from) = (sql.clone(), body.clone());
-        sql.append(body);
-        if let Some(search) = &search {
-            sql.append(statement.order_by(query, at, None, Some(&search.key))?);
-            sql.append(statement.limit(Tree::new(query), false)?);
-            keeps_order = true;
-        } else if !keeps_order {
-            match statement.order_by(query, at, is_distinct.then_some(&known[..]), None) {
-                Ok(order) => {
-                    sql.append(order);
-                    // PostgreSQL applies LIMIT again, and skips the rows of OFFSET.
-                    sql.append(statement.limit(Tree::new(query), false)?);
-                }
-                Err(_) => {
-                    keeps_order = true;
-                    if let Some(test) = statement.is_outranked(at) {
-                        sql = Template::format(CANDIDATES, &[&select_list, &test, &from]);
-                    }
-                }
-            }
-        }
-        let has_sets = !(*query).groupingSets.is_null();
-        let is_grouped = (*query).hasAggs || !(*query).groupClause.is_null() || has_sets;
-        let rows = match constant_limit(query) {
-            Some(limit) if !keeps_order || search.is_some() => Some(limit),
-            _ if is_grouped && (*query).groupClause.is_null() && !has_sets => Some(1.0),
-            _ => None,
-        };
-        let sources = statement.sources() - statement.in_tiered;
-        let cutoff = statement.only_cutoff(at).map(Tree::as_ptr);
-        let has_rows_without_lake = cutoff.is_some() || (is_grouped && ((*query).groupClause.is_null() || has_sets));
-        let condition = if statement.reads_tier || cutoff.is_some() { one_time_condition(query, cutoff) } else { None };
-        let condition =
-            condition.and_then(|condition| statement.run_time_value(Known::check(Tree::new(condition))?).ok());
-        Ok(PushedQuery {
-            // A probe applies to every scan of its table.
-            probing: search.and_then(|search| search.probing).filter(|probing| sql.uses(&probing.table) == 1),
-            thresholds,
-            condition,
-            inlined_functions: statement.inlined_functions().as_ptr(),
-            semi_joins: statement.semi_joins(),
-            sql,
-            outputs,
-            columns,
-            origins,
-            shape: statement.shape,
-            exact_values: statement.exact_values,
-            targets,
-            keeps_windows,
-            keeps_distinct,
-            keeps_order,
-            rows,
-            is_blocking: is_grouped,
-            reads_tier: statement.reads_tier,
-            sends_hot_rows: statement.sends_hot_rows,
-            is_fallible: statement.is_fallible,
-            has_rows_without_lake,
-            unfinished: None,
-            sources,
-            has_new_sub_selects: statement.has_new_sub_selects,
-            values: statement.values.into_iter().map(Tree::as_ptr).collect(),
-            tables: statement.tables,
-            foreign_tables: statement.foreign_tables,
-            relations: statement.relations,
-            heaps: statement.heaps,
-        })
+        let (expression, is_direct) = targets.target(entry.expr())?;
+        are_all_direct &= is_direct;
+        list.push(query.builder().with_expression(entry, expression));
     }
+    let Targets { items, outputs, columns, origins, known, .. } = targets;
+    let targets = query.builder().list(list);
+    let keeps_windows = targets.has_node(|found| found.is::<pg_sys::WindowFunc>());
+    let is_distinct = !query.distinct_clause().is_empty() && !query.has_distinct_on();
+    // DISTINCT applies to the selected columns only, not to the junk columns that GROUP BY adds.
+    let has_more = query.target_list().iter().any(|e| e.resjunk());
+    let are_same_if_equal = are_groupable(query) && !outputs.iter().any(has_ambiguous_text);
+    let keeps_distinct = is_distinct && !(are_all_direct && !has_more && are_same_if_equal);
+    let mut keeps_order = keeps_distinct || keeps_windows;
+    let mut sql = with;
+    sql.push(if is_distinct && !keeps_distinct { "SELECT DISTINCT " } else { "SELECT " });
+    for (i, item) in items.iter().enumerate() {
+        sql.push(if i == 0 { "" } else { ", " });
+        sql.append(item.clone());
+    }
+    if items.is_empty() {
+        sql.push("TRUE");
+    }
+    let (select_list, from) = (sql.clone(), body.clone());
+    sql.append(body);
+    if let Some(search) = &search {
+        sql.append(statement.order_by(query, at, None, Some(&search.key))?);
+        sql.append(statement.limit(query, false)?);
+        keeps_order = true;
+    } else if !keeps_order {
+        match statement.order_by(query, at, is_distinct.then_some(&known[..]), None) {
+            Ok(order) => {
+                sql.append(order);
+                // PostgreSQL applies LIMIT again, and skips the rows of OFFSET.
+                sql.append(statement.limit(query, false)?);
+            }
+            Err(_) => {
+                keeps_order = true;
+                if let Some(test) = statement.is_outranked(at) {
+                    sql = Template::format(CANDIDATES, &[&select_list, &test, &from]);
+                }
+            }
+        }
+    }
+    let has_sets = !query.grouping_sets().is_empty();
+    let is_grouped = query.has_aggs() || !query.group_clause().is_empty() || has_sets;
+    let rows = match constant_limit(query) {
+        Some(limit) if !keeps_order || search.is_some() => Some(limit),
+        _ if is_grouped && query.group_clause().is_empty() && !has_sets => Some(1.0),
+        _ => None,
+    };
+    let sources = statement.sources() - statement.in_tiered;
+    let cutoff = statement.only_cutoff(at);
+    let has_rows_without_lake = cutoff.is_some() || (is_grouped && (query.group_clause().is_empty() || has_sets));
+    let condition = if statement.reads_tier || cutoff.is_some() { one_time_condition(query, cutoff) } else { None };
+    let condition = condition.and_then(|condition| statement.run_time_value(Known::check(condition)?).ok());
+    Ok(PushedQuery {
+        // A probe applies to every scan of its table.
+        probing: search.and_then(|search| search.probing).filter(|probing| sql.uses(&probing.table) == 1),
+        thresholds,
+        condition,
+        inlined_functions: statement.inlined_functions(),
+        semi_joins: statement.semi_joins(),
+        sql,
+        outputs,
+        columns,
+        origins,
+        shape: statement.shape,
+        exact_values: statement.exact_values,
+        targets,
+        keeps_windows,
+        keeps_distinct,
+        keeps_order,
+        rows,
+        is_blocking: is_grouped,
+        reads_tier: statement.reads_tier,
+        sends_hot_rows: statement.sends_hot_rows,
+        is_fallible: statement.is_fallible,
+        has_rows_without_lake,
+        unfinished: None,
+        sources,
+        has_new_sub_selects: statement.has_new_sub_selects,
+        values: statement.values,
+        tables: statement.tables,
+        foreign_tables: statement.foreign_tables,
+        relations: statement.relations,
+        heaps: statement.heaps,
+    })
 }
 
 /// Derives a condition without columns that must hold for a query to find rows in its cold tier. Unless `cutoff` is
 /// given, it is among the query's conditions.
-unsafe fn one_time_condition(
-    query: *mut pg_sys::Query,
-    cutoff: Option<*mut pg_sys::Node>,
-) -> Option<*mut pg_sys::Node> {
-    // SAFETY: `query` is a valid Query, and its conditions are only read.
-    unsafe {
-        let clauses: Vec<_> = joins::conjuncts(Tree::new(query).where_clause()).into_iter().map(Tree::as_ptr).collect();
-        let bound =
-            cutoff.iter().chain(&clauses).find_map(|clause| Bound::of_clause(*clause).filter(Bound::is_cold))?;
-        let one_time_condition: Vec<_> = clauses.iter().filter_map(|clause| bound.needs(*clause)).collect();
-        (!one_time_condition.is_empty())
-            .then(|| node::copy(pg_sys::make_ands_explicit(node::list(one_time_condition))).cast())
-    }
+fn one_time_condition<'a>(query: Tree<'a, pg_sys::Query>, cutoff: Option<Tree<'a>>) -> Option<Tree<'a>> {
+    let clauses = joins::conjuncts(query.where_clause());
+    let bound = cutoff.iter().chain(&clauses).find_map(|clause| Bound::of_clause(*clause).filter(Bound::is_cold))?;
+    let one_time_condition: Vec<_> = clauses.iter().filter_map(|clause| bound.needs(*clause)).collect();
+    (!one_time_condition.is_empty()).then(|| query.builder().and(one_time_condition).copy())
 }
 
 /// Whether a column is stored as text, and equal values of its type may have different text forms.
@@ -275,230 +253,214 @@ fn has_ambiguous_text(output: &Output) -> bool {
     }
 }
 
-unsafe fn are_groupable(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: `query` is a valid Query that the planner owns.
-    unsafe {
-        node::members::<pg_sys::TargetEntry>((*query).targetList).into_iter().all(|entry| {
-            let expression: *mut pg_sys::Node = (*entry).expr.cast();
-            let typmod = match pg_sys::exprType(expression) {
-                // Any precision will do.
-                pg_sys::NUMERICOID => (1 << 16) + 4,
-                pg_sys::BPCHAROID => pg_sys::exprTypmod(expression),
-                _ => -1,
-            };
-            convert::column_type(pg_sys::exprType(expression), typmod)
-                .is_ok_and(|ty| functions::is_groupable(ty, pg_sys::exprCollation(expression)))
-        })
-    }
+fn are_groupable(query: Tree<pg_sys::Query>) -> bool {
+    query.target_list().iter().all(|entry| {
+        let expression = entry.expr();
+        let typmod = match expression.type_oid() {
+            // Any precision will do.
+            pg_sys::NUMERICOID => (1 << 16) + 4,
+            pg_sys::BPCHAROID => expression.typmod(),
+            _ => -1,
+        };
+        convert::column_type(expression.type_oid(), typmod)
+            .is_ok_and(|ty| functions::is_groupable(ty, expression.collation()))
+    })
 }
 
 /// Returns the LIMIT if it is a constant.
-unsafe fn constant_limit(query: *mut pg_sys::Query) -> Option<f64> {
-    // SAFETY: the tag is checked before the cast; LIMIT is a bigint.
-    unsafe {
-        let limit: *mut pg_sys::Const = node::cast::<pg_sys::Const>((*query).limitCount)?;
-        (!(*limit).constisnull).then(|| (*limit).constvalue.value() as i64 as f64)
-    }
+fn constant_limit(query: Tree<pg_sys::Query>) -> Option<f64> {
+    let limit = query.limit_count()?.downcast::<pg_sys::Const>()?.datum()?;
+    Some(limit.value() as i64 as f64)
 }
 
-impl Targets<'_, '_> {
+impl<'a> Targets<'_, 'a> {
     /// Adds the columns that PostgreSQL needs to finish a vector search, and returns the thresholds over them.
-    unsafe fn of_search(&mut self, search: &Deparsed) -> Shippable<*mut pg_sys::Node> {
-        // SAFETY: the expressions belong to the valid query.
-        unsafe {
-            if let Some((vector, value)) = &search.returned {
-                self.column(vector.as_ptr(), value.clone())?;
-            }
-            let thresholds = search.thresholds.iter().map(|threshold| Ok(self.target(threshold.as_ptr())?.0));
-            let thresholds = node::list(thresholds.collect::<Shippable<Vec<_>>>()?);
-            Ok(if thresholds.is_null() { thresholds.cast() } else { pg_sys::make_ands_explicit(thresholds).cast() })
+    fn of_search(&mut self, search: &Deparsed<'a>) -> Shippable<Option<Tree<'a>>> {
+        if let Some((vector, value)) = &search.returned {
+            self.column(*vector, value.clone())?;
         }
+        let thresholds = search.thresholds.iter().map(|threshold| Ok(self.target(*threshold)?.0));
+        let thresholds = thresholds.collect::<Shippable<Vec<_>>>()?;
+        Ok((!thresholds.is_empty()).then(|| self.statement.root.builder().and(thresholds)))
     }
 
     /// Rewrites an output expression in terms of the scan's columns. Also returns whether the result is a plain column
     /// or has the same value for all rows.
-    unsafe fn target(&mut self, expression: *mut pg_sys::Node) -> Shippable<(*mut pg_sys::Node, bool)> {
-        // SAFETY: the expression belongs to the valid query, and tags are checked before the casts.
-        unsafe {
-            if constants::is_known(Tree::new(expression)) {
-                return Ok((node::copy(expression), !pg_sys::contain_volatile_functions(expression)));
-            }
-            if let Some((_, column)) =
-                self.known.iter().find(|(known, _)| pg_sys::equal((*known).cast(), expression.cast()))
-            {
-                return Ok((node::copy(self.columns[*column]).cast(), true));
-            }
-            let may_fail = !matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref);
-            let direct = match self.is_conditional && may_fail {
-                true => not_shippable("a part of a conditional expression"),
-                false => self.value(expression).and_then(|value| self.column(expression, value)),
-            };
-            let why = match direct {
-                Ok(column) => return Ok(column),
-                Err(why) => why,
-            };
-            // The operands of a grouping key are not available after grouping.
-            if self.statement.is_group_key(Tree::new(expression), self.at) {
+    fn target(&mut self, expression: Tree<'a>) -> Shippable<(Tree<'a>, bool)> {
+        if constants::is_known(expression) {
+            return Ok((expression.copy(), !expression.has_volatile_functions()));
+        }
+        if let Some((_, column)) = self.known.iter().find(|(known, _)| known.equals(expression)) {
+            return Ok((self.columns[*column].copy().node(), true));
+        }
+        let may_fail = !matches!(expression.tag(), Tag::T_Var | Tag::T_Aggref);
+        let direct = match self.is_conditional && may_fail {
+            true => not_shippable("a part of a conditional expression"),
+            false => self.value(expression).and_then(|value| self.column(expression, value)),
+        };
+        let why = match direct {
+            Ok(column) => return Ok(column),
+            Err(why) => why,
+        };
+        // The operands of a grouping key are not available after grouping.
+        if self.statement.is_group_key(expression, self.at) {
+            return Err(why);
+        }
+        if let Some(aggregate) = expression.downcast::<pg_sys::Aggref>() {
+            return self.average(aggregate, why);
+        }
+        if let Some(window) = expression.downcast::<pg_sys::WindowFunc>()
+            && !self.is_conditional
+            && let Ok((sum, count)) = self.statement.average_over(window, self.at)
+        {
+            return Ok((self.average_column(expression, sum, count)?, false));
+        }
+        match expression.tag() {
+            Tag::T_Var | Tag::T_SubLink | Tag::T_GroupingFunc | Tag::T_CaseTestExpr | Tag::T_Param => {
                 return Err(why);
             }
-            if let Some(aggregate) = node::cast::<pg_sys::Aggref>(expression) {
-                return self.average(aggregate, why);
-            }
-            if let Some(window) = node::cast::<pg_sys::WindowFunc>(expression)
-                && !self.is_conditional
-                && let Ok((sum, count)) = self.statement.average_over(Tree::new(window), self.at)
-            {
-                return Ok((self.average_column(expression, sum, count)?, false));
-            }
-            match (*expression).type_ {
-                Tag::T_Var | Tag::T_SubLink | Tag::T_GroupingFunc | Tag::T_CaseTestExpr | Tag::T_Param => {
-                    return Err(why);
-                }
-                _ => {}
-            }
-            let was_conditional = self.is_conditional;
-            self.is_conditional |= expressions::skips_operands(Tree::new(expression));
-            let parts = pg_sys::expression_tree_mutator_impl(expression, Some(part), (&raw mut *self).cast());
-            self.is_conditional = was_conditional;
-            match self.why.take() {
-                Some(why) => Err(why),
-                None => Ok((parts, false)),
-            }
+            _ => {}
+        }
+        let was_conditional = self.is_conditional;
+        self.is_conditional |= expressions::skips_operands(expression);
+        let parts = self.with_parts(expression);
+        self.is_conditional = was_conditional;
+        match self.why.take() {
+            Some(why) => Err(why),
+            None => Ok((parts, false)),
         }
     }
 
-    /// Deparses an output expression. A fallible operation on the values that the engine returns is left to PostgreSQL.
-    unsafe fn value(&mut self, expression: *mut pg_sys::Node) -> Shippable<Expr> {
-        let options = self.statement.options;
-        // SAFETY: the expression belongs to the valid query.
-        let value = unsafe {
-            self.statement.options.allows_fallible &= self.statement.is_group_key(Tree::new(expression), self.at)
-                || matches!((*expression).type_, Tag::T_Var | Tag::T_Aggref | Tag::T_WindowFunc | Tag::T_SubLink)
-                || node::cast::<pg_sys::SubscriptingRef>(expression)
-                    .is_some_and(|element| (*(*element).refexpr).type_ == Tag::T_Aggref);
-            self.statement.unconverted(Tree::new(expression), self.at)
+    /// Applies [`Self::target`] to the operands of a node. The first failure is left in `why`.
+    fn with_parts(&mut self, parent: Tree<'a>) -> Tree<'a> {
+        let part = |found: Tree<'a>| match found.tag() {
+            _ if self.why.is_some() => found,
+            Tag::T_JsonReturning
+            | Tag::T_JsonFormat
+            | Tag::T_JsonValueExpr
+            | Tag::T_List
+            | Tag::T_CaseWhen
+            | Tag::T_TargetEntry => self.with_parts(found),
+            _ => match self.target(found) {
+                Ok((part, _)) => part,
+                Err(why) => {
+                    self.why = Some(why);
+                    found
+                }
+            },
         };
+        // SAFETY: `target` keeps the type of an expression.
+        unsafe { parent.map_children(part) }
+    }
+
+    /// Deparses an output expression. A fallible operation on the values that the engine returns is left to PostgreSQL.
+    fn value(&mut self, expression: Tree<'a>) -> Shippable<Expr> {
+        let options = self.statement.options;
+        self.statement.options.allows_fallible &= self.statement.is_group_key(expression, self.at)
+            || matches!(expression.tag(), Tag::T_Var | Tag::T_Aggref | Tag::T_WindowFunc | Tag::T_SubLink)
+            || expression
+                .downcast::<pg_sys::SubscriptingRef>()
+                .is_some_and(|element| element.refexpr().is::<pg_sys::Aggref>());
+        let value = self.statement.unconverted(expression, self.at);
         self.statement.options = options;
         value
     }
 
     /// Makes the value a column of the scan.
-    unsafe fn column(&mut self, expression: *mut pg_sys::Node, value: Expr) -> Shippable<(*mut pg_sys::Node, bool)> {
-        // SAFETY: the argument is a valid expression of the query that is being planned.
-        unsafe {
-            let typmod = pg_sys::exprTypmod(expression);
-            if value.ty == ColumnType::Bpchar && typmod < 0 {
-                return not_shippable("the type char without a length");
+    fn column(&mut self, expression: Tree<'a>, value: Expr) -> Shippable<(Tree<'a>, bool)> {
+        let typmod = expression.typmod();
+        if value.ty == ColumnType::Bpchar && typmod < 0 {
+            return not_shippable("the type char without a length");
+        }
+        let (value, scale) = match &value.decimals {
+            Decimals::Fixed => (value, None),
+            Decimals::ByRow(scale) => {
+                let scale = Expr::computed(scale.clone(), ColumnType::Int4).needing_cast();
+                (value, Some(scale))
             }
-            let (value, scale) = match &value.decimals {
-                Decimals::Fixed => (value, None),
-                Decimals::ByRow(scale) => {
-                    let scale = Expr::computed(scale.clone(), ColumnType::Int4).needing_cast();
-                    (value, Some(scale))
-                }
-                // Let PostgreSQL divide the sum by the count, which is faster for many rows.
-                Decimals::Written { is_close: true, .. }
-                    if matches!((*expression).type_, Tag::T_Aggref | Tag::T_WindowFunc) =>
-                {
-                    return not_shippable("an average");
-                }
-                Decimals::Written { text, .. } => return Ok((self.numeric_from_text(expression, text.clone()), false)),
-                Decimals::Unknown => return not_shippable("numeric values whose scale varies between rows"),
-            };
-            let var = self.add(expression, value);
-            let Some(scale) = scale else {
-                self.known.push((expression, self.columns.len() - 1));
-                return Ok((var, true));
-            };
+            // Let PostgreSQL divide the sum by the count, which is faster for many rows.
+            Decimals::Written { is_close: true, .. }
+                if matches!(expression.tag(), Tag::T_Aggref | Tag::T_WindowFunc) =>
+            {
+                return not_shippable("an average");
+            }
+            Decimals::Written { text, .. } => return Ok((self.numeric_from_text(expression, text.clone()), false)),
+            Decimals::Unknown => return not_shippable("numeric values whose scale varies between rows"),
+        };
+        let var = self.add(expression, value);
+        let Some(scale) = scale else {
+            self.known.push((expression, self.columns.len() - 1));
+            return Ok((var, true));
+        };
+        // SAFETY: only a numeric has a scale, which is an integer.
+        unsafe {
             // `scale` returns NULL for NaN, which a fallback may meet in a heap table.
-            let origin = node::make::<pg_sys::CoalesceExpr>();
             let zero = pg_sys::makeConst(pg_sys::INT4OID, -1, pg_sys::InvalidOid, 4, 0.into(), false, true);
-            (*origin).coalescetype = pg_sys::INT4OID;
-            (*origin).args = node::list([node::call(pg_sys::F_SCALE, pg_sys::INT4OID, &[expression]), zero.cast()]);
-            let scale = self.add(origin.cast(), scale);
-            Ok((node::call(pg_sys::F_ROUND_NUMERIC_INT4, pg_sys::NUMERICOID, &[var, scale]), false))
+            let build = expression.builder();
+            let args = node::list([build.call(pg_sys::F_SCALE, pg_sys::INT4OID, &[expression]).as_ptr(), zero.cast()]);
+            let origin = build.make(pg_sys::CoalesceExpr { coalescetype: pg_sys::INT4OID, args, ..Default::default() });
+            let scale = self.add(origin.node(), scale);
+            Ok((build.call(pg_sys::F_ROUND_NUMERIC_INT4, pg_sys::NUMERICOID, &[var, scale]), false))
         }
     }
 
     /// Adds a column for a numeric that the engine sends as text.
-    unsafe fn numeric_from_text(&mut self, expression: *mut pg_sys::Node, text: Template) -> *mut pg_sys::Node {
-        // SAFETY: the expression is a numeric of the query, and the column holds its text.
-        unsafe {
-            let column = self.add(via_text(expression, pg_sys::TEXTOID), Expr::computed(text, ColumnType::Text));
-            via_text(column, pg_sys::NUMERICOID)
-        }
+    fn numeric_from_text(&mut self, expression: Tree<'a>, text: Template) -> Tree<'a> {
+        let column = self.add(via_text(expression, pg_sys::TEXTOID), Expr::computed(text, ColumnType::Text));
+        via_text(column, pg_sys::NUMERICOID)
     }
 
-    unsafe fn average(
-        &mut self,
-        aggregate: *mut pg_sys::Aggref,
-        why: NotShippable,
-    ) -> Shippable<(*mut pg_sys::Node, bool)> {
-        // SAFETY: the argument is a valid expression of the query that is being planned.
-        unsafe {
-            let is_plain = (*aggregate).aggdistinct.is_null() && (*aggregate).aggorder.is_null();
-            if combine::kind((*aggregate).aggfnoid) != Some(Kind::Average) {
-                return Err(why);
-            }
-            // Only PostgreSQL has the quotient, so it must do any sorting and comparing.
-            let quotient = match self.statement.average(Tree::new(aggregate), self.at) {
-                Ok((sum, count)) => self.average_column(aggregate.cast(), sum, count)?,
-                Err(_) if is_plain => {
-                    let (sum, count) = combine::parts_of_average(aggregate);
-                    let (sum, count) = (self.target(sum.cast()).map_err(|_| why)?, self.target(count.cast())?);
-                    combine::average((*aggregate).aggtype, sum.0, count.0)
-                }
-                Err(_) => return Err(why),
-            };
-            Ok((quotient, false))
+    fn average(&mut self, aggregate: Tree<'a, pg_sys::Aggref>, why: NotShippable) -> Shippable<(Tree<'a>, bool)> {
+        let is_plain = aggregate.aggdistinct().is_empty() && aggregate.aggorder().is_empty();
+        if combine::kind(aggregate.aggfnoid()) != Some(Kind::Average) {
+            return Err(why);
         }
+        // Only PostgreSQL has the quotient, so it must do any sorting and comparing.
+        let quotient = match self.statement.average(aggregate, self.at) {
+            Ok((sum, count)) => self.average_column(aggregate.node(), sum, count)?,
+            Err(_) if is_plain => {
+                let (sum, count) = combine::parts_of_average(aggregate);
+                let (sum, count) = (self.target(sum.node()).map_err(|_| why)?, self.target(count.node())?);
+                combine::average(aggregate.aggtype(), sum.0, count.0)
+            }
+            Err(_) => return Err(why),
+        };
+        Ok((quotient, false))
     }
 
     /// Adds a column that PostgreSQL computes from the engine's sum and count.
-    unsafe fn average_column(
-        &mut self,
-        average: *mut pg_sys::Node,
-        sum: Expr,
-        count: Expr,
-    ) -> Shippable<*mut pg_sys::Node> {
-        // SAFETY: the argument is a valid expression of the query that is being planned.
-        unsafe {
-            let ColumnType::Numeric { scale, .. } = sum.ty else { return not_shippable("an average") };
-            let mut sql = sum.with_storage_type().sql;
-            sql.push(", ");
-            sql.append(count.sql);
-            self.items.push(sql);
-            let var = self.var(average);
-            let attribute = (*var).varattno;
-            self.outputs.push(Output::Average { attribute, scale, name: String::from("average") });
-            self.known.push((average, self.columns.len() - 1));
-            Ok(node::copy(var).cast())
-        }
+    fn average_column(&mut self, average: Tree<'a>, sum: Expr, count: Expr) -> Shippable<Tree<'a>> {
+        let ColumnType::Numeric { scale, .. } = sum.ty else { return not_shippable("an average") };
+        let mut sql = sum.with_storage_type().sql;
+        sql.push(", ");
+        sql.append(count.sql);
+        self.items.push(sql);
+        let var = self.var(average);
+        let attribute = var.varattno();
+        self.outputs.push(Output::Average { attribute, scale, name: String::from("average") });
+        self.known.push((average, self.columns.len() - 1));
+        Ok(var.copy().node())
     }
 
-    unsafe fn add(&mut self, origin: *mut pg_sys::Node, value: Expr) -> *mut pg_sys::Node {
-        // SAFETY: `origin` is a valid expression, and the Var is newly allocated.
-        unsafe {
-            let value = value.with_storage_type();
-            let var = self.var(origin);
-            let output = Output::Column {
-                attribute: (*var).varattno,
-                ty: value.ty,
-                typmod: (*var).vartypmod,
-                name: format!("column {}", (*var).varattno),
-            };
-            self.outputs.push(output);
-            self.items.push(match value.ty {
-                ColumnType::Uuid => Template::format("CAST({} AS VARCHAR)", &[&value.sql]),
-                _ => value.sql,
-            });
-            node::copy(var).cast()
-        }
+    fn add(&mut self, origin: Tree<'a>, value: Expr) -> Tree<'a> {
+        let value = value.with_storage_type();
+        let var = self.var(origin);
+        let output = Output::Column {
+            attribute: var.varattno(),
+            ty: value.ty,
+            typmod: var.vartypmod(),
+            name: format!("column {}", var.varattno()),
+        };
+        self.outputs.push(output);
+        self.items.push(match value.ty {
+            ColumnType::Uuid => Template::format("CAST({} AS VARCHAR)", &[&value.sql]),
+            _ => value.sql,
+        });
+        var.copy().node()
     }
 
-    unsafe fn var(&mut self, origin: *mut pg_sys::Node) -> *mut pg_sys::Var {
-        // SAFETY: `origin` is a valid expression, and the node is new.
-        let var = unsafe { node::var_like(ROWS, self.columns.len() as i16 + 1, origin) };
+    fn var(&mut self, origin: Tree<'a>) -> Tree<'a, pg_sys::Var> {
+        let var = origin.builder().var_like(ROWS, self.columns.len() as i16 + 1, origin);
         self.columns.push(var);
         self.origins.push(origin);
         var
@@ -506,37 +468,15 @@ impl Targets<'_, '_> {
 }
 
 /// A conversion by the output function of one type and the input function of another.
-unsafe fn via_text(value: *mut pg_sys::Node, result: pg_sys::Oid) -> *mut pg_sys::Node {
-    // SAFETY: the node is new, and `value` is a valid expression.
-    unsafe {
-        let conversion = node::make::<pg_sys::CoerceViaIO>();
-        (*conversion).arg = value.cast();
-        (*conversion).resulttype = result;
-        (*conversion).resultcollid = pg_sys::get_typcollation(result);
-        (*conversion).coerceformat = pg_sys::CoercionForm::COERCE_EXPLICIT_CAST;
-        (*conversion).location = -1;
-        conversion.cast()
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn part(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> *mut pg_sys::Node {
-    // SAFETY: `context` points to the `Targets` of this walk, and only expression nodes reach `target`.
-    unsafe {
-        let targets = context.cast::<Targets>();
-        if found.is_null() || (*targets).why.is_some() {
-            return found;
-        }
-        let is_json_part = matches!((*found).type_, Tag::T_JsonReturning | Tag::T_JsonFormat | Tag::T_JsonValueExpr);
-        if is_json_part || matches!((*found).type_, Tag::T_List | Tag::T_CaseWhen | Tag::T_TargetEntry) {
-            return pg_sys::expression_tree_mutator_impl(found, Some(part), context);
-        }
-        match (*targets).target(found) {
-            Ok((part, _)) => part,
-            Err(why) => {
-                (*targets).why = Some(why);
-                found
-            }
-        }
-    }
+fn via_text(value: Tree, result: pg_sys::Oid) -> Tree {
+    let conversion = pg_sys::CoerceViaIO {
+        arg: value.as_ptr().cast(),
+        resulttype: result,
+        resultcollid: types::collation(result),
+        coerceformat: pg_sys::CoercionForm::COERCE_EXPLICIT_CAST,
+        location: -1,
+        ..Default::default()
+    };
+    // SAFETY: such a conversion accepts a value of any type.
+    unsafe { value.builder().make(conversion) }.node()
 }

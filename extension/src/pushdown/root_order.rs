@@ -10,60 +10,56 @@ use crate::{
         statement::Statement,
         template::Template,
     },
-    pg::{node, tree::Tree},
+    pg::tree::{Tree, Walk},
 };
 
-impl Statement<'_> {
+impl<'a> Statement<'a> {
     /// Returns the ORDER BY clause of the outermost query. With DISTINCT, the sort
     /// keys must be output columns, so they are written as column numbers. `first` replaces the first key.
-    pub(super) unsafe fn order_by(
+    pub(super) fn order_by(
         &mut self,
-        query: *mut pg_sys::Query,
+        query: Tree<'a, pg_sys::Query>,
         at: usize,
-        distinct: Option<&[(*mut pg_sys::Node, usize)]>,
+        distinct: Option<&[(Tree<'a>, usize)]>,
         first: Option<&Template>,
     ) -> Shippable<Template> {
-        // SAFETY: the sort clauses refer to the target list of the same valid query.
-        unsafe {
-            let (mut sql, mut terms) = (Template::default(), 0);
-            if let Some(first) = first {
-                (sql, terms) = (Template::format(" ORDER BY {}", &[first]), 1);
-            }
-            for clause in node::members::<pg_sys::SortGroupClause>((*query).sortClause).into_iter().skip(terms) {
-                let entry = pg_sys::get_sortgroupclause_tle(clause, (*query).targetList);
-                let expression: *mut pg_sys::Node = (*entry).expr.cast();
-                if constants::is_known(Tree::new(expression)) {
-                    if pg_sys::contain_volatile_functions(expression) {
-                        return not_shippable("a volatile function");
-                    }
-                    continue;
-                }
-                let mut key = self.expression(Tree::new(expression), at)?;
-                // A grouping key is a Var even if it is constant. The engine would read it as a column number.
-                if key.is_known() {
-                    continue;
-                }
-                // Groups are usually few, so sorting all of them is not worth the risk of a fallback.
-                let returns_all_groups =
-                    ((*query).hasAggs || !(*query).groupClause.is_null()) && (*query).limitCount.is_null();
-                if linguistic::applies(key.ty, pg_sys::exprCollation(expression))
-                    && (returns_all_groups || !(*query).distinctClause.is_null())
-                {
-                    return not_shippable(linguistic::REASON);
-                }
-                if let Some(columns) = distinct {
-                    let selected = columns.iter().find(|(known, _)| pg_sys::equal((*known).cast(), expression.cast()));
-                    // A floating-point key must not be a bare output column.
-                    let Some((_, column)) = selected.filter(|_| !has_wrong_bounds(key.ty)) else {
-                        return not_shippable("DISTINCT");
-                    };
-                    key = Expr::computed(Template::text(&(column + 1).to_string()), key.ty);
-                }
-                sql.push(if terms == 0 { " ORDER BY " } else { ", " });
-                terms += 1;
-                sql.append(self.order(Tree::new(clause), at, key)?);
-            }
-            Ok(sql)
+        let (mut sql, mut terms) = (Template::default(), 0);
+        if let Some(first) = first {
+            (sql, terms) = (Template::format(" ORDER BY {}", &[first]), 1);
         }
+        for clause in query.sort_clause().iter().skip(terms) {
+            let expression = clause.target_in(query.target_list()).expr();
+            if constants::is_known(expression) {
+                if expression.has_volatile_functions() {
+                    return not_shippable("a volatile function");
+                }
+                continue;
+            }
+            let mut key = self.expression(expression, at)?;
+            // A grouping key is a Var even if it is constant. The engine would read it as a column number.
+            if key.is_known() {
+                continue;
+            }
+            // Groups are usually few, so sorting all of them is not worth the risk of a fallback.
+            let returns_all_groups =
+                (query.has_aggs() || !query.group_clause().is_empty()) && query.limit_count().is_none();
+            if linguistic::applies(key.ty, expression.collation())
+                && (returns_all_groups || !query.distinct_clause().is_empty())
+            {
+                return not_shippable(linguistic::REASON);
+            }
+            if let Some(columns) = distinct {
+                let selected = columns.iter().find(|(known, _)| known.equals(expression));
+                // A floating-point key must not be a bare output column.
+                let Some((_, column)) = selected.filter(|_| !has_wrong_bounds(key.ty)) else {
+                    return not_shippable("DISTINCT");
+                };
+                key = Expr::computed(Template::text(&(column + 1).to_string()), key.ty);
+            }
+            sql.push(if terms == 0 { " ORDER BY " } else { ", " });
+            terms += 1;
+            sql.append(self.order(clause, at, key)?);
+        }
+        Ok(sql)
     }
 }

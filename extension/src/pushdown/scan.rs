@@ -21,6 +21,7 @@ use crate::{
     deparse::literal,
     engine::{session, version::Version},
     error::{Error, Result},
+    pg::{handles::Slot, tree::Tree},
     scan::{
         fill::{Bindings, fill},
         materialize::Materialize,
@@ -37,7 +38,7 @@ struct PushdownScan {
     plan: PushdownPlan,
     /// The role that started the statement.
     user: pg_sys::Oid,
-    fallback_query: *mut pg_sys::Query,
+    fallback_query: Tree<'static, pg_sys::Query>,
     fallback: Option<Fallback>,
     /// The first batch has been requested since the last rescan.
     has_begun: bool,
@@ -102,8 +103,7 @@ impl PushdownScan {
 
     /// Records which of the transaction's writes the statement sees. It must be called when the statement begins.
     fn note_visible_writes(&mut self) -> Result<()> {
-        // SAFETY: the snapshot stays registered while the node runs.
-        let command = unsafe { (*self.node.snapshot()).curcid };
+        let command = self.node.snapshot().command();
         for table in &mut self.node.tables {
             let changes = session::with(|s| s.txn.changes_before(&table.name, command));
             if changes > 0 {
@@ -209,7 +209,7 @@ impl PushdownScan {
     ///
     /// # Safety
     /// `slot` is the node's scan slot, and has been cleared.
-    unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<bool> {
+    unsafe fn next(&mut self, slot: Slot<'_>) -> Result<bool> {
         if matches!(self.materialize, Materialize::Due) {
             self.materialize()?;
         }

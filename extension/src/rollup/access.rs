@@ -16,7 +16,7 @@ use crate::{
     catalog::table::Table,
     delta::heap_part,
     error::Error,
-    pg::{catalog, inval, node, partition, privilege},
+    pg::{catalog, inval, node, partition, privilege, tree::Tree},
 };
 
 /// `pg_statistic_ext_data`, for which pgrx has no binding.
@@ -28,8 +28,7 @@ fn rollup_in(relation: Oid) -> Option<Entry> {
         static KNOWN: inval::Cache<u32, Option<Entry>> = const { inval::Cache::new() };
     }
     let whole = |part: &Oid| match catalog::relation_kind(*part) {
-        // SAFETY: the lookup accepts any OID.
-        b'i' | b'I' => Some(unsafe { pg_sys::IndexGetRelation(*part, true) }),
+        b'i' | b'I' => Some(catalog::table_of_index(*part).unwrap_or(Oid::INVALID)),
         // PostgreSQL names a TOAST table after the OID of its table.
         b't' => catalog::schema_and_name(*part).1.strip_prefix("pg_toast_")?.parse::<u32>().ok().map(Oid::from),
         b'f' if catalog::is_cold_schema(*part) => Table::real_table_of(*part),
@@ -51,10 +50,10 @@ fn below(rollup: &Entry) -> Option<Entry> {
 fn role_of(view: Oid) -> Oid {
     // SAFETY: the options of a view are null or ViewOptions.
     catalog::with_relation(view, pg_sys::AccessShareLock, |view| unsafe {
-        let options = (*view).rd_options.cast::<pg_sys::ViewOptions>().as_ref();
+        let options = view.read(|entry| entry.rd_options).cast::<pg_sys::ViewOptions>().as_ref();
         match options.is_some_and(|it| it.security_invoker) {
             true => privilege::current_user(),
-            false => (*(*view).rd_rel).relowner,
+            false => view.class().relowner,
         }
     })
 }
@@ -100,11 +99,11 @@ pub fn denial(relation: Oid, user: Oid) -> Option<Error> {
 }
 
 /// Like [`denial`], for a relation of a statement. A restore inserts before it has granted any privilege.
-pub fn denial_of(access: &pg_sys::RTEPermissionInfo) -> Option<Error> {
-    (registry::may_have_any() && access.requiredPerms & !pg_sys::AclMode::from(pg_sys::ACL_INSERT) != 0)
+pub fn denial_of(access: Tree<pg_sys::RTEPermissionInfo>) -> Option<Error> {
+    (registry::may_have_any() && access.required_perms() & !pg_sys::AclMode::from(pg_sys::ACL_INSERT) != 0)
         .then_some(())?;
     // Not every change of a role invalidates the plans that were made for it.
-    denial(access.relid, privilege::checked_user(access)).inspect(|_| inval::discard_plans())
+    denial(access.relid(), privilege::checked_user(access)).inspect(|_| inval::discard_plans())
 }
 
 /// Whether the current user may see a row of `pg_statistic` or `pg_statistic_ext_data` that begins with `object`.
@@ -120,11 +119,12 @@ pub fn has_statistics(relation: Oid) -> bool {
 
 /// Adds [`shows_statistics`] to a scan of either catalog, even without rollups, because the plan may outlast that state.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn filter_statistics(
-    root: *mut pg_sys::PlannerInfo,
+pub extern "C-unwind" fn filter_statistics(
+    root: Tree<pg_sys::PlannerInfo>,
     relation: Oid,
-    rel: *mut pg_sys::RelOptInfo,
+    rel: Tree<pg_sys::RelOptInfo>,
 ) {
+    let (root, rel) = (root.as_ptr(), rel.as_ptr());
     let (name, arguments) = (c"_shows_statistics", [pg_sys::OIDOID, pg_sys::BOOLOID]);
     // A role that may not call the function gets an error, unless there is no rollup to hide.
     let find = |_| match registry::entry(|_| true) {
@@ -145,13 +145,8 @@ pub unsafe extern "C-unwind" fn filter_statistics(
 
 /// Refuses a hidden relation before the planner passes its statistics to a user's operators.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn check_entry(query: *mut pg_sys::Query, entry: *mut pg_sys::RangeTblEntry) {
-    // SAFETY: an entry of the query with such an index has a node in its list.
-    unsafe {
-        if (*entry).perminfoindex != 0
-            && let Some(error) = denial_of(&*pg_sys::getRTEPermissionInfo((*query).rteperminfos, entry))
-        {
-            error.raise();
-        }
+pub extern "C-unwind" fn check_entry(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>) {
+    if let Some(error) = query.permissions_of(entry).and_then(denial_of) {
+        error.raise();
     }
 }

@@ -3,13 +3,19 @@
 //! It is a chain of built-in steps with constant arguments, so any role may evaluate it. No step decreases as its input
 //! grows, except around a change of a time zone's offset. Bounds that lie there are moved outward.
 
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 
 use coldfront_core::ranges::{EVERYTHING, HIGHEST, LOWEST, NULL, Range, Ranges};
 use pgrx::pg_sys::{self, Datum, Oid};
 
 use super::key::{DAY_US, EPOCH_DAYS, KeyType};
-use crate::pg::{catalog, memory::in_temporary_context, node, zone};
+use crate::pg::{
+    catalog,
+    memory::in_temporary_context,
+    node, process,
+    tree::{Kind, List, Tree},
+    types, zone,
+};
 
 const SECOND_US: i64 = 1_000_000;
 const HOUR_S: i64 = 3600;
@@ -48,16 +54,11 @@ enum Argument {
 }
 
 /// Returns the function and the arguments of a call or an operator.
-///
-/// # Safety
-/// `expression` is a valid node.
-pub unsafe fn call_of(expression: *mut pg_sys::Node) -> Option<(u32, *mut pg_sys::List)> {
-    // SAFETY: each cast follows a check of the tag.
-    unsafe {
-        let operator = node::cast::<pg_sys::OpExpr>(expression);
-        let function = node::cast::<pg_sys::FuncExpr>(expression);
-        (operator.map(|it| ((*it).opfuncid.to_u32(), (*it).args)))
-            .or(function.map(|it| ((*it).funcid.to_u32(), (*it).args)))
+pub fn call_of(expression: Tree) -> Option<(u32, List)> {
+    match expression.kind() {
+        Kind::OpExpr(call) => Some((call.opfuncid().to_u32(), call.args())),
+        Kind::FuncExpr(call) => Some((call.funcid().to_u32(), call.args())),
+        _ => None,
     }
 }
 
@@ -89,49 +90,43 @@ impl Function {
 }
 
 impl Bucket {
-    /// # Safety
-    /// `expression` belongs to a query of one relation.
-    pub unsafe fn of(expression: *mut pg_sys::Node) -> Option<Self> {
-        // SAFETY: each cast follows a check of the tag, and the functions have the arguments that are accessed.
-        unsafe {
-            pg_sys::check_stack_depth();
-            let output = KeyType::of(pg_sys::exprType(expression))?;
-            if let Some(column) = super::conditions::column(expression) {
-                let plain = Self {
-                    column: (*column).varattno,
-                    input: output,
-                    output,
-                    steps: Vec::new(),
-                    short_names: Vec::new(),
-                };
-                return (pg_sys::getBaseType((*column).vartype) == output.0).then_some(plain);
-            }
-            let (id, arguments) = call_of(expression)?;
-            let (function, arguments) = (Function::of(id)?, node::members::<pg_sys::Node>(arguments));
-            let constant =
-                |at: usize| node::cast::<pg_sys::Const>(arguments[at]).map(|it| &*it).filter(|it| !it.constisnull);
-            let factor = || constant(1).map(|it| KeyType(it.consttype).key(Some(it.constvalue))).filter(|it| *it > 0);
-            let (operation, input, zone) = match function {
-                Function::Divide => (Operation::Divide(factor()?), 0, None),
-                Function::Multiply => (Operation::Multiply(factor()?), 0, None),
-                Function::Other(input, zone) => {
-                    is_total(id, constant)?.then_some(())?;
-                    let argument = |at| if at == input { Some(Argument::Input) } else { Some(copy(constant(at)?)) };
-                    let all = (0..arguments.len()).map(argument).collect::<Option<_>>()?;
-                    (Operation::Call(id.into(), all), input, zone.and_then(constant))
-                }
-            };
-            let name = zone.map(|name| CStr::from_ptr(pg_sys::text_to_cstring(name.constvalue.cast_mut_ptr())));
-            let zone = match name {
-                None => std::ptr::null(),
-                // Every session runs this, and a mere abbreviation may be unknown there, or mean another zone.
-                Some(name) => pg_sys::pg_tzset(name.as_ptr()).as_ref()?,
-            };
-            let mut bucket = Self::of(arguments[input])?;
-            bucket.short_names.extend(name.filter(|name| !name.to_bytes().contains(&b'/')).map(CStr::to_owned));
-            bucket.steps.push(Step { input: bucket.output, output, operation, zone });
-            Some(Self { output, ..bucket })
+    /// Recognizes an expression of a query that has one relation.
+    pub fn of(expression: Tree) -> Option<Self> {
+        process::check_stack_depth();
+        let output = KeyType::of(expression.type_oid())?;
+        if let Some(column) = super::conditions::column(expression) {
+            let plain =
+                Self { column: column.varattno(), input: output, output, steps: Vec::new(), short_names: Vec::new() };
+            return (types::base(column.vartype()) == output.0).then_some(plain);
         }
+        let (id, arguments) = call_of(expression)?;
+        let function = Function::of(id)?;
+        let constant = |at| arguments.at(at).downcast::<pg_sys::Const>().filter(|it| !it.constisnull());
+        let factor = || constant(1).map(|it| KeyType(it.consttype()).key(it.datum())).filter(|it| *it > 0);
+        let (operation, input, zone) = match function {
+            Function::Divide => (Operation::Divide(factor()?), 0, None),
+            Function::Multiply => (Operation::Multiply(factor()?), 0, None),
+            Function::Other(input, zone) => {
+                is_total(expression)?.then_some(())?;
+                let argument = |at| if at == input { Some(Argument::Input) } else { Some(copy(constant(at)?)) };
+                let all = (0..arguments.len()).map(argument).collect::<Option<_>>()?;
+                (Operation::Call(id.into(), all), input, zone.and_then(constant))
+            }
+        };
+        let name = match zone {
+            Some(name) => Some(CString::new(name.text()?).ok()?),
+            None => None,
+        };
+        let zone = match &name {
+            None => std::ptr::null(),
+            // Every session runs this, and a mere abbreviation may be unknown there, or mean another zone.
+            // SAFETY: the function returns null or a zone that is never freed.
+            Some(name) => unsafe { pg_sys::pg_tzset(name.as_ptr()).as_ref() }?,
+        };
+        let mut bucket = Self::of(arguments.at(input))?;
+        bucket.short_names.extend(name.filter(|name| !name.to_bytes().contains(&b'/')));
+        bucket.steps.push(Step { input: bucket.output, output, operation, zone });
+        Some(Self { output, ..bucket })
     }
 
     pub fn is_plain_column(&self) -> bool {
@@ -179,39 +174,42 @@ impl Bucket {
     }
 }
 
-/// Whether a function accepts every ordinary time with these constants. An error would fail the COMMIT of a writer.
-unsafe fn is_total<'a>(function: u32, constant: impl Fn(usize) -> Option<&'a pg_sys::Const>) -> Option<bool> {
+/// Whether a call accepts every ordinary time with its constants. An error would fail the COMMIT of a writer.
+fn is_total(call: Tree) -> Option<bool> {
+    let (function, arguments) = call_of(call)?;
+    let constant = |at| arguments.at(at).downcast::<pg_sys::Const>()?.datum();
     // SAFETY: the constants have the types that the function declares, and are not NULL.
     Some(unsafe {
         match function {
             pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMP | pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ_TEXT => {
-                let name = catalog::text(pg_sys::text_to_cstring(constant(0)?.constvalue.cast_mut_ptr()));
+                let name = catalog::text(pg_sys::text_to_cstring(constant(0)?.cast_mut_ptr()));
                 let mut unit = 0;
                 pg_sys::DecodeUnits(0, node::c_string(&name.to_ascii_lowercase()), &raw mut unit)
                     == pg_sys::UNITS as i32
                     && (pg_sys::DTK_SECOND..=pg_sys::DTK_MICROSEC).contains(&(unit as u32))
             }
             pg_sys::F_DATE_BIN_INTERVAL_TIMESTAMP_TIMESTAMP | pg_sys::F_DATE_BIN_INTERVAL_TIMESTAMPTZ_TIMESTAMPTZ => {
-                let stride = constant(0)?.constvalue.cast_mut_ptr::<pg_sys::Interval>().read_unaligned();
+                let stride = constant(0)?.cast_mut_ptr::<pg_sys::Interval>().read_unaligned();
                 let stride_us = i64::from(stride.day).checked_mul(DAY_US)?.checked_add(stride.time)?;
                 let (least, greatest) = KeyType(pg_sys::TIMESTAMPOID).ordinary();
                 stride.month == 0
                     && (1..=STRIDE_MAX_DAYS * DAY_US).contains(&stride_us)
-                    && (least..=greatest).contains(&(constant(2)?.constvalue.value() as i64))
+                    && (least..=greatest).contains(&(constant(2)?.value() as i64))
             }
             _ => true,
         }
     })
 }
 
-unsafe fn copy(constant: &pg_sys::Const) -> Argument {
-    if constant.constbyval {
-        return Argument::Value(constant.constvalue);
+fn copy(constant: Tree<pg_sys::Const>) -> Argument {
+    assert!(!constant.constisnull(), "an argument of a bucket is not NULL");
+    if constant.constbyval() {
+        return Argument::Value(constant.constvalue());
     }
     // SAFETY: a constant is never toasted, and the words have room for its bytes.
     unsafe {
-        let start = constant.constvalue.cast_mut_ptr::<u8>();
-        let length = usize::try_from(constant.constlen).unwrap_or_else(|_| pgrx::varsize_any(start.cast()));
+        let start = constant.constvalue().cast_mut_ptr::<u8>();
+        let length = usize::try_from(constant.constlen()).unwrap_or_else(|_| pgrx::varsize_any(start.cast()));
         let mut words = vec![0_u64; length.div_ceil(size_of::<u64>())];
         std::ptr::copy_nonoverlapping(start, words.as_mut_ptr().cast(), length);
         Argument::Reference(words)

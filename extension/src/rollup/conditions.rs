@@ -1,80 +1,72 @@
 //! Recognizes and builds the comparisons of a column with a value.
 
 use coldfront_core::ranges::{EVERYTHING, HIGHEST, LOWEST, NULL, Range};
-use pgrx::pg_sys::{self, Datum, Node, Oid};
+use pgrx::pg_sys::{self, Datum, Oid};
 
 use super::key::KeyType;
-use crate::pg::node;
+use crate::pg::{
+    functions, node,
+    tree::{Kind, List, Tree, Walk},
+    types,
+};
 
 /// `column operator operand` in either order, or with ANY or ALL. The operator orders the column as GROUP BY does.
-pub struct Comparison {
-    pub column: *mut pg_sys::Var,
-    /// The cell of the clause that holds the operand, which reads no row.
-    pub operand: *mut *mut Node,
+pub struct Comparison<'a> {
+    pub column: Tree<'a, pg_sys::Var>,
+    arguments: List<'a>,
+    /// The position of the operand, which reads no row.
+    at: usize,
     /// The B-tree strategy with the column on the left, unless the operand is an array.
     strategy: Option<u32>,
 }
 
 /// Returns the user column that an expression reads without changing its value.
-///
-/// # Safety
-/// `expression` is a valid node.
-pub unsafe fn column(expression: *mut Node) -> Option<*mut pg_sys::Var> {
-    // SAFETY: each cast follows a check of the tag.
-    unsafe {
-        let relabeled = node::cast::<pg_sys::RelabelType>(expression);
-        let inner = relabeled.map_or(expression, |outer| (*outer).arg.cast());
-        node::cast::<pg_sys::Var>(inner).filter(|column| (**column).varattno > 0)
-    }
+pub fn column(expression: Tree) -> Option<Tree<pg_sys::Var>> {
+    expression.unlabeled().downcast::<pg_sys::Var>().filter(|column| column.varattno() > 0)
 }
 
 fn family(ty: Oid) -> Oid {
-    // SAFETY: the type exists, and its cache entry is never freed.
-    unsafe { (*pg_sys::lookup_type_cache(ty, pg_sys::TYPECACHE_BTREE_OPFAMILY as i32)).btree_opf }
+    types::cached(ty, pg_sys::TYPECACHE_BTREE_OPFAMILY).btree_opf
 }
 
 /// Whether an expression has a value of an outer row, for each of which a query would have to be planned.
-unsafe fn varies_by_scan(expression: *mut Node) -> bool {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        node::walk(expression, &mut |found, _| match node::cast::<pg_sys::Param>(found) {
-            Some(parameter) if (*parameter).paramkind != pg_sys::ParamKind::PARAM_EXTERN => node::Step::Found,
-            _ => node::Step::Into,
-        })
-    }
+fn varies_by_scan(expression: Tree) -> bool {
+    let is_internal = |parameter: Tree<pg_sys::Param>| parameter.paramkind() != pg_sys::ParamKind::PARAM_EXTERN;
+    expression.has_node(|found| found.downcast().is_some_and(is_internal))
 }
 
-impl Comparison {
-    /// # Safety
-    /// `clause` is a valid expression.
-    pub unsafe fn of(clause: *mut Node) -> Option<Self> {
-        // SAFETY: each cast follows a check of the tag, and the list has two cells.
-        unsafe {
-            let single = node::cast::<pg_sys::OpExpr>(clause);
-            let array = node::cast::<pg_sys::ScalarArrayOpExpr>(clause);
-            let (operator, collation, arguments) = (single.map(|it| ((*it).opno, (*it).inputcollid, (*it).args)))
-                .or(array.map(|it| ((*it).opno, (*it).inputcollid, (*it).args)))?;
-            let [left, right] = node::members::<Node>(arguments)[..] else { return None };
-            let (column, at) = column(left).map(|it| (it, 1)).or(single.and(column(right)).map(|it| (it, 0)))?;
-            let operand = (*arguments).elements.add(at).cast::<*mut Node>();
-            let strategy = pg_sys::get_op_opfamily_strategy(operator, family((*column).vartype)) as u32;
-            let is_fixed = !pg_sys::contain_var_clause(*operand)
-                && !pg_sys::contain_subplans(*operand)
-                && !pg_sys::contain_volatile_functions(*operand)
-                && !varies_by_scan(*operand);
-            let commuted = if at == 1 { strategy } else { pg_sys::BTMaxStrategyNumber + 1 - strategy };
-            let comparison = Self { column, operand, strategy: single.map(|_| commuted) };
-            (strategy != 0 && collation == (*column).varcollid && is_fixed).then_some(comparison)
-        }
+impl<'a> Comparison<'a> {
+    pub fn of(clause: Tree<'a>) -> Option<Self> {
+        let (operator, collation, arguments, is_single) = match clause.kind() {
+            Kind::OpExpr(it) => (it.opno(), it.inputcollid(), it.args(), true),
+            Kind::ScalarArrayOpExpr(it) => (it.opno(), it.inputcollid(), it.args(), false),
+            _ => return None,
+        };
+        let [left, right] = arguments.exactly()?;
+        let (column, at) = column(left).map(|it| (it, 1)).or(column(right).filter(|_| is_single).map(|it| (it, 0)))?;
+        let operand = arguments.at(at);
+        let strategy = functions::strategy(operator, family(column.vartype()));
+        let is_fixed = !operand.has_columns()
+            && !operand.has_subplans()
+            && !operand.has_volatile_functions()
+            && !varies_by_scan(operand);
+        let commuted = if at == 1 { strategy } else { pg_sys::BTMaxStrategyNumber + 1 - strategy };
+        let comparison = Self { column, arguments, at, strategy: is_single.then_some(commuted) };
+        (strategy != 0 && collation == column.varcollid() && is_fixed).then_some(comparison)
     }
 
-    /// Returns at least the keys that satisfy the comparison.
-    ///
-    /// # Safety
-    /// The column has the type `ty`, and `value` returns that of the operand.
-    pub unsafe fn keys(&self, ty: KeyType, value: impl FnOnce() -> Option<Datum>) -> Range {
-        // SAFETY: the operand is a valid expression.
-        let other = KeyType::of(unsafe { pg_sys::exprType(*self.operand) });
+    pub fn operand(&self) -> Tree<'a> {
+        self.arguments.at(self.at)
+    }
+
+    /// Changes the clause in place. Panics if the new operand has another type.
+    pub fn set_operand(&self, operand: Tree<'a>) {
+        self.arguments.replace_expression(self.at, operand);
+    }
+
+    /// Returns at least the keys that satisfy the comparison. `ty` is the column's type, and `value` evaluates the operand.
+    pub fn keys(&self, ty: KeyType, value: impl FnOnce() -> Option<Datum>) -> Range {
+        let other = KeyType::of(self.operand().type_oid());
         let Some((strategy, other)) = self.strategy.zip(other) else { return EVERYTHING };
         let (low, high) = ty.near(other, other.key(value()));
         // The lowest key stands for two values.
@@ -89,32 +81,30 @@ impl Comparison {
     }
 }
 
-/// Returns the conditions that restrict an expression to a range.
-///
-/// # Safety
-/// The expression has the type `ty`, or a domain over it.
-pub unsafe fn restrict(expression: *mut Node, ty: KeyType, range: Range) -> Vec<*mut Node> {
+/// Returns the conditions that restrict an expression to a range. It must have the type `ty`, or a domain over it.
+pub fn restrict(expression: Tree, ty: KeyType, range: Range) -> Vec<Tree> {
+    assert!(types::base(expression.type_oid()) == ty.0, "the expression has the type of the keys");
     let none = Oid::INVALID;
     // SAFETY: all nodes are new, and each key type has a complete operator family.
     unsafe {
-        let value = || match pg_sys::exprType(expression) == ty.0 {
-            true => node::copy(expression).cast::<pg_sys::Expr>(),
+        let value = || match expression.type_oid() == ty.0 {
+            true => expression.copy().as_ptr().cast::<pg_sys::Expr>(),
             false => {
                 let form = pg_sys::CoercionForm::COERCE_IMPLICIT_CAST;
-                pg_sys::makeRelabelType(node::copy(expression).cast(), ty.0, -1, none, form).cast()
+                pg_sys::makeRelabelType(expression.copy().as_ptr().cast(), ty.0, -1, none, form).cast()
             }
         };
         let test = |kind| {
             let test = node::make::<pg_sys::NullTest>();
             ((*test).arg, (*test).nulltesttype, (*test).location) = (value(), kind, -1);
-            vec![test.cast::<Node>()]
+            vec![Tree::new(test).node()]
         };
         let compare = |strategy: u32, key| {
-            let operator = pg_sys::get_opfamily_member(family(ty.0), ty.0, ty.0, strategy as i16);
+            let operator = functions::family_member(family(ty.0), ty.0, ty.0, strategy);
             let clause =
                 pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, value(), ty.constant(key).cast(), none, none);
             pg_sys::set_opfuncid(clause.cast());
-            clause.cast::<Node>()
+            Tree::new(clause).node()
         };
         match ty.bounds(range) {
             _ if range.0 == NULL => test(pg_sys::NullTestType::IS_NULL),

@@ -3,10 +3,7 @@
 use std::ptr::{null, null_mut};
 
 use coldfront_core::{quote, sqlstate};
-use pgrx::{
-    IntoDatum,
-    pg_sys::{self, Node, NodeTag as Tag, Oid, Query},
-};
+use pgrx::pg_sys::{self, Node, Oid, Query};
 
 use super::{
     bucket::{self, Bucket, Function},
@@ -19,10 +16,10 @@ use crate::{
     },
     error::{Error, Result},
     pg::{
-        catalog, compat, config,
+        catalog, config, functions,
         node::{self, Step},
-        partition, privilege,
-        tree::Tree,
+        partition, privilege, syscache,
+        tree::{Tree, Walk},
         zone,
     },
     validity::{Basis, Facts},
@@ -37,52 +34,54 @@ pub fn create(name: &str, text: &str) -> Result<()> {
         let message = format!("coldfront: cannot create rollup {name} because {cause}");
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint)
     };
-    // SAFETY: the nodes come from the parser, and a query without an obstacle has one relation with its permissions.
-    unsafe {
+    // SAFETY: the name is a C string, and the parser returns a valid node.
+    let (target, schema, is_temporary) = unsafe {
         let target =
             pg_sys::makeRangeVarFromNameList(pg_sys::stringToQualifiedNameList(node::c_string(name), null_mut()));
         let schema = pg_sys::RangeVarGetCreationNamespace(target);
-        if pg_sys::isAnyTempNamespace(schema) {
-            return Err(refuse(("it would be temporary".into(), "Name an ordinary schema.")));
-        }
-        let query = parse(text).map_err(refuse)?;
-        let access = &*node::members::<pg_sys::RTEPermissionInfo>((*query).rteperminfos)[0];
-        // A rollup slows the writers of its source, and holds back its retention.
-        sql::require_owner(access.relid);
-        check_source(access).map_err(refuse)?;
-        let zone = fix_zone(query).map_err(refuse)?;
-        fold_constants(query);
-        check_functions(query).map_err(refuse)?;
-        let bucket = choose_bucket(query, access.relid).map_err(refuse)?;
-        build(schema, &catalog::text((*target).relname), query, (access.relid, bucket))?;
-        if let Some(zone) = zone {
-            pgrx::notice!("coldfront: rollup {name} always uses the time zone {zone}");
-        }
+        (Tree::new(target), schema, pg_sys::isAnyTempNamespace(schema))
+    };
+    if is_temporary {
+        return Err(refuse(("it would be temporary".into(), "Name an ordinary schema.")));
+    }
+    let query = parse(text).map_err(refuse)?;
+    // A query without an obstacle has one relation.
+    let access = query.rteperminfos().at(0);
+    // A rollup slows the writers of its source, and holds back its retention.
+    sql::require_owner(access.relid());
+    check_source(access).map_err(refuse)?;
+    let zone = fix_zone(query).map_err(refuse)?;
+    fold_constants(query);
+    check_functions(query).map_err(refuse)?;
+    let bucket = choose_bucket(query, access.relid()).map_err(refuse)?;
+    build(schema, &target.relname(), query, (access.relid(), bucket))?;
+    if let Some(zone) = zone {
+        pgrx::notice!("coldfront: rollup {name} always uses the time zone {zone}");
     }
     Ok(())
 }
 
-unsafe fn parse(text: &str) -> Checked<*mut Query> {
+fn parse<'a>(text: &str) -> Checked<Tree<'a, Query>> {
     let text = node::c_string(text);
     let no_select = || ("its query is not a single SELECT".to_owned(), "Pass one SELECT with GROUP BY.");
     // SAFETY: the parser returns a list of raw statements.
     unsafe {
         let [raw] = node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text))[..] else { return Err(no_select()) };
         let query = pg_sys::parse_analyze_fixedparams(raw, text, null(), 0, null_mut());
-        let query = compat::flatten_groups(query).filter(|it| (**it).commandType == pg_sys::CmdType::CMD_SELECT);
+        let query = Tree::new(query).flatten_groups().filter(|it| it.command_type() == pg_sys::CmdType::CMD_SELECT);
         let query = query.ok_or_else(no_select)?;
         definition::obstacle(query).map_or(Ok(query), |(what, hint)| Err((format!("its query has {what}"), hint)))
     }
 }
 
-unsafe fn check_source(access: &pg_sys::RTEPermissionInfo) -> Checked<()> {
-    let (source, name) = (access.relid, catalog::qualified_name(access.relid));
-    // SAFETY: the parser has locked the relation, and has listed the columns that the query reads.
-    let (is_permanent, has_other_column) = unsafe {
-        let is_other = |column| column <= 0 || pg_sys::get_attgenerated(source, column) as u8 == b'v';
-        let columns = privilege::column_numbers(access.selectedCols);
-        (pg_sys::get_rel_persistence(source) as u8 == b'p', columns.into_iter().any(is_other))
-    };
+fn check_source(access: Tree<pg_sys::RTEPermissionInfo>) -> Checked<()> {
+    let (source, name) = (access.relid(), catalog::qualified_name(access.relid()));
+    let is_permanent = syscache::class(source).is_some_and(|class| class.relpersistence as u8 == b'p');
+    // The parser has locked the relation.
+    let has_other_column = catalog::with_relation(source, pg_sys::NoLock, |table| {
+        let is_other = |column| column <= 0 || table.descriptor().column(column).attgenerated as u8 == b'v';
+        privilege::column_numbers(access.selected_cols()).into_iter().any(is_other)
+    });
     let is_supported = match catalog::relation_kind(source) {
         // ColdFront writes its own tables without triggers, as PostgreSQL does its catalogs.
         b'r' | b'p' => is_permanent && source.to_u32() >= pg_sys::FirstNormalObjectId && !own_tables::is_own(source),
@@ -106,16 +105,13 @@ unsafe fn check_source(access: &pg_sys::RTEPermissionInfo) -> Checked<()> {
 }
 
 /// Makes `date_trunc` and the casts between times name the session's zone, and returns that if any does.
-unsafe fn fix_zone(query: *mut Query) -> Checked<Option<String>> {
+fn fix_zone(query: Tree<Query>) -> Checked<Option<String>> {
     use pg_sys::{TIMESTAMPOID, TIMESTAMPTZOID};
     let mut is_used = false;
     // SAFETY: each call is replaced with one of the same result type, whose arguments have the declared types.
     unsafe {
         let name = catalog::text(pg_sys::pg_get_timezone_name(pg_sys::session_timezone));
-        let zone = || {
-            let text = name.as_str().into_datum().expect("a text is not NULL");
-            pg_sys::makeConst(pg_sys::TEXTOID, -1, pg_sys::DEFAULT_COLLATION_OID, -1, text, false, false).cast::<Node>()
-        };
+        let zone = || query.builder().text(&name).as_ptr();
         let local = |time| node::call(pg_sys::F_TIMEZONE_TEXT_TIMESTAMPTZ, TIMESTAMPOID, &[zone(), time]);
         let absolute = |time| node::call(pg_sys::F_TIMEZONE_TEXT_TIMESTAMP, TIMESTAMPTZOID, &[zone(), time]);
         let cast = |function, ty, value| {
@@ -123,7 +119,7 @@ unsafe fn fix_zone(query: *mut Query) -> Checked<Option<String>> {
             (*call.cast::<pg_sys::FuncExpr>()).funcformat = pg_sys::CoercionForm::COERCE_EXPLICIT_CAST;
             call
         };
-        node::walk(query.cast(), &mut |found, _| {
+        node::walk(query.as_ptr().cast(), &mut |found, _| {
             let Some(call) = node::cast::<pg_sys::FuncExpr>(found) else { return Step::Into };
             let fixed = match ((*call).funcid.to_u32(), &node::members::<Node>((*call).args)[..]) {
                 (pg_sys::F_DATE_TRUNC_TEXT_TIMESTAMPTZ, &[unit, time]) => {
@@ -148,54 +144,43 @@ unsafe fn fix_zone(query: *mut Query) -> Checked<Option<String>> {
 
 /// Evaluates the arguments of bucket functions, such as `60 * 60`, which writers must not have to do. An argument whose
 /// value could change stays as it is.
-unsafe fn fold_constants(query: *mut Query) {
-    // SAFETY: the cells of an argument list hold expressions, and each is replaced with one of the same type.
-    unsafe {
-        node::walk(query.cast(), &mut |found, _| {
-            let call = bucket::call_of(found).filter(|(function, _)| Function::of(*function).is_some());
-            let Some((_, arguments)) = call else { return Step::Into };
-            for cell in std::slice::from_raw_parts_mut((*arguments).elements, (*arguments).length as usize) {
-                if !Basis::of(Tree::new(cell.ptr_value.cast())).is_fixed() {
-                    continue;
-                }
-                let folded = pg_sys::eval_const_expressions(null_mut(), cell.ptr_value.cast());
-                if (*folded).type_ == Tag::T_Const {
-                    cell.ptr_value = folded.cast();
-                }
+fn fold_constants(query: Tree<Query>) {
+    query.walk(|found, _| {
+        let call = bucket::call_of(found).filter(|(function, _)| Function::of(*function).is_some());
+        let Some((_, arguments)) = call else { return Step::Into };
+        for (at, argument) in arguments.iter().enumerate().filter(|(_, it)| Basis::of(*it).is_fixed()) {
+            let folded = argument.folded(None);
+            if folded.is::<pg_sys::Const>() {
+                arguments.replace_expression(at, folded);
             }
-            Step::Into
-        });
-    }
+        }
+        Step::Into
+    });
 }
 
-unsafe fn check_functions(query: *mut Query) -> Checked<()> {
+fn check_functions(query: Tree<Query>) -> Checked<()> {
     let hint = "Use it in the queries that read the rollup, or name a time zone if it depends on one.";
-    // SAFETY: the tree is valid, and its functions exist.
-    unsafe {
-        let is_mutable = |function: &Oid| {
-            let mut facts = Facts::new();
-            facts.add_function(*function);
-            facts.finish().gaps.is_mutable
-        };
-        let what = match definition::functions(query).into_iter().find(is_mutable) {
-            Some(function) => format!("function {}", catalog::text(pg_sys::get_func_name(function))),
-            None if pg_sys::contain_mutable_functions(query.cast()) => "an expression of its query".to_owned(),
-            None => return Ok(()),
-        };
-        Err((format!("{what} is not immutable"), hint))
-    }
+    let is_mutable = |function: &Oid| {
+        let mut facts = Facts::new();
+        facts.add_function(*function);
+        facts.finish().gaps.is_mutable
+    };
+    let what = match definition::functions(query).into_iter().find(is_mutable) {
+        Some(function) => format!("function {}", functions::name(function)),
+        None if query.has_mutable_functions() => "an expression of its query".to_owned(),
+        None => return Ok(()),
+    };
+    Err((format!("{what} is not immutable"), hint))
 }
 
 /// Returns the number of the output column that serves as the bucket.
-unsafe fn choose_bucket(query: *mut Query, source: Oid) -> Checked<i16> {
+fn choose_bucket(query: Tree<Query>, source: Oid) -> Checked<i16> {
     let finer = registry::find(source).map(|rollup| rollup.definition.bucket_column);
     let fits = |bucket: &Bucket| match finer {
         Some(column) => bucket.column == column,
         None => !bucket.is_plain_column() || bucket.input.0 == pg_sys::DATEOID,
     };
-    // SAFETY: the query has one relation, and its groups have been flattened.
-    let buckets =
-        unsafe { definition::grouping_keys(query).into_iter().filter_map(|(at, key)| Some((at, Bucket::of(key)?))) };
+    let buckets = definition::grouping_keys(query).into_iter().filter_map(|(at, key)| Some((at, Bucket::of(key)?)));
     let best = buckets.filter(|(_, it)| fits(it)).min_by_key(|(_, it)| (it.input.is_integer(), it.is_plain_column()));
     best.map(|(number, _)| number).ok_or_else(|| {
         let hint = match finer {
@@ -211,13 +196,13 @@ unsafe fn choose_bucket(query: *mut Query, source: Oid) -> Checked<i16> {
     })
 }
 
-unsafe fn build(schema: Oid, name: &str, query: *mut Query, (source, bucket): (Oid, i16)) -> Result<()> {
+fn build(schema: Oid, name: &str, query: Tree<Query>, (source, bucket): (Oid, i16)) -> Result<()> {
     let exact = [(c"DateStyle", c"ISO"), (c"IntervalStyle", c"postgres"), (c"extra_float_digits", c"3")];
     // SAFETY: the schema exists, the query is valid, and the functions return C strings.
     let (schema, stored_name, text) = unsafe {
         let stored =
             pg_sys::ChooseRelationName(node::c_string(&format!("_{name}")), null(), c"stored".as_ptr(), schema, false);
-        let query = crate::pg::named_operators::of(Tree::new(query).node()).as_ptr().cast();
+        let query = crate::pg::named_operators::of(query.node()).as_ptr().cast();
         let text =
             privilege::with_safe_search_path(|| config::with_settings(exact, || pg_sys::pg_get_querydef(query, false)));
         (catalog::text(pg_sys::get_namespace_name(schema)), catalog::text(stored), catalog::text(text))

@@ -11,68 +11,59 @@ use std::ffi::{CStr, CString, c_void};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Node, Oid, Query, RangeTblEntry, TargetEntry},
+    pg_sys::{self, Oid, Query, RangeTblEntry},
 };
 
 use super::{bucket::Bucket, conditions};
 use crate::{
     pg::{
-        catalog, compat,
+        catalog,
         node::{self, Step},
         node_tags::Tagged,
         privilege,
-        tree::Tree,
+        tree::{List, Tree},
     },
     validity::Basis,
 };
 
 /// The nodes of such a view, before or after rewriting.
-pub struct Shape {
+pub struct Shape<'a> {
     /// The entry for the first branch of the union.
-    pub stored: *mut RangeTblEntry,
+    pub stored: Tree<'a, RangeTblEntry>,
     /// The second branch of the union.
-    pub branch: *mut Query,
+    pub branch: Tree<'a, Query>,
     /// Its entry for the query.
-    pub live: *mut RangeTblEntry,
-    pub in_buckets: *mut pg_sys::FuncExpr,
-    pub live_buckets: *mut pg_sys::FuncExpr,
+    pub live: Tree<'a, RangeTblEntry>,
+    pub in_buckets: Tree<'a, pg_sys::FuncExpr>,
+    pub live_buckets: Tree<'a, pg_sys::FuncExpr>,
     bucket_column: i16,
 }
 
-unsafe fn nth<T: Tagged>(list: *mut pg_sys::List, at: usize) -> Option<*mut T> {
-    // SAFETY: the list holds nodes.
-    unsafe { node::cast(*node::members::<Node>(list).get(at)?) }
+fn nth<T: Tagged>(list: List, at: usize) -> Option<Tree<T>> {
+    list.get(at)?.downcast()
 }
 
-impl Shape {
+impl<'a> Shape<'a> {
     /// Returns the table that the view names as its stored table.
     pub fn stored_table(&self) -> Option<Oid> {
-        // SAFETY: the call has one argument, which is a regclass.
-        let table = unsafe { &*nth::<pg_sys::Const>((*self.live_buckets).args, 0)? };
-        Some((table.constvalue.value() as u32).into())
+        let table = nth::<pg_sys::Const>(self.live_buckets.args(), 0)?;
+        Some((table.constvalue().value() as u32).into())
     }
 
-    /// # Safety
-    /// `view` is a valid query tree.
-    pub unsafe fn of(view: *mut Query) -> Option<Self> {
-        // SAFETY: each cast follows a check of the tag.
-        unsafe {
-            let filter = node::cast::<pg_sys::OpExpr>((*view).jointree.as_ref()?.quals)?;
-            let in_buckets = nth::<pg_sys::FuncExpr>((*filter).args, 1)?;
-            let bucket_column = (*nth::<pg_sys::Var>((*in_buckets).args, 0)?).varattno;
-            let select = (*nth::<pg_sys::SubLink>((*in_buckets).args, 1)?).subselect.cast::<Query>();
-            let target = nth::<TargetEntry>((*select).targetList, 0)?;
-            let live_buckets = node::cast::<pg_sys::FuncExpr>((*target).expr)?;
-            // The query is planned by itself, so it must not refer to its surroundings.
-            let subquery = |query: *mut Query, at| {
-                nth::<RangeTblEntry>((*query).rtable, at).filter(|it| !(**it).subquery.is_null() && !(**it).lateral)
-            };
-            let union = (*subquery(view, 0)?).subquery;
-            let (stored, branch) = (subquery(union, 0)?, (*subquery(union, 1)?).subquery);
-            let shape = Self { stored, branch, live: subquery(branch, 0)?, in_buckets, live_buckets, bucket_column };
-            let expected = catalog::installed_function(c"_live_buckets", &[pg_sys::REGCLASSOID]);
-            (Some((*live_buckets).funcid) == expected && is_in_buckets((*in_buckets).funcid)).then_some(shape)
-        }
+    pub fn of(view: Tree<'a, Query>) -> Option<Self> {
+        let filter = view.where_clause()?.downcast::<pg_sys::OpExpr>()?;
+        let in_buckets = nth::<pg_sys::FuncExpr>(filter.args(), 1)?;
+        let bucket_column = nth::<pg_sys::Var>(in_buckets.args(), 0)?.varattno();
+        let select = nth::<pg_sys::SubLink>(in_buckets.args(), 1)?.subselect().downcast::<Query>()?;
+        let live_buckets = select.target_list().first()?.expr().downcast::<pg_sys::FuncExpr>()?;
+        // The query is planned by itself, so it must not refer to its surroundings.
+        let entry =
+            |query: Tree<'a, Query>, at| query.rtable().get(at).filter(|it| it.subquery().is_some() && !it.lateral());
+        let union = entry(view, 0)?.subquery()?;
+        let (stored, branch) = (entry(union, 0)?, entry(union, 1)?.subquery()?);
+        let shape = Self { stored, branch, live: entry(branch, 0)?, in_buckets, live_buckets, bucket_column };
+        let expected = catalog::installed_function(c"_live_buckets", &[pg_sys::REGCLASSOID]);
+        (Some(live_buckets.funcid()) == expected && is_in_buckets(in_buckets.funcid())).then_some(shape)
     }
 }
 
@@ -93,98 +84,91 @@ pub struct Definition {
     pub functions: Vec<Oid>,
     /// The query reads the children of its source too.
     pub reads_children: bool,
-    /// The query and its bucket, as `nodeToString` writes them.
-    trees: [CString; 2],
+    query: SavedTree,
+    /// The expression of the bucket.
+    expression: SavedTree,
+}
+
+/// A tree as `nodeToString` writes it, which outlives any memory context.
+struct SavedTree(CString);
+
+impl SavedTree {
+    fn of(tree: Tree) -> Self {
+        // SAFETY: the function returns a C string for a valid node.
+        Self(unsafe { CStr::from_ptr(pg_sys::nodeToString(tree.as_ptr().cast())) }.to_owned())
+    }
+
+    /// Returns a copy in the current memory context.
+    fn read(&self) -> Tree<'_> {
+        // SAFETY: the text is that of a valid tree.
+        unsafe { Tree::new(pg_sys::stringToNode(self.0.as_ptr()).cast()) }
+    }
 }
 
 impl Definition {
-    /// # Safety
-    /// `view` is a query tree that has not been rewritten, and may be modified.
-    pub unsafe fn of(view: *mut Query) -> Option<Self> {
-        // SAFETY: the tree is valid, and a query without an obstacle has one relation with its permissions.
-        unsafe {
-            let Shape { live, bucket_column, .. } = Shape::of(view)?;
-            let query = compat::flatten_groups((*live).subquery).filter(|query| obstacle(*query).is_none())?;
-            let keys = grouping_keys(query);
-            let access = nth::<pg_sys::RTEPermissionInfo>((*query).rteperminfos, 0)?;
-            let plain = |(number, key): &(i16, *mut Node)| {
-                Some((*number, (*conditions::column(*key).filter(|column| column.cast() == *key)?).varattno))
-            };
-            let bucket = keys.iter().find(|(number, _)| *number == bucket_column)?.1;
-            Some(Self {
-                source: (*access).relid,
-                reads_children: (*nth::<RangeTblEntry>((*query).rtable, 0)?).inh,
-                trees: [query.cast(), bucket].map(|tree| CStr::from_ptr(pg_sys::nodeToString(tree.cast())).to_owned()),
-                bucket: Bucket::of(bucket)?,
-                bucket_column,
-                groups: keys.iter().filter_map(plain).collect(),
-                columns: privilege::column_numbers((*access).selectedCols),
-                functions: functions(query)
-                    .into_iter()
-                    .filter(|it| it.to_u32() >= pg_sys::FirstNormalObjectId)
-                    .collect(),
-            })
-        }
+    /// Takes the query of a view that has not been rewritten, and may modify it.
+    pub fn of(view: Tree<Query>) -> Option<Self> {
+        let Shape { live, bucket_column, .. } = Shape::of(view)?;
+        let query = live.subquery()?.flatten_groups().filter(|query| obstacle(*query).is_none())?;
+        let keys = grouping_keys(query);
+        let access = query.rteperminfos().first()?;
+        let plain = |(number, key): &(i16, Tree)| {
+            Some((*number, conditions::column(*key).filter(|column| column == key)?.varattno()))
+        };
+        let bucket = keys.iter().find(|(number, _)| *number == bucket_column)?.1;
+        Some(Self {
+            source: access.relid(),
+            reads_children: query.rtable().first()?.inh(),
+            query: SavedTree::of(query.node()),
+            expression: SavedTree::of(bucket),
+            bucket: Bucket::of(bucket)?,
+            bucket_column,
+            groups: keys.iter().filter_map(plain).collect(),
+            columns: privilege::column_numbers(access.selected_cols()),
+            functions: functions(query).into_iter().filter(|it| it.to_u32() >= pg_sys::FirstNormalObjectId).collect(),
+        })
     }
 
     pub fn basis(&self) -> Basis {
-        // SAFETY: the text is that of a query.
-        unsafe { Basis::of(Tree::new(pg_sys::stringToNode(self.trees[0].as_ptr()).cast())) }
+        Basis::of(self.query.read())
     }
 
     /// Returns a new expression in which the source is the first range table entry.
-    pub fn bucket_expression(&self) -> *mut Node {
-        // SAFETY: the text is that of an expression.
-        unsafe { pg_sys::stringToNode(self.trees[1].as_ptr()).cast() }
+    pub fn bucket_expression(&self) -> Tree<'_> {
+        self.expression.read()
     }
 }
 
-/// Returns the number and the expression of each output column by which a query groups.
-///
-/// # Safety
-/// The query's groups have been flattened.
-pub unsafe fn grouping_keys(query: *mut Query) -> Vec<(i16, *mut Node)> {
-    // SAFETY: the lists hold nodes of these types.
-    unsafe {
-        let clauses = node::members::<pg_sys::SortGroupClause>((*query).groupClause);
-        let keys = clauses.into_iter().map(|clause| &*pg_sys::get_sortgroupclause_tle(clause, (*query).targetList));
-        keys.filter(|key| !key.resjunk).map(|key| (key.resno, key.expr.cast())).collect()
-    }
+/// Returns the number and the expression of each output column by which a query groups. Its groups must be flattened.
+pub fn grouping_keys(query: Tree<Query>) -> Vec<(i16, Tree)> {
+    let keys = query.group_clause().iter().map(|clause| clause.target_in(query.target_list()));
+    keys.filter(|key| !key.resjunk()).map(|key| (key.resno(), key.expr())).collect()
 }
 
-/// Returns what keeps a query from being computed bucket by bucket, and a hint.
-///
-/// # Safety
-/// The query's groups have been flattened.
-pub unsafe fn obstacle(query: *mut Query) -> Option<(&'static str, &'static str)> {
+/// Returns what keeps a query from being computed bucket by bucket, and a hint. Its groups must be flattened.
+pub fn obstacle(query: Tree<Query>) -> Option<(&'static str, &'static str)> {
     const OUTSIDE: &str = "Use it in the queries that read the rollup.";
     const ONE_SOURCE: &str = "Aggregate one table or rollup, and join other tables to the result.";
-    // SAFETY: the tree is valid.
-    let (query, sources) = unsafe { (&*query, node::members::<RangeTblEntry>((*query).rtable)) };
-    // SAFETY: the entry is valid.
-    let source = sources.first().map(|source| unsafe { &**source });
+    let source = query.rtable().first();
     [
-        (!query.setOperations.is_null(), "UNION, INTERSECT or EXCEPT", OUTSIDE),
-        (!query.cteList.is_null() || query.hasSubLinks, "a subquery", ONE_SOURCE),
-        (sources.len() > 1, "a join", ONE_SOURCE),
-        (source.is_none_or(|it| it.rtekind != pg_sys::RTEKind::RTE_RELATION), "this kind of FROM clause", ONE_SOURCE),
-        (source.is_some_and(|it| !it.tablesample.is_null()), "TABLESAMPLE", "Read all rows."),
-        (!query.groupingSets.is_null(), "GROUPING SETS, ROLLUP or CUBE", OUTSIDE),
-        (query.hasWindowFuncs, "a window function", OUTSIDE),
-        (query.hasTargetSRFs, "a set-returning function", OUTSIDE),
-        (!query.distinctClause.is_null(), "SELECT DISTINCT", OUTSIDE),
-        (!query.sortClause.is_null(), "ORDER BY", OUTSIDE),
-        (!query.limitCount.is_null() || !query.limitOffset.is_null(), "LIMIT or OFFSET", OUTSIDE),
+        (query.set_operations().is_some(), "UNION, INTERSECT or EXCEPT", OUTSIDE),
+        (!query.cte_list().is_empty() || query.has_sub_links(), "a subquery", ONE_SOURCE),
+        (query.rtable().len() > 1, "a join", ONE_SOURCE),
+        (source.is_none_or(|it| it.rtekind() != pg_sys::RTEKind::RTE_RELATION), "this kind of FROM clause", ONE_SOURCE),
+        (source.is_some_and(|it| it.tablesample().is_some()), "TABLESAMPLE", "Read all rows."),
+        (!query.grouping_sets().is_empty(), "GROUPING SETS, ROLLUP or CUBE", OUTSIDE),
+        (query.has_window_funcs(), "a window function", OUTSIDE),
+        (query.has_target_srfs(), "a set-returning function", OUTSIDE),
+        (!query.distinct_clause().is_empty(), "SELECT DISTINCT", OUTSIDE),
+        (!query.sort_clause().is_empty(), "ORDER BY", OUTSIDE),
+        (query.limit_count().is_some() || query.limit_offset().is_some(), "LIMIT or OFFSET", OUTSIDE),
     ]
     .into_iter()
     .find_map(|(is_used, what, hint)| is_used.then_some((what, hint)))
 }
 
 /// Returns the functions and aggregates that a query calls.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn functions(query: *mut Query) -> Vec<Oid> {
+pub fn functions(query: Tree<Query>) -> Vec<Oid> {
     #[pg_guard]
     unsafe extern "C-unwind" fn add(function: Oid, all: *mut c_void) -> bool {
         // SAFETY: the context is the vector below.
@@ -194,7 +178,7 @@ pub unsafe fn functions(query: *mut Query) -> Vec<Oid> {
     let mut all = Vec::<Oid>::new();
     // SAFETY: the tree is valid, and the vector outlives the walk.
     unsafe {
-        node::walk(query.cast(), &mut |found, _| {
+        node::walk(query.as_ptr().cast(), &mut |found, _| {
             pg_sys::check_functions_in_node(found, Some(add), (&raw mut all).cast());
             Step::Into
         });

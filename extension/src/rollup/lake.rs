@@ -16,7 +16,7 @@ use crate::{
         version::Version,
     },
     error::Result,
-    pg::xact,
+    pg::{handles::Snapshot, xact},
     txn::joint,
 };
 
@@ -52,8 +52,7 @@ pub fn since(input: &Input, table: &TableRef, mark: Option<Mark>, pin: Option<Un
         return Ok(None);
     }
     let until = xact::uses_transaction_snapshot().then(|| state_of_transaction(table)).transpose()?.or(pin);
-    // SAFETY: the snapshot is active.
-    let source = unsafe { table_source::source(table, xact::active_snapshot()) }?;
+    let source = Snapshot::with_active(|snapshot| table_source::source(table, snapshot))?;
     let changed = ask(input, table, source, mark, until)?;
     // A query that trusted an older summary would skip the new rows.
     sightings::note(table, || Ok(changed.sequence))?;
@@ -64,11 +63,10 @@ pub fn since(input: &Input, table: &TableRef, mark: Option<Mark>, pin: Option<Un
 fn state_of_transaction(table: &TableRef) -> Result<Until> {
     session::ensure_connected()?;
     let chosen = session::with(|s| s.txn.versions().iter().find(|(known, _)| known == table).map(|(_, it)| *it));
-    let version = match (chosen, xact::active_snapshot()) {
-        // SAFETY: the snapshot is active.
-        (None, Some(snapshot)) => unsafe { joint::version(table, snapshot) }?,
-        _ => chosen.unwrap_or(Version::Head),
-    };
+    let version = Snapshot::with_active(|snapshot| match (chosen, snapshot) {
+        (None, Some(snapshot)) => joint::version(table, snapshot),
+        _ => Ok(chosen.unwrap_or(Version::Head)),
+    })?;
     session::with(|s| {
         s.note_head(table, version)?;
         let snapshot = s.txn.head_of(table).flatten();

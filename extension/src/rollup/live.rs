@@ -3,7 +3,7 @@
 use std::ptr::null_mut;
 
 use coldfront_core::{ranges::Ranges, sqlstate};
-use pgrx::pg_sys::{self, Datum, Node, Oid, Query};
+use pgrx::pg_sys::{self, Datum, Oid, Query};
 
 use super::{
     conditions::{self, Comparison},
@@ -14,7 +14,14 @@ use super::{
 use crate::{
     engine::version::Version,
     error::{Error, Result},
-    pg::{catalog, compat, memory::in_temporary_context, node, xact},
+    pg::{
+        catalog, compat,
+        handles::Snapshot,
+        memory::in_temporary_context,
+        node,
+        tree::{Builder, List, Tree},
+        xact,
+    },
     scan::shared,
     txn::joint,
 };
@@ -42,7 +49,7 @@ unsafe extern "C-unwind" {
 pub unsafe fn compute(
     view: Oid,
     mut live: Live,
-    comparisons: Vec<(*mut Node, Option<Datum>)>,
+    comparisons: Vec<(Tree, Option<Datum>)>,
     result: &pg_sys::ReturnSetInfo,
 ) -> Result<()> {
     let chain = registry::require(view)?;
@@ -51,15 +58,15 @@ pub unsafe fn compute(
     unsafe {
         for (clause, value) in comparisons {
             let Some(comparison) = Comparison::of(clause) else { continue };
-            let (column, operand) = (&mut *comparison.column, &*(*comparison.operand).cast::<pg_sys::Const>());
-            if column.varattno == definition.bucket_column {
+            let (column, operand) = (comparison.column, comparison.operand().expect_kind::<pg_sys::Const>());
+            if column.varattno() == definition.bucket_column {
                 live.buckets = live.buckets.within(comparison.keys(definition.bucket.output, || value));
-            } else if let Some((_, grouped)) = definition.groups.iter().find(|(shown, _)| *shown == column.varattno) {
-                let (ty, collation, length) = (operand.consttype, operand.constcollid, operand.constlen);
-                let (datum, by_value) = (value.unwrap_or(Datum::null()), operand.constbyval);
-                *comparison.operand =
-                    pg_sys::makeConst(ty, -1, collation, length, datum, value.is_none(), by_value).cast();
-                *column = *node::column(1, definition.source, *grouped);
+            } else if let Some((_, grouped)) = definition.groups.iter().find(|(shown, _)| *shown == column.varattno()) {
+                let (ty, collation, length) = (operand.consttype(), operand.constcollid(), operand.constlen());
+                let (datum, by_value) = (value.unwrap_or(Datum::null()), operand.constbyval());
+                let constant = pg_sys::makeConst(ty, -1, collation, length, datum, value.is_none(), by_value);
+                comparison.set_operand(Tree::new(constant).node());
+                *column.as_ptr() = *node::column(1, definition.source, *grouped);
                 filters.push(clause);
             }
         }
@@ -74,8 +81,8 @@ pub unsafe fn compute(
         pins.iter().for_each(|(table, pin)| shared::choose(scans.0, table, Version::of_snapshot(pin.snapshot)));
         let compute_range = |range| {
             let time = node::column(1, definition.source, definition.bucket.column);
-            let bounds = conditions::restrict(time.cast(), definition.bucket.input, range);
-            let filters = filters.iter().map(|clause| node::copy(*clause));
+            let bounds = conditions::restrict(Tree::new(time).node(), definition.bucket.input, range);
+            let filters = filters.iter().map(|clause| clause.copy());
             let in_buckets = only_buckets.map(|(definition, buckets)| bucket_condition(definition, buckets));
             let query = query_of(view, bounds.into_iter().chain(filters).chain(in_buckets))?;
             shared::nest(scans.0, || run(query, result));
@@ -85,43 +92,39 @@ pub unsafe fn compute(
             times.iter().try_for_each(|range| in_temporary_context(|| compute_range(range)))
         })?;
         // A scan leaves this check to whoever has chosen its version.
-        pins.iter().try_for_each(|(table, _)| joint::refuse_unreadable(table, pg_sys::GetActiveSnapshot()))
+        pins.iter()
+            .try_for_each(|(table, _)| Snapshot::of_statement(|snapshot| joint::refuse_unreadable(table, snapshot)))
     }
 }
 
 /// Returns the condition that a row of the source belongs to one of some buckets.
-fn bucket_condition(definition: &Definition, buckets: &Ranges) -> *mut Node {
-    // SAFETY: the expression has the type of the buckets, and all nodes are new.
-    unsafe {
-        let (bucket, ty) = (definition.bucket_expression(), definition.bucket.output);
-        let within = |range| pg_sys::make_ands_explicit(node::list(conditions::restrict(bucket, ty, range)));
-        match node::list(buckets.iter().map(within)) {
-            one if (*one).length == 1 => pg_sys::list_nth(one, 0).cast(),
-            several => pg_sys::make_orclause(several).cast(),
-        }
-    }
+fn bucket_condition<'a>(definition: &'a Definition, buckets: &Ranges) -> Tree<'a> {
+    let (bucket, ty) = (definition.bucket_expression(), definition.bucket.output);
+    let build = bucket.builder();
+    build.or(buckets.iter().map(|range| build.and(conditions::restrict(bucket, ty, range))))
 }
 
 /// Returns the rewritten query of a rollup, with additional conditions.
-unsafe fn query_of(view: Oid, conditions: impl Iterator<Item = *mut Node>) -> Result<*mut Query> {
+unsafe fn query_of<'a>(view: Oid, conditions: impl Iterator<Item = Tree<'a>>) -> Result<Tree<'a, Query>> {
     // SAFETY: the copy is private. The relation cache has set the role whose privileges apply to its relations.
     unsafe {
-        let whole = catalog::with_relation(view, pg_sys::AccessShareLock, |it| node::copy(pg_sys::get_view_query(it)));
+        let whole = catalog::with_relation(view, pg_sys::AccessShareLock, |it| Builder::current().view_query(it));
         let replaced = || format!("coldfront: rollup {} was replaced while it was read", catalog::qualified_name(view));
         let shape = Shape::of(whole).ok_or_else(|| Error::value(sqlstate::NOT_IN_PREREQUISITE_STATE, replaced()))?;
-        let (query, tree) = ((*shape.live).subquery, (*(*shape.live).subquery).jointree);
-        let all = conditions.chain(node::members(pg_sys::make_ands_implicit((*tree).quals.cast())));
+        let query = shape.live.expect_subquery().as_ptr();
+        let tree = (*query).jointree;
+        let all = conditions.map(Tree::as_ptr).chain(node::members(pg_sys::make_ands_implicit((*tree).quals.cast())));
         (*tree).quals = pg_sys::make_ands_explicit(node::list(all)).cast();
         pg_sys::AcquireRewriteLocks(query, true, false);
-        Ok(node::members(pg_sys::QueryRewrite(query))[0])
+        Ok(List::<Query>::new(pg_sys::QueryRewrite(query)).at(0))
     }
 }
 
-unsafe fn run(query: *mut Query, result: &pg_sys::ReturnSetInfo) {
+unsafe fn run(query: Tree<Query>, result: &pg_sys::ReturnSetInfo) {
     let text = c"the query of a rollup".as_ptr();
     // SAFETY: the executor runs with the active snapshot and ends here. The boundary turns an ERROR into a panic.
     unsafe {
-        let plan = pg_sys::pg_plan_query(query, text, 0, null_mut());
+        let plan = pg_sys::pg_plan_query(query.as_ptr(), text, 0, null_mut());
         let receiver = pg_sys::CreateDestReceiver(pg_sys::CommandDest::DestTuplestore);
         let (memory, mismatch) = ((*result.econtext).ecxt_per_query_memory, c"the columns of a rollup have changed");
         SetTuplestoreDestReceiverParams(receiver, result.setResult, memory, false, result.setDesc, mismatch.as_ptr());

@@ -4,11 +4,13 @@ use coldfront_core::{
     ranges::{Range, Ranges},
     rollup::Mark,
 };
-use pgrx::pg_sys::{self, Datum, Oid, Snapshot};
+use pgrx::pg_sys::{self, Oid};
 use serde::{Deserialize, Serialize};
 
 use crate::pg::{
-    catalog, io, own_relations,
+    catalog,
+    handles::{Field, Snapshot},
+    io, own_relations,
     tuples::{self, Row},
     xact,
 };
@@ -39,15 +41,12 @@ fn oid(name: &'static str) -> Oid {
 
 /// Reads the rows of a rollup that the active snapshot sees.
 pub fn rows<T>([table, index]: [&'static str; 2], view: Oid, read: impl FnMut(&Row) -> T) -> Vec<T> {
-    let snapshot: Snapshot = xact::active_snapshot().expect("rollups are read in a statement");
-    // SAFETY: each table and its index begin with the view, and the snapshot is active.
-    unsafe { tuples::matching((oid(table), oid(index)), (1, view), snapshot, read) }
+    Snapshot::of_statement(|snapshot| tuples::matching((oid(table), oid(index)), (1, view), Some(snapshot), read))
 }
 
 /// Runs `f` with an active snapshot that sees all committed rows and those of this transaction.
 pub fn at_present<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: the snapshot is registered.
-    xact::with_newest_snapshot(|snapshot| unsafe { xact::with_active(snapshot, f) })
+    xact::with_newest_snapshot(|snapshot| xact::with_active(snapshot, f))
 }
 
 pub fn changes(view: Oid) -> Vec<Change> {
@@ -69,21 +68,16 @@ pub fn records(view: Oid) -> Vec<Record> {
 
 pub fn add(view: Oid, buckets: &Ranges, logged_at: pg_sys::TimestampTz) {
     for (low, high) in buckets.iter() {
-        let mut values: [Datum; 4] = [view.into(), low.into(), high.into(), logged_at.into()];
-        // SAFETY: the values match the table's columns, and its only index is on a plain column.
-        catalog::with_relation(oid("rollup_change"), pg_sys::RowExclusiveLock, |table| unsafe {
-            let row = pg_sys::heap_form_tuple((*table).rd_att, values.as_mut_ptr(), [false; 4].as_mut_ptr());
-            pg_sys::CatalogTupleInsert(table, row);
-        });
+        let fields = [Field::number(view), Field::number(low), Field::number(high), Field::number(logged_at)];
+        catalog::with_relation(oid("rollup_change"), pg_sys::RowExclusiveLock, |table| table.insert_row(&fields));
     }
 }
 
 /// Deletes changes, and makes all sessions forget them. The caller holds the lock of a refresh.
 pub fn remove(changes: &[Change]) {
-    // SAFETY: the table is open, and only the holder of that lock deletes these rows.
-    catalog::with_relation(oid("rollup_change"), pg_sys::RowExclusiveLock, |table| unsafe {
-        changes.iter().for_each(|change| pg_sys::CatalogTupleDelete(table, &mut { change.tid }));
-        pg_sys::CacheInvalidateRelcache(table);
+    catalog::with_relation(oid("rollup_change"), pg_sys::RowExclusiveLock, |table| {
+        changes.iter().for_each(|change| table.delete_row(change.tid));
+        table.invalidate();
     });
 }
 

@@ -3,13 +3,13 @@
 //! DDL is not tracked. Instead, each part has a version that is derived from the catalogs, and counts as changed unless a
 //! refresh has recorded that version. A statement that nobody foresaw therefore costs time, but no correctness.
 
-use std::{cell::RefCell, collections::HashMap, ffi::CString, ptr::null_mut, rc::Rc};
+use std::{cell::RefCell, collections::HashMap, ffi::CString, rc::Rc};
 
 use coldfront_core::{
     ident::TableRef,
     ranges::{EVERYTHING, HIGHEST, LOWEST, Range},
 };
-use pgrx::pg_sys::{self, Oid, SysCacheIdentifier as Cache};
+use pgrx::pg_sys::{self, Oid};
 
 use super::{
     key::KeyType,
@@ -22,7 +22,7 @@ use crate::{
         embedded, real_tables,
         table::{Kind, Table},
     },
-    pg::{catalog, inval, io, memory::in_temporary_context, partition, tuples},
+    pg::{catalog, inval, io, memory::in_temporary_context, partition, syscache, tuples},
     validity::Basis,
 };
 
@@ -82,17 +82,16 @@ impl Input {
     /// Returns the times that the nearest bounds on the time column allow in a partition.
     fn times(&self, relation: Oid) -> Option<Range> {
         let parent = partition::parent(relation)?;
-        let bounds = partition::bounds(relation).filter(|_| partition::key_column(parent) == self.time_column(parent));
-        // SAFETY: range bounds are lists of datums, of which the first has the type of the time column.
-        unsafe {
-            let Some(bounds) = bounds.map(|it| &*it).filter(|it| !it.upperdatums.is_null()) else {
-                return self.times(parent);
-            };
-            let key = |bound| partition::first_value(bound).map(|value| self.ty.key(Some((*value).constvalue)));
-            let excluded = i64::from((*bounds.upperdatums).length == 1);
-            let high = key(bounds.upperdatums).map_or(HIGHEST, |end| (end - excluded).max(LOWEST));
-            Some((key(bounds.lowerdatums).unwrap_or(LOWEST), high))
-        }
+        // SAFETY: the bounds are used only in this call.
+        let bounds = unsafe { partition::bounds(relation) }
+            .filter(|_| partition::key_column(parent) == self.time_column(parent));
+        let Some(bounds) = bounds.filter(|it| !it.upperdatums().is_empty()) else {
+            return self.times(parent);
+        };
+        let key = |bound| partition::first_value(bound).map(|value| self.ty.key(Some(value.constvalue())));
+        let excluded = i64::from(bounds.upperdatums().len() == 1);
+        let high = key(bounds.upperdatums()).map_or(HIGHEST, |end| (end - excluded).max(LOWEST));
+        Some((key(bounds.lowerdatums()).unwrap_or(LOWEST), high))
     }
 }
 
@@ -163,31 +162,21 @@ fn describe(relation: Oid, input: &Rc<Input>, definitions: Option<&[u64]>) -> Pa
 
 /// Returns the number of a relation's file, which TRUNCATE and rewrites change, unless a crash could empty it.
 fn storage(relation: Oid) -> Option<u64> {
-    // SAFETY: the key of the cache is an OID, and its rows are those of pg_class.
-    unsafe {
-        tuples::cached(Cache::RELOID, [relation.into()], |row| {
-            let class = &*pg_sys::GETSTRUCT(row.tuple).cast::<pg_sys::FormData_pg_class>();
-            (class.relpersistence as u8 == b'p').then_some(class.relfilenode.to_u32().into())
-        })?
-    }
+    let class = syscache::class(relation)?;
+    (class.relpersistence as u8 == b'p').then_some(class.relfilenode.to_u32().into())
 }
 
 /// Returns the tables of which one is a partition or a child, at any depth.
 pub fn ancestors(child: Oid) -> Vec<Oid> {
-    // SAFETY: the index begins with the child.
-    let parents =
-        unsafe { tuples::matching((INHERITS.0.into(), INHERITS.1.into()), (1, child), null_mut(), |row| row.oid(2)) };
+    let parents = tuples::matching((INHERITS.0.into(), INHERITS.1.into()), (1, child), None, |row| row.oid(2));
     parents.into_iter().flat_map(|parent| ancestors(parent).into_iter().chain([parent])).collect()
 }
 
 /// Returns the versions of the links to all ancestors, unless one is being detached.
 fn links(child: Oid) -> Option<Vec<u64>> {
-    // SAFETY: the index begins with the child.
-    let found = unsafe {
-        tuples::matching((INHERITS.0.into(), INHERITS.1.into()), (1, child), null_mut(), |row| {
-            (row.number(DETACH_PENDING) == Some(0)).then(|| (row.oid(2), row.version()))
-        })
-    };
+    let found = tuples::matching((INHERITS.0.into(), INHERITS.1.into()), (1, child), None, |row| {
+        (row.number(DETACH_PENDING) == Some(0)).then(|| (row.oid(2), row.version()))
+    });
     let mut numbers = Vec::new();
     for link in found {
         let (parent, version) = link?;
@@ -201,9 +190,7 @@ fn lake_identity(relation: Oid, table: &Table) -> Option<Vec<u64>> {
     let mut numbers = vec![name, table.foreign_table?.to_u32().into(), embedded::is_used().into()];
     if table.real_table != Some(relation) {
         // The view of another server's tiered table has the cutoff in its rule.
-        let keys = [relation.into(), c"_RETURN".as_ptr().into()];
-        // SAFETY: the keys are those of the cache.
-        let rule = unsafe { tuples::cached(Cache::RULERELNAME, keys, |row| row.version()) };
+        let rule = registry::with_rule(relation, |row| row.version());
         numbers.extend(rule.filter(|_| table.kind == Kind::ReadOnly)?.numbers());
     }
     Some(numbers)

@@ -11,7 +11,7 @@ use super::{
     log,
     registry::{self, Rollup},
 };
-use crate::pg::{inval, xact};
+use crate::pg::{inval, locks, xact};
 
 /// What a key means, by the view of a rollup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -117,8 +117,8 @@ pub fn flush(is_prepared: bool) {
 
 /// Makes the next refresh wait for this commit, and returns false if one is running.
 fn exclude_refresh(view: Oid) -> bool {
-    // SAFETY: any OID can be locked. A new lock also processes the invalidation of the previous refresh.
-    unsafe { pg_sys::ConditionalLockRelationOid(view, pg_sys::RowShareLock as i32) }
+    // A new lock also processes the invalidation of the previous refresh.
+    locks::try_relation_in(view, pg_sys::RowShareLock)
 }
 
 fn unlogged(view: Oid, changed: &Ranges) -> Ranges {

@@ -2,12 +2,12 @@
 //!
 //! Logical decoding can read only the system catalogs, so the tables are found through the rules of the views.
 
-use std::{ptr::null_mut, rc::Rc};
+use std::rc::Rc;
 
 use pgrx::pg_sys::{self, Oid};
 
 use super::{definition::Shape, registry::RULE_ACTION};
-use crate::pg::{catalog, inval, memory::in_temporary_context, partition, tuples};
+use crate::pg::{catalog, inval, memory::in_temporary_context, partition, tree::List, tuples};
 
 /// `pg_depend` and `pg_rewrite`, with their indexes by referenced object and by OID, for which pgrx has no bindings.
 const DEPENDENCIES: (u32, u32) = (2608, 2674);
@@ -18,19 +18,19 @@ fn stored_tables() -> Vec<Oid> {
         return Vec::new();
     };
     let oids = |(table, index): (u32, u32)| (table.into(), index.into());
-    // SAFETY: each index begins with the column that is searched, and the action of a rule is a list of queries.
-    in_temporary_context(|| unsafe {
+    in_temporary_context(|| {
         let keys = [(4, pg_sys::ProcedureRelationId), (5, function)];
-        let users = tuples::matching_all(oids(DEPENDENCIES), &keys, null_mut(), |row| (row.oid(1), row.oid(2)));
+        let users = tuples::matching_all(oids(DEPENDENCIES), &keys, None, |row| (row.oid(1), row.oid(2)));
         let stored_table = |rule: &tuples::Row| {
-            let action = pg_sys::stringToNode(pg_sys::text_to_cstring(rule.get(RULE_ACTION)?.cast_mut_ptr()));
-            Shape::of(pg_sys::list_nth(action.cast(), 0).cast())?.stored_table()
+            // SAFETY: the action of a rule is a list of queries.
+            let query = unsafe {
+                let action = pg_sys::stringToNode(pg_sys::text_to_cstring(rule.get(RULE_ACTION)?.cast_mut_ptr()));
+                List::<pg_sys::Query>::new(action.cast()).at(0)
+            };
+            Shape::of(query)?.stored_table()
         };
         let rules = users.into_iter().filter(|(class, _)| class.to_u32() == RULES.0);
-        rules
-            .flat_map(|(_, rule)| tuples::matching(oids(RULES), (1, rule), null_mut(), stored_table))
-            .flatten()
-            .collect()
+        rules.flat_map(|(_, rule)| tuples::matching(oids(RULES), (1, rule), None, stored_table)).flatten().collect()
     })
 }
 

@@ -105,8 +105,7 @@ fn lock(view: Oid) -> Result<Chain> {
         let hint = "Use READ COMMITTED, or call the procedure outside a transaction block.";
         return refused(sqlstate::ACTIVE_SQL_TRANSACTION, "at isolation level REPEATABLE READ or SERIALIZABLE", hint);
     }
-    // SAFETY: any OID can be locked, and the rollup is looked up afterwards.
-    unsafe { pg_sys::LockRelationOid(view, pg_sys::ExclusiveLock as i32) };
+    locks::relation_in(view, pg_sys::ExclusiveLock);
     for rollup in registry::require(view)?.iter().rev() {
         [rollup.stored, rollup.definition.source].into_iter().for_each(locks::relation_to_read);
     }
@@ -157,8 +156,7 @@ fn await_unaware_writers(chain: &[Rc<Rollup>], parts: &[Part], recorded: &[Recor
     let lake_writers = new().any(|part| part.lake.is_some()).then(registry::table).flatten();
     for relation in new().map(|part| part.relation).chain(lake_writers) {
         match chain.iter().any(|rollup| rollup.version.is_uncommitted()) {
-            // SAFETY: any OID can be locked.
-            true => unsafe { pg_sys::LockRelationOid(relation, pg_sys::ShareLock as i32) },
+            true => locks::relation_in(relation, pg_sys::ShareLock),
             false => locks::await_writers(relation),
         }
     }

@@ -16,6 +16,7 @@ use crate::{
     pg::{
         catalog, config, inval,
         memory::in_temporary_context,
+        tree::List,
         tuples::{self, RowVersion},
     },
 };
@@ -90,22 +91,29 @@ pub fn all() -> Rc<[Rc<Rollup>]> {
     KNOWN.with_borrow(Rc::clone)
 }
 
+/// Reads the row of a view in `pg_rewrite`.
+pub(super) fn with_rule<T>(view: Oid, read: impl FnOnce(&tuples::Row) -> T) -> Option<T> {
+    let keys = [view.into(), c"_RETURN".as_ptr().into()];
+    // SAFETY: the keys are those of the cache.
+    unsafe { tuples::cached(pg_sys::SysCacheIdentifier::RULERELNAME, keys, read) }
+}
+
 fn read(entries: &[Entry]) -> Vec<Rc<Rollup>> {
     let former = KNOWN.with_borrow(Rc::clone);
     let load = |&Entry { view, stored, source }| {
-        let keys = [view.into(), c"_RETURN".as_ptr().into()];
-        // SAFETY: the keys are those of the cache, and the action of a view is a list of one query.
-        let rollup = unsafe {
-            tuples::cached(pg_sys::SysCacheIdentifier::RULERELNAME, keys, |rule| {
-                let version = rule.version();
-                let known = former.iter().find(|it| (it.view, it.stored, it.version) == (view, stored, version));
-                known.cloned().or_else(|| {
+        let rollup = with_rule(view, |rule| {
+            let version = rule.version();
+            let known = former.iter().find(|it| (it.view, it.stored, it.version) == (view, stored, version));
+            known.cloned().or_else(|| {
+                // SAFETY: the action of a view is a list of one query.
+                let query = unsafe {
                     let action = pg_sys::stringToNode(pg_sys::text_to_cstring(rule.get(RULE_ACTION)?.cast_mut_ptr()));
-                    let definition = Definition::of(pg_sys::list_nth(action.cast(), 0).cast())?;
-                    Some(Rc::new(Rollup { view, stored, version, definition }))
-                })
+                    List::<pg_sys::Query>::new(action.cast()).at(0)
+                };
+                let definition = Definition::of(query)?;
+                Some(Rc::new(Rollup { view, stored, version, definition }))
             })
-        };
+        });
         // CREATE OR REPLACE VIEW must not attach a rollup to the table of another owner.
         rollup?.filter(|rollup| rollup.definition.source == source)
     };

@@ -106,7 +106,7 @@ impl Reader {
         // SAFETY: the expression refers to the source, whose partitions and children have the same names for its columns.
         let bucket = privilege::with_safe_search_path(|| unsafe {
             let context = pg_sys::deparse_context_for(c"source".as_ptr(), source);
-            let deparse = || pg_sys::deparse_expression(definition.bucket_expression(), context, false, false);
+            let deparse = || pg_sys::deparse_expression(definition.bucket_expression().as_ptr(), context, false, false);
             catalog::text(config::with_settings([(c"DateStyle", c"ISO"), (c"IntervalStyle", c"postgres")], deparse))
         });
         let (only, column) = (if catalog::relation_kind(table) == b'r' { "ONLY" } else { "" }, quote::ident(column));

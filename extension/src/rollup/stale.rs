@@ -7,7 +7,7 @@ use coldfront_core::{
     ranges::{EVERYTHING, Ranges},
     rollup::Until,
 };
-use pgrx::pg_sys::{self, Oid};
+use pgrx::pg_sys::Oid;
 
 use super::{
     access, frozen, lake,
@@ -20,7 +20,7 @@ use crate::{
     catalog::embedded,
     engine::session,
     error::Result,
-    pg::{inval, privilege},
+    pg::{functions, inval, process},
 };
 
 #[derive(Clone, Default)]
@@ -98,8 +98,7 @@ pub fn live(stored: Oid, is_from_planner: bool) -> Result<Live> {
         other => other.map(|(_, live)| live.pins).unwrap_or_default(),
     };
     // A parallel worker does not know the changes of its transaction, and only COMMIT learns what raw SQL has written.
-    // SAFETY: the function only reads the transaction's state.
-    if !is_from_planner || unsafe { pg_sys::IsInParallelMode() } || session::with(|s| s.txn.has_raw_writes()) {
+    if !is_from_planner || process::is_in_parallel_mode() || session::with(|s| s.txn.has_raw_writes()) {
         return Ok(Live::of(frozen::remove_from(view, everything)));
     }
     let (Live { mut buckets, pins }, _) = survey(&chain, &parts::of(&chain), &log::records(view), Some(&outer))?;
@@ -108,11 +107,7 @@ pub fn live(stored: Oid, is_from_planner: bool) -> Result<Live> {
 }
 
 fn may_call_functions(chain: &[Rc<Rollup>]) -> bool {
-    let (class, mode) = (pg_sys::ProcedureRelationId, pg_sys::ACL_EXECUTE.into());
-    // SAFETY: the functions exist, because the locked views depend on them.
-    chain.iter().flat_map(|rollup| &rollup.definition.functions).all(|function| unsafe {
-        pg_sys::object_aclcheck(class, *function, privilege::current_user(), mode) == pg_sys::AclResult::ACLCHECK_OK
-    })
+    chain.iter().flat_map(|rollup| &rollup.definition.functions).all(|function| functions::may_execute(*function))
 }
 
 /// Returns the changes since `recorded` that are not in the log, and the records of the present. Without `pins`, the lake is

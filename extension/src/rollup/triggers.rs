@@ -3,8 +3,6 @@
 //! Their WHEN conditions do the work and return false, so that no event is queued. They are internal, which keeps them out of
 //! dumps, and are dropped with their rollup.
 
-use std::ptr::null_mut;
-
 use pgrx::pg_sys::{self, ObjectAddress, Oid};
 
 use super::{pending::Target, sql};
@@ -30,7 +28,7 @@ fn internal(table: Oid) -> Vec<(Oid, String, Option<RowVersion>)> {
     let catalog = (pg_sys::TriggerRelationId, pg_sys::TriggerRelidNameIndexId.into());
     // SAFETY: the index begins with the table, and the rows are those of pg_trigger.
     let found = unsafe {
-        tuples::matching(catalog, (pg_sys::Anum_pg_trigger_tgrelid as i16, table), null_mut(), |row| {
+        tuples::matching(catalog, (pg_sys::Anum_pg_trigger_tgrelid as i16, table), None, |row| {
             let trigger = &*pg_sys::GETSTRUCT(row.tuple).cast::<pg_sys::FormData_pg_trigger>();
             let version = (trigger.tgenabled as u8 == ALWAYS).then(|| row.version());
             trigger.tgisinternal.then(|| (trigger.oid, catalog::text(trigger.tgname.data.as_ptr()), version))

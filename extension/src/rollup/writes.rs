@@ -28,7 +28,7 @@ use crate::{
     engine::session,
     error::Result,
     gucs,
-    pg::{catalog, expressions, inval, memory::in_temporary_context, partition, xact},
+    pg::{catalog, executor::Expression, inval, locks, memory::in_temporary_context, partition, tree::Tree, xact},
     txn::publication,
 };
 
@@ -91,19 +91,15 @@ pub fn wants_rows(table: Oid, count: u64) -> bool {
 ///
 /// # Safety
 /// The conditions belong to the running scan.
-pub unsafe fn note_matches(scan: &pg_sys::ScanState, conditions: &[*mut pg_sys::Node]) {
-    // SAFETY: the scan's table is open, and an operand needs no row.
-    in_temporary_context(|| unsafe {
-        for watch in watches((*scan.ss_currentRelation).rd_id).unwrap_or_default().iter() {
+pub unsafe fn note_matches(scan: Tree<pg_sys::ScanState>, conditions: &[Tree]) {
+    in_temporary_context(|| {
+        for watch in watches(scan.relation().expect("the scan has a table").oid()).unwrap_or_default().iter() {
             let mut times = Ranges::of(EVERYTHING);
             let comparisons = conditions.iter().filter_map(|clause| Comparison::of(*clause));
-            for comparison in comparisons.filter(|it| (*it.column).varattno == watch.column) {
-                times = times.within(comparison.keys(watch.ty, || {
-                    let parameters = (*scan.ps.state).es_param_list_info;
-                    let state = pg_sys::ExecInitExprWithParams((*comparison.operand).cast(), parameters);
-                    let (value, is_null) = expressions::evaluate(state, scan.ps.ps_ExprContext);
-                    (!is_null).then_some(value)
-                }));
+            for comparison in comparisons.filter(|it| it.column.varattno() == watch.column) {
+                // SAFETY: the operand belongs to the scan, and needs no row.
+                let value = || unsafe { Expression::detached(comparison.operand(), scan.plan_state()) }.value();
+                times = times.within(comparison.keys(watch.ty, value));
             }
             times.iter().for_each(|range| pending::note(watch.target, range));
         }
@@ -145,9 +141,8 @@ pub fn note_commit(table: &TableRef, before: &str, after: &str) {
 
 fn note_lake(table: Option<&TableRef>, changed: impl Fn(&Input) -> Option<Ranges>) {
     let Some(registry) = registry::table() else { return };
-    // These writers lock no part, so the first refresh of a rollup waits for this lock instead.
-    // SAFETY: any OID can be locked, and a standby permits this mode.
-    unsafe { pg_sys::LockRelationOid(registry, pg_sys::RowExclusiveLock as i32) };
+    // These writers lock no part, so the first refresh of a rollup waits for this lock instead. A standby permits it.
+    locks::relation_in(registry, pg_sys::RowExclusiveLock);
     for chain in registry::chains() {
         for part in parts::of(&chain).iter().filter(|part| is_own_level(&chain, part.input.level)) {
             if table.is_none() || part.lake.as_ref() == table {

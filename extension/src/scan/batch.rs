@@ -9,6 +9,7 @@ use crate::{
     convert::read::{self, Column},
     engine::rowid,
     error::{Error, Result},
+    pg::handles::Slot,
 };
 
 /// A batch of rows, stored as columns of datums.
@@ -61,16 +62,16 @@ impl Batch {
 ///
 /// # Safety
 /// The slot's descriptor has all attributes that the batch fills.
-pub unsafe fn store(batch: &Batch, row: usize, slot: *mut pg_sys::TupleTableSlot) {
+pub unsafe fn store(batch: &Batch, row: usize, slot: Slot<'_>) {
     // SAFETY: both arrays of the slot have one entry for each attribute of its descriptor.
     unsafe {
-        let natts = (*(*slot).tts_tupleDescriptor).natts as usize;
-        let values = std::slice::from_raw_parts_mut((*slot).tts_values, natts);
-        let nulls = std::slice::from_raw_parts_mut((*slot).tts_isnull, natts);
+        let natts = slot.descriptor().count();
+        let values = std::slice::from_raw_parts_mut(slot.read(|slot| slot.tts_values), natts);
+        let nulls = std::slice::from_raw_parts_mut(slot.read(|slot| slot.tts_isnull), natts);
         batch.fill(row, values, nulls);
-        pg_sys::ExecStoreVirtualTuple(slot);
+        pg_sys::ExecStoreVirtualTuple(slot.as_ptr());
         if let Some(id) = batch.id(row) {
-            (*slot).tts_tid = rowid::to_item_pointer(id);
+            slot.set_tid(rowid::to_item_pointer(id));
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     catalog::table::Table,
     deparse::template::Template,
     error::OrRaise,
-    pg::{node, privilege},
+    pg::{node, privilege, tree::Tree},
 };
 
 /// The rows that a node reads.
@@ -52,64 +52,58 @@ impl Tier {
 }
 
 /// The output of an EXPLAIN in progress.
-pub struct Explain(*mut pg_sys::ExplainState);
+pub struct Explain {
+    state: *mut pg_sys::ExplainState,
+    is_text: bool,
+    is_verbose: bool,
+}
 
 impl Explain {
     /// # Safety
     /// `state` is the argument of an EXPLAIN callback, which the result does not outlive.
     pub unsafe fn new(state: *mut pg_sys::ExplainState) -> Self {
-        Self(state)
+        // SAFETY: the state is valid during the callback.
+        let (format, is_verbose) = unsafe { ((*state).format, (*state).verbose) };
+        Self { state, is_text: format == pg_sys::ExplainFormat::EXPLAIN_FORMAT_TEXT, is_verbose }
     }
 
     pub fn text(&self, label: &CStr, value: &str) {
         if let Ok(value) = CString::new(value) {
             // SAFETY: both strings are NUL-terminated, and the state is valid during the callback.
-            unsafe { pg_sys::ExplainPropertyText(label.as_ptr(), value.as_ptr(), self.0) }
+            unsafe { pg_sys::ExplainPropertyText(label.as_ptr(), value.as_ptr(), self.state) }
         }
     }
 
     pub fn number(&self, label: &CStr, value: u64) {
         // SAFETY: the label is NUL-terminated, and the state is valid during the callback.
-        unsafe { pg_sys::ExplainPropertyInteger(label.as_ptr(), std::ptr::null(), value as i64, self.0) }
+        unsafe { pg_sys::ExplainPropertyInteger(label.as_ptr(), std::ptr::null(), value as i64, self.state) }
     }
 
     fn list(&self, label: &CStr, values: &[String]) {
         let values = node::list(values.iter().map(|value| node::c_string(value)));
         // SAFETY: the list holds NUL-terminated strings, and the state is valid during the callback.
-        unsafe { pg_sys::ExplainPropertyList(label.as_ptr(), values, self.0) }
-    }
-
-    fn is_text(&self) -> bool {
-        // SAFETY: the state is valid during the callback.
-        unsafe { (*self.0).format == pg_sys::ExplainFormat::EXPLAIN_FORMAT_TEXT }
-    }
-
-    fn is_verbose(&self) -> bool {
-        // SAFETY: the state is valid during the callback.
-        unsafe { (*self.0).verbose }
+        unsafe { pg_sys::ExplainPropertyList(label.as_ptr(), values, self.state) }
     }
 
     /// Like PostgreSQL, this shows the schema only with VERBOSE.
     fn name_of(&self, table: &Table) -> String {
-        match self.is_verbose() {
+        match self.is_verbose {
             true => format!("{}.{}", quoted(&table.schema), quoted(&table.table)),
             false => quoted(&table.table),
         }
     }
 
     /// Shows the tier, the tables and the cutoffs of one of ColdFront's scans. `parts` are its real or foreign tables.
-    ///
-    /// # Safety
     /// `plan` is the foreign scan or the custom scan whose callback is running.
-    pub unsafe fn own_scan(&self, plan: *mut pg_sys::Plan, tier: Tier, parts: &[u32]) {
+    pub fn own_scan(&self, plan: Tree<pg_sys::Plan>, tier: Tier, parts: &[u32]) {
         let tables: Vec<_> = parts.iter().filter_map(|part| Table::of((*part).into())).collect();
         let names: Vec<_> = tables.iter().map(|table| self.name_of(table)).collect();
-        if !self.is_text() {
+        if !self.is_text {
             self.text(c"Tier", tier.label());
             self.list(c"Tables", &names);
         } else if !names.is_empty() {
-            // SAFETY: the plan is a scan, and the state is that of its callback.
-            unsafe { heading::replace(self.0, plan.cast(), &format!("{} on {}", tier.node_name(), names.join(", "))) };
+            // SAFETY: the state is valid during the callback.
+            unsafe { heading::replace(self.state, plan, &format!("{} on {}", tier.node_name(), names.join(", "))) };
         }
         if tier != Tier::Hot {
             self.cutoffs(&tables);
@@ -118,7 +112,7 @@ impl Explain {
 
     /// Shows the tier and the table of one of PostgreSQL's own scans, whose name stays as it is.
     pub fn standard_scan(&self, tier: Tier, table: &Table) {
-        if self.is_text() {
+        if self.is_text {
             let rows = if tier == Tier::Undrained { "undrained rows of " } else { "" };
             self.text(c"Tier", &format!("{} ({rows}{})", tier.label(), self.name_of(table)));
         } else {
@@ -146,12 +140,12 @@ impl Explain {
             "" => self.text(c"Engine Work", pushdown),
             steps => self.text(c"Engine Work", &format!("{pushdown} ({steps})")),
         }
-        if !self.is_text() {
+        if !self.is_text {
             self.text(c"Engine SQL", &sql.display());
-        } else if self.is_verbose() {
+        } else if self.is_verbose {
             self.text(c"Engine SQL", &engine_sql::with_readable_times(&sql.display()));
         }
-        if let Some(obstacle) = obstacle.filter(|_| self.is_verbose()) {
+        if let Some(obstacle) = obstacle.filter(|_| self.is_verbose) {
             self.text(c"Engine Does Not Answer Because Of", obstacle);
         }
     }

@@ -7,9 +7,10 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, Datum};
 use serde::{Deserialize, Serialize};
 
+use super::node::ScanNode;
 use crate::{
     deparse::{operators, table_scan::TableScan},
-    pg::{expressions::evaluate, io, node, tree::Tree},
+    pg::{expressions::evaluate, functions, io, tree::Tree, types},
 };
 
 /// A condition on a column, as planned.
@@ -39,39 +40,35 @@ enum Test {
     Range,
 }
 
-/// Returns the key that a clause represents, if any.
-///
-/// # Safety
-/// `clause` is a planner expression that the deparser has translated.
-pub unsafe fn of_clause(deparser: &mut TableScan, clause: *mut pg_sys::Node) -> Option<PlannedKey> {
-    // SAFETY: each node's tag is checked before it is cast.
-    unsafe {
-        if let Some(comparison) = node::cast::<pg_sys::OpExpr>(clause) {
-            let [left, right] = node::members::<pg_sys::Node>((*comparison).args)[..] else { return None };
-            let test = match operators::operator(pg_sys::get_opcode((*comparison).opno))?.symbol {
-                "=" => Test::Equal,
-                "<>" => Test::NotEqual,
-                "<" | "<=" | ">" | ">=" => Test::Range,
-                _ => return None,
-            };
-            let (column, value, operator) = match deparser.column(Tree::new(left)) {
-                Some(_) => (left, right, (*comparison).opno),
-                None => (right, left, pg_sys::get_commutator((*comparison).opno)),
-            };
-            let key = planned(deparser, column, value, test, pg_sys::exprType(value))?;
-            let comparison = attribute(column).filter(|_| operator != pg_sys::InvalidOid).map(|attribute| {
-                let (function, collation) = (pg_sys::get_opcode(operator), (*comparison).inputcollid);
-                Comparison { attribute, function: function.to_u32(), collation: collation.to_u32() }
-            });
-            return Some(PlannedKey { comparison, ..key });
-        }
-        let any: *mut pg_sys::ScalarArrayOpExpr = node::cast::<pg_sys::ScalarArrayOpExpr>(clause)?;
-        let [column, array] = node::members::<pg_sys::Node>((*any).args)[..] else { return None };
-        if !(*any).useOr || operators::operator(pg_sys::get_opcode((*any).opno))?.symbol != "=" {
-            return None;
-        }
-        planned(deparser, column, array, Test::AnyOf, pg_sys::get_element_type(pg_sys::exprType(array)))
+/// Returns the key that a clause represents, if any. The deparser has translated the clause.
+pub fn of_clause<'a>(deparser: &mut TableScan<'a>, clause: Tree<'a>) -> Option<PlannedKey> {
+    if let Some(call) = clause.downcast::<pg_sys::OpExpr>() {
+        let [left, right] = call.args().exactly()?;
+        let test = match operators::operator(call.function())?.symbol {
+            "=" => Test::Equal,
+            "<>" => Test::NotEqual,
+            "<" | "<=" | ">" | ">=" => Test::Range,
+            _ => return None,
+        };
+        let (column, value, operator) = match deparser.column(left) {
+            Some(_) => (left, right, call.opno()),
+            None => (right, left, functions::commutator(call.opno())),
+        };
+        let key = planned(deparser, column, value, test, value.type_oid())?;
+        let column = column.unlabeled().downcast::<pg_sys::Var>().filter(|_| operator != pg_sys::InvalidOid);
+        let comparison = column.map(|column| Comparison {
+            attribute: column.varattno(),
+            function: functions::of_operator(operator).to_u32(),
+            collation: call.inputcollid().to_u32(),
+        });
+        return Some(PlannedKey { comparison, ..key });
     }
+    let any = clause.downcast::<pg_sys::ScalarArrayOpExpr>()?;
+    let [column, array] = any.args().exactly()?;
+    if !any.use_or() || operators::operator(functions::of_operator(any.opno()))?.symbol != "=" {
+        return None;
+    }
+    planned(deparser, column, array, Test::AnyOf, types::element(array.type_oid()))
 }
 
 impl PlannedKey {
@@ -103,20 +100,8 @@ impl PlannedKey {
 }
 
 /// Returns the current values of the keys, or None if one is NULL, in which case no row matches.
-///
-/// # Safety
-/// `values` were initialized for the node that owns `econtext`.
-pub unsafe fn values(
-    keys: &[PlannedKey],
-    values: &[*mut pg_sys::ExprState],
-    econtext: *mut pg_sys::ExprContext,
-) -> Option<Vec<Datum>> {
-    let one = |key: &PlannedKey| {
-        // SAFETY: the expression was initialized for this context.
-        let (value, is_null) = unsafe { evaluate(values[key.value], econtext) };
-        (!is_null).then_some(value)
-    };
-    keys.iter().map(one).collect()
+pub fn values(keys: &[PlannedKey], node: &ScanNode) -> Option<Vec<Datum>> {
+    keys.iter().map(|key| node.value(key.value)).collect()
 }
 
 /// Hashes values so that equal integers of different widths agree. Returns None if one is NULL.
@@ -140,16 +125,15 @@ pub unsafe fn digest(values: impl Iterator<Item = Option<(ColumnType, Datum)>>) 
     Some(hasher.finish())
 }
 
-unsafe fn planned(
-    deparser: &mut TableScan,
-    column: *mut pg_sys::Node,
-    value: *mut pg_sys::Node,
+fn planned<'a>(
+    deparser: &mut TableScan<'a>,
+    column: Tree<'a>,
+    value: Tree<'a>,
     test: Test,
     type_oid: pg_sys::Oid,
 ) -> Option<PlannedKey> {
     use ColumnType::*;
-    // SAFETY: the node is an argument of a planner expression.
-    let (_, column_type) = unsafe { deparser.column(Tree::new(column)) }?;
+    let (_, column_type) = deparser.column(column)?;
     let ty = ColumnType::from_postgres(type_oid.to_u32(), -1).ok()?;
     let is_supported = match column_type {
         Int2 | Int4 | Int8 => matches!(ty, Int2 | Int4 | Int8),
@@ -160,21 +144,8 @@ unsafe fn planned(
     if !is_supported {
         return None;
     }
-    // SAFETY: the node is an argument of a planner expression.
-    let value = unsafe { deparser.value(Tree::new(value)) }?;
+    let value = deparser.value(value)?;
     Some(PlannedKey { test, value, ty, comparison: None })
-}
-
-/// Returns the attribute number of a column, which may be relabeled.
-unsafe fn attribute(column: *mut pg_sys::Node) -> Option<i16> {
-    // SAFETY: each node's tag is checked before it is cast.
-    unsafe {
-        let column = match node::cast::<pg_sys::RelabelType>(column) {
-            Some(relabeled) => (*relabeled).arg.cast(),
-            None => column,
-        };
-        node::cast::<pg_sys::Var>(column).map(|column| (*column).varattno)
-    }
 }
 
 /// Builds the scan keys for a heap table with the same columns, in the current memory context. `columns` pairs the zero-based

@@ -1,8 +1,7 @@
 //! Keeps the result of a scan that is restarted repeatedly and returns the same rows each time.
 
-use pgrx::pg_sys;
-
 use super::batch::{self, Batch};
+use crate::pg::handles::Slot;
 
 /// How a scan handles a rescan.
 pub enum Materialize {
@@ -34,7 +33,7 @@ impl Materialize {
     ///
     /// # Safety
     /// `slot` is the node's scan slot, and has been cleared.
-    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Option<bool> {
+    pub unsafe fn next(&mut self, slot: Slot<'_>) -> Option<bool> {
         let Self::Filled { batches, at } = self else { return None };
         while let Some(batch) = batches.get_mut(*at) {
             if batch.next < batch.rows {

@@ -8,7 +8,12 @@ use crate::{
     delta::{Content, Overlay, bulk::View, stale_snapshot},
     engine::version::Version,
     error::{OrRaise, Result},
-    pg::{expressions, node},
+    pg::{
+        expressions,
+        handles::Snapshot,
+        node,
+        tree::{List, Tree},
+    },
     txn::joint,
 };
 
@@ -24,7 +29,7 @@ pub struct ScanTable {
 
 /// The state of one scan node. It is dropped with the executor's memory context.
 pub struct ScanNode {
-    estate: *mut pg_sys::EState,
+    estate: Tree<'static, pg_sys::EState>,
     econtext: *mut pg_sys::ExprContext,
     /// The run-time values, to which the plan refers by index.
     values: Vec<*mut pg_sys::ExprState>,
@@ -51,36 +56,36 @@ impl ScanNode {
     /// # Safety
     /// `state` is being initialized, `values` are the expressions of its plan, and the result does not outlive it.
     pub unsafe fn new(
-        state: *mut pg_sys::PlanState,
-        values: *mut pg_sys::List,
+        state: Tree<pg_sys::PlanState>,
+        values: List,
         condition: Option<usize>,
         tables: Vec<ScanTable>,
         views: Option<Vec<View>>,
     ) -> Self {
-        // SAFETY: PostgreSQL assigns the executor state and the expression context before it begins a scan.
-        unsafe {
-            let (estate, econtext) = ((*state).state, (*state).ps_ExprContext);
-            let values = node::members(pg_sys::ExecInitExprList(values, state));
-            for table in &tables {
-                stale_snapshot::refuse_later_snapshot(table.foreign_table, (*estate).es_snapshot).or_raise();
-            }
-            let command = (*(*estate).es_snapshot).curcid;
-            let view = |table: &ScanTable| View::new(table.delta, command, false).or_raise();
-            let is_nested = views.is_some();
-            let views = views.unwrap_or_else(|| tables.iter().map(view).collect());
-            let stream = Stream::new((*estate).es_query_cxt);
-            shared::join(estate as usize);
-            Self { estate, econtext, values, condition, tables, views, is_nested, stream }
+        // SAFETY: the plan state and its executor outlive the result, and the expressions belong to its plan.
+        let (state, values, stream) = unsafe {
+            let values = node::members(pg_sys::ExecInitExprList(values.as_ptr(), state.as_ptr()));
+            (Tree::new(state.as_ptr()), values, Stream::new(state.estate().memory().as_ptr()))
+        };
+        let (estate, econtext) = (state.estate(), state.context().as_ptr());
+        for table in &tables {
+            stale_snapshot::refuse_later_snapshot(table.foreign_table, estate.snapshot()).or_raise();
         }
+        let command = estate.snapshot().command();
+        let view = |table: &ScanTable| View::new(table.delta, command, false).or_raise();
+        let is_nested = views.is_some();
+        let views = views.unwrap_or_else(|| tables.iter().map(view).collect());
+        shared::join(estate.as_ptr() as usize);
+        Self { estate, econtext, values, condition, tables, views, is_nested, stream }
     }
 
-    pub fn estate(&self) -> *mut pg_sys::EState {
+    pub fn estate(&self) -> Tree<'_, pg_sys::EState> {
         self.estate
     }
 
     /// Returns the key that identifies the executor in [`shared`].
     pub fn executor(&self) -> usize {
-        self.estate as usize
+        self.estate.as_ptr() as usize
     }
 
     pub fn econtext(&self) -> *mut pg_sys::ExprContext {
@@ -93,9 +98,8 @@ impl ScanNode {
     }
 
     /// Returns the statement's snapshot, which stays registered while the node runs.
-    pub fn snapshot(&self) -> pg_sys::Snapshot {
-        // SAFETY: the executor state outlives its nodes.
-        unsafe { (*self.estate).es_snapshot }
+    pub fn snapshot(&self) -> Snapshot<'_> {
+        self.estate.snapshot()
     }
 
     /// Evaluates a run-time value. Returns `None` for NULL.
@@ -122,15 +126,13 @@ impl ScanNode {
 
     /// Returns the version of a table that the statement's snapshot sees, given the commits that are known now.
     pub fn visible_version(&self, table: &TableRef) -> Result<Version> {
-        // SAFETY: the snapshot stays registered while the node runs.
-        unsafe { joint::version(table, self.snapshot()) }
+        joint::version(table, self.snapshot())
     }
 
     /// Sends the given part of each table's delta to the engine.
     pub fn send_overlays(&self, content: Content) -> Result<Vec<Overlay>> {
         let send = |(table, view): (&ScanTable, _)| match table.delta {
-            // SAFETY: the snapshot stays registered while the node runs.
-            Some(delta) => unsafe { Overlay::send(delta, self.snapshot(), view, content) },
+            Some(delta) => Overlay::send(delta, self.snapshot(), view, content),
             None => Ok(Overlay::default()),
         };
         self.tables.iter().zip(&self.views).map(send).collect()

@@ -140,8 +140,7 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
     if !embedded::is_used() {
         // After a missed cutover, a change of rows since the choice would have selected a state without the moved rows.
         for (table, _) in node.tables.iter().zip(choices).filter(|(_, choice)| choice.is_new) {
-            // SAFETY: the snapshot stays registered while the node runs.
-            unsafe { joint::refuse_unreadable(&table.name, node.snapshot()) }?;
+            joint::refuse_unreadable(&table.name, node.snapshot())?;
         }
     }
     for (table, choice) in node.tables.iter().zip(choices) {
@@ -149,10 +148,8 @@ fn send(scan: &mut impl Scan, choices: &[Choice], access: Access) -> Result<()> 
         Table::real_table_of(table.foreign_table).inspect(|real| statistics::count_for(*real, Counter::Scans, 1));
         // A real table knows more exactly what it reads.
         if let Some(delta) = table.delta.filter(|_| !node.is_nested) {
-            // SAFETY: the snapshot stays registered while the node runs.
-            unsafe { dependencies::read(table.foreign_table, delta, node.snapshot(), || None) };
+            dependencies::read(table.foreign_table, delta, node.snapshot(), || None);
         }
     }
-    // SAFETY: the snapshot stays registered while the node runs.
-    checks.iter().try_for_each(|check| unsafe { check.run(node.snapshot()) })
+    checks.iter().try_for_each(|check| check.run(node.snapshot()))
 }

@@ -7,7 +7,7 @@ use pgrx::{PgList, pg_sys};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{keys::PlannedKey, output::Output, rescan_cache::RescanPlan};
-use crate::deparse::template::Template;
+use crate::{deparse::template::Template, pg::tree::List};
 
 /// The plan of a foreign scan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,15 +58,10 @@ pub fn pack<T: Serialize>(value: &T) -> *mut pg_sys::List {
     list.into_pg()
 }
 
-/// Takes a value out of a plan's private list.
-///
-/// # Safety
-/// `list` was created by [`pack`] from a value of the same type.
-pub unsafe fn unpack<T: DeserializeOwned>(list: *mut pg_sys::List) -> T {
-    // SAFETY: `pack` stored a String node as the first member.
-    let text = unsafe {
-        let node = PgList::<pg_sys::String>::from_pg(list).get_ptr(0).expect("private list has one member");
-        std::ffi::CStr::from_ptr((*node).sval).to_bytes()
-    };
-    serde_json::from_slice(text).expect("private list was made by pack")
+/// Takes a value out of a list that [`pack`] has created, and panics for any other list.
+pub fn unpack<T: DeserializeOwned>(list: List) -> T {
+    let node = list.at(0).expect_kind::<pg_sys::String>();
+    // SAFETY: the node holds a C string. It is read in place, because each execution of a plan comes here.
+    let text = unsafe { std::ffi::CStr::from_ptr((*node.as_ptr()).sval) };
+    serde_json::from_slice(text.to_bytes()).expect("private list was made by pack")
 }

@@ -5,7 +5,6 @@
 use std::collections::HashMap;
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -15,7 +14,12 @@ use super::{
     output::Output,
     stream::Stream,
 };
-use crate::{delta::Tombstones, deparse::template::Template, error::Result, pg::interrupts};
+use crate::{
+    delta::Tombstones,
+    deparse::template::Template,
+    error::Result,
+    pg::{handles::Slot, interrupts},
+};
 
 /// This many scans cost more than reading all rows, unless the table is large.
 const FEW_SCANS: f64 = 4.0;
@@ -119,8 +123,7 @@ impl CachedRows {
     /// Looks up the rows for the node's current parameters. Returns false if there are none.
     pub fn find(&mut self, plan: &RescanPlan, node: &ScanNode) -> bool {
         self.found.clear();
-        // SAFETY: the node's values are initialized for its context.
-        let Some(wanted) = (unsafe { keys::values(&plan.keys, node.values(), node.econtext()) }) else { return false };
+        let Some(wanted) = keys::values(&plan.keys, node) else { return false };
         let equal = plan.keys.iter().zip(&wanted).filter_map(|(key, value)| Some(Some((key.equal_type()?, *value))));
         // SAFETY: each value has the type of its key.
         let mut at = unsafe { keys::digest(equal) }.and_then(|hash| self.last.get(&hash).copied());
@@ -148,7 +151,7 @@ impl CachedRows {
     ///
     /// # Safety
     /// `slot` is the node's scan slot, and has been cleared.
-    pub unsafe fn store_next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+    pub unsafe fn store_next(&mut self, slot: Slot<'_>) -> bool {
         let Some(row) = self.found.pop() else { return false };
         let (batch, offset) = self.locate(row);
         // SAFETY: the scan slot has all attributes that the batch fills.

@@ -14,7 +14,7 @@ use crate::{
         version::Version,
     },
     error::Result,
-    pg::xact,
+    pg::{tree::Tree, xact},
 };
 
 /// The read state of one statement. The executor of a fallback plan shares it with the executor that started it.
@@ -107,17 +107,11 @@ fn is_only_scan(estate: usize) -> bool {
 }
 
 /// Whether the statement changes nothing and the executor is not that of an EvalPlanQual recheck.
-///
-/// # Safety
-/// `estate` is the state of a running executor.
-pub unsafe fn only_reads(estate: *mut pg_sys::EState) -> bool {
-    // SAFETY: a running executor always has its PlannedStmt.
-    unsafe {
-        let plan = (*estate).es_plannedstmt;
-        (*estate).es_epq_active.is_null()
-            && (*plan).commandType == pg_sys::CmdType::CMD_SELECT
-            && !(*plan).hasModifyingCTE
-    }
+pub fn only_reads(estate: Tree<pg_sys::EState>) -> bool {
+    !estate.is_rechecking()
+        && estate
+            .statement()
+            .is_some_and(|plan| plan.command_type() == pg_sys::CmdType::CMD_SELECT && !plan.has_modifying_cte())
 }
 
 /// Announces that a scan of this executor may call [`renew`].

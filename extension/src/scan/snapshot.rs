@@ -69,10 +69,8 @@ pub fn choose(node: &ScanNode, table: &ScanTable, access: Access) -> Result<Choi
         };
     }
     if embedded::is_used() {
-        // SAFETY: the snapshot stays registered while the node runs.
-        let seen = unsafe {
-            joint::refuse_unreadable(name, node.snapshot()).and_then(|()| embedded::read(name, node.snapshot()))
-        }?;
+        joint::refuse_unreadable(name, node.snapshot())?;
+        let seen = embedded::read(name, node.snapshot())?;
         if seen.is_none() && embedded::newest(name)?.is_some() {
             // The table was created or tiered after the snapshot.
             return fixed(Version::Empty);

@@ -2,7 +2,7 @@
 
 use pgrx::{PGRXSharedMemory, PgLwLock, pg_guard, pg_sys};
 
-use crate::pg::xact;
+use crate::pg::{process, xact};
 
 /// If more are needed, the entry with the fewest rows is replaced.
 const ENTRIES_MAX: usize = 256;
@@ -44,8 +44,7 @@ pub fn init() {
 }
 
 fn database() -> u32 {
-    // SAFETY: the variable is set once, when the process connects to its database.
-    unsafe { pg_sys::MyDatabaseId }.to_u32()
+    process::database().to_u32()
 }
 
 /// Counts a scan whose rows PostgreSQL had to process because of `reason`.

@@ -4,7 +4,7 @@ use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
 use coldfront_core::frame::{End, Frame, Kind, ScanCounts, SharedFetch, StreamId};
-use pgrx::{PgMemoryContexts, pg_sys};
+use pgrx::pg_sys;
 
 use super::{
     batch::{self, Batch},
@@ -18,7 +18,11 @@ use crate::{
     },
     error::{Error, Result},
     gucs,
-    pg::statistics::{self, Counter},
+    pg::{
+        handles::Slot,
+        memory::Memory,
+        statistics::{self, Counter},
+    },
 };
 
 /// Totals over all queries of a scan node, for EXPLAIN ANALYZE.
@@ -67,7 +71,7 @@ pub struct Stream {
     with_row_ids: bool,
     batch: Option<Batch>,
     /// Holds the by-reference datums of the current batch, or of all batches after [`Self::collect`].
-    context: PgMemoryContexts,
+    context: Memory<'static>,
     pub stats: ScanStats,
     /// The real table whose statistics count the rows, if they are rows of one table.
     pub counts_for: Option<pg_sys::Oid>,
@@ -77,16 +81,16 @@ impl Stream {
     /// # Safety
     /// `parent` is a memory context that lives as long as the stream is read.
     pub unsafe fn new(parent: pg_sys::MemoryContext) -> Self {
-        // SAFETY: `parent` is a live context, and the name is a static string.
-        let context = PgMemoryContexts::For(unsafe {
-            pg_sys::AllocSetContextCreateInternal(
+        // SAFETY: `parent` outlives the use of the stream, and the name is a static string.
+        let context = unsafe {
+            Memory::new(pg_sys::AllocSetContextCreateInternal(
                 parent,
                 c"coldfront batch".as_ptr(),
                 pg_sys::ALLOCSET_DEFAULT_MINSIZE as usize,
                 pg_sys::ALLOCSET_DEFAULT_INITSIZE as usize,
                 pg_sys::ALLOCSET_DEFAULT_MAXSIZE as usize,
-            )
-        });
+            ))
+        };
         Self {
             id: None,
             lent: None,
@@ -179,14 +183,13 @@ impl Stream {
     ///
     /// # Safety
     /// `slot` is a cleared slot that has all attributes of the outputs.
-    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot, tombstones: Option<&Tombstones>) -> Result<bool> {
+    pub unsafe fn next(&mut self, slot: Slot<'_>, tombstones: Option<&Tombstones>) -> Result<bool> {
         loop {
             while let Some(batch) = self.batch.as_mut().filter(|batch| batch.next < batch.rows) {
                 let row = batch.next;
                 batch.next += 1;
                 let is_deleted = match (tombstones, batch.id(row)) {
-                    // SAFETY: the context lives as long as the stream is read.
-                    (Some(tombstones), Some(id)) => unsafe { self.context.switch_to(|_| tombstones.has(id)) },
+                    (Some(tombstones), Some(id)) => self.context.run(|| tombstones.has(id)),
                     _ => false,
                 };
                 if !is_deleted {
@@ -214,7 +217,8 @@ impl Stream {
             batches.push(batch);
             // SAFETY: the context is live, and the limit is computed from two settings.
             let fits = unsafe {
-                bytes + pg_sys::MemoryContextMemAllocated(self.context.value(), true) <= pg_sys::get_hash_memory_limit()
+                bytes + pg_sys::MemoryContextMemAllocated(self.context.as_ptr(), true)
+                    <= pg_sys::get_hash_memory_limit()
             };
             if !fits || u32::try_from(rows).is_err() {
                 self.close();
@@ -261,7 +265,6 @@ impl Stream {
     }
 
     fn convert(&mut self, record: &RecordBatch) -> Result<Batch> {
-        // SAFETY: the context lives as long as the stream is read.
-        unsafe { self.context.switch_to(|_| batch::convert(&self.outputs, self.with_row_ids, record)) }
+        self.context.run(|| batch::convert(&self.outputs, self.with_row_ids, record))
     }
 }

@@ -8,7 +8,7 @@ use std::{cell::RefCell, ffi::CStr};
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    PgMemoryContexts, pg_guard,
+    pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
@@ -17,7 +17,11 @@ use crate::{
     delta::heap_part,
     deparse::table_rows,
     error::Error,
-    pg::{catalog, node},
+    pg::{
+        catalog,
+        handles::{Rel, Snapshot},
+        tree::{Set, Tree},
+    },
 };
 
 /// The name of the custom scan that reads both parts of a real table.
@@ -51,91 +55,85 @@ pub unsafe fn check_plan(description: *mut pg_sys::QueryDesc) {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn check_executor(description: *mut pg_sys::QueryDesc) {
-    // SAFETY: the executor has started, so each of its subplans is null or initialized.
-    unsafe {
-        let estate = (*description).estate;
-        if (1..=(*estate).es_range_table_size).any(|index| real_entry(estate, index).is_some()) {
-            for plan in node::members((*estate).es_subplanstates).into_iter().chain([(*description).planstate]) {
-                check_node(plan, std::ptr::null_mut());
-            }
-        }
+    // SAFETY: the executor has started, so its state and its nodes are valid.
+    let (estate, top) = unsafe { (Tree::new((*description).estate), Tree::optional((*description).planstate)) };
+    if real_entries(estate, |_| true).next().is_some() {
+        check_subplans(estate);
+        top.into_iter().for_each(check_node);
     }
 }
 
 /// Checks the subplans that are initialized so far, for a node that runs some of them before the executor has started.
-///
-/// # Safety
-/// The executor is initializing its nodes.
-pub unsafe fn check_subplans(estate: *mut pg_sys::EState) {
-    // SAFETY: each subplan in the list is null or initialized.
-    unsafe {
-        for plan in node::members((*estate).es_subplanstates) {
-            // The walker reports an error by a long jump, which the boundary turns into an unwinding panic.
-            pg_sys::ffi::pg_guard_ffi_boundary(|| check_node(plan, std::ptr::null_mut()));
-        }
-    }
+pub fn check_subplans(estate: Tree<pg_sys::EState>) {
+    estate.subplan_states().iter().flatten().for_each(check_node);
 }
 
 /// Returns an entry of the range table if it is a real table.
-unsafe fn real_entry<'a>(estate: *mut pg_sys::EState, index: pg_sys::Index) -> Option<&'a pg_sys::RangeTblEntry> {
-    // SAFETY: the executor has an entry and a relation, which may be null, for each index from one.
-    unsafe {
-        let at = index as usize - 1;
-        let entry = &*(*(*(*estate).es_range_table).elements.add(at)).ptr_value.cast::<pg_sys::RangeTblEntry>();
-        let is_real = match *(*estate).es_relations.add(at) {
-            _ if entry.relkind as u8 != b'r' => false,
-            opened if opened.is_null() => real_tables::is_real_table(entry.relid),
-            opened => real_tables::is_real(opened),
-        };
-        is_real.then_some(entry)
-    }
+fn real_entry(estate: Tree<pg_sys::EState>, index: pg_sys::Index) -> Option<Tree<pg_sys::RangeTblEntry>> {
+    let at = index as usize - 1;
+    let entry = Some(estate.range_table().at(at)).filter(|entry| entry.relkind() == b'r')?;
+    // SAFETY: the executor has an open relation or null for each entry of its range table.
+    let is_real = match unsafe { Rel::optional(*(*estate.as_ptr()).es_relations.add(at)) } {
+        Some(opened) => real_tables::is_real(opened),
+        None => real_tables::is_real_table(entry.relid()),
+    };
+    is_real.then_some(entry)
 }
 
-#[pg_guard]
-unsafe extern "C-unwind" fn check_node(state: *mut pg_sys::PlanState, context: *mut std::ffi::c_void) -> bool {
-    // SAFETY: the node is null or initialized, and each cast follows a check of its plan's tag.
-    unsafe {
-        let Some((plan, estate)) = state.as_ref().map(|state| (state.plan, state.state)) else { return false };
-        let scanned = || real_entry(estate, (*plan.cast::<pg_sys::Scan>()).scanrelid);
-        let refuse_any = |relids: *mut pg_sys::Bitmapset| {
-            let mut indexes =
-                (1..=(*estate).es_range_table_size).filter(|at| pg_sys::bms_is_member(*at as i32, relids));
-            indexes.find_map(|index| real_entry(estate, index)).inspect(|entry| refuse(entry.relid));
-        };
-        let check_heap_scan = || match scanned() {
-            Some(entry) if table_rows::has_only_hot_rows(entry) => permit(estate, entry.relid),
-            Some(entry) => refuse(entry.relid),
-            None => {}
-        };
-        match (*plan).type_ {
-            Tag::T_IndexScan | Tag::T_IndexOnlyScan | Tag::T_BitmapHeapScan => check_heap_scan(),
-            Tag::T_SeqScan if (*plan).parallel_aware && scanned().is_some() => {
-                check_heap_scan();
-                (*state).ExecProcNode = Some(first_hot_row);
-            }
-            // The access method finds cold rows by their TIDs too.
-            Tag::T_TidScan => {
-                scanned().filter(|entry| table_rows::has_only_hot_rows(entry)).inspect(|entry| refuse(entry.relid));
-            }
-            Tag::T_SeqScan | Tag::T_SampleScan | Tag::T_TidRangeScan => {
-                scanned().inspect(|entry| refuse(entry.relid));
-            }
-            Tag::T_CustomScan => {
-                let scan = &*plan.cast::<pg_sys::CustomScan>();
-                if CStr::from_ptr((*scan.methods).CustomName) == TABLE_SCAN {
-                    // Its child reads the heap part for it.
-                    scanned().inspect(|entry| permit(estate, entry.relid));
-                    return false;
-                }
-                if (*state.cast::<pg_sys::CustomScanState>()).custom_ps.is_null() {
-                    refuse_any(scan.custom_relids);
-                }
-            }
-            Tag::T_ForeignScan => refuse_any((*plan.cast::<pg_sys::ForeignScan>()).fs_base_relids),
-            _ => {}
+/// Returns the real tables among the entries of the range table whose indexes pass a test.
+fn real_entries(
+    estate: Tree<pg_sys::EState>,
+    is_wanted: impl Fn(&pg_sys::Index) -> bool,
+) -> impl Iterator<Item = Tree<pg_sys::RangeTblEntry>> {
+    (1..=estate.range_table().len() as pg_sys::Index)
+        .filter(is_wanted)
+        .filter_map(move |index| real_entry(estate, index))
+}
+
+/// Checks a node and all nodes below it.
+fn check_node(state: Tree<pg_sys::PlanState>) {
+    let (plan, estate) = (state.plan(), state.estate());
+    let scanned = || real_entry(estate, plan.scanned_entry()?);
+    let refuse_any = |relids: Set| {
+        real_entries(estate, |index| relids.contains(*index as i32)).next().inspect(|entry| refuse(entry.relid()));
+    };
+    let check_heap_scan = || match scanned() {
+        Some(entry) if table_rows::has_only_hot_rows(entry) => permit(estate, entry.relid()),
+        Some(entry) => refuse(entry.relid()),
+        None => {}
+    };
+    match plan.tag() {
+        Tag::T_IndexScan | Tag::T_IndexOnlyScan | Tag::T_BitmapHeapScan => check_heap_scan(),
+        Tag::T_SeqScan if plan.parallel_aware() && scanned().is_some() => {
+            check_heap_scan();
+            // SAFETY: the node is a sequential scan, as the function expects.
+            unsafe { (*state.as_ptr()).ExecProcNode = Some(first_hot_row) };
         }
-        pg_sys::planstate_tree_walker_impl(state, Some(check_node), context)
+        // The access method finds cold rows by their TIDs too.
+        Tag::T_TidScan => {
+            scanned().filter(|entry| table_rows::has_only_hot_rows(*entry)).inspect(|entry| refuse(entry.relid()));
+        }
+        Tag::T_SeqScan | Tag::T_SampleScan | Tag::T_TidRangeScan => {
+            scanned().inspect(|entry| refuse(entry.relid()));
+        }
+        Tag::T_CustomScan => {
+            let scan = plan.expect_kind::<pg_sys::CustomScan>();
+            if scan.provider() == TABLE_SCAN {
+                // Its child reads the heap part for it.
+                scanned().inspect(|entry| permit(estate, entry.relid()));
+                return;
+            }
+            if state.expect_kind::<pg_sys::CustomScanState>().custom_ps().is_empty() {
+                refuse_any(scan.custom_relids());
+            }
+        }
+        Tag::T_ForeignScan => refuse_any(plan.expect_kind::<pg_sys::ForeignScan>().fs_base_relids()),
+        _ => {}
     }
+    state.any_child(|child| {
+        check_node(child);
+        false
+    });
 }
 
 /// Starts a parallel sequential scan of a hot tier. If its plan runs without workers, PostgreSQL would begin an ordinary scan,
@@ -149,7 +147,7 @@ unsafe extern "C-unwind" fn first_hot_row(state: *mut pg_sys::PlanState) -> *mut
                 let (table, snapshot) = ((*scan).ss_currentRelation, (*(*scan).ps.state).es_snapshot);
                 // The access method takes the predicate locks of a scan.
                 pg_sys::table_endscan(pg_sys::table_beginscan_tid(table, snapshot));
-                (*scan).ss_currentScanDesc = heap_part::begin_scan(table, snapshot, &mut []);
+                (*scan).ss_currentScanDesc = heap_part::begin_scan(Rel::new(table), Snapshot::new(snapshot), &mut []);
             }
             pg_sys::ExecSetExecProcNode(scan.cast(), (*scan).ps.ExecProcNodeReal);
         }
@@ -162,19 +160,15 @@ unsafe extern "C-unwind" fn first_hot_row(state: *mut pg_sys::PlanState) -> *mut
 }
 
 /// Lets an executor read the heap part of a table by itself.
-///
-/// # Safety
-/// The executor has a snapshot.
-pub unsafe fn permit(estate: *mut pg_sys::EState, table: pg_sys::Oid) {
-    // SAFETY: the executor is valid.
-    let (snapshot, memory) = unsafe { ((*estate).es_snapshot, (*estate).es_query_cxt) };
+pub fn permit(estate: Tree<pg_sys::EState>, table: pg_sys::Oid) {
+    let snapshot = estate.snapshot().as_ptr();
     PERMITS.with_borrow_mut(|all| all.push((table, snapshot)));
-    PgMemoryContexts::For(memory).leak_and_drop_on_delete(Permit(table, snapshot));
+    estate.memory().keep(Permit(table, snapshot));
 }
 
 /// Whether a checked executor with this snapshot reads the heap part of a table by its indexes.
-pub fn is_permitted(table: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> bool {
-    PERMITS.with_borrow(|all| all.contains(&(table, snapshot)))
+pub fn is_permitted(table: pg_sys::Oid, snapshot: Snapshot<'_>) -> bool {
+    PERMITS.with_borrow(|all| all.contains(&(table, snapshot.as_ptr())))
 }
 
 /// Like [`is_permitted`], for a parallel scan, which has its own copy of the snapshot.

@@ -8,7 +8,7 @@ use pgrx::{Spi, datum::TimestampWithTimeZone, pg_extern, pg_sys};
 use crate::{
     catalog::extension_version,
     error::{Error, OrRaise, Result},
-    pg::{catalog, privilege},
+    pg::{call::Call, catalog, privilege},
     txn,
     worker::on_request,
 };
@@ -18,7 +18,7 @@ const LOGIN_WAIT: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[pg_extern]
-fn archive_now(table: Option<pg_sys::Oid>, call: pg_sys::FunctionCallInfo) {
+fn archive_now(table: Option<pg_sys::Oid>, call: Call<'_>) {
     let Some(table) = table.filter(|table| catalog::owner(*table) != pg_sys::Oid::INVALID) else {
         Error::value("42809", "coldfront: the argument of archive_now is not an existing relation").raise()
     };
@@ -26,8 +26,7 @@ fn archive_now(table: Option<pg_sys::Oid>, call: pg_sys::FunctionCallInfo) {
     super::tier_changes::require_ownership(table);
     let name = catalog::qualified_name(table);
     txn::refuse_read_only(&name);
-    // SAFETY: PostgreSQL has made the call.
-    unsafe { on_request::with_commits(call, &format!("archive {name}"), || archive(table, &name)) };
+    on_request::with_commits(call, &format!("archive {name}"), || archive(table, &name));
 }
 
 fn archive(table: pg_sys::Oid, name: &str) -> Result<()> {

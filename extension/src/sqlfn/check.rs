@@ -1,13 +1,13 @@
 //! Helper functions for `coldfront.check()` that cannot be written in SQL.
 
-use std::{ffi::CString, mem::MaybeUninit, os::unix::ffi::OsStrExt, path::Path};
+use std::{ffi::CString, mem::MaybeUninit, path::Path};
 
 use pgrx::pg_extern;
 
 use crate::{
     engine::sizing,
     error::{Error, OrRaise, Result},
-    pg::timeout,
+    pg::{process, timeout},
 };
 
 /// Version of the library that the server runs with, which may be older than the file on disk.
@@ -59,8 +59,5 @@ fn disk_space(path: &str) -> Result<Vec<i64>> {
 /// Whether the server's operating system user can write to a directory, or create it if it is missing.
 #[pg_extern]
 fn _may_write(directory: &str) -> bool {
-    let Some(existing) = Path::new(directory).ancestors().find(|path| path.exists()) else { return false };
-    let Ok(text) = CString::new(existing.as_os_str().as_bytes()) else { return false };
-    // SAFETY: the path is a C string that outlives the call.
-    unsafe { libc::access(text.as_ptr(), libc::W_OK | libc::X_OK) == 0 }
+    Path::new(directory).ancestors().find(|path| path.exists()).is_some_and(process::may_create_in)
 }

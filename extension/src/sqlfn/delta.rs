@@ -6,7 +6,7 @@ use crate::{
     catalog::registry,
     delta::{self, base_snapshots, drain, epochs, has_rows, heap_part, of, search, shmem},
     error::OrRaise,
-    pg::{locks, subxact},
+    pg::{inval, locks, subxact},
     table::summary,
 };
 
@@ -94,8 +94,7 @@ fn _forget_drains(table_ref: &str) {
 
 #[pg_extern]
 fn _forget_plans(foreign_table: pg_sys::Oid) {
-    // SAFETY: the function looks the OID up itself, and only queues an invalidation for the current transaction.
-    unsafe { pg_sys::CacheInvalidateRelcacheByRelid(foreign_table) };
+    inval::announce(foreign_table);
 }
 
 #[pg_extern]

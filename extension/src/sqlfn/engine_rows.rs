@@ -12,15 +12,16 @@ use crate::{
     },
     engine::{heap_catalog, query::collect},
     error::{OrRaise, Result},
-    pg::io,
+    pg::{call::Call, io},
     pushdown::raw_calls::request::{Column, Request},
 };
 
 #[pg_extern]
-fn query(sql: &str, info: pg_sys::FunctionCallInfo) -> SetOfIterator<'static, AnyElement> {
+fn query(sql: &str, info: Call<'_>) -> SetOfIterator<'static, AnyElement> {
     let mut sql = heap_catalog::resolve(sql).or_raise();
+    let result = info.declared_result_type();
     // SAFETY: PostgreSQL passes valid call information.
-    let (result, request) = unsafe { (pg_sys::get_func_rettype((*(*info).flinfo).fn_oid), Request::of_call(info)) };
+    let request = unsafe { Request::of_call(info.as_ptr()) };
     let is_jsonb = result == pg_sys::JSONBOID;
     let mut columns = if is_jsonb && request.is_none() { Vec::new() } else { describe(&sql).or_raise() };
     if let Some((request, values)) = request {
@@ -40,7 +41,7 @@ fn query(sql: &str, info: pg_sys::FunctionCallInfo) -> SetOfIterator<'static, An
 }
 
 #[pg_extern]
-fn iceberg_scan(table: &str, info: pg_sys::FunctionCallInfo) -> SetOfIterator<'static, AnyElement> {
+fn iceberg_scan(table: &str, info: Call<'_>) -> SetOfIterator<'static, AnyElement> {
     query(&format!("SELECT * FROM {}", quoted_path(table).or_raise()), info)
 }
 

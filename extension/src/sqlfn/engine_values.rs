@@ -4,13 +4,17 @@ use std::cmp::Ordering;
 
 use pgrx::{
     IntoDatum, is_a, pg_guard,
-    pg_sys::{self, Datum, FunctionCallInfo, ffi::pg_guard_ffi_boundary},
+    pg_sys::{self, Datum, ffi::pg_guard_ffi_boundary},
 };
 
 use crate::{
     convert::engine_value::Value,
     error::Error,
-    pg::{catalog, io, node},
+    pg::{
+        call::Call,
+        catalog, io, node,
+        tree::{Tree, or_null},
+    },
     pushdown::raw_calls::values,
 };
 
@@ -24,35 +28,35 @@ macro_rules! export {
             }
 
             #[unsafe(export_name = concat!("coldfront_value_", $name))]
-            unsafe extern "C-unwind" fn function(info: FunctionCallInfo) -> Datum {
+            unsafe extern "C-unwind" fn function(info: Call<'_>) -> Datum {
                 let $info = info;
                 // SAFETY: the arguments have the declared types, and none is NULL.
-                unsafe { pgrx::pgrx_extern_c_guard(move || $body).unwrap_or_else(|| pgrx::pg_return_null(info)) }
+                info.result(unsafe { pgrx::pgrx_extern_c_guard(move || $body) })
             }
         };
     )*};
 }
 
 export! {
-    "in" => |info| Some(Value::of_literal(&catalog::text(argument(info, 0).cast_mut_ptr())).datum);
+    "in" => |info| Some(Value::of_literal(&catalog::text(info.strict_argument(0).cast_mut_ptr())).datum);
     "out" => |info| {
         let value = value(info, 0);
         Some(Datum::from(node::c_string(&value.literal().unwrap_or_else(|| value.json_text()))))
     };
-    "recv" => |info| Some(Value::of_jsonb(pg_sys::jsonb_recv(info)).datum);
+    "recv" => |info| Some(Value::of_jsonb(pg_sys::jsonb_recv(info.as_ptr())).datum);
     "subscripts" => |_| Some(Datum::from(&raw const SUBSCRIPTS));
-    "of_jsonb" => |info| Some(Value::of_jsonb(argument(info, 0)).datum);
+    "of_jsonb" => |info| Some(Value::of_jsonb(info.strict_argument(0)).datum);
     "to_jsonb" => |info| Some(value(info, 0).to_jsonb());
     // Functions such as to_json() call the cast with one argument, and must get what they would for jsonb.
-    "to_json" => |info| match (*info).nargs == 3 && argument(info, 2).value() != 0 {
+    "to_json" => |info| match info.argument_count() == 3 && info.strict_argument(2).value() != 0 {
         true => value(info, 0).document().into_datum(),
         false => value(info, 0).json_text().into_datum(),
     };
-    "cast" => |info| value(info, 0).cast(pg_sys::get_func_rettype((*(*info).flinfo).fn_oid));
-    "or_null" => |info| (value(info, 0).json_type() != "null").then(|| argument(info, 0));
+    "cast" => |info| value(info, 0).cast(info.declared_result_type());
+    "or_null" => |info| (value(info, 0).json_type() != "null").then(|| info.strict_argument(0));
     "cmp" => |info| compare(info).map(|order| Datum::from(order as i32));
     "eq" => |info| {
-        let is_distinct_test = is_a((*(*info).flinfo).fn_expr, pg_sys::NodeTag::T_DistinctExpr);
+        let is_distinct_test = is_a((*info.function()).fn_expr, pg_sys::NodeTag::T_DistinctExpr);
         compare(info).map(Ordering::is_eq).or(is_distinct_test.then_some(false)).into_datum()
     };
     "ne" => |info| compare(info).map(Ordering::is_ne).into_datum();
@@ -60,20 +64,15 @@ export! {
     "le" => |info| compare(info).map(Ordering::is_le).into_datum();
     "gt" => |info| compare(info).map(Ordering::is_gt).into_datum();
     "ge" => |info| compare(info).map(Ordering::is_ge).into_datum();
-    "support" => |info| Some(values::simplify(argument(info, 0).cast_mut_ptr()).map_or(Datum::null(), Datum::from));
+    "support" => |info| Some(or_null(values::simplify(Tree::new(info.strict_argument(0).cast_mut_ptr()))).into());
 }
 
-unsafe fn argument(info: FunctionCallInfo, at: usize) -> Datum {
-    // SAFETY: the call has this argument.
-    unsafe { pgrx::pg_getarg_datum_raw(info, at) }
-}
-
-unsafe fn value<'a>(info: FunctionCallInfo, at: usize) -> Value<'a> {
+unsafe fn value<'a>(info: Call<'_>, at: usize) -> Value<'a> {
     // SAFETY: this argument is declared as a value.
-    unsafe { Value::new(argument(info, at)) }
+    unsafe { Value::new(info.strict_argument(at)) }
 }
 
-unsafe fn compare(info: FunctionCallInfo) -> Option<Ordering> {
+unsafe fn compare(info: Call<'_>) -> Option<Ordering> {
     // SAFETY: both arguments are declared as values.
     unsafe { value(info, 0).compare(value(info, 1)) }
 }

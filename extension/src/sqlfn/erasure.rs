@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::{
     catalog::{embedded::log, extension_version},
     error::{Error, OrRaise, Result},
-    pg::{catalog, privilege},
+    pg::{call::Call, catalog, privilege},
     txn,
     worker::on_request,
 };
@@ -27,7 +27,7 @@ fn erase_deleted_rows(
     dry_run: Option<bool>,
     max_wait: Option<Interval>,
     no_other_writers: Option<bool>,
-    call: pg_sys::FunctionCallInfo,
+    call: Call<'_>,
 ) {
     let (Some(table), Some(dry_run), Some(max_wait), Some(no_other_writers)) =
         (table, dry_run, max_wait, no_other_writers)
@@ -42,8 +42,7 @@ fn erase_deleted_rows(
     let flags = [(dry_run, "--dry-run"), (no_other_writers, "--no-other-writers")];
     let flags = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag));
     let action = format!("erase the deleted rows of {name}");
-    // SAFETY: PostgreSQL has made the call.
-    unsafe { on_request::with_commits(call, &action, || erase(table, &name, max_wait, flags)) };
+    on_request::with_commits(call, &action, || erase(table, &name, max_wait, flags));
 }
 
 fn erase<'a>(table: pg_sys::Oid, name: &str, max_wait: Interval, flags: impl Iterator<Item = &'a str>) -> Result<()> {

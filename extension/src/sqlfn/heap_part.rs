@@ -70,10 +70,10 @@ fn _release_relation(relation: pg_sys::Oid) {
     if !privilege::is_superuser() {
         Error::value("42501", "coldfront: must be superuser to change the kind of a relation").raise();
     }
-    // SAFETY: the relation is open. The conversion drops or rewrites it before any row is stored.
-    catalog::with_relation(relation, pg_sys::AccessExclusiveLock, |opened| unsafe {
-        pg_sys::CheckTableNotInUse(opened, c"ALTER TABLE".as_ptr());
-        internals::forget_creation(opened);
+    catalog::with_relation(relation, pg_sys::AccessExclusiveLock, |opened| {
+        opened.check_not_in_use(c"ALTER TABLE");
+        // SAFETY: the conversion drops or rewrites the relation before any row is stored.
+        unsafe { internals::forget_creation(opened) };
     });
 }
 

@@ -20,11 +20,7 @@ use crate::{
 fn _table_states(view: pg_sys::Oid) -> SetOfIterator<'static, JsonB> {
     locks::relation_to_read(view);
     let entry = time_travel::registered(view).or_raise();
-    let (user, any) = (privilege::current_user(), pg_sys::AclMaskHow::ACLMASK_ANY);
-    // SAFETY: the lookup runs inside a transaction, and the view is locked.
-    if unsafe { pg_sys::pg_attribute_aclcheck_all(view, user, pg_sys::ACL_SELECT.into(), any) }
-        != pg_sys::AclResult::ACLCHECK_OK
-    {
+    if !privilege::may_select_any_column(view) {
         privilege::require(view, pg_sys::ACL_SELECT);
     }
     let states = history::states(&entry.iceberg(), None);
@@ -117,16 +113,12 @@ fn lock(view: pg_sys::Oid) -> Result<Table> {
     if xact::uses_transaction_snapshot() {
         return refused("at isolation level REPEATABLE READ or SERIALIZABLE", "Use READ COMMITTED.");
     }
-    // SAFETY: any OID can be locked, and the entry is looked up again afterwards.
-    let lock = |relation| unsafe { pg_sys::LockRelationOid(relation, pg_sys::ExclusiveLock as i32) };
-    lock(view);
+    locks::relation_in(view, pg_sys::ExclusiveLock);
+    // The table may have changed during the wait.
     let entry = time_travel::decoupled(view)?;
-    lock(entry.cold());
+    locks::relation_in(entry.cold(), pg_sys::ExclusiveLock);
     for relation in [view, entry.cold()] {
-        // SAFETY: the relation is open.
-        catalog::with_relation(relation, pg_sys::NoLock, |opened| unsafe {
-            pg_sys::CheckTableNotInUse(opened, c"roll back".as_ptr())
-        });
+        catalog::with_relation(relation, pg_sys::NoLock, |opened| opened.check_not_in_use(c"roll back"));
     }
     let (table, delta) = (entry.iceberg(), delta::of(entry.cold()));
     // The history lists the state before a rollback, so that state must have no uncommitted changes.

@@ -31,16 +31,12 @@ fn _describe_index(index: Oid, wait_ms: i32) -> JsonB {
 
 #[pg_extern]
 fn _would_cover(index: Oid) -> bool {
-    // SAFETY: the lookup raises an error unless the OID is that of an index, and both relations are open while they are used.
-    unsafe {
-        let table = pg_sys::IndexGetRelation(index, false);
-        catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
-            let describe =
-                || catalog::with_relation(index, pg_sys::AccessShareLock, |it| Indexes::would_cover(opened, it));
-            // Loading an index folds the constants of its expressions, which runs the owner's functions.
-            privilege::as_restricted_owner(catalog::owner(table), describe)
-        })
-    }
+    let table = table_of(index);
+    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
+        let describe = || catalog::with_relation(index, pg_sys::AccessShareLock, |it| Indexes::would_cover(opened, it));
+        // Loading an index folds the constants of its expressions, which runs the owner's functions.
+        privilege::as_restricted_owner(catalog::owner(table), describe)
+    })
 }
 
 #[pg_extern]
@@ -57,8 +53,7 @@ fn _start_index(index: Oid) -> JsonB {
 fn _verify_index(index: Oid) {
     if let Some(table) = IndexedTable::of_index(index).or_raise() {
         table.variants(index).try_for_each(|variant| table.verify(variant)).or_raise();
-        // SAFETY: the index exists, or this raises an error.
-        if real_constraints::has_duplicates(unsafe { pg_sys::IndexGetRelation(index, false) }, index) {
+        if real_constraints::has_duplicates(table_of(index), index) {
             let hint = "Another program may have added rows. Find them with GROUP BY on the key, and delete them.";
             Error::refused("23505", "coldfront: the table has rows that violate the index".to_owned(), hint).raise();
         }
@@ -70,6 +65,10 @@ fn _expect_files(table_ref: &str, files: JsonB) {
     let invalid =
         |cause| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid list of files: {cause}"));
     upkeep::expect(parse_table_ref(table_ref), serde_json::from_value(files.0).map_err(invalid).or_raise()).or_raise();
+}
+
+fn table_of(index: Oid) -> Oid {
+    catalog::table_of_index(index).unwrap_or_else(|| pgrx::error!("cache lookup failed for index {}", index.to_u32()))
 }
 
 fn unknown(reason: &str) -> Value {

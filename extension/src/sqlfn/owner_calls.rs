@@ -8,14 +8,14 @@ use std::{cell::Cell, ffi::CString};
 use coldfront_core::sqlstate;
 use pgrx::{
     PgMemoryContexts, pg_extern, pg_guard,
-    pg_sys::{self, Datum, FunctionCallInfo, Oid},
+    pg_sys::{self, Datum, Oid},
 };
 
 use super::tier_changes::require_ownership;
 use crate::{
     ddl::confinement,
     error::Error,
-    pg::{catalog, config, privilege},
+    pg::{call::Call, catalog, config, functions, privilege},
 };
 
 thread_local! {
@@ -30,9 +30,8 @@ pub extern "C" fn pg_finfo_coldfront_owner_call() -> &'static pg_sys::Pg_finfo_r
 /// Serves a routine whose first argument is a relation. Any caller but an administrator must own it.
 #[unsafe(no_mangle)]
 #[pg_guard]
-pub unsafe extern "C-unwind" fn coldfront_owner_call(call: FunctionCallInfo) -> Datum {
-    // SAFETY: the first argument is a regclass or NULL.
-    let relation = unsafe { pgrx::pg_getarg::<Oid>(call, 0) }.unwrap_or_default();
+pub unsafe extern "C-unwind" fn coldfront_owner_call(call: Call<'_>) -> Datum {
+    let relation = call.oid_argument(0).unwrap_or_default();
     if !privilege::is_administrator() {
         if catalog::owner(relation) == Oid::INVALID {
             Error::value("42809", "coldfront: the first argument is not an existing relation").raise();
@@ -51,7 +50,7 @@ pub extern "C" fn pg_finfo_coldfront_owner_report() -> &'static pg_sys::Pg_finfo
 /// Serves a routine that reports on several tables. It must leave out those that `coldfront._is_shown()` rejects.
 #[unsafe(no_mangle)]
 #[pg_guard]
-pub unsafe extern "C-unwind" fn coldfront_owner_report(call: FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_owner_report(call: Call<'_>) -> Datum {
     // SAFETY: PostgreSQL has made the call.
     confinement::to(privilege::current_user(), || unsafe { forward(call) })
 }
@@ -60,7 +59,8 @@ pub unsafe extern "C-unwind" fn coldfront_owner_report(call: FunctionCallInfo) -
 ///
 /// # Safety
 /// `call` is a valid call of an entry point.
-unsafe fn forward(call: FunctionCallInfo) -> Datum {
+unsafe fn forward(call: Call<'_>) -> Datum {
+    let call = call.as_ptr();
     // SAFETY: the implementation has the entry point's signature. The call gets its own FmgrInfo back in any case.
     unsafe {
         let target = implementation(&mut *(*call).flinfo);
@@ -71,7 +71,7 @@ unsafe fn forward(call: FunctionCallInfo) -> Datum {
             return run();
         }
         let caller = Some(privilege::current_user());
-        config::with_value(ORDINARY_CALLER.with(Cell::as_ptr), caller, || privilege::as_bootstrap_superuser(run))
+        config::with_local(&ORDINARY_CALLER, caller, || privilege::as_bootstrap_superuser(run))
     }
 }
 
@@ -81,16 +81,14 @@ unsafe fn forward(call: FunctionCallInfo) -> Datum {
 /// `entry` belongs to an entry point that is being called.
 unsafe fn implementation(entry: &mut pg_sys::FmgrInfo) -> *mut pg_sys::FmgrInfo {
     if entry.fn_extra.is_null() {
-        // SAFETY: the entry point exists, and the new FmgrInfo lives in the same memory context as its own.
+        let types = functions::argument_types(entry.fn_oid);
+        let name = format!("_do_{}", functions::name(entry.fn_oid).trim_start_matches('_'));
+        let find = |name: CString| catalog::installed_function(&name, &types);
+        let Some(function) = CString::new(name.as_str()).ok().and_then(find) else {
+            Error::value(sqlstate::INTERNAL, format!("coldfront: internal function {name} is missing")).raise()
+        };
+        // SAFETY: the new FmgrInfo lives in the same memory context as that of the entry point.
         unsafe {
-            let (mut types, mut count) = (std::ptr::null_mut(), 0);
-            pg_sys::get_func_signature(entry.fn_oid, &raw mut types, &raw mut count);
-            let name = format!("_do_{}", catalog::text(pg_sys::get_func_name(entry.fn_oid)).trim_start_matches('_'));
-            let find =
-                |name: CString| catalog::installed_function(&name, std::slice::from_raw_parts(types, count as usize));
-            let Some(function) = CString::new(name.as_str()).ok().and_then(find) else {
-                Error::value(sqlstate::INTERNAL, format!("coldfront: internal function {name} is missing")).raise()
-            };
             let target = PgMemoryContexts::For(entry.fn_mcxt).palloc0_struct::<pg_sys::FmgrInfo>();
             pg_sys::fmgr_info_cxt(function, target, entry.fn_mcxt);
             entry.fn_extra = target.cast();

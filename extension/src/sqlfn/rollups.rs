@@ -7,14 +7,14 @@ use coldfront_core::{
 };
 use pgrx::{
     IntoDatum, JsonB, pg_extern, pg_guard,
-    pg_sys::{self, Datum, FunctionCallInfo, Oid},
+    pg_sys::{self, Datum, Oid},
 };
 
 use super::tier_changes::require_ownership;
 use crate::{
     catalog::{embedded, registry::parse_table_ref},
     error::{Error, OrRaise},
-    pg::{catalog, io, node, privilege},
+    pg::{call::Call, catalog, io, node, privilege, tree::Tree, types},
     rollup::{
         access, create,
         key::KeyType,
@@ -109,48 +109,42 @@ macro_rules! version_1 {
 version_1!(pg_finfo_coldfront_note_row, pg_finfo_coldfront_in_buckets, pg_finfo_coldfront_in_buckets_cost);
 version_1!(pg_finfo_coldfront_live_buckets, pg_finfo_coldfront_rollup_rows);
 
-unsafe fn argument(call: FunctionCallInfo, at: usize) -> Option<Datum> {
-    // SAFETY: the call has `nargs` arguments.
-    unsafe { (*call).args.as_slice((*call).nargs as usize).get(at).filter(|it| !it.isnull).map(|it| it.value) }
-}
-
 /// Returns the key of a call's first argument, whose type is remembered in `fn_extra`.
-unsafe fn first_key(call: FunctionCallInfo) -> i64 {
+unsafe fn first_key(call: Call<'_>) -> i64 {
     #[pg_guard]
-    unsafe extern "C-unwind" fn base_type(function: *mut pg_sys::FmgrInfo) -> Oid {
-        // SAFETY: the function is called from an expression.
-        let ty = KeyType::of(unsafe { pg_sys::getBaseType(pg_sys::get_fn_expr_argtype(function, 0)) });
+    extern "C-unwind" fn base_type(call: Call<'_>) -> Oid {
+        let ty = KeyType::of(types::base(call.argument_type(0)));
         ty.ok_or_else(|| Error::value(sqlstate::INVALID_PARAMETER, "coldfront: this type has no buckets")).or_raise().0
     }
     // SAFETY: `fn_extra` belongs to the called function, and is never dereferenced.
     unsafe {
-        let function = (*call).flinfo;
+        let function = call.function();
         if (*function).fn_extra.is_null() {
-            (*function).fn_extra = std::ptr::without_provenance_mut(base_type(function).to_u32() as usize);
+            (*function).fn_extra = std::ptr::without_provenance_mut(base_type(call).to_u32() as usize);
         }
-        KeyType(((*function).fn_extra.addr() as u32).into()).key(argument(call, 0))
+        KeyType(((*function).fn_extra.addr() as u32).into()).key(call.argument(0))
     }
 }
 
 /// This function and the next run for each row, so they have no guard, and hold no value with a destructor.
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_note_row(call: FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_note_row(call: Call<'_>) -> Datum {
     // SAFETY: only the triggers of rollups can pass arguments, which are a time and a bigint.
-    if let Some((key, target)) = unsafe { argument(call, 1).map(|target| (first_key(call), target)) } {
+    if let Some((key, target)) = unsafe { call.argument(1).map(|target| (first_key(call), target)) } {
         pending::note(Target::of_number(target.value() as i64), (key, key));
     }
     false.into()
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_in_buckets(call: FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_in_buckets(call: Call<'_>) -> Datum {
     unsafe extern "C-unwind" {
         /// Declared without pgrx's guard.
         fn pg_detoast_datum_packed(value: *mut pg_sys::varlena) -> *mut pg_sys::varlena;
     }
     // SAFETY: the arguments are a bucket and a bytea.
     unsafe {
-        let Some(buckets) = argument(call, 1) else { return false.into() };
+        let Some(buckets) = call.argument(1) else { return false.into() };
         let (key, encoded) = (first_key(call), pg_detoast_datum_packed(buckets.cast_mut_ptr()));
         Live::has(pgrx::varlena_to_byte_slice(encoded), key).into()
     }
@@ -159,10 +153,10 @@ pub unsafe extern "C-unwind" fn coldfront_in_buckets(call: FunctionCallInfo) -> 
 /// A user's condition can undercut any cost that SQL can declare, because ANY halves the cost of its operator.
 #[unsafe(no_mangle)]
 #[pg_guard]
-pub unsafe extern "C-unwind" fn coldfront_in_buckets_cost(call: FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_in_buckets_cost(call: Call<'_>) -> Datum {
     // SAFETY: the argument is a request of the planner, and the cast follows a check of its tag.
     unsafe {
-        let request = required(argument(call, 0)).cast_mut_ptr::<pg_sys::Node>();
+        let request = required(call.argument(0)).cast_mut_ptr::<pg_sys::Node>();
         let Some(cost) = node::cast::<pg_sys::SupportRequestCost>(request) else {
             return Datum::null();
         };
@@ -173,33 +167,32 @@ pub unsafe extern "C-unwind" fn coldfront_in_buckets_cost(call: FunctionCallInfo
 
 #[unsafe(no_mangle)]
 #[pg_guard]
-pub unsafe extern "C-unwind" fn coldfront_live_buckets(call: FunctionCallInfo) -> Datum {
-    // SAFETY: the arguments are OIDs, of which only the planner hook can add the second.
-    unsafe {
-        let stored = required(argument(call, 1).or(argument(call, 0))).value() as u32;
-        let live = stale::live(stored.into(), (*call).nargs > 1).or_raise();
-        (!live.buckets.is_empty()).then(|| live.encode()).into_datum().unwrap_or_else(|| pgrx::pg_return_null(call))
-    }
+pub unsafe extern "C-unwind" fn coldfront_live_buckets(call: Call<'_>) -> Datum {
+    // Only the planner hook can add the second argument.
+    let stored = required(call.oid_argument(1).or(call.oid_argument(0)));
+    let live = stale::live(stored, call.argument_count() > 1).or_raise();
+    call.result((!live.buckets.is_empty()).then(|| live.encode()).into_datum())
 }
 
 #[unsafe(no_mangle)]
 #[pg_guard]
-pub unsafe extern "C-unwind" fn coldfront_rollup_rows(call: FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_rollup_rows(call: Call<'_>) -> Datum {
     // SAFETY: only the planner hook can pass arguments, which are those that `rollup::plan` describes.
     unsafe {
-        let (view, count) = (required(argument(call, 0)).value() as u32, (*call).nargs as usize);
-        pg_sys::InitMaterializedSRF(call, pg_sys::MAT_SRF_USE_EXPECTED_DESC);
-        let live = match argument(call, 1) {
+        let (view, count) = (required(call.argument(0)).value() as u32, call.argument_count());
+        pg_sys::InitMaterializedSRF(call.as_ptr(), pg_sys::MAT_SRF_USE_EXPECTED_DESC);
+        let live = match call.argument(1) {
             Some(encoded) => io::with_varlena(encoded, Live::decode),
             None if count > 1 => return Datum::null(),
             None => Live::of(Ranges::of(EVERYTHING)),
         };
         let comparison = |at| {
-            let text = pg_sys::text_to_cstring(required(argument(call, at)).cast_mut_ptr());
-            (pg_sys::stringToNode(text).cast(), argument(call, at + 1))
+            let text = pg_sys::text_to_cstring(required(call.argument(at)).cast_mut_ptr());
+            (Tree::new(pg_sys::stringToNode(text).cast()), call.argument(at + 1))
         };
         let comparisons = (2..count).step_by(2).map(comparison).collect();
-        live::compute(view.into(), live, comparisons, &*(*call).resultinfo.cast::<pg_sys::ReturnSetInfo>()).or_raise();
+        live::compute(view.into(), live, comparisons, &*(*call.as_ptr()).resultinfo.cast::<pg_sys::ReturnSetInfo>())
+            .or_raise();
         Datum::null()
     }
 }

@@ -9,7 +9,7 @@ use pgrx::{
 use crate::{
     convert::{self, row_hash},
     error::{Error, OrRaise, Result},
-    pg::compat,
+    pg::{call::Call, handles::Descriptor},
 };
 
 /// Number of rows between opportunities to yield the CPU.
@@ -24,17 +24,20 @@ pub extern "C" fn pg_finfo_coldfront_row_hash() -> &'static pg_sys::Pg_finfo_rec
 /// Implements the strict function `coldfront._row_hash(record)`. pgrx has no safe type for arbitrary records.
 #[pg_guard]
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_row_hash(info: pg_sys::FunctionCallInfo) -> Datum {
-    // SAFETY: the only argument is a non-null record. `fn_extra` is private to this function and is allocated in
-    // `fn_mcxt`.
+pub unsafe extern "C-unwind" fn coldfront_row_hash(info: Call<'_>) -> Datum {
+    // SAFETY: the only argument is a record, whose header uses the member `t_datum` of the union. `fn_extra` is private
+    // to this function, and is allocated in `fn_mcxt` like its descriptor.
     unsafe {
-        let row = pg_sys::pg_detoast_datum((*info).args.as_slice(1)[0].value.cast_mut_ptr());
+        let row = pg_sys::pg_detoast_datum(info.strict_argument(0).cast_mut_ptr());
         let row = row.cast::<pg_sys::HeapTupleHeaderData>();
-        let function = (*info).flinfo;
-        let is_known = (*function).fn_extra.cast::<RowHasher>().as_ref().is_some_and(|rows| rows.has_type_of(row));
+        let (function, header) = (info.function(), (*row).t_choice.t_datum);
+        let row_type = (header.datum_typeid, header.datum_typmod);
+        let is_known = (*function).fn_extra.cast::<RowHasher>().as_ref().is_some_and(|rows| rows.row_type == row_type);
         if !is_known {
-            let rows = RowHasher::describe(row, (*function).fn_mcxt).or_raise();
-            (*function).fn_extra = PgMemoryContexts::For((*function).fn_mcxt).leak_and_drop_on_delete(rows).cast();
+            let mut memory = PgMemoryContexts::For((*function).fn_mcxt);
+            let descriptor = memory.switch_to(|_| pg_sys::lookup_rowtype_tupdesc_copy(row_type.0, row_type.1));
+            let rows = RowHasher::new(row_type, Descriptor::new(descriptor)).or_raise();
+            (*function).fn_extra = memory.leak_and_drop_on_delete(rows).cast();
         }
         let rows = &mut *(*function).fn_extra.cast::<RowHasher>();
         Datum::from(rows.hash(row) as i64)
@@ -43,9 +46,9 @@ pub unsafe extern "C-unwind" fn coldfront_row_hash(info: pg_sys::FunctionCallInf
 
 /// State for hashing rows of one type.
 struct RowHasher {
-    descriptor: pg_sys::TupleDesc,
-    type_id: pg_sys::Oid,
-    typmod: i32,
+    descriptor: Descriptor<'static>,
+    /// The type and its modifier.
+    row_type: (pg_sys::Oid, i32),
     columns: Vec<ColumnType>,
     values: Vec<Datum>,
     nulls: Vec<bool>,
@@ -54,35 +57,16 @@ struct RowHasher {
 }
 
 impl RowHasher {
-    /// # Safety
-    /// `row` is a composite datum, and `memory` outlives the result.
-    unsafe fn describe(row: *const pg_sys::HeapTupleHeaderData, memory: pg_sys::MemoryContext) -> Result<Self> {
-        // SAFETY: a composite datum carries its type. The descriptor is copied into `memory`, and every index is below
-        // `natts`.
-        unsafe {
-            let (type_id, typmod) = type_of(row);
-            let before = pg_sys::MemoryContextSwitchTo(memory);
-            let descriptor = pg_sys::lookup_rowtype_tupdesc_copy(type_id, typmod);
-            pg_sys::MemoryContextSwitchTo(before);
-            let mut columns = Vec::new();
-            for at in 0..(*descriptor).natts {
-                let attribute = compat::attribute(descriptor, at);
-                let ty = convert::column_type((*attribute).atttypid, (*attribute).atttypmod);
-                columns.push(ty.map_err(|why| {
-                    let message = format!("coldfront: cannot hash column {} of a row: {why}", at + 1);
-                    Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, why.hint())
-                })?);
-            }
-            let (values, nulls) = (vec![Datum::null(); columns.len()], vec![true; columns.len()]);
-            Ok(Self { descriptor, type_id, typmod, columns, values, nulls, cpu_yield: CpuYield::begin(), hashed: 0 })
+    fn new(row_type: (pg_sys::Oid, i32), descriptor: Descriptor<'static>) -> Result<Self> {
+        let mut columns = Vec::new();
+        for (at, attribute) in descriptor.attributes().enumerate() {
+            columns.push(convert::column_type(attribute.atttypid, attribute.atttypmod).map_err(|why| {
+                let message = format!("coldfront: cannot hash column {} of a row: {why}", at + 1);
+                Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, why.hint())
+            })?);
         }
-    }
-
-    /// # Safety
-    /// `row` is a record.
-    unsafe fn has_type_of(&self, row: *const pg_sys::HeapTupleHeaderData) -> bool {
-        // SAFETY: `row` is a composite datum.
-        (self.type_id, self.typmod) == unsafe { type_of(row) }
+        let (values, nulls) = (vec![Datum::null(); columns.len()], vec![true; columns.len()]);
+        Ok(Self { descriptor, row_type, columns, values, nulls, cpu_yield: CpuYield::begin(), hashed: 0 })
     }
 
     /// # Safety
@@ -101,16 +85,9 @@ impl RowHasher {
                 ..Default::default()
             };
             let (values, nulls) = (self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
-            pg_sys::heap_deform_tuple(&raw mut tuple, self.descriptor, values, nulls);
+            pg_sys::heap_deform_tuple(&raw mut tuple, self.descriptor.as_ptr(), values, nulls);
             let values = self.values.iter().zip(&self.nulls).map(|(value, is_null)| (!is_null).then_some(*value));
             row_hash::of(self.columns.iter().copied().zip(values))
         }
     }
-}
-
-/// # Safety
-/// `row` is a record.
-unsafe fn type_of(row: *const pg_sys::HeapTupleHeaderData) -> (pg_sys::Oid, i32) {
-    // SAFETY: the header of a composite datum uses the `t_datum` member of the union.
-    unsafe { ((*row).t_choice.t_datum.datum_typeid, (*row).t_choice.t_datum.datum_typmod) }
 }

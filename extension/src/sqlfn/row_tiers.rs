@@ -70,10 +70,9 @@ fn _sample_writes(
 ) -> TableIterator<'static, (name!(position, String), name!(rows, f64))> {
     require_ownership(table);
     locks::relation_to_read(table);
-    // SAFETY: the table is open.
     let has_heap = catalog::relation_kind(table) == b'r'
-        && catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-            (*(*opened).rd_rel).relam == pg_sys::HEAP_TABLE_AM_OID || real_tables::is_real(opened)
+        && catalog::with_relation(table, pg_sys::NoLock, |opened| {
+            opened.class().relam == pg_sys::HEAP_TABLE_AM_OID || real_tables::is_real(opened)
         });
     let (positions, rows) =
         if has_heap { hot_rows::sample_writes(table, blocks as u32).or_raise() } else { Default::default() };

@@ -5,7 +5,7 @@ use pgrx::{Spi, pg_extern, pg_sys};
 
 use crate::{
     error::Error,
-    pg::{catalog, privilege},
+    pg::{catalog, inval, privilege},
 };
 
 /// Raises an error unless `url` is an HTTP or HTTPS URL or, if `may_be_host` is set, a host name.
@@ -31,7 +31,6 @@ pub fn _exclude_secrets_from_statistics() {
 fn _announce_secret_change() {
     let relation = catalog::relation_oid("coldfront", "storage_secret");
     if relation != 0 {
-        // SAFETY: the relation exists and this transaction holds a lock on it (a trigger of it is running).
-        unsafe { pg_sys::CacheInvalidateRelcacheByRelid(pg_sys::Oid::from(relation)) };
+        inval::announce(pg_sys::Oid::from(relation));
     }
 }

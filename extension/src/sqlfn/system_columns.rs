@@ -8,7 +8,7 @@ use pgrx::{
 use crate::{
     delta::row_versions,
     error::OrRaise,
-    pg::{io, locks},
+    pg::{call::Call, io, locks, types},
     table::system_columns::ctids,
 };
 
@@ -26,9 +26,9 @@ pub extern "C" fn pg_finfo_coldfront_shown_ctid() -> &'static pg_sys::Pg_finfo_r
 
 #[pg_guard]
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_shown_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_shown_ctid(info: Call<'_>) -> Datum {
     // SAFETY: the first argument is a tid.
-    unsafe { map_value(info, |table, at| to_datum(ctids::to_output(table, *at.cast_mut_ptr()))) }
+    map_value(info, |table, at| to_datum(ctids::to_output(table, unsafe { *at.cast_mut_ptr() })))
 }
 
 fn to_datum(value: impl IntoDatum) -> Datum {
@@ -43,14 +43,14 @@ pub extern "C" fn pg_finfo_coldfront_untagged_ctid() -> &'static pg_sys::Pg_finf
 
 #[pg_guard]
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_untagged_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_untagged_ctid(info: Call<'_>) -> Datum {
     let untag_text = |text: String| match parse(&text).map(|at| [at, ctids::without_tag(at)].map(spell)) {
         Some([tagged, plain]) if tagged == text => plain,
         _ => text,
     };
     // SAFETY: the planner passes a tid, a text, or an array of either. A text and an array have the header of a bytea.
     unsafe {
-        if pg_sys::getBaseType(pg_sys::get_fn_expr_argtype((*info).flinfo, 0)) == pg_sys::TIDOID {
+        if types::base(info.argument_type(0)) == pg_sys::TIDOID {
             return map_value(info, |_, at| to_datum(ctids::without_tag(*at.cast_mut_ptr())));
         }
         let untag = |_, value, ty| {
@@ -83,7 +83,7 @@ pub extern "C" fn pg_finfo_coldfront_checked_ctid() -> &'static pg_sys::Pg_finfo
 
 #[pg_guard]
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_checked_ctid(info: pg_sys::FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_checked_ctid(info: Call<'_>) -> Datum {
     // SAFETY: the planner has added the call, and the value has the type.
     unsafe {
         let check =
@@ -95,19 +95,19 @@ pub unsafe extern "C-unwind" fn coldfront_checked_ctid(info: pg_sys::FunctionCal
 /// Passes a value and what `compute` makes of it to `finish`. The latter is kept until the value changes, because the array of
 /// a subquery is passed again for each row.
 unsafe fn once_for_each_value<T: Default>(
-    info: pg_sys::FunctionCallInfo,
+    info: Call<'_>,
     compute: impl FnOnce(pg_sys::Oid, Datum, pg_sys::Oid) -> T,
     finish: impl FnOnce(Datum, &T) -> Datum,
 ) -> Datum {
     // SAFETY: the call has an expression with the value's type, and `fn_extra` is private to this function.
     unsafe {
         map_value(info, |table, value| {
-            let function = (*info).flinfo;
+            let function = info.function();
             if (*function).fn_extra.is_null() {
                 let mut memory = PgMemoryContexts::For((*function).fn_mcxt);
                 (*function).fn_extra = memory.leak_and_drop_on_delete(<(Vec<u8>, T)>::default()).cast();
             }
-            let ty = pg_sys::getBaseType(pg_sys::get_fn_expr_argtype(function, 0));
+            let ty = types::base(info.argument_type(0));
             let (last, image) =
                 ((*function).fn_extra.cast::<(Vec<u8>, T)>(), io::image([(ty, Some(value))].into_iter()));
             if (*last).0 != image {
@@ -119,16 +119,11 @@ unsafe fn once_for_each_value<T: Default>(
 }
 
 /// Returns what `map` makes of the table and the value of a call, or the value itself if one is NULL.
-unsafe fn map_value(info: pg_sys::FunctionCallInfo, map: impl FnOnce(pg_sys::Oid, Datum) -> Datum) -> Datum {
-    // SAFETY: the function has these two arguments, of which the second is an OID.
-    unsafe {
-        let (value, table) = ((*info).args.as_slice(2)[0], (*info).args.as_slice(2)[1]);
-        (*info).isnull = value.isnull;
-        match value.isnull || table.isnull {
-            true => value.value,
-            false => map((table.value.value() as u32).into(), value.value),
-        }
-    }
+fn map_value(info: Call<'_>, map: impl FnOnce(pg_sys::Oid, Datum) -> Datum) -> Datum {
+    info.result(match (info.argument(0), info.oid_argument(1)) {
+        (Some(value), Some(table)) => Some(map(table, value)),
+        (value, _) => value,
+    })
 }
 
 /// Returns the TIDs in a tid, a text, or an array of either.

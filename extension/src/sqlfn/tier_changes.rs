@@ -7,7 +7,7 @@ use crate::{
     catalog::{table::Table, tier_tree},
     ddl::guard,
     error::{Error, OrRaise},
-    pg::{catalog, internals, locks, node, partition, privilege, triggers, xact},
+    pg::{catalog, internals, inval, locks, node, partition, privilege, triggers, types, xact},
     rollup,
 };
 
@@ -25,20 +25,20 @@ fn _move_cutoff(table: pg_sys::Oid, cutoff: &str) {
     unsafe {
         for part in [hot, cold] {
             let bounds = partition::bounds(part).expect("a partition has bounds");
-            let bound = if part == hot { (*bounds).lowerdatums } else { (*bounds).upperdatums };
-            let value = &mut *partition::first_value(bound).expect("the partitions meet at the cutoff");
+            let bound = if part == hot { bounds.lowerdatums() } else { bounds.upperdatums() };
+            let value = &mut *partition::first_value(bound).expect("the partitions meet at the cutoff").as_ptr();
             let (mut input, mut parameter) = (pg_sys::InvalidOid, pg_sys::InvalidOid);
             // The constraints of a domain are its owner's code, and need not hold for a bound.
-            pg_sys::getTypeInputInfo(pg_sys::getBaseType(value.consttype), &raw mut input, &raw mut parameter);
+            pg_sys::getTypeInputInfo(types::base(value.consttype), &raw mut input, &raw mut parameter);
             let former = value.constvalue;
             value.constvalue = pg_sys::OidInputFunctionCall(input, node::c_string(cutoff), parameter, -1);
             if part == cold {
                 rollup::writes::note_moved_cutoff(table, cold, [former, value.constvalue]);
             }
-            internals::set_partition_bounds(part, bounds);
+            internals::set_partition_bounds(part, bounds.as_ptr());
         }
-        tree.into_iter().for_each(|part| pg_sys::CacheInvalidateRelcacheByRelid(part));
     }
+    tree.into_iter().for_each(inval::announce);
     xact::see_last_command();
 }
 
@@ -48,8 +48,7 @@ fn _move_cutoff(table: pg_sys::Oid, cutoff: &str) {
 fn _is_implied(table: pg_sys::Oid, name: &str, is_check: bool, given: Vec<String>) -> bool {
     let wanted = if is_check { partition::Constraint::Check(name) } else { partition::Constraint::NotNull(name) };
     catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
-        // SAFETY: the relation is open.
-        privilege::as_restricted_owner(catalog::owner(table), || unsafe { partition::implies(opened, &given, wanted) })
+        privilege::as_restricted_owner(catalog::owner(table), || partition::implies(opened, &given, wanted))
     })
 }
 

@@ -14,7 +14,7 @@ use crate::{
     deparse::{expression::NUMERIC_TEXT, statement::value_type},
     engine::{heap_catalog, query::collect},
     error::{Error, OrRaise, Result},
-    pg::{catalog, compat, io, types},
+    pg::{call::Call, catalog, handles::Descriptor, io, types},
     scan::fill,
 };
 
@@ -25,7 +25,7 @@ pub extern "C" fn pg_finfo_coldfront_typed_query() -> &'static pg_sys::Pg_finfo_
 
 #[pg_guard]
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_typed_query(info: pg_sys::FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_typed_query(info: Call<'_>) -> Datum {
     // SAFETY: the function is declared with two text arguments, and returns a set of records.
     unsafe { materialize(info, |sql| heap_catalog::resolve(sql).map(|sql| format!("({sql}\n)"))) }.or_raise()
 }
@@ -37,7 +37,7 @@ pub extern "C" fn pg_finfo_coldfront_typed_scan() -> &'static pg_sys::Pg_finfo_r
 
 #[pg_guard]
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn coldfront_typed_scan(info: pg_sys::FunctionCallInfo) -> Datum {
+pub unsafe extern "C-unwind" fn coldfront_typed_scan(info: Call<'_>) -> Datum {
     // SAFETY: the function is declared with two text arguments, and returns a set of records.
     unsafe { materialize(info, quoted_path) }.or_raise()
 }
@@ -46,15 +46,15 @@ pub unsafe extern "C-unwind" fn coldfront_typed_scan(info: pg_sys::FunctionCallI
 ///
 /// # Safety
 /// `info` describes a call with two text arguments.
-unsafe fn materialize(info: pg_sys::FunctionCallInfo, source: impl Fn(&str) -> Result<String>) -> Result<Datum> {
+unsafe fn materialize(info: Call<'_>, source: impl Fn(&str) -> Result<String>) -> Result<Datum> {
     // SAFETY: `InitMaterializedSRF` raises an error unless the caller accepts a tuplestore and has declared its columns.
-    let (result, argument, condition) = unsafe {
+    let (result, row, argument, condition) = unsafe {
+        let info = info.as_ptr();
         pg_sys::InitMaterializedSRF(info, pg_sys::MAT_SRF_USE_EXPECTED_DESC);
         let result = &*(*info).resultinfo.cast::<pg_sys::ReturnSetInfo>();
-        (result, pg_getarg::<String>(info, 0), pg_getarg::<String>(info, 1))
+        (result, Descriptor::new(result.setDesc), pg_getarg::<String>(info, 0), pg_getarg::<String>(info, 1))
     };
-    // SAFETY: the result has a valid tuple descriptor.
-    let columns = unsafe { declared_columns(result.setDesc) }?;
+    let columns = declared_columns(row)?;
     let Some(argument) = argument else { return Ok(Datum::null()) };
     let sql = select(&columns, &source(&argument)?, condition.as_deref().unwrap_or("TRUE"));
     let store = |batch: &RecordBatch| {
@@ -66,21 +66,14 @@ unsafe fn materialize(info: pg_sys::FunctionCallInfo, source: impl Fn(&str) -> R
     Ok(Datum::null())
 }
 
-/// # Safety
-/// `row` is a valid tuple descriptor.
-unsafe fn declared_columns(row: pg_sys::TupleDesc) -> Result<Vec<Target>> {
-    let declared = |at: i32| {
-        // SAFETY: `row` is valid, `at` is below `natts`, and the column's type exists.
-        let (column, name, is_domain) = unsafe {
-            let column = &*compat::attribute(row, at);
-            let is_domain = pg_sys::getBaseType(column.atttypid) != column.atttypid;
-            (column, catalog::text(column.attname.data.as_ptr()), is_domain)
-        };
+fn declared_columns(row: Descriptor<'_>) -> Result<Vec<Target>> {
+    let declared = |(column, attribute): (&pg_sys::FormData_pg_attribute, i16)| {
+        let (name, is_domain) = (catalog::name(&column.attname), types::base(column.atttypid) != column.atttypid);
         // The engine would not enforce a length, a precision of seconds or the constraints of a domain.
         let is_exact =
             |ty: &ColumnType| !is_domain && (column.atttypmod < 0 || matches!(ty, ColumnType::Numeric { .. }));
         match convert::column_type(column.atttypid, column.atttypmod).ok().filter(is_exact) {
-            Some(ty) => Ok(Target { attribute: at as i16 + 1, ty, name }),
+            Some(ty) => Ok(Target { attribute, ty, name }),
             None => Err(Error::refused(
                 sqlstate::FEATURE_NOT_SUPPORTED,
                 format!(
@@ -91,8 +84,7 @@ unsafe fn declared_columns(row: pg_sys::TupleDesc) -> Result<Vec<Target>> {
             )),
         }
     };
-    // SAFETY: `row` is valid.
-    (0..unsafe { (*row).natts }).map(declared).collect()
+    row.attributes().zip(1..).map(declared).collect()
 }
 
 /// DuckDB removes a cast to the type that a column has already, so the condition can still prune files.
@@ -144,19 +136,16 @@ fn literal_type(type_oid: pg_sys::Oid) -> ColumnType {
 
 /// Renders a run-time value of a condition.
 #[pg_extern]
-fn _engine_literal(value: Option<AnyElement>, info: pg_sys::FunctionCallInfo) -> String {
-    // SAFETY: PostgreSQL passes valid call information.
-    let ty = literal_type(unsafe { pg_sys::get_fn_expr_argtype((*info).flinfo, 0) });
+fn _engine_literal(value: Option<AnyElement>, info: Call<'_>) -> String {
+    let ty = literal_type(info.argument_type(0));
     fill::render(value.map(|value| value.datum()), ty).or_raise()
 }
 
 /// Renders an array as the list of an IN condition.
 #[pg_extern]
-fn _engine_list(array: Option<AnyElement>, info: pg_sys::FunctionCallInfo) -> String {
-    // SAFETY: PostgreSQL passes valid call information, and the argument is declared as an array.
-    let (element, values) = unsafe {
-        let element = pg_sys::get_base_element_type(pg_sys::get_fn_expr_argtype((*info).flinfo, 0));
-        (element, array.map_or(vec![None], |array| io::array_elements(array.datum())))
-    };
+fn _engine_list(array: Option<AnyElement>, info: Call<'_>) -> String {
+    let element = types::element(types::base(info.argument_type(0)));
+    // SAFETY: the argument is declared as an array.
+    let values = array.map_or(vec![None], |array| unsafe { io::array_elements(array.datum()) });
     fill::list(&values, literal_type(element)).or_raise()
 }

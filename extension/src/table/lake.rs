@@ -14,7 +14,11 @@ use crate::{
     engine::{session, transaction::Amount, version::Version},
     error::{Error, Result},
     mesh,
-    pg::{catalog, config, index, locks, xact},
+    pg::{
+        catalog, config,
+        handles::{Rel, Slot, Snapshot},
+        index, locks, xact,
+    },
     txn::{self, joint, row_sender::ModifyKind},
 };
 
@@ -53,38 +57,27 @@ pub fn is_loading_dump() -> bool {
 }
 
 impl Lake {
-    /// Returns `None` if only the heap part counts.
+    /// Returns `None` if only the heap part of a real table counts.
     ///
     /// # Errors
     /// 55000 if a partial restore has left the table without its cold rows.
-    ///
-    /// # Safety
-    /// `table` is an open real table.
-    pub unsafe fn of(table: pg_sys::Relation) -> Result<Option<Rc<Self>>> {
-        // SAFETY: the table is open.
-        let (id, is_copy, is_obsolete) = unsafe {
-            (
-                (*table).rd_id,
-                (*(*table).rd_rel).relrewrite != pg_sys::InvalidOid,
-                table_changes::is_lake_obsolete(table),
-            )
-        };
+    pub fn of(table: Rel<'_>) -> Result<Option<Rc<Self>>> {
+        let (id, is_copy) = (table.oid(), table.class().relrewrite != pg_sys::InvalidOid);
+        let is_obsolete = table_changes::is_lake_obsolete(table);
         if is_copy || is_obsolete || heap_part::is_dumping() || config::is_binary_upgrade() {
             return Ok(None);
         }
-        // SAFETY: the table is open.
-        match Table::of(id).and_then(|described| described.derived(|| unsafe { Self::new(table, &described) })) {
+        match Table::of(id).and_then(|described| described.derived(|| Self::new(table, &described))) {
             None if !is_loading_dump() => Err(missing(id)),
             found => Ok(found),
         }
     }
 
-    unsafe fn new(opened: pg_sys::Relation, described: &Table) -> Option<Self> {
+    fn new(opened: Rel<'_>, described: &Table) -> Option<Self> {
         let (table, foreign_table, delta) = (described.real_table?, described.foreign_table?, described.delta?);
         let (cutoff, row_cutoff) = (Cutoff::of(table), RowCutoff::of(table));
         // Another server could insert the same key, and it sees only the rows in the lake. A tiered table has one writer.
-        // SAFETY: the table is open.
-        let shares_keys = cutoff.is_none() && mesh::is_member() && unsafe { index::has_unique(opened) };
+        let shares_keys = cutoff.is_none() && mesh::is_member() && index::has_unique(opened);
         let is_on_path_lake = shares_keys || !described.is_on_path_wal;
         Some(Self {
             table,
@@ -120,14 +113,11 @@ impl Lake {
     }
 
     /// Whether a drain could move a row of the heap part.
-    ///
-    /// # Safety
-    /// The slot has a row of the table.
-    pub unsafe fn may_move(&self, row: *mut pg_sys::TupleTableSlot) -> bool {
+    pub fn may_move(&self, row: Slot<'_>) -> bool {
         let cutoff = self.row_cutoff.or(self.cutoff.map(RowCutoff::Time));
         // A drain that a snapshot of this transaction misses has an ID of at least TransactionXmin.
-        // SAFETY: the slot has a row of the table, and the variable is process-local.
-        cutoff.is_none_or(|cutoff| unsafe { cutoff.may_have_been_above(row, pg_sys::TransactionXmin) })
+        // SAFETY: the variable is process-local.
+        cutoff.is_none_or(|cutoff| cutoff.may_have_been_above(row, unsafe { pg_sys::TransactionXmin }))
     }
 
     /// Keeps drains and compaction from moving rows until the transaction ends.
@@ -162,12 +152,8 @@ impl Lake {
 
     /// Takes the lock that new rows need, unless the statement may upload them first. The end of a tracked statement
     /// then takes it.
-    ///
-    /// # Safety
-    /// `table` is the open real table.
-    pub unsafe fn lock_to_insert(&self, table: pg_sys::Relation, is_tracked: bool) -> Result<()> {
-        // SAFETY: the table is open.
-        let has_key = || unsafe { index::has_unique(table) };
+    pub fn lock_to_insert(&self, table: Rel<'_>, is_tracked: bool) -> Result<()> {
+        let has_key = || index::has_unique(table);
         let may_wait = || ModifyKind::Insert.uploads_before_lock() && is_tracked && !has_key();
         if self.is_on_path_lake && !may_wait() { self.lock_as_sole_writer() } else { Ok(()) }
     }
@@ -192,7 +178,7 @@ impl Lake {
     pub fn count(self: &Rc<Self>, rows: u64, bytes: u64) {
         session::with(|s| s.txn.add_delta_write(self.delta, Amount { rows, bytes }));
         if !self.has_timeline.get() && delta::is_after_failover() {
-            Stubs::with(self.delta, pg_sys::RowExclusiveLock, Stubs::mark_timeline);
+            Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| stubs.mark_timeline());
         }
         self.has_timeline.set(true);
         if self.is_on_path_lake {
@@ -201,12 +187,8 @@ impl Lake {
     }
 
     /// Whether a snapshot sees every cold row that exists now.
-    ///
-    /// # Safety
-    /// The snapshot is valid.
-    pub unsafe fn is_seen_by(&self, snapshot: pg_sys::Snapshot) -> Result<bool> {
-        // SAFETY: the snapshot is valid.
-        Ok(xact::ignoring_isolation(|| unsafe { joint::version(&self.cold.table, snapshot) })? == Version::Head)
+    pub fn is_seen_by(&self, snapshot: Snapshot<'_>) -> Result<bool> {
+        Ok(xact::ignoring_isolation(|| joint::version(&self.cold.table, snapshot))? == Version::Head)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     engine::query,
     error::Result,
     fdw,
-    pg::{catalog, interrupts, memory::in_temporary_context, xact},
+    pg::{catalog, handles::Snapshot, interrupts, memory::in_temporary_context, xact},
     scan::{batch, output::Output},
 };
 
@@ -28,15 +28,13 @@ pub fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&RecordBatc
         interrupts::serve();
         in_temporary_context(|| take(batch)).map(|()| true)
     };
-    // SAFETY: the snapshot is registered during the query.
-    let run = |snapshot| unsafe { xact::with_active(snapshot, || query::scan_with_deleted(sql, scope, &mut take)) };
+    let run = |snapshot: Snapshot<'_>| xact::with_active(snapshot, || query::scan_with_deleted(sql, scope, &mut take));
     xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))
 }
 
 /// Returns the foreign table's columns for attributes of the table, or `None` if a statement is changing one of them.
 pub fn columns(lake: &Lake, attributes: &[i16]) -> Result<Option<Vec<Output>>> {
-    // SAFETY: the foreign table is open while its columns are read.
-    let all = catalog::with_relation(lake.foreign_table, pg_sys::AccessShareLock, |opened| unsafe {
+    let all = catalog::with_relation(lake.foreign_table, pg_sys::AccessShareLock, |opened| {
         fdw::all_columns(opened, lake.foreign_table)
     })?;
     let column = |number: &i16| {

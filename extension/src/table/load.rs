@@ -7,7 +7,7 @@ mod checks;
 mod unique;
 
 use coldfront_core::{files::Rule, ident::TableRef, types::ColumnType};
-use pgrx::pg_sys::{self, Relation};
+use pgrx::pg_sys::{self};
 
 use super::{access::statement, lake::Lake};
 use crate::{
@@ -21,9 +21,11 @@ use crate::{
     error::{OrRaise, Result},
     gucs,
     pg::{
-        catalog, compat, config, index,
+        catalog, config,
+        handles::Rel,
+        index,
         statistics::{self, Counter},
-        subxact, xact,
+        subxact, triggers, xact,
     },
     rollup,
     txn::row_sender::{ModifyKind, WritePlan},
@@ -38,50 +40,44 @@ const OLD_ROWS_MAX: u64 = 20;
 const OLD_COMPARED_ROWS_MAX: u64 = 200;
 
 /// Calls `stage` with the Iceberg table, an input number, the rules for all columns and the smallest number of rows.
-/// Returns the number of rows, or `None` if the ordinary COPY must load them.
-///
-/// # Safety
-/// The table is open, and is the target of the running COPY.
-pub unsafe fn directly(
-    table: Relation,
+/// Returns the number of rows, or `None` if the ordinary COPY must load them. The table is the target of that COPY.
+pub fn directly(
+    table: Rel<'_>,
     stage: impl FnOnce(&TableRef, u64, Vec<Rule>, u64) -> Result<Option<u64>>,
 ) -> Result<Option<u64>> {
     // The backend has no copy of the rows, which PREPARE TRANSACTION and DDL above READ COMMITTED would need.
     if xact::uses_transaction_snapshot() || config::number_of_other(c"max_prepared_transactions") != Some(0) {
         return Ok(None);
     }
-    // SAFETY: the table is open.
-    unsafe {
-        let Some(rules) = (real_tables::is_real(table) && !examines_rows(table)).then(|| rules(table)).flatten() else {
-            return Ok(None);
-        };
-        let Some(lake) = Lake::of(table)?.filter(|lake| !lake.keeps_hot_rows) else { return Ok(None) };
-        let Some(threshold) = (if lake.is_on_path_lake { Some(1) } else { gucs::bulk_rows() }) else { return Ok(None) };
-        if table_changes::is_changing(lake.table)
-            || !consumers::permit_bypass(lake.table, ModifyKind::Insert, lake.is_on_path_lake)
-        {
-            return Ok(None);
-        }
-        lake.lock_to_insert(table, true)?;
-        lake.count(0, 0);
-        // The times of the rows stay unknown. Recomputing a whole rollup pays only if most of its rows are new.
-        let threshold = threshold.max(rollup::writes::watches(lake.table).map_or(Ok(0), |_| old_rows(&lake))?);
-        let load = |min_rows: u64| {
-            let mut collector = collector(table, &lake, min_rows.max(threshold))?;
-            let loaded = collector.load(|input, min_rows| stage(&lake.cold.table, input, rules, min_rows))?;
-            collector.close().map(|()| loaded)
-        };
-        let loaded = if Checks::are_needed(table) { load_and_verify(table, &lake, load) } else { load(0) };
-        let loaded = loaded.map_err(|error| error.on_relation(&lake.cold.relation))?;
-        match loaded {
-            Some(rows) => {
-                statistics::count(table, Counter::Inserted, rows as i64);
-                rollup::writes::note_any_rows(lake.table);
-            }
-            None => statement::restart_load(),
-        }
-        Ok(loaded)
+    let Some(rules) = (real_tables::is_real(table) && !examines_rows(table)).then(|| rules(table)).flatten() else {
+        return Ok(None);
+    };
+    let Some(lake) = Lake::of(table)?.filter(|lake| !lake.keeps_hot_rows) else { return Ok(None) };
+    let Some(threshold) = (if lake.is_on_path_lake { Some(1) } else { gucs::bulk_rows() }) else { return Ok(None) };
+    if table_changes::is_changing(lake.table)
+        || !consumers::permit_bypass(lake.table, ModifyKind::Insert, lake.is_on_path_lake)
+    {
+        return Ok(None);
     }
+    lake.lock_to_insert(table, true)?;
+    lake.count(0, 0);
+    // The times of the rows stay unknown. Recomputing a whole rollup pays only if most of its rows are new.
+    let threshold = threshold.max(rollup::writes::watches(lake.table).map_or(Ok(0), |_| old_rows(&lake))?);
+    let load = |min_rows: u64| {
+        let mut collector = collector(table, &lake, min_rows.max(threshold))?;
+        let loaded = collector.load(|input, min_rows| stage(&lake.cold.table, input, rules, min_rows))?;
+        collector.close().map(|()| loaded)
+    };
+    let loaded = if Checks::are_needed(table) { load_and_verify(table, &lake, load) } else { load(0) };
+    let loaded = loaded.map_err(|error| error.on_relation(&lake.cold.relation))?;
+    match loaded {
+        Some(rows) => {
+            statistics::count(table, Counter::Inserted, rows as i64);
+            rollup::writes::note_any_rows(lake.table);
+        }
+        None => statement::restart_load(),
+    }
+    Ok(loaded)
 }
 
 fn old_rows(lake: &Lake) -> Result<u64> {
@@ -90,9 +86,8 @@ fn old_rows(lake: &Lake) -> Result<u64> {
     Ok(cold_rows + delta::rows(lake.delta) as u64)
 }
 
-unsafe fn collector(table: Relation, lake: &Lake, min_rows: u64) -> Result<Collector> {
-    // SAFETY: the table is open.
-    let (columns, cold) = (unsafe { targets(table, |_| true) }?, lake.cold.clone());
+fn collector(table: Rel<'_>, lake: &Lake, min_rows: u64) -> Result<Collector> {
+    let (columns, cold) = (targets(table, |_| true)?, lake.cold.clone());
     let plan = WritePlan { table: cold.table, relation: cold.relation, kind: ModifyKind::Insert, columns };
     let &Lake { foreign_table, delta, table: heap_part, is_on_path_lake, .. } = lake;
     let storage = Storage { foreign_table, delta, heap_part, is_on_path_lake };
@@ -100,27 +95,17 @@ unsafe fn collector(table: Relation, lake: &Lake, min_rows: u64) -> Result<Colle
 }
 
 /// `load` gets the smallest number of rows.
-unsafe fn load_and_verify(
-    table: Relation,
-    lake: &Lake,
-    load: impl FnOnce(u64) -> Result<Option<u64>>,
-) -> Result<Option<u64>> {
-    // SAFETY: the table is open.
-    let has_keys = unsafe { index::has_unique(table) };
-    // SAFETY: the table is open.
-    if has_keys && !unsafe { unique::may_exclude_writers(table, lake) } {
+fn load_and_verify(table: Rel<'_>, lake: &Lake, load: impl FnOnce(u64) -> Result<Option<u64>>) -> Result<Option<u64>> {
+    let has_keys = index::has_unique(table);
+    if has_keys && !unique::may_exclude_writers(table, lake) {
         return Ok(None);
     }
-    // SAFETY: the table is open, and the subtransaction leaves its memory to the statement.
-    let outcome = subxact::attempt_write(|| unsafe {
+    let outcome = subxact::attempt_write(|| {
         let Some(checks) = Checks::of(table) else { return Ok(None) };
         let ratio = if checks.only_compare() && !has_keys { OLD_COMPARED_ROWS_MAX } else { OLD_ROWS_MAX };
         let Some(rows) = load(old_rows(lake).or_raise() / ratio)? else { return Ok(None) };
         xact::see_last_command();
-        checks
-            .verify(table, lake)
-            .and_then(|()| if has_keys { unique::verify(table, lake) } else { Ok(()) })
-            .or_raise();
+        checks.verify(lake).and_then(|()| if has_keys { unique::verify(table, lake) } else { Ok(()) }).or_raise();
         Result::Ok(Some(rows))
     });
     let loaded = outcome.unwrap_or_else(|reason| {
@@ -136,22 +121,17 @@ unsafe fn load_and_verify(
     Ok(loaded)
 }
 
-unsafe fn examines_rows(table: Relation) -> bool {
-    // SAFETY: the table is open.
-    unsafe {
-        let has_triggers = (*table).trigdesc.as_ref().is_some_and(|triggers| {
-            triggers.trig_insert_before_row
-                || triggers.trig_insert_after_row
-                || triggers.trig_insert_before_statement
-                || triggers.trig_insert_after_statement
-        });
-        has_triggers || (*(*table).rd_rel).relispartition
-    }
+fn examines_rows(table: Rel<'_>) -> bool {
+    let has_triggers = triggers::defined(table).is_some_and(|triggers| {
+        triggers.trig_insert_before_row
+            || triggers.trig_insert_after_row
+            || triggers.trig_insert_before_statement
+            || triggers.trig_insert_after_statement
+    });
+    has_triggers || table.class().relispartition
 }
 
-unsafe fn rules(table: Relation) -> Option<Vec<Rule>> {
-    // SAFETY: the table is open.
-    let columns = unsafe { (0..(*(*table).rd_att).natts).map(|at| &*compat::attribute((*table).rd_att, at)) };
+fn rules(table: Rel<'_>) -> Option<Vec<Rule>> {
     let rule = |column: &pg_sys::FormData_pg_attribute| {
         let (ty, typmod) =
             (ColumnType::from_postgres(column.atttypid.to_u32(), column.atttypmod).ok()?, column.atttypmod);
@@ -163,9 +143,8 @@ unsafe fn rules(table: Relation) -> Option<Vec<Rule>> {
             _ if typmod < 0 || typmod == MICROSECONDS => None,
             _ => return None,
         };
-        // SAFETY: the name of a column is a C string.
-        let name = unsafe { catalog::text(column.attname.data.as_ptr()) };
+        let name = catalog::name(&column.attname);
         (column.attgenerated == 0).then_some(Rule { name, ty, max_characters, is_required: column.attnotnull })
     };
-    columns.filter(|column| !column.attisdropped).map(rule).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
+    table.descriptor().columns().map(rule).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
 }

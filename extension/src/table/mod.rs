@@ -8,6 +8,7 @@
 //! custom scan ([`plan::paths`], [`scan::custom_scan`]).
 
 pub mod access;
+mod cold_reader;
 pub mod create_as;
 pub mod first_pass;
 mod index_key;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use pgrx::pg_sys;
 
-use crate::pg::xact;
+use crate::pg::handles::Snapshot;
 
 /// Tells apart the snapshots of one transaction.
 type SnapshotKey = Option<[u32; 4]>;
@@ -29,8 +29,9 @@ impl<T> PerSnapshot<T> {
 }
 
 fn active_key() -> SnapshotKey {
-    // SAFETY: the active snapshot is valid.
-    let snapshot = unsafe { &*xact::active_snapshot()? };
-    let running = snapshot.xcnt + snapshot.subxcnt as u32;
-    Some([snapshot.xmin.into_inner(), snapshot.xmax.into_inner(), running, snapshot.curcid])
+    Snapshot::with_active(|active| {
+        let snapshot = active?;
+        let running = snapshot.read(|data| data.xcnt + data.subxcnt as u32);
+        Some([snapshot.xmin().into_inner(), snapshot.xmax().into_inner(), running, snapshot.command()])
+    })
 }

@@ -1,40 +1,40 @@
 //! Moves cold rows of a table that is tiered by rows back to its heap part. A batch is a drain in reverse: one joint commit
 //! stores the rows in PostgreSQL and deletes them from the lake, so every snapshot sees each row once.
 
-use std::{ptr::null_mut, time::Instant};
+use std::time::Instant;
 
 use coldfront_core::write::{Action, RowIds};
-use pgrx::{
-    PgList, PgMemoryContexts,
-    pg_sys::{self, Relation},
-};
+use pgrx::pg_sys::{self};
 
-use super::{
-    lake::Lake,
-    scan::cold_scan::{ColdScan, Request},
-};
+use super::{cold_reader::ColdReader, lake::Lake, scan::cold_scan::Request};
 use crate::{
     catalog::{table::Table, tier_tree::Cutoff},
     delta::{self, hot_rows::BATCH_TIME, row_copies::Copies, shmem},
     engine::{row_set::RowSet, transaction::Write, write},
     error::Result,
     fdw::Nested,
-    pg::{catalog, internals, interrupts, locks, node, privilege, xact},
+    pg::{
+        catalog,
+        handles::{Rel, Snapshot},
+        internals, interrupts, locks,
+        memory::RowMemory,
+        node, privilege,
+        tree::{List, Tree},
+        xact,
+    },
     txn::joint,
 };
 
 /// Moves rows, if `from` is given only those at or above it, for as long as writers may wait. Returns their number, and whether
 /// none is left.
 pub fn batch(table: pg_sys::Oid, from: Option<Cutoff>) -> Result<(u64, bool)> {
-    // SAFETY: the table is open.
-    let lake = catalog::with_relation(table, pg_sys::RowExclusiveLock, |opened| unsafe { Lake::of(opened) })?
+    let lake = catalog::with_relation(table, pg_sys::RowExclusiveLock, Lake::of)?
         .expect("a table that is tiered by rows has a lake");
     // This takes the locks, and leaves no change that refers to the position of a row.
     delta::drain_with_bulk_writes(lake.foreign_table, lake.delta)?;
     lake.lock_rows()?;
     xact::see_last_command();
-    // SAFETY: the table is open, and its cold rows are locked.
-    let (rows, is_done) = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { copy(opened, &lake, from) })?;
+    let (rows, is_done) = catalog::with_relation(table, pg_sys::NoLock, |opened| copy(opened, &lake, from))?;
     shmem::count_restore();
     if let Some(input) = rows.send()? {
         joint::note_restored_rows(table)?;
@@ -48,45 +48,40 @@ pub fn batch(table: pg_sys::Oid, from: Option<Cutoff>) -> Result<(u64, bool)> {
 }
 
 /// Returns the rows that it has copied to the heap part, and whether those are all.
-unsafe fn copy(table: Relation, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bool)> {
-    // SAFETY: the table is open, the snapshot is registered, and the slot owns its row whatever the current context is.
-    xact::with_newest_snapshot(|snapshot| unsafe {
-        let condition = from.map(|from| from.condition(node::column(1, lake.table, from.key).cast(), false).cast());
-        let request = Request {
-            descriptor: (*table).rd_att,
-            needs: &|_| true,
-            conditions: condition.as_slice(),
-            parameters: null_mut(),
-            snapshot,
-            ignores_isolation: true,
-            nested: Nested { is_for_write: true, ..Nested::default() },
-        };
-        let mut scan = ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext);
-        let (row, copies) = (pg_sys::table_slot_create(table, null_mut()), Copies::open(table));
-        let (mut rows, mut memory) = (RowSet::default(), PgMemoryContexts::new("coldfront row"));
-        let mut next = scan.next(row)?;
+fn copy(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bool)> {
+    xact::with_newest_snapshot(|snapshot| {
+        // SAFETY: the column is a new node, and has the type of the cutoff.
+        let condition = from.map(|from| unsafe {
+            from.condition(Tree::new(node::column(1, lake.table, from.key)).node(), false).node()
+        });
+        let nested = Nested { is_for_write: true, ..Nested::default() };
+        let request = Request { conditions: condition.as_slice(), nested, ..Request::all(table, snapshot) };
+        let (mut scan, copies) = (ColdReader::open((table, lake), &request), Copies::open(table));
+        let (mut rows, mut memory) = (RowSet::default(), RowMemory::new());
+        let mut next = scan.next()?;
         let began = Instant::now();
         // The expressions of indexes are the owner's code.
         privilege::as_restricted_owner(catalog::owner(lake.table), || {
             while let Some(id) = next.filter(|_| rows.is_empty() || began.elapsed() < BATCH_TIME) {
                 interrupts::serve();
                 // The lake still has the row, so its keys are checked against the heap part alone.
-                let is_unique = memory.switch_to(|_| {
-                    let copy = copies.store(row);
+                // SAFETY: the row belongs to the table, whose storage has heap's format, and an error unwinds.
+                let is_unique = memory.run(|| unsafe {
+                    let copy = copies.store(scan.row());
                     internals::as_heap(table, || copies.index(copy))
                 });
                 if !is_unique {
                     return Err(joint::serialization_failure("A deferrable key of a cold row has a duplicate."));
                 }
-                memory.reset();
+
                 rows.insert(id);
-                next = scan.next(row)?;
+                next = scan.next()?;
             }
             Ok(())
         })?;
         copies.close();
         scan.close();
-        pg_sys::ExecDropSingleTupleTableSlot(row);
+
         Ok((rows, next.is_none()))
     })
 }
@@ -111,35 +106,30 @@ pub fn note_untiering(table: pg_sys::Oid, settled_by: i64) -> Result<()> {
         let (cache, none) = (pg_sys::SysCacheIdentifier::RELOID as i32, pg_sys::Datum::null());
         let tuple = pg_sys::SearchSysCacheCopy(cache, table.into(), none, none, none);
         if !tuple.is_null() {
-            pg_sys::CatalogTupleUpdate(classes, &raw mut (*tuple).t_self, tuple);
+            pg_sys::CatalogTupleUpdate(classes.as_ptr(), &raw mut (*tuple).t_self, tuple);
         }
     });
     joint::note_untiering(table, settled_by)
 }
 
 /// Fails with 40001 if a statement reads a table that has lost a cold tier or a heap in which the active snapshot has rows.
-///
-/// # Safety
-/// The arguments are the range table of a query or of COPY, and its permission nodes.
-pub unsafe fn refuse_missed_untiering(entries: *mut pg_sys::List, accesses: *mut pg_sys::List) -> Result<()> {
-    let Some(snapshot) = xact::active_snapshot() else { return Ok(()) };
-    // SAFETY: the snapshot is active, and an entry with such an index has a permission node.
-    unsafe {
-        for entry in PgList::<pg_sys::RangeTblEntry>::from_pg(entries).iter_ptr() {
-            let only_inserts = || {
-                (*entry).perminfoindex != 0
-                    && (*pg_sys::getRTEPermissionInfo(accesses, entry)).requiredPerms
-                        == pg_sys::AclMode::from(pg_sys::ACL_INSERT)
-            };
-            if matches!((*entry).relkind as u8, b'r' | b'p')
-                && catalog::may_be_redefined((*entry).relid, snapshot)
-                && !only_inserts()
-                && let Some(what) = joint::missed_replacement((*entry).relid, snapshot)?
+pub fn refuse_missed_untiering(
+    entries: List<pg_sys::RangeTblEntry>,
+    accesses: List<pg_sys::RTEPermissionInfo>,
+) -> Result<()> {
+    Snapshot::with_active(|active| {
+        let Some(snapshot) = active else { return Ok(()) };
+        for entry in entries {
+            let access = || entry.perminfoindex().checked_sub(1).map(|at| accesses.at(at as usize).required_perms());
+            if matches!(entry.relkind(), b'r' | b'p')
+                && catalog::may_be_redefined(entry.relid(), snapshot)
+                && access() != Some(pg_sys::ACL_INSERT.into())
+                && let Some(what) = joint::missed_replacement(entry.relid(), snapshot)?
             {
-                let name = catalog::qualified_name((*entry).relid);
+                let name = catalog::qualified_name(entry.relid());
                 return Err(joint::serialization_failure(&format!("{what} of {name} has ended.")));
             }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }

@@ -12,7 +12,7 @@ use std::{cell::RefCell, collections::BTreeSet};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Datum, IndexScanDesc, Relation, Snapshot, TupleTableSlot},
+    pg_sys::{self, Datum, IndexScanDesc, Relation},
 };
 
 use super::{access::sequential, lake::Lake};
@@ -20,6 +20,7 @@ use crate::{
     delta::{dependencies, row_identity, shmem},
     error::OrRaise,
     pg::{
+        handles::{OpenRel, Rel, Slot, Snapshot},
         io,
         memory::in_temporary_context,
         predicate::{self, Locks},
@@ -38,27 +39,21 @@ pub fn reset() {
     dependencies::reset();
 }
 
-/// Records the read of a row, which must have all its columns. Null stands for any rows.
+/// Records the read of a row, which must have all its columns. `None` stands for any rows.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn read(table: Relation, row: *mut TupleTableSlot, snapshot: Snapshot) {
-    // SAFETY: the table is open, the slot is null or has one of its rows, and the snapshot is null or valid.
-    unsafe {
-        if predicate::is_tracked(snapshot)
-            && let Some(lake) = note_use(table)
-        {
-            let identity = || (!row.is_null()).then(|| row_identity::of(table, row).hash);
-            in_temporary_context(|| dependencies::read(lake.foreign_table, lake.delta, snapshot, identity));
-        }
+pub extern "C-unwind" fn read(table: Rel<'_>, row: Option<Slot<'_>>, snapshot: Snapshot<'_>) {
+    if predicate::is_tracked(snapshot)
+        && let Some(lake) = note_use(table)
+    {
+        let identity = || row.map(|row| row_identity::of(table, row).hash);
+        in_temporary_context(|| dependencies::read(lake.foreign_table, lake.delta, snapshot, identity));
     }
 }
 
 /// Notes that the transaction may read a table.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn note_use(table: Relation) -> Option<std::rc::Rc<Lake>> {
-    // SAFETY: the table is open. A scan reports the error itself.
-    let lake = xact::is_serializable().then(|| unsafe { Lake::of(table) }.ok().flatten())??;
+pub fn note_use(table: Rel<'_>) -> Option<std::rc::Rc<Lake>> {
+    // A scan reports the error itself.
+    let lake = xact::is_serializable().then(|| Lake::of(table).ok().flatten())??;
     HOT_TIERS.with_borrow_mut(|all| all.extend(lake.keeps_hot_rows.then_some(lake.table.to_u32())));
     Some(lake)
 }
@@ -66,7 +61,7 @@ pub unsafe fn note_use(table: Relation) -> Option<std::rc::Rc<Lake>> {
 /// Begins a sequential, bitmap or TID scan.
 pub unsafe extern "C-unwind" fn begin_scan(
     table: Relation,
-    snapshot: Snapshot,
+    snapshot: pg_sys::Snapshot,
     key_count: i32,
     keys: *mut pg_sys::ScanKeyData,
     parallel: pg_sys::ParallelTableScanDesc,
@@ -74,7 +69,10 @@ pub unsafe extern "C-unwind" fn begin_scan(
 ) -> pg_sys::TableScanDesc {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        read(table, std::ptr::null_mut(), snapshot);
+        let (table, snapshot) = (Rel::new(table), Snapshot::optional(snapshot));
+        if let Some(snapshot) = snapshot {
+            read(table, None, snapshot);
+        }
         sequential::begin(table, snapshot, key_count, keys, parallel, flags)
     }
 }
@@ -90,27 +88,25 @@ pub fn before_write(lake: &Lake) {
 /// has read the former TIDs later must do so itself, and cannot tell who has changed the copies.
 pub fn before_commit() {
     let tables = HOT_TIERS.take();
-    // SAFETY: a transaction that has read at this level keeps its snapshot. Each table is open while its locks are used.
-    unsafe {
-        if tables.is_empty() || !shmem::may_miss_packing(&*pg_sys::GetTransactionSnapshot()) {
-            return;
-        }
-        let (snapshot, lock) = (pg_sys::GetTransactionSnapshot(), pg_sys::AccessShareLock as i32);
-        for table in tables.into_iter().filter_map(|id| pg_sys::try_relation_open(id.into(), lock).as_mut()) {
-            let locks = Locks::of(table);
+    if tables.is_empty() || !Snapshot::of_transaction(shmem::may_miss_packing) {
+        return;
+    }
+    Snapshot::of_transaction(|snapshot| {
+        for table in tables.into_iter().filter_map(|id| OpenRel::try_open(id.into(), pg_sys::AccessShareLock)) {
+            let locks = Locks::of(table.get());
             locks.read_all(snapshot);
             locks.miss_all_writers(snapshot);
-            pg_sys::relation_close(table, pg_sys::NoLock as i32);
         }
-    }
+    });
 }
 
 /// Returns the page whose lock stands for a key of a unique B-tree, if its operators have hash functions. Each value comes
 /// with its type, or with the invalid OID if that is the index's own.
-unsafe fn page_of_key(index: Relation, key: impl Iterator<Item = (pg_sys::Oid, Datum)>) -> Option<pg_sys::BlockNumber> {
-    // SAFETY: the index is open, and has an operator family, an input type and a collation for each value.
+unsafe fn page_of_key(index: Rel<'_>, key: impl Iterator<Item = (pg_sys::Oid, Datum)>) -> Option<pg_sys::BlockNumber> {
+    // SAFETY: the out-pointers are valid, and each value has the type that its hash function expects.
     let hash = |(at, (ty, value)): (usize, (pg_sys::Oid, Datum))| unsafe {
-        let (family, own) = (*(*index).rd_opfamily.add(at), *(*index).rd_opcintype.add(at));
+        let column = index.key_column(at);
+        let (family, own) = (column.family, column.input_type);
         // An array or a row can have a hash function that its elements lack.
         let is_polymorphic = pg_sys::get_typtype(own) as u8 == pg_sys::TYPTYPE_PSEUDO && own != pg_sys::ANYENUMOID;
         let functions = |ty| {
@@ -121,7 +117,7 @@ unsafe fn page_of_key(index: Relation, key: impl Iterator<Item = (pg_sys::Oid, D
         let (stored, _) = functions(own).filter(|_| !is_polymorphic)?;
         let (_, function) =
             functions(if ty == pg_sys::InvalidOid { own } else { ty }).filter(|(left, _)| *left == stored)?;
-        let hash = pg_sys::OidFunctionCall1Coll(function, *(*index).rd_indcollation.add(at), value);
+        let hash = pg_sys::OidFunctionCall1Coll(function, column.collation, value);
         Some((hash.value() as u32).to_le_bytes())
     };
     let hashes: Vec<_> = in_temporary_context(|| key.enumerate().map(hash).collect::<Option<_>>())?;
@@ -134,8 +130,8 @@ unsafe fn page_of_key(index: Relation, key: impl Iterator<Item = (pg_sys::Oid, D
 pub unsafe extern "C-unwind" fn read_key(scan: IndexScanDesc) -> bool {
     // SAFETY: the scan has its keys, and its index is open.
     unsafe {
-        let (index, count) = ((*scan).indexRelation, (*scan).numberOfKeys as usize);
-        if !is_key(index) || count != (*(*index).rd_index).indnkeyatts as usize {
+        let (index, count) = (Rel::new((*scan).indexRelation), (*scan).numberOfKeys as usize);
+        if !is_key(index) || count != index.index_form().key_count {
             return false;
         }
         let keys = std::slice::from_raw_parts((*scan).keyData, count);
@@ -146,16 +142,16 @@ pub unsafe extern "C-unwind" fn read_key(scan: IndexScanDesc) -> bool {
         };
         let values = keys.iter().map(|key| (key.sk_subtype, key.sk_argument));
         let page = keys.iter().zip(1..).all(is_equality).then(|| page_of_key(index, values)).flatten();
-        page.inspect(|page| Locks::of(index).read(*page, (*scan).xs_snapshot)).is_some()
+        page.inspect(|page| Locks::of(index).read(*page, Snapshot::new((*scan).xs_snapshot))).is_some()
     }
 }
 
 /// Records a conflict with the transactions that have looked up a key that is being inserted.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn write_key(index: Relation, values: *mut Datum, nulls: *mut bool) {
-    // SAFETY: the index is open, and the arrays have an entry for each of its columns.
+pub unsafe extern "C-unwind" fn write_key(index: Rel<'_>, values: *mut Datum, nulls: *mut bool) {
+    // SAFETY: the arrays have an entry for each column of the index.
     unsafe {
-        let columns = 0..(*(*index).rd_index).indnkeyatts as usize;
+        let columns = 0..index.index_form().key_count;
         if is_key(index)
             && columns.clone().all(|at| !*nulls.add(at))
             && let Some(page) = page_of_key(index, columns.map(|at| (pg_sys::InvalidOid, *values.add(at))))
@@ -165,7 +161,6 @@ pub unsafe extern "C-unwind" fn write_key(index: Relation, values: *mut Datum, n
     }
 }
 
-unsafe fn is_key(index: Relation) -> bool {
-    // SAFETY: the index is open.
-    unsafe { (*(*index).rd_index).indisunique && (*(*index).rd_rel).relam == pg_sys::BTREE_AM_OID }
+fn is_key(index: Rel<'_>) -> bool {
+    index.index_form().is_unique && index.class().relam == pg_sys::BTREE_AM_OID
 }

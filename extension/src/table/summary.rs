@@ -27,7 +27,7 @@ use crate::{
     },
     engine::{session, table_context},
     error::{OrRaise, Result},
-    pg::{catalog, locks, node, subxact, xact},
+    pg::{catalog, locks, subxact, syscache, xact},
     txn::publication,
 };
 
@@ -36,31 +36,23 @@ fn cold_tier(table: &TableRef) -> Option<Rc<Lake>> {
     let name = table.to_string();
     let described = Table::find(registry::entry(|entry| entry.iceberg_table == name)?.cold())?;
     let real = described.real_table.filter(|_| described.has_hot_table() || described.keeps_hot_rows())?;
-    // SAFETY: any OID can be locked, and the table is open while it is described.
-    unsafe {
-        let is_free = |part| pg_sys::ConditionalLockRelationOid(part, pg_sys::AccessShareLock as i32);
-        (is_free(real) && is_free(described.foreign_table?) && !table_changes::is_changing(real)).then_some(())?;
-        (catalog::relation_kind(real) == b'r').then_some(())?;
-        catalog::with_relation(real, pg_sys::NoLock, |opened| Lake::of(opened)).ok()?
-    }
+    let is_free = locks::try_relation_to_read;
+    (is_free(real) && is_free(described.foreign_table?) && !table_changes::is_changing(real)).then_some(())?;
+    (catalog::relation_kind(real) == b'r').then_some(())?;
+    catalog::with_relation(real, pg_sys::NoLock, Lake::of).ok()?
 }
 
 /// Returns the attribute number and the type of each column that a summary should have.
 pub(super) fn wanted_columns(lake: &Lake) -> Vec<(i16, pg_sys::Oid)> {
-    // SAFETY: the table is locked, and each tuple is pinned while it is read.
-    let mut wanted: Vec<_> = catalog::with_relation(lake.table, pg_sys::NoLock, |table| unsafe {
-        let key_columns = |index: pg_sys::Oid| {
-            let tuple =
-                pg_sys::SearchSysCache1(pg_sys::SysCacheIdentifier::INDEXRELID as i32, index.into()).as_mut()?;
-            let form = &*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_index>();
-            // Without a time column, the column that rises may follow another one, as in `(room_id, sequence)`.
-            let count = if lake.upper_bound.is_some() { 1 } else { form.indnkeyatts as usize };
-            let numbers = form.indkey.values.as_slice(count).to_vec();
-            pg_sys::ReleaseSysCache(tuple);
-            Some(numbers.into_iter().map(|number| (number, pg_sys::get_atttype(lake.table, number))))
-        };
-        node::oids(pg_sys::RelationGetIndexList(table)).into_iter().filter_map(key_columns).flatten().collect()
-    });
+    let key_columns = |form: &pg_sys::FormData_pg_index| {
+        // Without a time column, the column that rises may follow another one, as in `(room_id, sequence)`.
+        let count = if lake.upper_bound.is_some() { 1 } else { form.indnkeyatts as usize };
+        // SAFETY: the row is in the system cache, and its vector begins with the key columns.
+        unsafe { form.indkey.values.as_slice(count) }.to_vec()
+    };
+    let indexes = catalog::with_relation(lake.table, pg_sys::NoLock, |table| table.indexes());
+    let numbers = indexes.into_iter().filter_map(|index| syscache::read(index, key_columns)).flatten();
+    let mut wanted: Vec<_> = numbers.map(|number| (number, catalog::column_type(lake.table, number))).collect();
     let time_column = lake.upper_bound.map(|cutoff| cutoff.key);
     wanted.retain(|(number, ty)| lake_queries::has_bound(*ty) && Some(*number) != time_column);
     wanted.sort_by_key(|(number, _)| *number);

@@ -8,45 +8,32 @@ use std::ptr::null_mut;
 use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
-use super::{
-    lake::Lake,
-    scan::cold_scan::{ColdScan, Request},
-};
+use super::{cold_reader::ColdReader, lake::Lake, scan::cold_scan::Request};
 use crate::{
     error::{Error, Result},
-    fdw::Nested,
-    pg::{catalog, interrupts, memory::in_temporary_context, node, xact},
+    pg::{
+        catalog,
+        handles::{OwnedSlot, Rel, Slot},
+        interrupts,
+        memory::in_temporary_context,
+        node, xact,
+    },
 };
 
 /// Visits the cold rows of a locked table, with the columns and types that a running ALTER TABLE has given it.
-pub fn for_each_cold_row(
-    table: pg_sys::Oid,
-    mut visit: impl FnMut(*mut pg_sys::TupleTableSlot) -> Result<()>,
-) -> Result<()> {
-    // SAFETY: the table is open, the snapshot is registered, and the slot has the row type of the request.
-    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+pub fn for_each_cold_row(table: pg_sys::Oid, mut visit: impl FnMut(Slot<'_>) -> Result<()>) -> Result<()> {
+    catalog::with_relation(table, pg_sys::NoLock, |opened| {
         let lake = Lake::of(opened)?.ok_or_else(|| {
             let message = format!("coldfront: cannot read the cold rows of {}", catalog::qualified_name(table));
             Error::refused(sqlstate::NOT_IN_PREREQUISITE_STATE, message, "Complete the restore first.")
         })?;
         xact::with_newest_snapshot(|snapshot| {
-            let slot = pg_sys::table_slot_create(opened, null_mut());
-            let request = Request {
-                descriptor: (*slot).tts_tupleDescriptor,
-                needs: &|_| true,
-                conditions: &[],
-                parameters: null_mut(),
-                snapshot,
-                ignores_isolation: true,
-                nested: Nested::default(),
-            };
-            let mut rows = ColdScan::open(&lake, &request, pg_sys::CurrentMemoryContext);
-            while rows.next(slot)?.is_some() {
+            let mut rows = ColdReader::open((opened, &lake), &Request::all(opened, snapshot));
+            while rows.next()?.is_some() {
                 interrupts::serve();
-                in_temporary_context(|| visit(slot))?;
+                in_temporary_context(|| visit(rows.row()))?;
             }
             rows.close();
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
             Ok(())
         })
     })
@@ -66,12 +53,12 @@ pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
             catalog::with_relation(parent, lock, |parent| {
                 // SAFETY: both tables are open. Like ALTER TABLE, this describes the constraint by a trigger.
                 unsafe {
-                    let (tgname, tgconstrrelid) = (node::c_string(&name), (*parent).rd_id);
+                    let (tgname, tgconstrrelid) = (node::c_string(&name), parent.oid());
                     let mut trigger = pg_sys::Trigger { tgname, tgconstraint, tgconstrrelid, ..Default::default() };
                     if has_period {
                         check_each_row(&raw mut trigger, child);
                     }
-                    has_period || pg_sys::RI_Initial_Check(&raw mut trigger, child, parent)
+                    has_period || pg_sys::RI_Initial_Check(&raw mut trigger, child.as_ptr(), parent.as_ptr())
                 }
             })
         });
@@ -89,18 +76,19 @@ pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
 
 /// Runs the trigger that checks a foreign key for each row of a table. The query of `RI_Initial_Check` would accept a
 /// period that the referenced rows cover only in part.
-unsafe fn check_each_row(trigger: *mut pg_sys::Trigger, table: pg_sys::Relation) {
-    // SAFETY: the table is open, the snapshot is registered, and the call has the context of an AFTER INSERT trigger.
+unsafe fn check_each_row(trigger: *mut pg_sys::Trigger, table: Rel<'_>) {
+    // SAFETY: the slot was made for the table, and the call has the context of an AFTER INSERT trigger.
     xact::with_newest_snapshot(|snapshot| unsafe {
-        let slot = pg_sys::table_slot_create(table, null_mut());
-        let scan = pg_sys::table_beginscan(table, snapshot, 0, null_mut());
+        let row = OwnedSlot::for_table(table);
+        let (table, slot) = (table.as_ptr(), row.get().as_ptr());
+        let scan = pg_sys::table_beginscan(table, snapshot.as_ptr(), 0, null_mut());
         while pg_sys::table_scan_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, slot) {
             interrupts::serve();
             let mut event = pg_sys::TriggerData {
                 type_: pg_sys::NodeTag::T_TriggerData,
                 tg_event: pg_sys::TRIGGER_EVENT_INSERT | pg_sys::TRIGGER_EVENT_ROW,
                 tg_relation: table,
-                tg_trigtuple: pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut()),
+                tg_trigtuple: row.get().heap_tuple(),
                 tg_trigslot: slot,
                 tg_trigger: trigger,
                 ..Default::default()
@@ -109,6 +97,5 @@ unsafe fn check_each_row(trigger: *mut pg_sys::Trigger, table: pg_sys::Relation)
             in_temporary_context(|| pg_sys::RI_FKey_check_ins(&raw mut call));
         }
         pg_sys::table_endscan(scan);
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
     });
 }

@@ -1,8 +1,11 @@
 //! Builds the expressions that combine the partial results of an aggregate.
 
-use pgrx::pg_sys::{self, Aggref, FLOAT4OID, FLOAT8OID, INT2OID, INT4OID, INT8OID, INTERVALOID, NUMERICOID, Node, Oid};
+use pgrx::pg_sys::{self, Aggref, FLOAT4OID, FLOAT8OID, INT2OID, INT4OID, INT8OID, INTERVALOID, NUMERICOID, Oid};
 
-use crate::pg::{catalog, node};
+use crate::pg::{
+    functions, node, syscache,
+    tree::{Builder, Tree, or_null},
+};
 
 /// How the partial results of an aggregate are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -16,8 +19,7 @@ pub enum Kind {
 }
 
 pub fn kind(function: Oid) -> Option<Kind> {
-    // SAFETY: the syscache lookup accepts any OID, and `text` accepts null.
-    let name = unsafe { catalog::text(pg_sys::get_func_name(function)) };
+    let name = functions::name(function);
     match name.as_str() {
         _ if function.to_u32() >= pg_sys::FirstGenbkiObjectId => None,
         "count" | "regr_count" => Some(Kind::Count),
@@ -28,174 +30,174 @@ pub fn kind(function: Oid) -> Option<Kind> {
     }
 }
 
-/// Builds a call of an aggregate that uses no collation.
-pub(super) unsafe fn aggregate(function: u32, result: Oid, arguments: &[*mut Node], filter: *mut Node) -> *mut Aggref {
-    // SAFETY: the node is new, and the expressions are valid.
-    unsafe {
-        let call = node::make::<Aggref>();
-        ((*call).aggfnoid, (*call).aggtype, (*call).aggkind) = (function.into(), result, b'n' as std::ffi::c_char);
-        (*call).aggargtypes = node::oid_list(arguments.iter().map(|value| pg_sys::exprType(*value)));
-        let entry =
-            |(value, at): (&*mut Node, i16)| pg_sys::makeTargetEntry(value.cast(), at, std::ptr::null_mut(), false);
-        (*call).args = node::list(arguments.iter().zip(1..).map(entry));
-        ((*call).aggstar, (*call).aggfilter) = (arguments.is_empty(), filter.cast());
-        ((*call).aggno, (*call).aggtransno, (*call).location) = (-1, -1, -1);
-        call
+/// Returns the result type of a function or an aggregate. Panics unless it declares the types of the arguments.
+fn result_type(function: u32, arguments: &[Tree]) -> Oid {
+    let declared = functions::argument_types(function.into());
+    let accepts = |(ty, argument): (&Oid, &Tree)| *ty == pg_sys::ANYOID || *ty == argument.type_oid();
+    assert!(
+        declared.len() == arguments.len() && declared.iter().zip(arguments).all(accepts),
+        "function {function} accepts its arguments"
+    );
+    syscache::read(function.into(), |row: &pg_sys::FormData_pg_proc| row.prorettype).expect("the function exists")
+}
+
+/// Builds a call of a function that uses no collation. Panics if an argument has the wrong type.
+pub(super) fn apply<'a>(function: u32, arguments: &[Tree<'a>]) -> Tree<'a> {
+    let result = result_type(function, arguments);
+    // SAFETY: the arguments and the result have the types that the function declares.
+    unsafe { Builder::current().call(function, result, arguments) }
+}
+
+/// Like [`apply`] for an aggregate.
+pub(super) fn aggregate<'a>(function: u32, arguments: &[Tree<'a>], filter: Option<Tree<'a>>) -> Tree<'a, Aggref> {
+    let fields = aggregate_fields(function.into(), result_type(function, arguments), arguments, filter);
+    // SAFETY: the arguments and the result have the types that the aggregate declares.
+    unsafe { Builder::current().make(fields) }
+}
+
+fn aggregate_fields(function: Oid, result: Oid, arguments: &[Tree], filter: Option<Tree>) -> Aggref {
+    let build = Builder::current();
+    Aggref {
+        aggfnoid: function,
+        aggtype: result,
+        aggkind: b'n' as std::ffi::c_char,
+        aggargtypes: node::oid_list(arguments.iter().map(|value| value.type_oid())),
+        args: build.list(arguments.iter().zip(1..).map(|(value, at)| build.unnamed_target(*value, at))).as_ptr(),
+        aggstar: arguments.is_empty(),
+        aggfilter: or_null(filter).cast(),
+        aggno: -1,
+        aggtransno: -1,
+        location: -1,
+        ..Default::default()
     }
 }
 
 /// `count(*)`
-pub fn count_rows() -> *mut Node {
-    // SAFETY: the call has no argument.
-    unsafe { aggregate(pg_sys::F_COUNT_, INT8OID, &[], std::ptr::null_mut()) }.cast()
+pub fn count_rows<'a>() -> Tree<'a> {
+    aggregate(pg_sys::F_COUNT_, &[], None).node()
 }
 
-/// Sums a value of any type that has an average, or `money`.
-unsafe fn sum(value: *mut Node, filter: *mut Node) -> *mut Aggref {
-    // SAFETY: the function is chosen by the type of the value.
-    unsafe {
-        let (function, result) = match pg_sys::exprType(value) {
-            INT2OID => (pg_sys::F_SUM_INT2, INT8OID),
-            INT4OID => (pg_sys::F_SUM_INT4, INT8OID),
-            INT8OID => (pg_sys::F_SUM_INT8, NUMERICOID),
-            FLOAT4OID => (pg_sys::F_SUM_FLOAT4, FLOAT4OID),
-            FLOAT8OID => (pg_sys::F_SUM_FLOAT8, FLOAT8OID),
-            INTERVALOID => (pg_sys::F_SUM_INTERVAL, INTERVALOID),
-            pg_sys::MONEYOID => (pg_sys::F_SUM_MONEY, pg_sys::MONEYOID),
-            _ => (pg_sys::F_SUM_NUMERIC, NUMERICOID),
-        };
-        aggregate(function, result, &[value], filter)
-    }
+/// Sums a value of any type that has an average, or `money`. Panics for any other type.
+fn sum<'a>(value: Tree<'a>, filter: Option<Tree<'a>>) -> Tree<'a, Aggref> {
+    let function = match value.type_oid() {
+        INT2OID => pg_sys::F_SUM_INT2,
+        INT4OID => pg_sys::F_SUM_INT4,
+        INT8OID => pg_sys::F_SUM_INT8,
+        FLOAT4OID => pg_sys::F_SUM_FLOAT4,
+        FLOAT8OID => pg_sys::F_SUM_FLOAT8,
+        INTERVALOID => pg_sys::F_SUM_INTERVAL,
+        pg_sys::MONEYOID => pg_sys::F_SUM_MONEY,
+        _ => pg_sys::F_SUM_NUMERIC,
+    };
+    aggregate(function, &[value], filter)
 }
 
 /// Applies one of the casts between number types that this module needs.
-pub(super) unsafe fn cast(value: *mut Node, to: Oid) -> *mut Node {
-    // SAFETY: the function is chosen by both types.
+pub(super) fn cast(value: Tree, to: Oid) -> Tree {
+    let function = match (value.type_oid(), to) {
+        (INT2OID, INT8OID) => pg_sys::F_INT8_INT2,
+        (INT4OID, INT8OID) => pg_sys::F_INT8_INT4,
+        (NUMERICOID, INT8OID) => pg_sys::F_INT8_NUMERIC,
+        (INT8OID, NUMERICOID) => pg_sys::F_NUMERIC_INT8,
+        (INT8OID, FLOAT8OID) => pg_sys::F_FLOAT8_INT8,
+        (FLOAT4OID, FLOAT8OID) => pg_sys::F_FLOAT8_FLOAT4,
+        (FLOAT8OID, FLOAT4OID) => pg_sys::F_FLOAT4_FLOAT8,
+        _ => return value,
+    };
+    apply(function, &[value])
+}
+
+/// Builds `coalesce(value, 0)`. Panics unless the type is `bigint` or `double precision`.
+pub(super) fn or_zero(value: Tree) -> Tree {
+    let (build, ty) = (value.builder(), value.type_oid());
+    assert!(ty == INT8OID || ty == FLOAT8OID, "the value is a number of eight bytes");
+    // SAFETY: both types are passed by value, and their zero has no bit set.
     unsafe {
-        let function = match (pg_sys::exprType(value), to) {
-            (INT2OID, INT8OID) => pg_sys::F_INT8_INT2,
-            (INT4OID, INT8OID) => pg_sys::F_INT8_INT4,
-            (NUMERICOID, INT8OID) => pg_sys::F_INT8_NUMERIC,
-            (INT8OID, NUMERICOID) => pg_sys::F_NUMERIC_INT8,
-            (INT8OID, FLOAT8OID) => pg_sys::F_FLOAT8_INT8,
-            (FLOAT4OID, FLOAT8OID) => pg_sys::F_FLOAT8_FLOAT4,
-            (FLOAT8OID, FLOAT4OID) => pg_sys::F_FLOAT4_FLOAT8,
-            _ => return value,
-        };
-        node::call(function, to, &[value])
+        let zero = Tree::new(pg_sys::makeConst(ty, -1, pg_sys::InvalidOid, 8, 0_i64.into(), false, true));
+        let args = build.list([value, zero.node()]).as_ptr();
+        build.make(pg_sys::CoalesceExpr { coalescetype: ty, args, location: -1, ..Default::default() }).node()
     }
 }
 
-/// `coalesce(value, 0)` for an eight-byte type whose zero has no bit set.
-pub(super) unsafe fn or_zero(value: *mut Node) -> *mut Node {
-    // SAFETY: the node is new, and the constant has the type of the value.
-    unsafe {
-        let either = node::make::<pg_sys::CoalesceExpr>();
-        let ty = pg_sys::exprType(value);
-        let zero = pg_sys::makeConst(ty, -1, pg_sys::InvalidOid, 8, 0_i64.into(), false, true);
-        ((*either).coalescetype, (*either).args, (*either).location) = (ty, node::list([value, zero.cast()]), -1);
-        either.cast()
-    }
+pub(super) fn is_not_null(value: Tree) -> Tree {
+    let (arg, nulltesttype) = (value.as_ptr().cast(), pg_sys::NullTestType::IS_NOT_NULL);
+    // SAFETY: the test accepts an operand of any type.
+    unsafe { value.builder().make(pg_sys::NullTest { arg, nulltesttype, location: -1, ..Default::default() }) }.node()
 }
 
-pub(super) unsafe fn is_not_null(value: *mut Node) -> *mut Node {
-    // SAFETY: only the new node is modified.
-    unsafe {
-        let test = node::make::<pg_sys::NullTest>();
-        ((*test).arg, (*test).nulltesttype, (*test).location) = (value.cast(), pg_sys::NullTestType::IS_NOT_NULL, -1);
-        test.cast()
-    }
-}
-
-pub(super) unsafe fn float_array(elements: impl IntoIterator<Item = *mut Node>) -> *mut Node {
-    // SAFETY: the node is new, and the elements are of type float8.
-    unsafe {
-        let array = node::make::<pg_sys::ArrayExpr>();
-        ((*array).array_typeid, (*array).element_typeid, (*array).location) = (pg_sys::FLOAT8ARRAYOID, FLOAT8OID, -1);
-        (*array).elements = node::list(elements);
-        array.cast()
-    }
+/// Builds an array. Panics unless the elements are of type `double precision`.
+pub(super) fn float_array<'a>(elements: impl IntoIterator<Item = Tree<'a>>) -> Tree<'a> {
+    let build = Builder::current();
+    let elements = build.list(elements);
+    assert!(elements.iter().all(|element| element.type_oid() == FLOAT8OID), "the elements are of type float8");
+    let array = pg_sys::ArrayExpr {
+        array_typeid: pg_sys::FLOAT8ARRAYOID,
+        element_typeid: FLOAT8OID,
+        elements: elements.as_ptr(),
+        location: -1,
+        ..Default::default()
+    };
+    // SAFETY: the elements have the type that the node names.
+    unsafe { build.make(array) }.node()
 }
 
 /// Returns the argument of an aggregate that has exactly one.
-unsafe fn argument(call: *mut Aggref) -> Option<*mut Node> {
-    // SAFETY: the arguments of an aggregate are TargetEntry nodes.
-    unsafe {
-        let [entry] = node::members::<pg_sys::TargetEntry>((*call).args)[..] else { return None };
-        Some((*entry).expr.cast())
-    }
+fn argument(call: Tree<Aggref>) -> Option<Tree> {
+    let [entry] = call.args().exactly()?;
+    Some(entry.expr())
 }
 
 /// Returns the sum and the count of an average.
-///
-/// # Safety
-/// `call` is a valid call of `avg`.
-pub unsafe fn parts_of_average(call: *mut Aggref) -> (*mut Aggref, *mut Aggref) {
-    // SAFETY: `avg` has one argument, and the new calls get copies.
-    unsafe {
-        let value = || node::copy(argument(call).unwrap_or_default());
-        let filter = || node::copy((*call).aggfilter).cast();
-        // The average of `real` values is computed in double precision.
-        let summand = if (*call).aggtype == FLOAT8OID { cast(value(), FLOAT8OID) } else { value() };
-        (sum(summand, filter()), aggregate(pg_sys::F_COUNT_ANY, INT8OID, &[value()], filter()))
-    }
+pub fn parts_of_average(call: Tree<Aggref>) -> (Tree<Aggref>, Tree<Aggref>) {
+    let value = || argument(call).expect("an average has one argument").copy();
+    let filter = || call.aggfilter().map(Tree::copy);
+    // The average of `real` values is computed in double precision.
+    let summand = if call.aggtype() == FLOAT8OID { cast(value(), FLOAT8OID) } else { value() };
+    (sum(summand, filter()), aggregate(pg_sys::F_COUNT_ANY, &[value()], filter()))
 }
 
-/// Divides as `avg` does. Without rows the sum is NULL, so there is no division by zero.
-///
-/// # Safety
-/// The expressions combine the [`parts_of_average`] of an average with the type `result`.
-pub unsafe fn average(result: Oid, sum: *mut Node, count: *mut Node) -> *mut Node {
-    // SAFETY: each function gets the types that it declares.
-    unsafe {
-        match result {
-            NUMERICOID => node::call(pg_sys::F_NUMERIC_DIV, result, &[cast(sum, result), cast(count, result)]),
-            INTERVALOID => node::call(pg_sys::F_INTERVAL_DIV, result, &[sum, cast(count, FLOAT8OID)]),
-            // The final function of `avg` does not report underflow, as division does. It ignores the third element.
-            _ => {
-                let count = cast(count, result);
-                node::call(pg_sys::F_FLOAT8_AVG, result, &[float_array([count, or_zero(sum), node::copy(count)])])
-            }
+/// Divides the [`parts_of_average`] as `avg` does. Without rows the sum is NULL, so there is no division by zero.
+pub fn average<'a>(result: Oid, sum: Tree<'a>, count: Tree<'a>) -> Tree<'a> {
+    match result {
+        NUMERICOID => apply(pg_sys::F_NUMERIC_DIV, &[cast(sum, result), cast(count, result)]),
+        INTERVALOID => apply(pg_sys::F_INTERVAL_DIV, &[sum, cast(count, FLOAT8OID)]),
+        // The final function of `avg` does not report underflow, as division does. It ignores the third element.
+        _ => {
+            let count = cast(count, result);
+            apply(pg_sys::F_FLOAT8_AVG, &[float_array([count, or_zero(sum), count.copy()])])
         }
     }
 }
 
 /// Combines the partial results of `call` in `column`, for the groups that pass `filter`.
-///
-/// # Safety
-/// `call` is a valid aggregate of this kind, `column` has its type, and `filter` is null or a condition.
-pub unsafe fn total(kind: Kind, call: *mut Aggref, column: *mut Node, filter: *mut Node) -> *mut Node {
-    // SAFETY: the nodes are valid, and only new ones are modified.
-    unsafe {
-        match kind {
-            Kind::Count => or_zero(cast(sum(column, filter).cast(), INT8OID)),
-            Kind::Extreme => {
-                let again = aggregate((*call).aggfnoid.to_u32(), (*call).aggtype, &[column], filter);
-                ((*again).aggcollid, (*again).inputcollid) = ((*call).aggcollid, (*call).inputcollid);
-                again.cast()
-            }
-            _ => cast(sum(column, filter).cast(), (*call).aggtype),
+pub fn total<'a>(kind: Kind, call: Tree<'a, Aggref>, column: Tree<'a>, filter: Option<Tree<'a>>) -> Tree<'a> {
+    match kind {
+        Kind::Count => or_zero(cast(sum(column, filter).node(), INT8OID)),
+        Kind::Extreme => {
+            assert!(
+                self::kind(call.aggfnoid()) == Some(kind) && column.type_oid() == call.aggtype(),
+                "the column holds an extreme"
+            );
+            let mut again = aggregate_fields(call.aggfnoid(), call.aggtype(), &[column], filter);
+            (again.aggcollid, again.inputcollid) = (call.aggcollid(), call.inputcollid());
+            // SAFETY: an aggregate of this kind accepts the type of its own result.
+            unsafe { call.builder().make(again) }.node()
         }
+        _ => cast(sum(column, filter).node(), call.aggtype()),
     }
 }
 
 /// Computes a count or a sum whose argument stands for `size` rows.
-///
-/// # Safety
-/// `call` is a valid aggregate of this kind in the upper query, and `size` is a `bigint`.
-pub unsafe fn weighted(kind: Kind, call: *mut Aggref, size: *mut Node) -> Option<*mut Node> {
-    // SAFETY: each function gets the types that it declares.
-    unsafe {
-        let (value, filter) = (argument(call)?, (*call).aggfilter.cast());
-        if kind == Kind::Count {
-            return Some(total(kind, call, size, super::quals::guarded(filter, is_not_null(value))));
-        }
-        let (function, ty) = match pg_sys::exprType(value) {
-            INT2OID | INT4OID => (pg_sys::F_INT8MUL, INT8OID),
-            INT8OID | NUMERICOID => (pg_sys::F_NUMERIC_MUL, NUMERICOID),
-            FLOAT4OID | FLOAT8OID => (pg_sys::F_FLOAT8MUL, FLOAT8OID),
-            _ => return None,
-        };
-        Some(total(kind, call, node::call(function, ty, &[cast(value, ty), cast(size, ty)]), filter))
+pub fn weighted<'a>(kind: Kind, call: Tree<'a, Aggref>, size: Tree<'a>) -> Option<Tree<'a>> {
+    let (value, filter) = (argument(call)?, call.aggfilter());
+    if kind == Kind::Count {
+        return Some(total(kind, call, size, Some(super::quals::guarded(filter, is_not_null(value)))));
     }
+    let (function, ty) = match value.type_oid() {
+        INT2OID | INT4OID => (pg_sys::F_INT8MUL, INT8OID),
+        INT8OID | NUMERICOID => (pg_sys::F_NUMERIC_MUL, NUMERICOID),
+        FLOAT4OID | FLOAT8OID => (pg_sys::F_FLOAT8MUL, FLOAT8OID),
+        _ => return None,
+    };
+    Some(total(kind, call, apply(function, &[cast(value, ty), cast(size, ty)]), filter))
 }

@@ -1,25 +1,20 @@
 //! Decides whether ROLLUP, CUBE and GROUPING SETS can be distributed. Each tier then groups its rows once by all keys, and
 //! the sets are formed from those groups.
 
-use pgrx::pg_sys::{self, Node, Query, SortGroupClause};
+use pgrx::pg_sys::{self, Query};
 
-use crate::pg::node;
+use crate::pg::tree::{Tree, Walk};
 
-/// # Safety
-/// `query` is a valid query with grouping sets, and has no grouping entry.
-pub unsafe fn can_be_combined(query: *mut Query) -> bool {
-    // SAFETY: the clauses refer to the target list.
-    unsafe {
-        let clauses = node::members::<SortGroupClause>((*query).groupClause);
-        let keys = node::members::<Node>(pg_sys::get_sortgrouplist_exprs((*query).groupClause, (*query).targetList));
-        // The uses of a key are recognized by its expression. A set can make a key NULL, so it must not be confused with
-        // an equal constant or another key.
-        let is_recognizable = |(at, key): (usize, &*mut Node)| {
-            pg_sys::contain_var_clause(*key) && !keys[..at].iter().any(|other| pg_sys::equal(other.cast(), key.cast()))
-        };
-        // Separate sets may mix keys that can only be hashed with keys that can only be sorted, but one group may not.
-        !keys.is_empty()
-            && keys.iter().enumerate().all(is_recognizable)
-            && clauses.iter().all(|clause| (**clause).sortop != pg_sys::InvalidOid)
-    }
+/// The query has grouping sets, and no grouping entry.
+pub fn can_be_combined(query: Tree<Query>) -> bool {
+    let clauses = query.group_clause();
+    let keys = Vec::from_iter(clauses.iter().map(|clause| clause.target_in(query.target_list()).expr()));
+    // The uses of a key are recognized by its expression. A set can make a key NULL, so it must not be confused with
+    // an equal constant or another key.
+    let is_recognizable =
+        |(at, key): (usize, &Tree)| key.has_columns() && !keys[..at].iter().any(|other| other.equals(*key));
+    // Separate sets may mix keys that can only be hashed with keys that can only be sorted, but one group may not.
+    !keys.is_empty()
+        && keys.iter().enumerate().all(is_recognizable)
+        && clauses.iter().all(|clause| clause.sortop() != pg_sys::InvalidOid)
 }

@@ -6,7 +6,7 @@
 use pgrx::pg_sys::{self, Query};
 
 use super::tiered_table::{self, Tiered};
-use crate::pg::node;
+use crate::pg::{node, tree::Tree, types};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tier {
@@ -15,24 +15,17 @@ pub enum Tier {
 }
 
 /// Returns the tier whose rows sort first, if ORDER BY begins with the partition key of the union at `varno`.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn first_tier(query: *mut Query, varno: i32, tiered: &Tiered) -> Option<Tier> {
-    // SAFETY: the sort clauses refer to the target list, and the cast follows a check of the tag.
-    unsafe {
-        let first = *node::members::<pg_sys::SortGroupClause>((*query).sortClause).first()?;
-        let target = pg_sys::get_sortgroupclause_tle(first, (*query).targetList);
-        let var = node::cast::<pg_sys::Var>((*target).expr)?;
-        ((*var).varno == varno && (*var).varlevelsup == 0 && (*var).varattno == tiered.key && !tiered.is_by_rows())
-            .then_some(())?;
-        let flags = pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR;
-        let order = pg_sys::lookup_type_cache((*var).vartype, flags as i32);
-        match (*first).sortop {
-            operator if operator == (*order).gt_opr => Some(Tier::Hot),
-            operator if operator == (*order).lt_opr => Some(Tier::Cold),
-            _ => None,
-        }
+pub fn first_tier(query: Tree<Query>, varno: i32, tiered: &Tiered) -> Option<Tier> {
+    let first = query.sort_clause().first()?;
+    let target = first.target_in(query.target_list());
+    let var = target.expr().downcast::<pg_sys::Var>()?;
+    (var.varno() == varno && var.varlevelsup() == 0 && var.varattno() == tiered.key && !tiered.is_by_rows())
+        .then_some(())?;
+    let (ascending, descending) = types::sort_operators(var.vartype());
+    match first.sortop() {
+        operator if operator == descending => Some(Tier::Hot),
+        operator if operator == ascending => Some(Tier::Cold),
+        _ => None,
     }
 }
 
@@ -40,22 +33,22 @@ pub unsafe fn first_tier(query: *mut Query, varno: i32, tiered: &Tiered) -> Opti
 ///
 /// # Safety
 /// `reader` only projects and limits the rows of `union`, whose two branches have its ORDER BY and a LIMIT.
-pub unsafe fn read_sequentially(reader: *mut Query, union: *mut Query, first: Tier) {
+pub unsafe fn read_sequentially(reader: Tree<Query>, union: Tree<Query>, first: Tier) {
     // SAFETY: the union has one operation, and the new node has the type of a LIMIT.
     unsafe {
-        (*reader).sortClause = std::ptr::null_mut();
+        (*reader.as_ptr()).sortClause = std::ptr::null_mut();
         if first == Tier::Cold {
             // The parser and the planner expect the columns of a union to refer to its leftmost branch.
-            let operation = &mut *(*union).setOperations.cast::<pg_sys::SetOperationStmt>();
+            let operation = &mut *(*union.as_ptr()).setOperations.cast::<pg_sys::SetOperationStmt>();
             std::mem::swap(&mut operation.larg, &mut operation.rarg);
             let leftmost = (*operation.larg.cast::<pg_sys::RangeTblRef>()).rtindex;
-            for column in node::members::<pg_sys::TargetEntry>((*union).targetList) {
-                (*(*column).expr.cast::<pg_sys::Var>()).varno = leftmost;
+            for column in union.target_list() {
+                (*column.expr().expect_kind::<pg_sys::Var>().as_ptr()).varno = leftmost;
             }
         }
         // Only a parallel Append interleaves its children, and a subquery with a LIMIT never runs in a worker. The
         // planner would discard a LIMIT whose parameter is NULL.
-        let hot = tiered_table::sides(union)[0];
+        let hot = tiered_table::sides(union)[0].as_ptr();
         let limit = node::make::<pg_sys::CoalesceExpr>();
         ((*limit).coalescetype, (*limit).location) = (pg_sys::INT8OID, -1);
         (*limit).args = node::list([(*hot).limitCount, node::bigint(i64::MAX)]);
@@ -64,13 +57,7 @@ pub unsafe fn read_sequentially(reader: *mut Query, union: *mut Query, first: Ti
 }
 
 /// Whether a query of tiers that have their own LIMIT may depend on the order of the tiers.
-///
-/// # Safety
-/// `reader` is a valid query tree.
-pub unsafe fn may_read_sequentially(reader: *mut Query) -> bool {
-    // SAFETY: only fields of the valid query are read.
-    unsafe {
-        let clauses = [(*reader).sortClause, (*reader).groupClause, (*reader).distinctClause];
-        !(*reader).limitCount.is_null() && !(*reader).hasAggs && clauses.iter().all(|clause| clause.is_null())
-    }
+pub fn may_read_sequentially(reader: Tree<Query>) -> bool {
+    let clauses = [reader.sort_clause(), reader.group_clause(), reader.distinct_clause()];
+    reader.limit_count().is_some() && !reader.has_aggs() && clauses.iter().all(|clause| clause.is_empty())
 }

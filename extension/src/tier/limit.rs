@@ -2,75 +2,48 @@
 
 use pgrx::pg_sys;
 
-use crate::pg::node;
+use crate::pg::{
+    node,
+    tree::{Kind, Tree},
+};
 
 /// Whether a query has a LIMIT that [`rows_needed`] can repeat in a subquery.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn has_plain_limit(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: both expressions are null or valid.
-    unsafe {
-        !(*query).limitCount.is_null()
-            && (*query).limitOption == pg_sys::LimitOption::LIMIT_OPTION_COUNT
-            && is_plain_value((*query).limitCount)
-            && is_plain_value((*query).limitOffset)
-    }
+pub fn has_plain_limit(query: Tree<pg_sys::Query>) -> bool {
+    query.limit_option() == pg_sys::LimitOption::LIMIT_OPTION_COUNT
+        && query.limit_count().is_some_and(is_plain_value)
+        && query.limit_offset().is_none_or(is_plain_value)
 }
 
-/// Whether an expression is absent, a non-null constant or an external parameter, possibly with a widening cast.
-unsafe fn is_plain_value(expression: *mut pg_sys::Node) -> bool {
-    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
-    unsafe {
-        let expression = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy(expression));
-        if let Some(cast) = node::cast::<pg_sys::FuncExpr>(expression) {
-            let arguments = node::members::<pg_sys::Node>((*cast).args);
-            let widens = matches!((*cast).funcid.to_u32(), pg_sys::F_INT8_INT2 | pg_sys::F_INT8_INT4);
-            return widens && is_plain_value(arguments[0]);
+/// Whether an expression is a non-null constant or an external parameter, possibly with a widening cast.
+fn is_plain_value(expression: Tree) -> bool {
+    match expression.folded(None).kind() {
+        Kind::FuncExpr(cast) => {
+            matches!(cast.funcid().to_u32(), pg_sys::F_INT8_INT2 | pg_sys::F_INT8_INT4)
+                && is_plain_value(cast.args().at(0))
         }
-        if let Some(constant) = node::cast::<pg_sys::Const>(expression) {
-            return !(*constant).constisnull;
-        }
-        expression.is_null()
-            || node::cast::<pg_sys::Param>(expression)
-                .is_some_and(|param| (*param).paramkind == pg_sys::ParamKind::PARAM_EXTERN)
+        Kind::Const(constant) => !constant.constisnull(),
+        Kind::Param(param) => param.paramkind() == pg_sys::ParamKind::PARAM_EXTERN,
+        _ => false,
     }
 }
 
 /// Builds `least(count, most - greatest(offset, 0)) + offset`, which adds LIMIT and OFFSET without overflow.
-///
-/// # Safety
-/// [`has_plain_limit`] holds for `query`.
-pub unsafe fn rows_needed(query: *mut pg_sys::Query) -> *mut pg_sys::Node {
-    // SAFETY: both are of type bigint, as the parser makes them.
+/// [`has_plain_limit`] must hold for the query.
+pub fn rows_needed<'a>(query: Tree<'a, pg_sys::Query>) -> Tree<'a> {
+    let (build, count) = (query.builder(), query.limit_count().expect("the query has a LIMIT").copy());
+    let Some(offset) = query.limit_offset() else { return count };
+    let either = |op, operands: [Tree<'a>; 2]| pg_sys::MinMaxExpr {
+        minmaxtype: pg_sys::INT8OID,
+        op,
+        args: build.list(operands).as_ptr(),
+        location: -1,
+        ..Default::default()
+    };
+    // SAFETY: all operands and results are of type bigint, as the parser makes LIMIT and OFFSET.
     unsafe {
-        let (count, offset) = ((*query).limitCount, (*query).limitOffset);
-        if offset.is_null() {
-            return node::copy(count);
-        }
-        let skipped = either(pg_sys::MinMaxOp::IS_GREATEST, node::copy(offset), node::bigint(0));
-        let most = bigint_call(pg_sys::F_INT8MI, node::bigint(i64::MAX), skipped);
-        bigint_call(pg_sys::F_INT8PL, either(pg_sys::MinMaxOp::IS_LEAST, node::copy(count), most), node::copy(offset))
+        let skipped = build.make(either(pg_sys::MinMaxOp::IS_GREATEST, [offset.copy(), Tree::new(node::bigint(0))]));
+        let most = build.call(pg_sys::F_INT8MI, pg_sys::INT8OID, &[Tree::new(node::bigint(i64::MAX)), skipped.node()]);
+        let returned = build.make(either(pg_sys::MinMaxOp::IS_LEAST, [count, most]));
+        build.call(pg_sys::F_INT8PL, pg_sys::INT8OID, &[returned.node(), offset.copy()])
     }
-}
-
-unsafe fn either(
-    which: pg_sys::MinMaxOp::Type,
-    left: *mut pg_sys::Node,
-    right: *mut pg_sys::Node,
-) -> *mut pg_sys::Node {
-    // SAFETY: the node is newly allocated, and both operands have type bigint.
-    unsafe {
-        let out = node::make::<pg_sys::MinMaxExpr>();
-        (*out).minmaxtype = pg_sys::INT8OID;
-        (*out).op = which;
-        (*out).args = node::list([left, right]);
-        (*out).location = -1;
-        out.cast()
-    }
-}
-
-unsafe fn bigint_call(function: u32, left: *mut pg_sys::Node, right: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: `function` is a built-in function that takes two bigints and returns one.
-    unsafe { node::call(function, pg_sys::INT8OID, &[left, right]) }
 }

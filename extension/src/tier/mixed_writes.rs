@@ -5,59 +5,53 @@ use pgrx::pg_sys::{self, CmdType};
 
 use super::{
     bounds::{self, Bound},
-    quals,
     tiered_table::{self, Tiered},
     values::Values,
 };
 use crate::{
     error::{Error, Result},
-    pg::{catalog, node},
+    pg::{catalog, tree::Tree},
 };
 
-/// # Safety
-/// `query` is a valid query tree whose relations are locked.
-pub unsafe fn refuse(query: *mut pg_sys::Query, values: &Values) -> Result<()> {
-    // SAFETY: an UPDATE or DELETE has a target and a join tree, and each cast follows a check of the tag.
-    unsafe {
-        // A referential action has to reach all rows.
-        if ![CmdType::CMD_UPDATE, CmdType::CMD_DELETE].contains(&(*query).commandType)
-            || pg_sys::InNoForceRLSOperation()
-        {
-            return Ok(());
-        }
-        let varno = (*query).resultRelation;
-        let Some(tiered) = Tiered::of((*quals::entry(query, varno)).relid)
-            .filter(|tiered| !tiered.is_all_hot() && !tiered.is_by_rows())
-        else {
-            return Ok(());
-        };
-        let where_clause = values.fold((*(*query).jointree).quals);
-        let [hot, cold] = [&tiered.hot, &tiered.cold].map(|side| {
-            let needed = Bound::of_clause(tiered.condition(side, varno)).and_then(|bound| bound.needs(where_clause));
-            needed.is_none_or(|needed| !bounds::is_not_true(values.fold_now(needed)))
-        });
-        let assignments = node::members::<pg_sys::TargetEntry>((*query).targetList);
-        let new_key =
-            assignments.into_iter().find(|assigned| !(**assigned).resjunk && (**assigned).resno == tiered.key);
-        let is_mixed =
-            match new_key.map(|key| values.fold_now(tiered_table::condition_on(&tiered.cold, (*key).expr.cast()))) {
-                None => hot && cold,
-                Some(is_cold) if !pgrx::is_a(is_cold, pg_sys::NodeTag::T_Const) => hot || cold,
-                Some(is_cold) if bounds::is_not_true(is_cold) => cold,
-                Some(_) => hot,
-            };
-        if is_mixed && values.has_unbound_parameters(query) {
-            values.undecided.set(true);
-        } else if is_mixed {
-            return Err(Error::refused(
-                "0A000",
-                format!(
-                    "coldfront: the statement may change both hot and cold rows of {}",
-                    catalog::qualified_name(tiered.table)
-                ),
-                "Add a condition on the partition column that selects one tier, or set coldfront.allow_mixed_writes = on.",
-            ));
-        }
+pub fn refuse(query: Tree<pg_sys::Query>, values: &Values) -> Result<()> {
+    // SAFETY: the function only reads a variable of this process.
+    let is_referential_action = || unsafe { pg_sys::InNoForceRLSOperation() };
+    // A referential action has to reach all rows.
+    if ![CmdType::CMD_UPDATE, CmdType::CMD_DELETE].contains(&query.command_type()) || is_referential_action() {
+        return Ok(());
+    }
+    let varno = query.result_relation();
+    let Some(tiered) =
+        Tiered::of(query.entry(varno).relid()).filter(|tiered| !tiered.is_all_hot() && !tiered.is_by_rows())
+    else {
+        return Ok(());
+    };
+    let where_clause = query.where_clause().map(|clause| values.fold(clause));
+    let [hot, cold] = [&tiered.hot, &tiered.cold].map(|side| {
+        let needed =
+            tiered.condition(side, varno).and_then(Bound::of_clause).and_then(|bound| bound.needs(where_clause?));
+        needed.is_none_or(|needed| !bounds::is_not_true(values.fold_now(needed)))
+    });
+    let new_key = query.target_list().iter().find(|assigned| !assigned.resjunk() && assigned.resno() == tiered.key);
+    // SAFETY: an assigned value has the type of its column.
+    let becomes_cold = new_key.map(|key| unsafe { tiered_table::condition_on(&tiered.cold, key.expr()) });
+    let is_mixed = match becomes_cold.map(|condition| values.fold_now(condition)) {
+        None => hot && cold,
+        Some(is_cold) if !is_cold.is::<pg_sys::Const>() => hot || cold,
+        Some(is_cold) if bounds::is_not_true(is_cold) => cold,
+        Some(_) => hot,
+    };
+    if is_mixed && values.has_unbound_parameters(query) {
+        values.undecided.set(true);
+    } else if is_mixed {
+        return Err(Error::refused(
+            "0A000",
+            format!(
+                "coldfront: the statement may change both hot and cold rows of {}",
+                catalog::qualified_name(tiered.table)
+            ),
+            "Add a condition on the partition column that selects one tier, or set coldfront.allow_mixed_writes = on.",
+        ));
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ mod statistical_aggregates;
 mod tiered_table;
 mod values;
 
-pub use distribute::filter_each_tier;
+pub use distribute::{filter_each_tier, union_all};
 pub use key_order::may_read_sequentially;
 pub use quals::and_then;
 pub use reads::{may_read, reads_only_hot_rows, table_of_cold_tier};

@@ -1,7 +1,7 @@
 //! Prunes the tiers that a read does not need, and repeats `ORDER BY … LIMIT n` on a single tiered table in each tier.
 //! [`distribute`] handles DISTINCT ON and joins. Aggregations wait for pushdown, which knows whether it can send the hot rows.
 
-use pgrx::{is_a, pg_guard, pg_sys};
+use pgrx::{pg_guard, pg_sys};
 
 use super::{
     aggregation::is_aggregation,
@@ -15,304 +15,260 @@ use super::{
 };
 use crate::{
     catalog::vectors,
-    pg::{collation, node, tree::Tree},
+    pg::{
+        collation, node, process,
+        tree::{Kind, Params, Set, Step, Tree, Walk},
+    },
 };
 
 /// A cheap test of whether a query might read a tiered table.
-///
-/// # Safety
-/// `query` is a valid query tree whose tiered tables have been replaced with unions.
-pub unsafe fn may_read(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: `query` is a valid query tree.
-    unsafe {
-        if (*query).hasSubLinks || !(*query).cteList.is_null() {
-            return true;
-        }
-        let range_table = (*query).rtable;
-        !range_table.is_null()
-            && (0..(*range_table).length).any(|i| {
-                let entry = pg_sys::list_nth(range_table, i).cast::<pg_sys::RangeTblEntry>();
-                (*entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY
-                    && (((*entry).relkind as u8 == b'v' && tiered_table::is_union((*entry).subquery))
-                        || may_read((*entry).subquery))
-            })
+pub fn may_read(query: Tree<pg_sys::Query>) -> bool {
+    if query.has_sub_links() || !query.cte_list().is_empty() {
+        return true;
     }
+    query.rtable().iter().any(|entry| {
+        entry.rtekind() == pg_sys::RTEKind::RTE_SUBQUERY
+            && entry
+                .subquery()
+                .is_some_and(|inner| (entry.relkind() == b'v' && tiered_table::is_union(inner)) || may_read(inner))
+    })
 }
 
 /// Returns the tiered table that has this cold table, if a query or one of its outer queries reads it.
-///
-/// # Safety
-/// `root` is a valid PlannerInfo.
-pub unsafe fn table_of_cold_tier(root: *mut pg_sys::PlannerInfo, cold: pg_sys::Oid) -> Option<tiered_table::Tiered> {
-    // SAFETY: the planner's nodes are only read.
-    unsafe {
-        std::iter::successors(root.as_ref(), |root| root.parent_root.as_ref())
-            .flat_map(|root| node::members::<pg_sys::RangeTblEntry>((*root.parse).rtable))
-            .filter(|entry| (**entry).relkind as u8 == b'v')
-            .find_map(|entry| tiered_table::Tiered::of((*entry).relid).filter(|tiered| tiered.cold.relation == cold))
-    }
+pub fn table_of_cold_tier(root: Tree<pg_sys::PlannerInfo>, cold: pg_sys::Oid) -> Option<tiered_table::Tiered> {
+    root.levels()
+        .flat_map(|root| root.query().rtable())
+        .filter(|entry| entry.relkind() == b'v')
+        .find_map(|entry| tiered_table::Tiered::of(entry.relid()).filter(|tiered| tiered.cold.relation == cold))
 }
 
 /// Optimizes the reads in a query and all its subqueries.
-///
-/// # Safety
-/// `query` is a valid query tree whose tiered tables have been replaced with unions.
-pub unsafe fn optimize(query: *mut pg_sys::Query, values: &Values) {
-    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
-    unsafe {
-        for (i, entry) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().enumerate() {
-            if (*entry).rtekind != pg_sys::RTEKind::RTE_SUBQUERY {
-                continue;
-            }
-            let is_union = (*entry).relkind as u8 == b'v' && tiered_table::is_union((*entry).subquery);
-            match is_union.then(|| tiered_table::Tiered::of((*entry).relid)).flatten() {
-                Some(tiered) => {
-                    let varno = i as i32 + 1;
-                    if !prune_tier(query, varno, &tiered, values) {
-                        optimize_union_query(query, varno, &tiered);
-                    }
+pub fn optimize(query: Tree<pg_sys::Query>, values: &Values) {
+    for (i, entry) in query.rtable().iter().enumerate() {
+        if entry.rtekind() != pg_sys::RTEKind::RTE_SUBQUERY {
+            continue;
+        }
+        let is_union = entry.relkind() == b'v' && tiered_table::is_union(entry.expect_subquery());
+        match is_union.then(|| tiered_table::Tiered::of(entry.relid())).flatten() {
+            Some(tiered) => {
+                let varno = i as i32 + 1;
+                if !prune_tier(query, varno, &tiered, values) {
+                    optimize_union_query(query, varno, &tiered);
                 }
-                None => optimize((*entry).subquery, values),
             }
+            None => optimize(entry.expect_subquery(), values),
         }
-        for cte in node::members::<pg_sys::CommonTableExpr>((*query).cteList) {
-            if let Some(inner) = node::cast::<pg_sys::Query>((*cte).ctequery) {
-                optimize(inner, values);
-            }
+    }
+    for cte in query.cte_list() {
+        if let Some(inner) = cte.ctequery().downcast::<pg_sys::Query>() {
+            optimize(inner, values);
         }
-        if (*query).hasSubLinks {
-            let flags = pg_sys::QTW_IGNORE_RT_SUBQUERIES | pg_sys::QTW_IGNORE_CTE_SUBQUERIES;
-            let context: *const Values = values;
-            pg_sys::query_tree_walker_impl(query, Some(sub_links), context.cast_mut().cast(), flags as i32);
-        }
-        if !is_aggregation(&*query) {
-            distribute(query);
-        }
+    }
+    if query.has_sub_links() {
+        let flags = pg_sys::QTW_IGNORE_RT_SUBQUERIES | pg_sys::QTW_IGNORE_CTE_SUBQUERIES;
+        let context: *const Values = values;
+        // SAFETY: the query is valid, and the context is what `sub_links` expects.
+        unsafe {
+            pg_sys::query_tree_walker_impl(query.as_ptr(), Some(sub_links), context.cast_mut().cast(), flags as i32)
+        };
+    }
+    if !is_aggregation(query) {
+        distribute(query);
     }
 }
 
 #[pg_guard]
 unsafe extern "C-unwind" fn sub_links(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> bool {
-    // SAFETY: the tree is valid. Each cast follows a check of the node tag.
+    // SAFETY: the walker passes null or a valid part of the query, and the context that `optimize` has given it.
+    let (part, values) = unsafe { (Tree::optional(found), &*context.cast::<Values>()) };
+    part.walk(|found, _| match found.kind() {
+        Kind::SubLink(link) if link.sub_link_type() == pg_sys::SubLinkType::EXISTS_SUBLINK => {
+            simplify_exists(link.subselect().expect_kind());
+            Step::Into
+        }
+        Kind::Query(query) => {
+            process::check_stack_depth();
+            optimize(query, values);
+            Step::Past
+        }
+        _ => Step::Into,
+    })
+}
+
+/// PostgreSQL ignores the DISTINCT of an EXISTS subquery too, and therefore does not compute its select list. It also
+/// ignores a positive LIMIT, which it could no longer do once each tier has its own.
+fn simplify_exists(query: Tree<pg_sys::Query>) {
+    if query.limit_offset().is_some() || query.set_operations().is_some() {
+        return;
+    }
+    let is_positive = |count: Tree| {
+        count.folded(None).downcast::<pg_sys::Const>().is_some_and(|count| count.constvalue().value() as i64 > 0)
+    };
+    let ignores_limit = query.row_marks().is_empty()
+        && has_plain_limit(query)
+        && may_read(query)
+        && query.limit_count().is_some_and(is_positive);
+    let query = query.as_ptr();
+    // SAFETY: no other part of the query refers to these clauses.
     unsafe {
-        if found.is_null() {
-            return false;
+        ((*query).distinctClause, (*query).hasDistinctOn) = (std::ptr::null_mut(), false);
+        if ignores_limit {
+            (*query).limitCount = std::ptr::null_mut();
         }
-        // PostgreSQL ignores the DISTINCT of an EXISTS subquery too, and therefore does not compute its select list. It
-        // also ignores a positive LIMIT, which it could no longer do once each tier has its own.
-        if let Some(link) = node::cast::<pg_sys::SubLink>(found)
-            && (*link).subLinkType == pg_sys::SubLinkType::EXISTS_SUBLINK
-            && let Some(query) = node::cast::<pg_sys::Query>((*link).subselect)
-            && (*query).limitOffset.is_null()
-            && (*query).setOperations.is_null()
-        {
-            ((*query).distinctClause, (*query).hasDistinctOn) = (std::ptr::null_mut(), false);
-            if (*query).rowMarks.is_null() && has_plain_limit(query) && may_read(query) {
-                let count = pg_sys::eval_const_expressions(std::ptr::null_mut(), node::copy((*query).limitCount));
-                let count = node::cast::<pg_sys::Const>(count);
-                if count.is_some_and(|count| (*count).constvalue.value() as i64 > 0) {
-                    (*query).limitCount = std::ptr::null_mut();
-                }
-            }
-        }
-        if let Some(query) = node::cast::<pg_sys::Query>(found) {
-            optimize(query, &*context.cast::<Values>());
-            return false;
-        }
-        pg_sys::expression_tree_walker_impl(found, Some(sub_links), context)
     }
 }
 
 /// Optimizes a query whose only FROM item is the union. Returns `None` if it is unchanged.
-unsafe fn optimize_union_query(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
-    // SAFETY: `query` is a valid query tree.
-    unsafe {
-        let [from] = node::members::<pg_sys::Node>((*(*query).jointree).fromlist)[..] else { return None };
-        let from: *mut pg_sys::RangeTblRef = node::cast::<pg_sys::RangeTblRef>(from)?;
-        let where_clause = (*(*query).jointree).quals;
-        let is_plain = (*from).rtindex == varno
-            && (*query).commandType == pg_sys::CmdType::CMD_SELECT
-            && !(*query).hasAggs
-            && (*query).groupClause.is_null()
-            && !(*query).hasWindowFuncs
-            && !(*query).hasTargetSRFs
-            && !(*query).hasSubLinks
-            && (*query).groupingSets.is_null()
-            && (*query).distinctClause.is_null()
-            && (*query).setOperations.is_null()
-            && !pg_sys::contain_volatile_functions(where_clause);
-        if !is_plain || !(*query).rowMarks.is_null() || node::is_deep(query.cast()) {
-            return None;
-        }
-        // A foreign scan cannot apply these orders, and a pushed-down tier should read only the columns that are used.
-        let keys =
-            node::members::<pg_sys::Node>(pg_sys::get_sortgrouplist_exprs((*query).sortClause, (*query).targetList));
-        let is_linguistic = |collation| collation != pg_sys::InvalidOid && !collation::is_bytewise(collation);
-        let needs_pushdown = vectors::sorting_distance(Tree::new(query)).is_some()
-            || keys.into_iter().any(|key| is_linguistic(pg_sys::exprCollation(key)));
-        needs_pushdown.then(|| distribute(query)).flatten().or_else(|| split_limit(query, varno, tiered))
+fn optimize_union_query(query: Tree<pg_sys::Query>, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
+    let [from] = query.join_items().exactly()?;
+    let from = from.downcast::<pg_sys::RangeTblRef>()?;
+    let where_clause = query.where_clause();
+    let is_plain = from.rtindex() == varno
+        && query.command_type() == pg_sys::CmdType::CMD_SELECT
+        && !query.has_aggs()
+        && query.group_clause().is_empty()
+        && !query.has_window_funcs()
+        && !query.has_target_srfs()
+        && !query.has_sub_links()
+        && query.grouping_sets().is_empty()
+        && query.distinct_clause().is_empty()
+        && query.set_operations().is_none()
+        && !where_clause.has_volatile_functions();
+    if !is_plain || !query.row_marks().is_empty() || query.is_deep() {
+        return None;
     }
+    // A foreign scan cannot apply these orders, and a pushed-down tier should read only the columns that are used.
+    let mut keys = query.sort_clause().iter().map(|clause| clause.target_in(query.target_list()).expr());
+    let is_linguistic = |collation| collation != pg_sys::InvalidOid && !collation::is_bytewise(collation);
+    let needs_pushdown = vectors::sorting_distance(query).is_some() || keys.any(|key| is_linguistic(key.collation()));
+    needs_pushdown.then(|| distribute(query)).flatten().or_else(|| split_limit(query, varno, tiered))
 }
 
 /// Returns whether the WHERE clause may match hot rows and cold rows of the table at `varno`. The answer also holds below an
 /// outer join, because a null-extended row has no key and fails a clause that excludes a tier.
-unsafe fn matching_tiers(
-    query: *mut pg_sys::Query,
-    varno: i32,
-    tiered: &tiered_table::Tiered,
-    values: &Values,
-) -> [bool; 2] {
-    // SAFETY: `query` is valid, and entry `varno` is the table that `tiered` describes.
-    unsafe {
-        let where_clause = values.try_fold((*(*query).jointree).quals);
-        let may_have_rows = |side| {
-            Bound::of_clause(tiered.condition(side, varno))
-                .and_then(|bound| bound.needs(where_clause?))
-                .is_none_or(|needed| !bounds::is_not_true(values.fold(needed)))
-        };
-        match !tiered.is_all_hot() && may_have_rows(&tiered.cold) {
-            true => [tiered.is_by_rows() || may_have_rows(&tiered.hot), true],
-            // If neither tier can match, the hot one is kept, which does not need the engine.
-            false => [true, false],
-        }
+fn matching_tiers(query: Tree<pg_sys::Query>, varno: i32, tiered: &tiered_table::Tiered, values: &Values) -> [bool; 2] {
+    let where_clause = query.where_clause().and_then(|clause| values.try_fold(clause));
+    let may_have_rows = |side| {
+        tiered
+            .condition(side, varno)
+            .and_then(Bound::of_clause)
+            .and_then(|bound| bound.needs(where_clause?))
+            .is_none_or(|needed| !bounds::is_not_true(values.fold(needed)))
+    };
+    match !tiered.is_all_hot() && may_have_rows(&tiered.cold) {
+        true => [tiered.is_by_rows() || may_have_rows(&tiered.hot), true],
+        // If neither tier can match, the hot one is kept, which does not need the engine.
+        false => [true, false],
     }
 }
 
 /// Whether a query needs no cold row of the table at `varno`, in any execution of its plan.
-///
-/// # Safety
-/// `query` is valid, and entry `varno` is the table that `tiered` describes.
-pub unsafe fn reads_only_hot_rows(
-    query: *mut pg_sys::Query,
+pub fn reads_only_hot_rows(
+    query: Tree<pg_sys::Query>,
     varno: i32,
     tiered: &tiered_table::Tiered,
-    params: pg_sys::ParamListInfo,
+    params: Params,
 ) -> bool {
-    // SAFETY: the arguments are passed on unchanged.
-    unsafe { matching_tiers(query, varno, tiered, &Values::new(params)) == [true, false] }
+    matching_tiers(query, varno, tiered, &Values::new(params)) == [true, false]
 }
 
 /// If the WHERE clause excludes one tier, replaces the union with the other, which is then planned like a plain table.
-unsafe fn prune_tier(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered, values: &Values) -> bool {
-    // SAFETY: `query` is valid, and entry `varno` is the expanded table that `tiered` describes.
-    unsafe {
-        let entry = quals::entry(query, varno);
-        let [hot, cold] = sides((*entry).subquery)[..] else { return false };
-        (*entry).subquery = match matching_tiers(query, varno, tiered, values) {
-            [true, true] => return false,
-            [_, false] => hot,
-            [false, true] => cold,
-        };
-        true
+fn prune_tier(query: Tree<pg_sys::Query>, varno: i32, tiered: &tiered_table::Tiered, values: &Values) -> bool {
+    let entry = query.entry(varno);
+    if sides(entry.expect_subquery()).len() != 2 {
+        return false;
     }
+    let [needs_hot, needs_cold] = matching_tiers(query, varno, tiered, values);
+    if needs_hot && needs_cold {
+        return false;
+    }
+    tiered_table::keep_side(entry, usize::from(needs_cold));
+    true
 }
 
 /// The number of query levels from a query that reads the table down to a tier's query.
 const IN_UNION: u32 = 2;
 
 /// Rewrites expressions over the union's columns to use the columns of one tier.
-struct TierMapper {
+struct TierMapper<'a> {
     /// Range table index of the union.
     varno: i32,
     /// The tier's expression for each column.
-    columns: Vec<*mut pg_sys::Node>,
+    columns: Vec<Tree<'a>>,
     failed: bool,
 }
 
-impl TierMapper {
-    unsafe fn new(varno: i32, side: *mut pg_sys::Query) -> Self {
-        // SAFETY: `side` is a valid branch of the union.
-        let columns = unsafe {
-            node::members::<pg_sys::TargetEntry>((*side).targetList).into_iter().map(|t| (*t).expr.cast()).collect()
-        };
+impl<'a> TierMapper<'a> {
+    fn new(varno: i32, side: Tree<'a, pg_sys::Query>) -> Self {
+        let columns = side.target_list().iter().map(|t| t.expr()).collect();
         Self { varno, columns, failed: false }
     }
 
-    /// Rewrites an expression. Returns `None` if it cannot be evaluated in the tier.
-    ///
-    /// # Safety
-    /// `expression` belongs to the query that reads the union, and has no sublinks.
-    unsafe fn expression(&mut self, expression: *mut pg_sys::Node) -> Option<*mut pg_sys::Node> {
-        // SAFETY: `expression` is valid, and the context is `self`, as the mutator expects.
-        let out = unsafe { map_to_tier(expression, (&raw mut *self).cast()) };
-        (!self.failed).then_some(out)
-    }
-}
-
-#[pg_guard]
-unsafe extern "C-unwind" fn map_to_tier(found: *mut pg_sys::Node, context: *mut std::ffi::c_void) -> *mut pg_sys::Node {
-    // SAFETY: tags are checked before the casts; the context is the Descent of this walk.
-    unsafe {
-        if found.is_null() {
-            return found;
-        }
-        let mapper = context.cast::<TierMapper>();
-        if let Some(var) = node::cast::<pg_sys::Var>(found) {
-            if (*var).varlevelsup > 0 {
-                let outer: *mut pg_sys::Var = node::copy(var);
-                (*outer).varlevelsup += IN_UNION;
-                return outer.cast();
+    /// Rewrites an expression without sublinks. Returns `None` if it cannot be evaluated in the tier.
+    fn expression(&mut self, found: Tree<'a>) -> Option<Tree<'a>> {
+        let out = match found.kind() {
+            Kind::Var(var) if var.varlevelsup() > 0 => {
+                let outer = var.copy();
+                // SAFETY: the copy refers to the same column from the level of the tier.
+                unsafe { (*outer.as_ptr()).varlevelsup += IN_UNION };
+                Some(outer.node())
             }
-            let columns = &(*mapper).columns;
-            let column = usize::try_from((*var).varattno - 1).ok().and_then(|at| columns.get(at).copied());
-            return match column.filter(|_| (*var).varno == (*mapper).varno) {
-                Some(column) => node::copy(column),
-                None => {
-                    (*mapper).failed = true;
-                    found
-                }
-            };
-        }
-        if is_a(found, pg_sys::NodeTag::T_Aggref) || is_a(found, pg_sys::NodeTag::T_GroupingFunc) {
-            (*mapper).failed = true;
-            return found;
-        }
-        pg_sys::expression_tree_mutator_impl(found, Some(map_to_tier), context)
+            Kind::Var(var) if var.varno() == self.varno => {
+                usize::try_from(var.varattno() - 1).ok().and_then(|at| self.columns.get(at)).map(|column| column.copy())
+            }
+            Kind::Var(_) | Kind::Aggref(_) | Kind::GroupingFunc(_) => None,
+            // SAFETY: each output of a tier has the type of the union's column.
+            _ => Some(unsafe { found.map_children(|child| self.expression(child).unwrap_or(child)) }),
+        };
+        self.failed |= out.is_none();
+        out.filter(|_| !self.failed)
     }
 }
 
 /// For `ORDER BY k LIMIT n OFFSET m` above the union, adds `ORDER BY k LIMIT n + m` to each tier.
-unsafe fn split_limit(query: *mut pg_sys::Query, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
-    // SAFETY: `query` is valid. A copy is modified, and replaces it only after every step has succeeded.
-    unsafe {
-        has_plain_limit(query).then_some(())?;
-        let copied: *mut pg_sys::Query = node::copy(query);
-        let entry = quals::entry(copied, varno);
-        let limit = rows_needed(copied);
-        let first_tier = key_order::first_tier(copied, varno, tiered);
-        let mut used = std::ptr::null_mut();
-        pg_sys::pull_varattnos((*copied).targetList.cast(), varno as pg_sys::Index, &raw mut used);
-        let is_used = |at: i16| pg_sys::bms_is_member(i32::from(at) - pg_sys::FirstLowInvalidHeapAttributeNumber, used);
-        for side in sides((*entry).subquery) {
-            let mut mapper = TierMapper::new(varno, side);
+fn split_limit(query: Tree<pg_sys::Query>, varno: i32, tiered: &tiered_table::Tiered) -> Option<()> {
+    has_plain_limit(query).then_some(())?;
+    let copied = query.copy();
+    let entry = copied.entry(varno);
+    let limit = rows_needed(copied);
+    let first_tier = key_order::first_tier(copied, varno, tiered);
+    let used = Set::of_attributes([(copied.target_list().node(), varno as pg_sys::Index)]);
+    for side in sides(entry.expect_subquery()) {
+        let mut mapper = TierMapper::new(varno, side);
+        if let Some(condition) = copied.where_clause() {
+            side.set_where_clause(quals::both(side.where_clause(), Some(mapper.expression(condition)?)));
+        }
+        let mut keys = Vec::new();
+        for clause in copied.sort_clause() {
+            let key = clause.target_in(copied.target_list()).expr();
+            if key.has_volatile_functions() {
+                return None;
+            }
+            keys.push((clause.copy().as_ptr(), mapper.expression(key)?.as_ptr()));
+        }
+        let side = side.as_ptr();
+        // SAFETY: the tier is a copy whose outputs keep their types, and each new clause refers to a key of its type.
+        unsafe {
             // A tier that is pushed down would read all of its outputs.
-            node::omit_outputs(side, |at| is_used(0) || is_used(at));
-            let condition = mapper.expression((*(*copied).jointree).quals)?;
-            let mut order = Vec::new();
-            for (i, clause) in node::members::<pg_sys::SortGroupClause>((*copied).sortClause).into_iter().enumerate() {
-                let target = pg_sys::get_sortgroupclause_tle(clause, (*copied).targetList);
-                if pg_sys::contain_volatile_functions((*target).expr.cast()) {
-                    return None;
-                }
-                let key = mapper.expression((*target).expr.cast())?;
+            node::omit_outputs(side, |at| used.has_attribute(0) || used.has_attribute(at.into()));
+            for (&(clause, key), reference) in keys.iter().zip(1..) {
                 let position = (*(*side).targetList).length as i16 + 1;
                 let junk = pg_sys::makeTargetEntry(key.cast(), position, node::c_string("key"), true);
-                (*junk).ressortgroupref = i as pg_sys::Index + 1;
+                ((*junk).ressortgroupref, (*clause).tleSortGroupRef) = (reference, reference);
                 (*side).targetList = pg_sys::lappend((*side).targetList, junk.cast());
-                let below: *mut pg_sys::SortGroupClause = node::copy(clause);
-                (*below).tleSortGroupRef = i as pg_sys::Index + 1;
-                order.push(below);
             }
-            (*side).sortClause = node::list(order);
-            (*side).limitCount = node::copy(limit);
+            (*side).sortClause = node::list(keys.iter().map(|(clause, _)| *clause));
+            (*side).limitCount = limit.copy().as_ptr();
             (*side).limitOption = pg_sys::LimitOption::LIMIT_OPTION_COUNT;
-            quals::restrict(side, condition);
         }
-        (*(*copied).jointree).quals = std::ptr::null_mut();
-        if let Some(first_tier) = first_tier {
-            key_order::read_sequentially(copied, (*entry).subquery, first_tier);
-        }
-        *query = *copied;
-        Some(())
     }
+    copied.set_where_clause(None);
+    // SAFETY: both tiers now have the ORDER BY and a LIMIT, and the copy has the outputs of the query.
+    unsafe {
+        if let Some(first_tier) = first_tier {
+            key_order::read_sequentially(copied, entry.expect_subquery(), first_tier);
+        }
+        *query.as_ptr() = *copied.as_ptr();
+    }
+    Some(())
 }

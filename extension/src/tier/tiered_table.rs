@@ -1,6 +1,6 @@
 //! Describes a tiered table as the union of its tiers.
 
-use std::ffi::CString;
+use std::{ffi::CString, num::NonZeroU8};
 
 use pgrx::pg_sys;
 
@@ -13,35 +13,39 @@ use crate::{
         tier_tree::{self, Cutoff},
     },
     error::Result,
-    pg::{catalog, compat, node, partition, xact},
+    pg::{
+        catalog,
+        handles::{OpenRel, Rel},
+        node, partition,
+        tree::{Builder, List, Tree},
+        xact,
+    },
     txn::joint,
 };
 
 /// One tier of a tiered table.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Side {
     pub relation: pg_sys::Oid,
     /// The attribute number for each attribute of the table, or zero for a dropped one.
     pub attributes: Vec<i16>,
     /// The attribute number of the time column, or zero if there is none.
     pub key: i16,
-    /// `key >= C` or `key < C`, with the range table index that the tier's own query uses. It is null without a time column.
-    pub condition: *mut pg_sys::OpExpr,
+    /// `key >= C` or `key < C`, with the range table index that the tier's own query uses, if there is a time column. It
+    /// lies in the memory context in which [`Tiered::of`] was called, so the description must not outlive that.
+    pub condition: Option<Tree<'static, pg_sys::OpExpr>>,
 }
 
 impl Side {
     /// Returns the cutoff constant, unless it is NULL.
-    pub fn cutoff(&self) -> Option<*mut pg_sys::Const> {
-        // SAFETY: the condition has two operands, and the tag is checked before the cast.
-        unsafe {
-            let value = node::members::<pg_sys::Node>(self.condition.as_ref()?.args).get(1).copied()?;
-            node::cast::<pg_sys::Const>(value).filter(|value| !(**value).constisnull)
-        }
+    pub fn cutoff(&self) -> Option<Tree<'_, pg_sys::Const>> {
+        let value = self.condition?.args().get(1)?;
+        value.downcast::<pg_sys::Const>().filter(|value| !value.constisnull())
     }
 }
 
 /// A tiered table. Its cold side is the foreign table of its cold partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Tiered {
     pub table: pg_sys::Oid,
     /// The attribute number of the time column, or zero if there is none.
@@ -70,51 +74,50 @@ impl Tiered {
         (!table_changes::is_changing(tiered.cold_partition)).then_some(())?;
         let Some(cutoff) = tiered.cutoff else { return Some(tiered) };
         for (side, is_cold) in [(&mut tiered.hot, false), (&mut tiered.cold, true)] {
+            let key = Builder::current().column(1, side.relation, side.key);
             // SAFETY: the column is the key.
-            side.condition = unsafe { cutoff.condition(node::column(1, side.relation, side.key).cast(), is_cold) };
+            side.condition = Some(unsafe { cutoff.condition(key.node(), is_cold) });
         }
         Some(tiered)
     }
 
-    /// Leaves the conditions null, because the result outlives the memory context.
+    /// Omits the conditions, because the result outlives the memory context.
     fn look_up(
         table: pg_sys::Oid,
         hot: pg_sys::Oid,
         real: pg_sys::Oid,
         (cutoff, key): (Option<Cutoff>, i16),
     ) -> Option<Self> {
-        // SAFETY: the descriptor is valid while the table is open.
-        let columns: Vec<_> = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-            let column = |at| {
-                let attribute = &*compat::attribute((*opened).rd_att, at);
-                let name = CString::from(std::ffi::CStr::from_ptr(attribute.attname.data.as_ptr()));
+        let columns: Vec<_> = catalog::with_relation(table, pg_sys::NoLock, |opened| {
+            let column = |attribute: &pg_sys::FormData_pg_attribute| {
+                let bytes = attribute.attname.data.iter().map_while(|byte| NonZeroU8::new(byte.to_ne_bytes()[0]));
+                let name = CString::from(Vec::from_iter(bytes));
                 (!attribute.attisdropped).then_some((name, attribute.atttypid))
             };
-            (0..(*(*opened).rd_att).natts).map(column).collect()
+            opened.descriptor().attributes().map(column).collect()
         });
         let side = |relation| {
             let attribute = |column: &Option<(CString, pg_sys::Oid)>| match column {
-                // SAFETY: the column exists.
                 Some((name, ty)) => catalog::column_number(relation, name)
-                    .filter(|number| unsafe { pg_sys::get_atttype(relation, *number) } == *ty),
+                    .filter(|number| catalog::column_type(relation, *number) == *ty),
                 None => Some(0),
             };
             let attributes: Vec<_> = columns.iter().map(attribute).collect::<Option<_>>()?;
             let key = usize::try_from(key - 1).map_or(0, |at| attributes[at]);
-            Some(Side { relation, key, attributes, condition: std::ptr::null_mut() })
+            Some(Side { relation, key, attributes, condition: None })
         };
         let (hot, cold) = (side(hot)?, side(Table::foreign_table_of(real)?)?);
         let is_all_hot = cutoff.is_some_and(|cutoff| cutoff.is_minimum()) || Table::of(real)?.hides_lake();
         Some(Self { table, key, hot, cold, cold_partition: real, cutoff, is_all_hot })
     }
 
-    /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`. It is null
+    /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`. There is none
     /// without a time column.
-    pub fn condition(&self, side: &Side, varno: i32) -> *mut pg_sys::Node {
-        match self.cutoff {
-            Some(_) => condition_on(side, node::column(varno, self.table, self.key).cast()),
-            None => std::ptr::null_mut(),
-        }
+    pub fn condition<'a>(&self, side: &Side, varno: i32) -> Option<Tree<'a>> {
+        self.cutoff?;
+        let key = Builder::current().column(varno, self.table, self.key);
+        // SAFETY: the key has the same type in the table and in its tiers.
+        Some(unsafe { condition_on(side, key.node()) })
     }
 
     /// Whether the table is tiered by rows. It is then its own hot tier, which can have rows below the cutoff too.
@@ -145,17 +148,12 @@ pub fn tables_beneath(view: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     let (mut found, mut next) = (vec![view], 0);
     while let Some(relation) = found.get(next).copied() {
         next += 1;
-        // SAFETY: the relation is open while its rule is read.
-        unsafe {
-            let is_view = catalog::relation_kind(relation) == b'v';
-            let Some(opened) = is_view.then(|| pg_sys::RelationIdGetRelation(relation).as_mut()).flatten() else {
-                continue;
-            };
-            let entries = select_rule(opened).map(|query| node::members::<pg_sys::RangeTblEntry>((*query).rtable));
-            for below in entries.into_iter().flatten().map(|entry| (*entry).relid) {
-                found.extend(Some(below).filter(|below| !found.contains(below)));
-            }
-            pg_sys::RelationClose(opened);
+        let is_view = catalog::relation_kind(relation) == b'v';
+        let Some(opened) = is_view.then(|| OpenRel::without_lock(relation)).flatten() else {
+            continue;
+        };
+        for below in relations_of_view(opened.get()) {
+            found.extend(Some(below).filter(|below| !found.contains(below)));
         }
     }
     found.retain(|relation| catalog::relation_kind(*relation) == b'p');
@@ -163,65 +161,58 @@ pub fn tables_beneath(view: pg_sys::Oid) -> Vec<pg_sys::Oid> {
 }
 
 /// A cheap test of whether a query is a set operation.
+pub fn is_union(query: Tree<pg_sys::Query>) -> bool {
+    query.set_operations().is_some() && query.command_type() == pg_sys::CmdType::CMD_SELECT
+}
+
+/// Returns the OID of each range table entry of a view's ON SELECT rule.
+fn relations_of_view(view: Rel<'_>) -> Vec<pg_sys::Oid> {
+    // SAFETY: rd_rules is null or holds numLocks rules, whose actions are Query nodes. No lookup rebuilds them meanwhile.
+    let query = unsafe {
+        view.read(|entry| entry.rd_rules).as_ref().and_then(|rules| {
+            let mut all = (0..rules.numLocks as usize).map(|at| &**rules.rules.add(at));
+            List::<pg_sys::Query>::new(all.find(|rule| rule.event == pg_sys::CmdType::CMD_SELECT)?.actions).first()
+        })
+    };
+    query.into_iter().flat_map(|query| query.rtable()).map(|entry| entry.relid()).collect()
+}
+
+/// Returns the tier's cutoff condition applied to an expression. Panics if the table has no time column.
 ///
 /// # Safety
-/// `query` is a Query.
-pub unsafe fn is_union(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: `query` is a valid query tree.
-    unsafe { !(*query).setOperations.is_null() && (*query).commandType == pg_sys::CmdType::CMD_SELECT }
-}
-
-/// The query of a view's ON SELECT rule.
-unsafe fn select_rule(relation: pg_sys::Relation) -> Option<*mut pg_sys::Query> {
-    // SAFETY: rd_rules is null or holds numLocks rules, whose actions are Query nodes.
-    unsafe {
-        let rules = (*relation).rd_rules.as_ref()?;
-        (0..rules.numLocks as usize)
-            .map(|i| *rules.rules.add(i))
-            .find(|rule| (**rule).event == pg_sys::CmdType::CMD_SELECT)
-            .and_then(|rule| node::members((*rule).actions).first().copied())
-    }
-}
-
-/// Returns the tier's cutoff condition applied to `key`, which is any expression of the key's type.
-pub fn condition_on(side: &Side, key: *mut pg_sys::Node) -> *mut pg_sys::Node {
-    // SAFETY: the condition has two operands.
-    unsafe {
-        let out: *mut pg_sys::OpExpr = node::copy(side.condition);
-        let cutoff = node::members::<pg_sys::Node>((*out).args)[1];
-        (*out).args = node::list([node::with_base_type(key), cutoff]);
-        out.cast()
-    }
+/// The expression has the type of the key, or the result is never evaluated.
+pub unsafe fn condition_on<'a>(side: &Side, key: Tree<'a>) -> Tree<'a> {
+    let out = side.condition.expect("the table has a time column").copy();
+    // SAFETY: only the copy changes, and its first operand keeps its type if it is evaluated.
+    unsafe { (*out.as_ptr()).args = node::list([node::with_base_type(key.as_ptr()), out.args().at(1).as_ptr()]) };
+    out.node()
 }
 
 /// Returns the query of each tier that a union still reads, hot first.
-///
-/// # Safety
-/// `union` is the query that has replaced a tiered table.
-pub unsafe fn sides(union: *mut pg_sys::Query) -> Vec<*mut pg_sys::Query> {
-    // SAFETY: the range table of a valid query holds entries.
-    unsafe {
-        if (*union).setOperations.is_null() {
-            return vec![union];
-        }
-        node::members::<pg_sys::RangeTblEntry>((*union).rtable)
-            .into_iter()
-            .filter(|entry| (**entry).rtekind == pg_sys::RTEKind::RTE_SUBQUERY)
-            .map(|entry| (*entry).subquery)
-            .collect()
+pub fn sides(union: Tree<pg_sys::Query>) -> Vec<Tree<pg_sys::Query>> {
+    if union.set_operations().is_none() {
+        return vec![union];
     }
+    union
+        .rtable()
+        .iter()
+        .filter(|entry| entry.rtekind() == pg_sys::RTEKind::RTE_SUBQUERY)
+        .map(|entry| entry.expect_subquery())
+        .collect()
+}
+
+/// Replaces the union in an entry with its hot (0) or cold (1) tier, and returns the query of that tier.
+pub fn keep_side(entry: Tree<pg_sys::RangeTblEntry>, tier: usize) -> Tree<pg_sys::Query> {
+    let side = sides(entry.expect_subquery())[tier];
+    // SAFETY: each tier has the outputs of the union.
+    unsafe { (*entry.as_ptr()).subquery = side.as_ptr() };
+    side
 }
 
 /// Whether aggregation, DISTINCT or LIMIT has been pushed into the tiers.
-///
-/// # Safety
-/// `union` is the query that has replaced a tiered table.
-pub unsafe fn is_split(union: *mut pg_sys::Query) -> bool {
-    // SAFETY: only fields of valid queries are read.
-    unsafe {
-        sides(union).into_iter().any(|side| {
-            (*side).hasAggs
-                || !((*side).groupClause.is_null() && (*side).distinctClause.is_null() && (*side).limitCount.is_null())
-        })
-    }
+pub fn is_split(union: Tree<pg_sys::Query>) -> bool {
+    sides(union).into_iter().any(|side| {
+        side.has_aggs()
+            || !(side.group_clause().is_empty() && side.distinct_clause().is_empty() && side.limit_count().is_none())
+    })
 }

@@ -11,22 +11,27 @@
 use std::{cell::RefCell, collections::HashMap};
 
 use coldfront_core::{ident::TableRef, sqlstate};
-use pgrx::{IntoDatum, pg_sys};
+use pgrx::pg_sys;
 
 use crate::{
     catalog::{embedded, lake_state, relocation},
     engine::{session, table_source, version::Version},
     error::{Error, Result},
-    pg::{catalog, inval, own_relations, xact},
+    pg::{
+        catalog,
+        handles::{Field, OpenRel, Snapshot, Tuple},
+        inval, own_relations,
+        scans::{Key, KeyScan},
+        xact,
+    },
 };
 
 /// The index of `coldfront.joint_commit`.
 const INDEX: &str = "joint_commit_iceberg_table";
-/// Columns of `coldfront.joint_commit`.
-const TABLE: usize = 0;
-const ORDINAL: usize = 1;
-const SETTLED_BY: usize = 3;
-const COLUMNS: usize = 4;
+/// Attribute numbers of `coldfront.joint_commit`.
+const TABLE: i16 = 1;
+const ORDINAL: i16 = 2;
+const SETTLED_BY: i16 = 4;
 /// The ordinals of the notes of [`note_cutover`] and [`note_lower_cutoff`].
 const CUTOVER: i64 = 1;
 const LOWER_CUTOFF: i64 = -1;
@@ -82,14 +87,10 @@ pub fn was_untiered(relation: pg_sys::Oid) -> Result<bool> {
 }
 
 /// Returns why a snapshot cannot read a relation, if it has rows in a cold tier or a heap that no longer exists.
-///
-/// # Safety
-/// `snapshot` is a valid snapshot.
-pub unsafe fn missed_replacement(relation: pg_sys::Oid, snapshot: pg_sys::Snapshot) -> Result<Option<&'static str>> {
+pub fn missed_replacement(relation: pg_sys::Oid, snapshot: Snapshot<'_>) -> Result<Option<&'static str>> {
     for (kind, what) in [("untiered", "The tiering"), ("rebuilt", "The first pass")] {
-        // SAFETY: `snapshot` is valid.
-        let missed = || unsafe { missed_by(&subject(kind, relation), snapshot) };
-        if catalog::relation_oid("coldfront", INDEX) != 0 && !missed()?.is_empty() {
+        if catalog::relation_oid("coldfront", INDEX) != 0 && !missed_by(&subject(kind, relation), snapshot)?.is_empty()
+        {
             return Ok(Some(what));
         }
     }
@@ -106,93 +107,76 @@ pub fn has_restored_rows(real_table: pg_sys::Oid) -> Result<bool> {
 }
 
 fn note(table: &TableRef, ordinal: i64, settled_by: i64) -> Result<()> {
-    let name = table.to_string().into_datum().unwrap_or(pg_sys::Datum::null());
-    let mut values: [_; COLUMNS] = [name, ordinal.into(), pg_sys::Datum::null(), settled_by.into()];
-    let mut nulls: [_; COLUMNS] = [false, false, true, false];
-    // SAFETY: the relation stays open while it is used; the arrays have an entry for each of its columns.
-    unsafe {
-        let relation = pg_sys::table_open(relation("joint_commit")?, pg_sys::RowExclusiveLock as i32);
-        let horizon = pg_sys::GetOldestNonRemovableTransactionId(relation);
-        let obsolete = notes(table)?.into_iter().filter(|note| pg_sys::TransactionIdPrecedes(note.xmin, horizon));
-        for mut at in obsolete.filter_map(|note| note.at) {
-            pg_sys::CatalogTupleDelete(relation, &raw mut at);
-        }
-        let tuple = pg_sys::heap_form_tuple((*relation).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr());
-        pg_sys::CatalogTupleInsert(relation, tuple);
-        pg_sys::CacheInvalidateRelcache(relation);
-        pg_sys::table_close(relation, pg_sys::NoLock as i32);
-        Ok(())
+    let store = OpenRel::table(relation("joint_commit")?, pg_sys::RowExclusiveLock);
+    let store = store.get();
+    // SAFETY: the relation is open.
+    let horizon = unsafe { pg_sys::GetOldestNonRemovableTransactionId(store.as_ptr()) };
+    let obsolete = notes(table)?.into_iter().filter(|note| xact::precedes(note.xmin, horizon));
+    for at in obsolete.filter_map(|note| note.at) {
+        store.delete_row(at);
     }
+    store.insert_row(&[
+        Field::object(table.to_string()),
+        Field::number(ordinal),
+        Field::NULL,
+        Field::number(settled_by),
+    ]);
+    store.invalidate();
+    Ok(())
 }
 
 /// Returns the version of a table that a snapshot sees, which is `Head` if no transaction has changed its rows since.
 ///
 /// # Errors
 /// 40001 if that version does not match the cutoff that the statement was planned with.
-///
-/// # Safety
-/// `snapshot` is a valid snapshot.
-pub unsafe fn version(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Version> {
-    // SAFETY: `snapshot` is valid, and is used for visibility checks only if it is an MVCC snapshot.
-    unsafe {
-        if (*snapshot).snapshot_type != pg_sys::SnapshotType::SNAPSHOT_MVCC {
-            return Ok(Version::Head);
-        }
-        refuse_unreadable(table, snapshot)?;
-        let has_changed = match embedded::is_used() {
-            true => embedded::has_changed_since(table, snapshot)?,
-            false => lake_state::has_changed_since(table, snapshot)?,
-        };
-        if !has_changed {
-            return Ok(Version::Head);
-        }
-        if session::with(|s| s.txn.holds_lock(table) || s.txn.row_locks().contains(table)) {
-            refuse_missed_relocation(table, snapshot)?;
-        }
-        session::ensure_connected()?;
-        let head = |snapshot| match table_source::source(table, snapshot)? {
-            None => Ok(None),
-            source => session::with(|s| s.stats_at(table, source, None)).map(|stats| stats.snapshot),
-        };
-        let seen = head(Some(snapshot))?;
-        // A metadata file can change without a new Iceberg snapshot.
-        Ok(if embedded::is_used() && seen == head(None)? { Version::Head } else { Version::of_snapshot(seen) })
+pub fn version(table: &TableRef, snapshot: Snapshot<'_>) -> Result<Version> {
+    if !snapshot.is_mvcc() {
+        return Ok(Version::Head);
     }
+    refuse_unreadable(table, snapshot)?;
+    let has_changed = match embedded::is_used() {
+        true => embedded::has_changed_since(table, snapshot)?,
+        false => lake_state::has_changed_since(table, snapshot)?,
+    };
+    if !has_changed {
+        return Ok(Version::Head);
+    }
+    if session::with(|s| s.txn.holds_lock(table) || s.txn.row_locks().contains(table)) {
+        refuse_missed_relocation(table, snapshot)?;
+    }
+    session::ensure_connected()?;
+    let head = |snapshot| match table_source::source(table, snapshot)? {
+        None => Ok(None),
+        source => session::with(|s| s.stats_at(table, source, None)).map(|stats| stats.snapshot),
+    };
+    let seen = head(Some(snapshot))?;
+    // A metadata file can change without a new Iceberg snapshot.
+    Ok(if embedded::is_used() && seen == head(None)? { Version::Head } else { Version::of_snapshot(seen) })
 }
 
 /// Fails with 40001 if a snapshot knows the files of a table by their former locations. A relocation keeps the IDs of
 /// Iceberg snapshots, so comparing those does not show that a writer would name rows that no longer exist.
-///
-/// # Safety
-/// `snapshot` is a valid snapshot.
-pub unsafe fn refuse_missed_relocation(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<()> {
-    // SAFETY: `snapshot` is valid.
-    match unsafe { relocation::is_missed_by(table, snapshot) }? {
+pub fn refuse_missed_relocation(table: &TableRef, snapshot: Snapshot<'_>) -> Result<()> {
+    match relocation::is_missed_by(table, snapshot)? {
         true => Err(serialization_failure("Its files were relocated.")),
         false => Ok(()),
     }
 }
 
 /// Fails with 40001 if no state of the table fits both a snapshot and the latest cutoff.
-///
-/// # Safety
-/// `snapshot` is a valid snapshot.
-pub unsafe fn refuse_unreadable(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<()> {
-    // SAFETY: `snapshot` is valid, and only an MVCC snapshot misses notes.
-    unsafe {
-        let missed = missed_by(table, snapshot)?;
-        if missed.is_empty() {
-            Ok(())
-        } else if embedded::is_used() {
-            Err(serialization_failure("Its cutoff moved."))
-        } else if missed.iter().any(|note| pg_sys::XidInMVCCSnapshot(note.settled_by, snapshot)) {
-            // The destination tier has the rows of a moved range only as of the cutover.
-            Err(serialization_failure("Some of them were archived or restored."))
-        } else if lake_state::has_changed_since(table, snapshot)? {
-            Err(serialization_failure("Its cutoff moved at the same time."))
-        } else {
-            Ok(())
-        }
+pub fn refuse_unreadable(table: &TableRef, snapshot: Snapshot<'_>) -> Result<()> {
+    let missed = missed_by(table, snapshot)?;
+    if missed.is_empty() {
+        Ok(())
+    } else if embedded::is_used() {
+        Err(serialization_failure("Its cutoff moved."))
+    } else if missed.iter().any(|note| snapshot.misses(note.settled_by)) {
+        // The destination tier has the rows of a moved range only as of the cutover.
+        Err(serialization_failure("Some of them were archived or restored."))
+    } else if lake_state::has_changed_since(table, snapshot)? {
+        Err(serialization_failure("Its cutoff moved at the same time."))
+    } else {
+        Ok(())
     }
 }
 
@@ -203,8 +187,7 @@ pub unsafe fn refuse_unreadable(table: &TableRef, snapshot: pg_sys::Snapshot) ->
 /// # Errors
 /// 40001.
 pub fn refuse_missed_restore(table: &TableRef) -> Result<()> {
-    // SAFETY: at REPEATABLE READ and SERIALIZABLE, the transaction snapshot is an MVCC snapshot that stays valid.
-    let missed = unsafe { missed_by(table, pg_sys::GetTransactionSnapshot()) }?;
+    let missed = Snapshot::of_transaction(|snapshot| missed_by(table, snapshot))?;
     // A restore records its own transaction ID, whereas an archiver pass records one from before its cutover.
     match missed.iter().any(|note| note.settled_by == note.xmin) {
         true => Err(serialization_failure("Some of them were restored to the heap.")),
@@ -214,8 +197,7 @@ pub fn refuse_missed_restore(table: &TableRef) -> Result<()> {
 
 /// Like [`refuse_missed_restore`], for a table that is tiered by rows. Its other notes do not affect its hot rows.
 pub fn refuse_missed_lower_cutoff(table: &TableRef) -> Result<()> {
-    // SAFETY: the transaction snapshot is an MVCC snapshot that stays valid.
-    match unsafe { missed_by(table, pg_sys::GetTransactionSnapshot()) }?.iter().any(|note| note.is_lower_cutoff) {
+    match Snapshot::of_transaction(|snapshot| missed_by(table, snapshot))?.iter().any(|note| note.is_lower_cutoff) {
         true => Err(serialization_failure("Some of them were restored to the heap.")),
         false => Ok(()),
     }
@@ -223,8 +205,7 @@ pub fn refuse_missed_lower_cutoff(table: &TableRef) -> Result<()> {
 
 /// Fails with 40001 if the cutoff has moved after the transaction snapshot was taken.
 pub fn refuse_missed_cutover(table: &TableRef) -> Result<()> {
-    // SAFETY: the transaction snapshot is an MVCC snapshot that stays valid.
-    let missed = unsafe { missed_by(table, pg_sys::GetTransactionSnapshot()) }?;
+    let missed = Snapshot::of_transaction(|snapshot| missed_by(table, snapshot))?;
     if missed.is_empty() { Ok(()) } else { Err(serialization_failure("Its cutoff moved.")) }
 }
 
@@ -253,14 +234,13 @@ fn relation(name: &'static str) -> Result<pg_sys::Oid> {
 }
 
 /// Returns the notes of other transactions that a snapshot does not see.
-unsafe fn missed_by(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Vec<Note>> {
+fn missed_by(table: &TableRef, snapshot: Snapshot<'_>) -> Result<Vec<Note>> {
     let mut notes = if embedded::is_used() { known_notes(table) } else { notes(table) }?;
-    // SAFETY: the snapshot is valid, and its type is checked before `XidInMVCCSnapshot` uses it.
-    notes.retain(|note| unsafe {
-        (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC
+    notes.retain(|note| {
+        snapshot.is_mvcc()
             && pg_sys::TransactionIdIsNormal(note.xmin)
-            && !pg_sys::TransactionIdIsCurrentTransactionId(note.xmin)
-            && pg_sys::XidInMVCCSnapshot(note.xmin, snapshot)
+            && !xact::is_own(note.xmin)
+            && snapshot.misses(note.xmin)
     });
     Ok(notes)
 }
@@ -283,43 +263,27 @@ fn known_notes(table: &TableRef) -> Result<Vec<Note>> {
 /// Reads a table's notes, including those of transactions in progress but not those of aborted ones.
 fn notes(table: &TableRef) -> Result<Vec<Note>> {
     let (relation, index) = (relation("joint_commit")?, relation(INDEX)?);
-    // SAFETY: a zeroed snapshot with its type set is what InitDirtySnapshot makes; the relation, the key and the
-    // snapshot outlive the scan.
-    unsafe {
-        let relation = pg_sys::table_open(relation, pg_sys::AccessShareLock as i32);
-        let mut dirty: pg_sys::SnapshotData = std::mem::zeroed();
-        dirty.snapshot_type = pg_sys::SnapshotType::SNAPSHOT_DIRTY;
-        let mut key: pg_sys::ScanKeyData = std::mem::zeroed();
-        pg_sys::ScanKeyInit(
-            &raw mut key,
-            TABLE as i16 + 1,
-            pg_sys::BTEqualStrategyNumber as u16,
-            pg_sys::Oid::from(pg_sys::F_TEXTEQ),
-            table.to_string().into_datum().unwrap_or(pg_sys::Datum::null()),
-        );
-        let scan = pg_sys::systable_beginscan(relation, index, true, &raw mut dirty, 1, &raw mut key);
-        let mut found = Vec::new();
-        while let Some(tuple) = pg_sys::systable_getnext(scan).as_mut() {
-            let (mut values, mut nulls) = ([pg_sys::Datum::null(); COLUMNS], [true; COLUMNS]);
-            pg_sys::heap_deform_tuple(tuple, (*relation).rd_att, values.as_mut_ptr(), nulls.as_mut_ptr());
-            let header = tuple.t_data;
-            let is_frozen = u32::from((*header).t_infomask) & pg_sys::HEAP_XMIN_FROZEN == pg_sys::HEAP_XMIN_FROZEN;
-            // The other rows are the drains of release 0.2.0.
-            if values[ORDINAL].value() != 0 && values[SETTLED_BY].value() as i64 >= 0 {
-                let settled_by = pg_sys::TransactionId::from(values[SETTLED_BY].value() as u32);
-                let is_lower_cutoff = values[ORDINAL].value() as i64 == LOWER_CUTOFF;
-                let xmin = if is_lower_cutoff { settled_by } else { (*header).t_choice.t_heap.t_xmin };
-                found.push(Note {
-                    settled_by,
-                    xmin: if is_frozen { pg_sys::FrozenTransactionId } else { xmin },
-                    is_lower_cutoff,
-                    is_committed: u32::from((*header).t_infomask) & pg_sys::HEAP_XMIN_COMMITTED != 0,
-                    at: (dirty.xmax == pg_sys::InvalidTransactionId).then_some(tuple.t_self),
-                });
-            }
-        }
-        pg_sys::systable_endscan(scan);
-        pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
-        Ok(found)
+    let store = OpenRel::briefly(relation, pg_sys::AccessShareLock);
+    Snapshot::with_dirty(|dirty| {
+        let mut scan = KeyScan::begin(store.get(), Some(index), Some(dirty), &[Key::text(TABLE, &table.to_string())]);
+        Ok(std::iter::from_fn(|| scan.next().map(|tuple| read_note(tuple, dirty))).flatten().collect())
+    })
+}
+
+/// Reads the row that a dirty snapshot has just found. Returns `None` for one that records a drain of release 0.2.0.
+fn read_note(tuple: Tuple<'_>, dirty: Snapshot<'_>) -> Option<Note> {
+    let [ordinal, settled_by] = [ORDINAL, SETTLED_BY].map(|column| tuple.number(column).unwrap_or(0));
+    if ordinal == 0 || settled_by < 0 {
+        return None;
     }
+    let (header, settled_by) = (tuple.header(), pg_sys::TransactionId::from(settled_by as u32));
+    let is_lower_cutoff = ordinal == LOWER_CUTOFF;
+    let xmin = if is_lower_cutoff { settled_by } else { header.xmin };
+    Some(Note {
+        settled_by,
+        xmin: if header.is_frozen() { pg_sys::FrozenTransactionId } else { xmin },
+        is_lower_cutoff,
+        is_committed: header.has(pg_sys::HEAP_XMIN_COMMITTED),
+        at: (dirty.xmax() == pg_sys::InvalidTransactionId).then_some(tuple.tid()),
+    })
 }

@@ -10,7 +10,6 @@
 //! A transaction that needs both takes the second one first, as a drain does, so that the two cannot deadlock.
 
 use coldfront_core::{ident::TableRef, sqlstate};
-use pgrx::pg_sys;
 
 use super::{joint, publication};
 use crate::{
@@ -18,7 +17,7 @@ use crate::{
     engine::{session, table_context, version::Version},
     error::{Error, OrRaise, Result},
     mesh,
-    pg::{locks, xact},
+    pg::{handles::Snapshot, inval, locks, xact},
 };
 
 /// Takes the table's write lock for this transaction. Call this before reading or writing the table. If a statement
@@ -44,8 +43,7 @@ fn lock(table: &TableRef, settle: fn(&TableRef) -> Result<()>) {
     // The holder of the lock must read what the previous holder committed, which may be another server or program.
     table_context::refresh_heads();
     if xact::has_transaction_snapshot() {
-        // SAFETY: the transaction's snapshot stays valid until the transaction ends.
-        unsafe { joint::refuse_missed_relocation(table, pg_sys::GetTransactionSnapshot()) }.or_raise();
+        Snapshot::of_transaction(|snapshot| joint::refuse_missed_relocation(table, snapshot)).or_raise();
     }
     if xact::uses_transaction_snapshot() {
         session::with(|s| s.check_head(table)).or_raise();
@@ -108,8 +106,7 @@ fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<(
     locks::rows_xact(&name, is_shared);
     locks::files_xact(&name, false);
     // A concurrent build of a unique index changes the identities of rows under the first lock alone.
-    // SAFETY: a transaction is in progress.
-    unsafe { pgrx::pg_sys::AcceptInvalidationMessages() };
+    inval::accept();
     // The delta names rows by file and position, and the compactor may have replaced the files of a cached state.
     // That holds on a single node too: the catalog may apply a compaction after its session has ended, unknown to this server.
     table_context::refresh_heads();
@@ -127,11 +124,8 @@ fn lock_positions(table: &TableRef, relation: &str, is_shared: bool) -> Result<(
 
 fn record_row_lock(table: &TableRef, needs_all_rows: bool) -> Result<()> {
     if xact::uses_transaction_snapshot() {
-        // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
-        unsafe {
-            joint::refuse_missed_relocation(table, pg_sys::GetTransactionSnapshot())?;
-            joint::refuse_unreadable(table, pg_sys::GetTransactionSnapshot())?;
-        }
+        Snapshot::of_transaction(|snapshot| joint::refuse_missed_relocation(table, snapshot))?;
+        Snapshot::of_transaction(|snapshot| joint::refuse_unreadable(table, snapshot))?;
         if needs_all_rows && has_lost_rows(table)? {
             return Err(joint::serialization_failure(
                 "This transaction can modify only the latest version of the table.",
@@ -146,8 +140,7 @@ fn record_row_lock(table: &TableRef, needs_all_rows: bool) -> Result<()> {
 pub fn version_read(table: &TableRef) -> Result<Version> {
     match session::with(|s| s.txn.head_of(table)) {
         Some(head) => Ok(Version::of_snapshot(head)),
-        // SAFETY: at these isolation levels the transaction's snapshot stays valid until the transaction ends.
-        None => unsafe { joint::version(table, pg_sys::GetTransactionSnapshot()) },
+        None => Snapshot::of_transaction(|snapshot| joint::version(table, snapshot)),
     }
 }
 
@@ -163,13 +156,11 @@ pub fn has_lost_rows(table: &TableRef) -> Result<bool> {
 
 /// A standby and a read-only transaction may not write to the lake, which PostgreSQL does not check for foreign tables.
 pub fn refuse_read_only(relation: &str) {
-    // SAFETY: plain reads of the process's transaction state.
-    let (read_only, standby) = unsafe { (pg_sys::XactReadOnly, pg_sys::RecoveryInProgress()) };
-    if standby {
+    if xact::is_on_standby() {
         Error::refused("25006", format!("coldfront: cannot write to {relation} on a standby"), "Write on the primary.")
             .raise();
     }
-    if read_only {
+    if xact::is_read_only() {
         Error::value("25006", format!("cannot write to {relation} in a read-only transaction")).raise();
     }
 }

@@ -163,8 +163,7 @@ pub fn inspect(table: &TableRef) -> Result<Option<Report>> {
     }
     session::ensure_connected()?;
     loop {
-        // SAFETY: no snapshot is passed.
-        let Some(view) = unsafe { lake_state::view(table, None) }? else { return Ok(None) };
+        let Some(view) = lake_state::view(table, None)? else { return Ok(None) };
         let stamp = view.latest.pointer.stamp();
         session::with(|s| s.send_latest_context(std::slice::from_ref(table)))?;
         let report: Report = call(&Protocol::Inspect { table: table.clone(), view: Box::new(view) })?;

@@ -8,7 +8,6 @@ use coldfront_core::{
     sqlstate,
     write::{Action, Origin, RowIds, Written},
 };
-use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,7 +15,11 @@ use crate::{
     engine::{row_batches::RowBatches, row_set::RowSet, session, transaction::Write, write},
     error::{Error, Result},
     gucs,
-    pg::{catalog::ColdTable, locks},
+    pg::{
+        catalog::ColdTable,
+        handles::{Rel, Slot},
+        locks,
+    },
     txn,
 };
 
@@ -66,12 +69,8 @@ impl RowSender {
     }
 
     /// Creates a sender that inserts rows of the heap table `source`, without their first `skipped` columns.
-    ///
-    /// # Safety
-    /// `source` must be open.
-    pub unsafe fn of_table(cold: ColdTable, source: pg_sys::Relation, skipped: usize) -> Result<Self> {
-        // SAFETY: `source` is open.
-        let columns = unsafe { targets(source, |attribute| attribute as usize > skipped) }?;
+    pub fn of_table(cold: ColdTable, source: Rel<'_>, skipped: usize) -> Result<Self> {
+        let columns = targets(source, |attribute| attribute as usize > skipped)?;
         Ok(Self::new(WritePlan { table: cold.table, relation: cold.relation, kind: ModifyKind::Insert, columns }))
     }
 
@@ -84,7 +83,7 @@ impl RowSender {
     ///
     /// # Safety
     /// The slot must have the row type of the relation that the plan's columns belong to.
-    pub unsafe fn add(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    pub unsafe fn add(&mut self, slot: Slot<'_>) -> Result<()> {
         // SAFETY: the slot has the row type that the plan's columns describe.
         unsafe { self.batches.convert(slot) }?;
         self.row_added()

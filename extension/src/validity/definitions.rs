@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use pgrx::pg_sys::{self, Oid, SysCacheIdentifier as Cache, TransactionId};
 
 use crate::pg::{
-    catalog, collation, compat, io, node,
+    catalog, collation, io, node, process, syscache,
+    tree::Tree,
     tuples::{self, Row},
+    type_parts, types,
 };
 
 // pgrx has no bindings for these catalogs, whose headers fix the OIDs and the columns.
@@ -27,6 +29,22 @@ fn text(row: &Row, column: impl TryInto<i16>) -> String {
     value.map(|value| unsafe { io::with_varlena(value, |it| String::from_utf8_lossy(it).into()) }).unwrap_or_default()
 }
 
+/// The text of a `pg_node_tree` in a system catalog, which is empty for NULL.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoredTree(String);
+
+impl StoredTree {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Parses the text into the current memory context.
+    pub fn parse(&self) -> Option<Tree<'_>> {
+        // SAFETY: this module takes the text only from the catalogs, which store valid trees.
+        unsafe { Tree::optional(pg_sys::stringToNode(node::c_string(&self.0)).cast()) }
+    }
+}
+
 pub struct Function {
     pub language: Oid,
     pub is_strict: bool,
@@ -35,9 +53,9 @@ pub struct Function {
     pub result: Oid,
     pub source: String,
     /// The tree of a body in standard SQL, or else empty.
-    pub body: String,
+    pub body: StoredTree,
     /// The tree of the default arguments, or else empty.
-    pub defaults: String,
+    pub defaults: StoredTree,
     pub library: String,
     /// The bytes of the SET clauses.
     pub settings: String,
@@ -56,8 +74,8 @@ pub fn function(oid: Oid) -> Option<Function> {
                 arguments: form.proargtypes.values.as_slice(form.pronargs as usize).to_vec(),
                 result: form.prorettype,
                 source: text(row, pg_sys::Anum_pg_proc_prosrc),
-                body: text(row, pg_sys::Anum_pg_proc_prosqlbody),
-                defaults: text(row, pg_sys::Anum_pg_proc_proargdefaults),
+                body: StoredTree(text(row, pg_sys::Anum_pg_proc_prosqlbody)),
+                defaults: StoredTree(text(row, pg_sys::Anum_pg_proc_proargdefaults)),
                 library: text(row, pg_sys::Anum_pg_proc_probin),
                 settings: text(row, pg_sys::Anum_pg_proc_proconfig),
                 writer: (*(*row.tuple).t_data).t_choice.t_heap.t_xmin,
@@ -169,8 +187,7 @@ pub fn mentions(source: &str) -> Mentions {
 }
 
 pub fn schema_name(schema: Oid) -> Option<String> {
-    // SAFETY: the result is null or a C string.
-    unsafe { Some(pg_sys::get_namespace_name(schema)).filter(|name| !name.is_null()).map(|name| catalog::text(name)) }
+    Some(catalog::schema_name(schema)).filter(|name| !name.is_empty())
 }
 
 /// Returns the source type, the target type and the function of each cast that a user has created.
@@ -181,18 +198,14 @@ pub fn casts() -> Vec<[Oid; 3]> {
 }
 
 /// Returns the trees of the constraints of a domain and of those on which it is built. A function can catch their errors.
-pub fn domain_constraints(mut ty: Oid) -> Vec<String> {
+pub fn domain_constraints(mut ty: Oid) -> Vec<StoredTree> {
     let (mut trees, by_type) = (Vec::new(), (CONSTRAINTS.into(), CONSTRAINTS_BY_TYPE.into()));
     // The positions of the columns differ between releases.
     let column = |name| catalog::column_number(by_type.0, name).expect("pg_constraint has the column");
-    // SAFETY: the index begins with the type, and the key of the cache is an OID.
-    unsafe {
-        while pg_sys::get_typtype(ty) as u8 == pg_sys::TYPTYPE_DOMAIN {
-            let (key, tree) = ((column(c"contypid"), ty), column(c"conbin"));
-            trees.extend(tuples::matching(by_type, key, std::ptr::null_mut(), |row| text(row, tree)));
-            let base = |row: &Row| row.oid(pg_sys::Anum_pg_type_typbasetype as i16);
-            ty = tuples::cached(Cache::TYPEOID, [ty.into()], base).unwrap_or(Oid::INVALID);
-        }
+    while type_parts::kind(ty) == pg_sys::TYPTYPE_DOMAIN {
+        let (key, tree) = ((column(c"contypid"), ty), column(c"conbin"));
+        trees.extend(tuples::matching(by_type, key, None, |row| StoredTree(text(row, tree))));
+        ty = syscache::read(ty, |domain: &pg_sys::FormData_pg_type| domain.typbasetype).unwrap_or(Oid::INVALID);
     }
     trees.sort_unstable();
     trees
@@ -203,7 +216,7 @@ pub fn labels(ty: Oid) -> Vec<(u32, String, TransactionId)> {
     // SAFETY: the cache has rows of pg_enum, and begins with the type.
     let mut labels = unsafe {
         listed(Cache::ENUMTYPOIDNAME, ty.into(), |form: &pg_sys::FormData_pg_enum, writer| {
-            (form.oid.to_u32(), catalog::text(form.enumlabel.data.as_ptr()), writer)
+            (form.oid.to_u32(), catalog::name(&form.enumlabel), writer)
         })
     };
     labels.sort_by_key(|(oid, ..)| *oid);
@@ -222,24 +235,20 @@ pub struct Member {
 pub fn members(ty: Oid) -> Vec<Member> {
     let only =
         |ty, collation| Vec::from_iter((ty != Oid::INVALID).then_some(Member { label: String::new(), ty, collation }));
-    // SAFETY: each lookup suits the kind of the type, and the descriptor is a copy.
-    unsafe {
-        pg_sys::check_stack_depth();
-        match pg_sys::get_typtype(ty) as u8 {
-            pg_sys::TYPTYPE_DOMAIN => only(pg_sys::getBaseType(ty), Oid::INVALID),
-            pg_sys::TYPTYPE_RANGE => only(pg_sys::get_range_subtype(ty), pg_sys::get_range_collation(ty)),
-            pg_sys::TYPTYPE_MULTIRANGE => only(pg_sys::get_multirange_range(ty), Oid::INVALID),
-            pg_sys::TYPTYPE_COMPOSITE => {
-                let row = pg_sys::lookup_rowtype_tupdesc_copy(ty, -1);
-                let member = |field: &pg_sys::FormData_pg_attribute| Member {
-                    label: format!("{:?}", (catalog::text(field.attname.data.as_ptr()), field.atttypmod)),
-                    ty: field.atttypid,
-                    collation: field.attcollation,
-                };
-                (0..(*row).natts).map(|at| member(&*compat::attribute(row, at))).collect()
-            }
-            _ => only(pg_sys::get_element_type(ty), Oid::INVALID),
-        }
+    let member = |field: &pg_sys::FormData_pg_attribute| Member {
+        label: format!("{:?}", (catalog::name(&field.attname), field.atttypmod)),
+        ty: field.atttypid,
+        collation: field.attcollation,
+    };
+    process::check_stack_depth();
+    match type_parts::kind(ty) {
+        pg_sys::TYPTYPE_DOMAIN => only(types::base(ty), Oid::INVALID),
+        // SAFETY: both lookups accept any OID.
+        pg_sys::TYPTYPE_RANGE => unsafe { only(pg_sys::get_range_subtype(ty), pg_sys::get_range_collation(ty)) },
+        // SAFETY: the lookup accepts any OID.
+        pg_sys::TYPTYPE_MULTIRANGE => only(unsafe { pg_sys::get_multirange_range(ty) }, Oid::INVALID),
+        pg_sys::TYPTYPE_COMPOSITE => type_parts::attributes(ty).iter().map(member).collect(),
+        _ => only(types::element(ty), Oid::INVALID),
     }
 }
 

@@ -4,16 +4,16 @@
 
 use std::collections::BTreeSet;
 
-use pgrx::pg_sys::{self, FirstNormalObjectId, Node, Oid};
+use pgrx::pg_sys::{self, FirstNormalObjectId, Oid};
 
 use super::{
     basis::{Basis, Gaps},
     built_in::{self, Dependence},
-    definitions::{self, Function, Mentions},
+    definitions::{self, Function, Mentions, StoredTree},
     settings::Settings,
 };
 use crate::pg::{
-    collation, functions, inval, io, node,
+    collation, functions, inval, io, process,
     tree::{Kind, List, Step, Tree, Walk},
     types, zone,
 };
@@ -106,13 +106,6 @@ impl Facts {
         });
     }
 
-    /// # Safety
-    /// The text is a `pg_node_tree` from a system catalog.
-    unsafe fn add_stored_tree(&mut self, text: &str) {
-        // SAFETY: the catalogs store valid trees, and this one is used only during the call.
-        self.add_tree(unsafe { Tree::<Node>::optional(pg_sys::stringToNode(node::c_string(text)).cast()) });
-    }
-
     fn add_node(&mut self, found: Tree) {
         match found.kind() {
             Kind::FuncExpr(call) => self.add_call(call.funcid(), call.args()),
@@ -194,10 +187,9 @@ impl Facts {
     }
 
     /// The planner adds the default arguments to a call, so they are missing from its tree.
-    fn add_defaults(&mut self, function: Oid, tree: &str) {
+    fn add_defaults(&mut self, function: Oid, tree: &StoredTree) {
         if self.defaults.insert((function.to_u32(), self.caller)) {
-            // SAFETY: the text is that of a list of expressions.
-            unsafe { self.add_stored_tree(tree) };
+            self.add_tree(tree.parse());
         }
     }
 
@@ -205,8 +197,7 @@ impl Facts {
         if !self.functions.insert((oid.to_u32(), self.caller)) {
             return;
         }
-        // SAFETY: the function only compares addresses on the stack.
-        unsafe { pg_sys::check_stack_depth() };
+        process::check_stack_depth();
         let Function { language, is_strict, source, body, library, settings, writer, .. } = function;
         self.add_text(&format!("{:?}", (oid.to_u32(), language.to_u32(), is_strict, &source, library, &settings)));
         self.writers.push(writer);
@@ -224,8 +215,7 @@ impl Facts {
             C_LANGUAGE => self.follows_settings |= function.result == pg_sys::CSTRINGOID,
             // Such a function is often an immutable alias of a stable one.
             INTERNAL_LANGUAGE => self.follows_settings = true,
-            // SAFETY: the column holds a query, or lists of queries.
-            _ if !body.is_empty() => unsafe { self.add_stored_tree(&body) },
+            _ if !body.is_empty() => self.add_tree(body.parse()),
             _ => {
                 self.follows_settings = true;
                 self.gaps.follows_search_path |= !self.caller.has_fixed_path;
@@ -248,8 +238,7 @@ impl Facts {
                 // NOT NULL has no tree.
                 self.add_text("constraint");
                 if !tree.is_empty() {
-                    // SAFETY: the text is that of an expression.
-                    unsafe { self.add_stored_tree(&tree) };
+                    self.add_tree(tree.parse());
                 }
             }
         }

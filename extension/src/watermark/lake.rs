@@ -11,7 +11,7 @@ use coldfront_core::{
     sqlstate,
     watermark::{Coverage, EPOCH_PROPERTY, Need, Probe, Progress, TableHash, TableWatermark, Watermark},
 };
-use pgrx::{Spi, pg_sys};
+use pgrx::Spi;
 
 use super::{
     deadline::{Deadline, too_late},
@@ -22,7 +22,7 @@ use crate::{
     catalog::{embedded, lake, registry, sightings},
     engine::{session, table_source},
     error::{Error, Result},
-    pg::{interrupts, privilege, xact},
+    pg::{handles::Snapshot, interrupts, privilege, xact},
     txn::publication,
 };
 
@@ -50,12 +50,11 @@ pub fn progress(table: &TableRef, is_fresh: bool) -> Result<Progress> {
     probe(table, None, is_fresh, None)
 }
 
-fn probe(table: &TableRef, snapshot: Option<pg_sys::Snapshot>, is_fresh: bool, joint: Option<u64>) -> Result<Progress> {
+fn probe(table: &TableRef, snapshot: Option<Snapshot<'_>>, is_fresh: bool, joint: Option<u64>) -> Result<Progress> {
     lake::require_configured()?;
     session::ensure_connected()?;
     session::with(|s| s.send_latest_context(std::slice::from_ref(table)))?;
-    // SAFETY: the only snapshot that is passed is the active one.
-    let source = unsafe { table_source::source(table, snapshot) }?;
+    let source = table_source::source(table, snapshot)?;
     let probe = Probe { table: table.clone(), source, is_fresh, joint };
     let found: Progress = publication::call(&Protocol::Progress(Box::new(probe)))?;
     sightings::note(table, || Ok(found.visible))?;
@@ -64,7 +63,7 @@ fn probe(table: &TableRef, snapshot: Option<pg_sys::Snapshot>, is_fresh: bool, j
 
 /// Whether the snapshot of a REPEATABLE READ transaction, which must be active, shows a state of a table.
 fn is_in_snapshot(table: &TableRef, target: TableWatermark) -> Result<bool> {
-    Ok(probe(table, xact::active_snapshot(), false, None)?.visible >= target.sequence)
+    Ok(Snapshot::with_active(|snapshot| probe(table, snapshot, false, None))?.visible >= target.sequence)
 }
 
 /// Waits for the rows of another server's token. `is_pinned` says that the transaction keeps its snapshot, in which case

@@ -22,7 +22,7 @@ use crate::{
     },
     error::{OrRaise, Result},
     gucs,
-    pg::xact,
+    pg::{process, xact},
 };
 use deadline::too_late;
 
@@ -38,8 +38,7 @@ thread_local! {
 
 /// Returns this database's OID and this server's node number, which is zero if it has none.
 pub fn database_and_node() -> (u32, u32) {
-    // SAFETY: the variable is constant once the backend has connected to its database.
-    (unsafe { pg_sys::MyDatabaseId }.to_u32(), gucs::node().map_or(0, |node| node.number() as u32))
+    (process::database().to_u32(), gucs::node().map_or(0, |node| node.number() as u32))
 }
 
 /// Whether [`await_minimum`] has to be called before a statement.
@@ -99,8 +98,7 @@ fn with_sql<T>(f: impl FnOnce() -> T) -> T {
             unsafe { pg_sys::FirstSnapshotSet = self.had_snapshot };
         }
     }
-    // SAFETY: only the backend's single thread accesses this variable.
-    let restore = Restore { had_snapshot: unsafe { pg_sys::FirstSnapshotSet } };
+    let restore = Restore { had_snapshot: xact::has_taken_snapshot() };
     IS_WAITING.set(true);
     if restore.had_snapshot { xact::with_snapshot(f) } else { xact::as_read_committed(|| xact::with_snapshot(f)) }
 }

@@ -21,14 +21,19 @@ pub fn try_transaction<T>(
 ) -> Result<T, String> {
     PgTryBuilder::new(|| Ok(BackgroundWorker::transaction(|| work().unwrap_or_else(|error| pgrx::error!("{error}")))))
         .catch_others(|error| {
-            // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
-            unsafe { pg_sys::AbortCurrentTransaction() };
+            roll_back();
             let (CaughtError::PostgresError(report)
             | CaughtError::ErrorReport(report)
             | CaughtError::RustPanic { ereport: report, .. }) = error;
             Err(report.message().to_owned())
         })
         .execute()
+}
+
+/// Ends the transaction of a worker after its error has been caught.
+pub(super) fn roll_back() {
+    // SAFETY: the error has left the closure of the transaction, so nothing that it allocated is used afterwards.
+    unsafe { pg_sys::AbortCurrentTransaction() };
 }
 
 /// Lets a shutdown interrupt the queries of `work`, and end the worker.

@@ -14,7 +14,7 @@ use std::{
 
 use pgrx::pg_sys;
 
-use crate::{engine::client::address, gucs};
+use crate::{engine::client::address, gucs, pg::config};
 
 /// Builds the command for `coldfront-engine`, which keeps its state in the directory of `coldfront.engine_socket`.
 pub fn engine() -> io::Result<Command> {
@@ -89,8 +89,7 @@ pub fn endpoint() -> io::Result<Command> {
     let mut command = service("endpoint");
     // The file is in the data directory, and its prefix keeps it out of backups.
     command.args(["--token-key-file", "pgsql_tmp_coldfront_endpoint.key"]);
-    // SAFETY: the postmaster sets the string before it starts workers, and it is NUL-terminated.
-    let addresses = unsafe { CStr::from_ptr(pg_sys::ListenAddresses).to_string_lossy() };
+    let addresses = config::setting(c"listen_addresses").unwrap_or_default();
     // The usual rule for the Unix socket is `peer`, which admits none of the endpoint's clients.
     let loopback = addresses.split(',').find_map(|address| match address.trim() {
         "*" | "localhost" => Some("localhost"),
@@ -102,17 +101,19 @@ pub fn endpoint() -> io::Result<Command> {
     Ok(command)
 }
 
+fn port() -> String {
+    config::setting(c"port").unwrap_or_default()
+}
+
 fn service(name: &str) -> Command {
     let mut command = Command::new(in_bindir(&format!("coldfront-{name}")));
     let config = gucs::config_file();
     if !config.is_empty() {
         command.arg("--config").arg(config);
     }
-    // SAFETY: the postmaster sets both before it starts workers; a string setting that has been set is NUL-terminated.
-    let (sockets, port) =
-        unsafe { (CStr::from_ptr(pg_sys::Unix_socket_directories).to_string_lossy(), pg_sys::PostPortNumber) };
+    let sockets = config::socket_directories();
     let directory = sockets.split(',').map(str::trim).find(|directory| directory.starts_with('/'));
-    command.env_remove("PGHOSTADDR").env("PGHOST", directory.unwrap_or("localhost")).env("PGPORT", port.to_string());
+    command.env_remove("PGHOSTADDR").env("PGHOST", directory.unwrap_or("localhost")).env("PGPORT", port());
     command.arg("serve");
     command
 }
@@ -134,9 +135,7 @@ pub fn own(name: &str, database: &str, host: &str, role: &str) -> Command {
             command.env_remove(variable);
         }
     }
-    // SAFETY: the postmaster sets the port before it starts workers.
-    let port = unsafe { pg_sys::PostPortNumber }.to_string();
-    command.envs([("PGHOST", host), ("PGPORT", &port), ("PGDATABASE", database), ("PGUSER", role)]);
+    command.envs([("PGHOST", host), ("PGPORT", &port()), ("PGDATABASE", database), ("PGUSER", role)]);
     // The owner of the database chooses its default search path.
     command.env("PGOPTIONS", "-c search_path=pg_catalog,pg_temp").env(format!("{prefix}LOG"), "warn");
     command

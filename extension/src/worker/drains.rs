@@ -18,7 +18,7 @@ use pgrx::{
 };
 
 use super::{
-    attempt::{attempt, try_transaction},
+    attempt::{attempt, roll_back, try_transaction},
     databases, metrics, reload_config,
     rounds::Rounds,
     start_worker, status,
@@ -221,8 +221,7 @@ fn drain_all(visit: &Visit) -> Outcome {
             Outcome::Done
         })
         .catch_others(|error| {
-            // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
-            unsafe { pg_sys::AbortCurrentTransaction() };
+            roll_back();
             report(&name, &begun, &error)
         })
         .execute();
@@ -271,8 +270,7 @@ fn report_metrics(visit: &Visit) {
     let send_metrics = || if visit.is_sweep || send(Some(&visit.deltas))? { send(None).map(drop) } else { Ok(()) };
     let sent = PgTryBuilder::new(send_metrics)
         .catch_others(|_| {
-            // SAFETY: the failed transaction belongs to this process, and nothing that it allocated is used afterwards.
-            unsafe { pg_sys::AbortCurrentTransaction() };
+            roll_back();
             Ok(())
         })
         .execute();

@@ -34,6 +34,8 @@ use pgrx::{
     pg_sys,
 };
 
+use crate::pg::tuples;
+
 /// Connects a worker to the database that its argument names. The default settings of a database are meant for its users,
 /// and must neither stop nor steer a superuser's session.
 fn connect(database: pg_sys::Datum) {
@@ -104,31 +106,19 @@ fn start_worker(job: &str, database: pg_sys::Oid) -> Option<DynamicBackgroundWor
         .enable_spi_access()
         .set_start_time(BgWorkerStartTime::ConsistentState)
         .set_argument(Some(pg_sys::Datum::from(database)))
-        // SAFETY: `MyProcPid` is constant after process start.
-        .set_notify_pid(unsafe { pg_sys::MyProcPid })
+        .set_notify_pid(std::process::id().cast_signed())
         .load_dynamic()
         .ok()
 }
 
 /// Lists the databases that accept connections and are not templates.
 fn databases() -> Vec<pg_sys::Oid> {
-    let mut found = Vec::new();
-    // SAFETY: the relation is open while it is read; the struct is the fixed part of its rows.
-    unsafe {
-        let relation = pg_sys::table_open(pg_sys::DatabaseRelationId, pg_sys::AccessShareLock as i32);
-        let scan = pg_sys::table_beginscan_catalog(relation, 0, std::ptr::null_mut());
-        loop {
-            let tuple = pg_sys::heap_getnext(scan, pg_sys::ScanDirection::ForwardScanDirection);
-            if tuple.is_null() {
-                break;
-            }
-            let database = &*pg_sys::GETSTRUCT(tuple).cast::<pg_sys::FormData_pg_database>();
-            if database.datallowconn && !database.datistemplate && database.datconnlimit >= -1 {
-                found.push(database.oid);
-            }
-        }
-        pg_sys::table_endscan(scan);
-        pg_sys::table_close(relation, pg_sys::AccessShareLock as i32);
-    }
-    found
+    let all = tuples::all(pg_sys::DatabaseRelationId, |row| {
+        let number = |column: u32| row.number(column as i16).unwrap_or(0) as i32;
+        let is_usable = number(pg_sys::Anum_pg_database_datallowconn) != 0
+            && number(pg_sys::Anum_pg_database_datistemplate) == 0
+            && number(pg_sys::Anum_pg_database_datconnlimit) >= -1;
+        is_usable.then(|| row.oid(pg_sys::Anum_pg_database_oid as i16))
+    });
+    all.into_iter().flatten().collect()
 }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     error::{Error, OrRaise, Result},
-    pg::{auth, interrupts, node, privilege, xact},
+    pg::{auth, call::Call, interrupts, privilege, xact},
 };
 
 const POLL_MS: i64 = 50;
@@ -34,16 +34,8 @@ impl Drop for Running {
 }
 
 /// Runs the work of a procedure so that it can commit, or raises an error that names the `action` if it cannot.
-///
-/// # Safety
-/// `call` is the current call of that procedure.
-pub unsafe fn with_commits(call: pg_sys::FunctionCallInfo, action: &str, work: impl FnOnce() -> Result<()>) {
-    // SAFETY: the context of a procedure's call is null or a node, whose tag is checked before the cast.
-    let may_commit = unsafe {
-        node::cast::<pg_sys::CallContext>((*call).context).is_some_and(|it| !(*it).atomic)
-            && !pg_sys::IsSubTransaction()
-    };
-    if !may_commit {
+pub fn with_commits(call: Call<'_>, action: &str, work: impl FnOnce() -> Result<()>) {
+    if !call.may_commit() {
         let message = format!("coldfront: cannot {action} inside a transaction block or a function");
         Error::refused(sqlstate::ACTIVE_SQL_TRANSACTION, message, "Commit first, and send the CALL by itself.").raise();
     }

@@ -13,10 +13,11 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::{children, commands, erasures::Erasures, is_shutting_down};
+use super::{children, commands, erasures::Erasures, is_shutting_down, reload_config};
 use crate::{
     engine::client::outage,
     gucs::{starts_engine, supervises},
+    pg::xact,
 };
 
 /// A service that has run this long has started successfully, which resets its backoff.
@@ -76,10 +77,7 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
         if !BackgroundWorker::wait_latch(Some(nap.clamp(Duration::from_millis(1), TICK))) {
             break;
         }
-        if BackgroundWorker::sighup_received() {
-            // SAFETY: this runs in the worker's main loop, outside any transaction or signal handler.
-            unsafe { pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP) };
-        }
+        reload_config();
     }
     // Stop the engine last, because the other programs use it.
     services.iter_mut().rev().for_each(Service::stop);
@@ -88,8 +86,7 @@ pub extern "C-unwind" fn coldfront_supervisor_main(_arg: pg_sys::Datum) {
 /// Whether a maintenance program should run. A standby inherits the settings of its primary, which already runs the
 /// programs, so it starts them only after promotion, within one tick.
 fn runs_maintenance(name: &str) -> bool {
-    // SAFETY: reads shared memory, to which the worker is attached.
-    supervises(name) && !unsafe { pg_sys::RecoveryInProgress() } && !is_shutting_down()
+    supervises(name) && !xact::is_on_standby() && !is_shutting_down()
 }
 
 impl Service {

@@ -8,10 +8,7 @@ use pgrx::pg_sys;
 
 use crate::{
     error::{Error, Result},
-    pg::{
-        own_relations,
-        row::{Lookup, Tuple},
-    },
+    pg::{handles::Snapshot, own_relations, row::Lookup},
 };
 
 /// Attribute number of the metadata location. The preceding columns form the key.
@@ -23,24 +20,13 @@ pub fn newest(table: &TableRef) -> Result<Option<String>> {
 }
 
 /// Returns the metadata file of a table as of a snapshot, or `None` if the table does not exist.
-///
-/// # Safety
-/// `snapshot` is a valid snapshot that stays registered or active.
-pub unsafe fn read(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<Option<String>> {
-    // SAFETY: `snapshot` stays registered or active during the lookup.
-    look_up(table, |lookup| unsafe { lookup.seen_by(snapshot) }?.value)
+pub fn read(table: &TableRef, snapshot: Snapshot<'_>) -> Result<Option<String>> {
+    look_up(table, |lookup| lookup.seen_by(snapshot)?.value)
 }
 
 /// Like [`read`], and also returns the latest metadata file if that is another one.
-///
-/// # Safety
-/// As for [`read`].
-pub unsafe fn read_with_successor(
-    table: &TableRef,
-    snapshot: pg_sys::Snapshot,
-) -> Result<Option<(String, Option<String>)>> {
-    // SAFETY: `snapshot` stays registered or active during the lookup, and the column has type text.
-    let found = look_up(table, |lookup| unsafe {
+pub fn read_with_successor(table: &TableRef, snapshot: Snapshot<'_>) -> Result<Option<(String, Option<String>)>> {
+    let found = look_up(table, |lookup| {
         lookup.find(Some(snapshot), |row| Some((row.get::<String>(LOCATION)?, row.is_latest())))?
     })?;
     let Some((seen, is_latest)) = found else { return Ok(None) };
@@ -49,15 +35,9 @@ pub unsafe fn read_with_successor(
 }
 
 /// Whether a table has another metadata file than a snapshot sees.
-///
-/// # Safety
-/// As for [`read`].
-pub unsafe fn has_changed_since(table: &TableRef, snapshot: pg_sys::Snapshot) -> Result<bool> {
-    // SAFETY: `snapshot` stays registered or active during the lookups.
-    unsafe {
-        let is_latest = look_up(table, |lookup| lookup.find(Some(snapshot), Tuple::is_latest))? == Some(true);
-        Ok(!is_latest && read(table, snapshot)? != newest(table)?)
-    }
+pub fn has_changed_since(table: &TableRef, snapshot: Snapshot<'_>) -> Result<bool> {
+    let is_latest = look_up(table, |lookup| lookup.find(Some(snapshot), |row| row.is_latest()))? == Some(true);
+    Ok(!is_latest && read(table, snapshot)? != newest(table)?)
 }
 
 fn look_up<T>(table: &TableRef, read: impl FnOnce(&Lookup<'_>) -> Option<T>) -> Result<Option<T>> {

@@ -71,10 +71,8 @@ pub fn create_namespace(name: &str) -> Result<()> {
 /// Runs a statement on the catalog as the bootstrap superuser, and returns the number of affected rows.
 fn run(sql: &str, arguments: &[DatumWithOid<'_>]) -> Result<usize> {
     let update = || Spi::connect_mut(|client| client.update(sql, None, arguments).map(|changed| changed.len()));
-    // SAFETY: the variable lives as long as the process, which has a single thread.
-    let changed: spi::Result<usize> = unsafe {
-        config::with_value(IS_PUBLISHING.with(Cell::as_ptr), true, || privilege::as_bootstrap_superuser(update))
-    };
+    let changed: spi::Result<usize> =
+        config::with_local(&IS_PUBLISHING, true, || privilege::as_bootstrap_superuser(update));
     changed.map_err(|error| Error::Refused {
         sqlstate: sqlstate::INTERNAL,
         message: "coldfront: could not update the embedded catalog".into(),

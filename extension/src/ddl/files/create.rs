@@ -14,137 +14,116 @@ use coldfront_core::{
 };
 use pgrx::pg_sys::{self, DefElem};
 
-use super::options::{Options, option};
+use super::options::Options;
 use crate::{
     ddl::plan::Plan,
     engine::file_job::FileJob,
     error::{Error, OrRaise, Result},
-    pg::{
-        catalog,
-        node::{self, c_string},
-    },
+    pg::{catalog, node::c_string, tree::Tree},
 };
 
 const SOURCES: [&str; 2] = ["definition_from", "load_from"];
 /// The options that describe the files.
 const FILE_OPTIONS: [&str; 7] = ["format", "header", "delimiter", "quote", "escape", "null", "encoding"];
 
-/// # Safety
-/// The plan's statement is a PlannedStmt with a utility statement.
-pub unsafe fn handle(plan: &mut Plan) {
-    // SAFETY: the cast follows a check of the tag, and the tree is only changed in a copy.
-    unsafe {
-        let Some(original) = node::cast::<pg_sys::CreateStmt>((*plan.statement).utilityStmt) else {
-            return;
-        };
-        if node::members((*original).options).iter().any(|option| is_one_of(*option, &SOURCES)) && super::is_enabled() {
-            plan.statement = node::copy(plan.statement);
-            plan.load = define(&mut *(*plan.statement).utilityStmt.cast())
-                .or_raise()
-                .map_or(std::ptr::null(), |copy| c_string(&copy));
-        }
+pub fn handle(plan: &mut Plan) {
+    let Some(original) = plan.utility().downcast::<pg_sys::CreateStmt>() else {
+        return;
+    };
+    if original.options().iter().any(|option| is_one_of(option, &SOURCES)) && super::is_enabled() {
+        plan.load = define(plan.edit()).or_raise().map_or(std::ptr::null(), |copy| c_string(&copy));
     }
 }
 
-unsafe fn is_one_of(option: *mut DefElem, names: &[&str]) -> bool {
-    // SAFETY: the name of an option is a C string.
-    unsafe { (*option).defnamespace.is_null() && names.contains(&catalog::text((*option).defname).as_str()) }
+fn is_one_of(option: Tree<DefElem>, names: &[&str]) -> bool {
+    option.defnamespace().is_none() && names.contains(&option.defname().as_str())
 }
 
 /// Adds the columns to the statement, and returns the COPY that loads the table.
-unsafe fn define(create: &mut pg_sys::CreateStmt) -> Result<Option<String>> {
-    // SAFETY: the statement is a copy whose options are DefElem nodes.
-    unsafe {
-        let (sources, rest): (Vec<_>, Vec<_>) =
-            node::members(create.options).into_iter().partition(|it| is_one_of(*it, &SOURCES));
-        let (mut given, rest): (Vec<_>, Vec<_>) = rest.into_iter().partition(|it| is_one_of(*it, &FILE_OPTIONS));
-        create.options = node::list(rest);
-        let [source] = sources[..] else {
-            return Err(Error::value(
-                sqlstate::SYNTAX_ERROR,
-                "coldfront: a table can have only one of definition_from and load_from",
-            ));
-        };
-        let schema = catalog::text(pg_sys::get_namespace_name(pg_sys::RangeVarGetCreationNamespace(create.relation)));
-        let table = catalog::text((*create.relation).relname);
-        if catalog::relation_oid(&schema, &table) != 0 {
-            return Ok(None);
-        }
-        let (mut options, _) = Options::new(Some(catalog::text(pg_sys::defGetString(source))), true, given.clone())?;
-        options.require_privilege()?;
-        if let Format::Csv(dialect) = &mut options.format {
-            dialect.has_header |= given.extract_if(.., |it| is_one_of(*it, &["header"])).count() == 0;
-            given.push(option("header", &dialect.has_header.to_string()));
-        }
-        let null =
-            given.iter().find(|it| is_one_of(**it, &["null"])).map(|it| catalog::text(pg_sys::defGetString(*it)));
-        let job = FileJob::for_bytes(Step::Open(options.place()?))?;
-        let description: Description = job.run(Step::Describe { format: options.format, null })?;
-        job.run::<()>(Step::Close)?;
-        let names = add_columns(create, description.columns)?;
-
-        let mut columns = String::new();
-        if let Format::Csv(dialect) = options.format {
-            columns = format!(" ({})", names.iter().map(|name| quote::ident(name)).collect::<Vec<_>>().join(", "));
-            let found = description.delimiter.filter(|_| dialect.delimiter.is_none());
-            given.extend(found.map(|byte| option("delimiter", &char::from(byte).to_string())));
-        }
-        let literal = |text| catalog::text(pg_sys::quote_literal_cstr(text));
-        let value =
-            |it: *mut DefElem| if (*it).arg.is_null() { String::new() } else { literal(pg_sys::defGetString(it)) };
-        let given: Vec<_> =
-            given.into_iter().map(|it| format!("{} {}", catalog::text((*it).defname), value(it))).collect();
-        let given = if given.is_empty() { String::new() } else { format!(" ({})", given.join(", ")) };
-        // With a plain path, PostgreSQL's own COPY would read the file, and in another way than the engine has.
-        let path = options.path.unwrap_or_default();
-        let url = if path.starts_with('/') { format!("file://{path}") } else { path };
-        let copy = format!(
-            "COPY {}.{}{columns} FROM {}{given}",
-            quote::ident(&schema),
-            quote::ident(&table),
-            literal(c_string(&url))
-        );
-        Ok(is_one_of(source, &["load_from"]).then_some(copy))
+fn define(create: Tree<pg_sys::CreateStmt>) -> Result<Option<String>> {
+    let (sources, rest): (Vec<_>, Vec<_>) = create.options().iter().partition(|it| is_one_of(*it, &SOURCES));
+    let (mut given, rest): (Vec<_>, Vec<_>) = rest.into_iter().partition(|it| is_one_of(*it, &FILE_OPTIONS));
+    let build = create.builder();
+    // SAFETY: the statement keeps some of its own options.
+    unsafe { (*create.as_ptr()).options = build.list(rest).as_ptr() };
+    let [source] = sources[..] else {
+        return Err(Error::value(
+            sqlstate::SYNTAX_ERROR,
+            "coldfront: a table can have only one of definition_from and load_from",
+        ));
+    };
+    let (schema, table) = (catalog::schema_name(create.relation().creation_schema()), create.relation().relname());
+    if catalog::relation_oid(&schema, &table) != 0 {
+        return Ok(None);
     }
+    let (mut options, _) = Options::new(build, Some(source.text()), true, given.clone())?;
+    options.require_privilege()?;
+    if let Format::Csv(dialect) = &mut options.format {
+        dialect.has_header |= given.extract_if(.., |it| is_one_of(*it, &["header"])).count() == 0;
+        given.push(build.option("header", &dialect.has_header.to_string()));
+    }
+    let null = given.iter().find(|it| is_one_of(**it, &["null"])).map(|it| it.text());
+    let job = FileJob::for_bytes(Step::Open(options.place()?))?;
+    let description: Description = job.run(Step::Describe { format: options.format, null })?;
+    job.run::<()>(Step::Close)?;
+    let names = add_columns(create, description.columns)?;
+
+    let mut columns = String::new();
+    if let Format::Csv(dialect) = options.format {
+        columns = format!(" ({})", names.iter().map(|name| quote::ident(name)).collect::<Vec<_>>().join(", "));
+        let found = description.delimiter.filter(|_| dialect.delimiter.is_none());
+        given.extend(found.map(|byte| build.option("delimiter", &char::from(byte).to_string())));
+    }
+    // SAFETY: both the argument and the result are C strings.
+    let literal = |text: &str| unsafe { catalog::text(pg_sys::quote_literal_cstr(c_string(text))) };
+    let value = |it: Tree<DefElem>| if it.arg().is_none() { String::new() } else { literal(&it.text()) };
+    let given: Vec<_> = given.into_iter().map(|it| format!("{} {}", it.defname(), value(it))).collect();
+    let given = if given.is_empty() { String::new() } else { format!(" ({})", given.join(", ")) };
+    // With a plain path, PostgreSQL's own COPY would read the file, and in another way than the engine has.
+    let path = options.path.unwrap_or_default();
+    let url = if path.starts_with('/') { format!("file://{path}") } else { path };
+    let copy =
+        format!("COPY {}.{}{columns} FROM {}{given}", quote::ident(&schema), quote::ident(&table), literal(&url));
+    Ok(is_one_of(source, &["load_from"]).then_some(copy))
 }
 
 /// Puts the file's columns first, and returns their names. A column that the statement declares keeps its definition.
-unsafe fn add_columns(create: &mut pg_sys::CreateStmt, columns: Vec<(String, String)>) -> Result<Vec<String>> {
-    // SAFETY: the elements are nodes, whose tags are checked before the casts.
-    unsafe {
-        let mut declared = node::members::<pg_sys::Node>(create.tableElts);
-        let (mut elements, mut names) = (Vec::new(), Vec::new());
-        for (original, type_name) in &columns {
-            // A name in lower case needs no quotes in queries.
-            let is_unique = columns.iter().filter(|(other, _)| other.eq_ignore_ascii_case(original)).count() == 1;
-            let name = if is_unique { original.to_ascii_lowercase() } else { original.clone() };
-            if name.is_empty() || name.len() >= pg_sys::NAMEDATALEN as usize || name.contains('\0') {
-                let message = format!("coldfront: the file's column name {original:?} is not a valid identifier");
-                return Err(Error::refused("42602", message, "A name must have between 1 and 63 bytes."));
-            }
-            let name_of = |it: &*mut pg_sys::Node| {
-                node::cast::<pg_sys::ColumnDef>(*it).map(|column| catalog::text((*column).colname))
-            };
-            let element =
-                match declared.iter().position(|it| name_of(it).is_some_and(|own| own == name || own == *original)) {
-                    Some(at) => declared.remove(at),
-                    None => {
-                        let (mut type_oid, mut typmod) = (pg_sys::InvalidOid, -1);
+fn add_columns(create: Tree<pg_sys::CreateStmt>, columns: Vec<(String, String)>) -> Result<Vec<String>> {
+    let mut declared = create.table_elts().to_vec();
+    let (mut elements, mut names) = (Vec::new(), Vec::new());
+    for (original, type_name) in &columns {
+        // A name in lower case needs no quotes in queries.
+        let is_unique = columns.iter().filter(|(other, _)| other.eq_ignore_ascii_case(original)).count() == 1;
+        let name = if is_unique { original.to_ascii_lowercase() } else { original.clone() };
+        if name.is_empty() || name.len() >= pg_sys::NAMEDATALEN as usize || name.contains('\0') {
+            let message = format!("coldfront: the file's column name {original:?} is not a valid identifier");
+            return Err(Error::refused("42602", message, "A name must have between 1 and 63 bytes."));
+        }
+        let name_of = |it: &Tree| it.downcast::<pg_sys::ColumnDef>().map(|column| column.colname().unwrap_or_default());
+        let element =
+            match declared.iter().position(|it| name_of(it).is_some_and(|own| own == name || own == *original)) {
+                Some(at) => declared.remove(at),
+                None => {
+                    let (mut type_oid, mut typmod) = (pg_sys::InvalidOid, -1);
+                    // SAFETY: the out-pointers are valid, and the new node is in the statement's memory context.
+                    unsafe {
                         pg_sys::parseTypeString(
                             c_string(type_name),
                             &raw mut type_oid,
                             &raw mut typmod,
                             std::ptr::null_mut(),
                         );
-                        pg_sys::makeColumnDef(c_string(&name), type_oid, typmod, pg_sys::InvalidOid).cast()
+                        Tree::new(pg_sys::makeColumnDef(c_string(&name), type_oid, typmod, pg_sys::InvalidOid)).node()
                     }
-                };
-            names.extend(name_of(&element));
-            elements.push(element);
-        }
-        create.tableElts = node::list(elements.into_iter().chain(declared));
-        Ok(names)
+                }
+            };
+        names.extend(name_of(&element));
+        elements.push(element);
     }
+    let elements = create.builder().list(elements.into_iter().chain(declared));
+    // SAFETY: the list has the statement's own elements and new column definitions.
+    unsafe { (*create.as_ptr()).tableElts = elements.as_ptr() };
+    Ok(names)
 }
 
 /// Runs the COPY for a table that has been created.

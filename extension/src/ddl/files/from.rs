@@ -15,7 +15,7 @@ use crate::{
     ddl::copy_cold::{self, Target},
     engine::file_job::FileJob,
     error::{OrRaise, Result},
-    pg::{catalog, client_copy, compat, config, internals, node},
+    pg::{catalog, client_copy, config, handles::Rel, internals, node},
     table,
 };
 
@@ -27,7 +27,7 @@ pub unsafe fn run(transfer: *mut Transfer, target: Target, query_string: *const 
     unsafe {
         // This checks the privileges and the options before any file is opened.
         (*transfer).state = copy_cold::begin(&raw const target, Some(read), query_string, &raw mut relation);
-        if !open(transfer, relation, &raw mut rows) {
+        if !open(&mut *transfer, Rel::new(relation), &mut rows) {
             rows = copy_cold::CopyFrom((*transfer).state);
         }
         copy_cold::end(std::mem::take(&mut (*transfer).state), relation);
@@ -37,40 +37,41 @@ pub unsafe fn run(transfer: *mut Transfer, target: Target, query_string: *const 
 
 /// Starts the job. Returns true if the engine has loaded the rows by itself.
 #[pg_guard]
-unsafe extern "C-unwind" fn open(transfer: *mut Transfer, relation: pg_sys::Relation, rows: *mut u64) -> bool {
-    // SAFETY: the relation is open, and the transfer lives as long as the statement.
-    unsafe { try_open(&mut *transfer, relation).or_raise().map(|loaded| *rows = loaded).is_some() }
+extern "C-unwind" fn open(transfer: &mut Transfer, relation: Rel<'_>, rows: &mut u64) -> bool {
+    try_open(transfer, relation).or_raise().map(|loaded| *rows = loaded).is_some()
 }
 
-unsafe fn try_open(transfer: &mut Transfer, relation: pg_sys::Relation) -> Result<Option<u64>> {
+fn try_open(transfer: &mut Transfer, relation: Rel<'_>) -> Result<Option<u64>> {
     let (options, format) = (&transfer.options, transfer.options.format);
     let job = transfer.job.insert(FileJob::for_bytes(Step::Open(options.place()?))?);
     if options.path.is_none() {
         client_copy::receive(options.is_binary(), |bytes| job.add_bytes(bytes))?;
         job.finish()?;
     }
-    // SAFETY: the relation is open, and the statement is valid.
-    unsafe {
-        let statement = &*transfer.statement;
-        let numbers = node::integers(pg_sys::CopyGetAttnums((*relation).rd_att, relation, statement.attlist));
-        let columns =
-            columns(relation, transfer.target.expect("COPY FROM has a table"), &numbers, !statement.attlist.is_null());
-        let has_all = numbers.is_sorted() && numbers.len() == catalog::column_names((*relation).rd_id).len();
-        if format == Format::Parquet && has_all && !options.has_others && statement.whereClause.is_null() {
-            let loaded = table::load::directly(relation, |table, input, rules, min_rows| {
-                relocation::await_relocation();
-                job.run(Step::Load(Load { table: table.clone(), input, columns: columns.clone(), rules, min_rows }))
-            })?;
-            if loaded.is_some() {
-                return Ok(loaded);
-            }
+    let statement = transfer.statement;
+    let (descriptor, listed) = (relation.descriptor().as_ptr(), statement.attlist().as_ptr());
+    // SAFETY: the function takes a list of names, and returns a list of integers.
+    let numbers = unsafe { node::integers(pg_sys::CopyGetAttnums(descriptor, relation.as_ptr(), listed)) };
+    let columns =
+        columns(relation, transfer.target.expect("COPY FROM has a table"), &numbers, !statement.attlist().is_empty());
+    let has_all = numbers.is_sorted() && numbers.len() == catalog::column_names(relation.oid()).len();
+    if format == Format::Parquet && has_all && !options.has_others && statement.where_clause().is_none() {
+        let loaded = table::load::directly(relation, |table, input, rules, min_rows| {
+            relocation::await_relocation();
+            job.run(Step::Load(Load { table: table.clone(), input, columns: columns.clone(), rules, min_rows }))
+        })?;
+        if loaded.is_some() {
+            return Ok(loaded);
         }
+    }
+    // SAFETY: the COPY has begun, and has an input function for each column, which it has not called yet.
+    unsafe {
         if !matches!(format, Format::Csv(_)) && !pg_sys::Array_nulls {
             let functions = (*internals::copy_position(transfer.state)).input_functions;
             numbers.iter().for_each(|number| allow_null_elements(&mut *functions.add(*number as usize - 1)));
         }
-        job.run(Step::Convert { format, columns }).map(|()| None)
     }
+    job.run(Step::Convert { format, columns }).map(|()| None)
 }
 
 /// Makes an input function ignore `array_nulls = off`, under which the text of a list could not have a NULL. Defaults and
@@ -96,25 +97,23 @@ unsafe fn allow_null_elements(function: &mut pg_sys::FmgrInfo) {
 }
 
 /// Describes the columns with these numbers, under the names that the user sees.
-unsafe fn columns(relation: pg_sys::Relation, target: Target, numbers: &[i32], are_listed: bool) -> Columns {
+fn columns(relation: Rel<'_>, target: Target, numbers: &[i32], are_listed: bool) -> Columns {
     let (stored, shown) =
         (catalog::column_names(target.table), catalog::column_names(target.view.unwrap_or(target.table)));
     let name = |number: i32| {
         let name = catalog::column_name(target.table, number as i16);
         stored.iter().position(|other| *other == name).and_then(|at| shown.get(at).cloned()).unwrap_or(name)
     };
-    // SAFETY: the relation is open, and has columns with these numbers.
-    unsafe {
-        let attribute = |number: i32| &*compat::attribute((*relation).rd_att, number - 1);
-        let column = |number: &i32| Column {
-            name: name(*number),
-            shape: shape(attribute(*number).atttypid),
-            has_default: !pg_sys::build_column_default(relation, *number).is_null(),
-        };
-        let is_generated = |number: &i32| !attribute(*number).attisdropped && attribute(*number).attgenerated != 0;
-        let generated = (1..=(*(*relation).rd_att).natts).filter(is_generated).map(name).collect();
-        Columns { wanted: numbers.iter().map(column).collect(), are_listed, generated }
-    }
+    let attribute = |number: i32| relation.descriptor().column(number as i16);
+    let column = |number: &i32| Column {
+        name: name(*number),
+        shape: shape(attribute(*number).atttypid),
+        // SAFETY: the relation is open, and has a column with this number.
+        has_default: !unsafe { pg_sys::build_column_default(relation.as_ptr(), *number) }.is_null(),
+    };
+    let is_generated = |number: &i32| !attribute(*number).attisdropped && attribute(*number).attgenerated != 0;
+    let generated = (1..=relation.descriptor().count() as i32).filter(is_generated).map(name).collect();
+    Columns { wanted: numbers.iter().map(column).collect(), are_listed, generated }
 }
 
 fn shape(type_oid: pg_sys::Oid) -> Shape {

@@ -15,11 +15,7 @@ use coldfront_core::files::Chunk;
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{copy, plan::Plan};
-use crate::{
-    error::OrRaise,
-    gucs,
-    pg::{catalog, node},
-};
+use crate::{error::OrRaise, gucs, pg::catalog};
 use options::Options;
 use transfer::{Transfer, close, name_file};
 
@@ -29,37 +25,30 @@ fn is_enabled() -> bool {
 }
 
 /// Takes over a COPY if it needs this module, and returns whether it has.
-///
-/// # Safety
-/// The plan's statement is a PlannedStmt with a CopyStmt.
-pub unsafe fn handle(plan: &mut Plan) -> bool {
-    // SAFETY: the tree is only changed in a copy, because the original may be cached.
-    unsafe {
-        if !options::names_file((*plan.statement).utilityStmt.cast()) || !is_enabled() {
-            return false;
-        }
-        plan.statement = node::copy(plan.statement);
-        let statement = (*plan.statement).utilityStmt.cast::<pg_sys::CopyStmt>();
-        let options = Options::take(statement).or_raise();
-        options.require_privilege().or_raise();
-        let target = (*statement).is_from.then(|| copy::target(statement));
-        if target.is_none() && !(*statement).relation.is_null() {
-            copy::select_from_relation(statement);
-        }
-        let transfer = Transfer {
-            options,
-            statement,
-            target,
-            job: None,
-            rows: 0,
-            state: std::ptr::null_mut(),
-            chunk: Chunk::default(),
-            consumed: 0,
-            starts: Vec::new(),
-        };
-        plan.transfer = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(transfer);
-        true
+pub fn handle(plan: &mut Plan) -> bool {
+    if !options::names_file(plan.utility().expect_kind()) || !is_enabled() {
+        return false;
     }
+    let statement = plan.edit::<pg_sys::CopyStmt>();
+    let options = Options::take(statement).or_raise();
+    options.require_privilege().or_raise();
+    let target = statement.is_from().then(|| copy::target(statement));
+    if target.is_none() && statement.relation().is_some() {
+        copy::select_from_relation(statement);
+    }
+    let transfer = Transfer {
+        options,
+        statement,
+        target,
+        job: None,
+        rows: 0,
+        state: std::ptr::null_mut(),
+        chunk: Chunk::default(),
+        consumed: 0,
+        starts: Vec::new(),
+    };
+    plan.transfer = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(transfer);
+    true
 }
 
 /// Runs the COPY and returns the number of rows.
@@ -77,7 +66,7 @@ pub unsafe fn run(transfer: *mut Transfer, query_string: *const c_char) -> u64 {
             None => to::run(transfer, query_string),
         };
         pg_sys::error_context_stack = previous;
-        close(transfer);
+        close(&mut *transfer);
         rows
     }
 }

@@ -12,9 +12,8 @@ use crate::{
     catalog::lake,
     error::{Error, Result},
     pg::{
-        catalog, client_copy,
-        node::{self, c_string},
-        privilege,
+        catalog, client_copy, privilege,
+        tree::{Builder, Tree},
     },
 };
 
@@ -38,25 +37,14 @@ fn is_url(path: &str) -> bool {
 }
 
 /// Whether a COPY is one that PostgreSQL cannot run. This looks at nothing but the statement.
-///
-/// # Safety
-/// The statement is valid.
-pub unsafe fn names_file(statement: *mut pg_sys::CopyStmt) -> bool {
-    // SAFETY: the options are DefElem nodes, and the file name is null or a C string.
-    unsafe {
-        let path = if (*statement).is_program { String::new() } else { catalog::text((*statement).filename) };
-        let mut options = node::members::<DefElem>((*statement).options).into_iter();
-        match options.find(|option| catalog::text((**option).defname) == "format") {
-            _ if is_url(&path) => true,
-            Some(format) => matches!(format_named(&text_of(format)), Some(Format::Parquet | Format::Json)),
-            None => path.to_ascii_lowercase().ends_with(".parquet"),
-        }
+pub fn names_file(statement: Tree<pg_sys::CopyStmt>) -> bool {
+    let path = if statement.is_program() { String::new() } else { statement.filename().unwrap_or_default() };
+    let mut options = statement.options().iter();
+    match options.find(|option| option.defname() == "format") {
+        _ if is_url(&path) => true,
+        Some(format) => matches!(format_named(&format.text()), Some(Format::Parquet | Format::Json)),
+        None => path.to_ascii_lowercase().ends_with(".parquet"),
     }
-}
-
-unsafe fn text_of(option: *mut DefElem) -> String {
-    // SAFETY: the function returns a C string or raises an error.
-    unsafe { catalog::text(pg_sys::defGetString(option)) }
 }
 
 fn format_named(name: &str) -> Option<Format> {
@@ -79,53 +67,39 @@ fn compression_named(name: &str) -> Option<Compression> {
     }
 }
 
-pub fn option(name: &str, value: &str) -> *mut DefElem {
-    // SAFETY: both strings are allocated in the current memory context, like the nodes.
-    unsafe { pg_sys::makeDefElem(c_string(name), pg_sys::makeString(c_string(value)).cast(), -1) }
-}
-
 fn invalid(message: String, hint: &str) -> Error {
     Error::refused(sqlstate::INVALID_PARAMETER, format!("coldfront: {message}"), hint)
 }
 
 impl Options {
-    /// Removes the file name from a statement, and replaces its options with those for PostgreSQL's COPY.
-    ///
-    /// # Safety
-    /// The statement is a copy that may be changed.
-    pub unsafe fn take(statement: *mut pg_sys::CopyStmt) -> Result<Self> {
-        // SAFETY: the options are DefElem nodes, and the file name is null or a C string.
-        unsafe {
-            let statement = &mut *statement;
-            let path = (!statement.filename.is_null()).then(|| catalog::text(statement.filename));
-            if statement.is_program || (path.is_none() && !client_copy::has_client()) {
-                let message = "coldfront: this format can be used only with a file, a URL or a connected client";
-                return Err(Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message));
-            }
-            let (options, others) = Self::new(path, statement.is_from, node::members(statement.options))?;
-            (statement.filename, statement.options) = (std::ptr::null_mut(), node::list(others));
-            Ok(options)
+    /// Removes the file name from a copied statement, and replaces its options with those for PostgreSQL's COPY.
+    pub fn take(statement: Tree<pg_sys::CopyStmt>) -> Result<Self> {
+        let (path, build) = (statement.filename(), statement.builder());
+        if statement.is_program() || (path.is_none() && !client_copy::has_client()) {
+            let message = "coldfront: this format can be used only with a file, a URL or a connected client";
+            return Err(Error::value(sqlstate::FEATURE_NOT_SUPPORTED, message));
         }
+        let (options, others) = Self::new(build, path, statement.is_from(), statement.options().to_vec())?;
+        let (statement, others) = (statement.as_ptr(), build.list(others).as_ptr());
+        // SAFETY: the file name is optional, and the options are in the statement's memory context.
+        unsafe { ((*statement).filename, (*statement).options) = (std::ptr::null_mut(), others) };
+        Ok(options)
     }
 
     /// Also returns the options for PostgreSQL's COPY, which validates them.
-    ///
-    /// # Safety
-    /// The options are valid.
-    pub unsafe fn new(
+    pub fn new<'a>(
+        build: Builder<'a>,
         path: Option<String>,
         is_from: bool,
-        given: Vec<*mut DefElem>,
-    ) -> Result<(Self, Vec<*mut DefElem>)> {
-        // SAFETY: the name of an option is a C string.
-        let name = |option: &*mut DefElem| unsafe { catalog::text((**option).defname) };
+        given: Vec<Tree<'a, DefElem>>,
+    ) -> Result<(Self, Vec<Tree<'a, DefElem>>)> {
+        let name = |option: &Tree<DefElem>| option.defname();
         let find = |wanted: &str| match given.iter().filter(|option| name(option) == wanted).collect::<Vec<_>>()[..] {
             [] => Ok(None),
             [option] => Ok(Some(*option)),
             _ => Err(Error::value(sqlstate::SYNTAX_ERROR, "conflicting or redundant options")),
         };
-        // SAFETY: the option is valid.
-        let value = |wanted: &str| find(wanted).map(|found| found.map(|option| unsafe { text_of(option) }));
+        let value = |wanted: &str| find(wanted).map(|found| found.map(|option| option.text()));
 
         // SAFETY: the function reads a variable of this process.
         if unsafe { pg_sys::GetDatabaseEncoding() } != pg_sys::pg_enc::PG_UTF8 as i32 {
@@ -167,22 +141,19 @@ impl Options {
             let byte = |wanted| value(wanted).map(|text| text.and_then(|text| text.bytes().next()));
             (dialect.delimiter, dialect.quote) = (byte("delimiter")?, byte("quote")?.unwrap_or(dialect.quote));
             dialect.escape = byte("escape")?.unwrap_or(dialect.quote);
-            // SAFETY: the option is valid, and has a value if its text is asked for.
-            dialect.has_header = find("header")?.is_some_and(|header| unsafe {
-                (*header).arg.is_null()
-                    || text_of(header).eq_ignore_ascii_case("match")
-                    || pg_sys::defGetBoolean(header)
+            dialect.has_header = find("header")?.is_some_and(|header| {
+                header.arg().is_none() || header.text().eq_ignore_ascii_case("match") || header.is_true()
             });
-            others.push(option("format", "csv"));
+            others.push(build.option("format", "csv"));
             // A shared file has nothing to do with the encoding of one client.
-            others.extend(find("encoding")?.is_none().then(|| option("encoding", "UTF8")));
+            others.extend(find("encoding")?.is_none().then(|| build.option("encoding", "UTF8")));
         } else if let Some(other) =
             others.iter().map(name).find(|other| !is_from || !GENERAL_OPTIONS.contains(&other.as_str()))
         {
             let message = format!("coldfront: option \"{other}\" cannot be used with this format");
             return Err(Error::value(sqlstate::SYNTAX_ERROR, message));
         } else {
-            others.extend([option("encoding", "UTF8"), option("default", "\\D")]);
+            others.extend([build.option("encoding", "UTF8"), build.option("default", "\\D")]);
         }
         Ok((Self { path, format, compression, is_from, has_others }, others))
     }

@@ -22,7 +22,12 @@ use crate::{
     convert::{self, nested::Storage, target::Target},
     engine::file_job::FileJob,
     error::{Error, OrRaise, Result},
-    pg::{catalog, client_copy, compat, io, node},
+    pg::{
+        catalog, client_copy, compat,
+        handles::{Descriptor, Slot},
+        io, node,
+        tree::{List, Tree, or_null},
+    },
 };
 
 /// Declared without pgrx's guard, so that errors pass through unchanged.
@@ -54,9 +59,9 @@ mod raw {
 }
 
 #[repr(C)]
-struct Receiver {
+struct Receiver<'a> {
     base: DestReceiver,
-    transfer: *mut Transfer,
+    transfer: *mut Transfer<'a>,
     row_type: pg_sys::TupleDesc,
     row_memory: pg_sys::MemoryContext,
 }
@@ -66,7 +71,7 @@ struct Receiver {
 pub unsafe fn run(transfer: *mut Transfer, query_string: *const c_char) -> u64 {
     // SAFETY: these are the steps of PostgreSQL's own COPY, and an abort releases what they acquire.
     unsafe {
-        let query = raw_statement((*(*transfer).statement).query);
+        let query = raw_statement(or_null((*transfer).statement.query()));
         if matches!((*transfer).options.format, Format::Csv(_)) {
             let state = begin_csv(transfer, query, query_string);
             (*transfer).rows = raw::DoCopyTo(state);
@@ -76,7 +81,7 @@ pub unsafe fn run(transfer: *mut Transfer, query_string: *const c_char) -> u64 {
             let options = pg_sys::CURSOR_OPT_PARALLEL_OK as c_int;
             let description = describe(
                 transfer,
-                raw::pg_plan_query(only_query(queries), query_string, options, null_mut()),
+                raw::pg_plan_query(only_query(List::new(queries)).as_ptr(), query_string, options, null_mut()),
                 query_string,
             );
             raw::ExecutorStart(description, 0);
@@ -86,7 +91,7 @@ pub unsafe fn run(transfer: *mut Transfer, query_string: *const c_char) -> u64 {
             raw::ExecutorEnd(description);
             release(description);
         }
-        finish(transfer);
+        finish(&mut *transfer);
         (*transfer).rows
     }
 }
@@ -115,7 +120,7 @@ unsafe extern "C-unwind" fn begin_csv(
     unsafe {
         let (transfer, parse) = (&mut *transfer, pg_sys::make_parsestate(null_mut()));
         (*parse).p_sourcetext = query_string;
-        let (no_table, options) = (pg_sys::InvalidOid, (*transfer.statement).options);
+        let (no_table, options) = (pg_sys::InvalidOid, transfer.statement.options().as_ptr());
         let state = pg_sys::BeginCopyTo(
             parse,
             null_mut(),
@@ -140,17 +145,14 @@ unsafe extern "C-unwind" fn write_line(line: *mut c_void, length: c_int) {
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn only_query(queries: *mut pg_sys::List) -> *mut pg_sys::Query {
-    // SAFETY: the rewriter returns a list of Query nodes.
-    unsafe {
-        match node::members::<pg_sys::Query>(queries)[..] {
-            [query] if (*query).commandType == pg_sys::CmdType::CMD_SELECT || !(*query).returningList.is_null() => {
-                query
-            }
-            _ => {
-                let message = "COPY query must be a single statement that returns rows";
-                Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use SELECT, or a RETURNING clause.").raise()
-            }
+extern "C-unwind" fn only_query(queries: List<pg_sys::Query>) -> Tree<pg_sys::Query> {
+    match queries.exactly() {
+        Some([query]) if query.command_type() == pg_sys::CmdType::CMD_SELECT || !query.returning_list().is_empty() => {
+            query
+        }
+        _ => {
+            let message = "COPY query must be a single statement that returns rows";
+            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Use SELECT, or a RETURNING clause.").raise()
         }
     }
 }
@@ -203,8 +205,7 @@ unsafe extern "C-unwind" fn begin_rows(receiver: *mut Receiver, row_type: pg_sys
     unsafe {
         (*receiver).row_type = pg_sys::BlessTupleDesc(pg_sys::CreateTupleDescCopy(row_type));
         let transfer = &mut *(*receiver).transfer;
-        let (targets, types): (Vec<_>, Vec<_>) =
-            (0..(*row_type).natts).map(|at| column(&*compat::attribute(row_type, at))).unzip();
+        let (targets, types): (Vec<_>, Vec<_>) = Descriptor::new(row_type).attributes().map(column).unzip();
         let mut names = HashSet::new();
         if let Some(Target { name, .. }) = targets.iter().find(|target| !names.insert(&target.name)) {
             let message = format!("coldfront: column \"{name}\" would occur more than once in the file");
@@ -232,8 +233,7 @@ fn column(attribute: &pg_sys::FormData_pg_attribute) -> (Target, Value) {
         ColumnType::Float4Array | ColumnType::Vector { .. } => Storage::floats(),
         _ => Storage::of(type_oid, typmod).unwrap_or(Storage::Scalar(ColumnType::Text)),
     };
-    // SAFETY: the name of a column is a C string.
-    let name = unsafe { catalog::text(attribute.attname.data.as_ptr()) };
+    let name = catalog::name(&attribute.attname);
     (Target { attribute: attribute.attnum, ty, name }, storage.iceberg())
 }
 
@@ -243,9 +243,10 @@ unsafe extern "C-unwind" fn receive(row: *mut pg_sys::TupleTableSlot, receiver: 
     unsafe {
         let Receiver { transfer, row_type, row_memory, .. } = *receiver.cast::<Receiver>();
         let (transfer, previous) = (&mut *transfer, pg_sys::MemoryContextSwitchTo(row_memory));
+        let row = Slot::new(row);
         let added = match transfer.options.format {
             Format::Parquet => transfer.job().add_row(row),
-            _ => transfer.job().add_bytes(&json_line(row, row_type)),
+            _ => transfer.job().add_bytes(&json_line(row, Descriptor::new(row_type))),
         };
         pg_sys::MemoryContextSwitchTo(previous);
         pg_sys::MemoryContextReset(row_memory);
@@ -255,12 +256,15 @@ unsafe extern "C-unwind" fn receive(row: *mut pg_sys::TupleTableSlot, receiver: 
     }
 }
 
-unsafe fn json_line(row: *mut pg_sys::TupleTableSlot, row_type: pg_sys::TupleDesc) -> Vec<u8> {
+/// # Safety
+/// The row has this type, which is registered.
+unsafe fn json_line(row: Slot<'_>, row_type: Descriptor<'_>) -> Vec<u8> {
     // The session's styles could drop digits of floats, or print values that another session reads differently.
     let _style = io::StoredStyle::set();
     // SAFETY: the row has this registered type, and the function returns a json value.
     let mut line = unsafe {
-        pg_sys::slot_getallattrs(row);
+        row.deform_all();
+        let (row, row_type) = (row.as_ptr(), row_type.as_ptr());
         let tuple = pg_sys::heap_form_tuple(row_type, (*row).tts_values, (*row).tts_isnull);
         let json = io::call(pg_sys::row_to_json, &[Some(pg_sys::heap_copy_tuple_as_datum(tuple, row_type))]);
         io::with_varlena(json, <[u8]>::to_vec)
@@ -272,9 +276,7 @@ unsafe fn json_line(row: *mut pg_sys::TupleTableSlot, row_type: pg_sys::TupleDes
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn finish(transfer: *mut Transfer) {
-    // SAFETY: the transfer lives as long as the statement.
-    let transfer = unsafe { &mut *transfer };
+extern "C-unwind" fn finish(transfer: &mut Transfer) {
     let (is_for_client, is_binary) = (transfer.options.path.is_none(), transfer.options.is_binary());
     let job = transfer.job();
     job.finish().or_raise();

@@ -6,15 +6,20 @@ use coldfront_core::files::{Chunk, FileStart, Step};
 use pgrx::{pg_guard, pg_sys};
 
 use super::options::Options;
-use crate::{ddl::copy_cold::Target, engine::file_job::FileJob, error::OrRaise, pg::internals};
+use crate::{
+    ddl::copy_cold::Target,
+    engine::file_job::FileJob,
+    error::OrRaise,
+    pg::{internals, tree::Tree},
+};
 
 /// The state of one statement, which a memory context owns.
-pub struct Transfer {
+pub struct Transfer<'a> {
     pub(super) options: Options,
     /// A private copy of the statement, with the options that PostgreSQL gets.
-    pub(super) statement: *mut pg_sys::CopyStmt,
+    pub(super) statement: Tree<'a, pg_sys::CopyStmt>,
     /// The table of COPY FROM.
-    pub(super) target: Option<Target>,
+    pub(super) target: Option<Target<'a>>,
     pub(super) job: Option<FileJob>,
     /// The rows that an export has sent.
     pub(super) rows: u64,
@@ -25,16 +30,15 @@ pub struct Transfer {
     pub(super) starts: Vec<FileStart>,
 }
 
-impl Transfer {
+impl Transfer<'_> {
     pub(super) fn job(&mut self) -> &mut FileJob {
         self.job.as_mut().expect("the job is started before it is used")
     }
 }
 
 #[pg_guard]
-pub(super) unsafe extern "C-unwind" fn close(transfer: *mut Transfer) {
-    // SAFETY: the transfer lives as long as the statement.
-    unsafe { (*transfer).job().run::<()>(Step::Close).or_raise() }
+pub(super) extern "C-unwind" fn close(transfer: &mut Transfer) {
+    transfer.job().run::<()>(Step::Close).or_raise()
 }
 
 /// Returns the error context callbacks, innermost first.
@@ -45,7 +49,7 @@ unsafe fn callbacks() -> impl Iterator<Item = &'static pg_sys::ErrorContextCallb
 
 /// Returns the innermost running transfer, for PostgreSQL's data callbacks, which have no argument for it. A trigger can
 /// run another COPY, and the stack of error contexts stays right even if that one fails.
-pub(super) unsafe fn current<'a>() -> &'a mut Transfer {
+pub(super) unsafe fn current<'a>() -> &'a mut Transfer<'a> {
     type Callback = unsafe extern "C-unwind" fn(*mut c_void);
     let is_own = |callback: Callback| std::ptr::fn_addr_eq(callback, name_file as Callback);
     // SAFETY: `run` has pushed the transfer together with this callback.

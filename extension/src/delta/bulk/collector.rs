@@ -15,7 +15,7 @@ use crate::{
     catalog::lake,
     engine::{row_batches::RowBatches, row_set::RowSet, rowid, session},
     error::{Error, OrRaise, Result},
-    pg::{locks, privilege, subxact, xact},
+    pg::{handles::Slot, locks, privilege, subxact, xact},
     txn::{
         self,
         row_sender::{ModifyKind, WritePlan},
@@ -108,7 +108,7 @@ impl Collector {
     ///
     /// # Safety
     /// `row` has the table's row type.
-    unsafe fn check(&mut self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    unsafe fn check(&mut self, row: Slot<'_>) -> Result<()> {
         // SAFETY: the checker was created for the table's columns.
         unsafe { self.checker.convert(row) }?;
         if self.checker.complete_row() {
@@ -120,17 +120,17 @@ impl Collector {
     /// Records a new row, or the change of the locked row `id`. The write must be open.
     ///
     /// # Safety
-    /// `row` has the table's row type, and is deformed if the statement deletes it.
-    pub unsafe fn add(&mut self, id: u64, row: Option<*mut pg_sys::TupleTableSlot>) -> Result<()> {
-        // SAFETY: both kinds of conversion deform all attributes, as the spool requires.
-        let bytes = unsafe {
+    /// `row` has the table's row type.
+    pub unsafe fn add(&mut self, id: u64, row: Option<Slot<'_>>) -> Result<()> {
+        // SAFETY: the row has the table's row type.
+        unsafe {
             match row.filter(|_| self.plan.kind != ModifyKind::Delete) {
                 Some(row) if self.write.phase.get() == Phase::Large => self.upload(row)?,
                 Some(row) => self.check(row)?,
                 None => {}
             }
-            row.map_or(Ok(1), |row| self.write.spool.borrow_mut().push(id, row))?
-        };
+        }
+        let bytes = row.map_or(Ok(1), |row| self.write.spool.borrow_mut().push(id, row))?;
         if self.plan.kind != ModifyKind::Insert {
             self.write.replaced.borrow_mut().insert(id);
         }
@@ -157,7 +157,7 @@ impl Collector {
     }
 
     /// Sends a row to the engine. A failure to do so is an error only on the write path `lake`.
-    unsafe fn upload(&self, row: *mut pg_sys::TupleTableSlot) -> Result<()> {
+    unsafe fn upload(&self, row: Slot<'_>) -> Result<()> {
         let Some(upload) = &mut *self.write.upload.borrow_mut() else { return Ok(()) };
         // SAFETY: the input was created for the table's columns.
         unsafe { upload.convert(row) }?;

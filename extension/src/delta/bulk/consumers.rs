@@ -13,7 +13,7 @@ use super::write::{BulkWrite, Phase};
 use crate::{
     catalog::embedded,
     error::{Error, Result},
-    pg::{catalog, compat, replication, xact},
+    pg::{catalog, inval, replication, xact},
     txn::row_sender::ModifyKind,
 };
 
@@ -41,12 +41,9 @@ fn exist_for(table: pg_sys::Oid, kind: ModifyKind) -> bool {
 /// Any published action counts for an insert or an update, because a row that moves between partitions is sent as other
 /// actions than its statement's. A publication without deletions lets retention remove whole files.
 fn is_published(table: pg_sys::Oid, kind: ModifyKind) -> bool {
-    // SAFETY: a transaction is in progress, and the table is open while it is examined.
-    let actions = unsafe {
-        // A publication is created without a lock that a writer would notice.
-        pg_sys::AcceptInvalidationMessages();
-        catalog::with_relation(table, pg_sys::NoLock, |table| compat::published_actions(table))
-    };
+    // A publication is created without a lock that a writer would notice.
+    inval::accept();
+    let actions = catalog::with_relation(table, pg_sys::NoLock, replication::published_actions);
     actions.deletes || (kind != ModifyKind::Delete && actions.inserts_or_updates)
 }
 

@@ -13,14 +13,14 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst};
 
 use coldfront_core::ident::TableRef;
-use pgrx::{IntoDatum, PgMemoryContexts, pg_sys};
+use pgrx::pg_sys;
 
 use super::lock_bitmaps::{BITMAP_BYTES, BITMAP_ROWS, bit, key, lock_table, requests};
 use crate::{
     delta::{file_lock::FileLock, search},
     engine::{row_set::RowSet, rowid},
     error::Result,
-    pg::{catalog, index, locks},
+    pg::{catalog, handles::Field, index, locks, memory::in_temporary_context},
 };
 
 /// The locks of one statement.
@@ -54,8 +54,7 @@ impl RowLocks {
         }
         let (file, position) = rowid::resolve(id, |file, position| (file.to_owned(), position));
         let is_locked = catalog::with_relation(self.delta, pg_sys::RowExclusiveLock, |delta| {
-            // SAFETY: the delta is open.
-            let lock = unsafe { FileLock::new(delta, &file, position) };
+            let lock = FileLock::new(delta, &file, position);
             let is_locked = lock.acquire();
             if is_locked {
                 self.set(id, true);
@@ -100,29 +99,25 @@ impl RowLocks {
         catalog::with_relation(self.relation, pg_sys::NoLock, |relation| unsafe {
             let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self, ..Default::default() }, 0);
             let any = &raw mut pg_sys::SnapshotAnyData;
-            let exists = pg_sys::heap_fetch(relation, any, &raw mut tuple, &raw mut buffer, false);
-            assert!(exists && tuple.t_len as usize > BITMAP_BYTES, "a bitmap exists until its transaction ends");
+            let exists = pg_sys::heap_fetch(relation.as_ptr(), any, &raw mut tuple, &raw mut buffer, false);
+            let (offset, mask) =
+                bit(tuple.t_len, id).filter(|_| exists).expect("a bitmap exists until its transaction ends");
             pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_EXCLUSIVE as i32);
-            let (byte, mask) = bit(&tuple, id);
+            let byte = tuple.t_data.cast::<u8>().add(offset);
             *byte = if is_locked { *byte | mask } else { *byte & !mask };
             pg_sys::MarkBufferDirty(buffer);
             pg_sys::UnlockReleaseBuffer(buffer);
         });
     }
 
-    fn insert(&self, key: pg_sys::Datum, bitmap: &[u8]) -> pg_sys::ItemPointerData {
-        // SAFETY: the table has a bigint and a bytea column, and only a copy of the ctid leaves the memory context.
-        catalog::with_relation(self.relation, pg_sys::NoLock, |relation| unsafe {
-            PgMemoryContexts::new("coldfront bulk lock").switch_to(|_| {
-                let mut values = [key, bitmap.into_datum().unwrap_or(pg_sys::Datum::null())];
-                let descriptor = (*relation).rd_att;
-                let tuple = pg_sys::heap_form_tuple(descriptor, values.as_mut_ptr(), [false; 2].as_mut_ptr());
+    fn insert(&self, key: i64, bitmap: &[u8]) -> pg_sys::ItemPointerData {
+        catalog::with_relation(self.relation, pg_sys::NoLock, |relation| {
+            in_temporary_context(|| {
                 // Only a later command can delete a tuple. No snapshot depends on the real command IDs.
-                pg_sys::heap_insert(relation, tuple, 0, 0, std::ptr::null_mut());
-                let (mut at, mut failure) = ((*tuple).t_self, pg_sys::TM_FailureData::default());
-                index::insert(relation, &[0], &mut [key], &raw mut at);
-                pg_sys::heap_delete(relation, &raw mut at, 1, std::ptr::null_mut(), true, &raw mut failure, false);
-                at
+                let tuple = relation.insert_tuple(&[Field::number(key), Field::object(bitmap)], 0, 0);
+                index::insert(relation, &[0], tuple);
+                relation.try_delete_tuple(tuple.tid(), 1, true);
+                tuple.tid()
             })
         })
     }

@@ -13,7 +13,10 @@ use std::{
 
 use pgrx::pg_sys;
 
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    pg::handles::{Descriptor, OwnedSlot, Slot, SlotKind},
+};
 
 const DIRECTORY: &str = "base/pgsql_tmp";
 const BLOCK_BYTES: usize = 1 << 20;
@@ -43,14 +46,12 @@ impl Spool {
     }
 
     /// Appends a row and returns its size in bytes.
-    ///
-    /// # Safety
-    /// All attributes of `row` are deformed.
-    pub unsafe fn push(&mut self, id: u64, row: *mut pg_sys::TupleTableSlot) -> Result<usize> {
-        // SAFETY: a newly formed tuple is a composite datum, whose varlena header holds its length.
+    pub fn push(&mut self, id: u64, row: Slot<'_>) -> Result<usize> {
+        row.deform_all();
+        let (descriptor, values, nulls) = row.read(|slot| (slot.tts_tupleDescriptor, slot.tts_values, slot.tts_isnull));
+        // SAFETY: the row is deformed. A newly formed tuple is a composite datum, whose varlena header holds its length.
         let bytes = unsafe {
-            let descriptor = (*row).tts_tupleDescriptor;
-            let tuple = pg_sys::heap_form_tuple(descriptor, (*row).tts_values, (*row).tts_isnull);
+            let tuple = pg_sys::heap_form_tuple(descriptor, values, nulls);
             // The table that holds a TOASTed value may be dropped before COMMIT.
             let has_external = u32::from((*(*tuple).t_data).t_infomask) & pg_sys::HEAP_HASEXTERNAL != 0;
             let flat = has_external.then(|| pg_sys::heap_copy_tuple_as_datum(tuple, descriptor).cast_mut_ptr::<u8>());
@@ -113,29 +114,25 @@ impl Spool {
     /// `descriptor` describes the rows.
     pub unsafe fn replay(
         &self,
-        descriptor: pg_sys::TupleDesc,
-        mut visit: impl FnMut(u64, *mut pg_sys::TupleTableSlot) -> Result<()>,
+        descriptor: Descriptor<'_>,
+        mut visit: impl FnMut(u64, Slot<'_>) -> Result<()>,
     ) -> Result<()> {
-        // SAFETY: each record holds an aligned composite datum, which outlives the use of the slot's values.
-        unsafe {
-            let slot = pg_sys::MakeSingleTupleTableSlot(descriptor, &raw const pg_sys::TTSOpsVirtual);
-            let mut visit_block = |mut words: &[u64]| {
-                while let [id, length, rest @ ..] = words {
-                    pg_sys::ExecStoreHeapTupleDatum(rest.as_ptr().into(), slot);
-                    visit(*id, slot)?;
-                    words = &rest[*length as usize..];
-                }
-                Ok(())
-            };
-            let outcome = self.blocks.iter().try_for_each(|(file, offset, length)| {
-                let mut words = vec![0; *length];
-                file.read_exact_at(as_bytes(&mut words), *offset).map_err(failed)?;
-                visit_block(&words)
-            });
-            let outcome = outcome.and_then(|()| visit_block(&self.buffer));
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
-            outcome
+        let slot = OwnedSlot::new(descriptor, SlotKind::Virtual);
+        let mut visit_block = |mut words: &[u64]| {
+            while let [id, length, rest @ ..] = words {
+                // SAFETY: each record holds an aligned composite datum, which outlives the use of the slot's values.
+                unsafe { pg_sys::ExecStoreHeapTupleDatum(rest.as_ptr().into(), slot.get().as_ptr()) };
+                visit(*id, slot.get())?;
+                words = &rest[*length as usize..];
+            }
+            Ok(())
+        };
+        for (file, offset, length) in &self.blocks {
+            let mut words = vec![0; *length];
+            file.read_exact_at(as_bytes(&mut words), *offset).map_err(failed)?;
+            visit_block(&words)?;
         }
+        visit_block(&self.buffer)
     }
 }
 

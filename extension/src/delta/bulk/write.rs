@@ -21,7 +21,10 @@ use crate::{
     engine::{row_batches::RowBatches, row_set::RowSet, rowid, session, transaction::Write, write},
     error::{Error, Result},
     mesh,
-    pg::xact,
+    pg::{
+        handles::{OpenRel, Slot},
+        xact,
+    },
     txn::{joint, row_sender::ModifyKind},
 };
 
@@ -184,8 +187,7 @@ impl BulkWrite {
         if self.rows.get() <= RECORDED_ROWS_MAX && !self.spool.borrow().is_empty() {
             versions = Moved::default();
             self.replay(|_, row| {
-                // SAFETY: the slot holds a row of the spool.
-                unsafe { versions.add(row, xact::current_id() as u32) };
+                versions.add(row, xact::current_id() as u32);
                 Ok(())
             })?;
         }
@@ -194,13 +196,9 @@ impl BulkWrite {
     }
 
     /// Calls `visit` with the ID and the values of each row in the spool.
-    pub fn replay(&self, visit: impl FnMut(u64, *mut pg_sys::TupleTableSlot) -> Result<()>) -> Result<()> {
+    pub fn replay(&self, visit: impl FnMut(u64, Slot<'_>) -> Result<()>) -> Result<()> {
+        let table = OpenRel::table(self.heap_part, pg_sys::NoLock);
         // SAFETY: the statement has locked the relation, whose columns change only while no write is pending.
-        unsafe {
-            let relation = pg_sys::table_open(self.heap_part, pg_sys::NoLock as i32);
-            self.spool.borrow().replay((*relation).rd_att, visit)?;
-            pg_sys::table_close(relation, pg_sys::NoLock as i32);
-        }
-        Ok(())
+        unsafe { self.spool.borrow().replay(table.get().descriptor(), visit) }
     }
 }

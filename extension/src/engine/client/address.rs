@@ -4,21 +4,19 @@
 //! so only a socket of the server's own user counts.
 
 use std::{
-    ffi::{CStr, CString},
     fs,
     io::{self, ErrorKind},
-    os::unix::{
-        ffi::OsStrExt,
-        fs::{FileTypeExt, MetadataExt},
-    },
+    os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
 use coldfront_core::engine_socket::{self, LAST_RESORT};
-use pgrx::pg_sys;
 
 use super::socket::Socket;
-use crate::gucs;
+use crate::{
+    gucs,
+    pg::{config, process},
+};
 
 /// Returns the path on which a supervised engine should listen.
 pub fn supervised(configured: &str) -> PathBuf {
@@ -50,19 +48,14 @@ pub(super) fn expected(configured: &str) -> String {
 }
 
 fn candidates() -> Vec<PathBuf> {
-    // SAFETY: the setting is a C string, which cannot change while the server runs.
-    let directories = unsafe { CStr::from_ptr(pg_sys::Unix_socket_directories) };
+    let directories = config::socket_directories();
     // The working directory of every process of the server is the data directory.
-    engine_socket::candidates(&directories.to_string_lossy(), Path::new("."))
+    engine_socket::candidates(&directories, Path::new("."))
 }
 
 /// Whether an engine can create a socket at this path, or replace one that a crash has left.
 fn is_usable(path: &Path) -> bool {
-    let Some(Ok(directory)) = path.parent().map(|parent| CString::new(parent.as_os_str().as_bytes())) else {
-        return false;
-    };
-    // SAFETY: the path is a C string that outlives the call.
-    let can_create = unsafe { libc::access(directory.as_ptr(), libc::W_OK | libc::X_OK) == 0 };
+    let can_create = path.parent().is_some_and(process::may_create_in);
     can_create && is_own_socket(path).unwrap_or_else(|error| error.kind() == ErrorKind::NotFound)
 }
 

@@ -4,7 +4,7 @@ use arrow_array::{RecordBatch, cast::AsArray, types::Int64Type};
 use coldfront_core::frame::{Scope, TableStats};
 use pgrx::{
     PgMemoryContexts,
-    pg_sys::{self, HeapTuple, Relation},
+    pg_sys::{self},
 };
 
 use super::file_order::{self, Column};
@@ -14,7 +14,12 @@ use crate::{
     engine::{query, row_set::RowSet, session},
     error::Result,
     fdw::outputs,
-    pg::{catalog, compat, io, memory, sample::Sample},
+    pg::{
+        catalog,
+        handles::{Descriptor, Rel, Snapshot, Tuple},
+        io, memory,
+        sample::Sample,
+    },
     scan::{
         batch::{self, Batch},
         output::Output,
@@ -38,34 +43,34 @@ pub fn size(foreign_table: pg_sys::Oid) -> Result<TableStats> {
     session::with(|s| s.table_stats(&catalog::cold_table(foreign_table).table, true))
 }
 
-/// # Safety
-/// The foreign table is open.
-pub unsafe fn draw(foreign_table: Relation, size: &TableStats, wanted: usize) -> Result<Sample> {
+/// The rows are in the current memory context.
+pub fn draw(foreign_table: Rel<'_>, size: &TableStats, wanted: usize) -> Result<Sample> {
     let (wanted, row_bytes) = ((wanted as u64).max(ROWS_MIN), (size.bytes / size.rows.max(1)).max(1));
     let rows_to_read = (wanted * ROWS_PER_SAMPLED_ROW).min(wanted * READ_BYTES_PER_SAMPLED_ROW / row_bytes);
-    // SAFETY: the table is open, and each batch has its columns.
-    unsafe {
-        let outputs = outputs::all_columns(foreign_table, (*foreign_table).rd_id)?;
-        let table = catalog::cold_table((*foreign_table).rd_id).table;
-        // Only the write transaction knows a table or a column that has not been committed yet.
-        let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
-        let width = variable_width(foreign_table, &outputs, scope, rows_to_read / MEASURED_ROWS_DIVISOR)?;
-        let wanted = (wanted * ROW_BYTES_MAX / width.max(row_bytes)).clamp(ROWS_MIN, wanted);
-        let replaced = match delta::of((*foreign_table).rd_id) {
-            Some(delta) => delta::search::replaced_rows_in(delta, &raw mut pg_sys::SnapshotSelfData)?,
-            None => RowSet::default(),
-        };
-        let without = replaced.send()?.map(|input| format!(" WITHOUT coldfront_input({input})")).unwrap_or_default();
-        let sql = format!(
-            "SELECT * FROM ({}, CAST(hash(filename) >> 1 AS BIGINT), file_row_number FROM {table}{without}) \
+    let outputs = outputs::all_columns(foreign_table, foreign_table.oid())?;
+    let table = catalog::cold_table(foreign_table.oid()).table;
+    // Only the write transaction knows a table or a column that has not been committed yet.
+    let scope = if session::with(|s| s.txn.changes_of(&table)) > 0 { Scope::Write } else { Scope::Read(0) };
+    let width = variable_width(foreign_table, &outputs, scope, rows_to_read / MEASURED_ROWS_DIVISOR)?;
+    let wanted = (wanted * ROW_BYTES_MAX / width.max(row_bytes)).clamp(ROWS_MIN, wanted);
+    let replaced = match delta::of(foreign_table.oid()) {
+        Some(delta) => delta::search::replaced_rows_in(delta, Snapshot::including_own_changes())?,
+        None => RowSet::default(),
+    };
+    let without = replaced.send()?.map(|input| format!(" WITHOUT coldfront_input({input})")).unwrap_or_default();
+    let sql = format!(
+        "SELECT * FROM ({}, CAST(hash(filename) >> 1 AS BIGINT), file_row_number FROM {table}{without}) \
              USING SAMPLE reservoir({wanted} ROWS)",
-            outputs::select_list(&outputs, false)
-        );
-        let (mut rows, mut locations) = (Vec::new(), Vec::new());
+        outputs::select_list(&outputs, false)
+    );
+    let (mut rows, mut locations) = (Vec::new(), Vec::new());
+    // SAFETY: each batch has the columns of the table, and its rows are copied into the caller's memory context.
+    unsafe {
         let mut lasting = PgMemoryContexts::For(pg_sys::CurrentMemoryContext);
         let mut keep = |arrived: &RecordBatch| {
             let batch = batch::convert(&outputs, false, arrived)?;
-            lasting.switch_to(|_| rows.extend((0..batch.rows).map(|row| tuple(&batch, row, (*foreign_table).rd_att))));
+            lasting
+                .switch_to(|_| rows.extend((0..batch.rows).map(|row| tuple(&batch, row, foreign_table.descriptor()))));
             let numbers = |at| arrived.column(at).as_primitive::<Int64Type>().values().iter().copied();
             locations.extend(numbers(arrived.num_columns() - 2).zip(numbers(arrived.num_columns() - 1)));
             Ok(true)
@@ -73,19 +78,17 @@ pub unsafe fn draw(foreign_table: Relation, size: &TableStats, wanted: usize) ->
         query::scan_sample(&sql, scope, rows_to_read, &mut |arrived| memory::in_temporary_context(|| keep(arrived)))?;
         let order = file_order::sort(&locations, &ordering_columns(foreign_table, &rows));
         let total = size.rows.max(rows.len() as u64) as f64;
-        Ok(Sample { rows: order.into_iter().map(|at| rows[at]).collect(), total })
+        Ok(Sample::new(foreign_table, order.into_iter().map(|at| rows[at].as_ptr()).collect(), total))
     }
 }
 
 /// Returns the average size of a row's values of variable length. The size of the files does not reveal it, because
 /// repetitive text shrinks to a thousandth.
-unsafe fn variable_width(foreign_table: Relation, outputs: &[Output], scope: Scope, rows_to_read: u64) -> Result<u64> {
-    // SAFETY: the table is open.
-    let (id, descriptor) = unsafe { ((*foreign_table).rd_id, (*foreign_table).rd_att) };
+fn variable_width(foreign_table: Rel<'_>, outputs: &[Output], scope: Scope, rows_to_read: u64) -> Result<u64> {
+    let (id, descriptor) = (foreign_table.oid(), foreign_table.descriptor());
     let length = |output: &Output| {
         let Output::Column { attribute, .. } = output else { return None };
-        // SAFETY: the outputs are columns of the table.
-        let is_variable = unsafe { (*compat::attribute(descriptor, i32::from(*attribute) - 1)).attlen } < 0;
+        let is_variable = descriptor.column(*attribute).attlen < 0;
         is_variable.then(|| format!("CAST(coalesce(sum(strlen(CAST({} AS VARCHAR))), 0) AS BIGINT)", output.of_table()))
     };
     let lengths: Vec<_> = outputs.iter().filter_map(length).collect();
@@ -104,47 +107,44 @@ unsafe fn variable_width(foreign_table: Relation, outputs: &[Output], scope: Sco
 }
 
 /// Returns the columns that may tell the age of a file. A tiered table has exactly one.
-unsafe fn ordering_columns(foreign_table: Relation, rows: &[HeapTuple]) -> Vec<Column> {
-    // SAFETY: the rows have the table's type, and each datum is read as the type of its column.
-    unsafe {
-        let descriptor = (*foreign_table).rd_att;
-        let time_column = Table::real_table_of((*foreign_table).rd_id)
-            .and_then(|real| Some(catalog::column_name(real, Cutoff::of(real).or_else(|| Cutoff::of_rows(real))?.key)));
-        let column = |at| {
-            let attribute = &*compat::attribute(descriptor, at);
-            if time_column.as_ref().is_some_and(|name| *name != catalog::text(attribute.attname.data.as_ptr())) {
-                return None;
-            }
-            let is_time = match attribute.atttypid {
-                pg_sys::DATEOID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID => true,
-                pg_sys::INT2OID | pg_sys::INT4OID | pg_sys::INT8OID | pg_sys::UUIDOID => false,
-                _ => return None,
-            };
-            let value = |row: &HeapTuple| {
-                let mut is_null = false;
-                let datum = pg_sys::heap_getattr(*row, at + 1, descriptor, &mut is_null);
-                (!is_null).then(|| match attribute.attlen {
-                    2 => i64::from(datum.value() as i16),
-                    4 => i64::from(datum.value() as i32),
-                    8 => datum.value() as i64,
-                    // The first bits of a uuid of version 7 are a time.
-                    _ => (u128::from_be_bytes(io::uuid_bytes(datum)) >> 65) as i64,
-                })
-            };
-            Some(Column { values: rows.iter().map(value).collect(), is_time })
+///
+/// # Safety
+/// The rows have the table's type.
+unsafe fn ordering_columns(foreign_table: Rel<'_>, rows: &[Tuple<'_>]) -> Vec<Column> {
+    let time_column = Table::real_table_of(foreign_table.oid())
+        .and_then(|real| Some(catalog::column_name(real, Cutoff::of(real).or_else(|| Cutoff::of_rows(real))?.key)));
+    let column = |attribute: &pg_sys::FormData_pg_attribute| {
+        if time_column.as_ref().is_some_and(|name| *name != catalog::name(&attribute.attname)) {
+            return None;
+        }
+        let is_time = match attribute.atttypid {
+            pg_sys::DATEOID | pg_sys::TIMESTAMPOID | pg_sys::TIMESTAMPTZOID => true,
+            pg_sys::INT2OID | pg_sys::INT4OID | pg_sys::INT8OID | pg_sys::UUIDOID => false,
+            _ => return None,
         };
-        (0..(*descriptor).natts).filter_map(column).collect()
-    }
+        let value = |row: &Tuple<'_>| {
+            row.column(attribute.attnum).map(|datum| match attribute.attlen {
+                2 => i64::from(datum.value() as i16),
+                4 => i64::from(datum.value() as i32),
+                8 => datum.value() as i64,
+                // The first bits of a uuid of version 7 are a time.
+                // SAFETY: the rows have the type of the table, so the datum is a uuid.
+                _ => (u128::from_be_bytes(unsafe { io::uuid_bytes(datum) }) >> 65) as i64,
+            })
+        };
+        Some(Column { values: rows.iter().map(value).collect(), is_time })
+    };
+    foreign_table.descriptor().attributes().filter_map(column).collect()
 }
 
 /// # Safety
 /// The descriptor is that of the relation whose columns the batch has.
-unsafe fn tuple(batch: &Batch, row: usize, descriptor: pg_sys::TupleDesc) -> pg_sys::HeapTuple {
+unsafe fn tuple<'a>(batch: &Batch, row: usize, descriptor: Descriptor<'a>) -> Tuple<'a> {
     // SAFETY: both arrays have one entry for each attribute, and the tuple copies the values.
     unsafe {
-        let attributes = (*descriptor).natts as usize;
+        let attributes = descriptor.count();
         let (mut values, mut nulls) = (vec![pg_sys::Datum::null(); attributes], vec![true; attributes]);
         batch.fill(row, &mut values, &mut nulls);
-        pg_sys::heap_form_tuple(descriptor, values.as_mut_ptr(), nulls.as_mut_ptr())
+        Tuple::new(pg_sys::heap_form_tuple(descriptor.as_ptr(), values.as_mut_ptr(), nulls.as_mut_ptr()), descriptor)
     }
 }

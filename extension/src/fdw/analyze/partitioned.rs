@@ -1,25 +1,25 @@
 //! Analyzes a partitioned table from a sample of all its rows. PostgreSQL's own sample has only those in heaps.
 
-use pgrx::pg_sys::{self, Oid, Relation};
+use pgrx::pg_sys::{self, Oid};
 
 use super::lake_sample;
 use crate::{
     catalog::{real_tables, table::Table, tier_tree::Cutoff},
     error::Result,
-    pg::{analysis::Analysis, catalog, compat, memory, privilege, sample::Sample, xact},
+    pg::{analysis::Analysis, catalog, compat, handles::Rel, memory, privilege, sample::Sample, xact},
 };
 
 /// Replaces the statistics of the named columns, or of all, but not those of any partition.
 pub fn analyze(table: Oid, columns: &[String]) -> Result<()> {
-    // SAFETY: the table is open, and the sample has its row type.
-    let analyze = |opened| unsafe {
-        let analysis = Analysis::new(opened, columns);
+    let analyze = |opened: Rel<'_>| {
+        // SAFETY: the current memory context outlives this closure.
+        let analysis = unsafe { Analysis::new(opened, columns) };
         let sample = draw(opened, analysis.wanted_rows())?;
         analysis.store_columns(&sample);
         if columns.is_empty() {
             analysis.store_extended(&sample);
         }
-        pg_sys::CacheInvalidateRelcache(opened);
+        opened.invalidate();
         xact::see_last_command();
         Ok(())
     };
@@ -41,39 +41,37 @@ pub fn visible_lake(table: Oid) -> Option<Oid> {
 
 /// Returns the size of a partition, unless it is not stored like a heap.
 fn heap_pages(partition: Oid) -> Option<f64> {
-    // SAFETY: the partition is open, and has storage if it has one of these access methods.
-    catalog::with_relation(partition, pg_sys::NoLock, |opened| unsafe {
-        (real_tables::is_real(opened) || (*opened).rd_tableam == pg_sys::GetHeapamTableAmRoutine())
-            .then(|| pg_sys::RelationGetNumberOfBlocksInFork(opened, pg_sys::ForkNumber::MAIN_FORKNUM).into())
+    catalog::with_relation(partition, pg_sys::NoLock, |opened| {
+        // SAFETY: the function returns the address of a constant.
+        let is_heap = opened.read(|entry| entry.rd_tableam) == unsafe { pg_sys::GetHeapamTableAmRoutine() };
+        (real_tables::is_real(opened) || is_heap).then(|| opened.blocks().into())
     })
 }
 
 /// The heaps together contribute up to `wanted` rows, and so do the Iceberg tables. The sample is empty if a partition
 /// belongs to another extension, so that PostgreSQL's statistics remain.
-unsafe fn draw(table: Relation, wanted: usize) -> Result<Sample> {
-    // SAFETY: each relation is open while it is sampled and its rows are converted.
-    unsafe {
-        let mut leaves = catalog::with_descendants((*table).rd_id, pg_sys::AccessShareLock);
-        leaves.retain(|relation| catalog::relation_kind(*relation) != b'p');
-        let Some(pages) = leaves.iter().copied().map(heap_pages).collect::<Option<Vec<_>>>() else {
-            return Ok(Sample::default());
-        };
-        let lakes: Vec<_> = leaves.iter().copied().filter_map(visible_lake).collect();
-        let sizes = lakes.iter().copied().map(lake_sample::size).collect::<Result<Vec<_>>>()?;
-        let (all_pages, cold_rows) = (pages.iter().sum(), sizes.iter().map(|size| size.rows as f64).sum());
-        let quota = |part: f64, all: f64| (wanted as f64 * part / all.max(1.0)).ceil() as usize;
-        let mut parts = Vec::new();
-        for (foreign_table, size) in lakes.into_iter().zip(sizes) {
-            parts.push(catalog::with_relation(foreign_table, pg_sys::AccessShareLock, |opened| {
-                let sample = lake_sample::draw(opened, &size, quota(size.rows as f64, cold_rows));
-                sample.map(|sample| sample.converted(opened, table))
-            })?);
-        }
-        for (leaf, pages) in leaves.into_iter().zip(pages) {
-            parts.push(catalog::with_relation(leaf, pg_sys::NoLock, |opened| {
-                Sample::of_heap(opened, quota(pages, all_pages)).converted(opened, table)
-            }));
-        }
-        Ok(Sample::merge(parts, wanted))
+fn draw(table: Rel<'_>, wanted: usize) -> Result<Sample> {
+    let mut leaves = catalog::with_descendants(table.oid(), pg_sys::AccessShareLock);
+    leaves.retain(|relation| catalog::relation_kind(*relation) != b'p');
+    let Some(pages) = leaves.iter().copied().map(heap_pages).collect::<Option<Vec<_>>>() else {
+        return Ok(Sample::default());
+    };
+    let lakes: Vec<_> = leaves.iter().copied().filter_map(visible_lake).collect();
+    let sizes = lakes.iter().copied().map(lake_sample::size).collect::<Result<Vec<_>>>()?;
+    let (all_pages, cold_rows) = (pages.iter().sum(), sizes.iter().map(|size| size.rows as f64).sum());
+    let quota = |part: f64, all: f64| (wanted as f64 * part / all.max(1.0)).ceil() as usize;
+    let mut parts = Vec::new();
+    for (foreign_table, size) in lakes.into_iter().zip(sizes) {
+        parts.push(catalog::with_relation(foreign_table, pg_sys::AccessShareLock, |opened| {
+            let sample = lake_sample::draw(opened, &size, quota(size.rows as f64, cold_rows));
+            sample.map(|sample| sample.converted(opened, table))
+        })?);
     }
+    for (leaf, pages) in leaves.into_iter().zip(pages) {
+        parts.push(catalog::with_relation(leaf, pg_sys::NoLock, |opened| {
+            // SAFETY: `heap_pages` has checked the storage, and the analysis keeps its snapshot and its memory until it ends.
+            unsafe { Sample::of_heap(opened, quota(pages, all_pages)) }.converted(opened, table)
+        }));
+    }
+    Ok(Sample::merge(parts, wanted))
 }

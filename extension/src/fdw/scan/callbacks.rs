@@ -1,6 +1,6 @@
 //! The functions that PostgreSQL's executor calls for a foreign scan.
 
-use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
+use pgrx::{pg_guard, pg_sys};
 
 use super::{ForeignScan, join_keys::JoinSide, whole_files::WholeFiles};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     engine::{row_set::RowSet, session},
     error::{OrRaise, Result},
     fdw::nested::Nested,
-    pg::{catalog, expressions::comes_from_nodes, node, tree::Tree},
+    pg::{catalog, expressions::comes_from_nodes, tree::Tree},
     scan::{
         explain::{Explain, Tier},
         node::{ScanNode, ScanTable},
@@ -29,37 +29,35 @@ pub(super) unsafe fn state<'a>(node: *mut pg_sys::ForeignScanState) -> Option<&'
 /// Returns the state of a node if it is a base scan of this wrapper.
 ///
 /// # Safety
-/// `plan` is null or an initialized node.
-pub(super) unsafe fn of_base_scan<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut ForeignScan> {
-    // SAFETY: the tag is checked before the cast, and the callback identifies the wrapper that owns the state.
+/// No other reference to the scan's state is in use.
+pub(super) unsafe fn of_base_scan<'a>(plan: Tree<pg_sys::PlanState>) -> Option<&'a mut ForeignScan> {
+    let scan =
+        plan.downcast::<pg_sys::ForeignScanState>().filter(|scan| scan.scan_state().relation().is_some())?.as_ptr();
+    // SAFETY: the callback identifies the wrapper that owns the state.
     unsafe {
-        let scan = node::cast::<pg_sys::ForeignScanState>(plan)?;
         let is_own = (*(*scan).fdwroutine).BeginForeignScan? as *const () == begin as *const ();
-        (is_own && !(*scan).ss.ss_currentRelation.is_null()).then(|| state(scan))?
+        is_own.then(|| state(scan))?
     }
 }
 
 /// Returns the whole files that `plan` has found, if it passes on all rows of a scan.
 ///
 /// # Safety
-/// `plan` is null or an initialized node.
-pub unsafe fn whole_files_of<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut WholeFiles> {
-    // SAFETY: `plan` is not null if it has a tag.
-    unsafe {
-        match node::cast::<pg_sys::ResultState>(plan) {
-            Some(_) if (*plan).qual.is_null() => whole_files_of((*plan).lefttree),
-            _ => of_base_scan(plan).map(|scan| &mut scan.whole_files),
-        }
-    }
+/// No other reference to the scan's state is in use.
+pub unsafe fn whole_files_of<'a>(plan: Tree<pg_sys::PlanState>) -> Option<&'a mut WholeFiles> {
+    let is_passing_on = |node: &Tree<pg_sys::PlanState>| node.is::<pg_sys::ResultState>() && !node.has_conditions();
+    let source = std::iter::successors(Some(plan), |node| node.lefttree()).find(|node| !is_passing_on(node))?;
+    // SAFETY: nothing else uses the state.
+    unsafe { of_base_scan(source) }.map(|scan| &mut scan.whole_files)
 }
 
 /// Returns the rows of the files in which all rows satisfy the conditions of a scan that has no outputs.
 ///
 /// # Safety
-/// `plan` is an initialized node, and the snapshot of its executor is active.
-pub unsafe fn find_whole_files(plan: *mut pg_sys::PlanState) -> Result<RowSet> {
-    // SAFETY: the node is initialized.
-    let Some(scan) = (unsafe { of_base_scan(plan).filter(|_| (*plan).qual.is_null()) }) else {
+/// The node is not running, and the snapshot of its executor is active.
+pub unsafe fn find_whole_files(plan: Tree<pg_sys::PlanState>) -> Result<RowSet> {
+    // SAFETY: nothing else uses the state.
+    let Some(scan) = unsafe { of_base_scan(plan) }.filter(|_| !plan.has_conditions()) else {
         return Ok(RowSet::default());
     };
     scan.rewind();
@@ -67,9 +65,12 @@ pub unsafe fn find_whole_files(plan: *mut pg_sys::PlanState) -> Result<RowSet> {
     Ok(std::mem::take(&mut scan.whole_files.rows))
 }
 
-unsafe fn plan_of(node: *mut pg_sys::ForeignScanState) -> ScanPlan {
-    // SAFETY: the private list was packed by `paths::plan` or `upper::plan`.
-    unsafe { plan::unpack((*(*node).ss.ps.plan.cast::<pg_sys::ForeignScan>()).fdw_private) }
+fn planned(node: Tree<'_, pg_sys::ForeignScanState>) -> Tree<'_, pg_sys::ForeignScan> {
+    node.plan_state().plan().expect_kind()
+}
+
+fn plan_of(node: Tree<pg_sys::ForeignScanState>) -> ScanPlan {
+    plan::unpack(planned(node).fdw_private())
 }
 
 #[pg_guard]
@@ -79,20 +80,20 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
     }
     // SAFETY: the executor passes a valid node, and the state is dropped with the executor's memory context.
     unsafe {
-        let estate = (*node).ss.ps.state;
-        let scan_plan = (*node).ss.ps.plan.cast::<pg_sys::ForeignScan>();
-        let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
-        let (plan, nested) = (plan_of(node), Nested::take());
+        let handle = Tree::new(node);
+        let (base, scan_plan) = (handle.plan_state(), planned(handle));
+        let estate = base.estate();
+        let (plan, nested) = (plan_of(handle), Nested::take());
         let (is_nested, nested) = (nested.is_some(), nested.unwrap_or_default());
         let (foreign_table, writes) = (plan.foreign_table.into(), plan.is_target || plan.locks);
         if writes {
             delta::refuse_direct_write(foreign_table, &plan.table, &plan.relation);
         }
         let delta = delta::of(foreign_table).filter(|_| !writes && plan.sql.reads_present(&plan.table));
-        let changes_before = session::with(|s| s.txn.changes_before(&plan.table, (*(*estate).es_snapshot).curcid));
+        let changes_before = session::with(|s| s.txn.changes_before(&plan.table, estate.snapshot().command()));
         let table = ScanTable { name: plan.table.clone(), foreign_table, delta, visible_writes: None };
         let views = is_nested.then(|| vec![nested.view]);
-        let mut scan_node = ScanNode::new(node.cast(), (*scan_plan).fdw_exprs, plan.condition, vec![table], views);
+        let mut scan_node = ScanNode::new(base, scan_plan.fdw_exprs(), plan.condition, vec![table], views);
         scan_node.stream.counts_for = Table::real_table_of(foreign_table);
         let view = scan_node.views[0].clone();
         let scan = ForeignScan {
@@ -101,7 +102,7 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             changes_before,
             is_started: false,
             delta_rows: delta
-                .filter(|_| (*scan_plan).scan.scanrelid > 0 && !(*scan_plan).scan.plan.parallel_aware)
+                .filter(|_| base.plan().scanned_entry().is_some() && !base.plan().parallel_aware())
                 .map(|delta| delta::Rows::new(delta, view, is_nested)),
             tombstones: None,
             cache: RescanCache::Counting(0),
@@ -113,24 +114,22 @@ pub unsafe extern "C-unwind" fn begin(node: *mut pg_sys::ForeignScanState, eflag
             is_for_write: nested.is_for_write,
             shared_key: None,
         };
-        (*node).fdw_state = context.leak_and_drop_on_delete(scan).cast();
+        (*node).fdw_state = estate.memory().keep(scan).cast();
         let Some(scan) = state(node) else { return };
         if let Some(delta) = delta.filter(|_| scan.plan.checks_tombstones && scan.delta_rows.is_some()) {
-            scan.tombstones = Some(context.switch_to(|_| delta::Tombstones::open(delta, (*estate).es_snapshot)));
+            scan.tombstones = Some(estate.memory().run(|| delta::Tombstones::open(delta, estate.snapshot())));
         }
         if nested.with_deleted {
             scan.tombstones.iter_mut().for_each(delta::Tombstones::ignore);
         }
         // EvalPlanQual initializes all subplans in a second executor, but may run none of them.
-        if !(*estate).es_epq_active.is_null() {
+        if estate.is_rechecking() {
             return;
         }
         scan.whole_files.is_enabled =
-            scan.plan.is_target && !scan.plan.locks && scan.plan.outputs.is_empty() && (*node).ss.ps.qual.is_null();
+            scan.plan.is_target && !scan.plan.locks && scan.plan.outputs.is_empty() && !base.has_conditions();
         let runs_ahead = scan.plan.is_partial && shared::only_reads(estate);
-        if (scan.reads_for_write() || scan.was_dirty() || runs_ahead)
-            && !comes_from_nodes(Tree::optional((*scan_plan).fdw_exprs))
-        {
+        if (scan.reads_for_write() || scan.was_dirty() || runs_ahead) && !comes_from_nodes(scan_plan.fdw_exprs()) {
             scan.open_at_start().map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
             scan.is_early = true;
         }
@@ -144,7 +143,7 @@ pub unsafe extern "C-unwind" fn iterate(node: *mut pg_sys::ForeignScanState) -> 
         let slot = (*node).ss.ss_ScanTupleSlot;
         pg_sys::ExecClearTuple(slot);
         if let Some(scan) = state(node) {
-            scan.next(node).map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
+            scan.next(Tree::new(node)).map_err(|e| e.on_relation(&scan.plan.relation)).or_raise();
         }
         slot
     }
@@ -169,35 +168,30 @@ pub unsafe extern "C-unwind" fn end(node: *mut pg_sys::ForeignScanState) {
 #[pg_guard]
 pub unsafe extern "C-unwind" fn explain(node: *mut pg_sys::ForeignScanState, es: *mut pg_sys::ExplainState) {
     // SAFETY: EXPLAIN passes its state and a node of this wrapper.
-    unsafe {
-        let out = Explain::new(es);
-        out.own_scan((*node).ss.ps.plan, Tier::Cold, &[plan_of(node).foreign_table]);
-        explain_engine_work(node, es);
-        if let Some(scan) = state(node).filter(|_| (*es).analyze) {
-            out.stats(&scan.node.stream);
-            if let RescanCache::Filled(rows) = &scan.cache {
-                out.number(c"Engine Rows Kept For All Scans", rows.len() as u64);
-            }
+    let (analyzed, node, out) = unsafe { (state(node).filter(|_| (*es).analyze), Tree::new(node), Explain::new(es)) };
+    out.own_scan(node.plan_state().plan(), Tier::Cold, &[plan_of(node).foreign_table]);
+    explain_engine_work(node, &out);
+    if let Some(scan) = analyzed {
+        out.stats(&scan.node.stream);
+        if let RescanCache::Filled(rows) = &scan.cache {
+            out.number(c"Engine Rows Kept For All Scans", rows.len() as u64);
         }
     }
 }
 
 /// Shows what the engine does for a scan, which may be running inside the scan of a real table.
-///
-/// # Safety
-/// `node` is an initialized node of this wrapper, and `es` is the argument of an EXPLAIN callback.
-pub unsafe fn explain_engine_work(node: *mut pg_sys::ForeignScanState, es: *mut pg_sys::ExplainState) {
-    // SAFETY: the node has the plan of this wrapper. Only a scan that aggregates has no open relation.
-    let (plan, aggregates, out) = unsafe { (plan_of(node), (*node).ss.ss_currentRelation.is_null(), Explain::new(es)) };
+pub fn explain_engine_work(node: Tree<pg_sys::ForeignScanState>, out: &Explain) {
+    // Only a scan that aggregates has no open relation.
+    let (plan, aggregates) = (plan_of(node), node.scan_state().relation().is_none());
     out.engine_work("scan", &plan.sql, aggregates, plan.not_pushed_down.as_deref());
 }
 
 /// Returns a node as a side of a join if it is a base scan of the wrapper.
 ///
 /// # Safety
-/// `plan` is null or an initialized node.
-pub unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
-    // SAFETY: the node is initialized.
+/// No other reference to the scan's state is in use.
+pub unsafe fn join_side<'a>(plan: Tree<pg_sys::PlanState>) -> Option<JoinSide<'a>> {
+    // SAFETY: nothing else uses the state.
     let scan = unsafe { of_base_scan(plan) }?;
     let is_plain = |attribute: i16| !catalog::is_nested(scan.plan.foreign_table.into(), attribute);
     let column = |output: &Output| match output {

@@ -12,7 +12,7 @@ use std::{
 
 use coldfront_core::{quote, types::ColumnType};
 use pgrx::{
-    IntoDatum, PgMemoryContexts, pg_guard,
+    IntoDatum, pg_guard,
     pg_sys::{self, NodeTag as Tag},
 };
 
@@ -20,7 +20,12 @@ use super::stored_rows::StoredRows;
 use crate::{
     deparse::literal,
     engine::rowid,
-    pg::{catalog, io, node},
+    pg::{
+        catalog, collation, functions,
+        handles::Slot,
+        io,
+        tree::{Tree, Walk},
+    },
 };
 
 /// If the keys are larger than this, the scan is not restricted.
@@ -46,7 +51,7 @@ pub struct JoinSide<'a> {
 
 /// Returns `None` for a TID in a heap, and otherwise the ID of its row if that is known.
 type RowOfTid = fn(pg_sys::ItemPointerData) -> Option<Option<u64>>;
-type Side<'a> = unsafe fn(*mut pg_sys::PlanState) -> Option<JoinSide<'a>>;
+type Side<'a> = unsafe fn(Tree<pg_sys::PlanState>) -> Option<JoinSide<'a>>;
 
 pub struct JoinKeys {
     source: *mut pg_sys::PlanState,
@@ -92,109 +97,94 @@ pub(super) fn among_rows(ids: impl Iterator<Item = u64>) -> Option<String> {
 }
 
 /// An equality of a join. The outer operand comes first.
-struct Clause {
-    operands: [*mut pg_sys::Expr; 2],
+struct Clause<'a> {
+    operands: [Tree<'a>; 2],
     operator: pg_sys::Oid,
     collation: pg_sys::Oid,
 }
 
-unsafe fn clauses(join: *mut pg_sys::Plan) -> Vec<Clause> {
-    // SAFETY: the tags are checked before the casts. Both lists hold calls of operators with the outer operand first.
-    unsafe {
-        let calls = match (*join).type_ {
-            Tag::T_HashJoin => (*join.cast::<pg_sys::HashJoin>()).hashclauses,
-            Tag::T_MergeJoin => (*join.cast::<pg_sys::MergeJoin>()).mergeclauses,
-            _ => return Vec::new(),
-        };
-        let clause = |call: *mut pg_sys::OpExpr| {
-            let operands = node::members((*call).args).try_into().ok()?;
-            Some(Clause { operands, operator: (*call).opno, collation: (*call).inputcollid })
-        };
-        node::members(calls).into_iter().filter_map(clause).collect()
-    }
+fn clauses(join: Tree<'_, pg_sys::Plan>) -> Vec<Clause<'_>> {
+    let hashed = join.downcast::<pg_sys::HashJoin>().map(|join| join.hashclauses());
+    let merged = join.downcast::<pg_sys::MergeJoin>().map(|join| join.mergeclauses());
+    let calls = hashed.or(merged).into_iter().flatten();
+    calls
+        .filter_map(|call| {
+            Some(Clause { operands: call.args().exactly()?, operator: call.opno(), collation: call.inputcollid() })
+        })
+        .collect()
 }
 
-/// Returns the scans whose rows a node passes on unchanged.
-unsafe fn scans<'a>(plan: *mut pg_sys::PlanState, side: Side<'a>) -> Vec<(*mut pg_sys::Plan, JoinSide<'a>)> {
-    // SAFETY: the node is initialized, and each cast follows a check of its tag.
-    unsafe {
-        let (children, count) = match (*plan).type_ {
-            Tag::T_HashState | Tag::T_SortState | Tag::T_MaterialState => (&raw mut (*plan).lefttree, 1),
-            Tag::T_AppendState => {
-                ((*plan.cast::<pg_sys::AppendState>()).appendplans, (*plan.cast::<pg_sys::AppendState>()).as_nplans)
-            }
-            Tag::T_MergeAppendState => {
-                let merge = &*plan.cast::<pg_sys::MergeAppendState>();
-                (merge.mergeplans, merge.ms_nplans)
-            }
-            _ => return side(plan).map(|scan| ((*plan).plan, scan)).into_iter().collect(),
-        };
-        (0..count as usize).flat_map(|at| scans(*children.add(at), side)).collect()
+/// Returns the nodes whose rows a node passes on unchanged, or else that node itself.
+fn sources(node: Tree<'_, pg_sys::PlanState>) -> Vec<Tree<'_, pg_sys::PlanState>> {
+    match node.tag() {
+        Tag::T_HashState | Tag::T_SortState | Tag::T_MaterialState => sources(node.outer()),
+        _ => node.appended().map_or_else(|| vec![node], |children| children.flat_map(sources).collect()),
     }
 }
 
 /// Finds the eligible joins below `plan`. It visits only nodes that are never rescanned.
 ///
 /// # Safety
-/// `plan` is null or an initialized node that runs at most once and has not started.
-pub unsafe fn collect_join_keys(plan: *mut pg_sys::PlanState, side: Side<'_>) {
+/// The node runs at most once and has not started.
+pub unsafe fn collect_join_keys(plan: Tree<pg_sys::PlanState>, side: Side<'_>) {
     use pg_sys::JoinType::{JOIN_ANTI, JOIN_INNER, JOIN_LEFT, JOIN_RIGHT, JOIN_RIGHT_ANTI, JOIN_SEMI};
-    // SAFETY: a node with clauses is a join, which has two children.
+    let Some(outer) = plan.lefttree() else { return };
+    // SAFETY: an outer side runs at most once if its parent does, and so does the inner side of a hash or merge join.
     unsafe {
-        let Some(children) = plan.as_ref().map(|plan| [plan.lefttree, plan.righttree]) else { return };
-        collect_join_keys(children[0], side);
-        let clauses = clauses((*plan).plan);
-        if clauses.is_empty() {
+        collect_join_keys(outer, side);
+        let clauses = clauses(plan.plan());
+        let Some((join, inner)) = plan.plan().as_join().zip(plan.righttree()).filter(|_| !clauses.is_empty()) else {
             return;
-        }
-        collect_join_keys(children[1], side);
+        };
+        collect_join_keys(inner, side);
         // The join must discard the rows of the scan that have no match.
-        let sides: &[usize] = match (*plan.cast::<pg_sys::JoinState>()).jointype {
+        let sides: &[usize] = match join.jointype() {
             JOIN_INNER | JOIN_SEMI => &[1, 0],
             JOIN_RIGHT | JOIN_RIGHT_ANTI => &[0],
             JOIN_LEFT | JOIN_ANTI => &[1],
             _ => &[],
         };
-        let is_inner_larger = (*(*children[0]).plan).plan_rows < (*(*children[1]).plan).plan_rows;
+        let is_inner_larger = outer.plan().plan_rows() < inner.plan().plan_rows();
         sides
             .iter()
             .filter(|at| **at == 0 || is_inner_larger)
-            .find_map(|at| restrict((plan, children), *at, &clauses, side));
+            .find_map(|at| restrict((plan, [outer, inner]), *at, &clauses, side));
     }
 }
 
 /// Restricts the scans of the child with the index `at` to the keys of the other child.
 unsafe fn restrict(
-    (join, children): (*mut pg_sys::PlanState, [*mut pg_sys::PlanState; 2]),
+    (join, children): (Tree<pg_sys::PlanState>, [Tree<pg_sys::PlanState>; 2]),
     at: usize,
     clauses: &[Clause],
     side: Side<'_>,
 ) -> Option<()> {
-    // SAFETY: the nodes are initialized, and each cast follows a check of the tag.
+    let mut other = children[1 - at];
+    while matches!(other.tag(), Tag::T_MaterialState | Tag::T_UniqueState) {
+        other = other.outer();
+    }
+    let reads_all_first = matches!(other.tag(), Tag::T_HashState | Tag::T_SortState);
+    let source = if reads_all_first { other.outer() } else { other };
+    let is_stored = !reads_all_first && !is_repeatable(other.plan());
+    // A merge join may go back in these, which the stored rows would not follow.
+    let may_mark = matches!(
+        other.tag(),
+        Tag::T_IndexScanState | Tag::T_IndexOnlyScanState | Tag::T_ResultState | Tag::T_CustomScanState
+    );
+    if is_stored && may_mark && other == children[1] {
+        return None;
+    }
+    // SAFETY: the nodes have not started, and each new function returns the rows of the one that it replaces.
     unsafe {
-        let mut other = children[1 - at];
-        while matches!((*other).type_, Tag::T_MaterialState | Tag::T_UniqueState) {
-            other = (*other).lefttree;
-        }
-        let reads_all_first = matches!((*other).type_, Tag::T_HashState | Tag::T_SortState);
-        let source = if reads_all_first { (*other).lefttree } else { other };
-        let is_stored = !reads_all_first && !is_repeatable((*other).plan);
-        // A merge join may go back in these, which the stored rows would not follow.
-        let may_mark = matches!(
-            (*other).type_,
-            Tag::T_IndexScanState | Tag::T_IndexOnlyScanState | Tag::T_ResultState | Tag::T_CustomScanState
-        );
-        if is_stored && may_mark && other == children[1] {
-            return None;
-        }
-        let scans = scans(children[at], side);
+        let scans: Vec<_> =
+            sources(children[at]).into_iter().filter_map(|node| Some((node.plan(), side(node)?))).collect();
         let keys_of =
             |(plan, scan): &(_, JoinSide)| Vec::from_iter(clauses.iter().filter_map(|it| key(scan, *plan, it, at)));
         let keys = scans.first().map(keys_of).filter(|keys| !keys.is_empty())?;
         let identify = |keys: &[Key]| Vec::from_iter(keys.iter().map(|key| (key.column.clone(), key.position)));
-        let (wanted, original) = (identify(&keys), (*source).ExecProcNodeReal);
+        let (wanted, original) = (identify(&keys), source.function());
         let mut keys = JoinKeys {
-            source,
+            source: source.as_ptr(),
             original,
             waiting: None,
             stored: is_stored.then(StoredRows::default),
@@ -202,15 +192,15 @@ unsafe fn restrict(
             bytes: 0,
             is_complete: false,
         };
-        pg_sys::ExecSetExecProcNode(source, Some(if reads_all_first { next_row } else { first_row }));
-        if let Some(join) = node::cast::<pg_sys::HashJoinState>(join) {
+        pg_sys::ExecSetExecProcNode(source.as_ptr(), Some(if reads_all_first { next_row } else { first_row }));
+        if let Some(join) = join.downcast::<pg_sys::HashJoinState>() {
             // Unless this is set, the join fetches an outer row before it builds the hash table.
-            (*join).hj_OuterNotEmpty = at == 0;
+            (*join.as_ptr()).hj_OuterNotEmpty = at == 0;
         } else if at == 0 {
             // A sort then keeps its result for a rescan.
-            node::cast::<pg_sys::SortState>(other).inspect(|sort| (**sort).randomAccess = true);
-            keys.waiting = Some((children[0], (*children[0]).ExecProcNodeReal, other));
-            pg_sys::ExecSetExecProcNode(children[0], Some(after_inner_side));
+            other.downcast::<pg_sys::SortState>().inspect(|sort| (*sort.as_ptr()).randomAccess = true);
+            keys.waiting = Some((children[0].as_ptr(), children[0].function(), other.as_ptr()));
+            pg_sys::ExecSetExecProcNode(children[0].as_ptr(), Some(after_inner_side));
         }
         let keys = Rc::new(RefCell::new(keys));
         COLLECTING.with_borrow_mut(|all| {
@@ -226,81 +216,63 @@ unsafe fn restrict(
 
 /// Whether a rescan of a node returns the same rows and has no side effects. Scans of functions and of WITH queries
 /// store their rows.
-unsafe fn is_repeatable(plan: *mut pg_sys::Plan) -> bool {
+fn is_repeatable(plan: Tree<pg_sys::Plan>) -> bool {
     use pg_sys::NodeTag::{T_CteScan, T_FunctionScan, T_IndexOnlyScan, T_IndexScan, T_SeqScan, T_ValuesScan};
-    // SAFETY: the tag is checked before the cast, and the lists hold expressions.
-    unsafe {
-        let values = node::cast::<pg_sys::ValuesScan>(plan).map(|scan| (*scan).values_lists);
-        let mut lists = [(*plan).targetlist, (*plan).qual].into_iter().chain(values);
-        matches!((*plan).type_, T_SeqScan | T_IndexScan | T_IndexOnlyScan | T_ValuesScan | T_FunctionScan | T_CteScan)
-            && !lists
-                .any(|list| pg_sys::contain_volatile_functions(list.cast()) || pg_sys::contain_subplans(list.cast()))
-    }
+    let values = plan.downcast::<pg_sys::ValuesScan>().and_then(|scan| scan.values_lists().node());
+    let lists = [plan.targetlist().node(), plan.qual().node(), values];
+    matches!(plan.tag(), T_SeqScan | T_IndexScan | T_IndexOnlyScan | T_ValuesScan | T_FunctionScan | T_CteScan)
+        && !lists.into_iter().any(|list| list.has_volatile_functions() || list.has_subplans())
 }
 
 /// Returns a clause as a key if it compares plain columns, and its equality is the same in the engine.
-unsafe fn key(scan: &JoinSide, plan: *mut pg_sys::Plan, clause: &Clause, at: usize) -> Option<Key> {
+fn key(scan: &JoinSide, plan: Tree<pg_sys::Plan>, clause: &Clause, at: usize) -> Option<Key> {
     use ColumnType::{Date, Int2, Int4, Int8, Text, Timestamp, Timestamptz, Uuid};
-    // SAFETY: a Var among the operands is a position in the target list of its side.
-    unsafe {
-        let entry = pg_sys::get_tle_by_resno((*plan).targetlist, as_var(clause.operands[at])?.varattno).as_ref()?;
-        let (column, value) = (as_var(entry.expr)?, as_var(without_ctid_checks(clause.operands[1 - at]))?);
-        let (function, position) =
-            (pg_sys::get_opcode(clause.operator).to_u32(), usize::try_from(value.varattno - 1).ok()?);
-        if function == pg_sys::F_TIDEQ && i32::from(column.varattno) == pg_sys::SelfItemPointerAttributeNumber {
-            return Some(Key {
-                column: String::new(),
-                position,
-                ty: Int8,
-                row_of_tid: Some(scan.row_of_tid?),
-                values: Vec::new(),
-            });
-        }
-        let (_, name, stored) = scan.columns.iter().find(|(attribute, ..)| *attribute == column.varattno)?;
-        let ty = ColumnType::from_postgres(value.vartype.to_u32(), value.vartypmod).ok()?;
-        let is_exact = match (*stored, ty) {
-            (Int2 | Int4 | Int8, Int2 | Int4 | Int8) => true,
-            (Uuid | Date | Timestamp | Timestamptz, _) => *stored == ty,
-            (Text, Text) => {
-                function == pg_sys::F_TEXTEQ
-                    && clause.collation != pg_sys::InvalidOid
-                    && pg_sys::get_collation_isdeterministic(clause.collation)
-            }
-            _ => false,
-        };
-        (is_exact && function < pg_sys::FirstGenbkiObjectId).then(|| Key {
-            column: quote::ident(name),
+    // A Var among the operands is a position in the target list of its side.
+    let output = as_var(clause.operands[at])?.varattno();
+    let entry = plan.targetlist().iter().find(|entry| entry.resno() == output)?;
+    let (column, value) = (as_var(entry.expr())?, as_var(without_ctid_checks(clause.operands[1 - at]))?);
+    let (function, position) =
+        (functions::of_operator(clause.operator).to_u32(), usize::try_from(value.varattno() - 1).ok()?);
+    if function == pg_sys::F_TIDEQ && i32::from(column.varattno()) == pg_sys::SelfItemPointerAttributeNumber {
+        return Some(Key {
+            column: String::new(),
             position,
-            ty,
-            row_of_tid: None,
+            ty: Int8,
+            row_of_tid: Some(scan.row_of_tid?),
             values: Vec::new(),
-        })
+        });
     }
+    let (_, name, stored) = scan.columns.iter().find(|(attribute, ..)| *attribute == column.varattno())?;
+    let ty = ColumnType::from_postgres(value.vartype().to_u32(), value.vartypmod()).ok()?;
+    let is_exact = match (*stored, ty) {
+        (Int2 | Int4 | Int8, Int2 | Int4 | Int8) => true,
+        (Uuid | Date | Timestamp | Timestamptz, _) => *stored == ty,
+        (Text, Text) => function == pg_sys::F_TEXTEQ && collation::is_deterministic(clause.collation),
+        _ => false,
+    };
+    (is_exact && function < pg_sys::FirstGenbkiObjectId).then(|| Key {
+        column: quote::ident(name),
+        position,
+        ty,
+        row_of_tid: None,
+        values: Vec::new(),
+    })
 }
 
 /// Removes the calls around a value that is compared with a `ctid`. They do not change that of a cold row.
-unsafe fn without_ctid_checks(value: *mut pg_sys::Expr) -> *mut pg_sys::Expr {
+fn without_ctid_checks(value: Tree<'_>) -> Tree<'_> {
     let function = |(name, ty)| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
     let any = pg_sys::ANYELEMENTOID;
     let names = [(c"_checked_ctid", any), (c"_untagged_ctid", any), (c"_shown_ctid", pg_sys::TIDOID)];
-    // SAFETY: the tag is checked before the cast, and these functions have arguments.
-    unsafe {
-        match node::cast::<pg_sys::FuncExpr>(value).filter(|call| (**call).funcresulttype == pg_sys::TIDOID) {
-            Some(call) if names.map(function).contains(&Some((*call).funcid)) => {
-                without_ctid_checks(node::members((*call).args)[0])
-            }
-            _ => value,
-        }
+
+    match value.downcast::<pg_sys::FuncExpr>().filter(|call| call.funcresulttype() == pg_sys::TIDOID) {
+        Some(call) if names.map(function).contains(&Some(call.funcid())) => without_ctid_checks(call.args().at(0)),
+        _ => value,
     }
 }
 
-unsafe fn as_var<'a>(expression: *mut pg_sys::Expr) -> Option<&'a pg_sys::Var> {
-    // SAFETY: the tags are checked before the casts, and the plan outlives the executor.
-    unsafe {
-        let relabel = node::cast::<pg_sys::RelabelType>(expression);
-        let expression = relabel.map_or(expression, |relabel| (*relabel).arg);
-        node::cast::<pg_sys::Var>(expression)?.as_ref()
-    }
+fn as_var(expression: Tree<'_>) -> Option<Tree<'_, pg_sys::Var>> {
+    expression.unlabeled().downcast()
 }
 
 fn find(source: *mut pg_sys::PlanState) -> Option<SharedKeys> {
@@ -357,8 +329,7 @@ unsafe extern "C-unwind" fn first_row(source: *mut pg_sys::PlanState) -> *mut pg
 
 #[pg_guard]
 unsafe extern "C-unwind" fn stored_row(source: *mut pg_sys::PlanState) -> *mut pg_sys::TupleTableSlot {
-    // SAFETY: the executor that stored the rows is running.
-    find(source).and_then(|keys| unsafe { keys.borrow().stored.as_ref()?.next() }).unwrap_or(std::ptr::null_mut())
+    find(source).and_then(|keys| keys.borrow().stored.as_ref()?.next()).map_or(std::ptr::null_mut(), Slot::as_ptr)
 }
 
 #[pg_guard]
@@ -375,16 +346,17 @@ unsafe extern "C-unwind" fn restart(source: *mut pg_sys::PlanState, original: pg
 unsafe extern "C-unwind" fn record(source: *mut pg_sys::PlanState, row: *mut pg_sys::TupleTableSlot) -> bool {
     let Some(shared) = find(source) else { return false };
     let JoinKeys { original, stored, keys, bytes, is_complete, .. } = &mut *shared.borrow_mut();
-    // SAFETY: the row is deformed before it is read, and each key has the type of its attribute.
+    // SAFETY: the row is a result of the running node, and each key has the type of its attribute.
     unsafe {
-        if row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
+        let Some(row) = Slot::optional(row).filter(|row| !row.is_empty()) else {
             *is_complete = true;
             return false;
-        }
-        stored.iter_mut().for_each(|stored| stored.add((*source).state, row));
-        pg_sys::slot_getallattrs(row);
-        for key in keys.iter_mut().filter(|key| !*(*row).tts_isnull.add(key.position)) {
-            let value = *(*row).tts_values.add(key.position);
+        };
+        let estate = Tree::new(source).estate();
+        stored.iter_mut().for_each(|stored| stored.add(estate, row));
+        row.deform_all();
+        for key in keys.iter_mut() {
+            let Some(value) = row.value(key.position) else { continue };
             let value = match key.row_of_tid.map(|row_of| row_of(*value.cast_mut_ptr())) {
                 None => value,
                 Some(Some(Some(id))) => id.into(),
@@ -395,7 +367,7 @@ unsafe extern "C-unwind" fn record(source: *mut pg_sys::PlanState, row: *mut pg_
                 }
             };
             *bytes += KEY_BYTES + if key.ty == ColumnType::Text { io::with_varlena(value, <[u8]>::len) } else { 0 };
-            key.values.push(Some(PgMemoryContexts::For((*(*source).state).es_query_cxt).switch_to(|_| match key.ty {
+            key.values.push(Some(estate.memory().run(|| match key.ty {
                 ColumnType::Text => pg_sys::pg_detoast_datum_copy(value.cast_mut_ptr()).into(),
                 ColumnType::Uuid => pgrx::Uuid::from_bytes(io::uuid_bytes(value)).into_datum().unwrap_or(value),
                 _ => value,

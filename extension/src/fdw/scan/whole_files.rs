@@ -4,11 +4,11 @@
 //! statistics prove that all rows match. It produces the IDs of their rows itself, unless the DELETE takes them at once.
 
 use coldfront_core::frame::FileChoice;
-use pgrx::pg_sys;
 
 use crate::{
     delta::Tombstones,
     engine::{row_set::RowSet, rowid},
+    pg::handles::Slot,
 };
 
 #[derive(Default)]
@@ -43,14 +43,11 @@ impl WholeFiles {
     }
 
     /// Stores the next row, which has only an ID. Returns false at the end.
-    ///
-    /// # Safety
-    /// `slot` is the scan's slot.
-    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot, tombstones: Option<&Tombstones>) -> bool {
+    pub fn next(&mut self, slot: Slot<'_>, tombstones: Option<&Tombstones>) -> bool {
         let is_live = |id: &u64| tombstones.is_none_or(|tombstones| !tombstones.has(*id));
         let Some(id) = self.remaining.as_mut().and_then(|ids| ids.find(is_live)) else { return false };
-        // SAFETY: the slot is valid, and the plan reads none of its columns.
-        unsafe { (*pg_sys::ExecStoreAllNullTuple(slot)).tts_tid = rowid::to_item_pointer(id) };
+        slot.store_nulls();
+        slot.set_tid(rowid::to_item_pointer(id));
         true
     }
 }

@@ -17,7 +17,10 @@ use crate::{
     ddl::{identity, replication, shown_catalogs},
     deparse::time_travel,
     legacy::older_views,
-    pg::{self, planner, tree::Tree},
+    pg::{
+        self, planner,
+        tree::{List, Params, Tree},
+    },
     pushdown::{
         self, Candidates, cursor, generated, raw_calls,
         table_functions::{self, Inlined},
@@ -34,15 +37,15 @@ use crate::{
 };
 
 /// A statement that is being planned, and what the steps have found out about it so far.
-pub struct Statement {
-    query: *mut pg_sys::Query,
+pub struct Statement<'a> {
+    query: Tree<'a, pg_sys::Query>,
     text: *const c_char,
     options: i32,
-    params: pg_sys::ParamListInfo,
+    params: Params<'a>,
 
     /// The statement reads system catalogs whose contents were adjusted for the current role.
     depends_on_role: bool,
-    inlined: Inlined,
+    inlined: Inlined<'a>,
     /// The nesting level of the settings that time travel has changed for the planner, or zero.
     settings_level: i32,
     may_have_real_table: bool,
@@ -51,7 +54,7 @@ pub struct Statement {
     tiers: Tiers,
     /// The scans of real tables that were planned after this mark belong to the statement.
     first_scan: Option<ScanMark>,
-    trial: Option<Trial>,
+    trial: Option<Trial<'a>>,
     /// A cost that keeps the plan cache from choosing a generic plan.
     penalty: f64,
     /// This is null until [`Self::make_plan`] has run.
@@ -60,16 +63,11 @@ pub struct Statement {
 
 const _: () = assert!(!std::mem::needs_drop::<Statement>(), "a long jump would skip the destructor");
 
-impl Statement {
+impl<'a> Statement<'a> {
     /// # Safety
     /// The arguments are those of the planner hook, which may modify `query`. The caller takes the steps in their order
     /// before the hook returns, and holds no value with a destructor meanwhile.
-    pub unsafe fn new(
-        query: *mut pg_sys::Query,
-        text: *const c_char,
-        options: i32,
-        params: pg_sys::ParamListInfo,
-    ) -> Self {
+    pub unsafe fn new(query: Tree<'a, pg_sys::Query>, text: *const c_char, options: i32, params: Params<'a>) -> Self {
         Self {
             query,
             text,
@@ -90,72 +88,55 @@ impl Statement {
 
     /// Hides the extension's own tables from subscribers, and adjusts what the system catalogs say about real tables.
     pub fn rewrite_catalog_queries(&mut self) {
-        // SAFETY: the planner owns the query.
-        unsafe {
-            if pg::replication::is_logical() && replication::may_list_tables(self.query) {
-                replication::omit_own_tables(self.query);
-            }
-            self.depends_on_role = shown_catalogs::may_apply(self.query) && shown_catalogs::apply(self.query);
+        if pg::replication::is_logical() && replication::may_list_tables(self.query) {
+            replication::omit_own_tables(self.query);
         }
+        self.depends_on_role = shown_catalogs::may_apply(self.query) && shown_catalogs::apply(self.query);
     }
 
     /// Converts a view of an earlier release if the statement writes to it.
     pub fn convert_legacy_views(&mut self) {
-        // SAFETY: the planner owns the query.
-        unsafe {
-            if older_views::may_be_written(self.query) {
-                older_views::convert_targets(self.query);
-            }
+        if older_views::may_be_written(self.query) {
+            older_views::convert_targets(self.query);
         }
     }
 
     /// Lets the later steps treat the body of a function in FROM like a subquery, and a past state of a table like the
     /// table itself.
     pub fn inline_functions_in_from(&mut self) {
-        // SAFETY: the planner owns the query, and the parameters belong to it.
-        unsafe {
-            if time_travel::may_have_calls(Tree::new(self.query)) {
-                raw_calls::prepare(self.query, self.params);
-                self.inlined = table_functions::inline(self.query, self.params, rollup::plan::reads_rollup);
-                self.settings_level = time_travel::begin(self.query);
-            }
+        if time_travel::may_have_calls(self.query) {
+            raw_calls::prepare(self.query, self.params);
+            self.inlined = table_functions::inline(self.query, self.params, rollup::plan::reads_rollup);
+            self.settings_level = time_travel::begin(self.query);
         }
     }
 
     /// Postpones planning the query of a rollup until the executor knows which of its buckets are out of date.
     pub fn defer_rollup_queries(&mut self) {
         let query = self.query;
-        // SAFETY: the planner owns the query, and an INSERT has a join tree.
-        unsafe {
-            let may_scan =
-                || (*query).commandType != pg_sys::CmdType::CMD_INSERT || !(*(*query).jointree).fromlist.is_null();
-            // The view of a rollup has a sublink, which satisfies the second test. Its stored table can be a real table.
-            if rollup::registry::may_have_any()
-                && (reads::may_have_partitioned_table(query) || (real_tables::may_be_open() && may_scan()))
-            {
-                rollup::plan::defer_queries(query);
-            }
+        let may_scan = || query.command_type() != pg_sys::CmdType::CMD_INSERT || !query.join_items().is_empty();
+        // The view of a rollup has a sublink, which satisfies the second test. Its stored table can be a real table.
+        if rollup::registry::may_have_any()
+            && (reads::may_have_partitioned_table(query) || (real_tables::may_be_open() && may_scan()))
+        {
+            rollup::plan::defer_queries(query);
         }
     }
 
     /// Rewrites the uses of generated columns and of `ctid`, which needs the tables as the statement names them. Then
     /// replaces the tables that could not take part in a short plan with subqueries on their foreign tables.
     pub fn prepare_real_tables(&mut self) {
-        // SAFETY: the planner owns the query, and the parameters belong to it.
-        unsafe {
-            self.may_have_real_table = real_tables::may_be_open() || reads::may_have_partitioned_table(self.query);
-            if self.may_have_real_table {
-                self.generated_dependencies = generated::substitute(self.query);
-                ctid_calls::prepare(self.query);
-                self.tiers = reads::expand(self.query, self.options, self.params, true, null_mut());
-            }
+        self.may_have_real_table = real_tables::may_be_open() || reads::may_have_partitioned_table(self.query);
+        if self.may_have_real_table {
+            self.generated_dependencies = generated::substitute(self.query);
+            ctid_calls::prepare(self.query);
+            self.tiers = reads::expand(self.query, self.options, self.params, true, List::EMPTY);
         }
     }
 
     /// Applies OVERRIDING USER VALUE to the identity columns of views.
     pub fn override_identity_values(&mut self) {
-        // SAFETY: the planner owns the query.
-        unsafe { identity::override_user_values(self.query) };
+        identity::override_user_values(self.query);
     }
 
     /// Plans a copy of a statement that may be short, and compares that plan with the estimated cost of pushdown.
@@ -169,30 +150,27 @@ impl Statement {
 
     /// Returns the plan without pushdown if it has won the comparison.
     fn short_plan(&self) -> Option<*mut pg_sys::PlannedStmt> {
-        self.trial.filter(|trial| trial.is_short).map(|trial| trial.planned)
+        self.trial.filter(|trial| trial.is_short).map(|trial| trial.planned.as_ptr())
     }
 
     /// Unless the statement is short, replaces each table that it only reads with its foreign table or the union of its
     /// tiers. The exceptions are the tables whose indexes have proved useful in the trial.
     pub fn expand_remaining_tables(&mut self) {
         if self.tiers != Tiers::Replaced && self.short_plan().is_none() {
-            let indexed = self.trial.map_or(null_mut(), |trial| trial.indexed_tables);
-            // SAFETY: the planner owns the query, and `indexed` is a list of OIDs.
-            unsafe { reads::expand(self.query, self.options, self.params, false, indexed) };
+            let indexed = self.trial.map_or(List::EMPTY, |trial| trial.indexed_tables);
+            reads::expand(self.query, self.options, self.params, false, indexed);
         }
     }
 
     /// Prunes tiers and pushes work into them. It also enforces `coldfront.allow_mixed_writes`, even for a short plan.
     pub fn optimize_tiers(&mut self) {
-        // SAFETY: the planner owns the query, and the parameters belong to it.
-        self.penalty = unsafe { route::prepare(self.query, self.params) };
+        self.penalty = route::prepare(self.query, self.params);
     }
 
     /// Makes a cursor return the TID of each row in hidden columns, for WHERE CURRENT OF.
     pub fn add_cursor_tids(&mut self) {
         if self.may_have_real_table && self.options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0 {
-            // SAFETY: the planner owns the query.
-            unsafe { cursor_tids::add(self.query) };
+            cursor_tids::add(self.query);
         }
     }
 
@@ -203,7 +181,7 @@ impl Statement {
             match self.short_plan() {
                 Some(short) => short,
                 None if pushdown::may_read_cold(self.query) => self.plan_with_pushdown(),
-                None => planner::call_next(self.query, self.text, self.options, self.params),
+                None => planner::call_next(self.query.as_ptr(), self.text, self.options, self.params.as_ptr()),
             }
         };
     }
@@ -217,7 +195,7 @@ impl Statement {
             let may_scroll = cursor::is_undecided(self.options) && cursor::would_scroll_on_heap(self.query);
             let planned = Candidates::new(self.query, self.options, self.params).plan(self.text, self.options);
             if may_scroll {
-                cursor::allow_scrolling(planned);
+                cursor::allow_scrolling(Tree::new(planned));
             }
             planned
         }
@@ -230,13 +208,13 @@ impl Statement {
         // SAFETY: `make_plan` has run, and each plan has a tree.
         unsafe {
             if let Some(first_scan) = first_scan {
-                first_scan.correct_top_n_cost(self.planned);
+                first_scan.correct_top_n_cost(Tree::new(self.planned));
             }
             let top = (*self.planned).planTree;
             (*top).total_cost += self.penalty;
             // A pushed-down query only guesses its rows, whereas the trial has estimated them.
             if let Some(trial) = self.trial {
-                (*top).plan_rows = (*(*trial.planned).planTree).plan_rows;
+                (*top).plan_rows = (*(*trial.planned.as_ptr()).planTree).plan_rows;
             }
         }
     }
@@ -247,11 +225,11 @@ impl Statement {
         // SAFETY: `make_plan` has run, and the dependencies are those of the same statement.
         unsafe {
             // The result of the trial may change soon, as it does when an index has been built.
-            (*planned).transientPlan |= self.trial.is_some_and(|trial| (*trial.planned).transientPlan);
+            (*planned).transientPlan |= self.trial.is_some_and(|trial| (*trial.planned.as_ptr()).transientPlan);
             (*planned).dependsOnRole |= self.depends_on_role;
-            self.inlined.add_dependencies(planned);
+            self.inlined.add_dependencies(Tree::new(planned));
             if !self.generated_dependencies.is_null() {
-                generated::add_dependencies(planned, self.generated_dependencies);
+                generated::add_dependencies(Tree::new(planned), self.generated_dependencies);
             }
         }
     }

@@ -8,7 +8,7 @@ use super::{
     handle::{NodeStruct, Tree, or_null},
     list::List,
 };
-use crate::pg::{node, node_tags::Tagged, types};
+use crate::pg::{handles::Rel, node, node_tags::Tagged, types};
 
 /// Gives new nodes the lifetime of an existing tree, whose handle vouches for the memory context.
 #[derive(Clone, Copy)]
@@ -21,6 +21,12 @@ impl<'a, T> Tree<'a, T> {
 }
 
 impl<'a> Builder<'a> {
+    /// Builds nodes for a tree that has no handle yet. As with any allocation, code that resets the current memory
+    /// context must not let them escape.
+    pub fn current() -> Self {
+        Self(PhantomData)
+    }
+
     /// Allocates a node with the fields of a struct, whose tag need not be set.
     ///
     /// # Safety
@@ -50,6 +56,15 @@ impl<'a> Builder<'a> {
         unsafe { Tree::new(pg_sys::makeNullConst(ty, typmod, collation)) }.node()
     }
 
+    pub fn text(self, value: &str) -> Tree<'a> {
+        let datum = pgrx::IntoDatum::into_datum(value).expect("a string is not NULL");
+        // SAFETY: the datum is a new text value.
+        unsafe {
+            Tree::new(pg_sys::makeConst(pg_sys::TEXTOID, -1, pg_sys::DEFAULT_COLLATION_OID, -1, datum, false, false))
+        }
+        .node()
+    }
+
     /// Combines constants to an array. Returns `None` unless they are not NULL, and have one type that has an array type.
     pub fn array(self, elements: &[Tree<'a, Const>]) -> Option<Tree<'a, Const>> {
         let (ty, collation) = elements.first().map(|first| (first.consttype(), first.constcollid()))?;
@@ -73,6 +88,11 @@ impl<'a> Builder<'a> {
     /// Like [`Self::var`], with the type of an existing column of a relation.
     pub fn column(self, index: i32, relation: Oid, attribute: i16) -> Tree<'a, Var> {
         self.var(index, attribute, types::of_column(relation, attribute))
+    }
+
+    /// Like [`Self::var`], for a column that holds an expression.
+    pub fn var_like(self, index: i32, attribute: i16, expression: Tree) -> Tree<'a, Var> {
+        self.var(index, attribute, (expression.type_oid(), expression.typmod(), expression.collation()))
     }
 
     /// Combines conditions with AND. Without any, the result is true.
@@ -163,6 +183,24 @@ impl<'a> Builder<'a> {
     pub fn target(self, expression: Tree<'a>, position: i16, name: &str) -> Tree<'a, TargetEntry> {
         // SAFETY: the expression is valid, and the name is copied.
         unsafe { Tree::new(pg_sys::makeTargetEntry(expression.as_ptr().cast(), position, node::c_string(name), false)) }
+    }
+
+    pub fn unnamed_target(self, expression: Tree<'a>, position: i16) -> Tree<'a, TargetEntry> {
+        // SAFETY: the expression is valid, and the name is optional.
+        unsafe { Tree::new(pg_sys::makeTargetEntry(expression.as_ptr().cast(), position, std::ptr::null_mut(), false)) }
+    }
+
+    /// Copies an item of a select list, with another expression.
+    pub fn with_expression(self, entry: Tree<'a, TargetEntry>, expression: Tree<'a>) -> Tree<'a, TargetEntry> {
+        // SAFETY: the entry is valid, and accepts an expression of any type.
+        unsafe { self.make(TargetEntry { expr: expression.as_ptr().cast(), ..*entry.as_ptr() }) }
+    }
+
+    /// Returns a copy of the query of a view.
+    pub fn view_query(self, view: Rel<'_>) -> Tree<'a, Query> {
+        assert!(view.class().relkind as u8 == b'v', "the relation is a view");
+        // SAFETY: an open view has its rule, which is copied at once.
+        unsafe { Tree::new(node::copy(pg_sys::get_view_query(view.as_ptr()))) }
     }
 
     pub fn subquery_entry(self, query: Tree<'a, Query>) -> Tree<'a, RangeTblEntry> {

@@ -2,10 +2,13 @@
 
 use pgrx::pg_sys::{self, Oid, PlannerInfo};
 
-use super::handle::{Tree, or_null};
+use super::{
+    handle::{Tree, or_null},
+    list::List,
+};
 use crate::pg::functions;
 
-impl Tree<'_> {
+impl<'a> Tree<'a> {
     pub fn type_oid(self) -> Oid {
         // SAFETY: the node is valid.
         unsafe { pg_sys::exprType(self.as_ptr()) }
@@ -24,6 +27,23 @@ impl Tree<'_> {
     pub fn returns_set(self) -> bool {
         // SAFETY: the node is valid.
         unsafe { pg_sys::expression_returns_set(self.as_ptr()) }
+    }
+
+    /// Whether a column is passed to a function that is not leakproof.
+    pub fn leaks_columns(self) -> bool {
+        // SAFETY: the node is valid.
+        unsafe { pg_sys::contain_leaked_vars(self.as_ptr()) }
+    }
+
+    /// Removes a cast between binary-compatible types.
+    pub fn unlabeled(self) -> Self {
+        self.downcast::<pg_sys::RelabelType>().map_or(self, |cast| cast.arg())
+    }
+
+    /// Returns the operands of an AND, nothing for the constant true, and any other condition by itself.
+    pub fn and_operands(self) -> List<'a> {
+        // SAFETY: the node is valid, and the result is a list of conditions.
+        unsafe { List::new(pg_sys::make_ands_implicit(self.as_ptr().cast())) }
     }
 
     /// Returns the planner's estimate for a call of a set-returning function.

@@ -58,6 +58,7 @@ impl Element for i32 {
 }
 
 /// A valid list, which may be NIL. Reading an element that is not a `T` panics.
+#[repr(transparent)]
 pub struct List<'a, T = Node>(Option<Tree<'a, pg_sys::List>>, PhantomData<T>);
 
 impl<T> Clone for List<'_, T> {
@@ -176,9 +177,59 @@ impl<'a, T: Element> IntoIterator for List<'a, T> {
 #[derive(Clone, Copy)]
 pub struct Set<'a>(*mut pg_sys::Bitmapset, PhantomData<&'a ()>);
 
-impl Set<'_> {
+const WORD_BITS: usize = pg_sys::bitmapword::BITS as usize;
+
+impl<'a> Set<'a> {
+    /// Collects the attributes that each tree uses of the range table entry whose index is given with it.
+    pub fn of_attributes(trees: impl IntoIterator<Item = (Option<Tree<'a>>, pg_sys::Index)>) -> Self {
+        let mut used = std::ptr::null_mut();
+        for (tree, index) in trees {
+            // SAFETY: the tree is null or valid, and nothing else refers to the set yet.
+            unsafe { pg_sys::pull_varattnos(or_null(tree), index, &raw mut used) };
+        }
+        Self(used, PhantomData)
+    }
+
     pub fn is_empty(self) -> bool {
         self.0.is_null()
+    }
+
+    fn words(&self) -> &[pg_sys::bitmapword] {
+        if self.is_empty() {
+            return &[];
+        }
+        // SAFETY: a valid set is followed by as many words as it records.
+        unsafe { std::slice::from_raw_parts((&raw const (*self.0).words).cast(), (*self.0).nwords as usize) }
+    }
+
+    fn word(self, position: usize) -> pg_sys::bitmapword {
+        self.words().get(position).copied().unwrap_or(0)
+    }
+
+    pub fn len(self) -> usize {
+        self.words().iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    pub fn contains(self, member: i32) -> bool {
+        usize::try_from(member).is_ok_and(|member| self.word(member / WORD_BITS) & (1 << (member % WORD_BITS)) != 0)
+    }
+
+    /// Like [`Self::contains`] for a set of attribute numbers, which are offset to make room for the system columns.
+    pub fn has_attribute(self, attribute: i32) -> bool {
+        self.contains(attribute - pg_sys::FirstLowInvalidHeapAttributeNumber)
+    }
+
+    pub fn is_subset_of(self, other: Set) -> bool {
+        self.words().iter().enumerate().all(|(position, word)| word & !other.word(position) == 0)
+    }
+
+    pub fn equals(self, other: Set) -> bool {
+        self.is_subset_of(other) && other.is_subset_of(self)
+    }
+
+    /// Returns the members in ascending order.
+    pub fn iter(self) -> impl Iterator<Item = i32> {
+        (0..(self.words().len() * WORD_BITS) as i32).filter(move |member| self.contains(*member))
     }
 }
 

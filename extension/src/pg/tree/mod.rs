@@ -41,12 +41,15 @@ mod fields;
 mod handle;
 mod kind;
 mod list;
+mod params;
 mod query;
 mod walk;
 
+pub use build::Builder;
 pub use handle::{Tree, or_null};
 pub use kind::Kind;
-pub use list::List;
+pub use list::{List, Set};
+pub use params::Params;
 pub use walk::Walk;
 
 pub use super::node::Step;

@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys::{self, Query, RangeTblEntry, SortGroupClause, TargetEntry};
 
-use super::{handle::Tree, list::List};
+use super::{handle::Tree, list::List, walk::Walk};
 use crate::pg::{compat, node};
 
 impl<'a> Tree<'a, Query> {
@@ -22,10 +22,27 @@ impl<'a> Tree<'a, Query> {
         self.jointree()?.quals()
     }
 
+    /// Returns the privileges that one of the query's entries requires, if it has a permission entry.
+    pub fn permissions_of(self, entry: Tree<RangeTblEntry>) -> Option<Tree<'a, pg_sys::RTEPermissionInfo>> {
+        let access = self.rteperminfos().at((entry.perminfoindex() as usize).checked_sub(1)?);
+        assert!(access.relid() == entry.relid(), "a permission entry belongs to the same relation");
+        Some(access)
+    }
+
+    /// Applies [`compat::flatten_groups`], which changes the query in place.
+    pub fn flatten_groups(self) -> Option<Self> {
+        // SAFETY: the query is valid, and keeps its outputs.
+        unsafe { compat::flatten_groups(self.as_ptr()) }.map(|_| self)
+    }
+
     /// Counts the references to columns of outer queries.
     pub fn outer_references(self) -> usize {
-        // SAFETY: the query is valid.
-        unsafe { node::outer_references(self.as_ptr()) }
+        let mut count = 0;
+        self.walk(|found, queries| {
+            count += usize::from(found.downcast::<pg_sys::Var>().is_some_and(|var| var.varlevelsup() >= queries));
+            node::Step::Into
+        });
+        count
     }
 }
 

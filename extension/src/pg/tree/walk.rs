@@ -32,6 +32,21 @@ pub trait Walk<'a>: Copy {
         self.walk(|found, _| if test(found) { Step::Found } else { Step::Into })
     }
 
+    /// Whether any query in the tree passes a test, including the root.
+    fn has_query(self, mut test: impl FnMut(Tree<'a, Query>) -> bool) -> bool {
+        self.has_node(|found| found.downcast().is_some_and(&mut test))
+    }
+
+    /// Visits each query in the tree. The children of a query are read after it has been visited.
+    fn for_each_query(self, mut visit: impl FnMut(Tree<'a, Query>)) {
+        self.walk(|found, _| {
+            if let Some(query) = found.downcast() {
+                visit(query);
+            }
+            Step::Into
+        });
+    }
+
     /// Returns the nodes of one kind, parents first. Nested queries are not searched.
     fn own_nodes<T: Tagged>(self) -> Vec<Tree<'a, T>> {
         let mut nodes = Vec::new();
@@ -67,6 +82,18 @@ pub trait Walk<'a>: Copy {
         self.has_node(|found| unsafe {
             pg_sys::check_functions_in_node(found.as_ptr(), Some(is_user_defined), null_mut())
         })
+    }
+
+    /// Whether an expression refers to a column of its own query level. Subqueries must have been planned.
+    fn has_columns(self) -> bool {
+        // SAFETY: the tree is null or valid.
+        unsafe { pg_sys::contain_var_clause(or_null(self.root())) }
+    }
+
+    /// Whether an expression has a subquery, planned or not.
+    fn has_subplans(self) -> bool {
+        // SAFETY: the tree is null or valid.
+        unsafe { pg_sys::contain_subplans(or_null(self.root())) }
     }
 
     /// Whether the tree has an aggregate of its own query level.

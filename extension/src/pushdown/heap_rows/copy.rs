@@ -7,7 +7,7 @@ use crate::{
     convert::KEPT_BUFFER_BYTES,
     engine::row_batches::RowBatches,
     error::{Error, Result},
-    pg::executor,
+    pg::{executor, handles::Slot, tree::Tree},
 };
 
 struct Destination<'a> {
@@ -21,7 +21,7 @@ struct Destination<'a> {
 ///
 /// # Safety
 /// The node is initialized, and returns the columns of `rows` in their order.
-pub unsafe fn all_rows(plan: *mut pg_sys::PlanState, rows: &mut RowBatches) -> Result<bool> {
+pub unsafe fn all_rows(plan: Tree<pg_sys::PlanState>, rows: &mut RowBatches) -> Result<bool> {
     allocator::keep_buffers(KEPT_BUFFER_BYTES);
     let scratch = PgMemoryContexts::new("coldfront heap row");
     let columns = rows.targets().len() as i16;
@@ -48,7 +48,7 @@ pub unsafe fn all_rows(plan: *mut pg_sys::PlanState, rows: &mut RowBatches) -> R
 
 /// Returns false after an error, which it leaves in the destination.
 #[pg_guard]
-unsafe extern "C-unwind" fn add(destination: *mut Destination<'_>, row: *mut pg_sys::TupleTableSlot) -> bool {
+unsafe extern "C-unwind" fn add(destination: *mut Destination<'_>, row: Slot<'_>) -> bool {
     // SAFETY: the batches copy the values, so nothing refers to the scratch memory after the row has been added.
     unsafe {
         let Destination { rows, scratch, error } = &mut *destination;

@@ -3,11 +3,9 @@
 use pgrx::pg_sys;
 
 use crate::{
-    deparse::{
-        heap::{Heap, SMALL_HEAP_PAGES},
-        semi_joins::SemiJoin,
-    },
-    pg::planner,
+    deparse::heap::{Heap, SMALL_HEAP_PAGES},
+    pg::{planner, tree::Params},
+    pushdown::root::PushedQuery,
 };
 
 /// The estimate of a join is less certain than that of a scan, so a semi-join must reduce the cost to this fraction.
@@ -20,30 +18,25 @@ pub fn of_sending(rows: f64, columns: usize) -> f64 {
 }
 
 /// Returns the top node of a serial plan for the rows to send.
-///
-/// # Safety
-/// `params` are those of the statement that is being planned.
-pub unsafe fn estimate(heap: &Heap, params: pg_sys::ParamListInfo) -> pg_sys::Plan {
+pub fn estimate(heap: &Heap, params: Params) -> pg_sys::Plan {
     let query = heap.query().as_ptr();
     // SAFETY: the query is a private copy. The boundary turns an ERROR of the planner into an unwinding panic.
-    unsafe { *(*pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, c"".as_ptr(), 0, params))).planTree }
+    unsafe {
+        *(*pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, c"".as_ptr(), 0, params.as_ptr()))).planTree
+    }
 }
 
-/// # Safety
-/// The arguments belong to one pushed-down query of the statement that is being planned.
-pub unsafe fn add_semi_joins<'a>(heaps: &mut [Heap<'a>], semi_joins: &[SemiJoin<'a>], params: pg_sys::ParamListInfo) {
-    // SAFETY: each condition was built for the table that it names.
-    unsafe {
-        let cost = |heap: &Heap| {
-            let plan = estimate(heap, params);
-            plan.total_cost + of_sending(plan.plan_rows, heap.columns().len())
-        };
-        for semi_join in semi_joins {
-            let heap = &mut heaps[semi_join.heap];
-            let reduced = heap.with_semi_join(semi_join.condition);
-            if heap.pages > SMALL_HEAP_PAGES && cost(&reduced) < cost(heap) * SEMI_JOIN_COST_MAX {
-                *heap = reduced;
-            }
+pub fn add_semi_joins(pushed: &mut PushedQuery, params: Params) {
+    let cost = |heap: &Heap| {
+        let plan = estimate(heap, params);
+        plan.total_cost + of_sending(plan.plan_rows, heap.columns().len())
+    };
+    for semi_join in &pushed.semi_joins {
+        let heap = &mut pushed.heaps[semi_join.heap];
+        // SAFETY: each condition was built for the table that it names.
+        let reduced = unsafe { heap.with_semi_join(semi_join.condition) };
+        if heap.pages > SMALL_HEAP_PAGES && cost(&reduced) < cost(heap) * SEMI_JOIN_COST_MAX {
+            *heap = reduced;
         }
     }
 }

@@ -11,7 +11,7 @@ use super::{costs, sender};
 use crate::{
     convert::{self, target::Target},
     deparse::heap,
-    pg::{executor::Methods, node},
+    pg::{executor::Methods, node, tree::Tree},
     scan::plan,
 };
 
@@ -26,11 +26,12 @@ static PATH: Methods<pg_sys::CustomPathMethods> = Methods(pg_sys::CustomPathMeth
 
 /// Adds the path to the final relation of a subquery for which [`heap::is_sent`] holds.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn add(root: *mut pg_sys::PlannerInfo, rel: *mut pg_sys::RelOptInfo) {
-    // SAFETY: the planner passes valid nodes, and keeps the partial paths sorted by their cost.
+pub extern "C-unwind" fn add(root: Tree<pg_sys::PlannerInfo>, rel: Tree<pg_sys::RelOptInfo>) {
+    // The planner keeps the paths sorted by their cost.
+    let Some((scan, serial)) = rel.partial_pathlist().first().zip(rel.pathlist().first()) else { return };
+    let (root, rel, scan) = (root.as_ptr(), rel.as_ptr(), scan.as_ptr());
+    // SAFETY: the new paths have the outputs of the scan below them.
     unsafe {
-        let Some(&scan) = node::members::<pg_sys::Path>((*rel).partial_pathlist).first() else { return };
-        let Some(&serial) = node::members::<pg_sys::Path>((*rel).pathlist).first() else { return };
         let sender = node::make::<pg_sys::CustomPath>();
         (*sender).path = pg_sys::Path {
             type_: Tag::T_CustomPath,
@@ -46,7 +47,7 @@ pub unsafe extern "C-unwind" fn add(root: *mut pg_sys::PlannerInfo, rel: *mut pg
         let gather =
             pg_sys::create_gather_path(root, rel, sender.cast(), (*scan).pathtarget, null_mut(), &raw mut rows);
         // The costs of the other paths do not include sending, so this one is credited with what the workers take over.
-        let saved = costs::of_sending((*serial).rows - (*scan).rows, (*(*(*scan).pathtarget).exprs).length as usize);
+        let saved = costs::of_sending(serial.rows() - (*scan).rows, (*(*(*scan).pathtarget).exprs).length as usize);
         let path = &mut (*gather).path;
         path.total_cost = (path.total_cost - saved).max(path.startup_cost) + CONNECTION_COST;
         pg_sys::add_path(rel, path);

@@ -17,6 +17,7 @@ use crate::{
     pg::{
         executor::{self, Methods},
         node,
+        tree::Tree,
     },
     scan::plan,
 };
@@ -57,16 +58,9 @@ pub fn methods() -> *const pg_sys::CustomScanMethods {
 }
 
 /// Whether a node is the Gather of senders.
-///
-/// # Safety
-/// The node is initialized.
-pub unsafe fn is_below(plan: *mut PlanState) -> bool {
-    // SAFETY: a Gather has a child, and the cast follows a check of the tag.
-    unsafe {
-        (*plan).type_ == Tag::T_GatherState
-            && node::cast::<CustomScanState>((*plan).lefttree)
-                .is_some_and(|child| std::ptr::eq((*child).methods, &EXECUTION.0))
-    }
+pub fn is_below(plan: Tree<PlanState>) -> bool {
+    plan.tag() == Tag::T_GatherState
+        && plan.outer().downcast::<CustomScanState>().is_some_and(|child| std::ptr::eq(child.methods(), &EXECUTION.0))
 }
 
 /// Lets the processes fill the input with this key. Returns true when all have finished, and false as soon as one has met
@@ -74,10 +68,10 @@ pub unsafe fn is_below(plan: *mut PlanState) -> bool {
 ///
 /// # Safety
 /// [`is_below`] holds for the node.
-pub unsafe fn run_all(gather: *mut PlanState, key: u64) -> bool {
+pub unsafe fn run_all(gather: Tree<PlanState>, key: u64) -> bool {
     // SAFETY: `create` has allocated the child. The boundary turns an ERROR into an unwinding panic.
     unsafe {
-        (*(*gather).lefttree.cast::<Sender>()).key = key;
+        (*gather.outer().as_ptr().cast::<Sender>()).key = key;
         pg_sys::ffi::pg_guard_ffi_boundary(|| executor::next_row(gather)).is_none()
     }
 }
@@ -112,9 +106,9 @@ unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut pg_sys::
             return std::ptr::null_mut();
         }
         let planned = sender.base.ss.ps.plan.cast::<pg_sys::CustomScan>();
-        let mut rows = RowBatches::for_query(plan::unpack((*planned).custom_private));
+        let mut rows = RowBatches::for_query(plan::unpack(Tree::new(planned).custom_private()));
         rows.join(sender.key).or_raise();
-        if !copy::all_rows(sender.child, &mut rows).or_raise() {
+        if !copy::all_rows(Tree::new(sender.child), &mut rows).or_raise() {
             return pg_sys::ExecStoreAllNullTuple(sender.base.ss.ss_ScanTupleSlot);
         }
         rows.finish().or_raise();

@@ -8,7 +8,7 @@ use pgrx::{
 };
 
 use super::operands::{cast, jsonb_type};
-use crate::pg::node;
+use crate::pg::{node, tree::Tree};
 
 /// The struct that PostgreSQL's `parse_param.c` defines.
 #[repr(C)]
@@ -60,7 +60,7 @@ unsafe extern "C-unwind" fn convert(found: *mut Node, context: *mut c_void) -> *
         {
             let declared = node::copy(inferred);
             (*declared).paramtype = jsonb;
-            cast(declared.cast(), (*inferred).paramtype)
+            cast(Tree::new(declared).node(), (*inferred).paramtype).as_ptr()
         } else {
             pg_sys::expression_tree_mutator_impl(found, Some(convert), context)
         }

@@ -4,7 +4,7 @@ use std::{cell::Cell, ptr::null_mut};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Node, NodeTag as Tag, Oid},
+    pg_sys::{self, NodeTag as Tag, Oid},
 };
 
 use super::{
@@ -14,8 +14,9 @@ use super::{
 use crate::{
     convert::engine_value::{Value, is_type},
     pg::{
-        catalog,
+        functions,
         node::{self, Step},
+        tree::{Kind, Tree, Walk},
     },
 };
 
@@ -47,11 +48,11 @@ fn schema(ty: Oid) -> Oid {
 
 /// Completes the analysis of a statement. Its result columns become `jsonb`, so that no client, table or view gets the type.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, statement: *mut pg_sys::Query) {
+pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, statement: Tree<pg_sys::Query>) {
     // SAFETY: the parser owns the tree, and each cast follows a check of the tag.
     unsafe {
-        parameters::declare_as_jsonb(parser, statement);
-        let utility = (*statement).utilityStmt;
+        parameters::declare_as_jsonb(parser, statement.as_ptr());
+        let utility = (*statement.as_ptr()).utilityStmt;
         if utility.is_null() {
             if IS_USED.get() {
                 adapt(statement);
@@ -61,12 +62,13 @@ pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, 
         let view = node::cast::<pg_sys::CreateTableAsStmt>(utility)
             .map_or(null_mut(), |create| (*(*create).into).viewQuery.cast());
         for query in [pg_sys::UtilityContainsQuery(utility), view].into_iter().filter(|query| !query.is_null()) {
-            after_analysis(parser, query);
+            after_analysis(parser, Tree::new(query));
         }
     }
 }
 
-unsafe fn convert_results(query: *mut pg_sys::Query) {
+fn convert_results(query: Tree<pg_sys::Query>) {
+    let query = query.as_ptr();
     // SAFETY: the lists hold target entries, and those of a set operation are Vars in the order of its columns.
     unsafe {
         let is_select = (*query).commandType == pg_sys::CmdType::CMD_SELECT;
@@ -94,7 +96,7 @@ unsafe fn convert_results(query: *mut pg_sys::Query) {
                     let entries = node::members::<pg_sys::TargetEntry>((*query).targetList);
                     (*entry).ressortgroupref = entries.iter().fold(0, |last, it| last.max((**it).ressortgroupref)) + 1;
                 }
-                (*entry).expr = cast((*entry).expr.cast(), target).cast();
+                (*entry).expr = cast(Tree::new(entry).expr(), target).as_ptr().cast();
             }
             for clause in clauses((*query).sortClause).chain(clauses((*query).distinctClause)) {
                 if (*clause).tleSortGroupRef == reference {
@@ -109,8 +111,7 @@ unsafe fn convert_results(query: *mut pg_sys::Query) {
 fn use_jsonb_operators(clause: &mut pg_sys::SortGroupClause) {
     for operator in [&mut clause.eqop, &mut clause.sortop] {
         if operator.to_u32() >= pg_sys::FirstNormalObjectId {
-            // SAFETY: the operator exists.
-            *operator = jsonb_operator(unsafe { catalog::text(pg_sys::get_opname(*operator)) }.trim_start_matches('*'));
+            *operator = jsonb_operator(functions::operator_name(*operator).trim_start_matches('*'));
         }
     }
 }
@@ -124,17 +125,11 @@ fn jsonb_operator(name: &str) -> Oid {
 }
 
 /// Returns the argument if the node is a call of the type's function `name`.
-///
-/// # Safety
-/// `found` is a valid node.
-pub unsafe fn argument_of(found: *mut Node, name: &str) -> Option<*mut Node> {
-    // SAFETY: the cast follows a check of the tag, and the called function exists.
-    unsafe {
-        let call: *mut pg_sys::FuncExpr = node::cast::<pg_sys::FuncExpr>(found)?;
-        let [argument] = node::members::<Node>((*call).args)[..] else { return None };
-        let ty = pg_sys::exprType(argument);
-        (is_type(ty) && (*call).funcid == function(name, ty)).then_some(argument)
-    }
+pub fn argument_of<'a>(found: Tree<'a>, name: &str) -> Option<Tree<'a>> {
+    let call = found.downcast::<pg_sys::FuncExpr>()?;
+    let [argument] = call.args().exactly()?;
+    let ty = argument.type_oid();
+    (is_type(ty) && call.funcid() == function(name, ty)).then_some(argument)
 }
 
 /// Finds a function of one value, which requires no privilege on the schema.
@@ -154,79 +149,64 @@ fn function(name: &str, ty: Oid) -> Oid {
 
 /// Completes IS DISTINCT FROM, and checks literals. A second call changes nothing.
 /// The planner calls this too, because the parser has no hook for rules and for BEGIN ATOMIC.
-///
-/// # Safety
-/// The caller owns the tree.
-pub unsafe fn adapt(statement: *mut pg_sys::Query) {
+pub fn adapt(statement: Tree<pg_sys::Query>) {
     let mut compared = std::collections::HashSet::new();
-    // SAFETY: each cast follows a check of the tag, and a DistinctExpr is an OpExpr.
-    unsafe {
-        node::walk(statement.cast(), &mut |found, _| {
-            match (*found).type_ {
-                Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_NullIfExpr => {
-                    let operator = found.cast::<pg_sys::OpExpr>();
-                    let [left, right] = node::members::<Node>((*operator).args)[..] else { return Step::Into };
-                    compared.extend([left, right]);
-                    if (*found).type_ == Tag::T_DistinctExpr && pg_sys::exprType(left) != pg_sys::exprType(right) {
-                        (*operator).args = node::list([or_null(left), or_null(right)]);
-                    }
+    statement.walk(|found, _| {
+        match found.kind() {
+            Kind::OpExpr(operator) | Kind::DistinctExpr(operator) | Kind::NullIfExpr(operator) => {
+                let Some([left, right]) = operator.args().exactly() else { return Step::Into };
+                compared.extend([left.as_ptr(), right.as_ptr()]);
+                if found.tag() == Tag::T_DistinctExpr && left.type_oid() != right.type_oid() {
+                    let operands = found.builder().list([or_null(left), or_null(right)]);
+                    // SAFETY: the operands keep their types.
+                    unsafe { (*operator.as_ptr()).args = operands.as_ptr() };
                 }
-                Tag::T_ScalarArrayOpExpr => {
-                    let operator = found.cast::<pg_sys::ScalarArrayOpExpr>();
-                    if let [_, right] = node::members::<Node>((*operator).args)[..]
-                        && let Some(array) = node::cast::<pg_sys::ArrayExpr>(right)
-                    {
-                        compared.extend(node::members::<Node>((*array).elements));
-                    }
-                }
-                Tag::T_RowCompareExpr => {
-                    let rows = &*found.cast::<pg_sys::RowCompareExpr>();
-                    compared.extend([rows.largs, rows.rargs].into_iter().flat_map(|row| node::members::<Node>(row)));
-                }
-                // Outside a comparison a value behaves as jsonb, so coalesce(r['a'], 'none') must fail like it.
-                Tag::T_Const if !compared.contains(&found) => {
-                    let constant = &*found.cast::<pg_sys::Const>();
-                    if !constant.constisnull && is_type(constant.consttype) {
-                        Value::new(constant.constvalue).to_jsonb();
-                    }
-                }
-                _ => {}
             }
-            Step::Into
-        });
-    }
+            Kind::ScalarArrayOpExpr(operator) => {
+                if let Some([_, right]) = operator.args().exactly()
+                    && let Some(array) = right.downcast::<pg_sys::ArrayExpr>()
+                {
+                    compared.extend(array.elements().iter().map(Tree::as_ptr));
+                }
+            }
+            Kind::RowCompareExpr(rows) => compared.extend(rows.largs().iter().chain(rows.rargs()).map(Tree::as_ptr)),
+            // Outside a comparison a value behaves as jsonb, so coalesce(r['a'], 'none') must fail like it.
+            Kind::Const(constant) if !compared.contains(&found.as_ptr()) => {
+                if let Some(datum) = constant.datum().filter(|_| is_type(constant.consttype())) {
+                    // SAFETY: the type of the constant has just been checked.
+                    unsafe { Value::new(datum) }.to_jsonb();
+                }
+            }
+            _ => {}
+        }
+        Step::Into
+    });
 }
 
 /// Makes IS DISTINCT FROM see a NULL column, which is a JSON null.
-unsafe fn or_null(operand: *mut Node) -> *mut Node {
-    // SAFETY: the operand is a valid expression, and the function takes and returns a value.
-    unsafe {
-        let ty = pg_sys::exprType(operand);
-        match is_type(ty) && argument_of(operand, "_or_null").is_none() {
-            true => node::call(function("_or_null", ty).to_u32(), ty, &[operand]),
-            false => operand,
-        }
+fn or_null(operand: Tree) -> Tree {
+    let ty = operand.type_oid();
+    match is_type(ty) && argument_of(operand, "_or_null").is_none() {
+        // SAFETY: the function takes and returns a value.
+        true => unsafe { operand.builder().call(function("_or_null", ty).to_u32(), ty, &[operand]) },
+        false => operand,
     }
 }
 
 /// Turns a comparison of two columns into that of `jsonb`, which has the same result, but can hash and merge.
-///
-/// # Safety
-/// `request` is a request to the support function of a comparison.
-pub unsafe fn simplify(request: *mut Node) -> Option<*mut pg_sys::Expr> {
+pub fn simplify(request: Tree) -> Option<Tree> {
     const OPERATORS: [(&str, &str); 2] = [("_eq", "="), ("_ne", "<>")];
-    // SAFETY: the cast follows a check of the tag, and a comparison has two values as its arguments.
-    unsafe {
-        let call = (*node::cast::<pg_sys::SupportRequestSimplify>(request)?).fcall;
-        let name = catalog::text(pg_sys::get_func_name((*call).funcid));
-        let operator = jsonb_operator(OPERATORS.iter().find(|(function, _)| *function == name)?.1);
-        let [left, right] = node::members::<Node>((*call).args)[..] else { return None };
-        [left, right].into_iter().all(|it| pg_sys::contain_var_clause(it) || depends_on_plan(it)).then(|| {
-            let [left, right] = [left, right].map(|operand| cast(operand, pg_sys::JSONBOID).cast());
-            let clause =
-                pg_sys::make_opclause(operator, pg_sys::BOOLOID, false, left, right, Oid::INVALID, Oid::INVALID);
-            pg_sys::set_opfuncid(clause.cast());
+    let call = request.downcast::<pg_sys::SupportRequestSimplify>()?.fcall();
+    let name = functions::name(call.funcid());
+    let operator = jsonb_operator(OPERATORS.iter().find(|(function, _)| *function == name)?.1);
+    let operands = call.args().exactly()?;
+    operands.into_iter().all(|it| it.has_columns() || depends_on_plan(it)).then(|| {
+        let [left, right] = operands.map(|operand| cast(operand, pg_sys::JSONBOID));
+        // SAFETY: the operator compares two values of type jsonb.
+        unsafe {
+            let clause = call.builder().comparison(operator, Oid::INVALID, left, right);
+            pg_sys::set_opfuncid(clause.as_ptr().cast());
             clause
-        })
-    }
+        }
+    })
 }

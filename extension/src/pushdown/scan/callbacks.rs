@@ -10,7 +10,7 @@ use crate::{
     error::OrRaise,
     pg::{
         executor::{ExecScan, Methods},
-        expressions, node,
+        expressions, node, privilege,
         tree::Tree,
     },
     pushdown::placeholder,
@@ -66,18 +66,19 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
     }
     // SAFETY: `create` made the node; the state is dropped with the executor's memory context.
     unsafe {
-        let custom = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
+        let (base, estate) = (Tree::new(node).plan_state(), Tree::new(estate));
+        let custom = base.plan().expect_kind::<pg_sys::CustomScan>();
         let plan = placeholder::plan_of(custom);
         let tables = plan.tables.iter().zip(&plan.foreign_tables).map(|(name, oid)| {
             let foreign_table = (*oid).into();
             let delta = delta::of(foreign_table).filter(|_| plan.sql.reads_present(name));
             ScanTable { name: name.clone(), foreign_table, delta, visible_writes: None }
         });
-        let is_parameterized = expressions::comes_from_nodes(Tree::optional((*custom).custom_exprs));
+        let is_parameterized = expressions::comes_from_nodes(custom.custom_exprs());
         let mut state = PushdownScan {
-            node: ScanNode::new(node.cast(), (*custom).custom_exprs, plan.condition, tables.collect(), None),
+            node: ScanNode::new(base, custom.custom_exprs(), plan.condition, tables.collect(), None),
             plan,
-            user: pg_sys::GetUserId(),
+            user: privilege::current_user(),
             fallback_query: placeholder::fallback_of(custom),
             fallback: None,
             has_begun: false,
@@ -89,14 +90,13 @@ unsafe extern "C-unwind" fn begin(node: *mut pg_sys::CustomScanState, estate: *m
         };
         state.note_visible_writes().map_err(|e| e.on_relation(&state.plan.relations)).or_raise();
         shared::allow_renewal(state.node.executor());
-        let mut context = PgMemoryContexts::For((*estate).es_query_cxt);
+        let mut context = PgMemoryContexts::For((*estate.as_ptr()).es_query_cxt);
         (*node.cast::<Node>()).scan = context.leak_and_drop_on_delete(state);
         // Only a statement's sole cold scan starts early. If its stream failed, another scan could otherwise run into
         // the aborted engine transaction before this one renews it.
-        let entries = node::members::<pg_sys::RangeTblEntry>((*estate).es_range_table);
         if let Some(scan) = self::state(node)
             && scan.plan.is_partial
-            && entries.iter().filter(|entry| (***entry).relkind as u8 == b'f').count() == 1
+            && estate.range_table().iter().filter(|entry| entry.relkind() == b'f').count() == 1
             && shared::only_reads(estate)
             && !is_parameterized
             // Workers can start only while the executor runs.
@@ -118,13 +118,13 @@ unsafe extern "C-unwind" fn execute(node: *mut pg_sys::CustomScanState) -> *mut 
 unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut pg_sys::TupleTableSlot {
     // SAFETY: `begin` made the state; slot and context belong to the node.
     unsafe {
-        let slot = (*node).ss_ScanTupleSlot;
-        pg_sys::ExecClearTuple(slot);
+        let slot = Tree::new(node).slot();
+        slot.clear();
         if let Some(scan) = state(node.cast()) {
             let more = scan.next(slot);
             more.map_err(|e| e.on_relation(&scan.plan.relations)).or_raise();
         }
-        slot
+        slot.as_ptr()
     }
 }
 
@@ -171,9 +171,10 @@ unsafe extern "C-unwind" fn explain_node(
 ) {
     // SAFETY: `create` allocated the node, and `begin` has initialized it.
     unsafe {
-        let plan = placeholder::plan_of((*node).ss.ps.plan.cast());
+        let planned = Tree::new(node).plan_state().plan();
+        let plan = placeholder::plan_of(planned.expect_kind());
         let out = Explain::new(es);
-        out.own_scan((*node).ss.ps.plan, Tier::Cold, &plan.foreign_tables);
+        out.own_scan(planned, Tier::Cold, &plan.foreign_tables);
         out.engine_work("query", &plan.sql, plan.is_blocking, plan.unfinished.as_deref());
         if let Some(scan) = state(node).filter(|_| (*es).analyze) {
             out.stats(&scan.node.stream);

@@ -6,7 +6,10 @@
 
 use pgrx::pg_sys;
 
-use crate::pg::{catalog, node};
+use crate::pg::{
+    catalog, node,
+    tree::{List, Tree},
+};
 
 /// Quotes a name only if SQL requires that, as PostgreSQL does in its headings.
 pub fn quoted(name: &str) -> String {
@@ -17,11 +20,11 @@ pub fn quoted(name: &str) -> String {
 /// Replaces the name and the relation of the current node, and keeps its alias and its figures.
 ///
 /// # Safety
-/// `state` is the argument of the EXPLAIN callback of `scan`, which is a foreign scan or a custom scan.
-pub unsafe fn replace(state: *mut pg_sys::ExplainState, scan: *mut pg_sys::Scan, heading: &str) {
+/// `state` is the argument of a running EXPLAIN callback.
+pub unsafe fn replace(state: *mut pg_sys::ExplainState, scan: Tree<pg_sys::Plan>, heading: &str) {
     // SAFETY: the buffer has `len` bytes, and the part that is kept is copied before the buffer changes.
     unsafe {
-        let (buffer, former) = ((*state).str_, standard_heading(&*state, scan));
+        let (buffer, former) = ((*state).str_, standard_heading(scan, List::new((*state).rtable), (*state).verbose));
         let output = std::slice::from_raw_parts((*buffer).data.cast::<u8>(), (*buffer).len as usize);
         let Some(start) = find(output, &former) else { return };
         let tail = [heading.as_bytes(), &output[start + former.len()..]].concat();
@@ -31,22 +34,16 @@ pub unsafe fn replace(state: *mut pg_sys::ExplainState, scan: *mut pg_sys::Scan,
 }
 
 /// Returns what PostgreSQL has printed for a node, up to its alias.
-unsafe fn standard_heading(state: &pg_sys::ExplainState, scan: *mut pg_sys::Scan) -> String {
-    // SAFETY: the tag is checked before the cast, and a positive `scanrelid` is an index of the plan's range table.
-    unsafe {
-        let name = match node::cast::<pg_sys::CustomScan>(scan) {
-            Some(custom) => format!("Custom Scan ({})", catalog::text((*(*custom).methods).CustomName)),
-            None => "Foreign Scan".to_owned(),
-        };
-        if (*scan).scanrelid == 0 {
-            return name;
-        }
-        let entry = pg_sys::list_nth(state.rtable, (*scan).scanrelid as i32 - 1).cast::<pg_sys::RangeTblEntry>();
-        let (schema, table) = catalog::schema_and_name((*entry).relid);
-        match state.verbose {
-            true => format!("{name} on {}.{}", quoted(&schema), quoted(&table)),
-            false => format!("{name} on {}", quoted(&table)),
-        }
+fn standard_heading(scan: Tree<pg_sys::Plan>, entries: List<pg_sys::RangeTblEntry>, is_verbose: bool) -> String {
+    let name = match scan.downcast::<pg_sys::CustomScan>() {
+        Some(custom) => format!("Custom Scan ({})", custom.provider().to_string_lossy()),
+        None => "Foreign Scan".to_owned(),
+    };
+    let Some(index) = scan.scanned_entry() else { return name };
+    let (schema, table) = catalog::schema_and_name(entries.at(index as usize - 1).relid());
+    match is_verbose {
+        true => format!("{name} on {}.{}", quoted(&schema), quoted(&table)),
+        false => format!("{name} on {}", quoted(&table)),
     }
 }
 

@@ -4,7 +4,7 @@
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, ItemPointer, Relation, Snapshot, TupleTableSlot},
+    pg_sys::{self, ItemPointer, Relation, TupleTableSlot},
 };
 
 use super::{
@@ -14,42 +14,46 @@ use super::{
 use crate::{
     delta::{stand_ins, stubs::Stubs},
     error::OrRaise,
-    pg::compat,
+    pg::{
+        compat,
+        handles::{Rel, Slot, Snapshot},
+    },
     table::{lake::Lake, originals::heap, tid},
 };
 
 pub unsafe extern "C-unwind" fn fetch(
     table: Relation,
     at: ItemPointer,
-    snapshot: Snapshot,
+    snapshot: pg_sys::Snapshot,
     slot: *mut TupleTableSlot,
 ) -> bool {
     // SAFETY: the arguments are those of the callback.
     unsafe {
         if tid::is_cold(*at) {
-            fetch_cold(table, at, snapshot, slot)
+            fetch_cold(Rel::new(table), *at, Snapshot::new(snapshot), Slot::new(slot))
         } else {
-            heap!(tuple_fetch_row_version(table, at, snapshot, slot)) && !stand_ins::hide(slot, snapshot)
+            heap!(tuple_fetch_row_version(table, at, snapshot, slot))
+                && !stand_ins::hide(Slot::new(slot), Snapshot::new(snapshot))
         }
     }
 }
 
 #[pg_guard]
 pub(super) unsafe extern "C-unwind" fn fetch_cold(
-    table: Relation,
-    at: ItemPointer,
-    snapshot: Snapshot,
-    slot: *mut TupleTableSlot,
+    table: Rel<'_>,
+    at: pg_sys::ItemPointerData,
+    snapshot: Snapshot<'_>,
+    slot: Slot<'_>,
 ) -> bool {
-    // SAFETY: the table is open, and the slot has its row type.
+    // SAFETY: the slot has the table's row type, and a transaction is in progress.
     unsafe {
-        let id = tid::row(*at).ok_or_else(|| old_rows::not_locked((*table).rd_id)).or_raise();
-        let is_any = (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY;
+        let id = tid::row(at).ok_or_else(|| old_rows::not_locked(table.oid())).or_raise();
+        let is_any = snapshot.kind() == pg_sys::SnapshotType::SNAPSHOT_ANY;
         let is_found = is_any || Lake::of(table).or_raise().is_some_and(|lake| is_visible(&lake, id, snapshot));
         if is_found {
-            old_rows::fetch((*table).rd_id, id, slot).or_raise();
+            old_rows::fetch(table.oid(), id, slot).or_raise();
             // This is how the executor gets the old version for RETURNING and for triggers.
-            if is_any && old_rows::to_change((*table).rd_id, *at).is_ok() {
+            if is_any && old_rows::to_change(table.oid(), at).is_ok() {
                 let may_lack_id = !statement::returns_system_columns();
                 let own =
                     if may_lack_id { pg_sys::GetCurrentTransactionIdIfAny } else { pg_sys::GetCurrentTransactionId };
@@ -63,13 +67,18 @@ pub(super) unsafe extern "C-unwind" fn fetch_cold(
 /// ON CONFLICT asks this about the row that it has found in the newest state. If the snapshot does not see it,
 /// the statement fails with 40001.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn satisfies(table: Relation, slot: *mut TupleTableSlot, snapshot: Snapshot) -> bool {
+pub unsafe extern "C-unwind" fn satisfies(
+    table: Relation,
+    slot: *mut TupleTableSlot,
+    snapshot: pg_sys::Snapshot,
+) -> bool {
     // SAFETY: the slot holds a row of the open table. The boundary turns an ERROR into an unwinding panic.
     unsafe {
         if !tid::is_cold((*slot).tts_tid) {
             return pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_satisfies_snapshot(table, slot, snapshot)));
         }
-        let found = Lake::of(table).or_raise().zip(tid::row((*slot).tts_tid));
+        let (table, slot, snapshot) = (Rel::new(table), Slot::new(slot), Snapshot::new(snapshot));
+        let found = Lake::of(table).or_raise().zip(tid::row(slot.tid()));
         found.is_some_and(|(lake, id)| {
             overtaken::is_seen((table, &lake), (id, slot), snapshot).or_raise() && is_visible(&lake, id, snapshot)
         })
@@ -82,7 +91,7 @@ pub struct BitmapRows;
 impl compat::BitmapFilter for BitmapRows {
     unsafe fn skips(scan: pg_sys::TableScanDesc, row: *mut TupleTableSlot) -> bool {
         // SAFETY: the scan has found the row with its snapshot.
-        unsafe { stand_ins::hide(row, (*scan).rs_snapshot) }
+        unsafe { stand_ins::hide(Slot::new(row), Snapshot::new((*scan).rs_snapshot)) }
     }
 }
 
@@ -96,15 +105,16 @@ pub unsafe extern "C-unwind" fn is_valid(scan: pg_sys::TableScanDesc, at: ItemPo
 pub unsafe extern "C-unwind" fn latest(scan: pg_sys::TableScanDesc, at: ItemPointer) {
     // SAFETY: the scan has an open table and a registered snapshot.
     unsafe {
-        if let Some(lake) = Lake::of((*scan).rs_rd).or_raise() {
+        if let Some(lake) = Lake::of(Rel::new((*scan).rs_rd)).or_raise() {
             if !lake.holds_rows() {
                 old_rows::not_locked(lake.table).raise();
             }
             // If a drain has moved a row since the snapshot, its later versions follow from its stand-in.
             let cold_row = tid::is_cold(*at).then(|| old_rows::to_change(lake.table, *at).or_raise());
             if let Some(id) = cold_row.or_else(|| stand_ins::of(lake.table, *at)) {
-                let stub =
-                    Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, (*scan).rs_snapshot));
+                let stub = Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| {
+                    stubs.find(id, Snapshot::new((*scan).rs_snapshot))
+                });
                 *at =
                     stub.and_then(|stub| stub.tombstone?.successor).filter(|next| !tid::is_cold(*next)).unwrap_or(*at);
             }

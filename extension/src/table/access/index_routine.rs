@@ -17,7 +17,14 @@ use crate::{
     catalog::real_tables,
     delta::{shmem, stand_ins},
     error::OrRaise,
-    pg::{internals, locks, memory::in_temporary_context, node, predicate, xact},
+    pg::{
+        handles::{OpenRel, Rel, Slot, Snapshot},
+        internals, locks,
+        memory::in_temporary_context,
+        predicate,
+        tree::Tree,
+        xact,
+    },
     scan::verification,
     table::{
         index_key::Key,
@@ -53,40 +60,29 @@ struct Fetch {
 
 /// Replaces the routines of the indexes of a table. Unique and exclusion indexes reach the lake, as does any other that a
 /// subscription may search.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn prepare(table: Relation) {
-    // SAFETY: each index is referenced while it is changed. The boundary turns an ERROR into an unwinding panic.
-    unsafe {
-        let is_keyless_subscriber = xact::is_subscription_worker()
-            && pg_sys::ffi::pg_guard_ffi_boundary(|| GetRelationIdentityOrPK(table)) == pg_sys::InvalidOid;
-        let list = pg_sys::RelationGetIndexList(table);
-        for id in node::oids(list) {
-            let Some(index) = pg_sys::RelationIdGetRelation(id).as_mut() else { continue };
-            let form = &*index.rd_index;
-            let is_key = form.indisexclusion || (form.indisunique && (*index.rd_rel).relam == pg_sys::BTREE_AM_OID);
-            // A deferred check locks its index only after this call, and could thereby discard the cache entry.
-            if is_key
-                && !form.indimmediate
-                && pg_sys::CheckRelationLockedByMe(table, pg_sys::RowExclusiveLock as i32, true)
-            {
-                locks::relation_to_write(id);
-            }
-            if (*index.rd_indam).amgettuple.is_some() {
-                replace_routine(index, is_key || is_keyless_subscriber);
-            }
-            pg_sys::RelationClose(index);
+pub fn prepare(table: Rel<'_>) {
+    // SAFETY: the table is open. The boundary turns an ERROR into an unwinding panic.
+    let identity = || unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| GetRelationIdentityOrPK(table.as_ptr())) };
+    let is_keyless_subscriber = xact::is_subscription_worker() && identity() == pg_sys::InvalidOid;
+    for opened in table.indexes().into_iter().filter_map(OpenRel::without_lock) {
+        let (index, form) = (opened.get(), opened.get().index_form());
+        let is_key = form.is_exclusion || (form.is_unique && index.class().relam == pg_sys::BTREE_AM_OID);
+        // A deferred check locks its index only after this call, and could thereby discard the cache entry.
+        if is_key && !form.is_immediate && table.is_locked(pg_sys::RowExclusiveLock) {
+            locks::relation_to_write(index.oid());
         }
-        pg_sys::list_free(list);
+        replace_routine(index, is_key || is_keyless_subscriber);
     }
 }
 
-unsafe fn replace_routine(index: Relation, reaches_lake: bool) {
-    // SAFETY: the index is referenced. Before the first replacement for an access method, all its indexes have the original.
+/// Does nothing for an index that supports only bitmap scans.
+fn replace_routine(index: Rel<'_>, reaches_lake: bool) {
+    // SAFETY: before the first replacement for an access method, all its indexes have the original.
     unsafe {
+        let current = index.read(|entry| entry.rd_indam).as_ref();
+        let Some(current) = current.filter(|routine| routine.amgettuple.is_some()) else { return };
         let copy = || {
-            let original = *(*index).rd_indam;
+            let original = *current;
             let with_lake = pg_sys::IndexAmRoutine {
                 aminsert: Some(insert),
                 amrescan: Some(rescan),
@@ -96,8 +92,7 @@ unsafe fn replace_routine(index: Relation, reaches_lake: bool) {
             let guarded = pg_sys::IndexAmRoutine { amrescan: Some(guarded_rescan), ..original };
             Box::into_raw(Box::new(Routines { with_lake, guarded, original }))
         };
-        let routines =
-            ROUTINES.with_borrow_mut(|all| *all.entry((*(*index).rd_rel).relam.to_u32()).or_insert_with(copy));
+        let routines = ROUTINES.with_borrow_mut(|all| *all.entry(index.class().relam.to_u32()).or_insert_with(copy));
         let routine = if reaches_lake { &raw mut (*routines).with_lake } else { &raw mut (*routines).guarded };
         internals::set_index_routine(index, routine);
     }
@@ -107,10 +102,11 @@ unsafe fn replace_routine(index: Relation, reaches_lake: bool) {
 pub unsafe extern "C-unwind" fn begin_fetch(table: Relation) -> *mut pg_sys::IndexFetchTableData {
     // SAFETY: zeroes are the initial state of heap's part, which heap's callbacks later reset and free.
     unsafe {
+        let table = Rel::new(table);
         prepare(table);
         serializable::note_use(table);
         let fetch: *mut Fetch = pg_sys::palloc0(size_of::<Fetch>()).cast();
-        (*fetch).heap.xs_base.rel = table;
+        (*fetch).heap.xs_base.rel = table.as_ptr();
         fetch.cast()
     }
 }
@@ -141,22 +137,23 @@ pub unsafe extern "C-unwind" fn fetch(
 ) -> bool {
     // SAFETY: the arguments are those of the callback, in which `is_dead` may be null.
     unsafe {
+        let (table, row, seen) = (Rel::new((*scan).rel), Slot::new(slot), Snapshot::new(snapshot));
         if !tid::is_cold(*at) {
             let root = *at;
             let mut is_found = heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
-            if is_found && (*scan.cast::<Fetch>()).is_search && lock_if_movable((*scan).rel, slot) {
+            if is_found && (*scan.cast::<Fetch>()).is_search && lock_if_movable(table, row) {
                 // A drain may have moved the row during the wait.
                 (*at, *has_more) = (root, false);
                 is_found = heap!(index_fetch_tuple(scan, at, snapshot, slot, has_more, is_dead));
             }
-            if is_found && predicate::is_tracked(snapshot) {
-                serializable::read((*scan).rel, slot, snapshot);
+            if is_found && predicate::is_tracked(seen) {
+                serializable::read(table, Some(row), seen);
             }
-            return is_found && !stand_ins::hide(slot, snapshot);
+            return is_found && !stand_ins::hide(row, seen);
         }
         *has_more = false;
         is_dead.as_mut().into_iter().for_each(|is_dead| *is_dead = false);
-        fetches::fetch_cold((*scan).rel, at, snapshot, slot)
+        fetches::fetch_cold(table, *at, seen, row)
     }
 }
 
@@ -174,7 +171,7 @@ unsafe extern "C-unwind" fn insert(
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
         // A serialization failure takes precedence over a duplicate. Only the second check cannot miss a reader.
-        let find_readers = || xact::is_serializable().then(|| serializable::write_key(index, values, nulls));
+        let find_readers = || xact::is_serializable().then(|| serializable::write_key(Rel::new(index), values, nulls));
         find_readers();
         let is_unique = keys::insert(index, values, nulls, at, table, check, is_unchanged, info);
         find_readers();
@@ -188,20 +185,19 @@ unsafe fn looks_for_row(scan: IndexScanDesc) -> bool {
     // SAFETY: a scan with a fetch state has a table and a snapshot.
     unsafe {
         !(*scan).xs_heapfetch.is_null()
-            && real_tables::is_real((*scan).heapRelation)
-            && (*(*scan).xs_snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY
-            && !is_being_built((*scan).indexRelation)
+            && real_tables::is_real(Rel::new((*scan).heapRelation))
+            && Snapshot::new((*scan).xs_snapshot).is_dirty()
+            && !is_being_built(Rel::new((*scan).indexRelation))
     }
 }
 
 /// The build of an exclusion constraint searches its index once for each row of the table. One query validates the cold
 /// rows afterward instead. Every writer has a `RowExclusiveLock` on the index.
-unsafe fn is_being_built(index: Relation) -> bool {
-    // SAFETY: the index is open, and looking up a local lock cannot fail.
-    unsafe {
-        let holds = |lock: u32| pg_sys::CheckRelationLockedByMe(index, lock as i32, false);
-        (*(*index).rd_index).indisexclusion && holds(pg_sys::AccessExclusiveLock) && !holds(pg_sys::RowExclusiveLock)
-    }
+fn is_being_built(index: Rel<'_>) -> bool {
+    // Looking up a local lock cannot fail, so this needs no guard.
+    index.index_form().is_exclusion
+        && index.is_locked_exactly(pg_sys::AccessExclusiveLock)
+        && !index.is_locked_exactly(pg_sys::RowExclusiveLock)
 }
 
 unsafe extern "C-unwind" fn rescan(
@@ -218,7 +214,7 @@ unsafe extern "C-unwind" fn rescan(
             ((*fetch).is_search, (*fetch).has_left_index) = (true, false);
             (*fetch).restores = restores();
             end_search(fetch);
-            lock_to_search((*scan).heapRelation);
+            lock_to_search(Rel::new((*scan).heapRelation));
         }
         guarded_rescan(scan, keys, count, order, order_count);
     }
@@ -233,8 +229,9 @@ unsafe extern "C-unwind" fn guarded_rescan(
 ) {
     // SAFETY: the arguments are passed on unchanged. A bitmap scan has no table, and is checked when it begins to read one.
     unsafe {
-        let (table, snapshot) = ((*scan).heapRelation, (*scan).xs_snapshot);
-        if !table.is_null() && (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC {
+        if let Some(table) = Rel::optional((*scan).heapRelation)
+            && let Some(snapshot) = Snapshot::optional((*scan).xs_snapshot).filter(|snapshot| snapshot.is_mvcc())
+        {
             require_permit(table, snapshot, !(*scan).parallel_scan.is_null());
         }
         original!((*scan).indexRelation, amrescan(scan, keys, count, order, order_count));
@@ -242,23 +239,20 @@ unsafe extern "C-unwind" fn guarded_rescan(
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn require_permit(table: Relation, snapshot: pg_sys::Snapshot, is_parallel: bool) {
-    // SAFETY: the table is open. Its indexes keep their routines for a while after it has become a heap table again.
-    unsafe {
-        if real_tables::is_real(table)
-            && !verification::is_permitted((*table).rd_id, snapshot)
-            && !(is_parallel && verification::is_permitted_in_parallel((*table).rd_id))
-        {
-            verification::refuse((*table).rd_id);
-        }
+extern "C-unwind" fn require_permit(table: Rel<'_>, snapshot: Snapshot<'_>, is_parallel: bool) {
+    // The indexes of a table keep their routines for a while after it has become a heap table again.
+    if real_tables::is_real(table)
+        && !verification::is_permitted(table.oid(), snapshot)
+        && !(is_parallel && verification::is_permitted_in_parallel(table.oid()))
+    {
+        verification::refuse(table.oid());
     }
 }
 
 /// A search in a hot tier excludes drains only once it meets a row that they could move, or goes on to the lake.
 #[pg_guard]
-unsafe extern "C-unwind" fn lock_to_search(table: Relation) {
-    // SAFETY: the table is open.
-    match unsafe { Lake::of(table) }.or_raise() {
+extern "C-unwind" fn lock_to_search(table: Rel<'_>) {
+    match Lake::of(table).or_raise() {
         Some(lake) if lake.keeps_hot_rows => lake.lock_hot_tids(),
         Some(lake) => lake.lock_rows().or_raise(),
         None => {}
@@ -267,9 +261,8 @@ unsafe extern "C-unwind" fn lock_to_search(table: Relation) {
 
 /// Returns whether the lock was newly taken.
 #[pg_guard]
-unsafe extern "C-unwind" fn lock_if_movable(table: Relation, row: *mut TupleTableSlot) -> bool {
-    // SAFETY: the slot has a row of the open table.
-    let lake = unsafe { Lake::of(table).or_raise().filter(|lake| lake.may_move(row) && !lake.holds_rows()) };
+extern "C-unwind" fn lock_if_movable(table: Rel<'_>, row: Slot<'_>) -> bool {
+    let lake = Lake::of(table).or_raise().filter(|lake| lake.may_move(row) && !lake.holds_rows());
     lake.inspect(|lake| lake.lock_rows().or_raise()).is_some()
 }
 
@@ -277,7 +270,7 @@ unsafe extern "C-unwind" fn next(scan: IndexScanDesc, direction: pg_sys::ScanDir
     // SAFETY: the scan has begun, and `begin_fetch` has created the fetch state of a real table.
     unsafe {
         let next_in_index = move || original!((*scan).indexRelation, amgettuple(scan, direction));
-        if predicate::is_tracked((*scan).xs_snapshot) && serializable::read_key(scan) {
+        if Snapshot::optional((*scan).xs_snapshot).is_some_and(predicate::is_tracked) && serializable::read_key(scan) {
             // The B-tree uses its snapshot only to lock pages and to keep pins. An error ends the scan.
             let snapshot = std::mem::replace(&mut (*scan).xs_snapshot, &raw mut pg_sys::SnapshotAnyData);
             let is_found = next_in_index();
@@ -310,7 +303,7 @@ unsafe extern "C-unwind" fn may_have_missed_restore(scan: IndexScanDesc) -> bool
     // SAFETY: the scan has the fetch state of a real table, which is open.
     unsafe {
         (*(*scan).xs_heapfetch.cast::<Fetch>()).restores != shmem::restores()
-            && Lake::of((*scan).heapRelation).or_raise().is_some_and(|lake| lake.keeps_hot_rows)
+            && Lake::of(Rel::new((*scan).heapRelation)).or_raise().is_some_and(|lake| lake.keeps_hot_rows)
     }
 }
 
@@ -321,17 +314,17 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
         let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
         let mut found = None;
         if !std::mem::replace(&mut (*fetch).has_left_index, true)
-            && let Some(lake) = Lake::of((*scan).heapRelation).or_raise()
+            && let Some(lake) = Lake::of(Rel::new((*scan).heapRelation)).or_raise()
         {
             let key = searched_key(scan);
-            let is_exclusion = (*(*key.index).rd_index).indisexclusion;
+            let is_exclusion = key.index.index_form().is_exclusion;
             if !is_exclusion && key.is_beyond(&lake).or_raise() {
                 return false;
             }
             lake.lock_rows().or_raise();
             if is_unique(&key) && !is_exclusion {
                 let rows = LakeState::of(&lake).and_then(|state| probe::rows(&lake, &key, state, true)).or_raise();
-                found = rows.into_iter().find(|id| is_visible(&lake, *id, (*scan).xs_snapshot));
+                found = rows.into_iter().find(|id| is_visible(&lake, *id, Snapshot::new((*scan).xs_snapshot)));
             } else {
                 let context = pg_sys::GetMemoryChunkContext(fetch.cast());
                 let wanted = if is_exclusion { searched_rows(scan, &lake) } else { key.conditions() };
@@ -348,11 +341,11 @@ unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
 
 /// Returns the leading key columns that a search fixes. A subscription has no value for an expression, and compares the
 /// rows that it gets with all its values.
-unsafe fn searched_key(scan: IndexScanDesc) -> Key {
+unsafe fn searched_key<'a>(scan: IndexScanDesc) -> Key<'a> {
     // SAFETY: such a search has equality keys in the order of the index's columns.
     unsafe {
-        let (table, index) = ((*scan).heapRelation, (*scan).indexRelation);
-        let is_btree = (*(*index).rd_rel).relam == pg_sys::BTREE_AM_OID;
+        let (table, index) = (Rel::new((*scan).heapRelation), Rel::new((*scan).indexRelation));
+        let is_btree = index.class().relam == pg_sys::BTREE_AM_OID;
         let keys = std::slice::from_raw_parts((*scan).keyData, (*scan).numberOfKeys as usize);
         let leading = keys.iter().zip(1..).take_while(|(key, column)| is_btree && key.sk_attno == *column);
         let values = leading.map(|(key, _)| (key.sk_flags as u32 & pg_sys::SK_ISNULL == 0).then_some(key.sk_argument));
@@ -361,7 +354,7 @@ unsafe fn searched_key(scan: IndexScanDesc) -> Key {
 }
 
 /// Returns the conditions of a search in the index of an exclusion constraint, whose keys have any operators.
-unsafe fn searched_rows(scan: IndexScanDesc, lake: &Lake) -> Vec<*mut pg_sys::Node> {
+unsafe fn searched_rows<'a>(scan: IndexScanDesc, lake: &Lake) -> Vec<Tree<'a>> {
     probe::refuse_changing_columns(lake).or_raise();
     let comparison = |key: &pg_sys::ScanKeyData| Comparison {
         at: key.sk_attno as usize - 1,
@@ -371,15 +364,12 @@ unsafe fn searched_rows(scan: IndexScanDesc, lake: &Lake) -> Vec<*mut pg_sys::No
     // SAFETY: the scan has its keys, whose values have the types of their columns.
     unsafe {
         let keys = std::slice::from_raw_parts((*scan).keyData, (*scan).numberOfKeys as usize);
-        conditions::of((*scan).indexRelation, keys.iter().map(comparison))
+        conditions::of(Rel::new((*scan).indexRelation), keys.iter().map(comparison))
     }
 }
 
 /// Whether at most one row can have a key.
-unsafe fn is_unique(key: &Key) -> bool {
-    // SAFETY: the index is open.
-    let form = unsafe { &*(*key.index).rd_index };
-    form.indisunique
-        && key.values.len() == form.indnkeyatts as usize
-        && (form.indnullsnotdistinct || !key.values.contains(&None))
+fn is_unique(key: &Key) -> bool {
+    let form = key.index.index_form();
+    form.is_unique && key.values.len() == form.key_count && !(form.has_distinct_nulls && key.values.contains(&None))
 }

@@ -16,6 +16,7 @@ use crate::{
     engine::rewrite,
     error::OrRaise,
     pg::{
+        handles::{Rel, Slot},
         internals,
         memory::in_temporary_context,
         statistics::{self, Counter},
@@ -25,93 +26,91 @@ use crate::{
 };
 
 /// Hands new rows to the statement's bulk write, and returns how many of them it has taken, which are the first ones.
-/// `batch` is null, or the argument of [`insert_many`] that `slots` is a part of.
+///
+/// # Safety
+/// The slots have the table's row type. `batch` is null, or the argument of [`insert_many`] that they are a part of.
 #[pg_guard]
+#[allow(improper_ctypes_definitions, reason = "only Rust calls it")]
 unsafe extern "C-unwind" fn collect_rows(
-    table: Relation,
-    slots: *mut *mut TupleTableSlot,
-    count: usize,
+    table: Rel<'_>,
+    slots: &mut [Slot<'_>],
     command: u32,
-    batch: *const *mut TupleTableSlot,
+    batch: *const Slot<'_>,
 ) -> usize {
-    // SAFETY: the table is open, and `slots` has `count` rows of its type.
-    unsafe {
-        let Some(lake) = Lake::of(table).or_raise() else {
-            return usize::from(count == 1 && rewrite::divert(table, *slots).or_raise());
-        };
-        let may_bypass = || statement::can_bypass_heap(table, ModifyKind::Insert);
-        if let Some(restored) = statement::restored_rows(command)
-            && let Some(taken) =
-                restored.take((table, &lake), std::slice::from_raw_parts_mut(slots, count), may_bypass).or_raise()
-        {
-            statistics::count(table, Counter::Inserted, taken as i64);
-            return taken;
-        }
-        let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise()
-        else {
-            return 0;
-        };
-        lake.lock_to_insert(table, statement::is_running()).or_raise();
-        lake.count(0, 0);
-        let mut collector = collector.borrow_mut();
-        let take = |slot: &&*mut TupleTableSlot| {
-            collector.is_open() && {
-                let added =
-                    collector.add(0, Some(**slot)).inspect_err(|_| internals::blame_copied_row(table, batch, *slot));
-                added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
-                (***slot).tts_tableOid = lake.table;
-                true
-            }
-        };
-        let taken = std::slice::from_raw_parts(slots, count).iter().take_while(take).count();
+    let Some(lake) = Lake::of(table).or_raise() else {
+        return usize::from(slots.len() == 1 && rewrite::divert(table, slots[0]).or_raise());
+    };
+    let may_bypass = || statement::can_bypass_heap(table, ModifyKind::Insert);
+    if let Some(restored) = statement::restored_rows(command)
+// SAFETY: the lake and the slots belong to the table.
+&& let Some(taken) = unsafe { restored.take((table, &lake), slots, may_bypass) }.or_raise()
+    {
         statistics::count(table, Counter::Inserted, taken as i64);
-        taken
+        return taken;
     }
+    let Some(collector) = statement::collector((table, &lake), ModifyKind::Insert, command, false).or_raise() else {
+        return 0;
+    };
+    lake.lock_to_insert(table, statement::is_running()).or_raise();
+    lake.count(0, 0);
+    let mut collector = collector.borrow_mut();
+    let take = |slot: &&Slot<'_>| {
+        collector.is_open() && {
+            // SAFETY: the slot has the table's row type, and is an element of the batch if there is one.
+            let added = unsafe {
+                collector.add(0, Some(**slot)).inspect_err(|_| internals::blame_copied_row(table, batch, *slot))
+            };
+            added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+            slot.set_table(lake.table);
+            true
+        }
+    };
+    let taken = slots.iter().take_while(take).count();
+    statistics::count(table, Counter::Inserted, taken as i64);
+    taken
 }
 
 /// Validates and counts new rows, and prepares the indexes into which the executor inserts them next.
+///
+/// # Safety
+/// As for [`collect_rows`].
 #[pg_guard]
-pub(super) unsafe extern "C-unwind" fn before_write(
-    table: Relation,
-    slots: *const *mut TupleTableSlot,
-    count: usize,
-    batch: *const *mut TupleTableSlot,
-) {
-    // SAFETY: the table is open, and `slots` has `count` rows of its type.
-    unsafe {
-        let (lake, rows) = (Lake::of(table).or_raise(), std::slice::from_raw_parts(slots, count));
-        // A hot tier accepts any row, because nothing forces it into the lake.
-        let is_rewritten_hot_tier = || Table::of((*(*table).rd_rel).relrewrite).is_some_and(|t| t.keeps_hot_rows());
-        let is_hot_tier = lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows);
-        let check = |slot: &*mut TupleTableSlot| {
-            storable::check(table, *slot).inspect_err(|_| internals::blame_copied_row(table, batch, slot)).or_raise()
-        };
-        let bytes = if is_hot_tier { 0 } else { in_temporary_context(|| rows.iter().map(check).sum()) };
-        if let Some(lake) = lake {
-            lake.lock_to_insert(table, statement::is_running()).or_raise();
-            lake.count(if lake.drains_new_rows() { rows.len() as u64 } else { 0 }, bytes);
-            serializable::before_write(&lake);
-            keys::batches::of_slots(table, rows).or_raise();
-        }
-        keys::forget_unchanged();
-        index_routine::prepare(table);
+#[allow(improper_ctypes_definitions, reason = "only Rust calls it")]
+pub(super) unsafe extern "C-unwind" fn before_write(table: Rel<'_>, rows: &[Slot<'_>], batch: *const Slot<'_>) {
+    let lake = Lake::of(table).or_raise();
+    // A hot tier accepts any row, because nothing forces it into the lake.
+    let is_rewritten_hot_tier = || Table::of(table.class().relrewrite).is_some_and(|t| t.keeps_hot_rows());
+    let is_hot_tier = lake.as_ref().map_or_else(is_rewritten_hot_tier, |lake| lake.keeps_hot_rows);
+    // SAFETY: the slot is an element of the batch if there is one.
+    let blame = |slot: &Slot<'_>| unsafe { internals::blame_copied_row(table, batch, slot) };
+    let check = |slot: &Slot<'_>| storable::check(table, *slot).inspect_err(|_| blame(slot)).or_raise();
+    let bytes = if is_hot_tier { 0 } else { in_temporary_context(|| rows.iter().map(check).sum()) };
+    if let Some(lake) = lake {
+        lake.lock_to_insert(table, statement::is_running()).or_raise();
+        lake.count(if lake.drains_new_rows() { rows.len() as u64 } else { 0 }, bytes);
+        serializable::before_write(&lake);
+        // SAFETY: the slots have the table's row type.
+        unsafe { keys::batches::of_slots(table, rows) }.or_raise();
     }
+    keys::forget_unchanged();
+    index_routine::prepare(table);
 }
 
 pub unsafe extern "C-unwind" fn insert(
     table: Relation,
-    mut slot: *mut TupleTableSlot,
+    slot: *mut TupleTableSlot,
     command: u32,
     options: i32,
     bulk: *mut pg_sys::BulkInsertStateData,
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        rollups::note_new(table, &raw const slot, 1);
-        if collect_rows(table, &raw mut slot, 1, command, null_mut()) == 0 {
-            before_write(table, &raw const slot, 1, null_mut());
+        let (opened, rows) = (Rel::new(table), &mut [Slot::new(slot)]);
+        rollups::note_new(opened, rows);
+        if collect_rows(opened, rows, command, null_mut()) == 0 {
+            before_write(opened, rows, null_mut());
             heap!(tuple_insert(table, slot, command, options, bulk));
-            capture::note_new(table, &raw const slot, 1);
+            capture::note_new(opened, rows);
         }
     }
 }
@@ -126,10 +125,11 @@ pub unsafe extern "C-unwind" fn insert_speculative(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        before_write(table, &raw const slot, 1, null_mut());
-        rollups::note_new(table, &raw const slot, 1);
+        let (opened, rows) = (Rel::new(table), &[Slot::new(slot)]);
+        before_write(opened, rows, null_mut());
+        rollups::note_new(opened, rows);
         heap!(tuple_insert_speculative(table, slot, command, options, bulk, token));
-        capture::note_new(table, &raw const slot, 1);
+        capture::note_new(opened, rows);
     }
 }
 
@@ -141,14 +141,17 @@ pub unsafe extern "C-unwind" fn insert_many(
     options: i32,
     bulk: *mut pg_sys::BulkInsertStateData,
 ) {
-    // SAFETY: the arguments are passed on unchanged.
+    // SAFETY: the arguments are passed on unchanged, and a handle has the layout of its pointer.
     unsafe {
-        rollups::note_new(table, slots, count as usize);
-        let (batch, taken) = (slots, collect_rows(table, slots, count as usize, command, slots));
-        if let (slots, count @ 1..) = (slots.add(taken), count - taken as i32) {
-            before_write(table, slots, count as usize, batch);
-            heap!(multi_insert(table, slots, count, command, options, bulk));
-            capture::note_new(table, slots, count as usize);
+        let (opened, batch) = (Rel::new(table), slots.cast::<Slot>());
+        let rows = std::slice::from_raw_parts_mut(batch, count as usize);
+        rollups::note_new(opened, rows);
+        let taken = collect_rows(opened, rows, command, batch);
+        let rest = &rows[taken..];
+        if !rest.is_empty() {
+            before_write(opened, rest, batch);
+            heap!(multi_insert(table, slots.add(taken), rest.len() as i32, command, options, bulk));
+            capture::note_new(opened, rest);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
         table_changes::{self, Change},
     },
     error::OrRaise,
-    pg::{catalog, compat, internals, statistics},
+    pg::{catalog, compat, handles::Rel, internals, statistics, tree::Tree},
     table::{
         indexes::events::{self, Event},
         originals::heap,
@@ -55,13 +55,10 @@ pub fn routine() -> *const pg_sys::TableAmRoutine {
 
 /// TRUNCATE replaces the storage of a table. A new table gets its first storage before it appears in the catalog.
 #[pg_guard]
-unsafe extern "C-unwind" fn note_truncation(table: pg_sys::Relation) {
-    // SAFETY: the table is open.
-    unsafe {
-        if catalog::relation_kind((*table).rd_id) != 0 {
-            table_changes::note((*table).rd_id, Change::Truncated);
-            statistics::before_truncation(table);
-        }
+extern "C-unwind" fn note_truncation(table: Rel<'_>) {
+    if catalog::relation_kind(table.oid()) != 0 {
+        table_changes::note(table.oid(), Change::Truncated);
+        statistics::before_truncation(table);
     }
 }
 
@@ -74,7 +71,7 @@ unsafe extern "C-unwind" fn set_new_file(
 ) {
     // SAFETY: the arguments are passed on unchanged.
     unsafe {
-        note_truncation(table);
+        note_truncation(Rel::new(table));
         heap!(relation_set_new_filelocator(table, locator, persistence, frozen_xid, minimum_multixact));
     }
 }
@@ -82,7 +79,7 @@ unsafe extern "C-unwind" fn set_new_file(
 unsafe extern "C-unwind" fn truncate_in_place(table: pg_sys::Relation) {
     // SAFETY: the table is open.
     unsafe {
-        note_truncation(table);
+        note_truncation(Rel::new(table));
         heap!(relation_nontransactional_truncate(table));
     }
 }
@@ -142,7 +139,7 @@ unsafe extern "C-unwind" fn build_index(
     unsafe {
         // BRIN also calls this to summarize a range of pages, even in autovacuum, where no statement consumes the event.
         if blocks == pg_sys::InvalidBlockNumber {
-            index_rows::before_build(index, info);
+            index_rows::before_build(Rel::new(index), Tree::new(info));
             events::note(Event::Filled((*index).rd_id));
         }
         let build = || {
@@ -160,7 +157,7 @@ unsafe extern "C-unwind" fn build_index(
                 scan
             ))
         };
-        internals::as_heap(table, || pg_sys::ffi::pg_guard_ffi_boundary(build))
+        internals::as_heap(Rel::new(table), || pg_sys::ffi::pg_guard_ffi_boundary(build))
     }
 }
 
@@ -174,8 +171,9 @@ unsafe extern "C-unwind" fn validate_index(
 ) {
     // SAFETY: the arguments are passed on unchanged, and the boundary turns an ERROR into an unwinding panic.
     unsafe {
-        index_rows::before_last_scan(table, index).or_raise();
         let validate = || heap!(index_validate_scan(table, index, info, snapshot, state));
+        let (table, index) = (Rel::new(table), Rel::new(index));
+        index_rows::before_last_scan(table, index).or_raise();
         internals::as_heap(table, || pg_sys::ffi::pg_guard_ffi_boundary(validate));
         duplicates::after_last_scan(table, index).or_raise();
     }

@@ -15,7 +15,13 @@ use pgrx::{PgMemoryContexts, pg_sys};
 use crate::{
     delta::bulk::spool::{Position, Spool},
     error::{Error, Result},
-    pg::{catalog, inval, io, memory::in_temporary_context, node, xact},
+    pg::{
+        catalog,
+        handles::{OpenRel, OwnedSlot, Rel, Slot},
+        inval, io,
+        memory::in_temporary_context,
+        xact,
+    },
     table::{system_columns::xmin, tid},
 };
 
@@ -54,9 +60,8 @@ pub fn reset() {
     ROWS.take();
 }
 
-/// # Safety
-/// The slot has all columns of a cold row.
-pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: bool) -> Result<()> {
+/// Saves a cold row, of which the slot must have all columns.
+pub fn remember(id: u64, row: Slot<'_>, is_for_write: bool) -> Result<()> {
     ROWS.with_borrow_mut(|rows| {
         let (known, changes) = (rows.stored.get_mut(&id), inval::changes() as u32);
         let is_for_write = is_for_write || known.as_ref().is_some_and(|known| known.is_for_write);
@@ -65,21 +70,16 @@ pub unsafe fn remember(id: u64, row: *mut pg_sys::TupleTableSlot, is_for_write: 
             return Ok(());
         }
         let position = rows.spool.next_position();
-        // SAFETY: all attributes are deformed first.
-        unsafe {
-            pg_sys::slot_getallattrs(row);
-            rows.spool.push(id, row)?;
-        }
+        row.deform_all();
+        rows.spool.push(id, row)?;
         rows.stored.insert(id, Stored { position, is_for_write, changes });
         Ok(())
     })
 }
 
-/// Replaces the current row of a scan for a write.
-///
-/// # Safety
-/// The slot has a tuple with all columns of a cold row, none of which is stored out of line.
-pub unsafe fn set_current(address: usize, row: Option<(u64, *mut pg_sys::TupleTableSlot)>) {
+/// Replaces the current row of a scan for a write. The slot must have all columns of a cold row, and none of them
+/// may be stored out of line.
+pub fn set_current(address: usize, row: Option<(u64, Slot<'_>)>) {
     ROWS.with_borrow_mut(|rows| {
         let previous =
             rows.current.iter().position(|(scan, ..)| scan.address == address).map(|at| rows.current.remove(at));
@@ -87,7 +87,7 @@ pub unsafe fn set_current(address: usize, row: Option<(u64, *mut pg_sys::TupleTa
         let mut words = previous.map(|(.., words)| words).unwrap_or_default();
         // SAFETY: the words have room for the tuple, whose header then gets the length of a composite datum.
         unsafe {
-            let tuple = &*pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut());
+            let tuple = &*slot.heap_tuple();
             words.resize((tuple.t_len as usize).div_ceil(size_of::<u64>()), 0);
             std::ptr::copy_nonoverlapping(tuple.t_data.cast::<u8>(), words.as_mut_ptr().cast(), tuple.t_len as usize);
             pgrx::set_varsize_4b(words.as_mut_ptr().cast(), tuple.t_len as i32);
@@ -119,29 +119,18 @@ pub unsafe fn key_of(
 
 /// Records that a remembered row is the only cold row with each of its keys. After its deletion, a foreign key looks for
 /// another.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn remember_keys(table: pg_sys::Relation, id: u64, own_changes: u32) -> Result<()> {
-    // SAFETY: each index is open while its columns are read, and the slot has a row of the table.
-    in_temporary_context(|| unsafe {
-        let row = pg_sys::table_slot_create(table, std::ptr::null_mut());
-        fetch((*table).rd_id, id, row)?;
-        for oid in node::oids(pg_sys::RelationGetIndexList(table)) {
-            let index = pg_sys::index_open(oid, pg_sys::AccessShareLock as i32);
-            let form = &*(*index).rd_index;
-            let columns = form.indkey.values.as_slice(form.indnkeyatts as usize);
-            let value = |(at, column): (usize, &i16)| {
-                let mut is_null = false;
-                let value = pg_sys::slot_getattr(row, (*column).into(), &raw mut is_null);
-                (*(*index).rd_opcintype.add(at), (!is_null).then_some(value))
-            };
-            if form.indisunique && form.indisvalid && !form.indisexclusion && !columns.contains(&0) {
-                remember_key(key_of(oid, columns.iter().enumerate().map(value), own_changes), id);
+pub fn remember_keys(table: Rel<'_>, id: u64, own_changes: u32) -> Result<()> {
+    in_temporary_context(|| {
+        let row = load(table, id)?;
+        for oid in table.indexes() {
+            let opened = OpenRel::open(oid, pg_sys::AccessShareLock);
+            let (index, form) = (opened.get(), opened.get().index_form());
+            if form.is_unique && form.is_valid && !form.is_exclusion && !index.key_attributes().contains(&0) {
+                let values = index.key_columns().map(|column| (column.input_type, row.get().column(column.attribute)));
+                // SAFETY: a column has the representation of the input type of its operator class.
+                remember_key(unsafe { key_of(oid, values, own_changes) }, id);
             }
-            pg_sys::index_close(index, pg_sys::NoLock as i32);
         }
-        pg_sys::ExecDropSingleTupleTableSlot(row);
         Ok(())
     })
 }
@@ -185,11 +174,19 @@ pub fn not_locked(table: pg_sys::Oid) -> Error {
     )
 }
 
+/// Returns a remembered row of a table in a new slot.
+pub fn load(table: Rel<'_>, id: u64) -> Result<OwnedSlot<'_>> {
+    let slot = OwnedSlot::for_table(table);
+    // SAFETY: the slot was made for the table.
+    unsafe { fetch(table.oid(), id, slot.get()) }?;
+    Ok(slot)
+}
+
 /// Stores a remembered row in a slot.
 ///
 /// # Safety
 /// The slot has the row type of `table`.
-pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSlot) -> Result<()> {
+pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: Slot<'_>) -> Result<()> {
     let words = ROWS.with_borrow(|rows| {
         rows.current(id).cloned().map(Ok).or_else(|| rows.stored.get(&id).map(|row| rows.spool.read(row.position)))
     });
@@ -203,7 +200,7 @@ pub unsafe fn fetch(table: pg_sys::Oid, id: u64, slot: *mut pg_sys::TupleTableSl
 ///
 /// # Safety
 /// The row and the slot have the row type of `table`.
-pub unsafe fn store_spooled(table: pg_sys::Oid, id: u64, words: &mut [u64], slot: *mut pg_sys::TupleTableSlot) {
+pub unsafe fn store_spooled(table: pg_sys::Oid, id: u64, words: &mut [u64], slot: Slot<'_>) {
     // SAFETY: the words hold a composite datum of the table's row type, whose header has its length.
     unsafe {
         let data: pg_sys::HeapTupleHeader = words.as_mut_ptr().cast();
@@ -221,22 +218,23 @@ pub unsafe fn store_spooled(table: pg_sys::Oid, id: u64, words: &mut [u64], slot
 pub unsafe fn store(
     table: pg_sys::Oid,
     id: u64,
-    slot: *mut pg_sys::TupleTableSlot,
+    slot: Slot<'_>,
     is_complete: bool,
     form: impl FnOnce() -> pg_sys::HeapTuple,
 ) {
     let at = tid::of_row(id);
     // SAFETY: the tuple is new, and the slot takes it over.
     unsafe {
-        let tuple = PgMemoryContexts::For((*slot).tts_mcxt).switch_to(|_| form());
+        let tuple = PgMemoryContexts::For(slot.read(|slot| slot.tts_mcxt)).switch_to(|_| form());
         let header = &mut *(*tuple).t_data;
         header.t_choice.t_heap = pg_sys::HeapTupleFields { t_xmin: xmin::of_file(id), ..Default::default() };
         header.t_infomask |= (pg_sys::HEAP_XMIN_FROZEN | pg_sys::HEAP_XMAX_INVALID) as u16;
         (header.t_ctid, (*tuple).t_self, (*tuple).t_tableOid) = (at, at, table);
-        pg_sys::ExecForceStoreHeapTuple(tuple, slot, true);
-        ((*slot).tts_tid, (*slot).tts_tableOid) = (at, table);
+        pg_sys::ExecForceStoreHeapTuple(tuple, slot.as_ptr(), true);
+        slot.set_tid(at);
+        slot.set_table(table);
         if let Some(recorded) = is_complete.then(|| xmin::recorded(table, slot)).flatten() {
-            let stored = pg_sys::ExecFetchSlotHeapTuple(slot, false, std::ptr::null_mut());
+            let stored = slot.heap_tuple();
             (*(*stored).t_data).t_choice.t_heap.t_xmin = recorded;
         }
     }

@@ -14,20 +14,19 @@
 use std::{
     cell::RefCell,
     collections::{HashMap, HashSet},
-    ptr::null_mut,
 };
 
 use coldfront_core::frame::FileChoice;
 use pgrx::{
     itemptr::item_pointer_get_both,
     pg_guard,
-    pg_sys::{self, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TupleTableSlot},
+    pg_sys::{self, ItemPointerData, LockTupleMode, LockWaitPolicy},
 };
 
 use super::{old_rows, tombstone_updates::moved};
 use crate::{
     delta::{
-        base_snapshots, bulk, heap_part, row_identity, row_versions, stand_ins,
+        base_snapshots, bulk, row_identity, row_versions, stand_ins,
         stubs::{Lock, Stubs},
     },
     engine::{
@@ -37,12 +36,14 @@ use crate::{
     },
     error::{OrRaise, Result},
     fdw::Nested,
-    pg::{internals, interrupts, memory::in_temporary_context, xact},
-    table::{
-        lake::Lake,
-        scan::cold_scan::{ColdScan, Request},
-        tid,
+    pg::{
+        handles::{OwnedSlot, Rel, Slot, Snapshot},
+        internals, interrupts,
+        memory::in_temporary_context,
+        scans::HeapScan,
+        xact,
     },
+    table::{cold_reader::ColdReader, lake::Lake, scan::cold_scan::Request, tid},
     txn::{self, joint},
 };
 
@@ -111,18 +112,17 @@ pub fn forget() {
 
 /// An open table of a transaction that may have been overtaken.
 struct Overtaken<'a> {
-    table: Relation,
+    table: Rel<'a>,
     lake: &'a Lake,
     known: Known,
 }
 
 /// Returns `None` if the transaction has checked the table as a whole, or has no snapshot of its own.
-unsafe fn with<T>(table: Relation, f: impl FnOnce(&mut Overtaken) -> Result<T>) -> Result<Option<T>> {
+fn with<T>(table: Rel<'_>, f: impl FnOnce(&mut Overtaken) -> Result<T>) -> Result<Option<T>> {
     if !xact::has_transaction_snapshot() || xact::is_serializable() {
         return Ok(None);
     }
-    // SAFETY: the table is open.
-    let Some(lake) = unsafe { Lake::of(table) }?.filter(|lake| !lake.is_on_path_lake) else { return Ok(None) };
+    let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_on_path_lake) else { return Ok(None) };
     lake.lock_rows()?;
     let known = KNOWN.with_borrow_mut(|all| all.remove(&lake.table)).unwrap_or_default();
     let mut overtaken = Overtaken { table, lake: &lake, known };
@@ -131,28 +131,22 @@ unsafe fn with<T>(table: Relation, f: impl FnOnce(&mut Overtaken) -> Result<T>) 
     Ok(Some(result))
 }
 
-fn transaction_snapshot() -> Snapshot {
+fn transaction_snapshot() -> Snapshot<'static> {
     // SAFETY: the transaction has a snapshot, which stays valid until it ends.
-    unsafe { pg_sys::GetTransactionSnapshot() }
+    unsafe { Snapshot::new(pg_sys::GetTransactionSnapshot()) }
 }
 
-impl Overtaken<'_> {
+impl<'a> Overtaken<'a> {
     /// Opens a scan that ignores tombstones. If it is restricted to `files`, it reads all their columns.
-    fn scan(&self, snapshot: Snapshot, files: Vec<String>, file_choice: Option<FileChoice>) -> ColdScan {
+    fn scan(&self, snapshot: Snapshot<'_>, files: Vec<String>, file_choice: Option<FileChoice>) -> ColdReader<'a> {
         let needs_values = !files.is_empty();
-        // SAFETY: the table is open, and the scan registers its snapshot.
-        unsafe {
-            let request = Request {
-                descriptor: (*self.table).rd_att,
-                needs: &|_| needs_values,
-                conditions: &[],
-                parameters: null_mut(),
-                snapshot,
-                ignores_isolation: snapshot != transaction_snapshot(),
-                nested: Nested { with_deleted: true, files, file_choice, ..Nested::default() },
-            };
-            ColdScan::open(self.lake, &request, pg_sys::CurrentMemoryContext)
-        }
+        let request = Request {
+            needs: &|_| needs_values,
+            ignores_isolation: snapshot != transaction_snapshot(),
+            nested: Nested { with_deleted: true, files, file_choice, ..Nested::default() },
+            ..Request::all(self.table, snapshot)
+        };
+        ColdReader::open((self.table, self.lake), &request)
     }
 
     fn has_lost_rows(&mut self) -> Result<bool> {
@@ -209,8 +203,7 @@ impl Overtaken<'_> {
     }
 
     fn changes(&mut self) -> &HashMap<i64, bool> {
-        // SAFETY: the transaction's snapshot is registered.
-        let read = |stubs: &Stubs| unsafe { stubs.changes_since(transaction_snapshot()) };
+        let read = |stubs: &Stubs| stubs.changes_since(transaction_snapshot());
         self.known.changes.get_or_insert_with(|| Stubs::with(self.lake.delta, pg_sys::AccessShareLock, read))
     }
 
@@ -224,15 +217,14 @@ impl Overtaken<'_> {
         if files.is_empty() {
             return Ok(rows);
         }
-        // SAFETY: the snapshot is registered, and the slot has the table's row type.
-        xact::with_newest_snapshot(|snapshot| unsafe {
-            let (mut scan, slot) =
-                (self.scan(snapshot, files, None), pg_sys::table_slot_create(self.table, null_mut()));
+        xact::with_newest_snapshot(|snapshot| {
+            let mut scan = self.scan(snapshot, files, None);
             // An UPDATE that changes no value is a conflict too. Applications run it for just that purpose. The versions of
             // the moved rows reveal it, or else the stubs, unless a bulk write has bypassed those.
             let has_gaps = row_versions::have_gaps(self.lake.table, transaction_snapshot(), snapshot);
             for _ in 0..NEW_ROWS_MAX {
-                let Some(id) = scan.next(slot)? else { break };
+                let Some(id) = scan.next()? else { break };
+                let slot = scan.row();
                 let (values, identity) =
                     in_temporary_context(|| (row_identity::of_values(slot), row_identity::of(self.table, slot)));
                 if !(has_gaps && self.changes().contains_key(&identity.hash)) {
@@ -240,13 +232,13 @@ impl Overtaken<'_> {
                 }
                 rows.by_key.extend((!identity.key.is_empty()).then_some((identity.hash, id)));
             }
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
+
             scan.close();
             if has_gaps && row_versions::has_bulk_changes(self.lake.delta, transaction_snapshot(), snapshot) {
                 rows.by_values.clear();
             }
             for (values, writer) in xact::with_active(snapshot, || row_versions::entries(self.lake.table)) {
-                if pg_sys::XidInMVCCSnapshot(writer.into(), transaction_snapshot()) {
+                if transaction_snapshot().misses(writer.into()) {
                     rows.by_values.get_mut(&values).and_then(Vec::pop);
                 }
             }
@@ -256,21 +248,15 @@ impl Overtaken<'_> {
     }
 
     fn originals(&mut self) -> &HashMap<u64, Vec<ItemPointerData>> {
-        // SAFETY: the table is open, and each row is a heap tuple in a pinned buffer.
-        self.known.originals.get_or_insert_with(|| unsafe {
-            let scan = heap_part::begin_scan(self.table, transaction_snapshot(), &mut []);
-            let (row, mut found) = (pg_sys::table_slot_create(self.table, null_mut()), HashMap::<_, Vec<_>>::new());
-            while pg_sys::heap_getnextslot(scan, pg_sys::ScanDirection::ForwardScanDirection, row) {
+        self.known.originals.get_or_insert_with(|| {
+            let (mut scan, mut found) =
+                (HeapScan::begin(self.table, transaction_snapshot()), HashMap::<_, Vec<_>>::new());
+            while let Some(row) = scan.next() {
                 interrupts::serve();
-                if is_moved((*(*pg_sys::ExecFetchSlotHeapTuple(row, false, null_mut())).t_data).t_ctid) {
-                    found
-                        .entry(in_temporary_context(|| row_identity::of_values(row)))
-                        .or_default()
-                        .push((*row).tts_tid);
+                if is_moved(row.header().next_version) {
+                    found.entry(in_temporary_context(|| row_identity::of_values(row))).or_default().push(row.tid());
                 }
             }
-            pg_sys::ExecDropSingleTupleTableSlot(row);
-            pg_sys::heap_endscan(scan);
             found
         })
     }
@@ -282,25 +268,22 @@ impl Overtaken<'_> {
     }
 
     /// Returns the stand-in for the drained row in a slot. Equal rows are interchangeable, but each needs its own.
-    unsafe fn stand_in(&mut self, row: *mut TupleTableSlot) -> Result<Option<u64>> {
-        // SAFETY: the slot has a stored row of the table.
-        let (original, values) = unsafe { ((*row).tts_tid, row_identity::of_values(row)) };
+    fn stand_in(&mut self, row: Slot<'_>) -> Result<Option<u64>> {
+        let (original, values) = (row.tid(), row_identity::of_values(row));
         let known = stand_ins::of(self.lake.table, original);
         let copies = self.new_rows()?.by_values.get(&values).map(Vec::as_slice).unwrap_or_default();
         let fits = |id: &u64| known.map_or_else(|| !stand_ins::include(*id), |known| known == *id);
         let Some(id) = copies.iter().copied().find(fits) else { return Ok(None) };
         self.pair(original, id);
-        // SAFETY: the stand-in has the values of the slot.
-        unsafe { old_rows::remember(id, row, true) }.map(|()| Some(id))
+        old_rows::remember(id, row, true).map(|()| Some(id))
     }
 
     /// Whether the snapshot has a cold row of the newest state, either in a data file or as the original of a stand-in.
-    unsafe fn has_seen(&mut self, id: u64, row: *mut TupleTableSlot) -> Result<bool> {
+    fn has_seen(&mut self, id: u64, row: Slot<'_>) -> Result<bool> {
         if bulk::is_staged(id) || stand_ins::include(id) || self.was_live(id)? {
             return Ok(true);
         }
-        // SAFETY: the slot has all columns of the row.
-        let (table, values) = (self.lake.table, unsafe { row_identity::of_values(row) });
+        let (table, values) = (self.lake.table, row_identity::of_values(row));
         if !self.new_rows()?.by_values.contains_key(&values) {
             return Ok(false);
         }
@@ -316,99 +299,78 @@ pub fn is_moved(successor: ItemPointerData) -> bool {
 }
 
 /// Whether some cold rows that the transaction's snapshot sees may be gone, so that each row has to be checked.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn has_lost_rows(table: Relation) -> Result<bool> {
-    // SAFETY: the table is open.
-    Ok(unsafe { with(table, |overtaken| overtaken.has_lost_rows()) }? == Some(true))
+pub fn has_lost_rows(table: Rel<'_>) -> Result<bool> {
+    Ok(with(table, |overtaken| overtaken.has_lost_rows())? == Some(true))
 }
 
 /// Fails with 40001 unless a cold row that is about to be changed or locked still has the same file and position.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn require_unmoved(table: Relation, at: ItemPointerData) {
+pub extern "C-unwind" fn require_unmoved(table: Rel<'_>, at: ItemPointerData) {
     let Some(id) = tid::row(at) else { return };
-    // SAFETY: the table is open.
-    if unsafe { with(table, |overtaken| overtaken.is_unmoved(id)) }.or_raise() == Some(false) {
+    if with(table, |overtaken| overtaken.is_unmoved(id)).or_raise() == Some(false) {
         joint::serialization_failure("A row that this statement needs was changed or compacted.").raise();
     }
 }
 
 /// Returns the TID of the stand-in for a row that heap could not change or lock because it was drained. It lets errors pass.
-///
-/// # Safety
-/// The table is open, and heap has returned `result` and `failure` for the row at `at`.
-pub unsafe fn stand_in(
-    table: Relation,
+/// Heap must have returned `result` and `failure` for the row at `at`.
+pub fn stand_in(
+    table: Rel<'_>,
     mut at: ItemPointerData,
     result: pg_sys::TM_Result::Type,
-    failure: *const pg_sys::TM_FailureData,
+    failure: &pg_sys::TM_FailureData,
 ) -> Option<ItemPointerData> {
-    // SAFETY: heap describes this kind of failure.
-    let is_found =
-        unsafe { result == pg_sys::TM_Result::TM_Updated && is_moved((*failure).ctid) && redirect(table, &raw mut at) };
+    let is_found = result == pg_sys::TM_Result::TM_Updated && is_moved(failure.ctid) && redirect(table, &mut at);
     is_found.then_some(at)
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn redirect(table: Relation, at: *mut ItemPointerData) -> bool {
-    // SAFETY: the table is open, and the transaction's snapshot keeps the row from being removed.
-    unsafe {
-        let find = |overtaken: &mut Overtaken| {
-            let row = pg_sys::table_slot_create(table, null_mut());
-            let is_found = internals::fetch_stored(table, at, &raw mut pg_sys::SnapshotAnyData, row);
-            let stand_in = if is_found { overtaken.stand_in(row) } else { Ok(None) };
-            pg_sys::ExecDropSingleTupleTableSlot(row);
-            stand_in
-        };
-        with(table, find).or_raise().flatten().inspect(|id| *at = tid::of_row(*id)).is_some()
-    }
+extern "C-unwind" fn redirect(table: Rel<'_>, at: &mut ItemPointerData) -> bool {
+    // The transaction's snapshot keeps the row from being removed.
+    let find = |overtaken: &mut Overtaken| {
+        let row = OwnedSlot::for_table(table);
+        let is_found = internals::fetch_stored(table, *at, Snapshot::any(), row.get());
+        if is_found { overtaken.stand_in(row.get()) } else { Ok(None) }
+    };
+    with(table, find).or_raise().flatten().inspect(|id| *at = tid::of_row(*id)).is_some()
 }
 
 /// Whether a transaction's snapshot sees a cold row that was found in the newest state. Tombstones are not considered.
-///
-/// # Safety
-/// The table is open, the slot has all columns of the row, and the snapshot is that of the transaction.
-pub unsafe fn is_seen(
-    (table, lake): (Relation, &Lake),
-    (id, row): (u64, *mut TupleTableSlot),
-    snapshot: Snapshot,
-) -> Result<bool> {
-    // SAFETY: the arguments are passed on unchanged.
-    unsafe { Ok(lake.is_seen_by(snapshot)? || with(table, |overtaken| overtaken.has_seen(id, row))? == Some(true)) }
+/// The slot must have all columns of the row.
+pub fn is_seen((table, lake): (Rel<'_>, &Lake), (id, row): (u64, Slot<'_>), snapshot: Snapshot<'_>) -> Result<bool> {
+    Ok(lake.is_seen_by(snapshot)? || with(table, |overtaken| overtaken.has_seen(id, row))? == Some(true))
 }
 
 /// Takes a FOR KEY SHARE lock on the drained version of a row whose update has kept its key, which is no conflict. The slot
 /// gets the version at `at`. Returns false if there is no such version, or if a cold row still has the same file and position.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn lock_kept_key(
-    table: Relation,
+    table: Rel<'_>,
     at: ItemPointerData,
-    slot: *mut TupleTableSlot,
+    slot: Slot<'_>,
     wait: LockWaitPolicy::Type,
 ) -> bool {
-    // SAFETY: the table is open, and the slot has its row type. Heap has filled it, unless the row is cold.
-    unsafe {
-        let lock = |overtaken: &mut Overtaken| {
-            if let Some(id) = tid::is_cold(at).then(|| tid::row(at)).flatten() {
-                if overtaken.is_unmoved(id)? {
-                    return Ok(false);
-                }
-                old_rows::fetch(overtaken.lake.table, id, slot)?;
-            }
-            let identity = row_identity::of(table, slot);
-            if overtaken.changes().get(&identity.hash) == Some(&true) {
+    let lock = |overtaken: &mut Overtaken| {
+        // Heap has filled the slot, unless the row is cold.
+        if let Some(id) = tid::is_cold(at).then(|| tid::row(at)).flatten() {
+            if overtaken.is_unmoved(id)? {
                 return Ok(false);
             }
-            let Some(id) = overtaken.new_rows()?.by_key.get(&identity.hash).copied() else { return Ok(false) };
-            Ok(Stubs::with(overtaken.lake.delta, pg_sys::RowExclusiveLock, |stubs| {
-                let lock = match stubs.lock(id, identity.hash, LockTupleMode::LockTupleKeyShare, wait) {
-                    Lock::Changed(_) => stubs.lock_kept_key((id, &identity), transaction_snapshot(), wait),
-                    other => Some(other),
-                };
-                matches!(lock, Some(Lock::Held(_)))
-            }))
-        };
-        with(table, lock).or_raise() == Some(true)
-    }
+            // SAFETY: the slot has the table's row type.
+            unsafe { old_rows::fetch(overtaken.lake.table, id, slot) }?;
+        }
+        let identity = row_identity::of(table, slot);
+        if overtaken.changes().get(&identity.hash) == Some(&true) {
+            return Ok(false);
+        }
+        let Some(id) = overtaken.new_rows()?.by_key.get(&identity.hash).copied() else { return Ok(false) };
+        Ok(Stubs::with(overtaken.lake.delta, pg_sys::RowExclusiveLock, |stubs| {
+            let lock = match stubs.lock(id, identity.hash, LockTupleMode::LockTupleKeyShare, wait) {
+                Lock::Changed(_) => stubs.lock_kept_key((id, &identity), transaction_snapshot(), wait),
+                other => Some(other),
+            };
+            matches!(lock, Some(Lock::Held(_)))
+        }))
+    };
+    with(table, lock).or_raise() == Some(true)
 }

@@ -8,7 +8,7 @@ use std::{cell::RefCell, rc::Rc};
 use coldfront_core::sqlstate;
 use pgrx::{
     Spi,
-    pg_sys::{self, Relation, TupleTableSlot},
+    pg_sys::{self},
 };
 
 use crate::{
@@ -16,7 +16,12 @@ use crate::{
     convert::storable,
     delta::bulk::consumers,
     error::{Error, Result},
-    pg::{catalog, memory::in_temporary_context, privilege, xact},
+    pg::{
+        catalog,
+        handles::{Rel, Slot},
+        memory::in_temporary_context,
+        privilege, xact,
+    },
     table::lake::Lake,
     txn::row_sender::{ModifyKind, RowSender},
 };
@@ -37,17 +42,16 @@ impl RestoredRows {
     /// rows must be inserted as usual, which `may_bypass` can demand.
     ///
     /// # Safety
-    /// The table is open, `lake` belongs to it, and the slots have its row type.
+    /// `lake` belongs to the table, and the slots have its row type.
     pub unsafe fn take(
         &self,
-        (table, lake): (Relation, &Rc<Lake>),
-        slots: &mut [*mut TupleTableSlot],
+        (table, lake): (Rel<'_>, &Rc<Lake>),
+        slots: &mut [Slot<'_>],
         may_bypass: impl FnOnce() -> bool,
     ) -> Result<Option<usize>> {
         let mut tables = self.0.borrow_mut();
         if tables.iter().all(|(known, _)| *known != lake.table) {
-            // SAFETY: the table is open.
-            tables.push((lake.table, may_bypass().then(|| unsafe { target(table, lake) }).transpose()?.flatten()));
+            tables.push((lake.table, may_bypass().then(|| target(table, lake)).transpose()?.flatten()));
         }
         let Some((_, Some(Target { sender, hot_rows }))) = tables.iter_mut().find(|(known, _)| *known == lake.table)
         else {
@@ -55,17 +59,15 @@ impl RestoredRows {
         };
         let mut taken = 0;
         for at in 0..slots.len() {
-            // SAFETY: the slot has the table's row type.
-            unsafe {
-                // A hot tier keeps the rows that the lake cannot store, as it does in an archive pass.
-                let is_storable = || in_temporary_context(|| storable::check(table, slots[at]).is_ok());
-                *hot_rows = hot_rows.saturating_sub(1);
-                let is_due = |cutoff: RowCutoff| cutoff.time().map_or(*hot_rows < 0, |time| time.is_above(slots[at]));
-                if !lake.keeps_hot_rows || (!lake.is_hidden && lake.row_cutoff.is_some_and(is_due) && is_storable()) {
-                    sender.add(slots[at]).map_err(|error| error.on_relation(&lake.cold.relation))?;
-                    slots.swap(taken, at);
-                    taken += 1;
-                }
+            // A hot tier keeps the rows that the lake cannot store, as it does in an archive pass.
+            let is_storable = || in_temporary_context(|| storable::check(table, slots[at]).is_ok());
+            *hot_rows = hot_rows.saturating_sub(1);
+            let is_due = |cutoff: RowCutoff| cutoff.time().map_or(*hot_rows < 0, |time| time.is_above(slots[at]));
+            if !lake.keeps_hot_rows || (!lake.is_hidden && lake.row_cutoff.is_some_and(is_due) && is_storable()) {
+                // SAFETY: the slot has the table's row type.
+                unsafe { sender.add(slots[at]) }.map_err(|error| error.on_relation(&lake.cold.relation))?;
+                slots.swap(taken, at);
+                taken += 1;
             }
         }
         Ok(Some(taken))
@@ -93,18 +95,15 @@ fn labeled_hot_rows(lake: &Lake) -> Result<Option<i64>> {
 }
 
 /// Takes the locks of a writer. Returns `None` if the rows belong in the heap part, or another session could need them there.
-unsafe fn target(table: Relation, lake: &Rc<Lake>) -> Result<Option<Target>> {
+fn target(table: Rel<'_>, lake: &Rc<Lake>) -> Result<Option<Target>> {
     let Some(hot_rows) = labeled_hot_rows(lake)? else { return Ok(None) };
     // With an ID, PostgreSQL's commit record decides the outcome for both tiers, and new slots wait for it.
     xact::current_id();
     if xact::uses_transaction_snapshot() || !consumers::permit_bypass(lake.table, ModifyKind::Insert, false) {
         return Ok(None);
     }
-    // SAFETY: the table is open.
-    let mut sender = unsafe {
-        lake.lock_to_insert(table, true)?;
-        RowSender::of_table(lake.cold.clone(), table, 0)?
-    };
+    lake.lock_to_insert(table, true)?;
+    let mut sender = RowSender::of_table(lake.cold.clone(), table, 0)?;
     lake.count(0, 0);
     sender.archived_by = Cutoff::key_name(lake.table);
     Ok(Some(Target { sender, hot_rows }))

@@ -4,65 +4,58 @@
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, ItemPointer, Relation, TupleTableSlot},
+    pg_sys::{self},
 };
 
 use super::old_rows;
 use crate::{
     error::OrRaise,
-    pg::{internals, memory::in_temporary_context},
+    pg::{
+        handles::{OwnedSlot, Rel, Slot, Snapshot},
+        internals,
+        memory::in_temporary_context,
+    },
     rollup::{
         registry,
         writes::{self, Watch},
     },
-    table::{scan::sort_keys, tid},
+    table::tid,
 };
 
-/// # Safety
-/// The table is open, and `slots` has `count` rows of its type.
-pub unsafe fn note_new(table: Relation, slots: *const *mut TupleTableSlot, count: usize) {
+pub fn note_new(table: Rel<'_>, slots: &[Slot<'_>]) {
     #[pg_guard]
-    unsafe extern "C-unwind" fn note(table: Relation, slots: *const *mut TupleTableSlot, count: usize) {
-        // SAFETY: the table is open, and `slots` has `count` rows of its type.
-        unsafe {
-            let Some(watches) = writes::watches((*table).rd_id) else { return };
-            std::slice::from_raw_parts(slots, count).iter().for_each(|slot| note_slot(&watches, *slot));
-        }
+    #[allow(improper_ctypes_definitions, reason = "only Rust calls it")]
+    extern "C-unwind" fn note(table: Rel<'_>, slots: &[Slot<'_>]) {
+        let Some(watches) = writes::watches(table.oid()) else { return };
+        slots.iter().for_each(|slot| note_slot(&watches, *slot));
     }
     if registry::may_have_any() {
-        // SAFETY: the arguments are passed on unchanged.
-        unsafe { note(table, slots, count) };
+        note(table, slots);
     }
 }
 
-/// # Safety
-/// The table is open, and the row is about to be updated or deleted.
-pub unsafe fn note_old(table: Relation, at: ItemPointer) {
+/// Reports a row that is about to be updated or deleted.
+pub fn note_old(table: Rel<'_>, at: pg_sys::ItemPointerData) {
     #[pg_guard]
-    unsafe extern "C-unwind" fn note(table: Relation, at: ItemPointer) {
-        // SAFETY: the table is open and has the row, and the slot lives in the temporary context.
-        unsafe {
-            let id = (*table).rd_id;
-            let Some(watches) = writes::watches(id) else { return };
-            in_temporary_context(|| {
-                let slot = pg_sys::table_slot_create(table, std::ptr::null_mut());
-                if tid::is_cold(*at) {
-                    old_rows::to_change(id, *at).and_then(|row| old_rows::fetch(id, row, slot)).or_raise();
-                    note_slot(&watches, slot);
-                } else if internals::fetch_stored(table, at, &raw mut pg_sys::SnapshotAnyData, slot) {
-                    note_slot(&watches, slot);
+    extern "C-unwind" fn note(table: Rel<'_>, at: pg_sys::ItemPointerData) {
+        let Some(watches) = writes::watches(table.oid()) else { return };
+        in_temporary_context(|| {
+            if tid::is_cold(at) {
+                let row = old_rows::to_change(table.oid(), at).and_then(|id| old_rows::load(table, id)).or_raise();
+                note_slot(&watches, row.get());
+            } else {
+                let row = OwnedSlot::for_table(table);
+                if internals::fetch_stored(table, at, Snapshot::any(), row.get()) {
+                    note_slot(&watches, row.get());
                 }
-                pg_sys::ExecDropSingleTupleTableSlot(slot);
-            });
-        }
+            }
+        });
     }
     if registry::may_have_any() {
-        // SAFETY: the arguments are passed on unchanged.
-        unsafe { note(table, at) };
+        note(table, at);
     }
 }
 
-unsafe fn note_slot(watches: &[Watch], slot: *mut TupleTableSlot) {
-    // SAFETY: the slot has a row with this column.
-    writes::note_row(watches, |column| unsafe { sort_keys::value_of(slot, column) });
+fn note_slot(watches: &[Watch], slot: Slot<'_>) {
+    writes::note_row(watches, |column| slot.column(column));
 }

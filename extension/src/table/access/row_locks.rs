@@ -6,15 +6,13 @@
 //!
 //! It lets heap's errors pass, so it holds no value with a destructor.
 
-use std::ptr::null_mut;
-
 use coldfront_core::sqlstate;
 use pgrx::{
     itemptr::item_pointer_get_both,
     pg_guard,
     pg_sys::{
-        self, ItemPointer, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData,
-        TM_Result, TupleTableSlot,
+        self, ItemPointer, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, TM_FailureData, TM_Result,
+        TupleTableSlot,
     },
 };
 
@@ -25,7 +23,11 @@ use super::{
 };
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, internals, xact},
+    pg::{
+        catalog,
+        handles::{Rel, Slot, Snapshot},
+        internals, xact,
+    },
     table::{originals::heap, tid},
 };
 
@@ -33,7 +35,7 @@ use crate::{
 pub unsafe extern "C-unwind" fn lock(
     table: Relation,
     at: ItemPointer,
-    snapshot: Snapshot,
+    snapshot: pg_sys::Snapshot,
     slot: *mut TupleTableSlot,
     command: u32,
     mode: LockTupleMode::Type,
@@ -45,6 +47,8 @@ pub unsafe extern "C-unwind" fn lock(
     let stub_wait = if wait == LockWaitPolicy::LockWaitError { LockWaitPolicy::LockWaitSkip } else { wait };
     // SAFETY: the arguments are those of the callback. The statement's snapshot keeps a successor from being removed.
     unsafe {
+        let lock_in_heap = move || heap!(tuple_lock(table, at, snapshot, slot, command, mode, wait, flags, failure));
+        let (table, slot, snapshot) = (Rel::new(table), Slot::new(slot), Snapshot::optional(snapshot));
         // A subscription that has scanned for a row locks a copy of the slot, which has lost the TID but not the tuple.
         if (*at).ip_posid == pg_sys::InvalidOffsetNumber {
             *at = stored_tid(slot);
@@ -59,7 +63,7 @@ pub unsafe extern "C-unwind" fn lock(
             overtaken::require_unmoved(table, *at);
         }
         if is_cold {
-            match lock_cold(table, at, snapshot, slot, mode, stub_wait, failure) {
+            match lock_cold(table, *at, snapshot, slot, mode, stub_wait, &mut *failure) {
                 TM_Result::TM_WouldBlock => return would_block(table, wait),
                 TM_Result::TM_Updated if u32::from(flags) & pg_sys::TUPLE_LOCK_FLAG_FIND_LAST_VERSION != 0 => {
                     *at = (*failure).ctid;
@@ -69,44 +73,43 @@ pub unsafe extern "C-unwind" fn lock(
             }
         }
         let heap_change =
-            (mode == LockTupleMode::LockTupleExclusive).then(|| prepare_change(table, at, null_mut(), stub_wait));
+            (mode == LockTupleMode::LockTupleExclusive).then(|| prepare_change(table, *at, None, stub_wait));
         if heap_change.is_some_and(|heap_change| heap_change.is_blocked) {
             return would_block(table, wait);
         }
-        let result = heap!(tuple_lock(table, at, snapshot, slot, command, mode, wait, flags, failure));
+        let result = lock_in_heap();
         if may_follow_key && result == TM_Result::TM_Updated && overtaken::lock_kept_key(table, *at, slot, stub_wait) {
             return TM_Result::TM_Ok;
         }
-        if let Some(mut copy) = overtaken::stand_in(table, *at, result, failure) {
-            return match lock_cold(table, &raw mut copy, snapshot, slot, mode, stub_wait, failure) {
+        if let Some(copy) = overtaken::stand_in(table, *at, result, &*failure) {
+            return match lock_cold(table, copy, snapshot, slot, mode, stub_wait, &mut *failure) {
                 TM_Result::TM_WouldBlock => would_block(table, wait),
                 result => result,
             };
         }
         if let Some(heap_change) = heap_change.filter(|_| result == TM_Result::TM_Ok) {
             let heap_change =
-                if (*failure).traversed { prepare_change(table, at, null_mut(), stub_wait) } else { heap_change };
+                if (*failure).traversed { prepare_change(table, *at, None, stub_wait) } else { heap_change };
             if !end_key_locks(table, heap_change, stub_wait) {
                 return would_block(table, wait);
             }
         }
         let is_own_successor = is_cold && result == TM_Result::TM_SelfModified && !(*failure).traversed;
         (*failure).traversed |= is_cold;
-        if is_own_successor { own_changes(table, *at, slot, failure) } else { result }
+        if is_own_successor { own_changes(table, *at, slot, &mut *failure) } else { result }
     }
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn stored_tid(slot: *mut TupleTableSlot) -> ItemPointerData {
-    // SAFETY: the slot holds a heap tuple.
-    unsafe { (*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_self }
+extern "C-unwind" fn stored_tid(slot: Slot<'_>) -> ItemPointerData {
+    // SAFETY: the tuple is valid as long as the slot holds it.
+    unsafe { (*slot.heap_tuple()).t_self }
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn would_block(table: Relation, wait: LockWaitPolicy::Type) -> TM_Result::Type {
+extern "C-unwind" fn would_block(table: Rel<'_>, wait: LockWaitPolicy::Type) -> TM_Result::Type {
     if wait == LockWaitPolicy::LockWaitError {
-        // SAFETY: the table is open.
-        let name = catalog::schema_and_name(unsafe { (*table).rd_id }).1;
+        let name = catalog::schema_and_name(table.oid()).1;
         Error::value("55P03", format!("could not obtain lock on row in relation \"{name}\"")).raise();
     }
     TM_Result::TM_WouldBlock
@@ -122,18 +125,18 @@ extern "C-unwind" fn refuse_moved(successor: ItemPointerData) {
 
 #[pg_guard]
 unsafe extern "C-unwind" fn lock_cold(
-    table: Relation,
-    at: ItemPointer,
-    snapshot: Snapshot,
-    slot: *mut TupleTableSlot,
+    table: Rel<'_>,
+    at: ItemPointerData,
+    snapshot: Option<Snapshot<'_>>,
+    slot: Slot<'_>,
     mode: LockTupleMode::Type,
     wait: LockWaitPolicy::Type,
-    failure: *mut TM_FailureData,
+    failure: &mut TM_FailureData,
 ) -> TM_Result::Type {
-    // SAFETY: the arguments are those of the callback.
+    // SAFETY: the slot has the table's row type, and a transaction is in progress.
     unsafe {
-        ColdRow::with(table, *at, |row, stubs| {
-            let locked = row.lock(stubs, (mode, wait), (snapshot, null_mut()), failure);
+        ColdRow::with(table, at, |row, stubs| {
+            let locked = row.lock(stubs, (mode, wait), (snapshot, None), failure);
             old_rows::fetch(row.lake.table, row.id, slot).or_raise();
             locked.err().unwrap_or_else(|| {
                 set_xmax(slot, pg_sys::GetCurrentTransactionIdIfAny());
@@ -146,28 +149,24 @@ unsafe extern "C-unwind" fn lock_cold(
 /// Describes what this transaction has made of the successor of a cold row. When heap follows an update, it reports the
 /// last of these changes, by whose command the executor decides between skipping the row and an error.
 #[pg_guard]
-unsafe extern "C-unwind" fn own_changes(
-    table: Relation,
+extern "C-unwind" fn own_changes(
+    table: Rel<'_>,
     first: ItemPointerData,
-    slot: *mut TupleTableSlot,
-    failure: *mut TM_FailureData,
+    slot: Slot<'_>,
+    failure: &mut TM_FailureData,
 ) -> TM_Result::Type {
-    // SAFETY: only this transaction can change these versions, and none of them is removed before it ends.
-    unsafe {
-        let mut at = first;
-        let is_current =
-            |at: &mut ItemPointerData| internals::fetch_stored(table, at, &raw mut pg_sys::SnapshotSelfData, slot);
-        let header = || (*pg_sys::ExecFetchSlotHeapTuple(slot, false, null_mut())).t_data;
-        while !is_current(&mut at) {
-            assert!(internals::fetch_stored(table, &raw mut at, &raw mut pg_sys::SnapshotAnyData, slot));
-            let next = (*header()).t_ctid;
-            if item_pointer_get_both(next) == item_pointer_get_both(at) {
-                return TM_Result::TM_Deleted;
-            }
-            refuse_moved(next);
-            at = next;
+    // Only this transaction can change these versions, and none of them is removed before it ends.
+    let mut at = first;
+    while !internals::fetch_stored(table, at, Snapshot::including_own_changes(), slot) {
+        assert!(internals::fetch_stored(table, at, Snapshot::any(), slot));
+        let next = slot.header().next_version;
+        if item_pointer_get_both(next) == item_pointer_get_both(at) {
+            return TM_Result::TM_Deleted;
         }
-        (*failure).cmax = pg_sys::HeapTupleHeaderGetCmin(header());
-        TM_Result::TM_SelfModified
+        refuse_moved(next);
+        at = next;
     }
+    // SAFETY: the slot pins the tuple, which this transaction has written.
+    failure.cmax = unsafe { pg_sys::HeapTupleHeaderGetCmin((*slot.heap_tuple()).t_data) };
+    TM_Result::TM_SelfModified
 }

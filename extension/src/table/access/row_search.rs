@@ -11,7 +11,11 @@ use super::old_rows;
 use crate::{
     error::Result,
     fdw::Nested,
-    pg::xact,
+    pg::{
+        handles::{Rel, Slot},
+        tree::Tree,
+        xact,
+    },
     table::{
         lake::Lake,
         scan::cold_scan::{ColdScan, Request},
@@ -24,7 +28,7 @@ const ADDRESS: usize = 0;
 pub struct RowSearch {
     scan: ColdScan,
     table: pg_sys::Oid,
-    slot: *mut pg_sys::TupleTableSlot,
+    slot: Slot<'static>,
     current: Option<u64>,
 }
 
@@ -32,38 +36,25 @@ impl RowSearch {
     /// Reads the newest committed state. If a row has a writer, locking it waits, and PostgreSQL then searches again.
     ///
     /// # Safety
-    /// The table is open, its rows are locked in place, and `context` outlives the search.
-    pub unsafe fn open(
-        (table, lake): (pg_sys::Relation, &Lake),
-        conditions: &[*mut pg_sys::Node],
-        context: pg_sys::MemoryContext,
-    ) -> Self {
+    /// The table's rows are locked in place, and `context` outlives the search.
+    pub unsafe fn open((table, lake): (Rel<'_>, &Lake), conditions: &[Tree], context: pg_sys::MemoryContext) -> Self {
         // SAFETY: the nested executor copies the conditions and registers the snapshot.
         unsafe {
             let scan = xact::with_newest_snapshot(|snapshot| {
-                let request = Request {
-                    descriptor: (*table).rd_att,
-                    needs: &|_| true,
-                    conditions,
-                    parameters: null_mut(),
-                    snapshot,
-                    ignores_isolation: true,
-                    nested: Nested { is_for_write: true, ..Nested::default() },
-                };
+                let nested = Nested { is_for_write: true, ..Nested::default() };
+                let request = Request { conditions, nested, ..Request::all(table, snapshot) };
                 ColdScan::open(lake, &request, context)
             });
-            let slot = pgrx::PgMemoryContexts::For(context).switch_to(|_| pg_sys::table_slot_create(table, null_mut()));
+            let slot = pgrx::PgMemoryContexts::For(context)
+                .switch_to(|_| Slot::new(pg_sys::table_slot_create(table.as_ptr(), null_mut())));
             Self { scan, table: lake.table, slot, current: None }
         }
     }
 
     /// Returns the ID of the next row, which can then be fetched and changed.
     pub fn next(&mut self) -> Result<Option<u64>> {
-        // SAFETY: the slot has the table's row type, and the scan fills all its columns.
-        unsafe {
-            self.current = self.scan.next(self.slot)?;
-            old_rows::set_current(ADDRESS, self.current.map(|id| (id, self.slot)));
-        }
+        self.current = self.scan.next(self.slot)?;
+        old_rows::set_current(ADDRESS, self.current.map(|id| (id, self.slot)));
         Ok(self.current)
     }
 
@@ -71,19 +62,17 @@ impl RowSearch {
     ///
     /// # Safety
     /// The slot has the table's row type.
-    pub unsafe fn next_into(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<bool> {
+    pub unsafe fn next_into(&mut self, slot: Slot<'_>) -> Result<bool> {
         // SAFETY: the caller guarantees the row type.
         self.next()?.map_or(Ok(false), |id| unsafe { old_rows::fetch(self.table, id, slot) }.map(|()| true))
     }
 
     /// Keeps the last row for the rest of the transaction, because it is changed after the scan has ended.
     pub fn close(self) -> Result<()> {
-        // SAFETY: the slot still holds the current row, and is dropped once.
-        unsafe {
-            self.current.map_or(Ok(()), |id| old_rows::remember(id, self.slot, true))?;
-            old_rows::set_current(ADDRESS, None);
-            pg_sys::ExecDropSingleTupleTableSlot(self.slot);
-        }
+        self.current.map_or(Ok(()), |id| old_rows::remember(id, self.slot, true))?;
+        old_rows::set_current(ADDRESS, None);
+        // SAFETY: the search has created the slot, and ends here.
+        unsafe { pg_sys::ExecDropSingleTupleTableSlot(self.slot.as_ptr()) };
         self.scan.close();
         Ok(())
     }

@@ -18,15 +18,16 @@ use crate::{
     engine::rewrite,
     error::{Error, OrRaise},
     fdw::Nested,
-    pg::{compat, internals, interrupts},
+    pg::{
+        compat,
+        handles::{Rel, Slot, Snapshot},
+        internals, interrupts,
+    },
     rollup::key::KeyType,
     scan::verification,
     table::{
         lake::Lake,
-        scan::{
-            cold_scan::{ColdScan, Request},
-            sort_keys,
-        },
+        scan::cold_scan::{ColdScan, Request},
     },
 };
 
@@ -43,6 +44,8 @@ enum Phase {
 /// The state of a scan that may reach cold rows. The memory context of the heap scan owns it.
 struct State {
     scan: pg_sys::TableScanDesc,
+    table: Rel<'static>,
+    snapshot: Snapshot<'static>,
     phase: Phase,
     view: View,
     order: Order,
@@ -86,21 +89,20 @@ impl State {
         }
     }
 
-    unsafe fn next_of_heap_part(&self, slot: *mut pg_sys::TupleTableSlot) -> bool {
+    unsafe fn next_of_heap_part(&self, slot: Slot<'_>) -> bool {
         // SAFETY: heap has started the scan, and the slot has the row type that its caller expects.
         unsafe {
             let fetch = || next_in_heap(self.scan, pg_sys::ScanDirection::ForwardScanDirection, slot).then_some(slot);
-            std::iter::from_fn(fetch).any(|row| !self.view.has_original((*row).tts_tid))
+            std::iter::from_fn(fetch).any(|row| !self.view.has_original(row.tid()))
         }
     }
 
-    unsafe fn next_of_phase(&mut self, slot: *mut pg_sys::TupleTableSlot) -> bool {
-        // SAFETY: the scan has an open table and a registered snapshot, and the slot has the row type of its caller.
+    unsafe fn next_of_phase(&mut self, slot: Slot<'_>) -> bool {
+        // SAFETY: the slot has the row type that the scan's caller expects.
         unsafe {
-            let (table, snapshot) = ((*self.scan).rs_rd, (*self.scan).rs_snapshot);
             match &mut self.phase {
                 Phase::HeapPart => self.next_of_heap_part(slot),
-                Phase::Sorted(rows) => rows.any(|mut at| internals::fetch_stored(table, &raw mut at, snapshot, slot)),
+                Phase::Sorted(rows) => rows.any(|at| internals::fetch_stored(self.table, at, self.snapshot, slot)),
                 Phase::Cold(cold) => cold.next(slot).or_raise().is_some(),
                 Phase::Search(search) => search.next_into(slot).or_raise(),
                 Phase::Start | Phase::Done => false,
@@ -108,24 +110,20 @@ impl State {
         }
     }
 
-    unsafe fn cold_rows(&self, slot: *mut pg_sys::TupleTableSlot) -> Phase {
-        // SAFETY: the scan has an open table, and its memory context outlives this state.
+    unsafe fn cold_rows(&self, slot: Slot<'_>) -> Phase {
+        // SAFETY: the scan's memory context outlives this state, and its caller passes slots of one row type.
         unsafe {
-            let (table, context) = ((*self.scan).rs_rd, pg_sys::GetMemoryChunkContext(self.scan.cast()));
+            let (table, snapshot, context) =
+                (self.table, self.snapshot, pg_sys::GetMemoryChunkContext(self.scan.cast()));
             let request = Request {
-                descriptor: (*slot).tts_tupleDescriptor,
-                needs: &|_| true,
-                conditions: &[],
-                parameters: null_mut(),
-                snapshot: (*self.scan).rs_snapshot,
-                ignores_isolation: true,
+                descriptor: slot.descriptor(),
                 nested: Nested { view: self.view.clone(), ..Nested::default() },
+                ..Request::all(table, snapshot)
             };
             match Lake::of(table).or_raise() {
-                Some(lake) if is_search(request.snapshot) => {
+                Some(lake) if is_search(snapshot) => {
                     // The last row of the heap part may have left a writer to wait for.
-                    let dirty = &mut *request.snapshot;
-                    (dirty.xmin, dirty.xmax) = (pg_sys::InvalidTransactionId, pg_sys::InvalidTransactionId);
+                    snapshot.report_deleter(pg_sys::InvalidTransactionId);
                     Phase::Search(RowSearch::open((table, &lake), &[], context))
                 }
                 Some(lake) if self.order == Order::ByTime => Phase::Cold(ColdScan::by_time(&lake, &request, context)),
@@ -136,18 +134,18 @@ impl State {
         }
     }
 
-    unsafe fn heap_part_by_time(&self, slot: *mut pg_sys::TupleTableSlot) -> Phase {
-        // SAFETY: the scan has an open table, whose time column has the same number and type in the slot.
+    unsafe fn heap_part_by_time(&self, slot: Slot<'_>) -> Phase {
+        // SAFETY: the slot is one that the scan can fill, and has the time column with the same number and type.
         unsafe {
-            let time = Lake::of((*self.scan).rs_rd).or_raise().and_then(|lake| lake.upper_bound);
+            let time = Lake::of(self.table).or_raise().and_then(|lake| lake.upper_bound);
             let Some((column, ty)) = time.and_then(|time| Some((time.key, KeyType::of(time.ty())?))) else {
                 return Phase::HeapPart;
             };
             let mut rows = Vec::new();
             while self.next_of_heap_part(slot) {
                 interrupts::serve();
-                let time = sort_keys::value_of(slot, column).map_or(i64::MAX, |time| ty.key(Some(time)));
-                rows.push((time, (*slot).tts_tid));
+                let time = slot.column(column).map_or(i64::MAX, |time| ty.key(Some(time)));
+                rows.push((time, slot.tid()));
             }
             rows.sort_by_key(|(time, _)| *time);
             Phase::Sorted(rows.into_iter().map(|(_, at)| at).collect::<Vec<_>>().into_iter())
@@ -156,60 +154,63 @@ impl State {
 }
 
 /// Only a subscription scans with a dirty snapshot, when it looks for the row to change.
-unsafe fn is_search(snapshot: pg_sys::Snapshot) -> bool {
-    // SAFETY: the snapshot is valid.
-    unsafe { (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_DIRTY }
+fn is_search(snapshot: Snapshot<'_>) -> bool {
+    snapshot.is_dirty()
 }
 
+/// # Safety
+/// The arguments are those of the callback, so the table and the snapshot outlive the scan. ANALYZE has no snapshot.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn begin(
-    table: pg_sys::Relation,
-    snapshot: pg_sys::Snapshot,
+    table: Rel<'static>,
+    snapshot: Option<Snapshot<'static>>,
     key_count: i32,
     keys: *mut pg_sys::ScanKeyData,
     parallel: pg_sys::ParallelTableScanDesc,
     flags: u32,
 ) -> pg_sys::TableScanDesc {
     use pg_sys::ScanOptions::{SO_TYPE_BITMAPSCAN, SO_TYPE_SAMPLESCAN, SO_TYPE_SEQSCAN, SO_TYPE_TIDRANGESCAN};
-    // SAFETY: the arguments are those of the callback, and a sequential scan has a snapshot.
-    unsafe {
-        let begin = || pg_sys::heap_beginscan(table, snapshot, key_count, keys, parallel, flags);
-        let is_by_blocks = flags & (SO_TYPE_SAMPLESCAN | SO_TYPE_TIDRANGESCAN) != 0;
-        let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0 && !compat::BEGINS_BITMAP_SCANS_AT_START;
-        if is_by_blocks || (is_by_bitmap && !verification::is_permitted((*table).rd_id, snapshot)) {
-            verification::refuse((*table).rd_id);
-        }
-        // Index builds, VACUUM FULL, CLUSTER, ANALYZE and the widening of a column work on the heap part.
-        if flags & SO_TYPE_SEQSCAN == 0
-            || !parallel.is_null()
-            || table_changes::of((*table).rd_id).contains(&Change::Widened)
-            || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_ANY
-        {
-            return begin();
-        }
-        let Some(lake) = Lake::of(table).or_raise() else { return begin() };
-        if key_count > 0 || !(is_search(snapshot) || (*snapshot).snapshot_type == pg_sys::SnapshotType::SNAPSHOT_MVCC) {
-            let message = format!("coldfront: cannot scan the cold rows of {} in this way", lake.cold.relation);
-            Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Read the table with a query.").raise();
-        }
-        let view = match is_search(snapshot) {
-            true => lake.lock_rows().map(|()| View::default()),
-            false => View::new(Some(lake.delta), (*snapshot).curcid, false),
-        };
-        // Choosing the view can add rows to the heap part.
-        let (view, scan) = (view.or_raise(), begin());
-        let changes = table_changes::of(lake.table);
-        let adds_column = changes.iter().any(|change| matches!(change, Change::ColumnAdded(_)));
-        let order = match changes.iter().any(|change| matches!(change, Change::Rewritten(_))) {
-            true if adds_column && lake.upper_bound.is_some() => Order::ByTime,
-            true => Order::ColdRowsFirst,
-            false => Order::HeapPartFirst,
-        };
-        let state = State { scan, phase: Phase::Start, view, order };
-        let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(state);
-        SCANS.with_borrow_mut(|all| all.insert(scan, state));
-        scan
+    let pointer = snapshot.map_or(null_mut(), Snapshot::as_ptr);
+    // SAFETY: the arguments are those of the callback.
+    let begin = || unsafe { pg_sys::heap_beginscan(table.as_ptr(), pointer, key_count, keys, parallel, flags) };
+    let is_by_blocks = flags & (SO_TYPE_SAMPLESCAN | SO_TYPE_TIDRANGESCAN) != 0;
+    let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0 && !compat::BEGINS_BITMAP_SCANS_AT_START;
+    if is_by_blocks
+        || (is_by_bitmap && !snapshot.is_some_and(|snapshot| verification::is_permitted(table.oid(), snapshot)))
+    {
+        verification::refuse(table.oid());
     }
+    // Index builds, VACUUM FULL, CLUSTER, ANALYZE and the widening of a column work on the heap part.
+    let Some(snapshot) = snapshot else { return begin() };
+    if flags & SO_TYPE_SEQSCAN == 0
+        || !parallel.is_null()
+        || table_changes::of(table.oid()).contains(&Change::Widened)
+        || snapshot.kind() == pg_sys::SnapshotType::SNAPSHOT_ANY
+    {
+        return begin();
+    }
+    let Some(lake) = Lake::of(table).or_raise() else { return begin() };
+    if key_count > 0 || !(is_search(snapshot) || snapshot.is_mvcc()) {
+        let message = format!("coldfront: cannot scan the cold rows of {} in this way", lake.cold.relation);
+        Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, "Read the table with a query.").raise();
+    }
+    let view = match is_search(snapshot) {
+        true => lake.lock_rows().map(|()| View::default()),
+        false => View::new(Some(lake.delta), snapshot.command(), false),
+    };
+    // Choosing the view can add rows to the heap part.
+    let (view, scan) = (view.or_raise(), begin());
+    let changes = table_changes::of(lake.table);
+    let adds_column = changes.iter().any(|change| matches!(change, Change::ColumnAdded(_)));
+    let order = match changes.iter().any(|change| matches!(change, Change::Rewritten(_))) {
+        true if adds_column && lake.upper_bound.is_some() => Order::ByTime,
+        true => Order::ColdRowsFirst,
+        false => Order::HeapPartFirst,
+    };
+    let state = State { scan, table, snapshot, phase: Phase::Start, view, order };
+    let state = PgMemoryContexts::CurrentMemoryContext.leak_and_drop_on_delete(state);
+    SCANS.with_borrow_mut(|all| all.insert(scan, state));
+    scan
 }
 
 #[pg_guard]
@@ -220,9 +221,10 @@ pub unsafe extern "C-unwind" fn next(
 ) -> bool {
     // SAFETY: `begin` has started the scan, and the slot has the row type that the caller expects.
     unsafe {
+        let (table, slot) = (Rel::new((*scan).rs_rd), Slot::new(slot));
         // A parallel index build begins such a scan too, but continues it with heap's own routine.
-        if !(*scan).rs_parallel.is_null() && !verification::is_permitted_in_parallel((*(*scan).rs_rd).rd_id) {
-            verification::refuse((*(*scan).rs_rd).rd_id);
+        if !(*scan).rs_parallel.is_null() && !verification::is_permitted_in_parallel(table.oid()) {
+            verification::refuse(table.oid());
         }
         let Some(state) = State::of(scan) else { return next_in_heap(scan, direction, slot) };
         assert_eq!(direction, pg_sys::ScanDirection::ForwardScanDirection, "cold rows are read forward");
@@ -235,22 +237,18 @@ pub unsafe extern "C-unwind" fn next(
                 (Phase::Cold(_), Order::ByTime) => state.heap_part_by_time(slot),
                 _ => Phase::Done,
             };
-            rewrite::note_part((*(*scan).rs_rd).rd_id, matches!(phase, Phase::Cold(_)));
+            rewrite::note_part(table.oid(), matches!(phase, Phase::Cold(_)));
             state.switch_to(phase);
         }
         true
     }
 }
 
-unsafe fn next_in_heap(
-    scan: pg_sys::TableScanDesc,
-    direction: pg_sys::ScanDirection::Type,
-    slot: *mut pg_sys::TupleTableSlot,
-) -> bool {
+unsafe fn next_in_heap(scan: pg_sys::TableScanDesc, direction: pg_sys::ScanDirection::Type, slot: Slot<'_>) -> bool {
     // SAFETY: heap has started the scan.
     unsafe {
-        while pg_sys::heap_getnextslot(scan, direction, slot) {
-            if !stand_ins::hide(slot, (*scan).rs_snapshot) {
+        while pg_sys::heap_getnextslot(scan, direction, slot.as_ptr()) {
+            if !stand_ins::hide(slot, Snapshot::new((*scan).rs_snapshot)) {
                 return true;
             }
         }

@@ -12,7 +12,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Relation},
+    pg_sys::{self},
 };
 
 use super::restored_rows::RestoredRows;
@@ -25,7 +25,10 @@ use crate::{
     },
     error::{OrRaise, Result},
     gucs,
-    pg::{triggers, xact},
+    pg::{
+        handles::{OpenRel, Rel},
+        triggers, xact,
+    },
     table::{
         lake::{DUE, Lake},
         system_columns::ctids,
@@ -83,8 +86,7 @@ pub(super) fn returns_system_columns() -> bool {
 /// Begins to track COPY FROM.
 #[pg_guard]
 pub extern "C-unwind" fn begin_load(key: usize, is_restore: bool) {
-    // SAFETY: a transaction is in progress.
-    begin(key, unsafe { pg_sys::GetCurrentCommandId(false) }, Size::Any);
+    begin(key, xact::current_command(), Size::Any);
     RUNNING.with_borrow_mut(|all| all.last_mut().map(|running| running.restored = is_restore.then(Rc::default)));
 }
 
@@ -112,37 +114,27 @@ pub fn forget_from(subxact: u32) {
 }
 
 /// Whether no trigger, index or DDL needs the rows of a change to be in the heap part. [`consumers`] may need them too.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn can_bypass_heap(table: Relation, kind: ModifyKind) -> bool {
-    // SAFETY: the table is open.
-    unsafe {
-        let has_triggers = triggers::of(table).is_some_and(|triggers| match kind {
-            ModifyKind::Insert => triggers.trig_insert_after_row,
-            ModifyKind::Update => triggers.trig_update_after_row,
-            ModifyKind::Delete => triggers.trig_delete_after_row,
-        });
-        !has_triggers
-            && (kind == ModifyKind::Delete || pg_sys::RelationGetIndexList(table).is_null())
-            && !table_changes::is_changing((*table).rd_id)
-    }
+pub fn can_bypass_heap(table: Rel<'_>, kind: ModifyKind) -> bool {
+    let has_triggers = triggers::of(table).is_some_and(|triggers| match kind {
+        ModifyKind::Insert => triggers.trig_insert_after_row,
+        ModifyKind::Update => triggers.trig_update_after_row,
+        ModifyKind::Delete => triggers.trig_delete_after_row,
+    });
+    !has_triggers
+        && (kind == ModifyKind::Delete || table.indexes().is_empty())
+        && !table_changes::is_changing(table.oid())
 }
 
 /// Returns the collector for the next row of a command, unless that row is written directly. With `is_large`, the statement
 /// has so many rows that it writes none directly.
-///
-/// # Safety
-/// `table` is open, and `lake` belongs to it.
-pub(super) unsafe fn collector(
-    (table, lake): (Relation, &Rc<Lake>),
+pub(super) fn collector(
+    (table, lake): (Rel<'_>, &Rc<Lake>),
     kind: ModifyKind,
     command: u32,
     is_large: bool,
 ) -> Result<Option<Rc<RefCell<Collector>>>> {
-    // SAFETY: the table is open.
     let may_bypass =
-        || unsafe { can_bypass_heap(table, kind) } && consumers::permit_bypass(lake.table, kind, lake.is_on_path_lake);
+        || can_bypass_heap(table, kind) && consumers::permit_bypass(lake.table, kind, lake.is_on_path_lake);
     RUNNING.with_borrow_mut(|all| {
         let Some(running) = all.last_mut().filter(|running| running.command == command) else {
             return Ok(None);
@@ -168,8 +160,7 @@ pub(super) unsafe fn collector(
         match route {
             Route::Counting(direct @ 1.., _) if !is_large => *direct -= 1,
             Route::Counting(direct, missing) if may_bypass() => {
-                // SAFETY: the table is open.
-                let columns = unsafe { targets(table, |_| true) }?;
+                let columns = targets(table, |_| true)?;
                 let plan =
                     WritePlan { table: lake.cold.table.clone(), relation: lake.cold.relation.clone(), kind, columns };
                 let storage = Storage {
@@ -230,14 +221,11 @@ pub extern "C-unwind" fn drain_due() {
 
 /// Whether a table exists, and no cursor, deferred trigger or `ctid` needs its heap part.
 fn is_idle(table: pg_sys::Oid) -> bool {
-    // SAFETY: the write has locked the table, which is open while its references are counted.
+    // SAFETY: the function only searches this transaction's queue of events.
+    let has_pending_triggers = || unsafe { pg_sys::AfterTriggerPendingOnRel(table) };
+    let is_unused = |opened: OpenRel| opened.get().read(|entry| entry.rd_refcnt) == 1 && !has_pending_triggers();
+    // The write has locked the table.
     !table_changes::is_changing(table)
         && !ctids::are_drains_postponed(table)
-        && unsafe {
-            pg_sys::RelationIdGetRelation(table).as_mut().is_some_and(|opened| {
-                let is_idle = opened.rd_refcnt == 1 && !pg_sys::AfterTriggerPendingOnRel(table);
-                pg_sys::RelationClose(opened);
-                is_idle
-            })
-        }
+        && OpenRel::without_lock(table).is_some_and(is_unused)
 }

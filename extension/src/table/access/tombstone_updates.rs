@@ -11,11 +11,9 @@
 //! [`prepare_change`] therefore runs before heap's routine and waits for such locks, and [`update_tombstone`] runs
 //! after it.
 
-use std::ptr::null_mut;
-
 use pgrx::{
     itemptr, pg_guard,
-    pg_sys::{self, ItemPointer, ItemPointerData, LockWaitPolicy, Relation, TupleTableSlot},
+    pg_sys::{self, ItemPointerData, LockWaitPolicy},
 };
 
 use crate::{
@@ -24,8 +22,13 @@ use crate::{
         stubs::{Stub, Stubs},
     },
     error::OrRaise,
-    pg::{internals, memory::in_temporary_context, xact},
-    table::{lake::Lake, originals::heap},
+    pg::{
+        handles::{OwnedSlot, Rel, Slot, Snapshot},
+        internals,
+        memory::in_temporary_context,
+        xact,
+    },
+    table::lake::Lake,
 };
 
 /// The TID by which heap marks a row that has moved to another partition.
@@ -61,45 +64,37 @@ impl HeapChange {
     }
 }
 
-/// Runs before a row of the heap part is deleted, locked exclusively or replaced by `new`, which may be null. If that takes
+/// Runs before a row of the heap part is deleted, locked exclusively or replaced by `new`. If that takes
 /// its key away, it waits for those who have locked the key on a cold version. It takes no lock, so that they can go on.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn prepare_change(
-    table: Relation,
-    at: ItemPointer,
-    new: *mut TupleTableSlot,
+pub extern "C-unwind" fn prepare_change(
+    table: Rel<'_>,
+    at: ItemPointerData,
+    new: Option<Slot<'_>>,
     wait: LockWaitPolicy::Type,
 ) -> HeapChange {
-    // SAFETY: the table is open, and `at` is valid.
-    let (lake, tid) = unsafe { (Lake::of(table).or_raise(), *at) };
+    let lake = Lake::of(table).or_raise();
     let without_tombstone = HeapChange {
         is_blocked: false,
         affects_tombstone: false,
         ends_key_locks: false,
         hash: 0,
         is_keyless: false,
-        at: tid,
+        at,
     };
     // A tombstone is as old as its successor, so none can appear for this row later. Most updates need not lock the delta.
     let has_no_tombstone =
-        |lake: &Lake| new.is_null() && Stubs::with(lake.delta, pg_sys::RowShareLock, Stubs::has_no_pages);
+        |lake: &Lake| new.is_none() && Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| stubs.has_no_pages());
     let Some(lake) = lake.filter(|lake| !has_no_tombstone(lake)) else { return without_tombstone };
     // The drain of a hot tier finds the newest version of a cold row only through its tombstone.
-    // SAFETY: `new` has the table's row type.
-    let returns_to_lake = lake.keeps_hot_rows
-        && !new.is_null()
-        && (lake.drains_new_rows() || lake.upper_bound.is_some_and(|cutoff| unsafe { cutoff.is_above(new) }));
-    // SAFETY: the table is open, and `at` is a row of its heap part.
-    if !new.is_null() && !returns_to_lake && unsafe { row_identity::is_kept(table, tid, new) } {
+    let is_due = |new| lake.drains_new_rows() || lake.upper_bound.is_some_and(|cutoff| cutoff.is_above(new));
+    let returns_to_lake = lake.keeps_hot_rows && new.is_some_and(is_due);
+    if !returns_to_lake && new.is_some_and(|new| row_identity::is_kept(table, at, new)) {
         return without_tombstone;
     }
-    // SAFETY: as above.
-    in_temporary_context(|| unsafe {
-        let slot = pg_sys::table_slot_create(table, null_mut());
-        let fetch = || heap!(tuple_fetch_row_version(table, at, &raw mut pg_sys::SnapshotAnyData, slot));
-        let old = pg_sys::ffi::pg_guard_ffi_boundary(fetch).then(|| row_identity::of(table, slot));
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
-        let new = (!new.is_null()).then(|| row_identity::of(table, new));
+    in_temporary_context(|| {
+        let old = stored_identity(table, at, Snapshot::any());
+        let new = new.map(|new| row_identity::of(table, new));
         let affects_tombstone = |old: &row_identity::Identity| {
             returns_to_lake || old.key.is_empty() || new.as_ref().is_none_or(|new| new.hash != old.hash)
         };
@@ -120,7 +115,7 @@ pub unsafe extern "C-unwind" fn prepare_change(
         }
         let tombstones = Stubs::with(lake.delta, pg_sys::RowShareLock, |stubs| heap_change.tombstones(stubs));
         let mut others: Vec<_> = tombstones.iter().flat_map(Stub::holders).collect();
-        others.retain(|xid| !pg_sys::TransactionIdIsCurrentTransactionId(*xid));
+        others.retain(|xid| !xact::is_own(*xid));
         let is_blocked = !others.is_empty() && wait != LockWaitPolicy::LockWaitBlock;
         others.into_iter().filter(|_| !is_blocked).for_each(xact::wait_for);
         HeapChange { is_blocked, ends_key_locks: !tombstones.is_empty(), ..heap_change }
@@ -130,28 +125,26 @@ pub unsafe extern "C-unwind" fn prepare_change(
 /// Runs once the row is changed or locked. It keeps further key locks out, and waits for those that were taken meanwhile.
 /// Returns false instead of blocking if `wait` says so.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn end_key_locks(table: Relation, change: HeapChange, wait: LockWaitPolicy::Type) -> bool {
+pub extern "C-unwind" fn end_key_locks(table: Rel<'_>, change: HeapChange, wait: LockWaitPolicy::Type) -> bool {
     let exclude = |stubs: &Stubs| change.tombstones(stubs).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
-    // SAFETY: the table is open.
-    let lake = change.ends_key_locks.then(|| unsafe { Lake::of(table) }.or_raise()).flatten();
+    let lake = change.ends_key_locks.then(|| Lake::of(table).or_raise()).flatten();
     lake.is_none_or(|lake| in_temporary_context(|| Stubs::with(lake.delta, pg_sys::RowShareLock, exclude)))
 }
 
 /// Runs after a row of the heap part has been updated or deleted. If the row replaces a cold row, the tombstone of that one
-/// is pointed at `new`, which is the next version, or null after a deletion.
+/// is pointed at `new`, which is the next version, or `None` after a deletion.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn update_tombstone(
-    table: Relation,
+pub extern "C-unwind" fn update_tombstone(
+    table: Rel<'_>,
     change: HeapChange,
-    new: *mut TupleTableSlot,
+    new: Option<Slot<'_>>,
     moves: bool,
     command: u32,
 ) {
-    // SAFETY: the table is open, and `new` is null or a stored row of it.
-    in_temporary_context(|| unsafe {
+    in_temporary_context(|| {
         let Some(lake) = Lake::of(table).or_raise() else { return };
         end_key_locks(table, change, LockWaitPolicy::LockWaitBlock);
-        let successor = (!new.is_null()).then(|| ((*new).tts_tid, row_identity::of(table, new).hash));
+        let successor = new.map(|new| (new.tid(), row_identity::of(table, new).hash));
         let successor = successor.or(moves.then(|| (moved(), 0)));
         // VACUUM FULL and a restore leave tombstones whose successors are stale. Any of those can stand for the row.
         let rank = |at| match change.is_at(at) {
@@ -165,15 +158,14 @@ pub unsafe extern "C-unwind" fn update_tombstone(
 }
 
 /// Returns the identity of the current row at a TID in the heap part, which need not exist.
-unsafe fn identity_at(table: Relation, mut at: ItemPointerData) -> Option<i64> {
-    // SAFETY: the table is open, and only a block that it has is read.
-    unsafe {
-        let blocks = pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM);
-        let slot = pg_sys::table_slot_create(table, null_mut());
-        let is_found = itemptr::item_pointer_get_both(at).0 < blocks
-            && xact::with_newest_snapshot(|snapshot| internals::fetch_stored(table, &raw mut at, snapshot, slot));
-        let hash = is_found.then(|| row_identity::of(table, slot).hash);
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
-        hash
+fn identity_at(table: Rel<'_>, at: ItemPointerData) -> Option<i64> {
+    if itemptr::item_pointer_get_both(at).0 >= table.blocks() {
+        return None;
     }
+    xact::with_newest_snapshot(|snapshot| stored_identity(table, at, snapshot)).map(|identity| identity.hash)
+}
+
+fn stored_identity(table: Rel<'_>, at: ItemPointerData, snapshot: Snapshot<'_>) -> Option<row_identity::Identity> {
+    let row = OwnedSlot::for_table(table);
+    internals::fetch_stored(table, at, snapshot, row.get()).then(|| row_identity::of(table, row.get()))
 }

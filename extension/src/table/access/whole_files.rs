@@ -13,9 +13,11 @@ use crate::{
     engine::row_set::RowSet,
     error::Result,
     pg::{
+        handles::Rel,
         interrupts,
         memory::in_temporary_context,
         statistics::{self, Counter},
+        tree::Tree,
     },
     rollup,
     table::lake::Lake,
@@ -24,27 +26,18 @@ use crate::{
 
 /// Returns the number of rows that it has deleted, and removes from `all` those that it leaves to the executor, because
 /// another transaction has changed or locked them, or because logical decoding or a rollup needs them.
-///
-/// # Safety
-/// `table` is open, `lake` belongs to it, and nothing needs the values of the rows.
-pub unsafe fn delete(
-    table: pg_sys::Relation,
-    lake: &Rc<Lake>,
-    all: &mut RowSet,
-    estate: &pg_sys::EState,
-) -> Result<u64> {
+/// The statement must not need the values of the rows.
+pub fn delete(table: Rel<'_>, lake: &Rc<Lake>, all: &mut RowSet, estate: Tree<pg_sys::EState>) -> Result<u64> {
     if all.is_empty()
-        // SAFETY: the table is open.
-        || unsafe { overtaken::has_lost_rows(table) }?
+        || overtaken::has_lost_rows(table)?
         || rollup::writes::wants_rows(lake.table, all.len())
         || !consumers::permit_bypass(lake.table, ModifyKind::Delete, lake.is_on_path_lake)
     {
         *all = RowSet::default();
         return Ok(0);
     }
-    let (mut rows, mut left, command) = (all.clone(), RowSet::default(), estate.es_output_cid);
-    // SAFETY: the table is open.
-    let collector = unsafe { statement::collector((table, lake), ModifyKind::Delete, command, true) }?;
+    let (mut rows, mut left, command) = (all.clone(), RowSet::default(), estate.output_cid());
+    let collector = statement::collector((table, lake), ModifyKind::Delete, command, true)?;
     let mut deleted = match &collector {
         Some(collector) => collector.borrow_mut().delete_files(rows.clone())?,
         None => RowSet::default(),
@@ -55,14 +48,12 @@ pub unsafe fn delete(
         interrupts::serve();
         if collect(collector.as_deref(), id)? || in_temporary_context(|| remove(lake, id, command)) {
             deleted.insert(id);
-        // SAFETY: the statement's snapshot is registered.
-        } else if unsafe { is_visible(lake, id, estate.es_snapshot) } {
+        } else if is_visible(lake, id, estate.snapshot()) {
             left.insert(id);
         }
     }
     all.remove_all(&left);
-    // SAFETY: the table is open.
-    unsafe { statistics::count(table, Counter::Deleted, deleted.len() as i64) };
+    statistics::count(table, Counter::Deleted, deleted.len() as i64);
     Ok(deleted.len())
 }
 

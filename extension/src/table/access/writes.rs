@@ -15,7 +15,8 @@ use std::ptr::null_mut;
 use pgrx::{
     pg_guard,
     pg_sys::{
-        self, ItemPointer, LockTupleMode, LockWaitPolicy, Relation, Snapshot, TM_FailureData, TM_Result, TupleTableSlot,
+        self, ItemPointer, ItemPointerData, LockTupleMode, LockWaitPolicy, Relation, TM_FailureData, TM_Result,
+        TupleTableSlot,
     },
 };
 
@@ -31,6 +32,7 @@ use crate::{
     delta::row_identity,
     error::OrRaise,
     pg::{
+        handles::{Rel, Slot, Snapshot},
         internals,
         statistics::{self, Counter},
         triggers, xact,
@@ -43,31 +45,31 @@ fn blocking(waits: bool) -> LockWaitPolicy::Type {
     if waits { LockWaitPolicy::LockWaitBlock } else { LockWaitPolicy::LockWaitSkip }
 }
 
-/// Hands the change of a cold row to the statement's bulk write, and returns whether it has taken it. `new` is null for a
+/// Hands the change of a cold row to the statement's bulk write, and returns whether it has taken it. `new` is `None` for a
 /// DELETE.
 #[pg_guard]
 unsafe extern "C-unwind" fn collect_change(
-    table: Relation,
-    at: ItemPointer,
-    new: *mut TupleTableSlot,
+    table: Rel<'_>,
+    at: ItemPointerData,
+    new: Option<Slot<'_>>,
     command: u32,
 ) -> bool {
-    // SAFETY: the table is open, and `new` is null or a row of its type.
-    unsafe {
-        let kind = if new.is_null() { ModifyKind::Delete } else { ModifyKind::Update };
-        let Some(lake) = Lake::of(table).or_raise() else { return false };
-        let Some(collector) = statement::collector((table, &lake), kind, command, false).or_raise() else {
-            return false;
-        };
-        let (id, mut collector) = (old_rows::to_change(lake.table, *at).or_raise(), collector.borrow_mut());
-        collector.lock(id).or_raise() && {
-            lake.count(0, 0);
-            new.as_mut().into_iter().for_each(|new| new.tts_tableOid = lake.table);
-            let added = collector.add(id, (!new.is_null()).then_some(new));
-            added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
-            statistics::count(table, if new.is_null() { Counter::Deleted } else { Counter::Updated }, 1);
-            true
+    let kind = if new.is_none() { ModifyKind::Delete } else { ModifyKind::Update };
+    let Some(lake) = Lake::of(table).or_raise() else { return false };
+    let Some(collector) = statement::collector((table, &lake), kind, command, false).or_raise() else {
+        return false;
+    };
+    let (id, mut collector) = (old_rows::to_change(lake.table, at).or_raise(), collector.borrow_mut());
+    collector.lock(id).or_raise() && {
+        lake.count(0, 0);
+        if let Some(new) = new {
+            new.set_table(lake.table);
         }
+        // SAFETY: a new row has the table's type.
+        let added = unsafe { collector.add(id, new) };
+        added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
+        statistics::count(table, if new.is_none() { Counter::Deleted } else { Counter::Updated }, 1);
+        true
     }
 }
 
@@ -77,8 +79,8 @@ pub unsafe extern "C-unwind" fn update(
     at: ItemPointer,
     new: *mut TupleTableSlot,
     command: u32,
-    snapshot: Snapshot,
-    crosscheck: Snapshot,
+    snapshot: pg_sys::Snapshot,
+    crosscheck: pg_sys::Snapshot,
     waits: bool,
     failure: *mut TM_FailureData,
     mode: *mut LockTupleMode::Type,
@@ -86,45 +88,48 @@ pub unsafe extern "C-unwind" fn update(
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback.
     unsafe {
-        rollups::note_old(table, at);
-        rollups::note_new(table, &raw const new, 1);
+        let update_in_heap =
+            move || heap!(tuple_update(table, at, new, command, snapshot, crosscheck, waits, failure, mode, indexes));
+        let (table, new) = (Rel::new(table), Slot::new(new));
+        let (snapshot, crosscheck) = (Snapshot::optional(snapshot), Snapshot::optional(crosscheck));
+        rollups::note_old(table, *at);
+        rollups::note_new(table, &[new]);
         if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
             overtaken::require_unmoved(table, *at);
         }
-        if tid::is_cold(*at) && crosscheck.is_null() && collect_change(table, at, new, command) {
+        if tid::is_cold(*at) && crosscheck.is_none() && collect_change(table, *at, Some(new), command) {
             (*mode, *indexes) = (LockTupleMode::LockTupleExclusive, pg_sys::TU_UpdateIndexes::TU_None);
             return TM_Result::TM_Ok;
         }
-        before_write(table, &raw const new, 1, null_mut());
+        before_write(table, &[new], null_mut());
         let result = if tid::is_cold(*at) {
             *indexes = pg_sys::TU_UpdateIndexes::TU_All;
-            update_cold(table, at, new, command, snapshot, crosscheck, waits, failure, mode)
+            update_cold(table, *at, new, command, snapshot, crosscheck, waits, &mut *failure, mode)
         } else {
-            let heap_change = prepare_change(table, at, new, blocking(waits));
+            let heap_change = prepare_change(table, *at, Some(new), blocking(waits));
             if heap_change.is_blocked {
                 return TM_Result::TM_BeingModified;
             }
             // The TID may be that of the slot, which gets the TID of the new version.
             let former = *at;
-            let result =
-                heap!(tuple_update(table, at, new, command, snapshot, crosscheck, waits, failure, mode, indexes));
+            let result = update_in_heap();
             if result == TM_Result::TM_Ok {
                 capture::note_removed(table, former);
-                capture::note_new(table, &raw const new, 1);
+                capture::note_new(table, &[new]);
             }
             if result == TM_Result::TM_Ok && heap_change.affects_tombstone {
-                update_tombstone(table, heap_change, new, false, command);
+                update_tombstone(table, heap_change, Some(new), false, command);
             }
-            match stand_in(table, *at, result, failure) {
-                Some(mut copy) => {
+            match stand_in(table, *at, result, &*failure) {
+                Some(copy) => {
                     *indexes = pg_sys::TU_UpdateIndexes::TU_All;
-                    update_cold(table, &raw mut copy, new, command, snapshot, crosscheck, waits, failure, mode)
+                    update_cold(table, copy, new, command, snapshot, crosscheck, waits, &mut *failure, mode)
                 }
                 None => result,
             }
         };
         if result == TM_Result::TM_Ok && *mode == LockTupleMode::LockTupleNoKeyExclusive {
-            keys::note_unchanged((*table).rd_id, (*new).tts_tid);
+            keys::note_unchanged(table.oid(), new.tid());
         }
         result
     }
@@ -133,19 +138,19 @@ pub unsafe extern "C-unwind" fn update(
 #[pg_guard]
 #[allow(clippy::too_many_arguments, reason = "these are the arguments of the callback")]
 unsafe extern "C-unwind" fn update_cold(
-    table: Relation,
-    at: ItemPointer,
-    new: *mut TupleTableSlot,
+    table: Rel<'_>,
+    at: ItemPointerData,
+    new: Slot<'_>,
     command: u32,
-    snapshot: Snapshot,
-    crosscheck: Snapshot,
+    snapshot: Option<Snapshot<'_>>,
+    crosscheck: Option<Snapshot<'_>>,
     waits: bool,
-    failure: *mut TM_FailureData,
+    failure: &mut TM_FailureData,
     mode: *mut LockTupleMode::Type,
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback. The boundaries turn an ERROR into an unwinding panic.
     unsafe {
-        ColdRow::with(table, *at, |row, stubs| {
+        ColdRow::with(table, at, |row, stubs| {
             let identity = row_identity::of(table, new);
             let keeps_key = identity.key == row.identity.key;
             *mode = if keeps_key { LockTupleMode::LockTupleNoKeyExclusive } else { LockTupleMode::LockTupleExclusive };
@@ -153,16 +158,17 @@ unsafe extern "C-unwind" fn update_cold(
                 Ok(stub) => stub,
                 Err(result) => return result,
             };
-            match row.copy_for_decoding(table, command) {
+            match row.copy_for_decoding(command) {
                 // The copy has no index entries that a HOT update could share.
                 Some((mut copy, later)) => internals::without_hot_updates(table, || {
-                    let (copy, none) = (&raw mut copy, null_mut());
+                    let (table, new, copy, none) = (table.as_ptr(), new.as_ptr(), &raw mut copy, null_mut());
                     pg_sys::ffi::pg_guard_ffi_boundary(|| {
                         heap!(tuple_update(table, copy, new, later, none, none, true, failure, &mut 0, &mut 0));
                     });
                 }),
                 None => {
-                    pg_sys::ffi::pg_guard_ffi_boundary(|| heap!(tuple_insert(table, new, command, 0, null_mut())));
+                    let insert = || heap!(tuple_insert(table.as_ptr(), new.as_ptr(), command, 0, null_mut()));
+                    pg_sys::ffi::pg_guard_ffi_boundary(insert);
                     statistics::count(table, Counter::Inserted, -1);
                     statistics::count(table, Counter::Updated, 1);
                 }
@@ -170,24 +176,18 @@ unsafe extern "C-unwind" fn update_cold(
             if !stub.holders().is_empty() {
                 inherit_lock(table, new);
             }
-            row.remove(table, stubs, stub, Some(((*new).tts_tid, identity.hash)), command);
+            row.remove(stubs, stub, Some((new.tid(), identity.hash)), command);
             TM_Result::TM_Ok
         })
     }
 }
 
 /// The new version of a locked row has an `xmax`, by which applications tell the two outcomes of ON CONFLICT apart.
-unsafe fn inherit_lock(table: Relation, new: *mut TupleTableSlot) {
-    // SAFETY: this transaction has just stored the slot's row, of which the slot has its own copy.
-    unsafe {
-        let mut tuple = pg_sys::HeapTupleData { t_self: (*new).tts_tid, ..Default::default() };
-        let (mut buffer, mut failure) = (0, TM_FailureData::default());
-        let (mode, wait) = (LockTupleMode::LockTupleKeyShare, LockWaitPolicy::LockWaitBlock);
-        let (tuple, command) = (&raw mut tuple, xact::LAST_COMMAND);
-        pg_sys::heap_lock_tuple(table, tuple, command, mode, wait, false, &raw mut buffer, &raw mut failure);
-        pg_sys::ReleaseBuffer(buffer);
-        set_xmax(new, pg_sys::GetCurrentTransactionId());
-    }
+fn inherit_lock(table: Rel<'_>, new: Slot<'_>) {
+    let (mode, wait) = (LockTupleMode::LockTupleKeyShare, LockWaitPolicy::LockWaitBlock);
+    table.lock_tuple(new.tid(), xact::LAST_COMMAND, mode, wait, false);
+    // SAFETY: a transaction is in progress.
+    set_xmax(new, unsafe { pg_sys::GetCurrentTransactionId() });
 }
 
 #[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]
@@ -195,39 +195,41 @@ pub unsafe extern "C-unwind" fn delete(
     table: Relation,
     at: ItemPointer,
     command: u32,
-    snapshot: Snapshot,
-    crosscheck: Snapshot,
+    snapshot: pg_sys::Snapshot,
+    crosscheck: pg_sys::Snapshot,
     waits: bool,
     failure: *mut TM_FailureData,
     moves: bool,
 ) -> TM_Result::Type {
     // SAFETY: the arguments are those of the callback.
     unsafe {
-        rollups::note_old(table, at);
+        let delete_in_heap =
+            move || heap!(tuple_delete(table, at, command, snapshot, crosscheck, waits, failure, moves));
+        let table = Rel::new(table);
+        let (snapshot, crosscheck) = (Snapshot::optional(snapshot), Snapshot::optional(crosscheck));
+        rollups::note_old(table, *at);
         if tid::is_cold(*at) && xact::uses_transaction_snapshot() {
             overtaken::require_unmoved(table, *at);
         }
-        if tid::is_cold(*at) && crosscheck.is_null() && !moves && collect_change(table, at, null_mut(), command) {
+        if tid::is_cold(*at) && crosscheck.is_none() && !moves && collect_change(table, *at, None, command) {
             TM_Result::TM_Ok
         } else if tid::is_cold(*at) {
-            delete_cold(table, at, command, snapshot, crosscheck, waits, failure, moves)
+            delete_cold(table, *at, command, snapshot, crosscheck, waits, &mut *failure, moves)
         } else {
-            let heap_change = prepare_change(table, at, null_mut(), blocking(waits));
+            let heap_change = prepare_change(table, *at, None, blocking(waits));
             if heap_change.is_blocked {
                 return TM_Result::TM_BeingModified;
             }
             count_deletion(table);
-            let result = heap!(tuple_delete(table, at, command, snapshot, crosscheck, waits, failure, moves));
+            let result = delete_in_heap();
             if result == TM_Result::TM_Ok {
                 capture::note_removed(table, *at);
             }
             if result == TM_Result::TM_Ok && heap_change.affects_tombstone {
-                update_tombstone(table, heap_change, null_mut(), moves, command);
+                update_tombstone(table, heap_change, None, moves, command);
             }
-            match stand_in(table, *at, result, failure) {
-                Some(mut copy) => {
-                    delete_cold(table, &raw mut copy, command, snapshot, crosscheck, waits, failure, moves)
-                }
+            match stand_in(table, *at, result, &*failure) {
+                Some(copy) => delete_cold(table, copy, command, snapshot, crosscheck, waits, &mut *failure, moves),
                 None => result,
             }
         }
@@ -235,48 +237,45 @@ pub unsafe extern "C-unwind" fn delete(
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn count_deletion(table: Relation) {
-    // SAFETY: the table is open.
-    if let Some(lake) = unsafe { Lake::of(table) }.or_raise() {
+extern "C-unwind" fn count_deletion(table: Rel<'_>) {
+    if let Some(lake) = Lake::of(table).or_raise() {
         lake.count((!lake.keeps_hot_rows).into(), 0);
     }
 }
 
 #[pg_guard]
 #[allow(clippy::too_many_arguments, reason = "these are the arguments of the callback")]
-unsafe extern "C-unwind" fn delete_cold(
-    table: Relation,
-    at: ItemPointer,
+extern "C-unwind" fn delete_cold(
+    table: Rel<'_>,
+    at: ItemPointerData,
     command: u32,
-    snapshot: Snapshot,
-    crosscheck: Snapshot,
+    snapshot: Option<Snapshot<'_>>,
+    crosscheck: Option<Snapshot<'_>>,
     waits: bool,
-    failure: *mut TM_FailureData,
+    failure: &mut TM_FailureData,
     moves: bool,
 ) -> TM_Result::Type {
-    // SAFETY: the arguments are those of the callback.
-    unsafe {
-        ColdRow::with(table, *at, |row, stubs| {
-            let stub = match row.lock(
-                stubs,
-                (LockTupleMode::LockTupleExclusive, blocking(waits)),
-                (snapshot, crosscheck),
-                failure,
-            ) {
-                Ok(stub) => stub,
-                Err(result) => return result,
-            };
-            match row.copy_for_decoding(table, command) {
-                Some((mut copy, later)) => {
-                    pg_sys::heap_delete(table, &raw mut copy, later, null_mut(), true, failure, moves);
-                }
-                None => statistics::count(table, Counter::Deleted, 1),
+    ColdRow::with(table, at, |row, stubs| {
+        let stub = match row.lock(
+            stubs,
+            (LockTupleMode::LockTupleExclusive, blocking(waits)),
+            (snapshot, crosscheck),
+            failure,
+        ) {
+            Ok(stub) => stub,
+            Err(result) => return result,
+        };
+        match row.copy_for_decoding(command) {
+            Some((mut copy, later)) => {
+                // SAFETY: the table has just stored the copy.
+                unsafe { pg_sys::heap_delete(table.as_ptr(), &raw mut copy, later, null_mut(), true, failure, moves) };
             }
-            row.remove(table, stubs, stub, moves.then(|| (moved(), 0)), command);
-            if triggers::of(table).is_some_and(|triggers| triggers.trig_delete_after_row) {
-                old_rows::remember_keys(table, row.id, row.lake.own_changes()).or_raise();
-            }
-            TM_Result::TM_Ok
-        })
-    }
+            None => statistics::count(table, Counter::Deleted, 1),
+        }
+        row.remove(stubs, stub, moves.then(|| (moved(), 0)), command);
+        if triggers::of(table).is_some_and(|triggers| triggers.trig_delete_after_row) {
+            old_rows::remember_keys(table, row.id, row.lake.own_changes()).or_raise();
+        }
+        TM_Result::TM_Ok
+    })
 }

@@ -1,14 +1,13 @@
 //! Records where the rows of each block have been copied.
 
 use coldfront_core::index::seek::{decode, encode};
-use pgrx::{
-    IntoDatum,
-    pg_sys::{self, Relation, Snapshot},
-};
 use serde::{Deserialize, Serialize};
 
 use super::relations;
-use crate::pg::{internals, io};
+use crate::pg::{
+    handles::{Field, Rel, Snapshot},
+    internals,
+};
 
 /// A row that has a copy in the new heap.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -42,31 +41,23 @@ impl BlockMap {
     }
 
     /// Removes the record of a block, and returns it.
-    ///
-    /// # Safety
-    /// The table of block maps is open, and the snapshot is registered.
-    pub unsafe fn take(table: Relation, block: u32, snapshot: Snapshot) -> Self {
+    pub fn take(table: Rel<'_>, block: u32, snapshot: Snapshot<'_>) -> Self {
         let mut found = Self::default();
-        // SAFETY: the second column is a bytea that `store` has written.
-        unsafe {
+        {
             relations::scan(table, block..=block, snapshot, |tuple| {
                 let parse = |bytes: &[u8]| decode(bytes).map(|(map, _)| map).ok();
-                let stored = relations::column(table, tuple, 2).and_then(|stored| io::with_varlena(stored, parse));
+                let stored = tuple.bytes(2).and_then(parse);
                 found = stored.expect("the map of a block can be decoded");
-                internals::delete_moved(table, &raw mut (*tuple).t_self)
+                internals::delete_moved(table, tuple.tid())
             });
         }
         found
     }
 
-    /// # Safety
-    /// The table of block maps is open, and has no record of the block.
-    pub unsafe fn store(&self, table: Relation, block: u32) {
+    /// Adds the record of a block that has none.
+    pub fn store(&self, table: Rel<'_>, block: u32) {
         if self.cold_rows() > 0 || !self.hot.is_empty() {
-            // SAFETY: the columns are a bigint and a bytea.
-            unsafe {
-                relations::insert(table, [Some(pg_sys::Datum::from(i64::from(block))), encode(self).into_datum()])
-            };
+            relations::insert(table, &[Field::number(i64::from(block)), Field::object(encode(self))]);
         }
     }
 }

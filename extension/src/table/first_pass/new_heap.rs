@@ -9,8 +9,11 @@ use crate::{
     delta::row_versions::Moved,
     error::Result,
     pg::{
-        catalog, compat, node,
+        catalog,
+        handles::{OpenRel, Rel},
+        node,
         predicate::{self, Locks},
+        syscache,
         tuples::{self, Row},
         xact,
     },
@@ -37,7 +40,7 @@ pub fn create(table: Oid) -> Oid {
     let schema = CString::new(SCHEMA).expect("the name has only letters");
     // SAFETY: the table is open, and the arguments are those with which PostgreSQL creates a heap for a rewrite.
     catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
-        let (class, none) = (&*(*opened).rd_rel, Oid::INVALID);
+        let (class, none) = (opened.class(), Oid::INVALID);
         let created = pg_sys::heap_create_with_catalog(
             name.as_ptr(),
             pg_sys::get_namespace_oid(schema.as_ptr(), false),
@@ -47,7 +50,7 @@ pub fn create(table: Oid) -> Oid {
             none,
             class.relowner,
             pg_sys::HEAP_TABLE_AM_OID,
-            pg_sys::CreateTupleDescCopy((*opened).rd_att),
+            pg_sys::CreateTupleDescCopy(opened.descriptor().as_ptr()),
             null_mut(),
             pg_sys::RELKIND_RELATION as _,
             class.relpersistence,
@@ -76,16 +79,19 @@ pub fn create(table: Oid) -> Oid {
 pub fn create_index(heap: Oid, original: Oid, name: &str) -> Oid {
     // SAFETY: the index and the heap are open, and the heap has the columns of the index's table in the same positions.
     unsafe {
-        let clone = |opened: pg_sys::Relation| {
-            let columns = pg_sys::build_attrmap_by_name((*opened).rd_att, (*opened).rd_att, false);
-            let index = pg_sys::index_open(original, pg_sys::AccessShareLock as i32);
-            let statement =
-                pg_sys::ffi::pg_guard_ffi_boundary(|| generateClonedIndexStmt(null_mut(), index, columns, null_mut()));
+        let clone = |opened: Rel<'_>| {
+            let descriptor = opened.descriptor().as_ptr();
+            let columns = pg_sys::build_attrmap_by_name(descriptor, descriptor, false);
+            let original = OpenRel::open(original, pg_sys::AccessShareLock);
+            let index = original.get();
+            let statement = pg_sys::ffi::pg_guard_ffi_boundary(|| {
+                generateClonedIndexStmt(null_mut(), index.as_ptr(), columns, null_mut())
+            });
             name_collations(statement, index);
-            if !(*(*index).rd_index).indisvalid {
+            if !index.index_form().is_valid {
                 (*statement).whereClause = pg_sys::makeBoolConst(false, false);
             }
-            pg_sys::index_close(index, pg_sys::NoLock as i32);
+
             statement
         };
         let cloned = &*catalog::with_relation(heap, pg_sys::ShareLock, clone);
@@ -103,11 +109,11 @@ pub fn create_index(heap: Oid, original: Oid, name: &str) -> Oid {
 }
 
 /// A cloned definition omits a collation that is the default of its type, and would get that of the column instead.
-unsafe fn name_collations(statement: *mut pg_sys::IndexStmt, index: pg_sys::Relation) {
+unsafe fn name_collations(statement: *mut pg_sys::IndexStmt, index: Rel<'_>) {
     // SAFETY: the statement has an element for each key column of the open index, and the key of the cache is an OID.
     unsafe {
         for (at, key) in node::members::<pg_sys::IndexElem>((*statement).indexParams).into_iter().enumerate() {
-            let collation = *(*index).rd_indcollation.add(at);
+            let collation = index.key_column(at).collation;
             let schema = |row: &Row| row.oid(pg_sys::Anum_pg_collation_collnamespace as i16);
             if let Some(schema) = tuples::cached(pg_sys::SysCacheIdentifier::COLLOID, [collation.into()], schema) {
                 let names = [pg_sys::get_namespace_name(schema), pg_sys::get_collation_name(collation)];
@@ -119,11 +125,8 @@ unsafe fn name_collations(statement: *mut pg_sys::IndexStmt, index: pg_sys::Rela
 
 /// Returns the operator family, the collation and the direction of each key column.
 fn key_order(index: Oid) -> Vec<(Oid, Oid, i16)> {
-    // SAFETY: the index is open, and each array has an entry for each key column.
-    catalog::with_relation(index, pg_sys::AccessShareLock, |opened| unsafe {
-        let index = &*opened;
-        let column = |at| (*index.rd_opfamily.add(at), *index.rd_indcollation.add(at), *index.rd_indoption.add(at));
-        (0..(*index.rd_index).indnkeyatts as usize).map(column).collect()
+    catalog::with_relation(index, pg_sys::AccessShareLock, |opened| {
+        opened.key_columns().map(|column| (column.family, column.collation, column.options)).collect()
     })
 }
 
@@ -133,19 +136,13 @@ pub fn basis(table: Oid) -> i64 {
     let mut facts = Facts::new();
     // The block maps name rows of the new heap, and none of the three tables may have been truncated.
     for own in [BLOCK_MAPS, CHANGES, HOT].into_iter().filter_map(|kind| relations::find(kind, table)) {
-        let file = |row: &Row| row.oid(pg_sys::Anum_pg_class_relfilenode as i16);
-        // SAFETY: the key of the cache is an OID.
-        facts.add_text(&format!("{:?}", unsafe {
-            tuples::cached(pg_sys::SysCacheIdentifier::RELOID, [own.into()], file)
-        }));
+        facts.add_text(&format!("{:?}", syscache::class(own).map(|class| class.relfilenode)));
     }
-    // SAFETY: the table is open, and has each attribute of its descriptor.
-    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
-        let class = &*(*opened).rd_rel;
+    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
+        let class = opened.class();
         facts.add_text(&format!("{:?}", (class.relfilenode, class.reltablespace, class.relowner)));
-        for at in 0..(*(*opened).rd_att).natts {
-            let column = &*compat::attribute((*opened).rd_att, at);
-            let name = catalog::text(column.attname.data.as_ptr());
+        for column in opened.descriptor().attributes() {
+            let name = catalog::name(&column.attname);
             facts.add_text(&format!(
                 "{:?}",
                 (name, column.atttypid, column.atttypmod, column.attcollation, column.attstorage)
@@ -159,13 +156,10 @@ pub fn basis(table: Oid) -> i64 {
 /// Tells those who rely on the TIDs or the versions of the table's rows that all of them have changed. The caller has locked
 /// the table exclusively, and replaces its files in this transaction.
 pub fn announce(table: Oid, foreign_table: Oid) -> Result<()> {
-    // SAFETY: the table is open, and so is each of its indexes while its predicate locks become those of the table.
-    catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
+    catalog::with_relation(table, pg_sys::NoLock, |opened| {
         Locks::of(opened).widen();
-        for index in node::oids(pg_sys::RelationGetIndexList(opened)) {
-            let index = pg_sys::index_open(index, pg_sys::AccessExclusiveLock as i32);
-            predicate::transfer_to_table(index);
-            pg_sys::index_close(index, pg_sys::NoLock as i32);
+        for index in opened.indexes() {
+            catalog::with_relation(index, pg_sys::AccessExclusiveLock, predicate::transfer_to_table);
         }
     });
     Moved::unknown().record(table);

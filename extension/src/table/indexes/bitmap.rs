@@ -10,7 +10,7 @@ use coldfront_core::index::{
     positions::Positions,
     seek::{Range, Reply, Seek, Task},
 };
-use pgrx::pg_sys::{self, Node};
+use pgrx::pg_sys::{self};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     error::Result,
-    pg::{catalog, interrupts, io, node},
+    pg::{catalog, interrupts, io, tree::Tree},
 };
 
 /// The planner's choice. It names conditions by their positions, in the scan's list or in the [scope of an arm](arms).
@@ -59,56 +59,44 @@ impl BitmapPlan {
 ///
 /// The scope of an arm consists of these, followed by the conditions around the OR. An index on `(a, b)` thus serves the
 /// first arm of `a = 1 AND (b = 2 OR c = 3)`.
-///
-/// # Safety
-/// The condition is a valid expression.
-pub unsafe fn arms(condition: *mut Node) -> Option<Vec<Vec<*mut Node>>> {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        let call = &*node::cast::<pg_sys::BoolExpr>(condition)?;
-        let conditions = |arm| node::members(pg_sys::make_ands_implicit(arm));
-        (call.boolop == pg_sys::BoolExprType::OR_EXPR)
-            .then(|| node::members(call.args).into_iter().map(conditions).collect())
-    }
+pub fn arms(condition: Tree) -> Option<Vec<Vec<Tree>>> {
+    let call = condition.downcast::<pg_sys::BoolExpr>()?;
+    (call.boolop() == pg_sys::BoolExprType::OR_EXPR)
+        .then(|| call.args().iter().map(|arm| arm.and_operands().to_vec()).collect())
 }
 
 /// A plan whose indexes have been matched with their conditions.
-pub enum Bitmap {
+pub enum Bitmap<'a> {
     /// The rows of any of the searches. The arms of an OR that use the same index thus share one request.
-    Ranges(Rc<ColdIndex>, Vec<Search>),
-    Gin(Rc<ColdIndex>, gin::Condition),
-    And(Vec<Bitmap>),
-    Or(Vec<Bitmap>),
+    Ranges(Rc<ColdIndex>, Vec<Search<'a>>),
+    Gin(Rc<ColdIndex>, gin::Condition<'a>),
+    And(Vec<Self>),
+    Or(Vec<Self>),
 }
 
-impl Bitmap {
-    /// Returns `None` if an index no longer fits.
-    ///
-    /// # Safety
-    /// The conditions are those for which the plan was made, and refer to the table as `relid`.
-    pub unsafe fn new(plan: &BitmapPlan, indexes: &Indexes, relid: pg_sys::Index, scope: &[*mut Node]) -> Option<Self> {
+impl<'a> Bitmap<'a> {
+    /// Returns `None` if an index no longer fits. The conditions are those for which the plan was made, and refer to the
+    /// table as `relid`.
+    pub fn new(plan: &BitmapPlan, indexes: &Indexes, relid: pg_sys::Index, scope: &[Tree<'a>]) -> Option<Self> {
         let (oid, variant) = plan.first_index();
         let index = indexes.find(oid.into(), variant)?;
-        // SAFETY: the conditions and their arms are repeatable.
-        unsafe {
-            Some(match plan {
-                BitmapPlan::Ranges { .. } => Self::Ranges(index.clone(), vec![Search::new(&index.parts, relid, scope)]),
-                BitmapPlan::Gin { condition, .. } => {
-                    Self::Gin(index.clone(), gin::Condition::new(&index.parts, relid, *scope.get(*condition)?)?)
+        Some(match plan {
+            BitmapPlan::Ranges { .. } => Self::Ranges(index.clone(), vec![Search::new(&index.parts, relid, scope)]),
+            BitmapPlan::Gin { condition, .. } => {
+                Self::Gin(index.clone(), gin::Condition::new(&index.parts, relid, *scope.get(*condition)?)?)
+            }
+            BitmapPlan::And(steps) => {
+                Self::And(steps.iter().map(|step| Self::new(step, indexes, relid, scope)).collect::<Option<_>>()?)
+            }
+            BitmapPlan::Or { condition, arms: plans } => {
+                let conditions = arms(*scope.get(*condition)?).filter(|arms| arms.len() == plans.len())?;
+                let mut all = Vec::new();
+                for (plan, own) in plans.iter().zip(conditions) {
+                    Self::new(plan, indexes, relid, &[&own, scope].concat())?.add_to_arms(&mut all);
                 }
-                BitmapPlan::And(steps) => {
-                    Self::And(steps.iter().map(|step| Self::new(step, indexes, relid, scope)).collect::<Option<_>>()?)
-                }
-                BitmapPlan::Or { condition, arms: plans } => {
-                    let conditions = arms(*scope.get(*condition)?).filter(|arms| arms.len() == plans.len())?;
-                    let mut all = Vec::new();
-                    for (plan, own) in plans.iter().zip(conditions) {
-                        Self::new(plan, indexes, relid, &[&own, scope].concat())?.add_to_arms(&mut all);
-                    }
-                    if all.len() == 1 { all.remove(0) } else { Self::Or(all) }
-                }
-            })
-        }
+                if all.len() == 1 { all.remove(0) } else { Self::Or(all) }
+            }
+        })
     }
 
     fn add_to_arms(mut self, arms: &mut Vec<Self>) {
@@ -122,7 +110,7 @@ impl Bitmap {
         arms.push(self);
     }
 
-    pub fn operands(&self) -> Vec<&Operand> {
+    pub fn operands(&self) -> Vec<&Operand<'a>> {
         match self {
             Self::Ranges(_, searches) => searches.iter().flat_map(Search::operands).collect(),
             Self::Gin(_, condition) => vec![&condition.operand],
@@ -145,7 +133,7 @@ impl Bitmap {
 }
 
 /// One evaluation of a [`Bitmap`].
-pub struct Evaluation<'a> {
+pub struct Evaluation<'a, 'plan> {
     pub reader: &'a mut Reader,
     pub values: Values<'a>,
     /// A step that finds more rows than this has no result.
@@ -154,16 +142,16 @@ pub struct Evaluation<'a> {
     /// The result says nothing about the rows of these files, which an index did not cover.
     pub uncovered: BTreeSet<String>,
     /// The conditions that every row of the result satisfies, according to their operator classes.
-    pub proven: Vec<*mut Node>,
+    pub proven: Vec<Tree<'plan>>,
 }
 
-impl Evaluation<'_> {
+impl<'plan> Evaluation<'_, 'plan> {
     /// Returns the rows that may match, among `within` or among all.
     ///
     /// # Safety
     /// Each value has the type of its operand. This allocates in the current memory context.
-    pub unsafe fn rows(&mut self, bitmap: &Bitmap, within: Option<&Positions>) -> Result<Option<Positions>> {
-        // SAFETY: each search was matched to its index, and an index is open while its class is used.
+    pub unsafe fn rows(&mut self, bitmap: &Bitmap<'plan>, within: Option<&Positions>) -> Result<Option<Positions>> {
+        // SAFETY: each search was matched to its index, and each value has the type of its operand.
         unsafe {
             match bitmap {
                 Bitmap::Ranges(index, searches) => {

@@ -24,7 +24,13 @@ use crate::{
     engine::{indexes, row_batches::RowBatches, rowid, session},
     error::{OrRaise, Result},
     fdw,
-    pg::{catalog, expressions, interrupts, memory::in_temporary_context, node, subxact},
+    pg::{
+        expressions,
+        handles::{OpenRel, OwnedSlot, Rel, SlotKind},
+        interrupts,
+        memory::in_temporary_context,
+        node, subxact,
+    },
     scan::batch,
     table::{
         lake::Lake,
@@ -116,48 +122,47 @@ impl Computation<'_> {
 
     fn entries(&self, rows: &RecordBatch) -> Vec<Entry> {
         let rows = batch::convert(&self.computed.inputs, false, rows).or_raise();
+        let table = OpenRel::open(self.lake.table, pg_sys::NoLock);
+        let opened = OpenRel::open(self.index.oid, pg_sys::AccessShareLock).releasing(pg_sys::AccessShareLock);
+        let slot = OwnedSlot::new(table.get().descriptor(), SlotKind::Virtual);
+        let operand = |part: &Part| match part.expression {
+            Some(expression) => expression.as_ptr().cast(),
+            None => node::column(1, self.lake.table, part.attribute).cast(),
+        };
         // SAFETY: the slot has the table's row type and every input, and the executor's state outlives the expressions.
-        catalog::with_relation(self.lake.table, pg_sys::NoLock, |table| unsafe {
-            let opened = pg_sys::index_open(self.index.oid, pg_sys::AccessShareLock as i32);
+        unsafe {
             let estate = pg_sys::CreateExecutorState();
-            let slot = pg_sys::MakeSingleTupleTableSlot((*table).rd_att, &raw const pg_sys::TTSOpsVirtual);
             let context = pg_sys::MakePerTupleExprContext(estate);
-            (*context).ecxt_scantuple = slot;
-            let operand = |part: &Part| match part.attribute {
-                0 => part.expression.cast(),
-                attribute => node::column(1, self.lake.table, attribute).cast(),
-            };
+            (*context).ecxt_scantuple = slot.get().as_ptr();
             let states: Vec<_> =
                 self.index.parts.iter().map(|it| pg_sys::ExecInitExpr(operand(it), null_mut())).collect();
-            let predicate = pg_sys::ExecInitQual(self.computed.expressions.predicate, null_mut());
+            let predicate = pg_sys::ExecInitQual(self.computed.expressions.predicate().as_ptr(), null_mut());
             let (memory, mut key) = ((*context).ecxt_per_tuple_memory, Vec::new());
             let entry = |row| {
                 pg_sys::MemoryContextReset(memory);
-                pg_sys::ExecClearTuple(slot);
-                batch::store(&rows, row, slot);
+                slot.get().clear();
+                batch::store(&rows, row, slot.get());
                 pg_sys::ExecQual(predicate, context).then(|| {
                     let values = states.iter().map(|state| expressions::evaluate(*state, context));
                     let is_encoded =
-                        self.encode(opened, &mut key, values.map(|(it, is_null)| (!is_null).then_some(it)));
+                        self.encode(opened.get(), &mut key, values.map(|(it, is_null)| (!is_null).then_some(it)));
                     (row, is_encoded.then(|| key.clone()))
                 })
             };
             let entries = PgMemoryContexts::For(memory).switch_to(|_| (0..rows.rows).filter_map(entry).collect());
             pg_sys::FreeExecutorState(estate);
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
-            pg_sys::index_close(opened, pg_sys::AccessShareLock as i32);
             entries
-        })
+        }
     }
 
     /// Replaces `key` with what the engine gets for a row, or returns false if the index cannot have its values.
     unsafe fn encode(
         &self,
-        opened: pg_sys::Relation,
+        opened: Rel<'_>,
         key: &mut Vec<u8>,
         values: impl Iterator<Item = Option<pg_sys::Datum>>,
     ) -> bool {
-        // SAFETY: the index is open, and there is a value for each of its parts.
+        // SAFETY: there is a value of the right type for each part of the index.
         unsafe {
             if !self.index.is_gin() {
                 return self.index.encode(key, values) && key.len() <= KEY_MAX_BYTES;

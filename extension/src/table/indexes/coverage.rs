@@ -25,7 +25,7 @@ use crate::{
     delta::bulk::View,
     engine::indexes,
     error::{OrRaise, Result},
-    pg::{catalog, config, locks, memory::in_temporary_context, subxact, xact},
+    pg::{catalog, config, handles::Snapshot, locks, memory::in_temporary_context, process, subxact, xact},
     table::lake::Lake,
 };
 
@@ -45,9 +45,8 @@ thread_local! {
 
 /// Returns `None` if the lake does not have the table yet.
 pub fn newest_target(lake: &Lake, index: &Definition) -> Result<Option<Target>> {
-    // SAFETY: the snapshot is registered, and active during the choice.
     let choose =
-        |snapshot| unsafe { xact::with_active(snapshot, || State::choose(lake, snapshot, &View::default(), None)) };
+        |snapshot: Snapshot<'_>| xact::with_active(snapshot, || State::choose(lake, snapshot, &View::default(), None));
     Ok(xact::ignoring_isolation(|| xact::with_newest_snapshot(choose))?.map(|state| state.target(lake, index)))
 }
 
@@ -92,8 +91,8 @@ pub fn catch_up(lake: &Lake, index: &ColdIndex, scanned_us: u64) -> bool {
         }
         false
     };
-    // SAFETY: the call only reads the state of the transaction, which can take no new snapshot in that mode.
-    if unsafe { pg_sys::IsInParallelMode() } {
+    // The transaction can take no new snapshot in that mode.
+    if process::is_in_parallel_mode() {
         return delegate();
     }
     let work = || {
@@ -120,8 +119,7 @@ pub fn catch_up(lake: &Lake, index: &ColdIndex, scanned_us: u64) -> bool {
 pub fn advance(job: Job, check: &dyn Fn() -> Result<()>) -> Result<bool> {
     let table = job.table.into();
     locks::relation_to_read(table);
-    // SAFETY: the table is open, and is a real table.
-    let open = || catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { Lake::of(opened) });
+    let open = || catalog::with_relation(table, pg_sys::NoLock, Lake::of);
     let Some(lake) = real_tables::is_real_table(table).then(open).transpose()?.flatten() else { return Ok(false) };
     let index = Indexes::of(&lake).and_then(|all| all.find(job.index.into(), job.variant).cloned());
     let Some(builder) = index.as_ref().and_then(|index| Builder::of(&lake, index)) else { return Ok(false) };
@@ -176,8 +174,7 @@ impl<'a> Builder<'a> {
             let after = computation::add((lake, index, computed), target, files, check)?;
             Ok(has_work(&after) && after.uncovered.len() < before.uncovered.len())
         };
-        // SAFETY: the variable lives as long as the process, which has a single thread.
-        unsafe { config::with_value(IS_COMPUTING.with(Cell::as_ptr), true, || job.in_turn(work)) }
+        config::with_local(&IS_COMPUTING, true, || job.in_turn(work))
             .map_err(|error| error.on_relation(&lake.cold.relation))
     }
 }

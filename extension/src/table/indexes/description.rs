@@ -6,19 +6,19 @@ use coldfront_core::index::{
     Column, Definition, Keys,
     key::{self, Value},
 };
-use pgrx::pg_sys::{self, Datum, Oid, Relation};
+use pgrx::pg_sys::{self, Datum, Oid};
 
 use super::{
     encoding::End,
     expressions::{self, Expressions},
-    gin, observations, origin,
+    observations, origin,
     part::Part,
 };
 use crate::{
     catalog::{table::Table, table_changes},
     convert::column_types,
     fdw,
-    pg::{catalog, compat, inval, memory::in_temporary_context, node, tree::Tree},
+    pg::{catalog, handles::Rel, inval, memory::in_temporary_context, tree::Tree, types},
     scan::output::Output,
     table::{lake::Lake, scan::comparisons},
     validity::{Basis, Facts},
@@ -80,15 +80,9 @@ pub struct Indexes {
 
 impl Computed {
     /// Whether the session computes the keys of new rows with the same expressions.
-    ///
-    /// # Safety
-    /// The index is open.
-    pub unsafe fn agrees_with(&self, index: Relation) -> bool {
-        // SAFETY: all lists are null or valid.
-        unsafe {
-            pg_sys::equal(self.expressions.keys.cast(), pg_sys::RelationGetIndexExpressions(index).cast())
-                && pg_sys::equal(self.expressions.predicate.cast(), pg_sys::RelationGetIndexPredicate(index).cast())
-        }
+    pub fn agrees_with(&self, index: Rel<'_>) -> bool {
+        expressions::is_same(self.expressions.keys(), index.index_expressions(), 1)
+            && expressions::is_same(self.expressions.predicate(), index.index_predicate(), 1)
     }
 }
 
@@ -115,16 +109,17 @@ impl ColdIndex {
         matches!(self.definition.keys, Keys::Computed { is_inverted: true, .. })
     }
 
-    /// Whether the conditions of a scan imply the predicate of the runs, or else those of an arm of an OR do.
-    ///
-    /// # Safety
-    /// The planner has checked the predicates of the relation's indexes, and the arm refers to that relation.
-    pub unsafe fn has_rows_for(&self, info: &pg_sys::IndexOptInfo, arm: &[*mut pg_sys::Node]) -> bool {
-        let predicate = self.computed.as_ref().map(|it| it.expressions.predicate).filter(|it| !it.is_null());
-        // SAFETY: both predicates and the conditions are valid.
-        predicate.is_none_or(|own| unsafe {
-            (info.predOK || pg_sys::predicate_implied_by(info.indpred, node::list(arm.iter().copied()), false))
-                && expressions::is_same(own.cast(), info.indpred.cast(), (*info.rel).relid)
+    /// Whether the conditions of a scan imply the predicate of the runs, or else those of an arm of an OR do. The planner
+    /// must have checked the predicates of the relation's indexes.
+    pub fn has_rows_for(&self, info: Tree<pg_sys::IndexOptInfo>, arm: &[Tree]) -> bool {
+        let is_implied_by_arm = || {
+            let arm = info.builder().list(arm.iter().copied());
+            // SAFETY: both lists hold valid conditions.
+            unsafe { pg_sys::predicate_implied_by(info.indpred().as_ptr(), arm.as_ptr(), false) }
+        };
+        let predicate = self.computed.as_ref().map(|it| it.expressions.predicate()).filter(|it| !it.is_empty());
+        predicate.is_none_or(|own| {
+            (info.pred_ok() || is_implied_by_arm()) && expressions::is_same(own, info.indpred(), info.rel().relid())
         })
     }
 
@@ -155,9 +150,7 @@ impl Indexes {
 
     fn cached(lake: &Lake) -> Option<Rc<Self>> {
         let described = Table::of(lake.table).filter(|_| !table_changes::is_changing(lake.table))?;
-        // SAFETY: the table is open.
-        described
-            .derived(|| catalog::with_relation(lake.table, pg_sys::NoLock, |table| unsafe { Self::new(lake, table) }))
+        described.derived(|| catalog::with_relation(lake.table, pg_sys::NoLock, |table| Self::new(lake, table)))
     }
 
     pub fn find(&self, oid: Oid, variant: u8) -> Option<&Rc<ColdIndex>> {
@@ -173,81 +166,69 @@ impl Indexes {
         self.columns.get(usize::try_from(attribute - 1).ok()?)?.as_ref()
     }
 
-    unsafe fn new(lake: &Lake, table: Relation) -> Option<Self> {
-        // SAFETY: each relation is open while it is read.
-        unsafe {
-            let read = |opened| fdw::all_columns(opened, lake.foreign_table).ok();
-            let outputs = catalog::with_relation(lake.foreign_table, pg_sys::AccessShareLock, read)?;
-            let stored = |at| {
-                let own = &*compat::attribute((*table).rd_att, at);
-                let wanted = catalog::text(own.attname.data.as_ptr());
-                let found = outputs.iter().find_map(|output| match output {
-                    &Output::Column { attribute, ty, typmod, ref name } if *name == wanted => {
-                        Some(Stored { column: Column { name: name.clone(), ty }, typmod, foreign_attribute: attribute })
-                    }
-                    _ => None,
-                });
-                let found =
-                    found.filter(|it| pg_sys::get_atttype(lake.foreign_table, it.foreign_attribute) == own.atttypid);
-                (found.is_some() || own.attisdropped).then_some(found)
-            };
-            let columns = (0..(*(*table).rd_att).natts).map(stored).collect::<Option<_>>()?;
-            let mut indexes = Self { columns, all: Vec::new() };
-            for oid in node::oids(pg_sys::RelationGetIndexList(table)) {
-                let describe = |index| in_temporary_context(|| indexes.describe(index));
-                let variants = catalog::with_relation(oid, pg_sys::AccessShareLock, describe);
-                indexes.all.extend(variants.into_iter().flatten().map(Rc::new));
-            }
-            Some(indexes)
+    fn new(lake: &Lake, table: Rel<'_>) -> Option<Self> {
+        let read = |opened: Rel<'_>| fdw::all_columns(opened, lake.foreign_table).ok();
+        let outputs = catalog::with_relation(lake.foreign_table, pg_sys::AccessShareLock, read)?;
+        let stored = |own: &pg_sys::FormData_pg_attribute| {
+            let wanted = catalog::name(&own.attname);
+            let found = outputs.iter().find_map(|output| match output {
+                &Output::Column { attribute, ty, typmod, ref name } if *name == wanted => {
+                    Some(Stored { column: Column { name: name.clone(), ty }, typmod, foreign_attribute: attribute })
+                }
+                _ => None,
+            });
+            let found =
+                found.filter(|it| catalog::column_type(lake.foreign_table, it.foreign_attribute) == own.atttypid);
+            (found.is_some() || own.attisdropped).then_some(found)
+        };
+        let columns = table.descriptor().attributes().map(stored).collect::<Option<_>>()?;
+        let mut indexes = Self { columns, all: Vec::new() };
+        for oid in table.indexes() {
+            let describe = |index: Rel<'_>| in_temporary_context(|| indexes.describe(index));
+            let variants = catalog::with_relation(oid, pg_sys::AccessShareLock, describe);
+            indexes.all.extend(variants.into_iter().flatten().map(Rc::new));
         }
+        Some(indexes)
     }
 
     /// Whether an index would cover the cold rows of its table, which need not have any yet.
-    ///
-    /// # Safety
-    /// The index and its table are open.
-    pub unsafe fn would_cover(table: Relation, index: Relation) -> bool {
-        // SAFETY: both relations are open.
-        unsafe {
-            let stored = |at| {
-                let own = Some(&*compat::attribute((*table).rd_att, at)).filter(|own| !own.attisdropped)?;
-                let ty = column_types::column_type(own.atttypid, own.atttypmod).ok()?;
-                let column = Column { name: catalog::text(own.attname.data.as_ptr()), ty };
-                Some(Stored { column, typmod: own.atttypmod, foreign_attribute: own.attnum })
-            };
-            let columns = (0..(*(*table).rd_att).natts).map(stored).collect();
-            Self { columns, all: Vec::new() }.describe(index).is_some_and(|variants| !variants[0].omits_searches)
-        }
+    pub fn would_cover(table: Rel<'_>, index: Rel<'_>) -> bool {
+        let stored = |own: &pg_sys::FormData_pg_attribute| {
+            (!own.attisdropped).then_some(())?;
+            let ty = column_types::column_type(own.atttypid, own.atttypmod).ok()?;
+            let column = Column { name: catalog::name(&own.attname), ty };
+            Some(Stored { column, typmod: own.atttypmod, foreign_attribute: own.attnum })
+        };
+        let columns = table.descriptor().attributes().map(stored).collect();
+        Self { columns, all: Vec::new() }.describe(index).is_some_and(|variants| !variants[0].omits_searches)
     }
 
     /// Returns the variants of an index.
-    unsafe fn describe(&self, index: Relation) -> Option<Vec<ColdIndex>> {
-        // SAFETY: the index is open, and has an expression for each key column whose attribute number is zero.
-        unsafe {
-            let (form, method) = (&*(*index).rd_index, (*(*index).rd_rel).relam);
-            ([pg_sys::BTREE_AM_OID, pg_sys::HASH_AM_OID, pg_sys::GIN_AM_OID].contains(&method) && !form.indisexclusion)
-                .then_some(())?;
-            let expressions = Rc::new(Expressions::of(index)?);
-            let mut keys = node::members(expressions.keys).into_iter();
-            let part = |(at, attribute): (usize, &i16)| match *attribute {
-                0 => Part::of_expression(index, at, keys.next()?),
-                attribute => Part::of_column(index, at, attribute, self.column(attribute)?.column.ty),
-            };
-            let attributes = form.indkey.values.as_slice(form.indnkeyatts as usize);
-            let parts: Vec<_> = match method {
-                pg_sys::GIN_AM_OID => attributes.iter().enumerate().filter_map(part).collect(),
-                _ => attributes.iter().enumerate().map_while(part).collect(),
-            };
-            let has_sort_keys = method == pg_sys::BTREE_AM_OID && parts.iter().any(|it| it.with_sort_key().is_some());
-            let sorted = has_sort_keys.then(|| parts.iter().map(|it| it.with_sort_key().unwrap_or(*it)).collect());
-            let variants = std::iter::once(parts).chain(sorted).zip(0..);
-            variants.map(|(parts, variant)| self.variant(index, variant, parts, &expressions)).collect()
-        }
+    fn describe(&self, index: Rel<'_>) -> Option<Vec<ColdIndex>> {
+        let (form, method) = (index.index_form(), index.class().relam);
+        ([pg_sys::BTREE_AM_OID, pg_sys::HASH_AM_OID, pg_sys::GIN_AM_OID].contains(&method) && !form.is_exclusion)
+            .then_some(())?;
+        let expressions = Rc::new(Expressions::of(index)?);
+        let mut keys = expressions.keys().iter();
+        let part = |(at, attribute): (usize, &i16)| match *attribute {
+            // SAFETY: an index with such a part has computed keys, and keeps `expressions` with them.
+            0 => unsafe { Part::of_expression(index, at, keys.next()?) },
+            attribute => Part::of_column(index, at, attribute, self.column(attribute)?.column.ty),
+        };
+        let attributes = index.key_attributes();
+        let parts: Vec<_> = match method {
+            pg_sys::GIN_AM_OID => attributes.iter().enumerate().filter_map(part).collect(),
+            _ => attributes.iter().enumerate().map_while(part).collect(),
+        };
+        let has_sort_keys = method == pg_sys::BTREE_AM_OID && parts.iter().any(|it| it.with_sort_key().is_some());
+        let sorted = has_sort_keys.then(|| parts.iter().map(|it| it.with_sort_key().unwrap_or(*it)).collect());
+        let variants = std::iter::once(parts).chain(sorted).zip(0..);
+        variants.map(|(parts, variant)| self.variant(index, variant, parts, &expressions)).collect()
     }
 
-    unsafe fn variant(
+    fn variant(
         &self,
-        index: Relation,
+        index: Rel<'_>,
         variant: u8,
         parts: Vec<Part>,
         expressions: &Rc<Expressions>,
@@ -257,47 +238,39 @@ impl Indexes {
             let key = |part: &Part| Some((column(part.attribute).filter(|_| part.is_stored)?, part.order));
             parts.iter().map(key).collect::<Option<_>>().map(Keys::Stored)
         };
-        // SAFETY: the index is open, and `indkey` has its key columns and then the included ones.
-        unsafe {
-            let (form, first) = (&*(*index).rd_index, parts.get(..1)?);
-            let others = &form.indkey.values.as_slice(form.indnatts as usize)[form.indnkeyatts as usize..];
-            let (keys, computed) = match stored(&parts).filter(|_| expressions.predicate.is_null()) {
-                Some(keys) => (keys, None),
-                None => self.computed(index, &parts, expressions).map(|(keys, it)| (keys, Some(it)))?,
-            };
-            // A scan tests its conditions again, and cannot get their columns from a computed key. The input of an
-            // expression such as `md5(body)` may be far larger than an entry.
-            let is_small = |input| {
-                parts.iter().any(|part| part.attribute == input)
-                    || pg_sys::get_typlen(pg_sys::get_atttype(form.indrelid, input)) > 0
-            };
-            let inputs = (computed.is_some() && !others.is_empty()).then(|| attributes(&parts, expressions));
-            let inputs = inputs.into_iter().flatten().filter(|input| !others.contains(input) && is_small(*input));
-            let included = others.iter().copied().chain(inputs).map(column).collect::<Option<_>>()?;
-            let prefix = stored(first).filter(|_| computed.is_some());
-            let has_hash = parts.iter().any(|part| part.encoding.is_hash());
-            let is_inverted = (*(*index).rd_rel).relam == pg_sys::GIN_AM_OID;
-            Some(ColdIndex {
-                oid: (*index).rd_id,
-                variant,
-                definition: Definition { keys, included, is_unique: form.indisunique && variant == 0 },
-                is_exact: !has_hash && parts.len() == form.indnkeyatts as usize,
-                omits_searches: is_inverted && parts.len() < form.indnkeyatts as usize,
-                computed,
-                stored_prefix: prefix.map(|keys| Definition { keys, included: Vec::new(), is_unique: false }),
-                leading: attributes(if is_inverted { &parts } else { first }, expressions),
-                parts,
-            })
-        }
+        let (form, first) = (index.index_form(), parts.get(..1)?);
+        let others = &index.index_attributes()[form.key_count..];
+        let (keys, computed) = match stored(&parts).filter(|_| expressions.predicate().is_empty()) {
+            Some(keys) => (keys, None),
+            None => self.computed(index, &parts, expressions).map(|(keys, it)| (keys, Some(it)))?,
+        };
+        // A scan tests its conditions again, and cannot get their columns from a computed key. The input of an
+        // expression such as `md5(body)` may be far larger than an entry.
+        let is_small = |input| {
+            parts.iter().any(|part| part.attribute == input)
+                || types::storage(catalog::column_type(form.table, input)).length > 0
+        };
+        let inputs = (computed.is_some() && !others.is_empty()).then(|| attributes(&parts, expressions));
+        let inputs = inputs.into_iter().flatten().filter(|input| !others.contains(input) && is_small(*input));
+        let included = others.iter().copied().chain(inputs).map(column).collect::<Option<_>>()?;
+        let prefix = stored(first).filter(|_| computed.is_some());
+        let has_hash = parts.iter().any(|part| part.encoding.is_hash());
+        let is_inverted = index.class().relam == pg_sys::GIN_AM_OID;
+        Some(ColdIndex {
+            oid: index.oid(),
+            variant,
+            definition: Definition { keys, included, is_unique: form.is_unique && variant == 0 },
+            is_exact: !has_hash && parts.len() == form.key_count,
+            omits_searches: is_inverted && parts.len() < form.key_count,
+            computed,
+            stored_prefix: prefix.map(|keys| Definition { keys, included: Vec::new(), is_unique: false }),
+            leading: attributes(if is_inverted { &parts } else { first }, expressions),
+            parts,
+        })
     }
 
     /// Returns `None` if an expression reads the whole row, or an arbitrary setting.
-    unsafe fn computed(
-        &self,
-        index: Relation,
-        parts: &[Part],
-        expressions: &Rc<Expressions>,
-    ) -> Option<(Keys, Computed)> {
+    fn computed(&self, index: Rel<'_>, parts: &[Part], expressions: &Rc<Expressions>) -> Option<(Keys, Computed)> {
         let input = |attribute| {
             let Stored { column, typmod, .. } = self.column(attribute)?;
             Some((
@@ -309,30 +282,25 @@ impl Indexes {
             attributes(parts, expressions).into_iter().map(input).collect::<Option<_>>()?;
         let mut facts = Facts::new();
         parts.iter().for_each(|part| part.describe(&mut facts));
-        // SAFETY: the index is open.
-        let is_inverted = unsafe { (*(*index).rd_rel).relam } == pg_sys::GIN_AM_OID;
-        // SAFETY: the index is open, the lookup accepts any attribute, and both lists are null or valid.
-        unsafe {
-            for part in parts.iter().filter(|_| is_inverted) {
-                let extract = gin::Class::new(index, part).function_oid(pg_sys::GIN_EXTRACTVALUE_PROC);
-                facts.add_text(&format!("gin {} {}", part.number, extract.to_u32()));
-                facts.add_function(extract);
-                facts.add_collation(part.collation);
-            }
-            for attribute in attributes(parts, expressions) {
-                let (stored, ty) =
-                    (self.column(attribute)?, pg_sys::get_atttype((*(*index).rd_index).indrelid, attribute));
-                facts.add_text(&format!("{:?}", (stored.column.ty, stored.typmod, ty)));
-                facts.add_type(ty);
-            }
-            [expressions.keys, expressions.predicate].into_iter().for_each(|tree| facts.add_tree(Tree::optional(tree)));
+        let is_inverted = index.class().relam == pg_sys::GIN_AM_OID;
+        for part in parts.iter().filter(|_| is_inverted) {
+            let extract = index.support_function(part.number, pg_sys::GIN_EXTRACTVALUE_PROC);
+            facts.add_text(&format!("gin {} {}", part.number, extract.to_u32()));
+            facts.add_function(extract);
+            facts.add_collation(part.collation);
         }
+        for attribute in attributes(parts, expressions) {
+            let (stored, ty) = (self.column(attribute)?, catalog::column_type(index.index_form().table, attribute));
+            facts.add_text(&format!("{:?}", (stored.column.ty, stored.typmod, ty)));
+            facts.add_type(ty);
+        }
+        facts.add_tree(expressions.keys());
+        facts.add_tree(expressions.predicate());
         let basis = facts.finish();
         // Keys are computed without the session's search path, under which a name could mean something else.
         (!(basis.gaps.reads_any_setting || basis.gaps.follows_search_path)).then_some(())?;
         // On a heap, a rebuild brings an index up to date with whatever its functions read.
-        // SAFETY: the index is open.
-        let build = basis.gaps.is_opaque.then(|| unsafe { origin::of(index) });
+        let build = basis.gaps.is_opaque.then(|| origin::of(index));
         let identity = format!("{:016x} {build:?}", basis.fingerprint);
         let (expressions, [failed_at, interrupted_at, delegated_at]) = (expressions.clone(), <[_; 3]>::default());
         let computed = Computed { expressions, inputs, basis, failed_at, interrupted_at, delegated_at };
@@ -342,9 +310,8 @@ impl Indexes {
 
 /// Returns the attributes that some key columns and the predicate read.
 fn attributes(parts: &[Part], all: &Expressions) -> Vec<i16> {
-    let trees = parts.iter().map(|part| part.expression).chain([all.predicate.cast()]);
-    // SAFETY: each tree is null, or belongs to `all`.
-    let mut found: Vec<_> = trees.flat_map(|tree| unsafe { comparisons::attributes(tree, 1) }).collect();
+    let trees = parts.iter().filter_map(|part| part.expression).chain(all.predicate().node());
+    let mut found: Vec<_> = trees.flat_map(|tree| comparisons::attributes(tree, 1)).collect();
     found.extend(parts.iter().map(|part| part.attribute).filter(|attribute| *attribute != 0));
     found.sort_unstable();
     found.dedup();

@@ -162,11 +162,11 @@ impl Encoding {
 }
 
 /// Converts an operand as the comparison does. If that converts the column instead, the result is only a bound.
-unsafe fn convert_time(datum: Datum, from: Oid, to: Oid, end: End) -> Option<i64> {
+fn convert_time(datum: Datum, from: Oid, to: Oid, end: End) -> Option<i64> {
     let days =
         if from == DATEOID { (datum.value() as i32).into() } else { (datum.value() as i64).div_euclid(DAY_MICROS) };
     (days.unsigned_abs() < CONVERTIBLE_DAYS).then_some(())?;
-    // SAFETY: each function gets the type that it takes.
+    // SAFETY: each function takes one date or timestamp, which is passed by value.
     let cast = |function| unsafe { io::call(function, &[Some(datum)]) }.value() as i64;
     let local = || cast(pg_sys::timestamptz_timestamp) + if end == End::Upper { SLACK_MICROS } else { -SLACK_MICROS };
     Some(match (from, to) {

@@ -7,39 +7,40 @@ use std::ptr::null_mut;
 
 use pgrx::{
     PgMemoryContexts,
-    pg_sys::{self, Node, Oid, Relation},
+    pg_sys::{self, Oid},
 };
 
-use crate::pg::{catalog, config, io, memory, node, privilege, subxact, xact};
+use crate::pg::{
+    catalog, config,
+    handles::{Rel, Snapshot},
+    io, memory, node, privilege, subxact,
+    tree::{List, Walk},
+    xact,
+};
 
 /// The trees refer to the table as range table entry 1.
 pub struct Expressions {
     memory: pg_sys::MemoryContext,
-    /// One for each key column that is not a column of the table.
-    pub keys: *mut pg_sys::List,
-    pub predicate: *mut pg_sys::List,
+    keys: List<'static>,
+    predicate: List<'static>,
 }
 
 /// Runs code of a table's owner. Any reader can cause this, so it neither gets their search path nor sends them notices.
 pub fn as_owner<T>(table: Oid, f: impl FnOnce() -> T) -> T {
-    let run = || if xact::active_snapshot().is_some() { f() } else { xact::with_snapshot(f) };
+    let run = || if Snapshot::with_active(|active| active.is_some()) { f() } else { xact::with_snapshot(f) };
     let quietly = || config::with_setting(c"client_min_messages", c"error", run);
     privilege::as_restricted_owner(catalog::owner(table), || privilege::with_safe_search_path(quietly))
 }
 
 /// Whether a tree of an index equals one that refers to the table as `relid`.
-///
-/// # Safety
-/// Both trees are null or valid.
-pub unsafe fn is_same(mut own: *mut Node, other: *mut Node, relid: pg_sys::Index) -> bool {
-    // SAFETY: only a copy is changed.
-    unsafe {
-        if relid != 1 && !own.is_null() && !other.is_null() && (*own).type_ == (*other).type_ {
-            own = node::copy(own);
-            pg_sys::ChangeVarNodes(own, 1, relid as i32, 0);
-        }
-        pg_sys::equal(own.cast(), other.cast())
+pub fn is_same<'a>(own: impl Walk<'a>, other: impl Walk<'a>, relid: pg_sys::Index) -> bool {
+    let (Some(mut own), Some(other)) = (own.root(), other.root()) else { return own.root() == other.root() };
+    if relid != 1 && own.tag() == other.tag() {
+        own = own.copy();
+        // SAFETY: only the copy is changed.
+        unsafe { pg_sys::ChangeVarNodes(own.as_ptr(), 1, relid as i32, 0) };
     }
+    own.equals(other)
 }
 
 /// Whether the text of a tree may refer to anything that is not built in.
@@ -50,19 +51,18 @@ fn has_user_objects(tree: &str) -> bool {
 
 impl Expressions {
     /// Returns `None` if they cannot be prepared.
-    ///
-    /// # Safety
-    /// The index is open.
-    pub unsafe fn of(index: Relation) -> Option<Self> {
-        // SAFETY: both columns hold trees, which are simplified as the relation cache does it.
+    pub fn of(index: Rel<'_>) -> Option<Self> {
+        let (table, row) = (index.index_form().table, index.read(|entry| entry.rd_indextuple));
+        // SAFETY: both columns hold trees, which are simplified as the relation cache does it. Their copies are
+        // only lent out while this value keeps their memory.
         unsafe {
             let texts = [pg_sys::Anum_pg_index_indexprs, pg_sys::Anum_pg_index_indpred].map(|column| {
                 let (cache, mut is_null) = (pg_sys::SysCacheIdentifier::INDEXRELID as i32, false);
-                let text = pg_sys::SysCacheGetAttr(cache, (*index).rd_indextuple, column as i16, &raw mut is_null);
+                let text = pg_sys::SysCacheGetAttr(cache, row, column as i16, &raw mut is_null);
                 (!is_null).then(|| io::with_text(text, str::to_owned))
             });
             if texts == [None, None] {
-                return Some(Self { memory: null_mut(), keys: null_mut(), predicate: null_mut() });
+                return Some(Self { memory: null_mut(), keys: List::EMPTY, predicate: List::EMPTY });
             }
             let simplify = || {
                 let parse = |text: &str| pg_sys::stringToNode(node::c_string(text)).cast();
@@ -73,14 +73,24 @@ impl Expressions {
                 [keys.cast(), pg_sys::make_ands_implicit(pg_sys::canonicalize_qual(predicate.cast(), false))]
             };
             let lists = match texts.iter().flatten().any(|text| has_user_objects(text)) {
-                true => subxact::attempt(|| as_owner((*(*index).rd_index).indrelid, simplify))?,
+                true => subxact::attempt(|| as_owner(table, simplify))?,
                 false => simplify(),
             };
             lists.iter().for_each(|list| pg_sys::fix_opfuncids(list.cast()));
             let memory = memory::child_of(pg_sys::CacheMemoryContext, c"coldfront index expressions");
-            let [keys, predicate] = PgMemoryContexts::For(memory).switch_to(|_| lists.map(|list| node::copy(list)));
+            let [keys, predicate] =
+                PgMemoryContexts::For(memory).switch_to(|_| lists.map(|list| List::new(node::copy(list))));
             Some(Self { memory, keys, predicate })
         }
+    }
+
+    /// Returns an expression for each key column that is not a column of the table.
+    pub fn keys(&self) -> List<'_> {
+        self.keys
+    }
+
+    pub fn predicate(&self) -> List<'_> {
+        self.predicate
     }
 }
 

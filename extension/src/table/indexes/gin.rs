@@ -10,7 +10,7 @@ use coldfront_core::index::{
     key::{self, Value},
     seek::{Range, push_value},
 };
-use pgrx::pg_sys::{self, Datum, FmgrInfo, Node, Oid, Relation};
+use pgrx::pg_sys::{self, Datum, FmgrInfo, Oid};
 
 use super::{
     encoding::{Encoding, End},
@@ -18,7 +18,13 @@ use super::{
     ranges::with_prefix,
     search::{self, Operand},
 };
-use crate::{pg::node, table::scan::comparisons};
+use crate::{
+    pg::{
+        handles::Rel,
+        tree::{Kind, Tree},
+    },
+    table::scan::comparisons,
+};
 
 /// Follows the number of the column in the placeholder. No encoded value begins with this byte.
 const NO_KEYS: u8 = 3;
@@ -26,60 +32,53 @@ const NO_KEYS: u8 = 3;
 const UNKNOWN_KEYS_MAX: usize = 4;
 
 /// A condition `column operator value`, or `column operator ANY (value)`, that an operator class supports.
-pub struct Condition {
-    pub source: *mut Node,
+pub struct Condition<'a> {
+    pub source: Tree<'a>,
     pub part: Part,
     pub strategy: u16,
-    pub operand: Operand,
+    pub operand: Operand<'a>,
     pub is_array: bool,
 }
 
-impl Condition {
-    /// # Safety
-    /// The condition is [repeatable](comparisons::is_repeatable), and refers to the table as `relid`.
-    pub unsafe fn new(parts: &[Part], relid: pg_sys::Index, condition: *mut Node) -> Option<Self> {
-        // SAFETY: each cast follows a check of the tag, and the lookups accept any operator.
-        unsafe {
-            let (operator, collation, operands, is_array) = match node::cast::<pg_sys::OpExpr>(condition) {
-                Some(call) => ((*call).opno, (*call).inputcollid, (*call).args, false),
-                None => {
-                    let call = &*node::cast::<pg_sys::ScalarArrayOpExpr>(condition)?;
-                    call.useOr.then_some((call.opno, call.inputcollid, call.args, true))?
-                }
-            };
-            let operands: [*mut Node; 2] = node::members(operands).try_into().ok()?;
-            let is_array_of_row = is_array && comparisons::uses_row(operands[1], relid);
-            parts.iter().filter(|_| !is_array_of_row).find_map(|part| {
-                let (strategy, operand) = search::operation((part, relid), (operator, collation), operands)?;
-                Some(Self { source: condition, part: *part, strategy: strategy as u16, operand, is_array })
-            })
-        }
+impl<'a> Condition<'a> {
+    /// The condition must be [repeatable](comparisons::is_repeatable), and refer to the table as `relid`.
+    pub fn new(parts: &[Part], relid: pg_sys::Index, condition: Tree<'a>) -> Option<Self> {
+        let (operator, collation, operands, is_array) = match condition.kind() {
+            Kind::OpExpr(call) => (call.opno(), call.inputcollid(), call.args(), false),
+            Kind::ScalarArrayOpExpr(call) if call.use_or() => (call.opno(), call.inputcollid(), call.args(), true),
+            _ => return None,
+        };
+        let operands = operands.exactly()?;
+        let is_array_of_row = is_array && comparisons::uses_row(operands[1], relid);
+        parts.iter().filter(|_| !is_array_of_row).find_map(|part| {
+            let (strategy, operand) = search::operation((part, relid), (operator, collation), operands)?;
+            Some(Self { source: condition, part: *part, strategy: strategy as u16, operand, is_array })
+        })
     }
 }
 
 /// The operator class of one column of an open index.
 #[derive(Clone, Copy)]
-pub struct Class {
-    index: Relation,
+pub struct Class<'a> {
+    index: Rel<'a>,
     part: Part,
 }
 
-impl Class {
+impl<'a> Class<'a> {
     /// # Safety
-    /// The part belongs to the GIN index, which stays open while the result or one of its queries is used.
-    pub unsafe fn new(index: Relation, part: &Part) -> Self {
+    /// The part belongs to the GIN index.
+    pub unsafe fn new(index: Rel<'a>, part: &Part) -> Self {
         Self { index, part: *part }
     }
 
-    pub fn function_oid(&self, number: u32) -> Oid {
-        // SAFETY: the index is open, and has the column.
-        unsafe { pg_sys::index_getprocid(self.index, self.part.number, number as u16) }
+    fn function_oid(&self, number: u32) -> Oid {
+        self.index.support_function(self.part.number, number)
     }
 
     /// The result carries the options of the class. A missing function raises an error.
     fn function(&self, number: u32) -> *mut FmgrInfo {
         // SAFETY: the index is open, and has the column.
-        unsafe { pg_sys::index_getprocinfo(self.index, self.part.number, number as u16) }
+        unsafe { pg_sys::index_getprocinfo(self.index.as_ptr(), self.part.number, number as u16) }
     }
 
     /// Appends all keys of a value, or returns false if one has no encoding.
@@ -140,7 +139,7 @@ impl Class {
     /// # Safety
     /// The value is the right operand of the class's operator with this strategy. The result refers to it, and to the
     /// current memory context.
-    pub unsafe fn query(self, strategy: u16, value: Datum) -> Query {
+    pub unsafe fn query(self, strategy: u16, value: Datum) -> Query<'a> {
         let (mut count, mut mode) = (0i32, pg_sys::GIN_SEARCH_MODE_DEFAULT);
         let (mut partial, mut nulls, mut extra) = (null_mut::<bool>(), null_mut::<bool>(), Datum::null());
         // SAFETY: the call follows GIN's interface, and returns `count` keys. Both arrays of flags are optional.
@@ -170,8 +169,8 @@ impl Class {
 }
 
 /// The operand of a condition, as its operator class has taken it apart.
-pub struct Query {
-    class: Class,
+pub struct Query<'a> {
+    class: Class<'a>,
     strategy: u16,
     value: Datum,
     keys: Datum,
@@ -183,7 +182,7 @@ pub struct Query {
     pub ranges: Vec<Option<Range>>,
 }
 
-impl Query {
+impl Query<'_> {
     /// Whether a row matches, given what is known about each of [`Self::ranges`].
     pub fn matches(&self, known: &[Ternary]) -> Ternary {
         if self.needs_a_key && known.iter().all(|key| *key == Ternary::False) {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::description::ColdIndex;
 use crate::{
-    pg::{catalog, locks},
+    pg::{catalog, locks, process, xact},
     validity::settings::Settings,
 };
 
@@ -33,8 +33,7 @@ fn places() -> impl Iterator<Item = i64> {
 
 impl Job {
     pub fn new(table: Oid, index: &ColdIndex) -> Self {
-        // SAFETY: the variable is set once, when the process connects to its database.
-        let database = unsafe { pg_sys::MyDatabaseId }.to_u32();
+        let database = process::database().to_u32();
         Self {
             database,
             table: table.to_u32(),
@@ -68,9 +67,9 @@ impl Job {
         if locks::is_held(self.lock("worker")) || places().all(locks::is_held) {
             return false;
         }
-        // SAFETY: the index is open, and a transaction that has created it has an ID.
-        self.creator = catalog::with_relation(self.index.into(), pg_sys::AccessShareLock, |index| unsafe {
-            ((*index).rd_createSubid != 0).then(|| pg_sys::GetTopTransactionIdIfAny().into_inner())
+        // A transaction that has created the index has an ID.
+        self.creator = catalog::with_relation(self.index.into(), pg_sys::AccessShareLock, |index| {
+            (index.read(|entry| entry.rd_createSubid) != 0).then(|| xact::current_id() as u32)
         });
         self.settings = settings.and_then(Settings::share);
         if settings.is_some() && self.settings.is_none() {

@@ -22,7 +22,10 @@ use crate::{
     catalog::real_tables,
     engine::rowid,
     error::OrRaise,
-    pg::xact,
+    pg::{
+        handles::{Rel, Snapshot},
+        xact,
+    },
     table::{access::cold_row::is_visible, index_key::Key, lake::Lake, originals::original},
 };
 use lake_state::LakeState;
@@ -49,21 +52,20 @@ pub fn forget_unchanged() {
 /// had no writer when it was drained during this statement, and a later writer may be waiting for our index entry.
 #[pg_guard]
 unsafe extern "C-unwind" fn is_free(
-    table: Relation,
-    index: Relation,
+    table: Rel<'_>,
+    index: Rel<'_>,
     values: *mut Datum,
     nulls: *mut bool,
     is_tentative: bool,
     is_repeat: bool,
 ) -> bool {
-    // SAFETY: both relations are open, and the arrays have an entry for each column of the index.
+    let form = index.index_form();
+    // SAFETY: the arrays have an entry for each column of the index, with the type of that column.
     unsafe {
-        let form = &*(*index).rd_index;
-        let values: Vec<_> =
-            (0..form.indnkeyatts as usize).map(|at| (!*nulls.add(at)).then(|| *values.add(at))).collect();
-        let is_distinct = !form.indnullsnotdistinct && values.contains(&None);
-        let Some(lake) = Lake::of(table).or_raise().filter(|_| !is_distinct) else { return true };
+        let values = (0..form.key_count).map(|at| (!*nulls.add(at)).then(|| *values.add(at))).collect();
         let key = Key { table, index, values };
+        let is_distinct = form.has_distinct_nulls && key.values.contains(&None);
+        let Some(lake) = Lake::of(table).or_raise().filter(|_| !is_distinct) else { return true };
         if key.is_beyond(&lake).or_raise() {
             CHECKED.set(LakeState::UNKNOWN);
             return true;
@@ -73,12 +75,11 @@ unsafe extern "C-unwind" fn is_free(
             if CHECKED.replace(state) == state && is_repeat {
                 return true;
             }
-            let mut dirty =
-                pg_sys::SnapshotData { snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY, ..Default::default() };
             let rows = probe::rows(&lake, &key, state, false).or_raise();
-            let is_taken = rows.into_iter().any(|id| is_visible(&lake, id, &raw mut dirty));
-            if is_taken && dirty.xmax != pg_sys::InvalidTransactionId && !is_tentative && !is_repeat {
-                xact::wait_for(dirty.xmax);
+            let (is_taken, deleter) =
+                Snapshot::with_dirty(|dirty| (rows.into_iter().any(|id| is_visible(&lake, id, dirty)), dirty.xmax()));
+            if is_taken && deleter != pg_sys::InvalidTransactionId && !is_tentative && !is_repeat {
+                xact::wait_for(deleter);
             } else if !is_taken || LakeState::of(&lake).or_raise() == state {
                 return !is_taken;
             }
@@ -103,13 +104,15 @@ pub unsafe extern "C-unwind" fn insert(
 ) -> bool {
     // SAFETY: the arguments are those of the callback, and no value here has a destructor.
     unsafe {
+        let insert_entry = || original!(index, aminsert(index, values, nulls, at, table, check, is_unchanged, info));
+        let (table, index) = (Rel::new(table), Rel::new(index));
         // `is_unchanged` is only a hint. A row with a deferred check may be a duplicate already.
-        let keeps_key = UNCHANGED.get() == Some(((*table).rd_id, rowid::of_delta(*at)))
-            && (*(*index).rd_index).indimmediate
+        let keeps_key = UNCHANGED.get() == Some((table.oid(), rowid::of_delta(*at)))
+            && index.index_form().is_immediate
             && (*info).ii_Predicate.is_null()
             && (*info).ii_Expressions.is_null();
         // PostgreSQL checks a key WITHOUT OVERLAPS like an exclusion constraint, by a search after the insertion.
-        let is_checked_here = check != IndexUniqueCheck::UNIQUE_CHECK_NO && !(*(*index).rd_index).indisexclusion;
+        let is_checked_here = check != IndexUniqueCheck::UNIQUE_CHECK_NO && !index.index_form().is_exclusion;
         // The last scan of a concurrent build inserts existing rows, which a drain may have copied to the lake meanwhile.
         let probes = is_checked_here && real_tables::is_real(table) && !keeps_key && !(*info).ii_Concurrent;
         let is_tentative = check == IndexUniqueCheck::UNIQUE_CHECK_PARTIAL;
@@ -121,26 +124,25 @@ pub unsafe extern "C-unwind" fn insert(
             is_unique
         };
         let was_unique = probe(false);
-        original!(index, aminsert(index, values, nulls, at, table, check, is_unchanged, info))
-            & was_unique
-            & probe(true)
+        insert_entry() & was_unique & probe(true)
     }
 }
 
 /// Raises the B-tree's error for a duplicate. pgrx cannot set the fields that name the constraint.
-unsafe fn report_duplicate(table: Relation, index: Relation, values: *mut Datum, nulls: *mut bool) {
+unsafe fn report_duplicate(table: Rel<'_>, index: Rel<'_>, values: *mut Datum, nulls: *mut bool) {
     unsafe extern "C-unwind" {
         fn errstart(level: i32, domain: *const c_char) -> bool;
         fn errcode(code: i32) -> i32;
         fn errmsg(format: *const c_char, ...) -> i32;
         fn errdetail(format: *const c_char, ...) -> i32;
-        fn errtableconstraint(table: Relation, name: *const c_char) -> i32;
+        fn errtableconstraint(table: Rel<'_>, name: *const c_char) -> i32;
         fn errfinish(file: *const c_char, line: i32, function: *const c_char);
-        fn BuildIndexValueDescription(index: Relation, values: *mut Datum, nulls: *mut bool) -> *mut c_char;
+        fn BuildIndexValueDescription(index: Rel<'_>, values: *mut Datum, nulls: *mut bool) -> *mut c_char;
     }
+    let class = index.class();
     // SAFETY: this is the sequence of calls that `ereport` makes, and each format has its arguments.
     unsafe {
-        let (name, key) = ((*(*index).rd_rel).relname.data.as_ptr(), BuildIndexValueDescription(index, values, nulls));
+        let (name, key) = (class.relname.data.as_ptr(), BuildIndexValueDescription(index, values, nulls));
         errstart(pg_sys::PGERROR as i32, c"postgres".as_ptr());
         errcode(pgrx::PgSqlErrorCode::ERRCODE_UNIQUE_VIOLATION as i32);
         errmsg(c"duplicate key value violates unique constraint \"%s\"".as_ptr(), name);

@@ -11,7 +11,7 @@ use pgrx::{
     pg_sys::{self, Oid},
 };
 
-use crate::pg::xact;
+use crate::pg::{process, xact};
 
 /// Bad news expires, because a plan that avoids an index would never learn that it has been built or cached since.
 const UNCOVERED_US: i64 = 5_000_000;
@@ -45,8 +45,7 @@ pub fn init() {
 }
 
 fn slot_and_owner(relation: Oid) -> (&'static Slot, u64) {
-    // SAFETY: the variable is set once, when the process connects to its database.
-    let owner = u64::from(unsafe { pg_sys::MyDatabaseId }.to_u32()) << 32 | u64::from(relation.to_u32());
+    let owner = u64::from(process::database().to_u32()) << 32 | u64::from(relation.to_u32());
     (&OBSERVATIONS.get().0[owner as usize % SLOTS], owner)
 }
 

@@ -1,13 +1,11 @@
 //! Chooses the encoding of a key column from its operator class and its collation.
 
-use std::ptr::null_mut;
-
 use coldfront_core::{index::key::Order, types::ColumnType};
-use pgrx::pg_sys::{self, Node, Oid, Relation};
+use pgrx::pg_sys::{self, Oid};
 
 use super::encoding::Encoding;
 use crate::{
-    pg::{collation, compat, node},
+    pg::{catalog, collation, functions, handles::Rel, tree::Tree, types},
     table::scan::comparisons::may_ignore_collation,
     validity::Facts,
 };
@@ -25,8 +23,8 @@ pub struct Part {
     pub number: i16,
     /// Zero for an expression.
     pub attribute: i16,
-    /// Null for a column of the table.
-    pub expression: *mut Node,
+    /// `None` for a column of the table. The description of the index owns the tree.
+    pub expression: Option<Tree<'static>>,
     /// The input type of the operator class or, in a GIN index, of the class that compares the keys.
     pub input: Oid,
     pub encoding: Encoding,
@@ -49,8 +47,7 @@ fn operators(ty: Oid) -> pg_sys::TypeCacheEntry {
         | pg_sys::TYPECACHE_EQ_OPR
         | pg_sys::TYPECACHE_CMP_PROC
         | pg_sys::TYPECACHE_HASH_EXTENDED_PROC;
-    // SAFETY: the lookup returns an entry, or raises an error.
-    unsafe { *pg_sys::lookup_type_cache(ty, flags as i32) }
+    types::cached(ty, flags)
 }
 
 fn or_default(collation: Oid) -> Oid {
@@ -58,54 +55,40 @@ fn or_default(collation: Oid) -> Oid {
 }
 
 impl Part {
-    /// # Safety
-    /// The index is open, and its key column with the zero-based index `at` is this attribute.
-    pub unsafe fn of_column(index: Relation, at: usize, attribute: i16, stored: ColumnType) -> Option<Self> {
-        // SAFETY: the index is open.
-        let part = unsafe {
-            Self::new(index, at, pg_sys::get_atttype((*(*index).rd_index).indrelid, attribute), Some(stored))
-        };
+    /// Describes the key column with the zero-based index `at`, which is this attribute of the table.
+    pub fn of_column(index: Rel<'_>, at: usize, attribute: i16, stored: ColumnType) -> Option<Self> {
+        let part = Self::new(index, at, catalog::column_type(index.index_form().table, attribute), Some(stored));
         Some(Self { attribute, ..part? })
     }
 
     /// # Safety
-    /// As for [`Self::of_column`]. The expression outlives the result.
-    pub unsafe fn of_expression(index: Relation, at: usize, expression: *mut Node) -> Option<Self> {
-        // SAFETY: the index is open, and the expression is valid.
-        unsafe {
-            Some(Self {
-                expression: node::unlabeled(expression),
-                ..Self::new(index, at, pg_sys::exprType(expression), None)?
-            })
-        }
+    /// The expression outlives the result and all its copies.
+    pub unsafe fn of_expression(index: Rel<'_>, at: usize, expression: Tree) -> Option<Self> {
+        // SAFETY: the expression outlives every use of the handle.
+        let kept = unsafe { Tree::new(expression.unlabeled().as_ptr()) };
+        Some(Self { expression: Some(kept), ..Self::new(index, at, expression.type_oid(), None)? })
     }
 
-    unsafe fn new(index: Relation, at: usize, ty: Oid, stored: Option<ColumnType>) -> Option<Self> {
-        // SAFETY: each array has an entry for each key column.
-        unsafe {
-            let class = (*(*index).rd_opfamily.add(at), *(*index).rd_opcintype.add(at));
-            let (collation, options) = (*(*index).rd_indcollation.add(at), *(*index).rd_indoption.add(at));
-            let order = Order { is_descending: options & DESCENDING != 0, nulls_first: options & NULLS_FIRST != 0 };
-            let part = match (*(*index).rd_rel).relam {
-                pg_sys::GIN_AM_OID => Self { family: class.0, collation, ..Self::of_gin_keys(index, at, collation)? },
-                _ => Self::of_class(class, collation, ty, stored)?,
-            };
-            Some(Self { number: at as i16 + 1, order, ..part })
-        }
+    fn new(index: Rel<'_>, at: usize, ty: Oid, stored: Option<ColumnType>) -> Option<Self> {
+        let column = index.key_column(at);
+        let (class, collation, options) = ((column.family, column.input_type), column.collation, column.options);
+        let order = Order { is_descending: options & DESCENDING != 0, nulls_first: options & NULLS_FIRST != 0 };
+        let part = match index.class().relam {
+            pg_sys::GIN_AM_OID => Self { family: class.0, collation, ..Self::of_gin_keys(index, at, collation)? },
+            _ => Self::of_class(class, collation, ty, stored)?,
+        };
+        Some(Self { number: at as i16 + 1, order, ..part })
     }
 
     /// Keys that a GIN class takes for equal must get the same bytes, so its comparison has to be a known one.
-    unsafe fn of_gin_keys(index: Relation, at: usize, collation: Oid) -> Option<Self> {
-        // SAFETY: the index is open, and its attributes have the types of the keys.
-        unsafe {
-            let ty = operators(pg_sys::getBaseType((*compat::attribute((*index).rd_att, at as i32)).atttypid));
-            let compare = pg_sys::index_getprocid(index, at as i16 + 1, pg_sys::GIN_COMPARE_PROC as u16);
-            let is_bytewise = [pg_sys::F_GIN_CMP_TSLEXEME, pg_sys::F_GIN_COMPARE_JSONB].contains(&compare.to_u32());
-            (ty.btree_opf != Oid::INVALID && (is_bytewise || [Oid::INVALID, ty.cmp_proc].contains(&compare)))
-                .then_some(())?;
-            let collation = if is_bytewise { pg_sys::C_COLLATION_OID } else { or_default(collation) };
-            Self::of_class((ty.btree_opf, ty.btree_opintype), collation, ty.type_id, None)
-        }
+    fn of_gin_keys(index: Rel<'_>, at: usize, collation: Oid) -> Option<Self> {
+        let ty = operators(types::base(index.descriptor().attribute(at).atttypid));
+        let compare = index.support_function(at as i16 + 1, pg_sys::GIN_COMPARE_PROC);
+        let is_bytewise = [pg_sys::F_GIN_CMP_TSLEXEME, pg_sys::F_GIN_COMPARE_JSONB].contains(&compare.to_u32());
+        (ty.btree_opf != Oid::INVALID && (is_bytewise || [Oid::INVALID, ty.cmp_proc].contains(&compare)))
+            .then_some(())?;
+        let collation = if is_bytewise { pg_sys::C_COLLATION_OID } else { or_default(collation) };
+        Self::of_class((ty.btree_opf, ty.btree_opintype), collation, ty.type_id, None)
     }
 
     /// Returns the collation that GIN passes to the functions of its class.
@@ -114,32 +97,29 @@ impl Part {
     }
 
     fn of_class((family, input): (Oid, Oid), collation: Oid, ty: Oid, stored: Option<ColumnType>) -> Option<Self> {
-        // SAFETY: the lookups accept any OID, or raise an error.
-        unsafe {
-            let is_polymorphic = pg_sys::get_typtype(input) as u8 == pg_sys::TYPTYPE_PSEUDO;
-            let compared = operators(if is_polymorphic { pg_sys::getBaseType(ty) } else { input });
-            let hashed = Self {
-                number: 0,
-                attribute: 0,
-                expression: null_mut(),
-                input,
-                encoding: Encoding::Hash { ty: compared.type_id, input, collation },
-                is_stored: false,
-                order: Order::default(),
-                family: compared.btree_opf,
-                collation,
-                is_ordered: false,
-                has_default_order: false,
-                default_family: operators(ty).btree_opf,
-            };
-            let equality = pg_sys::get_opfamily_member(family, input, input, pg_sys::BTEqualStrategyNumber as i16);
-            let is_hashable = ![compared.hash_extended_proc, compared.btree_opf].contains(&Oid::INVALID)
-                && (family == compared.hash_opf || equality == compared.eq_opr)
-                && !may_ignore_collation(compared.type_id, collation);
-            (stored.and_then(|stored| hashed.by_value(family, stored)).map(|part| Self { is_stored: true, ..part }))
-                .or_else(|| hashed.by_value(family, ColumnType::from_postgres(input.to_u32(), -1).ok()?))
-                .or(is_hashable.then_some(hashed))
-        }
+        let is_polymorphic = types::is_pseudo(input);
+        let compared = operators(if is_polymorphic { types::base(ty) } else { input });
+        let hashed = Self {
+            number: 0,
+            attribute: 0,
+            expression: None,
+            input,
+            encoding: Encoding::Hash { ty: compared.type_id, input, collation },
+            is_stored: false,
+            order: Order::default(),
+            family: compared.btree_opf,
+            collation,
+            is_ordered: false,
+            has_default_order: false,
+            default_family: operators(ty).btree_opf,
+        };
+        let equality = functions::family_member(family, input, input, pg_sys::BTEqualStrategyNumber);
+        let is_hashable = ![compared.hash_extended_proc, compared.btree_opf].contains(&Oid::INVALID)
+            && (family == compared.hash_opf || equality == compared.eq_opr)
+            && !may_ignore_collation(compared.type_id, collation);
+        (stored.and_then(|stored| hashed.by_value(family, stored)).map(|part| Self { is_stored: true, ..part }))
+            .or_else(|| hashed.by_value(family, ColumnType::from_postgres(input.to_u32(), -1).ok()?))
+            .or(is_hashable.then_some(hashed))
     }
 
     /// Encodes the values like stored ones of a type, if the index's family compares them as that type does.

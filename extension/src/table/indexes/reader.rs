@@ -21,6 +21,7 @@ use crate::{
     engine::{indexes, row_set::RowSet, rowid, version::Version},
     error::{Error, OrRaise, Result},
     gucs,
+    pg::handles::{Slot, Snapshot},
     scan::snapshot,
     table::{
         access::old_rows,
@@ -98,7 +99,7 @@ pub struct Reader {
     attributes: Vec<i16>,
     deferred: Vec<i16>,
     subject: Rc<[u8]>,
-    snapshot: pg_sys::Snapshot,
+    snapshot: Snapshot<'static>,
     ignores_isolation: bool,
     is_for_write: bool,
     with_deleted: bool,
@@ -151,11 +152,10 @@ impl Reader {
         let Some(indexes) = Indexes::of(lake).filter(|_| gucs::indexes::have_space()) else { return Ok(None) };
         let Some(index) = indexes.find(oid, variant).cloned() else { return Ok(None) };
         let &Request { snapshot, ignores_isolation, ref nested, .. } = request;
-        // SAFETY: the snapshot is registered, and the descriptor is valid.
-        let (state, count) = unsafe {
-            let choose = || State::choose(lake, snapshot, &nested.view, nested.group);
-            (in_scope(snapshot, ignores_isolation, choose), (*request.descriptor).natts as i16)
-        };
+        // SAFETY: the snapshot stays registered until the reader is closed.
+        let snapshot = unsafe { Snapshot::new(snapshot.as_ptr()) };
+        let count = request.descriptor.count() as i16;
+        let state = in_scope(snapshot, ignores_isolation, || State::choose(lake, snapshot, &nested.view, nested.group));
         let Some(state) = state.map_err(|error| error.on_relation(&lake.cold.relation))? else { return Ok(None) };
         let is_needed = |number: i16| (request.needs)(number) || lake.upper_bound.is_some_and(|it| it.key == number);
         let attributes: Vec<_> = (1..=count).filter(|it| is_needed(*it) && indexes.column(*it).is_some()).collect();
@@ -224,8 +224,7 @@ impl Reader {
     }
 
     fn with_snapshot<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        // SAFETY: the snapshot is registered until `close`.
-        let outcome = unsafe { in_scope(self.snapshot, self.ignores_isolation, || work(self)) };
+        let outcome = in_scope(self.snapshot, self.ignores_isolation, || work(self));
         outcome.map_err(|error| error.on_relation(&self.lake.cold.relation))
     }
 
@@ -272,16 +271,14 @@ impl Reader {
         // A scan that takes the place of a declined request must agree with later requests.
         if !std::mem::replace(&mut self.is_pinned, true) {
             watermark::served(table, self.state.version, Some(reply.sequence));
-            // SAFETY: the snapshot is registered until `close`.
-            unsafe { self.state.pin(&self.lake, Version::of_snapshot(reply.snapshot), self.snapshot) }?;
+            self.state.pin(&self.lake, Version::of_snapshot(reply.snapshot), self.snapshot)?;
         }
         Ok(Answer { reply, values_at: frame.payload.len() - values.len(), frame })
     }
 
     fn visible_rows(&mut self, Answer { reply, frame, values_at }: Answer) -> Result<(Rows, Vec<Found>)> {
         if self.tombstones.is_none() && !reply.rows.is_empty() {
-            // SAFETY: the snapshot is registered until `close`.
-            self.tombstones = Some(unsafe { self.open_delta(Version::of_snapshot(reply.snapshot)) }?);
+            self.tombstones = Some(self.open_delta(Version::of_snapshot(reply.snapshot))?);
         }
         let rows = self.convert(&reply, &frame.payload[values_at..])?;
         let mut numbers = 0..rows.ids.len();
@@ -293,15 +290,13 @@ impl Reader {
         if found.is_empty() { Err(malformed()) } else { Ok((rows, found)) }
     }
 
-    unsafe fn open_delta(&self, read: Version) -> Result<Tombstones> {
+    fn open_delta(&self, read: Version) -> Result<Tombstones> {
         let Lake { foreign_table, delta, ref cold, .. } = *self.lake;
         let has_written = self.state.own_changes.is_some_and(|changes| changes > 0);
         let (version, scope) = if has_written { (Version::Head, Scope::Write) } else { (read, Scope::Read(0)) };
-        // SAFETY: the snapshot is registered until `close`.
-        unsafe {
-            ReadCheck::new(&cold.table, foreign_table, delta, version, scope, self.is_for_write).run(self.snapshot)?;
-            Ok(Tombstones::open(delta, self.snapshot))
-        }
+        ReadCheck::new(&cold.table, foreign_table, delta, version, scope, self.is_for_write).run(self.snapshot)?;
+        // SAFETY: the snapshot is registered until `close`, which also closes the tombstones.
+        Ok(unsafe { Tombstones::open(delta, self.snapshot) })
     }
 
     fn convert(&self, reply: &Reply, values: &[u8]) -> Result<Rows> {
@@ -341,7 +336,7 @@ impl Reader {
     ///
     /// # Safety
     /// The slot has the table's row type, and the memory context in which the rows were received has not been reset.
-    pub unsafe fn store(&mut self, rows: &Rows, row: usize, slot: *mut pg_sys::TupleTableSlot) -> u64 {
+    pub unsafe fn store(&mut self, rows: &Rows, row: usize, slot: Slot<'_>) -> u64 {
         let parse = |(number, array): &(i16, ArrayRef)| {
             let it = self.indexes.column(*number).expect("the attribute was requested");
             (*number, read::column(&array.slice(row, 1), it.column.ty, it.typmod, &it.column.name).or_raise())
@@ -355,7 +350,7 @@ impl Reader {
         // SAFETY: both arrays have an entry for each attribute.
         unsafe {
             let (values, nulls) = (self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
-            let form = || pg_sys::heap_form_tuple((*slot).tts_tupleDescriptor, values, nulls);
+            let form = || pg_sys::heap_form_tuple(slot.descriptor().as_ptr(), values, nulls);
             old_rows::store(self.lake.table, rows.ids[row], slot, self.is_complete, form);
         }
         rows.ids[row]

@@ -5,7 +5,6 @@ use coldfront_core::{
     frame::Source,
     index::{Definition, Target},
 };
-use pgrx::pg_sys;
 
 use crate::{
     catalog::{embedded, table_uuid},
@@ -13,7 +12,7 @@ use crate::{
     engine::{indexes, session, table_source, version::Version},
     error::Result,
     gucs,
-    pg::xact,
+    pg::{handles::Snapshot, xact},
     scan::shared,
     table::lake::Lake,
     txn::joint,
@@ -30,47 +29,37 @@ pub struct State {
 }
 
 impl State {
-    /// `group` identifies scans that have [joined](shared::join) each other, and must read the same version.
-    ///
-    /// # Safety
-    /// The snapshot is a registered MVCC snapshot, and is active.
-    pub unsafe fn choose(
-        lake: &Lake,
-        snapshot: pg_sys::Snapshot,
-        view: &View,
-        group: Option<usize>,
-    ) -> Result<Option<Self>> {
+    /// `group` identifies scans that have [joined](shared::join) each other, and must read the same version. The
+    /// snapshot must be the active one.
+    pub fn choose(lake: &Lake, snapshot: Snapshot<'_>, view: &View, group: Option<usize>) -> Result<Option<Self>> {
         let (table, is_isolated) = (&lake.cold.table, xact::uses_transaction_snapshot());
         let mut state =
             Self { source: None, version: Version::Head, own_changes: None, staged: view.inputs(), group: None };
-        // SAFETY: the snapshot is registered.
-        unsafe {
-            stale_snapshot::refuse_later_snapshot(lake.foreign_table, snapshot)?;
-            indexes::connect()?;
-            let changes = lake.own_changes();
-            if changes > 0 || session::with(|s| s.txn.has_created(table)) {
-                let is_current = session::with(|s| s.txn.changes_before(table, (*snapshot).curcid)) == changes
-                    && (!is_isolated || joint::version(table, snapshot)? == Version::Head);
-                let source = table_source::source(table, is_isolated.then_some(snapshot))?;
-                return Ok(is_current.then_some(Self { source, own_changes: Some(changes), ..state }));
-            }
-            state.source = table_source::source(table, Some(snapshot))?;
-            if embedded::is_used() {
-                joint::refuse_unreadable(table, snapshot)?;
-                return Ok(state.source.is_some().then_some(state));
-            }
-            // A transaction snapshot makes one group of all scans.
-            let group = group.or(is_isolated.then_some(0));
-            let chosen = group.map(|group| shared::chosen(group, table)).transpose()?.flatten();
-            let head = session::with(|s| s.txn.head_of(table)).filter(|_| is_isolated).map(Version::of_snapshot);
-            state.group = group.filter(|_| chosen.is_none());
-            state.version = match (chosen.map_or_else(|| joint::version(table, snapshot), Ok)?, head) {
-                (Version::Head, Some(head)) => head,
-                // Only the engine knows which snapshot the other scans have read.
-                (Version::Head, None) if chosen.is_some() => return Ok(None),
-                (version, _) => version,
-            };
+        stale_snapshot::refuse_later_snapshot(lake.foreign_table, snapshot)?;
+        indexes::connect()?;
+        let changes = lake.own_changes();
+        if changes > 0 || session::with(|s| s.txn.has_created(table)) {
+            let is_current = session::with(|s| s.txn.changes_before(table, snapshot.command())) == changes
+                && (!is_isolated || joint::version(table, snapshot)? == Version::Head);
+            let source = table_source::source(table, is_isolated.then_some(snapshot))?;
+            return Ok(is_current.then_some(Self { source, own_changes: Some(changes), ..state }));
         }
+        state.source = table_source::source(table, Some(snapshot))?;
+        if embedded::is_used() {
+            joint::refuse_unreadable(table, snapshot)?;
+            return Ok(state.source.is_some().then_some(state));
+        }
+        // A transaction snapshot makes one group of all scans.
+        let group = group.or(is_isolated.then_some(0));
+        let chosen = group.map(|group| shared::chosen(group, table)).transpose()?.flatten();
+        let head = session::with(|s| s.txn.head_of(table)).filter(|_| is_isolated).map(Version::of_snapshot);
+        state.group = group.filter(|_| chosen.is_none());
+        state.version = match (chosen.map_or_else(|| joint::version(table, snapshot), Ok)?, head) {
+            (Version::Head, Some(head)) => head,
+            // Only the engine knows which snapshot the other scans have read.
+            (Version::Head, None) if chosen.is_some() => return Ok(None),
+            (version, _) => version,
+        };
         Ok((state.version != Version::Empty).then_some(state))
     }
 
@@ -86,11 +75,9 @@ impl State {
         }
     }
 
-    /// Makes later requests and scans read the version that the first request has read.
-    ///
-    /// # Safety
-    /// The snapshot is that of [`Self::choose`].
-    pub unsafe fn pin(&mut self, lake: &Lake, read: Version, snapshot: pg_sys::Snapshot) -> Result<()> {
+    /// Makes later requests and scans read the version that the first request has read. The snapshot is that of
+    /// [`Self::choose`].
+    pub fn pin(&mut self, lake: &Lake, read: Version, snapshot: Snapshot<'_>) -> Result<()> {
         let table = &lake.cold.table;
         if self.own_changes.is_some() {
             return Ok(());
@@ -99,8 +86,7 @@ impl State {
             session::with(|s| s.note_head(table, read))?;
         }
         if !embedded::is_used() {
-            // SAFETY: the snapshot is registered.
-            unsafe { joint::refuse_unreadable(table, snapshot) }?;
+            joint::refuse_unreadable(table, snapshot)?;
             self.version = read;
             self.group.take().into_iter().for_each(|group| shared::choose(group, table, read));
         }

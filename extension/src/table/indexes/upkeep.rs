@@ -43,8 +43,7 @@ pub fn attempt<T>(limit: Option<Duration>, work: impl FnOnce() -> Result<T>) -> 
 
 /// Returns the real table of an index. The argument can be any OID.
 pub fn table_of(index: Oid) -> Option<Oid> {
-    // SAFETY: the lookup accepts any OID.
-    Some(unsafe { pg_sys::IndexGetRelation(index, true) }).filter(|table| is_real_table(*table))
+    catalog::table_of_index(index).filter(|table| is_real_table(*table))
 }
 
 /// Indexes files that a commit is about to add.
@@ -67,8 +66,7 @@ impl IndexedTable {
         if !is_real_table(table) {
             return Ok(None);
         }
-        // SAFETY: the real table is open.
-        let lake = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe { Lake::of(opened) })?;
+        let lake = catalog::with_relation(table, pg_sys::NoLock, Lake::of)?;
         // Loading an index folds the constants of its expressions, which runs the owner's functions.
         let describe = |lake: &Lake| privilege::as_restricted_owner(catalog::owner(table), || Indexes::of(lake));
         Ok(lake.and_then(|lake| Some(Self { indexes: describe(&lake)?, lake })))

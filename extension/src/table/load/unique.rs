@@ -8,51 +8,42 @@ use std::time::{Duration, Instant};
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    pg_sys::{self, Relation},
+    pg_sys::{self},
     spi::quote_literal,
 };
 
 use crate::{
     delta::search,
     error::{Error, Result},
-    pg::{interrupts, locks, node, privilege, xact},
+    pg::{handles::Rel, interrupts, locks, privilege, xact},
     table::{lake::Lake, validation::duplicates::find_violation},
 };
 
-const WRITERS_LOCK: i32 = pg_sys::ShareRowExclusiveLock as i32;
+const WRITERS_LOCK: u32 = pg_sys::ShareRowExclusiveLock;
 /// The load looks this often for a moment without other writers.
 const POLLS: u32 = 250;
 const POLL_MS: i64 = 2;
 /// A search that has taken longer is not repeated while writers wait.
 const REPEATED_SEARCH_MAX: Duration = Duration::from_millis(500);
 
-/// # Safety
-/// The table is open, and is the target of the running COPY.
-pub unsafe fn may_exclude_writers(table: Relation, lake: &Lake) -> bool {
-    // SAFETY: the table is open, and a transaction is in progress.
-    unsafe {
-        let is_whole_transaction = !pg_sys::IsTransactionBlock()
-            && xact::is_running(pg_sys::CommandTag::CMDTAG_COPY)
-            && !xact::is_in_trigger();
-        // An outer statement may be in the middle of its own key checks.
-        (*table).rd_refcnt == 1 && (is_whole_transaction || is_only_writer(table, lake))
-    }
+/// The table must be the target of the running COPY.
+pub fn may_exclude_writers(table: Rel<'_>, lake: &Lake) -> bool {
+    // SAFETY: this only reads the transaction state of the current process.
+    let is_in_block = unsafe { pg_sys::IsTransactionBlock() };
+    let is_whole_transaction =
+        !is_in_block && xact::is_running(pg_sys::CommandTag::CMDTAG_COPY) && !xact::is_in_trigger();
+    // An outer statement may be in the middle of its own key checks.
+    table.read(|entry| entry.rd_refcnt) == 1 && (is_whole_transaction || is_only_writer(table, lake))
 }
 
 /// A weaker lock admits row locks, such as those of foreign keys, which would have to wait for the load's transaction.
-unsafe fn is_only_writer(table: Relation, lake: &Lake) -> bool {
-    // SAFETY: the table is open.
-    lake.is_on_path_lake || unsafe { pg_sys::CheckRelationLockedByMe(table, pg_sys::ExclusiveLock as i32, true) }
+fn is_only_writer(table: Rel<'_>, lake: &Lake) -> bool {
+    lake.is_on_path_lake || table.is_locked(pg_sys::ExclusiveLock)
 }
 
-/// Fails unless all keys are distinct, and will be until the transaction ends.
-///
-/// # Safety
-/// The table is open, and the current command sees the load.
-pub unsafe fn verify(table: Relation, lake: &Lake) -> Result<()> {
-    // SAFETY: the table is open.
-    let (indexes, was_alone) =
-        unsafe { (node::oids(pg_sys::RelationGetIndexList(table)), is_only_writer(table, lake)) };
+/// Fails unless all keys are distinct, and will be until the transaction ends. The current command must see the load.
+pub fn verify(table: Rel<'_>, lake: &Lake) -> Result<()> {
+    let (indexes, was_alone) = (table.indexes(), is_only_writer(table, lake));
     let query = |index: &pg_sys::Oid| call(&format!("_duplicates_query('{}', false)", index.to_u32()));
     let queries: Vec<String> = indexes.iter().filter_map(query).collect();
     let look = || match queries.iter().any(|query| find_violation(lake.table, query).is_some()) {
@@ -83,10 +74,8 @@ fn call(function: &str) -> Option<String> {
 /// Excludes writers, and takes the locks that adding the files needs. The lock on the foreign table makes COMMIT drain the
 /// transaction's other changes too.
 fn lock(lake: &Lake) -> bool {
-    // SAFETY: any OID can be locked.
-    let take = |relation, mode| unsafe { pg_sys::ConditionalLockRelationOid(relation, mode) };
     let poll = |_| {
-        take(lake.table, WRITERS_LOCK) || {
+        locks::try_relation_in(lake.table, WRITERS_LOCK) || {
             interrupts::wait_for_claim(POLL_MS);
             interrupts::serve();
             false
@@ -94,7 +83,7 @@ fn lock(lake: &Lake) -> bool {
     };
     let name = lake.cold.table.to_string();
     (0..POLLS).any(poll)
-        && take(lake.foreign_table, pg_sys::ExclusiveLock as i32)
+        && locks::try_relation_in(lake.foreign_table, pg_sys::ExclusiveLock)
         && locks::try_rows_xact(&name)
         && locks::try_advisory_xact(locks::key_of(&name))
 }

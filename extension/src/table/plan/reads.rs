@@ -12,7 +12,7 @@
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, NodeTag as Tag},
+    pg_sys::{self},
 };
 
 use super::{paths::seeks, tier_expansion};
@@ -22,8 +22,9 @@ use crate::{
     error::OrRaise,
     gucs::{self, indexes::ForcedPlan},
     pg::{
-        node::{self, Step},
+        handles::{OpenRel, Rel},
         privilege,
+        tree::{List, Params, Step, Tree, Walk},
     },
     table::{
         lake::Lake,
@@ -45,31 +46,24 @@ pub enum Tiers {
 }
 
 /// A cheap test of whether a statement might use a tiered table.
-///
-/// # Safety
-/// `query` is a valid query tree.
-pub unsafe fn may_have_partitioned_table(query: *mut pg_sys::Query) -> bool {
-    // SAFETY: the range table is NIL or a list of entries.
-    unsafe {
-        let entries = (*query).rtable;
-        (*query).hasSubLinks
-            || !(*query).cteList.is_null()
-            || (0..entries.as_ref().map_or(0, |list| list.length) as usize).any(|at| {
-                let entry = &*(*(*entries).elements.add(at)).ptr_value.cast::<pg_sys::RangeTblEntry>();
-                entry.relkind as u8 == b'p' || (!entry.subquery.is_null() && may_have_partitioned_table(entry.subquery))
-            })
-    }
+pub fn may_have_partitioned_table(query: Tree<pg_sys::Query>) -> bool {
+    query.has_sub_links()
+        || !query.cte_list().is_empty()
+        || query
+            .rtable()
+            .iter()
+            .any(|entry| entry.relkind() == b'p' || entry.subquery().is_some_and(may_have_partitioned_table))
 }
 
 /// With `keeps_tiers`, the tables that a short plan could read are not replaced. The result tells whether any is left.
 /// The tables whose OIDs are in `indexed` are never replaced.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn expand(
-    statement: *mut pg_sys::Query,
+pub extern "C-unwind" fn expand(
+    statement: Tree<pg_sys::Query>,
     options: i32,
-    params: pg_sys::ParamListInfo,
+    params: Params,
     keeps_tiers: bool,
-    indexed: *mut pg_sys::List,
+    indexed: List<pg_sys::Oid>,
 ) -> Tiers {
     let is_cursor = options & pg_sys::CURSOR_OPT_FAST_PLAN as i32 != 0;
     let (mut has_kept, mut has_foreign_table) = (false, false);
@@ -80,74 +74,70 @@ pub unsafe extern "C-unwind" fn expand(
         has_kept |= keeps_tiers;
         (!keeps_tiers).then(|| tier_expansion::union(tiered))
     };
-    // SAFETY: the planner owns the tree, and its relations are locked.
-    unsafe {
-        node::walk(statement.cast(), &mut |found, _| {
-            let Some(query) = node::cast::<pg_sys::Query>(found) else { return Step::Into };
-            let mut has_subquery = (*query).hasSubLinks || !(*query).cteList.is_null();
-            for (entry, index) in node::members::<pg_sys::RangeTblEntry>((*query).rtable).into_iter().zip(1..) {
-                has_subquery |= !(*entry).subquery.is_null();
-                has_foreign_table |= (*entry).relkind as u8 == b'f';
-                let is_inserted =
-                    (*query).commandType == pg_sys::CmdType::CMD_INSERT && (*query).resultRelation == index;
-                if (*entry).rtekind != pg_sys::RTEKind::RTE_RELATION
-                    || !matches!((*entry).relkind as u8, b'r' | b'p')
-                    || is_inserted
-                    || table_rows::has_only_hot_rows(&*entry)
-                {
-                    continue;
-                }
-                let table = pg_sys::table_open((*entry).relid, pg_sys::NoLock as i32);
-                let is_wanted = || {
-                    !node::oids(indexed).contains(&(*entry).relid)
-                        && is_plain_read(query, &*entry, index)
-                        && (query != statement || is_cursor || !is_lookup(query, index, table))
-                };
-                let rows = if real_tables::is_real(table) {
-                    restore::refuse_earlier_snapshot((*entry).relid).or_raise();
-                    let has_children = (*entry).inh && (*(*table).rd_rel).relhassubclass;
-                    let lake = (!has_children && is_wanted()).then(|| Lake::of(table).or_raise()).flatten();
-                    match lake {
-                        Some(lake) if lake.keeps_hot_rows => Tiered::of(lake.table).and_then(|tiered| {
-                            if tier::reads_only_hot_rows(query, index, &tiered, params) {
-                                table_rows::restrict_to_hot_rows(&mut *entry);
-                                return None;
-                            }
-                            union(&tiered)
-                        }),
-                        Some(lake) if keeps_decoupled => {
-                            (has_decoupled, has_index) =
-                                (true, has_index || seeks::may_fit(&lake, &*statement, &*query, index));
-                            None
-                        }
-                        lake => lake
-                            .inspect(|_| has_foreign_table = true)
-                            .filter(|lake| {
-                                query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
-                            })
-                            .and_then(|lake| cold_rows(table, &lake)),
-                    }
-                } else if let Some(tiered) =
-                    ((*entry).relkind as u8 == b'p').then(|| Tiered::of((*entry).relid)).flatten()
-                {
-                    tiered.refuse_missed_restore().or_raise();
-                    let is_split = is_wanted() && !tier::reads_only_hot_rows(query, index, &tiered, params);
-                    // ONLY had no effect when a tiered table was a view, and would now hide all rows.
-                    (*entry).inh = true;
-                    is_split.then(|| union(&tiered)).flatten()
-                } else {
-                    None
-                };
-                if let Some(rows) = rows {
-                    table_rows::replace(entry, rows);
-                    has_subquery = true;
-                }
-                pg_sys::table_close(table, pg_sys::NoLock as i32);
+    statement.walk(|found, _| {
+        let Some(query) = found.downcast::<pg_sys::Query>() else { return Step::Into };
+        let mut has_subquery = query.has_sub_links() || !query.cte_list().is_empty();
+        for (entry, index) in query.rtable().iter().zip(1..) {
+            has_subquery |= entry.subquery().is_some();
+            has_foreign_table |= entry.relkind() == b'f';
+            let is_inserted = query.command_type() == pg_sys::CmdType::CMD_INSERT && query.result_relation() == index;
+            if entry.rtekind() != pg_sys::RTEKind::RTE_RELATION
+                || !matches!(entry.relkind(), b'r' | b'p')
+                || is_inserted
+                || table_rows::has_only_hot_rows(entry)
+            {
+                continue;
             }
-            whole_rows::protect(query);
-            if has_subquery { Step::Into } else { Step::Past }
-        });
-    }
+            let opened = OpenRel::table(entry.relid(), pg_sys::NoLock);
+            let table = opened.get();
+            let is_wanted = || {
+                !indexed.iter().any(|kept| kept == entry.relid())
+                    && is_plain_read(query, entry, index)
+                    && (query != statement || is_cursor || !is_lookup(query, index, table))
+            };
+            let rows = if real_tables::is_real(table) {
+                restore::refuse_earlier_snapshot(entry.relid()).or_raise();
+                let has_children = entry.inh() && table.class().relhassubclass;
+                let lake = (!has_children && is_wanted()).then(|| Lake::of(table).or_raise()).flatten();
+                match lake {
+                    Some(lake) if lake.keeps_hot_rows => Tiered::of(lake.table).and_then(|tiered| {
+                        if tier::reads_only_hot_rows(query, index, &tiered, params) {
+                            table_rows::restrict_to_hot_rows(entry);
+                            return None;
+                        }
+                        union(&tiered)
+                    }),
+                    Some(lake) if keeps_decoupled => {
+                        (has_decoupled, has_index) =
+                            (true, has_index || seeks::may_fit(&lake, statement, query, index));
+                        None
+                    }
+                    lake => lake
+                        .inspect(|_| has_foreign_table = true)
+                        .filter(|lake| {
+                            query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
+                        })
+                        .and_then(|lake| cold_rows(table, &lake)),
+                }
+            } else if let Some(tiered) = (entry.relkind() == b'p').then(|| Tiered::of(entry.relid())).flatten() {
+                tiered.refuse_missed_restore().or_raise();
+                let is_split = is_wanted() && !tier::reads_only_hot_rows(query, index, &tiered, params);
+                // ONLY had no effect when a tiered table was a view, and would now hide all rows.
+                // SAFETY: the entry is a partitioned table of a query that has not been planned.
+                unsafe { (*entry.as_ptr()).inh = true };
+                is_split.then(|| union(&tiered)).flatten()
+            } else {
+                None
+            };
+            if let Some(rows) = rows {
+                // SAFETY: the query has an output for each attribute of the table, and a plain read needs nothing else.
+                unsafe { table_rows::replace(entry, rows) };
+                has_subquery = true;
+            }
+        }
+        whole_rows::protect(query);
+        if has_subquery { Step::Into } else { Step::Past }
+    });
     match has_kept || has_decoupled {
         true if is_cursor || has_foreign_table || forced == ForcedPlan::Engine => Tiers::Left,
         true if has_decoupled && !has_index && forced != ForcedPlan::Scan => Tiers::Left,
@@ -157,58 +147,48 @@ pub unsafe extern "C-unwind" fn expand(
 }
 
 /// Returns the query on the foreign table of an open real table.
-unsafe fn cold_rows(table: pg_sys::Relation, lake: &Lake) -> Option<*mut pg_sys::Query> {
-    // SAFETY: the table is open, and the query has an output for each of its attributes.
-    unsafe {
-        let rows = table_rows::query(table, lake.foreign_table)?;
-        // The planner shows statistics to all operators only if this role may read them. The user may, in a plain read.
-        (*node::members::<pg_sys::RTEPermissionInfo>((*rows).rteperminfos)[0]).checkAsUser =
-            (*(*table).rd_rel).relowner;
-        if let Some(cutoff) = lake.cutoff {
-            let key = node::members::<pg_sys::TargetEntry>((*rows).targetList)[cutoff.key as usize - 1];
-            (*(*rows).jointree).quals = cutoff.condition(node::copy((*key).expr).cast(), true).cast();
-        }
-        Some(rows)
+fn cold_rows<'a>(table: Rel<'_>, lake: &Lake) -> Option<Tree<'a, pg_sys::Query>> {
+    let rows = table_rows::query(table, lake.foreign_table)?;
+    // The planner shows statistics to all operators only if this role may read them. The user may, in a plain read.
+    rows.rteperminfos().at(0).set_check_as_user(table.class().relowner);
+    if let Some(cutoff) = lake.cutoff {
+        let key = rows.target_list().at(cutoff.key as usize - 1);
+        // SAFETY: the query has an output for each attribute, so this one has the type of the key.
+        let is_cold = unsafe { cutoff.condition(key.expr().copy(), true) };
+        rows.set_where_clause(Some(is_cold.node()));
     }
+    Some(rows)
 }
 
 /// Whether a query needs nothing of a table that a view would lack.
-unsafe fn is_plain_read(query: *mut pg_sys::Query, entry: &pg_sys::RangeTblEntry, index: i32) -> bool {
-    // SAFETY: the query is valid.
-    unsafe {
-        let is_current_of = |found: *mut pg_sys::Node| {
-            node::cast::<pg_sys::CurrentOfExpr>(found).is_some_and(|clause| (*clause).cvarno == index as pg_sys::Index)
-        };
-        let uses_system_column = || {
-            node::walk(query.cast(), &mut |found, depth| match node::cast::<pg_sys::Var>(found) {
-                Some(var) if (*var).varno == index && (*var).varlevelsup + 1 == depth && (*var).varattno < 0 => {
-                    Step::Found
-                }
-                // The action of a rule has the WHERE CURRENT OF of its statement.
-                None if depth == 1 && is_current_of(found) => Step::Found,
-                _ => Step::Into,
-            })
-        };
-        (*query).resultRelation != index
-            && pg_sys::get_parse_rowmark(query, index as pg_sys::Index).is_null()
-            && (*query).constraintDeps.is_null()
-            && entry.securityQuals.is_null()
-            && entry.tablesample.is_null()
-            && !table_changes::is_changing(entry.relid)
+fn is_plain_read(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>, index: i32) -> bool {
+    let is_current_of = |found: Tree| {
+        found.downcast::<pg_sys::CurrentOfExpr>().is_some_and(|clause| clause.cvarno() == index as pg_sys::Index)
+    };
+    let uses_system_column = || {
+        query.walk(|found, depth| match found.downcast::<pg_sys::Var>() {
+            Some(var) if var.varno() == index && var.varlevelsup() + 1 == depth && var.varattno() < 0 => Step::Found,
+            // The action of a rule has the WHERE CURRENT OF of its statement.
+            None if depth == 1 && is_current_of(found) => Step::Found,
+            _ => Step::Into,
+        })
+    };
+    query.result_relation() != index
+            && query.row_marks().iter().all(|mark| mark.rti() != index as pg_sys::Index)
+            && query.constraint_deps().is_empty()
+            && entry.security_quals().is_empty()
+            && entry.tablesample().is_none()
+            && !table_changes::is_changing(entry.relid())
             && !uses_system_column()
             // The planner would deny access to the subquery in a message that calls the table a view.
             && !privilege::lacks_select(query, entry)
-    }
 }
 
 /// Whether a statement reads one row by its key, which the index may find in the heap part.
-unsafe fn is_lookup(query: *mut pg_sys::Query, index: i32, table: pg_sys::Relation) -> bool {
-    // SAFETY: a query with a range table has a join tree.
-    unsafe {
-        let (tree, index) = (&*(*query).jointree, index as pg_sys::Index);
-        let mut conditions = node::members::<pg_sys::Node>(pg_sys::make_ands_implicit(tree.quals.cast()));
-        conditions.retain(|condition| comparisons::is_repeatable(*condition, index));
-        matches!(node::members::<pg_sys::Node>(tree.fromlist)[..], [only] if (*only).type_ == Tag::T_RangeTblRef)
-            && lookups::find(table, index, &conditions).is_some()
-    }
+fn is_lookup(query: Tree<pg_sys::Query>, index: i32, table: Rel<'_>) -> bool {
+    let index = index as pg_sys::Index;
+    let mut conditions = query.where_clause().map_or(List::EMPTY, Tree::and_operands).to_vec();
+    conditions.retain(|condition| comparisons::is_repeatable(*condition, index));
+    query.join_items().exactly().is_some_and(|[only]| only.is::<pg_sys::RangeTblRef>())
+        && lookups::find(table, index, &conditions).is_some()
 }

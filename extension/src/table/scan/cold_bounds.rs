@@ -22,7 +22,11 @@ use crate::{
     engine::session,
     error::Result,
     gucs,
-    pg::{node, xact},
+    pg::{
+        handles::Snapshot,
+        tree::{Builder, Set, Tree},
+        types, xact,
+    },
     table::{lake::Lake, summary},
     tier::bounds::Bound,
 };
@@ -68,12 +72,10 @@ impl ColdBounds {
         Ok(bounds)
     }
 
-    /// # Safety
-    /// The snapshot is a valid MVCC snapshot.
-    pub unsafe fn seen_by(lake: &Lake, snapshot: pg_sys::Snapshot) -> Result<Self> {
+    /// Returns the bounds of the state that an MVCC snapshot sees.
+    pub fn seen_by(lake: &Lake, snapshot: Snapshot<'_>) -> Result<Self> {
         let mut bounds = Self::newest(lake)?;
-        // SAFETY: the snapshot is valid.
-        bounds.summary.take_if(|summary| unsafe { xact::is_missed_by(summary.since, snapshot) });
+        bounds.summary.take_if(|summary| xact::is_missed_by(summary.since, snapshot));
         Ok(bounds)
     }
 
@@ -107,8 +109,7 @@ impl ColdBounds {
     }
 
     pub fn of_column(&self, attribute: i16, ty: pg_sys::Oid) -> Option<ColumnBound> {
-        // SAFETY: the type exists.
-        let fits = |bound: Cutoff| bound.ty() == ty || bound.ty() == unsafe { pg_sys::getBaseType(ty) };
+        let fits = |bound: Cutoff| bound.ty() == ty || bound.ty() == types::base(ty);
         self.columns().find(|bound| bound.above.key == attribute && fits(bound.above))
     }
 
@@ -123,47 +124,32 @@ impl ColdBounds {
     }
 
     /// Like [`Self::needs`], for the rows at or above the cutoff.
-    ///
-    /// # Safety
-    /// The conditions refer to the table as `relid`.
-    pub unsafe fn hot_rows_need(
-        &self,
-        relid: pg_sys::Index,
-        conditions: &[*mut pg_sys::Node],
-    ) -> Option<*mut pg_sys::Node> {
-        let cutoff = self.cutoff.filter(|_| !conditions.is_empty())?;
-        // SAFETY: the conditions are only read.
-        unsafe { side_of(cutoff, relid, false)?.needs(node::list(conditions.iter().copied()).cast()) }
+    pub fn hot_rows_need<'a>(&self, relid: pg_sys::Index, conditions: &[Tree<'a>]) -> Option<Tree<'a>> {
+        let cutoff = self.cutoff?;
+        side_needs(cutoff, relid, false, as_list(conditions)?)
     }
 
-    /// Returns an expression without columns that must be true for any cold row to satisfy the conditions.
-    ///
-    /// # Safety
-    /// The conditions refer to the table as `relid`.
-    pub unsafe fn needs(&self, relid: pg_sys::Index, conditions: &[*mut pg_sys::Node]) -> Option<*mut pg_sys::Node> {
-        // SAFETY: the conditions are only read.
-        unsafe {
-            if self.has_no_rows() {
-                return Some(pg_sys::makeBoolConst(false, false));
-            }
-            let (mut used, all) = (std::ptr::null_mut(), node::list(conditions.iter().copied()).cast());
-            pg_sys::pull_varattnos(all, relid, &raw mut used);
-            let needs = |ColumnBound { above, .. }| {
-                let member = i32::from(above.key) - pg_sys::FirstLowInvalidHeapAttributeNumber;
-                pg_sys::bms_is_member(member, used).then_some(())?;
-                side_of(above, relid, true)?.needs(all)
-            };
-            let needed = node::list(self.columns().filter_map(needs));
-            (!needed.is_null()).then(|| pg_sys::make_ands_explicit(needed).cast())
+    /// Returns an expression without columns that must be true for any cold row to satisfy the conditions on `relid`.
+    pub fn needs<'a>(&self, relid: pg_sys::Index, conditions: &[Tree<'a>]) -> Option<Tree<'a>> {
+        if self.has_no_rows() {
+            return Some(Builder::current().boolean(false));
         }
+        let all = as_list(conditions)?;
+        let used = Set::of_attributes([(Some(all), relid)]);
+        let tested = self.columns().filter(|bound| used.has_attribute(bound.above.key.into()));
+        let mut needed = tested.filter_map(|bound| side_needs(bound.above, relid, true, all)).peekable();
+        needed.peek().is_some().then(|| all.builder().and(needed))
     }
 }
 
-/// Describes the rows of `relid` on one side of a cutoff.
-fn side_of(cutoff: Cutoff, relid: pg_sys::Index, is_below: bool) -> Option<Bound> {
+/// Returns the conditions as one node, unless there are none.
+fn as_list<'a>(conditions: &[Tree<'a>]) -> Option<Tree<'a>> {
+    conditions.first()?.builder().list(conditions.iter().copied()).node()
+}
+
+/// Returns what the conditions need of the rows of `relid` on one side of a cutoff.
+fn side_needs(cutoff: Cutoff, relid: pg_sys::Index, is_below: bool, conditions: Tree<'_>) -> Option<Tree<'_>> {
+    let column = conditions.builder().var(relid as i32, cutoff.key, (cutoff.ty(), -1, pg_sys::InvalidOid));
     // SAFETY: the new reference has the type of the cutoff.
-    unsafe {
-        let column = pg_sys::makeVar(relid as i32, cutoff.key, cutoff.ty(), -1, pg_sys::InvalidOid, 0);
-        Bound::of_clause(cutoff.condition(column.cast(), is_below).cast())
-    }
+    Bound::of_clause(unsafe { cutoff.condition(column.node(), is_below) }.node())?.needs(conditions)
 }

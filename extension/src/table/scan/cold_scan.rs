@@ -1,12 +1,7 @@
 //! Reads the cold rows of a real table by running a query on its foreign table in a nested executor. Snapshots, tombstones
 //! and the pushdown of conditions are therefore those of every other scan.
 
-use std::ffi::c_void;
-
-use pgrx::{
-    PgMemoryContexts, pg_guard,
-    pg_sys::{self, NodeTag as Tag},
-};
+use pgrx::pg_sys;
 
 use super::sort_keys::SortKey;
 use crate::{
@@ -15,32 +10,36 @@ use crate::{
     engine::{row_set::RowSet, rowid},
     error::Result,
     fdw::{self, Nested},
-    pg::{catalog, compat, config, memory, node, planner, xact},
+    pg::{
+        catalog, compat, config, executor,
+        handles::{Descriptor, Slot, Snapshot},
+        memory::Memory,
+        node, planner,
+        tree::{Tree, Walk},
+        types, xact,
+    },
+    scan::explain::Explain,
     table::{access::old_rows, lake::Lake},
 };
 
 /// What a scan reads, and why.
 pub struct Request<'a> {
     /// The row type of the slots that the scan fills. During ALTER TABLE it can differ from the table's.
-    pub descriptor: pg_sys::TupleDesc,
+    pub descriptor: Descriptor<'a>,
     /// Whether an attribute is needed. The others are NULL.
     pub needs: &'a dyn Fn(i16) -> bool,
     /// Conditions on the table's attributes. The scan may ignore any of them.
-    pub conditions: &'a [*mut pg_sys::Node],
+    pub conditions: &'a [Tree<'a>],
     pub parameters: pg_sys::ParamListInfo,
-    pub snapshot: pg_sys::Snapshot,
+    pub snapshot: Snapshot<'a>,
     /// The snapshot may be newer than the transaction's.
     pub ignores_isolation: bool,
     pub nested: Nested,
 }
 
 /// Runs `f` with the snapshot of a request.
-///
-/// # Safety
-/// The snapshot is registered.
-pub unsafe fn in_scope<T>(snapshot: pg_sys::Snapshot, ignores_isolation: bool, f: impl FnOnce() -> T) -> T {
-    // SAFETY: the snapshot is registered.
-    let run = || unsafe { xact::with_active(snapshot, f) };
+pub fn in_scope<T>(snapshot: Snapshot<'_>, ignores_isolation: bool, f: impl FnOnce() -> T) -> T {
+    let run = || xact::with_active(snapshot, f);
     if ignores_isolation { xact::ignoring_isolation(run) } else { run() }
 }
 
@@ -75,7 +74,7 @@ struct Batches {
 /// After an error, PostgreSQL releases what an open scan holds.
 pub struct ColdScan {
     table: pg_sys::Oid,
-    context: pg_sys::MemoryContext,
+    memory: Memory<'static>,
     description: *mut pg_sys::QueryDesc,
     /// The zero-based attribute that each output after the row ID fills.
     attributes: Vec<usize>,
@@ -92,7 +91,8 @@ pub struct ColdScan {
 
 impl ColdScan {
     /// # Safety
-    /// The request's nodes are valid, and its snapshot is an MVCC snapshot. `parent` outlives the scan.
+    /// The request's parameters are null or valid, and its snapshot is an MVCC snapshot. The scan only fills slots of the
+    /// request's row type, and `parent` outlives it.
     pub unsafe fn open(lake: &Lake, request: &Request, parent: pg_sys::MemoryContext) -> Self {
         // SAFETY: the arguments are passed on unchanged.
         unsafe { Self::sorted(lake, request, Order::default(), parent) }
@@ -117,26 +117,16 @@ impl ColdScan {
     /// Adds the engine's statement to the output of EXPLAIN.
     ///
     /// # Safety
-    /// As for [`Self::open`]. `output` is the argument of an EXPLAIN callback.
-    pub unsafe fn explain(lake: &Lake, request: &Request, order: Order, output: *mut pg_sys::ExplainState) {
-        // SAFETY: the executor has started, and the tag is checked before the cast.
-        unsafe {
-            let scan = Self::start(
-                lake,
-                request,
-                Sorting::InBatches(order),
-                pg_sys::CurrentMemoryContext,
-                pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32,
-            );
-            let mut nodes =
-                std::iter::successors((*scan.description).planstate.as_mut(), |node| node.lefttree.as_mut());
-            if let Some(foreign) =
-                nodes.find_map(|found| node::cast::<pg_sys::ForeignScanState>(std::ptr::from_mut(found)))
-            {
-                fdw::explain_engine_work(foreign, output);
-            }
-            scan.close();
+    /// As for [`Self::open`].
+    pub unsafe fn explain(lake: &Lake, request: &Request, order: Order, output: &Explain) {
+        let (sorting, flags) = (Sorting::InBatches(order), pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32);
+        // SAFETY: the scan is closed before this function returns.
+        let scan = unsafe { Self::start(lake, request, sorting, pg_sys::CurrentMemoryContext, flags) };
+        if let Some(foreign) = std::iter::successors(Some(scan.plan()), |node| node.lefttree()).find_map(Tree::downcast)
+        {
+            fdw::explain_engine_work(foreign, output);
         }
+        scan.close();
     }
 
     unsafe fn start(
@@ -148,11 +138,11 @@ impl ColdScan {
     ) -> Self {
         // SAFETY: the query is new and lives in the scan's context. The boundary turns an ERROR into an unwinding panic.
         unsafe {
-            let context = memory::child_of(parent, c"coldfront cold scan");
-            let count = (*request.descriptor).natts as usize;
+            let memory = Memory::new(parent).child(c"coldfront cold scan");
+            let count = request.descriptor.count();
             let mut scan = Self {
                 table: lake.table,
-                context,
+                memory,
                 description: std::ptr::null_mut(),
                 attributes: Vec::new(),
                 values: vec![pg_sys::Datum::null(); count],
@@ -163,18 +153,20 @@ impl ColdScan {
                 is_complete: (1..=count as i16).all(request.needs),
                 batches: None,
             };
-            let query = PgMemoryContexts::For(context).switch_to(|_| scan.query(lake, request));
-            let values = PgMemoryContexts::For(context).switch_to(|_| match sorting {
+            let query = memory.run(|| scan.query(lake, request));
+            let values = memory.run(|| match sorting {
                 Sorting::InBatches(order) => scan.sort(query, request, order),
                 Sorting::ByTime => {
                     let time = lake.upper_bound.and_then(|cutoff| scan.output_of(cutoff.key));
-                    (*query).sortClause = node::list(time.into_iter().chain([0]).map(|at| ascending(query, at)));
+                    (*query.as_ptr()).sortClause =
+                        node::list(time.into_iter().chain([0]).map(|at| ascending(query, at)));
                     std::ptr::null_mut()
                 }
             });
             scan.description = scan.in_scope(request.snapshot, || {
                 let (text, parameters, none) = (c"".as_ptr(), request.parameters, std::ptr::null_mut());
-                let plan = || pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query, text, 0, parameters));
+                let plan =
+                    || pg_sys::ffi::pg_guard_ffi_boundary(|| planner::call_next(query.as_ptr(), text, 0, parameters));
                 let (plan, receiver) = (config::with_all_relation_kinds(plan), pg_sys::None_Receiver);
                 let snapshot = pg_sys::GetActiveSnapshot();
                 let description = pg_sys::CreateQueryDesc(plan, text, snapshot, none, receiver, values, none.cast(), 0);
@@ -186,60 +178,47 @@ impl ColdScan {
         }
     }
 
-    unsafe fn query(&mut self, lake: &Lake, request: &Request) -> *mut pg_sys::Query {
+    unsafe fn query<'a>(&mut self, lake: &Lake, request: &Request<'a>) -> Tree<'a, pg_sys::Query> {
         let (query, changes) = (table_rows::empty_query(lake.foreign_table), table_changes::of(lake.table));
-        // SAFETY: the descriptor is valid, and the conditions are copied before they are changed.
-        unsafe {
-            let column = |number: i16| {
-                assert!(number > 0, "conditions on system columns and whole rows stay in PostgreSQL");
-                let attribute = &*compat::attribute(request.descriptor, i32::from(number) - 1);
-                let name =
-                    table_changes::name_in_lake(&changes, number, catalog::text(attribute.attname.data.as_ptr()));
-                table_rows::column(lake.foreign_table, &name.filter(|_| !attribute.attisdropped)?)
-            };
-            let row_id = pg_sys::SelfItemPointerAttributeNumber as i16;
-            table_rows::select(query, pg_sys::makeVar(1, row_id, pg_sys::TIDOID, -1, pg_sys::InvalidOid, 0).cast(), "");
-            for number in (1..=(*request.descriptor).natts as i16).filter(|number| (request.needs)(*number)) {
-                let at = number as usize - 1;
-                match column(number) {
-                    Some(var) => {
-                        table_rows::select(query, widened(var, compat::attribute(request.descriptor, at as i32)), "");
-                        self.attributes.push(at);
-                    }
-                    None => {
-                        self.values[at] =
-                            pg_sys::getmissingattr(request.descriptor, number.into(), &raw mut self.nulls[at])
-                    }
-                }
+        let build = query.builder();
+        let column = |number: i16| {
+            assert!(number > 0, "conditions on system columns and whole rows stay in PostgreSQL");
+            let attribute = request.descriptor.column(number);
+            let name = table_changes::name_in_lake(&changes, number, catalog::name(&attribute.attname));
+            table_rows::column(lake.foreign_table, &name.filter(|_| !attribute.attisdropped)?)
+        };
+        let row_id = pg_sys::SelfItemPointerAttributeNumber as i16;
+        table_rows::select(query, build.var(1, row_id, (pg_sys::TIDOID, -1, pg_sys::InvalidOid)).node(), "");
+        for number in (1..=request.descriptor.count() as i16).filter(|number| (request.needs)(*number)) {
+            let at = number as usize - 1;
+            if let Some(var) = column(number) {
+                table_rows::select(query, widened(var, request.descriptor.attribute(at).atttypid), "");
+                self.attributes.push(at);
+            } else {
+                let (descriptor, is_null) = (request.descriptor.as_ptr(), &raw mut self.nulls[at]);
+                // SAFETY: the descriptor has the attribute.
+                self.values[at] = unsafe { pg_sys::getmissingattr(descriptor, number.into(), is_null) };
             }
-            let translate = |condition: &*mut pg_sys::Node| {
-                let copy = node::copy(*condition);
-                let lacks_column = node::walk(copy, &mut |found, _| {
-                    let Some(var) = node::cast::<pg_sys::Var>(found) else { return node::Step::Into };
-                    column((*var).varattno).filter(|cold| (**cold).vartype == (*var).vartype).map_or(
-                        node::Step::Found,
-                        |cold| {
-                            *var = *cold;
-                            node::Step::Past
-                        },
-                    )
-                });
-                // The engine takes no keyset with values that could fail. The query runs only now, so they are constant.
-                let fold = || pg_sys::estimate_expression_value(node::planner_state(request.parameters), copy);
-                (!lacks_column).then(|| if (*copy).type_ == Tag::T_RowCompareExpr { fold() } else { copy })
-            };
-            let mut conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
-            self.is_exact = conditions.len() == request.conditions.len();
-            conditions.extend(lake.upper_bound.and_then(|cutoff| {
-                // A statement may be replacing the time column of a table that is tiered by rows.
-                let key = column(cutoff.key);
-                assert!(key.is_some() || lake.keeps_hot_rows, "a partition key cannot be dropped");
-                Some(cutoff.condition(key?.cast(), true).cast())
-            }));
-            conditions.extend(lake.is_hidden.then(|| pg_sys::makeBoolConst(false, false)));
-            let conditions = node::list(conditions);
-            (*(*query).jointree).quals = pg_sys::make_ands_explicit(conditions).cast();
         }
+        let translate = |condition: &Tree<'a>| {
+            let copy = with_columns(*condition, column)?;
+            // SAFETY: the scan was opened with valid parameters.
+            let planner = || unsafe { Tree::new(node::planner_state(request.parameters)) };
+            // The engine takes no keyset with values that could fail. The query runs only now, so they are constant.
+            Some(if copy.is::<pg_sys::RowCompareExpr>() { copy.estimated(planner()) } else { copy })
+        };
+        let mut conditions: Vec<_> = request.conditions.iter().filter_map(translate).collect();
+        self.is_exact = conditions.len() == request.conditions.len();
+        conditions.extend(lake.upper_bound.and_then(|cutoff| {
+            // A statement may be replacing the time column of a table that is tiered by rows.
+            let key = column(cutoff.key);
+            assert!(key.is_some() || lake.keeps_hot_rows, "a partition key cannot be dropped");
+            // SAFETY: the time column has the type of the cutoff.
+            Some(unsafe { cutoff.condition(key?.node(), true) }.node())
+        }));
+        conditions.extend(lake.is_hidden.then(|| build.boolean(false)));
+        // SAFETY: the query is new and has a join tree, and the conditions refer to its table.
+        unsafe { (*(*query.as_ptr()).jointree).quals = build.and(conditions).as_ptr() };
         query
     }
 
@@ -248,60 +227,44 @@ impl ColdScan {
     }
 
     /// Makes the query compute an expression of the table's attributes, and returns its position.
-    unsafe fn add_output(&self, query: *mut pg_sys::Query, request: &Request, expression: *mut pg_sys::Node) -> usize {
-        #[pg_guard]
-        unsafe extern "C-unwind" fn translate(found: *mut pg_sys::Node, columns: *mut c_void) -> *mut pg_sys::Node {
-            // SAFETY: the list has an expression for each attribute, and no reference is to a whole row.
-            unsafe {
-                match node::cast::<pg_sys::Var>(found) {
-                    Some(var) => node::copy(node::members(columns.cast())[(*var).varattno as usize - 1]),
-                    None => pg_sys::expression_tree_mutator_impl(found, Some(translate), columns),
-                }
-            }
+    fn add_output(&self, query: Tree<pg_sys::Query>, request: &Request, expression: Tree) -> usize {
+        let position = query.target_list().len();
+        table_rows::select(query, self.with_outputs(query, request, expression), "");
+        position
+    }
+
+    /// Returns a copy of an expression in which each attribute is replaced with the value that the scan returns for it.
+    fn with_outputs<'a>(&self, query: Tree<'a, pg_sys::Query>, request: &Request, expression: Tree<'a>) -> Tree<'a> {
+        let Some(number) = expression.downcast::<pg_sys::Var>().map(|var| var.varattno()) else {
+            // SAFETY: each value has the type of its attribute.
+            return unsafe { expression.map_children(|child| self.with_outputs(query, request, child)) };
+        };
+        if let Some(output) = self.output_of(number) {
+            return query.target_list().at(output).expr().copy();
         }
-        // SAFETY: the query has an output for each of `attributes`, and the other values have the types of their columns.
-        unsafe {
-            let outputs = node::members::<pg_sys::TargetEntry>((*query).targetList);
-            let column = |at: usize| match self.output_of(at as i16 + 1) {
-                Some(output) => (*outputs[output]).expr,
-                None => {
-                    let (it, value, is_null) =
-                        (&*compat::attribute(request.descriptor, at as i32), self.values[at], self.nulls[at]);
-                    pg_sys::makeConst(
-                        it.atttypid,
-                        it.atttypmod,
-                        it.attcollation,
-                        it.attlen.into(),
-                        value,
-                        is_null,
-                        it.attbyval,
-                    )
-                    .cast()
-                }
-            };
-            table_rows::select(
-                query,
-                translate(expression, node::list((0..self.values.len()).map(column)).cast()).cast(),
-                "",
-            );
-            outputs.len()
-        }
+        let (it, at) = (request.descriptor.column(number), number as usize - 1);
+        let (ty, length, value, is_null) = (it.atttypid, it.attlen.into(), self.values[at], self.nulls[at]);
+        // SAFETY: the value of a column that the lake lacks has the type of that column.
+        let constant = unsafe {
+            Tree::new(pg_sys::makeConst(ty, it.atttypmod, it.attcollation, length, value, is_null, it.attbyval))
+        };
+        constant.node().copy()
     }
 
     /// Adds ORDER BY and LIMIT to the query, and returns the parameters for its executor.
-    unsafe fn sort(&mut self, query: *mut pg_sys::Query, request: &Request, order: Order) -> pg_sys::ParamListInfo {
+    unsafe fn sort(&mut self, query: Tree<pg_sys::Query>, request: &Request, order: Order) -> pg_sys::ParamListInfo {
         if order.first_batch == 0 {
             return std::ptr::null_mut();
         }
         // SAFETY: the query has an output for each of `attributes`, and the list has room for the limit.
         unsafe {
             // A column that the lake lacks has the same value in all rows.
-            (*query).sortClause = node::list(order.keys.iter().filter_map(|key| {
+            (*query.as_ptr()).sortClause = node::list(order.keys.iter().filter_map(|key| {
                 let at = match key.expression() {
                     Some(expression) => self.add_output(query, request, expression),
                     None => self.output_of(key.attribute)?,
                 };
-                let output = node::members::<pg_sys::TargetEntry>((*query).targetList)[at];
+                let output = query.target_list().at(at).as_ptr();
                 (*output).ressortgroupref = at as pg_sys::Index;
                 Some(compat::sort_clause(at as pg_sys::Index, key.operator.into(), key.nulls_first))
             }));
@@ -309,7 +272,8 @@ impl ColdScan {
             let before = request.parameters.as_ref().map_or(0, |list| list.numParams);
             let (values, count) = (pg_sys::makeParamList(before + 1), node::make::<pg_sys::Param>());
             ((*count).paramid, (*count).paramtype, (*count).paramtypmod) = (before + 1, pg_sys::INT8OID, -1);
-            ((*query).limitCount, (*query).limitOption) = (count.cast(), pg_sys::LimitOption::LIMIT_OPTION_COUNT);
+            ((*query.as_ptr()).limitCount, (*query.as_ptr()).limitOption) =
+                (count.cast(), pg_sys::LimitOption::LIMIT_OPTION_COUNT);
             let all = (*values).params.as_mut_slice(before as usize + 1);
             all.fill(pg_sys::ParamExternData::default());
             let limit = &mut all[before as usize];
@@ -319,86 +283,84 @@ impl ColdScan {
         }
     }
 
-    unsafe fn in_scope<T>(&self, snapshot: pg_sys::Snapshot, f: impl FnOnce() -> T) -> T {
-        // SAFETY: the context lives until `close`, and the snapshot is registered.
-        unsafe { PgMemoryContexts::For(self.context).switch_to(|_| in_scope(snapshot, self.ignores_isolation, f)) }
+    fn in_scope<T>(&self, snapshot: Snapshot<'_>, f: impl FnOnce() -> T) -> T {
+        self.memory.run(|| in_scope(snapshot, self.ignores_isolation, f))
     }
 
-    unsafe fn fetch(&mut self) -> Option<(u64, *mut pg_sys::TupleTableSlot)> {
-        // SAFETY: the executor has started, and its rows begin with the row ID.
-        unsafe {
-            let (plan, estate) = ((*self.description).planstate, (*self.description).estate);
-            let fetch = || {
-                let next = (*plan).ExecProcNode.expect("an initialized node has a function");
-                PgMemoryContexts::For((*estate).es_query_cxt)
-                    .switch_to(|_| pg_sys::ffi::pg_guard_ffi_boundary(|| next(plan)))
-            };
-            // The first fetch chooses the state of the lake.
-            let row = match std::mem::replace(&mut self.has_started, true) {
-                true => fetch(),
-                false => self.in_scope((*self.description).snapshot, fetch),
-            };
-            if row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0 {
-                return None;
-            }
-            pg_sys::slot_getallattrs(row);
-            Some((rowid::from_item_pointer((*(*row).tts_values).cast_mut_ptr()), row))
-        }
+    /// Returns the top node of the executor, which lives until [`Self::close`].
+    fn plan(&self) -> Tree<'static, pg_sys::PlanState> {
+        // SAFETY: the executor has started, and the handle does not leave this module's methods.
+        unsafe { Tree::new((*self.description).planstate) }
+    }
+
+    fn fetch(&mut self) -> Option<(u64, Slot<'static>)> {
+        let plan = self.plan();
+        // SAFETY: the boundary turns an ERROR into an unwinding panic.
+        let next = || unsafe { pg_sys::ffi::pg_guard_ffi_boundary(|| executor::next_row(plan)) };
+        let fetch = || plan.estate().memory().run(next);
+        // The first fetch chooses the state of the lake.
+        let row = match std::mem::replace(&mut self.has_started, true) {
+            true => fetch()?,
+            false => self.in_scope(plan.estate().snapshot(), fetch)?,
+        };
+        row.deform_all();
+        let tid = row.value(0).expect("a row has an ID");
+        // SAFETY: the first output of the query is a TID.
+        Some((rowid::from_item_pointer(unsafe { *tid.cast_mut_ptr() }), row))
     }
 
     /// Like [`Self::fetch`], but continues with the next batch. A rescan reads the same state of the lake.
-    unsafe fn fetch_new(&mut self) -> Option<(u64, *mut pg_sys::TupleTableSlot)> {
-        // SAFETY: the executor has started, and its parameter lives as long as it does.
-        unsafe {
-            loop {
-                let found = self.fetch();
-                let Some(Batches { limit, fetched, returned }) = &mut self.batches else { return found };
-                let (size, is_last) = ((**limit).value.value() as i64, (**limit).isnull);
-                *fetched += 1;
-                match found {
-                    Some((id, _)) if returned.contains(id) => {}
-                    Some((id, _)) if !is_last => return found.inspect(|_| _ = returned.insert(id)),
-                    None if !is_last && std::mem::take(fetched) > size => {
-                        (**limit).value = Order::LARGEST_BATCH.min(size * Order::GROWTH).into();
-                        ((**limit).isnull, self.has_started) = (size >= Order::LARGEST_BATCH, false);
-                        let description = &*self.description;
-                        self.in_scope(description.snapshot, || pg_sys::ExecReScan(description.planstate));
-                    }
-                    _ => return found,
+    fn fetch_new(&mut self) -> Option<(u64, Slot<'static>)> {
+        loop {
+            let found = self.fetch();
+            let Some(Batches { limit, fetched, returned }) = &mut self.batches else { return found };
+            // SAFETY: the parameter lives as long as the executor, which does not run while it is borrowed.
+            let limit = unsafe { &mut **limit };
+            let (size, is_last) = (limit.value.value() as i64, limit.isnull);
+            *fetched += 1;
+            match found {
+                Some((id, _)) if returned.contains(id) => {}
+                Some((id, _)) if !is_last => return found.inspect(|_| _ = returned.insert(id)),
+                None if !is_last && std::mem::take(fetched) > size => {
+                    limit.value = Order::LARGEST_BATCH.min(size * Order::GROWTH).into();
+                    (limit.isnull, self.has_started) = (size >= Order::LARGEST_BATCH, false);
+                    let plan = self.plan();
+                    self.in_scope(plan.estate().snapshot(), || plan.rescan());
                 }
+                _ => return found,
             }
         }
     }
 
     /// Stores the next row in a slot, and returns its ID.
-    ///
-    /// # Safety
-    /// The slot has the row type of the request.
-    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<Option<u64>> {
-        // SAFETY: the rows of the executor have the row ID and then one value for each of `attributes`.
+    pub fn next(&mut self, slot: Slot<'_>) -> Result<Option<u64>> {
+        let Some((id, row)) = self.fetch_new() else {
+            slot.clear();
+            return Ok(None);
+        };
+        for (at, output) in self.attributes.iter().zip(1..) {
+            let value = row.value(output);
+            (self.values[*at], self.nulls[*at]) = (value.unwrap_or(pg_sys::Datum::null()), value.is_none());
+        }
+        let (descriptor, values, nulls) =
+            (slot.descriptor().as_ptr(), self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
+        // SAFETY: the slot has the row type of the request, and so do the values.
         unsafe {
-            let Some((id, row)) = self.fetch_new() else {
-                pg_sys::ExecClearTuple(slot);
-                return Ok(None);
-            };
-            for (at, output) in self.attributes.iter().zip(1..) {
-                (self.values[*at], self.nulls[*at]) = (*(*row).tts_values.add(output), *(*row).tts_isnull.add(output));
-            }
-            let (descriptor, values, nulls) =
-                ((*slot).tts_tupleDescriptor, self.values.as_mut_ptr(), self.nulls.as_mut_ptr());
             old_rows::store(self.table, id, slot, self.is_complete, || {
                 pg_sys::heap_form_tuple(descriptor, values, nulls)
-            });
-            Ok(Some(id))
-        }
+            })
+        };
+        Ok(Some(id))
     }
 
     /// Returns the rows of the files in which all rows satisfy the conditions. The request must need no attribute.
     pub fn whole_files(self) -> Result<RowSet> {
-        // SAFETY: the executor has started.
-        let rows = unsafe {
-            let find = || fdw::find_whole_files((*self.description).planstate);
-            if self.is_exact { self.in_scope((*self.description).snapshot, find)? } else { RowSet::default() }
+        let plan = self.plan();
+        // SAFETY: the node is not running, and the closure is called with the snapshot of its executor.
+        let find = || unsafe { fdw::find_whole_files(plan) };
+        let rows = match self.is_exact {
+            true => self.in_scope(plan.estate().snapshot(), find)?,
+            false => RowSet::default(),
         };
         self.close();
         Ok(rows)
@@ -410,42 +372,38 @@ impl ColdScan {
             (*(*self.description).estate).es_finished = true;
             pg_sys::standard_ExecutorEnd(self.description);
             pg_sys::FreeQueryDesc(self.description);
-            pg_sys::MemoryContextDelete(self.context);
+            pg_sys::MemoryContextDelete(self.memory.as_ptr());
         }
     }
 }
 
 /// Returns the clause that sorts a query by one of its outputs.
-unsafe fn ascending(query: *mut pg_sys::Query, at: usize) -> *mut pg_sys::SortGroupClause {
-    // SAFETY: the query has the output, whose type has a default order.
-    unsafe {
-        let output = &mut *node::members::<pg_sys::TargetEntry>((*query).targetList)[at];
-        let ty = &*pg_sys::lookup_type_cache(pg_sys::exprType(output.expr.cast()), pg_sys::TYPECACHE_LT_OPR as i32);
-        output.ressortgroupref = at as pg_sys::Index + 1;
-        compat::sort_clause(output.ressortgroupref, ty.lt_opr, false)
+fn ascending(query: Tree<pg_sys::Query>, at: usize) -> *mut pg_sys::SortGroupClause {
+    let (output, reference) = (query.target_list().at(at), at as pg_sys::Index + 1);
+    // SAFETY: no other clause refers to the output.
+    unsafe { (*output.as_ptr()).ressortgroupref = reference };
+    compat::sort_clause(reference, types::sort_operators(output.expr().type_oid()).0, false)
+}
+
+/// Returns a copy of a condition that reads other columns, or `None` if one of them is missing or has another type.
+fn with_columns<'a>(condition: Tree<'a>, column: impl Fn(i16) -> Option<Tree<'a, pg_sys::Var>>) -> Option<Tree<'a>> {
+    let copy = condition.copy();
+    for var in copy.own_nodes::<pg_sys::Var>() {
+        let cold = column(var.varattno()).filter(|cold| cold.vartype() == var.vartype())?;
+        // SAFETY: the node belongs to the copy, and keeps its type.
+        unsafe { *var.as_ptr() = *cold.as_ptr() };
     }
+    Some(copy)
 }
 
 /// Converts a column of the foreign table to the type that a running ALTER TABLE has given it.
-unsafe fn widened(column: *mut pg_sys::Var, attribute: pg_sys::Form_pg_attribute) -> *mut pg_sys::Expr {
-    use pg_sys::{CoercionContext::COERCION_ASSIGNMENT, CoercionForm::COERCE_IMPLICIT_CAST};
-    // SAFETY: both arguments are valid, and a cast without unknown literals needs no parser state.
-    unsafe {
-        let (from, to, state) = ((*column).vartype, (*attribute).atttypid, std::ptr::null_mut());
-        let cast = pg_sys::coerce_to_target_type(
-            state,
-            column.cast(),
-            from,
-            to,
-            -1,
-            COERCION_ASSIGNMENT,
-            COERCE_IMPLICIT_CAST,
-            -1,
-        );
-        if from == to {
-            column.cast()
-        } else {
-            cast.as_mut().map(std::ptr::from_mut).expect("a widening is a cast").cast()
-        }
+fn widened(column: Tree<'_, pg_sys::Var>, to: pg_sys::Oid) -> Tree<'_> {
+    let (context, form) = (pg_sys::CoercionContext::COERCION_ASSIGNMENT, pg_sys::CoercionForm::COERCE_IMPLICIT_CAST);
+    let (value, from, parser) = (column.node(), column.vartype(), std::ptr::null_mut());
+    if from == to {
+        return value;
     }
+    // SAFETY: a cast without unknown literals needs no parser state.
+    unsafe { Tree::optional(pg_sys::coerce_to_target_type(parser, value.as_ptr(), from, to, -1, context, form, -1)) }
+        .expect("a widening is a cast")
 }

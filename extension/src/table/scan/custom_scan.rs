@@ -21,11 +21,12 @@ mod named_rows;
 mod outer_rows;
 mod plan;
 mod requests;
+mod table_scan;
 
 use std::{cell::Cell, ffi::CStr};
 
 use pgrx::{
-    PgMemoryContexts, pg_guard,
+    pg_guard,
     pg_sys::{self, CustomScanState, NodeTag as Tag, TupleTableSlot},
 };
 
@@ -38,9 +39,12 @@ use crate::{
     pg::{
         catalog,
         executor::{ExecScan, Methods},
-        node, xact,
+        handles::{Rel, Slot},
+        node,
+        tree::{List, Tree, or_null},
+        xact,
     },
-    scan::{explain::Explain, verification},
+    scan::verification,
     table::{
         access::{old_rows, statement},
         lake::Lake,
@@ -55,6 +59,7 @@ use heap_rows::HeapRows;
 use heap_sort::HeapSort;
 use merge::{Merge, Next};
 pub use plan::{Plan, SeekPlan};
+use table_scan::TableScan;
 
 pub const NAME: &CStr = verification::TABLE_SCAN;
 
@@ -70,7 +75,7 @@ struct State {
     merge: Merge,
     costly: Option<CostlyCondition>,
     /// The marker to return instead of the empty slot.
-    marker: Option<*mut TupleTableSlot>,
+    marker: Option<Slot<'static>>,
 }
 
 #[repr(C)]
@@ -100,20 +105,21 @@ pub fn methods() -> *const pg_sys::CustomScanMethods {
 
 /// # Safety
 /// The lists hold expressions on the range table entry `relid`.
-pub unsafe fn node(
+pub unsafe fn node<'a>(
     relid: pg_sys::Index,
-    targets: *mut pg_sys::List,
-    quals: *mut pg_sys::List,
+    targets: List<'a, pg_sys::TargetEntry>,
+    quals: List<'a>,
     private: &Plan,
-    expressions: *mut pg_sys::List,
-) -> *mut pg_sys::Plan {
+    expressions: List<'a>,
+) -> Tree<'a, pg_sys::Plan> {
     // SAFETY: the node is new.
     unsafe {
         let scan = node::make::<pg_sys::CustomScan>();
-        ((*scan).scan.scanrelid, (*scan).scan.plan.targetlist, (*scan).scan.plan.qual) = (relid, targets, quals);
+        ((*scan).scan.scanrelid, (*scan).scan.plan.targetlist, (*scan).scan.plan.qual) =
+            (relid, targets.as_ptr(), quals.as_ptr());
         ((*scan).methods, (*scan).flags) = (methods(), pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
-        ((*scan).custom_private, (*scan).custom_exprs) = (private.pack(), expressions);
-        scan.cast()
+        ((*scan).custom_private, (*scan).custom_exprs) = (private.pack(), expressions.as_ptr());
+        Tree::new(scan.cast())
     }
 }
 
@@ -128,40 +134,44 @@ unsafe extern "C-unwind" fn create(_plan: *mut pg_sys::CustomScan) -> *mut pg_sy
     }
 }
 
-unsafe fn state<'a>(node: *mut CustomScanState) -> &'a mut State {
+/// # Safety
+/// `begin` has initialized the node, and no other reference to its state is in use.
+unsafe fn parts<'a>(node: *mut CustomScanState) -> (TableScan, &'a mut State) {
     // SAFETY: `create` has allocated the node, and `begin` its state.
-    unsafe { &mut *(*node.cast::<Node>()).state }
+    unsafe { (TableScan::new(node), &mut *(*node.cast::<Node>()).state) }
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, estate: *mut pg_sys::EState, flags: i32) {
-    // SAFETY: the executor has opened the table.
+unsafe extern "C-unwind" fn begin(node: *mut CustomScanState, _estate: *mut pg_sys::EState, flags: i32) {
+    // SAFETY: `create` has allocated the node, and the executor has opened its table. A child was planned by `hot_paths`.
     unsafe {
-        let planned = (*node).ss.ps.plan.cast::<pg_sys::CustomScan>();
-        let plan = Plan::unpack((*planned).custom_private);
-        let (key_values, conditions) = plan.expressions(&(*node).ss);
-        let child = node::members((*planned).custom_plans).first().map(|child| hot_paths::begin(*child, estate, flags));
-        (*node).custom_ps = node::list(child);
-        let (mut heap, mut cold) = (HeapRows::new(node.cast(), &plan, key_values, child), ColdRows::default());
-        (cold.conditions, cold.nested.is_for_write) = (conditions, plan.is_for_write);
-        if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
-            && let Some(lake) = Lake::of((*node).ss.ss_currentRelation).or_raise()
-        {
-            if plan.is_for_write {
-                locking::at_start((&(*node).ss, &plan), &lake, &mut heap, &mut cold).or_raise();
-            }
-            let command = (*(*estate).es_snapshot).curcid;
-            cold.nested.view = View::new(Some(lake.delta), command, plan.is_for_write).or_raise();
-            let has_parent = !plan.order.is_empty() || !(*planned).scan.plan.extParam.is_null();
-            UNCONNECTED.set(UNCONNECTED.get() + u64::from(has_parent));
-        }
-        let mut merge = Merge::default();
-        merge.sort = plan.sorts_heap_part.then(|| HeapSort::new(node.cast(), &plan));
-        let costly = plan.costly_condition.map(|at| CostlyCondition::install(node.cast(), &cold.conditions, at, child));
-        heap.applied = costly.as_ref().filter(|it| it.holds_for_hot_rows).map(|it| it.condition);
-        let state = State { plan, heap, cold, merge, costly, marker: None };
-        (*node.cast::<Node>()).state = PgMemoryContexts::For((*estate).es_query_cxt).leak_and_drop_on_delete(state);
+        let scan = TableScan::new(node);
+        let child = scan.planned().custom_plans().first().map(|child| hot_paths::begin(child, scan.estate(), flags));
+        (*node).custom_ps = node::list(child.map(Tree::as_ptr));
+        (*node.cast::<Node>()).state = scan.memory().keep(initial_state(scan, child, flags));
     }
+}
+
+fn initial_state(scan: TableScan, child: Option<Tree<'static, pg_sys::PlanState>>, flags: i32) -> State {
+    let plan = Plan::unpack(scan.planned().custom_private());
+    let (key_values, conditions) = plan.expressions(scan);
+    let (mut heap, mut cold) = (HeapRows::new(scan, &plan, key_values, child), ColdRows::default());
+    (cold.conditions, cold.nested.is_for_write) = (conditions, plan.is_for_write);
+    if flags & pg_sys::EXEC_FLAG_EXPLAIN_ONLY as i32 == 0
+        && let Some(lake) = Lake::of(scan.table()).or_raise()
+    {
+        if plan.is_for_write {
+            locking::at_start((scan, &plan), &lake, &mut heap, &mut cold).or_raise();
+        }
+        cold.nested.view = View::new(Some(lake.delta), scan.snapshot().command(), plan.is_for_write).or_raise();
+        let has_parent = !plan.order.is_empty() || !scan.plan_state().plan().ext_param().is_empty();
+        UNCONNECTED.set(UNCONNECTED.get() + u64::from(has_parent));
+    }
+    let mut merge = Merge::default();
+    merge.sort = plan.sorts_heap_part.then(|| HeapSort::new(scan, &plan));
+    let costly = plan.costly_condition.map(|at| CostlyCondition::install(scan, &cold.conditions, at, child));
+    heap.applied = costly.as_ref().filter(|it| it.holds_for_hot_rows).map(|it| it.condition);
+    State { plan, heap, cold, merge, costly, marker: None }
 }
 
 /// Returns a number that changes while an executor starts if it needs [`connect`].
@@ -173,44 +183,41 @@ pub fn unconnected() -> u64 {
 /// side is being visited.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn connect(plan: *mut pg_sys::PlanState, join: *mut std::ffi::c_void) -> bool {
-    // SAFETY: the node is null or initialized, and each cast follows a check of its tag.
+    // SAFETY: both nodes are null or initialized, and none of the plan's nodes is running.
     unsafe {
-        match plan.as_ref().map(|plan| plan.type_) {
-            None => return false,
-            Some(Tag::T_NestLoopState) if join.is_null() => _ = connect((*plan).righttree, plan.cast()),
-            Some(Tag::T_MergeAppendState) if join.is_null() => {
-                let parent = plan.cast::<pg_sys::MergeAppendState>();
-                for child in (0..(*parent).ms_nplans as usize).map(|at| *(*parent).mergeplans.add(at)) {
-                    if let Some(state) = of_node(child) {
-                        state.merge.attach((&*child.cast(), &state.plan), parent);
-                    }
-                }
+        let Some(node) = Tree::optional(plan) else { return false };
+        if let Some(join) = Tree::optional(join.cast()) {
+            if let Some((_, state)) = of_node(node) {
+                state.cold.loops.push(join);
+                return false;
             }
-            Some(_) => {}
+        } else if node.is::<pg_sys::NestLoopState>() {
+            connect(or_null(node.righttree()), plan.cast());
+        } else if let Some(parent) = node.downcast::<pg_sys::MergeAppendState>() {
+            for (scan, state) in node.appended().into_iter().flatten().filter_map(|child| of_node(child)) {
+                state.merge.attach((scan, &state.plan), parent);
+            }
         }
-        let Some(State { cold, .. }) = of_node(plan).filter(|_| !join.is_null()) else {
-            return pg_sys::planstate_tree_walker_impl(plan, Some(connect), join);
-        };
-        cold.loops.push(join.cast());
-        false
+        pg_sys::planstate_tree_walker_impl(plan, Some(connect), join)
     }
 }
 
-/// Returns the state of a node if it is this scan.
-unsafe fn of_node<'a>(plan: *mut pg_sys::PlanState) -> Option<&'a mut State> {
-    // SAFETY: the tag is checked before the cast, and the methods identify the provider.
-    unsafe {
-        let node = node::cast::<CustomScanState>(plan)?;
-        std::ptr::eq((*node).methods, &raw const EXEC_METHODS.0).then(|| state(node))
-    }
+/// Returns the parts of a node if it is this scan.
+///
+/// # Safety
+/// No other reference to the node's state is in use.
+unsafe fn of_node<'a>(plan: Tree<pg_sys::PlanState>) -> Option<(TableScan, &'a mut State)> {
+    let node = plan.downcast::<CustomScanState>()?;
+    // SAFETY: the methods identify the provider.
+    std::ptr::eq(node.methods(), &raw const EXEC_METHODS.0).then(|| unsafe { parts(node.as_ptr()) })
 }
 
-unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
-    // SAFETY: the node is null or initialized, and this scan has its table open.
+unsafe fn join_side<'a>(plan: Tree<pg_sys::PlanState>) -> Option<JoinSide<'a>> {
+    // SAFETY: the node has not started, so nothing else uses its state.
     unsafe {
-        let Some(state) = of_node(plan) else { return fdw::join_side(plan) };
+        let Some((scan, state)) = of_node(plan) else { return fdw::join_side(plan) };
         state.plan.order.is_empty().then_some(())?;
-        let table = (*plan.cast::<pg_sys::ScanState>()).ss_currentRelation;
+        let table = scan.table();
         let lake = Lake::of(table).or_raise().filter(|lake| !table_changes::is_changing(lake.table))?;
         let is_plain = |name: &str| {
             let number = catalog::column_number(lake.foreign_table, CStr::from_ptr(node::c_string(name)));
@@ -229,24 +236,25 @@ unsafe fn join_side<'a>(plan: *mut pg_sys::PlanState) -> Option<JoinSide<'a>> {
 /// Tells the scans below a ModifyTable node what it needs of them. `is_alone` is set if the statement has no other such node.
 ///
 /// # Safety
-/// The node is initialized and has not started.
-pub unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_alone: bool) {
-    // SAFETY: the node has a subplan and at least one result relation, which is open.
+/// The node has not started.
+pub unsafe fn prepare_source(writer: Tree<pg_sys::ModifyTableState>, is_alone: bool) {
+    let (source, writer) = (writer.plan_state().outer(), writer.as_ptr());
+    // SAFETY: the node has not started, and has at least one result relation, which is open.
     unsafe {
-        let (source, target) = ((*writer).ps.lefttree, &*(*writer).resultRelInfo);
-        let (table, triggers) = (target.ri_RelationDesc, target.ri_TrigDesc.as_ref());
+        let target = &*(*writer).resultRelInfo;
+        let (table, triggers) = (Rel::new(target.ri_RelationDesc), target.ri_TrigDesc.as_ref());
         // The wrapper does this for the statements that change a foreign table.
         if target.ri_FdwRoutine.is_null() {
             fdw::collect_join_keys(source, join_side);
         }
-        let Some(state) = of_node(source).filter(|state| state.plan.is_for_write) else { return };
-        if (*writer).mt_nrels != 1 || (*source.cast::<pg_sys::ScanState>()).ss_currentRelation != table {
+        let Some((scan, state)) = of_node(source).filter(|(_, state)| state.plan.is_for_write) else { return };
+        if (*writer).mt_nrels != 1 || scan.table() != table {
             return;
         }
         let is_delete = (*writer).operation == pg_sys::CmdType::CMD_DELETE;
         // A lookup remembers its row for later ones, and a row that moves to another partition fires other triggers.
         state.cold.keeps_only_current = state.plan.index.is_none()
-            && (is_delete || !(*(*table).rd_rel).relispartition)
+            && (is_delete || !table.class().relispartition)
             && triggers.is_none_or(|triggers| !triggers.trig_update_after_row && !triggers.trig_delete_after_row);
         let needs_no_values = is_delete
             && is_alone
@@ -254,8 +262,8 @@ pub unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_alone: bo
             && target.ri_projectReturning.is_null()
             && (*writer).mt_transition_capture.is_null()
             && triggers.is_none_or(|triggers| !triggers.trig_delete_before_row)
-            && node::members::<pg_sys::Node>((*(*source).plan).qual).len() == state.cold.conditions.len()
-            && (*(*writer).ps.state).es_crosscheck_snapshot.is_null()
+            && source.plan().qual().len() == state.cold.conditions.len()
+            && scan.estate().crosscheck_snapshot().is_none()
             && !xact::is_serializable()
             && statement::can_bypass_heap(table, ModifyKind::Delete);
         state.cold.deletes_all = needs_no_values.then_some((*writer).canSetTag);
@@ -266,11 +274,12 @@ pub unsafe fn prepare_source(writer: *mut pg_sys::ModifyTableState, is_alone: bo
 unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
     // SAFETY: `begin` has initialized the node. No value with a destructor is alive, so an error may jump out.
     unsafe {
-        let (State { plan, heap, cold, merge, costly, .. }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
+        let (scan, State { plan, heap, cold, merge, costly, .. }) = parts(node.cast());
         if let Some(costly) = costly {
-            costly.set_proven(&*node, costly.holds_for_hot_rows);
+            costly.set_proven(scan, costly.holds_for_hot_rows);
         }
         let Some(row) = merge.next_early_row(plan, heap, cold) else { return next_of_either_part(node) };
+        let (slot, row) = ((*node).ss_ScanTupleSlot, row.as_ptr());
         (*(*slot).tts_ops).copyslot.expect("every slot can take a copy")(slot, row);
         ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).tts_tid, (*row).tts_tableOid);
         slot
@@ -279,35 +288,35 @@ unsafe extern "C-unwind" fn next(node: *mut pg_sys::ScanState) -> *mut TupleTabl
 
 #[pg_guard]
 unsafe extern "C-unwind" fn next_of_either_part(node: *mut pg_sys::ScanState) -> *mut TupleTableSlot {
-    // SAFETY: `begin` has initialized the node, whose slot can hold a heap tuple in a buffer.
-    unsafe {
-        let (State { plan, heap, cold, merge, costly, marker }, slot) = (state(node.cast()), (*node).ss_ScanTupleSlot);
-        let scan = (&*node, &*plan);
-        let next = match plan.order.is_empty() {
-            true => heap
-                .next(scan.0, &cold.nested.view)
-                .map(Next::Hot)
-                .unwrap_or_else(|| cold.next(scan, heap, slot).or_raise().map_or(Next::End, |id| Next::Cold(slot, id))),
-            false => merge.next(scan, heap, cold).or_raise(),
-        };
-        match next {
-            Next::Hot(row) | Next::Cold(row, _) if row != slot => {
-                pg_sys::ExecCopySlot(slot, row);
-                ((*slot).tts_tid, (*slot).tts_tableOid) = ((*row).tts_tid, (*row).tts_tableOid);
-            }
-            Next::Hot(_) | Next::Cold(..) => {}
-            Next::Marker(_) | Next::End => _ = pg_sys::ExecClearTuple(slot),
+    // SAFETY: `begin` has initialized the node.
+    let (node, State { plan, heap, cold, merge, costly, marker }) = unsafe { parts(node.cast()) };
+    let (scan, slot) = ((node, &*plan), node.slot());
+    let next = match plan.order.is_empty() {
+        true => heap
+            .next(node, &cold.nested.view)
+            .map(Next::Hot)
+            .unwrap_or_else(|| cold.next(scan, heap, slot).or_raise().map_or(Next::End, |id| Next::Cold(slot, id))),
+        false => merge.next(scan, heap, cold).or_raise(),
+    };
+    match next {
+        Next::Hot(row) | Next::Cold(row, _) if row != slot => {
+            // SAFETY: both slots have the table's row type.
+            unsafe { pg_sys::ExecCopySlot(slot.as_ptr(), row.as_ptr()) };
+            slot.set_tid(row.tid());
+            slot.set_table(row.table());
         }
-        if let (Next::Cold(..), Some(costly)) = (&next, costly) {
-            costly.set_proven(scan.0, cold.has_proven(costly.condition));
-        }
-        match next {
-            Next::Cold(_, id) => cold.before_return(scan, id).or_raise(),
-            Next::Marker(row) => *marker = Some(row),
-            Next::Hot(_) | Next::End => {}
-        }
-        slot
+        Next::Hot(_) | Next::Cold(..) => {}
+        Next::Marker(_) | Next::End => slot.clear(),
     }
+    if let (Next::Cold(..), Some(costly)) = (&next, costly) {
+        costly.set_proven(node, cold.has_proven(costly.condition));
+    }
+    match next {
+        Next::Cold(_, id) => cold.before_return(scan, id).or_raise(),
+        Next::Marker(row) => *marker = Some(row),
+        Next::Hot(_) | Next::End => {}
+    }
+    slot.as_ptr()
 }
 
 unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut TupleTableSlot {
@@ -316,29 +325,27 @@ unsafe extern "C-unwind" fn execute(node: *mut CustomScanState) -> *mut TupleTab
     }
     // SAFETY: the node begins with a scan state, and `begin` has initialized it.
     unsafe {
-        let (row, state) = (ExecScan(node.cast(), Some(next), Some(recheck)), state(node));
+        let row = ExecScan(node.cast(), Some(next), Some(recheck));
+        let (scan, state) = parts(node);
         if state.cold.lacks_lock && !state.cold.is_excluded {
-            lock_if_movable(node.cast());
+            lock_if_movable(scan);
         }
         let Some(marker) = state.marker.take() else { return row };
         (*node).ss.ps.instrument.as_mut().into_iter().for_each(|counts| counts.tuplecount -= 1.0);
-        marker
+        marker.as_ptr()
     }
 }
 
 /// Takes the lock that excludes drains if the scan is returning a row of the heap part that they could move.
 #[pg_guard]
-unsafe extern "C-unwind" fn lock_if_movable(node: *mut pg_sys::ScanState) {
-    // SAFETY: the node is running, and its slot is empty or has a row of its table.
-    unsafe {
-        let row = (*node).ss_ScanTupleSlot;
-        if u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY == 0
-            && let Some(lake) = Lake::of((*node).ss_currentRelation).or_raise()
-            && !lake.locks_late()
-            && lake.may_move(row)
-        {
-            lake.lock_rows().or_raise();
-        }
+extern "C-unwind" fn lock_if_movable(scan: TableScan) {
+    let (table, row) = (scan.table(), scan.slot());
+    if !row.is_empty()
+        && let Some(lake) = Lake::of(table).or_raise()
+        && !lake.locks_late()
+        && lake.may_move(row)
+    {
+        lake.lock_rows().or_raise();
     }
 }
 
@@ -346,8 +353,8 @@ unsafe extern "C-unwind" fn lock_if_movable(node: *mut pg_sys::ScanState) {
 unsafe extern "C-unwind" fn rescan(node: *mut CustomScanState) {
     // SAFETY: `begin` has initialized the node.
     unsafe {
-        let state = state(node);
-        state.heap.rewind(&(*node).ss);
+        let (scan, state) = parts(node);
+        state.heap.rewind(scan);
         state.cold.rewind();
         state.merge.rewind();
         pg_sys::ExecScanReScan(node.cast());
@@ -357,12 +364,11 @@ unsafe extern "C-unwind" fn rescan(node: *mut CustomScanState) {
 #[pg_guard]
 unsafe extern "C-unwind" fn end(node: *mut CustomScanState) {
     // SAFETY: `begin` has initialized the node.
-    unsafe {
-        state(node).cold.end();
-        old_rows::set_current(node as usize, None);
-        state(node).merge.rewind();
-        state(node).heap.end();
-    }
+    let (scan, state) = unsafe { parts(node) };
+    state.cold.end();
+    old_rows::set_current(scan.address(), None);
+    state.merge.rewind();
+    state.heap.end();
 }
 
 #[pg_guard]
@@ -372,18 +378,17 @@ unsafe extern "C-unwind" fn explain(
     es: *mut pg_sys::ExplainState,
 ) {
     // SAFETY: EXPLAIN passes its state and an initialized node.
-    unsafe {
-        let (state, out) = (state(node), Explain::new(es));
-        explain::tier(&(*node).ss, &state.plan, &out);
-        if let Some(index) = state.plan.index {
-            out.text(c"Key", &catalog::schema_and_name(index.into()).1);
-        }
-        if state.plan.has_only_hot_rows {
-            return;
-        }
-        explain::cold_rows((&(*node).ss, &state.plan), &state.cold, ancestors, es);
-        if (*es).analyze {
-            out.number(c"Engine Rows", state.cold.count);
-        }
+    let ((scan, state), output) = unsafe { (parts(node), explain::Output::new(es, ancestors)) };
+    let out = &output.out;
+    explain::tier(scan, &state.plan, out);
+    if let Some(index) = state.plan.index {
+        out.text(c"Key", &catalog::schema_and_name(index.into()).1);
+    }
+    if state.plan.has_only_hot_rows {
+        return;
+    }
+    explain::cold_rows((scan, &state.plan), &state.cold, &output);
+    if output.is_analyze {
+        out.number(c"Engine Rows", state.cold.count);
     }
 }

@@ -3,48 +3,43 @@
 use pgrx::pg_sys;
 
 use super::comparisons::{Equality, equality};
-use crate::pg::node;
+use crate::pg::{
+    functions,
+    handles::{OpenRel, Rel},
+    tree::Tree,
+};
 
 /// A unique index, and for each of its key columns an equality operator and its right operand.
-pub struct Lookup {
+pub struct Lookup<'a> {
     pub index: pg_sys::Oid,
-    pub keys: Vec<(pg_sys::Oid, *mut pg_sys::Node)>,
+    pub keys: Vec<(pg_sys::Oid, Tree<'a>)>,
 }
 
-/// Finds a key that repeatable conditions fix.
-///
-/// # Safety
-/// The table is open, and the conditions refer to it as `relid`.
-pub unsafe fn find(table: pg_sys::Relation, relid: pg_sys::Index, conditions: &[*mut pg_sys::Node]) -> Option<Lookup> {
-    // SAFETY: each index is open while its columns are read.
-    unsafe {
-        let equalities: Vec<_> = conditions.iter().filter_map(|condition| equality(*condition, relid)).collect();
-        if equalities.is_empty() {
-            return None;
-        }
-        node::oids(pg_sys::RelationGetIndexList(table)).into_iter().find_map(|id| {
-            let index = pg_sys::index_open(id, pg_sys::AccessShareLock as i32);
-            let form = &*(*index).rd_index;
-            // An index with `indcheckxmin` may lack rows that an old snapshot sees.
-            let is_key = form.indisunique
-                && form.indimmediate
-                && form.indisvalid
-                && !form.indcheckxmin
-                && pg_sys::RelationGetIndexPredicate(index).is_null();
-            let key = |(at, number): (usize, &i16)| {
-                let (family, collation) = (*(*index).rd_opfamily.add(at), *(*index).rd_indcollation.add(at));
-                let fits = |equality: &&Equality| {
-                    equality.attribute == *number
-                        && (collation == pg_sys::InvalidOid || collation == equality.collation)
-                        && pg_sys::get_op_opfamily_strategy(equality.operator, family)
-                            == pg_sys::BTEqualStrategyNumber as i32
-                };
-                equalities.iter().find(fits).map(|equality| (equality.operator, equality.value))
-            };
-            let keys = is_key
-                .then(|| form.indkey.values.as_slice(form.indnkeyatts as usize).iter().enumerate().map(key).collect());
-            pg_sys::index_close(index, pg_sys::NoLock as i32);
-            keys.flatten().map(|keys| Lookup { index: id, keys })
-        })
+/// Finds a key that repeatable conditions on the range table entry `relid` fix.
+pub fn find<'a>(table: Rel<'_>, relid: pg_sys::Index, conditions: &[Tree<'a>]) -> Option<Lookup<'a>> {
+    let equalities: Vec<_> = conditions.iter().filter_map(|condition| equality(*condition, relid)).collect();
+    if equalities.is_empty() {
+        return None;
     }
+    table.indexes().into_iter().find_map(|id| {
+        let index = OpenRel::open(id, pg_sys::AccessShareLock);
+        is_key(index.get()).then_some(())?;
+        let keys = index.get().key_columns().map(|column| {
+            let fits = |equality: &&Equality| {
+                equality.attribute == column.attribute
+                    && (column.collation == pg_sys::InvalidOid || column.collation == equality.collation)
+                    && functions::strategy(equality.operator, column.family) == pg_sys::BTEqualStrategyNumber
+            };
+            equalities.iter().find(fits).map(|equality| (equality.operator, equality.value))
+        });
+        Some(Lookup { index: id, keys: keys.collect::<Option<_>>()? })
+    })
+}
+
+fn is_key(index: Rel<'_>) -> bool {
+    let form = index.index_form();
+    // SAFETY: an open index has its row of `pg_index`.
+    let checks_xmin = unsafe { (*index.read(|entry| entry.rd_index)).indcheckxmin };
+    // An index with `indcheckxmin` may lack rows that an old snapshot sees.
+    form.is_unique && form.is_immediate && form.is_valid && !checks_xmin && index.index_predicate().is_empty()
 }

@@ -1,13 +1,13 @@
 //! The order in which a scan of a real table returns its rows.
 
-use pgrx::{PgMemoryContexts, pg_sys};
+use pgrx::pg_sys;
 use serde::{Deserialize, Serialize};
 
 use super::{
     cold_bounds::{ColdBounds, ColumnBound},
-    comparisons::own_column,
+    comparisons::{attributes, own_column},
 };
-use crate::pg::{catalog, compat, expressions, node};
+use crate::pg::{catalog, compat, expressions, handles::Slot, tree::Tree, types};
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct SortKey {
@@ -24,20 +24,18 @@ pub struct SortKey {
 
 impl SortKey {
     /// Returns `None` unless a path key is a column or an indexed expression of the relation, in its default order.
-    ///
-    /// # Safety
-    /// The path key is valid.
-    pub unsafe fn of(key: &pg_sys::PathKey, rel: &pg_sys::RelOptInfo) -> Option<Self> {
-        // SAFETY: a class has a list of members, and the type cache frees nothing.
+    pub fn of(key: Tree<pg_sys::PathKey>, rel: Tree<pg_sys::RelOptInfo>) -> Option<Self> {
+        // SAFETY: a path key has a class with a list of members.
         unsafe {
-            let members = compat::members_of_class(key.pk_eclass, rel.relid);
-            let values = || members.iter().map(|member| node::unlabeled((**member).em_expr.cast()));
-            let column = |value| Some((value, own_column(value, rel.relid).filter(|number| *number > 0)?, None));
+            let key = &*key.as_ptr();
+            let members = compat::members_of_class(key.pk_eclass, rel.relid());
+            let values = || members.iter().map(|member| Tree::new((**member).em_expr).node().unlabeled());
+            let column = |value| Some((value, own_column(value, rel.relid()).filter(|number| *number > 0)?, None));
             let expression = |value| Some((value, 0, Some(index_with(rel, value)?)));
             let (value, attribute, indexed) = values().find_map(column).or_else(|| values().find_map(expression))?;
             let flags = pg_sys::TYPECACHE_BTREE_OPFAMILY | pg_sys::TYPECACHE_LT_OPR | pg_sys::TYPECACHE_GT_OPR;
-            let ty = &*pg_sys::lookup_type_cache(pg_sys::exprType(value), flags as i32);
-            let (collation, is_descending) = (pg_sys::exprCollation(value), compat::descends(key));
+            let ty = types::cached(value.type_oid(), flags);
+            let (collation, is_descending) = (value.collation(), compat::descends(key));
             (ty.btree_opf == key.pk_opfamily && collation == (*key.pk_eclass).ec_collation).then(|| Self {
                 attribute,
                 indexed,
@@ -54,12 +52,13 @@ impl SortKey {
         self.indexed.is_none()
     }
 
-    /// Returns a copy of the expression, in which the table is the first range table entry.
-    pub fn expression(&self) -> Option<*mut pg_sys::Node> {
+    /// Returns a copy of the expression in the current memory context. The table is its first range table entry.
+    pub fn expression(&self) -> Option<Tree<'_>> {
         let (index, at) = self.indexed?;
-        // SAFETY: the index is open while its expressions are copied.
-        let read = |opened| unsafe { node::unlabeled(node::members(pg_sys::RelationGetIndexExpressions(opened))[at]) };
-        Some(catalog::with_relation(index.into(), pg_sys::AccessShareLock, read))
+        // SAFETY: the expressions are copies, which outlive the open index.
+        Some(catalog::with_relation(index.into(), pg_sys::AccessShareLock, |opened| unsafe {
+            Tree::new(opened.index_expressions().at(at).unlabeled().as_ptr())
+        }))
     }
 
     /// Returns a bound whose value sorts before all cold rows.
@@ -79,45 +78,29 @@ impl SortKey {
 }
 
 /// The scan evaluates an expression before its conditions, which is safe if an index has it for all rows.
-unsafe fn index_with(rel: &pg_sys::RelOptInfo, value: *mut pg_sys::Node) -> Option<(u32, usize)> {
-    // SAFETY: the planner's nodes are only read.
-    unsafe {
-        let indexes = node::members::<pg_sys::IndexOptInfo>(rel.indexlist).into_iter().map(|index| &*index);
-        let found = indexes.filter(|index| index.indpred.is_null() && !index.hypothetical).find_map(|index| {
-            let is_same = |own| pg_sys::equal(node::unlabeled(own).cast(), value.cast());
-            Some((index.indexoid.to_u32(), node::members(index.indexprs).into_iter().position(is_same)?))
-        })?;
-        let mut used = std::ptr::null_mut();
-        pg_sys::pull_varattnos(value, rel.relid, &raw mut used);
-        let uses_whole_row = pg_sys::bms_is_member(-pg_sys::FirstLowInvalidHeapAttributeNumber, used);
-        (!uses_whole_row).then_some(found)
-    }
-}
-
-/// # Safety
-/// The slot has a row with this attribute.
-pub unsafe fn value_of(row: *mut pg_sys::TupleTableSlot, attribute: i16) -> Option<pg_sys::Datum> {
-    let mut is_null = false;
-    // SAFETY: the row has the attribute.
-    Some(unsafe { pg_sys::slot_getattr(row, attribute.into(), &raw mut is_null) }).filter(|_| !is_null)
+fn index_with(rel: Tree<pg_sys::RelOptInfo>, value: Tree) -> Option<(u32, usize)> {
+    let mut indexes = rel.indexlist().iter().filter(|index| index.indpred().is_empty() && !index.hypothetical());
+    let found = indexes.find_map(|index| {
+        Some((index.indexoid().to_u32(), index.indexprs().iter().position(|own| own.unlabeled().equals(value))?))
+    })?;
+    let uses_whole_row = attributes(value, rel.relid()).contains(&0);
+    (!uses_whole_row).then_some(found)
 }
 
 /// Compares rows of a table.
 pub struct Comparator {
     keys: Vec<(pg_sys::SortSupportData, Option<*mut pg_sys::ExprState>)>,
-    /// Null unless a key is an expression.
-    context: *mut pg_sys::ExprContext,
+    /// Set if a key is an expression.
+    context: Option<Tree<'static, pg_sys::ExprContext>>,
 }
 
 impl Comparator {
     /// # Safety
-    /// The executor outlives the result.
-    pub unsafe fn new(keys: &[SortKey], estate: *mut pg_sys::EState) -> Self {
-        // SAFETY: the executor is running.
-        let memory = unsafe { (*estate).es_query_cxt };
-        let support = |key: &SortKey| {
+    /// The result only compares rows of the table for which the keys were chosen.
+    pub unsafe fn new(keys: &[SortKey], estate: Tree<'static, pg_sys::EState>) -> Self {
+        let prepare = |key: &SortKey| {
             let mut support = pg_sys::SortSupportData {
-                ssup_cxt: memory,
+                ssup_cxt: estate.memory().as_ptr(),
                 ssup_collation: key.collation.into(),
                 ssup_nulls_first: key.nulls_first,
                 ssup_attno: key.attribute,
@@ -125,43 +108,37 @@ impl Comparator {
             };
             // SAFETY: the operator orders the column's type.
             unsafe { pg_sys::PrepareSortSupportFromOrderingOp(key.operator.into(), &raw mut support) };
-            support
+            // SAFETY: the expressions of an index have no subplans, and their states live as long as the executor.
+            let compile = |value: Tree| unsafe { pg_sys::ExecInitExpr(value.as_ptr().cast(), std::ptr::null_mut()) };
+            (support, key.expression().map(compile))
         };
-        // SAFETY: the expressions of an index have no subplans, and their states live as long as the executor.
-        unsafe {
-            let compile = |key: &SortKey| Some(pg_sys::ExecInitExpr(key.expression()?.cast(), std::ptr::null_mut()));
-            PgMemoryContexts::For(memory).switch_to(|_| Self {
-                keys: keys.iter().map(|key| (support(key), compile(key))).collect(),
-                context: match keys.iter().all(SortKey::is_column) {
-                    true => std::ptr::null_mut(),
-                    false => pg_sys::CreateExprContext(estate),
-                },
-            })
-        }
+        estate.memory().run(|| Self {
+            keys: keys.iter().map(prepare).collect(),
+            context: (!keys.iter().all(SortKey::is_column)).then(|| estate.new_context()),
+        })
     }
 
     pub fn has_expressions(&self) -> bool {
-        !self.context.is_null()
+        self.context.is_some()
     }
 
-    /// # Safety
-    /// Both slots have rows of the table.
-    pub unsafe fn is_before(&mut self, one: *mut pg_sys::TupleTableSlot, other: *mut pg_sys::TupleTableSlot) -> bool {
+    pub fn is_before(&mut self, one: Slot<'_>, other: Slot<'_>) -> bool {
         let context = self.context;
-        // SAFETY: the rows have each attribute, and there is a context if there is an expression.
+        // SAFETY: both rows belong to the table, and nothing uses the values of the previous key.
         unsafe {
             let evaluate = |state| {
-                pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
-                PgMemoryContexts::For((*context).ecxt_per_tuple_memory).switch_to(|_| {
+                let context = context.expect("an expression has a context");
+                context.row_memory().reset();
+                context.row_memory().run(|| {
                     [one, other].map(|row| {
-                        (*context).ecxt_scantuple = row;
-                        let (value, is_null) = expressions::evaluate(state, context);
+                        (*context.as_ptr()).ecxt_scantuple = row.as_ptr();
+                        let (value, is_null) = expressions::evaluate(state, context.as_ptr());
                         (!is_null).then_some(value)
                     })
                 })
             };
             self.compare(|attribute, state| {
-                state.map_or_else(|| [one, other].map(|row| value_of(row, attribute)), evaluate)
+                state.map_or_else(|| [one, other].map(|row| row.column(attribute)), evaluate)
             })
             .is_lt()
         }

@@ -7,11 +7,9 @@
 //! A value that the statement compares with a `ctid` passes through `_checked_ctid()` and `_untagged_ctid()`, and a `ctid`
 //! that it uses in any other way through `_shown_ctid()`. [`super::ctids`] has the rules of these functions.
 
-use std::ffi::c_void;
-
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Node, NodeTag as Tag, Oid, Query},
+    pg_sys::{self, Oid, Query},
 };
 
 use super::{ctids, xmin};
@@ -19,8 +17,9 @@ use crate::{
     catalog::real_tables,
     error::OrRaise,
     pg::{
-        catalog,
-        node::{self, Step},
+        catalog, functions,
+        node::Step,
+        tree::{Kind, List, Tree, Walk},
     },
     txn::joint,
 };
@@ -28,65 +27,67 @@ use crate::{
 const CTID: i16 = pg_sys::SelfItemPointerAttributeNumber as i16;
 const XMIN: i16 = pg_sys::MinTransactionIdAttributeNumber as i16;
 
-struct Rewriter {
+struct Rewriter<'a> {
     to_output: Oid,
     check: Oid,
     untag: Oid,
     /// The enclosing queries, of which the innermost comes last.
-    queries: Vec<*mut Query>,
+    queries: Vec<Tree<'a, Query>>,
     /// The table that a `tid` from a subquery belongs to, if the statement uses the `ctid` of no other.
     only_table: Option<Oid>,
 }
 
 #[pg_guard]
-pub unsafe extern "C-unwind" fn prepare(statement: *mut Query) {
+pub extern "C-unwind" fn prepare(statement: Tree<Query>) {
     let mut tables = Vec::new();
-    // SAFETY: the planner owns the tree, and each cast follows a check of the tag.
-    unsafe {
-        // The parser has listed the columns that each query uses, to check their privileges.
-        let mut visit = |query: *mut Query| {
-            for info in node::members::<pg_sys::RTEPermissionInfo>((*query).rteperminfos) {
-                let uses = |column: i16| {
-                    let member = i32::from(column) - pg_sys::FirstLowInvalidHeapAttributeNumber;
-                    pg_sys::bms_is_member(member, (*info).selectedCols)
-                };
-                if uses(XMIN) {
-                    xmin::note_use();
-                }
-                if uses(CTID) && !tables.contains(&(*info).relid) {
-                    tables.push((*info).relid);
-                }
+    // The parser has listed the columns that each query uses, to check their privileges.
+    let mut visit = |query: Tree<Query>| {
+        for info in query.rteperminfos() {
+            let uses = |column: i16| info.selected_cols().has_attribute(column.into());
+            if uses(XMIN) {
+                xmin::note_use();
             }
-            // Policies need no privileges.
-            for entry in node::members::<pg_sys::RangeTblEntry>((*query).rtable) {
-                let policies = (*entry).securityQuals;
-                if !policies.is_null() && !tables.contains(&(*entry).relid) && node::mentions_ctid(policies.cast()) {
-                    tables.push((*entry).relid);
-                }
+            if uses(CTID) && !tables.contains(&info.relid()) {
+                tables.push(info.relid());
             }
-        };
-        let entries = node::members::<pg_sys::RangeTblEntry>((*statement).rtable);
-        if (*statement).hasSubLinks
-            || !(*statement).cteList.is_null()
-            || entries.into_iter().any(|entry| !(*entry).subquery.is_null())
-        {
-            node::walk(statement.cast(), &mut |found, _| {
-                node::cast::<pg_sys::Query>(found).into_iter().for_each(&mut visit);
-                Step::Into
-            });
-        } else {
-            visit(statement);
         }
-        let function = |name, ty| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
-        if tables.iter().any(|table| may_have_moved_rows(*table))
-            && let Some(to_output) = function(c"_shown_ctid", pg_sys::TIDOID)
-            && let Some(check) = function(c"_checked_ctid", pg_sys::ANYELEMENTOID)
-            && let Some(untag) = function(c"_untagged_ctid", pg_sys::ANYELEMENTOID)
-        {
-            let only_table = tables.first().copied().filter(|_| tables.len() == 1);
-            *statement = *Rewriter { to_output, check, untag, queries: Vec::new(), only_table }.query(statement);
+        // Policies need no privileges.
+        for entry in query.rtable() {
+            let policies = entry.security_quals();
+            if !policies.is_empty()
+                && !tables.contains(&entry.relid())
+                && policies.has_node(|found| as_ctid(found).is_some())
+            {
+                tables.push(entry.relid());
+            }
         }
+    };
+    if statement.has_sub_links()
+        || !statement.cte_list().is_empty()
+        || statement.rtable().iter().any(|entry| entry.subquery().is_some())
+    {
+        statement.walk(|found, _| {
+            found.downcast().into_iter().for_each(&mut visit);
+            Step::Into
+        });
+    } else {
+        visit(statement);
     }
+    let function = |name, ty| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
+    if tables.iter().any(|table| may_have_moved_rows(*table))
+        && let Some(to_output) = function(c"_shown_ctid", pg_sys::TIDOID)
+        && let Some(check) = function(c"_checked_ctid", pg_sys::ANYELEMENTOID)
+        && let Some(untag) = function(c"_untagged_ctid", pg_sys::ANYELEMENTOID)
+    {
+        let only_table = tables.first().copied().filter(|_| tables.len() == 1);
+        let copy = Rewriter { to_output, check, untag, queries: Vec::new(), only_table }.node(statement.node());
+        // SAFETY: the copy has the same outputs, and its memory lasts as long as the statement's handle is used.
+        unsafe { *statement.as_ptr() = *copy.expect_kind::<Query>().as_ptr() };
+    }
+}
+
+fn as_ctid(found: Tree) -> Option<Tree<pg_sys::Var>> {
+    found.downcast::<pg_sys::Var>().filter(|var| var.varattno() == CTID)
 }
 
 fn has_real_member(table: Oid) -> bool {
@@ -99,138 +100,105 @@ fn may_have_moved_rows(table: Oid) -> bool {
     catalog::with_descendants(table, pg_sys::NoLock).into_iter().any(is_concerned)
 }
 
-#[pg_guard]
-unsafe extern "C-unwind" fn mutate(found: *mut Node, rewriter: *mut c_void) -> *mut Node {
-    // SAFETY: the context is the rewriter that has called the mutator.
-    unsafe { if found.is_null() { found } else { (*rewriter.cast::<Rewriter>()).node(found) } }
-}
-
-impl Rewriter {
-    unsafe fn query(&mut self, query: *mut Query) -> *mut Query {
-        self.queries.push(query);
-        // SAFETY: the query is valid, and the mutator copies it.
-        let copy = unsafe { pg_sys::query_tree_mutator_impl(query, Some(mutate), std::ptr::from_mut(self).cast(), 0) };
-        self.queries.pop();
-        copy
-    }
-
-    unsafe fn node(&mut self, found: *mut Node) -> *mut Node {
-        // SAFETY: each cast follows a check of the tag, and a node is copied before it is changed.
-        unsafe {
-            match (*found).type_ {
-                Tag::T_Query => return self.query(found.cast()).cast(),
-                Tag::T_Var if self.table_of(found).is_some_and(has_real_member) => {
-                    let table = node::copy(found.cast::<pg_sys::Var>());
-                    ((*table).varattno, (*table).vartype) = (pg_sys::TableOidAttributeNumber as i16, pg_sys::OIDOID);
-                    (*table).varattnosyn = (*table).varattno;
-                    return call(self.to_output, found, table.cast());
-                }
-                Tag::T_OpExpr | Tag::T_DistinctExpr | Tag::T_ScalarArrayOpExpr => {
-                    if let Some(checked) = self.comparison(found) {
-                        return checked;
-                    }
-                }
-                _ => {}
+impl<'a> Rewriter<'a> {
+    fn node(&mut self, found: Tree<'a>) -> Tree<'a> {
+        let depth = self.queries.len();
+        let rewritten = match found.kind() {
+            Kind::Query(query) => {
+                self.queries.push(query);
+                None
             }
-            pg_sys::expression_tree_mutator_impl(found, Some(mutate), std::ptr::from_mut(self).cast())
-        }
+            // SAFETY: only a copy is changed, into the `tableoid` of the same row. The function takes a TID and that OID.
+            Kind::Var(ctid) if self.table_of(found).is_some_and(has_real_member) => unsafe {
+                let (varattno, vartype) = (pg_sys::TableOidAttributeNumber as i16, pg_sys::OIDOID);
+                let table = pg_sys::Var { varattno, varattnosyn: varattno, vartype, ..*ctid.copy().as_ptr() };
+                Some(call(self.to_output, found, found.builder().make(table).node()))
+            },
+            Kind::OpExpr(call) | Kind::DistinctExpr(call) => self.comparison(found, call.opno(), call.args()),
+            Kind::ScalarArrayOpExpr(call) => self.comparison(found, call.opno(), call.args()),
+            _ => None,
+        };
+        // SAFETY: each rewritten expression has the type of its original.
+        let result = rewritten.unwrap_or_else(|| unsafe { found.map_children(|child| self.node(child)) });
+        self.queries.truncate(depth);
+        result
     }
 
     /// Returns the table whose `ctid` an expression is, or the text of whose `ctid` it is.
-    unsafe fn table_of(&self, expression: *mut Node) -> Option<Oid> {
-        // SAFETY: each cast follows a check of the tag, and a Var refers to an entry of an enclosing query.
-        unsafe {
-            let column = node::cast::<pg_sys::CoerceViaIO>(expression).map_or(expression, |cast| (*cast).arg.cast());
-            let var = node::cast::<pg_sys::Var>(column)?.as_ref().filter(|var| var.varattno == CTID)?;
-            let query = self.queries.iter().rev().nth(var.varlevelsup as usize)?;
-            let entry = *node::members::<pg_sys::RangeTblEntry>((**query).rtable).get(var.varno as usize - 1)?;
-            Some((*entry).relid)
-        }
+    fn table_of(&self, expression: Tree) -> Option<Oid> {
+        let var = as_ctid(expression.downcast::<pg_sys::CoerceViaIO>().map_or(expression, |cast| cast.arg()))?;
+        let query = self.queries.iter().rev().nth(var.varlevelsup() as usize)?;
+        Some(query.rtable().get(var.varno() as usize - 1)?.relid())
     }
 
     /// Rewrites the call of an operator, if it tests TIDs for equality.
-    unsafe fn comparison(&mut self, found: *mut Node) -> Option<*mut Node> {
-        // SAFETY: the node is one of the calls that `parts` accepts, and only its copy is changed.
+    fn comparison(&mut self, found: Tree<'a>, operator: Oid, operands: List<'a>) -> Option<Tree<'a>> {
+        let mut operands: [Tree; 2] = operands.exactly()?;
+        let function = functions::of_operator(operator).to_u32();
+        let is_tid = [pg_sys::F_TIDEQ, pg_sys::F_TIDNE].contains(&function);
+        if !is_tid && ![pg_sys::F_TEXTEQ, pg_sys::F_TEXTNE].contains(&function) {
+            return None;
+        }
+        let (column, value) = match operands.map(|operand| self.table_of(operand)) {
+            [Some(_), Some(_)] => return Some(found),
+            [Some(table), None] => (Some(table), 1),
+            [None, Some(table)] => (Some(table), 0),
+            [None, None] => (None, operands.iter().rposition(|operand| is_tid && is_given(*operand))?),
+        };
+        let table = column.or(self.only_table).filter(|table| may_have_moved_rows(*table))?;
+        // SAFETY: only a copy of the call is changed, and each operand keeps its type.
         unsafe {
-            let (operator, list) = parts(found);
-            let mut operands: [*mut Node; 2] = node::members(*list).try_into().ok()?;
-            let function = pg_sys::get_opcode(operator).to_u32();
-            let is_tid = [pg_sys::F_TIDEQ, pg_sys::F_TIDNE].contains(&function);
-            if !is_tid && ![pg_sys::F_TEXTEQ, pg_sys::F_TEXTNE].contains(&function) {
-                return None;
-            }
-            let (column, value) = match operands.map(|operand| self.table_of(operand)) {
-                [Some(_), Some(_)] => return Some(found),
-                [Some(table), None] => (Some(table), 1),
-                [None, Some(table)] => (Some(table), 0),
-                [None, None] => (None, operands.iter().rposition(|operand| is_tid && is_given(*operand))?),
-            };
-            let table = column.or(self.only_table).filter(|table| may_have_moved_rows(*table))?;
-            let table = pg_sys::makeConst(pg_sys::OIDOID, -1, pg_sys::InvalidOid, 4, table.into(), false, true);
-            let (checked, copy) = (call(self.check, self.node(operands[value]), table.cast()), node::copy(found));
+            let table =
+                Tree::new(pg_sys::makeConst(pg_sys::OIDOID, -1, pg_sys::InvalidOid, 4, table.into(), false, true))
+                    .node();
+            let (checked, copy) = (call(self.check, self.node(operands[value]), table), found.copy());
             let is_checked_first = is_given(operands[value]);
             if !is_checked_first {
                 operands[value] = checked;
             }
             // The column stays as it is, so that heap partitions keep their TID scans.
-            operands[value] = call(self.untag, operands[value], table.cast());
+            operands[value] = call(self.untag, operands[value], table);
             if column.is_none() {
-                operands[1 - value] = call(self.untag, self.node(operands[1 - value]), table.cast());
+                operands[1 - value] = call(self.untag, self.node(operands[1 - value]), table);
             }
-            *parts(copy).1 = node::list(operands);
+            let operands = found.builder().list(operands).as_ptr();
+            match copy.kind() {
+                Kind::OpExpr(call) | Kind::DistinctExpr(call) => (*call.as_ptr()).args = operands,
+                _ => (*copy.expect_kind::<pg_sys::ScalarArrayOpExpr>().as_ptr()).args = operands,
+            }
             // A condition of its own runs once, before the statement can return the same TID. A list also stays hashable.
             Some(match is_checked_first {
-                true => pg_sys::make_andclause(node::list([always_true(checked), copy])).cast(),
+                true => found.builder().and([always_true(checked), copy]),
                 false => copy,
             })
         }
     }
 }
 
-/// Returns the operator and the operands of an OpExpr, a DistinctExpr or a ScalarArrayOpExpr.
-unsafe fn parts(call: *mut Node) -> (Oid, *mut *mut pg_sys::List) {
-    // SAFETY: the first two share their struct.
-    unsafe {
-        match node::cast::<pg_sys::ScalarArrayOpExpr>(call) {
-            Some(call) => ((*call).opno, &raw mut (*call).args),
-            None => ((*call.cast::<pg_sys::OpExpr>()).opno, &raw mut (*call.cast::<pg_sys::OpExpr>()).args),
-        }
-    }
-}
-
 /// Builds `(value IS NULL) IS NOT UNKNOWN`, which the planner does not simplify.
-unsafe fn always_true(value: *mut Node) -> *mut Node {
-    // SAFETY: both nodes are new.
-    unsafe {
-        let is_null = node::make::<pg_sys::NullTest>();
-        let is_known = node::make::<pg_sys::BooleanTest>();
-        (*is_null).arg = value.cast();
-        ((*is_known).arg, (*is_known).booltesttype) = (is_null.cast(), pg_sys::BoolTestType::IS_NOT_UNKNOWN);
-        is_known.cast()
-    }
+fn always_true(value: Tree) -> Tree {
+    let build = value.builder();
+    let (arg, booltesttype) = (build.is_null(value).as_ptr().cast(), pg_sys::BoolTestType::IS_NOT_UNKNOWN);
+    // SAFETY: the operand is a boolean expression.
+    unsafe { build.make(pg_sys::BooleanTest { arg, booltesttype, ..Default::default() }) }.node()
 }
 
 /// Whether an expression depends only on constants and on the statement's parameters.
-unsafe fn is_given(expression: *mut Node) -> bool {
-    // SAFETY: the cast follows a check of the tag.
-    !unsafe {
-        pg_sys::contain_volatile_functions(expression)
-            || node::walk(expression, &mut |found, _| match (*found).type_ {
-                Tag::T_Var | Tag::T_SubLink | Tag::T_CaseTestExpr => Step::Found,
-                Tag::T_Param if (*found.cast::<pg_sys::Param>()).paramkind != pg_sys::ParamKind::PARAM_EXTERN => {
-                    Step::Found
-                }
-                _ => Step::Into,
-            })
-    }
+fn is_given(expression: Tree) -> bool {
+    let varies = |found: Tree| match found.kind() {
+        Kind::Var(_) | Kind::SubLink(_) | Kind::CaseTestExpr(_) => true,
+        Kind::Param(parameter) => parameter.paramkind() != pg_sys::ParamKind::PARAM_EXTERN,
+        _ => false,
+    };
+    !(expression.has_volatile_functions() || expression.has_node(varies))
 }
 
-unsafe fn call(function: Oid, value: *mut Node, table: *mut Node) -> *mut Node {
+unsafe fn call<'a>(function: Oid, value: Tree<'a>, table: Tree<'a>) -> Tree<'a> {
+    let internal = value.builder().null(pg_sys::INTERNALOID, -1, pg_sys::InvalidOid);
     // SAFETY: the three functions take these arguments, and return the type of the first.
     unsafe {
-        let internal = pg_sys::makeNullConst(pg_sys::INTERNALOID, -1, pg_sys::InvalidOid);
-        let call = node::call(function.to_u32(), pg_sys::exprType(value), &[value, table, internal.cast()]);
-        pg_sys::exprSetCollation(call, pg_sys::exprCollation(value));
+        let call = value.builder().call(function.to_u32(), value.type_oid(), &[value, table, internal]);
+        pg_sys::exprSetCollation(call.as_ptr(), value.collation());
         call
     }
 }

@@ -15,7 +15,6 @@
 use std::{
     cell::RefCell,
     collections::{HashMap, HashSet},
-    ptr::null_mut,
 };
 
 use coldfront_core::{
@@ -36,13 +35,14 @@ use crate::{
     engine::row_set::{self, RowSet},
     error::{Error, Result},
     fdw::Nested,
-    pg::{catalog, memory::in_temporary_context, xact},
+    pg::{
+        catalog,
+        handles::{OpenRel, Snapshot},
+        memory::in_temporary_context,
+        xact,
+    },
     table::{
-        access::old_rows,
-        lake::Lake,
-        per_snapshot::PerSnapshot,
-        scan::cold_scan::{ColdScan, Request},
-        tid,
+        access::old_rows, cold_reader::ColdReader, lake::Lake, per_snapshot::PerSnapshot, scan::cold_scan::Request, tid,
     },
     txn::joint,
 };
@@ -131,14 +131,13 @@ pub fn without_tag(at: ItemPointerData) -> ItemPointerData {
 /// Converts the TID of a row to the `ctid` that a statement returns. The statement has locked the table.
 pub fn to_output(table: Oid, at: ItemPointerData) -> ItemPointerData {
     let is_cold = tid::is_cold(at);
-    // SAFETY: the relation is open.
-    if !is_cold && !catalog::with_relation(table, pg_sys::NoLock, |table| unsafe { real_tables::is_real(table) }) {
+    if !is_cold && !catalog::with_relation(table, pg_sys::NoLock, real_tables::is_real) {
         return at;
     }
     TRANSACTION.with_borrow_mut(|own| own.returned.insert((table, is_cold)));
     // A trigger takes NEW.ctid and OLD.ctid from the tuple, without a tag, and its queries must agree with those.
     let Some(moves) = (!is_cold && !xact::is_in_trigger()).then(|| moves(table)).flatten() else { return at };
-    let Some(Tuple { returned, .. }) = fetch_tuple(table, at, moves, &raw mut pg_sys::SnapshotAnyData) else {
+    let Some(Tuple { returned, .. }) = fetch_tuple(table, at, moves, Snapshot::any()) else {
         return at;
     };
     RETURNED.with_borrow_mut(|all| {
@@ -158,52 +157,36 @@ struct Tuple {
     has_moved: bool,
 }
 
-fn fetch_tuple(table: Oid, at: ItemPointerData, moves: Moves, snapshot: pg_sys::Snapshot) -> Option<Tuple> {
+fn fetch_tuple(table: Oid, at: ItemPointerData, moves: Moves, snapshot: Snapshot<'_>) -> Option<Tuple> {
     let stored_tid = itemptr::item_pointer_get_both(at);
-    // SAFETY: the table is open, only a block that it has is read, and the buffer is locked while its tuple is used.
-    catalog::with_relation(table, pg_sys::AccessShareLock, |table| unsafe {
-        let blocks = pg_sys::RelationGetNumberOfBlocksInFork(table, pg_sys::ForkNumber::MAIN_FORKNUM);
-        let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
-        let is_found =
-            stored_tid.0 < blocks && pg_sys::heap_fetch(table, snapshot, &raw mut tuple, &raw mut buffer, false);
-        is_found.then(|| {
-            pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
-            let (xmin, next) = ((*tuple.t_data).t_choice.t_heap.t_xmin.into_inner(), (*tuple.t_data).t_ctid);
-            pg_sys::UnlockReleaseBuffer(buffer);
-            Tuple {
-                returned: if moves.may_precede(xmin) { TAGS.add(stored_tid, xmin) } else { stored_tid },
-                has_moved: itemptr::item_pointer_get_both(next).0 == pg_sys::InvalidBlockNumber,
-            }
-        })
+    let table = OpenRel::open(table, pg_sys::AccessShareLock);
+    if stored_tid.0 >= table.get().blocks() {
+        return None;
+    }
+    let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
+    // SAFETY: the buffer is locked while its tuple is read.
+    let (xmin, next) = unsafe {
+        pg_sys::heap_fetch(table.get().as_ptr(), snapshot.as_ptr(), &raw mut tuple, &raw mut buffer, false)
+            .then_some(())?;
+        pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
+        let fields = ((*tuple.t_data).t_choice.t_heap.t_xmin.into_inner(), (*tuple.t_data).t_ctid);
+        pg_sys::UnlockReleaseBuffer(buffer);
+        fields
+    };
+    Some(Tuple {
+        returned: if moves.may_precede(xmin) { TAGS.add(stored_tid, xmin) } else { stored_tid },
+        has_moved: itemptr::item_pointer_get_both(next).0 == pg_sys::InvalidBlockNumber,
     })
 }
 
 /// Fails unless a value that is compared with the `ctid` of a table still means what it did.
 pub fn check(table: Oid, at: ItemPointerData) -> Result<()> {
     let (block, offset) = itemptr::item_pointer_get_both(at);
-    let Some(snapshot) = xact::active_snapshot().filter(|_| offset != pg_sys::InvalidOffsetNumber) else {
+    let names_no_row = offset == pg_sys::InvalidOffsetNumber;
+    if names_no_row
+        || Snapshot::with_active(|active| active.map_or(Ok(true), |snapshot| is_valid(table, at, snapshot)))?
+    {
         return Ok(());
-    };
-    let members = TRANSACTION.with_borrow_mut(|own| own.members.get(table).cloned()).unwrap_or_else(|| {
-        let mut members = catalog::with_descendants(table, pg_sys::NoLock);
-        members.retain(|member| catalog::relation_kind(*member) != b'p');
-        TRANSACTION.with_borrow_mut(|own| own.members.set(table, members.clone()));
-        members
-    });
-    for member in members {
-        let lake = match real_tables::is_real_table(member) {
-            // SAFETY: the table is open.
-            true => catalog::with_relation(member, pg_sys::AccessShareLock, |member| unsafe { Lake::of(member) })?,
-            false => None,
-        };
-        let is_valid = match lake {
-            Some(lake) if tid::is_cold(at) => is_in_file(&lake, at, snapshot)?,
-            Some(_) => is_in_heap_part(member, at, snapshot),
-            None => is_plain(at),
-        };
-        if is_valid {
-            return Ok(());
-        }
     }
     let name = catalog::qualified_name(table);
     Err(Error::refused(
@@ -213,13 +196,37 @@ pub fn check(table: Oid, at: ItemPointerData) -> Result<()> {
     ))
 }
 
+fn is_valid(table: Oid, at: ItemPointerData, snapshot: Snapshot<'_>) -> Result<bool> {
+    let members = TRANSACTION.with_borrow_mut(|own| own.members.get(table).cloned()).unwrap_or_else(|| {
+        let mut members = catalog::with_descendants(table, pg_sys::NoLock);
+        members.retain(|member| catalog::relation_kind(*member) != b'p');
+        TRANSACTION.with_borrow_mut(|own| own.members.set(table, members.clone()));
+        members
+    });
+    for member in members {
+        let lake = match real_tables::is_real_table(member) {
+            true => catalog::with_relation(member, pg_sys::AccessShareLock, Lake::of)?,
+            false => None,
+        };
+        let is_valid = match lake {
+            Some(lake) if tid::is_cold(at) => is_in_file(&lake, at, snapshot)?,
+            Some(_) => is_in_heap_part(member, at, snapshot),
+            None => is_plain(at),
+        };
+        if is_valid {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether a heap table could have returned a value.
 fn is_plain(at: ItemPointerData) -> bool {
     let value = itemptr::item_pointer_get_both(at);
     !tid::is_cold(at) && TAGS.remove(value) == value
 }
 
-fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> bool {
+fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: Snapshot<'_>) -> bool {
     let Some(moves) = moves(table) else { return is_plain(at) };
     let value = itemptr::item_pointer_get_both(at);
     let is_meant = |row: &Tuple| row.returned == value || (is_plain(at) && xact::is_in_trigger());
@@ -227,13 +234,13 @@ fn is_in_heap_part(table: Oid, at: ItemPointerData, snapshot: pg_sys::Snapshot) 
     let is_recent = || {
         RETURNED.with_borrow(|all| all.get(&table).is_some_and(|known| known.0 == moves && known.1.contains(&value)))
     };
-    match find(&raw mut pg_sys::SnapshotAnyData) {
+    match find(Snapshot::any()) {
         Some(row) => is_meant(&row) && (!row.has_moved || is_recent() || find(snapshot).is_some()),
         None => is_recent(),
     }
 }
 
-fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> Result<bool> {
+fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: Snapshot<'_>) -> Result<bool> {
     let has_returned = TRANSACTION.with_borrow(|own| own.returned.contains(&(lake.table, true)));
     if has_returned && old_rows::to_change(lake.table, at).is_ok() {
         return Ok(true);
@@ -251,26 +258,22 @@ fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: pg_sys::Snapshot) -> R
 }
 
 /// Gives the rows of a table's files their TIDs. The manifests name nearly all files, but only a scan is `is_complete`.
-fn list_files(lake: &Lake, snapshot: pg_sys::Snapshot, is_complete: bool) -> Result<Files> {
-    // SAFETY: the table is open, the snapshot is active, and the slot has the table's row type.
-    catalog::with_relation(lake.table, pg_sys::NoLock, |table| unsafe {
-        let view = View::new(Some(lake.delta), (*snapshot).curcid, false)?;
+fn list_files(lake: &Lake, snapshot: Snapshot<'_>, is_complete: bool) -> Result<Files> {
+    catalog::with_relation(lake.table, pg_sys::NoLock, |table| {
+        let view = View::new(Some(lake.delta), snapshot.command(), false)?;
         let request = Request {
-            descriptor: (*table).rd_att,
             needs: &|_| false,
-            conditions: &[],
-            parameters: null_mut(),
-            snapshot,
+
             ignores_isolation: false,
             nested: Nested { with_deleted: true, view, ..Nested::default() },
+            ..Request::all(table, snapshot)
         };
-        let (mut scan, mut rows) = (ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext), RowSet::default());
+        let (mut scan, mut rows) = (ColdReader::open((table, lake), &request), RowSet::default());
         if is_complete {
-            let slot = pg_sys::table_slot_create(table, null_mut());
-            while let Some(id) = scan.next(slot)? {
+            while let Some(id) = scan.next()? {
                 rows.insert(id);
             }
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
+
             scan.close();
         } else {
             rows = scan.whole_files()?;

@@ -9,12 +9,11 @@
 use std::{
     cell::RefCell,
     collections::HashMap,
-    ffi::{CStr, CString, c_void},
-    ptr::null_mut,
+    ffi::{CString, c_void},
 };
 
 use pgrx::{
-    itemptr, pg_guard,
+    itemptr,
     pg_sys::{self, ItemPointerData, NodeTag as Tag, Oid, PlanState},
 };
 
@@ -26,10 +25,14 @@ use crate::{
     error::{Error, OrRaise, Result},
     fdw::Nested,
     pg::{
-        catalog, expressions, internals,
+        catalog,
+        executor::Expression,
+        expressions,
+        handles::{OwnedSlot, Rel, Slot, Snapshot},
+        internals,
         memory::in_temporary_context,
-        node::{self, Step},
-        tree::Tree,
+        node::Step,
+        tree::{Tree, Walk},
         xact,
     },
     table::{
@@ -49,124 +52,110 @@ thread_local! {
     static VERIFIED: RefCell<HashMap<Oid, (u32, RowSet)>> = RefCell::default();
 }
 
+/// The running query of a cursor that is positioned on a row.
+struct Cursor<'a> {
+    top: Tree<'a, PlanState>,
+    statement: Tree<'a, pg_sys::PlannedStmt>,
+    parameters: pg_sys::ParamListInfo,
+}
+
 pub fn forget() {
     VERIFIED.take();
 }
 
-/// # Safety
-/// The executor has started, and `top` is the root of its plan.
-pub unsafe fn prepare(top: *mut PlanState) {
+/// Runs when an executor has started. `top` is the root of its plan.
+pub fn prepare(top: Tree<PlanState>) {
     if cursor_tids::are_planned() {
-        // SAFETY: the list holds the initialized ModifyTable nodes of WITH queries.
-        unsafe {
-            let in_with = node::members::<pg_sys::ModifyTableState>((*(*top).state).es_auxmodifytables);
-            in_with
-                .into_iter()
-                .chain(node::cast::<pg_sys::ModifyTableState>(top))
-                .for_each(|writer| prepare_writer(writer));
-        }
+        top.estate().auxiliary_writers().iter().chain(top.downcast()).for_each(prepare_writer);
     }
 }
 
-unsafe fn prepare_writer(writer: *mut pg_sys::ModifyTableState) {
-    let top = writer.cast::<PlanState>();
-    // SAFETY: the nodes are initialized, and the only condition of such a scan is a CurrentOfExpr.
-    unsafe {
-        let scans = nodes(top).into_iter().filter_map(|it| node::cast::<pg_sys::TidScanState>(it));
-        let scans: Vec<_> = scans.filter(|scan| (**scan).tss_isCurrentOf).collect();
-        let Some(first) = scans.first() else { return };
-        let clause = node::members((*(**first).ss.ps.plan.cast::<pg_sys::TidScan>()).tidquals)[0];
-        let Some(cursor) = cursor(&*clause, top) else { return };
-        let Some((table, at)) = current_tid((*cursor).planstate) else { return };
-        let targets: Vec<_> = scans.iter().map(|scan| (*(**scan).ss.ss_currentRelation).rd_id).collect();
-        // A statement on another partition of the cursor's table changes no row. PostgreSQL rejects any other.
-        let source = (*node::members::<pg_sys::RangeTblEntry>((*(*cursor).plannedstmt).rtable)[0]).relid;
-        let is_partition =
-            || source != pg_sys::InvalidOid && catalog::with_descendants(source, pg_sys::NoLock).contains(&targets[0]);
-        if !targets.contains(&table) && !is_partition() {
-            return;
+fn prepare_writer(writer: Tree<pg_sys::ModifyTableState>) {
+    let top = writer.plan_state();
+    let scans = nodes(top).into_iter().filter_map(Tree::downcast::<pg_sys::TidScanState>);
+    let scans: Vec<_> = scans.filter(|scan| scan.is_current_of()).collect();
+    let Some(first) = scans.first() else { return };
+    // The only condition of such a scan is a CurrentOfExpr.
+    let clause = first.plan_state().plan().expect_kind::<pg_sys::TidScan>().tidquals().at(0).expect_kind();
+    let Some(cursor) = cursor(clause, top) else { return };
+    let Some((table, at)) = current_tid(&cursor) else { return };
+    let targets: Vec<_> =
+        scans.iter().map(|scan| scan.scan_state().relation().expect("a TID scan has a table")).collect();
+    // A statement on another partition of the cursor's table changes no row. PostgreSQL rejects any other.
+    let source = cursor.statement.rtable().at(0).relid();
+    let is_partition = || {
+        source != pg_sys::InvalidOid && catalog::with_descendants(source, pg_sys::NoLock).contains(&targets[0].oid())
+    };
+    if targets.iter().all(|target| target.oid() != table) && !is_partition() {
+        return;
+    }
+    for (scan, opened) in scans.into_iter().zip(targets) {
+        if opened.oid() == table
+            && real_tables::is_real(opened)
+            && let Some(lake) = Lake::of(opened).or_raise()
+        {
+            hold_row((opened, &lake), at, &cursor, top.estate().snapshot().command()).or_raise();
         }
-        for scan in scans {
-            let opened = (*scan).ss.ss_currentRelation;
-            if (*opened).rd_id == table
-                && real_tables::is_real(opened)
-                && let Some(lake) = Lake::of(opened).or_raise()
-            {
-                hold_row((opened, &lake), at, cursor, (*(*(*top).state).es_snapshot).curcid).or_raise();
-            }
-            internals::set_current_row(scan, ((*opened).rd_id == table).then_some(at));
-        }
+        internals::set_current_row(scan, (opened.oid() == table).then_some(at));
     }
 }
 
 /// Returns a node and all nodes below it, except for the writes of WITH queries.
-unsafe fn nodes(top: *mut PlanState) -> Vec<*mut PlanState> {
-    #[pg_guard]
-    unsafe extern "C-unwind" fn add(found: *mut PlanState, all: *mut c_void) -> bool {
-        // SAFETY: the node is initialized, and the context is the vector below.
-        unsafe {
-            let is_write = (*found).type_ == Tag::T_ModifyTableState;
-            (*all.cast::<Vec<*mut PlanState>>()).extend((!is_write).then_some(found));
-        }
-        false
-    }
+fn nodes(top: Tree<PlanState>) -> Vec<Tree<PlanState>> {
     let (mut all, mut next) = (vec![top], 0);
     while let Some(parent) = all.get(next).copied() {
-        // SAFETY: the node is initialized.
-        unsafe { pg_sys::planstate_tree_walker_impl(parent, Some(add), (&raw mut all).cast()) };
+        parent.any_child(|child| {
+            all.extend((!child.is::<pg_sys::ModifyTableState>()).then_some(child));
+            false
+        });
         next += 1;
     }
     all
 }
 
 /// Returns the query of the cursor that a clause names, if its rows have TIDs. PostgreSQL handles any other.
-unsafe fn cursor(clause: &pg_sys::CurrentOfExpr, parent: *mut PlanState) -> Option<*mut pg_sys::QueryDesc> {
-    // SAFETY: the parameter is a refcursor, which is stored like a text, and a portal's query has a plan.
+fn cursor<'a>(clause: Tree<pg_sys::CurrentOfExpr>, parent: Tree<'a, PlanState>) -> Option<Cursor<'a>> {
+    // SAFETY: the parameter is a refcursor, which is stored like a text. A portal's query has a plan, and the portal stays
+    // open while the statement starts.
     unsafe {
-        let mut name = clause.cursor_name;
+        let mut name = clause.cursor_name();
         if name.is_null() {
-            let parameter = node::make::<pg_sys::Param>();
-            ((*parameter).paramkind, (*parameter).paramid) = (pg_sys::ParamKind::PARAM_EXTERN, clause.cursor_param);
-            ((*parameter).paramtype, (*parameter).paramtypmod) = (pg_sys::REFCURSOROID, -1);
-            let state = pg_sys::ExecInitExpr(parameter.cast(), parent);
-            let (value, false) = expressions::evaluate(state, pg_sys::CreateExprContext((*parent).state)) else {
-                return None;
-            };
+            let parameter = parent.builder().make(pg_sys::Param {
+                paramkind: pg_sys::ParamKind::PARAM_EXTERN,
+                paramid: clause.cursor_param(),
+                paramtype: pg_sys::REFCURSOROID,
+                paramtypmod: -1,
+                ..Default::default()
+            });
+            let value = Expression::new(parameter.node(), parent, parent.estate().new_context()).value()?;
             name = pg_sys::text_to_cstring(value.cast_mut_ptr());
         }
         let portal = pg_sys::GetPortalByName(name).as_ref()?;
-        let query = portal.queryDesc.as_ref().filter(|query| !query.planstate.is_null())?;
-        tid_output(query.planstate)?;
+        let query = portal.queryDesc.as_ref()?;
+        let top = Tree::optional(query.planstate).filter(|top| tid_output(*top).is_some())?;
         if portal.atStart || portal.atEnd {
             Error::value("24000", format!("cursor \"{}\" is not positioned on a row", catalog::text(name))).raise();
         }
-        Some(portal.queryDesc)
+        Some(Cursor { top, statement: Tree::new(query.plannedstmt), parameters: query.params })
     }
 }
 
-unsafe fn tid_output(top: *mut PlanState) -> Option<usize> {
-    // SAFETY: the node has a plan, whose outputs have a name or null.
-    unsafe {
-        node::members::<pg_sys::TargetEntry>((*(*top).plan).targetlist).into_iter().position(|output| {
-            (*output).resjunk
-                && !(*output).resname.is_null()
-                && CStr::from_ptr((*output).resname) == cursor_tids::OUTPUT
-        })
-    }
+fn tid_output(top: Tree<PlanState>) -> Option<usize> {
+    let is_tid = |name: String| name.as_bytes() == cursor_tids::OUTPUT.to_bytes();
+    top.plan().targetlist().iter().position(|output| output.resjunk() && output.resname().is_some_and(is_tid))
 }
 
 /// Returns the table and the TID of a cursor's current row.
-unsafe fn current_tid(top: *mut PlanState) -> Option<(Oid, ItemPointerData)> {
-    // SAFETY: the slot keeps its row until the cursor moves, and has the two outputs.
+fn current_tid(cursor: &Cursor) -> Option<(Oid, ItemPointerData)> {
+    let output = tid_output(cursor.top)?;
+    // SAFETY: the slot keeps its row until the cursor moves, and the first of the two outputs is a TID.
     unsafe {
-        let (output, row) = (tid_output(top)?, last_row(top)?);
-        pg_sys::slot_getallattrs(row);
-        let (at, relation) = (*(*row).tts_values.add(output), *(*row).tts_values.add(output + 1));
-        let relation = Oid::from(relation.value() as u32);
+        let row = Slot::optional(last_row(cursor.top.as_ptr())?)?;
+        let (at, relation) = (row.value(output)?, Oid::from(row.value(output + 1)?.value() as u32));
         if catalog::relation_kind(relation) != b'f' {
             return Some((relation, *at.cast_mut_ptr()));
         }
-        let id = rowid::from_item_pointer(at.cast_mut_ptr());
+        let id = rowid::from_item_pointer(*at.cast_mut_ptr());
         Some((Table::real_table_of(relation)?, rowid::delta_tid(id).unwrap_or_else(|| tid::of_row(id))))
     }
 }
@@ -199,12 +188,7 @@ unsafe fn last_row(plan: *mut PlanState) -> Option<*mut pg_sys::TupleTableSlot> 
 }
 
 /// Keeps a row from moving until the transaction ends, and makes it available to the callbacks that change it.
-unsafe fn hold_row(
-    (table, lake): (pg_sys::Relation, &Lake),
-    at: ItemPointerData,
-    cursor: *mut pg_sys::QueryDesc,
-    command: u32,
-) -> Result<()> {
+fn hold_row((table, lake): (Rel<'_>, &Lake), at: ItemPointerData, cursor: &Cursor, command: u32) -> Result<()> {
     lake.lock_rows()?;
     ctids::postpone_drains(lake.table);
     // This gives the rows of earlier bulk writes the tombstones that lead to their new versions.
@@ -213,8 +197,7 @@ unsafe fn hold_row(
         let has_row = |(changes, rows): &(u32, RowSet)| *changes == lake.own_changes() && rows.contains(id);
         VERIFIED.with_borrow(|all| all.get(&lake.table).is_some_and(has_row))
     };
-    // SAFETY: the table is open, and the cursor's executor has started.
-    let is_unmoved = unsafe {
+    let is_unmoved = {
         match tid::is_cold(at).then(|| tid::row(at)).flatten() {
             Some(id) if is_verified(id) => true,
             Some(id) => {
@@ -236,89 +219,66 @@ unsafe fn hold_row(
 }
 
 /// Reads all cold rows that a cursor may return, so that its later rows need no query.
-unsafe fn read_again(
-    (table, lake): (pg_sys::Relation, &Lake),
-    cursor: *mut pg_sys::QueryDesc,
-    view: View,
-) -> Result<RowSet> {
-    // SAFETY: the snapshot is registered, and the slot has the row type of the open table.
-    xact::with_newest_snapshot(|snapshot| unsafe {
+fn read_again((table, lake): (Rel<'_>, &Lake), cursor: &Cursor, view: View) -> Result<RowSet> {
+    xact::with_newest_snapshot(|snapshot| {
         let request = Request {
-            descriptor: (*table).rd_att,
-            needs: &|_| true,
             conditions: &conditions(cursor, lake),
-            parameters: (*cursor).params,
-            snapshot,
-            ignores_isolation: true,
+            parameters: cursor.parameters,
             nested: Nested { is_for_write: true, with_deleted: true, view, ..Nested::default() },
+            ..Request::all(table, snapshot)
         };
-        let (mut scan, mut rows) = (ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext), RowSet::default());
-        let slot = pg_sys::table_slot_create(table, null_mut());
-        while let Some(id) = scan.next(slot)? {
-            old_rows::remember(id, slot, true)?;
+        // SAFETY: the parameters are those of the open cursor. The scan fills a slot of the table, and ends in this call.
+        let mut scan = unsafe { ColdScan::open(lake, &request, pg_sys::CurrentMemoryContext) };
+        let (slot, mut rows) = (OwnedSlot::for_table(table), RowSet::default());
+        while let Some(id) = scan.next(slot.get())? {
+            old_rows::remember(id, slot.get(), true)?;
             rows.insert(id);
         }
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
         scan.close();
         Ok(rows)
     })
 }
 
 /// Returns the conditions of a cursor's scan of the cold rows that may be evaluated on any row, in terms of the real table.
-unsafe fn conditions(cursor: *mut pg_sys::QueryDesc, lake: &Lake) -> Vec<*mut pg_sys::Node> {
-    // SAFETY: both kinds of nodes are scans, and the conditions are copied before they are changed.
-    unsafe {
-        let relation_of = |plan: *mut PlanState| {
-            matches!((*plan).type_, Tag::T_ForeignScanState | Tag::T_CustomScanState)
-                .then(|| (*plan.cast::<pg_sys::ScanState>()).ss_currentRelation.as_ref().map(|it| it.rd_id))?
-        };
-        let all = nodes((*cursor).planstate);
-        let scans = |relation| all.iter().filter(move |plan| relation_of(**plan) == Some(relation));
-        let found: Vec<_> = scans(lake.foreign_table)
-            .chain(scans(lake.table).filter(|_| scans(lake.foreign_table).count() == 0))
-            .collect();
-        let [scan] = found[..] else { return Vec::new() };
-        let (plan, source) = ((**scan).plan, relation_of(*scan).unwrap_or_default());
-        let shipped = node::cast::<pg_sys::ForeignScan>(plan).map(|it| (*it).fdw_recheck_quals);
-        let translate = |condition: &*mut pg_sys::Node| {
-            !node::walk(*condition, &mut |found, _| {
-                let Some(var) = node::cast::<pg_sys::Var>(found) else { return Step::Into };
-                let name = CString::new(catalog::column_name(source, (*var).varattno)).unwrap_or_default();
-                catalog::column_number(lake.table, &name).map_or(Step::Found, |number| {
-                    (*var).varattno = number;
-                    Step::Past
-                })
-            })
-        };
-        let is_safe = |condition: &*mut pg_sys::Node| {
-            comparisons::is_repeatable(*condition, (*plan.cast::<pg_sys::Scan>()).scanrelid)
-                && !expressions::comes_from_nodes(Tree::optional(*condition))
-                && !pg_sys::contain_leaked_vars(*condition)
-        };
-        let lists = shipped.into_iter().chain([(*plan).qual]);
-        lists.flat_map(|list| node::members(node::copy(list))).filter(is_safe).filter(translate).collect()
-    }
+fn conditions<'a>(cursor: &Cursor<'a>, lake: &Lake) -> Vec<Tree<'a>> {
+    let relation_of = |plan: Tree<PlanState>| {
+        let foreign = plan.downcast::<pg_sys::ForeignScanState>().map(Tree::scan_state);
+        foreign.or(plan.downcast::<pg_sys::CustomScanState>().map(Tree::scan_state))?.relation().map(Rel::oid)
+    };
+    let all = nodes(cursor.top);
+    let scans = |relation| all.iter().filter(move |plan| relation_of(**plan) == Some(relation));
+    let found: Vec<_> =
+        scans(lake.foreign_table).chain(scans(lake.table).filter(|_| scans(lake.foreign_table).count() == 0)).collect();
+    let [scan] = found[..] else { return Vec::new() };
+    let (plan, source) = (scan.plan(), relation_of(*scan).unwrap_or_default());
+    let shipped = plan.downcast::<pg_sys::ForeignScan>().map(|it| it.fdw_recheck_quals());
+    let translate = |condition: &Tree| {
+        !condition.walk(|found, _| {
+            let Some(var) = found.downcast::<pg_sys::Var>() else { return Step::Into };
+            let name = CString::new(catalog::column_name(source, var.varattno())).unwrap_or_default();
+            let Some(number) = catalog::column_number(lake.table, &name) else { return Step::Found };
+            // SAFETY: the condition is a private copy, and both tables give the column the same type.
+            unsafe { (*var.as_ptr()).varattno = number };
+            Step::Past
+        })
+    };
+    let is_safe = |condition: &Tree| {
+        comparisons::is_repeatable(*condition, plan.scanned_entry().unwrap_or(0)) && !expressions::comes_from_nodes(*condition)
+// SAFETY: the condition is valid.
+&& !unsafe { pg_sys::contain_leaked_vars(condition.as_ptr()) }
+    };
+    shipped.into_iter().chain([plan.qual()]).flatten().map(Tree::copy).filter(is_safe).filter(translate).collect()
 }
 
 /// Whether a drain has taken the newest version of a row. The cursor's snapshot keeps the versions from being removed.
-unsafe fn has_left_heap_part(table: pg_sys::Relation, mut at: ItemPointerData) -> bool {
-    // SAFETY: each TID names a version in the open table, whose buffer is pinned while its header is read.
-    unsafe {
-        let next = |at, snapshot| {
-            let (mut tuple, mut buffer) = (pg_sys::HeapTupleData { t_self: at, ..Default::default() }, 0);
-            pg_sys::heap_fetch(table, snapshot, &raw mut tuple, &raw mut buffer, false).then(|| {
-                let next = (*tuple.t_data).t_ctid;
-                pg_sys::ReleaseBuffer(buffer);
-                next
-            })
-        };
-        while next(at, &raw mut pg_sys::SnapshotSelfData).is_none() {
-            match next(at, &raw mut pg_sys::SnapshotAnyData).map(|next| (next, itemptr::item_pointer_get_both(next))) {
-                None | Some((_, (pg_sys::InvalidBlockNumber, _))) => return true,
-                Some((_, tid)) if tid == itemptr::item_pointer_get_both(at) => break,
-                Some((next, _)) => at = next,
-            }
+fn has_left_heap_part(table: Rel<'_>, mut at: ItemPointerData) -> bool {
+    let next = |at, snapshot| table.read_tuple(at, snapshot, |row| row.header().next_version);
+    while next(at, Snapshot::including_own_changes()).is_none() {
+        match next(at, Snapshot::any()).map(|next| (next, itemptr::item_pointer_get_both(next))) {
+            None | Some((_, (pg_sys::InvalidBlockNumber, _))) => return true,
+            Some((_, tid)) if tid == itemptr::item_pointer_get_both(at) => break,
+            Some((next, _)) => at = next,
         }
-        false
     }
+    false
 }

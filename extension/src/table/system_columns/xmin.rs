@@ -17,7 +17,7 @@ use crate::{
         row_versions::{self, Entry},
     },
     engine::{row_set, rowid},
-    pg::io,
+    pg::{handles::Slot, io},
     table::per_snapshot::PerSnapshot,
 };
 
@@ -58,11 +58,8 @@ pub fn of_file(id: u64) -> pg_sys::TransactionId {
     version.into()
 }
 
-/// Returns the `xmin` that a row had in the heap, if it is known and needed.
-///
-/// # Safety
-/// The slot has all columns of a cold row of the table.
-pub unsafe fn recorded(table: pg_sys::Oid, row: *mut pg_sys::TupleTableSlot) -> Option<pg_sys::TransactionId> {
+/// Returns the `xmin` that a row had in the heap, if it is known and needed. The slot must have all its columns.
+pub fn recorded(table: pg_sys::Oid, row: Slot<'_>) -> Option<pg_sys::TransactionId> {
     if !IS_USED.get() {
         return None;
     }
@@ -70,8 +67,7 @@ pub unsafe fn recorded(table: pg_sys::Oid, row: *mut pg_sys::TupleTableSlot) -> 
         let entries = row_versions::entries(table);
         RECORDED.with_borrow_mut(|all| all.set(table, Recorded { entries, searches: 0 }));
     }
-    // SAFETY: the slot holds a row.
-    let hash = unsafe { row_identity::of_values(row) };
+    let hash = row_identity::of_values(row);
     RECORDED.with_borrow_mut(|all| all.get(table)?.newest(hash)).map(Into::into)
 }
 

@@ -5,7 +5,7 @@ use pgrx::{Spi, pg_sys};
 
 use crate::{
     error::{Error, Result},
-    pg::{catalog, config, locks, privilege, xact},
+    pg::{catalog, config, handles::Rel, locks, privilege, xact},
     table::lake::Lake,
 };
 
@@ -21,9 +21,7 @@ pub fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
 /// Fails if `query` names a key that violates an index. The message begins with `problem`.
 pub fn reject(table: pg_sys::Oid, index: pg_sys::Oid, query: &str, problem: &str) -> Result<()> {
     let Some(key) = find_violation(table, query) else { return Ok(()) };
-    // SAFETY: the index is open.
-    let is_exclusion =
-        catalog::with_relation(index, pg_sys::AccessShareLock, |index| unsafe { (*(*index).rd_index).indisexclusion });
+    let is_exclusion = catalog::with_relation(index, pg_sys::AccessShareLock, |index| index.index_form().is_exclusion);
     let (sqlstate, kind, fault, without_key) = match is_exclusion {
         true => ("23P01", "exclusion constraint", "conflicts with another key", "Key conflicts exist."),
         false => ("23505", "unique index", "is duplicated", "Duplicate keys exist."),
@@ -51,13 +49,9 @@ fn failed(error: pgrx::spi::Error) -> Error {
 ///
 /// From now on, each row is in the index or in the lake, so a new writer finds any duplicate. An earlier one may have
 /// missed a row that was in neither yet, and that a drain has hidden from the last scan. The query follows those writers.
-///
-/// # Safety
-/// Both relations are open, and the table is a real table.
-pub unsafe fn after_last_scan(table: pg_sys::Relation, index: pg_sys::Relation) -> Result<()> {
-    // SAFETY: both relations are open.
+pub fn after_last_scan(table: Rel<'_>, index: Rel<'_>) -> Result<()> {
     let (table, index, is_unique, has_lake) =
-        unsafe { ((*table).rd_id, (*index).rd_id, (*(*index).rd_index).indisunique, Lake::of(table)?.is_some()) };
+        (table.oid(), index.oid(), index.index_form().is_unique, Lake::of(table)?.is_some());
     if has_lake && config::is_archiver() {
         let query = "SELECT coldfront._continue_index($1::pg_catalog.regclass)";
         privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &[index.into()])).map_err(failed)?;

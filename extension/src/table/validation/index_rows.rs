@@ -11,13 +11,14 @@ use pgrx::{
 use crate::{
     catalog::table_changes::{self, Change},
     error::{Error, Result},
-    fdw::Nested,
-    pg::{catalog, compat, interrupts, node, privilege, xact},
-    table::{
-        indexes::keys::lake_state::LakeState,
-        lake::Lake,
-        scan::cold_scan::{ColdScan, Request},
+    pg::{
+        catalog, compat,
+        handles::{Rel, Snapshot},
+        interrupts, node, privilege,
+        tree::{Tree, Walk},
+        xact,
     },
+    table::{cold_reader::ColdReader, indexes::keys::lake_state::LakeState, lake::Lake, scan::cold_scan::Request},
 };
 
 const PAGE_BYTES: usize = pg_sys::BLCKSZ as usize;
@@ -81,15 +82,15 @@ enum Method {
 }
 
 impl Method {
-    unsafe fn of(index: Relation) -> Self {
+    fn of(index: Rel<'_>) -> Self {
         // SAFETY: the index is open and has the access method of each call. The boundary turns an ERROR into a panic.
         unsafe {
-            match (*(*index).rd_rel).relam {
+            match index.class().relam {
                 pg_sys::BTREE_AM_OID => Self::Btree,
-                pg_sys::GIST_AM_OID => Self::Gist(pg_guard_ffi_boundary(|| raw::initGISTstate(index))),
+                pg_sys::GIST_AM_OID => Self::Gist(pg_guard_ffi_boundary(|| raw::initGISTstate(index.as_ptr()))),
                 pg_sys::GIN_AM_OID => {
                     let state = pg_sys::palloc0(GIN_STATE_BYTES);
-                    pg_guard_ffi_boundary(|| raw::initGinState(state, index));
+                    pg_guard_ffi_boundary(|| raw::initGinState(state, index.as_ptr()));
                     Self::Gin(state)
                 }
                 _ => Self::Other,
@@ -98,17 +99,18 @@ impl Method {
     }
 
     /// Forms the index rows for the values of one row of the table.
-    unsafe fn form(self, index: Relation, values: &[Datum], nulls: &[bool]) -> Result<()> {
+    unsafe fn form(self, index: Rel<'_>, values: &[Datum], nulls: &[bool]) -> Result<()> {
         // SAFETY: there is a value for each column of the index. The boundary turns an ERROR into an unwinding panic.
         let (row, maximum) = unsafe {
             // PostgreSQL 16 does not declare the arrays const.
             let (first_value, first_null) = (values.as_ptr().cast_mut(), nulls.as_ptr().cast_mut());
             match self {
-                Self::Btree => {
-                    (pg_sys::index_form_tuple((*index).rd_att, first_value, first_null), BTREE_ROW_MAX_BYTES)
-                }
+                Self::Btree => (
+                    pg_sys::index_form_tuple(index.descriptor().as_ptr(), first_value, first_null),
+                    BTREE_ROW_MAX_BYTES,
+                ),
                 Self::Gist(state) => (
-                    pg_guard_ffi_boundary(|| raw::gistFormTuple(state, index, first_value, first_null, true)),
+                    pg_guard_ffi_boundary(|| raw::gistFormTuple(state, index.as_ptr(), first_value, first_null, true)),
                     GIST_ROW_MAX_BYTES,
                 ),
                 Self::Gin(state) => {
@@ -142,25 +144,25 @@ impl Method {
                 Self::Other => return Ok(()),
             }
         };
-        // SAFETY: the row has just been formed, and the index is open.
-        let (bytes, id) = unsafe { (usize::from((*row).t_info) & pg_sys::INDEX_SIZE_MASK as usize, (*index).rd_id) };
+        // SAFETY: the row has just been formed.
+        let bytes = usize::from(unsafe { (*row).t_info }) & pg_sys::INDEX_SIZE_MASK as usize;
         if bytes <= maximum {
             return Ok(());
         }
-        let name = catalog::schema_and_name(id).1;
+        let name = catalog::schema_and_name(index.oid()).1;
         let message = format!("index row size {bytes} exceeds maximum {maximum} for index \"{name}\"");
         Err(Error::refused("54000", message, "A cold row has this value. Index a hash of the value instead."))
     }
 }
 
 /// Returns the conditions for the rows that may be too large for an index on plain columns, or `None` if no row is.
-pub(in crate::table) unsafe fn large_rows(table: Relation, columns: &[i16]) -> Option<Vec<*mut pg_sys::Node>> {
-    // SAFETY: the table is open and has the columns, and the functions get arguments of their types.
+pub(in crate::table) fn large_rows<'a>(table: Rel<'a>, columns: &[i16]) -> Option<Vec<Tree<'a>>> {
+    // SAFETY: a missing column raises an error, and the functions get arguments of their types.
     unsafe {
         let share = VALUES_SAFE_BYTES / columns.len() as i32;
         let mut tests = Vec::new();
         for number in columns {
-            let column = node::column(1, (*table).rd_id, *number);
+            let column = node::column(1, table.oid(), *number);
             let mut typmod = (*column).vartypmod;
             let ty = pg_sys::getBaseTypeAndTypmod((*column).vartype, &raw mut typmod);
             let fixed = i32::from(pg_sys::get_typlen(ty));
@@ -178,135 +180,107 @@ pub(in crate::table) unsafe fn large_rows(table: Relation, columns: &[i16]) -> O
             let less = pg_sys::Int4LessOperator.into();
             tests.push(pg_sys::make_opclause(less, pg_sys::BOOLOID, false, limit.cast(), length.cast(), none, none));
         }
-        (!tests.is_empty()).then(|| vec![node::connective(pg_sys::BoolExprType::OR_EXPR, tests)])
+        (!tests.is_empty()).then(|| vec![Tree::new(node::connective(pg_sys::BoolExprType::OR_EXPR, tests))])
     }
 }
 
 /// Raises the error that the build of an index would raise if the cold rows were in the heap part.
-///
-/// # Safety
-/// Both relations are open, and the table is a real table.
-pub unsafe fn check(table: Relation, index: Relation) -> Result<()> {
-    // SAFETY: the relations are open, and the executor's state outlives everything that is allocated in it.
-    unsafe {
-        // REINDEX CONCURRENTLY creates a copy of an index, which accepts the same rows as a valid original.
-        let is_copy = !(*(*index).rd_index).indisready && xact::is_running(CMDTAG_REINDEX) && !has_failed_index(table);
-        let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_empty_tier() && !is_copy) else { return Ok(()) };
-        CHECKED.set(Some(((*index).rd_id, LakeState::of(&lake)?)));
-        privilege::as_restricted_owner((*(*table).rd_rel).relowner, || {
-            compat::with_search_path_of_index_builds(|| {
-                let estate = pg_sys::CreateExecutorState();
-                let outcome = PgMemoryContexts::For((*estate).es_query_cxt).switch_to(|_| {
-                    xact::with_newest_snapshot(|snapshot| scan((table, &lake), index, estate, snapshot))
-                });
-                pg_sys::FreeExecutorState(estate);
-                outcome
-            })
+pub fn check(table: Rel<'_>, index: Rel<'_>) -> Result<()> {
+    // REINDEX CONCURRENTLY creates a copy of an index, which accepts the same rows as a valid original.
+    let is_copy = !index.index_form().is_ready && xact::is_running(CMDTAG_REINDEX) && !has_failed_index(table);
+    let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_empty_tier() && !is_copy) else { return Ok(()) };
+    assert_eq!(index.index_form().table, table.oid(), "the index belongs to the table");
+    CHECKED.set(Some((index.oid(), LakeState::of(&lake)?)));
+    privilege::as_restricted_owner(table.class().relowner, || {
+        // SAFETY: the index belongs to the table, and the executor's state outlives everything that is allocated in it.
+        compat::with_search_path_of_index_builds(|| unsafe {
+            let estate = pg_sys::CreateExecutorState();
+            let outcome = PgMemoryContexts::For((*estate).es_query_cxt)
+                .switch_to(|_| xact::with_newest_snapshot(|snapshot| scan((table, &lake), index, estate, snapshot)));
+            pg_sys::FreeExecutorState(estate);
+            outcome
         })
-    }
+    })
 }
 
 unsafe fn scan(
-    (table, lake): (Relation, &Lake),
-    index: Relation,
+    (table, lake): (Rel<'_>, &Lake),
+    index: Rel<'_>,
     estate: *mut pg_sys::EState,
-    snapshot: pg_sys::Snapshot,
+    snapshot: Snapshot<'_>,
 ) -> Result<()> {
-    // SAFETY: the relations are open, the snapshot is registered, and the slot has every column that the index reads.
+    // SAFETY: the executor's state is valid, and the slot has every column that the index reads.
     unsafe {
-        let (info, method) = (pg_sys::BuildIndexInfo(index), Method::of(index));
-        let count = (*info).ii_NumIndexAttrs as usize;
-        let columns = (&(*info).ii_IndexAttrNumbers)[..count].to_vec();
+        let (info, method) = (Tree::new(pg_sys::BuildIndexInfo(index.as_ptr())), Method::of(index));
+        let columns = index.index_attributes();
+        let count = columns.len();
         let conditions = match method {
-            _ if !((*info).ii_Expressions.is_null() && (*info).ii_Predicate.is_null()) => Some(Vec::new()),
+            _ if !(info.expressions().is_empty() && info.predicate().is_empty()) => Some(Vec::new()),
             Method::Other => None,
-            _ => large_rows(table, &columns),
+            _ => large_rows(table, columns),
         };
         let Some(conditions) = conditions else { return Ok(()) };
         let is_used = in_expressions(info);
         let request = Request {
-            descriptor: (*table).rd_att,
             needs: &|number| columns.contains(&number) || is_used(number) || is_used(0),
             conditions: &conditions,
-            parameters: null_mut(),
-            snapshot,
-            ignores_isolation: true,
-            nested: Nested::default(),
+            ..Request::all(table, snapshot)
         };
-        let slot = pg_sys::table_slot_create(table, null_mut());
         let (context, predicate) =
-            (pg_sys::MakePerTupleExprContext(estate), pg_sys::ExecPrepareQual((*info).ii_Predicate, estate));
-        (*context).ecxt_scantuple = slot;
+            (pg_sys::MakePerTupleExprContext(estate), pg_sys::ExecPrepareQual(info.predicate().as_ptr(), estate));
+
         let (mut values, mut nulls) = ([Datum::null(); KEYS_MAX], [false; KEYS_MAX]);
-        let mut rows = ColdScan::open(lake, &request, (*estate).es_query_cxt);
-        while rows.next(slot)?.is_some() {
+        let mut rows = ColdReader::open((table, lake), &request);
+        let slot = rows.row().as_ptr();
+        (*context).ecxt_scantuple = slot;
+        while rows.next()?.is_some() {
             interrupts::serve();
             pg_sys::MemoryContextReset((*context).ecxt_per_tuple_memory);
             if pg_sys::ExecQual(predicate, context) {
-                pg_sys::FormIndexDatum(info, slot, estate, values.as_mut_ptr(), nulls.as_mut_ptr());
+                pg_sys::FormIndexDatum(info.as_ptr(), slot, estate, values.as_mut_ptr(), nulls.as_mut_ptr());
                 PgMemoryContexts::For((*context).ecxt_per_tuple_memory)
                     .switch_to(|_| method.form(index, &values[..count], &nulls[..count]))?;
             }
         }
         rows.close();
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
+
         Ok(())
     }
 }
 
 /// Returns a test for whether the expressions or the predicate of an index use an attribute. Zero is the whole row.
-unsafe fn in_expressions(info: *mut pg_sys::IndexInfo) -> impl Fn(i16) -> bool {
-    let mut used = null_mut();
-    // SAFETY: the description is valid, and the caller uses the set within the current memory context.
-    unsafe {
-        for expressions in [(*info).ii_Expressions, (*info).ii_Predicate] {
-            pg_sys::pull_varattnos(expressions.cast(), 1, &raw mut used);
-        }
-        move |number| pg_sys::bms_is_member(i32::from(number) - pg_sys::FirstLowInvalidHeapAttributeNumber, used)
-    }
+fn in_expressions(info: Tree<pg_sys::IndexInfo>) -> impl Fn(i16) -> bool {
+    let columns = [info.expressions(), info.predicate()].into_iter().flat_map(|list| list.own_nodes::<pg_sys::Var>());
+    let used: Vec<_> = columns.map(|column| column.varattno()).collect();
+    move |number| used.contains(&number)
 }
 
 /// Whether an open table has an invalid index other than the copies that this transaction has created.
-unsafe fn has_failed_index(table: Relation) -> bool {
-    // SAFETY: each relation is open while it is read.
-    unsafe {
-        let has_failed = |index: Relation| !(*(*index).rd_index).indisvalid && (*index).rd_createSubid == 0;
-        let indexes = node::oids(pg_sys::RelationGetIndexList(table));
-        indexes.into_iter().any(|index| catalog::with_relation(index, pg_sys::AccessShareLock, has_failed))
-    }
+fn has_failed_index(table: Rel<'_>) -> bool {
+    let has_failed = |index: Rel<'_>| !index.index_form().is_valid && index.read(|entry| entry.rd_createSubid) == 0;
+    table.indexes().into_iter().any(|index| catalog::with_relation(index, pg_sys::AccessShareLock, has_failed))
 }
 
 /// Has an invalid index checked like a new one if REINDEX or a rewrite is about to make it valid. The same goes for an
 /// index on whole rows, which a rewrite changes without creating the index again.
-///
-/// # Safety
-/// PostgreSQL is building the open index.
-pub unsafe fn before_build(index: Relation, info: *mut pg_sys::IndexInfo) {
-    // SAFETY: both arguments are valid.
-    unsafe {
-        let is_rewritten = table_changes::of((*(*index).rd_index).indrelid).iter().any(Change::affects_columns);
-        let needs_check = match (*(*index).rd_index).indisvalid {
-            true => is_rewritten && in_expressions(info)(0),
-            false => !(*info).ii_Concurrent && (is_rewritten || xact::is_running(CMDTAG_REINDEX)),
-        };
-        if needs_check {
-            table_changes::note((*index).rd_id, Change::IndexCreated);
-        }
+pub fn before_build(index: Rel<'_>, info: Tree<pg_sys::IndexInfo>) {
+    let form = index.index_form();
+    let is_rewritten = table_changes::of(form.table).iter().any(Change::affects_columns);
+    let needs_check = match form.is_valid {
+        true => is_rewritten && in_expressions(info)(0),
+        false => !info.is_concurrent() && (is_rewritten || xact::is_running(CMDTAG_REINDEX)),
+    };
+    if needs_check {
+        table_changes::note(index.oid(), Change::IndexCreated);
     }
 }
 
 /// CREATE INDEX CONCURRENTLY is checked in its first transaction. Until writers maintain the index, further rows can
 /// reach the lake, so its last scan repeats the check if the lake has changed.
-///
-/// # Safety
-/// As for [`check`].
-pub unsafe fn before_last_scan(table: Relation, index: Relation) -> Result<()> {
-    // SAFETY: both relations are open.
-    unsafe {
-        let Some((_, state)) = CHECKED.take().filter(|(checked, _)| *checked == (*index).rd_id) else { return Ok(()) };
-        match Lake::of(table)? {
-            Some(lake) if LakeState::of(&lake)? != state => check(table, index),
-            _ => Ok(()),
-        }
+pub fn before_last_scan(table: Rel<'_>, index: Rel<'_>) -> Result<()> {
+    let Some((_, state)) = CHECKED.take().filter(|(checked, _)| *checked == index.oid()) else { return Ok(()) };
+    match Lake::of(table)? {
+        Some(lake) if LakeState::of(&lake)? != state => check(table, index),
+        _ => Ok(()),
     }
 }

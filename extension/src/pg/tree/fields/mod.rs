@@ -17,6 +17,14 @@
 //! can make PostgreSQL access memory wrongly.
 
 mod expressions;
+mod more_access;
+mod more_ddl;
+mod more_executor;
+mod more_indexes;
+mod more_plans;
+mod more_pushdown;
+mod more_storage;
+mod more_values;
 mod paths;
 mod plans;
 mod queries;

@@ -9,15 +9,32 @@ use crate::pg::tree::{
 };
 
 accessors! {
+    CustomPath {
+        flags: u32,
+        custom_paths: List<'a, pg_sys::Path>,
+        methods: *const pg_sys::CustomPathMethods,
+    }
+
     IndexOptInfo {
         indexoid: Oid,
         pages: pg_sys::BlockNumber,
-        tuples: f64,
+        tuples: f64 => set_tuples,
         hypothetical: bool,
+        ncolumns: i32,
+        nkeycolumns: i32,
+        indexprs: List<'a>,
+        indpred: List<'a>,
+        predOK as pred_ok: bool,
+        unique: bool,
+        rel: Tree<'a, pg_sys::RelOptInfo>,
+    }
+
+    MinMaxAggInfo {
+        target: Tree<'a>,
     }
 
     ParamPathInfo {
-        ppi_rows: f64,
+        ppi_rows: f64 => set_ppi_rows,
         ppi_clauses: List<'a, pg_sys::RestrictInfo>,
     }
 
@@ -28,6 +45,9 @@ accessors! {
         startup_cost: f64 => set_startup_cost,
         total_cost: f64 => set_total_cost,
         pathkeys: List<'a, pg_sys::PathKey>,
+        /// Unlike `param_info()`, this does not follow the pointer.
+        param_info as param_info_address: *mut pg_sys::ParamPathInfo,
+        pathtarget: Tree<'a, pg_sys::PathTarget>,
     }
 
     PathTarget {
@@ -35,9 +55,17 @@ accessors! {
         width: i32,
     }
 
+    PlanRowMark {
+        rti: u32,
+        strength: pg_sys::LockClauseStrength::Type,
+    }
+
     PlannerGlobal {
         invalItems as inval_items: List<'a, pg_sys::PlanInvalItem>,
         relationOids as relation_oids: List<'a, Oid>,
+        subplans: List<'a, Option<pg_sys::Plan>>,
+        subroots: List<'a, Option<pg_sys::PlannerInfo>>,
+        transientPlan as transient_plan: bool => set_transient_plan,
     }
 
     PlannerInfo {
@@ -50,6 +78,21 @@ accessors! {
         query_pathkeys: List<'a, pg_sys::PathKey>,
         tuple_fraction: f64,
         limit_tuples: f64,
+        simple_rel_array_size: i32,
+        plan_params: List<'a, pg_sys::PlannerParamItem>,
+        join_info_list: List<'a, pg_sys::SpecialJoinInfo>,
+        all_result_relids: Set<'a>,
+        rowMarks as row_marks: List<'a, pg_sys::PlanRowMark>,
+        minmax_aggs: List<'a, pg_sys::MinMaxAggInfo>,
+    }
+
+    PlannerParamItem {
+        item: Tree<'a>,
+        paramId as param_id: i32,
+    }
+
+    ProjectionPath {
+        subpath: Tree<'a, pg_sys::Path>,
     }
 
     RelOptInfo {
@@ -68,6 +111,14 @@ accessors! {
         baserestrictinfo: List<'a, pg_sys::RestrictInfo>,
         joininfo: List<'a, pg_sys::RestrictInfo>,
         top_parent: Option<Tree<'a, pg_sys::RelOptInfo>>,
+        top_parent_relids: Set<'a>,
+        parent: Option<Tree<'a, pg_sys::RelOptInfo>>,
+        ppilist: List<'a, pg_sys::ParamPathInfo>,
+        cheapest_total_path: Option<Tree<'a, pg_sys::Path>>,
+        rtekind: pg_sys::RTEKind::Type,
+        max_attr: i16,
+        statlist: List<'a, pg_sys::StatisticExtInfo>,
+        userid: Oid,
     }
 
     RestrictInfo {
@@ -75,5 +126,19 @@ accessors! {
         is_pushed_down: bool,
         pseudoconstant: bool,
         clause_relids: Set<'a>,
+        mergeopfamilies: List<'a, Oid>,
+        norm_selec: f64 => set_norm_selec,
+    }
+
+    SpecialJoinInfo {
+        jointype: pg_sys::JoinType::Type,
+        syn_righthand: Set<'a>,
+    }
+
+    StatisticExtInfo {
+        inherit: bool,
+        kind as statistics_kind: u8,
+        keys: Set<'a>,
+        exprs: List<'a>,
     }
 }

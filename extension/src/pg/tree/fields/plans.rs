@@ -1,5 +1,7 @@
 //! The fields of finished plans.
 
+use std::ffi::CStr;
+
 use pgrx::pg_sys::{self, Oid};
 
 use crate::pg::tree::{
@@ -34,5 +36,34 @@ accessors! {
         subLinkType as sub_link_type: pg_sys::SubLinkType::Type,
         plan_id: i32,
         setParam as set_param: List<'a, i32>,
+    }
+}
+
+impl Tree<'_, pg_sys::Plan> {
+    /// Returns the range table index of the relation, if the node is a scan of exactly one.
+    pub fn scanned_entry(self) -> Option<pg_sys::Index> {
+        use pg_sys::NodeTag::*;
+        let is_scan = matches!(
+            self.tag(),
+            T_SeqScan
+                | T_SampleScan
+                | T_IndexScan
+                | T_IndexOnlyScan
+                | T_BitmapHeapScan
+                | T_TidScan
+                | T_TidRangeScan
+                | T_ForeignScan
+                | T_CustomScan
+        );
+        // SAFETY: the structs of these nodes begin with `Scan`.
+        is_scan.then(|| unsafe { (*self.as_ptr().cast::<pg_sys::Scan>()).scanrelid }).filter(|index| *index > 0)
+    }
+}
+
+impl<'a> Tree<'a, pg_sys::CustomScan> {
+    /// Returns the name of the implementation, which EXPLAIN shows.
+    pub fn provider(self) -> &'a CStr {
+        // SAFETY: a valid node points to its methods, which have a name.
+        unsafe { CStr::from_ptr((*(*self.as_ptr()).methods).CustomName) }
     }
 }

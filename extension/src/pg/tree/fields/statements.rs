@@ -1,24 +1,96 @@
 //! The fields of utility statements and of other raw parse nodes.
 
-use pgrx::pg_sys;
+use std::ffi::CStr;
 
-use crate::pg::tree::{
-    field::{Field, accessors},
-    handle::Tree,
-    list::List,
+use pgrx::pg_sys::{self, NodeTag};
+
+use crate::pg::{
+    node_tags::{Tagged, tagged},
+    tree::{
+        field::{Field, accessors},
+        handle::Tree,
+        list::List,
+    },
 };
 
+tagged! {
+    AlterDomainStmt: T_AlterDomainStmt,
+    AlterEnumStmt: T_AlterEnumStmt,
+    AlterExtensionStmt: T_AlterExtensionStmt,
+    AlterObjectSchemaStmt: T_AlterObjectSchemaStmt,
+    AlterPublicationStmt: T_AlterPublicationStmt,
+    AlterSubscriptionStmt: T_AlterSubscriptionStmt,
+    CallStmt: T_CallStmt,
+    CommentStmt: T_CommentStmt,
+    CreateForeignTableStmt: T_CreateForeignTableStmt,
+    CreatePolicyStmt: T_CreatePolicyStmt,
+    CreatePublicationStmt: T_CreatePublicationStmt,
+    CreateSeqStmt: T_CreateSeqStmt,
+    CreateStatsStmt: T_CreateStatsStmt,
+    CreateSubscriptionStmt: T_CreateSubscriptionStmt,
+    CreateTrigStmt: T_CreateTrigStmt,
+    DoStmt: T_DoStmt,
+    GrantStmt: T_GrantStmt,
+    IntoClause: T_IntoClause,
+    MergeAction: T_MergeAction,
+    PartitionBoundSpec: T_PartitionBoundSpec,
+    PartitionCmd: T_PartitionCmd,
+    PartitionRangeDatum: T_PartitionRangeDatum,
+    PublicationObjSpec: T_PublicationObjSpec,
+    PublicationTable: T_PublicationTable,
+    RoleSpec: T_RoleSpec,
+    RuleStmt: T_RuleStmt,
+    TruncateStmt: T_TruncateStmt,
+    VacuumRelation: T_VacuumRelation,
+    VacuumStmt: T_VacuumStmt,
+    ViewStmt: T_ViewStmt,
+}
+
 accessors! {
+    AlterDomainStmt {
+        typeName as type_name: List<'a, pg_sys::String>,
+    }
+
+    AlterEnumStmt {
+        typeName as type_name: List<'a, pg_sys::String>,
+        oldVal as old_val: Option<&'a CStr>,
+        newVal as new_val: &'a CStr,
+    }
+
+    AlterExtensionStmt {
+        extname: String,
+        options: List<'a, pg_sys::DefElem>,
+    }
+
+    AlterObjectSchemaStmt {
+        objectType as object_type: pg_sys::ObjectType::Type,
+        relation: Option<Tree<'a, pg_sys::RangeVar>>,
+    }
+
+    AlterPublicationStmt {
+        pubname: String,
+        pubobjects: List<'a>,
+    }
+
+    AlterSubscriptionStmt {
+        subname: String,
+    }
+
     AlterTableCmd {
         subtype: pg_sys::AlterTableType::Type,
         name: Option<String>,
         def: Option<Tree<'a>>,
         behavior: pg_sys::DropBehavior::Type,
         missing_ok: bool,
+        /// This and the following accessors panic unless the subtype has such a part.
+        name as column_name: &'a CStr,
+        def as partition: Tree<'a, pg_sys::PartitionCmd>,
+        def as column: Tree<'a, pg_sys::ColumnDef>,
+        def as constraint: Tree<'a, pg_sys::Constraint>,
     }
 
     AlterTableStmt {
-        relation: Tree<'a, pg_sys::RangeVar>,
+        relation: Option<Tree<'a, pg_sys::RangeVar>>,
         cmds: List<'a, pg_sys::AlterTableCmd>,
         objtype: pg_sys::ObjectType::Type,
         missing_ok: bool,
@@ -29,6 +101,22 @@ accessors! {
         typeName as type_name: Option<Tree<'a, pg_sys::TypeName>>,
         raw_default: Option<Tree<'a>>,
         constraints: List<'a, pg_sys::Constraint>,
+    }
+
+    ColumnRef {
+        fields: List<'a>,
+    }
+
+    CommentStmt {
+        objtype: pg_sys::ObjectType::Type,
+        object: Tree<'a>,
+    }
+
+    Constraint {
+        contype: pg_sys::ConstrType::Type,
+        raw_expr: Option<Tree<'a>>,
+        pktable: Option<Tree<'a, pg_sys::RangeVar>>,
+        skip_validation: bool => set_skip_validation,
     }
 
     CopyStmt {
@@ -42,6 +130,23 @@ accessors! {
         whereClause as where_clause: Option<Tree<'a>>,
     }
 
+    CreatePolicyStmt {
+        table: Tree<'a, pg_sys::RangeVar>,
+    }
+
+    CreatePublicationStmt {
+        pubname: String,
+        pubobjects: List<'a>,
+    }
+
+    CreateSeqStmt {
+        sequence: Tree<'a, pg_sys::RangeVar>,
+    }
+
+    CreateStatsStmt {
+        relations: List<'a>,
+    }
+
     CreateStmt {
         relation: Tree<'a, pg_sys::RangeVar>,
         tableElts as table_elts: List<'a>,
@@ -49,12 +154,43 @@ accessors! {
         options: List<'a, pg_sys::DefElem>,
         accessMethod as access_method: Option<String>,
         if_not_exists: bool,
+        partbound: Option<Tree<'a>>,
+        partspec: Option<Tree<'a>>,
+        ofTypename as of_typename: Option<Tree<'a, pg_sys::TypeName>>,
+    }
+
+    CreateSubscriptionStmt {
+        subname: String,
+    }
+
+    CreateTableAsStmt {
+        query: Tree<'a>,
+        into as destination: Tree<'a, pg_sys::IntoClause>,
+        objtype: pg_sys::ObjectType::Type,
+        if_not_exists: bool,
+    }
+
+    CreateTrigStmt {
+        trigname: String,
+        relation: Option<Tree<'a, pg_sys::RangeVar>>,
+        row: bool,
+        events: i16,
+    }
+
+    DeclareCursorStmt {
+        portalname: String,
+        query: Tree<'a>,
     }
 
     DefElem {
         defnamespace: Option<String>,
         defname: String,
         arg: Option<Tree<'a>>,
+    }
+
+    DropOwnedStmt {
+        roles: List<'a, pg_sys::RoleSpec>,
+        behavior: pg_sys::DropBehavior::Type,
     }
 
     DropStmt {
@@ -65,11 +201,80 @@ accessors! {
         concurrent: bool,
     }
 
+    ExecuteStmt {
+        name: &'a CStr,
+    }
+
+    ExplainStmt {
+        query: Tree<'a>,
+        options: List<'a, pg_sys::DefElem>,
+    }
+
+    FetchStmt {
+        portalname: String,
+    }
+
+    GrantStmt {
+        is_grant: bool,
+        targtype: pg_sys::GrantTargetType::Type,
+        objtype: pg_sys::ObjectType::Type,
+        objects: List<'a>,
+    }
+
+    IndexStmt {
+        relation: Option<Tree<'a, pg_sys::RangeVar>>,
+        unique: bool,
+        concurrent: bool => set_concurrent,
+    }
+
+    IntoClause {
+        rel: Tree<'a, pg_sys::RangeVar>,
+        options: List<'a, pg_sys::DefElem>,
+        accessMethod as access_method: Option<String>,
+    }
+
+    MergeAction {
+        override_ as overriding: pg_sys::OverridingKind::Type,
+        targetList as target_list: List<'a, pg_sys::TargetEntry>,
+    }
+
+    PartitionBoundSpec {
+        lowerdatums: List<'a, pg_sys::PartitionRangeDatum>,
+        upperdatums: List<'a, pg_sys::PartitionRangeDatum>,
+    }
+
+    PartitionRangeDatum {
+        /// MINVALUE and MAXVALUE have none.
+        value: Option<Tree<'a>>,
+    }
+
+    PartitionCmd {
+        name: Tree<'a, pg_sys::RangeVar>,
+        concurrent: bool,
+    }
+
+    PublicationObjSpec {
+        pubtable: Option<Tree<'a>>,
+    }
+
+    PublicationTable {
+        relation: Tree<'a, pg_sys::RangeVar>,
+    }
+
+    Query {
+        override_ as overriding: pg_sys::OverridingKind::Type,
+        mergeActionList as merge_action_list: List<'a, pg_sys::MergeAction>,
+    }
+
     RangeVar {
         schemaname: Option<String>,
         relname: String,
         inh: bool,
         relpersistence: u8,
+        /// This is empty for an unqualified name.
+        schemaname as schema: String,
+        alias: Option<Tree<'a, pg_sys::Alias>>,
+        location: i32,
     }
 
     RawStmt {
@@ -88,7 +293,68 @@ accessors! {
         missing_ok: bool,
     }
 
+    RuleStmt {
+        relation: Tree<'a, pg_sys::RangeVar>,
+    }
+
+    SecLabelStmt {
+        objtype: pg_sys::ObjectType::Type,
+        object: Tree<'a>,
+        provider: Option<String>,
+        label: Option<String>,
+    }
+
+    SelectStmt {
+        whereClause as where_clause: Option<Tree<'a>>,
+    }
+
     String {
         sval: String,
+        sval as c_str: &'a CStr,
+    }
+
+    TableLikeClause {
+        relation: Tree<'a, pg_sys::RangeVar>,
+        options: u32,
+    }
+
+    TransactionStmt {
+        kind: pg_sys::TransactionStmtKind::Type,
+    }
+
+    TruncateStmt {
+        relations: List<'a, pg_sys::RangeVar>,
+        restart_seqs: bool,
+    }
+
+    TypeCast {
+        arg: Tree<'a>,
+        typeName as type_name: Tree<'a, pg_sys::TypeName>,
+    }
+
+    TypeName {
+        names: List<'a, pg_sys::String>,
+    }
+
+    VacuumRelation {
+        relation: Option<Tree<'a, pg_sys::RangeVar>>,
+        oid: pg_sys::Oid => set_oid,
+        va_cols: List<'a, pg_sys::String>,
+    }
+
+    VacuumStmt {
+        options: List<'a, pg_sys::DefElem>,
+        rels: List<'a, pg_sys::VacuumRelation>,
+        is_vacuumcmd: bool => set_is_vacuumcmd,
+    }
+
+    VariableSetStmt {
+        name: Option<&'a CStr>,
+    }
+
+    ViewStmt {
+        view: Tree<'a, pg_sys::RangeVar>,
+        query: Tree<'a>,
+        replace: bool,
     }
 }

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use coldfront_core::index::seek::Seek;
-use pgrx::pg_sys::{self, Datum, Node, Relation, TupleTableSlot};
+use pgrx::pg_sys::{self, Datum};
 
 use super::{
     known::{ABSENT_MAX, Known},
@@ -16,7 +16,13 @@ use super::{
 use crate::{
     catalog::{real_tables, table_changes},
     error::Result,
-    pg::{catalog, memory::in_temporary_context, node},
+    pg::{
+        catalog,
+        handles::{Rel, Slot},
+        memory::in_temporary_context,
+        tree::Tree,
+        triggers,
+    },
     table::{index_key::Key, indexes::ranges, lake::Lake},
 };
 
@@ -29,79 +35,69 @@ type Values<'a> = &'a dyn Fn(usize, i16) -> Option<Datum>;
 /// Prepares for the rows that COPY has buffered.
 ///
 /// # Safety
-/// The table is open, and the slots have its row type.
-pub unsafe fn of_slots(table: Relation, slots: &[*mut TupleTableSlot]) -> Result<()> {
-    // SAFETY: the rows have each attribute of the table.
-    unsafe {
-        look_up(table, slots.len(), &|row, attribute| {
-            let mut is_null = false;
-            Some(pg_sys::slot_getattr(slots[row], attribute.into(), &raw mut is_null)).filter(|_| !is_null)
-        })
-    }
+/// The slots have the table's row type.
+pub unsafe fn of_slots(table: Rel<'_>, slots: &[Slot<'_>]) -> Result<()> {
+    // SAFETY: the values of the slots have the types of the table's attributes.
+    unsafe { look_up(table, slots.len(), &|row, attribute| slots[row].column(attribute)) }
 }
 
 /// Prepares for the rows of INSERT … VALUES.
-///
-/// # Safety
-/// The node is initialized.
-pub unsafe fn of_values(writer: &pg_sys::ModifyTableState) -> Result<()> {
-    // SAFETY: each cast follows a check of the tag, and the source of an INSERT has an output for each attribute.
-    unsafe {
-        let source = node::cast::<pg_sys::ValuesScan>((*writer.ps.lefttree).plan);
-        let Some(source) = source.filter(|_| writer.operation == pg_sys::CmdType::CMD_INSERT) else { return Ok(()) };
-        let (table, estate) = ((*writer.resultRelInfo).ri_RelationDesc, &*writer.ps.state);
-        let may_change_keys = (*table).trigdesc.as_ref().is_some_and(|triggers| triggers.trig_insert_before_row);
-        let is_explained = estate.es_top_eflags as u32 & pg_sys::EXEC_FLAG_EXPLAIN_ONLY != 0;
-        if !real_tables::is_real(table) || may_change_keys || is_explained || !(*source).scan.plan.qual.is_null() {
-            return Ok(());
-        }
-        let outputs = node::members::<pg_sys::TargetEntry>((*source).scan.plan.targetlist);
-        let rows = node::members::<pg_sys::List>((*source).values_lists);
-        look_up(table, rows.len(), &|row, attribute| {
-            let output = node::unlabeled((**outputs.get(attribute as usize - 1)?).expr.cast());
-            let value = match node::cast::<pg_sys::Var>(output) {
-                Some(var) => {
-                    pg_sys::list_nth(rows[row], Some(i32::from((*var).varattno) - 1).filter(|at| *at >= 0)?).cast()
-                }
-                None => output,
-            };
-            constant(node::unlabeled(value), estate.es_param_list_info)
-        })
+pub fn of_values(writer: Tree<pg_sys::ModifyTableState>) -> Result<()> {
+    let (plan, estate) = (writer.plan_state().outer().plan(), writer.plan_state().estate());
+    let source = plan.downcast::<pg_sys::ValuesScan>().filter(|_| writer.operation() == pg_sys::CmdType::CMD_INSERT);
+    let Some(source) = source else { return Ok(()) };
+    let table = writer.first_target().relation();
+    let may_change_keys = triggers::of(table).is_some_and(|triggers| triggers.trig_insert_before_row);
+    let is_explained = estate.top_eflags() as u32 & pg_sys::EXEC_FLAG_EXPLAIN_ONLY != 0;
+    if !real_tables::is_real(table) || may_change_keys || is_explained || !plan.qual().is_empty() {
+        return Ok(());
     }
+    let (outputs, rows) = (plan.targetlist(), source.values_lists());
+    let value = |row, attribute: i16| {
+        let output = outputs.get(attribute as usize - 1)?.expr().unlabeled();
+        let value = match output.downcast::<pg_sys::Var>() {
+            Some(var) => rows.at(row).as_list()?.at(usize::try_from(var.varattno() - 1).ok()?),
+            None => output,
+        };
+        constant(value.unlabeled(), estate)
+    };
+    // SAFETY: the source of an INSERT has an output of the right type for each attribute.
+    unsafe { look_up(table, rows.len(), &value) }
 }
 
-unsafe fn constant(value: *mut Node, parameters: pg_sys::ParamListInfo) -> Option<Datum> {
-    // SAFETY: each cast follows a check of the tag, and a list without a hook has all its values.
-    unsafe {
-        if let Some(constant) = node::cast::<pg_sys::Const>(value) {
-            return (!(*constant).constisnull).then(|| (*constant).constvalue);
-        }
-        let wanted = &*node::cast::<pg_sys::Param>(value)?;
-        let is_external = wanted.paramkind == pg_sys::ParamKind::PARAM_EXTERN;
-        let list = parameters.as_ref().filter(|list| is_external && list.paramFetch.is_none())?;
-        let found = list.params.as_slice(list.numParams as usize).get(wanted.paramid as usize - 1)?;
-        (!found.isnull && found.ptype == wanted.paramtype).then_some(found.value)
+fn constant(value: Tree, estate: Tree<pg_sys::EState>) -> Option<Datum> {
+    if let Some(constant) = value.downcast::<pg_sys::Const>() {
+        return constant.datum();
     }
+    let wanted = value.downcast::<pg_sys::Param>().filter(|it| it.paramkind() == pg_sys::ParamKind::PARAM_EXTERN)?;
+    // SAFETY: the executor's list is null or valid, and one without a hook has all its values.
+    let all = unsafe {
+        let list = estate.parameters().as_ref().filter(|list| list.paramFetch.is_none())?;
+        list.params.as_slice(list.numParams as usize)
+    };
+    let found = all.get(wanted.paramid() as usize - 1)?;
+    (!found.isnull && found.ptype == wanted.paramtype()).then_some(found.value)
 }
 
-unsafe fn look_up(table: Relation, rows: usize, values: Values) -> Result<()> {
+unsafe fn look_up(table: Rel<'_>, rows: usize, values: Values) -> Result<()> {
     if rows < ROWS_MIN {
         return Ok(());
     }
-    // SAFETY: each relation is open while it is used. The executor takes the same lock on the indexes.
-    in_temporary_context(|| unsafe {
+    in_temporary_context(|| {
         let Some(lake) = Lake::of(table)?.filter(|lake| !table_changes::is_changing(lake.table)) else { return Ok(()) };
-        node::oids(pg_sys::RelationGetIndexList(table)).into_iter().try_for_each(|oid| {
+        // The executor takes the same lock on the indexes.
+        table.indexes().into_iter().try_for_each(|oid| {
             catalog::with_relation(oid, pg_sys::RowExclusiveLock, |index| {
-                let form = &*(*index).rd_index;
-                let key = Key { table, index, values: vec![None; form.indnkeyatts as usize] };
+                let form = index.index_form();
+                let key = Key { table, index, values: vec![None; form.key_count] };
                 // A row that a partial index leaves out must not depend on the engine.
-                let is_checked = form.indisunique
-                    && form.indisready
-                    && !form.indisexclusion
+                let is_checked = form.is_unique
+                    && form.is_ready
+                    && !form.is_exclusion
                     && !key.attributes().contains(&0)
-                    && pg_sys::RelationGetIndexPredicate(index).is_null();
-                if is_checked { look_up_in(&lake, key, rows.min(ABSENT_MAX), values) } else { Ok(()) }
+                    && index.index_predicate().is_empty();
+                // SAFETY: the values have the types of their attributes.
+                if is_checked { unsafe { look_up_in(&lake, key, rows.min(ABSENT_MAX), values) } } else { Ok(()) }
             })
         })
     })
@@ -115,7 +111,7 @@ unsafe fn look_up_in(lake: &Rc<Lake>, mut key: Key, rows: usize, values: Values)
             key.values[at].is_some()
         })
     };
-    // SAFETY: both relations are open, and the values have the types of their attributes.
+    // SAFETY: the values have the types of their attributes.
     unsafe {
         if !(0..rows).any(|row| load(&mut key, row)) || key.is_beyond(lake)? {
             return Ok(());

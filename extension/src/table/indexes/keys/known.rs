@@ -14,14 +14,14 @@ use coldfront_core::index::{
     key::NOT_NULL,
     requests::{Build, Coverage, Request},
 };
-use pgrx::pg_sys::{Datum, Relation};
+use pgrx::pg_sys::Datum;
 
 use super::{filters, lake_state::LakeState};
 use crate::{
     catalog::embedded,
     engine::{indexes, session},
     error::Result,
-    pg::{catalog, inval, memory::in_temporary_context},
+    pg::{catalog, handles::Rel, inval, memory::in_temporary_context},
     table::{
         indexes::{
             coverage,
@@ -90,21 +90,12 @@ fn cover(lake: &Lake, index: &Definition) -> Result<Option<Coverage>> {
 }
 
 impl Known {
-    /// # Safety
-    /// The index is open, and belongs to the table.
-    pub unsafe fn with<T>(
-        lake: &Lake,
-        index: Relation,
-        state: LakeState,
-        f: impl FnOnce(&mut Self) -> Result<T>,
-    ) -> Result<T> {
-        // SAFETY: the index is open.
-        let entry = entry(unsafe { (*index).rd_id }.to_u32());
+    pub fn with<T>(lake: &Lake, index: Rel<'_>, state: LakeState, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let entry = entry(index.oid().to_u32());
         // A function of the index may write to the table during a probe.
         let Ok(mut known) = entry.try_borrow_mut() else { return f(&mut Self::default()) };
         if known.described_at != Some(inval::changes()) || known.index.as_ref().is_some_and(|it| it.is_outdated()) {
-            // SAFETY: the index is open.
-            in_temporary_context(|| unsafe { known.describe(lake, index) });
+            in_temporary_context(|| known.describe(lake, index));
         }
         if known.state != state {
             known.enter(lake, state)?;
@@ -112,11 +103,10 @@ impl Known {
         f(&mut known)
     }
 
-    unsafe fn describe(&mut self, lake: &Lake, opened: Relation) {
+    fn describe(&mut self, lake: &Lake, opened: Rel<'_>) {
         let (changes, all) = (inval::changes(), Indexes::of(lake));
-        // SAFETY: the index is open.
-        let index = all.as_ref().and_then(|all| unsafe {
-            all.find((*opened).rd_id, 0).filter(|it| it.computed.as_ref().is_none_or(|it| it.agrees_with(opened)))
+        let index = all.as_ref().and_then(|all| {
+            all.find(opened.oid(), 0).filter(|it| it.computed.as_ref().is_none_or(|it| it.agrees_with(opened)))
         });
         if index.map(|it| &it.definition) != self.index.as_ref().map(|it| &it.definition) {
             self.state = LakeState::UNKNOWN;

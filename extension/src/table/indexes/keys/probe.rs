@@ -3,14 +3,21 @@
 use std::{ptr::null_mut, rc::Rc};
 
 use coldfront_core::index::seek::Seek;
-use pgrx::pg_sys::{self, TupleTableSlot};
+use pgrx::pg_sys::{self};
 
 use super::{conditions, known::Known, lake_state::LakeState};
 use crate::{
     catalog::table_changes::{self, Change},
     error::Result,
     fdw::Nested,
-    pg::{io, memory::in_temporary_context, node, xact},
+    pg::{
+        handles::{OwnedSlot, Slot},
+        io,
+        memory::in_temporary_context,
+        node,
+        tree::Tree,
+        xact,
+    },
     table::{
         access::old_rows,
         index_key::Key,
@@ -31,10 +38,10 @@ pub fn refuse_changing_columns(lake: &Lake) -> Result<()> {
 /// Returns the IDs of the rows, which may have tombstones. With `is_for_write`, they can then be fetched and changed.
 ///
 /// # Safety
-/// The key's relations are open, and it has a value of the right type for each column.
+/// The key has a value of the right type for each column.
 pub unsafe fn rows(lake: &Rc<Lake>, key: &Key, state: LakeState, is_for_write: bool) -> Result<Vec<u64>> {
     refuse_changing_columns(lake)?;
-    // SAFETY: the key is valid, and the slot has the table's row type.
+    // SAFETY: the values have the types of the key columns.
     unsafe {
         Known::with(lake, key.index, state, |known| {
             let is_encoded = known.encode(&key.values);
@@ -45,11 +52,10 @@ pub unsafe fn rows(lake: &Rc<Lake>, key: &Key, state: LakeState, is_for_write: b
                 if known.absent_image.as_ref().is_some_and(|absent| *absent == image(key)) {
                     return Ok(Vec::new());
                 }
-                let probe = Probe { lake, key, is_for_write, slot: pg_sys::table_slot_create(key.table, null_mut()) };
+                let slot = OwnedSlot::for_table(key.table);
+                let probe = Probe { lake, key, is_for_write, slot: slot.get() };
                 let found = if is_encoded { probe.seek(known)? } else { None };
-                let found = found.map_or_else(|| probe.scan(known), Ok);
-                pg_sys::ExecDropSingleTupleTableSlot(probe.slot);
-                found
+                found.map_or_else(|| probe.scan(known), Ok)
             })
         })
     }
@@ -58,17 +64,16 @@ pub unsafe fn rows(lake: &Rc<Lake>, key: &Key, state: LakeState, is_for_write: b
 unsafe fn image(key: &Key) -> Vec<u8> {
     // SAFETY: each value has the type of its column or expression.
     unsafe {
-        let types = conditions::operands(key.index).into_iter().map(|operand| pg_sys::exprType(operand));
+        let types = conditions::operands(key.index).into_iter().map(|operand| operand.type_oid());
         io::image(types.zip(key.values.iter().copied()))
     }
 }
 
 /// Runs `f` with a request for the newest state of an open table.
-unsafe fn with_request<T>(key: &Key, needs_rows: bool, nested: Nested, f: impl FnOnce(Request) -> T) -> T {
+fn with_request<T>(key: &Key, needs_rows: bool, nested: Nested, f: impl FnOnce(Request) -> T) -> T {
     xact::with_newest_snapshot(|snapshot| {
         f(Request {
-            // SAFETY: the table is open.
-            descriptor: unsafe { (*key.table).rd_att },
+            descriptor: key.table.descriptor(),
             needs: &|_| needs_rows,
             conditions: &[],
             parameters: null_mut(),
@@ -81,36 +86,33 @@ unsafe fn with_request<T>(key: &Key, needs_rows: bool, nested: Nested, f: impl F
 
 /// Runs `f` with a reader of the key's index, unless the rows have to be scanned. It ignores tombstones, so what it finds
 /// depends only on the state of the lake.
-///
-/// # Safety
-/// The key's relations are open.
-pub unsafe fn with_reader<T>(
+pub fn with_reader<T>(
     (lake, key): (&Rc<Lake>, &Key),
     needs_rows: bool,
     is_for_write: bool,
     f: impl FnOnce(&mut Reader) -> Result<Option<T>>,
 ) -> Result<Option<T>> {
-    // SAFETY: the snapshot stays registered until the reader is closed.
-    unsafe {
-        with_request(key, needs_rows, Nested { is_for_write, with_deleted: true, ..Nested::default() }, |request| {
-            let Some(mut reader) = Reader::open(lake, ((*key.index).rd_id, 0), &request)? else { return Ok(None) };
-            let found = f(&mut reader);
-            reader.close();
-            found
-        })
-    }
+    with_request(key, needs_rows, Nested { is_for_write, with_deleted: true, ..Nested::default() }, |request| {
+        // SAFETY: the request is for this table, and its snapshot stays registered until the reader is closed.
+        let reader = unsafe { Reader::open(lake, (key.index.oid(), 0), &request) }?;
+        let Some(mut reader) = reader else { return Ok(None) };
+        let found = f(&mut reader);
+        reader.close();
+        found
+    })
 }
 
+/// The values of the key have the types of its columns, and the slot has the row type of its table.
 struct Probe<'a> {
     lake: &'a Rc<Lake>,
-    key: &'a Key,
+    key: &'a Key<'a>,
     is_for_write: bool,
-    slot: *mut TupleTableSlot,
+    slot: Slot<'a>,
 }
 
 impl Probe<'_> {
     /// Returns `None` if the rows have to be scanned.
-    unsafe fn seek(&self, known: &mut Known) -> Result<Option<Vec<u64>>> {
+    fn seek(&self, known: &mut Known) -> Result<Option<Vec<u64>>> {
         let is_exact = known.index.as_ref().is_some_and(|index| index.is_exact);
         let mut request = Seek {
             ranges: vec![ranges::with_prefix(known.key.clone())],
@@ -119,51 +121,50 @@ impl Probe<'_> {
             scanned_us: known.scanned_us,
             ..Seek::default()
         };
-        // SAFETY: the key is valid, and the rows stay in the current memory context.
-        unsafe {
-            with_reader((self.lake, self.key), self.is_for_write || !is_exact, self.is_for_write, |reader| {
-                let reply = reader.seek(&mut request)?.filter(|(_, found)| found[0].resume.is_none());
-                // The engine may meanwhile have built filters for the files that the index lacks.
-                let Some((rows, found)) = reply else { return known.note_absent(self.lake, Vec::new()).map(|()| None) };
-                known.scanned_us = 0;
-                if found[0].rows.is_empty() {
-                    known.note_absent(self.lake, vec![known.key.clone()])?;
+        with_reader((self.lake, self.key), self.is_for_write || !is_exact, self.is_for_write, |reader| {
+            let reply = reader.seek(&mut request)?.filter(|(_, found)| found[0].resume.is_none());
+            // The engine may meanwhile have built filters for the files that the index lacks.
+            let Some((rows, found)) = reply else { return known.note_absent(self.lake, Vec::new()).map(|()| None) };
+            known.scanned_us = 0;
+            if found[0].rows.is_empty() {
+                known.note_absent(self.lake, vec![known.key.clone()])?;
+            }
+            let mut ids = Vec::new();
+            for row in &found[0].rows {
+                // SAFETY: the slot has the table's row type, and the rows stay in the current memory context.
+                let id = unsafe { reader.store(&rows, *row, self.slot) };
+                if is_exact || self.has_key() {
+                    ids.push(self.keep(id)?);
                 }
-                let mut ids = Vec::new();
-                for row in &found[0].rows {
-                    let id = reader.store(&rows, *row, self.slot);
-                    if is_exact || self.has_key() {
-                        ids.push(self.keep(id)?);
-                    }
-                }
-                Ok(Some(ids))
-            })
-        }
+            }
+            Ok(Some(ids))
+        })
     }
 
     /// Compares the row in the slot with the key.
-    unsafe fn has_key(&self) -> bool {
+    fn has_key(&self) -> bool {
         // SAFETY: the slot has all columns, and nothing that the executor's state owns is used after it.
         unsafe {
             let estate = pg_sys::CreateExecutorState();
             let context = pg_sys::MakePerTupleExprContext(estate);
-            (*context).ecxt_scantuple = self.slot;
-            let is_equal =
-                pg_sys::ExecQual(pg_sys::ExecPrepareQual(node::list(self.key.conditions()), estate), context);
+            (*context).ecxt_scantuple = self.slot.as_ptr();
+            let is_equal = pg_sys::ExecQual(
+                pg_sys::ExecPrepareQual(node::list(self.key.conditions().into_iter().map(Tree::as_ptr)), estate),
+                context,
+            );
             pg_sys::FreeExecutorState(estate);
             is_equal
         }
     }
 
-    unsafe fn keep(&self, id: u64) -> Result<u64> {
+    fn keep(&self, id: u64) -> Result<u64> {
         if self.is_for_write {
-            // SAFETY: a probe for a write reads all columns.
-            unsafe { old_rows::remember(id, self.slot, true) }?;
+            old_rows::remember(id, self.slot, true)?;
         }
         Ok(id)
     }
 
-    unsafe fn scan(&self, known: &mut Known) -> Result<Vec<u64>> {
+    fn scan(&self, known: &mut Known) -> Result<Vec<u64>> {
         let (&Self { lake, key, is_for_write, slot }, began, mut ids) = (self, xact::now(), Vec::new());
         // SAFETY: the key is valid, and the slot has the table's row type.
         unsafe {

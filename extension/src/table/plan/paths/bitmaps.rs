@@ -1,14 +1,14 @@
 //! Chooses the indexes of a [bitmap](crate::table::indexes::bitmap), much as PostgreSQL does for a heap.
 
 use coldfront_core::index::inverted::{self, Key};
-use pgrx::pg_sys::{self, Node};
+use pgrx::pg_sys::{self};
 
 use super::{
     prices::{ENTRY_COST, POSTING_COST, Prices, SEEK_COST},
     ranges::Ranges,
 };
 use crate::{
-    pg::{catalog, node},
+    pg::{catalog, process, tree::Tree},
     table::indexes::{
         bitmap::{self, BitmapPlan},
         description::ColdIndex,
@@ -22,41 +22,35 @@ const GIN_REQUESTS: f64 = 3.0;
 const GUESSED_SHARE_MAX: f64 = 0.011;
 
 #[derive(Clone)]
-pub struct Candidate {
+pub struct Candidate<'a> {
     pub plan: BitmapPlan,
     /// The share of the cold rows that it finds, and the cost of their positions.
     pub share: f64,
     pub cost: f64,
     /// The conditions that it applies.
-    pub conditions: Vec<*mut Node>,
+    pub conditions: Vec<Tree<'a>>,
     /// The share may well be a thousand times too high.
     pub is_guess: bool,
     pub lacks_files: bool,
 }
 
 /// Returns the best bitmap for the conditions in `scope`, of which each index has to apply one of the first `own`.
-///
-/// # Safety
-/// The conditions are repeatable, and belong to the relation.
-pub unsafe fn choose(prices: &Prices, scope: &[*mut Node], own: usize) -> Option<Candidate> {
-    // SAFETY: the planner's nodes are only read.
-    unsafe {
-        pg_sys::check_stack_depth();
-        let mut candidates: Vec<_> = (0..own).filter_map(|at| of_or(prices, scope, at)).collect();
-        for (index, info) in super::ranges::usable_indexes(prices, scope) {
-            match index.is_gin() {
-                true => candidates.extend((0..own).filter_map(|at| of_gin(prices, (index, info), scope, at))),
-                false => candidates.extend(of_ranges(prices, (index, info), scope, own)),
-            }
+/// The conditions must be repeatable.
+pub fn choose<'a>(prices: &Prices, scope: &[Tree<'a>], own: usize) -> Option<Candidate<'a>> {
+    process::check_stack_depth();
+    let mut candidates: Vec<_> = (0..own).filter_map(|at| of_or(prices, scope, at)).collect();
+    for (index, info) in super::ranges::usable_indexes(prices, scope) {
+        match index.is_gin() {
+            true => candidates.extend((0..own).filter_map(|at| of_gin(prices, (index, info), scope, at))),
+            false => candidates.extend(of_ranges(prices, (index, info), scope, own)),
         }
-        combine(prices, candidates)
     }
+    combine(prices, candidates)
 }
 
 /// Begins with the most selective candidate, and adds each other one that saves more fetches than it costs.
-unsafe fn combine(prices: &Prices, mut candidates: Vec<Candidate>) -> Option<Candidate> {
-    // SAFETY: the conditions belong to the relation.
-    let total = |it: &Candidate| unsafe {
+fn combine<'a>(prices: &Prices, mut candidates: Vec<Candidate<'a>>) -> Option<Candidate<'a>> {
+    let total = |it: &Candidate| {
         let rows = it.share * prices.cold_rows;
         it.cost + prices.fetch(rows, prices.span(&it.conditions)) + rows * prices.test(&it.conditions)
     };
@@ -83,18 +77,15 @@ unsafe fn combine(prices: &Prices, mut candidates: Vec<Candidate>) -> Option<Can
     })
 }
 
-unsafe fn of_or(prices: &Prices, scope: &[*mut Node], condition: usize) -> Option<Candidate> {
-    // SAFETY: the arms of a repeatable condition are repeatable.
-    let arms = unsafe {
-        let of_arm = |own: Vec<_>| choose(prices, &[&own, scope].concat(), own.len());
-        bitmap::arms(scope[condition])?.into_iter().map(of_arm).collect::<Option<Vec<_>>>()?
-    };
+fn of_or<'a>(prices: &Prices, scope: &[Tree<'a>], condition: usize) -> Option<Candidate<'a>> {
+    let of_arm = |own: Vec<_>| choose(prices, &[&own, scope].concat(), own.len());
+    let arms = bitmap::arms(scope[condition])?.into_iter().map(of_arm).collect::<Option<Vec<_>>>()?;
     let mut shared_requests =
         Vec::from_iter(arms.iter().filter(|arm| arm.is_one_search()).map(|arm| arm.plan.first_index()));
     let searches = shared_requests.len();
     shared_requests.sort_unstable();
     shared_requests.dedup();
-    let is_applied = |outer: &*mut Node| arms.iter().all(|arm| arm.conditions.contains(outer));
+    let is_applied = |outer: &Tree| arms.iter().all(|arm| arm.conditions.contains(outer));
     Some(Candidate {
         share: 1.0 - arms.iter().map(|arm| 1.0 - arm.share).product::<f64>(),
         cost: arms.iter().map(|arm| arm.cost).sum::<f64>() - (searches - shared_requests.len()) as f64 * SEEK_COST,
@@ -105,71 +96,63 @@ unsafe fn of_or(prices: &Prices, scope: &[*mut Node], condition: usize) -> Optio
     })
 }
 
-impl Candidate {
+impl Candidate<'_> {
     /// Whether the candidate only searches one B-tree or hash index, which needs no bitmap.
     pub fn is_one_search(&self) -> bool {
         matches!(self.plan, BitmapPlan::Ranges { .. })
     }
 }
 
-unsafe fn of_ranges(
+fn of_ranges<'a>(
     prices: &Prices,
-    (index, info): (&ColdIndex, &pg_sys::IndexOptInfo),
-    scope: &[*mut Node],
+    (index, info): (&ColdIndex, Tree<pg_sys::IndexOptInfo>),
+    scope: &[Tree<'a>],
     own: usize,
-) -> Option<Candidate> {
-    // SAFETY: the conditions and the predicate belong to the relation.
-    unsafe {
-        let ranges = Ranges::new(prices, (index, info), scope);
-        let is_implied_by_arm = !info.indpred.is_null() && !info.predOK;
-        (is_implied_by_arm || scope[..own].iter().any(|it| ranges.applies(*it))).then_some(())?;
-        let (rows, has_lists) = (ranges.rows(), ranges.search.listed.len() == index.parts.len());
-        Some(Candidate {
-            plan: BitmapPlan::Ranges { index: index.oid.to_u32(), variant: index.variant },
-            share: (rows / prices.cold_rows).min(1.0),
-            cost: SEEK_COST + rows * if has_lists { POSTING_COST } else { ENTRY_COST },
-            conditions: scope.iter().copied().filter(|it| ranges.applies(*it)).collect(),
-            is_guess: false,
-            lacks_files: index.was_declined_recently(),
-        })
-    }
+) -> Option<Candidate<'a>> {
+    let ranges = Ranges::new(prices, (index, info), scope);
+    let is_implied_by_arm = !info.indpred().is_empty() && !info.pred_ok();
+    (is_implied_by_arm || scope[..own].iter().any(|it| ranges.applies(*it))).then_some(())?;
+    let (rows, has_lists) = (ranges.rows(), ranges.search.listed.len() == index.parts.len());
+    Some(Candidate {
+        plan: BitmapPlan::Ranges { index: index.oid.to_u32(), variant: index.variant },
+        share: (rows / prices.cold_rows).min(1.0),
+        cost: SEEK_COST + rows * if has_lists { POSTING_COST } else { ENTRY_COST },
+        conditions: scope.iter().copied().filter(|it| ranges.applies(*it)).collect(),
+        is_guess: false,
+        lacks_files: index.was_declined_recently(),
+    })
 }
 
-unsafe fn of_gin(
+fn of_gin<'a>(
     prices: &Prices,
-    (index, info): (&ColdIndex, &pg_sys::IndexOptInfo),
-    scope: &[*mut Node],
+    (index, info): (&ColdIndex, Tree<pg_sys::IndexOptInfo>),
+    scope: &[Tree<'a>],
     at: usize,
-) -> Option<Candidate> {
-    // SAFETY: the conditions and the predicate belong to the relation.
-    unsafe {
-        gin::Condition::new(&index.parts, prices.relid(), scope[at]).filter(|it| may_narrow(index, it))?;
-        let own_share = prices.share(&scope[at..=at]);
-        let share = own_share * prices.share(&node::members(info.indpred));
-        let is_guess =
-            own_share <= GUESSED_SHARE_MAX || !super::statistics::are_known(prices.root, prices.relid(), scope[at]);
-        Some(Candidate {
-            plan: BitmapPlan::Gin { index: index.oid.to_u32(), condition: at },
-            share,
-            cost: GIN_REQUESTS * (SEEK_COST + share * prices.cold_rows * POSTING_COST),
-            conditions: vec![scope[at]],
-            is_guess,
-            lacks_files: index.was_declined_recently(),
-        })
-    }
+) -> Option<Candidate<'a>> {
+    gin::Condition::new(&index.parts, prices.relid(), scope[at]).filter(|it| may_narrow(index, it))?;
+    let own_share = prices.share(&scope[at..=at]);
+    let share = own_share * prices.share(&info.indpred().to_vec());
+    let is_guess =
+        own_share <= GUESSED_SHARE_MAX || !super::statistics::are_known(prices.root, prices.relid(), scope[at]);
+    Some(Candidate {
+        plan: BitmapPlan::Gin { index: index.oid.to_u32(), condition: at },
+        share,
+        cost: GIN_REQUESTS * (SEEK_COST + share * prices.cold_rows * POSTING_COST),
+        conditions: vec![scope[at]],
+        is_guess,
+        lacks_files: index.was_declined_recently(),
+    })
 }
 
 /// Returns false if the operand is known to need every row, as a pattern of two letters does with trigrams.
-unsafe fn may_narrow(index: &ColdIndex, condition: &gin::Condition) -> bool {
-    // SAFETY: the cast follows a check of the tag, the constant is the operand, and the planner has locked the index.
-    unsafe {
-        let constant = node::cast::<pg_sys::Const>(condition.operand.value);
-        let Some(constant) = constant.filter(|it| !(**it).constisnull && !condition.is_array) else { return true };
-        catalog::with_relation(index.oid, pg_sys::NoLock, |opened| {
-            let query = gin::Class::new(opened, &condition.part).query(condition.strategy, (*constant).constvalue);
-            let keys =
-                Vec::from_iter(query.ranges.iter().map(|it| Key { rows: it.as_ref().map(|_| 0), is_exact: false }));
-            inverted::Query { keys: &keys, matches: &|known| query.matches(known) }.required_keys().is_some()
-        })
-    }
+fn may_narrow(index: &ColdIndex, condition: &gin::Condition) -> bool {
+    let constant = condition.operand.value.downcast::<pg_sys::Const>();
+    let Some(constant) = constant.filter(|it| !it.constisnull() && !condition.is_array) else { return true };
+    catalog::with_relation(index.oid, pg_sys::NoLock, |opened| {
+        // SAFETY: the part belongs to this index, and the constant is the operand of the strategy.
+        let query =
+            unsafe { gin::Class::new(opened, &condition.part).query(condition.strategy, constant.constvalue()) };
+        let keys = Vec::from_iter(query.ranges.iter().map(|it| Key { rows: it.as_ref().map(|_| 0), is_exact: false }));
+        inverted::Query { keys: &keys, matches: &|known| query.matches(known) }.required_keys().is_some()
+    })
 }

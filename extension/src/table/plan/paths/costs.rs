@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     fdw::{QUERY_COST, estimate},
-    pg::{expressions, node, tree::Tree},
+    pg::{
+        expressions,
+        tree::{List, Tree},
+    },
     table::{
         lake::Lake,
         scan::{cold_bounds::ColdBounds, comparisons, sort_keys::SortKey},
@@ -59,16 +62,12 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// # Safety
-    /// `needed` is a result of [`ColdBounds::needs`] in this planner run.
-    pub unsafe fn of(root: *mut PlannerInfo, needed: Option<*mut pg_sys::Node>) -> Self {
-        // SAFETY: the planner's nodes are only read.
-        unsafe {
-            match needed.map(|it| pg_sys::estimate_expression_value(root, it)) {
-                Some(needed) if bounds::is_not_true(needed) => Self::Excluded,
-                Some(needed) if (*needed).type_ != Tag::T_Const => Self::Undecided,
-                _ => Self::Possible,
-            }
+    /// `needed` is a result of [`ColdBounds::needs`].
+    pub fn of(root: Tree<PlannerInfo>, needed: Option<Tree>) -> Self {
+        match needed.map(|it| root.estimate_value(it)) {
+            Some(needed) if bounds::is_not_true(needed) => Self::Excluded,
+            Some(needed) if !needed.is::<pg_sys::Const>() => Self::Undecided,
+            _ => Self::Possible,
         }
     }
 }
@@ -80,11 +79,11 @@ pub struct Estimate {
 }
 
 pub struct Costs<'a> {
-    pub root: &'a PlannerInfo,
-    rel: *mut RelOptInfo,
+    pub root: Tree<'a, PlannerInfo>,
+    rel: Tree<'a, RelOptInfo>,
     lake: Option<&'a Lake>,
     /// A statement on hot rows is planned without these.
-    prices: OnceCell<&'a Prices>,
+    prices: OnceCell<&'a Prices<'a>>,
     bounds: ColdBounds,
     pub verdict: Verdict,
     /// The query has a LIMIT, and its conditions exclude the rows at or above the cutoff.
@@ -92,49 +91,46 @@ pub struct Costs<'a> {
 }
 
 impl<'a> Costs<'a> {
-    /// # Safety
-    /// The conditions are repeatable restrictions of `rel`, and the result does not outlive the planner's state.
-    pub unsafe fn new(
-        root: *mut PlannerInfo,
-        rel: *mut RelOptInfo,
+    /// The conditions are repeatable restrictions of `rel`.
+    pub fn new(
+        root: Tree<'a, PlannerInfo>,
+        rel: Tree<'a, RelOptInfo>,
         lake: Option<&'a Lake>,
-        conditions: &[*mut pg_sys::Node],
+        conditions: &[Tree],
     ) -> Self {
         // The scan reports an error itself.
         let bounds = lake.and_then(|lake| ColdBounds::newest(lake).ok()).unwrap_or_default();
-        // SAFETY: the planner's nodes are only read.
-        unsafe {
-            let verdict = Verdict::of(root, bounds.needs((*rel).relid, conditions));
-            let is_cold_top_n = !(*(*root).parse).limitCount.is_null()
-                && Verdict::of(root, bounds.hot_rows_need((*rel).relid, conditions)) == Verdict::Excluded;
-            Self { root: &*root, rel, lake, prices: OnceCell::new(), bounds, verdict, is_cold_top_n }
-        }
+        let verdict = Verdict::of(root, bounds.needs(rel.relid(), conditions));
+        let is_cold_top_n = root.query().limit_count().is_some()
+            && Verdict::of(root, bounds.hot_rows_need(rel.relid(), conditions)) == Verdict::Excluded;
+        Self { root, rel, lake, prices: OnceCell::new(), bounds, verdict, is_cold_top_n }
     }
 
     /// Returns the prices if an estimate has needed them.
-    pub fn known_prices(&self) -> Option<&'a Prices> {
+    pub fn known_prices(&self) -> Option<&'a Prices<'a>> {
         self.prices.get().copied()
     }
 
     /// Whether the query will probably stop after its first rows.
     pub fn stops_early(&self) -> bool {
-        // SAFETY: the planner's state has a query.
-        let query = unsafe { &*self.root.parse };
-        !query.limitCount.is_null() && !query.hasAggs && !query.hasWindowFuncs && query.groupClause.is_null()
+        let query = self.root.query();
+        query.limit_count().is_some()
+            && !query.has_aggs()
+            && !query.has_window_funcs()
+            && query.group_clause().is_empty()
     }
 
     /// Whether this is a top-N query that begins with hot rows.
     pub fn begins_with_hot_rows(&self, order: &[SortKey]) -> bool {
         !self.is_cold_top_n
-            && self.root.limit_tuples <= TOP_N_ROWS_MAX
+            && self.root.limit_tuples() <= TOP_N_ROWS_MAX
             && order.first().is_some_and(|key| key.before_cold_rows(&self.bounds).is_some())
     }
 
     /// Whether a top-N scan that begins with the hot partitions is expected to go on to this one.
     fn reaches_cold_partition(&self) -> bool {
-        // SAFETY: the relation and its parent are nodes of the same planner run.
-        let hot_rows = unsafe { (*self.rel).top_parent.as_ref().map(|parent| parent.rows - (*self.rel).rows) };
-        let wanted = if self.root.limit_tuples < 0.0 { UNKNOWN_LIMIT } else { self.root.limit_tuples };
+        let hot_rows = self.rel.top_parent().map(|parent| parent.rows() - self.rel.rows());
+        let wanted = if self.root.limit_tuples() < 0.0 { UNKNOWN_LIMIT } else { self.root.limit_tuples() };
         self.verdict == Verdict::Possible
             && self.lake.is_some_and(|lake| lake.cutoff.is_some())
             && hot_rows.is_some_and(|rows| rows < wanted)
@@ -145,7 +141,7 @@ impl<'a> Costs<'a> {
     }
 
     /// Returns the share of the cost of PostgreSQL's own path that is due to the heap part. It has charged for all rows.
-    pub fn heap_weight(&self, own: &pg_sys::Path, wanted: &[SortKey]) -> f64 {
+    pub fn heap_weight(&self, own: Tree<pg_sys::Path>, wanted: &[SortKey]) -> f64 {
         let Some(lake) = self.lake else { return 1.0 };
         // Any other heap part is small, so its cost only breaks ties.
         if !lake.keeps_hot_rows {
@@ -155,37 +151,26 @@ impl<'a> Costs<'a> {
         if self.verdict == Verdict::Excluded || self.begins_with_hot_rows(wanted) {
             return 1.0;
         }
-        // SAFETY: the relation outlives this value.
-        let share =
-            1.0 - estimate::table_rows(&lake.cold.table).unwrap_or(0.0) / unsafe { (*self.rel).tuples }.max(1.0);
-        share.max(if own.pathtype == Tag::T_SeqScan { 0.0 } else { 1.0 / own.rows.max(1.0) })
+        let share = 1.0 - estimate::table_rows(&lake.cold.table).unwrap_or(0.0) / self.rel.tuples().max(1.0);
+        share.max(if own.pathtype() == Tag::T_SeqScan { 0.0 } else { 1.0 / own.rows().max(1.0) })
     }
 
     /// Estimates a scan for `rows` rows. `joins` are those of its conditions that have values of other relations, and
     /// `wanted` is the sort order of a top-N query.
-    ///
-    /// # Safety
-    /// The conditions belong to the relation.
-    pub unsafe fn of_scan(
+    pub fn of_scan(
         &self,
-        (conditions, joins): (&[*mut pg_sys::Node], &[*mut pg_sys::Node]),
+        (conditions, joins): (&[Tree], &[Tree]),
         rows: f64,
         is_lookup: bool,
         (order, wanted): (&[SortKey], &[SortKey]),
     ) -> Estimate {
-        // SAFETY: the planner's nodes are only read.
-        let (tuples, is_batched, is_correlated) = unsafe {
-            let is_key = |key: comparisons::Equality| {
-                (*node::unlabeled(key.value)).type_ == Tag::T_Var && key.batch_hashes().is_some()
-            };
-            (
-                (*self.rel).tuples,
-                joins.iter().any(|join| comparisons::equality(*join, (*self.rel).relid).is_some_and(is_key)),
-                conditions.iter().any(|condition| expressions::comes_from_nodes(Tree::optional(*condition))),
-            )
-        };
+        let is_key =
+            |key: comparisons::Equality| key.value.unlabeled().is::<pg_sys::Var>() && key.batch_hashes().is_some();
+        let tuples = self.rel.tuples();
+        let is_batched = joins.iter().any(|join| comparisons::equality(*join, self.rel.relid()).is_some_and(is_key));
+        let is_correlated = conditions.iter().any(|condition| expressions::comes_from_nodes(*condition));
         let (is_joined, is_few) = (!joins.is_empty(), is_lookup || rows <= FEW_ROWS);
-        let is_top_n = !order.is_empty() && self.root.limit_tuples <= TOP_N_ROWS_MAX;
+        let is_top_n = !order.is_empty() && self.root.limit_tuples() <= TOP_N_ROWS_MAX;
         let is_hot_top_n = !is_joined && self.begins_with_hot_rows(wanted);
         // The values that the plan gets at run time may lie beyond the bounds.
         let may_be_hot =
@@ -194,8 +179,7 @@ impl<'a> Costs<'a> {
         let round_trip = |is_needed| if is_unbatched && is_needed { SEEK_COST } else { 0.0 };
         let is_cold = self.lake.is_some() && self.verdict == Verdict::Possible;
         let flat = |need, startup_cost| Estimate { need, startup_cost, run_cost: rows * ROW_COST };
-        // SAFETY: the relation outlives this value.
-        let has_few_rows_per_key = || tuples * rows / unsafe { (*self.rel).rows }.max(1.0) <= FEW_ROWS;
+        let has_few_rows_per_key = || tuples * rows / self.rel.rows().max(1.0) <= FEW_ROWS;
         let lake = match self.lake {
             _ if self.verdict == Verdict::Excluded => {
                 return Estimate { need: Need::Nothing, startup_cost: 0.0, run_cost: 0.0 };
@@ -219,69 +203,57 @@ impl<'a> Costs<'a> {
             Some(lake) => lake,
             None => return flat(if is_lookup { Need::Keys } else { Need::Scan }, BATCHED_KEY_COST),
         };
-        // SAFETY: the conditions belong to the relation.
-        unsafe {
-            let prices =
-                self.prices.get_or_init(|| Prices::of(std::ptr::from_ref(self.root).cast_mut(), self.rel, lake));
-            let scan = Scan { prices, conditions, order, is_joined };
-            let found = match scan.choose() {
-                Some(mut seek) => {
-                    // The bounds rarely exclude a value of a column that does not rise with the time.
-                    seek.cost += round_trip(is_cold || prices.span(conditions) == prices.cold_rows);
-                    of_seek(&scan, &seek, may_be_hot)
-                }
-                None if is_batched => flat(if is_few { Need::Keys } else { Need::Scan }, 2.0 * BATCHED_KEY_COST),
-                None if may_be_hot => flat(Need::Keys, if is_correlated { SINGLE_KEY_COST } else { 0.0 }),
-                None => spread(&scan, Need::Scan, scan.query_cost()),
-            };
-            // The union of the tiers reads the hot partitions first too if it is sorted by their key.
-            let is_by_time = lake.cutoff.zip(order.first()).is_some_and(|(cutoff, key)| cutoff.key == key.attribute);
-            match is_hot_top_n {
-                true if order.is_empty() => Estimate { startup_cost: found.startup_cost + INDEPENDENCE, ..found },
-                true if found.need != Need::Scan || !is_by_time => Estimate { need: Need::LaterRows, ..found },
-                _ => found,
+        let prices = self.prices.get_or_init(|| Prices::of(self.root, self.rel, lake));
+        let scan = Scan { prices, conditions, order, is_joined };
+        let found = match scan.choose() {
+            Some(mut seek) => {
+                // The bounds rarely exclude a value of a column that does not rise with the time.
+                seek.cost += round_trip(is_cold || prices.span(conditions) == prices.cold_rows);
+                of_seek(&scan, &seek, may_be_hot)
             }
+            None if is_batched => flat(if is_few { Need::Keys } else { Need::Scan }, 2.0 * BATCHED_KEY_COST),
+            None if may_be_hot => flat(Need::Keys, if is_correlated { SINGLE_KEY_COST } else { 0.0 }),
+            None => spread(&scan, Need::Scan, scan.query_cost()),
+        };
+        // The union of the tiers reads the hot partitions first too if it is sorted by their key.
+        let is_by_time = lake.cutoff.zip(order.first()).is_some_and(|(cutoff, key)| cutoff.key == key.attribute);
+        match is_hot_top_n {
+            true if order.is_empty() => Estimate { startup_cost: found.startup_cost + INDEPENDENCE, ..found },
+            true if found.need != Need::Scan || !is_by_time => Estimate { need: Need::LaterRows, ..found },
+            _ => found,
         }
     }
 
     /// Returns the leading path keys by which the query sorts.
-    ///
-    /// # Safety
-    /// The path keys are canonical.
-    pub unsafe fn useful_order(&self, keys: *mut pg_sys::List) -> Vec<SortKey> {
-        // SAFETY: both lists hold canonical path keys, which are equal only if they are the same.
-        unsafe {
-            let wanted = node::members::<pg_sys::PathKey>(self.root.query_pathkeys);
-            let keys = node::members::<pg_sys::PathKey>(keys).into_iter().zip(wanted);
-            keys.map_while(|(own, wanted)| (own == wanted).then(|| SortKey::of(&*own, &*self.rel))?).collect()
-        }
+    pub fn useful_order(&self, keys: List<pg_sys::PathKey>) -> Vec<SortKey> {
+        // Path keys are canonical, so they are equal only if they are the same.
+        let keys = keys.iter().zip(self.root.query_pathkeys());
+        keys.map_while(|(own, wanted)| (own == wanted).then(|| SortKey::of(own, self.rel))?).collect()
     }
 }
 
-unsafe fn of_seek(scan: &Scan, seek: &Seek, may_be_hot: bool) -> Estimate {
+fn of_seek(scan: &Scan, seek: &Seek, may_be_hot: bool) -> Estimate {
     let need = match seek.is_top_n {
         true => Need::IndexTopN,
         false if may_be_hot => Need::Keys,
         false => Need::Index,
     };
-    // SAFETY: the scan's conditions belong to its relation.
-    unsafe {
-        // The scan tries the index all the same, and a cached plan is made again after a while.
-        (*(*scan.prices.root).glob).transientPlan |= seek.lacks_files;
-        match seek.lacks_files {
-            _ if seeks::is_forced() => spread(scan, need, seek.cost * FORCED_WEIGHT),
-            true if scan.is_repeated() => spread(scan, Need::Scan, seek.cost),
-            true => spread(scan, need, scan.query_cost()),
-            false => spread(scan, need, seek.cost),
-        }
+    // The scan tries the index all the same, and a cached plan is made again after a while.
+    if seek.lacks_files {
+        scan.prices.root.global().set_transient_plan(true);
+    }
+    match seek.lacks_files {
+        _ if seeks::is_forced() => spread(scan, need, seek.cost * FORCED_WEIGHT),
+        true if scan.is_repeated() => spread(scan, Need::Scan, seek.cost),
+        true => spread(scan, need, scan.query_cost()),
+        false => spread(scan, need, seek.cost),
     }
 }
 
 /// Divides the cost of the rows that the query needs into a start-up cost and a run cost. PostgreSQL charges the latter only
 /// for that fraction of the rows.
-unsafe fn spread(scan: &Scan, need: Need, cost: f64) -> Estimate {
-    // SAFETY: the scan's conditions belong to its relation.
-    let (rows, fraction) = unsafe { scan.matches() };
+fn spread(scan: &Scan, need: Need, cost: f64) -> Estimate {
+    let (rows, fraction) = scan.matches();
     let run_cost = (rows * scan.prices.received_row()).min(cost / fraction);
     Estimate { need, startup_cost: cost - run_cost * fraction, run_cost }
 }

@@ -7,13 +7,16 @@ use std::{cell::RefCell, rc::Rc};
 
 use pgrx::{
     PgMemoryContexts,
-    pg_sys::{self, Node, NodeTag as Tag, PlannerInfo, RelOptInfo},
+    pg_sys::{self, Node, PlannerInfo, RelOptInfo},
 };
 
 use super::statistics;
 use crate::{
     fdw::{QUERY_COST, estimate},
-    pg::{catalog, node},
+    pg::{
+        catalog,
+        tree::{Kind, Tree, Walk},
+    },
     table::{
         indexes::{description::Indexes, observations},
         lake::Lake,
@@ -79,9 +82,9 @@ impl Column {
 }
 
 /// The prices for one scan of a real table.
-pub struct Prices {
-    pub root: *mut PlannerInfo,
-    pub rel: *mut RelOptInfo,
+pub struct Prices<'a> {
+    pub root: Tree<'a, PlannerInfo>,
+    pub rel: Tree<'a, RelOptInfo>,
     pub indexes: Option<Rc<Indexes>>,
     pub cold_rows: f64,
     group_rows: f64,
@@ -90,74 +93,67 @@ pub struct Prices {
     uncopied: f64,
     /// The cost of waiting for the store once, weighted by how often that has been necessary.
     wait: f64,
-    /// The alternatives of a scan ask for the same selectivities again and again.
+    /// The alternatives of a scan ask for the same selectivities again and again. The addresses are only compared.
     shares: RefCell<Vec<(Vec<*mut Node>, f64)>>,
 }
 
-impl Prices {
+impl<'a> Prices<'a> {
     /// The prices are freed with the planner's memory, so that a path can pass them on to its plan.
-    ///
-    /// # Safety
-    /// `rel` scans the table of `lake`, and the result does not outlive the planner's state.
-    pub unsafe fn of<'a>(root: *mut PlannerInfo, rel: *mut RelOptInfo, lake: &Lake) -> &'a Self {
+    pub fn of(root: Tree<'a, PlannerInfo>, rel: Tree<'a, RelOptInfo>, lake: &Lake) -> &'a Self {
         let indexes = Indexes::of(lake);
-        // SAFETY: the planner's nodes are only read, and the lookups accept any attribute.
-        unsafe {
-            let outputs = attributes((*(*rel).reltarget).exprs.cast(), (*rel).relid);
-            let tested =
-                attributes(pg_sys::extract_actual_clauses((*rel).baserestrictinfo, false).cast(), (*rel).relid);
-            // Zero stands for the whole row, and a statement that needs the `ctid` changes or locks whole rows.
-            let needs_all = outputs.first().is_some_and(|attribute| *attribute <= 0);
-            let column = |attribute: i16| {
-                let is_output = needs_all || outputs.contains(&attribute);
-                let stored =
-                    indexes.as_ref()?.column(attribute).filter(|_| is_output || tested.contains(&attribute))?;
-                let bytes = match pg_sys::get_attavgwidth(lake.foreign_table, stored.foreign_attribute) {
-                    0 => pg_sys::get_typavgwidth(pg_sys::get_atttype(lake.table, attribute), stored.typmod),
+        let outputs = attributes(rel.reltarget().exprs(), rel.relid());
+        let tested = attributes(rel.baserestrictinfo().actual_clauses(), rel.relid());
+        // Zero stands for the whole row, and a statement that needs the `ctid` changes or locks whole rows.
+        let needs_all = outputs.first().is_some_and(|attribute| *attribute <= 0);
+        let column = |attribute: i16| {
+            let is_output = needs_all || outputs.contains(&attribute);
+            let stored = indexes.as_ref()?.column(attribute).filter(|_| is_output || tested.contains(&attribute))?;
+            // SAFETY: the lookups accept any attribute and any type.
+            let bytes = unsafe {
+                match pg_sys::get_attavgwidth(lake.foreign_table, stored.foreign_attribute) {
+                    0 => pg_sys::get_typavgwidth(catalog::column_type(lake.table, attribute), stored.typmod),
                     known => known,
-                };
-                let statistics = (lake.foreign_table, stored.foreign_attribute);
-                let is_clustered = lake.upper_bound.is_some_and(|cutoff| cutoff.key == attribute)
-                    || catalog::statistic_numbers(statistics, pg_sys::STATISTIC_KIND_CORRELATION)
-                        .iter()
-                        .any(|it| it.abs() >= CLUSTERED);
-                Some(Column {
-                    attribute,
-                    bytes: bytes.into(),
-                    is_parsed: stored.is_parsed(),
-                    statistics,
-                    is_clustered,
-                    is_output,
-                })
+                }
             };
-            let columns = (1..=(*rel).max_attr).filter_map(column).collect();
-            let counted = lake.keeps_hot_rows.then(|| estimate::table_rows(&lake.cold.table)).flatten();
-            let (cold_rows, cache) = (counted.unwrap_or((*rel).tuples).max(1.0), observations::cache(lake.table));
-            let copied = cache.map_or(COPIED_ROWS / cold_rows, |it| f64::from(it.copied_percent) / 100.0);
-            let wait = cache.map_or(0.0, |it| f64::from(it.latency_us) / US_PER_UNIT);
-            let uncopied = (1.0 - copied).max(0.0);
-            let group_rows = GROUP_ROWS.min(if lake.cutoff.is_some() { cold_rows / PARTITIONS } else { cold_rows });
-            let prices =
-                Self { root, rel, indexes, cold_rows, group_rows, columns, uncopied, wait, shares: RefCell::default() };
-            &*PgMemoryContexts::For((*root).planner_cxt).leak_and_drop_on_delete(prices)
-        }
+            let statistics = (lake.foreign_table, stored.foreign_attribute);
+            let is_clustered = lake.upper_bound.is_some_and(|cutoff| cutoff.key == attribute)
+                || catalog::statistic_numbers(statistics, pg_sys::STATISTIC_KIND_CORRELATION)
+                    .iter()
+                    .any(|it| it.abs() >= CLUSTERED);
+            Some(Column {
+                attribute,
+                bytes: bytes.into(),
+                is_parsed: stored.is_parsed(),
+                statistics,
+                is_clustered,
+                is_output,
+            })
+        };
+        let columns = (1..=rel.max_attr()).filter_map(column).collect();
+        let counted = lake.keeps_hot_rows.then(|| estimate::table_rows(&lake.cold.table)).flatten();
+        let (cold_rows, cache) = (counted.unwrap_or(rel.tuples()).max(1.0), observations::cache(lake.table));
+        let copied = cache.map_or(COPIED_ROWS / cold_rows, |it| f64::from(it.copied_percent) / 100.0);
+        let wait = cache.map_or(0.0, |it| f64::from(it.latency_us) / US_PER_UNIT);
+        let uncopied = (1.0 - copied).max(0.0);
+        let group_rows = GROUP_ROWS.min(if lake.cutoff.is_some() { cold_rows / PARTITIONS } else { cold_rows });
+        let prices =
+            Self { root, rel, indexes, cold_rows, group_rows, columns, uncopied, wait, shares: RefCell::default() };
+        // SAFETY: the planner's state lies in this context, so the prices last as long as its handle.
+        unsafe { &*PgMemoryContexts::For((*root.as_ptr()).planner_cxt).leak_and_drop_on_delete(prices) }
     }
 
     pub fn relid(&self) -> pg_sys::Index {
-        // SAFETY: the relation outlives this value.
-        unsafe { (*self.rel).relid }
+        self.rel.relid()
     }
 
     /// Returns the share of the cold rows that satisfy conditions.
-    ///
-    /// # Safety
-    /// The conditions are expressions on the relation. That holds for the other methods too.
-    pub unsafe fn share(&self, conditions: &[*mut Node]) -> f64 {
-        let known = self.shares.borrow().iter().find(|(own, _)| own == conditions).map(|(_, share)| *share);
+    pub fn share(&self, conditions: &[Tree]) -> f64 {
+        let addresses = || conditions.iter().map(|condition| condition.as_ptr());
+        let known =
+            self.shares.borrow().iter().find(|(own, _)| own.iter().copied().eq(addresses())).map(|(_, share)| *share);
         known.or(conditions.is_empty().then_some(1.0)).unwrap_or_else(|| {
-            // SAFETY: the conditions are expressions on the relation.
-            let share = unsafe { statistics::cold_share(self.root, self.relid(), conditions) };
-            self.shares.borrow_mut().push((conditions.to_vec(), share));
+            let share = statistics::cold_share(self.root, self.relid(), conditions);
+            self.shares.borrow_mut().push((addresses().collect(), share));
             share
         })
     }
@@ -184,19 +180,12 @@ impl Prices {
 
     /// Returns the number of rows among which the matches of conditions are scattered. A query reads those, because it can
     /// prune only by comparisons of clustered columns.
-    ///
-    /// # Safety
-    /// As for [`Self::share`].
-    pub unsafe fn span(&self, conditions: &[*mut Node]) -> f64 {
-        // SAFETY: the conditions are expressions on the relation.
-        unsafe {
-            let prunes = |condition: &*mut Node| {
-                comparisons::equality(*condition, self.relid()).is_some_and(|comparison| {
-                    self.is_clustered(comparison.attribute) && !pg_sys::contain_leaked_vars(*condition)
-                })
-            };
-            self.cold_rows * self.share(&Vec::from_iter(conditions.iter().copied().filter(prunes)))
-        }
+    pub fn span(&self, conditions: &[Tree]) -> f64 {
+        let prunes = |condition: &Tree| {
+            comparisons::equality(*condition, self.relid())
+                .is_some_and(|comparison| self.is_clustered(comparison.attribute) && !condition.leaks_columns())
+        };
+        self.cold_rows * self.share(&Vec::from_iter(conditions.iter().copied().filter(prunes)))
     }
 
     /// The cost of a row that the scan `Iceberg Table` receives. It also needs the columns of its conditions.
@@ -210,14 +199,8 @@ impl Prices {
     }
 
     /// The cost of evaluating conditions for one row in PostgreSQL.
-    ///
-    /// # Safety
-    /// As for [`Self::share`].
-    pub unsafe fn test(&self, conditions: &[*mut Node]) -> f64 {
-        let mut cost = pg_sys::QualCost::default();
-        // SAFETY: the conditions are expressions.
-        unsafe { pg_sys::cost_qual_eval(&raw mut cost, node::list(conditions.iter().copied()), self.root) };
-        cost.per_tuple
+    pub fn test(&self, conditions: &[Tree]) -> f64 {
+        self.root.cost_of(conditions.iter().copied()).per_tuple
     }
 
     /// The cost of fetching `rows` rows by their positions, if they are scattered among `span` rows. It includes
@@ -236,41 +219,31 @@ impl Prices {
 
     /// The cost of a query that finds the matches of conditions, and stops after a `fraction` of them. It does not include
     /// what happens to the matches.
-    ///
-    /// # Safety
-    /// As for [`Self::share`].
-    pub unsafe fn query(&self, conditions: &[*mut Node], fraction: f64) -> f64 {
-        // SAFETY: the conditions are expressions on the relation.
-        unsafe {
-            // One thread reads each row group, so a single one takes as long as two.
-            let read = (self.span(conditions) * fraction).max(2.0 * self.group_rows).min(self.cold_rows);
-            let reading: f64 = self.columns.iter().map(|column| READ_COST + column.bytes * READ_BYTE_COST).sum();
-            let (plain, complex): (Vec<_>, Vec<_>) =
-                conditions.iter().partition(|it| !pg_sys::contain_leaked_vars(**it));
-            let testing = match complex.iter().any(|it| stays_in_postgres(*it)) {
-                true => self.received_row() + self.test(&complex),
-                false => complex.len() as f64 * ENGINE_TEST_COST,
-            };
-            let tested = if complex.is_empty() { 0.0 } else { self.cold_rows * self.share(&plain) * fraction };
-            QUERY_COST + read * reading + tested * testing + self.waiting(read / self.group_rows)
-        }
+    pub fn query(&self, conditions: &[Tree], fraction: f64) -> f64 {
+        // One thread reads each row group, so a single one takes as long as two.
+        let read = (self.span(conditions) * fraction).max(2.0 * self.group_rows).min(self.cold_rows);
+        let reading: f64 = self.columns.iter().map(|column| READ_COST + column.bytes * READ_BYTE_COST).sum();
+        let (plain, complex): (Vec<_>, Vec<_>) = conditions.iter().partition(|it| !it.leaks_columns());
+        let testing = match complex.iter().any(|it| stays_in_postgres(*it)) {
+            true => self.received_row() + self.test(&complex),
+            false => complex.len() as f64 * ENGINE_TEST_COST,
+        };
+        let tested = if complex.is_empty() { 0.0 } else { self.cold_rows * self.share(&plain) * fraction };
+        QUERY_COST + read * reading + tested * testing + self.waiting(read / self.group_rows)
     }
 }
 
 /// Guesses whether a condition cannot be pushed down, because translating it would take longer than a short statement runs.
 /// The engine has neither text search nor the functions of users and extensions.
-unsafe fn stays_in_postgres(condition: *mut Node) -> bool {
-    // SAFETY: each cast follows a check of the tag.
-    let visit = &mut |found: *mut Node, _| unsafe {
-        let (callee, arguments) = match (*found).type_ {
-            Tag::T_OpExpr => ((*found.cast::<pg_sys::OpExpr>()).opno, (*found.cast::<pg_sys::OpExpr>()).args),
-            Tag::T_FuncExpr => ((*found.cast::<pg_sys::FuncExpr>()).funcid, (*found.cast::<pg_sys::FuncExpr>()).args),
-            _ => return node::Step::Into,
+fn stays_in_postgres(condition: Tree) -> bool {
+    condition.has_node(|found| {
+        let (callee, arguments) = match found.kind() {
+            Kind::OpExpr(call) => (call.opno(), call.args()),
+            Kind::FuncExpr(call) => (call.funcid(), call.args()),
+            _ => return false,
         };
-        let is_search = node::members::<Node>(arguments).iter().any(|it| pg_sys::exprType(*it) == pg_sys::TSQUERYOID);
+        let is_search = arguments.iter().any(|it| it.type_oid() == pg_sys::TSQUERYOID);
         let is_unknown = is_search || callee.to_u32() >= pg_sys::FirstNormalObjectId;
-        if is_unknown && pg_sys::contain_var_clause(found) { node::Step::Found } else { node::Step::Into }
-    };
-    // SAFETY: the condition is an expression.
-    unsafe { node::walk(condition, visit) }
+        is_unknown && found.has_columns()
+    })
 }

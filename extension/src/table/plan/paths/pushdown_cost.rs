@@ -7,7 +7,7 @@ use coldfront_core::plan_choice::PushdownCost;
 use pgrx::pg_sys::{self, PlannerInfo, RelOptInfo};
 
 use super::{prices::ENGINE_ROW_COST, ranges, seeks::Scan};
-use crate::{fdw::QUERY_COST, pg::node};
+use crate::{fdw::QUERY_COST, pg::tree::Tree};
 
 /// The engine answers a correlated subquery with a join and often a window function, at this cost for each row.
 const DECORRELATED_ROW_COST: f64 = 0.02;
@@ -17,51 +17,42 @@ const JOINED_HEAP_ROW_COST: f64 = 0.015;
 
 /// `scan` is missing if the cold rows are not needed. `heap_cost` returns the cost and the rows of the heap part for a
 /// path of a real table, and `None` for any other path.
-///
-/// # Safety
-/// The planner is creating the plan of a scan at this level, and the scan's conditions belong to its relation.
-pub unsafe fn estimate(
-    root: *mut PlannerInfo,
+pub fn estimate(
+    root: Tree<PlannerInfo>,
     scan: Option<&Scan>,
-    heap_cost: impl Fn(*mut pg_sys::Path) -> Option<(f64, f64)>,
+    heap_cost: impl Fn(Tree<pg_sys::Path>) -> Option<(f64, f64)>,
 ) -> PushdownCost {
-    // SAFETY: the array has the size that the planner records, and the paths of its relations are complete.
-    unsafe {
-        let is_join = pg_sys::bms_num_members((*root).all_baserels) > 1;
-        let of_path = |path: *mut pg_sys::Path| {
-            let (cost, rows) = heap_cost(path).unwrap_or(((*path).total_cost, (*path).rows));
-            in_parallel(cost + if is_join { rows * JOINED_HEAP_ROW_COST } else { 0.0 })
-        };
-        let of_relation = |rel: &RelOptInfo| {
-            let entry = &**(*root).simple_rte_array.add(rel.relid as usize);
-            (entry.rtekind == pg_sys::RTEKind::RTE_RELATION && !entry.inh).then_some(())?;
-            let paths = node::members::<pg_sys::Path>(rel.pathlist).into_iter();
-            paths.filter(|path| (**path).param_info.is_null()).map(of_path).reduce(f64::min)
-        };
-        let relations = std::slice::from_raw_parts((*root).simple_rel_array, (*root).simple_rel_array_size as usize);
-        let level = (root as usize, relations.iter().filter_map(|rel| of_relation(rel.as_ref()?)).sum());
-        PushdownCost { level, ..scan.map(|scan| of_cold_rows(scan, is_join)).unwrap_or_default() }
-    }
+    let is_join = root.all_baserels().len() > 1;
+    let of_path = |path: Tree<pg_sys::Path>| {
+        let (cost, rows) = heap_cost(path).unwrap_or((path.total_cost(), path.rows()));
+        in_parallel(cost + if is_join { rows * JOINED_HEAP_ROW_COST } else { 0.0 })
+    };
+    let of_relation = |rel: Tree<RelOptInfo>| {
+        let entry = root.entry(rel.relid());
+        (entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && !entry.inh()).then_some(())?;
+        let paths = rel.pathlist().iter();
+        // An upper relation may have discarded a path that is still in this list, so the pointer is not followed.
+        paths.filter(|path| path.param_info_address().is_null()).map(of_path).reduce(f64::min)
+    };
+    let level = (root.as_ptr() as usize, root.relations().filter_map(of_relation).sum());
+    PushdownCost { level, ..scan.map(|scan| of_cold_rows(scan, is_join)).unwrap_or_default() }
 }
 
-unsafe fn of_cold_rows(scan: &Scan, is_join: bool) -> PushdownCost {
+fn of_cold_rows(scan: &Scan, is_join: bool) -> PushdownCost {
     let prices = scan.prices;
-    // SAFETY: the conditions belong to the relation.
-    unsafe {
-        let fixed = scan.fixed_conditions();
-        let (rows, query) = (prices.cold_rows * prices.share(&fixed), prices.query(&fixed, 1.0));
-        let (startup, per_row) = match () {
-            () if !scan.is_joined && fixed.len() < scan.conditions.len() => (QUERY_COST, DECORRELATED_ROW_COST),
-            () if is_join => (QUERY_COST / 4.0, ENGINE_ROW_COST),
-            () if ranges::reduces_rows(prices.root) => (0.0, ENGINE_ROW_COST),
-            () => (0.0, prices.returned_row()),
-        };
-        let saved_transfer = if is_join { 0.0 } else { rows * (prices.received_row() - per_row) };
-        PushdownCost {
-            cold: Some(startup + query - QUERY_COST + rows * per_row),
-            saved_transfer,
-            ..PushdownCost::default()
-        }
+    let fixed = scan.fixed_conditions();
+    let (rows, query) = (prices.cold_rows * prices.share(&fixed), prices.query(&fixed, 1.0));
+    let (startup, per_row) = match () {
+        () if !scan.is_joined && fixed.len() < scan.conditions.len() => (QUERY_COST, DECORRELATED_ROW_COST),
+        () if is_join => (QUERY_COST / 4.0, ENGINE_ROW_COST),
+        () if ranges::reduces_rows(prices.root) => (0.0, ENGINE_ROW_COST),
+        () => (0.0, prices.returned_row()),
+    };
+    let saved_transfer = if is_join { 0.0 } else { rows * (prices.received_row() - per_row) };
+    PushdownCost {
+        cold: Some(startup + query - QUERY_COST + rows * per_row),
+        saved_transfer,
+        ..PushdownCost::default()
     }
 }
 

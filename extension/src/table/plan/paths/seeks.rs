@@ -1,6 +1,6 @@
 //! Compares the indexes through which a scan could read its cold rows with each other, and with a query.
 
-use pgrx::pg_sys::{self, Node};
+use pgrx::pg_sys::{self};
 
 use super::{
     bitmaps,
@@ -10,7 +10,10 @@ use super::{
 use crate::{
     fdw::QUERY_COST,
     gucs::{self, indexes::ForcedPlan},
-    pg::{expressions, node, tree::Tree},
+    pg::{
+        expressions, functions,
+        tree::{Step, Tree, Walk},
+    },
     table::{
         indexes::description::{ColdIndex, Indexes},
         lake::Lake,
@@ -34,8 +37,9 @@ const UNPARSED_SAVING: f64 = 0.7;
 const DISCARDED_ROWS: f64 = 100.0;
 
 pub struct Scan<'a> {
-    pub prices: &'a Prices,
-    pub conditions: &'a [*mut Node],
+    pub prices: &'a Prices<'a>,
+    /// These are repeatable, and belong to the relation.
+    pub conditions: &'a [Tree<'a>],
     pub order: &'a [SortKey],
     pub is_joined: bool,
 }
@@ -68,73 +72,50 @@ fn plan_for_ranges((index, variant): (u32, u8)) -> SeekPlan {
 }
 
 /// A cheap test of whether an index could serve a range table entry of a query that has not been planned.
-///
-/// # Safety
-/// The query is valid, and is the statement or a part of it.
-pub unsafe fn may_fit(lake: &Lake, statement: &pg_sys::Query, query: &pg_sys::Query, relid: i32) -> bool {
+pub fn may_fit(lake: &Lake, statement: Tree<pg_sys::Query>, query: Tree<pg_sys::Query>, relid: i32) -> bool {
     let Some(indexes) = Indexes::of(lake).filter(|indexes| !indexes.all.is_empty()) else { return false };
-    // SAFETY: the query is only read, and the cast follows a check of the tag.
-    unsafe {
-        let has_first_column = |tree: *mut Node| {
-            node::walk(tree, &mut |found, depth| match node::cast::<pg_sys::Var>(found) {
-                Some(var)
-                    if ((*var).varno, (*var).varlevelsup) == (relid, depth) && indexes.begin_with((*var).varattno) =>
-                {
-                    node::Step::Found
-                }
-                _ => node::Step::Into,
-            })
-        };
-        let is_restricted = |it: &pg_sys::Query| {
-            !it.limitCount.is_null() || it.jointree.as_ref().is_some_and(|from| !from.quals.is_null())
-        };
-        let may_be_min_or_max = query.hasAggs && query.groupClause.is_null();
-        let is_top_n = !query.limitCount.is_null() && !query.sortClause.is_null() && !query.hasAggs;
-        // The conditions on a view are those of another query.
-        let may_be_restricted_outside = !std::ptr::eq(statement, query) && is_restricted(statement);
-        has_first_column(query.jointree.cast())
-            || ((is_top_n || may_be_min_or_max || may_be_restricted_outside)
-                && has_first_column(query.targetList.cast()))
-    }
+    let has_first_column = |tree: Option<Tree>| {
+        tree.walk(|found, depth| match found.downcast::<pg_sys::Var>() {
+            Some(var) if (var.varno(), var.varlevelsup()) == (relid, depth) && indexes.begin_with(var.varattno()) => {
+                Step::Found
+            }
+            _ => Step::Into,
+        })
+    };
+    let is_restricted = |it: Tree<pg_sys::Query>| it.limit_count().is_some() || it.where_clause().is_some();
+    let may_be_min_or_max = query.has_aggs() && query.group_clause().is_empty();
+    let is_top_n = query.limit_count().is_some() && !query.sort_clause().is_empty() && !query.has_aggs();
+    // The conditions on a view are those of another query.
+    let may_be_restricted_outside = statement != query && is_restricted(statement);
+    has_first_column(query.jointree().root())
+        || ((is_top_n || may_be_min_or_max || may_be_restricted_outside)
+            && has_first_column(query.target_list().node()))
 }
 
-impl Scan<'_> {
+impl<'a> Scan<'a> {
     /// Returns the cheapest use of indexes, if that is cheaper than a query.
-    ///
-    /// # Safety
-    /// The conditions are repeatable, and belong to the relation. That holds for the other methods too.
-    pub unsafe fn choose(&self) -> Option<Seek> {
+    pub fn choose(&self) -> Option<Seek> {
         gucs::indexes::serve_scans().then_some(())?;
-        // SAFETY: the planner's nodes are only read.
-        unsafe {
-            let indexes = ranges::usable_indexes(self.prices, &[]).into_iter().filter(|(index, _)| !index.is_gin());
-            let by_cost = |a: &Seek, b: &Seek| a.cost.total_cmp(&b.cost).then(b.is_top_n.cmp(&a.is_top_n));
-            let single = indexes.filter_map(|(index, info)| self.of_ranges(index, info)).min_by(by_cost);
-            let may_gain =
-                single.as_ref().is_none_or(|it| it.cost > 3.0 * SEEK_COST) && self.order.iter().all(SortKey::is_column);
-            let bitmap =
-                may_gain.then(|| bitmaps::choose(self.prices, self.conditions, self.conditions.len())).flatten();
-            let combined = bitmap.as_ref().filter(|it| !it.is_one_search()).map(|it| self.of_bitmap(it));
-            let mut best = single.into_iter().chain(combined).min_by(by_cost)?;
-            (is_forced() || best.cost < QUERY_COST || best.cost < self.query_cost()).then_some(())?;
-            self.set_limits(&mut best, bitmap);
-            Some(best)
-        }
+        let indexes = ranges::usable_indexes(self.prices, &[]).into_iter().filter(|(index, _)| !index.is_gin());
+        let by_cost = |a: &Seek, b: &Seek| a.cost.total_cmp(&b.cost).then(b.is_top_n.cmp(&a.is_top_n));
+        let single = indexes.filter_map(|(index, info)| self.of_ranges(index, info)).min_by(by_cost);
+        let may_gain =
+            single.as_ref().is_none_or(|it| it.cost > 3.0 * SEEK_COST) && self.order.iter().all(SortKey::is_column);
+        let bitmap = may_gain.then(|| bitmaps::choose(self.prices, self.conditions, self.conditions.len())).flatten();
+        let combined = bitmap.as_ref().filter(|it| !it.is_one_search()).map(|it| self.of_bitmap(it));
+        let mut best = single.into_iter().chain(combined).min_by(by_cost)?;
+        (is_forced() || best.cost < QUERY_COST || best.cost < self.query_cost()).then_some(())?;
+        self.set_limits(&mut best, bitmap);
+        Some(best)
     }
 
     /// Decides after how many rows the scan changes its mind.
-    unsafe fn set_limits(&self, seek: &mut Seek, bitmap: Option<bitmaps::Candidate>) {
+    fn set_limits(&self, seek: &mut Seek, bitmap: Option<bitmaps::Candidate>) {
         let (prices, [least, most]) = (self.prices, FIRST_ROWS);
-        // SAFETY: the conditions belong to the relation.
-        let (query, span, wanted) = unsafe {
-            // The query of a nested loop has many keys, and therefore prunes little by them.
-            let fixed = self.fixed_conditions();
-            (
-                prices.query(&fixed, if seek.is_top_n && self.follows_files() { self.matches().1 } else { 1.0 }),
-                prices.span(&fixed),
-                self.wanted_rows(),
-            )
-        };
+        // The query of a nested loop has many keys, and therefore prunes little by them.
+        let fixed = self.fixed_conditions();
+        let query = prices.query(&fixed, if seek.is_top_n && self.follows_files() { self.matches().1 } else { 1.0 });
+        let (span, wanted) = (prices.span(&fixed), self.wanted_rows());
         // A scan that changes over once the index has cost as much as a query takes at most twice the best time.
         let mut rows_max = ROWS_MAX_MIN;
         while prices.fetch(rows_max, span)
@@ -160,46 +141,31 @@ impl Scan<'_> {
     }
 
     /// Returns the conditions that are the same for all outer rows.
-    ///
-    /// # Safety
-    /// As for [`Self::choose`].
-    pub unsafe fn fixed_conditions(&self) -> Vec<*mut Node> {
-        // SAFETY: the conditions are expressions of this query level.
-        let is_fixed = |condition: &*mut Node| unsafe {
-            let is_join = self.is_joined && pg_sys::NumRelids(self.prices.root, *condition) > 1;
-            !is_join
-                && ((*self.prices.root).query_level == 1 || !expressions::comes_from_nodes(Tree::optional(*condition)))
+    pub fn fixed_conditions(&self) -> Vec<Tree<'a>> {
+        let is_fixed = |condition: &Tree| {
+            // SAFETY: both nodes are valid, and are only read.
+            let is_join =
+                self.is_joined && unsafe { pg_sys::NumRelids(self.prices.root.as_ptr(), condition.as_ptr()) } > 1;
+            !is_join && (self.prices.root.query_level() == 1 || !expressions::comes_from_nodes(*condition))
         };
         self.conditions.iter().copied().filter(is_fixed).collect()
     }
 
     /// Returns the number of cold rows that match, and the fraction of them that the query needs.
-    ///
-    /// # Safety
-    /// As for [`Self::choose`].
-    pub unsafe fn matches(&self) -> (f64, f64) {
-        // SAFETY: the conditions belong to the relation.
-        unsafe {
-            let rows = (self.prices.cold_rows * self.prices.share(self.conditions)).max(1.0);
-            (rows, self.wanted_rows().map_or(1.0, |wanted| (wanted / rows).min(1.0)))
-        }
+    pub fn matches(&self) -> (f64, f64) {
+        let rows = (self.prices.cold_rows * self.prices.share(self.conditions)).max(1.0);
+        (rows, self.wanted_rows().map_or(1.0, |wanted| (wanted / rows).min(1.0)))
     }
 
     /// Returns the cost of getting the rows that are needed from a query.
-    ///
-    /// # Safety
-    /// As for [`Self::choose`].
-    pub unsafe fn query_cost(&self) -> f64 {
+    pub fn query_cost(&self) -> f64 {
         let prices = self.prices;
-        // SAFETY: the conditions belong to the relation.
-        unsafe {
-            let (rows, fraction) = self.matches();
-            let read = if self.follows_files() { fraction } else { 1.0 };
-            let sorting = if self.order.is_empty() { 0.0 } else { rows * read * ENGINE_ROW_COST };
-            // A sorted scan asks again for each larger batch of rows.
-            let queries = if self.order.is_empty() || self.wanted_rows().is_some() { 1.0 } else { 2.0 };
-            queries * prices.query(self.conditions, read) + sorting + rows * fraction * prices.received_row()
-        }
+        let (rows, fraction) = self.matches();
+        let read = if self.follows_files() { fraction } else { 1.0 };
+        let sorting = if self.order.is_empty() { 0.0 } else { rows * read * ENGINE_ROW_COST };
+        // A sorted scan asks again for each larger batch of rows.
+        let queries = if self.order.is_empty() || self.wanted_rows().is_some() { 1.0 } else { 2.0 };
+        queries * prices.query(self.conditions, read) + sorting + rows * fraction * prices.received_row()
     }
 
     /// Whether the first rows of the scan are in few files.
@@ -207,94 +173,79 @@ impl Scan<'_> {
         self.order.first().is_none_or(|key| self.prices.is_clustered(key.attribute))
     }
 
-    /// # Safety
-    /// As for [`Self::choose`].
-    pub unsafe fn is_repeated(&self) -> bool {
-        // SAFETY: the conditions are expressions.
-        self.is_joined || self.conditions.iter().any(|it| unsafe { expressions::comes_from_nodes(Tree::optional(*it)) })
+    pub fn is_repeated(&self) -> bool {
+        self.is_joined || self.conditions.iter().any(|it| expressions::comes_from_nodes(*it))
     }
 
     /// Returns the number of rows after which the query will probably stop this scan.
-    unsafe fn wanted_rows(&self) -> Option<f64> {
-        // SAFETY: the planner's state has a query.
-        let (root, query) = unsafe { (&*self.prices.root, &*(*self.prices.root).parse) };
+    fn wanted_rows(&self) -> Option<f64> {
+        let (root, query) = (self.prices.root, self.prices.root.query());
         // Nothing tells how many rows a keyset from another relation skips. Equalities are not in this list.
-        // SAFETY: the list holds RestrictInfo nodes.
-        let is_filtered_by_join = unsafe {
-            node::members::<pg_sys::RestrictInfo>((*self.prices.rel).joininfo).iter().any(|it| (**it).is_pushed_down)
-        };
+        let is_filtered_by_join = self.prices.rel.joininfo().iter().any(|it| it.is_pushed_down());
         let needs_all = self.is_joined
             || is_filtered_by_join
             || summarizes(query)
-            || (self.order.is_empty() && !root.query_pathkeys.is_null());
-        match root.limit_tuples {
-            // SAFETY: the planner's state is valid.
-            _ if self.is_joined && unsafe { self.is_test_of_existence() } => Some(1.0),
+            || (self.order.is_empty() && !root.query_pathkeys().is_empty());
+        match root.limit_tuples() {
+            _ if self.is_joined && self.is_test_of_existence() => Some(1.0),
             _ if needs_all => None,
             known @ 0.0.. => Some(known.max(1.0)),
-            _ if !query.limitCount.is_null() => Some(UNKNOWN_LIMIT),
-            _ => Some(root.tuple_fraction).filter(|rows| *rows >= 1.0),
+            _ if query.limit_count().is_some() => Some(UNKNOWN_LIMIT),
+            _ => Some(root.tuple_fraction()).filter(|rows| *rows >= 1.0),
         }
     }
 
-    unsafe fn of_ranges(&self, index: &ColdIndex, info: &pg_sys::IndexOptInfo) -> Option<Seek> {
+    fn of_ranges(&self, index: &ColdIndex, info: Tree<'a, pg_sys::IndexOptInfo>) -> Option<Seek> {
         let prices = self.prices;
-        // SAFETY: the conditions and the predicate belong to the relation, and `indexkeys` has an entry for each column.
-        unsafe {
-            let ranges = Ranges::new(prices, (index, info), self.conditions);
-            let direction = ranges.search.direction(&index.parts, self.order);
-            (direction.is_some() || self.order.iter().all(SortKey::is_column)).then_some(())?;
-            let wanted = direction.and(self.wanted_rows());
-            let others = Vec::from_iter(self.conditions.iter().copied().filter(|it| !ranges.applies(*it)));
-            if ranges.is_unbounded() {
-                // Nothing tells how many rows a keyset from subqueries skips if the index cannot apply it.
-                let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(Tree::optional(*it)));
-                (wanted.is_some() && !self.order.is_empty() && !has_keyset).then_some(())?;
-            }
-            let in_ranges = ranges.rows() * self.skew(index, &ranges);
-            // An index that is used has to be built and kept up to date, which most of a small table is not worth.
-            (wanted.is_some() || ranges.names_rows() || in_ranges < prices.cold_rows / 2.0 || is_forced())
-                .then_some(())?;
-            let fetched = wanted.map_or(in_ranges, |wanted| {
-                (wanted / prices.share(&others) + in_ranges * self.skipped_share(&others)).min(in_ranges)
-            });
-            let stored = std::slice::from_raw_parts(info.indexkeys, info.ncolumns as usize);
-            let fetching = match index.computed.is_none() && prices.reads_only(stored) {
-                true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
-                false => {
-                    let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
-                    prices.fetch(fetched, prices.span(&ranges.search.conditions) * passed)
-                }
-            };
-            let opening = if self.is_repeated() { BATCHED_KEY_COST } else { SEEK_COST };
-            Some(Seek {
-                plan: plan_for_ranges((index.oid.to_u32(), index.variant)),
-                cost: opening + fetching + fetched * prices.test(self.conditions)
-                    - self.unparsed(fetched, prices.share(&others)),
-                kept: prices.share(&others),
-                is_top_n: wanted.is_some(),
-                lacks_files: index.was_declined_recently(),
-                // A top-N scan that expects fewer rows than it wants should still get them with one request.
-                fetched: fetched.max(wanted.unwrap_or(1.0)),
-            })
+        let ranges = Ranges::new(prices, (index, info), self.conditions);
+        let direction = ranges.search.direction(&index.parts, self.order);
+        (direction.is_some() || self.order.iter().all(SortKey::is_column)).then_some(())?;
+        let wanted = direction.and(self.wanted_rows());
+        let others = Vec::from_iter(self.conditions.iter().copied().filter(|it| !ranges.applies(*it)));
+        if ranges.is_unbounded() {
+            // Nothing tells how many rows a keyset from subqueries skips if the index cannot apply it.
+            let has_keyset = others.iter().any(|it| expressions::comes_from_nodes(*it));
+            (wanted.is_some() && !self.order.is_empty() && !has_keyset).then_some(())?;
         }
+        let in_ranges = ranges.rows() * self.skew(index, &ranges);
+        // An index that is used has to be built and kept up to date, which most of a small table is not worth.
+        (wanted.is_some() || ranges.names_rows() || in_ranges < prices.cold_rows / 2.0 || is_forced()).then_some(())?;
+        let fetched = wanted.map_or(in_ranges, |wanted| {
+            (wanted / prices.share(&others) + in_ranges * self.skipped_share(&others)).min(in_ranges)
+        });
+
+        let fetching = match index.computed.is_none() && prices.reads_only(info.attributes()) {
+            true => fetched * (COPIED_ROW_COST / 2.0 + prices.received_row()),
+            false => {
+                let passed = if self.follows_files() { fetched / in_ranges } else { 1.0 };
+                prices.fetch(fetched, prices.span(&ranges.search.conditions) * passed)
+            }
+        };
+        let opening = if self.is_repeated() { BATCHED_KEY_COST } else { SEEK_COST };
+        Some(Seek {
+            plan: plan_for_ranges((index.oid.to_u32(), index.variant)),
+            cost: opening + fetching + fetched * prices.test(self.conditions)
+                - self.unparsed(fetched, prices.share(&others)),
+            kept: prices.share(&others),
+            is_top_n: wanted.is_some(),
+            lacks_files: index.was_declined_recently(),
+            // A top-N scan that expects fewer rows than it wants should still get them with one request.
+            fetched: fetched.max(wanted.unwrap_or(1.0)),
+        })
     }
 
     /// Whether the relation alone is the inner side of a semi-join or an anti-join, which needs one row for each key.
-    unsafe fn is_test_of_existence(&self) -> bool {
-        // SAFETY: the list holds SpecialJoinInfo nodes, and a parent belongs to the same planner run.
-        unsafe {
-            let named = (*self.prices.rel).top_parent.as_ref().unwrap_or(&*self.prices.rel);
-            node::members::<pg_sys::SpecialJoinInfo>((*self.prices.root).join_info_list).into_iter().any(|join| {
-                [pg_sys::JoinType::JOIN_SEMI, pg_sys::JoinType::JOIN_ANTI].contains(&(*join).jointype)
-                    && pg_sys::bms_equal((*join).syn_righthand, named.relids)
-            })
-        }
+    fn is_test_of_existence(&self) -> bool {
+        let named = self.prices.rel.top_parent().unwrap_or(self.prices.rel);
+        self.prices.root.join_info_list().iter().any(|join| {
+            [pg_sys::JoinType::JOIN_SEMI, pg_sys::JoinType::JOIN_ANTI].contains(&join.jointype())
+                && join.syn_righthand().equals(named.relids())
+        })
     }
 
     /// Returns the share of the rows that a top-N scan passes before the first one can satisfy these conditions. Keys rise with the
     /// time, so `WHERE time < x ORDER BY id DESC` begins with all rows after `x`.
-    unsafe fn skipped_share(&self, conditions: &[*mut Node]) -> f64 {
+    fn skipped_share(&self, conditions: &[Tree<'a>]) -> f64 {
         let prices = self.prices;
         let Some(key) = self.order.first().filter(|key| prices.is_clustered(key.attribute)) else { return 0.0 };
         let wanted = if key.is_descending {
@@ -302,24 +253,21 @@ impl Scan<'_> {
         } else {
             [pg_sys::F_SCALARGTSEL, pg_sys::F_SCALARGESEL]
         };
-        // SAFETY: the conditions belong to the relation.
-        unsafe {
-            let is_start = |condition: &*mut Node| {
-                comparisons::equality(*condition, prices.relid()).is_some_and(|it| {
-                    prices.is_clustered(it.attribute) && wanted.contains(&pg_sys::get_oprrest(it.operator).to_u32())
-                })
-            };
-            1.0 - prices.share(&Vec::from_iter(conditions.iter().copied().filter(is_start)))
-        }
+        let is_start = |condition: &Tree| {
+            comparisons::equality(*condition, prices.relid()).is_some_and(|it| {
+                prices.is_clustered(it.attribute)
+                    && wanted.contains(&functions::restriction_estimator(it.operator).to_u32())
+            })
+        };
+        1.0 - prices.share(&Vec::from_iter(conditions.iter().copied().filter(is_start)))
     }
 
     /// Returns by how much more than PostgreSQL's estimate a key of a join is expected to find in an index.
-    unsafe fn skew(&self, index: &ColdIndex, ranges: &Ranges) -> f64 {
+    fn skew(&self, index: &ColdIndex, ranges: &Ranges) -> f64 {
         let Some(first) = ranges.search.conditions.first().filter(|_| self.is_joined && !ranges.names_rows()) else {
             return 1.0;
         };
-        // SAFETY: the condition belongs to the relation.
-        let (is_fixed, average) = unsafe { (self.fixed_conditions().contains(first), self.prices.share(&[*first])) };
+        let (is_fixed, average) = (self.fixed_conditions().contains(first), self.prices.share(&[*first]));
         if is_fixed || average == 0.0 {
             1.0
         } else {
@@ -328,36 +276,31 @@ impl Scan<'_> {
     }
 
     /// Returns what it saves that a row which a condition or the LIMIT discards is not converted in full.
-    unsafe fn unparsed(&self, fetched: f64, kept: f64) -> f64 {
-        // SAFETY: the planner's state is valid.
-        let stored = unsafe { self.wanted_rows() }.unwrap_or(fetched).min(fetched * kept);
+    fn unparsed(&self, fetched: f64, kept: f64) -> f64 {
+        let stored = self.wanted_rows().unwrap_or(fetched).min(fetched * kept);
         (fetched - stored) * UNPARSED_SAVING * self.prices.received_row()
     }
 
-    unsafe fn of_bitmap(&self, bitmap: &bitmaps::Candidate) -> Seek {
+    fn of_bitmap(&self, bitmap: &bitmaps::Candidate) -> Seek {
         let prices = self.prices;
-        // SAFETY: the conditions belong to the relation.
-        unsafe {
-            let wanted = self.wanted_rows().filter(|_| self.order.is_empty());
-            let fraction = if wanted.is_some() { self.matches().1 } else { 1.0 };
-            let fetched = bitmap.share * prices.cold_rows * fraction;
-            let rechecked =
-                Vec::from_iter(self.conditions.iter().copied().filter(|it| !bitmap.conditions.contains(it)));
-            let mut fetching = prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction)
-                + fetched * prices.test(&rechecked)
-                - self.unparsed(fetched, prices.share(&rechecked));
-            if bitmap.is_guess {
-                fetching = GUESS_WEIGHT * fetching.min(self.query_cost());
-            }
-            let plan = plan_for_ranges(bitmap.plan.first_index());
-            Seek {
-                plan: SeekPlan { bitmap: Some((bitmap.plan.clone(), 0)), reads_ranges: false, ..plan },
-                cost: bitmap.cost + SEEK_COST + fetching,
-                is_top_n: wanted.is_some(),
-                kept: prices.share(&rechecked),
-                lacks_files: bitmap.lacks_files,
-                fetched: fetched.max(wanted.unwrap_or(1.0)),
-            }
+        let wanted = self.wanted_rows().filter(|_| self.order.is_empty());
+        let fraction = if wanted.is_some() { self.matches().1 } else { 1.0 };
+        let fetched = bitmap.share * prices.cold_rows * fraction;
+        let rechecked = Vec::from_iter(self.conditions.iter().copied().filter(|it| !bitmap.conditions.contains(it)));
+        let mut fetching = prices.fetch(fetched, prices.span(&bitmap.conditions) * fraction)
+            + fetched * prices.test(&rechecked)
+            - self.unparsed(fetched, prices.share(&rechecked));
+        if bitmap.is_guess {
+            fetching = GUESS_WEIGHT * fetching.min(self.query_cost());
+        }
+        let plan = plan_for_ranges(bitmap.plan.first_index());
+        Seek {
+            plan: SeekPlan { bitmap: Some((bitmap.plan.clone(), 0)), reads_ranges: false, ..plan },
+            cost: bitmap.cost + SEEK_COST + fetching,
+            is_top_n: wanted.is_some(),
+            kept: prices.share(&rechecked),
+            lacks_files: bitmap.lacks_files,
+            fetched: fetched.max(wanted.unwrap_or(1.0)),
         }
     }
 }

@@ -17,7 +17,10 @@ use pgrx::{
 
 use crate::{
     gucs::{self, indexes::ForcedPlan},
-    pg::{node, planner},
+    pg::{
+        node, planner,
+        tree::{List, Params, Tree},
+    },
 };
 
 /// A plan with more scans of real tables is not short.
@@ -65,88 +68,86 @@ impl ScanMark {
 
     /// Lets the plan cache keep the generic plan of a top-N query whose LIMIT is a parameter. PostgreSQL assumes a tenth of the
     /// table, and would plan each execution, although no other plan is better for any value of the LIMIT.
-    ///
-    /// # Safety
-    /// The plan is valid.
-    pub unsafe fn correct_top_n_cost(self, planned: *mut pg_sys::PlannedStmt) {
+    pub fn correct_top_n_cost(self, planned: Tree<pg_sys::PlannedStmt>) {
         if !self.only_scan().is_some_and(|scan| scan.is_exact_top_n) {
             return;
         }
-        // SAFETY: each cast follows a check of the tag, and a Limit and a LockRows have a child.
-        unsafe {
-            let Some(limit) = node::cast::<pg_sys::Limit>((*planned).planTree) else { return };
-            let below = (*limit).plan.lefttree;
-            let scan = if (*below).type_ == Tag::T_LockRows { (*below).lefttree } else { below };
-            let is_unknown = |count: *mut pg_sys::Node| count.as_ref().is_some_and(|it| it.type_ != Tag::T_Const);
-            if only_reads_indexes(scan) && [(*limit).limitCount, (*limit).limitOffset].into_iter().any(is_unknown) {
-                ((*limit).plan.startup_cost, (*limit).plan.total_cost) = ((*scan).startup_cost, (*scan).startup_cost);
-            }
+        let Some(top) = planned.plan_tree() else { return };
+        let Some(limit) = top.downcast::<pg_sys::Limit>() else { return };
+        let Some(scan) = top
+            .lefttree()
+            .and_then(|below| if below.tag() == Tag::T_LockRows { below.lefttree() } else { Some(below) })
+        else {
+            return;
+        };
+        let is_unknown = |count: Option<Tree>| count.is_some_and(|it| !it.is::<pg_sys::Const>());
+        if only_reads_indexes(scan) && [limit.limit_count(), limit.limit_offset()].into_iter().any(is_unknown) {
+            top.set_startup_cost(scan.startup_cost());
+            top.set_total_cost(scan.startup_cost());
         }
     }
 }
 
 /// Whether a plan passes on the rows of a top-N scan and of the indexes of hot partitions, and discards none.
-unsafe fn only_reads_indexes(plan: *mut pg_sys::Plan) -> bool {
-    // SAFETY: each cast follows a check of the tag.
-    unsafe {
-        let children = match (*plan).type_ {
-            Tag::T_CustomScan => return true,
-            Tag::T_IndexScan | Tag::T_IndexOnlyScan => return (*plan).qual.is_null(),
-            Tag::T_Append => (*plan.cast::<pg_sys::Append>()).appendplans,
-            Tag::T_MergeAppend => (*plan.cast::<pg_sys::MergeAppend>()).mergeplans,
-            _ => return false,
-        };
-        node::members(children).into_iter().all(|child| only_reads_indexes(child))
-    }
+fn only_reads_indexes(plan: Tree<pg_sys::Plan>) -> bool {
+    let children = match plan.tag() {
+        Tag::T_CustomScan => return true,
+        Tag::T_IndexScan | Tag::T_IndexOnlyScan => return plan.qual().is_empty(),
+        Tag::T_Append => plan.expect_kind::<pg_sys::Append>().appendplans(),
+        Tag::T_MergeAppend => plan.expect_kind::<pg_sys::MergeAppend>().mergeplans(),
+        _ => return false,
+    };
+    children.iter().all(|child| only_reads_indexes(child))
 }
 
 /// The plan of a statement without pushdown, and the result of the comparison.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct Trial {
-    pub planned: *mut pg_sys::PlannedStmt,
+pub struct Trial<'a> {
+    pub planned: Tree<'a, pg_sys::PlannedStmt>,
     /// The plan is better than one with pushdown.
     pub is_short: bool,
     /// The OIDs of the tables that should keep their indexes if the others are replaced.
-    pub indexed_tables: *mut pg_sys::List,
+    pub indexed_tables: List<'a, pg_sys::Oid>,
 }
 
-impl Trial {
+impl<'a> Trial<'a> {
     /// Plans a copy of a statement. An error leaves this function by a long jump.
     ///
     /// # Safety
     /// The arguments are valid for the planner, and the long jump skips no Rust destructor.
     pub unsafe fn plan(
-        query: *mut pg_sys::Query,
+        query: Tree<'a, pg_sys::Query>,
         text: *const std::ffi::c_char,
         options: i32,
-        params: pg_sys::ParamListInfo,
+        params: Params,
     ) -> Self {
         let mark = ScanMark::now();
         // SAFETY: the planner gets a copy, and no value here has a destructor.
-        unsafe { conclude(mark, planner::call_next(guarded_copy(query), text, options, params)) }
+        let planned =
+            unsafe { Tree::new(planner::call_next(guarded_copy(query).as_ptr(), text, options, params.as_ptr())) };
+        conclude(mark, planned)
     }
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn guarded_copy(query: *mut pg_sys::Query) -> *mut pg_sys::Query {
-    // SAFETY: the query is valid.
-    unsafe { node::copy(query) }
+extern "C-unwind" fn guarded_copy(query: Tree<pg_sys::Query>) -> Tree<pg_sys::Query> {
+    query.copy()
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn conclude(mark: ScanMark, planned: *mut pg_sys::PlannedStmt) -> Trial {
-    // SAFETY: the plan is valid.
-    let cost = unsafe { (*(*planned).planTree).total_cost };
+extern "C-unwind" fn conclude(mark: ScanMark, planned: Tree<pg_sys::PlannedStmt>) -> Trial {
+    let cost = planned.plan_tree().expect("a planned query has a plan").total_cost();
     let verdict = match mark.scans() {
         _ if gucs::indexes::forced_plan() != ForcedPlan::Off => Verdict::Short,
         Some(scans) => judge(&scans, cost),
         None => Verdict::PushDown { except: Vec::new() },
     };
     match verdict {
-        Verdict::Short => Trial { planned, is_short: true, indexed_tables: std::ptr::null_mut() },
+        Verdict::Short => Trial { planned, is_short: true, indexed_tables: List::EMPTY },
         Verdict::PushDown { except } => {
-            let indexed_tables = node::oid_list(except.into_iter().map(pg_sys::Oid::from));
+            // SAFETY: the list is new, and holds OIDs.
+            let indexed_tables = unsafe { List::new(node::oid_list(except.into_iter().map(pg_sys::Oid::from))) };
             Trial { planned, is_short: false, indexed_tables }
         }
     }

@@ -18,6 +18,7 @@ use crate::{
     pg::{
         executor::{ExecScan, Methods},
         node,
+        tree::{List, Tree},
     },
     pushdown,
 };
@@ -60,43 +61,42 @@ pub fn methods() -> *const pg_sys::CustomScanMethods {
 }
 
 /// Whether an entry is a flattened UNION ALL in a query that may recheck its rows.
-pub fn may_be_needed(root: &pg_sys::PlannerInfo, entry: &pg_sys::RangeTblEntry) -> bool {
-    entry.rtekind == pg_sys::RTEKind::RTE_SUBQUERY && entry.inh && !root.rowMarks.is_null()
+pub fn may_be_needed(root: Tree<pg_sys::PlannerInfo>, entry: Tree<pg_sys::RangeTblEntry>) -> bool {
+    entry.rtekind() == pg_sys::RTEKind::RTE_SUBQUERY && entry.inh() && !root.row_marks().is_empty()
 }
 
 /// Returns the position and the expression of the whole row among the outputs of a path.
-unsafe fn whole_row(target: *mut pg_sys::PathTarget) -> Option<(usize, *mut pg_sys::Var)> {
-    // SAFETY: the cast follows a check of the tag.
-    unsafe {
-        node::members::<pg_sys::Node>((*target).exprs)
-            .into_iter()
-            .enumerate()
-            .find_map(|(at, output)| Some((at, node::cast::<pg_sys::Var>(output).filter(|var| (**var).varattno == 0)?)))
-    }
+fn whole_row(target: Tree<pg_sys::PathTarget>) -> Option<(usize, Tree<pg_sys::Var>)> {
+    target
+        .exprs()
+        .iter()
+        .enumerate()
+        .find_map(|(at, output)| Some((at, output.downcast::<pg_sys::Var>().filter(|var| var.varattno() == 0)?)))
 }
 
 /// Puts the scan above each path of a union that reads cold rows. That may be a user's union around a tiered table.
 #[pg_guard]
-pub unsafe extern "C-unwind" fn cover_paths(rel: *mut pg_sys::RelOptInfo, entry: *mut pg_sys::RangeTblEntry) {
-    // SAFETY: the planner passes valid nodes of a relation whose paths are complete.
-    unsafe {
-        // A union inside another has no row mark of its own.
-        if (*rel).reloptkind != pg_sys::RelOptKind::RELOPT_BASEREL
-            || pg_sys::is_dummy_rel(rel)
-            || whole_row((*rel).reltarget).is_none()
-            || !pushdown::reads_cold((*entry).subquery)
-        {
-            return;
-        }
-        let cover = |child: *mut pg_sys::Path| {
-            let custom = node::make::<pg_sys::CustomPath>();
-            (*custom).path = pg_sys::Path { type_: Tag::T_CustomPath, pathtype: Tag::T_CustomScan, ..*child };
-            ((*custom).methods, (*custom).flags) = (&raw const PATH_METHODS.0, pg_sys::CUSTOMPATH_SUPPORT_PROJECTION);
-            (*custom).custom_paths = node::list([child]);
-            custom
-        };
-        (*rel).pathlist = node::list(node::members((*rel).pathlist).into_iter().map(cover));
+pub extern "C-unwind" fn cover_paths(rel: Tree<pg_sys::RelOptInfo>, entry: Tree<pg_sys::RangeTblEntry>) {
+    // A union inside another has no row mark of its own.
+    if rel.reloptkind() != pg_sys::RelOptKind::RELOPT_BASEREL
+        || rel.is_dummy()
+        || whole_row(rel.reltarget()).is_none()
+        || !entry.subquery().is_some_and(pushdown::reads_cold)
+    {
+        return;
     }
+    let build = rel.builder();
+    let covered = rel.pathlist().iter().map(|child| {
+        let (methods, flags, custom_paths) =
+            (&raw const PATH_METHODS.0, pg_sys::CUSTOMPATH_SUPPORT_PROJECTION, build.list([child]).as_ptr());
+        // SAFETY: the new path has the outputs of its valid child.
+        unsafe {
+            let path = pg_sys::Path { pathtype: Tag::T_CustomScan, ..*child.as_ptr() };
+            build.make(pg_sys::CustomPath { path, methods, flags, custom_paths, ..Default::default() })
+        }
+    });
+    // SAFETY: each element begins with a path of the relation.
+    unsafe { (*rel.as_ptr()).pathlist = build.list(covered).as_ptr() };
 }
 
 /// The scan's own row has the columns of the union and then the whole row, from which it takes them.
@@ -109,26 +109,28 @@ unsafe extern "C-unwind" fn plan(
     _clauses: *mut pg_sys::List,
     children: *mut pg_sys::List,
 ) -> *mut pg_sys::Plan {
-    // SAFETY: the planner passes valid nodes, and has given the child exactly the outputs of its path.
-    unsafe {
-        // If the query has no other relation, the planner has replaced the outputs of this one with those of the query.
-        let child = node::members::<pg_sys::Path>((*path).custom_paths)[0];
-        let (position, row) = whole_row((*child).pathtarget).expect("the path was made for a child with this output");
-        let union = (**(*root).simple_rte_array.add((*rel).relid as usize)).subquery;
-        let outputs = node::members::<pg_sys::TargetEntry>((*union).targetList);
-        let columns = outputs.into_iter().filter(|output| !(**output).resjunk);
-        let columns = columns.map(|output| pg_sys::makeVarFromTargetEntry((*rel).relid as i32, output));
-        let entry =
-            |(var, number): (*mut pg_sys::Var, i16)| pg_sys::makeTargetEntry(var.cast(), number, null_mut(), false);
-        let joins = (*path).path.param_info.as_ref().map_or(null_mut(), |info| info.ppi_clauses);
-        let scan = node::make::<pg_sys::CustomScan>();
-        (*scan).custom_scan_tlist = node::list(columns.chain([node::copy(row)]).zip(1..).map(entry));
-        (*scan).custom_exprs = pg_sys::extract_actual_clauses(joins, false);
-        (*scan).custom_private = node::int_list([position as i32 + 1]);
-        ((*scan).scan.plan.targetlist, (*scan).custom_plans) = (targets, children);
-        ((*scan).methods, (*scan).flags) = (methods(), (*path).flags);
-        scan.cast()
-    }
+    // SAFETY: the planner passes valid nodes.
+    let (root, rel, path, parameters) =
+        unsafe { (Tree::new(root), Tree::new(rel), Tree::new(path), Tree::optional((*path).path.param_info)) };
+    // If the query has no other relation, the planner has replaced the outputs of this one with those of the query.
+    let child = path.custom_paths().at(0);
+    let (position, row) = whole_row(child.pathtarget()).expect("the path was made for a child with this output");
+    let (build, union) = (root.builder(), root.entry(rel.relid()).expect_subquery());
+    let outputs = union.target_list().iter().filter(|output| !output.resjunk());
+    let columns = outputs.map(|output| build.var_like(rel.relid() as i32, output.resno(), output.expr()));
+    let entries = columns.chain([row.copy()]).zip(1..).map(|(var, number)| build.unnamed_target(var.node(), number));
+    let mut scan = pg_sys::CustomScan {
+        custom_scan_tlist: build.list(entries).as_ptr(),
+        custom_exprs: parameters.map_or(List::EMPTY, |info| info.ppi_clauses().actual_clauses()).as_ptr(),
+        custom_private: node::int_list([position as i32 + 1]),
+        custom_plans: children,
+        methods: methods(),
+        flags: path.flags(),
+        ..Default::default()
+    };
+    scan.scan.plan.targetlist = targets;
+    // SAFETY: the lists are valid, and the planner has given the child exactly the outputs of its path.
+    unsafe { build.make(scan) }.as_ptr().cast()
 }
 
 #[pg_guard]

@@ -9,20 +9,18 @@ use std::{
 };
 
 use coldfront_core::index::seek::{Range, Seek};
-use pgrx::{
-    PgMemoryContexts,
-    pg_sys::{self, Datum, ScanState},
-};
+use pgrx::pg_sys::{self, Datum};
 
 use super::{
     early_filter::EarlyFilter,
     key_batches::KeyBatches,
     plan::{Plan, SeekPlan},
+    table_scan::TableScan,
 };
 use crate::{
     engine::row_set::RowSet,
     error::Result,
-    pg::{expressions, interrupts, memory, node},
+    pg::{executor::Expression, handles::Slot, interrupts, memory::Memory, tree::Tree},
     table::{
         indexes::{
             bitmap::{Bitmap, Evaluation},
@@ -62,14 +60,12 @@ struct Prefetched {
 }
 
 /// The compiled operands of the index conditions, sorted by their expressions.
-struct Operands(Vec<(*mut pg_sys::Node, *mut pg_sys::ExprState)>);
+struct Operands(Vec<(Tree<'static>, Expression<'static>)>);
 
 impl Operands {
-    unsafe fn value(&self, node: &ScanState, operand: &Operand) -> Option<Datum> {
-        let at = self.0.binary_search_by_key(&operand.value, |(own, _)| *own).expect("each operand is compiled");
-        // SAFETY: the state was initialized for the node.
-        let (value, is_null) = unsafe { expressions::evaluate(self.0[at].1, node.ps.ps_ExprContext) };
-        (!is_null).then_some(value)
+    fn value(&self, operand: &Operand) -> Option<Datum> {
+        let at = self.0.binary_search_by_key(&operand.value.as_ptr(), |(own, _)| own.as_ptr());
+        self.0[at.expect("each operand is compiled")].1.value()
     }
 }
 
@@ -89,19 +85,19 @@ pub struct IndexRows {
     /// After it has given up, the only files that can have the remaining rows, if those are known.
     pub files_to_scan: Vec<String>,
     /// The conditions that all rows of the current scan are known to satisfy.
-    pub proven: Vec<*mut pg_sys::Node>,
+    pub proven: Vec<Tree<'static>>,
     planned: SeekPlan,
-    search: Search,
+    search: Search<'static>,
     /// The bitmap of the plan, with the number of rows beyond which it is not used.
-    bitmap: Option<(Bitmap, u32)>,
+    bitmap: Option<(Bitmap<'static>, u32)>,
     operands: Operands,
     /// Whether the search has to read backward, if the index has the order of the scan.
     direction: Option<bool>,
     /// Set if rows may have to be sorted.
     sort: Option<Comparator>,
     filter: Option<EarlyFilter>,
-    memory: pg_sys::MemoryContext,
-    prefetch_memory: Option<pg_sys::MemoryContext>,
+    memory: Memory<'static>,
+    prefetch_memory: Option<Memory<'static>>,
     prefetched: Prefetched,
     totals: Totals,
     /// The state of the current scan.
@@ -114,65 +110,59 @@ pub struct IndexRows {
 }
 
 impl IndexRows {
-    /// # Safety
-    /// The node is initialized and has this plan, and the conditions are among its own.
-    pub unsafe fn new(
-        (node, plan): (&ScanState, &Plan),
+    pub fn new(
+        (node, plan): (TableScan, &Plan),
         planned: &SeekPlan,
         mut reader: Reader,
-        conditions: &[*mut pg_sys::Node],
+        conditions: &[Tree<'static>],
     ) -> Self {
-        // SAFETY: the operands have neither columns nor subplans, and their states live as long as the executor.
-        unsafe {
-            let (parent, relid) = ((*node.ps.state).es_query_cxt, (*node.ps.plan.cast::<pg_sys::Scan>()).scanrelid);
-            PgMemoryContexts::For(parent).switch_to(|_| {
-                let parts = if planned.reads_ranges { &reader.index.parts[..] } else { &[] };
-                let search = Search::new(parts, relid, conditions);
-                let direction = search.direction(parts, &plan.order);
-                // A bitmap names its conditions by their positions, so it needs the whole list.
-                let bitmap = planned.bitmap.as_ref().filter(|_| plan.expressions(node).1 == conditions);
-                let bitmap =
-                    bitmap.and_then(|(it, rows)| Some((Bitmap::new(it, reader.indexes(), relid, conditions)?, *rows)));
-                let compile = |it: &Operand| pg_sys::ExecInitExpr(it.value.cast(), (&raw const node.ps).cast_mut());
-                let operands = search.operands().chain(bitmap.iter().flat_map(|(bitmap, _)| bitmap.operands()));
-                let mut operands: Vec<_> = operands.map(|it| (it.value, compile(it))).collect();
-                operands.sort_unstable();
-                let may_sort = direction.is_none() || (bitmap.is_some() && !plan.order.is_empty());
-                let filters = planned.discards_rows && plan.costly_condition.is_none();
-                let tested = if filters {
-                    comparisons::attributes(node::list(conditions.iter().copied()).cast(), relid)
-                } else {
-                    Vec::new()
-                };
-                if filters || may_sort {
-                    reader.defer_parsing(&Vec::from_iter(
-                        plan.order.iter().map(|key| key.attribute).chain(tested.clone()),
-                    ));
-                }
-                Self {
-                    filter: filters.then(|| EarlyFilter::new(node, conditions, tested)),
-                    operands: Operands(operands),
-                    reader,
-                    scanned_us: 0,
-                    files_to_scan: Vec::new(),
-                    proven: Vec::new(),
-                    planned: planned.clone(),
-                    search,
-                    bitmap,
-                    direction,
-                    sort: may_sort.then(|| Comparator::new(&plan.order, node.ps.state)),
-                    memory: memory::child_of(parent, c"coldfront index rows"),
-                    prefetch_memory: None,
-                    prefetched: Prefetched::default(),
-                    totals: Totals::default(),
-                    ranges: VecDeque::new(),
-                    pending: VecDeque::new(),
-                    returned: Vec::new(),
-                    batch_rows: 0,
-                    uncovered: Vec::new(),
-                }
-            })
-        }
+        let (parent, relid) = (node.memory(), node.relid());
+        parent.run(|| {
+            let parts = if planned.reads_ranges { &reader.index.parts[..] } else { &[] };
+            let search = Search::new(parts, relid, conditions);
+            let direction = search.direction(parts, &plan.order);
+            // A bitmap names its conditions by their positions, so it needs the whole list.
+            let bitmap = planned.bitmap.as_ref().filter(|_| plan.expressions(node).1 == conditions);
+            let bitmap =
+                bitmap.and_then(|(it, rows)| Some((Bitmap::new(it, reader.indexes(), relid, conditions)?, *rows)));
+            // SAFETY: the operands have neither columns nor subplans, and their states live as long as the executor.
+            let compile = |value| unsafe { Expression::new(value, node.plan_state(), node.context()) };
+            let operands = search.operands().chain(bitmap.iter().flat_map(|(bitmap, _)| bitmap.operands()));
+            let mut operands: Vec<_> = operands.map(|it| (it.value, compile(it.value))).collect();
+            operands.sort_unstable_by_key(|(value, _)| value.as_ptr());
+            let may_sort = direction.is_none() || (bitmap.is_some() && !plan.order.is_empty());
+            let filters = planned.discards_rows && plan.costly_condition.is_none();
+            let tested = if filters {
+                comparisons::attributes(node.planned().builder().list(conditions.iter().copied()), relid)
+            } else {
+                Vec::new()
+            };
+            if filters || may_sort {
+                reader.defer_parsing(&Vec::from_iter(plan.order.iter().map(|key| key.attribute).chain(tested.clone())));
+            }
+            Self {
+                filter: filters.then(|| EarlyFilter::new(node, conditions, tested)),
+                operands: Operands(operands),
+                reader,
+                scanned_us: 0,
+                files_to_scan: Vec::new(),
+                proven: Vec::new(),
+                planned: planned.clone(),
+                search,
+                bitmap,
+                direction,
+                sort: may_sort.then(|| plan.comparator(node)),
+                memory: parent.child(c"coldfront index rows"),
+                prefetch_memory: None,
+                prefetched: Prefetched::default(),
+                totals: Totals::default(),
+                ranges: VecDeque::new(),
+                pending: VecDeque::new(),
+                returned: Vec::new(),
+                batch_rows: 0,
+                uncovered: Vec::new(),
+            }
+        })
     }
 
     fn request(&self, ranges: Vec<Range>, rows_max: u32, rows_per_range_max: u32) -> Seek {
@@ -182,30 +172,25 @@ impl IndexRows {
 
     /// Begins a scan with the current values of the parameters, or returns false if it gives up. With `needs_all`, it will
     /// not give up later.
-    ///
-    /// # Safety
-    /// The node is running.
-    pub unsafe fn start(&mut self, node: &ScanState, batches: Option<&KeyBatches>, needs_all: bool) -> Result<bool> {
+    pub fn start(&mut self, node: TableScan, batches: Option<&KeyBatches>, needs_all: bool) -> Result<bool> {
         self.totals.has_stopped_early |= !self.ranges.is_empty();
         self.reset();
         // The rows of a reply are in no slot, which an expression would need.
         let cannot_sort = self.sort.as_ref().is_some_and(Comparator::has_expressions);
         let needs_all = needs_all || !self.reader.can_resume();
-        // SAFETY: a slot has its own copy of a row, so nothing refers to the last reply.
-        unsafe {
-            if cannot_sort || batches.is_some_and(|batches| self.is_query_cheaper(batches)) {
-                return Ok(false);
-            }
-            self.totals.scans += 1;
-            pg_sys::MemoryContextReset(self.memory);
-            let has_started = PgMemoryContexts::For(self.memory).switch_to(|_| -> Result<bool> {
-                Ok(self.start_bitmap(node, needs_all)? || self.start_ranges(node, batches, needs_all)?)
-            })?;
-            if !has_started {
-                self.ranges.clear();
-            }
-            Ok(has_started)
+        if cannot_sort || batches.is_some_and(|batches| self.is_query_cheaper(batches)) {
+            return Ok(false);
         }
+        self.totals.scans += 1;
+        // SAFETY: a slot has its own copy of a row, so nothing refers to the last reply.
+        unsafe { self.memory.reset() };
+        let has_started = self.memory.run(|| -> Result<bool> {
+            Ok(self.start_bitmap(needs_all)? || self.start_ranges(node, batches, needs_all)?)
+        })?;
+        if !has_started {
+            self.ranges.clear();
+        }
+        Ok(has_started)
     }
 
     fn reset(&mut self) {
@@ -218,7 +203,7 @@ impl IndexRows {
     }
 
     /// Whether a nested loop has met so many rows that one query should serve the rest of its batch of outer rows.
-    unsafe fn is_query_cheaper(&self, batches: &KeyBatches) -> bool {
+    fn is_query_cheaper(&self, batches: &KeyBatches) -> bool {
         let (Totals { scans, rows, has_stopped_early }, rows_max) = (&self.totals, u64::from(self.planned.rows_max));
         // A query would return all rows of each key, although the loop may want only the first.
         if *has_stopped_early || *rows <= rows_max / 2 {
@@ -228,18 +213,16 @@ impl IndexRows {
         let further_rows_per_key = (*rows as f64 / *scans as f64 - 1.0).max(0.0);
         let counts = self.reader.counts;
         let rows_per_key = further_rows_per_key + counts.rows_from_pages as f64 / *rows as f64;
-        // SAFETY: the join is running its inner side.
-        unsafe { batches.has_current_rows() || batches.remaining_keys() as f64 * rows_per_key > rows_max as f64 }
+        batches.has_current_rows() || batches.remaining_keys() as f64 * rows_per_key > rows_max as f64
     }
 
-    unsafe fn start_bitmap(&mut self, node: &ScanState, needs_all: bool) -> Result<bool> {
+    fn start_bitmap(&mut self, needs_all: bool) -> Result<bool> {
         let Some((bitmap, rows_max)) = &self.bitmap else { return Ok(false) };
         let needs_all = needs_all || self.sort.is_some();
         let may_scan_some_files = !needs_all && self.reader.shares_files_with_scans();
         let mut evaluation = Evaluation {
             reader: &mut self.reader,
-            // SAFETY: the node is running.
-            values: &|operand| unsafe { self.operands.value(node, operand) },
+            values: &|operand| self.operands.value(operand),
             rows_max: POSITIONS_MAX.min(rows_max.saturating_mul(POSITIONS_PER_ROW)),
             scanned_us: self.scanned_us,
             uncovered: Default::default(),
@@ -261,18 +244,16 @@ impl IndexRows {
         if needs_all { self.fetch_all(true) } else { Ok(true) }
     }
 
-    unsafe fn start_ranges(&mut self, node: &ScanState, batches: Option<&KeyBatches>, needs_all: bool) -> Result<bool> {
+    fn start_ranges(&mut self, node: TableScan, batches: Option<&KeyBatches>, needs_all: bool) -> Result<bool> {
         self.reset();
-        // SAFETY: the search was matched to the index, and the node is running.
-        let find =
-            || unsafe { ranges::of(&self.search, &self.reader.index.parts, &|it| self.operands.value(node, it)) };
+        // SAFETY: the search was matched to the index, and the values are those of its operands.
+        let find = || unsafe { ranges::of(&self.search, &self.reader.index.parts, &|it| self.operands.value(it)) };
         let Some(mut ranges) = self.planned.reads_ranges.then(find).flatten() else { return Ok(false) };
         if self.direction == Some(true) {
             ranges.reverse();
         }
         let known = match (&ranges[..], batches) {
-            // SAFETY: the node is running.
-            ([only], Some(batches)) => unsafe { self.find_prefetched(node, only, batches) }?,
+            ([only], Some(batches)) => self.find_prefetched(node, only, batches)?,
             _ => None,
         };
         (self.ranges, self.batch_rows) = (ranges.into(), self.planned.first_rows);
@@ -308,36 +289,28 @@ impl IndexRows {
     }
 
     /// A wrong guess of a later range costs only time, because rows are looked up by their range.
-    unsafe fn find_prefetched(
-        &mut self,
-        node: &ScanState,
-        range: &Range,
-        batches: &KeyBatches,
-    ) -> Result<Option<Found>> {
+    fn find_prefetched(&mut self, node: TableScan, range: &Range, batches: &KeyBatches) -> Result<Option<Found>> {
         let key = (range.low.clone(), range.high.clone());
         let was_in_vain = self.prefetched.by_range.len() > 2 && self.prefetched.uses == 1;
         if !was_in_vain && !self.reader.index.was_declined_recently() && !self.prefetched.by_range.contains_key(&key) {
             self.prefetched = Prefetched::default();
-            // SAFETY: the node is running, and its last scan has ended.
-            self.prefetched = unsafe {
-                let create = || memory::child_of((*node.ps.state).es_query_cxt, c"coldfront prefetched rows");
-                let memory = *self.prefetch_memory.get_or_insert_with(create);
-                pg_sys::MemoryContextReset(memory);
-                PgMemoryContexts::For(memory).switch_to(|_| self.prefetch(node, batches))?
-            };
+            let memory = *self.prefetch_memory.get_or_insert_with(|| node.memory().child(c"coldfront prefetched rows"));
+            // SAFETY: the last scan has ended, and the prefetched rows have just been discarded.
+            unsafe { memory.reset() };
+            self.prefetched = memory.run(|| self.prefetch(batches))?;
         }
         Ok(self.prefetched.by_range.get(&key).cloned().inspect(|_| self.prefetched.uses += 1))
     }
 
-    unsafe fn prefetch(&mut self, node: &ScanState, batches: &KeyBatches) -> Result<Prefetched> {
+    fn prefetch(&mut self, batches: &KeyBatches) -> Result<Prefetched> {
         // SAFETY: the values of the outer rows have the types of their parameters.
         let ranges: Vec<_> = unsafe {
-            let upcoming = |it: &Operand| Some((it.value, batches.upcoming(it.value, RANGES_MAX)?));
+            let upcoming = |it: &Operand<'static>| Some((it.value, batches.upcoming(it.value, RANGES_MAX)?));
             let lists: Vec<_> = self.search.operands().filter_map(upcoming).collect();
             let ranges_of = |row: usize| {
                 ranges::of(&self.search, &self.reader.index.parts, &|operand| {
                     let list = lists.iter().find(|(own, _)| *own == operand.value);
-                    list.map_or_else(|| self.operands.value(node, operand), |(_, values)| values[row])
+                    list.map_or_else(|| self.operands.value(operand), |(_, values)| values[row])
                 })
             };
             let rows = lists.first().map_or(0, |(_, values)| values.len());
@@ -375,26 +348,22 @@ impl IndexRows {
         };
         let ranges = self.ranges.iter().take_while(fits).cloned().collect();
         let mut request = self.request(ranges, self.batch_rows.min(self.planned.rows_max), u32::MAX);
-        // SAFETY: the context lives until `close`.
-        let reply = unsafe { PgMemoryContexts::For(self.memory).switch_to(|_| self.reader.seek(&mut request)) }?;
+        let reply = self.memory.run(|| self.reader.seek(&mut request))?;
         if reply.is_none() && request.ranges.len() == self.ranges.len() {
             self.files_to_scan = std::mem::take(&mut self.reader.files_to_scan);
         }
         Ok(reply.map(|(rows, found)| self.take(&rows.into(), found)).is_some())
     }
 
-    /// # Safety
-    /// The scan has started, and the slot has the table's row type.
-    pub unsafe fn next(&mut self, slot: *mut pg_sys::TupleTableSlot) -> Result<Step> {
+    /// Stores the next row in one of the node's slots.
+    pub fn next(&mut self, slot: Slot<'static>) -> Result<Step> {
         loop {
             while let Some((rows, row)) = self.pending.pop_front() {
                 self.returned.push(rows.id(row));
                 // SAFETY: the memory of the rows is reset only when none is pending, and the slot copies the values.
                 unsafe {
                     if self.filter.as_ref().is_none_or(|filter| filter.passes(&rows, row)) {
-                        return Ok(Step::Row(
-                            PgMemoryContexts::For(self.memory).switch_to(|_| self.reader.store(&rows, row, slot)),
-                        ));
+                        return Ok(Step::Row(self.memory.run(|| self.reader.store(&rows, row, slot))));
                     }
                 }
             }
@@ -404,7 +373,7 @@ impl IndexRows {
             }
             interrupts::serve();
             // SAFETY: no row of the last reply is pending.
-            unsafe { pg_sys::MemoryContextReset(self.memory) };
+            unsafe { self.memory.reset() };
             if self.returned.len() >= self.planned.rows_max as usize || !self.fetch()? {
                 return Ok(self.give_up());
             }
@@ -419,8 +388,10 @@ impl IndexRows {
     }
 
     pub fn close(self) {
-        // SAFETY: the contexts were created for this value, and are deleted once.
-        self.prefetch_memory.into_iter().chain([self.memory]).for_each(|it| unsafe { pg_sys::MemoryContextDelete(it) });
+        for memory in self.prefetch_memory.into_iter().chain([self.memory]) {
+            // SAFETY: the context was created for this value, and is deleted once.
+            unsafe { pg_sys::MemoryContextDelete(memory.as_ptr()) };
+        }
         self.reader.close();
     }
 }

@@ -4,19 +4,17 @@
 
 use std::collections::HashMap;
 
-use pgrx::{
-    PgMemoryContexts,
-    pg_sys::{self, Datum, ScanState},
-};
+use pgrx::pg_sys::{self, Datum};
 
-use super::outer_rows::OuterRows;
+use super::{outer_rows::OuterRows, table_scan::TableScan};
 use crate::{
     delta::bulk::spool::{Position, Spool},
     error::Result,
     pg::{
-        expressions, interrupts,
-        memory::{self, in_temporary_context},
-        node,
+        expressions,
+        handles::Slot,
+        interrupts,
+        memory::{Memory, in_temporary_context},
         tree::Tree,
     },
     table::{
@@ -36,7 +34,7 @@ const SPILLED_ROWS_MAX: usize = 4 << 20;
 
 /// A condition `column = parameter`.
 struct Key {
-    equality: Equality,
+    equality: Equality<'static>,
     parameter: usize,
     /// The attribute of the outer row that the parameter stands for.
     outer: i16,
@@ -53,10 +51,10 @@ pub enum Stored {
 pub type Row = (u64, Stored);
 
 pub struct KeyBatches {
-    join: *mut pg_sys::NestLoopState,
+    join: Tree<'static, pg_sys::NestLoopState>,
     keys: Vec<Key>,
     batch: Option<u64>,
-    memory: pg_sys::MemoryContext,
+    memory: Option<Memory<'static>>,
     rows: HashMap<u64, Vec<Row>>,
     /// The rows that exceed the memory of a hash table.
     spool: Spool,
@@ -67,132 +65,113 @@ pub struct KeyBatches {
 }
 
 /// If an expression is a parameter that a join sets, returns its number and the attribute of the outer row.
-unsafe fn supplied(join: *mut pg_sys::NestLoopState, value: *mut pg_sys::Node) -> Option<(usize, i16)> {
-    // SAFETY: each cast follows a check of the tag, and the value of a loop's parameter is a column of its outer side.
-    unsafe {
-        let value = &*node::cast::<pg_sys::Param>(node::unlabeled(value))?;
-        (value.paramkind == pg_sys::ParamKind::PARAM_EXEC).then_some(())?;
-        let all = node::members::<pg_sys::NestLoopParam>((*(*join).js.ps.plan.cast::<pg_sys::NestLoop>()).nestParams);
-        let own = all.into_iter().find(|it| (**it).paramno == value.paramid)?;
-        Some((value.paramid as usize, (*(*own).paramval).varattno))
-    }
+fn supplied(join: Tree<pg_sys::NestLoopState>, value: Tree) -> Option<(usize, i16)> {
+    let value = value.unlabeled().downcast::<pg_sys::Param>()?;
+    (value.paramkind() == pg_sys::ParamKind::PARAM_EXEC).then_some(())?;
+    let all = join.plan_state().plan().expect_kind::<pg_sys::NestLoop>().nest_params();
+    let own = all.iter().find(|it| it.paramno() == value.paramid())?;
+    Some((value.paramid() as usize, own.paramval().expect_kind::<pg_sys::Var>().varattno()))
 }
 
 impl KeyBatches {
     /// Returns `None` unless the join supplies a key of the scan.
     ///
     /// # Safety
-    /// The scan of `relid` with these conditions is on the inner side of the initialized join.
+    /// The scan of `relid` with these conditions is on the inner side of the join. The result is used only while that scan
+    /// runs, and with slots of its row type.
     pub unsafe fn new(
-        join: *mut pg_sys::NestLoopState,
+        join: Tree<'static, pg_sys::NestLoopState>,
         relid: pg_sys::Index,
-        conditions: &[*mut pg_sys::Node],
+        conditions: &[Tree<'static>],
     ) -> Option<Self> {
-        // SAFETY: the conditions are expressions.
-        unsafe {
-            let key = |condition: &*mut pg_sys::Node| {
-                let equality = comparisons::equality(*condition, relid)?;
-                let (parameter, outer) = supplied(join, equality.value)?;
-                Some(Key { hashes: equality.batch_hashes()?, equality, parameter, outer })
-            };
-            let keys: Vec<_> = conditions.iter().filter_map(key).collect();
-            let has_only_keys =
-                conditions.iter().filter(|it| expressions::comes_from_nodes(Tree::optional(**it))).count()
-                    == keys.len();
-            let (batch, memory, rows, spool, has_overflowed) = Default::default();
-            (!keys.is_empty()).then_some(Self { join, keys, batch, memory, rows, spool, has_overflowed, has_only_keys })
-        }
+        let key = |condition: &Tree<'static>| {
+            let equality = comparisons::equality(*condition, relid)?;
+            let (parameter, outer) = supplied(join, equality.value)?;
+            Some(Key { hashes: equality.batch_hashes()?, equality, parameter, outer })
+        };
+        let keys: Vec<_> = conditions.iter().filter_map(key).collect();
+        let has_only_keys = conditions.iter().filter(|it| expressions::comes_from_nodes(**it)).count() == keys.len();
+        let (batch, memory, rows, spool, has_overflowed) = Default::default();
+        (!keys.is_empty()).then_some(Self { join, keys, batch, memory, rows, spool, has_overflowed, has_only_keys })
+    }
+
+    fn outer<'a>(&self) -> &'a OuterRows {
+        // SAFETY: the join is running its inner side, and no method keeps the result.
+        unsafe { OuterRows::of(self.join) }
     }
 
     /// Returns the number of later outer rows that one query could serve in place of an index.
-    ///
-    /// # Safety
-    /// The join is running its inner side.
-    pub unsafe fn remaining_keys(&self) -> usize {
-        // SAFETY: the join is running its inner side.
-        if self.has_only_keys && !self.has_overflowed { unsafe { OuterRows::of(self.join) }.remaining() } else { 0 }
+    pub fn remaining_keys(&self) -> usize {
+        if self.has_only_keys && !self.has_overflowed { self.outer().remaining() } else { 0 }
     }
 
     /// Whether a query has already fetched the rows for the current outer row.
-    ///
-    /// # Safety
-    /// The join is running its inner side.
-    pub unsafe fn has_current_rows(&self) -> bool {
-        // SAFETY: the join is running its inner side.
-        self.batch.is_some() && !self.has_overflowed && self.batch == unsafe { OuterRows::of(self.join) }.batch()
+    pub fn has_current_rows(&self) -> bool {
+        self.batch.is_some() && !self.has_overflowed && self.batch == self.outer().batch()
     }
 
     /// Stores a row of the current batch in a slot, and returns its ID.
     ///
     /// # Safety
-    /// The slot has the row type of `table`.
-    pub unsafe fn store(&self, table: pg_sys::Oid, (id, row): Row, slot: *mut pg_sys::TupleTableSlot) -> Result<u64> {
+    /// The row comes from the last call of [`Self::rows`].
+    pub unsafe fn store(&self, table: pg_sys::Oid, (id, row): Row, slot: Slot<'static>) -> Result<u64> {
         // SAFETY: a row lives until the next batch, and the spool has rows of the same type.
         unsafe {
             match row {
-                Stored::InMemory(row) => pg_sys::ExecForceStoreHeapTuple(row, slot, false),
+                Stored::InMemory(row) => pg_sys::ExecForceStoreHeapTuple(row, slot.as_ptr(), false),
                 // A plan that uses the version of a row reads all its columns.
                 Stored::Spilled(position) => old_rows::store_spooled(table, id, &mut self.spool.read(position)?, slot),
             }
-            ((*slot).tts_tid, (*slot).tts_tableOid) = (tid::of_row(id), table);
         }
+        slot.set_tid(tid::of_row(id));
+        slot.set_table(table);
         Ok(id)
     }
 
     /// Returns the values that an expression will have in at most `count` outer rows from the current one on, if they are known.
-    ///
-    /// # Safety
-    /// The join is running its inner side, to which the expression belongs.
-    pub unsafe fn upcoming(&self, expression: *mut pg_sys::Node, count: usize) -> Option<Vec<Option<Datum>>> {
-        // SAFETY: the outer rows have the attribute of each parameter.
-        unsafe {
-            let ((_, attribute), outer) = (supplied(self.join, expression)?, OuterRows::of(self.join));
-            outer.batch().map(|_| outer.values(attribute, count))
-        }
+    pub fn upcoming(&self, expression: Tree<'static>, count: usize) -> Option<Vec<Option<Datum>>> {
+        let ((_, attribute), outer) = (supplied(self.join, expression)?, self.outer());
+        outer.batch().map(|_| outer.values(attribute, count))
     }
 
     /// Returns the candidates for the current outer row, or `None` if it needs a query of its own. `open` begins a scan with
     /// the given conditions.
-    ///
-    /// # Safety
-    /// The node is running, and the slot has its row type.
-    pub unsafe fn rows(
+    pub fn rows(
         &mut self,
-        (node, slot): (&ScanState, *mut pg_sys::TupleTableSlot),
-        conditions: &[*mut pg_sys::Node],
-        open: impl FnOnce(&[*mut pg_sys::Node]) -> ColdScan,
+        node: TableScan,
+        conditions: &[Tree<'static>],
+        open: impl FnOnce(&[Tree<'static>]) -> ColdScan,
     ) -> Result<Option<Vec<Row>>> {
-        // SAFETY: the join has set its parameters for the current outer row.
-        unsafe {
-            let (outer, estate) = (OuterRows::of(self.join), &*node.ps.state);
-            if outer.batch().is_some() && !self.has_overflowed && self.batch != outer.batch() {
-                if !self.memory.is_null() {
-                    pg_sys::MemoryContextDelete(self.memory);
-                }
-                self.memory = memory::child_of(estate.es_query_cxt, c"coldfront key batch");
-                let fixed = conditions
-                    .iter()
-                    .copied()
-                    .filter(|condition| !expressions::comes_from_nodes(Tree::optional(*condition)));
-                let list = |key: &Key| {
-                    key.equality.with_any(outer.values(key.outer, usize::MAX).into_iter().flatten().collect())
-                };
-                let scan = in_temporary_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>()));
-                self.batch = outer.batch();
-                self.read(scan, slot, SPILLED_ROWS_MAX.min(outer.remaining() * ROWS_PER_KEY_MAX))?;
+        let outer = self.outer();
+        if outer.batch().is_some() && !self.has_overflowed && self.batch != outer.batch() {
+            if let Some(previous) = self.memory.take() {
+                // SAFETY: the rows of the previous batch are about to be replaced.
+                unsafe { pg_sys::MemoryContextDelete(previous.as_ptr()) };
             }
-            if outer.batch().is_none() || self.has_overflowed {
-                return Ok(None);
-            }
-            let hash = self.hash(1, |key| {
-                let parameter = &*estate.es_param_exec_vals.add(key.parameter);
-                (!parameter.isnull).then_some(parameter.value)
-            });
-            Ok(Some(hash.and_then(|hash| self.rows.get(&hash)).cloned().unwrap_or_default()))
+            let memory = *self.memory.insert(node.memory().child(c"coldfront key batch"));
+            let fixed = conditions.iter().copied().filter(|condition| !expressions::comes_from_nodes(*condition));
+            // SAFETY: the attribute of the outer rows has the type of its parameter, and each key has hash functions.
+            let list = |key: &Key| unsafe {
+                key.equality.with_any(outer.values(key.outer, usize::MAX).into_iter().flatten().collect())
+            };
+            let scan = in_temporary_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>()));
+            self.batch = outer.batch();
+            self.read(scan, node.slot(), memory, SPILLED_ROWS_MAX.min(outer.remaining() * ROWS_PER_KEY_MAX))?;
         }
+        if outer.batch().is_none() || self.has_overflowed {
+            return Ok(None);
+        }
+        // SAFETY: the join has set its parameters for the current outer row.
+        let hash = unsafe {
+            self.hash(1, |key| {
+                let parameter = &*(*node.estate().as_ptr()).es_param_exec_vals.add(key.parameter);
+                (!parameter.isnull).then_some(parameter.value)
+            })
+        };
+        Ok(Some(hash.and_then(|hash| self.rows.get(&hash)).cloned().unwrap_or_default()))
     }
 
-    unsafe fn read(&mut self, mut scan: ColdScan, slot: *mut pg_sys::TupleTableSlot, spilled_max: usize) -> Result<()> {
+    fn read(&mut self, mut scan: ColdScan, slot: Slot<'static>, memory: Memory<'_>, spilled_max: usize) -> Result<()> {
         (self.rows, self.spool) = Default::default();
         // SAFETY: the slot has a row of the table after each fetch.
         unsafe {
@@ -201,18 +180,14 @@ impl KeyBatches {
                 && let Some(id) = scan.next(slot)?
             {
                 interrupts::serve();
-                let hash = self.hash(0, |key| {
-                    let mut is_null = false;
-                    Some(pg_sys::slot_getattr(slot, key.equality.attribute.into(), &raw mut is_null))
-                        .filter(|_| !is_null)
-                });
+                let hash = self.hash(0, |key| slot.column(key.equality.attribute));
                 let stored = if room > 0 {
-                    let copy = PgMemoryContexts::For(self.memory).switch_to(|_| pg_sys::ExecCopySlotHeapTuple(slot));
+                    let copy = memory.run(|| pg_sys::ExecCopySlotHeapTuple(slot.as_ptr()));
                     room -= (*copy).t_len as isize + size_of::<pg_sys::HeapTupleData>() as isize;
                     Stored::InMemory(copy)
                 } else {
                     let position = self.spool.next_position();
-                    pg_sys::slot_getallattrs(slot);
+                    slot.deform_all();
                     self.spool.push(id, slot)?;
                     spilled += 1;
                     Stored::Spilled(position)

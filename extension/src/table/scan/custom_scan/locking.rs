@@ -10,17 +10,23 @@
 
 use std::rc::Rc;
 
-use pgrx::pg_sys::{self, ScanState};
+use pgrx::pg_sys;
 
 use super::{
     cold_rows::{ColdRows, Gate},
     heap_rows::HeapRows,
     plan::Plan,
+    table_scan::TableScan,
 };
 use crate::{
     delta::bulk::View,
     error::Result,
-    pg::{expressions, node, subxact, tree::Tree, xact},
+    pg::{
+        executor::Expression,
+        expressions, subxact,
+        tree::{Kind, Step, Tree, Walk},
+        xact,
+    },
     scan::verification,
     table::{lake::Lake, scan::cold_bounds::ColdBounds},
 };
@@ -29,11 +35,8 @@ use crate::{
 const PREVIEW_ROWS: usize = 1_000;
 
 /// If this waits for a lock, the ExecutorStart hook restarts the statement with a new snapshot.
-///
-/// # Safety
-/// The node is being initialized, and has this plan.
-pub unsafe fn at_start(
-    (node, plan): (&ScanState, &Plan),
+pub fn at_start(
+    (node, plan): (TableScan, &Plan),
     lake: &Rc<Lake>,
     heap: &mut HeapRows,
     cold: &mut ColdRows,
@@ -43,89 +46,76 @@ pub unsafe fn at_start(
     }
     lake.lock_hot_tids();
     cold.lacks_lock = true;
-    // SAFETY: the conditions belong to the node, and only those that do not depend on other nodes are evaluated.
-    unsafe {
-        // EvalPlanQual initializes all scans again, but may run none of them.
-        if !(*node.ps.state).es_epq_active.is_null() {
-            return Ok(());
-        }
-        let mut known = cold.conditions.clone();
-        known.retain(|condition| !expressions::comes_from_nodes(Tree::optional(*condition)));
-        if lake.locks_late() {
-            let is_decided = known.len() == cold.conditions.len() || (plan.is_joined && plan.index.is_none());
-            if is_decided && !plan.is_only_top_n {
-                let bounds = ColdBounds::seen_by(lake, (*node.ps.state).es_snapshot)?;
-                let may_match = Gate::new(node, &known, bounds).is_open(node);
-                cold.is_excluded = !(may_match && cold.lock_if_matched((node, plan), &known, lake)?);
-            }
-            return Ok(());
-        }
-        if xact::uses_transaction_snapshot() {
-            return Ok(());
-        }
-        cold.is_excluded = !may_fail(node, &known) && meets_only_hot_rows((node, plan), lake, &known, (heap, cold));
+    // EvalPlanQual initializes all scans again, but may run none of them.
+    if node.estate().is_rechecking() {
+        return Ok(());
     }
+    // Only the conditions that do not depend on other nodes can be evaluated yet.
+    let mut known = cold.conditions.clone();
+    known.retain(|condition| !expressions::comes_from_nodes(*condition));
+    if lake.locks_late() {
+        let is_decided = known.len() == cold.conditions.len() || (plan.is_joined && plan.index.is_none());
+        if is_decided && !plan.is_only_top_n {
+            let bounds = ColdBounds::seen_by(lake, node.snapshot())?;
+            let may_match = Gate::new(node, &known, bounds).is_open();
+            cold.is_excluded = !(may_match && cold.lock_if_matched((node, plan), &known, lake)?);
+        }
+        return Ok(());
+    }
+    if xact::uses_transaction_snapshot() {
+        return Ok(());
+    }
+    cold.is_excluded = !may_fail(node, &known) && meets_only_hot_rows((node, plan), lake, &known, (heap, cold));
     cold.lacks_lock = cold.is_excluded;
     if cold.lacks_lock { Ok(()) } else { lake.lock_rows() }
 }
 
 /// Whether the value of an operand raises an error, which must wait until the scan runs.
-unsafe fn may_fail(scan: &ScanState, conditions: &[*mut pg_sys::Node]) -> bool {
-    use pg_sys::NodeTag::{T_ArrayCoerceExpr, T_CaseExpr, T_Const, T_List, T_Param, T_Var};
-    // SAFETY: an expression without columns can be evaluated without a row, unless it is a part of one of those two nodes.
-    let visit = &mut |found: *mut pg_sys::Node, _| unsafe {
-        match (*found).type_ {
-            T_Var | T_Const | T_Param => node::Step::Past,
-            T_CaseExpr | T_ArrayCoerceExpr if pg_sys::contain_var_clause(found) => node::Step::Found,
-            tag if tag == T_List || pg_sys::contain_var_clause(found) => node::Step::Into,
-            _ if !expressions::may_raise(Tree::new(found)) => node::Step::Past,
-            _ => {
-                let state = || pg_sys::ExecInitExprWithParams(found.cast(), (*scan.ps.state).es_param_list_info);
-                let value = subxact::attempt(|| expressions::evaluate(state(), scan.ps.ps_ExprContext));
-                if value.is_some() { node::Step::Past } else { node::Step::Found }
-            }
+fn may_fail(scan: TableScan, conditions: &[Tree<'static>]) -> bool {
+    let visit = |found: Tree<'static>, _| match found.kind() {
+        Kind::Var(_) | Kind::Const(_) | Kind::Param(_) => Step::Past,
+        Kind::CaseExpr(_) | Kind::ArrayCoerceExpr(_) if found.has_columns() => Step::Found,
+        Kind::List(_) => Step::Into,
+        _ if found.has_columns() => Step::Into,
+        _ if !expressions::may_raise(found) => Step::Past,
+        _ => {
+            // SAFETY: an expression without columns needs no row, unless it is a part of a CASE or of an array's cast.
+            let value = subxact::attempt(|| unsafe { Expression::detached(found, scan.plan_state()) }.value());
+            if value.is_some() { Step::Past } else { Step::Found }
         }
     };
-    // SAFETY: the conditions are expressions.
-    conditions.iter().any(|condition| unsafe { node::walk(*condition, visit) })
+    conditions.iter().any(|condition| condition.walk(visit))
 }
 
-unsafe fn meets_only_hot_rows(
-    (node, plan): (&ScanState, &Plan),
+fn meets_only_hot_rows(
+    (node, plan): (TableScan, &Plan),
     lake: &Lake,
-    known: &[*mut pg_sys::Node],
+    known: &[Tree<'static>],
     (heap, cold): (&mut HeapRows, &mut ColdRows),
 ) -> bool {
-    // SAFETY: the heap part is read only if the values of all conditions are known, and the scan is rewound afterward.
-    unsafe {
-        let is_constant = known.len() == cold.conditions.len() && heap.child.is_none_or(|child| is_independent(child));
-        let is_lookup = is_constant && plan.index.is_some();
-        if !is_lookup && !Gate::new(node, known, ColdBounds::of_cutoff(lake)).is_open(node) {
-            return true;
-        }
-        if !is_constant || (!is_lookup && cold.gate(node).is_open(node)) {
-            return false;
-        }
-        verification::permit(node.ps.state, lake.table);
-        let view = View::default();
-        let mut rows = std::iter::from_fn(|| heap.next(node, &view)).enumerate();
-        let are_hot = rows.all(|(count, row)| count < PREVIEW_ROWS && !lake.may_move(row));
-        let is_answered = heap.has_found_key || heap.has_null_key;
-        heap.rewind(node);
-        are_hot && (is_answered || !cold.gate(node).is_open(node))
+    // The heap part is read only if the values of all conditions are known, and the scan is rewound afterward.
+    let is_constant = known.len() == cold.conditions.len() && heap.child.is_none_or(is_independent);
+    let is_lookup = is_constant && plan.index.is_some();
+    if !is_lookup && !Gate::new(node, known, ColdBounds::of_cutoff(lake)).is_open() {
+        return true;
     }
+    if !is_constant || (!is_lookup && cold.gate(node).is_open()) {
+        return false;
+    }
+    verification::permit(node.estate(), lake.table);
+    let view = View::default();
+    let mut rows = std::iter::from_fn(|| heap.next(node, &view)).enumerate();
+    let are_hot = rows.all(|(count, row)| count < PREVIEW_ROWS && !lake.may_move(row));
+    let is_answered = heap.has_found_key || heap.has_null_key;
+    heap.rewind(node);
+    are_hot && (is_answered || !cold.gate(node).is_open())
 }
 
 /// Whether a child can run before the rest of its plan is initialized.
-unsafe fn is_independent(child: *mut pg_sys::PlanState) -> bool {
-    use pg_sys::NodeTag::{T_BitmapHeapScan, T_IndexScan};
-    // SAFETY: each cast follows a check of the tag.
-    unsafe {
-        let conditions = match (*(*child).plan).type_ {
-            T_IndexScan => (*(*child).plan.cast::<pg_sys::IndexScan>()).indexqualorig.cast(),
-            T_BitmapHeapScan => (*(*child).plan.cast::<pg_sys::BitmapHeapScan>()).bitmapqualorig.cast(),
-            _ => return false,
-        };
-        !expressions::comes_from_nodes(Tree::optional(conditions)) && !pg_sys::contain_subplans(conditions)
-    }
+fn is_independent(child: Tree<pg_sys::PlanState>) -> bool {
+    let of_index = child.plan().downcast::<pg_sys::IndexScan>().map(|scan| scan.indexqualorig());
+    let of_bitmap = child.plan().downcast::<pg_sys::BitmapHeapScan>().map(|scan| scan.bitmapqualorig());
+    of_index
+        .or(of_bitmap)
+        .is_some_and(|conditions| !expressions::comes_from_nodes(conditions) && !conditions.has_subplans())
 }

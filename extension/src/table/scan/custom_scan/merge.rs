@@ -9,21 +9,22 @@
 
 use std::{cell::Cell, ptr::null_mut};
 
-use pgrx::{
-    PgMemoryContexts,
-    pg_sys::{self, ScanState, TupleTableSlot},
-};
+use pgrx::pg_sys::{self, TupleTableSlot};
 
-use super::{cold_rows::ColdRows, heap_rows::HeapRows, heap_sort::HeapSort, plan::Plan};
+use super::{cold_rows::ColdRows, heap_rows::HeapRows, heap_sort::HeapSort, plan::Plan, table_scan::TableScan};
 use crate::{
     error::Result,
-    pg::{executor, node},
+    pg::{
+        executor,
+        handles::{Slot, SlotKind},
+        tree::Tree,
+    },
     table::{
         lake::Lake,
         plan::hot_paths,
         scan::{
             cold_bounds::{ColdBounds, ColumnBound},
-            sort_keys::{self, Comparator},
+            sort_keys::Comparator,
         },
     },
 };
@@ -37,28 +38,28 @@ thread_local! {
 }
 
 pub enum Next {
-    Hot(*mut TupleTableSlot),
-    Cold(*mut TupleTableSlot, u64),
-    Marker(*mut TupleTableSlot),
+    Hot(Slot<'static>),
+    Cold(Slot<'static>, u64),
+    Marker(Slot<'static>),
     End,
 }
 
 #[derive(Default)]
 pub struct Merge {
     /// The next row of each side, if it has been fetched.
-    hot: Option<*mut TupleTableSlot>,
+    hot: Option<Slot<'static>>,
     cold: Option<u64>,
     has_no_more_hot_rows: bool,
     /// [`Self::next_early_row`] has fetched the next row of the heap part, or found that there is none.
     is_fetched: bool,
     pub sort: Option<HeapSort>,
     /// The slot of the next cold row, and the comparator.
-    opened: Option<(*mut TupleTableSlot, Comparator)>,
+    opened: Option<(Slot<'static>, Comparator)>,
     /// What sorts before all cold rows, once it has been looked up.
     bound: Option<Option<ColumnBound>>,
     /// The zero-based output by which a Merge Append above sorts first.
     marker_output: Option<usize>,
-    marker: Option<*mut TupleTableSlot>,
+    marker: Option<Slot<'static>>,
     has_marked: bool,
 }
 
@@ -72,17 +73,17 @@ impl Merge {
     /// Lets the scan return markers, if its parent sorts by the scan's first key.
     ///
     /// # Safety
-    /// The scan with this plan is a child of the initialized parent.
-    pub unsafe fn attach(&mut self, (scan, plan): (&ScanState, &Plan), parent: *mut pg_sys::MergeAppendState) {
+    /// The scan with this plan is a child of the parent.
+    pub unsafe fn attach(&mut self, (scan, plan): (TableScan, &Plan), parent: Tree<pg_sys::MergeAppendState>) {
         // SAFETY: the parent has a sort key, which is an output of each child.
         unsafe {
-            let output = (*(*parent).ms_sortkeys).ssup_attno;
-            let value = (*pg_sys::get_tle_by_resno((*scan.ps.plan).targetlist, output)).expr;
-            let column = node::cast::<pg_sys::Var>(value);
-            if column.zip(plan.order.first()).is_some_and(|(column, key)| (*column).varattno == key.attribute) {
+            let output = (*(*parent.as_ptr()).ms_sortkeys).ssup_attno;
+            let entry = scan.plan_state().plan().targetlist().iter().find(|entry| entry.resno() == output);
+            let column = entry.and_then(|entry| entry.expr().downcast::<pg_sys::Var>());
+            if column.zip(plan.order.first()).is_some_and(|(column, key)| column.varattno() == key.attribute) {
                 self.marker_output = Some(output as usize - 1);
-                MERGE_APPEND.set(MERGE_APPEND.get().or((*parent).ps.ExecProcNodeReal));
-                pg_sys::ExecSetExecProcNode(parent.cast(), Some(skip_markers));
+                MERGE_APPEND.set(MERGE_APPEND.get().or(parent.plan_state().function()));
+                pg_sys::ExecSetExecProcNode(parent.plan_state().as_ptr(), Some(skip_markers));
             }
         }
     }
@@ -91,12 +92,7 @@ impl Merge {
     ///
     /// # Safety
     /// The node is running, and has this plan. An error jumps out.
-    pub unsafe fn next_early_row(
-        &mut self,
-        plan: &Plan,
-        heap: &HeapRows,
-        cold: &ColdRows,
-    ) -> Option<*mut TupleTableSlot> {
+    pub unsafe fn next_early_row(&mut self, plan: &Plan, heap: &HeapRows, cold: &ColdRows) -> Option<Slot<'static>> {
         let (bound, child) = (self.bound.as_ref()?.as_ref()?, heap.running_child()?);
         (self.hot.is_none() && !self.has_no_more_hot_rows && self.sort.is_none() && !cold.has_started())
             .then_some(())?;
@@ -111,89 +107,67 @@ impl Merge {
         early
     }
 
-    /// # Safety
-    /// The node is running, and has this plan.
-    pub unsafe fn next(
-        &mut self,
-        (node, plan): (&ScanState, &Plan),
-        heap: &mut HeapRows,
-        cold: &mut ColdRows,
-    ) -> Result<Next> {
-        // SAFETY: each side has a slot of its own, in which a row stays until the next one is fetched.
-        unsafe {
-            let needs_row = self.hot.is_none() && !self.has_no_more_hot_rows;
-            let is_new = std::mem::take(&mut self.is_fetched) || needs_row;
-            if needs_row {
-                self.hot = match &mut self.sort {
-                    Some(sort) => sort.next((node, plan), heap, &cold.nested.view),
-                    None => heap.next(node, &cold.nested.view),
-                };
-                self.has_no_more_hot_rows = self.hot.is_none();
+    /// Each side has a slot of its own, in which a row stays until the next one is fetched.
+    pub fn next(&mut self, (node, plan): (TableScan, &Plan), heap: &mut HeapRows, cold: &mut ColdRows) -> Result<Next> {
+        let needs_row = self.hot.is_none() && !self.has_no_more_hot_rows;
+        let is_new = std::mem::take(&mut self.is_fetched) || needs_row;
+        if needs_row {
+            self.hot = match &mut self.sort {
+                Some(sort) => sort.next((node, plan), heap, &cold.nested.view),
+                None => heap.next(node, &cold.nested.view),
+            };
+            self.has_no_more_hot_rows = self.hot.is_none();
+        }
+        let (key, mut bound) = (&plan.order[0], None);
+        if !cold.has_started() {
+            if self.bound.is_none() {
+                // The cutoff needs no summary.
+                let cutoff = Lake::of(node.table())?.map(|lake| ColdBounds::of_cutoff(&lake));
+                let bound = cutoff.and_then(|cutoff| key.before_cold_rows(&cutoff));
+                self.bound = Some(bound.or_else(|| key.before_cold_rows(&cold.gate(node).bounds)));
             }
-            let (key, mut bound) = (&plan.order[0], None);
-            if !cold.has_started() {
-                if self.bound.is_none() {
-                    // The cutoff needs no summary.
-                    let cutoff = Lake::of(node.ss_currentRelation)?.map(|lake| ColdBounds::of_cutoff(&lake));
-                    let bound = cutoff.and_then(|cutoff| key.before_cold_rows(&cutoff));
-                    self.bound = Some(bound.or_else(|| key.before_cold_rows(&cold.gate(node).bounds)));
-                }
-                bound = self.bound.flatten();
-                if let Some(row) = self.hot.take_if(|row| {
-                    bound.is_some_and(|bound| key.precedes(sort_keys::value_of(*row, key.attribute), &bound))
-                }) {
-                    return Ok(Next::Hot(row));
-                }
-            }
-            // With `a = b`, an index on one column is sorted by the other only among the rows that match. Any other row must not
-            // let cold rows pass, so it goes to the node, which discards it.
-            if let Some(row) =
-                self.hot.take_if(|row| is_new && self.sort.is_none() && !heap.may_match((node, plan), *row))
-            {
+            bound = self.bound.flatten();
+            if let Some(row) = self.hot.take_if(|row| {
+                // SAFETY: the attribute has the type of the key.
+                bound.is_some_and(|bound| unsafe { key.precedes(row.column(key.attribute), &bound) })
+            }) {
                 return Ok(Next::Hot(row));
             }
-            if let Some((output, bound)) = self.marker_output.zip(bound)
-                && !std::mem::replace(&mut self.has_marked, true)
-            {
-                return Ok(Next::Marker(*self.marker.get_or_insert_with(|| marker(node, output, bound.above.datum()))));
-            }
-            let (slot, comparator) = self.opened.get_or_insert_with(|| {
-                let slot = new_slot(node, (*node.ss_currentRelation).rd_att, &pg_sys::TTSOpsHeapTuple);
-                (slot, Comparator::new(&plan.order, node.ps.state))
-            });
-            if self.cold.is_none() {
-                self.cold = cold.next((node, plan), heap, *slot)?;
-            }
-            Ok(match self.cold.take_if(|_| self.hot.is_none_or(|hot| comparator.is_before(*slot, hot))) {
-                Some(id) => Next::Cold(*slot, id),
-                None => self.hot.take().map_or(Next::End, Next::Hot),
-            })
         }
+        // With `a = b`, an index on one column is sorted by the other only among the rows that match. Any other row must not
+        // let cold rows pass, so it goes to the node, which discards it.
+        if let Some(row) = self.hot.take_if(|row| is_new && self.sort.is_none() && !heap.may_match((node, plan), *row))
+        {
+            return Ok(Next::Hot(row));
+        }
+        if let Some((output, bound)) = self.marker_output.zip(bound)
+            && !std::mem::replace(&mut self.has_marked, true)
+        {
+            return Ok(Next::Marker(*self.marker.get_or_insert_with(|| marker(node, output, &bound))));
+        }
+        let (slot, comparator) = self.opened.get_or_insert_with(|| {
+            (node.estate().new_slot(node.table().descriptor(), SlotKind::HeapTuple), plan.comparator(node))
+        });
+        if self.cold.is_none() {
+            self.cold = cold.next((node, plan), heap, *slot)?;
+        }
+        Ok(match self.cold.take_if(|_| self.hot.is_none_or(|hot| comparator.is_before(*slot, hot))) {
+            Some(id) => Next::Cold(*slot, id),
+            None => self.hot.take().map_or(Next::End, Next::Hot),
+        })
     }
 }
 
-unsafe fn new_slot(
-    node: &ScanState,
-    columns: pg_sys::TupleDesc,
-    kind: &pg_sys::TupleTableSlotOps,
-) -> *mut TupleTableSlot {
-    // SAFETY: the executor owns the slot.
+fn marker(node: TableScan, output: usize, bound: &ColumnBound) -> Slot<'static> {
+    let slot = node.estate().new_slot(node.plan_state().result_descriptor(), SlotKind::Virtual);
+    slot.store_nulls();
+    // SAFETY: the output has the type of the first key, and therefore of its bound. The slot copies the value.
     unsafe {
-        let estate = node.ps.state;
-        PgMemoryContexts::For((*estate).es_query_cxt)
-            .switch_to(|_| pg_sys::ExecInitExtraTupleSlot(estate, columns, kind))
+        slot.set_value(output, Some(bound.above.datum()));
+        pg_sys::ExecMaterializeSlot(slot.as_ptr());
     }
-}
-
-unsafe fn marker(node: &ScanState, output: usize, value: pg_sys::Datum) -> *mut TupleTableSlot {
-    // SAFETY: the output has the type of the value, which the slot copies.
-    unsafe {
-        let slot = pg_sys::ExecStoreAllNullTuple(new_slot(node, node.ps.ps_ResultTupleDesc, &pg_sys::TTSOpsVirtual));
-        (*(*slot).tts_values.add(output), *(*slot).tts_isnull.add(output)) = (value, false);
-        pg_sys::ExecMaterializeSlot(slot);
-        (*slot).tts_tableOid = MARKER;
-        slot
-    }
+    slot.set_table(MARKER);
+    slot
 }
 
 /// Runs Merge Append. It has no guard, so that errors keep all their fields.

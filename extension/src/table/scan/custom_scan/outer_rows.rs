@@ -6,11 +6,16 @@
 use std::{cell::RefCell, ptr::null_mut};
 
 use pgrx::{
-    PgMemoryContexts, pg_guard,
+    pg_guard,
     pg_sys::{self, Datum, NestLoopState, PlanState, TupleTableSlot},
 };
 
-use crate::pg::memory;
+use crate::pg::{
+    handles::{OwnedSlot, Slot, SlotKind},
+    memory::Memory,
+    process,
+    tree::{Tree, Walk},
+};
 
 /// Batches grow quickly, because each may cost a scan of the table.
 const FIRST_BATCH_ROWS: usize = 128;
@@ -18,17 +23,16 @@ const GROWTH: usize = 16;
 const BATCH_ROWS_MAX: usize = 32_768;
 
 thread_local! {
-    /// The memory of their executors owns the entries.
-    static READERS: RefCell<Vec<*mut OuterRows>> = const { RefCell::new(Vec::new()) };
+    /// The reader of each outer side. The memory of its executor owns it.
+    static READERS: RefCell<Vec<(*mut PlanState, *mut OuterRows)>> = const { RefCell::new(Vec::new()) };
 }
 
 pub struct OuterRows {
-    join: *mut NestLoopState,
-    outer: *mut PlanState,
+    join: Tree<'static, NestLoopState>,
     original: pg_sys::ExecProcNodeMtd,
-    memory: pg_sys::MemoryContext,
+    memory: Memory<'static>,
     /// A slot of the kind that the outer side returns, for which the join's expressions were compiled.
-    slot: *mut TupleTableSlot,
+    slot: Option<Slot<'static>>,
     rows: Vec<pg_sys::MinimalTuple>,
     returned: usize,
     bytes: usize,
@@ -41,42 +45,28 @@ pub struct OuterRows {
 
 impl Drop for OuterRows {
     fn drop(&mut self) {
-        READERS.with_borrow_mut(|all| all.retain(|other| !std::ptr::eq(*other, self)));
+        READERS.with_borrow_mut(|all| all.retain(|(_, other)| !std::ptr::eq(*other, self)));
     }
 }
 
 fn find(outer: *mut PlanState) -> Option<*mut OuterRows> {
-    // SAFETY: a reader removes its entry when it is dropped.
-    READERS.with_borrow(|all| all.iter().copied().find(|reader| unsafe { (**reader).outer } == outer))
+    READERS.with_borrow(|all| all.iter().find(|(node, _)| *node == outer).map(|(_, reader)| *reader))
 }
 
 /// Whether the outer side of a join neither locks rows nor calls a volatile function.
-///
-/// # Safety
-/// The join is initialized.
-pub unsafe fn has_no_side_effects(join: *mut NestLoopState) -> bool {
-    #[pg_guard]
-    unsafe extern "C-unwind" fn has_any(state: *mut PlanState, context: *mut std::ffi::c_void) -> bool {
-        use pg_sys::NodeTag::{T_CteScan, T_HashJoin, T_LockRows, T_MergeJoin, T_NestLoop, T_ValuesScan};
-        // SAFETY: the node is null or initialized, and each cast follows a check of the tag.
-        unsafe {
-            let Some(plan) = state.as_ref().map(|state| state.plan) else { return false };
-            let is_volatile = |list: *mut pg_sys::List| pg_sys::contain_volatile_functions(list.cast());
-            let has_own = match (*plan).type_ {
-                T_LockRows => true,
-                T_NestLoop | T_HashJoin | T_MergeJoin => is_volatile((*plan.cast::<pg_sys::Join>()).joinqual),
-                T_ValuesScan => is_volatile((*plan.cast::<pg_sys::ValuesScan>()).values_lists),
-                T_CteScan => has_any((*state.cast::<pg_sys::CteScanState>()).cteplanstate, context),
-                _ => false,
-            };
-            has_own
-                || is_volatile((*plan).targetlist)
-                || is_volatile((*plan).qual)
-                || pg_sys::planstate_tree_walker_impl(state, Some(has_any), context)
-        }
-    }
-    // SAFETY: the join has an outer side.
-    unsafe { !has_any((*join).js.ps.lefttree, null_mut()) }
+pub fn has_no_side_effects(join: Tree<NestLoopState>) -> bool {
+    !has_side_effects(join.plan_state().outer())
+}
+
+fn has_side_effects(state: Tree<PlanState>) -> bool {
+    let plan = state.plan();
+    plan.tag() == pg_sys::NodeTag::T_LockRows
+        || plan.as_join().is_some_and(|join| join.joinqual().has_volatile_functions())
+        || plan.downcast::<pg_sys::ValuesScan>().is_some_and(|scan| scan.values_lists().has_volatile_functions())
+        || state.downcast::<pg_sys::CteScanState>().and_then(|scan| scan.cteplanstate()).is_some_and(has_side_effects)
+        || plan.targetlist().has_volatile_functions()
+        || plan.qual().has_volatile_functions()
+        || state.any_child(has_side_effects)
 }
 
 impl OuterRows {
@@ -84,17 +74,16 @@ impl OuterRows {
     ///
     /// # Safety
     /// The join is running its inner side, and the result is used only until that returns.
-    pub unsafe fn of<'a>(join: *mut NestLoopState) -> &'a Self {
-        // SAFETY: the join has an outer side, and its executor's memory outlives both.
+    pub unsafe fn of<'a>(join: Tree<'static, NestLoopState>) -> &'a Self {
+        let (outer, parent) = (join.plan_state().outer(), join.plan_state().estate().memory());
+        // SAFETY: a reader removes its entry when it is dropped, and `next` returns the rows of the node's own function.
         unsafe {
-            let (outer, parent) = ((*join).js.ps.lefttree, (*(*join).js.ps.state).es_query_cxt);
-            &*find(outer).unwrap_or_else(|| {
-                let reader = PgMemoryContexts::For(parent).leak_and_drop_on_delete(Self {
+            &*find(outer.as_ptr()).unwrap_or_else(|| {
+                let reader = parent.keep(Self {
                     join,
-                    outer,
-                    original: (*outer).ExecProcNodeReal,
-                    memory: memory::child_of(parent, c"coldfront outer rows"),
-                    slot: null_mut(),
+                    original: outer.function(),
+                    memory: parent.child(c"coldfront outer rows"),
+                    slot: None,
                     rows: Vec::new(),
                     returned: 0,
                     bytes: 0,
@@ -103,8 +92,8 @@ impl OuterRows {
                     awaits_rescan: false,
                     batch: 0,
                 });
-                READERS.with_borrow_mut(|all| all.push(reader));
-                pg_sys::ExecSetExecProcNode(outer, Some(next));
+                READERS.with_borrow_mut(|all| all.push((outer.as_ptr(), reader)));
+                pg_sys::ExecSetExecProcNode(outer.as_ptr(), Some(next));
                 reader
             })
         }
@@ -121,22 +110,14 @@ impl OuterRows {
     }
 
     /// Returns the values of an attribute in at most `count` rows of the batch, from the current one on.
-    ///
-    /// # Safety
-    /// There is a batch, and its rows have the attribute.
-    pub unsafe fn values(&self, attribute: i16, count: usize) -> Vec<Option<Datum>> {
-        // SAFETY: the values point into the rows, which outlive the slot.
-        unsafe {
-            let kind = &raw const pg_sys::TTSOpsMinimalTuple;
-            let slot = pg_sys::MakeSingleTupleTableSlot((*self.slot).tts_tupleDescriptor, kind);
-            let value = |row: &pg_sys::MinimalTuple| {
-                let (row, mut is_null) = (pg_sys::ExecStoreMinimalTuple(*row, slot, false), false);
-                Some(pg_sys::slot_getattr(row, attribute.into(), &raw mut is_null)).filter(|_| !is_null)
-            };
-            let values = self.rows[self.returned - 1..].iter().take(count).map(value).collect();
-            pg_sys::ExecDropSingleTupleTableSlot(slot);
-            values
-        }
+    pub fn values(&self, attribute: i16, count: usize) -> Vec<Option<Datum>> {
+        let slot = OwnedSlot::new(self.slot.expect("there is a batch").descriptor(), SlotKind::MinimalTuple);
+        let value = |row: &pg_sys::MinimalTuple| {
+            // SAFETY: the rows have the slot's type and outlive it, so the values that point into them do too.
+            unsafe { pg_sys::ExecStoreMinimalTuple(*row, slot.get().as_ptr(), false) };
+            slot.get().column(attribute)
+        };
+        self.rows[self.returned - 1..].iter().take(count).map(value).collect()
     }
 }
 
@@ -165,11 +146,12 @@ unsafe extern "C-unwind" fn begin_batch(address: *mut std::ffi::c_void) -> bool 
         if reader.rows.len() == reader.limit {
             reader.limit = BATCH_ROWS_MAX.min(reader.limit * GROWTH);
         }
-        pg_sys::MemoryContextReset(reader.memory);
+        reader.memory.reset();
         (reader.rows, reader.returned, reader.bytes, reader.batch) = (Vec::new(), 0, 0, reader.batch + 1);
         // PostgreSQL has no hook for a rescan, but it begins by calling the callbacks of the node's context.
         if !std::mem::replace(&mut reader.awaits_rescan, true) {
-            pg_sys::RegisterExprContextCallback((*reader.join).js.ps.ps_ExprContext, Some(discard), address.into());
+            let context = reader.join.plan_state().context();
+            pg_sys::RegisterExprContextCallback(context.as_ptr(), Some(discard), address.into());
         }
         true
     }
@@ -187,30 +169,25 @@ unsafe extern "C-unwind" fn add(address: *mut std::ffi::c_void, row: *mut TupleT
     // SAFETY: the argument is a live reader, and the row is the result of its outer side.
     unsafe {
         let reader = &mut *address.cast::<OuterRows>();
-        reader.has_ended = row.is_null() || u32::from((*row).tts_flags) & pg_sys::TTS_FLAG_EMPTY != 0;
-        if reader.has_ended {
-            return false;
-        }
-        if reader.slot.is_null() {
-            let estate = (*reader.outer).state;
-            reader.slot = PgMemoryContexts::For((*estate).es_query_cxt)
-                .switch_to(|_| pg_sys::ExecInitExtraTupleSlot(estate, (*row).tts_tupleDescriptor, (*row).tts_ops));
-        }
-        let copy = PgMemoryContexts::For(reader.memory).switch_to(|_| pg_sys::ExecCopySlotMinimalTuple(row));
+        let row = Slot::optional(row).filter(|row| !row.is_empty());
+        reader.has_ended = row.is_none();
+        let Some(row) = row else { return false };
+        reader.slot.get_or_insert_with(|| reader.join.plan_state().estate().new_slot_like(row));
+        let copy = reader.memory.run(|| pg_sys::ExecCopySlotMinimalTuple(row.as_ptr()));
         reader.rows.push(copy);
         reader.bytes += (*copy).t_len as usize;
-        reader.rows.len() < reader.limit && reader.bytes >> 10 < pg_sys::work_mem as usize
+        reader.rows.len() < reader.limit && reader.bytes < process::work_mem_bytes()
     }
 }
 
 #[pg_guard]
 unsafe extern "C-unwind" fn take(address: *mut std::ffi::c_void) -> *mut TupleTableSlot {
-    // SAFETY: the argument is a live reader, which has a slot if it has a row.
+    // SAFETY: the argument is a live reader, whose slot has the type of its rows.
     unsafe {
         let reader = &mut *address.cast::<OuterRows>();
-        let Some(row) = reader.rows.get(reader.returned) else { return null_mut() };
-        pg_sys::ExecForceStoreMinimalTuple(*row, reader.slot, false);
+        let Some((row, slot)) = reader.rows.get(reader.returned).zip(reader.slot) else { return null_mut() };
+        pg_sys::ExecForceStoreMinimalTuple(*row, slot.as_ptr(), false);
         reader.returned += 1;
-        reader.slot
+        slot.as_ptr()
     }
 }

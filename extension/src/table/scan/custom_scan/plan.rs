@@ -3,9 +3,16 @@
 use pgrx::{IntoDatum, pg_sys};
 use serde::{Deserialize, Serialize};
 
+use super::table_scan::TableScan;
 use crate::{
-    pg::{io, node},
-    table::{indexes::bitmap::BitmapPlan, scan::sort_keys::SortKey},
+    pg::{
+        io, node,
+        tree::{List, Tree},
+    },
+    table::{
+        indexes::bitmap::BitmapPlan,
+        scan::sort_keys::{Comparator, SortKey},
+    },
 };
 
 /// The node's expressions are the operands of `operators`, and then the engine's conditions.
@@ -61,23 +68,22 @@ impl Plan {
         node::list([unsafe { pg_sys::makeConst(pg_sys::BYTEAOID, -1, pg_sys::InvalidOid, -1, bytes, false, false) }])
     }
 
-    /// # Safety
-    /// The list is a result of [`Self::pack`].
-    pub unsafe fn unpack(list: *mut pg_sys::List) -> Self {
-        // SAFETY: the list has a constant of type bytea.
-        unsafe {
-            let bytes = (*(*(*list).elements).ptr_value.cast::<pg_sys::Const>()).constvalue;
-            io::with_varlena(bytes, |bytes| postcard::from_bytes(bytes).expect("the bytes are those of a plan"))
-        }
+    /// Decodes a result of [`Self::pack`].
+    pub fn unpack(list: List) -> Self {
+        let constant = list.at(0).expect_kind::<pg_sys::Const>();
+        let bytes = constant.datum().filter(|_| constant.consttype() == pg_sys::BYTEAOID).expect("a plan is a bytea");
+        // SAFETY: the type of the value has just been checked.
+        unsafe { io::with_varlena(bytes, |bytes| postcard::from_bytes(bytes).expect("the bytes are those of a plan")) }
+    }
+
+    pub(super) fn comparator(&self, scan: TableScan) -> Comparator {
+        // SAFETY: the keys were chosen for the table, and the scan has no other rows.
+        unsafe { Comparator::new(&self.order, scan.estate()) }
     }
 
     /// Returns the values of the key and the conditions.
-    ///
-    /// # Safety
-    /// The node has this plan.
-    pub unsafe fn expressions(&self, scan: &pg_sys::ScanState) -> (Vec<*mut pg_sys::Node>, Vec<*mut pg_sys::Node>) {
-        // SAFETY: the node's plan is a custom scan.
-        let mut values = unsafe { node::members((*scan.ps.plan.cast::<pg_sys::CustomScan>()).custom_exprs) };
+    pub(super) fn expressions(&self, scan: TableScan) -> (Vec<Tree<'static>>, Vec<Tree<'static>>) {
+        let mut values = scan.planned().custom_exprs().to_vec();
         let conditions = values.split_off(self.operators.len());
         (values, conditions)
     }

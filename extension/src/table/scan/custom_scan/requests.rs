@@ -2,16 +2,23 @@
 
 use std::rc::Rc;
 
-use pgrx::pg_sys::{self, ScanState};
+use pgrx::pg_sys;
 
 use super::{
     index_rows::{IndexRows, Step},
     plan::Plan,
+    table_scan::TableScan,
 };
 use crate::{
     error::Result,
     fdw::Nested,
-    pg::{expressions, memory::in_temporary_context, node, xact},
+    pg::{
+        executor::{Expression, Filter},
+        handles::Snapshot,
+        memory::in_temporary_context,
+        tree::{Tree, Walk},
+        xact,
+    },
     table::{
         indexes::reader::Reader,
         lake::Lake,
@@ -20,50 +27,66 @@ use crate::{
 };
 
 /// Calls `f` with the description of a scan that has no conditions.
-unsafe fn with_bare_request<T>((node, plan): (&ScanState, &Plan), f: impl FnOnce(Request) -> T) -> T {
-    // SAFETY: the node has an executor, and its table is open.
-    let (estate, descriptor) = unsafe { (&*node.ps.state, (*node.ss_currentRelation).rd_att) };
+fn with_bare_request<T>((node, plan): (TableScan, &Plan), f: impl FnOnce(Request) -> T) -> T {
     f(Request {
-        descriptor,
+        descriptor: node.table().descriptor(),
         needs: &|attribute| locks_found_row(plan) || plan.attributes.binary_search(&attribute).is_ok(),
         conditions: &[],
         parameters: std::ptr::null_mut(),
-        snapshot: estate.es_snapshot,
+        snapshot: node.snapshot(),
         // Foreign keys look for rows that the transaction's snapshot does not see.
-        ignores_isolation: !estate.es_crosscheck_snapshot.is_null(),
+        ignores_isolation: node.estate().crosscheck_snapshot().is_some(),
         nested: Nested::default(),
     })
 }
 
 /// Calls `f` with the description of a scan. The conditions get the current values of their parameters if `has_values`.
-///
-/// # Safety
-/// The node is initialized and has this plan, and the conditions are among its own.
-pub unsafe fn with_request<T>(
-    (node, plan): (&ScanState, &Plan),
-    (conditions, has_values): (&[*mut pg_sys::Node], bool),
+pub fn with_request<T>(
+    (node, plan): (TableScan, &Plan),
+    (conditions, has_values): (&[Tree<'static>], bool),
     f: impl FnOnce(Request) -> T,
 ) -> T {
     // SAFETY: only copies are changed. The planner copies the values, because they are marked as constant.
     in_temporary_context(|| unsafe {
-        let (copies, mut values) = (node::copy(node::list(conditions.iter().copied())), Vec::new());
-        node::walk(copies.cast(), &mut |found, _| {
-            if let Some(parameter) = node::cast::<pg_sys::Param>(found) {
-                values.push(node::copy(parameter));
-                ((*parameter).paramkind, (*parameter).paramid) = (pg_sys::ParamKind::PARAM_EXTERN, values.len() as i32);
-            }
-            node::Step::Into
-        });
+        let (copies, mut values) = (Vec::from_iter(conditions.iter().map(|condition| condition.copy())), Vec::new());
+        for parameter in copies.iter().flat_map(|copy| copy.own_nodes::<pg_sys::Param>()) {
+            values.push(parameter.copy());
+            let parameter = &mut *parameter.as_ptr();
+            (parameter.paramkind, parameter.paramid) = (pg_sys::ParamKind::PARAM_EXTERN, values.len() as i32);
+        }
         values.retain(|_| has_values);
-        let (parameters, estate) = (pg_sys::makeParamList(values.len() as i32), &*node.ps.state);
+        let parameters = pg_sys::makeParamList(values.len() as i32);
         for (slot, parameter) in (*parameters).params.as_mut_slice(values.len()).iter_mut().zip(values) {
-            let state = pg_sys::ExecInitExprWithParams(parameter.cast(), estate.es_param_list_info);
-            let (value, isnull) = expressions::evaluate(state, node.ps.ps_ExprContext);
-            let (pflags, ptype) = (pg_sys::PARAM_FLAG_CONST as u16, (*parameter).paramtype);
+            let value = Expression::detached(parameter.node(), node.plan_state()).value();
+            let (value, isnull) = (value.unwrap_or(pg_sys::Datum::null()), value.is_none());
+            let (pflags, ptype) = (pg_sys::PARAM_FLAG_CONST as u16, parameter.paramtype());
             *slot = pg_sys::ParamExternData { value, isnull, pflags, ptype };
         }
-        with_bare_request((node, plan), |bare| f(Request { conditions: &node::members(copies), parameters, ..bare }))
+        with_bare_request((node, plan), |bare| f(Request { conditions: &copies, parameters, ..bare }))
     })
+}
+
+/// A query for the node's cold rows.
+pub struct Query<'a> {
+    pub lake: &'a Lake,
+    pub snapshot: Snapshot<'a>,
+    pub nested: Nested,
+    pub order: Order<'a>,
+    /// Otherwise the rows have only their IDs.
+    pub needs_values: bool,
+}
+
+impl Query<'_> {
+    /// Starts the query with the current values of the parameters.
+    pub fn open(self, (node, plan): (TableScan, &Plan), conditions: &[Tree<'static>]) -> ColdScan {
+        let Self { lake, snapshot, nested, order, needs_values } = self;
+        with_request((node, plan), (conditions, true), |request| {
+            let needs = &|attribute| needs_values && (request.needs)(attribute);
+            let request = Request { needs, nested, snapshot, ..request };
+            // SAFETY: the request has the table's row type and new parameters, and the executor outlives the scan.
+            unsafe { ColdScan::sorted(lake, &request, order, node.memory().as_ptr()) }
+        })
+    }
 }
 
 /// Whether a predicate lock is taken on the row that the scan finds, which needs all its columns.
@@ -72,45 +95,37 @@ pub fn locks_found_row(plan: &Plan) -> bool {
 }
 
 /// Opens the plan's index, if it can be used.
-///
-/// # Safety
-/// As for [`with_request`]. The snapshot stays registered until the result is closed.
-pub unsafe fn open_index(
-    (node, plan): (&ScanState, &Plan),
-    (lake, snapshot): (&Rc<Lake>, pg_sys::Snapshot),
-    conditions: &[*mut pg_sys::Node],
+pub fn open_index(
+    (node, plan): (TableScan, &Plan),
+    (lake, snapshot): (&Rc<Lake>, Snapshot<'static>),
+    conditions: &[Tree<'static>],
     nested: Nested,
 ) -> Result<Option<IndexRows>> {
     let Some(seek) = &plan.seek else { return Ok(None) };
-    // SAFETY: the request has the table's row type.
-    unsafe {
-        let open = |bare: Request| {
-            Reader::open(lake, (seek.index.into(), seek.variant), &Request { nested, snapshot, ..bare })
-        };
-        Ok(with_bare_request((node, plan), open)?.map(|reader| IndexRows::new((node, plan), seek, reader, conditions)))
-    }
+    // SAFETY: the request has the table's row type, and the node's snapshots stay registered until it ends.
+    let open = |bare: Request| unsafe {
+        Reader::open(lake, (seek.index.into(), seek.variant), &Request { nested, snapshot, ..bare })
+    };
+    Ok(with_bare_request((node, plan), open)?.map(|reader| IndexRows::new((node, plan), seek, reader, conditions)))
 }
 
 /// Returns the sorted IDs of at most `count` cold rows that satisfy the conditions. It overwrites the node's scan slot.
-///
-/// # Safety
-/// As for [`with_request`]. The snapshot is registered.
-pub unsafe fn matching_rows(
-    (node, plan): (&ScanState, &Plan),
-    (lake, snapshot): (&Rc<Lake>, pg_sys::Snapshot),
-    conditions: &[*mut pg_sys::Node],
+pub fn matching_rows(
+    (node, plan): (TableScan, &Plan),
+    (lake, snapshot): (&Rc<Lake>, Snapshot<'static>),
+    conditions: &[Tree<'static>],
     count: usize,
 ) -> Result<Vec<u64>> {
-    let (slot, context, mut found) = (node.ss_ScanTupleSlot, node.ps.ps_ExprContext, Vec::new());
-    // SAFETY: the scan slot has the table's row type, and owns its rows.
-    in_temporary_context(|| unsafe {
+    let (slot, mut found) = (node.slot(), Vec::new());
+    in_temporary_context(|| {
         let mut is_complete = false;
         if let Some(mut rows) = open_index((node, plan), (lake, snapshot), conditions, Nested::default())? {
-            let filter = pg_sys::ExecInitQual(node::list(conditions.iter().copied()), (&raw const node.ps).cast_mut());
-            ((*context).ecxt_scantuple, is_complete) = (slot, rows.start(node, None, false)?);
+            // SAFETY: the conditions belong to the node, and the filter is used only within the temporary context.
+            let filter = unsafe { Filter::new(conditions.iter().copied(), node.plan_state(), node.context()) };
+            is_complete = rows.start(node, None, false)?;
             while is_complete && found.len() < count {
                 match rows.next(slot)? {
-                    Step::Row(id) => found.extend(pg_sys::ExecQual(filter, context).then_some(id)),
+                    Step::Row(id) => found.extend(filter.accepts(slot).then_some(id)),
                     Step::End => break,
                     Step::GaveUp(_) => is_complete = false,
                 }
@@ -118,14 +133,13 @@ pub unsafe fn matching_rows(
             rows.close();
         }
         if !is_complete {
-            let (memory, order) = ((*node.ps.state).es_query_cxt, Order { keys: &[], first_batch: count as i64 });
-            let open =
-                |it: Request| ColdScan::sorted(lake, &Request { needs: &|_| false, snapshot, ..it }, order, memory);
-            let mut scan = with_request((node, plan), (conditions, true), open);
+            let order = Order { keys: &[], first_batch: count as i64 };
+            let query = Query { lake, snapshot, nested: Nested::default(), order, needs_values: false };
+            let mut scan = query.open((node, plan), conditions);
             found = std::iter::from_fn(|| scan.next(slot).transpose()).take(count).collect::<Result<_>>()?;
             scan.close();
         }
-        pg_sys::ExecClearTuple(slot);
+        slot.clear();
         found.sort_unstable();
         Ok(found)
     })

@@ -5,6 +5,8 @@
 
 use pgrx::pg_sys::{self, Datum, HeapTuple};
 
+use crate::pg::handles::OpenRel;
+
 /// A column rises if its correlation with the physical order is at least this high.
 const RISING_CORRELATION: f32 = 0.9;
 /// The planner expects this share of the rows beyond a histogram anyway.
@@ -40,12 +42,16 @@ pub unsafe fn extend(row: HeapTuple, growth: f64) -> Option<HeapTuple> {
         let kinds = [fixed.stakind1, fixed.stakind2, fixed.stakind3, fixed.stakind4, fixed.stakind5];
         let slot = kinds.iter().position(|kind| *kind as u32 == pg_sys::STATISTIC_KIND_HISTOGRAM)?;
         let (mut field, mut is_null) = (pg_sys::Anum_pg_statistic_stavalues1 as i32 + slot as i32, false);
-        let statistics = pg_sys::table_open(pg_sys::StatisticRelationId, pg_sys::AccessShareLock as i32);
-        let descriptor = (*statistics).rd_att;
-        let copy =
-            pg_sys::heap_modify_tuple_by_cols(row, descriptor, 1, &raw mut field, &raw mut histogram, &raw mut is_null);
-        pg_sys::table_close(statistics, pg_sys::AccessShareLock as i32);
-        Some(copy)
+        let statistics = OpenRel::briefly(pg_sys::StatisticRelationId, pg_sys::AccessShareLock);
+        let descriptor = statistics.get().descriptor().as_ptr();
+        Some(pg_sys::heap_modify_tuple_by_cols(
+            row,
+            descriptor,
+            1,
+            &raw mut field,
+            &raw mut histogram,
+            &raw mut is_null,
+        ))
     }
 }
 

@@ -37,7 +37,6 @@ impl Scope {
     }
 
     pub fn apply<T>(self, estimate: impl FnOnce() -> T) -> T {
-        // SAFETY: the variable lives as long as the process, and no reference to its value exists.
-        unsafe { config::with_value(CURRENT.with(Cell::as_ptr), Some(self), estimate) }
+        config::with_local(&CURRENT, Some(self), estimate)
     }
 }

@@ -1,0 +1,52 @@
+//! Parses SQL, and finds the relations that raw statements name.
+
+use std::ptr::null_mut;
+
+use pgrx::pg_sys::{self, Oid, RVROption::RVR_MISSING_OK, RangeVar};
+
+use crate::pg::{
+    node,
+    tree::{List, Tree, or_null},
+};
+
+/// Resolves a name without locking the relation. Returns `InvalidOid` if there is no name or no such relation.
+pub fn resolve<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Oid {
+    range.into().map_or(pg_sys::InvalidOid, |range| look_up(range, pg_sys::NoLock, RVR_MISSING_OK))
+}
+
+/// Like [`resolve`], but takes a ROW EXCLUSIVE lock, waiting if necessary.
+pub fn resolve_to_write(range: Tree<RangeVar>) -> Oid {
+    look_up(range, pg_sys::RowExclusiveLock, RVR_MISSING_OK)
+}
+
+/// Resolves a name and locks the relation, or raises an error if it does not exist.
+pub fn require(range: Tree<RangeVar>, lock: u32) -> Oid {
+    look_up(range, lock, 0)
+}
+
+fn look_up(range: Tree<RangeVar>, lock: u32, flags: u32) -> Oid {
+    // SAFETY: the name is valid, and the callback is optional.
+    unsafe { pg_sys::RangeVarGetRelidExtended(range.as_ptr(), lock as i32, flags, None, null_mut()) }
+}
+
+/// Returns the relation names in a raw query, including references to WITH queries.
+pub fn range_vars<'a>(query: impl Into<Option<Tree<'a>>>) -> Vec<Tree<'a, RangeVar>> {
+    // SAFETY: the names belong to the tree, and the walk raises an error for a node that is not raw.
+    unsafe { node::range_vars(or_null(query.into())).into_iter().map(|range| Tree::new(range)).collect() }
+}
+
+/// Parses SQL in the current memory context. The result has the lifetime of the tree for which it is made.
+pub fn parse<'a, T>(_beside: Tree<'a, T>, text: &str) -> List<'a, pg_sys::RawStmt> {
+    // SAFETY: the parser returns a list of nodes, and the handle vouches for the memory context.
+    unsafe { List::new(pg_sys::raw_parser(node::c_string(text), pg_sys::RawParseMode::RAW_PARSE_DEFAULT)) }
+}
+
+/// Returns the columns that a COPY lists.
+pub fn listed_columns(copy: Tree<pg_sys::CopyStmt>) -> Vec<String> {
+    copy.attlist().iter().map(|name| name.sval()).collect()
+}
+
+/// Returns the extensions that a DROP EXTENSION names.
+pub fn extension_names(drop: Tree<pg_sys::DropStmt>) -> Vec<String> {
+    drop.objects().iter().map(|name| name.expect_kind::<pg_sys::String>().sval()).collect()
+}

@@ -1,0 +1,46 @@
+//! The global variables and the system calls that describe this process and its session.
+
+use std::{ffi::CString, os::unix::ffi::OsStrExt, path::Path};
+
+use pgrx::pg_sys::{self, Oid};
+
+/// Returns the database to which the process is connected, or an invalid OID.
+pub fn database() -> Oid {
+    // SAFETY: only the process's single thread accesses this variable.
+    unsafe { pg_sys::MyDatabaseId }
+}
+
+/// Whether a script of CREATE EXTENSION or ALTER EXTENSION is running, for any extension.
+pub fn is_creating_extension() -> bool {
+    // SAFETY: only the process's single thread accesses this variable.
+    unsafe { pg_sys::creating_extension }
+}
+
+pub fn is_in_parallel_mode() -> bool {
+    // SAFETY: this only reads the transaction state of the current process.
+    unsafe { pg_sys::IsInParallelMode() }
+}
+
+/// Returns the setting `max_parallel_workers_per_gather`.
+pub fn workers_per_gather() -> i32 {
+    // SAFETY: only the process's single thread accesses this variable.
+    unsafe { pg_sys::max_parallel_workers_per_gather }
+}
+
+pub fn work_mem_bytes() -> usize {
+    // SAFETY: only the process's single thread accesses this variable.
+    unsafe { pg_sys::work_mem as usize * 1024 }
+}
+
+/// Raises an error if a recursion has used up `max_stack_depth`.
+pub fn check_stack_depth() {
+    // SAFETY: the function only compares addresses.
+    unsafe { pg_sys::check_stack_depth() };
+}
+
+/// Whether the server's operating system user can create files in a directory.
+pub fn may_create_in(directory: &Path) -> bool {
+    let Ok(path) = CString::new(directory.as_os_str().as_bytes()) else { return false };
+    // SAFETY: the path is a C string that outlives the call.
+    unsafe { libc::access(path.as_ptr(), libc::W_OK | libc::X_OK) == 0 }
+}
