@@ -2,7 +2,7 @@
 //! the library, while only `ALTER EXTENSION` updates the objects.
 
 use coldfront_core::sqlstate;
-use pgrx::{Spi, pg_sys};
+use pgrx::Spi;
 
 use crate::{
     error::{Error, Result},
@@ -14,8 +14,7 @@ pub const NEEDED: &str = env!("CARGO_PKG_VERSION");
 
 /// Fails if a different version of the extension is installed in this database. Runs SQL.
 pub fn check() -> Result<()> {
-    // SAFETY: only the process's single thread accesses this variable.
-    let created = unsafe { pg_sys::CurrentExtensionObject };
+    let created = process::created_extension();
     // An update to an older release runs the scripts of that release.
     if process::is_creating_extension() && catalog::extension_oid(c"coldfront") == Some(created) {
         return Ok(());

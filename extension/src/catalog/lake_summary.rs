@@ -152,8 +152,7 @@ pub fn newest(table: &TableRef) -> Result<Found> {
     if process::is_in_parallel_mode() {
         return Ok(None);
     }
-    // SAFETY: the static snapshot is read at once.
-    let now = (unsafe { (*pg_sys::GetLatestSnapshot()).snapXactCompletionCount }, xact::current_command());
+    let now = (xact::completions(), xact::current_command());
     let known = match KNOWN.with_borrow(|all| all.get(table).cloned()) {
         Some((at, found, fingerprint)) if at == now => return Ok(unless_outdated(found, fingerprint)),
         stale => stale.and_then(|(_, found, _)| found).map(|(summary, _)| summary),

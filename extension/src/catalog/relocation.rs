@@ -127,8 +127,7 @@ fn try_launch(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
         .set_type("coldfront upkeep")
         .enable_spi_access()
         .set_argument(Some(pg_sys::Datum::from(database)))
-        // SAFETY: `MyProcPid` is set when the process starts and never changes.
-        .set_notify_pid(unsafe { pg_sys::MyProcPid })
+        .set_notify_pid(std::process::id().cast_signed())
         .load_dynamic()
         .ok()
 }

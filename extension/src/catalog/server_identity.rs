@@ -3,12 +3,12 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path, sync::OnceLock, time::UNIX_EPOCH};
 
 use coldfront_core::{commit::Server, sqlstate};
-use pgrx::{Spi, pg_extern, pg_sys};
+use pgrx::{Spi, pg_extern};
 
 use super::embedded;
 use crate::{
     error::{Error, OrRaise, Result},
-    pg::{privilege, xact},
+    pg::{privilege, process, xact},
 };
 
 /// Holds the stamp of the data directory if its most recent recovery was that of a standby.
@@ -69,8 +69,7 @@ fn _primary_runs_in(directory: &str) -> bool {
 /// Records how the server was started, because promotion removes the signal files. Runs once, in the data directory.
 pub fn init() {
     let mut random = [0; 8];
-    // SAFETY: the buffer has the given length.
-    if !unsafe { pg_sys::pg_strong_random(random.as_mut_ptr().cast(), random.len()) } {
+    if !process::fill_randomly(&mut random) {
         pgrx::error!("coldfront: could not generate a random ID for this run of the server");
     }
     RUN.get_or_init(|| u64::from_ne_bytes(random));

@@ -21,8 +21,7 @@ const GRANTEE: i16 = 2;
 /// Whether the current user may read past rows, provided that it may read the table at all.
 pub fn is_allowed(relation: Oid) -> bool {
     let (user, grants) = (privilege::current_user(), catalog::relation_oid("coldfront", "time_travel_grant"));
-    // SAFETY: the lookup accepts any OIDs.
-    let applies = |role: Oid| role == pg_sys::InvalidOid || unsafe { pg_sys::has_privs_of_role(user, role) };
+    let applies = |role: Oid| role == pg_sys::InvalidOid || privilege::has_privileges_of(user, role);
     // Until the extension is updated there is no such table, and no restriction.
     grants == 0
         || privilege::owns_relation(relation, user)

@@ -8,7 +8,7 @@ use pgrx::pg_sys;
 
 use crate::{
     error::{Error, Result},
-    pg::{cast, catalog, syscache, type_parts, types},
+    pg::{cast, catalog, syscache, types},
 };
 
 /// The type of a `bpchar` that is stored with its trailing spaces, because its column has no length to restore them from.
@@ -49,7 +49,7 @@ pub fn column_type(type_oid: pg_sys::Oid, typmod: i32) -> std::result::Result<Co
         Err(why) => why,
     };
     let as_text = ColumnType::AsText { type_oid: type_oid.to_u32() };
-    let (kind, element) = (type_parts::kind(type_oid), types::element(type_oid));
+    let (kind, element) = (types::kind(type_oid), types::element(type_oid));
     match kind {
         b'd' => {
             let (base, typmod) = base_type(type_oid, typmod);
@@ -74,7 +74,7 @@ pub fn column_type(type_oid: pg_sys::Oid, typmod: i32) -> std::result::Result<Co
 
 /// Returns the column type if the type is an enum. The lake stores enum values by label.
 pub fn enumeration(type_oid: pg_sys::Oid) -> Option<ColumnType> {
-    let is_enum = type_parts::kind(type_oid) == b'e';
+    let is_enum = types::kind(type_oid) == b'e';
     is_enum.then_some(ColumnType::AsText { type_oid: type_oid.to_u32() })
 }
 
@@ -147,5 +147,5 @@ pub fn attributes(composite: pg_sys::Oid) -> Vec<Attribute> {
         type_oid: it.atttypid,
         typmod: it.atttypmod,
     };
-    type_parts::attributes(composite).iter().filter(|it| !it.attisdropped).map(attribute).collect()
+    types::attributes(composite).iter().filter(|it| !it.attisdropped).map(attribute).collect()
 }

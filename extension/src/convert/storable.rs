@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 
 use super::{
     row,
-    target::{SourceColumns, targets},
+    target::{Target, targets},
     write::Column,
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
 struct Converters {
     /// The value of [`inval::changes`] for which they are valid.
     changes: u64,
-    sources: SourceColumns,
+    targets: Vec<Target>,
     columns: Vec<Column>,
     bytes: usize,
 }
@@ -42,15 +42,13 @@ pub fn check(table: Rel<'_>, slot: Slot<'_>) -> Result<u64> {
         None => {
             let mut fallible = targets(table, |_| true)?;
             fallible.retain(|c| c.attribute > 0 && !matches!(c.ty, Bool | Int2 | Int4 | Int8 | Uuid));
-            let sources = SourceColumns::of(table, &fallible);
-            let columns = fallible.into_iter().map(|c| Column::new(c.ty, c.name)).collect();
-            Converters { changes, sources, columns, bytes: 0 }
+            let columns = fallible.iter().map(|c| Column::new(c.ty, &c.name)).collect();
+            Converters { changes, targets: fallible, columns, bytes: 0 }
         }
     };
-    known.sources.check(slot);
     slot.deform_all();
-    let values = known.sources.numbers().map(|number| slot.column(number));
-    // SAFETY: the row has the types for which the converters were created, as has just been checked.
+    let values = known.targets.iter().map(|target| target.value_in(slot));
+    // SAFETY: each converter was created for its target, which checks the type of its value.
     let bytes = unsafe { row::append(&mut known.columns, values) }? + size_of::<u64>() * slot.descriptor().count();
     known.bytes += bytes;
     if known.bytes < BATCH_TARGET_BYTES / 16 {

@@ -10,6 +10,7 @@ use crate::{
     pg::{
         catalog,
         handles::{Rel, Slot},
+        types,
     },
 };
 
@@ -19,6 +20,25 @@ pub struct Target {
     pub attribute: i16,
     pub ty: ColumnType,
     pub name: String,
+    /// The column's type in PostgreSQL, if it comes from a relation.
+    source_type: Option<u32>,
+}
+
+impl Target {
+    /// Describes a column whose values do not come from the rows of a relation.
+    pub fn new(attribute: i16, ty: ColumnType, name: String) -> Self {
+        Self { attribute, ty, name, source_type: None }
+    }
+
+    /// Returns the column's value in a row of its relation. Panics if the row has another type there, which the converter
+    /// would misread.
+    pub fn value_in(&self, row: Slot<'_>) -> Option<pg_sys::Datum> {
+        let at = (self.attribute as usize).checked_sub(1)?;
+        let found = row.descriptor().attribute(at).atttypid;
+        let fits = |expected: pg_sys::Oid| expected == found || types::base(expected) == types::base(found);
+        assert!(self.source_type.is_some_and(|ty| fits(ty.into())), "a row has the column types of its table");
+        row.value(at)
+    }
 }
 
 /// Returns the wanted columns of a relation in attribute order, skipping dropped ones.
@@ -27,11 +47,11 @@ pub fn targets(relation: Rel<'_>, wanted: impl Fn(i32) -> bool) -> Result<Vec<Ta
     for column in descriptor.columns().filter(|column| wanted(column.attnum.into())) {
         let name = catalog::name(&column.attname);
         let ty = column_type(column.atttypid, column.atttypmod, relation.oid(), &name)?;
-        out.push(Target { attribute: column.attnum, ty, name });
+        out.push(Target { attribute: column.attnum, ty, name, source_type: Some(column.atttypid.to_u32()) });
     }
     // The lake needs a column, so that of a real table without columns has one that is always NULL.
     if descriptor.columns().next().is_none() {
-        out.push(Target { attribute: 0, ty: ColumnType::Text, name: "coldfront_no_columns".into() });
+        out.push(Target::new(0, ColumnType::Text, "coldfront_no_columns".into()));
     }
     Ok(out)
 }
@@ -48,24 +68,4 @@ pub fn column_type(type_oid: pg_sys::Oid, typmod: i32, relation: pg_sys::Oid, na
             why.hint(),
         )
     })
-}
-
-/// The numbers and the PostgreSQL types of the columns for which converters were made.
-pub struct SourceColumns(Vec<(i16, pg_sys::Oid)>);
-
-impl SourceColumns {
-    pub fn of(relation: Rel<'_>, targets: &[Target]) -> Self {
-        let numbers = targets.iter().map(|target| target.attribute).filter(|number| *number > 0);
-        Self(numbers.map(|number| (number, relation.descriptor().column(number).atttypid)).collect())
-    }
-
-    pub fn numbers(&self) -> impl Iterator<Item = i16> {
-        self.0.iter().map(|(number, _)| *number)
-    }
-
-    /// Panics if the converters would misread a row.
-    pub fn check(&self, row: Slot<'_>) {
-        let fits = self.0.iter().all(|(number, ty)| row.descriptor().column(*number).atttypid == *ty);
-        assert!(fits, "a row has the column types of its table");
-    }
 }

@@ -53,8 +53,7 @@ pub fn handle(plan: &mut Plan) {
     if original.is_vacuumcmd() {
         let is_shared = |option: &Tree<pg_sys::DefElem>| matches!(option.defname().as_str(), "verbose" | "skip_locked");
         let options = analyze.builder().list(analyze.options().iter().filter(is_shared));
-        // SAFETY: the private copy keeps some of its own options.
-        unsafe { (*analyze.as_ptr()).options = options.as_ptr() };
+        analyze.set_options(options);
     } else if !original.rels().is_empty() {
         plan.is_done = others.is_empty();
         set_relations(plan.edit(), others);
@@ -62,8 +61,7 @@ pub fn handle(plan: &mut Plan) {
 }
 
 fn set_relations<'a>(copy: Tree<'a, pg_sys::VacuumStmt>, items: Vec<Tree<'a, pg_sys::VacuumRelation>>) {
-    // SAFETY: the statement is a private copy, in the memory context of its new items.
-    unsafe { (*copy.as_ptr()).rels = copy.builder().list(items).as_ptr() };
+    copy.set_rels(copy.builder().list(items));
 }
 
 /// Returns the real tables in a partition tree, each before the partitioned tables above it, if the user may analyze them.

@@ -110,7 +110,7 @@ fn fill(table: pg_sys::Oid, cold: &ColdTable, defaults: &[ColumnDefault]) -> Res
     }
     let target = |(default, attribute): (&ColumnDefault, i16)| {
         let ty = target::column_type(default.type_oid, default.typmod, table, &default.name)?;
-        Ok(Target { attribute, ty, name: default.name.clone() })
+        Ok(Target::new(attribute, ty, default.name.clone()))
     };
     let mut values = RowBatches::new(defaults.iter().zip(1..).map(target).collect::<Result<_>>()?, false);
     // SAFETY: each target has the number and the type of its default.

@@ -58,8 +58,7 @@ fn is_untrusted(function: Oid) -> bool {
 }
 
 fn is_immutable(function: Oid) -> bool {
-    // SAFETY: the lookup raises an error if the function does not exist.
-    unsafe { pg_sys::func_volatile(function) as u8 == pg_sys::PROVOLATILE_IMMUTABLE }
+    functions::volatility(function) == pg_sys::PROVOLATILE_IMMUTABLE
 }
 
 /// Whether the calls of a function must pass through [`intercept`].

@@ -50,8 +50,7 @@ impl Object {
             [c"classid", c"objid", c"objsubid"],
             [c"refclassid", c"refobjid", c"refobjsubid"],
         );
-        // SAFETY: only the backend's single thread accesses these variables.
-        let updated = unsafe { if pg_sys::creating_extension { pg_sys::CurrentExtensionObject } else { Oid::INVALID } };
+        let updated = process::created_extension();
         let is_whole = |(other, kind): &(Self, u8)| match kind {
             // The columns of a partition key are parts of their own table.
             b'i' => *other != self,

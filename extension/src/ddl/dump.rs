@@ -24,10 +24,7 @@ use crate::{
     delta::heap_part::{self, Dump},
     error::{Error, OrRaise},
     gucs::dumps::{self, DumpColdRows},
-    pg::{
-        catalog, config, privilege,
-        tree::{Tree, or_null},
-    },
+    pg::{catalog, config, privilege, tree::Tree},
     rollup,
 };
 
@@ -217,8 +214,7 @@ fn filter_rows(plan: &mut Plan) -> bool {
         let query = syntax::parse(original, &format!("SELECT WHERE {condition}")).at(0).stmt();
         let (copy, clause) =
             (plan.edit::<pg_sys::CopyStmt>(), query.expect_kind::<pg_sys::SelectStmt>().where_clause());
-        // SAFETY: the clause is a raw expression in the memory context of the copy.
-        unsafe { (*copy.as_ptr()).whereClause = or_null(clause) };
+        copy.set_where_clause(clause);
     }
     true
 }

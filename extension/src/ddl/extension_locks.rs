@@ -45,7 +45,7 @@ fn lock_members(new_version: Option<&str>) {
     if !privilege::is_superuser() || xact::is_on_standby() {
         return;
     }
-    let members = privilege::with_safe_search_path(|| {
+    let members = config::with_safe_search_path(|| {
         Spi::connect(|client| {
             client.select(MEMBERS, None, &[new_version.into()])?.first().get_one::<Vec<pg_sys::Oid>>()
         })

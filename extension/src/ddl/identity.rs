@@ -76,6 +76,5 @@ fn sequence_of(default: Tree) -> Option<pg_sys::Oid> {
 }
 
 fn is_identity(sequence: pg_sys::Oid) -> bool {
-    // SAFETY: a catalog lookup that returns null or a palloc'd string.
-    unsafe { catalog::text(pg_sys::GetComment(sequence, pg_sys::RelationRelationId, 0)) == MARK }
+    catalog::comment(sequence) == MARK
 }

@@ -10,7 +10,7 @@ use crate::{
     catalog::{extension_version, real_tables, table::Table},
     error::{Error, OrRaise},
     pg::{
-        catalog, locks, privilege,
+        catalog, config, locks, privilege,
         tree::{List, Tree},
     },
 };
@@ -27,8 +27,7 @@ pub fn handle(plan: &mut Plan) {
         let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
         create_source(&entry, &name, like.options()).map_err(failed).or_raise();
         let source = like.builder().range_var("pg_temp", &name);
-        // SAFETY: the clause belongs to a private copy, in the memory context of the new name.
-        unsafe { (*like.as_ptr()).relation = source.as_ptr() };
+        like.set_relation(source);
         plan.like_sources.push(name);
     }
 }
@@ -63,7 +62,7 @@ fn create_source(entry: &Table, name: &str, options: u32) -> spi::Result<()> {
         } else {
             // Copying an index can run the owner's functions, which must not get more privileges than the owner has.
             privilege::as_user(catalog::owner(entry.view()), || {
-                privilege::with_safe_search_path(|| guard::while_suspended(|| create("")))
+                config::with_safe_search_path(|| guard::while_suspended(|| create("")))
             })?;
         }
     } else {

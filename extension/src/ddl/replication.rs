@@ -12,7 +12,7 @@ use crate::{
     delta::bulk::consumers,
     error::{Error, OrRaise},
     pg::{
-        catalog, node, privilege, process, replication,
+        catalog, config, node, privilege, process, replication,
         tree::{Tree, Walk},
         xact,
     },
@@ -83,7 +83,7 @@ pub fn unsubscribe_own_tables(name: &str) {
             rows.map(|row| Ok(row.get(1)?.zip(row.get(2)?).zip(row.get(3)?))).collect::<pgrx::spi::Result<Vec<_>>>()
         })
     };
-    let tables = xact::with_snapshot(|| privilege::with_safe_search_path(read));
+    let tables = xact::with_snapshot(|| config::with_safe_search_path(read));
     let (mut removed, mut slots) = (Vec::new(), Vec::new());
     for ((subscription, table), is_copying) in tables.map_err(failed).or_raise().into_iter().flatten() {
         if own_tables::is_own(table) {

@@ -81,8 +81,7 @@ pub fn redirect(plan: &mut Plan) {
                 kinds.contains(&rename.rename_type()).then(|| whole_for_hot(rename.relation()?)).flatten()
             {
                 let rename = plan.edit::<pg_sys::RenameStmt>();
-                // SAFETY: the statement is a private copy, in the memory context of the new name.
-                unsafe { (*rename.as_ptr()).relation = whole.as_ptr() };
+                rename.set_relation(Some(whole));
             }
         }
         _ => {}

@@ -7,7 +7,7 @@ use pgrx::pg_sys;
 use super::views::registered;
 use crate::{
     error::Error,
-    pg::{handles::OpenRel, privilege, tree::Tree},
+    pg::{config, handles::OpenRel, privilege, tree::Tree},
 };
 
 /// Refuses a statement trigger that would not fire.
@@ -19,8 +19,7 @@ pub fn refuse_inert(trigger: Tree<pg_sys::CreateTrigStmt>) {
     }
     let table = entry.relation();
     // Earlier releases accepted such triggers, and their dumps must restore. pg_dump turns check_function_bodies off.
-    // SAFETY: the setting is a plain variable of this process.
-    if !unsafe { pg_sys::check_function_bodies } {
+    if !config::checks_function_bodies() {
         pgrx::warning!("coldfront: a statement trigger on {table} does not fire without an INSTEAD OF trigger");
         return;
     }

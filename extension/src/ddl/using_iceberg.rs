@@ -20,7 +20,7 @@ use crate::{
     gucs,
     legacy::older_views::{self, has_older_members},
     mesh,
-    pg::{catalog, node::c_string, privilege, tree::Tree},
+    pg::{catalog, config, node::c_string, privilege, tree::Tree},
 };
 
 /// Name of the access method.
@@ -30,8 +30,7 @@ pub fn handle(plan: &mut Plan) {
     let Some(original) = creation(plan.statement) else { return };
     new_tables::take_options();
     let named = method(original);
-    // SAFETY: the setting is a C string of this process.
-    let default = || unsafe { catalog::text(pg_sys::default_table_access_method) };
+    let default = || config::setting(c"default_table_access_method").unwrap_or_default();
     if named.clone().unwrap_or_else(default) != ICEBERG {
         return;
     }
@@ -53,8 +52,7 @@ pub fn handle(plan: &mut Plan) {
         }
     };
     let schema = relation.creation_schema();
-    // SAFETY: the lookup accepts any OID.
-    let is_permanent = relation.relpersistence() == b'p' && !unsafe { pg_sys::isAnyTempNamespace(schema) };
+    let is_permanent = relation.relpersistence() == b'p' && !catalog::is_temporary_schema(schema);
     let is_table = is_plain || utility.is::<pg_sys::CreateStmt>();
     let is_parent = utility.downcast::<pg_sys::CreateStmt>().is_some_and(|create| create.partspec().is_some());
     let is_real = real_statements::has_mark(options) || (gucs::tables::creates_real_tables() && !has_older_members());

@@ -54,8 +54,7 @@ pub fn find(
             let is_own_row = (has_staged && write_list::is_staged(layout::replaced_row(slot)?))
                 || (stand_ins::exist() && stand_ins::include(layout::replaced_row(slot)?));
             if !is_own_row {
-                // SAFETY: the input was created for the delta's columns.
-                unsafe { changes.add(slot) }?;
+                changes.add(slot)?;
                 sent.insert(number);
             }
         }

@@ -238,15 +238,13 @@ fn move_rows(
         interrupts::serve();
         slot.deform_all();
         if layout::is_change(slot) {
-            // SAFETY: the input was created for the delta's columns.
-            unsafe { gone.add(slot) }?;
+            gone.add(slot)?;
             replaced += 1;
             files.insert(layout::with_location(slot, |file, _| file.to_owned()));
             updated.extend(hot_tier.as_ref().and_then(|_| layout::successor(slot)));
         }
         if layout::is_row(slot) {
-            // SAFETY: only the delta of a view has such rows, and the sender was then created for its columns.
-            unsafe { sender.add(slot) }?;
+            sender.add(slot)?;
         }
         moved += u64::from(layout::counts(slot, is_real));
         delta.get().delete_row(slot.tid());

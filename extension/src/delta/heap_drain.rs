@@ -35,8 +35,7 @@ pub(super) fn drain(
     }
     let (mut sender, mut moved) = (RowSender::of_table(cold, table, 0)?, 0);
     for_each(table, snapshot, |row| {
-        // SAFETY: the sender was created for the table's columns.
-        unsafe { sender.add(row) }?;
+        sender.add(row)?;
         versions.add_stored(row);
         moved += 1;
         remove(table, row.tid())

@@ -186,8 +186,7 @@ pub(super) unsafe fn drain(
         }
         moved.push(at);
         versions.add_stored(row);
-        // SAFETY: the sender was created for the table's columns.
-        unsafe { sender.add(row) }.and_then(|()| heap_drain::remove(table, at))
+        sender.add(row).and_then(|()| heap_drain::remove(table, at))
     };
     // The snapshot still sees the rows that this command has deleted, so none may be fetched twice.
     let key = |at: &ItemPointerData| itemptr::item_pointer_get_both(*at);

@@ -81,12 +81,10 @@ impl Overlay {
             interrupts::serve();
             slot.deform_all();
             if layout::is_change(slot) {
-                // SAFETY: the input was created for the delta's columns.
-                unsafe { deletes.add(slot) }?;
+                deletes.add(slot)?;
             }
             if with_rows && layout::is_row(slot) {
-                // SAFETY: only the delta of a view has such rows, and the input was then created for its columns.
-                unsafe { rows.add(slot) }?;
+                rows.add(slot)?;
             }
         }
         drop(scan);
@@ -97,8 +95,7 @@ impl Overlay {
             heap_part::for_each(table.get(), snapshot, |row| {
                 match view.has_original(row.tid()) || stand_ins::hide(row, snapshot) {
                     true => Ok(()),
-                    // SAFETY: the input was created for the table's columns.
-                    false => unsafe { rows.add(row) },
+                    false => rows.add(row),
                 }
             })?;
         }

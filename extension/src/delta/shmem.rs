@@ -220,10 +220,6 @@ fn database() -> u32 {
     process::database().to_u32()
 }
 
-pub fn server_start() -> i64 {
-    xact::server_start()
-}
-
 /// Counts rows that a transaction has committed. Returns a sequence number that every later drain covers.
 pub fn committed(written: &[(pg_sys::Oid, Amount)]) -> u64 {
     let mut state = STATE.exclusive();

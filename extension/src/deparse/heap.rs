@@ -111,7 +111,11 @@ impl<'a> Heap<'a> {
 
     /// Returns the columns by their positions in [`Self::query`].
     pub fn columns(&self) -> Vec<Target> {
-        self.sent_columns().iter().zip(1..).map(|(column, attribute)| Target { attribute, ..column.clone() }).collect()
+        self.sent_columns()
+            .iter()
+            .zip(1..)
+            .map(|(column, attribute)| Target::new(attribute, column.ty, column.name.clone()))
+            .collect()
     }
 
     pub fn is_filtered(&self) -> bool {
@@ -270,7 +274,7 @@ fn sent_column(relation: pg_sys::Oid, attribute: i16) -> Option<Target> {
     let ty = convert::column_type(column.atttypid, column.atttypmod).ok()?;
     let may_fit =
         matches!(ty, Jsonb | Json | Interval | AsText { .. } | Numeric { .. } | Date | Time | Timestamp | Timestamptz);
-    (may_fit || always_fits(ty)).then(|| Target { attribute, ty, name: sent_name(attribute) })
+    (may_fit || always_fits(ty)).then(|| Target::new(attribute, ty, sent_name(attribute)))
 }
 
 /// Whether the engine can represent every value of a type. It has no infinite dates or numerics.

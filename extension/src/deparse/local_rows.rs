@@ -161,8 +161,7 @@ impl<'a> Statement<'a> {
 /// # Safety
 /// `rows` is a non-null array of records whose fields match `columns`.
 pub unsafe fn send(rows: pg_sys::Datum, columns: &[(String, ColumnType)]) -> Result<String> {
-    let target =
-        |(attribute, (name, ty)): (i16, &(String, ColumnType))| Target { attribute, ty: *ty, name: name.clone() };
+    let target = |(attribute, (name, ty)): (i16, &(String, ColumnType))| Target::new(attribute, *ty, name.clone());
     let mut batches = RowBatches::new((1..).zip(columns).map(target).collect(), false);
     // SAFETY: `rows` is a non-null array of records whose fields match `columns`.
     unsafe {

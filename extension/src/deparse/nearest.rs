@@ -20,7 +20,7 @@ use crate::{
     convert,
     pg::{
         catalog, functions,
-        tree::{Step, Tree, Walk, or_null},
+        tree::{Step, Tree, Walk},
     },
 };
 
@@ -194,9 +194,7 @@ impl<'a> Statement<'a> {
             .partition(|condition| is_nearest_first && nearest.is_threshold(*condition, self));
         let has_conditions = !conditions.is_empty();
         let filter = has_conditions.then(|| query.builder().and(conditions));
-        let tree = query.jointree().expect("a SELECT has a join tree");
-        // SAFETY: the conditions are those of the query. They differ only while the body is deparsed.
-        let set_filter = |filter| unsafe { (*tree.as_ptr()).quals = or_null(filter) };
+        let set_filter = |filter| query.set_where_clause(filter);
         set_filter(filter);
         let body = self.body(at);
         set_filter(original);

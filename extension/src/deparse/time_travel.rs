@@ -80,7 +80,6 @@ pub fn may_have_calls(query: Tree<pg_sys::Query>) -> bool {
 /// A past state may violate constraints that were added later, so constraint exclusion is off until then.
 #[pg_guard]
 pub extern "C-unwind" fn begin(statement: Tree<pg_sys::Query>) -> i32 {
-    use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_USERSET, GucSource::PGC_S_SESSION};
     let mut reads_past = false;
     statement.for_each_query(|query| {
         for (entry, index) in query.rtable().iter().zip(1..) {
@@ -93,12 +92,7 @@ pub extern "C-unwind" fn begin(statement: Tree<pg_sys::Query>) -> i32 {
     if !reads_past {
         return 0;
     }
-    // SAFETY: the strings are static. If planning fails, the abort closes the nesting level.
-    unsafe {
-        let (level, name) = (pg_sys::NewGUCNestLevel(), c"constraint_exclusion".as_ptr());
-        pg_sys::set_config_option(name, c"off".as_ptr(), PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-        level
-    }
+    config::begin_settings([(c"constraint_exclusion", c"off")])
 }
 
 /// Restores the setting that [`begin`] changed.

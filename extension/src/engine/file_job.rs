@@ -29,7 +29,7 @@ pub struct FileJob {
 impl FileJob {
     /// Starts a job whose input is the bytes of a file.
     pub fn for_bytes(step: Step) -> Result<Self> {
-        Self::for_rows(vec![Target { attribute: 1, ty: ColumnType::Bytea, name: "bytes".into() }], step)
+        Self::for_rows(vec![Target::new(1, ColumnType::Bytea, "bytes".into())], step)
     }
 
     pub fn for_rows(columns: Vec<Target>, step: Step) -> Result<Self> {
@@ -68,8 +68,9 @@ impl FileJob {
     /// # Safety
     /// The row has the columns that the job was started with.
     pub unsafe fn add_row(&mut self, row: Slot<'_>) -> Result<()> {
+        row.deform_all();
         // SAFETY: the caller guarantees the row type.
-        unsafe { self.input.add(row) }?;
+        unsafe { self.input.add_values(|number| row.column(number)) }?;
         self.check_after_batch()
     }
 

@@ -96,7 +96,7 @@ fn targets(row: Descriptor<'_>) -> Vec<Target> {
     let target = |(column, attribute): (&pg_sys::FormData_pg_attribute, i16)| {
         let as_text = ColumnType::AsText { type_oid: column.atttypid.to_u32() };
         let ty = convert::column_type(column.atttypid, column.atttypmod).unwrap_or(as_text);
-        Target { attribute, ty, name: catalog::name(&column.attname) }
+        Target::new(attribute, ty, catalog::name(&column.attname))
     };
     row.attributes().zip(1..).map(target).collect()
 }

@@ -46,8 +46,7 @@ pub fn find(table: &TableRef, relation: &str, value: Option<i64>, is_time: bool)
             format!("the time or snapshot of {relation} must not be null"),
         ));
     };
-    // SAFETY: a timestamptz is a 64-bit integer that is passed by value.
-    let time = || unsafe { io::output(value.into(), pg_sys::TIMESTAMPTZOID) };
+    let time = || io::output_number(value.into(), pg_sys::TIMESTAMPTZOID);
     let state_at = || format!("state of {relation} as of {}", time());
     if is_time && value > crate::pg::xact::now() {
         return Err(refused(sqlstate::INVALID_PARAMETER, format!("the {} is in the future", state_at())));

@@ -18,10 +18,7 @@ use pgrx::{PgMemoryContexts, pg_sys};
 use super::{row_batches::RowBatches, session, transaction::Write, write};
 use crate::{
     catalog::{row_cutoff::RowCutoff, tier_tree::Cutoff},
-    convert::{
-        storable,
-        target::{SourceColumns, targets},
-    },
+    convert::{storable, target::targets},
     error::{Error, Result},
     pg::{
         catalog,
@@ -37,7 +34,6 @@ pub struct Rewrite {
     cold: catalog::ColdTable,
     /// Set for a table that is tiered by rows.
     cutoff: Option<RowCutoff>,
-    sources: SourceColumns,
     progress: RefCell<Progress>,
 }
 
@@ -66,9 +62,7 @@ pub fn begin(
     cold: catalog::ColdTable,
     redefine: impl FnOnce(),
 ) -> Result<Rc<Rewrite>> {
-    let (sources, columns) = catalog::with_relation(table, pg_sys::NoLock, |opened| {
-        targets(opened, |_| true).map(|columns| (SourceColumns::of(opened, &columns), columns))
-    })?;
+    let columns = catalog::with_relation(table, pg_sys::NoLock, |opened| targets(opened, |_| true))?;
     // The input outlives the rollback, because its number is older.
     let mut batches = RowBatches::new(columns, false);
     let archived_by = Cutoff::key_name(table);
@@ -82,7 +76,7 @@ pub fn begin(
     })?;
     batches.open()?;
     let progress = RefCell::new(Progress { batches, reads_cold_rows: false, rows: 0 });
-    let rewrite = Rc::new(Rewrite { table, transient, cold, cutoff, sources, progress });
+    let rewrite = Rc::new(Rewrite { table, transient, cold, cutoff, progress });
     RUNNING.with_borrow_mut(|all| {
         all.retain(|other| other.strong_count() > 0);
         all.push(Rc::downgrade(&rewrite));
@@ -95,9 +89,7 @@ impl Rewrite {
     /// Adds a row that has the table's new row type.
     pub fn add(&self, row: Slot<'_>) -> Result<()> {
         let Progress { batches, rows, .. } = &mut *self.progress.borrow_mut();
-        self.sources.check(row);
-        // SAFETY: the row has the types for which the batches were created, as has just been checked.
-        unsafe { batches.convert(row) }.map_err(|error| error.on_relation(&self.cold.relation))?;
+        batches.convert(row).map_err(|error| error.on_relation(&self.cold.relation))?;
         *rows += 1;
         if batches.complete_row() {
             // The request is repeated so that a failed upload ends the statement early.

@@ -119,22 +119,19 @@ impl RowBatches {
         }
     }
 
-    /// Appends the values of the row in `slot`.
-    ///
-    /// # Safety
-    /// The slot must have the row type of the relation that the targets belong to.
-    pub unsafe fn convert(&mut self, slot: Slot<'_>) -> Result<()> {
+    /// Appends the values of a row of the relation that the targets belong to.
+    pub fn convert(&mut self, slot: Slot<'_>) -> Result<()> {
         slot.deform_all();
-        // SAFETY: each column reads its own attribute of its own type.
-        unsafe { self.convert_values(|attribute| slot.value((attribute as usize).checked_sub(1)?)) }
+        // SAFETY: each target checks the type of its value.
+        unsafe { self.convert_values(|target| target.value_in(slot)) }
     }
 
-    /// Appends values, which are looked up by attribute number.
+    /// Appends a value for each target.
     ///
     /// # Safety
     /// The values must have the types of the targets.
-    unsafe fn convert_values(&mut self, value: impl Fn(i16) -> Option<Datum>) -> Result<()> {
-        let values = self.targets.iter().map(|target| value(target.attribute));
+    unsafe fn convert_values(&mut self, value: impl Fn(&Target) -> Option<Datum>) -> Result<()> {
+        let values = self.targets.iter().map(value);
         // SAFETY: each column was created for the type of its target, which the value has.
         self.last_row_bytes = unsafe { row::append(&mut self.columns, values) }?;
         self.bytes += self.last_row_bytes;
@@ -148,19 +145,15 @@ impl RowBatches {
     }
 
     /// Adds a row, opening the input and sending full batches as needed.
-    ///
-    /// # Safety
-    /// The slot must have the row type of the relation that the targets belong to.
-    pub unsafe fn add(&mut self, slot: Slot<'_>) -> Result<()> {
+    pub fn add(&mut self, slot: Slot<'_>) -> Result<()> {
         if !self.is_open() {
             self.open()?;
         }
-        // SAFETY: the row has the types of the targets.
-        unsafe { self.convert(slot) }?;
+        self.convert(slot)?;
         if self.complete_row() { self.send() } else { Ok(()) }
     }
 
-    /// Works like [`Self::add`], for a row that is not in a slot.
+    /// Works like [`Self::add`], for values that are looked up by attribute number.
     ///
     /// # Safety
     /// The values must have the types of the targets.
@@ -169,7 +162,7 @@ impl RowBatches {
             self.open()?;
         }
         // SAFETY: the row has the types of the targets.
-        unsafe { self.convert_values(value) }?;
+        unsafe { self.convert_values(|target| value(target.attribute)) }?;
         if self.complete_row() { self.send() } else { Ok(()) }
     }
 

@@ -89,7 +89,7 @@ impl RowSet {
         if self.is_empty() {
             return Ok(None);
         }
-        let target = |attribute, ty, name: &str| Target { attribute, ty, name: name.into() };
+        let target = |attribute, ty, name: &str| Target::new(attribute, ty, name.into());
         let targets = vec![target(0, ColumnType::Text, "filename"), target(1, ColumnType::Bytea, "positions")];
         let mut input = RowBatches::new(targets, false);
         for (file, rows) in &self.0 {

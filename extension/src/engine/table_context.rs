@@ -17,7 +17,7 @@ use crate::{
     catalog::{embedded, table_uuid},
     error::Result,
     gucs,
-    pg::xact,
+    pg::{catalog, xact},
 };
 
 impl Session {
@@ -79,7 +79,6 @@ pub fn refresh_heads() {
 /// Whether the engine must discard its cached table metadata before the next request. A mesh has other writers, whatever
 /// `coldfront.topology` says.
 pub(super) fn take_refresh() -> bool {
-    // SAFETY: the name is a C string, and the system cache lookup runs in a transaction.
-    let is_in_mesh = || unsafe { pgrx::pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) }.to_u32() != 0;
+    let is_in_mesh = || catalog::has_publication(c"coldfront_claims");
     NEEDS_REFRESH.take() || (gucs::is_single_node() && is_in_mesh())
 }

@@ -107,9 +107,8 @@ fn sample_and_analyze_real_table(foreign_table: Rel<'_>, wanted: usize) -> Resul
 /// Keeps DROP STATISTICS away if a table has extended statistics, and returns whether it has. Other tables do without
 /// that lock, because it waits for VACUUM.
 fn lock_extended_statistics(table: pg_sys::Oid) -> bool {
-    // SAFETY: the table is open while its list is read.
-    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| unsafe {
-        let has_any = !pg_sys::RelationGetStatExtList(opened.as_ptr()).is_null();
+    catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
+        let has_any = opened.has_extended_statistics();
         if has_any {
             locks::relation_in(table, pg_sys::ShareUpdateExclusiveLock);
         }

@@ -29,12 +29,8 @@ impl ArchivedRows {
     }
 
     /// Sends a row. An export is background work, so it regularly lets the application's sessions have the CPU.
-    ///
-    /// # Safety
-    /// The slot has the row type of the sender's relation.
-    pub unsafe fn add(&mut self, sender: &mut RowSender, slot: Slot<'_>) -> Result<()> {
-        // SAFETY: the slot has that row type.
-        unsafe { sender.add(slot).map_err(|error| with_row(error, slot)) }?;
+    pub fn add(&mut self, sender: &mut RowSender, slot: Slot<'_>) -> Result<()> {
+        sender.add(slot).map_err(|error| with_row(error, slot))?;
         self.rows += 1;
         if self.rows.is_multiple_of(ROWS_PER_YIELD) {
             self.cpu_yield.offer();

@@ -8,7 +8,6 @@ use crate::{
     pg::{
         process,
         remote::{Failure, Remote},
-        xact,
     },
 };
 
@@ -56,7 +55,7 @@ fn rows(loopback: &mut Option<Remote>, sql: &str) -> std::result::Result<Vec<Vec
 fn open() -> std::result::Result<Remote, Failure> {
     let mut remote = Remote::connect(&gucs::loopback_dsn(), "coldfront_loopback")?;
     let reached = remote.rows(OPEN, 1)?.pop().and_then(|mut row| row.pop().flatten()).unwrap_or_default();
-    let (started, database) = (xact::server_start(), process::database().to_u32());
+    let (started, database) = (process::server_start(), process::database().to_u32());
     match reached == format!("{started} {database}") {
         true => Ok(remote),
         false => Err(Failure::of("The connection reached another server or database, or does not use a Unix socket.")),

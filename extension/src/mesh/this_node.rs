@@ -1,11 +1,11 @@
 //! Tells whether this server belongs to a mesh, and under which number.
 
 use coldfront_bakery::Node;
-use pgrx::pg_sys;
 
 use crate::{
     error::{Error, Result},
     gucs,
+    pg::catalog,
 };
 
 /// Whether this server is part of a mesh, which is the case if it has the publication for claims.
@@ -30,8 +30,7 @@ pub fn is_enabled() -> Result<bool> {
 
 /// Like [`is_enabled`], but does not check the settings.
 pub fn is_member() -> bool {
-    // SAFETY: the name is a C string, and the system cache lookup runs in a transaction.
-    unsafe { pg_sys::get_publication_oid(c"coldfront_claims".as_ptr(), true) != pg_sys::InvalidOid }
+    catalog::has_publication(c"coldfront_claims")
 }
 
 /// Returns this server's node number.

@@ -4,7 +4,7 @@ use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
 use pgrx::pg_sys;
 
-use super::compat;
+use super::{compat, process};
 
 /// The status of a successful authentication.
 pub const OK: c_int = pg_sys::STATUS_OK as c_int;
@@ -68,8 +68,7 @@ pub unsafe fn demand_password(port: *mut pg_sys::Port) -> c_int {
 /// Returns a random password and its SCRAM verifier.
 pub fn new_password() -> (String, String) {
     let mut random = [0u8; 32];
-    // SAFETY: the buffer has the given length.
-    if !unsafe { pg_sys::pg_strong_random(random.as_mut_ptr().cast(), random.len()) } {
+    if !process::fill_randomly(&mut random) {
         pgrx::error!("could not generate a random password");
     }
     let password = random.map(|byte| format!("{byte:02x}")).concat();

@@ -328,3 +328,21 @@ pub fn may_be_redefined(table: pg_sys::Oid, snapshot: Snapshot<'_>) -> bool {
         !is_frozen && xmin.wrapping_sub(snapshot.xmin().into_inner()) as i32 >= 0
     }
 }
+
+/// Whether a schema holds the temporary objects of any session.
+pub fn is_temporary_schema(schema: pg_sys::Oid) -> bool {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::isAnyTempNamespace(schema) }
+}
+
+/// Returns the comment on a relation, which is empty if it has none.
+pub fn comment(relation: pg_sys::Oid) -> String {
+    // SAFETY: the lookup returns null or a C string.
+    unsafe { text(pg_sys::GetComment(relation, pg_sys::RelationRelationId, 0)) }
+}
+
+/// Whether this database has a publication of this name.
+pub fn has_publication(name: &CStr) -> bool {
+    // SAFETY: the name is a C string, and a missing publication gives an invalid OID.
+    unsafe { pg_sys::get_publication_oid(name.as_ptr(), true) != pg_sys::InvalidOid }
+}

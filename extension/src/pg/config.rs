@@ -86,8 +86,8 @@ pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Returns the nesting level of the new values.
-fn begin_settings<'a>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>) -> i32 {
+/// Changes settings until [`end_settings`] gets the result, or the transaction aborts.
+pub fn begin_settings<'a>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>) -> i32 {
     use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_SUSET, GucSource::PGC_S_SESSION};
     // SAFETY: the caller closes the nesting level, or else the abort that follows an error does.
     unsafe {
@@ -178,4 +178,10 @@ pub fn is_archiver() -> bool {
             .as_ref()
             .is_some_and(|name| CStr::from_ptr(name).to_bytes().starts_with(b"coldfront-archiver"))
     }
+}
+
+/// Returns the setting `check_function_bodies`, which the output of pg_dump turns off.
+pub fn checks_function_bodies() -> bool {
+    // SAFETY: only the process's single thread accesses this variable.
+    unsafe { pg_sys::check_function_bodies }
 }

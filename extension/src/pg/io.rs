@@ -338,3 +338,14 @@ pub unsafe fn image(values: impl Iterator<Item = (pg_sys::Oid, Option<Datum>)>) 
     }
     image
 }
+
+/// Formats an integer, a date or a timestamp, or raises an error if it is out of range.
+pub fn output_number(value: Datum, ty: pg_sys::Oid) -> String {
+    use pg_sys::{DATEOID, INT2OID, INT4OID, INT8OID, TIMESTAMPOID, TIMESTAMPTZOID};
+    assert!(
+        matches!(ty, INT2OID | INT4OID | INT8OID | DATEOID | TIMESTAMPOID | TIMESTAMPTZOID),
+        "the type is a number"
+    );
+    // SAFETY: these types are passed by value.
+    unsafe { output(value, ty) }
+}

@@ -46,7 +46,6 @@ pub mod timeout;
 pub mod tree;
 pub mod triggers;
 pub mod tuples;
-pub mod type_parts;
 pub mod types;
 pub mod wal;
 pub mod xact;

@@ -64,15 +64,6 @@ pub fn has_row_security(table: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     unsafe { pg_sys::check_enable_rls(table, user, true) == pg_sys::CheckEnableRlsResult::RLS_ENABLED as i32 }
 }
 
-/// Runs `f` with a search path on which the user cannot supply operators or functions. Literals are parsed as in the
-/// extension's SQL functions, which may have built the statement (`sql/finalize/pinned_settings.sql`).
-pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
-    use super::config::with_setting;
-    with_setting(c"search_path", c"pg_catalog, pg_temp", || {
-        with_setting(c"standard_conforming_strings", c"on", || with_setting(c"array_nulls", c"on", f))
-    })
-}
-
 /// The user whose privileges apply now.
 pub fn current_user() -> pg_sys::Oid {
     // SAFETY: the function only reads process-local state.

@@ -44,3 +44,21 @@ pub fn may_create_in(directory: &Path) -> bool {
     // SAFETY: the path is a C string that outlives the call.
     unsafe { libc::access(path.as_ptr(), libc::W_OK | libc::X_OK) == 0 }
 }
+
+/// Returns the time at which the server started.
+pub fn server_start() -> pg_sys::TimestampTz {
+    // SAFETY: the postmaster sets the variable before it starts any process.
+    unsafe { pg_sys::PgStartTime }
+}
+
+/// Returns the extension whose script is running, or an invalid OID.
+pub fn created_extension() -> Oid {
+    // SAFETY: only the process's single thread accesses this variable.
+    unsafe { if is_creating_extension() { pg_sys::CurrentExtensionObject } else { Oid::INVALID } }
+}
+
+/// Fills a buffer with random bytes that are fit for secrets, and returns whether that succeeded.
+pub fn fill_randomly(bytes: &mut [u8]) -> bool {
+    // SAFETY: the buffer has the given length.
+    unsafe { pg_sys::pg_strong_random(bytes.as_mut_ptr().cast(), bytes.len()) }
+}

@@ -4,7 +4,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::{catalog, syscache};
+use super::{catalog, handles::Descriptor};
 
 /// Returns the name of a type, for use in messages.
 pub fn name(ty: Oid) -> String {
@@ -74,5 +74,22 @@ pub fn cached(ty: Oid, flags: u32) -> pg_sys::TypeCacheEntry {
 
 /// Whether a type only stands for others, as `anyarray` and `record` do.
 pub fn is_pseudo(ty: Oid) -> bool {
-    syscache::read(ty, |row: &pg_sys::FormData_pg_type| row.typtype as u8) == Some(pg_sys::TYPTYPE_PSEUDO)
+    kind(ty) == pg_sys::TYPTYPE_PSEUDO
+}
+
+/// Returns `typtype`, or zero if the type does not exist.
+pub fn kind(ty: Oid) -> u8 {
+    // SAFETY: the lookup accepts any OID.
+    unsafe { pg_sys::get_typtype(ty) as u8 }
+}
+
+/// Returns the attributes of a composite type, including dropped ones.
+pub fn attributes(composite: Oid) -> Vec<pg_sys::FormData_pg_attribute> {
+    // SAFETY: the lookup raises an error for any other type, and the copy of the descriptor is freed after it was read.
+    unsafe {
+        let descriptor = pg_sys::lookup_rowtype_tupdesc_copy(composite, -1);
+        let attributes = Descriptor::new(descriptor).attributes().copied().collect();
+        pg_sys::FreeTupleDesc(descriptor);
+        attributes
+    }
 }

@@ -135,11 +135,6 @@ pub fn now() -> pg_sys::TimestampTz {
     unsafe { pg_sys::GetCurrentTimestamp() }
 }
 
-pub fn server_start() -> pg_sys::TimestampTz {
-    // SAFETY: the postmaster sets this variable before it starts other processes.
-    unsafe { pg_sys::PgStartTime }
-}
-
 /// Whether an MVCC snapshot is active, as it is during a statement.
 pub fn has_active_snapshot() -> bool {
     Snapshot::with_active(|snapshot| snapshot.is_some())
@@ -327,4 +322,16 @@ pub fn next_id() -> u64 {
 pub fn widened(id: pg_sys::TransactionId) -> i64 {
     let next = next_id() as i64;
     next - i64::from((next as u32).wrapping_sub(id.into_inner()))
+}
+
+/// Returns the ID of the current subtransaction, assigning one if necessary.
+pub fn writing_id() -> pg_sys::TransactionId {
+    // SAFETY: a transaction is in progress.
+    unsafe { pg_sys::GetCurrentTransactionId() }
+}
+
+/// Returns a counter that rises whenever a transaction with an ID ends.
+pub fn completions() -> u64 {
+    // SAFETY: the static snapshot is read at once.
+    unsafe { (*pg_sys::GetLatestSnapshot()).snapXactCompletionCount }
 }

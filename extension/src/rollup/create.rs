@@ -39,7 +39,7 @@ pub fn create(name: &str, text: &str) -> Result<()> {
         let target =
             pg_sys::makeRangeVarFromNameList(pg_sys::stringToQualifiedNameList(node::c_string(name), null_mut()));
         let schema = pg_sys::RangeVarGetCreationNamespace(target);
-        (Tree::new(target), schema, pg_sys::isAnyTempNamespace(schema))
+        (Tree::new(target), schema, catalog::is_temporary_schema(schema))
     };
     if is_temporary {
         return Err(refuse(("it would be temporary".into(), "Name an ordinary schema.")));
@@ -204,7 +204,7 @@ fn build(schema: Oid, name: &str, query: Tree<Query>, (source, bucket): (Oid, i1
             pg_sys::ChooseRelationName(node::c_string(&format!("_{name}")), null(), c"stored".as_ptr(), schema, false);
         let query = crate::pg::named_operators::of(query.node()).as_ptr().cast();
         let text =
-            privilege::with_safe_search_path(|| config::with_settings(exact, || pg_sys::pg_get_querydef(query, false)));
+            config::with_safe_search_path(|| config::with_settings(exact, || pg_sys::pg_get_querydef(query, false)));
         (catalog::text(pg_sys::get_namespace_name(schema)), catalog::text(stored), catalog::text(text))
     };
     let [view, stored] = [name, &stored_name].map(|name| format!("{}.{}", quote::ident(&schema), quote::ident(name)));

@@ -77,8 +77,7 @@ impl KeyType {
 
     /// Returns the text of an ordinary key.
     pub fn text(self, key: i64) -> Option<String> {
-        // SAFETY: the type is passed by value, and the key is within its range.
-        (self.bounds((key, key)) == (Some(key), Some(key))).then(|| unsafe { io::output(key.into(), self.0) })
+        (self.bounds((key, key)) == (Some(key), Some(key))).then(|| io::output_number(key.into(), self.0))
     }
 
     pub fn constant(self, key: i64) -> *mut pg_sys::Node {

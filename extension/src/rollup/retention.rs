@@ -104,7 +104,7 @@ impl Reader {
         let definition = &self.rollup.definition;
         let source = self.finer.and_then(registry::find).map_or(definition.source, |finer| finer.stored);
         // SAFETY: the expression refers to the source, whose partitions and children have the same names for its columns.
-        let bucket = privilege::with_safe_search_path(|| unsafe {
+        let bucket = config::with_safe_search_path(|| unsafe {
             let context = pg_sys::deparse_context_for(c"source".as_ptr(), source);
             let deparse = || pg_sys::deparse_expression(definition.bucket_expression().as_ptr(), context, false, false);
             catalog::text(config::with_settings([(c"DateStyle", c"ISO"), (c"IntervalStyle", c"postgres")], deparse))

@@ -9,7 +9,7 @@ use pgrx::{
 
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, privilege},
+    pg::{catalog, config, privilege},
 };
 
 pub fn name(relation: Oid) -> String {
@@ -30,7 +30,7 @@ fn with_row<T>(
         (!is_null).then_some(value)
     };
     let run = || Spi::connect_mut(|client| client.update(statement, None, arguments).map(|_| read(&column)));
-    privilege::with_safe_search_path(run)
+    config::with_safe_search_path(run)
         .map_err(|error| Error::value(sqlstate::INTERNAL, format!("coldfront: could not maintain a rollup: {error}")))
         .or_raise()
 }

@@ -6,11 +6,13 @@
 use pgrx::pg_sys::{self, ObjectAddress, Oid};
 
 use super::{pending::Target, sql};
-use crate::catalog::real_tables;
-use crate::pg::{
-    catalog, node, privilege,
-    tuples::{self, RowVersion},
-    xact,
+use crate::{
+    catalog::real_tables,
+    pg::{
+        catalog, config, node,
+        tuples::{self, RowVersion},
+        xact,
+    },
 };
 
 /// The events, and the range table index of NEW or OLD.
@@ -104,7 +106,7 @@ pub(super) fn repair(table: Oid, target: Target, column: i16) {
             sql::name(table),
         ));
         // SAFETY: the text is one CREATE TRIGGER statement.
-        privilege::with_safe_search_path(|| unsafe {
+        config::with_safe_search_path(|| unsafe {
             let statement = (*node::members::<pg_sys::RawStmt>(pg_sys::pg_parse_query(text))[0]).stmt.cast();
             // Writers need the privilege to call the function. It declares no arguments, so that no SQL can pass any.
             let arguments = [node::column(row, table, column).cast(), node::bigint(target.number())];

@@ -6,7 +6,7 @@ use crate::{
     catalog::registry,
     delta::{self, base_snapshots, drain, epochs, has_rows, heap_part, of, search, shmem},
     error::OrRaise,
-    pg::{inval, locks, subxact},
+    pg::{inval, locks, process, subxact},
     table::summary,
 };
 
@@ -53,7 +53,7 @@ fn _delta_status(
     // A view that kept the locks of one table while it waits for the next would deadlock with migrations.
     let (amount, counters) = (subxact::rehearse(|| search::amount(delta)), shmem::counters(delta));
     // For rows that predate the server start, the start time gives a lower bound on their age.
-    let since = (amount.rows > 0).then(|| counters.since.unwrap_or_else(shmem::server_start));
+    let since = (amount.rows > 0).then(|| counters.since.unwrap_or_else(process::server_start));
     let since = since.and_then(|at| TimestampWithTimeZone::try_from(at).ok());
     let seconds = counters.drain_us as f64 / 1e6;
     TableIterator::once((amount.rows as i64, amount.bytes as i64, since, counters.drains, seconds))

@@ -73,7 +73,7 @@ fn declared_columns(row: Descriptor<'_>) -> Result<Vec<Target>> {
         let is_exact =
             |ty: &ColumnType| !is_domain && (column.atttypmod < 0 || matches!(ty, ColumnType::Numeric { .. }));
         match convert::column_type(column.atttypid, column.atttypmod).ok().filter(is_exact) {
-            Some(ty) => Ok(Target { attribute, ty, name }),
+            Some(ty) => Ok(Target::new(attribute, ty, name)),
             None => Err(Error::refused(
                 sqlstate::FEATURE_NOT_SUPPORTED,
                 format!(

@@ -36,7 +36,10 @@ pub struct ColdReader<'a> {
 
 impl<'a> ColdReader<'a> {
     pub fn open((table, lake): (Rel<'a>, &Lake), request: &Request) -> Self {
-        assert!(request.descriptor == table.descriptor(), "the request has the table's row type");
+        // The addresses can differ, because another session's VALIDATE CONSTRAINT replaces the descriptor.
+        let [requested, stored] =
+            [request.descriptor, table.descriptor()].map(|row| row.attributes().map(|it| it.atttypid));
+        assert!(requested.eq(stored), "the request has the table's row type");
         assert!(request.parameters.is_null() && request.snapshot.is_mvcc(), "the request needs no executor");
         // SAFETY: the request has been checked. The scan fills only this slot, and shares its memory context.
         let scan = unsafe { ColdScan::open(lake, request, pg_sys::CurrentMemoryContext) };

@@ -52,8 +52,7 @@ thread_local! {
 
 /// Whether the session runs the output of pg_dump, in which a table comes before its registry entry.
 pub fn is_loading_dump() -> bool {
-    // SAFETY: the setting is a plain variable of this process.
-    config::has_dump_settings() && !unsafe { pg_sys::check_function_bodies }
+    config::has_dump_settings() && !config::checks_function_bodies()
 }
 
 impl Lake {

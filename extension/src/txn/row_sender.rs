@@ -80,12 +80,8 @@ impl RowSender {
     }
 
     /// Adds the row in `slot`.
-    ///
-    /// # Safety
-    /// The slot must have the row type of the relation that the plan's columns belong to.
-    pub unsafe fn add(&mut self, slot: Slot<'_>) -> Result<()> {
-        // SAFETY: the slot has the row type that the plan's columns describe.
-        unsafe { self.batches.convert(slot) }?;
+    pub fn add(&mut self, slot: Slot<'_>) -> Result<()> {
+        self.batches.convert(slot)?;
         self.row_added()
     }
 

@@ -9,7 +9,7 @@ use crate::pg::{
     catalog, collation, io, node, process, syscache,
     tree::Tree,
     tuples::{self, Row},
-    type_parts, types,
+    types,
 };
 
 // pgrx has no bindings for these catalogs, whose headers fix the OIDs and the columns.
@@ -123,8 +123,7 @@ pub struct Mentions {
 impl Mentions {
     /// Whether an object counts. Those of other sessions come and go.
     fn admit(&mut self, schema: Oid) -> bool {
-        // SAFETY: the function accepts any OID.
-        let is_lasting = !unsafe { pg_sys::isAnyTempNamespace(schema) };
+        let is_lasting = !catalog::is_temporary_schema(schema);
         self.schemas.extend(is_lasting.then_some(schema.to_u32()));
         is_lasting
     }
@@ -202,7 +201,7 @@ pub fn domain_constraints(mut ty: Oid) -> Vec<StoredTree> {
     let (mut trees, by_type) = (Vec::new(), (CONSTRAINTS.into(), CONSTRAINTS_BY_TYPE.into()));
     // The positions of the columns differ between releases.
     let column = |name| catalog::column_number(by_type.0, name).expect("pg_constraint has the column");
-    while type_parts::kind(ty) == pg_sys::TYPTYPE_DOMAIN {
+    while types::kind(ty) == pg_sys::TYPTYPE_DOMAIN {
         let (key, tree) = ((column(c"contypid"), ty), column(c"conbin"));
         trees.extend(tuples::matching(by_type, key, None, |row| StoredTree(text(row, tree))));
         ty = syscache::read(ty, |domain: &pg_sys::FormData_pg_type| domain.typbasetype).unwrap_or(Oid::INVALID);
@@ -241,13 +240,13 @@ pub fn members(ty: Oid) -> Vec<Member> {
         collation: field.attcollation,
     };
     process::check_stack_depth();
-    match type_parts::kind(ty) {
+    match types::kind(ty) {
         pg_sys::TYPTYPE_DOMAIN => only(types::base(ty), Oid::INVALID),
         // SAFETY: both lookups accept any OID.
         pg_sys::TYPTYPE_RANGE => unsafe { only(pg_sys::get_range_subtype(ty), pg_sys::get_range_collation(ty)) },
         // SAFETY: the lookup accepts any OID.
         pg_sys::TYPTYPE_MULTIRANGE => only(unsafe { pg_sys::get_multirange_range(ty) }, Oid::INVALID),
-        pg_sys::TYPTYPE_COMPOSITE => type_parts::attributes(ty).iter().map(member).collect(),
+        pg_sys::TYPTYPE_COMPOSITE => types::attributes(ty).iter().map(member).collect(),
         _ => only(types::element(ty), Oid::INVALID),
     }
 }

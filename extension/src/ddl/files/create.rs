@@ -44,8 +44,7 @@ fn define(create: Tree<pg_sys::CreateStmt>) -> Result<Option<String>> {
     let (sources, rest): (Vec<_>, Vec<_>) = create.options().iter().partition(|it| is_one_of(*it, &SOURCES));
     let (mut given, rest): (Vec<_>, Vec<_>) = rest.into_iter().partition(|it| is_one_of(*it, &FILE_OPTIONS));
     let build = create.builder();
-    // SAFETY: the statement keeps some of its own options.
-    unsafe { (*create.as_ptr()).options = build.list(rest).as_ptr() };
+    create.set_options(build.list(rest));
     let [source] = sources[..] else {
         return Err(Error::value(
             sqlstate::SYNTAX_ERROR,
@@ -74,8 +73,7 @@ fn define(create: Tree<pg_sys::CreateStmt>) -> Result<Option<String>> {
         let found = description.delimiter.filter(|_| dialect.delimiter.is_none());
         given.extend(found.map(|byte| build.option("delimiter", &char::from(byte).to_string())));
     }
-    // SAFETY: both the argument and the result are C strings.
-    let literal = |text: &str| unsafe { catalog::text(pg_sys::quote_literal_cstr(c_string(text))) };
+    let literal = |text: &str| pgrx::spi::quote_literal(text);
     let value = |it: Tree<DefElem>| if it.arg().is_none() { String::new() } else { literal(&it.text()) };
     let given: Vec<_> = given.into_iter().map(|it| format!("{} {}", it.defname(), value(it))).collect();
     let given = if given.is_empty() { String::new() } else { format!(" ({})", given.join(", ")) };

@@ -15,7 +15,7 @@ use crate::{
     ddl::copy_cold::{self, Target},
     engine::file_job::FileJob,
     error::{OrRaise, Result},
-    pg::{catalog, client_copy, config, handles::Rel, internals, node},
+    pg::{catalog, client_copy, config, handles::Rel, internals, node, types},
     table,
 };
 
@@ -123,8 +123,7 @@ fn shape(type_oid: pg_sys::Oid) -> Shape {
         pg_sys::UUIDOID => Shape::Uuid,
         pg_sys::INTERVALOID => Shape::Interval,
         base if let Some(element) = nested::element_type(base) => Shape::Array(Box::new(shape(element))),
-        // SAFETY: the type exists.
-        base if unsafe { pg_sys::type_is_rowtype(base) } => Shape::Record(
+        base if (base == pg_sys::RECORDOID || types::kind(base) == pg_sys::TYPTYPE_COMPOSITE) => Shape::Record(
             column_types::attributes(base).into_iter().map(|field| (field.name, shape(field.type_oid))).collect(),
         ),
         _ => Shape::Other,

@@ -234,7 +234,7 @@ fn column(attribute: &pg_sys::FormData_pg_attribute) -> (Target, Value) {
         _ => Storage::of(type_oid, typmod).unwrap_or(Storage::Scalar(ColumnType::Text)),
     };
     let name = catalog::name(&attribute.attname);
-    (Target { attribute: attribute.attnum, ty, name }, storage.iceberg())
+    (Target::new(attribute.attnum, ty, name), storage.iceberg())
 }
 
 #[pg_guard]

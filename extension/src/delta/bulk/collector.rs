@@ -105,12 +105,8 @@ impl Collector {
     }
 
     /// Fails if the lake cannot store a row.
-    ///
-    /// # Safety
-    /// `row` has the table's row type.
-    unsafe fn check(&mut self, row: Slot<'_>) -> Result<()> {
-        // SAFETY: the checker was created for the table's columns.
-        unsafe { self.checker.convert(row) }?;
+    fn check(&mut self, row: Slot<'_>) -> Result<()> {
+        self.checker.convert(row)?;
         if self.checker.complete_row() {
             self.checker.discard();
         }
@@ -118,18 +114,13 @@ impl Collector {
     }
 
     /// Records a new row, or the change of the locked row `id`. The write must be open.
-    ///
-    /// # Safety
-    /// `row` has the table's row type.
-    pub unsafe fn add(&mut self, id: u64, row: Option<Slot<'_>>) -> Result<()> {
-        // SAFETY: the row has the table's row type.
-        unsafe {
-            match row.filter(|_| self.plan.kind != ModifyKind::Delete) {
-                Some(row) if self.write.phase.get() == Phase::Large => self.upload(row)?,
-                Some(row) => self.check(row)?,
-                None => {}
-            }
+    pub fn add(&mut self, id: u64, row: Option<Slot<'_>>) -> Result<()> {
+        match row.filter(|_| self.plan.kind != ModifyKind::Delete) {
+            Some(row) if self.write.phase.get() == Phase::Large => self.upload(row)?,
+            Some(row) => self.check(row)?,
+            None => {}
         }
+
         let bytes = row.map_or(Ok(1), |row| self.write.spool.borrow_mut().push(id, row))?;
         if self.plan.kind != ModifyKind::Insert {
             self.write.replaced.borrow_mut().insert(id);
@@ -157,10 +148,9 @@ impl Collector {
     }
 
     /// Sends a row to the engine. A failure to do so is an error only on the write path `lake`.
-    unsafe fn upload(&self, row: Slot<'_>) -> Result<()> {
+    fn upload(&self, row: Slot<'_>) -> Result<()> {
         let Some(upload) = &mut *self.write.upload.borrow_mut() else { return Ok(()) };
-        // SAFETY: the input was created for the table's columns.
-        unsafe { upload.convert(row) }?;
+        upload.convert(row)?;
         if upload.complete_row()
             && let Err(error) = write::stage(&self.plan.table, upload).and_then(|_| upload.send())
         {
@@ -221,8 +211,7 @@ impl Collector {
         if self.plan.kind != ModifyKind::Delete {
             let mut upload = RowBatches::new(self.plan.columns.clone(), false);
             write::stage(&self.plan.table, &upload)?;
-            // SAFETY: the input was created for the table's columns.
-            self.write.replay(|_, row| unsafe { upload.add(row) })?;
+            self.write.replay(|_, row| upload.add(row))?;
             self.write.upload.replace(Some(upload));
         }
         Ok(())

@@ -51,7 +51,7 @@ impl<'a> Rel<'a> {
     }
 
     pub fn descriptor(self) -> Descriptor<'a> {
-        // SAFETY: a rebuild of the entry keeps the descriptor unless the columns have changed.
+        // SAFETY: if a rebuild of the entry replaces the descriptor, the former one lasts until the transaction ends.
         unsafe { Descriptor::new(self.read(|entry| entry.rd_att)) }
     }
 
@@ -78,6 +78,12 @@ impl<'a> Rel<'a> {
         let member = i32::from(column) - pg_sys::FirstLowInvalidHeapAttributeNumber;
         // SAFETY: the relation is open, and the set is a copy.
         unsafe { pg_sys::bms_is_member(member, pg_sys::RelationGetIndexAttrBitmap(self.as_ptr(), kind)) }
+    }
+
+    /// Whether the table has objects of CREATE STATISTICS.
+    pub fn has_extended_statistics(self) -> bool {
+        // SAFETY: the relation is open.
+        !unsafe { pg_sys::RelationGetStatExtList(self.as_ptr()) }.is_null()
     }
 
     /// Refuses a command if a query or a pending trigger of this session uses the table.

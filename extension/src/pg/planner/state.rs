@@ -61,7 +61,7 @@ impl<'a> Tree<'a, PlannerInfo> {
     }
 
     /// Like [`Tree::estimated`], but saves the copy, so the result may share nodes with the expression.
-    pub fn estimate_value(self, expression: Tree<'a>) -> Tree<'a> {
+    pub fn estimate_value(self, expression: Tree<'_>) -> Tree<'_> {
         // SAFETY: the calls in a valid tree have arguments of the right types.
         unsafe { Tree::new(pg_sys::estimate_expression_value(self.as_ptr(), expression.as_ptr())) }
     }
@@ -115,5 +115,28 @@ impl<'a> List<'a, RestrictInfo> {
     pub fn actual_clauses(self) -> List<'a> {
         // SAFETY: the list holds RestrictInfo nodes, and the result is a new list of their clauses.
         unsafe { List::new(pg_sys::extract_actual_clauses(self.as_ptr(), false)) }
+    }
+}
+
+impl<'a> Tree<'a, pg_sys::PathTarget> {
+    /// Returns each expression with the number by which sort and grouping clauses refer to it, or zero.
+    pub fn labeled_exprs(self) -> impl Iterator<Item = (Tree<'a>, u32)> {
+        // SAFETY: the array is null or has an entry for each expression.
+        let reference = move |at| unsafe {
+            let all = (*self.as_ptr()).sortgrouprefs;
+            if all.is_null() { 0 } else { *all.add(at) }
+        };
+        self.exprs().iter().enumerate().map(move |(at, expr)| (expr, reference(at)))
+    }
+}
+
+impl<'a> Tree<'a, pg_sys::PlannerInfo> {
+    /// Estimates the number of groups into which some expressions of this query level divide this many rows.
+    pub fn groups(self, keys: impl IntoIterator<Item = Tree<'a>>, rows: f64) -> f64 {
+        let keys = self.builder().list(keys);
+        // SAFETY: the nodes are valid, and the column of an unknown relation raises an error.
+        unsafe {
+            pg_sys::estimate_num_groups(self.as_ptr(), keys.as_ptr(), rows, std::ptr::null_mut(), std::ptr::null_mut())
+        }
     }
 }

@@ -60,8 +60,7 @@ impl<'a> Tree<'a> {
 
     /// Like [`Self::folded`], but also evaluates stable functions, as the planner does for its estimates.
     pub fn estimated(self, root: Tree<PlannerInfo>) -> Self {
-        // SAFETY: the calls in a valid tree have arguments of the right types, and only a copy is changed.
-        unsafe { Self::new(pg_sys::estimate_expression_value(root.as_ptr(), self.copy().as_ptr())) }
+        root.estimate_value(self.copy())
     }
 
     /// Returns `CAST(expression AS ty)`, if there is such a cast.

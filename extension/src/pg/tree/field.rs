@@ -2,7 +2,7 @@
 
 use std::ffi::c_char;
 
-use super::handle::{NodeStruct, Tree};
+use super::handle::{NodeStruct, Tree, or_null};
 use crate::pg::catalog;
 
 /// The safe form of a field that has the type `Raw` in C.
@@ -50,6 +50,29 @@ impl<Raw, T: Field<*mut Raw>> Field<*mut Raw> for Option<T> {
     }
 }
 
+/// The reverse of [`Field`], for the fields that have a setter.
+pub trait Settable<Raw> {
+    fn into_raw(self) -> Raw;
+}
+
+impl<T: Copy> Settable<T> for T {
+    fn into_raw(self) -> T {
+        self
+    }
+}
+
+impl<T: NodeStruct> Settable<*mut T> for Tree<'_, T> {
+    fn into_raw(self) -> *mut T {
+        self.as_ptr()
+    }
+}
+
+impl<T: NodeStruct> Settable<*mut T> for Option<Tree<'_, T>> {
+    fn into_raw(self) -> *mut T {
+        or_null(self)
+    }
+}
+
 /// Declares accessors. The comment of the module `fields` describes the table.
 macro_rules! accessors {
     ($($node:ident {
@@ -59,8 +82,8 @@ macro_rules! accessors {
         impl<'a> Tree<'a, pg_sys::$node> {$(
             accessors!(@get $(#[$doc])* [$($name)? $field] $field: $ty);
             $(pub fn $setter(self, value: $ty) {
-                // SAFETY: the node is valid, no reference points to it, and no memory access depends on the field.
-                unsafe { (*self.as_ptr()).$field = value }
+                // SAFETY: the node is valid, no reference points to it, and the table admits any value of this type.
+                unsafe { (*self.as_ptr()).$field = $crate::pg::tree::field::Settable::into_raw(value) }
             })?
         )*}
     )*};

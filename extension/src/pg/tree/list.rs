@@ -5,7 +5,7 @@ use std::{marker::PhantomData, ops::Range};
 use pgrx::pg_sys::{self, ListCell, Node, NodeTag, Oid};
 
 use super::{
-    field::Field,
+    field::{Field, Settable},
     handle::{NodeStruct, Tree, or_null},
 };
 
@@ -236,5 +236,20 @@ impl<'a> Set<'a> {
 impl Field<*mut pg_sys::Bitmapset> for Set<'_> {
     unsafe fn from_raw(raw: *mut pg_sys::Bitmapset) -> Self {
         Self(raw, PhantomData)
+    }
+}
+
+impl<'a> List<'a> {
+    /// Replaces an element of a list of expressions in place. Panics unless the new one has the same type.
+    pub fn replace_expression(self, position: usize, new: Tree<'a>) {
+        assert_eq!(self.at(position).type_oid(), new.type_oid(), "an expression keeps its type");
+        // SAFETY: the position and the type have just been checked.
+        unsafe { (*(*self.as_ptr()).elements.add(position)).ptr_value = new.as_ptr().cast() };
+    }
+}
+
+impl<T: NodeStruct> Settable<*mut pg_sys::List> for List<'_, T> {
+    fn into_raw(self) -> *mut pg_sys::List {
+        self.as_ptr()
     }
 }

@@ -29,9 +29,11 @@
 //! gives out a Rust reference. Like a `Cell`, it reads a field when it is asked, and returns a copy of the value.
 //!
 //! [`Tree::copy`] and most methods of [`Tree::builder`] are safe. A table may declare a setter for a field on which
-//! no memory access depends, such as a cost. Any other change is made through [`Tree::as_ptr`] in an unsafe block,
-//! because the compiler can check neither that a new child lives as long as its parent, nor that it has the SQL type
-//! that the parent expects.
+//! no memory access depends, such as a cost, or for a child whose Rust type says all that its parent expects. Any other
+//! change is made through [`Tree::as_ptr`] in an unsafe block, because the compiler cannot check SQL types.
+//!
+//! It cannot check memory contexts either. A new node is allocated in the current one, so do not return it from
+//! `in_temporary_context`, or attach it there to a parent that lives longer.
 
 mod build;
 mod constant;
@@ -39,10 +41,13 @@ mod expression;
 mod field;
 mod fields;
 mod handle;
+mod index;
 mod kind;
 mod list;
 mod params;
 mod query;
+mod state;
+mod statement;
 mod walk;
 
 pub use build::Builder;

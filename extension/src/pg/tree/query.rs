@@ -2,7 +2,11 @@
 
 use pgrx::pg_sys::{self, Query, RangeTblEntry, SortGroupClause, TargetEntry};
 
-use super::{handle::Tree, list::List, walk::Walk};
+use super::{
+    handle::{Tree, or_null},
+    list::List,
+    walk::Walk,
+};
 use crate::pg::{compat, node};
 
 impl<'a> Tree<'a, Query> {
@@ -77,5 +81,14 @@ impl Tree<'_, SortGroupClause> {
     pub fn target_in(self, targets: List<TargetEntry>) -> Tree<TargetEntry> {
         let found = targets.iter().find(|entry| entry.ressortgroupref() == self.tle_sort_group_ref());
         found.expect("a sort or grouping clause refers to the target list")
+    }
+}
+
+impl<'a> Tree<'a, pg_sys::Query> {
+    /// Replaces the WHERE clause of a query that has not been planned. Panics for a utility statement.
+    pub fn set_where_clause(self, condition: Option<Tree<'a>>) {
+        let from = self.jointree().expect("the query has a join tree");
+        // SAFETY: the condition is null or valid, and any datum can be read as a boolean.
+        unsafe { (*from.as_ptr()).quals = or_null(condition) };
     }
 }

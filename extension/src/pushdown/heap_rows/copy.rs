@@ -53,7 +53,8 @@ unsafe extern "C-unwind" fn add(destination: *mut Destination<'_>, row: Slot<'_>
     unsafe {
         let Destination { rows, scratch, error } = &mut *destination;
         let caller = std::ptr::replace(&raw mut pg_sys::CurrentMemoryContext, *scratch);
-        if let Err(failure) = rows.add(row) {
+        row.deform_all();
+        if let Err(failure) = rows.add_values(|number| row.value((number as usize).checked_sub(1)?)) {
             *error = Some(failure);
         }
         pg_sys::CurrentMemoryContext = caller;

@@ -68,7 +68,7 @@ unsafe extern "C-unwind" fn plan(
         let column = |entry: *mut pg_sys::TargetEntry| {
             let (attribute, value) = ((*entry).resno, (*entry).expr.cast());
             let ty = convert::column_type(pg_sys::exprType(value), pg_sys::exprTypmod(value));
-            Target { attribute, ty: ty.expect("only supported columns are sent"), name: heap::sent_name(attribute) }
+            Target::new(attribute, ty.expect("only supported columns are sent"), heap::sent_name(attribute))
         };
         let columns: Vec<Target> = node::members(targets).into_iter().map(column).collect();
         let scan = node::make::<pg_sys::CustomScan>();

@@ -42,8 +42,7 @@ pub fn describe(table: &Table) -> Option<String> {
 
 /// Formats PostgreSQL's microseconds in the session's time zone.
 fn timestamptz(micros: i64) -> Option<String> {
-    // SAFETY: a timestamptz is an integer that is passed by value.
-    PLAUSIBLE_TIMES.contains(&micros).then(|| unsafe { io::output(micros.into(), pg_sys::TIMESTAMPTZOID) })
+    PLAUSIBLE_TIMES.contains(&micros).then(|| io::output_number(micros.into(), pg_sys::TIMESTAMPTZOID))
 }
 
 /// Returns the time in a Unix time, a snowflake ID or a UUID, as `coldfront._time_of()` does.

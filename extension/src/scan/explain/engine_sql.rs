@@ -73,6 +73,5 @@ fn leading_time(sql: &str) -> Option<(String, &str)> {
     let (keyword, ty, value, rest) = timestamp("make_timestamptz(CAST(", "TIMESTAMPTZ", pg_sys::TIMESTAMPTZOID)
         .or_else(|| timestamp("make_timestamp(CAST(", "TIMESTAMP", pg_sys::TIMESTAMPOID))
         .or_else(date)?;
-    // SAFETY: all three types are passed by value, and the number is within their range.
-    Some((format!("{keyword} '{}'", unsafe { io::output(value, ty) }), rest))
+    Some((format!("{keyword} '{}'", io::output_number(value, ty)), rest))
 }

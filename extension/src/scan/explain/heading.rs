@@ -7,14 +7,13 @@
 use pgrx::pg_sys;
 
 use crate::pg::{
-    catalog, node,
+    catalog,
     tree::{List, Tree},
 };
 
 /// Quotes a name only if SQL requires that, as PostgreSQL does in its headings.
 pub fn quoted(name: &str) -> String {
-    // SAFETY: the argument and the result are NUL-terminated strings.
-    unsafe { catalog::text(pg_sys::quote_identifier(node::c_string(name))) }
+    pgrx::spi::quote_identifier(name)
 }
 
 /// Replaces the name and the relation of the current node, and keeps its alias and its figures.

@@ -64,8 +64,7 @@ impl RestoredRows {
             *hot_rows = hot_rows.saturating_sub(1);
             let is_due = |cutoff: RowCutoff| cutoff.time().map_or(*hot_rows < 0, |time| time.is_above(slots[at]));
             if !lake.keeps_hot_rows || (!lake.is_hidden && lake.row_cutoff.is_some_and(is_due) && is_storable()) {
-                // SAFETY: the slot has the table's row type.
-                unsafe { sender.add(slots[at]) }.map_err(|error| error.on_relation(&lake.cold.relation))?;
+                sender.add(slots[at]).map_err(|error| error.on_relation(&lake.cold.relation))?;
                 slots.swap(taken, at);
                 taken += 1;
             }

@@ -59,8 +59,7 @@ pub fn delete(table: Rel<'_>, lake: &Rc<Lake>, all: &mut RowSet, estate: Tree<pg
 
 fn collect(collector: Option<&RefCell<Collector>>, id: u64) -> Result<bool> {
     let Some(mut collector) = collector.map(RefCell::borrow_mut) else { return Ok(false) };
-    // SAFETY: no row is passed.
-    Ok(collector.lock(id)? && unsafe { collector.add(id, None) }.map(|()| true)?)
+    Ok(collector.lock(id)? && collector.add(id, None).map(|()| true)?)
 }
 
 fn remove(lake: &Rc<Lake>, id: u64, command: u32) -> bool {

@@ -65,8 +65,7 @@ unsafe extern "C-unwind" fn collect_change(
         if let Some(new) = new {
             new.set_table(lake.table);
         }
-        // SAFETY: a new row has the table's type.
-        let added = unsafe { collector.add(id, new) };
+        let added = collector.add(id, new);
         added.map_err(|error| error.on_relation(&lake.cold.relation)).or_raise();
         statistics::count(table, if new.is_none() { Counter::Deleted } else { Counter::Updated }, 1);
         true
@@ -186,8 +185,7 @@ unsafe extern "C-unwind" fn update_cold(
 fn inherit_lock(table: Rel<'_>, new: Slot<'_>) {
     let (mode, wait) = (LockTupleMode::LockTupleKeyShare, LockWaitPolicy::LockWaitBlock);
     table.lock_tuple(new.tid(), xact::LAST_COMMAND, mode, wait, false);
-    // SAFETY: a transaction is in progress.
-    set_xmax(new, unsafe { pg_sys::GetCurrentTransactionId() });
+    set_xmax(new, xact::writing_id());
 }
 
 #[allow(clippy::too_many_arguments, reason = "PostgreSQL defines the signature")]

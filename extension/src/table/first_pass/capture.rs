@@ -23,7 +23,7 @@ use crate::{
         handles::{Field, OpenRel, OwnedSlot, Rel, Slot, Snapshot},
         internals, io,
         memory::in_temporary_context,
-        zone,
+        xact, zone,
     },
     table::{lake::Lake, lake_queries},
 };
@@ -63,8 +63,7 @@ fn with_log(table: Rel<'_>, f: impl FnOnce(Rel<'_>, RowCutoff)) {
 }
 
 fn note_block(log: Rel<'_>, block: u32) {
-    // SAFETY: the transaction has written the block, so it has an ID.
-    let entry = Some((log.oid(), unsafe { pg_sys::GetCurrentTransactionId() }, block));
+    let entry = Some((log.oid(), xact::writing_id(), block));
     if LAST.get() != entry {
         relations::insert(log, &[Field::number(i64::from(block))]);
         LAST.set(entry);
@@ -102,12 +101,9 @@ pub extern "C-unwind" fn note_removed(table: Rel<'_>, at: ItemPointerData) {
 /// Returns the cutoff that the table will get. It is the comment of the log, which the writers can read whatever their
 /// privileges and their snapshots are.
 pub fn target(log: Rel<'_>, cutoff: RowCutoff) -> RowCutoff {
-    // SAFETY: the comment is null or a C string.
-    unsafe {
-        let comment = pg_sys::GetComment(log.oid(), pg_sys::RelationRelationId, 0);
-        assert!(!comment.is_null(), "the log of a first pass has a comment");
-        cutoff.at(&catalog::text(comment))
-    }
+    let comment = catalog::comment(log.oid());
+    assert!(!comment.is_empty(), "the log of a first pass has a comment");
+    cutoff.at(&comment)
 }
 
 /// The lake must be able to store the row, so that each of its columns has a type there.

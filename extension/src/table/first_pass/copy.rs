@@ -128,8 +128,7 @@ impl Pass<'_> {
                 let (block, offset) = item_pointer_get_both(row.tid());
                 let of_block = &mut maps[(block - blocks.start) as usize];
                 if cutoff.is_above(row) && storable::check(self.table, row).is_ok() {
-                    // SAFETY: the sender was made for the table.
-                    unsafe { sender.add(row) }?;
+                    sender.add(row)?;
                     of_block.set_cold(offset, true);
                     sent += 1;
                 } else {

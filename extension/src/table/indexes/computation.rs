@@ -67,8 +67,7 @@ pub fn add(
     check: &dyn Fn() -> Result<()>,
 ) -> Result<Coverage> {
     session::ensure_connected()?;
-    let upload =
-        RowBatches::new(vec![target::Target { attribute: 1, ty: ColumnType::Bytea, name: "key".into() }], true);
+    let upload = RowBatches::new(vec![target::Target::new(1, ColumnType::Bytea, "key".into())], true);
     let mut work = Computation { lake, index, computed, upload, errors: 0 };
     work.upload.open()?;
     let names: Vec<_> = files.iter().map(|(name, _)| quote::literal(name)).collect();

@@ -29,7 +29,7 @@ pub struct Expressions {
 pub fn as_owner<T>(table: Oid, f: impl FnOnce() -> T) -> T {
     let run = || if Snapshot::with_active(|active| active.is_some()) { f() } else { xact::with_snapshot(f) };
     let quietly = || config::with_setting(c"client_min_messages", c"error", run);
-    privilege::as_restricted_owner(catalog::owner(table), || privilege::with_safe_search_path(quietly))
+    privilege::as_restricted_owner(catalog::owner(table), || config::with_safe_search_path(quietly))
 }
 
 /// Whether a tree of an index equals one that refers to the table as `relid`.

@@ -59,16 +59,24 @@ struct Notes<'a> {
     sorts_heap_part: bool,
     /// The cost and the rows of the heap part alone.
     heap_part: (f64, f64),
+    /// The lowest such cost among all paths of the relation that have no parameters.
+    cheapest_heap_part: f64,
     /// The prices with which the path was estimated, if it needed any.
     prices: Option<&'a Prices<'a>>,
 }
 
 impl<'a> Notes<'a> {
-    fn pack(need: Need, sorts_heap_part: bool, (cost, rows): (f64, f64), prices: Option<&Prices>) -> *mut pg_sys::List {
+    fn pack(
+        need: Need,
+        sorts_heap_part: bool,
+        (cost, rows): (f64, f64),
+        cheapest: f64,
+        prices: Option<&Prices>,
+    ) -> *mut pg_sys::List {
         // Unlike a plan, a path never leaves the planner's memory, so it can hold an address.
         let address = prices.map_or(0, |prices| std::ptr::from_ref(prices) as u64);
         let (high, low) = ((address >> 32) as i32, address as i32);
-        node::int_list([need as i32, sorts_heap_part.into(), cost as i32, rows as i32, high, low])
+        node::int_list([need as i32, sorts_heap_part.into(), cost as i32, rows as i32, cheapest as i32, high, low])
     }
 
     /// Returns `None` for a path of any other kind.
@@ -79,12 +87,18 @@ impl<'a> Notes<'a> {
         let custom = path.downcast::<pg_sys::CustomPath>()?;
         std::ptr::eq(custom.methods(), &raw const PATH_METHODS.0).then_some(())?;
         // SAFETY: the methods identify the path as ours, so its list is NIL or comes from `pack`.
-        let [need, sorts, cost, rows, high, low] =
+        let [need, sorts, cost, rows, cheapest, high, low] =
             unsafe { List::<i32>::new((*custom.as_ptr()).custom_private) }.exactly()?;
         let address = u64::from(high as u32) << 32 | u64::from(low as u32);
         // SAFETY: the address is zero or that of prices, which last as long as the path.
         let prices = unsafe { (address as *const Prices).as_ref() };
-        Some(Self { need: Some(need), sorts_heap_part: sorts == 1, heap_part: (cost.into(), rows.into()), prices })
+        Some(Self {
+            need: Some(need),
+            sorts_heap_part: sorts == 1,
+            heap_part: (cost.into(), rows.into()),
+            cheapest_heap_part: cheapest.into(),
+            prices,
+        })
     }
 
     fn needs(&self, need: Need) -> bool {
@@ -103,8 +117,7 @@ fn with_real_table(relation: pg_sys::Oid, f: impl FnOnce(Rel<'_>)) {
 /// Gives a relation other paths, and returns those that it had.
 fn swap_paths<'a>(rel: Tree<'a, RelOptInfo>, paths: List<'a, pg_sys::Path>) -> Vec<Tree<'a, pg_sys::Path>> {
     let former = rel.pathlist().to_vec();
-    // SAFETY: the list holds paths, and the planner raises an error if a relation is left without any.
-    unsafe { (*rel.as_ptr()).pathlist = paths.as_ptr() };
+    rel.set_pathlist(paths);
     former
 }
 
@@ -159,9 +172,11 @@ pub unsafe extern "C-unwind" fn replace(
         if rel.rows() > rows_at_first && !rel.ppilist().is_empty() {
             add_inner_paths(root, rel, &mut paths);
         }
+        let unparameterized = paths.iter().filter(|own| own.param_info().is_none());
+        let cheapest = unparameterized.map(|own| costs.heap_weight(*own, &wanted) * own.total_cost()).reduce(f64::min);
         for own in paths {
             // SAFETY: the path has been taken from the relation, and is not used again.
-            unsafe { add_paths(rel, table, (&costs, &conditions, &wanted), is_lookup, own) };
+            unsafe { add_paths(rel, table, (&costs, &conditions, &wanted), is_lookup, own, cheapest.unwrap_or(0.0)) };
         }
     });
 }
@@ -235,6 +250,7 @@ unsafe fn add_paths(
     (costs, restrictions, wanted): (&Costs, &[Tree], &[SortKey]),
     is_lookup: bool,
     own: Tree<pg_sys::Path>,
+    cheapest_heap_part: f64,
 ) {
     let joins = repeatable(rel, own.param_info().map_or(List::EMPTY, |it| it.ppi_clauses()));
     let conditions = [restrictions, &joins].concat();
@@ -261,7 +277,7 @@ unsafe fn add_paths(
         path.pathkeys = rel.builder().list(costs.root.query_pathkeys().iter().take(order.len())).as_ptr();
         let heap_part = (weight * own.total_cost(), weight * heap_rows);
         custom.custom_paths = rel.builder().list(child).as_ptr();
-        custom.custom_private = Notes::pack(cold.need, sorts, heap_part, costs.known_prices());
+        custom.custom_private = Notes::pack(cold.need, sorts, heap_part, cheapest_heap_part, costs.known_prices());
         // SAFETY: the path is complete, belongs to `rel`, and is not used again.
         unsafe { pg_sys::add_path(rel.as_ptr(), rel.builder().make(custom).as_ptr().cast()) };
     };
@@ -367,7 +383,10 @@ unsafe extern "C-unwind" fn plan(
         saves_request: !(union_skips_lake || notes.needs(Need::Index) || notes.needs(Need::IndexTopN)),
         pushdown: match is_whole_statement && (is_any_top_n || lookup.is_some()) {
             true => PushdownCost::default(),
-            false => pushdown_cost::estimate(root, cold.as_ref(), |path| Some(Notes::of(path)?.heap_part)),
+            false => {
+                let cheapest = if notes.need.is_some() { notes.cheapest_heap_part } else { path.total_cost() };
+                pushdown_cost::estimate(root, (rel, cheapest), cold.as_ref(), |path| Some(Notes::of(path)?.heap_part))
+            }
         },
     });
     let is_read = |number: i16| is_used(number.into()) || order.iter().any(|key| key.attribute == number);

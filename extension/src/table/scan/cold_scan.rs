@@ -217,8 +217,7 @@ impl ColdScan {
             Some(unsafe { cutoff.condition(key?.node(), true) }.node())
         }));
         conditions.extend(lake.is_hidden.then(|| build.boolean(false)));
-        // SAFETY: the query is new and has a join tree, and the conditions refer to its table.
-        unsafe { (*(*query.as_ptr()).jointree).quals = build.and(conditions).as_ptr() };
+        query.set_where_clause(Some(build.and(conditions)));
         query
     }
 

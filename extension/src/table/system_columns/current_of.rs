@@ -263,9 +263,9 @@ fn conditions<'a>(cursor: &Cursor<'a>, lake: &Lake) -> Vec<Tree<'a>> {
         })
     };
     let is_safe = |condition: &Tree| {
-        comparisons::is_repeatable(*condition, plan.scanned_entry().unwrap_or(0)) && !expressions::comes_from_nodes(*condition)
-// SAFETY: the condition is valid.
-&& !unsafe { pg_sys::contain_leaked_vars(condition.as_ptr()) }
+        comparisons::is_repeatable(*condition, plan.scanned_entry().unwrap_or(0))
+            && !expressions::comes_from_nodes(*condition)
+            && !condition.leaks_columns()
     };
     shipped.into_iter().chain([plan.qual()]).flatten().map(Tree::copy).filter(is_safe).filter(translate).collect()
 }

@@ -13,7 +13,7 @@ use crate::{
 pub fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
     privilege::as_restricted_owner(catalog::owner(table), || {
         privilege::without_forced_row_security(|| {
-            privilege::with_safe_search_path(|| xact::ignoring_isolation(|| xact::latest_value(query)))
+            config::with_safe_search_path(|| xact::ignoring_isolation(|| xact::latest_value(query)))
         })
     })
 }

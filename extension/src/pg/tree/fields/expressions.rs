@@ -14,15 +14,14 @@ accessors! {
         aggtype: Oid,
         aggcollid: Oid,
         inputcollid: Oid,
-        aggargtypes: List<'a, Oid>,
         aggdirectargs: List<'a>,
         args: List<'a, pg_sys::TargetEntry>,
         aggorder: List<'a, pg_sys::SortGroupClause>,
         aggdistinct: List<'a, pg_sys::SortGroupClause>,
         aggfilter: Option<Tree<'a>>,
-        aggstar: bool,
         aggkind: u8,
         agglevelsup: u32,
+        aggsplit: pg_sys::AggSplit::Type,
     }
 
     ArrayCoerceExpr {
@@ -32,7 +31,6 @@ accessors! {
 
     ArrayExpr {
         array_typeid: Oid,
-        element_typeid: Oid,
         elements: List<'a>,
         multidims: bool,
     }
@@ -48,7 +46,6 @@ accessors! {
     }
 
     CaseExpr {
-        casetype: Oid,
         arg: Option<Tree<'a>>,
         args: List<'a, pg_sys::CaseWhen>,
         defresult: Option<Tree<'a>>,
@@ -60,7 +57,6 @@ accessors! {
     }
 
     CoalesceExpr {
-        coalescetype: Oid,
         args: List<'a>,
     }
 
@@ -75,10 +71,17 @@ accessors! {
 
     Const {
         consttype: Oid,
-        consttypmod: i32,
         constcollid: Oid,
         constvalue: pg_sys::Datum,
         constisnull: bool,
+        constlen: i32,
+        constbyval: bool,
+    }
+
+    CurrentOfExpr {
+        cursor_name: *mut std::ffi::c_char,
+        cursor_param: i32,
+        cvarno: u32,
     }
 
     FieldSelect {
@@ -145,7 +148,6 @@ accessors! {
 
     RowExpr {
         args: List<'a>,
-        row_typeid: Oid,
         location: i32,
     }
 
@@ -154,6 +156,7 @@ accessors! {
         useOr as use_or: bool,
         inputcollid: Oid,
         args: List<'a>,
+        opfuncid: Oid,
     }
 
     SubLink {

@@ -12,19 +12,12 @@
 //! An accessor checks for null and checks the tag, so a wrong line causes an error instead of a crash. It cannot check
 //! that a list holds nodes at all, or that a node is a `Plan` or a `Path`.
 //!
-//! A struct needs a line in `node_tags.rs`, and may appear in several tables. A field must have the same type in all
+//! A struct needs a line in `node_tags.rs`. A field must have the same type in all
 //! supported versions of PostgreSQL; any other belongs in `compat.rs`. Declare a setter only if no value of the field
 //! can make PostgreSQL access memory wrongly.
 
+mod executor;
 mod expressions;
-mod more_access;
-mod more_ddl;
-mod more_executor;
-mod more_indexes;
-mod more_plans;
-mod more_pushdown;
-mod more_storage;
-mod more_values;
 mod paths;
 mod plans;
 mod queries;

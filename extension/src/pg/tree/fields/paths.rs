@@ -19,7 +19,7 @@ accessors! {
         indexoid: Oid,
         pages: pg_sys::BlockNumber,
         tuples: f64 => set_tuples,
-        hypothetical: bool,
+        hypothetical: bool => set_hypothetical,
         ncolumns: i32,
         nkeycolumns: i32,
         indexprs: List<'a>,
@@ -45,24 +45,23 @@ accessors! {
         startup_cost: f64 => set_startup_cost,
         total_cost: f64 => set_total_cost,
         pathkeys: List<'a, pg_sys::PathKey>,
-        /// Unlike `param_info()`, this does not follow the pointer.
-        param_info as param_info_address: *mut pg_sys::ParamPathInfo,
         pathtarget: Tree<'a, pg_sys::PathTarget>,
     }
 
     PathTarget {
         exprs: List<'a>,
         width: i32,
+        cost: pg_sys::QualCost,
     }
 
     PlanRowMark {
         rti: u32,
         strength: pg_sys::LockClauseStrength::Type,
+        waitPolicy as wait_policy: pg_sys::LockWaitPolicy::Type,
     }
 
     PlannerGlobal {
         invalItems as inval_items: List<'a, pg_sys::PlanInvalItem>,
-        relationOids as relation_oids: List<'a, Oid>,
         subplans: List<'a, Option<pg_sys::Plan>>,
         subroots: List<'a, Option<pg_sys::PlannerInfo>>,
         transientPlan as transient_plan: bool => set_transient_plan,
@@ -84,6 +83,9 @@ accessors! {
         all_result_relids: Set<'a>,
         rowMarks as row_marks: List<'a, pg_sys::PlanRowMark>,
         minmax_aggs: List<'a, pg_sys::MinMaxAggInfo>,
+        init_plans: List<'a, pg_sys::SubPlan>,
+        processed_tlist: List<'a, pg_sys::TargetEntry>,
+        append_rel_list: List<'a>,
     }
 
     PlannerParamItem {
@@ -101,7 +103,7 @@ accessors! {
         rows: f64 => set_rows,
         consider_parallel: bool,
         reltarget: Tree<'a, pg_sys::PathTarget>,
-        pathlist: List<'a, pg_sys::Path>,
+        pathlist: List<'a, pg_sys::Path> => set_pathlist,
         partial_pathlist: List<'a, pg_sys::Path>,
         lateral_relids: Set<'a>,
         relid: u32,
@@ -140,5 +142,9 @@ accessors! {
         kind as statistics_kind: u8,
         keys: Set<'a>,
         exprs: List<'a>,
+    }
+
+    SupportRequestSimplify {
+        fcall: Tree<'a, pg_sys::FuncExpr>,
     }
 }

@@ -10,7 +10,6 @@ use crate::pg::tree::{
 
 accessors! {
     Alias {
-        aliasname: String,
         colnames: List<'a, pg_sys::String>,
     }
 
@@ -69,6 +68,8 @@ accessors! {
         rowMarks as row_marks: List<'a, pg_sys::RowMarkClause>,
         setOperations as set_operations: Option<Tree<'a>>,
         constraintDeps as constraint_deps: List<'a, Oid>,
+        override_ as overriding: pg_sys::OverridingKind::Type,
+        mergeActionList as merge_action_list: List<'a, pg_sys::MergeAction>,
     }
 
     RTEPermissionInfo {
@@ -109,7 +110,6 @@ accessors! {
 
     RangeTblFunction {
         funcexpr: Tree<'a>,
-        funccolcount: i32,
         /// These are `String` nodes, except in the placeholder of a pushed-down query.
         funccolnames: List<'a>,
         funccoltypes: List<'a, Oid>,
@@ -121,13 +121,16 @@ accessors! {
         rtindex: i32,
     }
 
+    RowMarkClause {
+        rti: u32,
+    }
+
     SetOperationStmt {
         op: pg_sys::SetOperation::Type,
         all: bool,
         larg: Tree<'a>,
         rarg: Tree<'a>,
         colTypes as col_types: List<'a, Oid>,
-        colTypmods as col_typmods: List<'a, i32>,
         colCollations as col_collations: List<'a, Oid>,
     }
 

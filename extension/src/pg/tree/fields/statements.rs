@@ -2,49 +2,13 @@
 
 use std::ffi::CStr;
 
-use pgrx::pg_sys::{self, NodeTag};
+use pgrx::pg_sys::{self};
 
-use crate::pg::{
-    node_tags::{Tagged, tagged},
-    tree::{
-        field::{Field, accessors},
-        handle::Tree,
-        list::List,
-    },
+use crate::pg::tree::{
+    field::{Field, accessors},
+    handle::Tree,
+    list::List,
 };
-
-tagged! {
-    AlterDomainStmt: T_AlterDomainStmt,
-    AlterEnumStmt: T_AlterEnumStmt,
-    AlterExtensionStmt: T_AlterExtensionStmt,
-    AlterObjectSchemaStmt: T_AlterObjectSchemaStmt,
-    AlterPublicationStmt: T_AlterPublicationStmt,
-    AlterSubscriptionStmt: T_AlterSubscriptionStmt,
-    CallStmt: T_CallStmt,
-    CommentStmt: T_CommentStmt,
-    CreateForeignTableStmt: T_CreateForeignTableStmt,
-    CreatePolicyStmt: T_CreatePolicyStmt,
-    CreatePublicationStmt: T_CreatePublicationStmt,
-    CreateSeqStmt: T_CreateSeqStmt,
-    CreateStatsStmt: T_CreateStatsStmt,
-    CreateSubscriptionStmt: T_CreateSubscriptionStmt,
-    CreateTrigStmt: T_CreateTrigStmt,
-    DoStmt: T_DoStmt,
-    GrantStmt: T_GrantStmt,
-    IntoClause: T_IntoClause,
-    MergeAction: T_MergeAction,
-    PartitionBoundSpec: T_PartitionBoundSpec,
-    PartitionCmd: T_PartitionCmd,
-    PartitionRangeDatum: T_PartitionRangeDatum,
-    PublicationObjSpec: T_PublicationObjSpec,
-    PublicationTable: T_PublicationTable,
-    RoleSpec: T_RoleSpec,
-    RuleStmt: T_RuleStmt,
-    TruncateStmt: T_TruncateStmt,
-    VacuumRelation: T_VacuumRelation,
-    VacuumStmt: T_VacuumStmt,
-    ViewStmt: T_ViewStmt,
-}
 
 accessors! {
     AlterDomainStmt {
@@ -63,7 +27,6 @@ accessors! {
     }
 
     AlterObjectSchemaStmt {
-        objectType as object_type: pg_sys::ObjectType::Type,
         relation: Option<Tree<'a, pg_sys::RangeVar>>,
     }
 
@@ -81,7 +44,6 @@ accessors! {
         name: Option<String>,
         def: Option<Tree<'a>>,
         behavior: pg_sys::DropBehavior::Type,
-        missing_ok: bool,
         /// This and the following accessors panic unless the subtype has such a part.
         name as column_name: &'a CStr,
         def as partition: Tree<'a, pg_sys::PartitionCmd>,
@@ -93,7 +55,6 @@ accessors! {
         relation: Option<Tree<'a, pg_sys::RangeVar>>,
         cmds: List<'a, pg_sys::AlterTableCmd>,
         objtype: pg_sys::ObjectType::Type,
-        missing_ok: bool,
     }
 
     ColumnDef {
@@ -127,7 +88,7 @@ accessors! {
         is_program: bool,
         filename: Option<String>,
         options: List<'a, pg_sys::DefElem>,
-        whereClause as where_clause: Option<Tree<'a>>,
+        whereClause as where_clause: Option<Tree<'a>> => set_where_clause,
     }
 
     CreatePolicyStmt {
@@ -151,7 +112,7 @@ accessors! {
         relation: Tree<'a, pg_sys::RangeVar>,
         tableElts as table_elts: List<'a>,
         inhRelations as inh_relations: List<'a, pg_sys::RangeVar>,
-        options: List<'a, pg_sys::DefElem>,
+        options: List<'a, pg_sys::DefElem> => set_options,
         accessMethod as access_method: Option<String>,
         if_not_exists: bool,
         partbound: Option<Tree<'a>>,
@@ -197,7 +158,6 @@ accessors! {
         objects: List<'a>,
         removeType as remove_type: pg_sys::ObjectType::Type,
         behavior: pg_sys::DropBehavior::Type,
-        missing_ok: bool,
         concurrent: bool,
     }
 
@@ -243,14 +203,14 @@ accessors! {
         upperdatums: List<'a, pg_sys::PartitionRangeDatum>,
     }
 
-    PartitionRangeDatum {
-        /// MINVALUE and MAXVALUE have none.
-        value: Option<Tree<'a>>,
-    }
-
     PartitionCmd {
         name: Tree<'a, pg_sys::RangeVar>,
         concurrent: bool,
+    }
+
+    PartitionRangeDatum {
+        /// MINVALUE and MAXVALUE have none.
+        value: Option<Tree<'a>>,
     }
 
     PublicationObjSpec {
@@ -259,11 +219,6 @@ accessors! {
 
     PublicationTable {
         relation: Tree<'a, pg_sys::RangeVar>,
-    }
-
-    Query {
-        override_ as overriding: pg_sys::OverridingKind::Type,
-        mergeActionList as merge_action_list: List<'a, pg_sys::MergeAction>,
     }
 
     RangeVar {
@@ -279,18 +234,14 @@ accessors! {
 
     RawStmt {
         stmt: Tree<'a>,
-        stmt_location: i32,
-        stmt_len: i32,
     }
 
     RenameStmt {
         renameType as rename_type: pg_sys::ObjectType::Type,
-        relationType as relation_type: pg_sys::ObjectType::Type,
-        relation: Option<Tree<'a, pg_sys::RangeVar>>,
+        relation: Option<Tree<'a, pg_sys::RangeVar>> => set_relation,
         object: Option<Tree<'a>>,
         subname: Option<String>,
         newname: String,
-        missing_ok: bool,
     }
 
     RuleStmt {
@@ -314,7 +265,7 @@ accessors! {
     }
 
     TableLikeClause {
-        relation: Tree<'a, pg_sys::RangeVar>,
+        relation: Tree<'a, pg_sys::RangeVar> => set_relation,
         options: u32,
     }
 
@@ -343,8 +294,8 @@ accessors! {
     }
 
     VacuumStmt {
-        options: List<'a, pg_sys::DefElem>,
-        rels: List<'a, pg_sys::VacuumRelation>,
+        options: List<'a, pg_sys::DefElem> => set_options,
+        rels: List<'a, pg_sys::VacuumRelation> => set_rels,
         is_vacuumcmd: bool => set_is_vacuumcmd,
     }
 

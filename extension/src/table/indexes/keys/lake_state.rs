@@ -10,6 +10,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{embedded, lake_state, sightings},
     error::Result,
+    pg::xact,
     table::lake::Lake,
 };
 
@@ -44,8 +45,7 @@ fn hash_of(value: impl Hash) -> u64 {
 
 /// Only a commit changes this state, so the statements of a quiet server look it up once.
 fn committed(lake: &Lake) -> Result<Committed> {
-    // SAFETY: the static snapshot is read at once.
-    let completed = unsafe { (*pg_sys::GetLatestSnapshot()).snapXactCompletionCount };
+    let completed = xact::completions();
     let known = COMMITTED.with_borrow_mut(|all| {
         all.retain(|known| known.completed == completed);
         all.iter().find(|known| known.foreign_table == lake.foreign_table).copied()

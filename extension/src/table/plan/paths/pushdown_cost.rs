@@ -15,10 +15,11 @@ const DECORRELATED_ROW_COST: f64 = 0.02;
 /// A heap row that is sent to the engine for a join, or is joined beside it.
 const JOINED_HEAP_ROW_COST: f64 = 0.015;
 
-/// `scan` is missing if the cold rows are not needed. `heap_cost` returns the cost and the rows of the heap part for a
-/// path of a real table, and `None` for any other path.
+/// The scan reads `scanned`, whose heap part costs at least `cheapest`. `scan` is missing if the cold rows are not needed.
+/// `heap_cost` returns the cost and the rows of the heap part for a path of a real table, and `None` for any other path.
 pub fn estimate(
     root: Tree<PlannerInfo>,
+    (scanned, cheapest): (Tree<RelOptInfo>, f64),
     scan: Option<&Scan>,
     heap_cost: impl Fn(Tree<pg_sys::Path>) -> Option<(f64, f64)>,
 ) -> PushdownCost {
@@ -30,9 +31,12 @@ pub fn estimate(
     let of_relation = |rel: Tree<RelOptInfo>| {
         let entry = root.entry(rel.relid());
         (entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && !entry.inh()).then_some(())?;
-        let paths = rel.pathlist().iter();
-        // An upper relation may have discarded a path that is still in this list, so the pointer is not followed.
-        paths.filter(|path| path.param_info_address().is_null()).map(of_path).reduce(f64::min)
+        // The only relation of a query shares its paths with the steps above it, such as the sort. Those have freed the
+        // paths that they found too costly, without removing them from this relation's list.
+        if !is_join && rel == scanned && rel.top_parent().is_none() {
+            return Some(in_parallel(cheapest));
+        }
+        rel.pathlist().iter().filter(|path| path.param_info().is_none()).map(of_path).reduce(f64::min)
     };
     let level = (root.as_ptr() as usize, root.relations().filter_map(of_relation).sum());
     PushdownCost { level, ..scan.map(|scan| of_cold_rows(scan, is_join)).unwrap_or_default() }

@@ -33,8 +33,7 @@ pub fn share_in(scope: Scope, root: Tree<PlannerInfo>, relid: pg_sys::Index, con
         // PostgreSQL replaces the ends of a histogram with those of a real index, which has only the heap part.
         let rel = relation(root, relid);
         let real = Vec::from_iter(rel.indexlist().iter().filter(|index| !index.hypothetical()));
-        // SAFETY: the indexes exist, so the planner may read them or not.
-        let hide = |is_hidden| real.iter().for_each(|index| unsafe { (*index.as_ptr()).hypothetical = is_hidden });
+        let hide = |is_hidden| real.iter().for_each(|index| index.set_hypothetical(is_hidden));
         hide(true);
         let share = estimate::with_extended_statistics(root, rel, || share(root, relid, conditions));
         hide(false);

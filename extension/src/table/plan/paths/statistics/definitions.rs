@@ -30,9 +30,7 @@ fn describe<'a>(table: Oid) -> Option<Tree<'a, RelOptInfo>> {
     let has_any = catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
         let has_expression =
             |index| catalog::with_relation(index, pg_sys::AccessShareLock, |it| !it.index_expressions().is_empty());
-        // SAFETY: the table is open.
-        !unsafe { pg_sys::RelationGetStatExtList(opened.as_ptr()) }.is_null()
-            || opened.indexes().into_iter().any(has_expression)
+        opened.has_extended_statistics() || opened.indexes().into_iter().any(has_expression)
     });
     (has_any && !table_changes::is_changing(table) && !supply::is_hidden_rollup(table)).then_some(())?;
     let query = table_rows::empty_query(table);

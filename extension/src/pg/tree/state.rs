@@ -1,31 +1,15 @@
-//! The fields of the executor's state, from `execnodes.h`. [`crate::pg::executor`] has the operations on it.
+//! Converts between the kinds of executor state, and gives handles for the relations, slots and snapshots in it.
 
 use pgrx::pg_sys::{self, NodeTag, PlanState, ScanState};
 
+use super::{
+    field::Field,
+    handle::{NodeStruct, Tree},
+};
 use crate::pg::{
     handles::{Descriptor, Rel, Slot, Snapshot},
     memory::Memory,
-    node_tags::{Tagged, tagged},
-    tree::{
-        field::{Field, accessors},
-        handle::{NodeStruct, Tree},
-        list::List,
-    },
 };
-
-tagged! {
-    AppendState: T_AppendState,
-    CteScanState: T_CteScanState,
-    EState: T_EState,
-    ExprContext: T_ExprContext,
-    HashJoin: T_HashJoin,
-    IndexScan: T_IndexScan,
-    MergeAppendState: T_MergeAppendState,
-    MergeJoin: T_MergeJoin,
-    NestLoop: T_NestLoop,
-    NestLoopParam: T_NestLoopParam,
-    NestLoopState: T_NestLoopState,
-}
 
 // SAFETY: the struct begins with the tag.
 unsafe impl NodeStruct for pg_sys::PlanState {}
@@ -58,6 +42,8 @@ unsafe impl ExtendsPlanState for pg_sys::NestLoopState {}
 unsafe impl ExtendsScanState for pg_sys::CustomScanState {}
 // SAFETY: the struct begins with `ss`.
 unsafe impl ExtendsScanState for pg_sys::ForeignScanState {}
+// SAFETY: the struct begins with `ss`.
+unsafe impl ExtendsScanState for pg_sys::TidScanState {}
 
 impl<'a, T: ExtendsPlanState> Tree<'a, T> {
     pub fn plan_state(self) -> Tree<'a, PlanState> {
@@ -118,103 +104,5 @@ impl Field<pg_sys::MemoryContext> for Memory<'_> {
     unsafe fn from_raw(raw: pg_sys::MemoryContext) -> Self {
         // SAFETY: a context lives as long as the node that owns it.
         unsafe { Self::new(raw) }
-    }
-}
-
-accessors! {
-    EState {
-        es_snapshot as snapshot: Snapshot<'a>,
-        es_crosscheck_snapshot as crosscheck_snapshot: Option<Snapshot<'a>>,
-        es_query_cxt as memory: Memory<'a>,
-        es_plannedstmt as statement: Option<Tree<'a, pg_sys::PlannedStmt>>,
-        es_range_table as range_table: List<'a, pg_sys::RangeTblEntry>,
-        es_subplanstates as subplan_states: List<'a, Option<pg_sys::PlanState>>,
-        es_param_list_info as parameters: pg_sys::ParamListInfo,
-        es_epq_active as epq_active: *mut pg_sys::EPQState,
-        es_top_eflags as top_eflags: i32,
-        es_output_cid as output_cid: u32,
-        es_processed as processed: u64 => set_processed,
-    }
-
-    ExprContext {
-        ecxt_per_tuple_memory as row_memory: Memory<'a>,
-    }
-
-    PlanState {
-        plan: Tree<'a, pg_sys::Plan>,
-        state as estate: Tree<'a, pg_sys::EState>,
-        lefttree: Option<Tree<'a, pg_sys::PlanState>>,
-        righttree: Option<Tree<'a, pg_sys::PlanState>>,
-        qual: *mut pg_sys::ExprState,
-        /// Scans and joins have one, but not every other node.
-        ps_ExprContext as context: Tree<'a, pg_sys::ExprContext>,
-        ps_ResultTupleDesc as result_descriptor: Descriptor<'a>,
-        ExecProcNodeReal as function: pg_sys::ExecProcNodeMtd,
-    }
-
-    ScanState {
-        ss_currentRelation as relation: Option<Rel<'a>>,
-        ss_ScanTupleSlot as slot: Slot<'a>,
-    }
-
-    AppendState {
-        appendplans: *mut *mut pg_sys::PlanState,
-        as_nplans: i32,
-    }
-
-    MergeAppendState {
-        mergeplans: *mut *mut pg_sys::PlanState,
-        ms_nplans: i32,
-    }
-
-    CteScanState {
-        cteplanstate: Option<Tree<'a, pg_sys::PlanState>>,
-    }
-
-    CustomScanState {
-        methods: *const pg_sys::CustomExecMethods,
-    }
-
-    ForeignScan {
-        fdw_exprs: List<'a>,
-        fdw_private: List<'a>,
-    }
-
-    CustomScan {
-        custom_plans: List<'a, pg_sys::Plan>,
-    }
-
-    BitmapHeapScan {
-        bitmapqualorig: List<'a>,
-    }
-
-    IndexScan {
-        indexqualorig: List<'a>,
-    }
-
-    ValuesScan {
-        values_lists: List<'a>,
-    }
-
-    Join {
-        jointype: pg_sys::JoinType::Type,
-        joinqual: List<'a>,
-    }
-
-    HashJoin {
-        hashclauses: List<'a, pg_sys::OpExpr>,
-    }
-
-    MergeJoin {
-        mergeclauses: List<'a, pg_sys::OpExpr>,
-    }
-
-    NestLoop {
-        nestParams as nest_params: List<'a, pg_sys::NestLoopParam>,
-    }
-
-    NestLoopParam {
-        paramno: i32,
-        paramval: Tree<'a>,
     }
 }

@@ -7,16 +7,13 @@ use std::{
 
 use pgrx::pg_sys::{self, DefElem, Oid, RangeVar};
 
-use crate::pg::{
-    catalog,
-    node::c_string,
-    tree::{
-        build::Builder,
-        field::Field,
-        handle::{Tree, or_null},
-        list::List,
-    },
+use super::{
+    build::Builder,
+    field::Field,
+    handle::{Tree, or_null},
+    list::List,
 };
+use crate::pg::{catalog, node::c_string};
 
 /// Unlike a `String`, this form preserves a name in any encoding, so it can be passed back to PostgreSQL.
 impl Field<*mut c_char> for &CStr {
