@@ -15,7 +15,7 @@ use crate::{
     },
     delta::heap_part,
     pg::{
-        catalog, config,
+        catalog, config, functions,
         handles::{OpenRel, Snapshot},
         locks, partition, privilege,
         scans::HeapScan,
@@ -153,7 +153,7 @@ fn may_have_parts(table: Oid) -> bool {
 
 /// A database that has not been updated lacks the functions. Its update protects all tables.
 fn is_installed(function: &CStr) -> bool {
-    privilege::as_bootstrap_superuser(|| catalog::extension_function(function, &[pg_sys::REGCLASSOID]).is_some())
+    privilege::as_bootstrap_superuser(|| functions::of_extension(function, &[pg_sys::REGCLASSOID]).is_some())
 }
 
 fn run(function: &CStr, relations: impl IntoIterator<Item = Oid>) {

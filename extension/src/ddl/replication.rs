@@ -12,7 +12,7 @@ use crate::{
     delta::bulk::consumers,
     error::{Error, OrRaise},
     pg::{
-        catalog, config, node, privilege, process, replication,
+        catalog, config, functions, node, privilege, process, replication,
         tree::{Tree, Walk},
         xact,
     },
@@ -63,7 +63,7 @@ fn failed(cause: pgrx::spi::Error) -> Error {
 fn warn_of_publication(name: &str) {
     privilege::as_bootstrap_superuser(|| {
         let arguments = [pg_sys::NAMEOID, pg_sys::REGCLASSOID];
-        if catalog::extension_function(c"_warn_of_publications", &arguments).is_some() {
+        if functions::of_extension(c"_warn_of_publications", &arguments).is_some() {
             let query = "SELECT coldfront._warn_of_publications($1::pg_catalog.name, NULL)";
             Spi::run_with_args(query, &[name.into()]).map_err(failed).or_raise();
         }
@@ -126,7 +126,7 @@ pub extern "C-unwind" fn omit_own_tables(query: Tree<pg_sys::Query>) {
     query.walk(|found, _| {
         if let Some(call) = found.downcast::<pg_sys::FuncExpr>()
             && call.funcid().to_u32() == pg_sys::F_PG_GET_PUBLICATION_TABLES
-            && let Some(function) = catalog::extension_function(c"_publication_tables", &[pg_sys::TEXTARRAYOID])
+            && let Some(function) = functions::of_extension(c"_publication_tables", &[pg_sys::TEXTARRAYOID])
         {
             // SAFETY: both functions have the same arguments and columns.
             unsafe { (*call.as_ptr()).funcid = function };

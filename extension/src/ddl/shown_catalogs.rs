@@ -19,7 +19,7 @@ use crate::{
     catalog::table::PART_SCHEMAS,
     delta::heap_part,
     pg::{
-        catalog, config,
+        catalog, config, functions,
         handles::OpenRel,
         node::{self, Step},
         own_code, privilege, process,
@@ -157,7 +157,7 @@ fn shown_value<'a>(query: Tree<Query>, var: Tree<'a, pg_sys::Var>) -> Option<Tre
         _ => return None,
     };
     // A database that has not been updated lacks the functions.
-    let function = catalog::extension_function(name, &[pg_sys::OIDOID, var.vartype()])?;
+    let function = functions::of_extension(name, &[pg_sys::OIDOID, var.vartype()])?;
     let (id, var) = (var.copy().as_ptr(), var.as_ptr());
     // SAFETY: the copy refers to another column of the same entry, and the function was found by its argument types.
     unsafe {

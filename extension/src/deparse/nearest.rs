@@ -173,7 +173,7 @@ fn as_value(vector: Tree) -> Option<(Tree, ColumnType)> {
     // A cast is tried in a subtransaction, in which a subquery must not start.
     Known::check(vector)?;
     if from == pg_sys::TEXTOID {
-        let parse = catalog::extension_function(c"to_vector", &[from])?;
+        let parse = functions::of_extension(c"to_vector", &[from])?;
         // SAFETY: that function takes a text and returns `real[]`.
         let call = unsafe { vector.builder().call(parse.to_u32(), pg_sys::FLOAT4ARRAYOID, &[vector]) };
         return Some((call, ColumnType::Float4Array));

@@ -18,10 +18,7 @@ impl<'a> Statement<'a> {
     /// applies them again.
     pub fn restrictions(&self, index: i32, at: usize) -> Vec<Tree<'a>> {
         let conditions = self.implied_by_all(required_of(self.levels[at].query, index), index, Values::Trusted);
-        let copies = self.root.builder().list(conditions.into_iter().map(Tree::copy));
-        // SAFETY: only the copies are modified.
-        unsafe { pg_sys::ChangeVarNodes(copies.as_ptr().cast(), index, 1, 0) };
-        copies.to_vec()
+        conditions.into_iter().map(|condition| condition.renumbered(index, 1)).collect()
     }
 
     /// Returns conditions on the entry `index` alone that are true whenever all of `conditions` are.

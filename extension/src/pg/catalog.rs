@@ -38,8 +38,7 @@ pub fn schema_name(schema: pg_sys::Oid) -> String {
 
 /// Returns the schema of a relation, or an invalid OID if the relation does not exist.
 pub fn schema_of(relation: pg_sys::Oid) -> pg_sys::Oid {
-    // SAFETY: the lookup accepts any OID.
-    unsafe { pg_sys::get_rel_namespace(relation) }
+    syscache::class(relation).map_or(pg_sys::InvalidOid, |class| class.relnamespace)
 }
 
 /// Returns the table of an index, or `None` if there is no such index.
@@ -223,16 +222,7 @@ pub fn aggregate_functions(aggregate: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sy
     }
 }
 
-/// Finds a function of the extension, if the installed version has it and the user may call it.
-pub fn extension_function(name: &CStr, arguments: &[pg_sys::Oid]) -> Option<pg_sys::Oid> {
-    let (class, mode) = (pg_sys::ProcedureRelationId, pg_sys::ACL_EXECUTE.into());
-    // SAFETY: the function exists.
-    installed_function(name, arguments).filter(|function| unsafe {
-        pg_sys::object_aclcheck(class, *function, pg_sys::GetUserId(), mode) == pg_sys::AclResult::ACLCHECK_OK
-    })
-}
-
-/// Like [`extension_function`], whatever the user's privileges are.
+/// Finds a function of the extension, if the installed version has it.
 pub fn installed_function(name: &CStr, arguments: &[pg_sys::Oid]) -> Option<pg_sys::Oid> {
     // SAFETY: the keys have the types of the cache's index, and the lookups accept any value.
     unsafe {

@@ -62,28 +62,23 @@ pub fn of_operator(operator: Oid) -> Oid {
 }
 
 pub fn operator_name(operator: Oid) -> String {
-    // SAFETY: the result is a C string, or null.
-    unsafe { catalog::text(pg_sys::get_opname(operator)) }
+    syscache::read(operator, |row: &pg_sys::FormData_pg_operator| catalog::name(&row.oprname)).unwrap_or_default()
 }
 
 /// Returns the operator that gives the same result if the operands are swapped.
 pub fn commutator(operator: Oid) -> Oid {
-    // SAFETY: the lookup accepts any OID.
-    unsafe { pg_sys::get_commutator(operator) }
+    syscache::read(operator, |row: &pg_sys::FormData_pg_operator| row.oprcom).unwrap_or(Oid::INVALID)
 }
 
 /// Returns the types of the left and the right operand.
 pub fn input_types(operator: Oid) -> (Oid, Oid) {
-    let (mut left, mut right) = (Oid::INVALID, Oid::INVALID);
-    // SAFETY: the out-pointers are valid, and a missing operator raises an error.
-    unsafe { pg_sys::op_input_types(operator, &raw mut left, &raw mut right) };
-    (left, right)
+    syscache::read(operator, |row: &pg_sys::FormData_pg_operator| (row.oprleft, row.oprright))
+        .expect("the operator exists")
 }
 
 /// Returns the function that estimates the selectivity of an operator.
 pub fn restriction_estimator(operator: Oid) -> Oid {
-    // SAFETY: the lookup accepts any OID.
-    unsafe { pg_sys::get_oprrest(operator) }
+    syscache::read(operator, |row: &pg_sys::FormData_pg_operator| row.oprrest).unwrap_or(Oid::INVALID)
 }
 
 /// Whether a hash join can use an operator. The type of its input matters only for arrays and records.
@@ -133,4 +128,9 @@ pub fn family_member(family: Oid, left: Oid, right: Oid, strategy: u32) -> Oid {
 pub fn strategy(operator: Oid, family: Oid) -> u32 {
     // SAFETY: the lookup accepts any OIDs.
     unsafe { pg_sys::get_op_opfamily_strategy(operator, family) as u32 }
+}
+
+/// Finds a function of the extension, if the installed version has it and the user may call it.
+pub fn of_extension(name: &std::ffi::CStr, arguments: &[Oid]) -> Option<Oid> {
+    catalog::installed_function(name, arguments).filter(|function| may_execute(*function))
 }

@@ -4,7 +4,7 @@ use std::ffi::c_char;
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::{catalog, handles::Descriptor};
+use super::{catalog, handles::Descriptor, syscache};
 
 /// Returns the name of a type, for use in messages.
 pub fn name(ty: Oid) -> String {
@@ -25,17 +25,14 @@ pub fn element(ty: Oid) -> Oid {
 }
 
 pub fn array_of(element: Oid) -> Oid {
-    // SAFETY: the lookup accepts any OID.
-    unsafe { pg_sys::get_array_type(element) }
+    syscache::read(element, |row: &pg_sys::FormData_pg_type| row.typarray).unwrap_or(Oid::INVALID)
 }
 
 pub fn collation(ty: Oid) -> Oid {
-    // SAFETY: the lookup accepts any OID.
-    unsafe { pg_sys::get_typcollation(ty) }
+    syscache::read(ty, |row: &pg_sys::FormData_pg_type| row.typcollation).unwrap_or(Oid::INVALID)
 }
 
 /// How the values of a type are laid out.
-#[derive(Default)]
 pub struct Storage {
     pub length: i16,
     pub is_by_value: bool,
@@ -43,12 +40,12 @@ pub struct Storage {
 }
 
 pub fn storage(ty: Oid) -> Storage {
-    let mut found = Storage::default();
-    // SAFETY: the out-pointers are valid, and a missing type raises an error.
-    unsafe {
-        pg_sys::get_typlenbyvalalign(ty, &raw mut found.length, &raw mut found.is_by_value, &raw mut found.alignment)
+    let read = |row: &pg_sys::FormData_pg_type| Storage {
+        length: row.typlen,
+        is_by_value: row.typbyval,
+        alignment: row.typalign,
     };
-    found
+    syscache::read(ty, read).expect("the type exists")
 }
 
 /// Returns the type, the type modifier and the collation of a column.

@@ -24,7 +24,7 @@ thread_local! {
 
 /// A time zone that PostgreSQL has loaded. It is never freed or moved.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct LoadedZone(*mut pg_sys::pg_tz);
+pub struct LoadedZone(*mut pg_sys::pg_tz);
 
 impl LoadedZone {
     fn of_session() -> Self {
@@ -33,7 +33,7 @@ impl LoadedZone {
     }
 
     /// Returns the zone that has this name, regardless of abbreviations.
-    fn load(name: &CStr) -> Option<Self> {
+    pub fn load(name: &CStr) -> Option<Self> {
         // SAFETY: the name is a C string.
         let zone = unsafe { pg_sys::pg_tzset(name.as_ptr()) };
         (!zone.is_null()).then_some(Self(zone))
@@ -46,7 +46,7 @@ impl LoadedZone {
     }
 
     /// Returns the offset at a Unix time, and the time and the offset of the next change.
-    fn at(self, time: i64) -> (i64, Option<(i64, i64)>) {
+    pub fn at(self, time: i64) -> (i64, Option<(i64, i64)>) {
         let (mut before, mut after, mut change) = (0, 0, 0);
         // SAFETY: the zone is loaded, and the other pointers refer to local variables.
         let found = unsafe {

@@ -101,7 +101,7 @@ pub extern "C-unwind" fn push_conditions(
 /// Returns an expression that yields the SQL of a piece when the statement runs.
 fn as_text<'a>(build: Builder<'a>, piece: &Piece, values: &[Tree<'a>]) -> Option<Tree<'a>> {
     let rendered = |name, declared, value, type_oid, ty: &ColumnType| {
-        let function = catalog::extension_function(name, &[declared]).filter(|_| value_type(type_oid) == Some(*ty))?;
+        let function = functions::of_extension(name, &[declared]).filter(|_| value_type(type_oid) == Some(*ty))?;
         // SAFETY: the function gets an argument of a type that it can render, and returns a text.
         Some(unsafe { build.call(function.to_u32(), pg_sys::TEXTOID, &[value]) })
     };

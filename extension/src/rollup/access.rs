@@ -16,7 +16,7 @@ use crate::{
     catalog::table::Table,
     delta::heap_part,
     error::Error,
-    pg::{catalog, inval, node, partition, privilege, tree::Tree},
+    pg::{catalog, functions, inval, node, partition, privilege, tree::Tree},
 };
 
 /// `pg_statistic_ext_data`, for which pgrx has no binding.
@@ -129,7 +129,7 @@ pub extern "C-unwind" fn filter_statistics(
     // A role that may not call the function gets an error, unless there is no rollup to hide.
     let find = |_| match registry::entry(|_| true) {
         Some(_) => catalog::installed_function(name, &arguments),
-        None => catalog::extension_function(name, &arguments),
+        None => functions::of_extension(name, &arguments),
     };
     let Some(function) = registry::table().and_then(find) else { return };
     // SAFETY: the planner is building this base relation, whose first column is an OID.

@@ -14,7 +14,8 @@ use crate::pg::{
     memory::in_temporary_context,
     node, process,
     tree::{Kind, List, Tree},
-    types, zone,
+    types,
+    zone::{self, LoadedZone},
 };
 
 const SECOND_US: i64 = 1_000_000;
@@ -36,8 +37,8 @@ struct Step {
     input: KeyType,
     output: KeyType,
     operation: Operation,
-    /// Null unless the step depends on a zone. PostgreSQL never frees one.
-    zone: *const pg_sys::pg_tz,
+    /// The time zone on which the step depends, if any.
+    zone: Option<LoadedZone>,
 }
 
 enum Operation {
@@ -118,10 +119,9 @@ impl Bucket {
             None => None,
         };
         let zone = match &name {
-            None => std::ptr::null(),
+            None => None,
             // Every session runs this, and a mere abbreviation may be unknown there, or mean another zone.
-            // SAFETY: the function returns null or a zone that is never freed.
-            Some(name) => unsafe { pg_sys::pg_tzset(name.as_ptr()).as_ref() }?,
+            Some(name) => Some(LoadedZone::load(name)?),
         };
         let mut bucket = Self::of(arguments.at(input))?;
         bucket.short_names.extend(name.filter(|name| !name.to_bytes().contains(&b'/')));
@@ -153,7 +153,7 @@ impl Bucket {
 
     /// Whether [`Self::times_of`] may return a part of another bucket.
     pub fn has_margins(&self, buckets: &Ranges) -> bool {
-        let has_zone = self.steps.iter().any(|step| !step.zone.is_null());
+        let has_zone = self.steps.iter().any(|step| step.zone.is_some());
         has_zone && self.preimage(buckets, true) != self.preimage(buckets, false)
     }
 
@@ -272,15 +272,7 @@ impl Step {
     fn unsteady_around(&self, time: i64) -> Range {
         let epoch = EPOCH_DAYS * 24 * HOUR_S;
         let earlier = time.div_euclid(SECOND_US) + epoch - 48 * HOUR_S;
-        let (mut before, mut after, mut change) = (0, 0, 0);
-        // SAFETY: the zone is loaded, and the other pointers refer to local variables.
-        let has_change = !self.zone.is_null()
-            && unsafe {
-                pg_sys::pg_next_dst_boundary(&earlier, &mut before, &mut 0, &mut change, &mut after, &mut 0, self.zone)
-            } == 1;
-        if !has_change {
-            return (time, time);
-        }
+        let Some((before, Some((change, after)))) = self.zone.map(|zone| zone.at(earlier)) else { return (time, time) };
         let change = change - epoch + if self.input.0 == pg_sys::TIMESTAMPOID { before } else { 0 };
         // The hours of the two offsets need not be aligned.
         let margin = 2 * (before - after).abs() + HOUR_S;

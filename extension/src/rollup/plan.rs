@@ -17,8 +17,7 @@ use super::{
     registry,
 };
 use crate::pg::{
-    catalog,
-    node::{self},
+    functions, node,
     tree::{Tree, Walk, or_null},
 };
 
@@ -26,7 +25,7 @@ use crate::pg::{
 const CONDITIONS_MAX: usize = 32;
 
 fn rows_function() -> Option<Oid> {
-    catalog::extension_function(c"_rollup_rows", &[])
+    functions::of_extension(c"_rollup_rows", &[])
 }
 
 /// Whether the body of a function has to be inlined for [`defer_queries`].

@@ -16,7 +16,7 @@ use super::{
     combine::{aggregate, apply, cast, float_array, is_not_null, or_zero},
     quals,
 };
-use crate::pg::{catalog, node, tree::Tree};
+use crate::pg::{catalog, functions, node, tree::Tree};
 
 /// An element of the state.
 struct Element {
@@ -68,7 +68,7 @@ impl<'a> Moments<'a> {
             pg_sys::F_FLOAT8_REGR_ACCUM => (c"_merge_comoments", &OF_TWO),
             _ => return None,
         };
-        let merge = catalog::extension_function(name, &[FLOAT8ARRAYOID])?;
+        let merge = functions::of_extension(name, &[FLOAT8ARRAYOID])?;
         let arguments = || -> Vec<_> { call.args().iter().map(|entry| cast(entry.expr().copy(), FLOAT8OID)).collect() };
         let filter = || call.aggfilter().map(Tree::copy);
         let mut parts: Vec<_> =

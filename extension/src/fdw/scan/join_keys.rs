@@ -21,7 +21,7 @@ use crate::{
     deparse::literal,
     engine::rowid,
     pg::{
-        catalog, collation, functions,
+        collation, functions,
         handles::Slot,
         io,
         tree::{Tree, Walk},
@@ -261,7 +261,7 @@ fn key(scan: &JoinSide, plan: Tree<pg_sys::Plan>, clause: &Clause, at: usize) ->
 
 /// Removes the calls around a value that is compared with a `ctid`. They do not change that of a cold row.
 fn without_ctid_checks(value: Tree<'_>) -> Tree<'_> {
-    let function = |(name, ty)| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
+    let function = |(name, ty)| functions::of_extension(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
     let any = pg_sys::ANYELEMENTOID;
     let names = [(c"_checked_ctid", any), (c"_untagged_ctid", any), (c"_shown_ctid", pg_sys::TIDOID)];
 

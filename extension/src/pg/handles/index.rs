@@ -15,6 +15,7 @@ pub struct IndexForm {
     pub is_immediate: bool,
     pub is_valid: bool,
     pub is_ready: bool,
+    pub checks_xmin: bool,
     pub has_distinct_nulls: bool,
 }
 
@@ -47,6 +48,7 @@ impl<'a> Rel<'a> {
             is_immediate: row.indimmediate,
             is_valid: row.indisvalid,
             is_ready: row.indisready,
+            checks_xmin: row.indcheckxmin,
             has_distinct_nulls: !row.indnullsnotdistinct,
         }
     }

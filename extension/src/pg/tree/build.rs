@@ -181,13 +181,17 @@ impl<'a> Builder<'a> {
 
     /// Builds an item of a select list, with its one-based position.
     pub fn target(self, expression: Tree<'a>, position: i16, name: &str) -> Tree<'a, TargetEntry> {
-        // SAFETY: the expression is valid, and the name is copied.
-        unsafe { Tree::new(pg_sys::makeTargetEntry(expression.as_ptr().cast(), position, node::c_string(name), false)) }
+        self.item(expression, position, Some(name))
     }
 
     pub fn unnamed_target(self, expression: Tree<'a>, position: i16) -> Tree<'a, TargetEntry> {
-        // SAFETY: the expression is valid, and the name is optional.
-        unsafe { Tree::new(pg_sys::makeTargetEntry(expression.as_ptr().cast(), position, std::ptr::null_mut(), false)) }
+        self.item(expression, position, None)
+    }
+
+    fn item(self, expression: Tree<'a>, position: i16, name: Option<&str>) -> Tree<'a, TargetEntry> {
+        let name = name.map_or(std::ptr::null_mut(), node::c_string);
+        // SAFETY: the expression is valid, and the name is null or a copy.
+        unsafe { Tree::new(pg_sys::makeTargetEntry(expression.as_ptr().cast(), position, name, false)) }
     }
 
     /// Copies an item of a select list, with another expression.

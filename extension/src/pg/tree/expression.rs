@@ -35,6 +35,14 @@ impl<'a> Tree<'a> {
         unsafe { pg_sys::contain_leaked_vars(self.as_ptr()) }
     }
 
+    /// Returns a copy in which the columns of one range table entry have the index of another.
+    pub fn renumbered(self, from: i32, to: i32) -> Self {
+        let copy = self.copy();
+        // SAFETY: only the copy is changed.
+        unsafe { pg_sys::ChangeVarNodes(copy.as_ptr(), from, to, 0) };
+        copy
+    }
+
     /// Removes a cast between binary-compatible types.
     pub fn unlabeled(self) -> Self {
         self.downcast::<pg_sys::RelabelType>().map_or(self, |cast| cast.arg())

@@ -36,9 +36,7 @@ pub fn as_owner<T>(table: Oid, f: impl FnOnce() -> T) -> T {
 pub fn is_same<'a>(own: impl Walk<'a>, other: impl Walk<'a>, relid: pg_sys::Index) -> bool {
     let (Some(mut own), Some(other)) = (own.root(), other.root()) else { return own.root() == other.root() };
     if relid != 1 && own.tag() == other.tag() {
-        own = own.copy();
-        // SAFETY: only the copy is changed.
-        unsafe { pg_sys::ChangeVarNodes(own.as_ptr(), 1, relid as i32, 0) };
+        own = own.renumbered(1, relid as i32);
     }
     own.equals(other)
 }

@@ -38,8 +38,6 @@ pub fn find<'a>(table: Rel<'_>, relid: pg_sys::Index, conditions: &[Tree<'a>]) -
 
 fn is_key(index: Rel<'_>) -> bool {
     let form = index.index_form();
-    // SAFETY: an open index has its row of `pg_index`.
-    let checks_xmin = unsafe { (*index.read(|entry| entry.rd_index)).indcheckxmin };
     // An index with `indcheckxmin` may lack rows that an old snapshot sees.
-    form.is_unique && form.is_immediate && form.is_valid && !checks_xmin && index.index_predicate().is_empty()
+    form.is_unique && form.is_immediate && form.is_valid && !form.checks_xmin && index.index_predicate().is_empty()
 }

@@ -73,7 +73,7 @@ pub extern "C-unwind" fn prepare(statement: Tree<Query>) {
     } else {
         visit(statement);
     }
-    let function = |name, ty| catalog::extension_function(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
+    let function = |name, ty| functions::of_extension(name, &[ty, pg_sys::OIDOID, pg_sys::INTERNALOID]);
     if tables.iter().any(|table| may_have_moved_rows(*table))
         && let Some(to_output) = function(c"_shown_ctid", pg_sys::TIDOID)
         && let Some(check) = function(c"_checked_ctid", pg_sys::ANYELEMENTOID)
