@@ -89,6 +89,14 @@ def test_a_cascade_needs_only_the_ownership_of_what_it_names(db):
     assert registered(db) == 0
 
 
+def test_the_drop_of_coldfront_is_refused_without_waiting_for_a_table(bare, db):
+    db.execute(f"CREATE TABLE t (id int) USING iceberg; {FILL}")
+    with bare.connect() as other, other.transaction():
+        other.execute(f'LOCK coldfront_delta."{value(db, "SELECT current_schema")}.t" IN ACCESS SHARE MODE')
+        db.execute("SET lock_timeout = '10s'")
+        fails(db, "DROP EXTENSION coldfront CASCADE", "0A000")
+
+
 def test_the_tables_of_an_extension_go_with_it(db):
     name = value(db, "SELECT current_schema")
     db.execute(f"CREATE EXTENSION citext; CREATE TABLE t (id int) USING iceberg; {FILL}")

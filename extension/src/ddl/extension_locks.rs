@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use pgrx::{Spi, pg_sys};
 
-use super::syntax;
+use super::{guard, syntax};
 use crate::{
-    catalog::extension_version,
+    catalog::{extension_version, registry},
     pg::{config, locks, privilege, tree::Tree, xact},
 };
 
@@ -36,6 +36,15 @@ pub(super) fn before_update(statement: Tree<pg_sys::AlterExtensionStmt>) {
 pub(super) fn before_drop(statement: Tree<pg_sys::DropStmt>) {
     let names = || syntax::extension_names(statement);
     if statement.remove_type() == pg_sys::ObjectType::OBJECT_EXTENSION && names().iter().any(|name| name == NAME) {
+        // The guard would refuse only after PostgreSQL has locked every table and its parts. That would stall the
+        // application, and could deadlock with a drain.
+        if statement.behavior() == pg_sys::DropBehavior::DROP_CASCADE
+            && privilege::is_superuser()
+            && !xact::is_read_only()
+            && let Some(entry) = registry::entry(|entry| entry.view() != pg_sys::InvalidOid)
+        {
+            guard::refuse_drop(entry.view());
+        }
         lock_members(None);
     }
 }

@@ -67,7 +67,7 @@ fn is_internal(argument: Option<&pg_sys::ObjectAccessDrop>) -> bool {
     argument.is_some_and(|drop| drop.dropflags & pg_sys::PERFORM_DELETION_INTERNAL as i32 != 0)
 }
 
-fn refuse_drop(relation: pg_sys::Oid) {
+pub fn refuse_drop(relation: pg_sys::Oid) {
     if let Some(entry) = Table::find_as(relation, b"rp") {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
