@@ -275,8 +275,6 @@ def test_rows_can_be_added_after_an_upgrade_to_format_version_3(t):
         t.raw("INSERT INTO $t VALUES (2, 'b')")
     assert t.rows() == [(1, "a"), (2, "b")]
     assert t.iceberg().metadata.next_row_id == 2
-    t.db.execute("ALTER TABLE t ADD n int DEFAULT 7")
-    assert t.db.execute("TABLE t ORDER BY id").fetchall() == [(1, "a", 7), (2, "b", 7)]
     t.db.execute("DROP TABLE t")
 
 

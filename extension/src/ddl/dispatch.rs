@@ -116,6 +116,10 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>) -> Plan {
     former_names::redirect(&mut plan);
     tiered_tables::redirect(&mut plan);
     let node = plan.utility();
+    // The next step would lock the extension's tables one by one.
+    if let Some(drop) = node.downcast::<pg_sys::DropStmt>() {
+        extension_locks::before_drop(drop);
+    }
     real_statements::handle(&mut plan);
     if plan.is_done {
         return plan;
@@ -148,7 +152,6 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>) -> Plan {
     } else if let Some(drop) = node.downcast::<pg_sys::DropStmt>() {
         guard::refuse_drop_of_tier(drop);
         using_iceberg::before_drop(&mut plan);
-        extension_locks::before_drop(drop);
     } else if let Some(alter) = node.downcast::<pg_sys::AlterExtensionStmt>() {
         extension_locks::before_update(alter);
     } else if let Some(alter) = node.downcast::<pg_sys::AlterDomainStmt>() {

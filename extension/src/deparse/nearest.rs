@@ -264,6 +264,7 @@ impl<'a> Statement<'a> {
         if operator.opno().to_u32() >= pg_sys::FirstNormalObjectId {
             return not_shippable("a threshold with a user-defined operator");
         }
+        // The operators of a threshold have the same names in the engine.
         let name = functions::operator_name(operator.opno());
         let operands = operator.args().iter().map(|one| self.estimate(one, distance, key));
         match &operands.collect::<Shippable<Vec<_>>>()?[..] {

@@ -46,10 +46,10 @@ impl<'a> Trial<'a> {
 fn may_scan_in_parallel(query: Tree<Query>, trial: &Trial, conditions: &[(Tree, bool)]) -> bool {
     let statement = &trial.statement;
     process::workers_per_gather() > 0
-            && statement.sources() - statement.in_tiered == 1
-            && conditions.iter().all(|(one, _)| compares_columns(*one))
-            // SAFETY: the query is valid.
-&& unsafe { pg_sys::max_parallel_hazard(query.as_ptr()) } as u8 == pg_sys::PROPARALLEL_SAFE
+        && statement.sources() - statement.in_tiered == 1
+        && conditions.iter().all(|(one, _)| compares_columns(*one))
+        // SAFETY: the query is valid.
+        && unsafe { pg_sys::max_parallel_hazard(query.as_ptr()) } as u8 == pg_sys::PROPARALLEL_SAFE
 }
 
 impl<'a> Inputs<'a> for Trial<'a> {

@@ -42,8 +42,8 @@ unsafe extern "C-unwind" fn collect_rows(
     };
     let may_bypass = || statement::can_bypass_heap(table, ModifyKind::Insert);
     if let Some(restored) = statement::restored_rows(command)
-// SAFETY: the lake and the slots belong to the table.
-&& let Some(taken) = unsafe { restored.take((table, &lake), slots, may_bypass) }.or_raise()
+        // SAFETY: the lake and the slots belong to the table.
+        && let Some(taken) = unsafe { restored.take((table, &lake), slots, may_bypass) }.or_raise()
     {
         statistics::count(table, Counter::Inserted, taken as i64);
         return taken;
