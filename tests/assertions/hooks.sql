@@ -147,3 +147,6 @@ BEGIN
 END
 $$;
 CALL compare($$SELECT id, ts, v FROM @$$);
+
+-- The state of the parser points to variables that no longer exist.
+EXPLAIN (GENERIC_PLAN) SELECT * FROM pg_class WHERE oid = $1;

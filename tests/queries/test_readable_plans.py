@@ -124,3 +124,11 @@ def test_formats_for_programs_keep_their_keys_and_values(db, statement, tier, va
     yaml, xml = (plan(db, statement, f"ANALYZE, FORMAT {form}") for form in ("YAML", "XML"))
     assert all(f'{key}: "{value}"' in yaml and f"<{key.replace(' ', '-')}>{value}<" in xml for key, value in values.items())
     assert all(f"{key}: " in yaml and f"<{key.replace(' ', '-')}>" in xml for key in keys)
+
+
+@pytest.mark.parametrize("table", ["heap", "tickets"])
+def test_a_generic_plan_in_the_first_statement_of_a_session(bare, table):
+    """PostgreSQL leaves a dangling pointer to the types of these parameters in the state that it passes to hooks."""
+    with bare.connect() as db:
+        result = db.pgconn.exec_(f"EXPLAIN (GENERIC_PLAN) SELECT * FROM public.{table} WHERE id = $1".encode())
+        assert any(b"(id = $1)" in result.get_value(line, 0) for line in range(result.ntuples)), result.error_message

@@ -17,10 +17,23 @@ struct VarParamState {
     count: *mut i32,
 }
 
+/// EXPLAIN (GENERIC_PLAN) infers the types of its parameters in local variables. They are gone after the analysis, although
+/// the parser's state still points to them. No client binds those parameters anyway.
+fn explains_generic_plan(statement: Tree<pg_sys::Query>) -> bool {
+    let explain = statement.utility_stmt().and_then(Tree::downcast::<pg_sys::ExplainStmt>);
+    let options = explain.into_iter().flat_map(|explain| explain.options());
+    options.filter(|option| option.defname() == "generic_plan").any(|option| option.is_true())
+}
+
 /// # Safety
 /// `parser` has just analyzed `statement`.
-pub unsafe fn declare_as_jsonb(parser: *mut pg_sys::ParseState, statement: *mut pg_sys::Query) {
-    // SAFETY: the state is read only if the hook is the one that PostgreSQL installs together with it.
+pub unsafe fn declare_as_jsonb(parser: *mut pg_sys::ParseState, statement: Tree<pg_sys::Query>) {
+    if explains_generic_plan(statement) {
+        return;
+    }
+    let statement = statement.as_ptr();
+    // SAFETY: the state is read only if the hook is the one that PostgreSQL installs together with it. Its
+    // variables then belong to a caller of the analysis.
     unsafe {
         let Some(hook) = (*parser).p_coerce_param_hook else { return };
         let mut model = pg_sys::ParseState::default();

@@ -51,7 +51,7 @@ fn schema(ty: Oid) -> Oid {
 pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, statement: Tree<pg_sys::Query>) {
     // SAFETY: the parser owns the tree, and each cast follows a check of the tag.
     unsafe {
-        parameters::declare_as_jsonb(parser, statement.as_ptr());
+        parameters::declare_as_jsonb(parser, statement);
         let utility = (*statement.as_ptr()).utilityStmt;
         if utility.is_null() {
             if IS_USED.get() {
