@@ -85,6 +85,20 @@ def test_the_server_stands_in_for_an_archiver_that_does_not_run(bare, db, tmp_pa
     assert not is_due("SET ROLE other; " + lifecycle.format("enabled = true"))
     archiver.call("set", "--table", "public.registered", "--server-fallback", "true")
     assert is_due()
+    archiver.call("set", "--table", "public.registered", "--retention-period", "10 years")
+    assert not is_due()
+
+
+def test_the_dry_run_counts_only_whole_partitions(db):
+    notices = []
+    db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    with db.transaction(force_rollback=True):
+        db.execute("""SET LOCAL timezone = UTC; CREATE TABLE months (ts timestamptz NOT NULL) PARTITION BY RANGE (ts);
+                      CREATE TABLE january PARTITION OF months FOR VALUES FROM ('2020-01-01') TO ('2020-02-01');
+                      CREATE TABLE february PARTITION OF months FOR VALUES FROM ('2020-02-01') TO ('2020-03-01');
+                      INSERT INTO months SELECT generate_series(timestamptz '2020-01-01', '2020-02-29', '1 day')""")
+        db.execute("CALL coldfront.tier_table('months', hot_period => now() - '2020-02-20', dry_run => true)")
+    assert "about 31 of its 60 rows are due" in str(notices)
 
 
 @pytest.mark.parametrize(

@@ -179,7 +179,7 @@ DECLARE
                     WHERE c.oid = p_relation AND coldfront._kind(v) <> 'read_only');
 BEGIN
     IF v_ref IS NULL THEN
-        RAISE EXCEPTION 'coldfront: % is not a writable cold table', p_relation
+        RAISE EXCEPTION 'coldfront: % is not a writable tiered or Iceberg table', p_relation
             USING ERRCODE = '42809', HINT = 'Cold tables are listed in coldfront.tiered_views.';
     END IF;
     PERFORM coldfront._require_file_owner(v_ref, coldfront._lake_token(v_ref));
@@ -265,9 +265,10 @@ CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name na
           LEFT JOIN coldfront.last_pass AS l USING (schema_name, table_name)
          WHERE c.enabled
            -- A registered table leaves its operator an hour to preview the first pass, and then room for a daily
-           -- schedule. Hourly partitions would run out in that time.
+           -- schedule. Hourly partitions would run out in that time. The server never deletes rows unasked, because
+           -- an operator may have stopped the archiver, or restored a dump, precisely in order to keep them.
            AND (c.is_automatic
-                OR c.server_fallback
+                OR c.server_fallback AND c.retention_period IS NULL
                    AND now() > coalesce(l.succeeded_at + CASE c.period WHEN 'hourly' THEN interval '2 hours'
                                                                        ELSE '25 hours' END,
                                         c.created_at + '1 hour'))

@@ -118,7 +118,12 @@ DECLARE
     v_percent float8;
     v_due     bigint;
     v_rows    bigint;
+    v_cutoff  timestamptz := now() - p_config.hot_period;
 BEGIN
+    -- With tiering by partitions, the one that contains this time stays hot as a whole.
+    IF p_config.time_column IS NULL AND p_config.period IS NOT NULL THEN
+        v_cutoff := date_trunc(coldfront._period_unit(p_config.period), v_cutoff, 'UTC');
+    END IF;
     SELECT coalesce(sum(pg_total_relation_size(t)), 0), coldfront._sample_percent(v_table, 1000)
       INTO v_bytes, v_percent
       FROM coldfront._leaf_tables(v_table) AS t;
@@ -126,8 +131,7 @@ BEGIN
                    CASE p_column
                    WHEN 'xmin' THEN 'count(*) * (1 - $2)'
                    ELSE format('count(*) FILTER (WHERE %I < %L)', p_column,
-                               coldfront._key_at(now() - p_config.hot_period, coldfront._time_type(v_table, p_column),
-                                                 p_config)) END,
+                               coldfront._key_at(v_cutoff, coldfront._time_type(v_table, p_column), p_config)) END,
                    (SELECT 'ONLY' FROM pg_class WHERE oid = v_table AND relkind = 'r'), v_table)
        INTO v_due, v_rows USING v_percent, p_hot_fraction;
     due_share := v_due::float8 / greatest(v_rows, 1);
