@@ -5,7 +5,7 @@ CREATE OR REPLACE FUNCTION coldfront._reject_on_standby() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF pg_is_in_recovery() THEN
-        RAISE EXCEPTION 'coldfront: cannot modify cold tables on a standby'
+        RAISE EXCEPTION 'coldfront: cannot modify cold rows on a standby'
             USING ERRCODE = '25006', HINT = 'Run the statement on the primary.';
     END IF;
 END

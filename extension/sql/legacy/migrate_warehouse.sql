@@ -6,7 +6,7 @@ BEGIN
     END IF;
 EXCEPTION WHEN system_error THEN
     RAISE WARNING 'coldfront: could not convert the default warehouse: %', SQLERRM
-        USING HINT = 'The conversion is repeated when a session first uses a cold table, and when the server starts.';
+        USING HINT = 'The conversion is repeated when a session first uses cold rows, and when the server starts.';
 END
 $$;
 

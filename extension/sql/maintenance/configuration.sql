@@ -12,7 +12,8 @@ DECLARE
     v_schedule text;
 BEGIN
     IF v_relation IS NULL THEN
-        RAISE EXCEPTION 'coldfront: %.% is not a cold table', quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
+        RAISE EXCEPTION 'coldfront: %.% is not a tiered or Iceberg table',
+            quote_ident(NEW.schema_name), quote_ident(NEW.table_name)
             USING ERRCODE = '42P01', HINT = 'Cold tables are listed in coldfront.tiered_views.';
     END IF;
     SELECT c INTO v_column FROM unnest(NEW.sort_by) AS c

@@ -393,7 +393,7 @@ BEGIN
                                                 v_is ->> 'schema', v_is ->> 'table', v_is ->> 'query'));
         ELSIF v_is - v_aside IS DISTINCT FROM v_was - v_aside THEN
             IF v_was ? 'real' AND NOT v_is ? 'real' THEN
-                RAISE EXCEPTION 'it is a real table on this server, but a view on another';
+                RAISE EXCEPTION 'it is a table on this server, but a view on another';
             ELSIF v_is ? 'real' AND NOT v_was ? 'real' THEN
                 PERFORM coldfront._unguarded(format('SELECT coldfront._convert_view(%L)',
                                                     format('%I.%I', v_was ->> 'schema', v_was ->> 'table')));

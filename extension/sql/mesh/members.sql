@@ -6,10 +6,10 @@ BEGIN
     PERFORM coldfront._reject_on_standby();
     -- The failure detector needs pg_replication_slots.inactive_since.
     IF current_setting('server_version_num')::integer < 170000 THEN
-        RAISE EXCEPTION 'coldfront: sharing cold tables between servers requires PostgreSQL 17 or later'
+        RAISE EXCEPTION 'coldfront: sharing tables between servers requires PostgreSQL 17 or later'
             USING ERRCODE = '0A000';
     ELSIF current_setting('wal_level') <> 'logical' THEN
-        RAISE EXCEPTION 'coldfront: sharing cold tables between servers requires wal_level = logical'
+        RAISE EXCEPTION 'coldfront: sharing tables between servers requires wal_level = logical'
             USING ERRCODE = '55000', HINT = 'Set it in postgresql.conf and restart the server.';
     END IF;
     IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims') THEN

@@ -24,7 +24,7 @@ BEGIN
     -- All other checks need the library.
     IF current_setting('shared_preload_libraries') !~ '(^|[ ,/"])coldfront("|,|$| )' THEN
         RETURN QUERY
-            SELECT 'error', 'server', 'the server does not load coldfront, so no cold table can be used',
+            SELECT 'error', 'server', 'the server does not load coldfront, so no cold row can be read',
                    format(E'ALTER SYSTEM SET shared_preload_libraries = %s;\n%s',
                           (SELECT string_agg(quote_literal(btrim(library, ' "')), ', ')
                              FROM unnest(string_to_array(nullif(current_setting('shared_preload_libraries'), ''), ',')
@@ -171,7 +171,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
      WHERE s.pending_restart AND (s.name LIKE 'coldfront.%' OR s.name = 'shared_preload_libraries')
     HAVING count(*) > 0
     UNION ALL
-    SELECT 'error', format('cold tables require database encoding UTF8, not %s', getdatabaseencoding()),
+    SELECT 'error', format('Iceberg tables require database encoding UTF8, not %s', getdatabaseencoding()),
            format('CREATE DATABASE %I ENCODING ''UTF8'' LOCALE_PROVIDER builtin BUILTIN_LOCALE ''C.UTF-8'' '
                   'TEMPLATE template0;',
                   current_database() || '_utf8')

@@ -128,7 +128,7 @@ BEGIN
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_cold);
     v_obstacle := coldfront._conversion_obstacle(v_entry);
     IF v_obstacle IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: cannot convert % to a real table because %', p_view, v_obstacle
+        RAISE EXCEPTION 'coldfront: cannot convert % to a table because %', p_view, v_obstacle
             USING ERRCODE = '0A000';
     END IF;
     IF coldfront._kind(v_entry) <> 'by_partitions' THEN

@@ -31,7 +31,7 @@ CREATE TABLE IF NOT EXISTS coldfront.maintenance_config (
     PRIMARY KEY (schema_name, table_name),
     CHECK (small_file_bytes <= target_file_bytes)
 );
-COMMENT ON TABLE coldfront.maintenance_config IS 'How coldfront-compactor maintains each cold table';
+COMMENT ON TABLE coldfront.maintenance_config IS 'How coldfront-compactor maintains each table';
 
 -- The compactor's latest statistics for each table. These rows are local to this server.
 CREATE TABLE IF NOT EXISTS coldfront.maintenance_state (

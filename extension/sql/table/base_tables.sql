@@ -93,7 +93,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: table % cannot have % because it is a view', p_table, v_what
             USING ERRCODE = '0A000',
                   HINT = concat(
-                      'Make it a real table with ALTER TABLE … SET ACCESS METHOD iceberg.',
+                      'Make it a table with ALTER TABLE … SET ACCESS METHOD iceberg.',
                       CASE WHEN v_what IN ('a primary key', 'a unique constraint')
                            THEN ' To accept keys without enforcing them, SET coldfront.unchecked_keys = on.' END);
     END IF;

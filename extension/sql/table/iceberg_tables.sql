@@ -137,7 +137,7 @@ CREATE OR REPLACE FUNCTION coldfront._check_new_relation(p_schema text, p_table 
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF getdatabaseencoding() <> 'UTF8' THEN
-        RAISE EXCEPTION 'coldfront: cold tables require database encoding UTF8, not %', getdatabaseencoding()
+        RAISE EXCEPTION 'coldfront: Iceberg tables require database encoding UTF8, not %', getdatabaseencoding()
             USING ERRCODE = '0A000';
     END IF;
     IF octet_length(p_table) > 63 OR octet_length(p_schema) > 63 THEN

@@ -75,7 +75,7 @@ BEGIN
         RETURN false;
     END IF;
     IF getdatabaseencoding() <> 'UTF8' THEN
-        RAISE EXCEPTION 'coldfront: cold tables require database encoding UTF8, not %', getdatabaseencoding()
+        RAISE EXCEPTION 'coldfront: Iceberg tables require database encoding UTF8, not %', getdatabaseencoding()
             USING ERRCODE = '0A000';
     END IF;
     PERFORM coldfront._check_tree(p_schema, p_table, v_root);

@@ -11,7 +11,7 @@ DECLARE
 BEGIN
     SELECT * INTO v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: % is not a cold table', v_name
+        RAISE EXCEPTION 'coldfront: % is not a tiered or Iceberg table', v_name
             USING ERRCODE = '42P01',
                   HINT = 'Cold tables are listed in coldfront.tiered_views. '
                          'A tiered table appears there after its first archive pass.';

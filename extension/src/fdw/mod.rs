@@ -90,7 +90,7 @@ pub fn check_options(options: &[String], catalog: pg_sys::Oid) -> Result<(), Err
             return Err(Error::refused(
                 "HV00D",
                 format!("coldfront: invalid option \"{name}\""),
-                "Create cold tables with coldfront.create_iceberg_table().",
+                "Create Iceberg tables with coldfront.create_iceberg_table().",
             ));
         }
     }

@@ -20,7 +20,7 @@ pub fn is_enabled() -> Result<bool> {
         if let Some(setting) = missing {
             return Err(Error::refused(
                 "55000",
-                format!("coldfront: this server shares its cold tables with others, but {setting} is not set"),
+                format!("coldfront: this server shares its Iceberg tables with others, but {setting} is not set"),
                 format!("Set {setting} in postgresql.conf, or leave the mesh with coldfront.mesh_leave()."),
             ));
         }

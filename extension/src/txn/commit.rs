@@ -211,7 +211,7 @@ pub fn pre_prepare() -> Result<()> {
     if mesh::has_claims() || drops::is_pending()? || session::with(|s| s.txn.write_count() > 0 || s.txn.owes_drain()) {
         return Err(Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,
-            "coldfront: a transaction that wrote to a cold table cannot be prepared",
+            "coldfront: a transaction that wrote to an Iceberg table cannot be prepared",
             "Use COMMIT instead of PREPARE TRANSACTION.",
         ));
     }
