@@ -24,9 +24,9 @@ fn _shown_reltuples(relation: Oid, stored: f32) -> f32 {
         _ => return stored,
     };
     // A lookup fails if another session drops a partition or a table meanwhile.
-    let rows = subxact::attempt(|| count(relation)).flatten();
+    let rows = subxact::attempt(|| count(relation)).flatten().map_or(stored, |rows| rows as f32);
     // A table that has never been analyzed keeps the value that says so, unless it is known to have rows.
-    rows.filter(|rows| *rows > 0.0 || stored >= 0.0).map_or(stored, |rows| rows as f32)
+    if rows > 0.0 || stored >= 0.0 { rows } else { stored }
 }
 
 fn rows_of_partitions(table: Oid) -> Option<f64> {

@@ -26,7 +26,7 @@ fn explains_generic_plan(statement: Tree<pg_sys::Query>) -> bool {
 }
 
 /// # Safety
-/// `parser` has just analyzed `statement`.
+/// `parser` has just analyzed `statement`, which is the whole statement and not a query within it.
 pub unsafe fn declare_as_jsonb(parser: *mut pg_sys::ParseState, statement: Tree<pg_sys::Query>) {
     if explains_generic_plan(statement) {
         return;

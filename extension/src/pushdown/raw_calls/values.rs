@@ -49,20 +49,25 @@ fn schema(ty: Oid) -> Oid {
 /// Completes the analysis of a statement. Its result columns become `jsonb`, so that no client, table or view gets the type.
 #[pg_guard]
 pub unsafe extern "C-unwind" fn after_analysis(parser: *mut pg_sys::ParseState, statement: Tree<pg_sys::Query>) {
+    // SAFETY: the parser has just analyzed this statement.
+    unsafe { parameters::declare_as_jsonb(parser, statement) };
+    convert_queries(statement);
+}
+
+/// Converts a query, or those that a utility statement contains.
+fn convert_queries(statement: Tree<pg_sys::Query>) {
+    let Some(utility) = statement.utility_stmt().map(Tree::as_ptr) else {
+        if IS_USED.get() {
+            adapt(statement);
+        }
+        return convert_results(statement);
+    };
     // SAFETY: the parser owns the tree, and each cast follows a check of the tag.
     unsafe {
-        parameters::declare_as_jsonb(parser, statement);
-        let utility = (*statement.as_ptr()).utilityStmt;
-        if utility.is_null() {
-            if IS_USED.get() {
-                adapt(statement);
-            }
-            return convert_results(statement);
-        }
         let view = node::cast::<pg_sys::CreateTableAsStmt>(utility)
             .map_or(null_mut(), |create| (*(*create).into).viewQuery.cast());
         for query in [pg_sys::UtilityContainsQuery(utility), view].into_iter().filter(|query| !query.is_null()) {
-            after_analysis(parser, Tree::new(query));
+            convert_queries(Tree::new(query));
         }
     }
 }
