@@ -12,7 +12,6 @@ use coldfront_core::config::{
 use coldfront_core::machine::Machine;
 
 use crate::catalog::NEVER_EXPIRES;
-use crate::duckdb::settings::THREAD_MEMORY_MB;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -123,15 +122,14 @@ impl Cli {
 
     fn merge(&self, file: EngineConfig, machine: Machine) -> Result<Settings, SettingsError> {
         let listen = self.metrics_listen.clone().or(file.metrics_listen).filter(|l| !l.is_empty());
-        let (memory_total_mb, memory_limit_mb) = memory_limits(
+        let (memory_total_mb, memory_limit_mb) = machine.memory_limits(
             self.memory_total_mb.or(file.memory_total_mb),
             self.memory_limit_mb.or(file.memory_limit_mb),
-            machine,
         );
         if memory_limit_mb < ENGINE_MEMORY_LIMIT_MIN_MB {
             return Err(SettingsError::MemoryLimit);
         }
-        let threads = self.threads.or(file.threads).unwrap_or_else(|| default_threads(memory_limit_mb, machine));
+        let threads = self.threads.or(file.threads).unwrap_or_else(|| machine.default_threads(memory_limit_mb));
         if !(1..=ENGINE_THREADS_MAX).contains(&threads) {
             return Err(SettingsError::Threads);
         }
@@ -170,23 +168,6 @@ impl Cli {
     }
 }
 
-/// Returns the total and the limit of each instance, from those that are configured.
-fn memory_limits(total_mb: Option<u64>, limit_mb: Option<u64>, machine: Machine) -> (Option<u64>, u64) {
-    match (total_mb, limit_mb) {
-        // A configured limit is promised to each instance, so no default total may take it away.
-        (None, Some(limit_mb)) => (None, limit_mb),
-        (total_mb, limit_mb) => {
-            let total_mb = total_mb.unwrap_or_else(|| machine.default_memory_total_mb());
-            (Some(total_mb), limit_mb.unwrap_or(total_mb).min(total_mb))
-        }
-    }
-}
-
-fn default_threads(memory_limit_mb: u64, machine: Machine) -> u32 {
-    let fitting = u32::try_from(memory_limit_mb / THREAD_MEMORY_MB).unwrap_or(u32::MAX);
-    fitting.min(machine.cores).clamp(1, ENGINE_THREADS_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -206,20 +187,6 @@ mod tests {
         let settings = cli.merge(file, MACHINE).unwrap();
         assert_eq!((settings.socket, settings.extension_dir), ("/a".into(), "/ext".into()));
         assert_eq!((settings.threads, settings.memory_limit_mb, settings.spill_limit_mb), (3, 77, SPILL_LIMIT_MB));
-    }
-
-    #[test]
-    fn threads_follow_the_memory_up_to_the_cores() {
-        assert_eq!([64, 512, 2048, 1 << 20].map(|limit_mb| default_threads(limit_mb, MACHINE)), [1, 1, 4, 6]);
-    }
-
-    #[test]
-    fn only_a_configured_total_reduces_a_configured_limit() {
-        assert_eq!(memory_limits(None, None, MACHINE), (Some(4096), 4096));
-        assert_eq!(memory_limits(None, Some(9000), MACHINE), (None, 9000));
-        assert_eq!(memory_limits(Some(9000), None, MACHINE), (Some(9000), 9000));
-        assert_eq!(memory_limits(Some(1000), Some(300), MACHINE), (Some(1000), 300));
-        assert_eq!(memory_limits(Some(1000), Some(9000), MACHINE), (Some(1000), 1000));
     }
 
     #[test]

@@ -12,6 +12,9 @@ const MEMORY_SHARE: u64 = 4;
 const CORE_MB: u64 = 1024;
 /// This allows moderate sorts and joins.
 const AMPLE_MB: u64 = 2048;
+/// The memory per thread from which the default thread count is derived. A thread that updates wide rows holds a 100 MB
+/// input page, an output page and its pending rows.
+pub const THREAD_MEMORY_MB: u64 = 512;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Machine {
@@ -33,6 +36,24 @@ impl Machine {
         let useful_mb = AMPLE_MB.max(u64::from(self.cores) * CORE_MB);
         let total_mb = self.memory_mb.map_or(AMPLE_MB, |memory_mb| useful_mb.min(memory_mb / MEMORY_SHARE));
         total_mb.max(crate::config::ENGINE_MEMORY_LIMIT_MIN_MB)
+    }
+
+    /// Returns the engine's total memory and the limit of each instance, from those that are configured.
+    pub fn memory_limits(self, total_mb: Option<u64>, limit_mb: Option<u64>) -> (Option<u64>, u64) {
+        match (total_mb, limit_mb) {
+            // A configured limit is promised to each instance, so no default total may take it away.
+            (None, Some(limit_mb)) => (None, limit_mb),
+            (total_mb, limit_mb) => {
+                let total_mb = total_mb.unwrap_or_else(|| self.default_memory_total_mb());
+                (Some(total_mb), limit_mb.unwrap_or(total_mb).min(total_mb))
+            }
+        }
+    }
+
+    /// Returns the number of threads of an instance with this limit, unless that number is configured.
+    pub fn default_threads(self, memory_limit_mb: u64) -> u32 {
+        let fitting = u32::try_from(memory_limit_mb / THREAD_MEMORY_MB).unwrap_or(u32::MAX);
+        fitting.min(self.cores).clamp(1, crate::config::ENGINE_THREADS_MAX)
     }
 }
 
@@ -93,6 +114,22 @@ fn number_after(text: &str, label: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MACHINE: Machine = Machine { memory_mb: Some(16_384), cores: 6 };
+
+    #[test]
+    fn threads_follow_the_memory_up_to_the_cores() {
+        assert_eq!([64, 512, 2048, 1 << 20].map(|limit_mb| MACHINE.default_threads(limit_mb)), [1, 1, 4, 6]);
+    }
+
+    #[test]
+    fn only_a_configured_total_reduces_a_configured_limit() {
+        assert_eq!(MACHINE.memory_limits(None, None), (Some(4096), 4096));
+        assert_eq!(MACHINE.memory_limits(None, Some(9000)), (None, 9000));
+        assert_eq!(MACHINE.memory_limits(Some(9000), None), (Some(9000), 9000));
+        assert_eq!(MACHINE.memory_limits(Some(1000), Some(300)), (Some(1000), 300));
+        assert_eq!(MACHINE.memory_limits(Some(1000), Some(9000)), (Some(1000), 1000));
+    }
 
     const VERSION_2: &str = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
 

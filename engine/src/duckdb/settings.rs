@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use coldfront_core::frame::SessionLimits;
+use coldfront_core::machine::THREAD_MEMORY_MB;
 
 /// How much of a streamed result DuckDB buffers before it returns the first row. The default of 1 MB delays the rows of
 /// a selective scan. A much smaller value reduces throughput, and a tiny one makes DuckDB hang.
@@ -12,10 +13,6 @@ const STREAM_BUFFER: &str = "256KB";
 const CACHE_SHARE: u64 = 8;
 /// The cache does not reduce DuckDB's memory below this.
 const DUCKDB_MIN_MB: u64 = 512;
-
-/// The memory per thread from which the default thread count is derived. A thread that updates wide rows holds a 100 MB
-/// input page, an output page and its pending rows.
-pub const THREAD_MEMORY_MB: u64 = 512;
 
 /// SQL that every new connection runs.
 pub fn connection_sql() -> String {

@@ -22,7 +22,6 @@ const THREADS: usize = 2;
 
 const NAMES: [&CStr; 3] =
     [c"coldfront.engine_memory_total_mb", c"coldfront.engine_memory_limit_mb", c"coldfront.engine_threads"];
-const THREAD_MEMORY_MB: i32 = 512;
 /// PostgreSQL asserts that nothing has written to the variable of a setting before it is defined.
 const NOT_DEFINED: i32 = -1;
 
@@ -48,18 +47,12 @@ pub fn engine_threads() -> Option<i32> {
     positive(CONFIGURED.get()[THREADS])
 }
 
-/// Returns what the engine makes of these values in `engine/src/cli.rs`. A total of zero means that there is none.
+/// Returns what the engine makes of these values. A total of zero means that there is none.
 fn derive(configured: [i32; 3]) -> [i32; 3] {
-    let [total, limit, threads] = configured.map(positive);
-    let (total, limit) = match (total, limit) {
-        (None, Some(limit)) => (0, limit),
-        _ => {
-            let total = total.unwrap_or_else(|| MACHINE.default_memory_total_mb().try_into().unwrap_or(i32::MAX));
-            (total, limit.unwrap_or(total).min(total))
-        }
-    };
-    let fitting = (limit / THREAD_MEMORY_MB).min(MACHINE.cores.cast_signed()).clamp(1, checks::THREADS_MAX);
-    [total, limit, threads.unwrap_or(fitting)]
+    let [total, limit, threads] = configured.map(|value| positive(value).map(|value| value.unsigned_abs().into()));
+    let (total, limit) = MACHINE.memory_limits(total, limit);
+    let threads = threads.unwrap_or_else(|| MACHINE.default_threads(limit).into());
+    [total.unwrap_or(0), limit, threads].map(|value| value.try_into().unwrap_or(i32::MAX))
 }
 
 fn configured_with(setting: usize, value: i32) -> [i32; 3] {
