@@ -1,5 +1,6 @@
 //! The names, labels and help texts of the archiver's metrics.
 
+use coldfront_telemetry::label_value;
 use coldfront_telemetry::maintenance::{ARCHIVER_FAILURES, GAUGES};
 use coldfront_telemetry::metrics::{Described, Metrics, TASK_BUCKETS};
 
@@ -17,10 +18,10 @@ pub const ALL: Metrics = Metrics { counters: COUNTERS, gauges: GAUGES, histogram
 /// Initialises a table's counters to zero, because `rate()` misses the event that creates a series.
 pub fn from_zero(table: &str) {
     for name in [ROWS_TOTAL, BYTES_TOTAL, CHANGES_TOTAL, EXPIRED_ROWS_TOTAL, FAILURES_TOTAL] {
-        ::metrics::counter!(name, "table" => table.to_owned()).increment(0);
+        ::metrics::counter!(name, "table" => label_value(table)).increment(0);
     }
     for done in ["made", "archived", "expired"] {
-        ::metrics::counter!(PARTITIONS_TOTAL, "table" => table.to_owned(), "done" => done).increment(0);
+        ::metrics::counter!(PARTITIONS_TOTAL, "table" => label_value(table), "done" => done).increment(0);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use coldfront_program::table::Table;
+use coldfront_telemetry::label_value;
 use sqlx::postgres::PgConnection;
 
 use crate::metrics;
@@ -18,16 +19,16 @@ pub struct Work<'a> {
 impl Work<'_> {
     /// Records the duration of a phase.
     pub fn record_phase(&self, phase: &'static str, since: Instant) {
-        ::metrics::histogram!(metrics::PHASE_SECONDS, "table" => self.table.to_string(), "phase" => phase)
+        ::metrics::histogram!(metrics::PHASE_SECONDS, "table" => label_value(&self.table), "phase" => phase)
             .record(since.elapsed().as_secs_f64());
     }
 
     pub fn count(&self, name: &'static str, n: i64) {
-        ::metrics::counter!(name, "table" => self.table.to_string()).increment(u64::try_from(n).unwrap_or(0));
+        ::metrics::counter!(name, "table" => label_value(&self.table)).increment(u64::try_from(n).unwrap_or(0));
     }
 
     pub fn partitions(&self, done: &'static str, n: usize) {
-        ::metrics::counter!(metrics::PARTITIONS_TOTAL, "table" => self.table.to_string(), "done" => done)
+        ::metrics::counter!(metrics::PARTITIONS_TOTAL, "table" => label_value(&self.table), "done" => done)
             .increment(n as u64);
     }
 }

@@ -13,6 +13,7 @@ use coldfront_lake::{LakeError, history};
 use coldfront_program::error::EXIT_FAILED;
 use coldfront_program::table::Table;
 use coldfront_program::{output, standby};
+use coldfront_telemetry::label_value;
 use sqlx::PgConnection;
 
 use crate::cli::{PolicyArgs, Run, Task};
@@ -132,7 +133,7 @@ impl Session<'_> {
 
     async fn task(&mut self, relation: &Relation, task: Task, args: &PolicyArgs, dry_run: bool) -> Result<bool> {
         let began = Instant::now();
-        let labels = [("table", relation.to_string()), ("task", task.name().to_owned())];
+        let labels = [("table", label_value(relation)), ("task", task.name().to_owned())];
         ::metrics::counter!(metrics::RUNS_TOTAL, &labels).increment(1);
         // Initialise the counter, because `rate()` misses the event that creates a series.
         ::metrics::counter!(metrics::FAILURES_TOTAL, &labels).increment(0);

@@ -79,6 +79,18 @@ def test_the_gauges_equal_the_view_until_the_table_is_dropped(db):
     wait_until("the removal of the series", lambda: "public.tiered" not in scrape())
 
 
+def test_a_label_keeps_the_backslashes_and_quotes_of_a_name(db):
+    name = r'"a\\b\"'
+    db.execute(f"CREATE TABLE {name} AS SELECT now() - interval '9 days' AS ts")
+    db.execute("CALL coldfront.tier_table(%s, 'ts', '1 day')", [name])
+    configure(db, "auto_maintenance", "on")
+    # The first series comes from the database, and the second from the archiver's own recorder.
+    for series in "status_cold_rows", "archiver_rows_total":
+        wait_until(series, lambda series=series: metric(series, table=r"public.\"a\\\\b\\\"") == 1)
+    configure(db, "auto_maintenance", "off")
+    db.execute(f"DROP TABLE {name}")
+
+
 def test_an_error_of_check_is_counted_until_it_is_repaired(bare):
     bare.warehouse.chmod(0o500)
     try:

@@ -22,6 +22,7 @@ use coldfront_program::error::EXIT_FAILED;
 use coldfront_program::output;
 use coldfront_program::standby;
 use coldfront_program::table::Table;
+use coldfront_telemetry::label_value;
 use futures::stream::{self, StreamExt};
 
 use crate::cli::Run;
@@ -132,7 +133,7 @@ async fn one(lifecycle: &Lifecycle, settings: &Settings) -> bool {
             true
         }
         Err(error) => {
-            ::metrics::counter!(metrics::FAILURES_TOTAL, "table" => name.clone()).increment(1);
+            ::metrics::counter!(metrics::FAILURES_TOTAL, "table" => label_value(&name)).increment(1);
             tracing::error!(table = name, "{}", error.chain());
             false
         }

@@ -10,6 +10,8 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 
+use crate::label_value;
+
 /// Locks the series of this process.
 pub fn series() -> MutexGuard<'static, Series> {
     static SERIES: LazyLock<Mutex<Series>> = LazyLock::new(Mutex::default);
@@ -146,7 +148,7 @@ fn is_in(name: &str, group: &str) -> bool {
 }
 
 fn label(name: &str, value: &str) -> String {
-    if value.is_empty() { String::new() } else { format!("{name}=\"{}\"", sanitize_label_value(value)) }
+    if value.is_empty() { String::new() } else { format!("{name}=\"{}\"", sanitize_label_value(&label_value(value))) }
 }
 
 fn join(labels: &[impl AsRef<str>]) -> String {

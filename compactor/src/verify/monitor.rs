@@ -6,6 +6,7 @@ use chrono::{DateTime, Utc};
 use coldfront_lake::verify::Depth;
 use coldfront_program::monitoring::Gauge;
 use coldfront_program::schedule::{self, Schedule, Tz};
+use coldfront_telemetry::label_value;
 use coldfront_telemetry::maintenance::{COMPACTOR_FAILED, COMPACTOR_LAST_SUCCESS};
 
 use crate::error::Result;
@@ -56,7 +57,7 @@ impl Monitor {
     async fn verify_all(&mut self, session: &mut Session<'_>) -> Result<()> {
         session.renew().await?;
         for relation in session.relations().await? {
-            let labels = [("table", relation.to_string()), ("task", "verify".to_owned())];
+            let labels = [("table", label_value(&relation)), ("task", "verify".to_owned())];
             let outcome = super::table(session, &relation, Depth::default()).await;
             ::metrics::counter!(metrics::RUNS_TOTAL, &labels).increment(1);
             ::metrics::counter!(metrics::FAILURES_TOTAL, &labels).increment(u64::from(outcome.is_err()));
