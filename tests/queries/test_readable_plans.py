@@ -49,6 +49,10 @@ PLANS = {
     "SELECT count(*) FROM tickets": ["Hot Scan on tickets", "Cold Scan on tickets", CUTOFF, "Engine Work: scan (filter, aggregate)"],
     "SELECT id % 2, count(*) FROM parts GROUP BY 1": ["Tier: hot (parts)", "Cold Scan on parts", CUTOFF, "Engine Work: query (filter, aggregate)"],
     "DELETE FROM tickets AS t": ["Hot and Cold Scan on tickets t", CUTOFF],
+    "SELECT * FROM tickets AS a JOIN tickets AS b ON b.id = a.id + (random() * 2)::int": [
+        "Hot Scan on tickets a_1", "Cold Scan on tickets a_2", "Hot Scan on tickets b_1", "Cold Scan on tickets b_2"],
+    "SELECT * FROM parts AS p": ["Seq Scan on parts_2021 p_1", "Cold Scan on parts p_"],
+    'SELECT * FROM "Old Lake" AS o': ['Cold Scan on "Old Lake" o'],
     "DELETE FROM parts": ["Cold Scan on parts parts_1", "Tier: hot (parts)", CUTOFF],
     "SELECT * FROM tickets WHERE ts > '2021-06-01' ORDER BY id LIMIT 1": ["Index Scan using tickets_pkey on tickets", "Tier: hot (tickets)"],
     'TABLE "Old Lake"': ['Cold Scan on "Old Lake"', "Engine Work: scan"],

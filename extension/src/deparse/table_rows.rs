@@ -103,6 +103,28 @@ pub unsafe fn replace<'a>(entry: Tree<'a, pg_sys::RangeTblEntry>, rows: Tree<'a,
     (fields.rtekind, fields.relkind) = (pg_sys::RTEKind::RTE_SUBQUERY, b'v' as std::ffi::c_char);
     (fields.subquery, fields.inh) = (rows.as_ptr(), false);
     name_new_columns(entry, rows);
+    if let Some(alias) = entry.alias() {
+        pass_alias_down(alias, rows);
+    }
+}
+
+/// Gives the tables below a replaced entry its alias. EXPLAIN shows only their names, so the two sides of a self-join
+/// could otherwise not be told apart.
+fn pass_alias_down(alias: Tree<pg_sys::Alias>, rows: Tree<pg_sys::Query>) {
+    for entry in rows.rtable().iter() {
+        if let Some(tier) = entry.subquery() {
+            pass_alias_down(alias, tier);
+            continue;
+        }
+        let columns = entry.alias().map_or(std::ptr::null_mut(), |own| own.colnames().as_ptr());
+        // SAFETY: the entry is new and has a reference name. It keeps the columns of its own alias, which may be the mark
+        // of `restrict_to_hot_rows`.
+        unsafe {
+            let entry = &mut *entry.as_ptr();
+            entry.alias = pg_sys::makeAlias((*alias.as_ptr()).aliasname, columns);
+            (*entry.eref).aliasname = (*entry.alias).aliasname;
+        }
+    }
 }
 
 /// Names the columns that a table has gained since a stored query on it was parsed.
@@ -120,8 +142,8 @@ fn add_name(alias: Tree<pg_sys::Alias>, name: &str) {
     }
 }
 
-/// Restricts the entry of a table that is tiered by rows to its hot tier. The mark is an alias that names more columns than the entry has. No statement can do that, and the mark survives
-/// when a query is copied or serialized.
+/// Restricts the entry of a table that is tiered by rows to its hot tier. The mark is an alias that names more columns
+/// than the entry has. No statement can do that, and the mark survives when a query is copied or serialized.
 pub fn restrict_to_hot_rows(entry: Tree<pg_sys::RangeTblEntry>) {
     let alias = entry.eref().expect("an entry has a reference name").copy();
     add_name(alias, "hot");
