@@ -88,6 +88,19 @@ def advice(db, column, arguments="'250 days', '32 kB'"):
     return dict(db.execute(f"SELECT relation::text, {column} FROM coldfront.advise({arguments})").fetchall())
 
 
+def test_only_whole_partitions_count_as_saved(owner):
+    owner.execute(f"""
+        CREATE TABLE parted (ts timestamptz) PARTITION BY RANGE (ts);
+        CREATE TABLE older PARTITION OF parted FOR VALUES FROM (MINVALUE) TO (now() - interval '400 days');
+        CREATE TABLE newer PARTITION OF parted FOR VALUES FROM (now() - interval '400 days') TO (MAXVALUE);
+        INSERT INTO parted SELECT ts FROM {DAYS}""")
+    assert advice(owner, "round(100.0 * saved_bytes / total_bytes)") == {"orders": 75, "parted": 60}
+    notices = []
+    owner.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    owner.execute(advice(owner, "command")["parted"].replace(");", ", dry_run => true)"))
+    assert "by partitions: about 600 of its 1000 rows are due" in str(notices)
+
+
 def test_an_owner_tiers_its_tables_with_the_advised_calls(owner, db, schema):
     owner.execute(f"""
         CREATE TABLE products (id int PRIMARY KEY, added date); INSERT INTO products VALUES (0, '2020-01-01'), (1, '2021-01-01');
@@ -109,7 +122,7 @@ def test_an_owner_tiers_its_tables_with_the_advised_calls(owner, db, schema):
         "notes": f"{call}notes', time_column => 'xmin', {period}, hot_fraction => 0.25);",
         "unrelated": f"{call}unrelated', time_column => 'xmin', {period});",
         '"It\'s"': f"""{call}"It''s"', time_column => '%s', time_unit => 'microseconds', {period});""",
-        "parted": f"{call}parted', time_column => 'day', {period});",
+        "parted": f"{call}parted', time_column => 'day', {period}, method => 'rows');",
     }
     assert next(iter(commands)) == "orders"
     assert advice(owner, "round(100.0 * saved_bytes / total_bytes)") == dict.fromkeys(commands, 75) | {"unrelated": 90}

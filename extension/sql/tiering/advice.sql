@@ -64,7 +64,7 @@ BEGIN
         v_config := coldfront._advised_lifecycle(v_related, p_hot_period);
         IF v_config.time_column <> 'xmin' THEN
             RETURN greatest(round(1 - due_share::numeric, 2), 0.01)
-              FROM coldfront._sample_due_rows(v_config, v_config.time_column, NULL);
+              FROM coldfront._sample_due_rows(v_config, v_config.time_column, NULL, false);
         END IF;
     END LOOP;
     RETURN NULL;
@@ -83,12 +83,21 @@ BEGIN
     RETURN QUERY SELECT * FROM coldfront._privilege_obstacles(coldfront._configured_table(p_config),
                                                               coldfront._ordinary_caller());
     RETURN QUERY SELECT * FROM coldfront._call_obstacles(p_config, p_config.time_column);
-    -- Either method will do. The one by partitions is examined last, because that reads the DEFAULT partition.
+    -- Either method will do.
     IF v_by_rows <> '{}' THEN
         RETURN QUERY SELECT * FROM unnest(v_by_rows)
                       WHERE EXISTS (SELECT FROM coldfront._partition_obstacles(p_config, p_config.time_column));
     END IF;
 END
+$$;
+
+-- Whether tier_table() would move the table's partitions whole, unless the call names a method.
+CREATE OR REPLACE FUNCTION coldfront._prefers_partitions(p_config coldfront.partition_config) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN p_config.time_column = 'xmin' OR relkind <> 'p' THEN false
+                WHEN EXISTS (SELECT FROM coldfront._partition_obstacles(p_config, p_config.time_column)) THEN false
+                ELSE NOT EXISTS (SELECT FROM coldfront._publication_obstacles(p_config)) END
+      FROM pg_class WHERE oid = coldfront._configured_table(p_config);
 $$;
 
 -- Examines one table. All results are NULL if it is too small, or has cold rows already.
@@ -99,6 +108,8 @@ CREATE OR REPLACE FUNCTION coldfront._do_advise_table(
 DECLARE
     v_config   coldfront.partition_config;
     v_fraction float8;
+    v_whole    bigint;
+    v_method   text;
 BEGIN
     -- A lifecycle names its table, so the lock keeps that name from passing to another role's table.
     PERFORM coldfront._share_relation(p_table);
@@ -115,12 +126,22 @@ BEGIN
     IF coldfront._can_be_sampled(p_table) THEN
         SELECT total_bytes * due_share INTO saved_bytes
           FROM coldfront._sample_due_rows(v_config, time_column,
-                                          CASE p_hot_period WHEN '0' THEN 0 ELSE coalesce(v_fraction, 0.1) END);
+                                          CASE p_hot_period WHEN '0' THEN 0 ELSE coalesce(v_fraction, 0.1) END,
+                                          false);
+    END IF;
+    -- Unless the call names a method, tier_table() moves whole partitions if it can. That frees little if they are long.
+    IF saved_bytes > 0 AND coldfront._prefers_partitions(v_config) THEN
+        SELECT total_bytes * due_share INTO v_whole FROM coldfront._sample_due_rows(v_config, time_column, NULL, true);
+        IF v_whole < saved_bytes / 2 AND NOT EXISTS (SELECT FROM coldfront._row_obstacles(v_config, NULL)) THEN
+            v_method := 'rows';
+        ELSE
+            saved_bytes := v_whole;
+        END IF;
     END IF;
     obstacles := coldfront._list_obstacles(ARRAY(SELECT o FROM coldfront._advised_obstacles(v_config) AS o));
     command := format('CALL coldfront.tier_table(%L, time_column => %L%s, hot_period => %L%s);', p_table, time_column,
                       ', time_unit => ' || quote_literal(v_config.id_scheme), p_hot_period,
-                      ', hot_fraction => ' || v_fraction);
+                      concat(', hot_fraction => ' || v_fraction, ', method => ' || quote_literal(v_method)));
 END
 $$;
 

@@ -110,7 +110,8 @@ $$;
 
 -- Describes the rows that are due, from a sample of about 1,000 pages.
 CREATE OR REPLACE FUNCTION coldfront._sample_due_rows(p_config coldfront.partition_config, p_column name,
-                                                      p_hot_fraction float8, OUT savings text, OUT due_share float8)
+                                                      p_hot_fraction float8, p_by_partitions boolean,
+                                                      OUT savings text, OUT due_share float8)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table   regclass := coldfront._configured_table(p_config);
@@ -118,11 +119,18 @@ DECLARE
     v_percent float8;
     v_due     bigint;
     v_rows    bigint;
-    v_cutoff  timestamptz := now() - p_config.hot_period;
+    v_type    text;
+    v_cutoff  text;
 BEGIN
-    -- With tiering by partitions, the one that contains this time stays hot as a whole.
-    IF p_config.time_column IS NULL AND p_config.period IS NOT NULL THEN
-        v_cutoff := date_trunc(coldfront._period_unit(p_config.period), v_cutoff, 'UTC');
+    IF p_column <> 'xmin' THEN
+        v_type := coldfront._time_type(v_table, p_column);
+        v_cutoff := coldfront._key_at(now() - p_config.hot_period, v_type, p_config);
+    END IF;
+    -- The partition that contains the cutoff stays hot as a whole. If it is the first one, NULL selects no row.
+    IF p_by_partitions THEN
+        EXECUTE format('SELECT upper_bound FROM coldfront._leaves($1) WHERE upper_bound::%1$s <= $2::%1$s '
+                       'ORDER BY upper_bound::%1$s DESC LIMIT 1', v_type)
+           INTO v_cutoff USING v_table, v_cutoff;
     END IF;
     SELECT coalesce(sum(pg_total_relation_size(t)), 0), coldfront._sample_percent(v_table, 1000)
       INTO v_bytes, v_percent
@@ -130,8 +138,7 @@ BEGIN
     EXECUTE format('SELECT %s, count(*) FROM %s %s TABLESAMPLE SYSTEM ($1)',
                    CASE p_column
                    WHEN 'xmin' THEN 'count(*) * (1 - $2)'
-                   ELSE format('count(*) FILTER (WHERE %I < %L)', p_column,
-                               coldfront._key_at(v_cutoff, coldfront._time_type(v_table, p_column), p_config)) END,
+                   ELSE format('count(*) FILTER (WHERE %I < %L)', p_column, v_cutoff) END,
                    (SELECT 'ONLY' FROM pg_class WHERE oid = v_table AND relkind = 'r'), v_table)
        INTO v_due, v_rows USING v_percent, p_hot_fraction;
     due_share := v_due::float8 / greatest(v_rows, 1);
@@ -349,7 +356,8 @@ BEGIN
     IF NOT (v_former IS NOT NULL OR NOT v_has_times OR EXISTS (SELECT FROM unnest(v_obstacles) WHERE state = '22023')
             OR EXISTS (SELECT FROM coldfront._leaf_tables(relation) AS t WHERE coldfront._is_real(t))) THEN
         SELECT ': ' || savings, due_share INTO v_summary, v_due_share
-          FROM coldfront._sample_due_rows(v_config, v_column, hot_fraction);
+          FROM coldfront._sample_due_rows(v_config, v_column, hot_fraction,
+                                          v_method = 'partitions' AND v_obstacles = '{}');
     END IF;
     IF v_obstacles <> '{}' THEN
         IF v_due_share > 0 THEN
