@@ -1,7 +1,8 @@
 //! The steps of an erasure in PostgreSQL: rollups, statistics and the files of heaps.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use coldfront_core::lock_backoff::Backoff;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use super::{Target, waits};
@@ -10,8 +11,8 @@ use crate::error::{Error, Result};
 use crate::settings::Settings;
 
 const HEAPS: &str = "SELECT heap::text, bytes FROM coldfront._erased_heaps($1::bigint::oid)";
-/// Other sessions queue behind a request for a table's exclusive lock, so it is withdrawn and repeated.
-const SHORT_LOCK_WAIT: &str = "SELECT set_config('lock_timeout', current_setting('coldfront.lock_queue_ms'), false)";
+const QUEUE_MS: &str = "SELECT setting::integer FROM pg_settings WHERE name = 'coldfront.lock_queue_ms'";
+const SET_LOCK_TIMEOUT: &str = "SELECT set_config('lock_timeout', $1, false)";
 
 pub async fn plan(connection: &mut PgConnection, table: i64) -> Result<String> {
     let heaps = heaps(connection, table).await?;
@@ -64,13 +65,17 @@ pub async fn rewrite(
     Ok(())
 }
 
-/// `heap` is quoted.
+/// `heap` is quoted. Other sessions queue behind a request for its exclusive lock, so that request is withdrawn and
+/// repeated. It may stay longer as time passes, or overlapping transactions would keep it out forever.
 async fn vacuum(connection: &mut PgConnection, heap: &str, settings: &Settings) -> Result<()> {
     let (began, doing) = (Instant::now(), format!("rewriting {heap}"));
     let usual: String = sqlx::query_scalar("SHOW lock_timeout").fetch_one(&mut *connection).await.during(&doing)?;
-    sqlx::query(SHORT_LOCK_WAIT).execute(&mut *connection).await.during(&doing)?;
+    let queue_ms: i32 = sqlx::query_scalar(QUEUE_MS).fetch_one(&mut *connection).await.during(&doing)?;
+    let (shortest, mut backoff) = (Duration::from_millis(queue_ms.unsigned_abs().into()), Backoff::new(began));
     loop {
+        let wait = backoff.round(Instant::now(), shortest).earned.max(shortest);
         let attempt = async {
+            sqlx::query(SET_LOCK_TIMEOUT).bind(wait.as_millis().to_string()).execute(&mut *connection).await?;
             sqlx::query("SELECT coldfront._interrupt_autovacuum($1::text::regclass)")
                 .bind(heap)
                 .execute(&mut *connection)
@@ -80,10 +85,12 @@ async fn vacuum(connection: &mut PgConnection, heap: &str, settings: &Settings) 
         match attempt.await.during(&doing).map_err(Error::from) {
             Ok(_) => break,
             Err(error) if !error.is_table_in_use() => return Err(error),
-            Err(_) if waits::may_retry(began, settings.lock_wait).await => {}
+            Err(_) if waits::may_retry(began, settings.lock_wait).await => {
+                backoff.note_failure(wait, wait > shortest, Instant::now())
+            }
             Err(_) => return Err(waits::busy(format!("{heap} was in use throughout, so it could not be rewritten"))),
         }
     }
-    sqlx::query("SELECT set_config('lock_timeout', $1, false)").bind(usual).execute(connection).await.during(&doing)?;
+    sqlx::query(SET_LOCK_TIMEOUT).bind(usual).execute(connection).await.during(&doing)?;
     Ok(())
 }
