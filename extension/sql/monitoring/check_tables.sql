@@ -28,17 +28,27 @@ DECLARE
     v_lost  coldfront.tiered_views[];
     v_seen  bigint := 0;
     v_error record;
+    v_gone  boolean;
 BEGIN
     FOR v_entry IN SELECT * FROM coldfront.tiered_views ORDER BY schema_name, table_name LOOP
         v_error := coldfront._error_of(format('SELECT coldfront._lake_head(%L)', v_entry.iceberg_table), p_wait);
-        IF v_error.state = '42P01' THEN
+        -- The engine may have answered from its cache, so a success does not show that the file exists.
+        v_gone := CASE WHEN v_error.message LIKE '%coldfront.relocate_warehouse()%' THEN false
+                       WHEN v_error.state IS NULL OR v_error.state IN ('58030', 'XX001')
+                           THEN coldfront._is_found_lost(v_entry, p_wait)
+                       ELSE v_error.state = '42P01' END;
+        IF v_gone AND coldfront._was_dropped_by_original(v_entry) THEN
+            v_seen := v_seen + 1;
+            RETURN QUERY SELECT 'error',
+                format('the original of this database has dropped %I.%I, but the catalog still keeps its cold rows. '
+                       'Take it over if this database replaces the original', v_entry.schema_name, v_entry.table_name),
+                format('SELECT coldfront.take_over(%L, %L);', v_entry.schema_name, v_entry.table_name);
+        ELSIF v_error.state = '42P01' THEN
             v_lost := v_lost || v_entry;
         ELSIF v_error.message LIKE '%coldfront.relocate_warehouse()%' THEN
             RETURN QUERY SELECT 'error', format('%I.%I: %s', v_entry.schema_name, v_entry.table_name, v_error.message),
                 'SELECT coldfront.relocate_warehouse(''<former warehouse>'');';
-        -- The engine may have answered from its cache, so a success does not show that the file exists.
-        ELSIF (v_error.state IS NULL OR v_error.state IN ('58030', 'XX001'))
-              AND coldfront._is_found_lost(v_entry, p_wait) THEN
+        ELSIF v_gone THEN
             v_seen := v_seen + 1;
             v_began := clock_timestamp();
             RETURN QUERY SELECT * FROM coldfront._check_lost_table(v_entry, p_wait);

@@ -9,10 +9,24 @@ CREATE OR REPLACE FUNCTION coldfront._way_out(p_entry coldfront.tiered_views) RE
                   p_entry.schema_name, p_entry.table_name);
 $$;
 
+-- Whether a REST catalog has a relation's table under the name of a dropped table. It then only seems to be lost, as
+-- after a recovery to a time before DROP TABLE, and take_over() brings it back.
+CREATE OR REPLACE FUNCTION coldfront._was_dropped_by_original(p_entry coldfront.tiered_views) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN coldfront._lake_is_embedded() OR p_entry.table_uuid IS NULL
+                     OR coldfront._kind(p_entry) = 'read_only' THEN false
+                ELSE EXISTS (SELECT FROM coldfront._find_lake_table(p_entry.iceberg_table, p_entry.table_uuid)
+                              WHERE ref <> p_entry.iceberg_table) END;
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._lost_hint(p_entry coldfront.tiered_views) RETURNS text
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT format('Restore its files, or see coldfront.check() for what can still be saved. To give up its cold rows '
-                  'and keep those in PostgreSQL, run %s.', coldfront._way_out(p_entry));
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN coldfront._was_dropped_by_original(p_entry)
+                THEN format('The catalog keeps it as a dropped table. If this database replaces the one that has '
+                            'dropped it, run SELECT coldfront.take_over(%L, %L).',
+                            p_entry.schema_name, p_entry.table_name)
+                ELSE format('Restore its files, or see coldfront.check() for what can still be saved. To give up its '
+                            'cold rows and keep those in PostgreSQL, run %s.', coldfront._way_out(p_entry)) END;
 $$;
 
 -- Describes the loss that keeps an Iceberg table from being read and drained, or returns NULL if there is none. Any
