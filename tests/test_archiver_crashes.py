@@ -18,8 +18,8 @@ pytestmark = pytest.mark.coldfront
 
 FAILPOINTS = re.findall(r'const [A-Z_]+: &str = "([a-z_]+)"', (REPO / "archiver/src/failpoint.rs").read_text())
 RESTORE = [point for point in FAILPOINTS if point.startswith("restor")]
-# test_tier_table.py covers the pass over a table that is tiered by rows.
-BY_ROWS = ["advancing", "moving", "packing", "reindexing"]
+# test_tier_table.py and test_first_pass.py cover the pass over a table that is tiered by rows.
+BY_ROWS = ["advancing", "moving", "packing", "copying", "replacing", "reindexing"]
 PASS = [point for point in FAILPOINTS if point not in RESTORE + BY_ROWS]
 # At these the archiver holds locks that keep everybody out of the table.
 LOCKED = {"converting", "locked", "flipped", "restoring"}

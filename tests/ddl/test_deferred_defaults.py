@@ -4,6 +4,7 @@ A heap table is the oracle, and PyIceberg judges what the files hold.
 """
 
 import os
+import uuid
 from collections.abc import Iterator
 
 import psycopg
@@ -88,9 +89,9 @@ class Twins:
 
 
 @pytest.fixture
-def t(bare: Bare, request: pytest.FixtureRequest) -> Iterator[Twins]:
+def t(bare: Bare) -> Iterator[Twins]:
     with bare.connect(prepare_threshold=None) as db:
-        yield Twins(bare, db, request.node.name.replace("[", "_").strip("]")[5:40])
+        yield Twins(bare, db, f"twins_{uuid.uuid4().hex[:12]}")
 
 
 def test_each_type_has_its_default_before_and_after_compaction(t: Twins) -> None:
