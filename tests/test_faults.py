@@ -101,7 +101,7 @@ def test_the_key_may_only_read(db, gates, own_stack):
 
 def test_nothing_is_configured(db):
     db.execute("SET coldfront.lakekeeper_endpoint = ''")
-    refused(db, f"SELECT s FROM {TABLE}", "42704", "coldfront.lakekeeper_endpoint")
+    refused(db, f"SELECT s FROM {TABLE}", "42704", "coldfront.catalog_url")
     db.execute("RESET coldfront.lakekeeper_endpoint")
     works(db)
 

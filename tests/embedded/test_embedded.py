@@ -107,7 +107,7 @@ def test_a_writer_that_comes_second_is_told_to_retry(db: psycopg.Connection, bar
 def test_half_a_configuration_is_refused(bare: Bare) -> None:
     with bare.connect() as db:
         db.execute("SET coldfront.warehouse = 'lake'")
-        with pytest.raises(psycopg.errors.UndefinedObject, match="coldfront.lakekeeper_endpoint is empty"):
+        with pytest.raises(psycopg.errors.UndefinedObject, match="coldfront.catalog_url is empty"):
             make(db, "nowhere")
 
 

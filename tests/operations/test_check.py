@@ -176,7 +176,10 @@ BROKEN: dict[str, tuple[Break, str]] = {
     # settings
     "the library is not loaded": (not_loaded, "does not load coldfront"),
     "no warehouse": (sql(f"{DATABASE}.warehouse = ''"), "coldfront.warehouse is empty"),
-    "no endpoint": (sql(f"{DATABASE}.lakekeeper_endpoint = ''"), "coldfront.lakekeeper_endpoint is empty"),
+    "no endpoint": (sql(f"{DATABASE}.lakekeeper_endpoint = ''"), "coldfront.catalog_url is empty"),
+    "both names of the catalog": (
+        lambda s: s.run(f"{DATABASE}.lakekeeper_endpoint = '{s.stack.weed.catalog_uri}'; {DATABASE}.catalog_url = '{s.stack.weed.catalog_uri}/'"),
+        "coldfront.catalog_url is ignored"),
     "a misspelt setting": (lambda s: s.conf("coldfront.warehose = 'lake'"), "perhaps you meant coldfront.warehouse"),
     "a misspelt prefix": (lambda s: s.conf("coldfornt.engine_wait_ms = 5000"), "perhaps you meant coldfront.engine_wait_ms"),
     "an endpoint with /v1": (

@@ -36,7 +36,7 @@ pub async fn read(connection: &mut PgConnection) -> Result<Lake, LakeSettingsErr
     }
     let (Some(warehouse), false) = (warehouse, catalog_uri.is_empty()) else {
         return Err(LakeSettingsError::Missing(
-            "no lake is configured: set coldfront.warehouse and coldfront.lakekeeper_endpoint, or neither, \
+            "no lake is configured: set coldfront.warehouse and coldfront.catalog_url, or neither, \
              with coldfront in shared_preload_libraries"
                 .to_owned(),
         ));

@@ -33,7 +33,7 @@ use table_uuid::ExpectedUuids;
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("no Iceberg catalog is configured: set coldfront.lakekeeper_endpoint")]
+    #[error("no Iceberg catalog is configured: set coldfront.catalog_url")]
     NoCatalog,
     #[error(transparent)]
     CatalogUri(#[from] ConfigError),

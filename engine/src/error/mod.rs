@@ -87,10 +87,10 @@ pub fn no_memory_for_role(wanted_mb: u64, used_mb: u64, total_mb: u64) -> Failur
 }
 
 /// The hint for an unreachable catalog.
-const CATALOG_HINT: &str = "Check coldfront.lakekeeper_endpoint (for the token endpoint, token_url of coldfront.set_catalog_secret) and that the service is running. The next statement will reconnect.";
+const CATALOG_HINT: &str = "Check coldfront.catalog_url (for the token endpoint, token_url of coldfront.set_catalog_secret) and that the service is running. The next statement will reconnect.";
 
 /// The hint for a table whose UUID differs from the registered one.
-const OTHER_TABLE_HINT: &str = "Try again if another server has just recreated the table. Otherwise set coldfront.lakekeeper_endpoint and \
+const OTHER_TABLE_HINT: &str = "Try again if another server has just recreated the table. Otherwise set coldfront.catalog_url and \
                                 coldfront.warehouse to their original values for this relation. If its rows were moved to this table on purpose, \
                                 SELECT coldfront.take_over(schema, table) binds the relation to it.";
 

@@ -174,7 +174,7 @@ impl Instance {
 }
 
 fn no_catalog(error: &OpenError) -> Failure {
-    let hint = "Set coldfront.warehouse and coldfront.lakekeeper_endpoint.";
+    let hint = "Set coldfront.warehouse and coldfront.catalog_url.";
     Failure { hint: Some(hint.into()), ..failure(sqlstate::UNDEFINED_OBJECT, error.to_string()) }
 }
 

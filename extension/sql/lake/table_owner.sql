@@ -130,7 +130,7 @@ CREATE OR REPLACE FUNCTION coldfront._raise_other_table(p_ref text) RETURNS void
 BEGIN
     RAISE EXCEPTION 'coldfront: the name % now refers to another table in the Iceberg catalog', p_ref
         USING ERRCODE = '55000',
-              HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, '
+              HINT = 'Restore the previous values of coldfront.catalog_url and coldfront.warehouse, '
                      'or drop the relation with p_purge = false, which keeps this Iceberg table.';
 END
 $$;

@@ -85,10 +85,10 @@ BEGIN
                   HINT = 'Each server needs a unique coldfront.node between 1 and 1023, '
                          'and a connection to itself in coldfront.loopback_dsn.';
     END IF;
-    IF current_setting('coldfront.lakekeeper_endpoint') = '' THEN
+    IF current_setting('coldfront.catalog_url') = '' THEN
         RAISE EXCEPTION 'coldfront: cannot join a mesh with an embedded lake'
             USING ERRCODE = '0A000',
-                  HINT = 'Servers that share tables need an Iceberg REST catalog. Set coldfront.lakekeeper_endpoint.';
+                  HINT = 'Servers that share tables need an Iceberg REST catalog. Set coldfront.catalog_url.';
     END IF;
     v_peer := coldfront._ask_peer(p_name, p_dsn, 'SELECT coldfront._introduce()');
     IF v_peer ->> 'identity' = v_self ->> 'identity' THEN

@@ -77,7 +77,7 @@ COMMENT ON FUNCTION coldfront.check(interval) IS
 CREATE OR REPLACE FUNCTION coldfront._lake_is_configured() RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._lake_is_embedded()
-        OR '' NOT IN (current_setting('coldfront.warehouse'), current_setting('coldfront.lakekeeper_endpoint'));
+        OR '' NOT IN (current_setting('coldfront.warehouse'), current_setting('coldfront.catalog_url'));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._shell_quote(p_text text) RETURNS text
@@ -132,8 +132,17 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
     SELECT 'error', format('no lake is configured: %s is empty', s.name),
            format('ALTER DATABASE %I SET %s = %L;', current_database(), s.name, s.example)
       FROM (VALUES ('coldfront.warehouse', '<name of the warehouse in the catalog>'),
-                   ('coldfront.lakekeeper_endpoint', 'http://<host>:<port>')) AS s (name, example)
+                   ('coldfront.catalog_url', 'http://<host>:<port>')) AS s (name, example)
      WHERE current_setting(s.name) = '' AND NOT coldfront._lake_is_configured()
+    UNION ALL
+    -- Both names show the value that applies, so only `reset_val` tells what each was set to.
+    SELECT 'warning',
+           'coldfront.catalog_url is ignored, because coldfront.lakekeeper_endpoint has another value',
+           format(E'ALTER DATABASE %1$I SET coldfront.catalog_url = %2$L;\n'
+                  'ALTER DATABASE %1$I RESET coldfront.lakekeeper_endpoint;', current_database(), earlier.reset_val)
+      FROM pg_settings AS url JOIN pg_settings AS earlier USING (source)
+     WHERE (url.name, earlier.name) = ('coldfront.catalog_url', 'coldfront.lakekeeper_endpoint')
+       AND source IN ('configuration file', 'command line', 'database') AND earlier.reset_val NOT IN ('', url.reset_val)
     UNION ALL
     -- An unrecognized setting does not prevent startup; the server only logs a warning.
     SELECT 'error',

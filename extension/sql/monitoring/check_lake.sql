@@ -102,8 +102,10 @@ DECLARE
         (SELECT payload #>> '{OAuth2,token_url}' FROM coldfront.storage_secret WHERE purpose = 'catalog');
     v_set_token_url text :=
         'SELECT coldfront.set_catalog_secret(''<client id>'', ''<client secret>'', ''<URL of the token endpoint>'');';
-    v_set_endpoint  text := format('ALTER DATABASE %I SET coldfront.lakekeeper_endpoint = ''http://<host>:<port>'';',
-                                   current_database());
+    -- The earlier name of this setting wins if the database has both.
+    v_set_endpoint  text := format('ALTER DATABASE %I SET %s = ''http://<host>:<port>'';', current_database(),
+                                   (SELECT CASE source WHEN 'database' THEN name ELSE 'coldfront.catalog_url' END
+                                      FROM pg_settings WHERE name = 'coldfront.lakekeeper_endpoint'));
 BEGIN
     severity := 'error';
     IF p_wait IS NULL THEN

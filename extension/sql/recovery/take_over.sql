@@ -271,7 +271,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: %.% has changes that have not been drained to its former Iceberg table',
             quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000',
-                  HINT = 'Restore the previous values of coldfront.lakekeeper_endpoint and coldfront.warehouse, '
+                  HINT = 'Restore the previous values of coldfront.catalog_url and coldfront.warehouse, '
                          'and run coldfront.drain() first.';
     END IF;
     PERFORM coldfront._skip_used_values(v_ref) WHERE coldfront._bakery_armed();

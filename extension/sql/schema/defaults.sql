@@ -19,5 +19,5 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._lake_key() RETURNS bytea
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT sha256(convert_to(
-        current_setting('coldfront.lakekeeper_endpoint') || ' ' || current_setting('coldfront.warehouse'), 'UTF8'));
+        current_setting('coldfront.catalog_url') || ' ' || current_setting('coldfront.warehouse'), 'UTF8'));
 $$;

@@ -95,9 +95,7 @@ pub fn require_configured() -> Result<()> {
     if embedded::is_used() {
         return Ok(());
     }
-    for (name, value) in
-        [("coldfront.warehouse", gucs::warehouse()), ("coldfront.lakekeeper_endpoint", gucs::catalog_url())]
-    {
+    for (name, value) in [("coldfront.warehouse", gucs::warehouse()), ("coldfront.catalog_url", gucs::catalog_url())] {
         if value.is_empty() {
             return Err(Error::refused(
                 sqlstate::UNDEFINED_OBJECT,

@@ -13,7 +13,7 @@ pub type Result<T, E = LakeError> = std::result::Result<T, E>;
 const CREDENTIALS_ADVICE: &str = "; set them with coldfront.set_catalog_secret";
 const PRIVILEGES_ADVICE: &str =
     "; grant access in the catalog, or set other credentials with coldfront.set_catalog_secret";
-const OTHER_TABLE_ADVICE: &str = "; restore the original values of coldfront.lakekeeper_endpoint and coldfront.warehouse, \
+const OTHER_TABLE_ADVICE: &str = "; restore the original values of coldfront.catalog_url and coldfront.warehouse, \
     or run SELECT coldfront.take_over(schema, table) if the rows were moved to this table on purpose";
 const IN_DOUBT_ADVICE: &str = "; running again is safe in either case";
 

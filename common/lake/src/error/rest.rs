@@ -5,7 +5,7 @@ use coldfront_core::address::AddressError;
 /// A catalog setting that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("coldfront.lakekeeper_endpoint {0}")]
+    #[error("coldfront.catalog_url {0}")]
     Catalog(AddressError),
     #[error("token_url {0}: call coldfront.set_catalog_secret again")]
     TokenUrl(AddressError),

@@ -124,8 +124,7 @@ fn redirected(entry: &Entry, response: &Response<Body>) -> Response<Body> {
     let (at, status) = (entry.lake.address(), response.status());
     let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).unwrap_or("nowhere");
     let to = redact::mask(to.split('?').next().unwrap_or_default(), entry.lake.client().secrets());
-    let text =
-        format!("the Iceberg catalog at {at} redirects to {to}: set coldfront.lakekeeper_endpoint to the new address");
+    let text = format!("the Iceberg catalog at {at} redirects to {to}: set coldfront.catalog_url to the new address");
     entry.lake.problems.record(ProblemKind::Failing(status.as_u16()), text.clone());
     error(StatusCode::BAD_GATEWAY, "ServiceFailureException", &text)
 }
