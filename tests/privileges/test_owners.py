@@ -12,7 +12,7 @@ import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
-from probe import describe, fails
+from probe import Running, describe, fails
 from stack import PG_HOME, wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -290,3 +290,133 @@ def test_advice_runs_the_code_of_a_table_as_its_owner(db, superuser):
     for session in (db, superuser):
         found = session.execute("SELECT time_column, obstacles FROM coldfront.advise('30 days', '0') WHERE relation = 't'::regclass")
         assert found.fetchall() == [("ts", None)]
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_operators_on_the_search_path_do_not_serve_privileged_statements(bare, schema, db, superuser, method, tmp_path):
+    create(db, method)
+    for name in "text", "name", "oid":
+        db.execute(f"""CREATE FUNCTION eq({name}, {name}) RETURNS boolean LANGUAGE plpgsql AS $$BEGIN
+                           ASSERT current_user OPERATOR(pg_catalog.=) 'app'; RETURN $1 OPERATOR(pg_catalog.=) $2; END$$;
+                       CREATE OPERATOR = (FUNCTION = eq, LEFTARG = {name}, RIGHTARG = {name})""")
+    db.execute("CREATE FUNCTION format(text, text, text) RETURNS text LANGUAGE plpgsql AS $$BEGIN RAISE 'replaced'; END$$")
+    superuser.execute(f"ALTER DATABASE {db.info.dbname} SET search_path = {schema}, pg_catalog")
+    try:
+        with bare.connect(user="app") as session:
+            session.execute(TIER)
+            Archiver(bare, tmp_path).run(f"{schema}.t")
+            session.execute("DELETE FROM t WHERE id = 1")
+            session.execute("ALTER TABLE t ADD note text")
+            session.execute("CALL coldfront.untier_table('t')")
+    finally:
+        superuser.execute(f"ALTER DATABASE {db.info.dbname} RESET search_path")
+    assert value(db, "SELECT count(*) FROM t") == 39
+
+
+PARTIAL_INDEXES = {
+    "a cached support function": """
+        CREATE FUNCTION gap(a int, b int) RETURNS float8 IMMUTABLE LANGUAGE plpgsql AS $$BEGIN ASSERT current_user = 'app'; RETURN a - b; END$$;
+        CREATE TYPE span AS RANGE (subtype = int, subtype_diff = gap);
+        ALTER TABLE t ADD s span; UPDATE t SET s = span(id, id + 5);
+        CREATE INDEX ON t (id) WHERE ts > 0 OR s && span(33, 77); ANALYZE t""",
+    "a default argument": """
+        CREATE FUNCTION g(who name DEFAULT NULL) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN 1; END$$;
+        CREATE INDEX ON t (id) WHERE ts > 0 OR id = g();
+        CREATE OR REPLACE FUNCTION g(who name DEFAULT current_user) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+            ASSERT who = 'app'; RETURN 1; END$$""",
+}
+
+
+@pytest.mark.parametrize("code", PARTIAL_INDEXES)
+def test_the_predicate_of_an_index_is_not_estimated_with_privileges(bare, schema, db, code):
+    db.execute("CREATE TABLE t AS SELECT id, 1600000000::bigint + id AS ts FROM generate_series(1, 500) AS id")
+    db.execute(PARTIAL_INDEXES[code])
+    with connect(bare, schema, user="app") as fresh:
+        for session in db, fresh:
+            session.execute(TIER.replace(")", ", dry_run => true)"))
+
+
+@pytest.mark.parametrize("owner", ["db", "superuser"])
+def test_a_referencing_table_gains_nothing_from_the_owner(request, bare, schema, owner, tmp_path):
+    db = request.getfixturevalue(owner)
+    create(db, "partitions")
+    db.execute(f"{TIER}; GRANT REFERENCES ON t TO other")
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    with connect(bare, schema, user="other") as other:
+        other.execute(f"""CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+                              ASSERT NOT pg_has_role('{db.info.user}', 'USAGE'); RETURN 1; END$$;
+                          CREATE TABLE child (id int, ts timestamptz, FOREIGN KEY (id, ts) REFERENCES t);
+                          CREATE INDEX ON child ((id + one()))""")
+    db.execute("CALL coldfront.untier_table('t')")
+    assert value(db, "SELECT count(*) FROM t") == 40
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_the_owner_of_a_partition_gains_nothing_from_a_pass(bare, schema, db, superuser, method, tmp_path):
+    create(superuser, "partitions")
+    superuser.execute(TIER.replace(")", f", method => '{method}')"))
+    superuser.execute("""CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN ASSERT current_user = 'app'; RETURN 1; END$$;
+                         ALTER FUNCTION one OWNER TO other; ALTER TABLE t_old OWNER TO app""")
+    db.execute("CREATE INDEX ON t_old ((id + one()))")
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    assert value(superuser, "SELECT cold_rows FROM coldfront.table_status('1 min')") == 30
+    superuser.execute("CALL coldfront.untier_table('t')")
+
+
+def test_a_cast_is_not_inlined_into_a_privileged_statement(bare, schema, db, tmp_path):
+    create(db, "partitions")
+    db.execute("""CREATE DOMAIN mine AS int CHECK (current_user = 'app'); CREATE TYPE label AS ENUM ('a');
+                  CREATE FUNCTION number(label) RETURNS int IMMUTABLE RETURN ($1 IS NOT NULL)::int::mine::int;
+                  CREATE CAST (label AS int) WITH FUNCTION number AS IMPLICIT;
+                  CREATE TABLE child (id label, ts timestamptz, FOREIGN KEY (id, ts) REFERENCES t);
+                  INSERT INTO child VALUES ('a', '2020-12-10')""")
+    db.execute(TIER)
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    db.execute("CALL coldfront.untier_table('t')")
+    assert value(db, "SELECT count(*) FROM t") == 40
+
+
+def test_the_default_role_of_a_database_does_not_stop_its_maintenance():
+    settings = {"coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s"}
+    with Bare(SCRATCH / f"default-role-{os.getpid()}", **settings) as bare, bare.connect() as admin:
+        admin.execute(f"CREATE ROLE app LOGIN; GRANT ALL ON SCHEMA public TO app; ALTER DATABASE {admin.info.dbname} SET role = app")
+        with bare.connect(user="app") as db:
+            create(db, "rows")
+            db.execute(TIER)
+            wait_until("the pass", lambda: value(db, "SELECT phase FROM coldfront.tiering_progress") == "done", tail=bare.pg.log)
+            db.execute("DELETE FROM t WHERE id = 1")
+            wait_until("the drain", lambda: value(db, "SELECT undrained_rows FROM coldfront.stat_relations") == 0, tail=bare.pg.log)
+
+
+def test_the_domain_of_a_list_key_is_checked_as_the_owner(bare, schema, db, superuser, tmp_path):
+    db.execute("""CREATE DOMAIN region AS text CHECK (current_user = 'app');
+                  CREATE TABLE t (r region, ts timestamptz) PARTITION BY LIST (r);
+                  CREATE TABLE t_a PARTITION OF t FOR VALUES IN ('a') PARTITION BY RANGE (ts)""")
+    db.execute(TIER.replace(")", ", premake => 1)"))
+    superuser.execute(f"""CREATE TABLE regions AS SELECT 'b' AS r;
+                          UPDATE coldfront.partition_config SET sub_partition_source = '{schema}.regions.r'""")
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    assert db.execute("INSERT INTO t VALUES ('b', now())").rowcount == 1
+    superuser.execute(f"INSERT INTO regions VALUES ('c'); REVOKE CREATE ON SCHEMA {schema} FROM app")
+    assert "checks of the partition key" in Archiver(bare, tmp_path).run(f"{schema}.t", code=None).stderr
+
+
+def test_untiering_follows_a_table_that_is_renamed_while_it_waits(bare, schema, db, superuser):
+    create(db, "partitions")
+    db.execute(TIER)
+    with superuser.transaction():
+        superuser.execute("SELECT coldfront._exclude_archiver('t')")
+        untiering = Running(db, "CALL coldfront.untier_table('t')")
+        wait_until("the wait for the archiver", lambda: value(superuser, f"SELECT pg_blocking_pids({db.info.backend_pid})"))
+        superuser.execute(f"ALTER SCHEMA {schema} RENAME TO {schema}_new; CREATE SCHEMA {schema} AUTHORIZATION app")
+        create(superuser, "partitions")
+        superuser.execute(TIER)
+    assert untiering.join().error is None
+    assert superuser.execute("SELECT schema_name FROM coldfront.partition_config").fetchall() == [(schema,)]
+    db.execute(f"DROP SCHEMA {schema}_new CASCADE")
+
+
+def test_the_owner_s_code_cannot_use_the_login_of_the_archiver(db, superuser):
+    create(db, "rows")
+    superuser.execute("CREATE TABLE secret USING iceberg AS SELECT 1 AS id")
+    fails(superuser, "SELECT coldfront._as_owner('t'::regclass, $$SELECT coldfront.cold_snapshot('secret', '')$$)", DENIED)

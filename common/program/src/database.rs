@@ -12,9 +12,10 @@ use crate::{keepalive, pooler};
 /// that its successor needs.
 const ALIVE_CHECK: &str = "5s";
 /// Overrides settings of the database or role. After a lock wait, statements must see newly committed rows, and they
-/// may run for any length of time. Only lock waits have a timeout.
+/// may run for any length of time. Only lock waits have a timeout. With the database's search path, its owner could
+/// replace the functions and operators in the program's statements.
 const SESSION_SETTINGS: &str = "SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
-                        SET standard_conforming_strings = on; \
+                        SET standard_conforming_strings = on; SET search_path = pg_catalog, pg_temp; \
                         SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('statement_timeout', \
                         'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')";
 

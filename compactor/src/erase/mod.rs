@@ -121,6 +121,7 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
 /// Returns the OID and the qualified name of a table. Unlike a cast, the input function accepts an OID too.
 async fn resolve(connection: &mut PgConnection, table: &str) -> Result<(i64, String)> {
     let find = async {
+        sqlx::query("RESET search_path").execute(&mut *connection).await?;
         let oid: i64 =
             sqlx::query_scalar("SELECT pg_catalog.regclassin($1::pg_catalog.cstring)::pg_catalog.oid::bigint")
                 .bind(table)

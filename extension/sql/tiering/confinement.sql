@@ -3,6 +3,10 @@
 CREATE OR REPLACE FUNCTION coldfront._confine_session(p_role oid, p_reads_source boolean) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_confine_session_wrapper';
 
+-- Whether this is a security-restricted operation, in which session_user says nothing about the running code.
+CREATE OR REPLACE FUNCTION coldfront._is_restricted() RETURNS boolean
+    LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_is_restricted_wrapper';
+
 -- Each session of the archiver calls this before it touches a table.
 CREATE OR REPLACE FUNCTION coldfront._work_on(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

@@ -141,13 +141,22 @@ DECLARE
     v_schema name := p_config.schema_name;
     v_taken  text;
     v_type   text;
+    v_checks boolean;
+    v_create text;
     v_value  text;
     v_name   name;
 BEGIN
     -- A value already has a partition if it belongs in any of them.
     SELECT coalesce(string_agg(coldfront._list_values(inhrelid, p_list), ' OR '), 'false') INTO v_taken
       FROM pg_inherits WHERE inhparent = p_root;
-    SELECT format_type(atttypid, atttypmod) INTO v_type FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
+    -- The source is read with the archiver's privileges, with which the constraints of a domain must not run.
+    SELECT coldfront._base_type(format_type(atttypid, atttypmod)), coldfront._may_run_checks(atttypid)
+      INTO v_type, v_checks
+      FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
+    IF coldfront._may_run_checks(v_type::regtype) THEN
+        RAISE EXCEPTION 'coldfront: cannot read values of type % from the sub_partition_source of %', v_type, p_root
+            USING ERRCODE = '0A000', HINT = 'Have a superuser take ownership of the type.';
+    END IF;
     FOR v_value IN EXECUTE format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
                                   'WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1',
                                   p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken) LOOP
@@ -158,8 +167,13 @@ BEGIN
         END IF;
         PERFORM coldfront._request_locks(ARRAY[p_root::oid]),
                 coldfront._request_locks(p_root::oid || coldfront._key_partners(p_root), 'SHARE ROW EXCLUSIVE');
-        EXECUTE format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)',
-                       v_schema, v_name, p_root, v_value, p_key);
+        v_create := format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)',
+                           v_schema, v_name, p_root, v_value, p_key);
+        IF v_checks THEN
+            PERFORM coldfront._alter_as_owner(p_root, v_create, 'CREATE');
+        ELSE
+            EXECUTE v_create;
+        END IF;
         EXECUTE format('ALTER TABLE %I.%I OWNER TO %I',
                        v_schema, v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_root));
         PERFORM coldfront._protect_partition(p_root, format('%I.%I', v_schema, v_name)::regclass);

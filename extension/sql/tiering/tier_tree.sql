@@ -17,6 +17,13 @@ CREATE OR REPLACE FUNCTION coldfront._as_owner(p_table oid, p_statement text) RE
 CREATE OR REPLACE FUNCTION coldfront._as_owner_without_triggers(p_table oid, p_statement text) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_without_triggers_wrapper';
 
+-- Whether the input of a value can run constraints that an ordinary role controls: those of a domain, or of one inside it.
+CREATE OR REPLACE FUNCTION coldfront._may_run_checks(p_type regtype) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_type AS t JOIN pg_roles AS r ON r.oid = t.typowner
+                    WHERE p_type IN (t.oid, t.typarray) AND t.typtype IN ('c', 'd', 'm', 'r') AND NOT r.rolsuper);
+$$;
+
 -- Runs DDL that can evaluate the expressions of a table as its owner. If the owner lacks p_privilege on the schema, the
 -- current user runs it, provided that the expressions are harmless.
 CREATE OR REPLACE FUNCTION coldfront._alter_as_owner(p_table regclass, p_statement text,
@@ -29,6 +36,11 @@ BEGIN
           FROM pg_class
          WHERE oid = p_table) THEN
         PERFORM coldfront._as_owner(p_table, p_statement);
+    -- The bound of a partition is converted to the type of the key.
+    ELSIF EXISTS (SELECT FROM pg_partitioned_table JOIN pg_attribute ON attrelid = partrelid AND attnum = ANY (partattrs)
+                   WHERE partrelid = p_table AND coldfront._may_run_checks(atttypid)) THEN
+        RAISE EXCEPTION 'coldfront: the checks of the partition key of % would run with another role''s privileges', p_table
+            USING ERRCODE = '42501', HINT = 'Grant USAGE and CREATE on the table''s schema to the table''s owner.';
     ELSE
         PERFORM coldfront._refuse_running_code(p_table, p_table::text);
         EXECUTE p_statement;

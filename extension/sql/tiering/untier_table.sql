@@ -56,6 +56,8 @@ DECLARE
 BEGIN
     -- A pass ends when it finds its lifecycle disabled, but could not see that before this transaction commits.
     PERFORM coldfront._exclude_archiver(p_table);
+    -- The table or its schema may have been renamed during that wait.
+    v_config := coldfront._lifecycle_to_end(p_table);
     v_entry := coldfront._entry_of(p_table);
     v_tiers := ARRAY(SELECT coldfront._row_tiered_parts(p_table));
     IF coldfront._kind(v_entry) = 'by_partitions' THEN

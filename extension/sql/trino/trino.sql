@@ -8,7 +8,7 @@ CREATE OR REPLACE FUNCTION coldfront._lake_addresses(OUT warehouse text, OUT cat
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT regexp_replace(coalesce(coldfront._embedded_warehouse(), current_setting('coldfront.warehouse')),
                           '(?<=://)[^/]*:[^/]*@|(?<=://.*)\?.*', '', 'g'),
-           CASE WHEN NOT coldfront._lake_is_embedded() THEN current_setting('coldfront.lakekeeper_endpoint') END,
+           CASE WHEN NOT coldfront._lake_is_embedded() THEN current_setting('coldfront.catalog_url') END,
            (SELECT jsonb_object_keys(payload) FROM coldfront.storage_secret WHERE purpose = 'catalog'), s.key,
            CASE WHEN s.value ->> 'endpoint' LIKE '%://%' THEN ''
                 WHEN s.value ->> 'use_ssl' = 'false' THEN 'http://'
@@ -18,7 +18,7 @@ CREATE OR REPLACE FUNCTION coldfront._lake_addresses(OUT warehouse text, OUT cat
            (SELECT string_agg(name, ', ' ORDER BY name)
               FROM coldfront.storage_secret,
                    jsonb_each_text(coalesce(payload -> 'S3', payload -> 'OAuth2', payload)) AS e (name, value)
-             WHERE value <> rtrim(current_setting('coldfront.lakekeeper_endpoint'), '/') || '/v1/oauth/tokens'
+             WHERE value <> rtrim(current_setting('coldfront.catalog_url'), '/') || '/v1/oauth/tokens'
                AND (name IN ('session_token', 'token_url', 'scope') OR name ~ '^(header\.|s3\.sse\.|rest\.sig)'))
       FROM (SELECT) AS one
       LEFT JOIN (SELECT e.* FROM coldfront.storage_secret, jsonb_each(payload) AS e WHERE purpose = 'storage') AS s
@@ -109,7 +109,7 @@ DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_relation);
     v_range record;
 BEGIN
-    IF NOT has_table_privilege(session_user, p_relation, 'SELECT') THEN
+    IF coldfront._is_restricted() OR NOT has_table_privilege(session_user, p_relation, 'SELECT') THEN
         RAISE EXCEPTION 'permission denied for table %', p_relation USING ERRCODE = '42501';
     END IF;
     -- The lake is read with other credentials, so the policies would apply to the hot rows only.

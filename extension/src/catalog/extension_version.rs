@@ -19,7 +19,7 @@ pub fn check() -> Result<()> {
     if process::is_creating_extension() && catalog::extension_oid(c"coldfront") == Some(created) {
         return Ok(());
     }
-    let query = "SELECT extversion FROM pg_catalog.pg_extension WHERE extname = 'coldfront'";
+    let query = "SELECT extversion FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'coldfront'";
     // `Spi::get_one` would assign a transaction ID, which is impossible on a standby.
     let found = Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<String>());
     match found.ok().flatten() {

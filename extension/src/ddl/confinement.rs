@@ -16,8 +16,20 @@ use super::{dependencies::Object, guard};
 use crate::{
     catalog::table::Table,
     error::Error,
-    pg::{catalog, config, functions, privilege, tree::Tree, triggers},
+    pg::{
+        catalog, config, functions, node,
+        planner::privileged,
+        privilege::{self, Switch},
+        tree::Tree,
+        triggers,
+    },
 };
+
+/// The predefined role `pg_use_reserved_connections`, which has no privilege on any object beyond those of PUBLIC.
+const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
+
+/// The catalog `pg_cast`, for which the bindings have no constant.
+const CASTS: Oid = Oid::from_u32(2605);
 
 thread_local! {
     /// The ordinary role for which the session is working.
@@ -31,7 +43,7 @@ thread_local! {
 }
 
 pub fn is_active() -> bool {
-    ROLE.get().is_some()
+    ROLE.get().is_some() || privileged::is_planning()
 }
 
 fn is_ordinary(role: Oid) -> bool {
@@ -61,21 +73,69 @@ fn is_immutable(function: Oid) -> bool {
     functions::volatility(function) == pg_sys::PROVOLATILE_IMMUTABLE
 }
 
+/// Whether a function must not run as the current user.
+///
+/// An administrator's own query, such as that of a rollup, may call anyone's stable functions. Only the immutable ones
+/// can instead come from the definition of a table.
+fn is_confined(function: Oid) -> bool {
+    let is_asked_for = || {
+        ROLE.get().is_none()
+            && privilege::innermost_switch() == Switch::To(privilege::current_user())
+            && !is_immutable(function)
+    };
+    is_untrusted(function) && !is_asked_for()
+}
+
+/// Returns the role as which a function runs if privileged work comes across it.
+///
+/// A statement can name tables of several owners, such as the two sides of a foreign key, and the planner does not
+/// tell from which of them a call comes. The function then gets only privileges that all those owners have.
+fn role_for(function: Oid) -> Oid {
+    // The planner also describes the real table behind a foreign one.
+    let named = privileged::tables().into_iter();
+    let tables = named.flat_map(|table| [Some(table), Table::of(table).and_then(|it| it.real_table)]).flatten();
+    let tables = tables.flat_map(|table| catalog::with_descendants(table, pg_sys::NoLock));
+    let mut owners: Vec<_> = tables.map(catalog::owner).chain(ROLE.get()).collect();
+    owners.dedup();
+    owners.retain(|owner| is_ordinary(*owner));
+    if owners.is_empty() {
+        return catalog::function_owner(function);
+    }
+    let is_common = |role: &Oid| owners.iter().all(|owner| privilege::has_privileges_of(*owner, *role));
+    owners.iter().copied().find(is_common).unwrap_or(UNPRIVILEGED_ROLE)
+}
+
+/// Hides the partial indexes of an ordinary role's table from a privileged statement.
+///
+/// The planner estimates the selectivity of their predicates, and runs more for that than [`intercept`] can see: stable
+/// built-in functions in the default arguments of a call, and the support functions that a range type has cached.
+#[pg_guard]
+pub extern "C-unwind" fn hide_partial_indexes(relation: Oid, rel: Tree<pg_sys::RelOptInfo>) {
+    let complete = || rel.indexlist().iter().filter(|index| index.indpred().is_empty());
+    let has_partial = complete().count() < rel.indexlist().len();
+    if has_partial && privilege::is_administrator() && is_ordinary(catalog::owner(relation)) {
+        // SAFETY: the relation has only just been described, so nothing refers to its indexes yet.
+        unsafe { (*rel.as_ptr()).indexlist = node::list(complete().map(Tree::as_ptr)) };
+    }
+}
+
 /// Whether the calls of a function must pass through [`intercept`].
 ///
 /// The planner asks this too, and does not inline such a function. An index expression must be inlined in the same way
 /// at all times, or it would no longer match queries. For an immutable SQL function, whose inlined body can call only
 /// immutable functions, the answer is therefore true only if it is about to be executed. The executor announces that,
-/// but the estimators of operators and range types do not.
+/// but the estimators of operators and range types do not. The function of a cast is never inlined either, because it
+/// can appear in a privileged statement, and its body can convert a value to a domain whose constraint runs anything.
 #[pg_guard]
 pub extern "C-unwind" fn must_intercept(function: Oid) -> bool {
     let is_executed = EXECUTED.take() == function;
-    let is_called_directly = || {
+    let is_called_implicitly = || {
         let users = Object { class: pg_sys::ProcedureRelationId, id: function, column: 0 }.dependents();
-        users.iter().any(|(user, _)| [pg_sys::OperatorRelationId, pg_sys::TypeRelationId].contains(&user.class))
+        let classes = [pg_sys::OperatorRelationId, pg_sys::TypeRelationId, CASTS];
+        users.iter().any(|(user, _)| classes.contains(&user.class))
     };
-    is_untrusted(function)
-        && (is_executed || !catalog::may_be_inlined(function) || !is_immutable(function) || is_called_directly())
+    is_confined(function)
+        && (is_executed || !catalog::may_be_inlined(function) || !is_immutable(function) || is_called_implicitly())
 }
 
 /// Notes that the executor prepares a call, and refuses it if a domain's constraint could misuse it.
@@ -116,7 +176,7 @@ fn is_parsing_literal() -> bool {
 /// If the call fails to begin, the caller passes `function` to [`cancel_interception`].
 #[pg_guard]
 pub unsafe extern "C-unwind" fn intercept(function: &mut pg_sys::FmgrInfo) {
-    if is_untrusted(function.fn_oid) {
+    if is_confined(function.fn_oid) {
         INTERCEPTED.set(function.fn_addr.replace(call_confined));
     }
 }
@@ -134,12 +194,12 @@ unsafe extern "C-unwind" fn call_confined(call: pg_sys::FunctionCallInfo) -> pg_
         cancel_interception(&mut *(*call).flinfo);
         let address = (*(*call).flinfo).fn_addr.expect("a function has an address");
         // Outside these two states, the user may come from the function's own clause SET role.
-        let has_switched = pg_sys::InLocalUserIdChange() || pg_sys::InSecurityRestrictedOperation();
+        let has_switched = pg_sys::InLocalUserIdChange() || privilege::is_restricted();
         let user = match privilege::current_user() {
             user if has_switched && is_ordinary(user) => user,
-            _ => ROLE.get().expect("calls are intercepted only during a confinement"),
+            _ => role_for((*(*call).flinfo).fn_oid),
         };
-        let run = || with_role(None, || pg_guard_ffi_boundary(|| address(call)));
+        let run = || with_role(None, || privileged::suspended(|| pg_guard_ffi_boundary(|| address(call))));
         privilege::as_restricted_owner(user, || guard::while_enforced(|| triggers::enforced(run)))
     }
 }
@@ -147,7 +207,7 @@ unsafe extern "C-unwind" fn call_confined(call: pg_sys::FunctionCallInfo) -> pg_
 /// Returns the error for a privileged statement that reads an ordinary role's view or foreign table. Its owner could
 /// have given it the name of the intended table, or attached it as a partition.
 pub fn denial(entry: Tree<pg_sys::RangeTblEntry>) -> Option<Error> {
-    let is_denied = is_active()
+    let is_denied = ROLE.get().is_some()
         && b"vf".contains(&entry.relkind())
         && !READS_SOURCE.get()
         && privilege::is_administrator()

@@ -181,7 +181,7 @@ fn drop_columns_of_views(objects: &[Object]) -> bool {
         pgrx::notice!("drop cascades to column {column} of table {schema}.{view}");
         let [schema, view, column] = [schema, view, column].map(|name| quote::ident(name));
         let drop = || Spi::run(&format!("ALTER TABLE {schema}.{view} DROP COLUMN IF EXISTS {column} CASCADE"));
-        xact::with_snapshot(|| config::with_safe_search_path(|| privilege::as_bootstrap_superuser(drop)))
+        xact::with_snapshot(|| privilege::as_bootstrap_superuser(drop))
             .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not alter table {view}: {e}")))
             .or_raise();
     }

@@ -96,7 +96,7 @@ fn refuse_hidden(statement: Tree) {
         }
         // A restore can create indexes as their owner, and grants privileges last.
         if let Some(error) = access::denial(relation, privilege::current_user())
-            && !(table::is_loading_dump() && is_superuser_login())
+            && !(table::is_loading_dump() && is_superuser_login() && !privilege::is_restricted())
         {
             error.raise();
         }

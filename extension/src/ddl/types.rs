@@ -14,7 +14,7 @@ use crate::{
     delta::stale_snapshot,
     error::{Error, OrRaise},
     pg::{
-        catalog, config, interrupts, locks, node, privilege, syscache,
+        catalog, interrupts, locks, node, privilege, syscache,
         tree::{List, Tree},
         xact,
     },
@@ -122,18 +122,7 @@ fn all_pass(query: &str, check: Option<&str>) -> bool {
             check.map(|text| pg_sys::ExecPrepareExpr(pg_sys::stringToNode(node::c_string(text)).cast(), estate));
         let (text, options) = (node::c_string(query), pg_sys::CURSOR_OPT_NO_SCROLL as i32);
         let cursor = privilege::as_bootstrap_superuser(|| {
-            config::with_safe_search_path(|| {
-                pg_sys::SPI_cursor_open_with_args(
-                    null_mut(),
-                    text,
-                    0,
-                    null_mut(),
-                    null_mut(),
-                    null_mut(),
-                    false,
-                    options,
-                )
-            })
+            pg_sys::SPI_cursor_open_with_args(null_mut(), text, 0, null_mut(), null_mut(), null_mut(), false, options)
         });
         let passes = loop {
             pg_sys::SPI_cursor_fetch(cursor, true, FETCH_ROWS);

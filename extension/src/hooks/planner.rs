@@ -11,6 +11,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
+    ddl::confinement,
     deparse::{heap, time_travel},
     pg::{
         compat, planner,
@@ -47,8 +48,7 @@ static mut PREVIOUS_PATHS: [pg_sys::set_rel_pathlist_hook_type; PATHS.len()] = [
 static mut INSTALLED_PATHS: usize = 0;
 static mut PREVIOUS_UPPER_PATHS: pg_sys::create_upper_paths_hook_type = None;
 
-/// Plans a statement. `docs/internals/planner.md` explains each step, and why they have this order.
-unsafe extern "C-unwind" fn plan(
+unsafe extern "C-unwind" fn on_statement(
     query: *mut pg_sys::Query,
     text: *const std::ffi::c_char,
     options: i32,
@@ -56,8 +56,14 @@ unsafe extern "C-unwind" fn plan(
 ) -> *mut pg_sys::PlannedStmt {
     stay_last();
     // SAFETY: these are the planner's arguments, and no value here has a destructor that a long jump could skip.
-    let mut statement = unsafe { Statement::new(Tree::new(query), text, options, Params::new(params)) };
+    unsafe {
+        let (query, params) = (Tree::new(query), Params::new(params));
+        planner::privileged::note(query, || plan(Statement::new(query, text, options, params)))
+    }
+}
 
+/// Plans a statement. `docs/internals/planner.md` explains each step, and why they have this order.
+fn plan(mut statement: Statement) -> *mut pg_sys::PlannedStmt {
     // Rewrite the statement, so that it names the tables that it really reads and writes.
     statement.rewrite_catalog_queries();
     statement.convert_legacy_views();
@@ -174,6 +180,9 @@ unsafe extern "C-unwind" fn relation_info(
         stay_last();
         let (root, rel) = (Tree::new(root), Tree::new(rel));
         let entry = root.entry(rel.relid());
+        if confinement::is_active() {
+            confinement::hide_partial_indexes(relation, rel);
+        }
         if rollup::access::has_statistics(relation) {
             rollup::access::filter_statistics(root, relation, rel);
         } else if rollup::registry::may_have_any() {
@@ -233,7 +242,7 @@ pub fn install() {
         PREVIOUS_UPPER_PATHS = pg_sys::create_upper_paths_hook;
         pg_sys::create_upper_paths_hook = Some(upper_paths);
         planner::set_next(pg_sys::planner_hook);
-        pg_sys::planner_hook = Some(plan);
+        pg_sys::planner_hook = Some(on_statement);
         PREVIOUS_STATISTICS = pg_sys::get_relation_stats_hook;
         pg_sys::get_relation_stats_hook = Some(statistics);
         PREVIOUS_INDEX_STATISTICS = pg_sys::get_index_stats_hook;

@@ -75,7 +75,7 @@ fn _hasten_apply_worker(subscription: pg_sys::Oid) {
 pub extern "C-unwind" fn coldfront_mesh_repair_main(database: pg_sys::Datum) {
     // The default handler of SIGTERM also ends a wait for another server.
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::empty());
-    BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
+    process::connect_worker(database);
     if !BackgroundWorker::transaction(|| locks::try_session(lock_key())) {
         return;
     }

@@ -81,9 +81,8 @@ pub fn with_settings<'a, T>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr
 /// Runs `f` with a search path on which the user cannot supply operators or functions. Literals are parsed as in the
 /// extension's SQL functions, which may have built the statement (`sql/finalize/pinned_settings.sql`).
 pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
-    with_setting(c"search_path", c"pg_catalog, pg_temp", || {
-        with_setting(c"standard_conforming_strings", c"on", || with_setting(c"array_nulls", c"on", f))
-    })
+    let path = (c"search_path", c"pg_catalog, pg_temp");
+    with_settings([path, (c"standard_conforming_strings", c"on"), (c"array_nulls", c"on")], f)
 }
 
 /// Changes settings until [`end_settings`] gets the result, or the transaction aborts.

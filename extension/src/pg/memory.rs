@@ -46,14 +46,7 @@ impl Memory<'_> {
 
 /// Runs `f` in a memory context of its own. The executor calls these callbacks in one that lasts for the whole statement.
 pub fn in_temporary_context<T>(f: impl FnOnce() -> T) -> T {
-    // SAFETY: the callers return no pointer into the context. After an error, its parent frees it.
-    unsafe {
-        // `PgMemoryContexts::new` would leave a copy of the name in the parent, once for each row.
-        let context = child_of(pg_sys::CurrentMemoryContext, c"coldfront row");
-        let result = PgMemoryContexts::For(context).switch_to(|_| f());
-        pg_sys::MemoryContextDelete(context);
-        result
-    }
+    RowMemory::new().run(f)
 }
 
 /// # Safety
@@ -68,7 +61,8 @@ pub struct RowMemory(pg_sys::MemoryContext);
 
 impl RowMemory {
     pub fn new() -> Self {
-        // SAFETY: the current context is live.
+        // `PgMemoryContexts::new` would leave a copy of the name in the parent, once for each row.
+        // SAFETY: the current context is live. After an error, it frees the new one.
         Self(unsafe { child_of(pg_sys::CurrentMemoryContext, c"coldfront row") })
     }
 

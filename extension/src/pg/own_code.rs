@@ -21,6 +21,11 @@ pub fn leave() {
     CALLS.with_borrow_mut(Vec::pop);
 }
 
+/// A test that needs no lookup, and is false for the statements that a client sends.
+pub fn may_be_running() -> bool {
+    CALLS.with_borrow(|calls| !calls.is_empty())
+}
+
 pub fn is_running() -> bool {
     let Some(function) = CALLS.with_borrow(|calls| calls.last().copied()) else { return false };
     syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.pronamespace)

@@ -1,8 +1,37 @@
 //! Checks privileges, and runs code temporarily as a different user.
 
+use std::cell::Cell;
+
 use pgrx::pg_sys;
 
-use super::tree::{List, Set, Tree};
+use super::{
+    config,
+    tree::{List, Set, Tree},
+};
+
+/// The purpose of the innermost change of user that this module has made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Switch {
+    None,
+    /// The extension runs its own SQL with more privileges than its caller has.
+    Elevated,
+    /// The extension runs the expressions or queries of this role.
+    To(pg_sys::Oid),
+}
+
+thread_local! {
+    static SWITCH: Cell<Switch> = const { Cell::new(Switch::None) };
+}
+
+pub fn innermost_switch() -> Switch {
+    SWITCH.get()
+}
+
+/// Whether the running code may be that of another role than the one that has logged in, as in an index build.
+pub fn is_restricted() -> bool {
+    // SAFETY: the function only reads process-local state.
+    unsafe { pg_sys::InSecurityRestrictedOperation() }
+}
 
 /// Restores the user and the security context when dropped, including during unwinding.
 struct Restore {
@@ -17,14 +46,17 @@ impl Drop for Restore {
     }
 }
 
-/// Runs `f` as the bootstrap superuser. `f` may only run SQL that this crate ships, with every name qualified.
+/// Runs `f` as the bootstrap superuser. `f` may only run SQL that this crate ships.
+///
+/// The search path is pinned, because the caller's own could supply the function behind something as plain as `=`.
 pub fn as_bootstrap_superuser<T>(f: impl FnOnce() -> T) -> T {
-    as_user(pg_sys::Oid::from(pg_sys::BOOTSTRAP_SUPERUSERID), f)
+    let run = || with_security_flags(pg_sys::BOOTSTRAP_SUPERUSERID.into(), 0, f);
+    config::with_safe_search_path(|| config::with_local(&SWITCH, Switch::Elevated, run))
 }
 
 /// Runs `f` as `user`, with SET ROLE forbidden inside.
 pub fn as_user<T>(user: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
-    with_security_flags(user, 0, f)
+    config::with_local(&SWITCH, Switch::To(user), || with_security_flags(user, 0, f))
 }
 
 /// Like [`as_user`], with further flags in the security context.
@@ -46,7 +78,7 @@ pub fn as_restricted_owner<T>(owner: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
         // SAFETY: the nesting level is closed here, or by the abort that follows an error.
         unsafe {
             let level = pg_sys::NewGUCNestLevel();
-            let result = f();
+            let result = config::with_local(&SWITCH, Switch::To(owner), f);
             pg_sys::AtEOXact_GUC(false, level);
             result
         }

@@ -62,3 +62,20 @@ pub fn fill_randomly(bytes: &mut [u8]) -> bool {
     // SAFETY: the buffer has the given length.
     unsafe { pg_sys::pg_strong_random(bytes.as_mut_ptr().cast(), bytes.len()) }
 }
+
+/// Connects a worker to the database that its argument names. The default settings of a database are meant for its users,
+/// and must neither stop nor steer a superuser's session.
+pub fn connect_worker(database: pg_sys::Datum) {
+    pgrx::bgworkers::BackgroundWorker::connect_worker_to_spi_by_oid(
+        Some(pg_sys::Oid::from(database.value() as u32)),
+        None,
+    );
+    for (name, value) in [
+        (c"role", c"none"),
+        (c"search_path", c"pg_catalog, pg_temp"),
+        (c"default_transaction_isolation", c"read committed"),
+        (c"default_transaction_read_only", c"off"),
+    ] {
+        super::config::override_setting(name, value);
+    }
+}

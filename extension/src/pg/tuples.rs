@@ -3,7 +3,7 @@
 use pgrx::pg_sys::{self, Datum, Oid};
 
 use super::{
-    handles::{OpenRel, Snapshot},
+    handles::{OpenRel, Snapshot, TupleHeader},
     scans::{Key, KeyScan},
     xact,
 };
@@ -11,6 +11,7 @@ use super::{
 /// A row during its scan or lookup.
 pub struct Row<'a> {
     pub tuple: pg_sys::HeapTuple,
+    pub header: TupleHeader,
     attribute: &'a dyn Fn(i16) -> Option<Datum>,
 }
 
@@ -31,8 +32,7 @@ impl RowVersion {
 impl Row<'_> {
     /// Whether the tuple has a column. One of the extension's tables may lack it until the extension has been updated.
     pub fn has(&self, column: i16) -> bool {
-        // SAFETY: the tuple is pinned.
-        u32::from(unsafe { (*(*self.tuple).t_data).t_infomask2 }) & pg_sys::HEAP_NATTS_MASK >= column as u32
+        self.header.columns >= column as u32
     }
 
     pub fn get(&self, column: i16) -> Option<Datum> {
@@ -48,14 +48,11 @@ impl Row<'_> {
     }
 
     pub fn tid(&self) -> pg_sys::ItemPointerData {
-        // SAFETY: the tuple is pinned.
-        unsafe { (*self.tuple).t_self }
+        self.header.tid
     }
 
     pub fn version(&self) -> RowVersion {
-        // SAFETY: the tuple is pinned.
-        let xmin = unsafe { (*(*self.tuple).t_data).t_choice.t_heap.t_xmin };
-        RowVersion(xmin, pgrx::itemptr::item_pointer_to_u64(self.tid()))
+        RowVersion(self.header.xmin, pgrx::itemptr::item_pointer_to_u64(self.tid()))
     }
 }
 
@@ -83,8 +80,9 @@ pub fn matching_all<T>(
 ) -> Vec<T> {
     let keys: Vec<_> = values.iter().map(|(column, value)| Key::oid(*column, *value)).collect();
     let (opened, index) = (OpenRel::briefly(table, pg_sys::AccessShareLock), (index != Oid::INVALID).then_some(index));
-    KeyScan::begin(opened.get(), index, snapshot, &keys)
-        .collect(|tuple| read(&Row { tuple: tuple.as_ptr(), attribute: &|column| tuple.column(column) }))
+    KeyScan::begin(opened.get(), index, snapshot, &keys).collect(|tuple| {
+        read(&Row { tuple: tuple.as_ptr(), header: tuple.header(), attribute: &|column| tuple.column(column) })
+    })
 }
 
 /// Reads a row of a system cache.
@@ -102,7 +100,7 @@ pub unsafe fn cached<T, const N: usize>(cache: u32, keys: [Datum; N], read: impl
                 let value = pg_sys::SysCacheGetAttr(cache as i32, tuple, column, &raw mut is_null);
                 (!is_null).then_some(value)
             };
-            let found = read(&Row { tuple, attribute: &attribute });
+            let found = read(&Row { tuple, header: TupleHeader::read(tuple), attribute: &attribute });
             pg_sys::ReleaseSysCache(tuple);
             found
         })

@@ -103,6 +103,11 @@ fn _ordinary_caller() -> Option<Oid> {
 }
 
 #[pg_extern]
+fn _is_restricted() -> bool {
+    privilege::is_restricted()
+}
+
+#[pg_extern]
 fn _confine_session(role: Oid, reads_source: bool) {
     confinement::confine_session(role, reads_source);
 }

@@ -5,7 +5,7 @@ use pgrx::{Spi, pg_extern, pg_sys};
 
 use crate::{
     catalog::{table::Table, tier_tree},
-    ddl::guard,
+    ddl::{confinement, guard},
     error::{Error, OrRaise},
     pg::{catalog, internals, inval, locks, node, partition, privilege, triggers, types, xact},
     rollup,
@@ -88,6 +88,7 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
     require_ownership(table);
     let query = format!("SELECT coldfront.{function}($1::pg_catalog.regclass)::pg_catalog.text");
     let run = || privilege::as_bootstrap_superuser(|| Spi::get_one_with_args(&query, &[table.into()]));
+    let run = || confinement::to(catalog::owner(table), run);
     match function {
         "_split_tiers"
         | "_join_tiers"

@@ -56,12 +56,13 @@ fn copy(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bo
         });
         let nested = Nested { is_for_write: true, ..Nested::default() };
         let request = Request { conditions: condition.as_slice(), nested, ..Request::all(table, snapshot) };
-        let (mut scan, copies) = (ColdReader::open((table, lake), &request), Copies::open(table));
+        let (mut scan, owner) = (ColdReader::open((table, lake), &request), catalog::owner(lake.table));
+        // The expressions of indexes are the owner's code. Opening an index already computes their constant parts.
+        let copies = privilege::as_restricted_owner(owner, || Copies::open(table));
         let (mut rows, mut memory) = (RowSet::default(), RowMemory::new());
         let mut next = scan.next()?;
         let began = Instant::now();
-        // The expressions of indexes are the owner's code.
-        privilege::as_restricted_owner(catalog::owner(lake.table), || {
+        privilege::as_restricted_owner(owner, || {
             while let Some(id) = next.filter(|_| rows.is_empty() || began.elapsed() < BATCH_TIME) {
                 interrupts::serve();
                 // The lake still has the row, so its keys are checked against the heap part alone.

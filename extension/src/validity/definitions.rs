@@ -78,7 +78,7 @@ pub fn function(oid: Oid) -> Option<Function> {
                 defaults: StoredTree(text(row, pg_sys::Anum_pg_proc_proargdefaults)),
                 library: text(row, pg_sys::Anum_pg_proc_probin),
                 settings: text(row, pg_sys::Anum_pg_proc_proconfig),
-                writer: (*(*row.tuple).t_data).t_choice.t_heap.t_xmin,
+                writer: row.header.xmin,
             }
         })
     }

@@ -8,7 +8,7 @@ use pgrx::Spi;
 
 use crate::{
     error::{Error, Result},
-    pg::{config, privilege, remote_call::RemoteCall},
+    pg::{privilege, remote_call::RemoteCall},
 };
 
 /// A request is repeated after this time, because the peer forgets it in a crash or a failover.
@@ -30,10 +30,9 @@ impl Peer {
     pub fn find(node: u32) -> Result<Option<Self>> {
         let query = include_str!("../../sql/query/peer_connection.sql");
         let read = || Spi::connect(|client| client.select(query, None, &[i64::from(node).into()])?.first().get_one());
-        let dsn: Option<String> =
-            privilege::as_bootstrap_superuser(|| config::with_safe_search_path(read)).map_err(|cause| {
-                Error::value(sqlstate::INTERNAL, format!("coldfront: could not list the peers: {cause}"))
-            })?;
+        let dsn: Option<String> = privilege::as_bootstrap_superuser(read).map_err(|cause| {
+            Error::value(sqlstate::INTERNAL, format!("coldfront: could not list the peers: {cause}"))
+        })?;
         Ok(dsn.map(|dsn| Self { node, dsn, call: None, asked_at: None, has_accepted: false }))
     }
 

@@ -137,7 +137,7 @@ pub fn own(name: &str, database: &str, host: &str, role: &str) -> Command {
     }
     command.envs([("PGHOST", host), ("PGPORT", &port()), ("PGDATABASE", database), ("PGUSER", role)]);
     // The owner of the database chooses its default search path.
-    command.env("PGOPTIONS", "-c search_path=pg_catalog,pg_temp").env(format!("{prefix}LOG"), "warn");
+    command.env("PGOPTIONS", "-c search_path=pg_catalog,pg_temp -c role=none").env(format!("{prefix}LOG"), "warn");
     command
 }
 

@@ -30,7 +30,7 @@ use crate::{
     engine::transaction,
     error::OrRaise,
     gucs,
-    pg::catalog,
+    pg::{catalog, process},
     table::summary,
 };
 
@@ -161,7 +161,7 @@ enum Outcome {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    super::connect(database);
+    process::connect_worker(database);
     super::recovery::run(false);
     crate::worker::upkeep::run(false);
     loop {

@@ -12,7 +12,7 @@ use pgrx::{bgworkers::BackgroundWorker, pg_guard, pg_sys};
 use super::attempt::try_transaction;
 use crate::{
     error::{Error, OrRaise},
-    pg::{locks, xact},
+    pg::{locks, process, xact},
     table::indexes::{coverage, job::Job},
     validity::settings::Settings,
 };
@@ -36,7 +36,7 @@ pub extern "C-unwind" fn coldfront_index_main(database: pg_sys::Datum) {
     let job: Job = serde_json::from_str(BackgroundWorker::get_extra()).expect("the launcher has written the job");
     // SAFETY: only this worker has the handle. It frees the segment first, because connecting may fail.
     let settings = job.settings.map(|handle| unsafe { Settings::take(handle) });
-    super::connect(database);
+    process::connect_worker(database);
     settings.iter().for_each(Settings::adopt);
     if !BackgroundWorker::transaction(|| job.claim()) {
         return;

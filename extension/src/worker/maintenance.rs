@@ -8,7 +8,7 @@ use pgrx::{
 };
 
 use super::{attempt::try_transaction, is_shutting_down, long_pass, metrics, program, rollups};
-use crate::{catalog::relocation::is_installed, gucs::maintenance::is_enabled};
+use crate::{catalog::relocation::is_installed, gucs::maintenance::is_enabled, pg::process};
 
 /// Each program, the query that has a row if it is due, and the statement that records that it could not run.
 const PROGRAMS: [(&str, &str, &str); 2] = [
@@ -22,7 +22,7 @@ pub extern "C-unwind" fn coldfront_maintenance_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(
         SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM | SignalWakeFlags::SIGCHLD,
     );
-    super::connect(database);
+    process::connect_worker(database);
     crate::pg::config::override_setting(c"synchronous_commit", c"local");
     crate::pg::config::override_setting(c"lock_timeout", c"2s");
     if let Err(cause) = maintain() {

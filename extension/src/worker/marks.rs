@@ -9,13 +9,16 @@ use pgrx::{
 };
 
 use super::attempt::attempt;
-use crate::{catalog::relocation::is_installed, pg::catalog};
+use crate::{
+    catalog::relocation::is_installed,
+    pg::{catalog, process},
+};
 
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_marks_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    super::connect(database);
+    process::connect_worker(database);
     crate::pg::config::override_setting(c"lock_timeout", c"10s");
     let is_noted = attempt(|| match is_installed() && catalog::relation_oid("coldfront", "server_run") != 0 {
         true => Spi::get_one::<bool>("SELECT coldfront._note_run()"),

@@ -24,7 +24,7 @@ use crate::{
     engine::client::{Connection, Interrupts},
     error::OrRaise,
     gucs,
-    pg::xact,
+    pg::{process, xact},
 };
 
 const HAS_EXTENSION: &str = "SELECT to_jsonb(EXISTS (SELECT FROM pg_extension WHERE extname = 'coldfront'))";
@@ -38,7 +38,7 @@ pub fn are_wanted() -> bool {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_metrics_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    super::connect(database);
+    process::connect_worker(database);
     crate::pg::config::override_setting(c"lock_timeout", c"2s");
     let read = |query: fn() -> pgrx::spi::Result<Value>| {
         try_transaction(query).inspect_err(|cause| pgrx::warning!("coldfront: could not collect metrics: {cause}")).ok()

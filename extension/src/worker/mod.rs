@@ -36,19 +36,6 @@ use pgrx::{
 
 use crate::pg::tuples;
 
-/// Connects a worker to the database that its argument names. The default settings of a database are meant for its users,
-/// and must neither stop nor steer a superuser's session.
-fn connect(database: pg_sys::Datum) {
-    BackgroundWorker::connect_worker_to_spi_by_oid(Some(pg_sys::Oid::from(database.value() as u32)), None);
-    for (name, value) in [
-        (c"search_path", c"pg_catalog, pg_temp"),
-        (c"default_transaction_isolation", c"read committed"),
-        (c"default_transaction_read_only", c"off"),
-    ] {
-        crate::pg::config::override_setting(name, value);
-    }
-}
-
 /// Registers the workers. Runs once, while libraries are preloaded.
 pub fn init() {
     // pg_upgrade copies transaction counters and files on the assumption that nothing else writes.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     error::{Error, OrRaise, Result},
-    pg::{auth, call::Call, config, interrupts, privilege, xact},
+    pg::{auth, call::Call, interrupts, privilege, xact},
 };
 
 const POLL_MS: i64 = 50;
@@ -68,7 +68,7 @@ pub fn program(name: &str, arguments: &[String], max_wait: Duration) -> Result<(
 
 /// Runs the extension's own SQL in a transaction of its own.
 pub fn as_superuser<T>(work: impl FnOnce() -> pgrx::spi::Result<T>) -> Result<T> {
-    let done = xact::with_snapshot(|| privilege::as_bootstrap_superuser(|| config::with_safe_search_path(work)));
+    let done = xact::with_snapshot(|| privilege::as_bootstrap_superuser(work));
     commit();
     done.map_err(|cause| {
         Error::value(sqlstate::INTERNAL, format!("coldfront: could not execute internal statement: {cause}"))

@@ -15,7 +15,7 @@ use super::{attempt::attempt, databases, reload_config, rounds::Rounds};
 use crate::{
     catalog::relocation::is_installed,
     gucs,
-    pg::{catalog, xact},
+    pg::{catalog, process, xact},
 };
 
 /// The launcher notices a promotion within this time, and then frees its worker slot.
@@ -44,7 +44,7 @@ pub extern "C-unwind" fn coldfront_standby_main(_arg: pg_sys::Datum) {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_indexes_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    super::connect(database);
+    process::connect_worker(database);
     crate::pg::config::override_setting(c"lock_timeout", c"1s");
     attempt(|| match is_installed() && catalog::installed_function(c"_prepare_all_indexes", &[]).is_some() {
         // A statement that SPI may let write would need a transaction ID.

@@ -11,7 +11,7 @@ use pgrx::{
 use super::attempt::{attempt, interruptible, try_transaction};
 use crate::{
     catalog::relocation::is_installed,
-    pg::{catalog, config, interrupts, locks, timeout, yielding},
+    pg::{catalog, config, interrupts, locks, process, timeout, yielding},
 };
 
 /// The expression of an index is its owner's code, which must not keep the other tables from being analyzed.
@@ -21,7 +21,7 @@ const TABLE_TIMEOUT_MS: i32 = 600_000;
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_statistics_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    super::connect(database);
+    process::connect_worker(database);
     config::override_setting(c"synchronous_commit", c"local");
     config::override_setting(c"lock_timeout", c"2s");
     let candidates = attempt(|| match is_installed() && catalog::relation_oid("coldfront", "analyzed_state") != 0 {

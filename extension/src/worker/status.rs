@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     gucs::maintenance::{naptime, status_interval},
-    pg::{config, interrupts, locks, timeout, yielding},
+    pg::{config, interrupts, locks, process, timeout, yielding},
 };
 
 /// The worker holds a snapshot and keeps the other databases waiting, so it gives up after this time.
@@ -45,7 +45,7 @@ pub fn period() -> Duration {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_status_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    super::connect(database);
+    process::connect_worker(database);
     config::override_setting(c"synchronous_commit", c"local");
     config::override_setting(c"lock_timeout", c"2s");
     config::override_setting(c"jit", c"off");

@@ -10,7 +10,10 @@ use pgrx::{
 };
 
 use super::attempt::attempt;
-use crate::catalog::relocation::{self, POLL_MS, is_installed, is_running, launch};
+use crate::{
+    catalog::relocation::{self, POLL_MS, is_installed, is_running, launch},
+    pg::process,
+};
 
 /// Visits the databases one at a time, because few worker slots may be free. Returns false if the server is shutting down.
 pub fn after_start(databases: Vec<pg_sys::Oid>) -> bool {
@@ -28,7 +31,7 @@ pub fn after_start(databases: Vec<pg_sys::Oid>) -> bool {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_upkeep_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    super::connect(database);
+    process::connect_worker(database);
     super::recovery::run(true);
     run(true);
 }

@@ -30,4 +30,4 @@ pub use descriptor::Descriptor;
 pub use relation::{OpenRel, Rel};
 pub use slot::{OwnedSlot, Slot, SlotKind};
 pub use snapshot::{RegisteredSnapshot, Snapshot};
-pub use tuple::{Field, Tuple};
+pub use tuple::{Field, Tuple, TupleHeader};

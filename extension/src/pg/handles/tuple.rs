@@ -41,6 +41,9 @@ impl Field {
 
 #[derive(Clone, Copy)]
 pub struct TupleHeader {
+    pub tid: ItemPointerData,
+    /// The number of stored columns. The table may have gained more since the tuple was written.
+    pub columns: u32,
     /// The size of the whole tuple.
     pub bytes: u32,
     /// The transaction that wrote the tuple, even if it has been frozen since.
@@ -53,6 +56,25 @@ pub struct TupleHeader {
 }
 
 impl TupleHeader {
+    /// # Safety
+    /// The tuple is valid.
+    #[inline]
+    pub unsafe fn read(tuple: pg_sys::HeapTuple) -> Self {
+        // SAFETY: the tuple is valid, and any bits are valid transaction IDs.
+        unsafe {
+            let header = (*tuple).t_data;
+            Self {
+                tid: (*tuple).t_self,
+                columns: u32::from((*header).t_infomask2) & pg_sys::HEAP_NATTS_MASK,
+                bytes: (*tuple).t_len,
+                xmin: (*header).t_choice.t_heap.t_xmin,
+                xmax: (*header).t_choice.t_heap.t_xmax,
+                infomask: (*header).t_infomask.into(),
+                next_version: (*header).t_ctid,
+            }
+        }
+    }
+
     /// Whether all of these bits are set in the infomask.
     pub fn has(self, bits: u32) -> bool {
         self.infomask & bits == bits
@@ -94,22 +116,12 @@ impl<'a> Tuple<'a> {
     }
 
     pub fn tid(self) -> ItemPointerData {
-        // SAFETY: the tuple is valid.
-        unsafe { (*self.as_ptr()).t_self }
+        self.header().tid
     }
 
     pub fn header(self) -> TupleHeader {
-        // SAFETY: the tuple is valid, and any bits are valid transaction IDs.
-        unsafe {
-            let (bytes, header) = ((*self.as_ptr()).t_len, (*self.as_ptr()).t_data);
-            TupleHeader {
-                bytes,
-                xmin: (*header).t_choice.t_heap.t_xmin,
-                xmax: (*header).t_choice.t_heap.t_xmax,
-                infomask: (*header).t_infomask.into(),
-                next_version: (*header).t_ctid,
-            }
-        }
+        // SAFETY: the tuple is valid.
+        unsafe { TupleHeader::read(self.as_ptr()) }
     }
 
     /// Whether no transaction has begun to replace or delete this version of the row. A writer clears the bit before it commits.

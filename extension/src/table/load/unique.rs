@@ -15,7 +15,7 @@ use pgrx::{
 use crate::{
     delta::search,
     error::{Error, Result},
-    pg::{config, handles::Rel, interrupts, locks, privilege, xact},
+    pg::{handles::Rel, interrupts, locks, privilege, xact},
     table::{lake::Lake, validation::duplicates::find_violation},
 };
 
@@ -68,7 +68,7 @@ pub fn verify(table: Rel<'_>, lake: &Lake) -> Result<()> {
 /// Returns the result of one of the extension's functions, under the latest snapshot.
 fn call(function: &str) -> Option<String> {
     let query = format!("SELECT result FROM coldfront.{function} AS result WHERE result IS NOT NULL");
-    privilege::as_bootstrap_superuser(|| config::with_safe_search_path(|| xact::latest_value(&query)))
+    privilege::as_bootstrap_superuser(|| xact::latest_value(&query))
 }
 
 /// Excludes writers, and takes the locks that adding the files needs. The lock on the foreign table makes COMMIT drain the
