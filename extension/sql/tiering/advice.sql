@@ -129,7 +129,7 @@ BEGIN
                                           CASE p_hot_period WHEN '0' THEN 0 ELSE coalesce(v_fraction, 0.1) END,
                                           false);
     END IF;
-    -- Unless the call names a method, tier_table() moves whole partitions if it can. That frees little if they are long.
+    -- By default, tier_table() moves whole partitions if it can. That frees little if they span long periods.
     IF saved_bytes > 0 AND coldfront._prefers_partitions(v_config) THEN
         SELECT total_bytes * due_share INTO v_whole FROM coldfront._sample_due_rows(v_config, time_column, NULL, true);
         IF v_whole < saved_bytes / 2 AND NOT EXISTS (SELECT FROM coldfront._row_obstacles(v_config, NULL)) THEN

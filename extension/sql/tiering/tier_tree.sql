@@ -17,7 +17,8 @@ CREATE OR REPLACE FUNCTION coldfront._as_owner(p_table oid, p_statement text) RE
 CREATE OR REPLACE FUNCTION coldfront._as_owner_without_triggers(p_table oid, p_statement text) RETURNS bigint
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_without_triggers_wrapper';
 
--- Whether the input of a value can run constraints that an ordinary role controls: those of a domain, or of one inside it.
+-- Whether the input of a value can run constraints that an ordinary role controls, because its type is a domain or
+-- may contain one.
 CREATE OR REPLACE FUNCTION coldfront._may_run_checks(p_type regtype) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM pg_type AS t JOIN pg_roles AS r ON r.oid = t.typowner
@@ -37,9 +38,10 @@ BEGIN
          WHERE oid = p_table) THEN
         PERFORM coldfront._as_owner(p_table, p_statement);
     -- The bound of a partition is converted to the type of the key.
-    ELSIF EXISTS (SELECT FROM pg_partitioned_table JOIN pg_attribute ON attrelid = partrelid AND attnum = ANY (partattrs)
-                   WHERE partrelid = p_table AND coldfront._may_run_checks(atttypid)) THEN
-        RAISE EXCEPTION 'coldfront: the checks of the partition key of % would run with another role''s privileges', p_table
+    ELSIF EXISTS (SELECT FROM pg_partitioned_table JOIN pg_attribute ON attrelid = partrelid
+                   WHERE partrelid = p_table AND attnum = ANY (partattrs) AND coldfront._may_run_checks(atttypid)) THEN
+        RAISE EXCEPTION 'coldfront: the checks of the partition key of % would run with another role''s privileges',
+            p_table
             USING ERRCODE = '42501', HINT = 'Grant USAGE and CREATE on the table''s schema to the table''s owner.';
     ELSE
         PERFORM coldfront._refuse_running_code(p_table, p_table::text);
