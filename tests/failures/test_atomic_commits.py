@@ -20,6 +20,7 @@ from archive import month
 from catalog_proxy import CatalogProxy, commit_to, names, publication_of
 from cloud import forward
 from conftest import SCRATCH
+from every_table import CALL
 from probe import Running, create, fails, kill_engine
 from recovery import PENDING_TAG, cold_rows, drain, iceberg_rows, iceberg_table, rows
 from stack import Stack, wait_until
@@ -409,7 +410,12 @@ def test_point_in_time_recovery_undoes_accidents(site: Site) -> None:
     with recovery.recovered(site.stack, backup, position) as server, server.connect() as db:
         assert_like_twins(db, *accidents)
         recovery.promote(server)
-        for table in accidents:
+        *kept, dropped = accidents
+        # The catalog has that table under another name, so nothing may advise giving it up.
+        (call,) = CALL.findall(fails(db, f"SELECT coldfront.make_independent('public', '{dropped}')", "58P01").diag.message_hint)
+        assert call in findings(db, dropped) and "drop_iceberg_table" not in findings(db, dropped)
+        db.execute(call)
+        for table in kept:
             assert "take_over" in findings(db, table)
             db.execute("SELECT coldfront.take_over('public', %s)", [table])
             drain(db, table)

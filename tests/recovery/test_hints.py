@@ -342,6 +342,7 @@ RUN_BY = {
     "_drain_before_drop": "test_every_route_leads_out_of_a_loss",
     "_erasure_limits": "test_an_erasure_names_the_table_that_a_restore_has_replaced",
     "_lock_kept_table": "test_a_restored_backup_purges_and_restores_dropped_tables",
+    "_lost_hint": "test_point_in_time_recovery_undoes_accidents",
     "_make_independent": "test_independence_keeps_the_definition_and_can_be_rolled_back",
     "_raise_other_owner": "test_each_call_that_a_copy_is_offered",
     "_refuse_existing_relation": "test_the_hints_of_dumps_and_restores",
