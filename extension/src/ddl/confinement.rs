@@ -28,9 +28,6 @@ use crate::{
 /// The predefined role `pg_use_reserved_connections`, which has no privilege on any object beyond those of PUBLIC.
 const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
 
-/// The catalog `pg_cast`, for which the bindings have no constant.
-const CASTS: Oid = Oid::from_u32(2605);
-
 thread_local! {
     /// The ordinary role for which the session is working.
     static ROLE: Cell<Option<Oid>> = const { Cell::new(None) };
@@ -131,7 +128,7 @@ pub extern "C-unwind" fn must_intercept(function: Oid) -> bool {
     let is_executed = EXECUTED.take() == function;
     let is_called_implicitly = || {
         let users = Object { class: pg_sys::ProcedureRelationId, id: function, column: 0 }.dependents();
-        let classes = [pg_sys::OperatorRelationId, pg_sys::TypeRelationId, CASTS];
+        let classes = [pg_sys::OperatorRelationId, pg_sys::TypeRelationId, catalog::CASTS];
         users.iter().any(|(user, _)| classes.contains(&user.class))
     };
     is_confined(function)

@@ -10,6 +10,9 @@ use super::{
     syscache,
 };
 
+/// The catalog `pg_cast`, for which the bindings have no constant.
+pub const CASTS: pg_sys::Oid = pg_sys::Oid::from_u32(2605);
+
 /// Copies a C string. A null pointer gives an empty string.
 ///
 /// # Safety

@@ -15,7 +15,6 @@ use crate::pg::{
 // pgrx has no bindings for these catalogs, whose headers fix the OIDs and the columns.
 const TEXT_SEARCH_DICTIONARIES: u32 = 3600;
 const TEXT_SEARCH_MAPPINGS: u32 = 3603;
-const CASTS: u32 = 2605;
 const CONSTRAINTS: u32 = 2606;
 const CONSTRAINTS_BY_TYPE: u32 = 2666;
 const DICTIONARY_OPTIONS: i16 = 6;
@@ -191,7 +190,7 @@ pub fn schema_name(schema: Oid) -> Option<String> {
 
 /// Returns the source type, the target type and the function of each cast that a user has created.
 pub fn casts() -> Vec<[Oid; 3]> {
-    let all = tuples::all(CASTS.into(), |row| (row.oid(1).to_u32(), [2, 3, 4].map(|at| row.oid(at))));
+    let all = tuples::all(catalog::CASTS, |row| (row.oid(1).to_u32(), [2, 3, 4].map(|at| row.oid(at))));
     let own: BTreeMap<_, _> = all.into_iter().filter(|(oid, _)| *oid >= pg_sys::FirstNormalObjectId).collect();
     own.into_values().collect()
 }
