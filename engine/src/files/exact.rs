@@ -30,11 +30,18 @@ pub fn is_large(
     is_canceled: IsCanceled<'_>,
 ) -> Result<bool, Failure> {
     let mut rows = 0;
-    let ran_out = parquet::each_file(store, files, is_canceled, |file| {
-        rows += file.rows();
-        Ok(rows < min_rows)
-    })?;
-    Ok(!ran_out)
+    // Each footer that has been requested is also awaited. The load asks for the same ranges at once, and SeaweedFS lets
+    // such a request fail together with one that was abandoned.
+    for group in files.chunks(parquet::FILES_AHEAD) {
+        parquet::each_file(store, group, is_canceled, |file| {
+            rows += file.rows();
+            Ok(true)
+        })?;
+        if rows >= min_rows {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Calls `send` with batches that have the wanted columns. Returns false if it has given up, or if `send` returns false.

@@ -22,7 +22,7 @@ use super::{bad_file, bad_row, bad_value, with_hint};
 use crate::error::canceled;
 use crate::request::IsCanceled;
 
-const FILES_AHEAD: usize = 8;
+pub const FILES_AHEAD: usize = 8;
 const ROW_GROUPS_AHEAD: usize = 3;
 /// Larger row groups are not read ahead.
 const AHEAD_MAX_BYTES: i64 = 64 << 20;

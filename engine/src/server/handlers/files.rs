@@ -161,6 +161,7 @@ fn stage(worker: &mut Worker, request: &Request, number: u64, load: Load) -> Res
     }
     let columns: Vec<String> = load.rules.iter().map(|rule| rule.name.clone()).collect();
     let writer = transaction.lake.writer(&load.table, metadata.clone(), &columns, Some(input), &Origin::default())?;
+    let name = load.table.clone();
     let batches = Producer::start(move |send, is_canceled| {
         let is_complete = exact::read((&store, &files), &load, is_canceled, &mut |batch| send(batch).is_ok())?;
         if is_complete { Ok(()) } else { Err(error::protocol("the rows need a conversion")) }
@@ -168,7 +169,10 @@ fn stage(worker: &mut Worker, request: &Request, number: u64, load: Load) -> Res
     let mut has_given_up = false;
     let written = writer.write_all(|| batches.next(request).inspect_err(|_| has_given_up = true), is_canceled);
     let files = match written {
-        Err(_) if has_given_up && !is_canceled() => return Ok(None),
+        Err(failure) if has_given_up && !is_canceled() => {
+            tracing::info!(table = %name, reason = failure.message, "COPY loads the rows one by one");
+            return Ok(None);
+        }
         written => written?,
     };
     let rows = files.iter().map(|new| new.file.record_count()).sum();

@@ -177,7 +177,10 @@ impl Collector {
     /// returns how many it has staged, if any. The write has no spool then, so it can never be materialized.
     pub fn load(&mut self, stage: impl FnOnce(u64, u64) -> Result<Option<u64>>) -> Result<Option<u64>> {
         match self.prepare_upload() {
-            Err(_) if !self.write.is_on_path_lake => return Ok(None),
+            Err(error) if !self.write.is_on_path_lake => {
+                write::log_fallback(&self.plan.table, error);
+                return Ok(None);
+            }
             prepared => prepared?,
         }
         let upload = RowBatches::new(self.plan.columns.clone(), false);
