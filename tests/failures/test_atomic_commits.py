@@ -415,6 +415,7 @@ def test_point_in_time_recovery_undoes_accidents(site: Site) -> None:
         (call,) = CALL.findall(fails(db, f"SELECT coldfront.make_independent('public', '{dropped}')", "58P01").diag.message_hint)
         assert call in findings(db, dropped) and "drop_iceberg_table" not in findings(db, dropped)
         db.execute(call)
+        drain(db, dropped)
         for table in kept:
             assert "take_over" in findings(db, table)
             db.execute("SELECT coldfront.take_over('public', %s)", [table])
