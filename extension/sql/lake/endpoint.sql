@@ -22,7 +22,7 @@ CREATE OR REPLACE FUNCTION coldfront._owner_finds_row(p_table oid, p_query text)
 CREATE OR REPLACE FUNCTION coldfront._endpoint_role() RETURNS oid
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF NOT coldfront._is_endpoint_session() THEN
+    IF NOT coldfront._is_endpoint_session() OR coldfront._is_restricted() THEN
         RAISE EXCEPTION 'coldfront: this session has not logged in as a client of coldfront-endpoint'
             USING ERRCODE = '28000', HINT = 'The endpoint must connect to the server directly, without a pooler.';
     END IF;

@@ -27,7 +27,7 @@ CREATE OR REPLACE FUNCTION coldfront._store_secret(p_purpose text, p_payload jso
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     -- The identity belongs to the server's machine and usually grants more than access to the lake.
-    IF p_payload ? 'Identity' AND current_setting('is_superuser') <> 'on' THEN
+    IF p_payload ? 'Identity' AND (current_setting('is_superuser') <> 'on' OR coldfront._is_restricted()) THEN
         RAISE EXCEPTION 'coldfront: permission denied to use the machine identity' USING ERRCODE = '42501',
             DETAIL = 'Only superusers may configure it.';
     END IF;

@@ -22,14 +22,20 @@ CREATE OR REPLACE FUNCTION coldfront._is_plain_view(p_view regclass, p_source re
                      WHERE attrelid = p_source));
 $$;
 
--- Whether another view or a function uses a part of a table, which a dump then has to create.
+-- Whether another view or a function uses a part of a table, which a dump then has to create. A partial dump lacks the
+-- cold rows of such a table. Any role can mention a part, so only an object whose owner may read it counts.
 CREATE OR REPLACE FUNCTION coldfront._has_used_parts(p_table oid, p_parts oid[]) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_depend AS d
-                    WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (p_parts)
-                      AND CASE classid WHEN 'pg_rewrite'::regclass
-                                       THEN (SELECT ev_class <> p_table FROM pg_rewrite WHERE oid = d.objid)
-                                       ELSE classid = 'pg_proc'::regclass END);
+    SELECT EXISTS (
+        SELECT FROM pg_depend AS d,
+                    LATERAL (SELECT c.relowner, c.relnamespace
+                               FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = r.ev_class
+                              WHERE d.classid = 'pg_rewrite'::regclass AND r.oid = d.objid AND c.oid <> p_table
+                             UNION ALL
+                             SELECT proowner, pronamespace FROM pg_proc
+                              WHERE d.classid = 'pg_proc'::regclass AND oid = d.objid) AS u (owner, schema)
+         WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (p_parts)
+           AND has_any_column_privilege(u.owner, refobjid, 'SELECT') AND NOT pg_is_other_temp_schema(u.schema));
 $$;
 
 -- Returns how a dump has a table:

@@ -135,45 +135,46 @@ CREATE OR REPLACE FUNCTION coldfront._view_user(p_view regclass) RETURNS text
                       WHERE ev_class = p_view AND rulename NOT IN ('_RETURN', 'empty_rows') LIMIT 1));
 $$;
 
--- Puts an exposed or a new real table behind a view of its name.
-CREATE OR REPLACE FUNCTION coldfront._hide_base_table(p_table regclass) RETURNS void
+-- Earlier versions found the former view by its name, which another role could take.
+DROP FUNCTION IF EXISTS coldfront._hide_base_table(regclass);
+
+-- Puts a real table behind a view of its name. p_former is the view of an exposed table, and NULL for a new one.
+CREATE OR REPLACE FUNCTION coldfront._hide_base_table(p_table regclass, p_former regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
 DECLARE
     v_entry    coldfront.tiered_views := coldfront._entry_of(p_table);
     v_name     text := p_table::text;
-    v_former   regclass := to_regclass(
-        format('%I.%I', v_entry.schema_name, coldfront._aside_name(v_entry.schema_name, v_entry.table_name)));
     -- CREATE OR REPLACE VIEW can only append columns.
-    v_is_kept  boolean := v_former IS NOT NULL
-                          AND NOT EXISTS (SELECT "position", name, type, "collation" FROM coldfront._columns(v_former)
+    v_is_kept  boolean := p_former IS NOT NULL
+                          AND NOT EXISTS (SELECT "position", name, type, "collation" FROM coldfront._columns(p_former)
                                           EXCEPT
                                           SELECT "position", name, type, "collation" FROM coldfront._columns(p_table));
     v_owner    regrole := (SELECT relowner FROM pg_class WHERE oid = p_table);
     v_ties     text[];
 BEGIN
     PERFORM coldfront._refuse_for_view(p_table);
-    IF NOT v_is_kept AND coldfront._view_user(v_former) IS NOT NULL THEN
+    IF NOT v_is_kept AND coldfront._view_user(p_former) IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: cannot change the columns of % because % depends on it',
-            v_name, coldfront._view_user(v_former)
+            v_name, coldfront._view_user(p_former)
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
     v_ties := coldfront._detach_sequences(p_table);
     EXECUTE format('ALTER TABLE %s RENAME TO %I', p_table, v_entry.foreign_table);
     EXECUTE format('ALTER TABLE %s SET SCHEMA coldfront_base', p_table);
     IF v_is_kept THEN
-        EXECUTE format('ALTER VIEW %s RENAME TO %I', v_former, v_entry.table_name);
+        EXECUTE format('ALTER VIEW %s RENAME TO %I', p_former, v_entry.table_name);
     END IF;
-    EXECUTE format('CREATE OR REPLACE VIEW %s %s AS SELECT %s FROM %s', v_name, coldfront._with_clause(v_former),
+    EXECUTE format('CREATE OR REPLACE VIEW %s %s AS SELECT %s FROM %s', v_name, coldfront._with_clause(p_former),
                    (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)),
                    p_table);
-    IF v_former IS NULL THEN
+    IF p_former IS NULL THEN
         PERFORM coldfront._copy_properties(p_table, v_name::regclass), coldfront._revoke_all(p_table);
         EXECUTE format(
             'GRANT ALL ON %1$s TO %2$s; COMMENT ON TABLE %1$s IS NULL; ALTER TABLE %1$s REPLICA IDENTITY FULL',
             p_table, v_owner);
     ELSIF NOT v_is_kept THEN
-        PERFORM coldfront._copy_view_properties(v_former, v_name::regclass);
-        EXECUTE format('DROP VIEW %s', v_former);
+        PERFORM coldfront._copy_view_properties(p_former, v_name::regclass);
+        EXECUTE format('DROP VIEW %s', p_former);
     END IF;
     EXECUTE format('ALTER VIEW %s OWNER TO %s', v_name, v_owner);
     PERFORM coldfront._allow_empty_rows(v_name::regclass, p_table), coldfront._unguarded(array_to_string(v_ties, '; '));

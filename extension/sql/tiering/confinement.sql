@@ -3,6 +3,10 @@
 CREATE OR REPLACE FUNCTION coldfront._confine_session(p_role oid, p_reads_source boolean) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_confine_session_wrapper';
 
+-- Privileged code that is not confined calls this before it names a table. See extension/src/catalog/schema_names.rs.
+CREATE OR REPLACE FUNCTION coldfront._keep_schema_names() RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_wrapper';
+
 -- Whether this is a security-restricted operation, in which session_user says nothing about the running code.
 CREATE OR REPLACE FUNCTION coldfront._is_restricted() RETURNS boolean
     LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_is_restricted_wrapper';
@@ -11,6 +15,7 @@ CREATE OR REPLACE FUNCTION coldfront._is_restricted() RETURNS boolean
 CREATE OR REPLACE FUNCTION coldfront._work_on(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    PERFORM coldfront._keep_schema_names();
     PERFORM coldfront._confine_session(c.relowner, p.sub_partition_source IS NOT NULL)
        FROM pg_class AS c
        JOIN pg_namespace AS n ON n.oid = c.relnamespace

@@ -21,8 +21,17 @@ CREATE OR REPLACE FUNCTION coldfront._as_owner_without_triggers(p_table oid, p_s
 -- may contain one.
 CREATE OR REPLACE FUNCTION coldfront._may_run_checks(p_type regtype) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_type AS t JOIN pg_roles AS r ON r.oid = t.typowner
-                    WHERE p_type IN (t.oid, t.typarray) AND t.typtype IN ('c', 'd', 'm', 'r') AND NOT r.rolsuper);
+    WITH RECURSIVE contained (oid) AS (
+        SELECT p_type::oid
+        UNION
+        SELECT inner_type
+          FROM contained JOIN pg_type AS t USING (oid),
+               LATERAL (VALUES (t.typbasetype), (t.typelem)
+                        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid
+                        UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid))
+                   AS i (inner_type))
+    SELECT EXISTS (SELECT FROM contained JOIN pg_type AS t USING (oid) JOIN pg_roles AS r ON r.oid = t.typowner
+                    WHERE t.typtype IN ('c', 'd', 'm', 'r') AND NOT r.rolsuper);
 $$;
 
 -- Runs DDL that can evaluate the expressions of a table as its owner. If the owner lacks p_privilege on the schema, the

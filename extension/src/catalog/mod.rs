@@ -13,6 +13,7 @@ pub mod real_tables;
 pub mod registry;
 pub mod relocation;
 pub mod row_cutoff;
+pub mod schema_names;
 pub mod server_identity;
 pub mod sightings;
 pub mod table;

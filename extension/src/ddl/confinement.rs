@@ -14,7 +14,7 @@ use pgrx::{
 
 use super::{dependencies::Object, guard};
 use crate::{
-    catalog::table::Table,
+    catalog::{schema_names, table::Table},
     error::Error,
     pg::{
         catalog, config, functions, node,
@@ -40,7 +40,7 @@ thread_local! {
 }
 
 pub fn is_active() -> bool {
-    ROLE.get().is_some() || privileged::is_planning()
+    ROLE.get().is_some() || privileged::is_planning() || privilege::innermost_switch() == Switch::Elevated
 }
 
 fn is_ordinary(role: Oid) -> bool {
@@ -53,11 +53,13 @@ fn with_role<T>(role: Option<Oid>, f: impl FnOnce() -> T) -> T {
 
 /// Runs `f` so that the code of ordinary roles has only the privileges of `role`, unless that is an administrator.
 pub fn to<T>(role: Oid, f: impl FnOnce() -> T) -> T {
+    schema_names::keep();
     if is_ordinary(role) { with_role(Some(role), f) } else { f() }
 }
 
 /// Like [`to`], for the rest of the session.
 pub fn confine_session(role: Oid, reads_source: bool) {
+    schema_names::keep_for_session();
     ROLE.set(is_ordinary(role).then_some(role));
     READS_SOURCE.set(reads_source);
 }
@@ -142,6 +144,10 @@ pub extern "C-unwind" fn must_intercept(function: Oid) -> bool {
 #[pg_guard]
 pub extern "C-unwind" fn note_execution(function: Oid) {
     EXECUTED.set(function);
+    if ROLE.get().is_some() {
+        // The owner's code can release the lock of a confined session with pg_advisory_unlock_all(), but not this one.
+        schema_names::keep();
+    }
     if is_parsing_literal() && privilege::is_administrator() && !is_immutable(function) && !is_untrusted(function) {
         let name = functions::name(function);
         Error::refused(

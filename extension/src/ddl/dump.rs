@@ -9,7 +9,7 @@ use pgrx::{
 };
 
 use super::{
-    copy, dump_catalogs, dump_start, guard, part_access,
+    copy, dump_catalogs, dump_reads, dump_start, guard, part_access,
     plan::Plan,
     restore::{self, CLEANED, is_restoring},
     syntax,
@@ -21,15 +21,12 @@ use crate::{
         real_tables, registry,
         table::{PART_SCHEMAS, Table, has_view_sources},
     },
-    delta::heap_part::{self, Dump},
+    delta::heap_part,
     error::{Error, OrRaise},
     gucs::dumps::{self, DumpColdRows},
     pg::{catalog, config, privilege, tree::Tree},
     rollup,
 };
-
-/// The cursor from which pg_dump fetches the rows for INSERT statements.
-const CURSOR: &str = "_pg_dump_cursor";
 
 thread_local! {
     /// The foreign tables whose DROP waits for that of their real tables.
@@ -58,7 +55,7 @@ pub fn handle(plan: &mut Plan) -> bool {
         plan.skip();
         return true;
     }
-    if heap_part::is_in_dump() && reads_whole_table(statement) {
+    if heap_part::is_in_dump() && dump_reads::begin(statement) {
         plan.settings = Some(config::allow_all_relation_kinds());
         return false;
     }
@@ -102,32 +99,6 @@ fn has_no_tables_to_lock(statement: Tree) -> bool {
         Some(set) => set.name() == Some(c"TRANSACTION SNAPSHOT"),
         None => [NodeTag::T_CopyStmt, NodeTag::T_TransactionStmt].contains(&statement.tag()),
     }
-}
-
-/// Whether a statement of pg_dump reads a table that it dumps with all rows. This also decides which rows tables show.
-fn reads_whole_table(statement: Tree) -> bool {
-    let relation = if let Some(copy) = statement.downcast::<pg_sys::CopyStmt>() {
-        syntax::resolve(copy.relation())
-    } else if let Some(fetch) = statement.downcast::<pg_sys::FetchStmt>() {
-        return fetch.portalname() == CURSOR && !heap_part::is_dumping();
-    } else if let Some(query) = cursor_query(statement) {
-        relations(query).first().copied().unwrap_or_default()
-    } else {
-        return false;
-    };
-    let is_whole = dump_catalogs::has_all_rows(relation);
-    heap_part::set_dump(Some(if is_whole { Dump::Table } else { Dump::Parts }));
-    is_whole
-}
-
-/// Returns the query of a statement that declares the cursor of pg_dump.
-fn cursor_query(statement: Tree) -> Option<Tree<pg_sys::Query>> {
-    let cursor = statement.downcast::<pg_sys::DeclareCursorStmt>()?;
-    cursor.query().downcast::<pg_sys::Query>().filter(|_| cursor.portalname() == CURSOR)
-}
-
-fn relations(query: Tree<pg_sys::Query>) -> Vec<pg_sys::Oid> {
-    query.rtable().iter().map(|entry| entry.relid()).collect()
 }
 
 /// Returns the query for the data of `coldfront.dumped_rows`, if the dump has the parts of tables with their cold rows.
@@ -178,9 +149,7 @@ fn refuse_unrestorable(statement: Tree) {
         catalog::is_cold_schema(relation)
             || (relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") && dumped_rows().is_some())
     };
-    if let Some(query) = cursor_query(statement)
-        && registry::exists()
-        && relations(query).into_iter().any(has_cold_rows)
+    if dump_reads::cursor_relations(statement).into_iter().any(|relation| registry::exists() && has_cold_rows(relation))
     {
         refuse(
             "coldfront: cannot dump cold rows as INSERT statements",

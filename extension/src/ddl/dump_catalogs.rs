@@ -21,11 +21,11 @@ use pgrx::{
 use super::{dump_start, syntax};
 use crate::{
     catalog::{registry, table::Table},
-    delta::heap_part::{self, Dump},
+    delta::heap_part,
     error::{Error, OrRaise},
     gucs::dumps::{self, DumpColdRows},
     pg::{
-        catalog, config, node, privilege, subxact,
+        catalog, config, node, privilege, process, subxact,
         tree::{List, Tree},
         xact,
     },
@@ -56,7 +56,7 @@ thread_local! {
 /// Notes that pg_dump has begun its transaction.
 pub(super) fn begin() {
     KNOWN.take();
-    heap_part::set_dump(Some(Dump::Parts));
+    heap_part::set_in_dump(true);
 }
 
 /// Whether pg_dump was given `--include-foreign-data=coldfront`. It then reads the cold rows from the foreign tables.
@@ -198,7 +198,9 @@ fn mentions(statements: List<pg_sys::RawStmt>, text: &str) -> Vec<Mention> {
 /// Warns pg_dump of the tables whose rows it will not get. This runs while it connects, because it prints later messages
 /// of the server only with `--verbose`.
 pub fn warn_at_connection() {
-    if !config::is_connection_of_dump() || config::is_binary_upgrade() || !registry::exists() {
+    // While a client connects, the server runs one transaction, which applies the settings of the session.
+    let is_connecting = !xact::has_started_up() && process::database() != pg_sys::InvalidOid;
+    if !(is_connecting && config::is_named_pg_dump()) || config::is_binary_upgrade() || !registry::exists() {
         return;
     }
     // An error would refuse the connection.

@@ -14,7 +14,7 @@ use super::{guard, new_tables::is_new};
 use crate::{
     catalog::{real_tables::is_real_table, table::Table},
     gucs,
-    pg::{catalog, config, partition, xact},
+    pg::{catalog, config, partition, portal, xact},
     table::{
         self,
         indexes::{
@@ -138,8 +138,8 @@ pub fn before_commit() {
 
 pub fn end_transaction(committed: bool) {
     SHRUNK.take();
-    // SAFETY: the pointer is only compared. It is set while a concurrent statement commits one of its steps.
-    if !committed || unsafe { pg_sys::ActivePortal }.is_null() {
+    // A portal is active while a concurrent statement commits one of its steps.
+    if !committed || portal::active().is_none() {
         events::take_from(0);
     }
 }

@@ -5,7 +5,7 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{guard, plan::Plan, syntax, views::registered};
+use super::{confinement, guard, plan::Plan, syntax, views::registered};
 use crate::{
     catalog::{extension_version, real_tables, table::Table},
     error::{Error, OrRaise},
@@ -25,7 +25,8 @@ pub fn handle(plan: &mut Plan) {
         locks::relation_to_read(entry.view());
         privilege::require(entry.view(), pg_sys::ACL_SELECT);
         let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
-        create_source(&entry, &name, like.options()).map_err(failed).or_raise();
+        let create = || create_source(&entry, &name, like.options());
+        confinement::to(catalog::owner(entry.view()), create).map_err(failed).or_raise();
         let source = like.builder().range_var("pg_temp", &name);
         like.set_relation(source);
         plan.like_sources.push(name);

@@ -57,7 +57,7 @@ pub fn is_empty_in_dump(part: Oid) -> bool {
         "coldfront_delta" => heap_part::of_delta(part).is_some_and(Table::is_cold_partition),
         _ => privilege::has_row_security(part, privilege::current_user()) && Table::is_cold_partition(part),
     };
-    heap_part::is_dumping()
+    heap_part::is_dumping(part)
         && catalog::relation_kind(part) == b'r'
         && is_closed()
         && privilege::has(part, pg_sys::ACL_SELECT)

@@ -32,8 +32,8 @@ pub struct Plan<'a> {
     pub is_done: bool,
     /// A rename to record in the registry afterwards.
     pub renamed: Option<rename::Pending>,
-    /// The name of a real table to put behind a view at the very end.
-    pub to_hide: Option<Tree<'a, pg_sys::RangeVar>>,
+    /// A real table to put behind a view at the very end.
+    pub to_hide: Option<TableToHide<'a>>,
     /// A publication or a subscription to examine afterwards.
     pub(super) replication: Option<replication::Subject>,
     /// Decoupled tables to drop.
@@ -46,6 +46,13 @@ pub struct Plan<'a> {
     pub(super) has_snapshot: bool,
     /// The nesting level of the settings that were changed for the statement.
     pub(super) settings: Option<i32>,
+}
+
+#[derive(Clone, Copy)]
+pub struct TableToHide<'a> {
+    pub name: Tree<'a, pg_sys::RangeVar>,
+    /// The view that had this name before the statement. A new table has none.
+    pub view: Option<pg_sys::Oid>,
 }
 
 /// Relations that a statement drops.

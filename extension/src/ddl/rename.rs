@@ -9,7 +9,7 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{extension_version, real_tables, registry, table::Table},
+    catalog::{extension_version, real_tables, registry, schema_names, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, privilege, tree::Tree},
 };
@@ -33,8 +33,9 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
         return None;
     }
     if statement.rename_type() == pg_sys::ObjectType::OBJECT_SCHEMA {
-        return registry::exists()
-            .then(|| Pending::Schema { old: statement.subname().unwrap_or_default(), new: statement.newname() });
+        let old = statement.subname().filter(|_| registry::exists())?;
+        schema_names::before_rename(&old).or_raise();
+        return Some(Pending::Schema { old, new: statement.newname() });
     }
     match pending(statement.relation())? {
         Pending::Partitioned { relation, .. } if statement.rename_type() == pg_sys::ObjectType::OBJECT_COLUMN => {

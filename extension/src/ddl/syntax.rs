@@ -31,8 +31,13 @@ fn look_up(range: Tree<RangeVar>, lock: u32, flags: u32) -> Oid {
 
 /// Returns the relation names in a raw query, including references to WITH queries.
 pub fn range_vars<'a>(query: impl Into<Option<Tree<'a>>>) -> Vec<Tree<'a, RangeVar>> {
-    // SAFETY: the names belong to the tree, and the walk raises an error for a node that is not raw.
-    unsafe { node::range_vars(or_null(query.into())).into_iter().map(|range| Tree::new(range)).collect() }
+    nodes(query).into_iter().filter_map(Tree::downcast).collect()
+}
+
+/// Returns all nodes of a raw query.
+pub fn nodes<'a>(query: impl Into<Option<Tree<'a>>>) -> Vec<Tree<'a>> {
+    // SAFETY: the nodes belong to the tree, and the walk raises an error for one that is not raw.
+    unsafe { node::raw_nodes(or_null(query.into())).into_iter().map(|found| Tree::new(found)).collect() }
 }
 
 /// Parses SQL in the current memory context. The result has the lifetime of the tree for which it is made.

@@ -11,7 +11,7 @@ use super::{
     analyze,
     layout::Layout,
     new_tables,
-    plan::{Drops, Plan},
+    plan::{Drops, Plan, TableToHide},
     real_statements, syntax,
 };
 use crate::{
@@ -82,7 +82,7 @@ pub fn handle(plan: &mut Plan) {
             )
             .raise();
         }
-        plan.to_hide = Some(created);
+        plan.to_hide = Some(TableToHide { name: created, view: None });
     }
     // PostgreSQL rejects all options of a partitioned table, which has no Iceberg table of its own.
     if !is_parent {

@@ -7,7 +7,12 @@ use pgrx::{
     pg_sys::{self, AlterTableType as At, NodeTag as Tag, ObjectType, RangeVar},
 };
 
-use super::{call::call, plan::Plan, syntax, view_changes::Pending};
+use super::{
+    call::call,
+    plan::{Plan, TableToHide},
+    syntax,
+    view_changes::Pending,
+};
 use crate::{
     catalog::{extension_version, table::Table},
     error::{Error, OrRaise},
@@ -85,22 +90,25 @@ fn needs_table(command: Tree<pg_sys::AlterTableCmd>) -> bool {
 /// Gives the base table the name of its view until the statement has run.
 fn expose(plan: &mut Plan, range: Option<Tree<RangeVar>>) {
     if let Some(entry) = lock_owned(range) {
-        call::<pg_sys::Oid>(entry.view(), "SELECT coldfront._expose_base_table($1::pg_catalog.regclass)", &[]);
-        plan.to_hide = Some(plan.statement.builder().range_var(&entry.schema, &entry.table));
+        let view = entry.view();
+        call::<pg_sys::Oid>(view, "SELECT coldfront._expose_base_table($1::pg_catalog.regclass)", &[]);
+        let name = plan.statement.builder().range_var(&entry.schema, &entry.table);
+        plan.to_hide = Some(TableToHide { name, view: Some(view) });
     }
 }
 
 /// Puts a real table behind a view, once the lake has followed its changes.
 #[pg_guard]
-pub extern "C-unwind" fn hide(range: Tree<RangeVar>) {
-    let table = syntax::resolve(range);
+pub extern "C-unwind" fn hide(to_hide: &TableToHide) {
+    let table = syntax::resolve(to_hide.name);
     if Table::find_as(table, b"r").is_none() {
         let message =
             format!("coldfront: cannot change the access method of the view {}", catalog::qualified_name(table));
         let hint = "Run ALTER TABLE … SET ACCESS METHOD iceberg as a separate statement first.";
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
     }
-    xact::with_snapshot(|| call::<()>(table, "SELECT coldfront._hide_base_table($1::pg_catalog.regclass)", &[]));
+    let query = "SELECT coldfront._hide_base_table($1::pg_catalog.regclass, $2::pg_catalog.regclass)";
+    xact::with_snapshot(|| call::<()>(table, query, &[to_hide.view.into()]));
 }
 
 /// Removes views from a TRUNCATE. Users cannot name their base tables, which are truncated after the other tables.

@@ -10,42 +10,49 @@ use crate::{
     pg::{
         catalog,
         handles::{OpenRel, Rel, Slot, Snapshot, Tuple},
-        interrupts, locks,
+        interrupts, locks, portal,
         scans::HeapScan,
         xact,
     },
 };
 
-/// What the transaction of pg_dump is reading.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Dump {
-    /// A real table shows only its heap part, and its foreign table only its cold rows.
-    Parts,
-    /// A table shows all its rows, as it does to any query.
-    Table,
+/// The real tables whose parts a statement of pg_dump reads one by one. Such a table shows only its heap part, and its
+/// foreign table only its cold rows.
+#[derive(Clone, Copy)]
+pub enum Parts {
+    Of(pg_sys::Oid),
+    OfAllTables,
 }
 
 thread_local! {
-    static DUMP: Cell<Option<Dump>> = const { Cell::new(None) };
-}
-
-fn dump() -> Option<Dump> {
-    // A transaction that may write must see all keys.
-    DUMP.get().filter(|_| xact::is_read_only())
+    static IS_IN_DUMP: Cell<bool> = const { Cell::new(false) };
+    /// The time identifies the client's message to which this applies, so that not even an error can prolong it.
+    static PARTS: Cell<Option<(Parts, pg_sys::TimestampTz)>> = const { Cell::new(None) };
 }
 
 /// Whether this is a transaction of pg_dump.
 pub fn is_in_dump() -> bool {
-    dump().is_some()
+    // A transaction that may write must see all keys.
+    IS_IN_DUMP.get() && xact::is_read_only()
 }
 
-/// Whether pg_dump is reading the parts of a table one by one.
-pub fn is_dumping() -> bool {
-    dump() == Some(Dump::Parts)
+pub fn set_in_dump(is_in_dump: bool) {
+    IS_IN_DUMP.set(is_in_dump);
+    PARTS.set(None);
 }
 
-pub fn set_dump(dump: Option<Dump>) {
-    DUMP.set(dump);
+/// Separates the parts of tables for the client's current message.
+pub fn show_parts(parts: Parts) {
+    PARTS.set(Some((parts, portal::message_time())));
+}
+
+/// Whether pg_dump is reading one part of a table.
+pub fn is_dumping(table: pg_sys::Oid) -> bool {
+    match PARTS.get().filter(|(_, time)| *time == portal::message_time()) {
+        None => false,
+        Some((Parts::OfAllTables, _)) => true,
+        Some((Parts::Of(dumped), _)) => dumped == table,
+    }
 }
 
 /// Returns the real table to which a delta belongs.

@@ -89,7 +89,7 @@ impl Overlay {
         }
         drop(scan);
         if let Some(table) = table
-            && !heap_part::is_dumping()
+            && !heap_part::is_dumping(table.get().oid())
             && heap_part::undrained(delta.oid()).is_some()
         {
             heap_part::for_each(table.get(), snapshot, |row| {

@@ -42,7 +42,8 @@ impl Rows {
     /// With `is_cold_only`, the heap part of a real table is left out.
     pub fn new(delta: pg_sys::Oid, view: View, is_cold_only: bool) -> Self {
         let table = heap_part::of_delta(delta);
-        let undrained = |_| (!is_cold_only && !heap_part::is_dumping()).then(|| heap_part::undrained(delta))?;
+        let undrained =
+            |table| (!is_cold_only && !heap_part::is_dumping(table)).then(|| heap_part::undrained(delta))?;
         let source = table.map_or(Some(delta), undrained);
         Self { source, is_heap_part: table.is_some(), view, open: None, at_end: false }
     }

@@ -121,7 +121,7 @@ unsafe extern "C-unwind" fn process_utility(
         dispatch::after(plan);
         finish();
         if let Some(to_hide) = to_hide {
-            views::hide(to_hide);
+            views::hide(&to_hide);
         }
         if !load.is_null() {
             files::create::load(load);

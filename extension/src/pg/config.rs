@@ -38,16 +38,11 @@ pub fn has_dump_settings() -> bool {
 /// Whether the session is that of pg_dump, which restricts the kinds of relation from PostgreSQL 16.4 on.
 pub fn is_dump_session() -> bool {
     has_dump_settings()
-        && (is_set_to(c"restrict_nonsystem_relation_kind", c"view, foreign-table")
-            || is_set_to(c"application_name", c"pg_dump"))
+        && (is_set_to(c"restrict_nonsystem_relation_kind", c"view, foreign-table") || is_named_pg_dump())
 }
 
-/// Whether pg_dump is connecting. The server then runs one transaction, which applies the settings of the session.
-pub fn is_connection_of_dump() -> bool {
-    // SAFETY: both are plain variables of this process.
-    let is_connecting =
-        unsafe { pg_sys::Mode == pg_sys::ProcessingMode::InitProcessing && pg_sys::MyDatabaseId != pg_sys::InvalidOid };
-    is_connecting && is_set_to(c"application_name", c"pg_dump")
+pub fn is_named_pg_dump() -> bool {
+    is_set_to(c"application_name", c"pg_dump")
 }
 
 /// Lifts the restriction that keeps pg_dump from reading views and foreign tables, until [`end_settings`].

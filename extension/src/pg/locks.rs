@@ -282,6 +282,11 @@ pub fn share_in_database(class: u32) {
     acquire(&tag_in_database(class), pg_sys::ShareLock, Holder::Session);
 }
 
+/// Like [`share_in_database`], until the transaction ends.
+pub fn share_in_database_xact(class: u32) {
+    acquire(&tag_in_database(class), pg_sys::ShareLock, Holder::Transaction);
+}
+
 pub fn release_in_database(class: u32) {
     release(&tag_in_database(class), pg_sys::ShareLock, Holder::Session);
 }

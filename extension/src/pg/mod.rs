@@ -29,6 +29,7 @@ pub mod own_code;
 pub mod own_relations;
 pub mod partition;
 pub mod planner;
+pub mod portal;
 pub mod predicate;
 pub mod privilege;
 pub mod process;

@@ -257,28 +257,26 @@ unsafe extern "C-unwind" fn add(found: *mut pg_sys::Node, context: *mut c_void) 
     false
 }
 
-/// Returns the relation names in a raw parse tree, including references to WITH queries.
+/// Returns all nodes of a raw parse tree.
 ///
 /// # Safety
 /// `root` is null or a valid raw parse tree.
-pub unsafe fn range_vars(root: *mut pg_sys::Node) -> Vec<*mut pg_sys::RangeVar> {
+pub unsafe fn raw_nodes(root: *mut pg_sys::Node) -> Vec<*mut pg_sys::Node> {
     let mut found = Vec::new();
     // SAFETY: `root` is null or a valid raw parse tree, and `found` outlives the walk.
-    unsafe { collect_range_vars(root, (&raw mut found).cast()) };
+    unsafe { collect_raw_nodes(root, (&raw mut found).cast()) };
     found
 }
 
 #[pg_guard]
-unsafe extern "C-unwind" fn collect_range_vars(node: *mut pg_sys::Node, context: *mut c_void) -> bool {
-    // SAFETY: `context` points to the vector that `range_vars` owns.
+unsafe extern "C-unwind" fn collect_raw_nodes(node: *mut pg_sys::Node, context: *mut c_void) -> bool {
+    // SAFETY: `context` points to the vector that `raw_nodes` owns.
     unsafe {
         if node.is_null() {
             return false;
         }
-        if is_a(node, pg_sys::NodeTag::T_RangeVar) {
-            (*context.cast::<Vec<*mut pg_sys::RangeVar>>()).push(node.cast());
-        }
-        pg_sys::raw_expression_tree_walker_impl(node, Some(collect_range_vars), context)
+        (*context.cast::<Vec<*mut pg_sys::Node>>()).push(node);
+        pg_sys::raw_expression_tree_walker_impl(node, Some(collect_raw_nodes), context)
     }
 }
 

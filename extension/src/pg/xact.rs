@@ -8,6 +8,7 @@ use pgrx::pg_sys;
 use super::{
     config::{with_local, with_value},
     handles::{RegisteredSnapshot, Snapshot},
+    portal,
 };
 
 /// A command ID that is greater than that of any command.
@@ -292,8 +293,7 @@ pub fn leave_snapshot_with(statement: &str) -> Option<u64> {
 
 /// Whether the client's current statement is of this kind.
 pub fn is_running(command: pg_sys::CommandTag::Type) -> bool {
-    // SAFETY: the portal of a running statement is valid.
-    unsafe { pg_sys::ActivePortal.as_ref() }.is_some_and(|portal| portal.commandTag == command)
+    portal::active().is_some_and(|portal| portal.command == command)
 }
 
 /// Whether this process applies the changes of a subscription, or copies one of its tables.

@@ -11,7 +11,7 @@ use pgrx::{
 use super::{parts, plan, registry};
 use crate::{
     engine::session,
-    pg::{catalog, executor, handles::Snapshot, locks, tree::Tree, xact},
+    pg::{catalog, executor, handles::Snapshot, locks, portal, tree::Tree, xact},
 };
 
 /// Runs when an executor has started.
@@ -31,8 +31,7 @@ fn has_lake_writes() -> bool {
 }
 
 fn is_in_cursor() -> bool {
-    // SAFETY: the active portal is null or valid, and has a name, which is empty for a plain statement.
-    unsafe { pg_sys::ActivePortal.as_ref().is_some_and(|portal| *portal.name != 0) }
+    portal::active().is_some_and(|portal| portal.has_name)
 }
 
 fn visit(scan: Tree<PlanState>) -> bool {

@@ -13,6 +13,7 @@ use pgrx::{
 
 use super::tier_changes::require_ownership;
 use crate::{
+    catalog::schema_names,
     ddl::confinement,
     error::Error,
     pg::{call::Call, catalog, config, functions, privilege},
@@ -105,6 +106,11 @@ fn _ordinary_caller() -> Option<Oid> {
 #[pg_extern]
 fn _is_restricted() -> bool {
     privilege::is_restricted()
+}
+
+#[pg_extern]
+fn _keep_schema_names() {
+    schema_names::keep();
 }
 
 #[pg_extern]

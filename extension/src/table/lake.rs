@@ -63,7 +63,7 @@ impl Lake {
     pub fn of(table: Rel<'_>) -> Result<Option<Rc<Self>>> {
         let (id, is_copy) = (table.oid(), table.class().relrewrite != pg_sys::InvalidOid);
         let is_obsolete = table_changes::is_lake_obsolete(table);
-        if is_copy || is_obsolete || heap_part::is_dumping() || config::is_binary_upgrade() {
+        if is_copy || is_obsolete || heap_part::is_dumping(id) || config::is_binary_upgrade() {
             return Ok(None);
         }
         match Table::of(id).and_then(|described| described.derived(|| Self::new(table, &described))) {

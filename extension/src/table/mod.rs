@@ -36,7 +36,7 @@ use crate::{
 
 /// Forgets the state of a transaction. Cannot fail.
 pub fn end_transaction() {
-    heap_part::set_dump(None);
+    heap_part::set_in_dump(false);
     table_changes::forget_from(0);
     access::statement::forget_from(0);
     serializable::reset();

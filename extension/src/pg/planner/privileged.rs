@@ -63,7 +63,7 @@ fn tables_of(statement: Tree<pg_sys::Query>) -> Vec<Oid> {
 /// # Safety
 /// A long jump out of `plan` or out of this function skips no Rust destructor.
 pub unsafe fn note<T: Copy>(statement: Tree<pg_sys::Query>, plan: impl FnOnce() -> T + Copy) -> T {
-    let may_be_own = own_code::may_be_running() || privilege::innermost_switch() == Switch::Elevated;
+    let may_be_own = own_code::may_be_running() || privilege::innermost_switch() != Switch::None;
     if !may_be_own || is_planning() || !is_privileged_statement() {
         return plan();
     }
@@ -77,5 +77,8 @@ pub unsafe fn note<T: Copy>(statement: Tree<pg_sys::Query>, plan: impl FnOnce() 
 
 #[pg_guard]
 extern "C-unwind" fn is_privileged_statement() -> bool {
-    (privilege::innermost_switch() == Switch::Elevated || own_code::is_running()) && privilege::is_administrator()
+    // The owner to which the extension switches, such as that of a rollup, can be an administrator too.
+    let has_switched =
+        [Switch::Elevated, Switch::To(privilege::current_user())].contains(&privilege::innermost_switch());
+    (has_switched || own_code::is_running()) && privilege::is_administrator()
 }

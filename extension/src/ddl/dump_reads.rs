@@ -1,0 +1,126 @@
+//! Recognizes the statements with which pg_dump reads the rows of one relation.
+//!
+//! While pg_dump reads a table as its parts, the table shows only its heap part. Any role can imitate pg_dump, so no
+//! other query may see a table like that. A policy such as `id NOT IN (SELECT id FROM blocked)` would otherwise admit the
+//! rows that the cold part of `blocked` excludes. The client's whole message must therefore be one plain read, and the
+//! effect is limited to that message and to that table.
+
+use std::cell::Cell;
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    Spi,
+    pg_sys::{self, NodeTag, Oid},
+};
+
+use super::{dump_catalogs, syntax};
+use crate::{
+    catalog::{real_tables, table::Table},
+    delta::heap_part::{self, Parts},
+    error::Error,
+    pg::{catalog, portal, privilege, tree::Tree, xact},
+};
+
+/// The cursor from which pg_dump fetches the rows for INSERT statements.
+const CURSOR: &str = "_pg_dump_cursor";
+
+thread_local! {
+    /// The last relation, and whether the dump has all its rows. This saves a query for each FETCH.
+    static LAST: Cell<(Oid, bool)> = const { Cell::new((Oid::INVALID, false)) };
+}
+
+/// Decides which rows a statement of pg_dump sees. Returns true if it reads a table that is dumped with all rows.
+pub(super) fn begin(statement: Tree) -> bool {
+    if ![NodeTag::T_CopyStmt, NodeTag::T_DeclareCursorStmt, NodeTag::T_FetchStmt].contains(&statement.tag()) {
+        return false;
+    }
+    let Some(relation) = read_relation(statement) else {
+        refuse_filtered_part(statement);
+        return false;
+    };
+    let is_whole = match LAST.get() {
+        (last, is_whole) if last == relation && statement.tag() == NodeTag::T_FetchStmt => is_whole,
+        _ => dump_catalogs::has_all_rows(relation),
+    };
+    LAST.set((relation, is_whole));
+    if relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") {
+        heap_part::show_parts(Parts::OfAllTables);
+    } else if !is_whole {
+        refuse_reading_policy(relation);
+        let real_table = catalog::is_cold_schema(relation).then(|| Table::real_table_of(relation)).flatten();
+        heap_part::show_parts(Parts::Of(real_table.unwrap_or(relation)));
+    }
+    is_whole
+}
+
+/// pg_dump adds a condition for the configuration table of an extension. Such a query sees all rows, and the restore of
+/// the parts would then have the cold ones twice.
+fn refuse_filtered_part(statement: Tree) {
+    let relations: Vec<_> = match statement.downcast::<pg_sys::CopyStmt>() {
+        Some(copy) => syntax::range_vars(copy.query()).into_iter().map(syntax::resolve).collect(),
+        None => cursor_relations(statement),
+    };
+    if let Some(&table) = relations.first()
+        && real_tables::is_real_table(table)
+        && !dump_catalogs::has_all_rows(table)
+    {
+        refuse(table, "the query does more than read its columns");
+    }
+}
+
+/// Through a view or a function, a policy could read its own table, and would see only the heap part.
+fn refuse_reading_policy(table: Oid) {
+    let query = include_str!("../../sql/query/policy_may_read_tables.sql");
+    let ask = || Spi::connect(|client| client.select(query, None, &[table.into()])?.first().get_one::<bool>());
+    if real_tables::is_real_table(table)
+        && privilege::has_row_security(table, privilege::current_user())
+        && xact::with_snapshot(|| privilege::as_bootstrap_superuser(ask)) != Ok(Some(false))
+    {
+        refuse(table, "its policy could need the cold rows");
+    }
+}
+
+fn refuse(table: Oid, cause: &str) -> ! {
+    let name = catalog::qualified_name(table);
+    Error::refused(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        format!("coldfront: cannot dump {name} without its cold rows, because {cause}"),
+        "Set coldfront.dump_cold_rows to on, and do not use --include-foreign-data.",
+    )
+    .raise()
+}
+
+/// Returns the relations that a statement names if it declares the cursor of pg_dump.
+pub(super) fn cursor_relations(statement: Tree) -> Vec<Oid> {
+    let cursor = statement.downcast::<pg_sys::DeclareCursorStmt>().filter(|cursor| cursor.portalname() == CURSOR);
+    let query = cursor.and_then(|cursor| cursor.query().downcast::<pg_sys::Query>());
+    query.into_iter().flat_map(|query| query.rtable().iter()).map(|entry| entry.relid()).collect()
+}
+
+/// Returns the relation that the client's message reads, if it does nothing else.
+fn read_relation(beside: Tree) -> Option<Oid> {
+    let only_statement = |text: String| syntax::parse(beside, &text).exactly().map(|[statement]| statement.stmt());
+    let mut statement = only_statement(portal::message_text())?;
+    if let Some(fetch) = statement.downcast::<pg_sys::FetchStmt>() {
+        statement = only_statement(portal::cursor_text(&fetch.portalname())?)?;
+    }
+    let name = if let Some(copy) = statement.downcast::<pg_sys::CopyStmt>().filter(|copy| !copy.is_from()) {
+        copy.relation().or_else(|| plain_source(copy.query()?))?
+    } else {
+        let cursor = statement.downcast::<pg_sys::DeclareCursorStmt>();
+        plain_source(cursor.filter(|cursor| cursor.portalname() == CURSOR)?.query())?
+    };
+    Some(syntax::resolve(name)).filter(|relation| *relation != Oid::INVALID)
+}
+
+/// Returns the only relation of a raw query that consists of columns and constants.
+fn plain_source(query: Tree) -> Option<Tree<pg_sys::RangeVar>> {
+    use NodeTag::{T_A_Const, T_ColumnRef, T_List, T_RangeVar, T_ResTarget, T_SelectStmt};
+    let is_plain = |node: Tree| match node.tag() {
+        // The notation `t.f` can call a function.
+        T_ColumnRef => node.expect_kind::<pg_sys::ColumnRef>().fields().len() == 1,
+        tag => [T_A_Const, T_List, T_RangeVar, T_ResTarget, T_SelectStmt].contains(&tag),
+    };
+    let [name] = syntax::range_vars(query)[..] else { return None };
+    syntax::nodes(query).into_iter().all(is_plain).then_some(name)
+}

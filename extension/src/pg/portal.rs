@@ -1,0 +1,38 @@
+//! The statement that the client has sent, and the portals in which statements and cursors run.
+
+use pgrx::pg_sys;
+
+use super::{catalog, node};
+
+/// The portal of the innermost statement or cursor that is running.
+pub struct ActivePortal {
+    pub command: pg_sys::CommandTag::Type,
+    /// A cursor has a name, and the portal of a plain statement has none.
+    pub has_name: bool,
+}
+
+pub fn active() -> Option<ActivePortal> {
+    // SAFETY: the active portal is null or valid, and its name is a C string.
+    unsafe {
+        let portal = pg_sys::ActivePortal.as_ref()?;
+        Some(ActivePortal { command: portal.commandTag, has_name: *portal.name != 0 })
+    }
+}
+
+/// Returns the SQL that has opened a cursor, with any other statements of the same message.
+pub fn cursor_text(name: &str) -> Option<String> {
+    // SAFETY: the lookup returns null or a valid portal, whose text is null or a C string.
+    unsafe { pg_sys::GetPortalByName(node::c_string(name)).as_ref().map(|portal| catalog::text(portal.sourceText)) }
+}
+
+/// Returns the SQL of the client's current message, which can have several statements.
+pub fn message_text() -> String {
+    // SAFETY: the variable is null or a C string.
+    unsafe { catalog::text(pg_sys::debug_query_string) }
+}
+
+/// Returns the time at which that message arrived.
+pub fn message_time() -> pg_sys::TimestampTz {
+    // SAFETY: the function only reads a variable of this process.
+    unsafe { pg_sys::GetCurrentStatementStartTimestamp() }
+}

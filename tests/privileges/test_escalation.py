@@ -1,0 +1,227 @@
+"""Rollups, background workers and the handlers of DDL and dumps give an ordinary role no privileges of another."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import subprocess
+
+import psycopg
+import pytest
+from bare import Bare
+from conftest import SCRATCH
+from probe import Running, fails
+from stack import PG_HOME, wait_until
+
+pytestmark = pytest.mark.coldfront
+NUMBERS = itertools.count()
+TABLE = "CREATE TABLE t AS SELECT id, date '2020-01-01' + id AS day FROM generate_series(1, 10) AS id"
+ROLLUP = "CALL coldfront.create_rollup('r', 'SELECT day, {} AS total FROM t GROUP BY 1')"
+
+
+@pytest.fixture(scope="module")
+def bare():
+    settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.auto_maintenance": "off", "coldfront.maintenance_naptime": "1s"}
+    with Bare(SCRATCH / f"escalation-{os.getpid()}", **settings) as made:
+        with made.connect() as db:
+            db.execute(f"CREATE ROLE team; CREATE ROLE other LOGIN; CREATE ROLE app LOGIN IN ROLE team; GRANT CREATE ON DATABASE {db.info.dbname} TO app")
+        yield made
+
+
+@pytest.fixture
+def schema(bare):
+    name = f"s{next(NUMBERS)}"
+    with bare.connect() as db:
+        db.execute(f"CREATE SCHEMA {name} AUTHORIZATION app; GRANT ALL ON SCHEMA {name} TO team, other")
+    return name
+
+
+def connect(bare: Bare, schema: str, **options: str) -> psycopg.Connection:
+    return bare.connect(options=f"-c search_path={schema}", prepare_threshold=None, **options)
+
+
+@pytest.fixture
+def db(bare, schema):
+    with connect(bare, schema, user="app") as connection:
+        yield connection
+
+
+@pytest.fixture
+def superuser(bare, schema):
+    with connect(bare, schema) as connection:
+        yield connection
+
+
+@pytest.fixture
+def other(bare, schema):
+    with connect(bare, schema, user="other") as connection:
+        yield connection
+
+
+def value(db: psycopg.Connection, query: str):
+    return db.execute(query).fetchone()[0]
+
+
+def refresh_by_call(bare: Bare, schema: str) -> None:
+    # A session remembers the index expressions that it has folded.
+    with connect(bare, schema) as fresh:
+        fresh.execute("CALL coldfront.refresh_rollup('r')")
+
+
+def refresh_by_worker(bare: Bare, schema: str) -> None:
+    status = "FROM coldfront.stat_rollups WHERE rollup = 'r'::regclass"
+    with connect(bare, schema) as db:
+        db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = on")
+        db.execute("SELECT pg_reload_conf()")
+        try:
+            wait_until("the refresh", lambda: value(db, f"SELECT num_nonnulls(refreshed_at, trouble) {status}"), tail=bare.pg.log)
+        finally:
+            db.execute("ALTER SYSTEM SET coldfront.auto_maintenance = off")
+            db.execute("SELECT pg_reload_conf()")
+        assert value(db, f"SELECT trouble {status}") is None
+
+
+@pytest.mark.parametrize("refresh", [refresh_by_call, refresh_by_worker])
+def test_the_owner_of_a_source_gains_nothing_from_a_superuser_s_rollup(bare, schema, db, superuser, refresh):
+    db.execute(TABLE)
+    superuser.execute(ROLLUP.format("sum(id)"))
+    db.execute("""CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+                      ASSERT current_user = 'app', 'runs as ' || current_user; RETURN 1; END$$;
+                  CREATE INDEX ON t ((id + one()))""")
+    refresh(bare, schema)
+    assert value(superuser, "SELECT sum(total) FROM _r_stored") == 55
+
+
+def test_the_new_owner_of_a_rollup_gets_no_other_table(bare, schema, db, superuser):
+    db.execute(f"{TABLE}; CREATE SCHEMA {schema}_shared")
+    db.execute(ROLLUP.format("sum(id)"))
+    db.execute("ALTER TABLE _r_stored RENAME TO secret")
+    superuser.execute(f"CREATE TABLE {schema}_shared.secret AS SELECT 1 AS id")
+    secret = value(superuser, f"SELECT '{schema}_shared.secret'::regclass::oid")
+    swap = f"ALTER SCHEMA {schema} RENAME TO {schema}_old; ALTER SCHEMA {schema}_shared RENAME TO {schema}"
+    with connect(bare, schema, user="app") as second, second.transaction(force_rollback=True):
+        second.execute("LOCK TABLE secret IN ACCESS SHARE MODE")
+        change = Running(db, "ALTER VIEW r OWNER TO team")
+        wait_until("the wait for the stored table", lambda: value(superuser, f"SELECT pg_blocking_pids({change.pid})"))
+        fails(second, swap, "55P03")
+    assert change.join().error is None
+    db.execute(swap)
+    assert value(superuser, f"SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = {secret}") == superuser.info.user
+
+
+def test_a_schema_without_relations_of_other_roles_is_renamed_during_maintenance(schema, db, superuser):
+    db.execute(TABLE)
+    superuser.execute(f"SELECT coldfront._work_on('{schema}', 't')")
+    db.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; ALTER SCHEMA {schema} RENAME TO {schema}_old; COMMIT")
+    assert value(db, f"SELECT count(*) FROM {schema}_old.t") == 10
+
+
+def test_a_domain_is_found_inside_the_types_of_a_superuser(db, superuser):
+    db.execute("CREATE DOMAIN mine AS int")
+    superuser.execute("""CREATE TYPE pair AS (a int, b mine[]); CREATE DOMAIN wrapped AS pair; CREATE TYPE span AS RANGE (subtype = mine);
+                         CREATE TYPE harmless AS (a int, b text[])""")
+    types = "{mine, pair, wrapped[], span, span_multirange, harmless, date}"
+    assert value(superuser, f"SELECT array_agg(t::text) FROM unnest('{types}'::regtype[]) AS t WHERE NOT coldfront._may_run_checks(t)") == ["harmless", "date"]
+
+
+def test_the_login_of_a_worker_does_not_show_conflicting_rows(bare, schema, db, superuser):
+    """A real conflict needs a REST catalog, so report() stands in for check(), which is SECURITY DEFINER too."""
+    metadata = json.dumps({"properties": {"coldfront.conflict.1": json.dumps({"rows": 1, "columns": ["v"], "examples": ["(private)"]})}})
+    superuser.execute(f"""CREATE FUNCTION report() RETURNS text SECURITY DEFINER LANGUAGE sql
+                          AS $$SELECT problem FROM coldfront._check_conflicts('x', '{metadata}')$$""")
+    assert "only to administrators" in value(db, "SELECT report()")
+    db.execute(TABLE)
+    db.execute(ROLLUP.format("sum(id)"))
+    db.execute(f"""CREATE TABLE seen (problem text);
+                   CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+                       INSERT INTO {schema}.seen SELECT {schema}.report(); RETURN NULL; END$$;
+                   CREATE TRIGGER note AFTER INSERT ON _r_stored EXECUTE FUNCTION note()""")
+    refresh_by_worker(bare, schema)
+    assert value(db, "SELECT bool_or(problem LIKE '%private%') FROM seen") is False
+
+
+def test_like_does_not_run_a_cast_in_a_constraint_with_privileges(db):
+    db.execute("CREATE TYPE label AS ENUM ('a'); SET coldfront.real_tables = off")
+    db.execute("CREATE TABLE t (note text CHECK (note <> 'a'::label::text)) USING iceberg")
+    db.execute("""CREATE FUNCTION word(label) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+                      ASSERT current_user = 'app', 'runs as ' || current_user; RETURN 'a'; END$$;
+                  CREATE CAST (label AS text) WITH FUNCTION word""")
+    db.execute("CREATE TABLE copied (LIKE t INCLUDING CONSTRAINTS) USING heap")
+    fails(db, "INSERT INTO copied VALUES ('a')", "23514")
+
+
+@pytest.mark.parametrize("way", ["create", "label"])
+def test_a_new_table_does_not_take_over_the_view_of_another_role(db, other, schema, way):
+    aside = value(other, f"SELECT 'coldfront_' || left(md5('{schema}.t'), 16)")
+    other.execute(f"CREATE VIEW {aside} AS SELECT 1 AS id; GRANT SELECT ON {aside} TO PUBLIC")
+    if way == "create":
+        db.execute("SET coldfront.real_tables = off")
+        db.execute("CREATE TABLE t (id int, secret text) USING iceberg")
+    else:
+        db.execute("CREATE TABLE t (id int, secret text)")
+        db.execute("""SECURITY LABEL FOR coldfront ON TABLE t IS '{"kind": "decoupled", "is_view": true}'""")
+    assert not value(other, "SELECT has_table_privilege('t', 'SELECT')")
+
+
+def last_rows(db: psycopg.Connection, message: str) -> list[int]:
+    if message.startswith("COPY"):
+        with db.cursor().copy(message) as copy:
+            return [int(row[0]) for row in copy.rows()]
+    cursor = db.execute(message)
+    while cursor.nextset():
+        pass
+    return [row[0] for row in cursor] if cursor.description else []
+
+
+def test_an_imitated_dump_does_not_hide_cold_rows_from_a_policy(db, other, schema):
+    db.execute("CREATE TABLE blocked USING iceberg AS SELECT 1 AS id")
+    db.execute("SELECT coldfront.drain('blocked')")
+    db.execute("""INSERT INTO blocked VALUES (3);
+                  CREATE TABLE documents AS SELECT generate_series(1, 2) AS id; GRANT SELECT ON documents, blocked TO other;
+                  CREATE POLICY p ON documents USING (id NOT IN (SELECT id FROM blocked));
+                  ALTER TABLE documents ENABLE ROW LEVEL SECURITY""")
+    other.execute("CREATE FUNCTION lowest() RETURNS int RETURN (SELECT min(id) FROM documents)")
+    other.execute("SET application_name = pg_dump; SET coldfront.dump_cold_rows = off; SELECT set_config('search_path', '', false)")
+    declare, fetch = "DECLARE _pg_dump_cursor CURSOR FOR SELECT", "FETCH ALL FROM _pg_dump_cursor"
+    blocked, documents = f"{schema}.blocked", f"{schema}.documents"
+
+    def read(*messages: str) -> set[int]:
+        with other.transaction():
+            other.execute("SET TRANSACTION READ ONLY")
+            return set([last_rows(other, message) for message in messages][-1])
+
+    assert read(f"COPY {blocked} TO STDOUT") == read(f"{declare} id FROM ONLY {blocked}", fetch) == {3}
+    for messages in (
+        [f"TABLE {documents}"],
+        [f"COPY {documents} TO STDOUT"],
+        [f"COPY {blocked} TO STDOUT", f"TABLE {documents}"],
+        [f"{declare} id FROM {blocked}", f"{fetch}; TABLE {documents}"],
+        [f"{declare} d.id FROM {documents} AS d, {blocked}", fetch],
+    ):
+        assert read(*messages) == {2}, messages
+    for message in f"COPY (SELECT {schema}.lowest() FROM {blocked}) TO STDOUT", f"{declare} id FROM {blocked}; TABLE {documents}":
+        with pytest.raises(psycopg.errors.FeatureNotSupported, match="does more than read"):
+            read(message)
+
+    db.execute("ALTER TABLE blocked ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON blocked USING (id > 0)")
+    assert read(f"COPY {blocked} TO STDOUT") == {3}
+    db.execute("CREATE VIEW v AS TABLE blocked; GRANT SELECT ON v TO other; ALTER POLICY p ON blocked USING (id - 2 NOT IN (TABLE v))")
+    with pytest.raises(psycopg.errors.FeatureNotSupported, match="its policy"):
+        read(f"COPY {blocked} TO STDOUT")
+    other.execute("SET coldfront.dump_cold_rows = on")
+    assert read(f"COPY {blocked} TO STDOUT") == {1}
+
+
+def test_a_role_without_privileges_cannot_take_rows_out_of_a_dump(bare, db, other, schema):
+    def dump() -> str:
+        with bare.connect() as superuser:
+            command = [PG_HOME / "bin" / "pg_dump", "-d", superuser.info.dsn, f"--schema={schema}"]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    db.execute("CREATE TABLE t USING iceberg AS SELECT 'a cold row' AS note")
+    db.execute("SELECT coldfront.drain('t')")
+    assert "a cold row" in dump()
+    part = value(other, f"SELECT ftrelid FROM pg_foreign_table WHERE 'relation={schema}.t' = ANY (ftoptions)")
+    other.execute(f"CREATE VIEW v AS SELECT '{part}'::regclass IS NULL AS unused")
+    assert "a cold row" in dump()
