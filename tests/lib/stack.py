@@ -27,6 +27,7 @@ import psutil
 import psycopg
 
 import extension_objects
+import leftover_memory
 from ports import free_port, free_ports
 from waiting import StackError, has_exited, log_tail, patience, wait_until
 
@@ -354,13 +355,18 @@ class Postgres:
         # All are stopped first, so that none starts a process or reacts to the death of another.
         process.suspend()
         family = [process, *process.children(recursive=True)]
-        for number in (signal.SIGSTOP, signal.SIGKILL):
+
+        def signal_all(number: int) -> None:
             for member in family:
                 try:
                     member.send_signal(number)
                 except psutil.NoSuchProcess:
                     pass
-        wait_until("the processes of the killed server to end", lambda: all(map(has_exited, family)))
+
+        signal_all(signal.SIGSTOP)
+        with leftover_memory.freed_afterward(member.pid for member in family):
+            signal_all(signal.SIGKILL)
+            wait_until("the processes of the killed server to end", lambda: all(map(has_exited, family)))
         wait_until("the killed server to end", lambda: self.daemon.process() is None)
         (self.data / "postmaster.pid").unlink(missing_ok=True)
 
