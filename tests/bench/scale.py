@@ -1,9 +1,10 @@
 """Measures what grows with the size and the age of a table, and fails if a cost grows faster than its job.
 
-    scale.py [all|large|kills|files|updates|years|width]...      BENCH_SHORT=1 selects sizes that take about five minutes
+    scale.py [all|large|kills|ordinary|files|updates|years|width]...      BENCH_SHORT=1 selects sizes that take about five minutes
 
 large    tiers a table of payments by rows beside an application; BENCH_ROWS lists the sizes
 kills    repeats that at the first size, and kills the server at random, on average once a minute
+ordinary tiers a small table of payments with a pass that deletes its rows
 files    compares statements on 3,000 and 100,000 data files
 updates  updates 100,000 random cold rows, ten for each drain
 years    writes for four short recovery windows with 300 sessions, through retention, a failover and a wraparound
@@ -29,6 +30,7 @@ from stamp import write_results  # noqa: E402
 PARTS = {
     "large": scale_first_pass.large,
     "kills": scale_first_pass.kills,
+    "ordinary": scale_first_pass.ordinary,
     "files": scale_age.files,
     "updates": scale_age.updates,
     "years": scale_years.years,
