@@ -17,7 +17,7 @@ from stack import PG_HOME, wait_until
 pytestmark = pytest.mark.coldfront
 NUMBERS = itertools.count()
 TABLE = "CREATE TABLE t AS SELECT id, date '2020-01-01' + id AS day FROM generate_series(1, 10) AS id"
-ROLLUP = "CALL coldfront.create_rollup('r', 'SELECT day, {} AS total FROM t GROUP BY 1')"
+ROLLUP = "CALL coldfront.create_rollup('r', 'SELECT day, sum(id) AS total FROM t GROUP BY 1')"
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +85,7 @@ def refresh_by_worker(bare: Bare, schema: str) -> None:
 @pytest.mark.parametrize("refresh", [refresh_by_call, refresh_by_worker])
 def test_the_owner_of_a_source_gains_nothing_from_a_superuser_s_rollup(bare, schema, db, superuser, refresh):
     db.execute(TABLE)
-    superuser.execute(ROLLUP.format("sum(id)"))
+    superuser.execute(ROLLUP)
     db.execute("""CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
                       ASSERT current_user = 'app', 'runs as ' || current_user; RETURN 1; END$$;
                   CREATE INDEX ON t ((id + one()))""")
@@ -95,7 +95,7 @@ def test_the_owner_of_a_source_gains_nothing_from_a_superuser_s_rollup(bare, sch
 
 def test_the_new_owner_of_a_rollup_gets_no_other_table(bare, schema, db, superuser):
     db.execute(f"{TABLE}; CREATE SCHEMA {schema}_shared")
-    db.execute(ROLLUP.format("sum(id)"))
+    db.execute(ROLLUP)
     db.execute("ALTER TABLE _r_stored RENAME TO secret")
     superuser.execute(f"CREATE TABLE {schema}_shared.secret AS SELECT 1 AS id")
     secret = value(superuser, f"SELECT '{schema}_shared.secret'::regclass::oid")
@@ -132,7 +132,7 @@ def test_the_login_of_a_worker_does_not_show_conflicting_rows(bare, schema, db, 
                           AS $$SELECT problem FROM coldfront._check_conflicts('x', '{metadata}')$$""")
     assert "only to administrators" in value(db, "SELECT report()")
     db.execute(TABLE)
-    db.execute(ROLLUP.format("sum(id)"))
+    db.execute(ROLLUP)
     db.execute(f"""CREATE TABLE seen (problem text);
                    CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
                        INSERT INTO {schema}.seen SELECT {schema}.report(); RETURN NULL; END$$;

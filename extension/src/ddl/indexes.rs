@@ -139,7 +139,7 @@ pub fn before_commit() {
 pub fn end_transaction(committed: bool) {
     SHRUNK.take();
     // A portal is active while a concurrent statement commits one of its steps.
-    if !committed || portal::active().is_none() {
+    if !committed || !portal::has_active() {
         events::take_from(0);
     }
 }

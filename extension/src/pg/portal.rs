@@ -11,8 +11,15 @@ pub struct ActivePortal {
     pub has_name: bool,
 }
 
+/// Unlike [`active`], this may be called at the end of a transaction. A backend that is terminated during a statement
+/// frees its portal without resetting the pointer, and then commits the removal of its temporary tables.
+pub fn has_active() -> bool {
+    // SAFETY: the pointer is only compared.
+    !unsafe { pg_sys::ActivePortal }.is_null()
+}
+
 pub fn active() -> Option<ActivePortal> {
-    // SAFETY: the active portal is null or valid, and its name is a C string.
+    // SAFETY: during a statement, the active portal is null or valid, and its name is a C string.
     unsafe {
         let portal = pg_sys::ActivePortal.as_ref()?;
         Some(ActivePortal { command: portal.commandTag, has_name: *portal.name != 0 })

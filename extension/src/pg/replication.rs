@@ -4,7 +4,7 @@ use std::ffi::CString;
 
 use pgrx::pg_sys;
 
-use super::{catalog, config, handles::Rel, node};
+use super::{catalog, config, handles::Rel, node, wal};
 
 /// The origin that PostgreSQL reserves for changes that must not be replicated.
 pub const NOT_DECODED: pg_sys::RepOriginId = pg_sys::RepOriginId::MAX;
@@ -13,8 +13,7 @@ const SLOT_CONTROL_LOCK: usize = 37;
 
 /// Whether the WAL can be decoded.
 pub fn is_logical() -> bool {
-    // SAFETY: the setting is a plain variable of this process.
-    unsafe { pg_sys::wal_level >= pg_sys::WalLevel::WAL_LEVEL_LOGICAL as i32 }
+    wal::has_level(pg_sys::WalLevel::WAL_LEVEL_LOGICAL)
 }
 
 /// Runs `f`, whose changes of rows logical decoding does not report. It must not commit.

@@ -4,10 +4,17 @@ use std::ffi::CStr;
 
 use pgrx::pg_sys;
 
+use super::xact;
+
 /// Whether anything but crash recovery can replay the WAL that this server writes now.
 pub fn can_be_replayed_elsewhere() -> bool {
-    // SAFETY: the setting is constant after the server's start, and the function reads shared memory.
-    unsafe { pg_sys::wal_level >= pg_sys::WalLevel::WAL_LEVEL_REPLICA as i32 && !pg_sys::RecoveryInProgress() }
+    has_level(pg_sys::WalLevel::WAL_LEVEL_REPLICA) && !xact::is_on_standby()
+}
+
+/// Whether `wal_level` is at least this.
+pub fn has_level(level: pg_sys::WalLevel::Type) -> bool {
+    // SAFETY: the setting is constant after the server's start.
+    unsafe { pg_sys::wal_level >= level as i32 }
 }
 
 /// Whether the startup process is that of a standby or of a recovery from the archive, and not just of a crash.
