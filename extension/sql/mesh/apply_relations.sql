@@ -193,14 +193,19 @@ END
 $$;
 
 -- Whether a change from one description to another could evaluate an expression.
--- The names of user-defined types have a dot.
+-- The names of user-defined types have a dot. PostgreSQL evaluates the default of a new column, which can come from its
+-- domain, even in an empty table. Constants, sequences and built-in functions without arguments are harmless.
 CREATE OR REPLACE FUNCTION coldfront._runs_code(p_is jsonb, p_was jsonb, p_has_rows boolean) RETURNS boolean
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM jsonb_array_elements(p_is -> 'parts') AS p
                     WHERE (p ->> 'kind' = 'index' OR (p ->> 'kind' = 'check' AND p_has_rows))
                       AND (p_was -> 'parts' @> jsonb_build_array(p)) IS NOT TRUE)
         OR EXISTS (SELECT FROM jsonb_array_elements(p_is -> 'columns') AS c
-                    WHERE p_has_rows AND (c ?| '{default,generated}' OR c ->> 'type' LIKE '%.%')
+                    WHERE (p_has_rows AND (c ?| '{default,generated}' OR c ->> 'type' LIKE '%.%')
+                           OR c ->> 'default' !~ '^([^(]*|\w+\(\)|nextval\(''[^'']*''::regclass\))$'
+                           OR EXISTS (SELECT FROM pg_type
+                                       WHERE typdefaultbin IS NOT NULL
+                                         AND starts_with(c ->> 'type', format_type(oid, NULL))))
                       AND (p_was -> 'columns' @> jsonb_build_array(c - 'position')) IS NOT TRUE);
 $$;
 
@@ -289,11 +294,15 @@ DECLARE
     v_missing text[];
 BEGIN
     FOR v_grant IN SELECT g FROM jsonb_array_elements(v_now) AS g WHERE NOT p_grants @> jsonb_build_array(g) LOOP
-        EXECUTE format('REVOKE %s%s ON %s FROM %s', v_grant ->> 'privilege',
+        EXECUTE format('REVOKE %s%s ON %s FROM %s CASCADE', v_grant ->> 'privilege',
                        coalesce(' (' || quote_ident(v_grant ->> 'column') || ')', ''), v_object,
                        CASE WHEN (v_grant ->> 'is_public')::boolean THEN 'PUBLIC'
                             ELSE quote_ident(v_grant ->> 'role') END);
     END LOOP;
+    -- REVOKE cannot name another grantor, so what a grantee has passed on goes only with all other privileges.
+    PERFORM coldfront._remove_grants(p_relation::regclass)
+      WHERE NOT p_grants @> coldfront._grants(p_relation::regclass);
+    v_now := coldfront._grants(p_relation::regclass);
     FOR v_grant IN SELECT g FROM jsonb_array_elements(p_grants) AS g WHERE NOT v_now @> jsonb_build_array(g) LOOP
         IF (v_grant ->> 'is_public')::boolean OR EXISTS (SELECT FROM pg_roles WHERE rolname = v_grant ->> 'role') THEN
             EXECUTE format('GRANT %s%s ON %s TO %s%s', v_grant ->> 'privilege',
@@ -353,6 +362,91 @@ BEGIN
 END
 $$;
 
+-- Changes a relation from the definition p_was to p_is, either of which is NULL if the relation does not exist.
+-- Returns the reason if a part of the change has to wait.
+CREATE OR REPLACE FUNCTION coldfront._apply_definition(p_ref text, p_is jsonb, p_was jsonb, p_may_wait boolean)
+    RETURNS text
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_trouble text;
+    v_keeps_table boolean;
+    v_columns jsonb := coldfront._columns_by_number(p_was ->> 'foreign_table');
+    -- This server's stamps are named after this time, so it must outlast a change of the definition.
+    v_created timestamptz := (SELECT created_at FROM coldfront.tiered_views WHERE iceberg_table = p_ref);
+    -- These keys can change without re-creating the relation.
+    v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,vectors}';
+BEGIN
+    PERFORM coldfront._check_described_sequences(p_ref, p_is);
+    IF EXISTS (SELECT FROM coldfront.tiered_views AS t
+                WHERE iceberg_table = p_ref AND coldfront._kind(t) = 'by_partitions') THEN
+        -- No definition may replace a tiered table, not even one of this server that a failover has lost.
+        IF p_is IS NOT NULL AND (p_is ->> 'home')::integer IS DISTINCT FROM coldfront._node() THEN
+            RAISE EXCEPTION 'it is a tiered table on this server, but another server has taken it over';
+        END IF;
+        RETURN NULL;
+    ELSIF p_is ? 'home' AND p_is - v_aside - 'query' = p_was - v_aside - 'query' THEN
+        -- Only the cutoff has changed.
+        PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %I.%I AS %s',
+                                            p_is ->> 'schema', p_is ->> 'table', p_is ->> 'query'));
+    ELSIF p_is - v_aside IS DISTINCT FROM p_was - v_aside THEN
+        IF p_was ? 'real' AND NOT p_is ? 'real' THEN
+            RAISE EXCEPTION 'it is a table on this server, but a view on another';
+        ELSIF p_is ? 'real' AND NOT p_was ? 'real' THEN
+            PERFORM coldfront._unguarded(format('SELECT coldfront._convert_view(%L)',
+                                                format('%I.%I', p_was ->> 'schema', p_was ->> 'table')));
+        END IF;
+        -- Statements lock the view first.
+        PERFORM coldfront._lock_relation(to_regclass(format('%I.%I', schema_name, table_name)))
+           FROM coldfront.tiered_views
+          WHERE iceberg_table = p_ref;
+        -- The registry's triggers do not fire here. A read-only relation's row only disables maintenance.
+        DELETE FROM coldfront.maintenance_config AS c USING coldfront.tiered_views AS v
+         WHERE v.iceberg_table = p_ref AND (c.schema_name, c.table_name) = (v.schema_name, v.table_name)
+           AND (p_is IS NULL OR coldfront._kind(v) = 'read_only');
+        IF p_was ->> 'write_path' = 'wal' AND NOT p_was ? 'real' THEN
+            PERFORM coldfront._convert_if_view(t) FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref;
+        END IF;
+        -- A base table stays only if it can have undrained rows.
+        v_keeps_table := p_is IS NOT NULL
+                         AND (p_was ? 'real' OR p_is ? 'real' OR p_was ->> 'write_path' = 'wal') IS TRUE;
+        PERFORM coldfront._keep_described_sequences(p_is), coldfront._forget_relation(p_ref, v_keeps_table);
+        PERFORM coldfront._drop_delta(p_was ->> 'foreign_table', true), coldfront._forget_drains(p_ref)
+          WHERE NOT v_keeps_table;
+        IF p_is IS NOT NULL THEN
+            PERFORM coldfront._make_relation(p_ref, p_is);
+            UPDATE coldfront.tiered_views SET created_at = v_created
+             WHERE iceberg_table = p_ref AND v_created IS NOT NULL;
+        END IF;
+        IF p_is ? 'real' THEN
+            v_trouble := coldfront._follow_real_table(p_is, p_was, v_columns);
+            -- Neither a new table nor one that was on the path "lake" has rows to drain first.
+            PERFORM coldfront._mark_write_path(p_is ->> 'foreign_table', 'lake')
+              WHERE coalesce(p_was, p_is) ->> 'write_path' = 'lake';
+        ELSIF v_keeps_table THEN
+            v_trouble := coldfront._follow_base_table(p_is, p_was, v_columns);
+        ELSIF (p_is ->> 'is_writable')::boolean THEN
+            PERFORM coldfront._make_writable_view(p_is);
+        END IF;
+    END IF;
+    IF p_is IS NOT NULL THEN
+        PERFORM coldfront._follow_tokens(p_ref, p_is) WHERE p_is -> 'tokens' IS DISTINCT FROM p_was -> 'tokens';
+        UPDATE coldfront.tiered_views SET table_uuid = p_is ->> 'table_uuid'
+         WHERE iceberg_table = p_ref AND p_is ->> 'table_uuid' IS NOT NULL
+           AND table_uuid IS DISTINCT FROM p_is ->> 'table_uuid';
+        PERFORM coldfront._apply_vectors(t.schema_name, t.table_name, p_is -> 'vectors')
+           FROM coldfront.tiered_views AS t
+          WHERE t.iceberg_table = p_ref AND coldfront._describe_vectors(t) IS DISTINCT FROM p_is -> 'vectors';
+        v_trouble := coalesce(coldfront._grant_relation(p_is), v_trouble);
+        -- A table that the apply worker creates is new to the mesh. Any other may have rows of a predecessor.
+        IF p_was IS NULL AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE pid = pg_backend_pid()) THEN
+            PERFORM coldfront._skip_used_values(p_ref);
+        END IF;
+        v_trouble := coalesce(coldfront._follow_write_path(p_ref, p_is, p_may_wait), v_trouble);
+    END IF;
+    RETURN v_trouble;
+END
+$$;
+
 -- Applies the latest replicated definition of a relation. If that fails, _merge_relations retries it later.
 CREATE OR REPLACE FUNCTION coldfront._merge_relation(p_ref text, p_may_wait boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -361,12 +455,6 @@ DECLARE
     v_was     jsonb := coldfront._describe_relation(p_ref);
     v_version bigint;
     v_trouble text;
-    v_keeps_table boolean;
-    v_columns jsonb := coldfront._columns_by_number(v_was ->> 'foreign_table');
-    -- This server's stamps are named after this time, so it must outlast a change of the definition.
-    v_created timestamptz := (SELECT created_at FROM coldfront.tiered_views WHERE iceberg_table = p_ref);
-    -- These keys can change without re-creating the relation.
-    v_aside   text[] := '{owner,grants,table_uuid,write_path,sequences,tokens,vectors}';
 BEGIN
     SELECT description, version INTO v_is, v_version FROM coldfront.mesh_relations
      WHERE iceberg_table = p_ref
@@ -380,73 +468,12 @@ BEGIN
     BEGIN
         -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
-        IF EXISTS (SELECT FROM coldfront.tiered_views AS t
-                    WHERE iceberg_table = p_ref AND coldfront._kind(t) = 'by_partitions') THEN
-            -- No definition may replace a tiered table, not even one of this server that a failover has lost.
-            IF v_is IS NOT NULL AND (v_is ->> 'home')::integer IS DISTINCT FROM coldfront._node() THEN
-                RAISE EXCEPTION 'it is a tiered table on this server, but another server has taken it over';
-            END IF;
-            v_is := NULL;
-        ELSIF v_is ? 'home' AND v_is - v_aside - 'query' = v_was - v_aside - 'query' THEN
-            -- Only the cutoff has changed.
-            PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %I.%I AS %s',
-                                                v_is ->> 'schema', v_is ->> 'table', v_is ->> 'query'));
-        ELSIF v_is - v_aside IS DISTINCT FROM v_was - v_aside THEN
-            IF v_was ? 'real' AND NOT v_is ? 'real' THEN
-                RAISE EXCEPTION 'it is a table on this server, but a view on another';
-            ELSIF v_is ? 'real' AND NOT v_was ? 'real' THEN
-                PERFORM coldfront._unguarded(format('SELECT coldfront._convert_view(%L)',
-                                                    format('%I.%I', v_was ->> 'schema', v_was ->> 'table')));
-            END IF;
-            -- Statements lock the view first.
-            PERFORM coldfront._lock_relation(to_regclass(format('%I.%I', schema_name, table_name)))
-               FROM coldfront.tiered_views
-              WHERE iceberg_table = p_ref;
-            -- The registry's triggers do not fire here. A read-only relation's row only disables maintenance.
-            DELETE FROM coldfront.maintenance_config AS c USING coldfront.tiered_views AS v
-             WHERE v.iceberg_table = p_ref AND (c.schema_name, c.table_name) = (v.schema_name, v.table_name)
-               AND (v_is IS NULL OR coldfront._kind(v) = 'read_only');
-            IF v_was ->> 'write_path' = 'wal' AND NOT v_was ? 'real' THEN
-                PERFORM coldfront._convert_if_view(t) FROM coldfront.tiered_views AS t WHERE iceberg_table = p_ref;
-            END IF;
-            -- A base table stays only if it can have undrained rows.
-            v_keeps_table := v_is IS NOT NULL
-                             AND (v_was ? 'real' OR v_is ? 'real' OR v_was ->> 'write_path' = 'wal') IS TRUE;
-            PERFORM coldfront._keep_described_sequences(v_is), coldfront._forget_relation(p_ref, v_keeps_table);
-            PERFORM coldfront._drop_delta(v_was ->> 'foreign_table', true), coldfront._forget_drains(p_ref)
-              WHERE NOT v_keeps_table;
-            IF v_is IS NOT NULL THEN
-                PERFORM coldfront._make_relation(p_ref, v_is);
-                UPDATE coldfront.tiered_views SET created_at = v_created
-                 WHERE iceberg_table = p_ref AND v_created IS NOT NULL;
-            END IF;
-            IF v_is ? 'real' THEN
-                v_trouble := coldfront._follow_real_table(v_is, v_was, v_columns);
-                -- Neither a new table nor one that was on the path "lake" has rows to drain first.
-                PERFORM coldfront._mark_write_path(v_is ->> 'foreign_table', 'lake')
-                  WHERE coalesce(v_was, v_is) ->> 'write_path' = 'lake';
-            ELSIF v_keeps_table THEN
-                v_trouble := coldfront._follow_base_table(v_is, v_was, v_columns);
-            ELSIF (v_is ->> 'is_writable')::boolean THEN
-                PERFORM coldfront._make_writable_view(v_is);
-            END IF;
-        END IF;
-        IF v_is IS NOT NULL THEN
-            PERFORM coldfront._follow_tokens(p_ref, v_is) WHERE v_is -> 'tokens' IS DISTINCT FROM v_was -> 'tokens';
-            UPDATE coldfront.tiered_views SET table_uuid = v_is ->> 'table_uuid'
-             WHERE iceberg_table = p_ref AND v_is ->> 'table_uuid' IS NOT NULL
-               AND table_uuid IS DISTINCT FROM v_is ->> 'table_uuid';
-            PERFORM coldfront._apply_vectors(t.schema_name, t.table_name, v_is -> 'vectors')
-               FROM coldfront.tiered_views AS t
-              WHERE t.iceberg_table = p_ref AND coldfront._describe_vectors(t) IS DISTINCT FROM v_is -> 'vectors';
-            v_trouble := coalesce(coldfront._grant_relation(v_is), v_trouble);
-            -- A table that the apply worker creates is new to the mesh. Any other may have rows of a predecessor.
-            IF v_was IS NULL AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE pid = pg_backend_pid()) THEN
-                PERFORM coldfront._skip_used_values(p_ref);
-            END IF;
-            v_trouble := coalesce(coldfront._follow_write_path(p_ref, v_is, p_may_wait), v_trouble);
-        END IF;
-    EXCEPTION WHEN OTHERS THEN
+        -- Parsing a definition can run its owner's code, such as a function in a generated column.
+        v_trouble := coldfront._query_for_role(
+            to_regrole(quote_ident(coalesce(v_is, v_was) ->> 'owner')),
+            format('SELECT coldfront._apply_definition(%L, %L, %L, %L)', p_ref, v_is, v_was, p_may_wait));
+    -- OTHERS does not include a failed ASSERT in that code, which would stop the replication of the whole mesh.
+    EXCEPTION WHEN OTHERS OR assert_failure THEN
         v_trouble := SQLERRM;
         IF NOT EXISTS (SELECT FROM coldfront.mesh_relations WHERE iceberg_table = p_ref AND trouble = v_trouble) THEN
             RAISE WARNING 'coldfront: could not apply replicated definition of table %.%: %',

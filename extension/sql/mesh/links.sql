@@ -56,7 +56,8 @@ CREATE OR REPLACE FUNCTION coldfront._slot_name(p_node integer) RETURNS name
     SELECT format('coldfront_%s_%s', oid, p_node)::name FROM pg_database WHERE datname = current_database();
 $$;
 
--- Returns the subscription to each peer and that peer's slot on this server.
+-- Returns the subscription to each peer and that peer's slot on this server. An ordinary role can give its
+-- subscription such a name too, but it cannot create the slot.
 CREATE OR REPLACE FUNCTION coldfront._mesh_links(OUT node integer, OUT subscription oid, OUT is_enabled boolean,
                                                  OUT slot name)
     RETURNS SETOF record
@@ -64,10 +65,12 @@ CREATE OR REPLACE FUNCTION coldfront._mesh_links(OUT node integer, OUT subscript
     SELECT substr(s.subname, 11)::integer, s.oid, s.subenabled, l.slot_name
       FROM pg_subscription AS s JOIN pg_database AS d ON d.oid = s.subdbid AND d.datname = current_database()
       LEFT JOIN pg_replication_slots AS l ON l.slot_name = format('coldfront_%s_%s', d.oid, substr(s.subname, 11))
-     WHERE s.subname ~ '^coldfront_\d+$';
+     WHERE s.subname ~ '^coldfront_[1-9]\d{0,3}$'
+       AND (l.slot_name IS NOT NULL OR (SELECT rolsuper FROM pg_roles WHERE oid = s.subowner));
 $$;
 
--- Returns each peer's connection string, and the node number under which this server subscribes to it.
+-- Returns each peer's connection string, and the node number under which this server subscribes to it. These addresses
+-- receive the lake's credentials, so only a superuser may control them.
 CREATE OR REPLACE FUNCTION coldfront._mesh_addresses(OUT node integer, OUT name text, OUT dsn text,
                                                      OUT own_node integer)
     RETURNS SETOF record
@@ -75,7 +78,8 @@ CREATE OR REPLACE FUNCTION coldfront._mesh_addresses(OUT node integer, OUT name 
     SELECT m.node, m.name, s.subconninfo, coalesce(substring(s.subslotname FROM '_(\d+)$')::integer, coldfront._node())
       FROM coldfront.mesh_servers AS m
       JOIN coldfront._mesh_links() AS l USING (node)
-      JOIN pg_subscription AS s ON s.oid = l.subscription;
+      JOIN pg_subscription AS s ON s.oid = l.subscription
+      JOIN pg_roles AS r ON r.oid = s.subowner AND r.rolsuper;
 $$;
 
 -- Returns the state of the two streams of each link.

@@ -288,6 +288,22 @@ BEGIN
 END
 $$;
 
+-- Does the same for the relations whose owner has changed. See extension/src/ddl/reassign.rs.
+CREATE OR REPLACE FUNCTION coldfront._publish_owners() RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_changed text[] := ARRAY(SELECT iceberg_table
+                                FROM coldfront.tiered_views AS t
+                                JOIN coldfront.mesh_relations AS m USING (iceberg_table)
+                                JOIN pg_class AS c ON c.oid = coldfront._view_of(t)
+                               WHERE pg_get_userbyid(c.relowner) <> m.description ->> 'owner');
+BEGIN
+    IF v_changed <> '{}' THEN
+        UPDATE coldfront.tiered_views SET iceberg_table = iceberg_table WHERE iceberg_table = ANY (v_changed);
+    END IF;
+END
+$$;
+
 -- Whether all writers of a table on this server drain it at COMMIT, without counting the index p_new.
 CREATE OR REPLACE FUNCTION coldfront._drains_at_commit(p_ref text, p_new oid) RETURNS boolean
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

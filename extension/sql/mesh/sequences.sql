@@ -17,6 +17,27 @@ BEGIN
 END
 $$;
 
+-- Refuses a definition that names a sequence of another role on this server. The next two functions find sequences by
+-- their names, and would give that one to the owner of the relation.
+CREATE OR REPLACE FUNCTION coldfront._check_described_sequences(p_ref text, p_is jsonb) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_sequence regclass;
+BEGIN
+    SELECT c.oid INTO v_sequence
+      FROM jsonb_array_elements(nullif(p_is -> 'sequences', 'null')) AS described
+      JOIN pg_class AS c ON c.oid = to_regclass(format('%I.%I', described ->> 'schema', described ->> 'name'))
+     WHERE pg_has_role(to_regrole(quote_ident(p_is ->> 'owner')), c.relowner, 'USAGE') IS NOT TRUE
+       AND c.oid NOT IN (SELECT s.sequence
+                           FROM coldfront.tiered_views AS t, coldfront._sequences_of(coldfront._view_of(t)) AS s
+                          WHERE t.iceberg_table = p_ref);
+    IF FOUND THEN
+        RAISE EXCEPTION 'sequence % already exists on this server, and belongs to another role', v_sequence
+            USING ERRCODE = '42P07';
+    END IF;
+END
+$$;
+
 -- Runs before a relation is re-created. Creates missing sequences, and detaches existing ones so that they are not
 -- dropped with the old relation.
 CREATE OR REPLACE FUNCTION coldfront._keep_described_sequences(p_is jsonb) RETURNS void

@@ -227,6 +227,23 @@ CREATE OR REPLACE FUNCTION coldfront._expression_text(p_tree pg_node_tree, p_tab
     SELECT pg_get_expr(coldfront._expression_at(p_tree, p_member, true), p_table);
 $$;
 
+-- Like replace(), but skips the matches that begin inside a quoted name or a literal. The quotes of the replacement
+-- could end that token, and turn the rest of a user's text into SQL.
+CREATE OR REPLACE FUNCTION coldfront._replace_code(p_sql text, p_from text, p_to text) RETURNS text
+    LANGUAGE plpgsql IMMUTABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_pieces text[] := string_to_array(p_sql, p_from);
+    v_result text := v_pieces[1];
+    v_piece  text;
+BEGIN
+    FOREACH v_piece IN ARRAY v_pieces[2:] LOOP
+        v_result := v_result || CASE WHEN v_result ~ $re$^(?:'[^']*'|"[^"]*"|[^'"])*\Z$re$ THEN p_to ELSE p_from END
+                    || v_piece;
+    END LOOP;
+    RETURN v_result;
+END
+$$;
+
 -- Applies _expression_text to one or two stored expressions, or lists of them, within the text of a definition.
 CREATE OR REPLACE FUNCTION coldfront._portable(p_definition text, p_tree pg_node_tree, p_table oid,
                                                p_second_tree pg_node_tree DEFAULT NULL) RETURNS text
@@ -249,7 +266,7 @@ BEGIN
          WHERE named <> printed
          ORDER BY length(printed) DESC
     LOOP
-        p_definition := replace(p_definition, v_printed, '(' || v_named || ')');
+        p_definition := coldfront._replace_code(p_definition, v_printed, '(' || v_named || ')');
     END LOOP;
     RETURN p_definition;
 END

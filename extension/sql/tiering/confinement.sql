@@ -28,6 +28,11 @@ BEGIN
 END
 $$;
 
+-- Returns the value of a query in which the code of ordinary roles has only the privileges of p_role, or those of
+-- PUBLIC if that is NULL. It serves a table that does not exist yet. Only superusers may call this.
+CREATE OR REPLACE FUNCTION coldfront._query_for_role(p_role oid, p_query text) RETURNS text
+    LANGUAGE c AS 'MODULE_PATHNAME', '_query_for_role_wrapper';
+
 -- Runs one statement on a table in that way, in any session. Only administrators may call this.
 CREATE OR REPLACE FUNCTION coldfront._run_confined(p_table regclass, p_statement text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_call';

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The predefined role `pg_use_reserved_connections`, which has no privilege on any object beyond those of PUBLIC.
-const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
+pub const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
 
 thread_local! {
     /// The ordinary role for which the session is working.

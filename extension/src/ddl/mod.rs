@@ -36,6 +36,7 @@ pub mod plan;
 pub mod real_constraints;
 pub mod real_statements;
 pub mod real_tables;
+pub mod reassign;
 mod rename;
 pub mod replication;
 pub mod restore;

@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{registry, table_changes},
     ddl::{
-        base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, restore, restore_labels,
+        base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
         time_travel_grants, views,
     },
     delta::tokens,
@@ -88,8 +88,10 @@ unsafe extern "C-unwind" fn process_utility(
             if may_change_access {
                 part_access::after(redirected);
             }
-            if redirected.tag() == pg_sys::NodeTag::T_DropOwnedStmt {
-                time_travel_grants::after(redirected);
+            match redirected.tag() {
+                pg_sys::NodeTag::T_DropOwnedStmt => time_travel_grants::after(redirected),
+                pg_sys::NodeTag::T_ReassignOwnedStmt => reassign::after(),
+                _ => {}
             }
             if table::is_loading_dump() && context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL {
                 restore_labels::after(redirected);

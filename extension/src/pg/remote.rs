@@ -17,6 +17,10 @@ use super::{
 /// The SQLSTATE prefix 57P, packed as `MAKE_SQLSTATE` does.
 const SESSION_ENDED: i32 = (b'5' - b'0') as i32 | ((b'7' - b'0') as i32) << 6 | ((b'P' - b'0') as i32) << 12;
 
+/// The owner of a database can change these settings for all its sessions, and with them where a quoted literal ends.
+const PIN_LITERALS: &str = "SELECT pg_catalog.set_config('standard_conforming_strings', 'on', false), \
+    pg_catalog.set_config('client_encoding', pg_catalog.current_setting('server_encoding'), false)";
+
 /// A session on a server.
 pub struct Remote {
     connection: *mut pg_sys::WalReceiverConn,
@@ -55,7 +59,9 @@ impl Remote {
         if connection.is_null() {
             return Err(Failure::of(&error));
         }
-        Ok(Self { connection })
+        let mut remote = Self { connection };
+        remote.run(PIN_LITERALS, 2)?;
+        Ok(remote)
     }
 
     /// Runs a command during commit or abort, when no ERROR may be raised.

@@ -7,7 +7,7 @@ use std::{cell::Cell, ffi::CString};
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    PgMemoryContexts, pg_extern, pg_guard,
+    PgMemoryContexts, Spi, pg_extern, pg_guard,
     pg_sys::{self, Datum, Oid},
 };
 
@@ -116,4 +116,9 @@ fn _keep_schema_names() {
 #[pg_extern]
 fn _confine_session(role: Oid, reads_source: bool) {
     confinement::confine_session(role, reads_source);
+}
+
+#[pg_extern]
+fn _query_for_role(role: Option<Oid>, query: &str) -> pgrx::spi::Result<Option<String>> {
+    confinement::to(role.unwrap_or(confinement::UNPRIVILEGED_ROLE), || Spi::get_one(query))
 }
