@@ -372,8 +372,13 @@ def test_the_files_of_tables_are_out_of_reach(stack, schema_db):
     fails(db, f"COPY secret TO '{url}'", "42501")
     db.execute(f"CREATE TEMP TABLE mine (id int); COPY mine FROM '{url}'")
     db.execute(f"CREATE ROLE {name} IN ROLE coldfront_read_files; GRANT ALL ON mine TO {name}; SET ROLE {name}")
-    for spelling in (url, url.replace("/data/", "/d*/"), url.replace("s3://", "s3a://")):
-        assert "files of Iceberg tables" in fails(db, f"COPY mine FROM '{spelling}'", "42501").diag.message_primary
+    # The client of the store removes this character from its requests.
+    disguised = url.replace("/data/", "/da\U0010fffdta/")
+    for spelling in (url, disguised, url.replace("/data/", "/d*/"), url.replace("s3://", "s3a://")):
+        message = fails(db, f"COPY mine FROM '{spelling}'", "42501").diag.message_primary
+        assert "files of Iceberg tables" in message and spelling in message, "a pattern must not reveal the names of files"
+    db.execute("RESET ROLE")
+    fails(db, f"COPY secret TO '{disguised}'", "42501")
 
 
 @pytest.fixture

@@ -35,7 +35,9 @@ impl ErrorContext<'_> {
 /// Translates a DuckDB error.
 pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
     let names = at.gateway.map(|(_, endpoint)| endpoint).into_iter().chain([CATALOG_ALIAS]);
-    let error = &Error::new(error.kind, names.fold(error.message.clone(), |text, name| without_numbers(&text, name)));
+    // The user did not write the SQL in DuckDB's excerpt, and its literals must not be taken for DuckDB's words.
+    let without_excerpt = error.message.split("\n\nLINE ").next().unwrap_or_default().to_owned();
+    let error = &Error::new(error.kind, names.fold(without_excerpt, |text, name| without_numbers(&text, name)));
     let text = error.message.as_str();
     if error.is_interrupt() {
         return super::canceled();
@@ -54,7 +56,7 @@ pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
         return failure;
     }
     // DuckDB's message goes on to recommend a DuckDB setting, which does not apply here.
-    if text.contains("More than one row returned by a subquery") {
+    if !quotes_data && text.contains("More than one row returned by a subquery") {
         return failure(
             rules::state::CARDINALITY_VIOLATION,
             "more than one row returned by a subquery used as an expression",
@@ -71,7 +73,7 @@ pub fn from_duckdb(error: &Error, at: &ErrorContext<'_>) -> Failure {
     {
         return super::from_spill(&SpillError::SessionFull { limit_kb });
     }
-    if is_disk_full(error, at) {
+    if !quotes_data && is_disk_full(error, at) {
         return disk_full(text, at);
     }
     if error.kind == Kind::OutOfMemory {
@@ -101,10 +103,9 @@ fn statement_error(error: &Error) -> Failure {
     Failure { detail: rest.map(str::to_owned), ..failure(state, message) }
 }
 
-/// Splits a message into its first line and DuckDB's explanation. The statement excerpt is dropped, because the user
-/// did not write that SQL.
+/// Splits a message into its first line and DuckDB's explanation.
 fn body(text: &str) -> (&str, Option<&str>) {
-    let text = text.split("\n\nLINE ").next().unwrap_or(text).trim();
+    let text = text.trim();
     match text.split_once('\n') {
         // DuckDB's suggestions name internal objects.
         Some((first, rest)) if rest.trim().is_empty() || rest.trim().starts_with("Did you mean") => {
@@ -278,6 +279,8 @@ mod tests {
                 "22003",
             ),
             ("Conversion Error: Could not convert string 'abc' to INT32\n\nLINE 1: …", "22P02"),
+            ("Conversion Error: Could not convert string 'the spill directory' to INT32", "22P02"),
+            ("Out of Range Error: Overflow in addition\n\nLINE 1: SELECT 'database has been invalidated'", "22003"),
             ("Conversion Error: invalid date field format: \"x\", expected format is (YYYY-MM-DD)", "22007"),
             ("Conversion Error: date field value out of range: \"2024-13-01\"", "22008"),
             ("Conversion Error: Could not cast value 99999 to DECIMAL(4,0)", "22003"),

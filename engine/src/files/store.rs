@@ -109,7 +109,7 @@ impl FileStore {
         }
         files.sort_by(|a, b| a.url.cmp(&b.url));
         if !self.may_read_tables {
-            self.refuse_tables(files.iter().map(|file| file.url.as_str()), is_canceled)?;
+            self.refuse_tables(pattern, files.iter().map(|file| file.url.as_str()), is_canceled)?;
         }
         Ok(files)
     }
@@ -165,9 +165,11 @@ impl FileStore {
     }
 
     /// Fails if a URL is in the embedded lake, or in the directory `data` or `metadata` of any Iceberg table. Local
-    /// files are exempt, because the roles that may use them have access to all files of the server.
+    /// files are exempt, because the roles that may use them have access to all files of the server. The error names
+    /// only the `pattern` that the user has written, because the names of its matches are protected too.
     pub fn refuse_tables<'a>(
         &self,
+        pattern: &str,
         urls: impl Iterator<Item = &'a str>,
         is_canceled: IsCanceled<'_>,
     ) -> Result<(), Failure> {
@@ -175,7 +177,11 @@ impl FileStore {
         let warehouse = lake.is_embedded().then(|| bucket_and_key(&lake.warehouse) + "/");
         let mut checked = HashSet::new();
         for url in urls.filter(|url| ObjectUrl::parse(url).scheme != "file") {
-            let mut is_table = warehouse.as_ref().is_some_and(|prefix| bucket_and_key(url).starts_with(prefix));
+            // The client removes this marker from its requests, which could thus reach any object. A table bucket
+            // has nothing but tables, and cannot be listed.
+            let mut is_table = url.contains(store::object_url::EMPTY_SEGMENT)
+                || ObjectUrl::parse(url).is_managed()
+                || warehouse.as_ref().is_some_and(|prefix| bucket_and_key(url).starts_with(prefix));
             // Azure reads a backslash as a slash.
             let plain = url.replace('\\', "/");
             let key_start = plain.len() - ObjectUrl::parse(&plain).key.len();
@@ -187,7 +193,7 @@ impl FileStore {
             }
             if is_table {
                 let message =
-                    format!("permission denied for file \"{url}\", which is among the files of Iceberg tables");
+                    format!("permission denied for file \"{pattern}\", which is among the files of Iceberg tables");
                 let hint = "Use a location outside the warehouse, and read a table with a query.";
                 return Err(with_hint(failure(sqlstate::INSUFFICIENT_PRIVILEGE, message), hint));
             }

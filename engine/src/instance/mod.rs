@@ -123,7 +123,9 @@ impl Instance {
 
     /// Translates the error of a request that began at `since`, and marks the instance as broken if it is fatal.
     pub fn explain(&self, error: &Error, since: Instant) -> Failure {
-        if error.kind == Kind::Fatal || error.message.contains("database has been invalidated") {
+        // A message can quote the text of a user, so only a statement that fails proves what it says.
+        let is_usable = || self.database.connect().and_then(|mut connection| connection.execute("SELECT 1")).is_ok();
+        if error.kind == Kind::Fatal || (error.message.contains("database has been invalidated") && !is_usable()) {
             self.broken.store(true, Ordering::Release);
             tracing::error!(instance = self.number, %error, "a DuckDB instance is broken");
         }

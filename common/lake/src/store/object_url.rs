@@ -13,7 +13,7 @@ use crate::store::StoreError;
 
 /// Represents an empty segment in a [`Path`], which cannot have one, and is removed from the request. Some writers
 /// produce keys such as `table//data/file` if a table's location ends with a slash.
-pub(super) const EMPTY_SEGMENT: &str = "\u{10FFFD}";
+pub const EMPTY_SEGMENT: &str = "\u{10FFFD}";
 pub(super) const EMPTY_SEGMENT_ENCODED: &str = "%F4%8F%BF%BD";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
