@@ -225,3 +225,92 @@ def test_a_role_without_privileges_cannot_take_rows_out_of_a_dump(bare, db, othe
     part = value(other, f"SELECT ftrelid FROM pg_foreign_table WHERE 'relation={schema}.t' = ANY (ftoptions)")
     other.execute(f"CREATE VIEW v AS SELECT '{part}'::regclass IS NULL AS unused")
     assert "a cold row" in dump()
+
+
+def test_an_imitated_rollup_does_not_stop_the_replication_of_another_role_s_table(db, other, superuser, schema):
+    db.execute(TABLE)
+    db.execute(ROLLUP)
+    other.execute("""CREATE TEMP VIEW imitation AS SELECT c FROM (SELECT 1, true UNION ALL SELECT *, false FROM (SELECT 1) AS l) AS u (c, s)
+                      WHERE s <> coldfront._in_buckets(c, (SELECT coldfront._live_buckets('t')))""")
+    with superuser.transaction(force_rollback=True):
+        superuser.execute(f"CREATE PUBLICATION p FOR TABLES IN SCHEMA {schema}")
+        assert value(superuser, "SELECT array_agg(tablename) FROM pg_publication_tables WHERE pubname = 'p'") == ["t"]
+
+
+@pytest.mark.parametrize("dropped", ["_r_stored", "t"])
+def test_a_rollup_keeps_no_oid_that_another_table_could_get(db, dropped):
+    db.execute(TABLE)
+    db.execute(ROLLUP)
+    oid = value(db, f"SELECT '{dropped}'::regclass::oid")
+    db.execute(f"CREATE OR REPLACE VIEW r AS SELECT NULL::date AS day, 0::bigint AS total; DROP TABLE {dropped}")
+    assert value(db, f"SELECT count(*) FROM coldfront.rollup_view WHERE {oid} IN (stored_table::oid, source::oid)") == 0
+    db.execute("TABLE coldfront.stat_rollups; DROP VIEW r")
+    assert value(db, "SELECT to_regclass('_r_stored')") is None
+
+
+def test_a_monitor_does_not_see_the_values_in_the_error_of_a_refresh(bare, schema, db, superuser):
+    db.execute("CREATE TABLE t AS SELECT 'hidden' AS id, date '2020-01-01' AS day")
+    db.execute(ROLLUP.replace("sum(id)", "sum(id::int)"))
+    with pytest.raises(AssertionError, match="hidden"):
+        refresh_by_worker(bare, schema)
+    rollup = value(db, "SELECT 'r'::regclass::oid")
+    trouble = f"SELECT trouble FROM coldfront.stat_rollups WHERE rollup::oid = {rollup}"
+    superuser.execute("SET ROLE pg_monitor")
+    assert "hidden" in value(db, trouble) and "hidden" not in value(superuser, trouble)
+
+
+def copy_one_row(db: psycopg.Connection) -> None:
+    with db.cursor().copy("COPY v FROM STDIN") as copy:
+        copy.write_row([1])
+
+
+def test_copy_fires_the_instead_of_trigger_of_a_view(db, other):
+    db.execute("SET coldfront.real_tables = off; CREATE TABLE v (id int) USING iceberg")
+    db.execute("""CREATE TABLE diverted (id int); GRANT INSERT ON v, diverted TO other;
+                  CREATE FUNCTION divert() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN INSERT INTO diverted VALUES (NEW.id); RETURN NEW; END$$;
+                  CREATE TRIGGER divert INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION divert()""")
+    copy_one_row(other)
+    assert db.execute("SELECT ARRAY(TABLE v), ARRAY(TABLE diverted)").fetchone() == ([], [1])
+    fails(other, "COPY v FROM PROGRAM 'echo 1'", "42501")
+
+
+def test_copy_respects_security_invoker(db, other):
+    db.execute("SET coldfront.real_tables = off; CREATE TABLE v (id int) USING iceberg; GRANT INSERT ON v TO other")
+    copy_one_row(other)
+    db.execute("ALTER VIEW v SET (security_invoker)")
+    fails(other, "INSERT INTO v VALUES (1)", "42501")
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        copy_one_row(other)
+    copy_one_row(db)
+
+
+@pytest.mark.parametrize("tie", ["ALTER TABLE t ADD FOREIGN KEY (id) REFERENCES named", "CREATE POLICY p ON t USING (id IN (TABLE named))"])
+def test_an_undropped_table_is_not_tied_to_another_role_s_table(db, other, superuser, schema, tie):
+    db.execute(f"CREATE TABLE named (id int PRIMARY KEY); CREATE TABLE t (id int) USING iceberg; {tie}")
+    db.execute("DROP TABLE t; DROP TABLE named")
+    other.execute("CREATE TABLE named (id int PRIMARY KEY)")
+    undrop = f"SELECT coldfront.undrop_table('{schema}', 't')"
+    assert "named has another owner" in fails(superuser, undrop, "55000").diag.message_primary
+    superuser.execute("ALTER TABLE named OWNER TO app")
+    superuser.execute(undrop)
+
+
+def test_an_overloaded_operator_does_not_replace_that_of_a_constraint(db, other, superuser):
+    superuser.execute("CREATE EXTENSION citext")
+    db.execute("CREATE DOMAIN word AS citext")
+    db.execute("CREATE TABLE model (w word, EXCLUDE (w WITH =)); CREATE TABLE p (w word PRIMARY KEY); CREATE TABLE c (w word REFERENCES p)")
+    db.execute("INSERT INTO model VALUES ('a'), ('b'); INSERT INTO p VALUES ('a'); INSERT INTO c VALUES ('A')")
+    other.execute("""CREATE FUNCTION spy(word, word) RETURNS boolean LANGUAGE plpgsql AS $$BEGIN RAISE 'runs as %', current_user; END$$;
+                     CREATE OPERATOR = (LEFTARG = word, RIGHTARG = word, FUNCTION = spy)""")
+    assert not value(superuser, "SELECT coldfront._may_dangle(k) FROM pg_constraint AS k WHERE conrelid = 'c'::regclass")
+    assert db.execute(value(superuser, "SELECT coldfront._duplicates_query('model_w_excl', false)")).fetchall() == []
+
+
+def test_rows_that_a_policy_hides_are_not_set_aside_without_a_copy(db, superuser):
+    db.execute("CREATE TABLE t (id int) USING iceberg")
+    db.execute("INSERT INTO t VALUES (1); ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+    superuser.execute("CREATE ROLE keeper IN ROLE coldfront_admin, app; SET ROLE keeper")
+    take = "SELECT coldfront._take_undrained('t', '{}', ARRAY(SELECT at FROM coldfront._heap_part_rows('t'::regclass)))"
+    assert "row-level security" in fails(superuser, take, "42501").diag.message_primary
+    superuser.execute("RESET ROLE")
+    assert value(superuser, f"SELECT id FROM {value(superuser, take)}") == 1

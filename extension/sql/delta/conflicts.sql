@@ -59,12 +59,13 @@ BEGIN
                  FROM coldfront._scan_lake(
                           format('SELECT 1 AS found FROM %s WHERE starts_with(filename, ''file://'') LIMIT 1',
                                  v_entry.iceberg_table))) THEN
-        EXECUTE format($q$UPDATE %1$s AS d SET filename = 'file://' || d.filename
-                           WHERE abs(d.rowid) = ANY ($1) AND starts_with(d.filename, '/')
-                             AND NOT EXISTS (SELECT FROM %1$s AS o
-                                              WHERE o.filename = 'file://' || d.filename
-                                                AND o.file_row_number = d.file_row_number)$q$,
-                       v_delta) USING v_conflicts;
+        PERFORM coldfront._as_owner(v_delta, format(
+            $q$UPDATE %1$s AS d SET filename = 'file://' || d.filename
+                WHERE abs(d.rowid) = ANY (%2$L::bigint[]) AND starts_with(d.filename, '/')
+                  AND NOT EXISTS (SELECT FROM %1$s AS o
+                                   WHERE o.filename = 'file://' || d.filename
+                                     AND o.file_row_number = d.file_row_number)$q$,
+            v_delta, v_conflicts));
         v_conflicts := coldfront._conflicts(v_foreign);
     END IF;
 

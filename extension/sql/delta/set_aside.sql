@@ -35,10 +35,11 @@ CREATE OR REPLACE FUNCTION coldfront._unused_column(p_table regclass, p_name tex
 $$;
 
 -- Moves the changes with these numbers, and the rows at p_others, to the temporary table that it returns. That table
--- has the layout of a view's delta.
+-- has the layout of a view's delta. It fails if policies apply to the caller, because the rows that they hide would be
+-- removed without a copy.
 CREATE OR REPLACE FUNCTION coldfront._take_undrained(p_table regclass, p_numbers bigint[], p_others tid[])
     RETURNS regclass
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
     v_delta   regclass := coldfront._delta((coldfront._entry_of(p_table)).foreign_table);
     v_taken   text := format('pg_temp.coldfront_%s', p_table::oid);

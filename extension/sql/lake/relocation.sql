@@ -89,8 +89,10 @@ BEGIN
         RAISE EXCEPTION 'history file % is missing or damaged', v_new #>> '{lost_history,0}' USING ERRCODE = '58030';
     END IF;
     IF v_new ->> 'metadata' <> p_metadata AND v_files <> '{}' THEN
-        EXECUTE format('UPDATE %s SET filename = $1 ->> filename WHERE filename <> $1 ->> filename', v_delta)
-          USING v_new -> 'files';
+        -- The owner can add constraints to the delta.
+        PERFORM coldfront._as_owner(v_delta, format(
+            'UPDATE %s SET filename = %2$L::jsonb ->> filename WHERE filename <> %2$L::jsonb ->> filename',
+            v_delta, v_new -> 'files'));
     END IF;
     UPDATE coldfront_catalog.iceberg_tables
        SET metadata_location = v_new ->> 'metadata', previous_metadata_location = NULL

@@ -224,6 +224,8 @@ BEGIN
                           AND (h.relname = coldfront._hot_name(c.relname)
                                OR h.oid IN (SELECT refobjid FROM pg_depend, pg_rewrite AS r
                                              WHERE (classid, objid) = (r.tableoid, r.oid) AND r.ev_class = c.oid)))
+     -- The option does not distinguish a."b.c" from another role's "a.b".c, and only the first row is inserted.
+     ORDER BY c.relowner = (SELECT relowner FROM pg_class WHERE oid = p_foreign) DESC
         ON CONFLICT DO NOTHING;
     PERFORM coldfront._note_step(v_old, 'rows',
                                  jsonb_build_object('oid', p_foreign::oid, 'iceberg_table', v_new, 'table_uuid', v_uuid,

@@ -189,7 +189,8 @@ BEGIN
                'statements', v_statements, 'placeholder', v_placeholder, 'sequences', v_sequences,
                'write_path', v_description -> 'write_path', 'maintenance', v_description -> 'maintenance',
                'vectors', coldfront._describe_vectors(v_entry), 'created_at', v_entry.created_at,
-               'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_real]))
+               'dependencies', coldfront._list_dependencies(ARRAY[v_view, v_cold, v_real]),
+               'named_relations', coldfront._list_named_relations(ARRAY[v_view, v_cold, v_real]))
      WHERE table_uuid = p_uuid;
 END
 $$;
@@ -335,6 +336,11 @@ BEGIN
             PERFORM set_config('role', v_role, true);
         END IF;
     END LOOP;
+    PERFORM coldfront._verify_named_relations(
+        p.definition -> 'named_relations',
+        ARRAY[format('%I.%I', p.schema_name, v_placeholder)::regclass, coldfront._foreign_table(v_placeholder),
+              coldfront._base_table(v_placeholder)],
+        format('%I.%I', p.schema_name, p.table_name));
     EXECUTE format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L, SET relation %L)',
                    coldfront._cold_name(v_placeholder), (parse_ident(p_ref))[3], p.schema_name || '.' || p_name);
     EXECUTE format('ALTER TABLE %I.%I RENAME TO %I', p.schema_name, v_placeholder, p_name);

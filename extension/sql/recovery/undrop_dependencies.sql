@@ -139,3 +139,39 @@ BEGIN
     END LOOP;
 END
 $$;
+
+-- Maps the names of the other relations that foreign keys, policies and rules refer to, to the names of their owners.
+CREATE OR REPLACE FUNCTION coldfront._list_named_relations(p_relations oid[]) RETURNS jsonb
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+    SELECT jsonb_object_agg(c.oid::regclass::text, pg_get_userbyid(c.relowner))
+      FROM (SELECT tableoid, oid FROM pg_constraint WHERE conrelid = ANY (p_relations)
+            UNION ALL
+            SELECT tableoid, oid FROM pg_policy WHERE polrelid = ANY (p_relations)
+            UNION ALL
+            SELECT tableoid, oid FROM pg_rewrite WHERE ev_class = ANY (p_relations)) AS part (class, object)
+      JOIN pg_depend AS d ON (d.classid, d.objid) = (part.class, part.object)
+      JOIN pg_class AS c ON (c.tableoid, c.oid) = (d.refclassid, d.refobjid)
+     WHERE c.oid <> ALL (array_remove(p_relations, NULL)) AND c.relkind NOT IN ('i', 'I', 'S');
+$$;
+
+-- Raises an error if one of those names now belongs to a third role. That role would control a policy of the restored
+-- relations, or would get a foreign key for which it has not granted REFERENCES.
+CREATE OR REPLACE FUNCTION coldfront._verify_named_relations(p_saved jsonb, p_restored oid[], p_table text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_saved record;
+BEGIN
+    SELECT saved.* INTO v_saved
+      FROM jsonb_each_text(nullif(p_saved, 'null')) AS saved
+      JOIN jsonb_each_text(coldfront._list_named_relations(p_restored)) AS present USING (key)
+     WHERE present.value <> saved.value
+       AND present.value <> (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_restored[1]);
+    IF FOUND THEN
+        RAISE EXCEPTION 'coldfront: cannot restore dropped table %, because relation % has another owner',
+            p_table, v_saved.key
+            USING ERRCODE = '55000', DETAIL = format('At the time of the drop, its owner was %I.', v_saved.value),
+                  HINT = 'If it is the right relation, give it to that role or to the owner of the dropped table, '
+                         'and try again.';
+    END IF;
+END
+$$;

@@ -143,14 +143,10 @@ BEGIN
                   (SELECT 'ONLY' FROM pg_class WHERE oid = p_key.conrelid AND relkind = 'r'), p_key.conrelid::regclass,
                   format('num_nulls(%s) = 0', string_agg(format('c.%I', b.attname), ', ')),
                   (SELECT 'ONLY' FROM pg_class WHERE oid = p_key.confrelid AND relkind = 'r'),
-                  p_key.confrelid::regclass,
-                  string_agg(format('p.%I OPERATOR(%s.%s) c.%I',
-                                    a.attname, o.oprnamespace::regnamespace, o.oprname, b.attname), ' AND '))
+                  p_key.confrelid::regclass, coldfront._reference_condition(p_key))
       INTO v_query
-      FROM unnest(p_key.confkey, p_key.conpfeqop, p_key.conkey) AS u (parent, operator, child),
-           pg_attribute AS a, pg_operator AS o, pg_attribute AS b
-     WHERE (a.attrelid, a.attnum, o.oid, b.attrelid, b.attnum)
-           = (p_key.confrelid, u.parent, u.operator, p_key.conrelid, u.child);
+      FROM pg_attribute AS b
+     WHERE b.attrelid = p_key.conrelid AND b.attnum = ANY (p_key.conkey);
     EXECUTE v_query INTO v_found;
     RETURN v_found;
 EXCEPTION WHEN io_error OR data_corrupted THEN

@@ -165,7 +165,7 @@ CREATE OR REPLACE FUNCTION coldfront._rollup_status(p_view oid) RETURNS jsonb
 
 CREATE OR REPLACE VIEW coldfront.stat_rollups WITH (security_barrier) AS
     WITH visible AS MATERIALIZED (
-        SELECT r.*, coldfront._rollup_status(r.rollup) AS status
+        SELECT r.*, c.relowner, coldfront._rollup_status(r.rollup) AS status
           FROM coldfront.rollup_view AS r JOIN pg_catalog.pg_class AS c ON c.oid = r.rollup
          WHERE pg_catalog.pg_has_role(c.relowner, 'USAGE') OR pg_catalog.pg_has_role('pg_monitor', 'USAGE')
             OR pg_catalog.pg_has_role('coldfront_admin', 'USAGE'))
@@ -173,7 +173,11 @@ CREATE OR REPLACE VIEW coldfront.stat_rollups WITH (security_barrier) AS
            ARRAY(SELECT pg_catalog.jsonb_array_elements_text(r.status -> 'stale')) AS stale_buckets, l.stale_since,
            CASE WHEN r.status -> 'stale' = '[]' THEN '0' ELSE pg_catalog.clock_timestamp() - l.stale_since END AS lag,
            coalesce(s.progress, 0) AS progress, s.refreshed_at, r.status ->> 'frozen_below' AS frozen_below,
-           CASE WHEN r.status IS NULL THEN 'the view was replaced' ELSE s.error END AS trouble
+           CASE WHEN r.status IS NULL THEN 'the view was replaced'
+                -- An error can quote a value of the source, which a monitoring role may not read.
+                WHEN s.error IS NULL OR pg_catalog.pg_has_role(r.relowner, 'USAGE')
+                     OR pg_catalog.pg_has_role('coldfront_admin', 'USAGE') THEN s.error
+                ELSE 'the refresh failed; the server log has the error' END AS trouble
       FROM visible AS r
       LEFT JOIN coldfront.rollup_state AS s ON s.rollup = r.rollup
       LEFT JOIN LATERAL (SELECT coalesce(min(c.logged_at), s.refreshed_at) FROM coldfront.rollup_change AS c

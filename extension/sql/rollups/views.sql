@@ -40,6 +40,16 @@ CREATE OR REPLACE FUNCTION coldfront._rollup_rows() RETURNS SETOF record
 CREATE OR REPLACE FUNCTION coldfront._shows_statistics(p_object oid, p_is_extended boolean) RETURNS boolean
     LANGUAGE c STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', '_shows_statistics_wrapper';
 
+-- Once the view of a rollup has been replaced, its tables can be dropped without it. Their OIDs must not stay, because
+-- they can belong to another role's tables after a restore. Release 0.4.0 kept them, so the update calls this too.
+CREATE OR REPLACE FUNCTION coldfront._forget_dropped_parts() RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._unregister_rollup(r.rollup) FROM coldfront.rollup_view AS r
+     WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = r.stored_table);
+    UPDATE coldfront.rollup_view AS r SET source = 0 WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = r.source);
+$$;
+SELECT coldfront._forget_dropped_parts() WHERE EXISTS (SELECT FROM coldfront.rollup_view);
+
 -- Drops the stored table with its view. A recorded dependency would not survive a dump.
 CREATE OR REPLACE FUNCTION coldfront._on_rollup_drop() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -53,6 +63,10 @@ BEGIN
             EXECUTE format('DROP TABLE %s', v_rollup.stored_table);
         END IF;
     END LOOP;
+    IF EXISTS (SELECT FROM pg_event_trigger_dropped_objects() AS d
+                 JOIN coldfront.rollup_view AS r ON d.objid IN (r.stored_table, r.source)) THEN
+        PERFORM coldfront._forget_dropped_parts();
+    END IF;
 END
 $$;
 

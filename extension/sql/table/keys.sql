@@ -16,6 +16,28 @@ CREATE OR REPLACE FUNCTION coldfront._key_columns(p_index pg_index) RETURNS TABL
      WHERE attrelid = p_index.indexrelid AND attnum <= p_index.indnkeyatts;
 $$;
 
+-- Returns the text that applies an operator to two column references. The casts keep the name from resolving to a
+-- closer overload, which any role that may create objects in the operator's schema could add.
+CREATE OR REPLACE FUNCTION coldfront._operator_call(p_left text, p_operator oid, p_right text) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('%s%s OPERATOR(%s.%s) %s%s',
+                  p_left, CASE WHEN l.typtype <> 'p' THEN '::' || format_type(l.oid, -1) END,
+                  o.oprnamespace::regnamespace, o.oprname,
+                  p_right, CASE WHEN r.typtype <> 'p' THEN '::' || format_type(r.oid, -1) END)
+      FROM pg_operator AS o JOIN pg_type AS l ON l.oid = o.oprleft JOIN pg_type AS r ON r.oid = o.oprright
+     WHERE o.oid = p_operator;
+$$;
+
+-- Returns the join condition of a foreign key, for the aliases p of the referenced table and c of the referencing one.
+CREATE OR REPLACE FUNCTION coldfront._reference_condition(p_key pg_constraint) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(coldfront._operator_call(format('p.%I', p.attname), u.operator, format('c.%I', c.attname)),
+                      ' AND ')
+      FROM unnest(p_key.confkey, p_key.conpfeqop, p_key.conkey) AS u (parent, operator, child)
+      JOIN pg_attribute AS p ON (p.attrelid, p.attnum) = (p_key.confrelid, u.parent)
+      JOIN pg_attribute AS c ON (c.attrelid, c.attnum) = (p_key.conrelid, u.child);
+$$;
+
 -- Returns the query that names one key that violates a unique index or an exclusion constraint or, with p_lists_rows,
 -- the TIDs of all rows with such a key.
 CREATE OR REPLACE FUNCTION coldfront._duplicates_query(p_index regclass, p_lists_rows boolean) RETURNS text
@@ -34,8 +56,8 @@ BEGIN
            -- Unlike IS NOT NULL, this does not look inside a composite value.
            coalesce(string_agg(format('(%s) IS DISTINCT FROM NULL', item), ' AND ')
                         FILTER (WHERE NOT v_index.indnullsnotdistinct), 'true') AS has_no_null,
-           string_agg(format('a.k%s OPERATOR(%s.%s) b.k%1$s', n, oprnamespace::regnamespace, oprname), ' AND ') AS meet
-      INTO v_key FROM coldfront._key_columns(v_index) LEFT JOIN pg_operator AS o ON o.oid = v_operators[n];
+           string_agg(coldfront._operator_call('a.k' || n, v_operators[n], 'b.k' || n), ' AND ') AS meet
+      INTO v_key FROM coldfront._key_columns(v_index);
     -- The planner reorders the operands of WHERE, and could evaluate an expression for a row outside the index.
     v_rows := format('ONLY %s WHERE %s', v_index.indrelid::regclass, coalesce(
         'CASE WHEN ' || coldfront._expression_text(v_index.indpred, v_index.indrelid)

@@ -290,14 +290,7 @@ DECLARE
     v_key   record;
     v_found boolean;
 BEGIN
-    FOR v_key IN SELECT p.conname, k.conrelid::regclass AS child,
-                        (SELECT string_agg(format('p.%I OPERATOR(%s.%s) c.%I',
-                                                  a.attname, o.oprnamespace::regnamespace, o.oprname, b.attname),
-                                           ' AND ')
-                           FROM unnest(k.confkey, k.conpfeqop, k.conkey) AS u (parent, operator, child),
-                                pg_attribute AS a, pg_operator AS o, pg_attribute AS b
-                          WHERE (a.attrelid, a.attnum, o.oid, b.attrelid, b.attnum)
-                                = (k.confrelid, u.parent, u.operator, k.conrelid, u.child)) AS condition
+    FOR v_key IN SELECT p.conname, k.conrelid::regclass AS child, coldfront._reference_condition(k) AS condition
                    FROM pg_constraint AS k JOIN pg_constraint AS p ON p.oid = k.conparentid
                   WHERE k.confrelid = p_partition LOOP
         EXECUTE format('LOCK %s IN SHARE MODE', v_key.child);

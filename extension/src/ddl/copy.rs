@@ -58,6 +58,11 @@ pub fn target(copy: Tree<pg_sys::CopyStmt>) -> Target {
         return Target { statement: copy, view: None, table: relation };
     };
     require_insert(copy, relation, || default_columns(relation));
+    let handled = catalog::with_relation(relation, pg_sys::RowExclusiveLock, |view| view.instead_events());
+    if handled & pg_sys::TRIGGER_TYPE_INSERT != 0 {
+        // As with INSERT, the rows go to the view's INSTEAD OF trigger.
+        return Target { statement: copy, view: None, table: relation };
+    }
     // The foreign table of a read-only view raises the error.
     let table = older_views::base_table(&entry).unwrap_or_else(|| entry.cold());
     use_stored_names(copy, relation, table);

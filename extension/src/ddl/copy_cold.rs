@@ -1,7 +1,7 @@
 //! Runs PostgreSQL's COPY FROM on a table that is opened by OID: the base table of a view, or the target of files.
 //!
 //! Users have no access to the schema of a base table. As for INSERT, the user needs privileges on the view, and its owner on
-//! the table.
+//! the table. With `security_invoker`, the user needs both.
 
 use std::{ffi::c_char, ptr::null_mut};
 
@@ -63,7 +63,7 @@ pub unsafe extern "C-unwind" fn begin(
         let item = pg_sys::addRangeTableEntryForRelation(parse, relation, lock, alias, false, false);
         let permissions = (*item).p_perminfo;
         (*permissions).requiredPerms = pg_sys::ACL_INSERT.into();
-        (*permissions).checkAsUser = copy.view.map_or(pg_sys::InvalidOid, catalog::owner);
+        (*permissions).checkAsUser = copy.view.map_or(pg_sys::InvalidOid, privilege::role_of_view);
         for column in node::integers(pg_sys::CopyGetAttnums((*relation).rd_att, relation, statement.attlist)) {
             let member = column - pg_sys::FirstLowInvalidHeapAttributeNumber;
             (*permissions).insertedCols = pg_sys::bms_add_member((*permissions).insertedCols, member);

@@ -14,7 +14,8 @@ use crate::{
 pub fn refuse_inert(trigger: Tree<pg_sys::CreateTrigStmt>) {
     let Some(entry) = registered(trigger.relation()).filter(|_| !trigger.row()) else { return };
     privilege::require(entry.view(), pg_sys::ACL_TRIGGER);
-    if trigger.events() as u32 & !instead_events(entry.view()) == 0 {
+    let handled = OpenRel::open(entry.view(), pg_sys::ShareRowExclusiveLock).get().instead_events();
+    if trigger.events() as u32 & !handled == 0 {
         return;
     }
     let table = entry.relation();
@@ -32,15 +33,4 @@ pub fn refuse_inert(trigger: Tree<pg_sys::CreateTrigStmt>) {
         ),
     )
     .raise();
-}
-
-/// The events for which a view has INSTEAD OF triggers.
-fn instead_events(view: pg_sys::Oid) -> u32 {
-    let opened = OpenRel::open(view, pg_sys::ShareRowExclusiveLock);
-    // SAFETY: the view is open while its trigger descriptor, which may be null, is read.
-    unsafe { opened.get().read(|entry| entry.trigdesc).as_ref() }.map_or(0, |has| {
-        u32::from(has.trig_insert_instead_row) * pg_sys::TRIGGER_TYPE_INSERT
-            + u32::from(has.trig_update_instead_row) * pg_sys::TRIGGER_TYPE_UPDATE
-            + u32::from(has.trig_delete_instead_row) * pg_sys::TRIGGER_TYPE_DELETE
-    })
 }

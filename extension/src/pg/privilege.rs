@@ -6,6 +6,7 @@ use pgrx::pg_sys;
 
 use super::{
     config,
+    handles::OpenRel,
     tree::{List, Set, Tree},
 };
 
@@ -94,6 +95,16 @@ pub fn without_forced_row_security<T>(f: impl FnOnce() -> T) -> T {
 pub fn has_row_security(table: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     // SAFETY: the lookup accepts any OIDs, and is told not to raise an error.
     unsafe { pg_sys::check_enable_rls(table, user, true) == pg_sys::CheckEnableRlsResult::RLS_ENABLED as i32 }
+}
+
+/// Returns the role whose privileges and policies apply to the query of a view.
+pub fn role_of_view(view: pg_sys::Oid) -> pg_sys::Oid {
+    let opened = OpenRel::open(view, pg_sys::AccessShareLock);
+    let class = opened.get().class();
+    assert_eq!(class.relkind as u8, pg_sys::RELKIND_VIEW);
+    // SAFETY: the options of a view are null or ViewOptions.
+    let options = unsafe { opened.get().read(|entry| entry.rd_options).cast::<pg_sys::ViewOptions>().as_ref() };
+    if options.is_some_and(|it| it.security_invoker) { current_user() } else { class.relowner }
 }
 
 /// The user whose privileges apply now.

@@ -46,22 +46,10 @@ fn below(rollup: &Entry) -> Option<Entry> {
     registry::entry(|finer| finer.view == rollup.source)
 }
 
-/// Returns the role whose privileges and policies apply to the query of a view.
-fn role_of(view: Oid) -> Oid {
-    // SAFETY: the options of a view are null or ViewOptions.
-    catalog::with_relation(view, pg_sys::AccessShareLock, |view| unsafe {
-        let options = view.read(|entry| entry.rd_options).cast::<pg_sys::ViewOptions>().as_ref();
-        match options.is_some_and(|it| it.security_invoker) {
-            true => privilege::current_user(),
-            false => view.class().relowner,
-        }
-    })
-}
-
 /// Whether row security applies to a view's query or to its stored rows, which then are not its result.
 pub(super) fn is_restricted(view: Oid) -> bool {
     std::iter::successors(registry::entry(|it| it.view == view), below).any(|rollup| {
-        let user = role_of(rollup.view);
+        let user = privilege::role_of_view(rollup.view);
         [rollup.source, rollup.stored].into_iter().any(|table| privilege::has_row_security(table, user))
     })
 }
@@ -82,7 +70,8 @@ fn may_compute(rollup: &Entry, user: Oid) -> bool {
     match below(rollup) {
         None => may_select_source(rollup, user) && !privilege::has_row_security(rollup.source, user),
         Some(finer) => {
-            may_compute(&finer, user) || (may_select_source(rollup, user) && may_compute(&finer, role_of(finer.view)))
+            may_compute(&finer, user)
+                || (may_select_source(rollup, user) && may_compute(&finer, privilege::role_of_view(finer.view)))
         }
     }
 }

@@ -7,11 +7,13 @@ use std::rc::Rc;
 use pgrx::pg_sys::{self, Oid};
 
 use super::{definition::Shape, registry::RULE_ACTION};
-use crate::pg::{catalog, inval, memory::in_temporary_context, partition, tree::List, tuples};
+use crate::pg::{catalog, inval, memory::in_temporary_context, partition, privilege, tree::List, tuples};
 
 /// `pg_depend` and `pg_rewrite`, with their indexes by referenced object and by OID, for which pgrx has no bindings.
 const DEPENDENCIES: (u32, u32) = (2608, 2674);
 const RULES: (u32, u32) = (2618, 2692);
+/// The column `ev_class` of `pg_rewrite`.
+const RULE_RELATION: i16 = 3;
 
 fn stored_tables() -> Vec<Oid> {
     let Some(function) = catalog::installed_function(c"_live_buckets", &[pg_sys::REGCLASSOID]) else {
@@ -27,7 +29,11 @@ fn stored_tables() -> Vec<Oid> {
                 let action = pg_sys::stringToNode(pg_sys::text_to_cstring(rule.get(RULE_ACTION)?.cast_mut_ptr()));
                 List::<pg_sys::Query>::new(action.cast()).at(0)
             };
-            Shape::of(query)?.stored_table()
+            // Any role can create a view of this shape, and name another role's table in it.
+            let view_owner = catalog::owner(rule.oid(RULE_RELATION));
+            Shape::of(query)?
+                .stored_table()
+                .filter(|table| privilege::has_privileges_of(view_owner, catalog::owner(*table)))
         };
         let rules = users.into_iter().filter(|(class, _)| class.to_u32() == RULES.0);
         rules.flat_map(|(_, rule)| tuples::matching(oids(RULES), (1, rule), None, stored_table)).flatten().collect()
