@@ -318,6 +318,8 @@ def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
         # This library calls these functions during DDL. They have nothing to do for the tables of this test.
         for function in "_has_wrong_generated_values", "_note_wrong_generated_values", "_follow_time_unit":
             second.execute(f"CREATE FUNCTION coldfront.{function}(regclass) RETURNS boolean RETURN false")
+        # It also passes this function an argument that the older one finds by itself.
+        second.execute("CREATE FUNCTION coldfront._hide_base_table(regclass, regclass) RETURNS void RETURN coldfront._hide_base_table($1)")
         wait_for_new_links(first, second)
         replicate_ddl(first, second, "newer")
         # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.
