@@ -378,6 +378,8 @@ def test_a_killed_backend_in_an_insert(pg, gates, watcher):
     staged(pg, known)
     os.kill(running.pid, signal.SIGKILL)
     running.fails("57P02", None)
+    # The client can notice the kill before the postmaster does, which accepts connections until then.
+    wait_until("the postmaster to reap the backend", lambda: not psutil.pid_exists(running.pid))
     wait_until("PostgreSQL to be back", lambda: pg.connect().close() is None, 30, pg.pg.log)
     with pg.connect() as db:
         assert contents(db) == before
