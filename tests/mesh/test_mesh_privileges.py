@@ -72,6 +72,7 @@ def test_a_default_waits_for_its_owner(servers, column):
     first.execute(f"CREATE ROLE {owner}")
     run_as("app", "CREATE DOMAIN with_default AS text DEFAULT current_setting('port')", *servers)
     run_as(owner, "CREATE TABLE t (id bigserial, at timestamptz DEFAULT now(), n int DEFAULT 0) USING iceberg", first)
+    assert trouble(*servers) == f"there is no role {owner}"
     run_as(owner, f"ALTER TABLE t ADD late {column}", first)
     assert trouble(*servers) == f"there is no role {owner}"
     assert len(second.execute("TABLE t").description) == 3
@@ -183,3 +184,17 @@ def test_the_name_of_a_publication_does_not_open_the_internal_tables(servers, tm
         first.execute(f"INSERT INTO pg_subscription_rel VALUES ({subscription}, 'coldfront.tiered_views'::regclass, 'r', '0/1')")
         run_as("app", "ALTER SUBSCRIPTION s DISABLE", first)
         assert value(first, f"SELECT count(*) FROM pg_subscription_rel WHERE srsubid = {subscription}") == 0
+
+
+def test_a_link_keeps_its_tables_while_its_owner_is_no_superuser(servers):
+    first, second = servers
+    tables = "SELECT array_agg(srrelid ORDER BY srrelid) FROM pg_subscription_rel"
+    before = value(second, tables)
+    with second.transaction():
+        second.execute("CREATE ROLE former_admin SUPERUSER LOGIN; ALTER SUBSCRIPTION coldfront_1 OWNER TO former_admin")
+        # A starting worker examines the tables as this statement does.
+        second.execute("ALTER ROLE former_admin NOSUPERUSER; ALTER SUBSCRIPTION coldfront_1 ENABLE")
+        assert value(second, tables) == before
+        second.execute("ALTER SUBSCRIPTION coldfront_1 OWNER TO CURRENT_USER")
+    run_as("app", "CREATE TABLE t (a int) USING iceberg", first)
+    assert trouble(*servers) is None
