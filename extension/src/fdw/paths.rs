@@ -49,8 +49,7 @@ pub unsafe extern "C-unwind" fn rel_size(
     let cold = table_uuid::registered_table(relation);
     let condition = condition(root, rel);
     if condition.is_some_and(|condition| bounds::is_not_true(condition)) {
-        // SAFETY: the relation is valid, and has no paths yet.
-        unsafe { pg_sys::mark_dummy_rel(rel.as_ptr()) };
+        rel.mark_dummy();
     }
     let mut why_local = None;
     let (mut remote, mut keys, mut local, mut is_gated) = (Vec::new(), Vec::new(), Vec::new(), false);

@@ -95,6 +95,12 @@ impl Tree<'_, RelOptInfo> {
         unsafe { pg_sys::is_dummy_rel(self.as_ptr()) }
     }
 
+    /// Replaces all paths with one that returns no rows.
+    pub fn mark_dummy(self) {
+        // SAFETY: the relation is valid, and its former paths are not freed.
+        unsafe { pg_sys::mark_dummy_rel(self.as_ptr()) }
+    }
+
     /// Makes an estimate as if the table had another number of rows.
     pub fn with_tuples<T>(self, tuples: f64, estimate: impl FnOnce() -> T) -> T {
         // SAFETY: the relation outlives the call, and no reference points to it.

@@ -135,8 +135,7 @@ pub unsafe extern "C-unwind" fn replace(
     with_real_table(entry.relid(), |table| {
         let lake = Lake::of(table).ok().flatten();
         if lake.as_ref().is_some_and(|lake| lake.is_empty_tier()) {
-            // SAFETY: the relation is valid, and none of its paths is in use.
-            return unsafe { pg_sys::mark_dummy_rel(rel.as_ptr()) };
+            return rel.mark_dummy();
         }
         if !table_rows::has_only_hot_rows(entry) {
             // SAFETY: a relation needs no partial path.
