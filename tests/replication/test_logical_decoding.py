@@ -286,3 +286,33 @@ def test_foreign_keys_see_all_rows_of_a_large_statement(bare, here, form, tmp_pa
     here.execute("ALTER TABLE heap ADD FOREIGN KEY (id) REFERENCES t ON DELETE CASCADE")
     here.execute("DELETE FROM t")
     assert here.execute("TABLE heap").fetchall() == []
+
+
+ROLLED_BACK_DDL = {
+    "rewrite": "ALTER TABLE t ALTER v TYPE integer USING length(v)",
+    "savepoints": """SAVEPOINT a; CREATE TABLE one (LIKE heap); SAVEPOINT b; CREATE TABLE two (LIKE heap); ALTER TABLE heap RENAME v TO w;
+                     RELEASE b; SAVEPOINT c; ALTER TABLE heap DROP ts; ROLLBACK TO a""",
+    "only a child writes": """SAVEPOINT kept; ALTER TABLE heap ALTER v SET NOT NULL; RELEASE kept; SAVEPOINT a; SAVEPOINT b;
+                              CREATE TABLE one (LIKE heap); CREATE TABLE two (LIKE heap); RELEASE b; ROLLBACK TO a""",
+}
+
+
+@pytest.mark.parametrize("ddl", ROLLED_BACK_DDL)
+def test_changes_after_rolled_back_ddl_have_the_columns_of_their_time(bare, here, tmp_path, ddl):
+    """VACUUM frees the TIDs of the rolled-back catalog rows for the later statements of the same transaction. Whether a wrong
+    column results depends on the pages, but a server with assertions notices each reuse."""
+    make(bare, here, "wal", tmp_path)
+    here.execute("VACUUM FULL pg_attribute")
+    here.execute(slot())
+    with bare.connect() as migration, migration.transaction():
+        migration.execute(f"ALTER TABLE heap RENAME id TO id0; {ROLLED_BACK_DDL[ddl]}")
+        here.execute("VACUUM (INDEX_CLEANUP ON) pg_attribute")
+        for n in range(100):
+            migration.execute(f"INSERT INTO heap VALUES ({n}, NULL, 'x'); ALTER TABLE heap RENAME id{n} TO id{n + 1}")
+    expected = [f"table public.heap: INSERT: id{n}[integer]:{n} ts[date]:null v[text]:'x'" for n in range(100)]
+    changes = "SELECT array_agg(data) FROM pg_logical_slot_peek_changes('s', NULL, NULL, 'stream-changes', %s) WHERE data ^@ %s"
+    assert here.execute(changes, ["off", "table"]).fetchone() == (expected,)
+    # Each change is now spilled to disk, or streamed before the commit.
+    here.execute("SET debug_logical_replication_streaming = immediate")
+    assert here.execute(changes, ["off", "table"]).fetchone() == (expected,)
+    assert len(here.execute(changes, ["on", "streaming change"]).fetchone()[0]) == len(expected)

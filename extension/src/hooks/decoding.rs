@@ -3,6 +3,7 @@
 //!
 //! A publication of all tables cannot exclude any, and other plugins have no publications. PostgreSQL offers no hook here,
 //! so the routines that decode heap records are wrapped, and put a filter in front of the callbacks of the plugin.
+//! The routine for transaction records is wrapped too, for the reason that [`reorder_buffer`] gives.
 
 use std::{
     cell::{Cell, RefCell},
@@ -12,21 +13,21 @@ use std::{
 
 use pgrx::{
     PgMemoryContexts, pg_guard,
-    pg_sys::{self, LogicalDecodingContext as Context, Relation, ReorderBufferChange, ReorderBufferTXN},
+    pg_sys::{self, LogicalDecodingContext as Context, Relation, ReorderBufferChange, ReorderBufferTXN, RmgrIds},
 };
 
 use crate::{
     catalog::own_tables::{self, MESH_PUBLICATIONS},
     pg::{
-        internals, inval, replication,
+        internals, inval, reorder_buffer, replication,
         tree::{List, Tree},
     },
     rollup,
 };
 
-const HEAP_MANAGERS: [usize; 2] = [pg_sys::RmgrIds::RM_HEAP_ID as usize, pg_sys::RmgrIds::RM_HEAP2_ID as usize];
+const MANAGERS: [RmgrIds::Type; 3] = [RmgrIds::RM_HEAP_ID, RmgrIds::RM_HEAP2_ID, RmgrIds::RM_XACT_ID];
 
-static mut PREVIOUS: [Option<internals::Decode>; 2] = [None; 2];
+static mut PREVIOUS: [Option<internals::Decode>; 3] = [None; 3];
 
 thread_local! {
     /// The context that has the filter. A process decodes one slot at a time.
@@ -53,10 +54,13 @@ unsafe extern "C-unwind" fn decode<const AT: usize>(context: *mut Context, recor
     // SAFETY: PostgreSQL passes valid arguments, and they are passed on unchanged.
     unsafe {
         // A context that only advances its slot has no plugin.
-        if FILTERED.get() != context && !(*context).fast_forward {
+        let has_plugin = !(*context).fast_forward;
+        if MANAGERS[AT] == RmgrIds::RM_XACT_ID {
+            reorder_buffer::forget_aborted_catalog_rows(context);
+        } else if has_plugin && FILTERED.get() != context {
             attach(context);
         }
-        PREVIOUS[AT].expect("heap records can be decoded")(context, record);
+        PREVIOUS[AT].expect("these records can be decoded")(context, record);
     }
 }
 
@@ -153,8 +157,9 @@ pub fn install() {
     // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         PREVIOUS = [
-            internals::replace_decoder(HEAP_MANAGERS[0], decode::<0>),
-            internals::replace_decoder(HEAP_MANAGERS[1], decode::<1>),
+            internals::replace_decoder(MANAGERS[0] as usize, decode::<0>),
+            internals::replace_decoder(MANAGERS[1] as usize, decode::<1>),
+            internals::replace_decoder(MANAGERS[2] as usize, decode::<2>),
         ];
     }
 }

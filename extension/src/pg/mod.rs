@@ -35,6 +35,7 @@ pub mod privilege;
 pub mod process;
 pub mod remote;
 pub mod remote_call;
+pub mod reorder_buffer;
 pub mod replication;
 pub mod row;
 pub mod sample;
