@@ -1,5 +1,6 @@
--- Lists the tables in ColdFront's schemas that subscription $1 writes to, unless it is a link of a mesh. A link has only
--- the publications $2. It belongs to a superuser or, if its owner has lost that attribute, its peer has a slot here.
+-- Lists the tables in ColdFront's schemas that subscription $1 writes to, unless it is a link of a mesh. A link has
+-- only the publications $2. It belongs to a superuser or, if its owner has lost that attribute, its peer has a slot on
+-- this server.
 SELECT s.oid, c.oid, r.srsubstate IN ('d', 'f')
   FROM pg_subscription AS s JOIN pg_database AS d ON d.oid = s.subdbid AND d.datname = current_database()
   JOIN pg_subscription_rel AS r ON r.srsubid = s.oid
