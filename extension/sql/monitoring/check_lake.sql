@@ -103,9 +103,10 @@ DECLARE
     v_set_token_url text :=
         'SELECT coldfront.set_catalog_secret(''<client id>'', ''<client secret>'', ''<URL of the token endpoint>'');';
     -- The earlier name of this setting wins if the database has both.
-    v_set_endpoint  text := format('ALTER DATABASE %I SET %s = ''http://<host>:<port>'';', current_database(),
-                                   (SELECT CASE source WHEN 'database' THEN name ELSE 'coldfront.catalog_url' END
-                                      FROM pg_settings WHERE name = 'coldfront.lakekeeper_endpoint'));
+    v_set_endpoint  text := concat_ws(E'\n',
+        format('ALTER DATABASE %I SET coldfront.catalog_url = ''http://<host>:<port>'';', current_database()),
+        (SELECT format('ALTER DATABASE %I RESET %s;', current_database(), name)
+           FROM pg_settings WHERE name = 'coldfront.lakekeeper_endpoint' AND source = 'database'));
 BEGIN
     severity := 'error';
     IF p_wait IS NULL THEN
