@@ -336,7 +336,7 @@ def test_a_cutoff_that_moved_with_it(own_stack, db, other, name, tmp_path):
     # A cutover alone does no harm to a snapshot from the time of the pass: the lake has what the heap lost.
     before = other.execute(f"SELECT id, ts, w FROM {name} ORDER BY id").fetchall()
     archiver = Archiver(own_stack, tmp_path)
-    archiver.call("set", "--table", name, "--hot-period", "1 day")
+    archiver.call("set", "--table", name, "--hot-period", "1 second")
     cutoff = "SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = %s"
     old = other.execute(cutoff, [name.split(".")[0]]).fetchone()
     with about_to_cut_over(other, archiver, name) as (holder, going):
@@ -576,7 +576,7 @@ def test_a_cutover_after_changes_that_a_snapshot_misses(own_stack, db, other, na
     db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
     moved = f"UPDATE {name} SET ts = '{bound(other, 0)} 13:00+00' WHERE id = (SELECT min(id) FROM {name} WHERE ts >= '{bound(other, -1)} 00:00+00' AND ts < '{bound(other, 0)} 00:00+00')"
     assert other.execute(moved).rowcount == 1
-    archiver.call("set", "--table", name, "--hot-period", "1 day")
+    archiver.call("set", "--table", name, "--hot-period", "1 second")
     archiver.run(name)
     with pytest.raises(psycopg.errors.SerializationFailure, match="could not serialize"):
         db.execute(f"SELECT count(*) FROM {name}")

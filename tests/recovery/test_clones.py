@@ -246,6 +246,8 @@ def test_a_clone_notices_its_original_in_an_object_store(private_stack: Stack) -
         server = clone(pg, "clone")
         with started(server) as copy:
             pass_interval(copy)
+            # The store truncates the time of a file to seconds, and only files from after the clone's start count.
+            holds(copy, "date_trunc('second', clock_timestamp()) > (coldfront._this_run()).began_at")
             db.execute("INSERT INTO t VALUES (2)")
             assert metadata_file(db, "t").name in maintain(server, copy, "public.t", check=False).stderr
             assert RIVAL in maintain(pg, db, "public.t", check=False).stderr

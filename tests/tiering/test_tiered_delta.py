@@ -85,7 +85,7 @@ def test_partitions_are_archived_beside_waiting_changes(db, archiver, events):
     both(db, "UPDATE {t} SET v = 'changed' WHERE id = 3")
     both(db, f"INSERT INTO {{t}} (id, ts, v) VALUES (200, '{bound(db, -4)} 00:07+00', 'late')")
     rows = waiting(db)
-    archiver.call("set", "--table", events, "--hot-period", "1 day")
+    archiver.call("set", "--table", events, "--hot-period", "1 second")
     archiver.run(events)
     assert db.execute("SELECT count(*) FROM s._events").fetchone() == (20,)
     assert waiting(db) == rows
