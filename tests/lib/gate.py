@@ -66,8 +66,9 @@ class Gate:
         if listener is not None:
             listener.shutdown(socket.SHUT_RDWR)
             listener.close()
-        self._hanging.clear()
+        # In the other order, a held message could still be delivered.
         self._cut()
+        self._hanging.clear()
 
     def hang(self) -> None:
         self._hanging.set()
