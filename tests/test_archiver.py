@@ -664,6 +664,8 @@ def test_rows_where_nobody_reads_them_are_kept_and_told(db, schema, archiver):
     assert db.execute(f"SELECT count(*) FROM {schema}.p99_t").fetchone() == (21,)
     capture = re.search(r"coldfront_archive\.capture_\d+", done.stderr).group(0)
     db.execute(f"DELETE FROM {capture}")
+    assert "differ from its cold rows" in archiver.run(name, code=1).stderr
+    db.execute(f"INSERT INTO {name} (id, ts) VALUES (777, {month(-3)})")
     archiver.run(name)
     assert db.execute(f"SELECT to_regclass('{schema}.p99_t')").fetchone() == (None,)
 

@@ -14,7 +14,7 @@ use crate::lifecycle::Lifecycle;
 use crate::metrics;
 use crate::work::Work;
 
-/// The maximum number of exports of a range, if verification keeps finding differences.
+/// The maximum number of exports of a range, if concurrent changes keep outdating them.
 const EXPORTS_MAX: usize = 3;
 /// Verification starts once a replay applies no more than this many changes.
 const SHORT_TAIL: i64 = 1_000;
@@ -64,10 +64,12 @@ pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> R
     Ok(Some(Archived { partitions, kept }))
 }
 
-/// Returns true if verification failed, a concurrent change conflicted or the engine was lost. A lock timeout does not
-/// justify a new export.
+/// Returns true if a concurrent change has outdated the attempt or the engine was lost. A lock timeout does not justify a
+/// new export. A failed verification ends the pass, so that it is recorded. See `coldfront._raise_unverified()`.
 fn may_repeat(error: &Error) -> bool {
-    matches!(error.sqlstate().as_deref(), Some("XX001" | "40001" | "40P01" | "58000"))
+    let Error::Database(error) = error else { return false };
+    let is_unverified = error.cause().as_database_error().and_then(|it| it.constraint()) == Some("verification");
+    !is_unverified && matches!(error.sqlstate().as_deref(), Some("XX001" | "40001" | "40P01" | "58000"))
 }
 
 /// Runs all steps before the cutover, and returns the ID of the verified attempt.

@@ -1,7 +1,8 @@
 //! Finds the files in which all rows pass the filters of a query, so that a DELETE can remove them unread.
 //!
 //! The query is run as a `count(*)`. DuckDB offers an aggregate to the scan only if the filters are the complete
-//! condition, which is what makes the proof exact. Otherwise no file is found.
+//! condition, which is what makes the proof exact. Otherwise no file is found. A wrong bound in a manifest would destroy
+//! rows, so the proof is repeated with the bounds in each file's own footer.
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -10,14 +11,16 @@ use coldfront_core::frame::FileChoice;
 use coldfront_core::quote;
 use coldfront_lake::{LakeError, Result};
 use futures::{StreamExt, TryStreamExt};
-use iceberg::spec::FormatVersion;
+use iceberg::spec::{DataFileFormat, FormatVersion};
 use roaring::RoaringBitmap;
 
 use super::data_file::DataFile;
 use super::manifest::{DataFiles, DataManifest, hash_of};
-use super::pruning::Predicates;
+use super::pruning::{self, Predicates};
 use super::snapshot::Snapshot;
+use super::statistics::ColumnStatistics;
 use super::{REQUESTS_MAX, Scan, timeline};
+use crate::duckdb::table_scan::Scalar;
 
 /// Receives the result, as rows of a VALUES list.
 #[derive(Clone)]
@@ -51,6 +54,7 @@ impl WholeFiles {
         };
         files.retain(|file| predicates.all_match(&file.statistics) && u32::try_from(file.rows).is_ok());
         let describe = |file: Arc<DataFile>| async move {
+            verify_bounds(scan, predicates, &file).await?;
             let (mut live, mut bytes) = (RoaringBitmap::new(), Vec::new());
             live.insert_range(0..file.rows as u32);
             if let Some((0, deleted)) = scan.deleted_rows(&file).await?.unwrap_or_default().bitmaps().next() {
@@ -64,6 +68,35 @@ impl WholeFiles {
         self.rows.get_or_init(|| rows);
         Ok(())
     }
+}
+
+/// Fails if the footer of a file shows a value that does not pass the filters. Only the integer bounds of our own files
+/// count, which include times and UUIDs. Other bounds may be truncated, or have other units.
+async fn verify_bounds(scan: &Scan, predicates: &Predicates, file: &DataFile) -> Result<()> {
+    if predicates.columns.is_empty() || file.format != DataFileFormat::Parquet {
+        return Ok(());
+    }
+    let footer = match scan.io.object(file.url.clone()).footer(file.size).await {
+        Ok(footer) if footer.checksums.is_some() => footer,
+        Err(error) if !(error.is_missing() || matches!(error, LakeError::Damaged { .. })) => return Err(error),
+        // A file that is lost must not keep its rows from being deleted.
+        _ => return Ok(()),
+    };
+    let ids = scan.leaf_ids(&footer);
+    for predicate in &predicates.columns {
+        let Some(leaf) = ids.iter().position(|id| *id == Some(predicate.field_id)) else { continue };
+        let bounds = footer.row_groups.iter().filter_map(|group| group.chunks[leaf].bounds.clone());
+        let passes = |value: Scalar| {
+            let value = matches!(value, Scalar::Integer(_)).then_some(value);
+            let column = ColumnStatistics { lower: value.clone(), upper: value, ..ColumnStatistics::default() };
+            pruning::may_match(&predicate.filter, &column, &[])
+        };
+        if !bounds.flat_map(<[Scalar; 2]>::from).all(passes) {
+            let cause = "it has values beyond the bounds that its manifest records".to_owned();
+            return Err(LakeError::Damaged { url: file.url.to_string(), cause });
+        }
+    }
+    Ok(())
 }
 
 async fn named(scan: &Scan, urls: &[String]) -> Result<DataFiles> {

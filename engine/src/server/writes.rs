@@ -75,12 +75,16 @@ impl Transaction {
                 })?),
             }
         }
-        let inserted = change.added.iter().map(|new| new.file.record_count()).sum();
+        let mut inserted = change.added.iter().map(|new| new.file.record_count()).sum();
         let deleted = match context.metadata.format_version() {
             _ if !write.actions.iter().any(Action::changes_rows) => 0,
             FormatVersion::V3 => self.raw().change_format_3(request, table, &context.metadata, &change)?,
             _ => self.lake.change_rows(table, change, &is_canceled)?,
         };
+        // The client may delete its own copy of these rows, so it is told what a reader of the new snapshot finds.
+        if inserted > 0 && context.metadata.format_version() != FormatVersion::V3 {
+            inserted = self.lake.rows_added_since(table, context.metadata.current_snapshot_id(), &is_canceled)?;
+        }
         if !updates.is_empty() {
             self.lake.update(table, updates)?;
         }

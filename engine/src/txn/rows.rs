@@ -15,7 +15,7 @@ use coldfront_lake::read::Reader;
 use coldfront_lake::write::{self, DeletedRows, Options, TableWriter};
 use coldfront_lake::{commit, vectors};
 use iceberg::TableUpdate;
-use iceberg::spec::{FormatVersion, Snapshot, TableMetadata};
+use iceberg::spec::{FormatVersion, ManifestContentType, Snapshot, TableMetadata};
 
 use super::{Change, LakeTransaction, id, table_bucket};
 use crate::error::{self, failure};
@@ -175,6 +175,23 @@ impl LakeTransaction {
             is_canceled,
         )?;
         Ok(count)
+    }
+
+    /// Reads the manifest list of the current snapshot, and returns how many rows that snapshot adds to `parent`.
+    pub fn rows_added_since(
+        &mut self,
+        table: &TableRef,
+        parent: Option<i64>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<u64, Failure> {
+        let metadata = self.table(table, is_canceled)?;
+        let Some(current) = metadata.current_snapshot_id().filter(|current| Some(*current) != parent) else {
+            return Ok(0);
+        };
+        let reader = Reader::uncached(self.staging.io(table, &metadata, None));
+        let mut manifests = self.instance.objects.wait(is_canceled, reader.current_manifests(&metadata))?;
+        manifests.retain(|it| it.content == ManifestContentType::Data && it.added_snapshot_id == current);
+        Ok(manifests.iter().filter_map(|manifest| manifest.added_rows_count).sum())
     }
 
     /// Adds a snapshot with a change to the table's files. A rollback removes the added files, but not restored ones.

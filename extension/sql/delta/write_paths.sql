@@ -36,7 +36,9 @@ CREATE OR REPLACE FUNCTION coldfront._failing_drains(p_delta oid, OUT drains big
 CREATE OR REPLACE FUNCTION coldfront._drain_trouble(p_delta regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('drains have been failing since %s (%s failed): %s', date_trunc('second', since), drains, cause)
-      FROM coldfront._failing_drains(p_delta) WHERE coldfront._has_rows(p_delta);
+      FROM coldfront._failing_drains(p_delta)
+     -- With a hot period of zero, the rows that wait are in the hot tier.
+     WHERE coldfront._has_rows(p_delta) OR (SELECT rows > 0 FROM coldfront._delta_status(p_delta));
 $$;
 
 -- Returns the process IDs of open transactions that block a drain because they have changed or locked rows.

@@ -160,6 +160,7 @@ BEGIN
     IF pg_is_in_recovery() THEN
         RETURN;
     END IF;
+    RETURN QUERY SELECT * FROM coldfront._check_steps();
     RETURN QUERY
         SELECT 'warning', format('the archiver failed on %I.%I: %s', s.schema_name, s.table_name, s.trouble),
                format('coldfront-archiver run --table %s',

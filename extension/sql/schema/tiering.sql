@@ -82,6 +82,17 @@ CREATE TABLE IF NOT EXISTS coldfront.archive_attempt (
     cut_over_at  timestamptz,
     FOREIGN KEY (schema_name, table_name) REFERENCES coldfront.tiered_views ON UPDATE CASCADE ON DELETE CASCADE
 );
+-- See tiering/attempt_checks.sql.
+ALTER TABLE coldfront.archive_attempt
+    -- Like row_count, this is measured in the heap, and then follows the changes that are replayed.
+    ADD COLUMN IF NOT EXISTS checksum numeric,
+    -- Whether the copy in Iceberg was found to have both figures.
+    ADD COLUMN IF NOT EXISTS is_verified boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS capture_edits bigint NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS seal text;
+-- Two attempts would take each other's rows for leftovers.
+CREATE UNIQUE INDEX IF NOT EXISTS archive_attempt_is_alone ON coldfront.archive_attempt (schema_name, table_name)
+    WHERE phase <> 'cut_over';
 COMMENT ON TABLE coldfront.archive_attempt IS 'Ranges that coldfront-archiver is moving to Iceberg';
 
 SELECT pg_catalog.pg_extension_config_dump('coldfront.partition_config', '');

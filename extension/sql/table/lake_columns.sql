@@ -182,7 +182,8 @@ $$;
 -- Returns a predicate that selects the cold rows of a relation. It is "true" for a decoupled table.
 CREATE OR REPLACE FUNCTION coldfront._is_cold_row(p_view regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce((SELECT format('%I < %L::%s', w.partition_column, w.cutoff, k.type)
+    SELECT coalesce((SELECT format('%I < %L::%s', w.partition_column,
+                                   coldfront._cutoff_of(w.schema_name, w.table_name), k.type)
                        FROM pg_class AS v
                        JOIN pg_namespace AS n ON n.oid = v.relnamespace
                        JOIN coldfront.archive_watermark AS w ON (w.schema_name, w.table_name) = (n.nspname, v.relname)

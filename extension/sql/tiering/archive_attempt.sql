@@ -53,9 +53,7 @@ DECLARE
     v_config coldfront.partition_config;
     v_root   regclass := coldfront._hot_table(p_schema, p_table);
     v_key    record := coldfront._range_key(v_root);
-    v_cutoff text := coalesce(
-        (SELECT cutoff FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table),
-        coldfront._key_min(v_key.key_type));
+    v_cutoff text := coalesce(coldfront._cutoff_of(p_schema, p_table), coldfront._key_min(v_key.key_type));
     v_next   text;
 BEGIN
     SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
@@ -146,16 +144,21 @@ BEGIN
     PERFORM coldfront._note_token(iceberg_table)
        FROM coldfront.tiered_views
       WHERE schema_name = p_schema AND table_name = p_table;
-    SELECT cutoff INTO STRICT v_lower FROM coldfront.archive_watermark
-     WHERE schema_name = p_schema AND table_name = p_table;
+    v_lower := coldfront._cutoff_of(p_schema, p_table);
+    IF coldfront._is_below(v_lower, p_upper, v_key.key_type) IS NOT TRUE THEN
+        RAISE EXCEPTION 'coldfront: %.% has no range to archive up to %',
+            quote_ident(p_schema), quote_ident(p_table), p_upper
+            USING ERRCODE = '55000', HINT = 'It is not tiered by partitions, or its cutoff has reached that bound.';
+    END IF;
     PERFORM coldfront._refuse_rows_left_behind(v_root, p_upper, format('%I.%I', p_schema, p_table));
     v_leaves := coldfront._leaves_between(v_root, v_key.key_type, v_lower, p_upper);
     PERFORM coldfront._check_archivable(p_schema, p_table, v_leaves);
     FOR v_old IN SELECT * FROM coldfront.archive_attempt
                   WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over' LOOP
         IF (v_old.lower_bound, v_old.upper_bound, v_old.leaves, v_old.columns_hash)
-           = (v_lower, p_upper, v_leaves, v_hash) THEN
-            UPDATE coldfront.archive_attempt SET phase = 'watching' WHERE attempt_id = v_old.attempt_id;
+           = (v_lower, p_upper, v_leaves, v_hash) AND coldfront._capture_version(v_old) IS NOT NULL THEN
+            UPDATE coldfront.archive_attempt SET phase = 'watching', is_verified = false, seal = NULL
+             WHERE attempt_id = v_old.attempt_id AND phase <> 'cut_over';
             RETURN v_old.attempt_id;
         END IF;
         PERFORM coldfront._attempt_abandon(v_old.attempt_id);
@@ -180,6 +183,11 @@ BEGIN
     PERFORM coldfront._copy_row_security(v_root, format('coldfront_archive.capture_%s', v_id)::regclass);
     -- A FOR ALL TABLES publication includes this table and must be able to replicate its deletes.
     EXECUTE format('ALTER TABLE coldfront_archive.capture_%s REPLICA IDENTITY FULL', v_id);
+    EXECUTE format('CREATE TRIGGER coldfront_capture_%1$s_edits AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE '
+                   'ON coldfront_archive.capture_%1$s WHEN (pg_trigger_depth() = 0) '
+                   'EXECUTE FUNCTION coldfront._count_capture_edit()', v_id);
+    EXECUTE format('ALTER TABLE coldfront_archive.capture_%1$s ENABLE ALWAYS TRIGGER coldfront_capture_%1$s_edits',
+                   v_id);
     -- The function is SECURITY DEFINER so that writers need no privileges on the capture table. TRUNCATE is captured as
     -- a delete of every row. In a restored dump the partitions have different OIDs and are not being archived, so
     -- nothing is captured.
@@ -218,7 +226,11 @@ DECLARE
     v_name text := 'coldfront_capture_' || p_attempt;
     v_leaf regclass := p_leaf;
 BEGIN
-    IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = p_leaf AND tgname = v_name) THEN
+    PERFORM coldfront._require_phase(p_attempt, 'watching');
+    IF NOT EXISTS (SELECT FROM coldfront.archive_attempt WHERE attempt_id = p_attempt AND p_leaf = ANY (leaves)) THEN
+        RAISE EXCEPTION 'coldfront: % is not a partition of archive attempt %', v_leaf, p_attempt
+            USING ERRCODE = '55000';
+    ELSIF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = p_leaf AND tgname = v_name) THEN
         RETURN;
     END IF;
     PERFORM coldfront._interrupt_autovacuum(v_leaf), coldfront._request_locks(ARRAY[p_leaf], 'SHARE ROW EXCLUSIVE');

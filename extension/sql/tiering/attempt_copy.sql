@@ -5,14 +5,16 @@
 CREATE OR REPLACE FUNCTION coldfront._attempt_purge(p_attempt bigint) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
-    v          record := coldfront._attempt(p_attempt);
-    v_obstacle text := coldfront._lake_obstacle(v.iceberg_table);
+    v          record;
+    v_obstacle text;
     v_found    bigint;
     v_rows     bigint := 0;
 BEGIN
-    IF (v.a).phase = 'cut_over' THEN
-        RAISE EXCEPTION 'coldfront: archive attempt % has already been cut over', p_attempt USING ERRCODE = '55000';
-    ELSIF v_obstacle IS NOT NULL THEN
+    PERFORM coldfront._begin_attempt_step(p_attempt);
+    v := coldfront._attempt(p_attempt);
+    PERFORM coldfront._require_phase(p_attempt, 'watching');
+    v_obstacle := coldfront._lake_obstacle(v.iceberg_table);
+    IF v_obstacle IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: cannot archive %.%, because Iceberg table % %',
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name), v.iceberg_table, v_obstacle
             USING ERRCODE = '0A000', HINT = 'Restore the cold rows, drop the cold tier, and register the table again.';
@@ -42,6 +44,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: an export must run in a REPEATABLE READ transaction' USING ERRCODE = '25001';
     END IF;
     v := coldfront._attempt(p_attempt);
+    PERFORM coldfront._require_phase(p_attempt, 'watching');
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', v_leaf);
     END LOOP;
@@ -164,23 +167,16 @@ BEGIN
     END;
     PERFORM coldfront._share_lock(coldfront._staging_key(v.iceberg_table));
     PERFORM coldfront._changes_are_unseen(v.iceberg_table);
-    v_rows := coldfront._leave_snapshot_with(format('INSERT INTO %s (%s) %s', v.cold, v.columns, p_piece));
+    -- A piece of another attempt could have rows below the cutoff, which queries would see twice.
+    v_rows := coldfront._leave_snapshot_with(
+        format('INSERT INTO %s (%s) SELECT * FROM (%s) AS piece WHERE %s', v.cold, v.columns, p_piece, v.range));
     IF v_rows > 0 THEN
         -- The write lock is held now. If this session has outlived its archiver, another one may have exported and
         -- verified the range meanwhile, and these rows would become duplicates.
-        PERFORM coldfront._require_exporting(p_attempt);
+        PERFORM coldfront._require_phase(p_attempt, 'watching');
         PERFORM coldfront._hold_lake_table((v.a).schema_name, (v.a).table_name);
     END IF;
     RETURN v_rows;
-END
-$$;
-
-CREATE OR REPLACE FUNCTION coldfront._require_exporting(p_attempt bigint) RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF NOT EXISTS (SELECT FROM coldfront.archive_attempt WHERE attempt_id = p_attempt AND phase = 'watching') THEN
-        RAISE EXCEPTION 'coldfront: archive attempt % is not being exported', p_attempt USING ERRCODE = '55000';
-    END IF;
 END
 $$;
 
@@ -190,7 +186,7 @@ CREATE OR REPLACE FUNCTION coldfront._attempt_exported(p_attempt bigint, p_rows 
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._claim_iceberg_lock(iceberg_table) FROM coldfront._attempt(p_attempt);
-    PERFORM coldfront._require_exporting(p_attempt);
+    PERFORM coldfront._require_phase(p_attempt, 'watching');
     UPDATE coldfront.archive_attempt SET phase = 'exported', row_count = p_rows WHERE attempt_id = p_attempt;
 END
 $$;

@@ -14,8 +14,8 @@ END
 $$;
 
 -- Applies the captured changes to the copy. It computes the net count of each distinct row, so the table needs no key.
--- With p_verify, it also returns the row count and checksum of the heap, in the same snapshot as the captured changes.
--- The write lock is taken only if there are changes to apply.
+-- With p_verify, it also records and returns the row count and checksum of the heap, in the same snapshot as the
+-- captured changes. Later replays keep those figures current. The write lock is taken only if there are changes.
 CREATE OR REPLACE FUNCTION coldfront._attempt_replay(p_attempt bigint, p_verify boolean, OUT changes bigint,
                                                      OUT row_count bigint, OUT checksum numeric)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
@@ -30,7 +30,10 @@ DECLARE
     v_ids      tid[];
     v_numbered text;
     v_key      name;
+    v_attempt  coldfront.archive_attempt;
+    v_version  text;
 BEGIN
+    PERFORM coldfront._begin_attempt_step(p_attempt);
     v := coldfront._attempt(p_attempt);
     IF p_verify THEN
         -- This lock prevents further column changes.
@@ -38,9 +41,9 @@ BEGIN
         v := coldfront._attempt(p_attempt);
     END IF;
     PERFORM coldfront._refuse_other_columns(v.a, v.root);
-    IF (v.a).phase <> 'exported' THEN
-        RAISE EXCEPTION 'coldfront: archive attempt % has not been exported', p_attempt USING ERRCODE = '55000';
-    END IF;
+    PERFORM coldfront._require_phase(p_attempt, 'exported');
+    v_attempt := v.a;
+    v_version := coldfront._capture_version(v.a);
     -- The temporary tables number the columns as the capture table does, so that no name can collide with theirs.
     SELECT string_agg('c' || "position", ', ' ORDER BY "position"),
            min('c' || "position") FILTER (WHERE name = v.key_column)
@@ -54,6 +57,20 @@ BEGIN
                    CASE WHEN p_verify THEN coldfront._checksum(v.root) ELSE '0 AS rows, 0 AS checksum' END,
                    CASE WHEN p_verify THEN v.hot ELSE '(SELECT 1)' END)
        INTO changes, row_count, checksum;
+    v_attempt.capture_edits := v_attempt.capture_edits + 1;
+    IF p_verify THEN
+        v_attempt.row_count := row_count;
+        v_attempt.checksum := checksum;
+        v_attempt.is_verified := false;
+        PERFORM coldfront._seal_attempt(v_attempt, v_version);
+    ELSIF (v.a).seal = coldfront._attempt_seal(v.a, v_version) THEN
+        EXECUTE format('SELECT $1 + added.rows - removed.rows, $2 + added.checksum - removed.checksum FROM '
+                       '(SELECT %1$s FROM (SELECT %2$s FROM coldfront_moved WHERE "coldfront sign" > 0) m) added, '
+                       '(SELECT %1$s FROM (SELECT %2$s FROM coldfront_moved WHERE "coldfront sign" < 0) m) removed',
+                       coldfront._checksum(v.root), v.capture_columns)
+           INTO v_attempt.row_count, v_attempt.checksum USING (v.a).row_count, (v.a).checksum;
+        PERFORM coldfront._seal_attempt(v_attempt, v_version);
+    END IF;
 
     IF changes > 0 THEN
         UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
@@ -90,9 +107,10 @@ BEGIN
             END IF;
         END IF;
         IF EXISTS (SELECT FROM coldfront_net WHERE "coldfront net" > 0) THEN
-            EXECUTE format('INSERT INTO %s (%s) SELECT %s FROM coldfront_net CROSS JOIN generate_series(1, '
-                           '"coldfront net") WHERE "coldfront net" > 0 ORDER BY %I',
-                           v.cold, v.columns, v_numbered, v_key);
+            -- A partition that was detached meanwhile accepts rows below the cutoff, which queries would see.
+            EXECUTE format('INSERT INTO %1$s (%2$s) SELECT %3$s FROM coldfront_net CROSS JOIN generate_series(1, '
+                           '"coldfront net") WHERE "coldfront net" > 0 AND %4$I >= %5$L::%6$s ORDER BY %4$I',
+                           v.cold, v.columns, v_numbered, v_key, (v.a).lower_bound, v.key_type);
         END IF;
         DROP TABLE coldfront_net;
     END IF;
@@ -100,25 +118,35 @@ BEGIN
 END
 $$;
 
--- Compares the copy with the count and checksum from _attempt_replay. Only the archiver changes cold rows above the
--- cutoff, so this needs no write lock and blocks no writer.
+-- Compares the copy with the count and checksum that _attempt_replay has recorded and returned. Only the archiver
+-- changes cold rows above the cutoff, so this needs no write lock and blocks no writer.
 CREATE OR REPLACE FUNCTION coldfront._attempt_verify(p_attempt bigint, p_rows bigint, p_checksum numeric) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD'
     SET intervalstyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex' AS $$
 DECLARE
-    v          record := coldfront._attempt(p_attempt);
+    v          record;
+    v_attempt  coldfront.archive_attempt;
+    v_version  text;
     v_rows     bigint;
     v_checksum numeric;
 BEGIN
+    PERFORM coldfront._begin_attempt_step(p_attempt);
+    v := coldfront._attempt(p_attempt);
+    PERFORM coldfront._require_phase(p_attempt, 'exported');
+    v_attempt := v.a;
+    v_version := coldfront._capture_version(v.a);
+    IF ((v.a).seal, (v.a).row_count, (v.a).checksum) IS DISTINCT FROM
+       (coalesce(coldfront._attempt_seal(v.a, v_version), ''), p_rows, p_checksum) THEN
+        PERFORM coldfront._raise_unverified(p_attempt, 'the partitions have no current row count and checksum');
+    END IF;
     EXECUTE format('SELECT %s FROM %s WHERE %s', coldfront._checksum(v.root), v.cold, v.range) INTO v_rows, v_checksum;
     IF (v_rows, v_checksum) IS DISTINCT FROM (p_rows, p_checksum) THEN
-        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: Iceberg holds % rows of %.% between % and %, '
-                        'and the heap holds %',
-            v_rows, quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).lower_bound,
-            (v.a).upper_bound, p_rows
-            USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
+        PERFORM coldfront._raise_unverified(
+            p_attempt, format('row count or checksum mismatch: Iceberg holds %s rows, and the heap holds %s',
+                              v_rows, p_rows));
     END IF;
-    UPDATE coldfront.archive_attempt SET row_count = v_rows WHERE attempt_id = p_attempt;
+    v_attempt.is_verified := true;
+    PERFORM coldfront._seal_attempt(v_attempt, v_version);
 END
 $$;
 
@@ -141,17 +169,29 @@ BEGIN
 END
 $$;
 
--- Records the Iceberg snapshot that holds the verified range. Call this after that snapshot has been committed.
+-- Records the Iceberg snapshot that holds the range. Call this after that snapshot has been committed. The cutover must
+-- not wait for the lake, so this is the last step that counts the rows of a verified copy.
 CREATE OR REPLACE FUNCTION coldfront._attempt_note_snapshot(p_attempt bigint) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v    record := coldfront._attempt(p_attempt);
-    v_id text;
+    v      record;
+    v_id   text;
+    v_rows bigint;
 BEGIN
+    PERFORM coldfront._begin_attempt_step(p_attempt);
+    v := coldfront._attempt(p_attempt);
+    PERFORM coldfront._require_phase(p_attempt, 'exported');
     PERFORM coldfront._require_lake_owner(v.iceberg_table);
     PERFORM coldfront._require_published(v.iceberg_table);
     PERFORM coldfront._summarize_export(v.iceberg_table);
     v_id := coldfront._lake_head(v.iceberg_table);
+    IF (v.a).is_verified THEN
+        EXECUTE format('SELECT count(*) FROM %s WHERE %s', v.cold, v.range) INTO v_rows;
+        IF v_rows IS DISTINCT FROM (v.a).row_count THEN
+            PERFORM coldfront._raise_unverified(
+                p_attempt, format('Iceberg holds %s rows instead of %s', v_rows, (v.a).row_count));
+        END IF;
+    END IF;
     UPDATE coldfront.archive_attempt SET snapshot_id = v_id WHERE attempt_id = p_attempt;
     RETURN v_id;
 END

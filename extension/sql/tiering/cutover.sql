@@ -23,7 +23,7 @@ BEGIN
 END
 $$;
 
--- Detaches the partitions and moves the cutoff. The caller holds the locks of _attempt_lock.
+-- Detaches the partitions and moves the cutoff. After _attempt_lock, it waits only for the cold partition.
 CREATE OR REPLACE FUNCTION coldfront._attempt_flip(p_attempt bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -31,35 +31,26 @@ DECLARE
     v_waiting bigint;
     v_leaf    oid;
     v_key     name;
+    v_attempt coldfront.archive_attempt;
 BEGIN
+    PERFORM coldfront._lock_relation(format('%I.%I', (v.a).schema_name, (v.a).table_name)::regclass),
+            coldfront._lock_relation(v.root);
+    PERFORM coldfront._lock_relation(oid) FROM pg_class WHERE oid = ANY ((v.a).leaves);
     -- TRUNCATE of the cold partition alone also removes the copy of the range.
     PERFORM coldfront._lock_relation(coldfront._heap_part((parse_ident(v.cold))[2]::name));
+    PERFORM coldfront._begin_attempt_step(p_attempt);
     v := coldfront._attempt(p_attempt);
+    PERFORM coldfront._require_phase(p_attempt, 'exported');
     EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
-    IF (v.a).phase <> 'exported' OR v_waiting > 0 THEN
+    IF v_waiting > 0 THEN
         RAISE EXCEPTION 'coldfront: cannot cut over archive attempt % with % unapplied changes', p_attempt, v_waiting
             USING ERRCODE = '55000';
     END IF;
-    PERFORM coldfront._refuse_other_columns(v.a, v.root);
-    IF (v.a).leaves <> coldfront._leaves_between(v.root, v.key_type, (v.a).lower_bound, (v.a).upper_bound)
-       OR (v.a).lower_bound <> (SELECT cutoff FROM coldfront.archive_watermark
-                                 WHERE schema_name = (v.a).schema_name AND table_name = (v.a).table_name) THEN
-        RAISE EXCEPTION 'coldfront: partitions of %.% changed during archiving',
-            quote_ident((v.a).schema_name), quote_ident((v.a).table_name)
-            USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
-    END IF;
+    PERFORM coldfront._refuse_outdated_attempt(v.a);
     PERFORM coldfront._refuse_rows_left_behind(v.root, (v.a).upper_bound,
                                                format('%I.%I', (v.a).schema_name, (v.a).table_name));
     PERFORM coldfront._check_archivable((v.a).schema_name, (v.a).table_name, (v.a).leaves);
-    SELECT min(leaf) INTO v_leaf FROM unnest((v.a).leaves) AS leaf
-     WHERE (SELECT count(*) FROM pg_trigger
-             WHERE tgrelid = leaf AND tgenabled = 'A'
-               AND tgname IN ('coldfront_capture_' || p_attempt, 'coldfront_capture_' || p_attempt || '_truncate'))
-           <> 2;
-    IF v_leaf IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: change capture on partition % was interrupted during archiving', v_leaf::regclass
-            USING ERRCODE = 'XX001', HINT = 'Keep the partition''s triggers enabled. The range will be exported again.';
-    END IF;
+    PERFORM coldfront._require_verified_copy(v.a);
     PERFORM coldfront._keep_row_versions(coldfront._heap_part((parse_ident(v.cold))[2]::name), (v.a).leaves);
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         PERFORM coldfront._for_owner(v_leaf, '_release_references');
@@ -75,26 +66,32 @@ BEGIN
     PERFORM coldfront._note_cutover(v.iceberg_table, (v.a).changed_by::text::bigint);
     PERFORM coldfront._note_token(v.iceberg_table);
     UPDATE coldfront.archive_attempt SET phase = 'cut_over', cut_over_at = now() WHERE attempt_id = p_attempt;
+    v_attempt := v.a;
+    v_attempt.phase := 'cut_over';
+    PERFORM coldfront._seal_attempt(v_attempt, coldfront._capture_version(v_attempt));
 END
 $$;
 
 -- Drops the detached partitions of an archived range, even if the range has since been restored. Raises an error and
--- keeps them if they were modified after the cutover, or if the catalog lacks the snapshot that holds their rows.
--- Partitions that were already dropped are ignored. The caller sets a short lock_timeout.
+-- keeps them if they differ from their copy, or if the catalog lacks the snapshot that holds it. Nothing is left to
+-- check once they have all been dropped by hand. The caller sets a short lock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._attempt_drop(p_attempt bigint) RETURNS text[]
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v         record := coldfront._attempt(p_attempt);
+    -- Only a table that has the attempt's trigger was its partition, whatever the attempt lists.
+    v_leaves  oid[] := ARRAY(SELECT tgrelid FROM pg_trigger WHERE tgname = 'coldfront_capture_' || p_attempt
+                                AND tgfoid = to_regprocedure(v.capture || '()') ORDER BY 1);
     v_known   boolean;
     v_waiting bigint;
     v_leaf    record;
     v_dropped text[] := '{}';
 BEGIN
+    PERFORM coldfront._require_read_committed('drop archived partitions');
     IF (v.a).phase <> 'cut_over' THEN
         RAISE EXCEPTION 'coldfront: archive attempt % has not been cut over', p_attempt USING ERRCODE = '55000';
     END IF;
-    IF ((v.a).row_count > 0 OR (v.a).snapshot_id IS NOT NULL)
-       AND EXISTS (SELECT FROM pg_class WHERE oid = ANY ((v.a).leaves)) THEN
+    IF ((v.a).row_count > 0 OR (v.a).snapshot_id IS NOT NULL) AND v_leaves <> '{}' THEN
         v_known := coldfront._lake_has_snapshot(v.iceberg_table, (v.a).snapshot_id::bigint)
             AND coldfront._compare_with_catalog(v.iceberg_table) ->> 'standing' IS DISTINCT FROM 'missing';
         IF v_known IS NOT TRUE THEN
@@ -105,12 +102,12 @@ BEGIN
                       HINT = 'The partitions were kept. Check whether the catalog was restored from a backup.';
         END IF;
     END IF;
-    PERFORM coldfront._interrupt_autovacuum(oid) FROM pg_class WHERE oid = ANY ((v.a).leaves);
-    PERFORM coldfront._request_locks(ARRAY(SELECT oid FROM pg_class WHERE oid = ANY ((v.a).leaves) ORDER BY 1));
-    PERFORM coldfront._postpone_dumps(oid) FROM pg_class WHERE oid = ANY ((v.a).leaves);
+    PERFORM coldfront._interrupt_autovacuum(oid) FROM pg_class WHERE oid = ANY (v_leaves);
+    PERFORM coldfront._request_locks(ARRAY(SELECT oid FROM pg_class WHERE oid = ANY (v_leaves) ORDER BY 1));
+    PERFORM coldfront._postpone_dumps(oid) FROM pg_class WHERE oid = ANY (v_leaves);
     FOR v_leaf IN SELECT c.oid::regclass AS relation, c.relispartition
                     FROM pg_class c
-                   WHERE c.oid = ANY ((v.a).leaves)
+                   WHERE c.oid = ANY (v_leaves)
                    ORDER BY 1 LOOP
         IF v_leaf.relispartition THEN
             RAISE EXCEPTION 'coldfront: archived partition % was attached again', v_leaf.relation
@@ -122,18 +119,19 @@ BEGIN
         RAISE EXCEPTION 'coldfront: detached partitions of %.% up to % received % changes after they were archived, '
                         'and are kept: %',
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name), (v.a).upper_bound, v_waiting,
-            (SELECT string_agg(l::regclass::text, ', ') FROM unnest((v.a).leaves) AS l)
+            (SELECT string_agg(l::regclass::text, ', ') FROM unnest(v_leaves) AS l)
             USING ERRCODE = '55000',
                   HINT = format('The changes are recorded in %s. Apply them to the tiered table, '
                                 'delete them from that table, and run the archiver again.',
                                 v.capture);
     END IF;
+    PERFORM coldfront._require_archived(p_attempt, ARRAY(SELECT oid FROM pg_class WHERE oid = ANY (v_leaves)));
     INSERT INTO coldfront.heap_measurement AS m (iceberg_table, rows, bytes)
     SELECT v.iceberg_table, (v.a).row_count, sum(pg_total_relation_size(oid))
-      FROM pg_class WHERE oid = ANY ((v.a).leaves)
+      FROM pg_class WHERE oid = ANY (v_leaves)
     HAVING (v.a).row_count > 0 AND count(*) = cardinality((v.a).leaves)
         ON CONFLICT (iceberg_table) DO UPDATE SET rows = m.rows + excluded.rows, bytes = m.bytes + excluded.bytes;
-    FOR v_leaf IN SELECT c.oid::regclass AS relation FROM pg_class c WHERE c.oid = ANY ((v.a).leaves) LOOP
+    FOR v_leaf IN SELECT c.oid::regclass AS relation FROM pg_class c WHERE c.oid = ANY (v_leaves) LOOP
         v_dropped := v_dropped || v_leaf.relation::text;
         EXECUTE format('DROP TABLE %s', v_leaf.relation);
     END LOOP;

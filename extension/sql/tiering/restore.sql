@@ -55,8 +55,7 @@ BEGIN
             quote_ident(p_schema), quote_ident(p_table), p_from
             USING ERRCODE = '22023',
                   HINT = format('Rows at or after the cutoff %s are already hot.',
-                                (SELECT cutoff FROM coldfront.archive_watermark
-                                  WHERE schema_name = p_schema AND table_name = p_table));
+                                coldfront._cutoff_of(p_schema, p_table));
     END IF;
     FOR v_try IN 1 .. 60 LOOP
         BEGIN
@@ -108,8 +107,7 @@ BEGIN
     PERFORM coldfront._lock_briefly(v_name, p_lock);
     PERFORM coldfront._share_lock(hashtextextended('coldfront_iceberg:' || p_entry.iceberg_table, 0));
     PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name);
-    SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark
-     WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
+    v_cutoff := coldfront._cutoff_of(p_entry.schema_name, p_entry.table_name);
     EXECUTE format('SELECT $1::%1$s < $2::%1$s AS below', v_key.key_type) INTO v_part USING v_lower, v_cutoff;
     IF NOT v_part.below THEN
         RAISE EXCEPTION 'coldfront: the cutoff of % was moved concurrently', v_name
@@ -187,11 +185,9 @@ CREATE OR REPLACE FUNCTION coldfront._next_cold_period(p_entry coldfront.tiered_
 DECLARE
     v_key    record := coldfront._range_key(coldfront._hot_table(p_entry.schema_name, p_entry.table_name));
     v_unit   text := coldfront._period_unit(p_config.period);
-    v_cutoff text;
+    v_cutoff text := coldfront._cutoff_of(p_entry.schema_name, p_entry.table_name);
     v_first  text;
 BEGIN
-    SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark
-     WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name;
     EXECUTE format('SELECT c.%1$I::text FROM %2$s AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s '
                    'ORDER BY c.%1$I LIMIT 1',
                    v_key.key_column, coldfront._cold_name(p_entry.foreign_table),
@@ -252,12 +248,15 @@ DECLARE
     v_rows  bigint := 0;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
-    IF EXISTS (SELECT FROM coldfront.archive_attempt
-                WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over') THEN
-        RETURN 0;
-    END IF;
-    SELECT format('%I >= %L::%s', v_key.key_column, cutoff, v_key.key_type) INTO STRICT v_where
-      FROM coldfront.archive_watermark WHERE schema_name = p_schema AND table_name = p_table;
+    -- The first check avoids a wait for a long step of an attempt.
+    FOR v_locked IN 0 .. 1 LOOP
+        IF EXISTS (SELECT FROM coldfront.archive_attempt
+                    WHERE schema_name = p_schema AND table_name = p_table AND phase <> 'cut_over') THEN
+            RETURN 0;
+        END IF;
+        PERFORM coldfront._lock_invisible_rows(v_entry.iceberg_table);
+    END LOOP;
+    v_where := format('%I >= %L::%s', v_key.key_column, coldfront._cutoff_of(p_schema, p_table), v_key.key_type);
     EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where)
        INTO v_rows;
     IF v_rows > 0 THEN

@@ -48,6 +48,40 @@ BEGIN
 END
 $$;
 
+-- Raises an error unless a lifecycle still lets the same rows expire, and keeps it that way until the transaction ends.
+-- A deletion calls this last, so that a longer retention period need not wait for it, and still saves the rows.
+CREATE OR REPLACE FUNCTION coldfront._hold_retention(p coldfront.partition_config) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM FROM coldfront.partition_config AS c
+      WHERE (c.schema_name, c.table_name) = (p.schema_name, p.table_name) AND c.enabled
+        AND (c.retention_period, c.period, c.time_column, c.id_scheme, c.id_epoch, c.expiration)
+            IS NOT DISTINCT FROM (p.retention_period, p.period, p.time_column, p.id_scheme, p.id_epoch, p.expiration)
+        FOR SHARE;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: the retention of %.% changed while its rows were expiring',
+            quote_ident(p.schema_name), quote_ident(p.table_name)
+            USING ERRCODE = '40001', HINT = 'No row was removed. The next pass uses the new setting.';
+    END IF;
+END
+$$;
+
+-- Raises an error if a lifecycle measures the age of rows by another column than the one that tiers them.
+CREATE OR REPLACE FUNCTION coldfront._require_time_column(p_table regclass, p_column name) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_other text := (SELECT min(d.time_column)
+                       FROM coldfront._row_tiered_parts(p_table) AS t, coldfront._table(coldfront._entry_of(t)) AS d
+                      WHERE d.time_column <> p_column);
+BEGIN
+    IF v_other IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot expire rows of % by column %, because it is tiered by column %',
+            p_table, quote_ident(p_column), quote_ident(v_other)
+            USING ERRCODE = 'XX001', HINT = 'No row was removed. Correct time_column in coldfront.partition_config.';
+    END IF;
+END
+$$;
+
 -- Returns the smallest cold key to retain. Rows at or above the cutoff are excluded, because they are hot or being
 -- archived.
 CREATE OR REPLACE FUNCTION coldfront._first_cold_key(p_schema text, p_table text) RETURNS text
@@ -57,9 +91,8 @@ DECLARE
     v_expiry text;
 BEGIN
     -- least() ignores NULL, so without the CASE it would return the cutoff when there is no retention period.
-    EXECUTE format('SELECT CASE WHEN $1 IS NOT NULL THEN least($1::%1$s, cutoff::%1$s) END::text '
-                   'FROM coldfront.archive_watermark WHERE schema_name = $2 AND table_name = $3', v_type)
-       INTO v_expiry USING coldfront._expiry(p_schema, p_table), p_schema, p_table;
+    EXECUTE format('SELECT CASE WHEN ($1, $2) IS NOT NULL THEN least($1::%1$s, $2::%1$s) END::text', v_type)
+       INTO v_expiry USING coldfront._expiry(p_schema, p_table), coldfront._cutoff_of(p_schema, p_table);
     RETURN v_expiry;
 END
 $$;
@@ -96,8 +129,11 @@ DECLARE
     v_key    record;
     v_rows   text;
     v_tier   regclass;
+    v_count  bigint;
 BEGIN
-    IF v_config.time_column IS NULL THEN
+    IF NOT v_config.enabled THEN
+        RETURN 0;
+    ELSIF v_config.time_column IS NULL THEN
         v_key := coldfront._range_key(coldfront._hot_table(v_config.schema_name, v_config.table_name));
         v_part := coldfront._heap_part((coldfront._entry_of(p_table)).foreign_table);
         v_below := coldfront._first_cold_key(v_config.schema_name, v_config.table_name);
@@ -110,6 +146,11 @@ BEGIN
         IF coldfront._as_owner(p_table, format('SELECT FROM %s LIMIT 1', v_rows)) = 0 THEN
             RETURN 0;
         END IF;
+        -- Retention waits for a first pass. None can begin while the query above has its tables locked.
+        IF EXISTS (SELECT FROM coldfront._leaf_tables(p_table) AS t WHERE coldfront._hides_lake(t)) THEN
+            RETURN 0;
+        END IF;
+        PERFORM coldfront._require_time_column(p_table, v_config.time_column);
         -- Beside another writer, the statement would have to lock and delete each row instead of dropping whole files.
         FOR v_tier IN SELECT coldfront._row_tiered_parts(p_table) LOOP
             IF coldfront._as_owner(p_table, format('SELECT FROM ONLY %s WHERE %I < %L LIMIT 1',
@@ -133,7 +174,9 @@ BEGIN
                              least(100000, current_setting('coldfront.pass_batch_rows')::integer) - 1, v_expiry);
         END IF;
     END IF;
-    RETURN coldfront._as_owner_without_triggers(p_table, 'DELETE FROM ' || v_rows);
+    v_count := coldfront._as_owner_without_triggers(p_table, 'DELETE FROM ' || v_rows);
+    PERFORM coldfront._hold_retention(v_config) WHERE v_count > 0;
+    RETURN v_count;
 END
 $$;
 
@@ -207,26 +250,39 @@ BEGIN
 END
 $$;
 
--- Drops or detaches one expired partition. The caller sets a short lock_timeout.
-CREATE OR REPLACE FUNCTION coldfront._expire_partition(p_schema text, p_table text, p_leaf oid) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._require_expired(p_schema text, p_table text, p_leaf oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_expiry text := coldfront._expiry(p_schema, p_table);
 BEGIN
     IF NOT EXISTS (SELECT FROM coldfront._expired_partitions(p_schema, p_table) AS e WHERE e.leaf = p_leaf)
+       OR NOT (SELECT enabled FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table)
        OR EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table) THEN
         RAISE EXCEPTION 'coldfront: % is not an expired partition of %.%',
             p_leaf::regclass, quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '55000';
     END IF;
+END
+$$;
+
+-- Drops or detaches one expired partition. The caller sets a short lock_timeout.
+CREATE OR REPLACE FUNCTION coldfront._expire_partition(p_schema text, p_table text, p_leaf oid) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_config coldfront.partition_config := (SELECT c FROM coldfront.partition_config AS c
+                                             WHERE (schema_name, table_name) = (p_schema, p_table));
+    v_expiry text := coldfront._expiry(p_schema, p_table);
+BEGIN
+    PERFORM coldfront._require_read_committed('remove an expired partition');
+    PERFORM coldfront._require_expired(p_schema, p_table, p_leaf);
     PERFORM coldfront._freeze_rollups(p_schema, p_table, v_expiry, p_leaf, v_expiry);
     PERFORM coldfront._request_locks(ARRAY[inhparent, inhrelid] || coldfront._key_partners(p_leaf))
        FROM pg_inherits WHERE inhrelid = p_leaf;
+    -- During the wait, the partition may have been attached with other bounds or to another table.
+    PERFORM coldfront._lock_relation(p_leaf), coldfront._hold_retention(v_config);
+    PERFORM coldfront._require_expired(p_schema, p_table, p_leaf);
     PERFORM coldfront._postpone_dumps(p_leaf);
     EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
                    (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_leaf), p_leaf::regclass);
-    IF (SELECT expiration FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table)
-       = 'drop' THEN
+    IF v_config.expiration = 'drop' THEN
         EXECUTE format('DROP TABLE %s', p_leaf::regclass);
     END IF;
 END

@@ -15,11 +15,12 @@ COMMENT ON FUNCTION coldfront._row_hash IS
     'A hash of all values of a row, as the lake stores them; it may change with the version of ColdFront';
 
 -- Returns a SELECT list that computes a row count and an order-independent checksum. Each row is hashed as one stream.
--- Adding up per-column hashes, as hash_record_extended does, would not detect values swapped between rows.
+-- Adding up per-column hashes, as hash_record_extended does, would not detect values swapped between rows. The
+-- columns are sorted by name, because a partition can have them in another order than its table.
 CREATE OR REPLACE FUNCTION coldfront._checksum(p_rel regclass, p_generated boolean DEFAULT true) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('count(*) AS rows, coalesce(sum(coldfront._row_hash(ROW(%s))), 0) AS checksum',
-                  string_agg(quote_ident(name), ', ' ORDER BY "position"))
+                  string_agg(quote_ident(name), ', ' ORDER BY name))
       FROM coldfront._columns(p_rel)
      WHERE p_generated OR NOT generated;
 $$;

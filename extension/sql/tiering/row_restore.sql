@@ -76,6 +76,7 @@ DECLARE
     v_version text;
     v_is_left boolean;
 BEGIN
+    PERFORM coldfront._require_read_committed(format('give up cold rows of %s', p_table));
     PERFORM coldfront._interrupt_autovacuum(p_table);
     v_version := coldfront._table_version(v_entry.iceberg_table);
     EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %s)', v.foreign_table,
@@ -195,7 +196,11 @@ CREATE OR REPLACE FUNCTION coldfront._remove_cold_tier(p_table regclass) RETURNS
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF (coldfront._entry_of(p_table)).iceberg_table IS NULL AND coldfront._is_real(p_table) THEN
-        -- drop_iceberg_table() has given up the cold rows.
+        -- drop_iceberg_table() has given up the cold rows, unless only the registry entry is missing.
+        IF coldfront._foreign_table_of(p_table) IS NOT NULL THEN
+            RAISE EXCEPTION 'coldfront: % has no registry entry, but still has its cold tier', p_table
+                USING ERRCODE = 'XX001', HINT = 'Restore its row of coldfront.tiered_views.';
+        END IF;
         PERFORM coldfront._keep_heap_part(p_table);
     ELSIF coldfront._lock_if_restored(p_table, coldfront._least_time(p_table)) THEN
         PERFORM coldfront._drop_abandoned_indexes(p_table);

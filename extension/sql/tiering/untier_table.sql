@@ -66,7 +66,9 @@ BEGIN
         PERFORM coldfront._hold_lake_table(v_config.schema_name, v_config.table_name);
         PERFORM coldfront.drain(p_table) WHERE coldfront._write_path(v_entry.foreign_table) = 'wal';
         PERFORM coldfront._restore(v_config.schema_name, v_config.table_name, '-infinity');
-        PERFORM coldfront._lock_briefly(p_table::text, 'ACCESS EXCLUSIVE'), coldfront._untier(v_entry, false);
+        PERFORM coldfront._lock_briefly(p_table::text, 'ACCESS EXCLUSIVE');
+        -- The lake itself must show that no cold row is left, whether or not its files are going to be kept.
+        PERFORM coldfront._leave_cold_rows(v_entry, false), coldfront._untier(v_entry, false);
         PERFORM coldfront._note_untiering(p_table, pg_current_xact_id()::text::bigint);
     ELSIF v_tiers = '{}' AND v_config.hot_period IS NULL THEN
         RAISE EXCEPTION 'coldfront: % is not tiered', p_table
@@ -182,7 +184,8 @@ BEGIN
 END
 $$;
 
--- Like _try_untier_step, but asks for a pause while it is blocked, until the session's lock_timeout has passed.
+-- Like _try_untier_step, but asks for a pause while it is blocked, until the session's lock_timeout has passed. A
+-- failed verification is raised only if it recurs, so that the caller first commits its record for check().
 CREATE OR REPLACE FUNCTION coldfront._do_untier_step(p_table regclass, INOUT blocked_since timestamptz,
                                                      INOUT has_told boolean, OUT pause_s float8)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -199,6 +202,17 @@ EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
         has_told := true;
     END IF;
     pause_s := 0.05 + 0.1 * random();
+WHEN data_corrupted THEN
+    INSERT INTO coldfront.archive_failure AS f (schema_name, table_name, failed_at, error)
+    SELECT schema_name, table_name, clock_timestamp(), 'untiering failed: ' || SQLERRM
+      FROM coldfront._own_lifecycle(p_table) WHERE enabled IS NOT NULL
+        ON CONFLICT (schema_name, table_name) DO UPDATE SET failed_at = excluded.failed_at, error = excluded.error
+     -- The time of the statement is that of the call of untier_table().
+     WHERE f.failed_at NOT BETWEEN statement_timestamp() AND clock_timestamp();
+    IF NOT FOUND THEN
+        RAISE;
+    END IF;
+    pause_s := 0;
 END
 $$;
 

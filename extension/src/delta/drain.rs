@@ -7,6 +7,8 @@
 //! The drain first waits for the transactions that update, delete or lock such rows, and only then takes its snapshot.
 //! Otherwise it could copy a row to the lake while another transaction was replacing it. Rows that are inserted
 //! meanwhile are invisible to that snapshot, and stay for the next drain.
+//!
+//! Before it commits, the drain compares the rows that PostgreSQL has deleted with those that the new snapshot lists.
 
 use std::collections::HashSet;
 
@@ -27,7 +29,7 @@ use super::{
     layout::{self, OWN_COLUMNS},
     legacy_drains, lookup,
     row_versions::Moved,
-    search, shmem, stale_snapshot, tokens,
+    search, shmem, stale_snapshot, tokens, unverified,
 };
 use crate::{
     catalog::{lake, registry, row_cutoff::RowCutoff},
@@ -36,7 +38,7 @@ use crate::{
         client::{Interrupts, decode},
         row_batches::RowBatches,
         session,
-        transaction::Write,
+        transaction::{Drain, Write},
         write,
     },
     error::{Error, Result},
@@ -54,6 +56,8 @@ use crate::{
 struct Sent {
     /// The number of rows that were removed from the delta.
     moved: u64,
+    /// The number of deleted rows that the lake must gain. Tombstones are not among them.
+    removed: u64,
     /// The number of rows in data files that they update or delete.
     replaced: u64,
     changed_files: u64,
@@ -120,7 +124,7 @@ fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_c
     prepare(&cold, foreign_table, delta)?;
     let mut begun = shmem::begin(delta);
     let table = heap_part::to_drain(foreign_table);
-    let Sent { moved, replaced, changed_files, mut actions, running, versions } =
+    let Sent { moved, removed, replaced, changed_files, mut actions, running, versions } =
         move_rows(cold.clone(), delta, table, batch, is_commit)?;
     base_snapshots::clear(&cold.table);
     begun.changed_files = changed_files;
@@ -132,6 +136,9 @@ fn drain(foreign_table: pg_sys::Oid, delta: pg_sys::Oid, batch: &mut Batch, is_c
         let written = write::apply(&cold.table, actions, kind, xact::writing_command())?;
         if written.deleted != replaced {
             return Err(conflict(&cold, replaced.abs_diff(written.deleted)));
+        }
+        if written.inserted != removed {
+            return Err(lost_rows(&cold, &begun, removed, written.inserted));
         }
     }
     if let Some(table) = table.filter(|_| !versions.is_empty()) {
@@ -227,13 +234,13 @@ fn move_rows(
     let mut gone = RowBatches::new(targets(delta.get(), layout::is_identity)?, false);
     let snapshot = RegisteredSnapshot::latest();
     let (running, mut versions) = (xact::running(snapshot.get()), Moved::default());
-    let (mut moved, mut sender) = match (table, &hot_tier) {
+    let (mut removed, mut sender) = match (table, &hot_tier) {
         (_, Some(table)) => (0, RowSender::of_table(cold, table.get(), 0)?),
         (Some(table), None) => heap_drain::drain(table, cold, snapshot.get(), is_commit, &mut versions)?,
         (None, None) => (0, RowSender::of_table(cold, delta.get(), OWN_COLUMNS)?),
     };
     let mut scan = HeapScan::begin(delta.get(), snapshot.get());
-    let (mut replaced, mut updated, mut files) = (0, Vec::new(), HashSet::new());
+    let (mut tombstones, mut replaced, mut updated, mut files) = (0, 0, Vec::new(), HashSet::new());
     while let Some(slot) = scan.next() {
         interrupts::serve();
         slot.deform_all();
@@ -246,7 +253,8 @@ fn move_rows(
         if layout::is_row(slot) {
             sender.add(slot)?;
         }
-        moved += u64::from(layout::counts(slot, is_real));
+        removed += u64::from(layout::is_row(slot));
+        tombstones += u64::from(!layout::is_row(slot) && layout::counts(slot, is_real));
         delta.get().delete_row(slot.tid());
     }
     drop(scan);
@@ -254,7 +262,7 @@ fn move_rows(
         && let Some(cutoff) = RowCutoff::of(table.oid())
     {
         // SAFETY: the sender was created for the hot tier.
-        moved += unsafe {
+        removed += unsafe {
             hot_rows::drain((table, &cutoff), (updated, batch), snapshot.get(), (&mut sender, &mut versions))
         }?;
     }
@@ -262,7 +270,19 @@ fn move_rows(
     drop((hot_tier, snapshot, delta));
     let mut actions = Vec::from_iter(sender.end_input()?);
     actions.extend(gone.finish()?.map(|input| Action::Delete(RowIds::Input(input))));
-    Ok(Sent { moved, replaced, changed_files: files.len() as u64, actions, running, versions })
+    let (moved, changed_files) = (removed + tombstones, files.len() as u64);
+    Ok(Sent { moved, removed, replaced, changed_files, actions, running, versions })
+}
+
+/// Returns the error for a snapshot that does not have the deleted rows, and records it for `coldfront.check()`.
+fn lost_rows(cold: &ColdTable, begun: &Drain, removed: u64, inserted: u64) -> Error {
+    let detail = format!("{removed} rows left PostgreSQL, but the new Iceberg snapshot adds {inserted}");
+    let error = unverified::error(&cold.relation, format!("{detail}."));
+    // The drain worker records its own failures.
+    if !xact::is_background_worker() {
+        shmem::fail(begun, &format!("{error}: {detail}"), false);
+    }
+    error
 }
 
 /// Returns the error for changes whose rows are no longer in the data files.

@@ -243,6 +243,7 @@ pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
                 let copy = unsafe { copies.store(row) };
                 heap_drain::remove(table, row.tid())?;
                 copies.index(copy);
+                copies.verify(copy, row)?;
                 has_room = block_of(copy.tid()) + 1 < end;
                 Ok(has_room)
             })?;

@@ -52,6 +52,7 @@ pub mod stand_ins;
 pub mod stubs;
 pub mod tokens;
 mod tombstones;
+pub mod unverified;
 pub mod written;
 
 use coldfront_core::{ident::TableRef, sqlstate};

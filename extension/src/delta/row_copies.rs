@@ -4,11 +4,15 @@ use std::ptr::null_mut;
 
 use pgrx::pg_sys;
 
-use super::shmem;
-use crate::pg::{
-    handles::{OwnedSlot, Rel, Slot, SlotKind, Tuple},
-    internals, locks,
-    predicate::Locks,
+use super::{row_identity, shmem, unverified};
+use crate::{
+    error::Result,
+    pg::{
+        catalog,
+        handles::{OwnedSlot, Rel, Slot, SlotKind, Snapshot, Tuple},
+        internals, locks,
+        predicate::Locks,
+    },
 };
 
 /// After an error, PostgreSQL releases what this holds.
@@ -17,6 +21,7 @@ pub struct Copies<'a> {
     estate: *mut pg_sys::EState,
     target: *mut pg_sys::ResultRelInfo,
     stored: OwnedSlot<'a>,
+    fetched: OwnedSlot<'a>,
 }
 
 impl<'a> Copies<'a> {
@@ -38,7 +43,7 @@ impl<'a> Copies<'a> {
             pg_sys::ExecOpenIndices(target, false);
             skip_abandoned_keys(table, &*target);
             let stored = OwnedSlot::new(table.descriptor(), SlotKind::HeapTuple);
-            Self { table, estate: pg_sys::CreateExecutorState(), target, stored }
+            Self { table, estate: pg_sys::CreateExecutorState(), target, stored, fetched: OwnedSlot::for_table(table) }
         }
     }
 
@@ -74,8 +79,20 @@ impl<'a> Copies<'a> {
         }
     }
 
+    /// Reads a copy back from the heap, with its TOAST values, and fails unless it has the values of the original.
+    pub fn verify(&self, copy: Tuple<'_>, original: Slot<'_>) -> Result<()> {
+        let fetched = self.fetched.get();
+        if internals::fetch_stored(self.table, copy.tid(), Snapshot::including_own_changes(), fetched)
+            && row_identity::of_values(fetched) == row_identity::of_values(original)
+        {
+            return Ok(());
+        }
+        let relation = catalog::qualified_name(self.table.oid());
+        Err(unverified::error(&relation, "The heap does not have the copy of a row that was just stored."))
+    }
+
     pub fn close(self) {
-        drop(self.stored);
+        drop((self.stored, self.fetched));
         // SAFETY: `open` has created these, and they are released once.
         unsafe {
             pg_sys::ExecCloseIndices(self.target);

@@ -127,6 +127,10 @@ fn _pack_rows(table: pg_sys::Oid, end_block: i64) -> Option<i64> {
     let (cold, queue_time) = (catalog::cold_table(foreign_table), gucs::maintenance::lock_queue_time());
     txn::refuse_read_only(&cold.relation);
     locks::relation_to_write(table);
+    // A first pass knows the rows that it has copied by their TIDs, and its heap is going to be replaced anyway.
+    if Table::of(table).is_some_and(|described| described.hides_lake()) {
+        return None;
+    }
     // Once the writers are excluded, only a drain can have the second lock. They must not wait for it too.
     locks::request_relations(&[foreign_table], &[], pg_sys::ExclusiveLock, queue_time, &|| true)
         .and_then(|()| locks::try_rows_xact(&cold.table.to_string()).then_some(()).ok_or(Blocker::Traffic))

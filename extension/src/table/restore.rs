@@ -9,7 +9,7 @@ use pgrx::pg_sys::{self};
 use super::{cold_reader::ColdReader, lake::Lake, scan::cold_scan::Request};
 use crate::{
     catalog::{table::Table, tier_tree::Cutoff},
-    delta::{self, hot_rows::BATCH_TIME, row_copies::Copies, shmem},
+    delta::{self, hot_rows::BATCH_TIME, row_copies::Copies, shmem, unverified},
     engine::{row_set::RowSet, transaction::Write, write},
     error::Result,
     fdw::Nested,
@@ -40,8 +40,10 @@ pub fn batch(table: pg_sys::Oid, from: Option<Cutoff>) -> Result<(u64, bool)> {
         joint::note_restored_rows(table)?;
         // Like a drain, this commit is of no use without its PostgreSQL part, so another copy of the database must not see it.
         let delete = vec![Action::Delete(RowIds::Input(input))];
-        if write::apply(&lake.cold.table, delete, Write::Drained, xact::writing_command())?.deleted != rows.len() {
-            return Err(joint::serialization_failure("Another program has changed the cold rows."));
+        let deleted = write::apply(&lake.cold.table, delete, Write::Drained, xact::writing_command())?.deleted;
+        if deleted != rows.len() {
+            let detail = format!("{} rows were copied to the heap, but {deleted} left the Iceberg table.", rows.len());
+            return Err(unverified::error(&lake.cold.relation, detail));
         }
     }
     Ok((rows.len(), is_done))
@@ -69,13 +71,15 @@ fn copy(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bo
                 // SAFETY: the row belongs to the table, whose storage has heap's format, and an error unwinds.
                 let is_unique = memory.run(|| unsafe {
                     let copy = copies.store(scan.row());
-                    internals::as_heap(table, || copies.index(copy))
-                });
+                    let is_unique = internals::as_heap(table, || copies.index(copy));
+                    copies.verify(copy, scan.row()).map(|()| is_unique)
+                })?;
                 if !is_unique {
                     return Err(joint::serialization_failure("A deferrable key of a cold row has a duplicate."));
                 }
-
-                rows.insert(id);
+                if !rows.insert(id) {
+                    return Err(unverified::error(&lake.cold.relation, "The scan has returned a cold row twice."));
+                }
                 next = scan.next()?;
             }
             Ok(())

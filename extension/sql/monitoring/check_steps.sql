@@ -1,0 +1,22 @@
+-- The part of coldfront.check() that reports what steps of tiering have found, beyond the failures of archive passes.
+
+CREATE OR REPLACE FUNCTION coldfront._check_steps() RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
+    -- No step relies on the copy, but dumps and the views for Trino do.
+    SELECT 'error',
+           format('coldfront.archive_watermark has the cutoff %s for %I.%I, but the table is divided at %s',
+                  w.cutoff, w.schema_name, w.table_name, bound),
+           format('UPDATE coldfront.archive_watermark SET cutoff = %L WHERE schema_name = %L AND table_name = %L;',
+                  bound, w.schema_name, w.table_name)
+      FROM coldfront.archive_watermark AS w, coldfront._cutoff_of(w.schema_name, w.table_name) AS bound
+     WHERE CASE WHEN w.cutoff <> bound
+                THEN NOT coldfront._is_same_key(
+                    w.cutoff, bound, (coldfront._range_key(coldfront._hot_table(w.schema_name, w.table_name))).key_type)
+           END
+    UNION ALL
+    -- The failures of an enabled lifecycle are reported as those of the archiver.
+    SELECT 'warning', format('%I.%I is still tiered, because %s', f.schema_name, f.table_name, f.error),
+           format('CALL coldfront.untier_table(%L);', format('%I.%I', f.schema_name, f.table_name))
+      FROM coldfront.archive_failure AS f JOIN coldfront.partition_config AS c USING (schema_name, table_name)
+     WHERE NOT c.enabled AND starts_with(f.error, 'untiering failed');
+$$;

@@ -1,0 +1,105 @@
+"""The last step of untiering or of a restore gives up no cold row, whatever the recorded progress says."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+from archive import bound, make
+from bare import Bare
+from conftest import SCRATCH
+from probe import fails
+from sabotaged import assert_equals_twin, value
+
+pytestmark = pytest.mark.coldfront
+
+OWN = "WHERE schema_name = current_schema()"
+LAKE = f"WHERE iceberg_table = (SELECT iceberg_table FROM coldfront.tiered_views {OWN})"
+UNTIER = "CALL coldfront.untier_table('t')"
+REMOVE = "SELECT coldfront._for_owner('t'::regclass, '_remove_cold_tier')"
+RESTORE = "SELECT settled_by FROM coldfront._restore_rows('t', '-infinity')"
+EMPTY_SUMMARY = f"UPDATE coldfront.lake_summary SET rows = 0 {LAKE}"
+
+
+@pytest.fixture(scope="module")
+def stack():
+    with Bare(SCRATCH / f"sabotaged-untiering-{os.getpid()}", autovacuum="off", **{"coldfront.drain_ms": "0"}) as bare:
+        yield bare
+
+
+@pytest.fixture
+def by_rows(db, schema, archiver):
+    db.execute("""
+        CREATE TABLE t (id int PRIMARY KEY, ts timestamptz);
+        INSERT INTO t SELECT i, current_date - CASE WHEN i <= 80 THEN 100 ELSE 0 END FROM generate_series(1, 100) AS i;
+        CREATE TABLE twin AS TABLE t;
+        CALL coldfront.tier_table('t', 'ts', '30 days')""")
+    archiver.run(f"{schema}.t")
+    return f"{schema}.t"
+
+
+@pytest.fixture
+def by_partitions(db, schema, archiver):
+    name = make(db, schema, "t", [-4, -3, 0], rows=20)
+    # The lake stores a negative zero as zero.
+    db.execute("UPDATE t SET d = d + 0; CREATE TABLE twin AS TABLE t")
+    archiver.call("register", "--table", name, "--hot-period", "1 month", "--premake", "0")
+    archiver.run(name)
+
+
+def assert_untiers(db, call: str = UNTIER) -> None:
+    db.execute(call)
+    assert value(db, f"SELECT count(*) FROM coldfront.tiered_views {OWN}") == 0
+    assert_equals_twin(db)
+
+
+@pytest.mark.parametrize("call", [UNTIER, f"DO $$BEGIN {UNTIER}; END$$"], ids=["batches", "rewrite"])
+def test_false_progress_and_a_false_summary_lose_no_row(db, by_rows, call):
+    assert db.execute(EMPTY_SUMMARY).rowcount == 1
+    assert db.execute(f"UPDATE coldfront.row_pass SET phase = 'restoring rows', settled_by = 3 {LAKE}").rowcount == 1
+    db.execute("CALL coldfront.tier_table('t', hot_period => '200 days')")
+    db.execute(f"SELECT coldfront._for_owner('t'::regclass, '_lower_row_cutoff'); {REMOVE}")
+    assert value(db, "SELECT coldfront._is_real('t')")
+    assert_untiers(db, call)
+
+
+def test_an_old_snapshot_cannot_remove_the_cold_tier(stack, db, schema, archiver, by_rows):
+    """That snapshot sees an empty lake and a finished restore, but a pass has moved the rows again."""
+    while value(db, RESTORE) is None:
+        pass
+    with stack.connect(options=f"-c search_path={schema}") as late:
+        late.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+        db.execute("SELECT coldfront._drain_hot_tier('t'::regclass)")
+        fails(late, REMOVE, "25001")
+        late.execute("ROLLBACK")
+    db.execute(REMOVE)
+    assert value(db, f'SELECT count(*) FROM coldfront_cold."{by_rows}"') == 80
+    assert_untiers(db)
+
+
+def test_a_missing_registry_entry_does_not_give_up_the_cold_rows(db, by_rows):
+    db.execute(f"BEGIN; DELETE FROM coldfront.tiered_views {OWN}")
+    fails(db, REMOVE, "XX001")
+    db.execute("ROLLBACK")
+    assert_untiers(db)
+
+
+def test_steps_of_an_earlier_untiering_do_not_harm_a_new_tier(db, archiver, by_rows):
+    assert_untiers(db)
+    db.execute("CALL coldfront.tier_table('t', 'ts', '30 days')")
+    archiver.run(by_rows)
+    fails(db, "SELECT coldfront._untier_step('t', NULL, false)", "55000")
+    for step in REMOVE, "SELECT coldfront._restore_rows('t', 'infinity')", REMOVE, RESTORE, RESTORE:
+        db.execute(step)
+        assert_equals_twin(db)
+    assert_untiers(db)
+
+
+def test_partitions_come_back_up_to_the_real_cutoff(db, by_partitions):
+    db.execute(f"UPDATE coldfront.archive_watermark SET cutoff = '{bound(db, -3)}' {OWN}")
+    assert_untiers(db)
+
+
+def test_partitions_come_back_despite_a_false_summary(db, by_partitions):
+    assert db.execute(EMPTY_SUMMARY).rowcount == 1
+    assert_untiers(db)
