@@ -1,4 +1,5 @@
-//! The staging journals: one file for each write transaction, with a line of JSON for each event and no credentials.
+//! The staging journals: one file for each write transaction, without credentials. Each event is a line with
+//! JSON, a tab and a checksum.
 //!
 //! A line is written before the object that it names can exist. It survives a crash of the process but not of the
 //! machine: an `fsync` for each object would cost more than an orphan, which the compactor removes anyway. A journal is
@@ -135,8 +136,8 @@ impl Entries {
         let origin = Origin::of(&file)?;
         let mut text = Vec::new();
         file.read_to_end(&mut text)?;
-        let lines: Result<Vec<Line>, _> = serde_json::Deserializer::from_slice(&text).into_iter().collect();
-        let Ok(lines) = lines else { return Ok(None) };
+        let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(parse_line);
+        let Some(lines) = lines.collect::<Option<Vec<Line>>>() else { return Ok(None) };
         if lines.first() != Some(&Line::Origin(origin)) {
             return Ok(None);
         }
@@ -305,9 +306,22 @@ pub fn is_below(path: &str, location: &str) -> bool {
 }
 
 fn write_line(file: &mut File, line: &Line) -> io::Result<()> {
-    let mut text = serde_json::to_vec(line)?;
-    text.push(b'\n');
-    file.write_all(&text)
+    let json = serde_json::to_string(line)?;
+    file.write_all(format!("{json}\t{}\n", checksum(&json)).as_bytes())
+}
+
+/// Returns `None` if the line is damaged. Earlier releases wrote no checksum.
+fn parse_line(line: &[u8]) -> Option<Line> {
+    let line = std::str::from_utf8(line).ok()?;
+    let json = match line.split_once('\t') {
+        Some((json, recorded)) => (recorded == checksum(json)).then_some(json)?,
+        None => line,
+    };
+    serde_json::from_str(json).ok()
+}
+
+fn checksum(json: &str) -> String {
+    format!("{:08x}", crc32fast::hash(json.as_bytes()))
 }
 
 /// Removes a journal file.
@@ -387,7 +401,10 @@ mod tests {
     #[test]
     fn a_journal_that_is_not_as_it_was_written_counts_for_nothing() {
         type Harm = fn(&Path, Vec<u8>);
-        let harms: [(&str, Harm); 4] = [
+        let harms: [(&str, Harm); 5] = [
+            ("a bit has flipped", |path, text| {
+                fs::write(path, String::from_utf8(text).unwrap().replace("s3://b/1", "s3://b/3")).unwrap();
+            }),
             ("copied", |path, text| {
                 fs::write(path.with_extension("copy"), text).unwrap();
                 fs::rename(path.with_extension("copy"), path).unwrap();

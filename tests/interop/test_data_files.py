@@ -72,8 +72,7 @@ def test_flipped_bits_give_no_wrong_row(bare, load):
                 detected += error.sqlstate == "XX001"
             else:
                 assert rows == sorted(db.execute(f"SELECT * FROM intact WHERE part = {part}"))
-    # A flip in the marker of the checksums is harmless, and is not reported.
-    assert detected > 0.9 * FLIPS
+    assert detected == FLIPS
 
 
 @pytest.mark.parametrize("rows", [100, 140_000])

@@ -6,6 +6,7 @@ pub mod account;
 pub mod address;
 pub mod allocator;
 pub mod case_mapping;
+pub mod checksum;
 pub mod column_names;
 pub mod commit;
 pub mod config;

@@ -131,6 +131,8 @@ async fn row_change(
         if let Some(moved) = &moved {
             lake.staging.rename(staged, moved)?;
         }
+        // The file is about to get another footer.
+        lake.instance.objects.table(metadata).object(staged).evict(new.file.file_size_in_bytes());
         write::describe_foreign(&io, metadata, moved.as_deref().unwrap_or(staged), new).await
     };
     let added = futures::stream::iter(data).map(|new| describe(new)).buffered(CONCURRENT_READS).try_collect().await?;

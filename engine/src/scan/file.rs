@@ -78,7 +78,7 @@ impl OpenFile {
         }
 
         // Only our own Bloom filters are trusted. The only candidate of a lookup almost certainly has the row.
-        let uses_bloom_filters = footer.checksums.is_some() && (groups.len() > 1 || execution.file_count > 1);
+        let uses_bloom_filters = footer.is_own && (groups.len() > 1 || execution.file_count > 1);
         for (predicate, leaf) in predicates.iter().filter(|_| uses_bloom_filters).copied().collect::<Vec<_>>() {
             let Some(values) = predicate.values.as_ref().filter(|values| values.len() <= BLOOM_VALUES_MAX) else {
                 continue;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use coldfront_core::checksum::seal;
 use coldfront_core::files::{SCHEMES, WILDCARDS};
 use coldfront_core::sqlstate;
 use coldfront_lake::LakeError;
@@ -129,7 +130,11 @@ impl LakeFileSystem {
             return Ok(Arc::new(bytes));
         }
         Ok(match (self.objects.table_at(url).filter(|_| options.is_immutable), options.size) {
-            (Some(table), _) if is_manifest(url) => Arc::new(table.get(url).await?),
+            (Some(table), _) if is_manifest(url) => {
+                let content = table.get(url).await?;
+                seal::verify(url, &content)?;
+                Arc::new(content)
+            }
             (Some(table), Some(size)) if url.ends_with(".parquet") => Arc::new(Cached::open(&table, url, size).await?),
             _ => Arc::new(Uncached::open(self.objects.clone(), url).await?),
         })

@@ -20,7 +20,9 @@ const TRAILER_BYTES: usize = 8;
 #[derive(Default)]
 pub struct Footer {
     pub checksums: Option<Checksums>,
-    /// The bytes from here on include the footer, and the offset index of a file with checksums.
+    /// Whether ColdFront has encoded the file, and not only added checksums to one of DuckDB.
+    pub is_own: bool,
+    /// The bytes from here on include the footer, and the offset index of our own files.
     pub start: u64,
     /// For each leaf column, the field ID and the name of the top-level column that contains it.
     pub columns: Vec<(Option<i32>, String)>,
@@ -81,6 +83,8 @@ fn decode(tail: &[u8]) -> Option<ParquetMetaData> {
 
 impl Footer {
     fn describe(&mut self, metadata: &ParquetMetaData, size: u64) {
+        let writer = metadata.file_metadata().created_by().unwrap_or_default();
+        self.is_own = self.checksums.is_some() && writer.starts_with("coldfront ");
         let schema = metadata.file_metadata().schema_descr();
         for leaf in 0..schema.num_columns() {
             let root = schema.get_column_root(leaf).get_basic_info();
@@ -91,7 +95,7 @@ impl Footer {
             let chunks: Vec<Chunk> = group.columns().iter().map(|chunk| Chunk::new(chunk, size)).collect();
             self.unsupported = self.unsupported.or_else(|| group.columns().iter().find_map(unsupported_feature));
             let indexes = group.columns().iter().filter_map(ColumnChunkMetaData::offset_index_offset);
-            self.start = indexes.filter(|_| self.checksums.is_some()).map(i64::unsigned_abs).fold(self.start, u64::min);
+            self.start = indexes.filter(|_| self.is_own).map(i64::unsigned_abs).fold(self.start, u64::min);
             let start = chunks.iter().map(|chunk| chunk.bytes.start).min().unwrap_or(0);
             let end = chunks.iter().map(|chunk| chunk.bytes.end).max().unwrap_or(0);
             let rows = first_row..first_row.saturating_add(group.num_rows().unsigned_abs());

@@ -1,4 +1,4 @@
-//! Edits the records of an Avro container file. The header and all values that are not edited keep their encoding, so a
+//! Edits the records of an Avro container file. The header keeps its properties, and other values their encoding, so a
 //! manifest of any writer and format version stays as valid as it was.
 
 use crate::manifest::avro::{Decoder, Encoder, Token, put_bytes, put_long};
@@ -83,8 +83,8 @@ impl Container {
         Some(Self { encoder: decoder.encoder(), records })
     }
 
-    pub fn encode(&self) -> Option<Vec<u8>> {
-        self.encoder.file(&self.records, |record, out| {
+    pub fn encode(&self, url: &str) -> Option<Vec<u8>> {
+        self.encoder.file(url, &self.records, |record, out| {
             for (_, leaf) in &record.0 {
                 match leaf {
                     Leaf::Long(value) => put_long(out, *value),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use coldfront_core::checksum::seal;
 use serde_json::Value;
 
 use crate::embedded::avro::Container;
@@ -17,7 +18,10 @@ impl Files {
     /// Reads a metadata file as JSON, which keeps the fields that the `iceberg` crate does not know.
     pub fn json(&self, location: &str) -> Result<Value> {
         let parsed = serde_json::from_slice::<Value>(&self.read(location)?).ok();
-        parsed.filter(|metadata| metadata["location"].is_string()).ok_or_else(|| damaged(location))
+        let mut metadata = parsed.filter(|json| json["location"].is_string()).ok_or_else(|| damaged(location))?;
+        // The checksum describes the file, and not the table.
+        metadata.as_object_mut().and_then(|members| members.remove(seal::KEY));
+        Ok(metadata)
     }
 
     pub(crate) fn avro(&self, location: &str) -> Result<Container> {

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use coldfront_core::checksum::seal;
 use flate2::read::MultiGzDecoder;
 
 use crate::embedded::contents::damaged;
@@ -61,8 +62,15 @@ impl Files {
         }
     }
 
-    /// Reads a whole file, and decompresses it if it is a gzipped metadata file. Spec, "Table Metadata and Snapshots".
+    /// Reads a whole file, and verifies it if it is a manifest, a manifest list, a history file or a metadata file.
     pub fn read(&self, location: &str) -> Result<Vec<u8>> {
+        let content = self.read_unverified(location)?;
+        seal::verify(location, &content).map_err(|damage| Error::Lost(format!("{damage}; see coldfront.check()")))?;
+        Ok(content)
+    }
+
+    /// Reads a whole file, and decompresses it if it is a gzipped metadata file. Spec, "Table Metadata and Snapshots".
+    pub fn read_unverified(&self, location: &str) -> Result<Vec<u8>> {
         let content = match &self.backend {
             Backend::Directory(directory) => directory.read(location),
             Backend::Objects(objects) => objects.read(location),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use coldfront_core::checksum::seal;
 use iceberg::spec::{ManifestStatus, TableMetadata, TableMetadataBuilder};
 use iceberg::{ErrorKind, TableRequirement, TableUpdate};
 use uuid::Uuid;
@@ -65,6 +66,7 @@ impl Files {
             None => format!("{}/metadata", metadata.location()),
         };
         let location = format!("{directory}/{version:05}-{}.metadata.json", Uuid::new_v4());
+        let content = seal::seal_json(&location, &content);
         self.adjust_reserve(is_expiry, content.len() as u64);
         self.write(&location, &content)?;
         Ok(Next { location, content, written })

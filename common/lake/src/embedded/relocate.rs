@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use coldfront_core::checksum::seal;
 use serde_json::{Value, json};
 
 use crate::embedded::contents::{STATISTICS, damaged, unless_lost};
@@ -74,7 +75,7 @@ impl Files {
         // The log names files of the original, which a client that trims the log would remove.
         metadata["metadata-log"] = json!([]);
         let new = format!("{directory}/{:05}-{}.metadata.json", version(&source) + 1, rewriter.name(&source));
-        self.replace(&new, metadata.to_string().as_bytes())?;
+        self.replace(&new, &seal::seal_json(&new, metadata.to_string().as_bytes()))?;
         self.sync(&rewriter.copies.into_values().map(|copy| copy.path).chain([new.clone()]).collect())?;
         Ok(new)
     }

@@ -117,8 +117,9 @@ impl<'a> Rewriter<'a> {
     }
 
     fn write_avro(&mut self, old: &str, name: &str, container: &Container) -> Result<Rewritten> {
-        let content = container.encode().ok_or_else(|| damaged(old))?;
-        self.write(old, format!("{}/{name}", self.metadata), &content, None)
+        let path = format!("{}/{name}", self.metadata);
+        let content = container.encode(&path).ok_or_else(|| damaged(old))?;
+        self.write(old, path, &content, None)
     }
 
     fn write(

@@ -5,6 +5,7 @@ pub mod rest;
 pub(crate) mod store;
 
 use answer::Outcome;
+use coldfront_core::checksum::Damage;
 use rest::{ConfigError, SendError};
 use store::{ErrorKind, StoreError, classify, reason};
 
@@ -88,6 +89,12 @@ fn remedy(error: Option<&object_store::Error>) -> &'static str {
             ": access was denied; check the credentials given to coldfront.set_storage_secret"
         }
         _ => "",
+    }
+}
+
+impl From<Damage> for LakeError {
+    fn from(Damage { url, cause }: Damage) -> Self {
+        Self::Damaged { url, cause }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::io::{Read, Write};
 
+use coldfront_core::checksum::seal;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -64,8 +65,9 @@ impl Entry {
 }
 
 impl HistoryFile {
-    /// Returns `None` if the file is damaged, which the checksum of gzip reveals, or belongs to another table.
-    pub fn decode(content: &[u8], table: Uuid) -> Option<Self> {
+    /// Returns `None` if the file is damaged, or belongs to another table.
+    pub fn decode(url: &str, content: &[u8], table: Uuid) -> Option<Self> {
+        seal::verify(url, content).ok()?;
         Self::parse(content).filter(|file| file.table_uuid == table.to_string())
     }
 
@@ -79,10 +81,10 @@ impl HistoryFile {
         records?.pop()
     }
 
-    pub fn encode(&self) -> std::io::Result<Vec<u8>> {
+    pub fn encode(&self, url: &str) -> std::io::Result<Vec<u8>> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(&serde_json::to_vec(self)?)?;
-        let file = Encoder::new(SCHEMA, &[]).file(&[encoder.finish()?], |compressed, out| {
+        let file = Encoder::new(SCHEMA, &[]).file(url, &[encoder.finish()?], |compressed, out| {
             put_bytes(out, compressed);
             Some(())
         });

@@ -206,7 +206,7 @@ impl Walk {
         let (urls, history) = (std::mem::take(&mut self.next), &mut self.history);
         let unread = self.expired_ms.saturating_add(1)..urls.last().map_or(0, |url| last_replaced_ms(url));
         for (url, content) in urls.into_iter().zip(contents) {
-            let Some(file) = content.and_then(|content| HistoryFile::decode(&content, self.table)) else {
+            let Some(file) = content.and_then(|content| HistoryFile::decode(&url, &content, self.table)) else {
                 history.lost.push(url);
                 continue;
             };

@@ -97,14 +97,14 @@ impl<'a> Trim<'a> {
             TableUpdate::SetProperties { updates: properties },
             TableUpdate::RemoveSnapshots { snapshot_ids: self.removed },
         ];
-        Ok(Trimmed { url, content: file.encode()?, updates })
+        Ok(Trimmed { content: file.encode(&url)?, url, updates })
     }
 }
 
 /// Returns the file to which new entries are added: a copy of the newest one, or an empty one if that is full or lost.
 fn successor(metadata: &TableMetadata, previous: Option<&[u8]>) -> HistoryFile {
     let Some(url) = newest_file(metadata) else { return HistoryFile::default() };
-    let mut file = previous.and_then(|content| HistoryFile::decode(content, metadata.uuid())).unwrap_or_default();
+    let mut file = previous.and_then(|content| HistoryFile::decode(url, content, metadata.uuid())).unwrap_or_default();
     if (1..ENTRIES_PER_FILE).contains(&file.entries.len()) {
         file.replaces.push(url.to_owned());
         return file;

@@ -9,12 +9,15 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use apache_avro::Codec;
+use coldfront_core::checksum::seal;
 use serde_json::Value;
 
 use super::field;
 
 const MAGIC: &[u8] = b"Obj\x01";
 const SYNC_BYTES: usize = 16;
+/// The count of this many entries takes one byte, which keeps the checksum at its fixed position.
+const HEADER_BLOCK_ENTRIES: usize = 63;
 /// A block is closed when it reaches this size before compression.
 const BLOCK_BYTES: usize = 64 * 1024;
 /// The label of a field without an ID.
@@ -177,9 +180,13 @@ impl<'a> Decoder<'a> {
         Some(records)
     }
 
-    /// Returns an encoder for files with the same header.
+    /// Returns an encoder for files with the same properties, codec and sync marker.
     pub fn encoder(&self) -> Encoder {
-        Encoder { header: self.header.to_vec(), codec: self.codec }
+        let mut properties: Vec<_> = self.properties.iter().map(|(key, value)| (*key, *value)).collect();
+        properties.retain(|(key, _)| *key != seal::KEY);
+        // A repeated rewrite must produce the same bytes.
+        properties.sort_unstable();
+        Encoder::with_header(properties, &self.header[self.header.len() - SYNC_BYTES..], self.codec)
     }
 }
 
@@ -190,20 +197,34 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn new(schema: &str, properties: &[(&str, String)]) -> Self {
-        let mut header = MAGIC.to_vec();
         let standard = [("avro.schema", schema), ("avro.codec", "null")];
-        put_long(&mut header, (properties.len() + standard.len()) as i64);
-        for (key, value) in properties.iter().map(|(key, value)| (*key, value.as_str())).chain(standard) {
-            put_bytes(&mut header, key.as_bytes());
-            put_bytes(&mut header, value.as_bytes());
-        }
-        put_long(&mut header, 0);
-        header.extend_from_slice(uuid::Uuid::new_v4().as_bytes());
-        Self { header, codec: Codec::Null }
+        let all = properties.iter().map(|(key, value)| (*key, value.as_str())).chain(standard);
+        let all = all.map(|(key, value)| (key, value.as_bytes())).collect();
+        Self::with_header(all, uuid::Uuid::new_v4().as_bytes(), Codec::Null)
     }
 
-    /// Returns a complete file. `encode` appends the encoding of one record.
-    pub fn file<T>(&self, records: &[T], mut encode: impl FnMut(&T, &mut Vec<u8>) -> Option<()>) -> Option<Vec<u8>> {
+    fn with_header(mut properties: Vec<(&str, &[u8])>, sync: &[u8], codec: Codec) -> Self {
+        properties.insert(0, (seal::KEY, seal::PLACEHOLDER.as_bytes()));
+        let mut header = MAGIC.to_vec();
+        for block in properties.chunks(HEADER_BLOCK_ENTRIES) {
+            put_long(&mut header, block.len() as i64);
+            for (key, value) in block {
+                put_bytes(&mut header, key.as_bytes());
+                put_bytes(&mut header, value);
+            }
+        }
+        put_long(&mut header, 0);
+        header.extend_from_slice(sync);
+        Self { header, codec }
+    }
+
+    /// Returns the complete file `url`, with its checksum. `encode` appends the encoding of one record.
+    pub fn file<T>(
+        &self,
+        url: &str,
+        records: &[T],
+        mut encode: impl FnMut(&T, &mut Vec<u8>) -> Option<()>,
+    ) -> Option<Vec<u8>> {
         let (mut file, mut block, mut count) = (self.header.clone(), Vec::new(), 0);
         for (index, record) in records.iter().enumerate() {
             encode(record, &mut block)?;
@@ -216,6 +237,7 @@ impl Encoder {
                 block.clear();
             }
         }
+        seal::seal_avro(url, &mut file);
         Some(file)
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use coldfront_core::checksum::seal;
 use iceberg::spec::{
     DataContentType, DataFileBuilder, Datum, FieldSummary, Literal, ManifestContentType, ManifestEntry, ManifestFile,
     ManifestStatus, NestedField, PartitionSpec, PrimitiveType, Schema, SchemaRef, Struct, StructType, Transform, Type,
@@ -35,6 +36,7 @@ pub struct ManifestContent {
 }
 
 pub fn decode_list(url: &str, bytes: &[u8]) -> Result<Vec<ManifestFile>> {
+    seal::verify(url, bytes)?;
     let manifests = Decoder::new(bytes).and_then(|decoder| decoder.records(list_entry));
     manifests.ok_or_else(|| LakeError::damaged(url, "it is not a valid manifest list"))
 }
@@ -83,6 +85,7 @@ fn summaries(tokens: Tokens<'_>) -> Option<Vec<FieldSummary>> {
 
 /// Decodes the manifest that `file` describes.
 pub fn decode(file: &ManifestFile, bytes: &[u8]) -> Result<ManifestContent> {
+    seal::verify(&file.manifest_path, bytes)?;
     let damaged = |cause| LakeError::damaged(&file.manifest_path, cause);
     let decoder = Decoder::new(bytes).ok_or_else(|| damaged("it is not a valid manifest"))?;
     let (schema, spec) = definition(&decoder)

@@ -32,7 +32,7 @@ pub fn encode(
     layout: &Layout,
     entries: &[ManifestEntry],
 ) -> Result<(Bytes, ManifestFile)> {
-    let bytes = manifest(layout, entries, snapshot.first_row_id().is_some()).ok_or_else(|| {
+    let bytes = manifest(url, layout, entries, snapshot.first_row_id().is_some()).ok_or_else(|| {
         LakeError::Refused(format!("could not write manifest {url}: a partition value does not fit its type"))
     })?;
     let with = |status| entries.iter().filter(move |entry| entry.status == status);
@@ -79,7 +79,7 @@ pub fn partition_summaries(partition_type: &StructType, entries: &[ManifestEntry
     (0..partition_type.fields().len()).map(summarize).collect()
 }
 
-fn manifest(layout: &Layout, entries: &[ManifestEntry], is_v3: bool) -> Option<Vec<u8>> {
+fn manifest(url: &str, layout: &Layout, entries: &[ManifestEntry], is_v3: bool) -> Option<Vec<u8>> {
     let properties = [
         ("schema", serde_json::to_string(&*layout.schema).ok()?),
         ("schema-id", layout.schema.schema_id().to_string()),
@@ -88,7 +88,7 @@ fn manifest(layout: &Layout, entries: &[ManifestEntry], is_v3: bool) -> Option<V
         ("format-version", if is_v3 { "3" } else { "2" }.to_owned()),
         ("content", layout.content.to_string()),
     ];
-    Encoder::new(&schema::manifest(&layout.partition_type, is_v3)?, &properties).file(entries, |entry, out| {
+    Encoder::new(&schema::manifest(&layout.partition_type, is_v3)?, &properties).file(url, entries, |entry, out| {
         put_long(out, entry.status as i64);
         for number in [entry.snapshot_id, entry.sequence_number, entry.file_sequence_number] {
             put_optional(out, number.map(Token::Long));
@@ -165,7 +165,7 @@ pub fn encode_list(snapshot: &Snapshot, manifests: &[ManifestFile]) -> Result<By
     ];
     properties.extend(snapshot.first_row_id().map(|id| ("first-row-id", id.to_string())));
     let schema = if is_v3 { &schema::MANIFEST_LIST_V3 } else { &schema::MANIFEST_LIST };
-    let bytes = Encoder::new(schema, &properties).file(manifests, |manifest, out| {
+    let bytes = Encoder::new(schema, &properties).file(snapshot.manifest_list(), manifests, |manifest, out| {
         put_bytes(out, manifest.manifest_path.as_bytes());
         let numbers = [
             manifest.manifest_length,

@@ -1,155 +1,18 @@
-//! CRC-32 checksums that cover every byte of a Parquet file. Parquet's own page checksums would not help, because DuckDB
-//! ignores them and they do not cover the footer.
-//!
-//! The checksums are stored in the footer's key-value entry `coldfront.checksums`, which other readers ignore. Its
-//! value consists of these parts, with all numbers in lower-case hexadecimal:
-//!
-//! | length | content |
-//! |---|---|
-//! | 8 per block | the CRC of each block of [`BLOCK_BYTES`]; the last block ends where the footer begins |
-//! | 16 | the offset of the footer |
-//! | 8 | the CRC of everything from that offset to the end of the file, except for these 8 characters |
-//! | 17 | the marker `;coldfront-crc32;` |
-//! | rest | the name of the file, without its directory |
-//!
-//! The entry is found by searching for the marker, not by parsing the footer, so damage to the footer's structure or
-//! length cannot hide it. A flipped bit in the marker itself, or in the writer's name, turns verification off, but then
-//! no byte that affects the rows has changed.
+//! Writes the [checksums](coldfront_core::checksum::parquet) of a Parquet file.
 
-use std::io::Write;
+use std::fs::File;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 
-use crc32fast::Hasher;
+pub use coldfront_core::checksum::parquet::{BLOCK_BYTES, Checksums, read, tail_length, verify_file};
+use coldfront_core::checksum::parquet::{Blocks, KEY, TRAILER_BYTES, footer_offset, seal_footer};
 use memchr::memmem;
 use parquet::file::metadata::KeyValue;
 
-use crate::error::{LakeError, Result};
-
-pub const BLOCK_BYTES: u64 = 256 * 1024;
-/// The footer's `created_by`, which follows the entry.
+/// The footer's `created_by`, by whose first word readers recognize the writer.
 pub const CREATED_BY: &str = concat!("coldfront ", env!("CARGO_PKG_VERSION"));
-
-const WRITER_NAME: &[u8] = b"coldfront ";
-const KEY: &str = "coldfront.checksums";
-const MARKER: &str = ";coldfront-crc32;";
-const CRC_DIGITS: usize = 8;
-const OFFSET_DIGITS: usize = 16;
-/// The footer is followed by its length and the magic number.
-const TRAILER_BYTES: usize = 8;
-/// Only three bytes per column follow the entry, so a tail of this length includes the marker even if the footer's
-/// length is damaged.
-const TAIL_MIN_BYTES: u64 = 64 * 1024;
-
-/// The CRC of each aligned block of a file, including the blocks that hold the footer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checksums(Vec<u32>);
-
-impl Checksums {
-    /// Verifies the block that begins at `index * BLOCK_BYTES`. Only the last block of a file is shorter than that.
-    pub fn verify(&self, url: &str, index: u64, block: &[u8]) -> Result<()> {
-        match self.0.get(index as usize) == Some(&crc32fast::hash(block)) {
-            true => Ok(()),
-            false => Err(LakeError::damaged(
-                url,
-                format!("checksum mismatch in the block at offset {}", index * BLOCK_BYTES),
-            )),
-        }
-    }
-
-    /// Verifies consecutive blocks, the first of which has the index `first`.
-    pub fn verify_blocks(&self, url: &str, first: u64, blocks: &[u8]) -> Result<()> {
-        blocks.chunks(BLOCK_BYTES as usize).zip(first..).try_for_each(|(block, index)| self.verify(url, index, block))
-    }
-}
-
-/// Returns how many bytes at the end of a file [`read`] needs, given at least the last eight.
-pub fn tail_length(size: u64, tail: &[u8]) -> u64 {
-    footer_offset(size, tail).map_or(0, |offset| size - offset).max(TAIL_MIN_BYTES).min(size)
-}
-
-/// Returns the offset of the footer according to the file's trailer.
-fn footer_offset(size: u64, tail: &[u8]) -> Option<u64> {
-    let length = u32::from_le_bytes(*tail.last_chunk::<TRAILER_BYTES>()?.first_chunk()?);
-    size.checked_sub(u64::from(length) + TRAILER_BYTES as u64)
-}
-
-/// Verifies the footer and returns the checksums of a file, or `None` if it was written without them. `tail` is the end
-/// of the file, and has at least [`tail_length`] bytes.
-pub fn read(url: &str, size: u64, tail: &[u8]) -> Result<Option<Checksums>> {
-    let Some(marker) = memmem::rfind(tail, MARKER.as_bytes()) else { return Ok(None) };
-    let recorded = marker.checked_sub(CRC_DIGITS + OFFSET_DIGITS).and_then(|at| hex(&tail[at..at + OFFSET_DIGITS]));
-    if let Some(checksums) = recorded.and_then(|offset| parse(size, tail, marker, offset)) {
-        return Ok(Some(checksums));
-    }
-    // A tool that rewrites a file may copy the entry, and a column may hold a Parquet file. The entry belongs to this
-    // file if ColdFront wrote the footer and either the name or the offset matches.
-    let rest = &tail[marker + MARKER.len()..];
-    let is_same_file = rest.starts_with(name(url).as_bytes()) || recorded == footer_offset(size, tail);
-    match is_same_file && memmem::find(rest, WRITER_NAME).is_some() {
-        true => Err(LakeError::damaged(url, "checksum mismatch in the footer")),
-        false => Ok(None),
-    }
-}
-
-/// Verifies a file that is entirely in memory.
-pub fn verify_file(url: &str, file: &[u8]) -> Result<()> {
-    let size = file.len() as u64;
-    let tail = &file[(size - tail_length(size, file)) as usize..];
-    read(url, size, tail)?.map_or(Ok(()), |checksums| checksums.verify_blocks(url, 0, file))
-}
-
-fn parse(size: u64, tail: &[u8], marker: usize, offset: u64) -> Option<Checksums> {
-    let start = tail.len().checked_sub(usize::try_from(size.checked_sub(offset)?).ok()?)?;
-    let (footer, crc_at) = (&tail[start..], marker.checked_sub(start + CRC_DIGITS)?);
-    (hex(&footer[crc_at..crc_at + CRC_DIGITS])? == u64::from(footer_crc(footer, crc_at))).then_some(())?;
-    let end = crc_at.checked_sub(OFFSET_DIGITS)?;
-    let digits = &footer[end.checked_sub(offset.div_ceil(BLOCK_BYTES) as usize * CRC_DIGITS)?..end];
-    let crcs = digits.chunks(CRC_DIGITS).map(|digits| hex(digits).map(|crc| crc as u32));
-    let mut blocks = Blocks { crcs: crcs.collect::<Option<_>>()?, length: offset };
-    blocks.update(footer);
-    Some(Checksums(blocks.crcs))
-}
-
-fn footer_crc(footer: &[u8], crc_at: usize) -> u32 {
-    let mut hasher = Hasher::new();
-    hasher.update(&footer[..crc_at]);
-    hasher.update(&footer[crc_at + CRC_DIGITS..]);
-    hasher.finalize()
-}
-
-fn hex(digits: &[u8]) -> Option<u64> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).filter(|_| !byte.is_ascii_uppercase());
-    digits.iter().try_fold(0, |number, byte| Some(number << 4 | u64::from(digit(byte)?)))
-}
-
-fn name(url: &str) -> &str {
-    url.rsplit('/').next().unwrap_or(url)
-}
-
-#[derive(Clone, Default)]
-struct Blocks {
-    crcs: Vec<u32>,
-    length: u64,
-}
-
-impl Blocks {
-    /// Returns the entry for a footer that follows these blocks, with a placeholder for the footer's own checksum.
-    fn entry(&self, url: &str) -> String {
-        let blocks: String = self.crcs.iter().map(|crc| format!("{crc:08x}")).collect();
-        format!("{blocks}{:016x}00000000{MARKER}{}", self.length, name(url))
-    }
-
-    fn update(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let filled = self.length % BLOCK_BYTES;
-            let (part, rest) = bytes.split_at(bytes.len().min((BLOCK_BYTES - filled) as usize));
-            let mut hasher = Hasher::new_with_initial(self.crcs.pop_if(|_| filled > 0).unwrap_or(0));
-            hasher.update(part);
-            self.crcs.push(hasher.finalize());
-            self.length += part.len() as u64;
-            bytes = rest;
-        }
-    }
-}
 
 /// Buffers the output of a Parquet writer and computes its checksums.
 ///
@@ -163,13 +26,13 @@ pub(crate) struct Sink {
 }
 
 impl Write for Sink {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.blocks.update(bytes);
         self.buffer.extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
-    fn flush(&mut self) -> std::io::Result<()> {
+    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
@@ -209,11 +72,50 @@ impl Sink {
         let start = footer_offset(self.buffer.len() as u64, &self.buffer)? as usize;
         self.cover_index(url, start)?;
         let footer = &mut self.buffer[start..];
-        let crc_at = memmem::rfind(footer, MARKER.as_bytes())?.checked_sub(CRC_DIGITS)?;
-        let crc = format!("{:08x}", footer_crc(footer, crc_at));
-        footer[crc_at..crc_at + CRC_DIGITS].copy_from_slice(crc.as_bytes());
+        seal_footer(footer)?;
         read(url, self.blocks.length, footer).ok()?.map(drop)
     }
+}
+
+/// Adds checksums to a local file of another writer, whose footer must have no key-value entries. Returns the new size.
+///
+/// The entries are appended to the encoded footer, which keeps everything else in it exactly as it was.
+pub(crate) fn add_to_file(path: &Path, url: &str) -> io::Result<u64> {
+    /// In Thrift's compact protocol: a list with the explicit field ID 5, which has two structs.
+    const TWO_ENTRIES: [u8; 3] = [0x09, 0x0a, 0x2c];
+    /// A string that is the next field of its struct.
+    const NEXT_STRING: u8 = 0x18;
+    const END_OF_STRUCT: u8 = 0;
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the file has no valid footer");
+    let file = File::options().read(true).write(true).open(path)?;
+    let read_range = |range: Range<u64>| {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
+    };
+    let size = file.metadata()?.len();
+    let end = size.checked_sub(TRAILER_BYTES as u64).ok_or_else(invalid)?;
+    let offset = footer_offset(size, &read_range(end..size)?).ok_or_else(invalid)?;
+    let mut blocks = Blocks::default();
+    for start in (0..offset).step_by(BLOCK_BYTES as usize) {
+        blocks.update(&read_range(start..offset.min(start + BLOCK_BYTES))?);
+    }
+    let mut footer = read_range(offset..end)?;
+    footer.pop_if(|last| *last == END_OF_STRUCT).ok_or_else(invalid)?;
+    footer.extend(TWO_ENTRIES);
+    // Readers expect our name after the checksums.
+    for entry in [[KEY, blocks.entry(url).as_str()], ["coldfront.checksums-by", CREATED_BY]] {
+        for text in entry {
+            footer.push(NEXT_STRING);
+            footer.extend(thrift_string(text));
+        }
+        footer.push(END_OF_STRUCT);
+    }
+    footer.push(END_OF_STRUCT);
+    footer.extend(u32::try_from(footer.len()).map_err(|_| invalid())?.to_le_bytes());
+    footer.extend(b"PAR1");
+    seal_footer(&mut footer).ok_or_else(invalid)?;
+    file.write_all_at(&footer, offset)?;
+    Ok(offset + footer.len() as u64)
 }
 
 /// Encodes a string as Thrift's compact protocol does.
@@ -240,19 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_detected_or_harmless() {
+    fn every_flipped_bit_is_detected() {
         let mut file = file(20);
         verify_file(URL, &file).unwrap();
-        let (expected, mut undetected) = (positions::decode(URL, file.clone().into()).unwrap(), 0);
         for bit in 0..file.len() * 8 {
             file[bit / 8] ^= 1 << (bit % 8);
-            if verify_file(URL, &file).is_ok() {
-                undetected += 1;
-                assert!(positions::decode(URL, file.clone().into()).ok().is_none_or(|rows| rows == expected));
-            }
+            assert!(verify_file(URL, &file).is_err(), "bit {bit}");
             file[bit / 8] ^= 1 << (bit % 8);
         }
-        assert_eq!(undetected, (MARKER.len() + WRITER_NAME.len()) * 8);
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl Structure {
         }
         let tail = object.read_bytes(footer.start..file.size, footer.checksums.as_ref()).await?;
         // Scans ignore the offset index, so only our own is trusted.
-        let policy = if footer.checksums.is_some() { PageIndexPolicy::Optional } else { PageIndexPolicy::Skip };
+        let policy = if footer.is_own { PageIndexPolicy::Optional } else { PageIndexPolicy::Skip };
         let mut reader = ParquetMetaDataReader::new().with_offset_index_policy(policy);
         let metadata = guarded(file, || reader.try_parse_sized(&tail, file.size).and_then(|()| reader.finish()))?;
         let walked = vec![vec![OnceLock::new(); footer.columns.len()]; footer.row_groups.len()];
