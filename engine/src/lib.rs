@@ -7,14 +7,14 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `server`, `cli` | the socket, sessions and request handlers; the command line |
-//! | `raw` | raw SQL, and everything else that needs DuckDB's Iceberg extension |
+//! | `raw`, `verification` | raw SQL, and everything else that needs DuckDB's Iceberg extension; finding damaged files |
 //! | `txn` | the change list, savepoints and commits |
 //! | `publish`, `staging`, `index` | commits to a REST catalog; uncommitted files; indexes on cold rows |
 //! | `instance`, `scan`, `files` | a DuckDB database with its lake; reading a snapshot; the files of COPY |
 //! | `storage`, `input` | object I/O; rows from the client |
 //! | `error` | SQLSTATEs, messages and hints |
 //! | `catalog`, `cache`, `request`, `spill` | the catalog client; the cache; cancellation; spill files |
-//! | `duckdb`, `ipc`, `journal`, `metrics`, `runtime`, `state` | wrappers around libraries and the state directory |
+//! | `duckdb`, `findings`, `ipc`, `journal`, `metrics`, `runtime`, `state` | wrappers around libraries and the state directory |
 
 pub mod cache;
 pub mod catalog;
@@ -22,6 +22,7 @@ pub mod cli;
 pub mod duckdb;
 pub mod error;
 pub mod files;
+pub mod findings;
 pub mod index;
 pub mod input;
 pub mod instance;
@@ -39,3 +40,4 @@ pub mod staging;
 pub mod state;
 pub mod storage;
 pub mod txn;
+pub mod verification;

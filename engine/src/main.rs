@@ -140,6 +140,7 @@ fn start(settings: &Settings, state: &StateDir) -> anyhow::Result<Arc<Server>> {
         temp_file_kb: None,
     };
     let journals = JournalDir::open(state.journal_dir()).context("could not read the staging journals")?;
+    coldfront_engine::findings::open(state.findings_file());
     let (wake, woken) = std::sync::mpsc::channel();
     let cache = Cache::new(&CacheSettings {
         memory_mb: limits.cache_memory_mb(),

@@ -50,6 +50,8 @@ pub const INDEX_BUILDS_TOTAL: &str = "coldfront_engine_index_builds_total";
 pub const INDEX_MERGES_TOTAL: &str = "coldfront_engine_index_merges_total";
 pub const INDEX_BYTES: &str = "coldfront_engine_index_bytes";
 
+pub const DAMAGED_FILES: &str = "coldfront_damaged_files";
+
 /// The delta metrics describe relations on the write path `wal`.
 pub const DELTA_ROWS: &str = "coldfront_delta_rows";
 pub const DELTA_BYTES: &str = "coldfront_delta_bytes";
@@ -178,6 +180,7 @@ pub const GAUGES: &[Described] = &[
 /// Gauges whose labels are known only at run time.
 pub const LABELLED_GAUGES: &[Described] = &[
     (REPORT_DUE, &["database"], "Unix time at which the next report on maintenance is due, or 0 if all have failed"),
+    (DAMAGED_FILES, &["database", "table"], "Missing or damaged files that this server knows of"),
     (DELTA_ROWS, &["database", "table"], "Rows waiting to be drained to the lake"),
     (DELTA_BYTES, &["database", "table"], "Bytes of rows waiting to be drained"),
     (DELTA_OLDEST, &["database", "table"], "Unix time of the oldest row waiting to be drained, or 0 if there is none"),

@@ -83,6 +83,11 @@ impl StateDir {
         self.index.clone()
     }
 
+    /// The findings describe this server's disk, so a base backup must not take them to another one.
+    pub fn findings_file(&self) -> PathBuf {
+        self.root.join(DISPOSABLE).join("findings.json")
+    }
+
     pub fn journal_dir(&self) -> PathBuf {
         self.root.join("journal")
     }

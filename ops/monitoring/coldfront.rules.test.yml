@@ -66,12 +66,18 @@ tests:
     input_series:
       - series: 'coldfront_compactor_damaged_files{table="app.events"}'
         values: "0 0 2 2"
+      - series: 'coldfront_damaged_files{instance="standby", table="app.events"}'
+        values: "0 0 1 1"
     alert_rule_test:
       - eval_time: 1m
         alertname: ColdfrontDamagedFiles
       - eval_time: 3m
         alertname: ColdfrontDamagedFiles
         exp_alerts:
+          - exp_labels: {severity: critical, instance: standby, table: app.events}
+            exp_annotations:
+              summary: "1 files of app.events are missing or damaged"
+              runbook: files-are-missing-or-damaged
           - exp_labels: {severity: critical, table: app.events}
             exp_annotations:
               summary: "2 files of app.events are missing or damaged"

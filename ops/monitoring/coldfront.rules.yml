@@ -125,7 +125,8 @@ groups:
           summary: "The compactor is failing{{ with $labels.table }} on {{ . }}{{ end }}{{ with $labels.task }}, task {{ . }}{{ end }}"
           runbook: the-compactor-fails
       - alert: ColdfrontDamagedFiles
-        expr: coldfront_compactor_damaged_files > 0
+        # The first series comes from each server, including standbys, and the second from the primary's records.
+        expr: max without (task) (coldfront_damaged_files or coldfront_compactor_damaged_files) > 0
         labels:
           severity: critical
         annotations:

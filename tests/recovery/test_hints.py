@@ -178,7 +178,9 @@ def test_a_lost_data_file_is_given_up(bare: Bare) -> None:
             Path(found["filename"].removeprefix("file://")).unlink()
         found = findings(db, "files")
         assert len(found) == len(LEFT)
-        for _, problem, verify in found:
+        for _, problem, repair in found:
+            assert repair.startswith("SELECT coldfront.repair_file(")
+            verify = "coldfront-compactor verify --table " + shlex.quote(re.search(" of (.*) is missing", problem)[1])
             assert "is missing" in shell(bare.pg, verify).stdout
             if call := CALL.search(problem):
                 db.execute(call[0])
@@ -329,6 +331,7 @@ COMMAND = re.compile(
 )
 RUN_BY = {
     "_admit_erasure": "test_an_erasure_that_reaches_the_relations_of_another_owner",
+    "_advice_on_file": "test_a_lost_data_file_is_given_up",
     "_check_commits": "test_a_catalog_that_is_ahead_of_the_database",
     "_check_copies": "test_a_dismissed_clone_becomes_a_copy",
     "_check_erasable": "test_the_hints_of_an_erasure_that_is_refused",
@@ -346,6 +349,7 @@ RUN_BY = {
     "_make_independent": "test_independence_keeps_the_definition_and_can_be_rolled_back",
     "_raise_other_owner": "test_each_call_that_a_copy_is_offered",
     "_refuse_existing_relation": "test_the_hints_of_dumps_and_restores",
+    "_repair_call": "test_a_query_reports_damage_until_the_remedy_has_run",
     "_report_copy": "test_each_call_that_a_copy_is_offered",
     "_report_references": "test_dependent_objects_do_not_block_the_way_out",
     "_require_published": "test_a_catalog_that_is_ahead_of_the_database",

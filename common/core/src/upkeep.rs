@@ -88,6 +88,45 @@ pub enum Upkeep {
         /// Limits the search to this time and to the current snapshot.
         limit_ms: Option<u64>,
     },
+    /// Returns the missing and damaged files that this server knows of, after checking that they still are.
+    Findings {
+        tables: Vec<VerifiedTable>,
+        /// The database has no other tables.
+        is_complete: bool,
+        /// Also finds out whether earlier snapshots still need the files in an object store.
+        is_thorough: bool,
+        /// After this time, the findings are returned as they were.
+        limit_ms: Option<u64>,
+    },
+    /// Continues the slow verification of a warehouse directory. It is sent about every `period_s`.
+    VerifySome { tables: Vec<VerifiedTable>, period_s: u64 },
+    /// Has the next `Findings` check these files.
+    Suspect { paths: Vec<String> },
+    /// Returns an [`Examination`] of a file, or null if none of the tables has it. With `copy`, that file of the
+    /// warehouse is examined in its place.
+    Examine { tables: Vec<VerifiedTable>, path: String, copy: Option<String> },
     /// Returns `metadata`, the newest intact predecessor of a lost metadata file, and `files`, its data files; or null.
     NewestIntact { metadata: String, uuid: String },
+}
+
+/// A row of `coldfront._verified_tables()`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VerifiedTable {
+    /// Identifies the table, if possible across a change of its name.
+    pub id: String,
+    pub table: String,
+    /// The name of its relation, for the metrics.
+    pub relation: String,
+    /// This is null with a REST catalog.
+    pub metadata: Option<String>,
+    /// The files that have been reported elsewhere, and are to be checked.
+    pub reported: Vec<String>,
+    /// The files that the user has given up.
+    pub discarded: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Examination {
+    /// Completes a sentence that begins with the file's name, unless no fault was found.
+    pub problem: Option<String>,
 }

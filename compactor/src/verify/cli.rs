@@ -27,7 +27,7 @@ pub struct Verify {
     /// Verify all tables, even those whose maintenance is disabled; this is the default
     #[arg(long, conflicts_with = "table")]
     pub all: bool,
-    /// Also read every Parquet file and verify its checksums
+    /// Also read every file and verify its checksums
     #[arg(long)]
     pub checksums: bool,
     /// Also decode every Parquet file and compare its row count with the manifest

@@ -10,7 +10,7 @@ use coldfront_lake::manifest::referenced_data_file;
 use coldfront_lake::metadata::Loaded;
 use coldfront_lake::metadata::summary::Totals;
 use coldfront_lake::read::Reader;
-use coldfront_lake::verify::{self, Fault, Kind, Verdict};
+use coldfront_lake::verify::{self, Depth, Fault, Inventory, Kind, Verdict};
 use coldfront_program::{output, standby};
 use futures::TryStreamExt;
 use iceberg::spec::{DataContentType, DataFile, ManifestContentType, ManifestFile, Operation, Schema};
@@ -82,7 +82,9 @@ async fn commit(session: &Session<'_>, relation: &Relation, paths: &[String]) ->
 
 /// Confirms that each file is lost.
 async fn confirm(session: &Session<'_>, relation: &Relation, paths: &[String]) -> Result<(Loaded, Vec<Fault>)> {
-    let (head, mut inventory) = super::inventory(session, relation).await?;
+    session.catalog.bind(&relation.id, relation.uuid.clone());
+    let head = session.catalog.load(&relation.id).await?;
+    let mut inventory = Inventory::read(session.catalog.stores(), &head.metadata, true).await?;
     let named: HashSet<&String> = paths.iter().collect();
     for fault in inventory.faults.iter().filter(|fault| fault.is_current) {
         let advice = match fault.kind {
@@ -99,8 +101,7 @@ async fn confirm(session: &Session<'_>, relation: &Relation, paths: &[String]) -
     }
     inventory.files.retain(|file| named.contains(&file.path));
     inventory.faults.retain(|fault| named.contains(&fault.path));
-    let mut verdicts =
-        verify::check(session.catalog.stores(), inventory.files, super::ALL_CHECKS, session.settings.jobs);
+    let mut verdicts = verify::check(session.catalog.stores(), inventory.files, Depth::ALL, session.settings.jobs);
     while let Some(verdict) = verdicts.try_next().await? {
         if let Verdict::Faulty(fault) = verdict {
             inventory.faults.push(fault);

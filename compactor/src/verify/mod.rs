@@ -1,4 +1,4 @@
-//! `verify` checks the files of all snapshots, and records what it finds in `coldfront.damaged_file`. It takes no lock
+//! `verify` checks the files of all snapshots, and reports what it finds to the server. It takes no lock
 //! and changes nothing in the lake, so it also runs on a standby or a copy of the database.
 
 pub mod cli;
@@ -6,8 +6,9 @@ pub mod discard;
 pub mod monitor;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
-use coldfront_lake::metadata::Loaded;
+use coldfront_lake::store::Stores;
 use coldfront_lake::verify::{self, CONCURRENT_REQUESTS, Depth, Fault, Inventory, Verdict};
 use coldfront_program::error::EXIT_FAILED;
 use coldfront_program::output;
@@ -19,7 +20,12 @@ use crate::error::Result;
 use crate::run::Session;
 use crate::settings::Settings;
 
-const ALL_CHECKS: Depth = Depth { checksums: true, rows: true };
+/// The files that were found faulty before, and whether each has been given up.
+const KNOWN: &str = "
+SELECT coldfront._own_path(path), is_discarded FROM coldfront.damaged_file WHERE iceberg_table = $1
+UNION
+SELECT path, false FROM coldfront._damaged_files($1, '10 seconds')
+ ORDER BY 2";
 
 struct Report {
     files: usize,
@@ -57,29 +63,44 @@ fn describe(fault: &Fault) -> String {
     format!("{} {} {}{scope}", fault.kind.name(), fault.path, fault.problem)
 }
 
-async fn inventory(session: &Session<'_>, relation: &Relation) -> Result<(Loaded, Inventory)> {
-    session.catalog.bind(&relation.id, relation.uuid.clone());
-    let head = session.catalog.load(&relation.id).await?;
-    let inventory = Inventory::read(session.catalog.stores(), &head.metadata, true).await?;
-    Ok((head, inventory))
+/// A metadata file of the embedded lake is not loaded through the catalog, because it may itself be damaged, or name the
+/// data directory of a standby's primary.
+async fn inventory(session: &mut Session<'_>, stores: &Arc<Stores>, relation: &Relation) -> Result<Inventory> {
+    let location: Option<String> = sqlx::query_scalar("SELECT coldfront._metadata_location($1)")
+        .bind(&relation.reference)
+        .fetch_one(&mut session.connection)
+        .await
+        .during(format!("finding the metadata file of {relation}"))?;
+    let Some(location) = location else {
+        session.catalog.bind(&relation.id, relation.uuid.clone());
+        let head = session.catalog.load(&relation.id).await?;
+        return Ok(Inventory::read(stores, &head.metadata, true).await?);
+    };
+    let inventory = Inventory::of_metadata_file(stores, &location, true).await?;
+    match relation.uuid.as_ref().zip(inventory.metadata.as_ref()) {
+        Some((uuid, metadata)) if !uuid.eq_ignore_ascii_case(&metadata.uuid().to_string()) => {
+            Err(session.catalog.other_table(&relation.id).into())
+        }
+        _ => Ok(inventory),
+    }
 }
 
 async fn table(session: &mut Session<'_>, relation: &Relation, depth: Depth) -> Result<Report> {
-    let known: Vec<(String, bool)> =
-        sqlx::query_as("SELECT path, is_discarded FROM coldfront.damaged_file WHERE iceberg_table = $1")
-            .bind(&relation.reference)
-            .fetch_all(&mut session.connection)
-            .await
-            .during(format!("reading the damaged files of {relation}"))?;
+    let known: Vec<(String, bool)> = sqlx::query_as(KNOWN)
+        .bind(&relation.reference)
+        .fetch_all(&mut session.connection)
+        .await
+        .during(format!("reading the damaged files of {relation}"))?;
     let known: std::collections::HashMap<_, _> = known.into_iter().collect();
-    let (_, Inventory { files, faults, paths }) = inventory(session, relation).await?;
+    let stores = session.catalog.stores().for_reading_tables();
+    let Inventory { files, faults, paths, .. } = inventory(session, &stores, relation).await?;
     let mut report = Report { files: paths.len(), without_checksums: 0, faults };
     let progress = Progress::start(format!("verifying {relation}"), files.len() as u64);
     // A check of sizes alone must not clear the damage that a deeper check has found.
     let (suspects, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| known.contains_key(&file.path));
-    for (files, depth) in [(suspects, ALL_CHECKS), (others, depth)] {
+    for (files, depth) in [(suspects, Depth::ALL), (others, depth)] {
         let jobs = if depth == Depth::default() { CONCURRENT_REQUESTS } else { session.settings.jobs };
-        let mut verdicts = verify::check(session.catalog.stores(), files, depth, jobs);
+        let mut verdicts = verify::check(&stores, files, depth, jobs);
         while let Some(verdict) = verdicts.try_next().await? {
             match verdict {
                 Verdict::Intact => {}
@@ -91,7 +112,7 @@ async fn table(session: &mut Session<'_>, relation: &Relation, depth: Depth) -> 
     }
     if !report.faults.is_empty() {
         // A concurrent expiry may have removed files that are no longer needed.
-        let (_, now) = inventory(session, relation).await?;
+        let now = inventory(session, &stores, relation).await?;
         report.faults.retain(|fault| now.paths.contains(&fault.path));
     }
     record(session, relation, &report.faults, false).await?;
@@ -101,7 +122,7 @@ async fn table(session: &mut Session<'_>, relation: &Relation, depth: Depth) -> 
 }
 
 async fn record(session: &mut Session<'_>, relation: &Relation, faults: &[Fault], are_discarded: bool) -> Result<()> {
-    sqlx::query("SELECT coldfront._record_damage($1, $2, $3, $4, $5, $6) WHERE NOT pg_catalog.pg_is_in_recovery()")
+    sqlx::query("SELECT coldfront._record_damage($1, $2, $3, $4, $5, $6)")
         .bind(&relation.reference)
         .bind(faults.iter().map(|fault| fault.path.clone()).collect::<Vec<_>>())
         .bind(faults.iter().map(|fault| fault.kind.name().to_owned()).collect::<Vec<_>>())

@@ -1,15 +1,17 @@
 //! Maps the errors of object I/O, and carries them through DuckDB.
 
 use coldfront_core::frame::{Failure, Lake};
-use coldfront_core::sqlstate;
+use coldfront_core::{sqlstate, warehouse};
 use coldfront_lake::LakeError;
-use coldfront_lake::store::{self, ErrorKind, StoreError, Stores};
+use coldfront_lake::store::{self, ErrorKind, StoreError, Stores, object_url};
 
 use super::{failure, from_catalog};
+use crate::findings;
 
 /// Precedes an encoded failure in the text of a DuckDB error.
 const MARKER: &str = "coldfront-failure:";
 const RESTORE_HINT: &str = "Restore the file from a backup, or from an earlier version of the object.";
+const REPAIR_HINT: &str = "Restore the file from a standby or a backup with coldfront.repair_file().";
 const NO_CREDENTIALS_HINT: &str = "Set them in this database with coldfront.set_storage_secret.";
 
 /// Encodes a failure as the text of a DuckDB error. It is hexadecimal because DuckDB may quote and escape the text.
@@ -23,6 +25,7 @@ pub fn extract(text: &str) -> Option<Failure> {
     serde_json::from_slice(&hex::decode(encoded).ok()?).ok()
 }
 
+/// Also notes a file that the error calls missing or damaged, so that the status of its table shows it.
 pub fn from_lake(error: &LakeError, lake: &Lake, stores: &Stores) -> Failure {
     let with_hint = |state, message: String, hint: &str| Failure {
         detail: std::error::Error::source(error).map(ToString::to_string),
@@ -31,9 +34,17 @@ pub fn from_lake(error: &LakeError, lake: &Lake, stores: &Stores) -> Failure {
     };
     match error {
         LakeError::Store { what, .. } | LakeError::Upload { what, .. } if let Some(cause) = error.store_error() => {
-            from_store(cause, what, &stores.describe(what), lake)
+            let own = object_url::resolve(lake, what);
+            if error.is_missing() {
+                findings::suspect(&own);
+            }
+            from_store(cause, &own, &stores.describe(what), lake)
         }
-        LakeError::Damaged { .. } => with_hint(sqlstate::DATA_CORRUPTED, error.to_string(), RESTORE_HINT),
+        LakeError::Damaged { url, cause } => {
+            let own = object_url::resolve(lake, url);
+            findings::suspect(&own);
+            with_hint(sqlstate::DATA_CORRUPTED, LakeError::damaged(&own, cause).to_string(), restore_hint(&own))
+        }
         LakeError::Outside { .. } => with_hint(
             sqlstate::INSUFFICIENT_PRIVILEGE,
             error.to_string(),
@@ -60,11 +71,15 @@ pub fn from_lake(error: &LakeError, lake: &Lake, stores: &Stores) -> Failure {
     }
 }
 
+fn restore_hint(url: &str) -> &'static str {
+    if warehouse::local_path(url).is_some() { REPAIR_HINT } else { RESTORE_HINT }
+}
+
 fn from_store(cause: &object_store::Error, url: &str, store: &str, lake: &Lake) -> Failure {
     let reason = store::reason(cause);
     let is_local = url.starts_with('/') || url.starts_with("file:");
     let (state, message, hint) = match store::classify(cause) {
-        ErrorKind::NotFound => (sqlstate::IO_ERROR, format!("file {url} does not exist"), RESTORE_HINT),
+        ErrorKind::NotFound => (sqlstate::IO_ERROR, format!("file {url} does not exist"), restore_hint(url)),
         ErrorKind::Full => {
             (sqlstate::DISK_FULL, format!("could not write {url}: {reason}"), "Free space in the warehouse.")
         }

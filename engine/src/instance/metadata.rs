@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coldfront_core::checksum::seal;
 use coldfront_core::frame::{Description, Failure, Source};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
@@ -19,6 +20,7 @@ use super::{Instance, no_catalog, view};
 use crate::catalog::client::{self, Head};
 use crate::catalog::{LakeCatalog, embedded};
 use crate::error::{self, failure};
+use crate::findings;
 use crate::storage::{self, TableIo};
 
 /// Parsed metadata takes about this many times the memory of its JSON.
@@ -147,13 +149,16 @@ impl Instance {
         // The catalog reads what is not plain JSON in an object store.
         let text = match stored.starts_with(b"{") {
             true => stored,
-            false => catalog
-                .metadata(&object_url::resolve(&self.lake, location))
-                .map_err(|e| error::from_embedded(&e))?
-                .into(),
+            false => {
+                let own = object_url::resolve(&self.lake, location);
+                let read = catalog.files.read_unverified(&own).inspect_err(|_| findings::suspect(&own));
+                read.map_err(|cause| error::from_embedded(&cause.into()))?.into()
+            }
         };
+        seal::verify(location, &text).map_err(|damage| objects.failure(&damage.into()))?;
         let parsed = parse(&text).map_err(|cause| {
             io.object(location).evict(text.len() as u64);
+            findings::suspect(&object_url::resolve(&self.lake, location));
             failure(sqlstate::IO_ERROR, format!("could not parse metadata file {location}: {cause}"))
         })?;
         Ok(objects.cache.add_parsed(key, parsed, PARSED_FACTOR * text.len()))

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use coldfront_core::checksum::{self, Damage};
 use coldfront_lake::parquet::checksum::{BLOCK_BYTES, Checksums};
 use coldfront_lake::store::object_url;
 use coldfront_lake::{LakeError, Result};
@@ -15,7 +16,7 @@ use roaring::RoaringTreemap;
 
 use super::{TableIo, local};
 use crate::cache::{Block, Cache, Key};
-use crate::metrics as names;
+use crate::{findings, metrics as names};
 
 /// One request reads at most this many blocks. Several requests together are faster than a large one.
 pub const REQUEST_BLOCKS: u64 = 16;
@@ -69,7 +70,8 @@ impl Object {
             let part = range.start.saturating_sub(start) as usize..(range.end - start).min(BLOCK_BYTES) as usize;
             let verified = match checksums.filter(|_| !block.is_verified.load(Relaxed)) {
                 Some(sums) => {
-                    sums.verify(&self.url, index, &block.bytes).map(|()| block.is_verified.store(true, Relaxed))
+                    let verified = sums.verify(&self.url, index, &block.bytes).map_err(|damage| self.noted(damage));
+                    verified.map(|()| block.is_verified.store(true, Relaxed))
                 }
                 None => Ok(()),
             };
@@ -98,8 +100,17 @@ impl Object {
             }
         }
         let bytes = self.request(None).await?;
-        self.add_blocks(0..bytes.len() as u64 / BLOCK_BYTES + 1, &bytes).await;
+        // The caller decides what damage means. In the cache, it would outlast the repair of the file.
+        if checksum::verify(&self.url, &bytes).map_err(|damage| self.noted(damage)).is_ok() {
+            self.add_blocks(0..bytes.len() as u64 / BLOCK_BYTES + 1, &bytes).await;
+        }
         Ok(bytes)
+    }
+
+    /// Notes damage where it is found, because some readers do without the file instead of failing.
+    fn noted(&self, damage: Damage) -> LakeError {
+        findings::suspect(&object_url::resolve(&self.io.objects.lake, &self.url));
+        damage.into()
     }
 
     /// Loads blocks into memory, except those that another reader is loading already.

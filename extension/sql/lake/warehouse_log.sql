@@ -63,17 +63,22 @@ BEGIN
         INSERT INTO coldfront.unlogged_directory SELECT directory FROM coldfront._default_tables()
             ON CONFLICT DO NOTHING;
     END IF;
+    -- A file that has been restored since it was found damaged must not be left out.
+    PERFORM coldfront._update_findings();
     -- The files of a table that could not be relocated have yet to arrive.
     DELETE FROM coldfront.unlogged_directory WHERE directory = '' AND NOT coldfront._needs_relocation();
     RETURN pg_size_bytes(p_max_rate);
 END
 $$;
 
--- Returns the next directory to log with the files of its tables, or NULLs if there is none.
+-- Returns the next directory to log with the files of its tables, or NULLs if there is none. The backend refuses to log
+-- a file that fails its checksum. One without a checksum is left out here if it is known to be damaged.
 CREATE OR REPLACE FUNCTION coldfront._next_unlogged(OUT directory text, OUT files text[])
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT u.directory, ARRAY(SELECT unnest(coldfront._files_of(t.metadata_location))
-                                FROM coldfront._default_tables() AS t WHERE t.directory = u.directory)
+                                FROM coldfront._default_tables() AS t WHERE t.directory = u.directory
+                              EXCEPT
+                              SELECT path FROM coldfront.damaged_file WHERE problem NOT LIKE '%checksum mismatch%')
       FROM (SELECT * FROM coldfront.unlogged_directory WHERE directory <> '' ORDER BY 1 LIMIT 1) AS u;
 $$;
 

@@ -1,51 +1,68 @@
 -- The parts of coldfront.check() that find lost files and incomplete restores.
 
--- Reports what coldfront-compactor verify has recorded, and looks for the files of the current snapshots until p_wait
--- has elapsed. p_wait is NULL if the lake is unavailable. The part "tables" reports a lost current manifest list, which
--- cannot be discarded like the other files.
+-- Says what to do about a missing or damaged file, beginning with the way that loses nothing. A vital file
+-- names all others, and cannot be given up.
+CREATE OR REPLACE FUNCTION coldfront._advice_on_file(p_entry coldfront.tiered_views, p_path text, p_is_vital boolean)
+    RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN coldfront._repair_call(p_path) IS NULL THEN 'Restore such files'
+                ELSE 'Restore such files from a good copy with coldfront.repair_file()' END
+           || CASE WHEN pg_is_in_recovery() AND starts_with(p_path, coldfront._default_warehouse() || '/')
+                       THEN format(', or have the primary send each again by running SELECT coldfront.repair_file(%L) '
+                                   'there', p_path)
+                   WHEN pg_is_in_recovery() OR p_is_vital
+                       THEN ''
+                   WHEN coldfront._kind(p_entry) = 'read_only'
+                       THEN ', or remove the relation with ' || coldfront._way_out(p_entry)
+                   ELSE format(', or give each up with coldfront-compactor discard-file --table %s --file %s',
+                               coldfront._shell_quote(format('%I.%I', p_entry.schema_name, p_entry.table_name)),
+                               coldfront._shell_quote(p_path)) END;
+$$;
+
+-- Reports the files that this server has found faulty, and looks for the files of the current snapshots until p_wait
+-- has elapsed. p_wait is NULL if the lake is unavailable. The part "tables" reports a table whose current metadata file
+-- or manifest list is lost, so these appear here only if a good copy is likely to exist.
 CREATE OR REPLACE FUNCTION coldfront._check_files(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
 DECLARE
     v_end   timestamptz := clock_timestamp() + p_wait;
-    v_entry record;
+    v_ref   text;
     v_limit interval;
-    v_found jsonb;
+    v_found jsonb := '[]';
 BEGIN
-    FOR v_entry IN SELECT iceberg_table AS ref, format('%I.%I', schema_name, table_name) AS name, v AS entry
-                     FROM coldfront.tiered_views AS v
-                    ORDER BY 2 LOOP
+    FOR v_ref IN SELECT iceberg_table FROM coldfront.tiered_views ORDER BY schema_name, table_name LOOP
         -- A large table leaves half of the time to those after it.
         v_limit := (v_end - clock_timestamp()) / 2;
-        v_found := NULL;
-        IF v_limit > interval '1 ms' THEN
-            BEGIN
-                SELECT jsonb_agg(f) INTO v_found
-                  FROM coldfront._find_damage(v_entry.ref, coldfront._metadata_location(v_entry.ref), v_limit) AS f;
-            EXCEPTION WHEN OTHERS THEN
-                NULL; -- The parts "lake" and "tables" report a lost metadata file and an unavailable lake.
-            END;
-        END IF;
-        RETURN QUERY SELECT CASE WHEN f.is_current THEN 'error' ELSE 'warning' END,
-                            format('%s %s of %s%s %s (%s in total). Restore such files, or %s',
-                                   f.kind, f.path, CASE WHEN NOT f.is_current THEN 'an earlier snapshot of ' END,
-                                   v_entry.name, f.problem, count(*) OVER (),
-                                   CASE coldfront._kind(v_entry.entry)
-                                       WHEN 'read_only'
-                                           THEN 'remove the relation with ' || coldfront._way_out(v_entry.entry)
-                                       ELSE format('give each up with coldfront-compactor discard-file --table %s '
-                                                   '--file %s', coldfront._shell_quote(v_entry.name),
-                                                   coldfront._shell_quote(f.path)) END),
-                            'coldfront-compactor verify --table ' || coldfront._shell_quote(v_entry.name)
-                       FROM (SELECT DISTINCT ON (path) *
-                               FROM (SELECT * FROM jsonb_populate_recordset(NULL::coldfront.damaged_file, v_found)
-                                     UNION ALL
-                                     SELECT * FROM coldfront.damaged_file
-                                      WHERE iceberg_table = v_entry.ref AND NOT is_discarded) AS a
-                              ORDER BY path, found_at NULLS FIRST) AS f
-                      WHERE NOT (f.kind = 'manifest list' AND f.is_current)
-                      ORDER BY f.is_current DESC, f.path LIMIT 1;
+        EXIT WHEN (v_limit > interval '1 ms') IS NOT TRUE;
+        BEGIN
+            SELECT v_found || coalesce(jsonb_agg(to_jsonb(f) || jsonb_build_object('iceberg_table', v_ref)), '[]')
+              INTO v_found FROM coldfront._find_damage(v_ref, coldfront._metadata_location(v_ref), v_limit) AS f;
+        EXCEPTION WHEN OTHERS THEN
+            NULL; -- The parts "lake" and "tables" report a lost metadata file and an unavailable lake.
+        END;
     END LOOP;
+    RETURN QUERY
+        WITH faulty AS (
+            SELECT DISTINCT ON (iceberg_table, path) iceberg_table, path, kind, problem, is_current
+              FROM (SELECT 1 AS rank, * FROM jsonb_populate_recordset(NULL::coldfront.damaged_file, v_found)
+                    UNION ALL
+                    SELECT 2, * FROM coldfront._damaged_files(NULL, p_wait)) AS a
+             ORDER BY iceberg_table, path, rank)
+        SELECT DISTINCT ON (t.name)
+               CASE WHEN f.is_current THEN 'error' ELSE 'warning' END,
+               format('%s %s of %s%s %s (%s in total). %s',
+                      f.kind, f.path, CASE WHEN NOT f.is_current THEN 'an earlier snapshot of ' END, t.name, f.problem,
+                      count(*) OVER (PARTITION BY t.name), coldfront._advice_on_file(v, f.path, t.is_vital)),
+               coalesce(coldfront._repair_call(f.path) || ';',
+                        'coldfront-compactor verify --table ' || coldfront._shell_quote(t.name))
+          FROM faulty AS f JOIN coldfront.tiered_views AS v USING (iceberg_table),
+               LATERAL (SELECT format('%I.%I', v.schema_name, v.table_name),
+                               f.is_current AND f.kind IN ('manifest list', 'metadata file')) AS t (name, is_vital)
+         WHERE NOT t.is_vital OR f.problem LIKE '%checksum mismatch%'
+            OR pg_is_in_recovery() AND coldfront._repair_call(f.path) IS NOT NULL
+         ORDER BY t.name, f.is_current DESC, f.path;
 END
 $$;
 

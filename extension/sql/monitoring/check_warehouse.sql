@@ -116,9 +116,11 @@ BEGIN
     ELSIF (coldfront._error_of(format('SELECT coldfront._intact_state(%L)', p), p_wait / 4)).state <> '57014' THEN
         v_salvage := NULL;
     END IF;
-    problem := format('the cold rows of %I.%I are lost, because %s. Restore it, %sor give up the cold rows and '
+    problem := format('the cold rows of %I.%I are lost, because %s. Restore it%s, %sor give up the cold rows and '
                       'keep those in PostgreSQL with %s',
                       p.schema_name, p.table_name, coldfront._loss_of(p),
+                      CASE WHEN starts_with(coldfront._embedded_warehouse(), '/')
+                           THEN ' from a good copy with coldfront.repair_file()' END,
                       'go back to the newest intact state with ' || v_salvage || ', ', coldfront._way_out(p));
     remedy := coalesce(v_salvage, coldfront._way_out(p)) || ';';
     v_state := (coldfront._error_of(format('SELECT coldfront._scan_lake(%L)', v_scan), p_wait / 4)).state;

@@ -113,9 +113,7 @@ CREATE OR REPLACE FUNCTION coldfront._recorded_state(p_schema name, p_table name
          pass AS (SELECT phase FROM entry JOIN coldfront.row_pass USING (iceberg_table) WHERE phase <> 'done'
                   UNION ALL
                   SELECT phase FROM entry JOIN coldfront.archive_attempt USING (schema_name, table_name))
-    SELECT CASE WHEN EXISTS (SELECT FROM entry JOIN coldfront.damaged_file USING (iceberg_table) WHERE NOT is_discarded)
-                    THEN 'damaged'
-                WHEN f.error IS NOT NULL
+    SELECT CASE WHEN f.error IS NOT NULL
                      OR EXISTS (SELECT FROM entry JOIN coldfront.maintenance_run USING (schema_name, table_name)
                                  WHERE failed)
                      OR EXISTS (SELECT FROM entry
@@ -160,13 +158,15 @@ CREATE OR REPLACE FUNCTION coldfront._do_table_status(p_wait interval)
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms'
     SET jit = off AS $$
 DECLARE
-    v_table record;
-    v_entry coldfront.tiered_views;
-    v_tier  record;
+    v_table      record;
+    v_entry      coldfront.tiered_views;
+    v_tier       record;
+    v_is_damaged boolean;
 BEGIN
     FOR v_table IN SELECT * FROM coldfront._status_tables() AS t WHERE t.relation IS NOT NULL LOOP
         relation := v_table.relation;
         hot_period := v_table.hot_period;
+        v_is_damaged := false;
         BEGIN
             PERFORM coldfront._share_relation(relation);
             state := coldfront._recorded_state(v_table.schema_name, v_table.table_name, v_table.entries);
@@ -189,7 +189,13 @@ BEGIN
                 IF v_tier.is_late THEN
                     p_wait := NULL;
                 END IF;
+                v_is_damaged := v_is_damaged
+                                OR EXISTS (SELECT FROM coldfront._damaged_files(v_entry.iceberg_table, p_wait));
             END LOOP;
+            -- A damaged manifest also leaves the size unknown.
+            IF v_is_damaged THEN
+                state := 'damaged';
+            END IF;
             -- The rollback keeps the variables. It releases the locks, which would add up and block migrations.
             RAISE SQLSTATE 'CFSTA';
         EXCEPTION

@@ -37,7 +37,8 @@ DECLARE
     v_ref text := p_entry.iceberg_table;
 BEGIN
     IF coldfront._is_lost(v_ref) THEN
-        RETURN format('its metadata file %s is missing or damaged', coldfront._metadata_location(v_ref));
+        RETURN format('its metadata file %s is missing or damaged',
+                      coldfront._own_path(coldfront._metadata_location(v_ref)));
     ELSIF NOT EXISTS (SELECT FROM coldfront._identify(v_ref)) THEN
         -- A relation is bound to its table at commit, so one without a UUID may be new in this transaction.
         RETURN CASE WHEN p_entry.table_uuid IS NOT NULL THEN format('the catalog does not show %s', v_ref) END;

@@ -44,7 +44,8 @@ CREATE TABLE IF NOT EXISTS coldfront.damaged_file (
     found_at      timestamptz NOT NULL DEFAULT pg_catalog.now(),
     PRIMARY KEY (iceberg_table, path)
 );
-COMMENT ON TABLE coldfront.damaged_file IS 'Missing and damaged files, as last found by coldfront-compactor verify';
+COMMENT ON TABLE coldfront.damaged_file IS
+    'Missing and damaged files, as last found by a verification on the primary';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.damaged_file TO coldfront_admin;
 
 -- This table is always empty. On request pg_dump gets the result of query/dumped_rows.sql instead, and a restore

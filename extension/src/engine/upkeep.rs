@@ -23,7 +23,7 @@ impl Session {
         }
         let response: Value = self.ask(request, interrupts)?;
         if let (Upkeep::SetOwner { .. }, Some(mark)) = (request, response.as_str()) {
-            log::committed(&[mark.to_owned()])?;
+            log::committed(&[mark.to_owned()], || false)?;
         }
         Ok(response)
     }
@@ -41,13 +41,16 @@ impl Session {
     }
 }
 
+/// Sends a request that changes no file.
+pub fn ask<T: DeserializeOwned>(request: &Upkeep) -> Result<T> {
+    session::ensure_connected()?;
+    session::with(|s| s.ask(request, Interrupts::Serve))
+}
+
 /// Returns the files that a table of the default warehouse gains when its metadata file changes from `from` to `to`.
 pub fn added_files(from: Option<&str>, to: &str) -> Result<Vec<String>> {
     let request = Upkeep::AddedFiles { from: from.map(str::to_owned), to: to.to_owned() };
-    let ask = || {
-        session::ensure_connected()?;
-        session::with(|s| s.ask(&request, Interrupts::Serve))
-    };
+    let ask = || ask(&request);
     match embedded::uses_default_warehouse() {
         true => ask(),
         // The role of another Iceberg client can have any settings.

@@ -132,8 +132,8 @@ pub(super) fn init() {
     );
     GucRegistry::define_bool_guc(
         c"coldfront.auto_maintenance",
-        c"Lets the server archive, compact and analyze tables, and refresh rollups, when they need it.",
-        c"Maintenance and analysis each take one background worker slot while they run. A compactor that you run \
+        c"Lets the server archive, compact and analyze tables, refresh rollups, and verify local files.",
+        c"Maintenance, analysis and verification each take one background worker slot while they run. A compactor that you run \
           yourself takes precedence.",
         &AUTO_MAINTENANCE,
         GucContext::Sighup,

@@ -19,6 +19,7 @@ mod indexes;
 mod locks;
 mod owner_calls;
 mod publication;
+mod repair;
 mod replication;
 mod rollups;
 mod row_hash;

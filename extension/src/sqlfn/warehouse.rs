@@ -10,7 +10,8 @@ use std::{
 };
 
 use coldfront_core::{
-    sqlstate,
+    checksum, sqlstate,
+    upkeep::Upkeep,
     warehouse::{self, redo::is_valid_name, upgrade},
 };
 use pgrx::pg_extern;
@@ -46,7 +47,10 @@ fn _default_warehouse() -> String {
 #[pg_extern]
 fn _log_commit(from: Option<&str>, to: Option<&str>) {
     if let Some(to) = to.filter(|to| from != Some(to) && log::covers(to)) {
-        log::committed(&upkeep::added_files(from, to).or_raise()).or_raise();
+        // Without an intact predecessor to compare with, the engine returns all files of the table.
+        let may_be_old =
+            || from.and_then(warehouse::local_path).is_none_or(|from| checksum::file::verify(Path::new(from)).is_err());
+        log::committed(&upkeep::added_files(from, to).or_raise(), may_be_old).or_raise();
     }
 }
 
@@ -67,7 +71,11 @@ fn _files_of(metadata: &str) -> Vec<String> {
 
 #[pg_extern]
 fn _log_existing(locations: Vec<String>, bytes_per_second: i64) -> i64 {
-    log::existing(&locations, bytes_per_second.unsigned_abs()).or_raise() as i64
+    let (bytes, paths) = log::existing(&locations, bytes_per_second.unsigned_abs()).or_raise();
+    if !paths.is_empty() {
+        upkeep::ask::<()>(&Upkeep::Suspect { paths }).or_raise();
+    }
+    bytes as i64
 }
 
 /// Whether only this machine can reach a directory, which need not exist yet.

@@ -86,6 +86,7 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
         Rounds::new("metrics", metrics::are_wanted),
         Rounds::new("maintenance", gucs::maintenance::is_enabled),
         Rounds::new("statistics", gucs::maintenance::is_enabled),
+        Rounds::new("verification", gucs::maintenance::is_enabled),
         Rounds::new("marks", gucs::maintenance::leaves_marks).starting_now(gucs::maintenance::mark_period),
         Rounds::new("status", status::is_wanted).every(status::period),
     ];

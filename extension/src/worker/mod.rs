@@ -25,6 +25,7 @@ mod statistics;
 mod status;
 mod supervisor;
 mod upkeep;
+mod verification;
 mod visit;
 
 use std::time::Duration;

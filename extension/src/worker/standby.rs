@@ -1,4 +1,5 @@
-//! Builds the indexes of cold rows on a standby, before its statements or a promotion need them.
+//! Builds the indexes of cold rows on a standby, before its statements or a promotion need them, and starts the
+//! [verification](super::verification) of its files.
 //!
 //! The launcher of drains starts only after recovery, so a standby has one of its own. It exits with the promotion, and at
 //! once on a primary.
@@ -29,10 +30,10 @@ pub extern "C-unwind" fn coldfront_standby_main(_arg: pg_sys::Datum) {
         return;
     }
     BackgroundWorker::connect_worker_to_spi(None, None);
-    let mut rounds = Rounds::new("indexes", gucs::maintenance::is_enabled);
+    let mut rounds = ["indexes", "verification"].map(|job| Rounds::new(job, gucs::maintenance::is_enabled));
     while xact::is_on_standby() {
-        let pause = rounds.advance(|| BackgroundWorker::transaction(databases));
-        if !BackgroundWorker::wait_latch(Some(pause.min(PROMOTION_INTERVAL))) {
+        let pauses = rounds.iter_mut().map(|job| job.advance(|| BackgroundWorker::transaction(databases)));
+        if !BackgroundWorker::wait_latch(Some(pauses.fold(PROMOTION_INTERVAL, Duration::min))) {
             return;
         }
         reload_config();

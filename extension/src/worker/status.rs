@@ -67,7 +67,9 @@ fn report_if_due() {
 
 /// Runs `work` in a transaction. Returns `None` if the worker should exit, because the server is stopping or because it
 /// is in the way of a statement such as ALTER TABLE or DROP DATABASE.
-fn step<T>(work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe) -> Option<Result<T, String>> {
+pub(super) fn step<T>(
+    work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe,
+) -> Option<Result<T, String>> {
     if BackgroundWorker::sigterm_received() {
         return None;
     }

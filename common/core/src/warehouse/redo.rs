@@ -12,6 +12,7 @@ use std::{
 };
 
 use super::record::Part;
+use crate::checksum::{self, Proof};
 
 pub struct Warehouse<'a> {
     pub root: &'a Path,
@@ -34,7 +35,7 @@ impl Warehouse<'_> {
             return self.create_directory(&path);
         }
         // Crash recovery finds most files complete. They must keep their times, by which maintenance judges their age.
-        if has_part(&path, part)? {
+        if has_part(&path, part)? || would_damage(&path, part) {
             return Ok(());
         }
         let directory = path.parent().unwrap_or(self.root);
@@ -123,6 +124,19 @@ fn has_part(path: &Path, part: &Part<'_>) -> io::Result<bool> {
     Ok(found == part.content)
 }
 
+/// Whether a part that differs from the file would spoil it. Earlier releases logged files without verifying them.
+///
+/// Only a repeated relocation gives a name new content. A whole file proves that by its own checksum, and a large one
+/// is assumed to differ in size.
+fn would_damage(path: &Path, part: &Part<'_>) -> bool {
+    let Ok(found) = path.metadata() else { return false };
+    let is_doubtful = match part.content.len() as u64 == part.file_bytes {
+        true => checksum::verify(part.name, part.content) != Ok(Proof::Intact),
+        false => found.len() == part.file_bytes,
+    };
+    is_doubtful && matches!(checksum::file::verify(path), Ok(Proof::Intact))
+}
+
 /// Another table in the same directory needs even the empty subdirectories, so a single file keeps all of them.
 fn remove_without_files(directory: &Path) -> io::Result<()> {
     if has_files(directory)? { Ok(()) } else { fs::remove_dir_all(directory) }
@@ -171,6 +185,19 @@ mod tests {
                 parts.iter().for_each(|part| warehouse.write(part).unwrap());
                 assert_eq!(fs::read(&path).unwrap(), b"abcdef", "from {before:?}");
             }
+        });
+    }
+
+    #[test]
+    fn a_damaged_file_does_not_replace_an_intact_one() {
+        with_warehouse("damage", |warehouse| {
+            let name = "t/1.metadata.json";
+            let intact = checksum::seal::seal_json(name, br#"{"a":1}"#);
+            let damaged = String::from_utf8_lossy(&intact).replace(":1", ":3").into_bytes();
+            for content in [&damaged, &intact, &damaged] {
+                warehouse.write(&whole(name, content)).unwrap();
+            }
+            assert_eq!(fs::read(warehouse.root.join(name)).unwrap(), intact);
         });
     }
 

@@ -13,11 +13,12 @@ use super::{json, parse};
 use crate::metrics as names;
 use crate::server::status_reports;
 use crate::server::worker::{Response, Worker};
+use crate::verification;
 
 /// The databases that have reported all their deltas.
 static COMPLETE: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// `metrics.rs` and `status.rs` in `extension/src/worker/` send all but the first.
+/// `metrics.rs`, `status.rs` and `verification.rs` in `extension/src/worker/` send all but the first.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Report {
@@ -41,6 +42,12 @@ enum Report {
     },
     Status {
         status: Status,
+    },
+    /// Asks whether the sender should verify files now. The answer needs no lake, which keeps an idle server idle.
+    IsVerificationDue {
+        verification_period_s: u64,
+        table_count: usize,
+        has_directory: bool,
     },
 }
 
@@ -90,6 +97,10 @@ pub fn report(worker: &mut Worker, frame: &Frame) -> Result<Response, Failure> {
         }
         Report::IsStatusDue { status_interval } => {
             return json(Kind::Done, &status_reports::begin_if_due(&mut series, database, status_interval));
+        }
+        Report::IsVerificationDue { verification_period_s, table_count, has_directory } => {
+            let period_s = has_directory.then_some(verification_period_s);
+            return json(Kind::Done, &verification::is_due(database, table_count, period_s));
         }
         Report::Status { status } => {
             status_reports::finish(&mut series, database, status.gauges.map(|rows| of_rows(&rows, "state")));

@@ -17,9 +17,11 @@ use serde_json::{Value, json};
 use super::{inspect, instance, parse};
 use crate::catalog::{LakeCatalog, client};
 use crate::error;
+use crate::findings;
 use crate::instance::Instance;
 use crate::request::Request;
 use crate::server::worker::{Response, Worker};
+use crate::verification::{self, Verifier};
 
 /// The number of drops that are remembered. Repeating a forgotten drop costs one request to the catalog.
 const DROPS_MAX: usize = 10_000;
@@ -33,6 +35,8 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
     let lake = instance.catalog().ok_or_else(|| error::protocol("no catalog is configured"))?;
     let files =
         || lake.embedded().map(|catalog| &catalog.files).ok_or_else(|| error::protocol("the lake is not embedded"));
+    let database = worker.session.hello().map(|hello| hello.database.clone()).unwrap_or_default();
+    let verifier = Verifier { database: &database, lake, objects: &instance.objects };
     let response = match task {
         Upkeep::ProbeStore { directory } => {
             let list = async { instance.stores.list(&directory)?.try_next().await.map(|_| Value::Null) };
@@ -140,6 +144,23 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
         }
         Upkeep::Verify { table, metadata, limit_ms } => {
             Ok(inspect::faults(lake, &inspect::load(lake, &table, metadata.as_deref())?, limit_ms)?)
+        }
+        Upkeep::Findings { tables, is_complete, is_thorough, limit_ms } => {
+            let scope = verification::Scope { is_complete, is_thorough, limit_ms };
+            Ok(instance
+                .objects
+                .wait(&|| request.is_cancelled(), async { Ok(verifier.findings(&tables, scope).await) })?)
+        }
+        Upkeep::VerifySome { tables, period_s } => Ok(instance
+            .objects
+            .wait(&|| request.is_cancelled(), verifier.advance(tables, period_s))
+            .map(Value::from)?),
+        Upkeep::Suspect { paths } => {
+            paths.iter().for_each(|path| findings::suspect(&object_url::resolve(&instance.stores.lake, path)));
+            Ok(Value::Null)
+        }
+        Upkeep::Examine { tables, path, copy } => {
+            Ok(json!(instance.objects.wait(&|| request.is_cancelled(), verifier.examine(&tables, &path, copy))?))
         }
         Upkeep::Relocate { metadata, files: data, from } => {
             let files = files()?.copied_from(from.as_deref());

@@ -5,13 +5,16 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    fs::File,
-    io::{self, ErrorKind, Read},
+    io::{self, ErrorKind},
     path::Path,
     time::{Duration, Instant},
 };
 
 use coldfront_core::{
+    checksum::{
+        Damage,
+        file::{self, Verified},
+    },
     sqlstate,
     warehouse::{
         self,
@@ -59,15 +62,21 @@ fn names<T: AsRef<str>>(locations: &[T]) -> Vec<&str> {
     below.filter(|name| is_valid_name(name)).collect()
 }
 
-/// Logs the files that a commit adds, except those that were logged ahead of it.
-pub fn committed(locations: &[String]) -> Result<()> {
+/// Logs the files that a commit adds, except those that were logged ahead of it. A damaged file fails the commit, while
+/// its rows are still elsewhere. If `may_be_old` says that the list has all files of a table, it is only left out.
+pub fn committed(locations: &[String], may_be_old: impl Fn() -> bool) -> Result<()> {
     for name in names(locations) {
         let is_logged = AHEAD.with_borrow_mut(|ahead| {
             ahead.staged.get_mut(name).into_iter().for_each(|is_named| *is_named = true);
             ahead.uncommitted.remove(name)
         });
-        if !is_logged {
-            write_new(name)?;
+        if is_logged {
+            continue;
+        }
+        match write_new(name) {
+            Ok(_) => {}
+            Err(file::Error::Damaged(damage)) if may_be_old() => warn_of_skipped(&damage),
+            Err(error) => return Err(failure(name, error)),
         }
     }
     Ok(())
@@ -76,7 +85,9 @@ pub fn committed(locations: &[String]) -> Result<()> {
 /// Logs complete files before their writer takes the table's lock, so that other writers do not wait for that.
 pub fn ahead(locations: &[String]) -> Result<()> {
     for name in names(locations) {
-        if !AHEAD.with_borrow(|ahead| ahead.uncommitted.contains(name)) && write_new(name)? {
+        if !AHEAD.with_borrow(|ahead| ahead.uncommitted.contains(name))
+            && write_new(name).map_err(|error| failure(name, error))?
+        {
             AHEAD.with_borrow_mut(|ahead| ahead.uncommitted.insert(name.to_owned()));
         }
     }
@@ -93,9 +104,10 @@ pub fn staged(locations: &[String]) -> Result<()> {
     ahead(locations)
 }
 
-/// Logs files that have been in the warehouse for some time, at a limited rate. Returns the number of bytes.
-pub fn existing(locations: &[String], bytes_per_second: u64) -> Result<u64> {
-    let (began, mut total) = (Instant::now(), 0);
+/// Logs files that have been in the warehouse for some time, at a limited rate. Returns the number of bytes, and
+/// the files that were left out because they are damaged.
+pub fn existing(locations: &[String], bytes_per_second: u64) -> Result<(u64, Vec<String>)> {
+    let (began, mut total, mut damaged) = (Instant::now(), 0, Vec::new());
     let mut pace = |bytes: u64| {
         total += bytes;
         let due = Duration::from_secs_f64(total as f64 / bytes_per_second.max(1) as f64);
@@ -105,12 +117,18 @@ pub fn existing(locations: &[String], bytes_per_second: u64) -> Result<u64> {
         }
     };
     for name in names(locations) {
-        // The compactor may have logged the removal of the file between two of its parts.
-        if write(name, &mut pace)? && !exists(name) {
-            remove([name]);
+        match write(name, true, &mut pace) {
+            // The compactor may have logged the removal of the file between two of its parts.
+            Ok(true) if !exists(name) => remove([name]),
+            Ok(_) => {}
+            Err(file::Error::Damaged(damage)) => {
+                warn_of_skipped(&damage);
+                damaged.push(damage.url);
+            }
+            Err(error) => return Err(failure(name, error)),
         }
     }
-    Ok(total)
+    Ok((total, damaged))
 }
 
 /// Logs that files are about to be removed. No committed state of a table may need them.
@@ -176,36 +194,65 @@ fn remove<'a>(names: impl IntoIterator<Item = &'a str>) {
     ends.max().into_iter().for_each(wal::flush);
 }
 
-fn write_new(name: &str) -> Result<bool> {
-    locks::with_advisory_shared(NEW_FILES_LOCK, || write(name, &mut |_| ()))
+fn write_new(name: &str) -> Outcome {
+    locks::with_advisory_shared(NEW_FILES_LOCK, || write(name, false, &mut |_| ()))
 }
 
-/// Logs a file or a directory, and calls `logged` with the size of each part. Returns false if the file is missing: it
-/// belongs to a snapshot that has expired meanwhile, or it is lost, which `coldfront.check()` reports.
-fn write(name: &str, logged: &mut dyn FnMut(u64)) -> Result<bool> {
-    match write_parts(name, logged) {
+/// Whether a file was logged. It is not if it is missing: it then belongs to a snapshot that has expired meanwhile, or
+/// it is lost, which `coldfront.check()` reports.
+type Outcome = std::result::Result<bool, file::Error>;
+
+/// Logs a file or a directory, and calls `logged` with the size of each part. No part is logged unless it is intact. With
+/// `verifies_first`, none is unless all are, because a standby may have a file that a part of this one would spoil.
+fn write(name: &str, verifies_first: bool, logged: &mut dyn FnMut(u64)) -> Outcome {
+    match write_parts(name, verifies_first, logged) {
         Ok(()) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Error::refused(
-            sqlstate::IO_ERROR,
-            format!("coldfront: could not copy file \"{}/{name}\" to the WAL: {error}", default_warehouse()),
-            "The server's operating system user must be able to read every file of the warehouse.",
-        )),
+        Err(file::Error::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
-fn write_parts(name: &str, logged: &mut dyn FnMut(u64)) -> io::Result<()> {
-    let mut file = File::open(Path::new(warehouse::DIRECTORY).join(name))?;
-    let file_bytes = if name.ends_with('/') { 0 } else { file.metadata()?.len() };
+fn write_parts(name: &str, verifies_first: bool, logged: &mut dyn FnMut(u64)) -> std::result::Result<(), file::Error> {
+    let file = Verified::open(&Path::new(warehouse::DIRECTORY).join(name), &location_of(name))?;
+    let file_bytes = if name.ends_with('/') { 0 } else { file.size };
+    if verifies_first && file_bytes > CONTENT_MAX_BYTES as u64 {
+        file.read_all(|_| {
+            interrupts::serve();
+            Ok(())
+        })?;
+    }
     let mut buffer = vec![0; file_bytes.min(CONTENT_MAX_BYTES as u64) as usize];
     // An empty file needs a record too.
     for offset in (0..file_bytes.max(1)).step_by(CONTENT_MAX_BYTES) {
         interrupts::serve();
         let content = &mut buffer[..(file_bytes - offset).min(CONTENT_MAX_BYTES as u64) as usize];
-        file.read_exact(content)?;
+        file.read(offset, content)?;
         let part = Part { name, offset, file_bytes, content };
         wal::insert(RESOURCE_MANAGER_ID, record::WRITE, &[&part.header(), part.content]);
         logged(part.content.len() as u64);
     }
     Ok(())
+}
+
+fn location_of(name: &str) -> String {
+    format!("{}/{name}", default_warehouse())
+}
+
+fn failure(name: &str, error: file::Error) -> Error {
+    match error {
+        file::Error::Damaged(damage) => Error::refused(
+            sqlstate::DATA_CORRUPTED,
+            format!("coldfront: could not copy a new file to the WAL: {damage}"),
+            "Check the disk of the warehouse, and retry the transaction.",
+        ),
+        file::Error::Io(error) => Error::refused(
+            sqlstate::IO_ERROR,
+            format!("coldfront: could not copy file \"{}\" to the WAL: {error}", location_of(name)),
+            "The server's operating system user must be able to read every file of the warehouse.",
+        ),
+    }
+}
+
+fn warn_of_skipped(damage: &Damage) {
+    pgrx::warning!("coldfront: {damage}; it is not sent to standbys until coldfront.repair_file() has restored it");
 }

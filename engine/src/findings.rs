@@ -1,0 +1,125 @@
+//! What this server knows about missing and damaged files, and how far its verification has come.
+//!
+//! A standby cannot write to a table, and its files are not those of its primary, so this is kept in the state
+//! directory. All of it can be found out again, so a file that is lost or damaged only makes the engine start over.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+
+use coldfront_core::checksum::{Proof, seal};
+use coldfront_lake::metadata::now_ms;
+use serde::{Deserialize, Serialize};
+
+/// The loss of a whole warehouse must not make every failing statement write a long list.
+const SUSPECTS_MAX: usize = 1000;
+/// No table claims a suspect that belongs to a dropped one, or to none.
+const SUSPECT_LIFETIME_MS: i64 = 3_600_000;
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Findings {
+    /// The files on which a reader has failed, and when. A reader does not know whether a table still needs its file.
+    pub suspects: BTreeMap<String, i64>,
+    pub databases: BTreeMap<String, Database>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Database {
+    /// By the ID of the table.
+    pub tables: BTreeMap<String, Table>,
+    pub pass: Pass,
+    /// The number of tables for which this process serves a metric.
+    #[serde(skip)]
+    pub table_count: usize,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Table {
+    /// The location of a table in a REST catalog, once it has been looked up.
+    pub location: Option<String>,
+    /// The metadata file that needs the faulty files.
+    pub metadata: Option<String>,
+    /// By path.
+    pub faults: BTreeMap<String, Finding>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Finding {
+    pub kind: String,
+    pub problem: String,
+    pub is_current: bool,
+    /// Identifies the version of the file that is faulty. Without it, the file is checked again each time.
+    pub version: Option<String>,
+}
+
+/// One reading of all local files of a database, in the order of the tables' IDs and the files' paths.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Pass {
+    pub began_ms: i64,
+    /// The table and the path that were verified last. This is `None` once the pass has ended.
+    pub position: Option<(String, String)>,
+    /// The bytes that the pass has read, with an allowance for each file.
+    pub cost: u64,
+}
+
+#[derive(Default)]
+struct Stored {
+    findings: Findings,
+    path: Option<PathBuf>,
+    /// The text that the file has.
+    saved: Vec<u8>,
+}
+
+fn stored() -> MutexGuard<'static, Stored> {
+    static STORED: LazyLock<Mutex<Stored>> = LazyLock::new(Mutex::default);
+    STORED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Loads the findings of earlier processes, and keeps future ones in the same file.
+pub fn open(path: PathBuf) {
+    let is_intact = |text: &Vec<u8>| seal::verify(&path.to_string_lossy(), text) == Ok(Proof::Intact);
+    let text = fs::read(&path).ok().filter(is_intact);
+    let findings: Findings = text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
+    let saved = serde_json::to_vec(&findings).unwrap_or_default();
+    *stored() = Stored { findings, path: Some(path), saved };
+}
+
+pub fn read<T>(look: impl FnOnce(&Findings) -> T) -> T {
+    look(&stored().findings)
+}
+
+/// Changes the findings, and saves them if they then differ.
+pub fn change<T>(edit: impl FnOnce(&mut Findings) -> T) -> T {
+    let Stored { findings, path, saved } = &mut *stored();
+    let outcome = edit(findings);
+    let text = serde_json::to_vec(findings).unwrap_or_default();
+    if let Some(path) = path.as_ref().filter(|_| text != *saved) {
+        let (temporary, sealed) = (path.with_extension("new"), seal::seal_json(&path.to_string_lossy(), &text));
+        match fs::write(&temporary, sealed).and_then(|()| fs::rename(&temporary, path)) {
+            Ok(()) => *saved = text,
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "could not save the state of the verification")
+            }
+        }
+    }
+    outcome
+}
+
+/// Notes that a file may be missing or damaged. `path` is where this server has it.
+pub fn suspect(path: &str) {
+    if read(|findings| findings.suspects.len() < SUSPECTS_MAX && !findings.suspects.contains_key(path)) {
+        change(|findings| findings.suspects.insert(path.to_owned(), now_ms()));
+    }
+}
+
+impl Findings {
+    pub fn database(&mut self, name: &str) -> &mut Database {
+        self.databases.entry(name.to_owned()).or_default()
+    }
+
+    /// Call this only after the tables have had a chance to claim their suspects.
+    pub fn forget_old_suspects(&mut self) {
+        self.suspects.retain(|_, noted_ms| (now_ms() - *noted_ms).abs() < SUSPECT_LIFETIME_MS);
+    }
+}
