@@ -38,11 +38,12 @@ pub fn children(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
     }
 }
 
-/// Returns the attribute number of the first column of a table's partition key.
+/// Returns the attribute number of the first column of a table's partition key, unless that is an expression.
 pub fn key_column(table: pg_sys::Oid) -> Option<i16> {
     // SAFETY: the attribute is an int2vector with at least one element.
     let first = |columns: pg_sys::Datum| unsafe { *(*columns.cast_mut_ptr::<pg_sys::int2vector>()).values.as_ptr() };
     with_attribute(pg_sys::SysCacheIdentifier::PARTRELID as i32, table, KEY_COLUMNS, first)
+        .filter(|column| *column != 0)
 }
 
 /// Returns a copy of the bounds of a partition.

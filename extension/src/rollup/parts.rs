@@ -84,7 +84,7 @@ impl Input {
         let parent = partition::parent(relation)?;
         // SAFETY: the bounds are used only in this call.
         let bounds = unsafe { partition::bounds(relation) }
-            .filter(|_| partition::key_column(parent) == self.time_column(parent));
+            .filter(|_| partition::key_column(parent).is_some_and(|key| Some(key) == self.time_column(parent)));
         let Some(bounds) = bounds.filter(|it| !it.upperdatums().is_empty()) else {
             return self.times(parent);
         };

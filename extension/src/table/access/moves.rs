@@ -24,10 +24,8 @@ pub(super) fn lock_destination(top: Tree<pg_sys::PlanState>) -> Result<()> {
     let Some(writer) = top.downcast::<pg_sys::ModifyTableState>() else { return Ok(()) };
     let table = writer.root_target().relation().oid();
     let moves_rows = writer.operation() == pg_sys::CmdType::CMD_UPDATE;
-    let Some(((cold, _), key)) = moves_rows.then(|| tier_tree::tiers(table).zip(new_key(writer, table))).flatten()
-    else {
-        return Ok(());
-    };
+    let Some((cold, _)) = moves_rows.then(|| tier_tree::tiers(table)).flatten() else { return Ok(()) };
+    let Some(key) = new_key(writer, table) else { return Ok(()) };
     let lake = catalog::with_relation(cold, pg_sys::AccessShareLock, Lake::of)?;
     let Some((cutoff, lake)) = lake.filter(|lake| lake.locks_late()).and_then(|lake| Some((lake.cutoff?, lake))) else {
         return Ok(());
