@@ -187,6 +187,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "table_status(interval)", "advise(interval,text)", "_advise_tables(interval,bigint)", "_advise_table(regclass,interval,bigint)",
     ]  # fmt: skip
     as_caller += ["_shown_relam(oid,oid)", "_shown_reloptions(oid,text[])", "_shown_reltuples(oid,real)"]
+    as_caller += ["_shown_inherited(oid,smallint,boolean)", "_shown_relation_size(regclass)", "_shown_relpages(oid,integer)"]
     assert allowed == [(f"coldfront.{name}",) for name in sorted([*pure, *as_caller, *watermarks, *history, *rollups, *of_owners])] + [("snowflake.nextval()",)]
     readable = superuser.execute(
         "SELECT c.oid::regclass::text FROM pg_class c WHERE c.relnamespace IN ('coldfront'::regnamespace, 'coldfront_cold'::regnamespace,"

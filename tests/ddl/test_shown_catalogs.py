@@ -62,6 +62,33 @@ def test_autovacuum_and_the_planner_keep_the_count_of_the_heap_part(db):
     assert (stored,) == db.execute(f"SELECT count(*) FROM app.rows WHERE ts = {NEW}").fetchone()
 
 
+def test_the_usual_quick_count_works_if_all_rows_are_cold(db):
+    db.execute("CREATE TABLE app.counted AS SELECT generate_series(1, 2500) AS id")
+    db.execute("CALL coldfront.tier_table('app.counted', hot_period => '0')")
+    db.execute("CALL coldfront.archive_now('app.counted')")
+    db.execute("VACUUM ANALYZE app.counted")
+    assert db.execute("SELECT relpages, pg_relation_size(oid) FROM pg_class WHERE relname = 'counted'").fetchone() == (0, 0)
+    count = "SELECT round(reltuples / relpages * (pg_relation_size(oid) / 8192)) FROM pg_class WHERE oid = %s::regclass"
+    assert db.execute(count, ["app.counted"]).fetchone() == (2500,)
+    # A heap would scale the estimate by its growth, which the cold rows have no part in.
+    db.execute("INSERT INTO app.counted SELECT generate_series(1, 500)")
+    assert 2500 <= db.execute(count, ["app.counted"]).fetchone()[0] <= 3000
+    db.execute("DROP TABLE app.counted")
+
+
+def test_pg_stats_has_one_row_for_each_column(db):
+    db.execute("CREATE TABLE app.sampled AS SELECT i AS id, current_date - (i % 5 > 0)::int * 100 AS ts FROM generate_series(1, 2500) AS i")
+    db.execute("CREATE INDEX sampled_sum ON app.sampled ((id + 1)); ANALYZE app.sampled")
+    query = "SELECT tablename, attname, inherited, n_distinct FROM pg_stats WHERE tablename IN ('sampled', 'sampled_sum') ORDER BY 1, 2"
+    of_heap = db.execute(query).fetchall()
+    db.execute("CALL coldfront.tier_table('app.sampled', time_column => 'ts', hot_period => '30 days')")
+    db.execute("CALL coldfront.archive_now('app.sampled')")
+    db.execute("ANALYZE app.sampled")
+    assert db.execute(query).fetchall() == of_heap
+    assert db.execute("SELECT (SELECT n_distinct FROM pg_stats WHERE tablename = 'sampled' AND attname = 'ts')").fetchone() == (2,)
+    db.execute("DROP TABLE app.sampled")
+
+
 def test_every_form_of_query_counts_all_rows(db):
     db.execute(
         """CREATE TEMPORARY VIEW sizes AS SELECT oid AS id, reltuples FROM pg_class;

@@ -98,7 +98,8 @@ GRANT EXECUTE ON ROUTINE coldfront.create_rollup, coldfront.refresh_rollup(regcl
     coldfront._discard_buckets, coldfront._refresh_step, coldfront._may_commit, coldfront._rollup_status TO PUBLIC;
 
 -- The planner calls these in place of columns of pg_class, which everyone may read.
-GRANT EXECUTE ON FUNCTION coldfront._shown_reltuples, coldfront._shown_reloptions, coldfront._shown_relam TO PUBLIC;
+GRANT EXECUTE ON FUNCTION coldfront._shown_reltuples, coldfront._shown_reloptions, coldfront._shown_relam,
+    coldfront._shown_relpages, coldfront._shown_relation_size, coldfront._shown_inherited TO PUBLIC;
 
 -- These examine only the tables that the caller owns.
 GRANT EXECUTE ON FUNCTION coldfront.advise, coldfront._advise_tables, coldfront._advise_table TO PUBLIC;

@@ -1,4 +1,5 @@
-//! Adjusts what applications read in `pg_class`, so that a table with cold rows looks like one table with all its rows.
+//! Adjusts what applications read in `pg_class` and `pg_stats`, so that a table with cold rows looks like one table with all
+//! its rows.
 //!
 //! The stored values must keep describing the heap part: autovacuum derives its thresholds from `reltuples`, and has no
 //! hook. The planner therefore replaces references to those columns with calls. PostgreSQL itself, the extension's
@@ -11,7 +12,9 @@ use std::{
 
 use pgrx::{
     pg_guard,
-    pg_sys::{self, Node, Query, RTEKind, RangeTblEntry, RelationRelationId as PG_CLASS},
+    pg_sys::{
+        self, Node, Query, RTEKind, RangeTblEntry, RelationRelationId as PG_CLASS, StatisticRelationId as PG_STATISTIC,
+    },
 };
 
 use super::guard;
@@ -53,6 +56,9 @@ pub extern "C-unwind" fn apply(statement: Tree<Query>) -> bool {
     if !privilege::is_superuser() {
         listings.iter().for_each(|view| omit_parts(view.expect_subquery()));
     }
+    entries.iter().filter(|(_, entry)| is_view(*entry, "pg_stats")).for_each(|(_, view)| {
+        show_one_statistic(view.expect_subquery());
+    });
     let mut levels = Vec::<Tree<Query>>::new();
     // SAFETY: the context is the vector that the mutator expects.
     unsafe { replace_columns(statement.as_ptr().cast(), (&raw mut levels).cast()) };
@@ -93,6 +99,40 @@ fn is_listing(entry: Tree<RangeTblEntry>) -> bool {
             (&*schema, &*name),
             ("information_schema", _) | ("pg_catalog", "pg_tables" | "pg_indexes" | "pg_sequences")
         )
+    }
+}
+
+fn is_view(entry: Tree<RangeTblEntry>, name: &str) -> bool {
+    entry.rtekind() == RTEKind::RTE_SUBQUERY
+        && entry.relid() != pg_sys::InvalidOid
+        && entry.relid().to_u32() == catalog::relation_oid("pg_catalog", name)
+}
+
+/// Makes `pg_stats` show one row for each column, as it does for a heap table without children. The statistics that include
+/// cold rows are stored as inherited, beside those of the heap part.
+fn show_one_statistic(view: Tree<Query>) {
+    let arguments = [pg_sys::OIDOID, pg_sys::INT2OID, pg_sys::BOOLOID];
+    let Some(function) = functions::of_extension(c"_shown_inherited", &arguments) else { return };
+    let build = view.builder();
+    for (index, entry) in (1..).zip(view.rtable()).filter(|(_, entry)| entry.relid() == PG_STATISTIC) {
+        let key = [
+            pg_sys::Anum_pg_statistic_starelid,
+            pg_sys::Anum_pg_statistic_staattnum,
+            pg_sys::Anum_pg_statistic_stainherit,
+        ];
+        let columns = || key.map(|number| build.column(index, PG_STATISTIC, number as i16).node());
+        let is_inherited = |var: Tree<pg_sys::Var>| (var.varno(), var.varattno() as u32) == (index, key[2]);
+        // SAFETY: the planner owns the view's query. The function was found by its argument types, and returns a boolean.
+        unsafe {
+            let shown = || build.call(function.to_u32(), pg_sys::BOOLOID, &columns());
+            for output in view.target_list().iter().filter(|output| output.expr().downcast().is_some_and(is_inherited))
+            {
+                (*output.as_ptr()).expr = shown().as_ptr().cast();
+            }
+            let is_shown = build.not(build.is_null(shown()));
+            (*entry.as_ptr()).securityQuals =
+                pg_sys::lappend(entry.security_quals().as_ptr(), is_shown.as_ptr().cast());
+        }
     }
 }
 
@@ -141,7 +181,15 @@ unsafe extern "C-unwind" fn replace_columns(found: *mut Node, context: *mut c_vo
             let query = (*levels).iter().rev().nth((*var).varlevelsup as usize);
             query.and_then(|query| shown_value(*query, Tree::new(var))).map_or(found, Tree::as_ptr)
         } else {
-            pg_sys::expression_tree_mutator_impl(found, Some(replace_columns), context)
+            let copy = pg_sys::expression_tree_mutator_impl(found, Some(replace_columns), context);
+            if let Some(call) = node::cast::<pg_sys::FuncExpr>(copy)
+                && (*call).funcid.to_u32() == pg_sys::F_PG_RELATION_SIZE_REGCLASS
+                && (*levels).last().is_some_and(|query| query.rtable().iter().any(|it| estimates_rows(*query, it)))
+                && let Some(function) = functions::of_extension(c"_shown_relation_size", &[pg_sys::REGCLASSOID])
+            {
+                (*call).funcid = function;
+            }
+            copy
         }
     }
 }
@@ -152,8 +200,11 @@ fn shown_value<'a>(query: Tree<Query>, var: Tree<'a, pg_sys::Var>) -> Option<Tre
     (entry.relid() == PG_CLASS).then_some(())?;
     let name: &CStr = match var.varattno() as u32 {
         pg_sys::Anum_pg_class_reltuples => c"_shown_reltuples",
+        pg_sys::Anum_pg_class_relpages if estimates_rows(query, entry) => c"_shown_relpages",
         pg_sys::Anum_pg_class_reloptions => c"_shown_reloptions",
-        pg_sys::Anum_pg_class_relam if reads_options(query, entry) => c"_shown_relam",
+        // A tool that copies a definition reads the storage options together with the access method. One that picks heap
+        // tables to work on their pages, as pg_amcheck does, reads only the access method, and needs the stored one.
+        pg_sys::Anum_pg_class_relam if reads(query, entry, pg_sys::Anum_pg_class_reloptions) => c"_shown_relam",
         _ => return None,
     };
     // A database that has not been updated lacks the functions.
@@ -170,9 +221,15 @@ fn shown_value<'a>(query: Tree<Query>, var: Tree<'a, pg_sys::Var>) -> Option<Tre
     }
 }
 
-/// A tool that copies a definition reads the storage options together with the access method. One that picks heap tables
-/// to work on their pages, as pg_amcheck does, reads only the access method, and needs the stored one.
-fn reads_options(query: Tree<Query>, entry: Tree<RangeTblEntry>) -> bool {
+/// Whether a query may scale `reltuples` by the growth of a table, as in `reltuples / relpages * pg_relation_size(oid) / 8192`.
+/// That would divide by zero, or give zero, for a table whose rows are all cold.
+fn estimates_rows(query: Tree<Query>, entry: Tree<RangeTblEntry>) -> bool {
+    entry.relid() == PG_CLASS
+        && reads(query, entry, pg_sys::Anum_pg_class_reltuples)
+        && reads(query, entry, pg_sys::Anum_pg_class_relpages)
+}
+
+fn reads(query: Tree<Query>, entry: Tree<RangeTblEntry>, column: u32) -> bool {
     let access = privilege::access_of(entry, query.rteperminfos());
-    privilege::column_numbers(access.selected_cols()).contains(&(pg_sys::Anum_pg_class_reloptions as i16))
+    privilege::column_numbers(access.selected_cols()).contains(&(column as i16))
 }

@@ -1,6 +1,6 @@
-//! The values that applications read in `pg_class`. See `ddl::shown_catalogs`.
+//! The values that applications read in `pg_class` and `pg_stats`. See `ddl::shown_catalogs`.
 //!
-//! Like a query of the catalog itself, these functions lock no table and do not contact the engine.
+//! Like a query of the catalog itself, these functions wait for no lock on a table, and do not contact the engine.
 
 use pgrx::{
     pg_extern,
@@ -13,7 +13,7 @@ use crate::{
     engine::session,
     fdw::analyze::partitioned::visible_lake,
     mesh,
-    pg::{catalog, subxact},
+    pg::{catalog, handles::OpenRel, locks, subxact, syscache, tuples},
 };
 
 #[pg_extern]
@@ -27,6 +27,34 @@ fn _shown_reltuples(relation: Oid, stored: f32) -> f32 {
     let rows = subxact::attempt(|| count(relation)).flatten().map_or(stored, |rows| rows as f32);
     // A table that has never been analyzed keeps the value that says so, unless it is known to have rows.
     if rows > 0.0 || stored >= 0.0 { rows } else { stored }
+}
+
+/// The shown number of rows is current, so the number of pages that goes with it is too. It is never zero if there are rows.
+#[pg_extern]
+fn _shown_relpages(relation: Oid, stored: i32) -> i32 {
+    let has_rows = || subxact::attempt(|| all_rows(relation)).flatten().is_some_and(|rows| rows > 0.0);
+    if !is_real_table(relation) || !has_rows() {
+        return stored;
+    }
+    let opened = locks::try_relation_in(relation, pg_sys::AccessShareLock)
+        .then(|| Some(OpenRel::try_open(relation, pg_sys::NoLock)?.releasing(pg_sys::AccessShareLock)));
+    opened.flatten().map_or(stored, |table| table.get().blocks() as i32).max(1)
+}
+
+/// Returns NULL for the statistics of a heap part if others include the cold rows, and false for those others.
+#[pg_extern]
+fn _shown_inherited(relation: Oid, column: i16, stored: bool) -> Option<bool> {
+    let is_ours = match catalog::table_of_index(relation) {
+        Some(table) => is_real_table(table),
+        None => is_real_table(relation) && syscache::class(relation).is_some_and(|class| !class.relhassubclass),
+    };
+    if !is_ours {
+        return Some(stored);
+    }
+    let (cache, key) = (pg_sys::SysCacheIdentifier::STATRELATTINH, [relation.into(), column.into(), true.into()]);
+    // SAFETY: the key of this cache is a relation, a column number and a boolean.
+    let is_superseded = !stored && unsafe { tuples::cached(cache, key, |_| ()) }.is_some();
+    (!is_superseded).then_some(false)
 }
 
 fn rows_of_partitions(table: Oid) -> Option<f64> {
