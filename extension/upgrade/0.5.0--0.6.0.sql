@@ -2,3 +2,8 @@
 -- earlier release runs them too, so they must tolerate missing objects.
 
 DROP FUNCTION IF EXISTS coldfront._require_exporting(bigint);
+-- The steps of a pass by rows now present its number.
+DROP FUNCTION IF EXISTS coldfront._enter_first_pass(regclass), coldfront._first_pass_step(regclass),
+                        coldfront._finish_first_pass(regclass), coldfront._fail_first_pass(regclass),
+                        coldfront._begin_row_pass(regclass), coldfront._move_rows(regclass, bigint),
+                        coldfront._pack_next_rows(regclass), coldfront._next_row_phase(regclass);

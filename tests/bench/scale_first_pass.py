@@ -7,6 +7,7 @@ import random
 import threading
 import time
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -36,6 +37,23 @@ CREATE INDEX ON payments (customer, created_at); CREATE INDEX ON payments (merch
 CHECKSUM = "SELECT (count(*), sum(id), sum(amount), sum(customer), max(reference), min(created_at))::text FROM payments WHERE id < {}"
 IS_DONE = "SELECT bool_and(phase = 'done') FROM coldfront.row_pass"
 PASS_TIME = "SELECT extract(epoch FROM finished_at - '{}')::float8 FROM coldfront.row_pass"
+WATCH_LOCK = """
+CREATE FUNCTION pg_temp.watch_lock() RETURNS float8 LANGUAGE plpgsql AS $$
+DECLARE
+    free_at timestamptz := clock_timestamp();
+    longest interval := '0';
+BEGIN
+    LOOP
+        IF NOT EXISTS (SELECT FROM pg_locks WHERE (relation, mode, granted) = ('payments'::regclass, 'AccessExclusiveLock', true)) THEN
+            EXIT WHEN (SELECT rows_copied > 0 FROM coldfront.row_pass);
+            free_at := clock_timestamp();
+        ELSE
+            longest := greatest(longest, clock_timestamp() - free_at);
+        END IF;
+        PERFORM pg_sleep(0.001);
+    END LOOP;
+    RETURN extract(epoch FROM longest) * 1000;
+END $$"""
 seconds_by_size: dict[int, float] = {}
 
 
@@ -66,6 +84,15 @@ class Checkouts(threading.Thread):
     def __exit__(self, *_: object) -> None:
         self.is_over.set()
         self.join()
+
+
+def exchange_lock_ms(bare: Bare) -> float:
+    """Waits for the exchange of the heaps, and returns for how long it has locked the table, to within about two milliseconds."""
+    with bare.connect() as db:
+        is_near = "SELECT bool_and(phase NOT IN ('copying rows', 'building indexes')) FROM coldfront.row_pass"
+        wait_until("the end of the copy", lambda: value(db, is_near), 3600)
+        db.execute(f"SET statement_timeout = 0; {WATCH_LOCK}")
+        return float(str(value(db, "SELECT pg_temp.watch_lock()")))
 
 
 @dataclass
@@ -118,7 +145,8 @@ def tier_under_load(directory: Path, rows: int) -> dict[str, float]:
             time.sleep(10)
         position = value(db, "SELECT pg_current_wal_lsn()")
         began = tier(db)
-        with Checkouts(bare, rows) as during:
+        with Checkouts(bare, rows) as during, ThreadPoolExecutor(1) as watcher:
+            locked_ms = watcher.submit(exchange_lock_ms, bare)
             while not value(db, IS_DONE):
                 note_memory(bare, peaks)
                 peak_disk = max(peak_disk, sum(disk_use(bare, empty).values()))
@@ -127,6 +155,7 @@ def tier_under_load(directory: Path, rows: int) -> dict[str, float]:
         record(f"{size}: MB/s of the first pass", table.bytes / MEGABYTE / seconds, f"{table.bytes / MEGABYTE:.0f} MB in {seconds:.0f} s", at_least=25)
         record(f"{size}: WAL against the table", float(str(value(db, f"SELECT pg_current_wal_lsn() - '{position}'"))) / table.bytes, at_most=0.5)
         record(f"{size}: peak on the disk against the table", peak_disk / table.bytes)
+        record(f"{size}: the exclusive lock in ms", locked_ms.result())
         times = sorted(during.times_ms)
         record(f"{size}: rate of checkouts against that before", during.rate / before.rate, at_least=0.9)
         record(f"{size}: their 99th percentile in ms", times[len(times) * 99 // 100], at_most=100)

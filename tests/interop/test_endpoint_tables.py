@@ -6,6 +6,7 @@ import itertools
 import os
 
 import duckdb
+import first_pass
 import pytest
 from bare import Bare
 from conftest import SCRATCH
@@ -229,8 +230,8 @@ def test_writes_are_refused(endpoint, db, schema):
 def test_the_copies_of_a_first_pass_are_hidden(site, endpoint, db, schema):
     db.execute(f"CREATE TABLE t (id int PRIMARY KEY, ts timestamptz); INSERT INTO t {OLD_ROWS}; SET coldfront.first_pass_min_size = 0")
     db.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')")
-    for step in "_advance_row_cutoff", "_first_pass_step", "_first_pass_step":
-        db.execute("SELECT coldfront._for_owner('t'::regclass, %s)", [step])
+    for _ in range(2):
+        first_pass.step(db)
     db.execute("DELETE FROM t WHERE id = 1")
     with sql_catalog(site.pg) as catalog:
         assert catalog.load_table((schema, "t")).scan().count() == 90

@@ -12,91 +12,25 @@ import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
+from first_pass import COLUMNS, OWN_TABLES, ROWS, SETTINGS, TIER, new_twins, server, session
 from pairs import outcome
-from probe import Running, fails
+from probe import Running, fails, waits_for
 from recovery import iceberg_table, standby_of, wait_for_replay
 from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
 
-SETTINGS = {"coldfront.first_pass_min_size": "0", "coldfront.pass_batch_rows": "1000", "autovacuum": "off"}
-COLUMNS = "id int PRIMARY KEY, gone int, ts timestamptz, kind int, n numeric(9,2), note text"
-# Nine tenths of the rows are due, and every hundredth has a value in the TOAST table.
-ROWS = (
-    "SELECT i, i, current_date - CASE WHEN i % 10 = 0 THEN 0 ELSE 100 + i % 7 END, i % 50, i / 4.0,"
-    " CASE WHEN i % 100 < 2 THEN (SELECT string_agg(md5(i || '.' || j), '') FROM generate_series(1, 200) AS j) ELSE 'row ' || i END"
-    " FROM generate_series(1, 5000) AS i"
-)
-TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')"
-PHASES = ["copying rows", "building indexes", "catching up", "ready"]
-OWN_TABLES = "SELECT count(*) FROM pg_class WHERE relnamespace = 'coldfront_archive'::regnamespace"
-
 
 @pytest.fixture(scope="module")
 def stack():
-    with Bare(SCRATCH / f"first-pass-{os.getpid()}", **SETTINGS) as bare:
-        with bare.connect() as db:
-            db.execute("CREATE ROLE keeper LOGIN IN ROLE coldfront_admin; CREATE ROLE clerk LOGIN")
+    with server(SCRATCH / f"first-pass-{os.getpid()}") as bare:
         yield bare
-
-
-class Twins:
-    """The table `t`, which is registered but has had no pass, and the heap table `h`. In a statement, `@` stands for either."""
-
-    def __init__(self, stack: Bare, db: psycopg.Connection, archiver: Archiver) -> None:
-        self.stack, self.db, self.archiver = stack, db, archiver
-        self.run(f"CREATE TABLE @ ({COLUMNS}); INSERT INTO @ {ROWS}; CREATE INDEX @_kind ON @ (kind, ts); ALTER TABLE @ DROP gone")
-        self.run("ALTER TABLE @ ADD added int DEFAULT 7; GRANT ALL ON @ TO clerk")
-        db.execute(TIER)
-
-    def run(self, statement: str, db: psycopg.Connection | None = None) -> None:
-        expected, found = (outcome(db or self.db, statement.replace("@", name)) for name in ("h", "t"))
-        assert found == expected, statement
-        assert not (isinstance(found, str) and len(found) == 5 and found[0].isdigit() and found != "23505"), (statement, found)
-
-    def step(self, function: str = "_first_pass_step") -> str:
-        return self.db.execute("SELECT coldfront._for_owner('t'::regclass, %s)", [function]).fetchone()[0]
-
-    def advance_to(self, phase: str) -> None:
-        self.step("_advance_row_cutoff")
-        self.step()
-        while (reached := self.step()) != phase:
-            assert reached in PHASES[:-1]
-
-    def compare(self, db: psycopg.Connection | None = None) -> None:
-        for query in "SELECT md5(r::text) FROM @ AS r", "SELECT id FROM @ WHERE kind = 7", "SELECT id FROM @ WHERE id BETWEEN 90 AND 130":
-            self.run(query, db)
-
-    def finish(self) -> str:
-        log = self.archiver.run("s.t").stderr
-        assert "does not match" not in log
-        self.compare()
-        with self.stack.connect() as admin:
-            assert admin.execute(OWN_TABLES).fetchone() == (0,)
-            admin.execute("SELECT coldfront.drain('s.t')")
-        due = "SELECT count(*) FROM h WHERE ts < current_date - 31 AND n IS DISTINCT FROM 'NaN'"
-        assert iceberg_table_rows(self.stack) == self.db.execute(due).fetchone()[0]
-        return log
-
-
-def iceberg_table_rows(stack: Bare) -> int:
-    with stack.connect() as db:
-        return db.execute('SELECT count(*) FROM coldfront_cold."s.t"').fetchone()[0]
 
 
 @pytest.fixture
 def twins(stack, tmp_path):
-    with stack.connect() as db:
-        db.execute("DROP SCHEMA IF EXISTS s CASCADE; DELETE FROM coldfront.partition_config")
-        db.execute("CREATE SCHEMA s AUTHORIZATION keeper; GRANT USAGE ON SCHEMA s TO clerk; SET search_path = s, public; SET ROLE keeper")
-        yield Twins(stack, db, Archiver(stack, tmp_path, "-c%20role%3Dkeeper"))
-
-
-def session(stack: Bare, role: str = "clerk", **options) -> psycopg.Connection:
-    db = stack.connect(**options)
-    db.execute(f"SET ROLE {role}; SET search_path = s, public")
-    db.commit()
-    return db
+    with new_twins(stack, tmp_path) as made:
+        yield made
 
 
 def test_no_row_is_deleted_and_the_space_returns(stack, twins):
@@ -132,9 +66,9 @@ CHANGES = [
 
 
 def test_changes_between_all_steps(stack, twins):
-    twins.step("_advance_row_cutoff")
+    twins.advance_cutoff()
     with session(stack) as clerk:
-        for number in range(16):
+        for number in range(30):
             for change in CHANGES:
                 twins.run(change.format(number), clerk)
             with clerk.cursor() as cursor:
@@ -144,12 +78,112 @@ def test_changes_between_all_steps(stack, twins):
             # Later rows take the places of the deleted ones.
             twins.db.execute("VACUUM t")
             twins.compare(clerk)
-            phase = twins.step()
+            if (phase := twins.step()) == "ready":
+                break
         assert phase == "ready"
         for change in CHANGES:
-            twins.run(change.format(17), clerk)
+            twins.run(change.format(31), clerk)
         assert twins.step("_finish_first_pass") == "moving rows"
         twins.compare(clerk)
+    twins.finish()
+
+
+def test_a_late_step_of_an_ordinary_pass_leaves_a_first_pass_alone(twins):
+    (number,) = twins.db.execute("SELECT coldfront._first_pass_id('t')").fetchone()
+    state = "SELECT phase, next_block, packed_to FROM coldfront.row_pass"
+    before = twins.db.execute(state).fetchall()
+    twins.db.execute("SELECT coldfront._move_rows('t', 1000)")
+    for presented in number - 1, number:
+        twins.db.execute("SELECT coldfront._move_rows('t', 1000, %s), coldfront._pack_next_rows('t', %s)", [presented] * 2)
+        for phase in "moving rows", "copying rows":
+            assert twins.db.execute("SELECT coldfront._next_row_phase('t', %s, %s)", [presented, phase]).fetchone() == (None,)
+    assert twins.db.execute("SELECT in_phase FROM coldfront._begin_row_pass('t')").fetchone() == ("outdated",)
+    assert twins.db.execute(state).fetchall() == before
+    twins.db.execute("CALL coldfront.archive_now('t')")
+    twins.run("SELECT count(*) FROM @")
+    twins.finish()
+
+
+def test_no_ordinary_pass_begins_after_ddl_has_ended_the_first(twins):
+    twins.advance_to("building indexes")
+    twins.run("ALTER TABLE @ ADD a int")
+    assert twins.db.execute("SELECT in_phase FROM coldfront._begin_row_pass('t')").fetchone() == ("outdated",)
+    twins.db.execute(TIER)
+    twins.finish()
+
+
+def test_a_ctid_of_the_former_heap_is_refused(stack, twins):
+    former = dict(twins.db.execute("SELECT id, ctid::text FROM t WHERE id IN (3, 10, 20, 4990, 4999)").fetchall())
+    twins.advance_to("ready")
+    assert twins.db.execute("SELECT id FROM t WHERE ctid = %s", [former[3]]).fetchall() == [(3,)]
+    twins.finish()
+    with session(stack) as clerk:
+        for db in twins.db, clerk:
+            for at in former.values():
+                fails(db, f"DELETE FROM t WHERE ctid = '{at}'", "0A000")
+                fails(db, f"SELECT id FROM t WHERE ctid = '{at}'", "0A000")
+        for key in former:
+            (at,) = twins.db.execute("SELECT ctid::text FROM t WHERE id = %s", [key]).fetchone()
+            assert clerk.execute("SELECT id FROM t WHERE ctid = %s", [at]).fetchall() == [(key,)]
+    twins.compare()
+
+
+def test_a_ctid_that_another_partition_makes_valid_selects_no_row_of_a_new_heap(twins):
+    db = twins.db
+    db.execute("CREATE TABLE parted (id int, ts timestamptz) PARTITION BY RANGE (id)")
+    db.execute("CREATE TABLE old PARTITION OF parted FOR VALUES FROM (1) TO (1000); CREATE TABLE new PARTITION OF parted DEFAULT")
+    db.execute("INSERT INTO parted SELECT i, current_date - CASE WHEN i % 5 = 0 OR i >= 1000 THEN 0 ELSE 100 END FROM generate_series(1, 1100) AS i")
+    db.execute("CALL coldfront.tier_table('parted', time_column => 'ts', hot_period => '30 days', method => 'rows')")
+    twins.archiver.run("s.parted")
+    assert db.execute("SELECT max(rows_copied) FROM coldfront.row_pass").fetchone() == (800,)
+    assert db.execute("SELECT id FROM parted WHERE ctid = '(0,3)'").fetchall() == [(1002,)]
+    assert db.execute("DELETE FROM parted WHERE ctid = ANY ('{\"(0,3)\"}') RETURNING id").fetchall() == [(1002,)]
+    (at,) = db.execute("SELECT ctid::text FROM parted WHERE id = 15").fetchone()
+    assert db.execute("DELETE FROM parted WHERE ctid = %s AND tableoid = 'old'::regclass RETURNING id", [at]).fetchall() == [(15,)]
+
+
+def test_an_index_that_is_altered_while_the_exchange_waits_gets_a_new_counterpart(stack, twins):
+    with stack.connect() as admin:
+        admin.execute("SET allow_in_place_tablespaces = on; CREATE EXTENSION IF NOT EXISTS amcheck")
+        admin.execute("CREATE TABLESPACE other OWNER keeper LOCATION ''")
+        twins.advance_to("ready")
+        (number,) = twins.db.execute("SELECT coldfront._first_pass_id('t')").fetchone()
+        with session(stack, "keeper", autocommit=False) as mover:
+            mover.execute("ALTER INDEX t_pkey SET TABLESPACE other")
+            exchange = Running(session(stack, "keeper"), f"SELECT coldfront._step_for_owner('t'::regclass, '_finish_first_pass', {number})")
+            waits_for(admin, exchange.pid, "Lock")
+        assert exchange.works().fetchone() == ("verifying rows",)
+        assert "again" not in twins.finish()
+        admin.execute("SELECT bt_index_check(indexrelid) FROM pg_index WHERE indrelid = 's.t'::regclass")
+        assert admin.execute("SELECT tablespace FROM pg_indexes WHERE indexname = 't_pkey'").fetchone() == ("other",)
+
+
+@pytest.mark.parametrize(
+    ("statement", "count"),
+    [
+        ("DECLARE c CURSOR WITH HOLD FOR SELECT count(*) FROM v", "FETCH c"),
+        ("CREATE TABLE made AS TABLE v", "SELECT count(*) FROM made"),
+        ("REFRESH MATERIALIZED VIEW m", "SELECT count(*) FROM m"),
+        ("CREATE TABLE made AS EXECUTE q", "SELECT count(*) FROM made"),
+    ],
+)
+def test_a_utility_statement_that_waits_for_the_exchange_reads_all_rows(stack, twins, statement, count):
+    twins.db.execute("CREATE VIEW v AS SELECT id FROM t; CREATE MATERIALIZED VIEW m AS TABLE v WITH NO DATA")
+    twins.advance_to("ready")
+    with session(stack, "keeper") as reader, stack.connect() as admin:
+        reader.execute("PREPARE q AS TABLE v")
+        with twins.db.transaction():
+            assert twins.step("_finish_first_pass") == "moving rows"
+            waiting = Running(reader, statement)
+            waits_for(admin, waiting.pid, "Lock")
+        waiting.works()
+        assert reader.execute(count).fetchone() == (5000,)
+
+
+def test_analyze_does_not_sample_the_copies(twins):
+    twins.advance_to("building indexes")
+    for statement in "DELETE FROM @ WHERE id % 41 = 0", "CREATE INDEX ON @ ((1 / (id % 41)))", "ANALYZE @", "VACUUM ANALYZE @":
+        twins.run(statement)
     twins.finish()
 
 
@@ -161,7 +195,7 @@ def test_equal_rows_without_a_key(twins):
 
 
 def test_an_open_transaction_is_followed(stack, twins):
-    twins.step("_advance_row_cutoff")
+    twins.advance_cutoff()
     with session(stack, autocommit=False) as clerk:
         twins.run("UPDATE @ SET n = 0 WHERE id <= 20; INSERT INTO @ (id, ts) VALUES (0, '2001-01-01')", clerk)
         while twins.step() != "ready":
@@ -260,11 +294,14 @@ def test_a_rewrite_of_its_own_tables_loses_nothing(stack, twins, statement):
 def test_a_pass_that_has_begun_again_is_not_finished(twins):
     twins.run("ALTER TABLE @ DROP CONSTRAINT @_pkey; DROP INDEX @_kind")
     twins.advance_to("ready")
+    (number,) = twins.db.execute("SELECT coldfront._first_pass_id('t')").fetchone()
     # The archiver is about to exchange the heaps when the longer period makes the pass begin again.
     twins.db.execute(TIER.replace("30 days", "60 days"))
-    phase = twins.step("_finish_first_pass")
+    for step in "_finish_first_pass", "_first_pass_step":
+        assert twins.db.execute("SELECT coldfront._step_for_owner('t'::regclass, %s, %s)", [step, number]).fetchone() == ("outdated",)
+    twins.db.execute("SELECT coldfront._step_for_owner('t'::regclass, '_drop_former_files', %s), coldfront._fail_first_pass('t', %s, 'late')", [number] * 2)
+    assert twins.step("_finish_first_pass") == "copying rows"
     twins.compare()
-    assert phase == "outdated"
     twins.finish()
 
 
@@ -379,11 +416,10 @@ def test_predicate_locks_survive_the_exchange(stack, twins):
 def test_the_copies_are_closed_to_everybody(stack, twins):
     twins.advance_to("ready")
     twins.run("DELETE FROM @ WHERE id = 1")
-    (number,) = twins.db.execute("SELECT 't'::regclass::oid").fetchone()
     with session(stack, "pg_read_all_data") as reader:
         for db in reader, twins.db:
-            for kind in "hot", "changes", "places":
-                assert outcome(db, f"TABLE coldfront_archive.{kind}_{number}") in ([], "42501")
+            for kind in "hot", "changes", "places", "sums":
+                assert outcome(db, f"TABLE {twins.own_table(kind)}") in ([], "42501")
     fails(twins.db, "SELECT coldfront._copy_next_blocks('t'::regclass, 0)", "42501")
 
 

@@ -373,7 +373,7 @@ def test_shrinking_goes_on_where_it_has_stopped(bare, db):
     db.execute(TIER.format("shrunk"))
     archiver, (before,) = Archiver(bare, bare.dir), db.execute("SELECT pg_relation_size('shrunk')").fetchone()
     archiver.pause_at("packing", "run", "--table", "public.shrunk").kill()
-    assert db.execute("SELECT coldfront._begin_row_pass('shrunk')").fetchone() == ("shrinking the heap",)
+    assert db.execute("SELECT in_phase FROM coldfront._begin_row_pass('shrunk')").fetchone() == ("shrinking the heap",)
     archiver.run("public.shrunk")
     assert db.execute("SELECT count(*), pg_relation_size('shrunk') < %s / 4 FROM shrunk", [before]).fetchone() == (50_000, True)
 

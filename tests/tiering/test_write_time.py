@@ -2,6 +2,7 @@
 
 import os
 
+import first_pass
 import pytest
 from archive import Archiver
 from conftest import SCRATCH
@@ -94,7 +95,7 @@ def test_statements_on_recent_keys_need_neither_the_engine_nor_the_lock_of_drain
 def test_the_first_pass_follows_changes_of_copied_rows(twins, key):
     twins.create(f"(id int, note text{key})")
     twins.db.execute("SET coldfront.first_pass_min_size = 0; CALL coldfront.tier_table('t', hot_period => '30 days')")
-    while twins.db.execute("SELECT coldfront._for_owner('t'::regclass, '_first_pass_step')").fetchone() != ("ready",):
+    while first_pass.step(twins.db) != "ready":
         twins.same("SELECT count(*) FROM @", "SELECT * FROM @ WHERE id = 3")
     twins.same("DELETE FROM @ WHERE id IN (3, 999)", "INSERT INTO @ VALUES (3, 'row 3')", "UPDATE @ SET note = 'new' WHERE id = 4", "TABLE @")
     twins.archive()
@@ -105,7 +106,7 @@ def test_the_first_pass_follows_changes_of_copied_rows(twins, key):
 def test_a_rewrite_during_the_first_pass_does_not_make_all_rows_new(twins):
     twins.create()
     twins.db.execute("SET coldfront.first_pass_min_size = 0; CALL coldfront.tier_table('t', hot_period => '30 days')")
-    twins.db.execute("SELECT coldfront._for_owner('t'::regclass, '_first_pass_step')")
+    first_pass.step(twins.db)
     twins.same("ALTER TABLE @ ALTER n TYPE text")
     twins.archive()
     assert twins.hot() == list(range(901, 1001))

@@ -1,57 +1,51 @@
-//! Drives the first pass over a large table, which writes a new heap. `extension/sql/tiering/first_pass.sql` has its steps.
+//! Drives the first pass over a large table, which writes a new heap. `extension/sql/tiering/first_pass_steps.sql` has its steps.
 
 use std::time::{Duration, Instant};
 
 use coldfront_program::progress::Progress;
 
 use super::statements as sql;
-use super::tier::Tier;
+use super::tier::{End, Tier};
 use crate::db::LockRetries;
 use crate::error::{Error, Result};
 use crate::failpoint;
 use crate::metrics;
 
 /// A pass begins again at most this often in one run, after DDL or after its copies have proved wrong.
-const RESTARTS_MAX: usize = 2;
+pub const RESTARTS_MAX: usize = 2;
 const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SNAPSHOT_WAITS_MAX: usize = 3;
 const SHORT_WAIT: Duration = Duration::from_secs(2);
 /// The errors that the copies can cause: a mismatch, a value that the new heap or an index rejects, and a user's function
 /// that fails for a row which has been deleted since.
-const COPY_ERRORS: [&str; 8] = ["XX001", "22", "23", "2F", "38", "39", "54", "P0"];
-const PROGRESS: &str = "SELECT rows_moved, least(100, 100 * next_block / greatest(blocks, 1)) FROM coldfront.row_pass \
-                        WHERE iceberg_table = (coldfront._entry_of($1)).iceberg_table";
-
-enum End {
-    Finished,
-    Paused,
-    Outdated,
-}
+const COPY_ERRORS: [&str; 8] = [MISMATCH, "22", "23", "2F", "38", "39", "54", "P0"];
+const MISMATCH: &str = "XX001";
+/// This returns a row even if DDL has just discarded the pass.
+const PROGRESS: &str = "SELECT coalesce(max(rows_moved), 0), least(100, max(100 * next_block / greatest(blocks, 1))) \
+                        FROM coldfront.row_pass WHERE pass_id = $3";
 
 /// Advances the cutoff, which takes a whole first pass for some tables. Returns false if the pass has to stop early.
 pub async fn advance_cutoff(tier: &mut Tier<'_, '_>) -> Result<bool> {
     for restarts in 0.. {
         tier.step::<(Option<String>,)>("advancing the cutoff", sql::ADVANCE_CUTOFF, 0, Some(failpoint::ADVANCING))
             .await?;
-        let query = "SELECT coldfront._first_pass_target($1) IS NOT NULL";
-        if !tier.step::<(bool,)>("beginning the pass", query, 0, None).await?.0 {
+        (tier.pass,) = tier.step("beginning the pass", sql::FIRST_PASS_ID, 0, None).await?;
+        if tier.pass.is_none() {
             break;
         }
         let outcome = run(tier).await;
         let state = outcome.as_ref().err().and_then(Error::sqlstate);
-        let is_copy_error = state.is_some_and(|state| COPY_ERRORS.iter().any(|start| state.starts_with(start)));
+        let is_copy_error =
+            state.as_ref().is_some_and(|state| COPY_ERRORS.iter().any(|start| state.starts_with(start)));
         if is_copy_error {
-            tier.step::<(Option<String>,)>(
-                "recording an error",
-                "SELECT coldfront._fail_first_pass($1)::text",
-                0,
-                None,
-            )
-            .await?;
+            let mismatch = outcome.as_ref().err().filter(|_| state.as_deref() == Some(MISMATCH));
+            let mismatch = mismatch.map(Error::chain);
+            tier.step_with_text::<(Option<String>,)>("recording an error", sql::FAIL_FIRST_PASS, mismatch.as_deref())
+                .await?;
         }
         match outcome {
             Ok(End::Finished) => {
-                tier.step::<(Option<String>,)>("dropping the former files", sql::DISCARD_FIRST_PASS, 0, None).await?;
+                tier.step::<(Option<String>,)>("dropping the former files", sql::DROP_FORMER_FILES, 0, None).await?;
                 break;
             }
             Ok(End::Paused) => return Ok(false),
@@ -116,6 +110,10 @@ async fn run(tier: &mut Tier<'_, '_>) -> Result<End> {
                 }
             }
             _ => {}
+        }
+        // After a pause, the server may lack the WAL that keeps the verification valid, which would then never end.
+        if matches!(phase.as_str(), "verifying rows" | "ready") {
+            tier.pace.renew();
         }
         if !tier.rest(began, blocks_others).await? {
             return Ok(End::Paused);

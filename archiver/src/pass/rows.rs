@@ -9,7 +9,7 @@ use sqlx::postgres::types::Oid;
 
 use super::pacing::Pace;
 use super::statements as sql;
-use super::tier::Tier;
+use super::tier::{End, Tier};
 use super::{expire, first_pass};
 use crate::db::During;
 use crate::error::{Error, Result};
@@ -64,7 +64,7 @@ async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<bool>
         .await
         .during("looking for due rows")?;
     for (id, name) in tiers {
-        let mut tier = Tier { work, lifecycle, pace, id, name };
+        let mut tier = Tier { work, lifecycle, pace, id, name, pass: None };
         // With a hot period of zero, a second pass hands the emptied heap over to the drains.
         if !tier.run().await? || (tier.awaits_handover().await? && !tier.run().await?) {
             return Ok(false);
@@ -76,10 +76,21 @@ async fn visit_tiers(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<bool>
 impl Tier<'_, '_> {
     /// Returns false if the pass has to stop early.
     async fn run(&mut self) -> Result<bool> {
-        if !first_pass::advance_cutoff(self).await? || !self.restore_rows().await? {
-            return Ok(false);
+        for _ in 0..=first_pass::RESTARTS_MAX {
+            if !first_pass::advance_cutoff(self).await? || !self.restore_rows().await? {
+                return Ok(false);
+            }
+            match self.run_phases().await? {
+                End::Finished => return Ok(true),
+                End::Outdated if self.lifecycle.reload(&mut self.work.connection).await?.is_some() => {}
+                End::Outdated | End::Paused => return Ok(false),
+            }
         }
-        let (mut phase,): (String,) = self.step("beginning the pass", sql::BEGIN_ROW_PASS, 0, None).await?;
+        Err(Error::Incomplete(format!("{} kept being altered during its pass", self.name)))
+    }
+
+    async fn run_phases(&mut self) -> Result<End> {
+        let mut phase = self.begin().await?;
         let mut has_moved_rows = false;
         loop {
             has_moved_rows |= phase == "moving rows";
@@ -87,19 +98,27 @@ impl Tier<'_, '_> {
                 "moving rows" => self.move_rows().await?,
                 "shrinking the heap" => self.shrink().await?,
                 "rebuilding indexes" => self.reindex().await.map(|()| true)?,
-                _ if has_moved_rows => return Ok(true),
+                "done" if has_moved_rows => return Ok(End::Finished),
                 // The pass was resumed in a later phase, and rows may have become due since it moved any.
-                _ => {
-                    (phase,) = self.step("beginning the pass", sql::BEGIN_ROW_PASS, 0, None).await?;
+                "done" => {
+                    phase = self.begin().await?;
                     has_moved_rows = true;
                     continue;
                 }
+                _ => return Ok(End::Outdated),
             };
             if !is_complete {
-                return Ok(false);
+                return Ok(End::Paused);
             }
-            (phase,) = self.step("recording the progress", sql::NEXT_ROW_PHASE, 0, None).await?;
+            (phase,) = self.step_with_text("recording the progress", sql::NEXT_ROW_PHASE, Some(&phase)).await?;
         }
+    }
+
+    /// Begins or resumes a pass, and returns its phase.
+    async fn begin(&mut self) -> Result<String> {
+        let phase;
+        (self.pass, phase) = self.step("beginning the pass", sql::BEGIN_ROW_PASS, 0, None).await?;
+        Ok(phase)
     }
 
     async fn awaits_handover(&mut self) -> Result<bool> {

@@ -102,9 +102,9 @@ fn by_rows(script: &mut Script, expires: bool) {
     script.add(sql::LOWER_CUTOFF, &[RELATION]);
     script.comment("Then, until no phase is left:");
     script.add(sql::BEGIN_ROW_PASS, &[RELATION]);
-    script.add(sql::MOVE_ROWS, &[RELATION, ":batch_rows"]);
-    script.add(sql::PACK_ROWS, &[RELATION, ":end_page"]);
-    script.add(sql::NEXT_ROW_PHASE, &[RELATION]);
+    script.add(sql::MOVE_ROWS, &[RELATION, ":batch_rows", ":pass"]);
+    script.add(sql::PACK_ROWS, &[RELATION, "", ":pass"]);
+    script.add(sql::NEXT_ROW_PHASE, &[RELATION, "", ":pass", ":'in_phase'"]);
     if expires {
         script.comment("Finally:");
         script.on_table(sql::EXPIRE_ROWS, &[]);

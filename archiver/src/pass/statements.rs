@@ -49,13 +49,18 @@ pub const HAS_ROWS_TO_RESTORE: &str = "SELECT coldfront._restore_bound($1) IS NO
 pub const RESTORE_ROWS: &str =
     "SELECT settled_by, blocks_others FROM coldfront._restore_rows($1, coldfront._restore_bound($1))";
 pub const LOWER_CUTOFF: &str = "SELECT coldfront._for_owner($1, '_lower_row_cutoff')";
-pub const BEGIN_ROW_PASS: &str = "SELECT coldfront._begin_row_pass($1)";
-pub const MOVE_ROWS: &str = "SELECT * FROM coldfront._move_rows($1, $2)";
-pub const PACK_ROWS: &str = "SELECT coldfront._pack_next_rows($1), coldfront._blocks_others()";
-pub const FIRST_PASS_STEP: &str = "SELECT coldfront._for_owner($1, '_first_pass_step'), coldfront._blocks_others()";
-pub const FINISH_FIRST_PASS: &str = "SELECT coldfront._for_owner($1, '_finish_first_pass')";
-pub const DISCARD_FIRST_PASS: &str = "SELECT coldfront._for_owner($1, '_discard_first_pass')";
+pub const FIRST_PASS_ID: &str = "SELECT coldfront._first_pass_id($1)";
+pub const BEGIN_ROW_PASS: &str = "SELECT pass, in_phase FROM coldfront._begin_row_pass($1)";
 pub const ANALYZE_COLD_TIER: &str =
     "SELECT coldfront._for_owner(format('%I.%I', $1, $2)::regclass, '_analyze_cold_tier')";
 pub const PREPARE_INDEXES: &str = "SELECT coldfront._prepare_indexes($1)";
-pub const NEXT_ROW_PHASE: &str = "SELECT coldfront._next_row_phase($1)";
+
+// These are the steps of a pass over such a table. The third parameter is the number of the pass, and the fourth is a text.
+pub const FIRST_PASS_STEP: &str =
+    "SELECT coldfront._step_for_owner($1, '_first_pass_step', $3), coldfront._blocks_others()";
+pub const FINISH_FIRST_PASS: &str = "SELECT coldfront._step_for_owner($1, '_finish_first_pass', $3)";
+pub const DROP_FORMER_FILES: &str = "SELECT coldfront._step_for_owner($1, '_drop_former_files', $3)";
+pub const FAIL_FIRST_PASS: &str = "SELECT coldfront._fail_first_pass($1, $3, $4)::text";
+pub const MOVE_ROWS: &str = "SELECT * FROM coldfront._move_rows($1, $2, $3)";
+pub const PACK_ROWS: &str = "SELECT coldfront._pack_next_rows($1, $3), coldfront._blocks_others()";
+pub const NEXT_ROW_PHASE: &str = "SELECT coalesce(coldfront._next_row_phase($1, $3, $4), 'outdated')";

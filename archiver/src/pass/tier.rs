@@ -12,6 +12,13 @@ use crate::failpoint;
 use crate::lifecycle::Lifecycle;
 use crate::work::Work;
 
+pub enum End {
+    Finished,
+    Paused,
+    /// The table was altered or tiered anew, so it needs another pass.
+    Outdated,
+}
+
 pub struct Tier<'a, 'w> {
     pub work: &'a mut Work<'w>,
     pub lifecycle: &'a Lifecycle,
@@ -19,10 +26,13 @@ pub struct Tier<'a, 'w> {
     pub id: Oid,
     /// The name as the server has quoted it.
     pub name: String,
+    /// The number of the pass to which the steps belong. The server ignores a step of any other pass.
+    pub pass: Option<i64>,
 }
 
 impl Tier<'_, '_> {
-    /// Runs a query on the table and a number in a transaction of its own, which gives way to other sessions.
+    /// Runs a query in a transaction of its own, which gives way to other sessions. Its parameters are the table, the number
+    /// and the pass.
     pub async fn step<T>(
         &mut self,
         what: &str,
@@ -33,9 +43,31 @@ impl Tier<'_, '_> {
     where
         T: for<'r> sqlx::FromRow<'r, <Postgres as sqlx::Database>::Row> + Send + Unpin,
     {
-        let (id, wait) = (self.id, self.work.settings.lock_wait);
+        self.run_step(what, query, (number, None), point).await
+    }
+
+    /// Like [`Self::step`], for a query whose fourth parameter is a text.
+    pub async fn step_with_text<T>(&mut self, what: &str, query: &'static str, text: Option<&str>) -> Result<T>
+    where
+        T: for<'r> sqlx::FromRow<'r, <Postgres as sqlx::Database>::Row> + Send + Unpin,
+    {
+        self.run_step(what, query, (0, text), None).await
+    }
+
+    async fn run_step<T>(
+        &mut self,
+        what: &str,
+        query: &'static str,
+        (number, text): (i64, Option<&str>),
+        point: Option<&'static str>,
+    ) -> Result<T>
+    where
+        T: for<'r> sqlx::FromRow<'r, <Postgres as sqlx::Database>::Row> + Send + Unpin,
+    {
+        let (id, pass, wait) = (self.id, self.pass, self.work.settings.lock_wait);
         with_lock_retries(&mut self.work.connection, what, wait, async |transaction| {
-            let row = sqlx::query_as(query).bind(id).bind(number).fetch_one(&mut **transaction).await?;
+            let query = sqlx::query_as(query).bind(id).bind(number).bind(pass).bind(text);
+            let row = query.fetch_one(&mut **transaction).await?;
             if let Some(point) = point {
                 failpoint::reach(point).await;
             }

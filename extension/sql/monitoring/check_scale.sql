@@ -1,4 +1,5 @@
--- The part of coldfront.check() that reports the limits which a large or old database approaches.
+-- The part of coldfront.check() that reports the limits which a large or old database approaches, and the first passes
+-- over large tables.
 
 CREATE OR REPLACE FUNCTION coldfront._check_scale() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -30,12 +31,21 @@ CREATE OR REPLACE FUNCTION coldfront._check_scale() RETURNS TABLE (severity text
     SELECT 'warning',
            format('the first pass over %s has not advanced since %s, and its copies take %s',
                   t, date_trunc('second', p.advanced_at),
-                  pg_size_pretty((SELECT sum(pg_total_relation_size(to_regclass(coldfront._first_pass_table(t, kind))))
-                                    FROM unnest('{places, changes, hot}'::text[]) AS kind))),
+                  pg_size_pretty((SELECT sum(pg_total_relation_size(own))
+                                    FROM unnest(coldfront._first_pass_tables(t)) AS own))),
            format('coldfront-archiver run --table %s',
                   coldfront._shell_quote(format('%I.%I', l.schema_name, l.table_name)))
       FROM coldfront.row_pass AS p JOIN coldfront.tiered_views AS v USING (iceberg_table),
            coldfront._view_of(v) AS t, coldfront._row_lifecycle(t) AS l
      WHERE coldfront._is_first_pass_phase(p.phase) AND p.advanced_at < now() - interval '1 day'
-       AND NOT pg_is_in_recovery();
+       AND NOT pg_is_in_recovery()
+    UNION ALL
+    -- The pass has begun again by itself, but something has changed its tables or its files.
+    SELECT 'warning',
+           format('the first pass over %I.%I rejected its copies at %s and began again, without a loss of rows: %s',
+                  v.schema_name, v.table_name, date_trunc('second', r.failed_at), r.error),
+           format(E'-- Find out what has changed the copies, and report a fault if nothing has.\n'
+                   'DELETE FROM coldfront.rejected_copy WHERE iceberg_table = %L;', iceberg_table)
+      FROM coldfront.rejected_copy AS r JOIN coldfront.tiered_views AS v USING (iceberg_table)
+     WHERE r.failed_at > now() - interval '7 days' AND NOT pg_is_in_recovery();
 $$;

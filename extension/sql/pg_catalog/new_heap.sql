@@ -1,4 +1,4 @@
--- Gives a table the files of the heap that its first pass has written. See tiering/first_pass.sql.
+-- Gives a table the files of the heap that its first pass has written. See tiering/first_pass_steps.sql.
 
 -- Makes PostgreSQL drop one relation with another.
 CREATE OR REPLACE FUNCTION coldfront._drop_with(p_relation regclass, p_other regclass) RETURNS void
@@ -29,6 +29,10 @@ BEGIN
               o.reltoastrelid)
       FROM pg_class AS o
      WHERE (c.oid, o.oid) IN ((p_relation, p_new), (p_new, p_relation));
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: the first pass has no new files for %', p_relation
+            USING ERRCODE = 'XX001', HINT = 'No row was changed. The first pass begins again.';
+    END IF;
     UPDATE pg_depend SET refobjid = CASE objid WHEN v_toasts[1] THEN p_new ELSE p_relation END
      WHERE classid = 'pg_class'::regclass AND objid = ANY (v_toasts) AND deptype = 'i';
     -- A TOAST table and its index are named after their table, so the former ones make way first.

@@ -132,12 +132,24 @@ ALTER TABLE coldfront.row_pass
     -- The moved rows that a VACUUM of this pass has removed, and the block down to which it has emptied the heap.
     ADD COLUMN IF NOT EXISTS rows_vacuumed bigint NOT NULL DEFAULT 0,
     ADD COLUMN IF NOT EXISTS packed_to bigint,
+    -- Each step presents this number, so that it cannot act on a later pass over the same table.
+    ADD COLUMN IF NOT EXISTS pass_id bigint GENERATED ALWAYS AS IDENTITY,
     DROP CONSTRAINT IF EXISTS row_pass_phase_check,
     ADD CONSTRAINT row_pass_phase_check
-        CHECK (phase IN ('copying rows', 'building indexes', 'catching up', 'restoring rows', 'moving rows',
-                         'shrinking the heap', 'rebuilding indexes', 'done'));
+        CHECK (phase IN ('copying rows', 'building indexes', 'catching up', 'verifying rows', 'restoring rows',
+                         'moving rows', 'shrinking the heap', 'rebuilding indexes', 'done'));
 COMMENT ON TABLE coldfront.row_pass IS 'Progress of the archiver on tables that are tiered by rows';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.row_pass TO coldfront_admin;
+
+-- The last error with which a first pass has rejected its copies of each table. It outlasts the restart of the pass, so
+-- that check() can report it. These rows are local to this server.
+CREATE TABLE IF NOT EXISTS coldfront.rejected_copy (
+    iceberg_table text PRIMARY KEY
+        REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
+    failed_at     timestamptz NOT NULL DEFAULT pg_catalog.now(),
+    error         text NOT NULL
+) USING heap;
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.rejected_copy TO coldfront_admin;
 
 -- How much space rows took in the heap, with its indexes, before they moved. See monitoring/status.sql. These rows are
 -- not dumped, because the next pass measures the table again.

@@ -58,7 +58,8 @@ CREATE OR REPLACE FUNCTION coldfront._do_time_remaining(p_schema name, p_table n
                CASE WHEN p.phase IS NULL THEN 0
                     WHEN p.phase = 'copying rows' THEN 0.5 * p.next_block / greatest(p.blocks, p.next_block, 1)
                     WHEN p.phase = 'building indexes' THEN 0.6
-                    WHEN p.phase = 'catching up' THEN 0.8
+                    WHEN p.phase = 'catching up' THEN 0.75
+                    WHEN p.phase = 'verifying rows' THEN 0.8
                     WHEN p.phase = 'moving rows' AND p.rows_copied > 0 THEN 0.95
                     WHEN p.phase = 'moving rows' THEN 0.6 * p.next_block / greatest(p.blocks, p.next_block, 1)
                     WHEN p.phase = 'shrinking the heap' THEN 0.75

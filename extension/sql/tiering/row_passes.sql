@@ -1,4 +1,6 @@
 -- The steps of the archiver's pass over a table that is tiered by rows. Each step is a short transaction.
+--
+-- A step presents the number of its pass, and does nothing unless that pass is in the phase to which the step belongs.
 
 CREATE OR REPLACE FUNCTION coldfront._due_rows(p_table oid, p_first_block bigint, p_limit bigint, OUT rows tid[],
                                                OUT next_block bigint)
@@ -49,14 +51,26 @@ BEGIN
 END
 $$;
 
--- Begins a pass unless an interrupted one can be resumed, and returns its phase.
-CREATE OR REPLACE FUNCTION coldfront._begin_row_pass(p_table regclass) RETURNS text
+-- Begins a pass unless an interrupted one can be resumed, and returns its number and its phase. The phase is "outdated"
+-- if the table needs a first pass instead, because it has been altered or tiered anew since its cutoff was advanced.
+CREATE OR REPLACE FUNCTION coldfront._begin_row_pass(p_table regclass, OUT pass bigint, OUT in_phase text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
-    v_cutoff text := (coldfront._table(v_entry)).cutoff;
+    v_entry  coldfront.tiered_views;
+    v_cutoff text;
     v_moved  text;
 BEGIN
+    -- Only under an exclusive lock can the cutoff change, or a first pass begin.
+    EXECUTE format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table);
+    v_entry := coldfront._entry_of(p_table);
+    v_cutoff := (coldfront._table(v_entry)).cutoff;
+    IF NOT coldfront._keeps_hot_rows(v_entry.foreign_table)
+       OR (coldfront._hides_lake(p_table)
+           AND (coldfront._first_pass_tables(p_table) <> '{}'
+                OR coldfront._wanted_cutoff(coldfront._row_lifecycle(p_table), p_table) IS DISTINCT FROM v_cutoff)) THEN
+        SELECT 0, 'outdated' INTO pass, in_phase;
+        RETURN;
+    END IF;
     PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name);
     -- A restored copy of this database needs the cutoff to take the table over.
     IF coldfront._published_cutoff(v_entry.iceberg_table) IS DISTINCT FROM v_cutoff THEN
@@ -81,7 +95,24 @@ BEGIN
     VALUES (v_entry.iceberg_table, pg_relation_size(p_table) / current_setting('block_size')::integer,
             pg_total_relation_size(p_table), v_moved)
         ON CONFLICT DO NOTHING;
-    RETURN (SELECT phase FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table);
+    SELECT pass_id, phase INTO pass, in_phase FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table;
+END
+$$;
+
+-- Returns the state of a table's pass, if that has this number and is in this phase.
+CREATE OR REPLACE FUNCTION coldfront._row_pass_in(p_table regclass, p_pass bigint, p_phase text)
+    RETURNS SETOF coldfront.row_pass
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM coldfront.row_pass
+     WHERE (iceberg_table, pass_id, phase) = ((coldfront._entry_of(p_table)).iceberg_table, p_pass, p_phase);
+$$;
+
+-- Undoes a step whose pass was replaced while the step waited for its locks.
+CREATE OR REPLACE FUNCTION coldfront._raise_replaced_pass(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE EXCEPTION 'coldfront: another pass over % has begun', p_table
+        USING ERRCODE = '40001', HINT = 'No row was changed. Run the archiver again.';
 END
 $$;
 
@@ -113,8 +144,9 @@ CREATE OR REPLACE FUNCTION coldfront._blocks_others() RETURNS boolean
 $$;
 
 -- Moves the next batch of at most about p_limit rows to the lake.
-CREATE OR REPLACE FUNCTION coldfront._move_rows(p_table regclass, p_limit bigint, OUT moved bigint, OUT percent bigint,
-                                                OUT is_done boolean, OUT blocks_others boolean)
+CREATE OR REPLACE FUNCTION coldfront._move_rows(p_table regclass, p_limit bigint, p_pass bigint DEFAULT NULL,
+                                                OUT moved bigint, OUT percent bigint, OUT is_done boolean,
+                                                OUT blocks_others boolean)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_ref  text := (coldfront._entry_of(p_table)).iceberg_table;
@@ -122,32 +154,36 @@ DECLARE
     v_next bigint;
 BEGIN
     p_limit := least(p_limit, current_setting('coldfront.pass_batch_rows')::bigint);
-    SELECT d.* INTO STRICT v_due FROM coldfront.row_pass AS p, coldfront._due_rows(p_table, p.next_block, p_limit) AS d
-     WHERE iceberg_table = v_ref;
-    moved := 0;
-    IF cardinality(v_due.rows) > 0 THEN
+    SELECT 0, 0, true, false INTO moved, percent, is_done, blocks_others;
+    SELECT d.* INTO v_due
+      FROM coldfront._row_pass_in(p_table, p_pass, 'moving rows') AS p,
+           coldfront._due_rows(p_table, p.next_block, p_limit) AS d;
+    IF NOT FOUND THEN
+        RETURN;
+    ELSIF cardinality(v_due.rows) > 0 THEN
         PERFORM coldfront._lock_for_batch(p_table);
         SELECT * INTO moved, v_next FROM coldfront._drain_rows(p_table, v_due.rows);
     END IF;
     v_next := coalesce(v_next, v_due.next_block);
     UPDATE coldfront.row_pass
        SET next_block = coalesce(v_next, greatest(blocks, next_block)), rows_moved = rows_moved + moved
-     WHERE iceberg_table = v_ref
+     WHERE (iceberg_table, pass_id, phase) = (v_ref, p_pass, 'moving rows')
     RETURNING least(100, 100 * next_block / greatest(blocks, 1)) INTO percent;
+    PERFORM coldfront._raise_replaced_pass(p_table) WHERE NOT FOUND;
     is_done := v_next IS NULL;
     blocks_others := coldfront._blocks_others();
 END
 $$;
 
--- Records the next phase, and returns it. The table has just been analyzed if many rows were moved.
-CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass) RETURNS text
+-- Records the phase that follows p_phase and returns it, or NULL if the pass has been replaced. The table has just been
+-- analyzed if many rows were moved.
+CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass, p_pass bigint, p_phase text) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     -- The heap is measured when it has the most rows. At other times it includes the space that passes have freed.
     INSERT INTO coldfront.heap_measurement AS m (iceberg_table, rows, bytes)
     SELECT p.iceberg_table, p.rows_moved + greatest(c.reltuples, 0)::bigint, p.bytes_before
-      FROM coldfront.row_pass AS p, pg_class AS c
-     WHERE c.oid = p_table AND p.iceberg_table = (coldfront._entry_of(p_table)).iceberg_table
-       AND p.phase = 'moving rows' AND p.rows_moved > 0
+      FROM coldfront._row_pass_in(p_table, p_pass, p_phase) AS p, pg_class AS c
+     WHERE c.oid = p_table AND p.phase = 'moving rows' AND p.rows_moved > 0
         ON CONFLICT (iceberg_table) DO UPDATE SET rows = excluded.rows, bytes = excluded.bytes
      WHERE excluded.rows > m.rows;
     UPDATE coldfront.row_pass AS p
@@ -162,6 +198,8 @@ CREATE OR REPLACE FUNCTION coldfront._next_row_phase(p_table regclass) RETURNS t
                                    WHEN p.phase = 'shrinking the heap' THEN 'rebuilding indexes' END, 'done') AS n)
       FROM pg_class AS c
      WHERE c.oid = p_table AND p.iceberg_table = (coldfront._entry_of(p_table)).iceberg_table
+       AND (p.pass_id, p.phase) = (p_pass, p_phase)
+       AND p_phase IN ('moving rows', 'shrinking the heap', 'rebuilding indexes')
     RETURNING phase;
 $$;
 
@@ -179,12 +217,19 @@ CREATE OR REPLACE FUNCTION coldfront._packed_to(p_table regclass) RETURNS bigint
 $$;
 
 -- Moves some of the last rows to the start of the heap. Returns false once the round has used up the free space.
-CREATE OR REPLACE FUNCTION coldfront._pack_next_rows(p_table regclass) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._pack_next_rows(p_table regclass, p_pass bigint) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_end bigint := coldfront._pack_rows(p_table, coalesce(coldfront._packed_to(p_table), 4294967295));
+    v_end bigint;
 BEGIN
-    UPDATE coldfront.row_pass SET packed_to = v_end WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table;
+    SELECT coalesce(packed_to, 4294967295) INTO v_end
+      FROM coldfront._row_pass_in(p_table, p_pass, 'shrinking the heap');
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    v_end := coldfront._pack_rows(p_table, v_end);
+    UPDATE coldfront.row_pass SET packed_to = v_end WHERE (pass_id, phase) = (p_pass, 'shrinking the heap');
+    PERFORM coldfront._raise_replaced_pass(p_table) WHERE NOT FOUND;
     RETURN v_end IS NOT NULL;
 END
 $$;

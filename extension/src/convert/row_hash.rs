@@ -1,13 +1,37 @@
 //! Hashes rows for comparing a heap with its copy in Iceberg. A row's values are hashed as one stream, so that swapping values
 //! between rows changes the result. Each value is first normalized to the form that the lake stores.
 
-use std::hash::{DefaultHasher, Hasher};
+use std::hash::{DefaultHasher, Hasher as _};
 
 use coldfront_core::types::ColumnType;
 use pgrx::pg_sys::{self, Datum};
 
-use super::column_types::vector_to_reals;
-use crate::{error::OrRaise, pg::io};
+use super::column_types::{column_type, vector_to_reals};
+use crate::{
+    error::OrRaise,
+    pg::{
+        handles::{Descriptor, Slot},
+        io,
+    },
+};
+
+/// Hashes the rows of a table, each of whose columns has a type in the lake.
+pub struct Hasher(Vec<(usize, ColumnType)>);
+
+impl Hasher {
+    pub fn new(descriptor: Descriptor<'_>) -> Self {
+        let columns = descriptor.attributes().enumerate().filter(|(_, column)| !column.attisdropped);
+        Self(columns.filter_map(|(at, it)| Some((at, column_type(it.atttypid, it.atttypmod).ok()?))).collect())
+    }
+
+    /// # Safety
+    /// The row has the columns of the descriptor.
+    pub unsafe fn of(&self, row: Slot<'_>) -> u64 {
+        row.deform_all();
+        // SAFETY: each type is that of its column.
+        unsafe { of(self.0.iter().map(|(at, ty)| (*ty, row.value(*at)))) }
+    }
+}
 
 /// # Safety
 /// Each value has the type that accompanies it.

@@ -172,5 +172,9 @@ fn lock(relation: pg_sys::Oid, skips_locked: bool) -> Result<Option<String>, (Pg
     }
     let entry = Table::find(relation).ok_or((PgSqlErrorCode::ERRCODE_UNDEFINED_TABLE, "relation no longer exists"))?;
     Table::real_table_of(entry.cold()).into_iter().chain([entry.cold()]).try_for_each(lock)?;
+    // The copies of a first pass include rows that have been deleted since, for which an index's expression may fail.
+    if entry.hides_lake() {
+        return Err((PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE, "it has no cold rows yet"));
+    }
     Ok(Some(entry.foreign_name.clone()))
 }

@@ -44,6 +44,8 @@ pub struct Moved {
     bytes: Vec<u8>,
     /// Some rows have no entry, so that an older entry could be mistaken for theirs.
     is_incomplete: bool,
+    /// The table gets other storage, in which any tuple may have the TID that another row had before.
+    replaces_heap: bool,
 }
 
 /// The moves of a table's rows so far.
@@ -51,7 +53,7 @@ pub struct Moved {
 pub struct Moves {
     /// This grows with each move.
     number: i64,
-    /// The lowest ID of a transaction that has moved rows.
+    /// The lowest ID of a transaction that has moved rows, or zero if the heap has been replaced.
     first_mover: i64,
 }
 
@@ -72,7 +74,12 @@ struct Run {
 
 impl Moved {
     pub fn unknown() -> Self {
-        Self { bytes: Vec::new(), is_incomplete: true }
+        Self { is_incomplete: true, ..Self::default() }
+    }
+
+    /// The tuples of a new heap were written before the transaction that records this.
+    pub fn to_new_heap() -> Self {
+        Self { replaces_heap: true, ..Self::unknown() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -106,7 +113,8 @@ impl Moved {
             }
             let added = if self.is_incomplete { KEPT + 1 } else { (self.bytes.len() / ENTRY_BYTES).max(1) };
             let last = newest.as_ref().map_or(0, |run| run.moves.number) + added as i64;
-            let first_mover = xact::current_id().min(newest.as_ref().map_or(i64::MAX, |run| run.moves.first_mover));
+            let mover = if self.replaces_heap { 0 } else { xact::current_id() };
+            let first_mover = mover.min(newest.as_ref().map_or(i64::MAX, |run| run.moves.first_mover));
             let mut bytes = self.bytes;
             if let Some(run) = newest.filter(|run| run.bytes.len() < RUN_BYTES && !self.is_incomplete) {
                 store.delete_row(run.at);

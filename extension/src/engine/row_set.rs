@@ -51,6 +51,11 @@ impl RowSet {
         self.0.keys().copied()
     }
 
+    /// Returns the ID of each file's first row, and the number of its rows in the set.
+    pub fn counts(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0.iter().map(|(file, rows)| (*file, rows.len()))
+    }
+
     /// Returns the IDs of each file's first row, and of its last row in the set.
     pub fn extents(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.iter().map(|(file, rows)| (*file, file + u64::from(rows.max().unwrap_or(0))))

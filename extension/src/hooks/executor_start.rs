@@ -19,7 +19,7 @@ use crate::{
     pushdown::generated,
     rollup,
     scan::verification,
-    table::{access::executor_start, create_as, scan::custom_scan},
+    table::{access::executor_start, create_as, first_pass::late_snapshot, scan::custom_scan},
     txn::joint,
     watermark,
 };
@@ -38,6 +38,9 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
     unsafe {
         if watermark::must_wait() {
             reach_watermark(description);
+        }
+        if late_snapshot::may_apply() {
+            late_snapshot::renew(description);
         }
         if (*(*description).plannedstmt).parallelModeNeeded {
             restrict_parallelism(description);

@@ -10,7 +10,7 @@ use crate::{
     },
     delta::tokens,
     pg::tree::Tree,
-    table::{self, indexes::events},
+    table::{self, first_pass::late_snapshot, indexes::events},
 };
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
@@ -55,6 +55,7 @@ unsafe extern "C-unwind" fn process_utility(
         {
             tokens::committed_prepared();
         }
+        late_snapshot::note_utility_statement();
         let position = table_changes::position();
         let first_event = events::position();
         let is_reindex = utility.tag() == pg_sys::NodeTag::T_ReindexStmt;

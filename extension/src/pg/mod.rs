@@ -50,6 +50,7 @@ pub mod triggers;
 pub mod tuples;
 pub mod types;
 pub mod wal;
+pub mod wal_reader;
 pub mod xact;
 pub mod yielding;
 pub mod zone;

@@ -26,6 +26,21 @@ pub fn active() -> Option<ActivePortal> {
     }
 }
 
+/// Returns how many functions, blocks and their statements are running. Each of them adds an error context, but so does the
+/// extended query protocol.
+pub fn callers() -> usize {
+    unsafe extern "C-unwind" {
+        /// The binding is a wrapper with another address.
+        fn ParamsErrorCallback(argument: *mut std::ffi::c_void);
+    }
+    let of_protocol = ParamsErrorCallback as unsafe extern "C-unwind" fn(_);
+    // SAFETY: the stack is process-local, and each context is valid while it is on it.
+    unsafe {
+        let contexts = std::iter::successors(pg_sys::error_context_stack.as_ref(), |inner| inner.previous.as_ref());
+        contexts.filter_map(|context| context.callback).filter(|it| !std::ptr::fn_addr_eq(*it, of_protocol)).count()
+    }
+}
+
 /// Returns the SQL that has opened a cursor, with any other statements of the same message.
 pub fn cursor_text(name: &str) -> Option<String> {
     // SAFETY: the lookup returns null or a valid portal, whose text is null or a C string.

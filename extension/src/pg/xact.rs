@@ -204,12 +204,14 @@ pub fn current_subxact() -> u32 {
     unsafe { pg_sys::GetCurrentSubTransactionId() }
 }
 
-/// Flushes all WAL that any transaction has inserted so far.
-pub fn flush_wal() {
+/// Flushes all WAL that any transaction has inserted so far, and returns its end.
+pub fn flush_wal() -> pg_sys::XLogRecPtr {
     // SAFETY: the flush position is not beyond the end of the inserted WAL.
     unsafe {
         let (next, segment) = (pg_sys::GetXLogInsertRecPtr(), pg_sys::wal_segment_size as u64);
-        pg_sys::XLogFlush(end_of_wal(next, segment));
+        let end = end_of_wal(next, segment);
+        pg_sys::XLogFlush(end);
+        end
     }
 }
 

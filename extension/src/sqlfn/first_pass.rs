@@ -1,15 +1,20 @@
 //! The functions behind `sql/tiering/first_pass.sql`. Those that change anything are only for its superuser.
 
 use coldfront_core::sqlstate;
-use pgrx::{iter::TableIterator, name, pg_extern, pg_sys::Oid};
+use pgrx::{
+    iter::TableIterator,
+    name, pg_extern,
+    pg_sys::{ItemPointerData, Oid},
+};
 
 use super::tier_changes::require_ownership;
 use crate::{
     catalog::{row_cutoff::RowCutoff, table::Table},
     delta::hot_rows,
+    engine::rowid,
     error::{Error, OrRaise},
     pg::privilege,
-    table::first_pass::{copy, new_heap},
+    table::first_pass::{copy, new_heap, relations::inconsistent, verification},
 };
 
 fn require_superuser() {
@@ -60,8 +65,34 @@ fn _copy_changed_blocks(
 }
 
 #[pg_extern]
+fn _sum_cold_copies(table: Oid, cutoff: &str) -> bool {
+    require_superuser();
+    verification::sum_files(table, cutoff).or_raise()
+}
+
+/// The rows are named by their `ctid` in the foreign table.
+#[pg_extern]
+fn _subtract_cold_copies(table: Oid, rows: Vec<ItemPointerData>, hashes: Vec<i64>) {
+    require_superuser();
+    let rows = rows.into_iter().map(rowid::from_item_pointer).zip(hashes.into_iter().map(i64::cast_unsigned));
+    verification::subtract_from_files(table, rows).or_raise();
+}
+
+#[pg_extern]
+fn _sum_heaps(table: Oid) -> bool {
+    require_superuser();
+    verification::sum_heaps(table).or_raise()
+}
+
+#[pg_extern]
+fn _verify_copies(table: Oid, cutoff: &str) -> bool {
+    require_superuser();
+    verification::compare(table, cutoff).or_raise()
+}
+
+#[pg_extern]
 fn _announce_new_heap(table: Oid) {
     require_superuser();
-    let foreign_table = Table::foreign_table_of(table).ok_or_else(|| copy::inconsistent(table, "it has no cold tier"));
+    let foreign_table = Table::foreign_table_of(table).ok_or_else(|| inconsistent(table, "it has no cold tier"));
     new_heap::announce(table, foreign_table.or_raise()).or_raise();
 }

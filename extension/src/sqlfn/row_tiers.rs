@@ -9,7 +9,7 @@ use crate::{
     delta::{self, drain, hot_rows},
     error::{Error, OrRaise},
     gucs,
-    pg::{catalog, lock_queue::Blocker, locks, xact},
+    pg::{catalog, lock_queue::Blocker, locks, portal, xact},
     table::restore,
     txn,
 };
@@ -97,22 +97,12 @@ fn _note_untiering(table: pg_sys::Oid, settled_by: i64) {
     restore::note_untiering(table, settled_by).or_raise();
 }
 
-/// A block or a procedure that calls another expects it to be atomic. Each of them adds an error context, but so does the
-/// extended query protocol.
+/// A block or a procedure that calls another expects it to be atomic.
 #[pg_extern]
 fn _may_commit(when_nested: bool) -> bool {
-    unsafe extern "C-unwind" {
-        /// The binding is a wrapper with another address.
-        fn ParamsErrorCallback(argument: *mut std::ffi::c_void);
-    }
-    let of_protocol = ParamsErrorCallback as unsafe extern "C-unwind" fn(_);
-    // SAFETY: both are process-local, and each context is valid while it is on the stack.
-    unsafe {
-        let contexts = std::iter::successors(pg_sys::error_context_stack.as_ref(), |inner| inner.previous.as_ref());
-        let callers =
-            contexts.filter_map(|context| context.callback).filter(|it| !std::ptr::fn_addr_eq(*it, of_protocol));
-        pg_sys::SPI_inside_nonatomic_context() && !pg_sys::IsSubTransaction() && (when_nested || callers.count() == 1)
-    }
+    // SAFETY: both functions only read the state of this process.
+    let is_nonatomic = unsafe { pg_sys::SPI_inside_nonatomic_context() && !pg_sys::IsSubTransaction() };
+    is_nonatomic && (when_nested || portal::callers() == 1)
 }
 
 #[pg_extern]

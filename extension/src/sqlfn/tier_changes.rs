@@ -94,8 +94,6 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
         | "_join_tiers"
         | "_release_references"
         | "_advance_row_cutoff"
-        | "_first_pass_step"
-        | "_finish_first_pass"
         | "_discard_first_pass"
         | "_undo_first_pass"
         | "_lower_row_cutoff"
@@ -105,11 +103,27 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
         }
         "_add_base_table" => guard::while_suspended(run),
         "_delete_expired" | "_analyze_cold_tier" => run(),
-        _ => Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: permission denied for {function}"))
-            .raise(),
+        _ => deny(function),
     }
     .map_err(failed)
     .or_raise()
+}
+
+/// Like [`_for_owner`], for a step of the first pass that has this number.
+#[pg_extern]
+fn _step_for_owner(table: pg_sys::Oid, function: &str, pass: i64) -> Option<String> {
+    require_ownership(table);
+    if !["_first_pass_step", "_finish_first_pass", "_drop_former_files"].contains(&function) {
+        deny(function);
+    }
+    refuse_stale_catalogs(table);
+    let query = format!("SELECT coldfront.{function}($1::pg_catalog.regclass, $2)::pg_catalog.text");
+    let run = || privilege::as_bootstrap_superuser(|| Spi::get_one_with_args(&query, &[table.into(), pass.into()]));
+    guard::while_suspended(|| confinement::to(catalog::owner(table), run)).map_err(failed).or_raise()
+}
+
+fn deny(function: &str) -> ! {
+    Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: permission denied for {function}")).raise()
 }
 
 /// Fails if the queries of this transaction would miss partitions, indexes or other objects that a locked table has gained.

@@ -138,6 +138,18 @@ impl Lake {
         self.row_cutoff.filter(|_| self.is_hidden)
     }
 
+    /// Returns a description with which a scan reads all rows of the Iceberg table, whatever the cutoff is.
+    pub fn without_cutoff(&self) -> Self {
+        Self {
+            upper_bound: None,
+            is_hidden: false,
+            cold: self.cold.clone(),
+            has_timeline: self.has_timeline.clone(),
+            summary_reviewed: self.summary_reviewed.clone(),
+            ..*self
+        }
+    }
+
     /// Whether a statement should wait for the other writers only if it has a row to change here. Most statements on a
     /// tiered table match only hot rows.
     pub fn locks_late(&self) -> bool {

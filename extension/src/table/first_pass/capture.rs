@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::relations::{self, CHANGES};
 use crate::{
     catalog::row_cutoff::RowCutoff,
-    convert::{self, row_hash, storable},
+    convert::{row_hash::Hasher, storable},
     error::OrRaise,
     pg::{
         catalog,
@@ -113,11 +113,7 @@ fn describe(table: Rel<'_>, row: Slot<'_>, cutoff: RowCutoff) -> Removed {
         row.deform_all();
         let (attribute, value) = (|number| row.descriptor().column(number), |number| row.column(number));
         let text = |number: i16| value(number).map(|value| io::output_stored(value, attribute(number).atttypid));
-        let typed = |number: i16| {
-            let column = Some(attribute(number)).filter(|column| !column.attisdropped)?;
-            Some((convert::column_type(column.atttypid, column.atttypmod).ok()?, value(number)))
-        };
-        let hash = row_hash::of((1..=row.descriptor().count() as i16).filter_map(typed)).cast_signed();
+        let hash = Hasher::new(row.descriptor()).of(row).cast_signed();
         let first_column = |index: Oid| {
             let opened = OpenRel::open(index, pg_sys::AccessShareLock);
             (!opened.get().index_form().is_unique, opened.get().index_attributes()[0])

@@ -4,9 +4,6 @@
 //! snapshot sees, and the log has the entries of all later changes. Steps therefore need no common snapshot, and the pass can
 //! stop between any two.
 
-use std::time::{Duration, Instant};
-
-use coldfront_core::sqlstate;
 use pgrx::{
     itemptr::{item_pointer_get_both, item_pointer_set_all},
     pg_sys::{self, Oid},
@@ -15,17 +12,16 @@ use pgrx::{
 use super::{
     block_map::{BlockMap, HotRow},
     capture::{self, Entry},
-    relations::{self, BLOCK_MAPS, CHANGES, HOT},
+    relations::{self, BLOCK_MAPS, CHANGES, HOT, inconsistent},
+    step_limit::StepLimit,
 };
 use crate::{
     catalog::row_cutoff::RowCutoff,
     convert::storable,
     delta::{hot_rows, row_copies::Copies},
     engine::{transaction::Write, write},
-    error::{Error, Result},
-    gucs,
+    error::Result,
     pg::{
-        catalog,
         handles::{OpenRel, OwnedSlot, Rel, Slot, SlotKind, Snapshot},
         internals,
         memory::in_temporary_context,
@@ -34,13 +30,6 @@ use crate::{
     table::lake::Lake,
     txn::row_sender::RowSender,
 };
-
-/// A step becomes one file, so it should be long, but it holds back VACUUM, and is lost in a crash.
-const STEP_TIME: Duration = Duration::from_secs(10);
-/// A step ends early if another session waits for it, and looks for one at this interval.
-const WAITERS_INTERVAL: Duration = Duration::from_millis(100);
-/// The blocks between two looks at the clock. They double up to this number, so that a small step is not overshot by much.
-const CHUNK_BLOCKS_MAX: u32 = 128;
 
 /// What a step has done.
 #[derive(Default)]
@@ -62,20 +51,10 @@ struct Pass<'a> {
     snapshot: Snapshot<'a>,
 }
 
-/// Returns the error after which the caller discards the copies.
-pub fn inconsistent(table: Oid, why: &str) -> Error {
-    let message = format!("coldfront: the copy of {} does not match the table: {why}", catalog::qualified_name(table));
-    Error::refused(sqlstate::DATA_CORRUPTED, message, "No row was changed. The first pass begins again.")
-}
-
 impl Pass<'_> {
     fn with<T>(table: Oid, f: impl FnOnce(&Pass) -> Result<T>) -> Result<T> {
-        let [Some(maps), Some(log), Some(hot)] = [BLOCK_MAPS, CHANGES, HOT].map(|kind| relations::find(kind, table))
-        else {
-            return Err(inconsistent(table, "its tables are missing"));
-        };
         let opened = OpenRel::table(table, pg_sys::AccessShareLock);
-        let own = [maps, log, hot].map(|it| OpenRel::table(it, pg_sys::RowExclusiveLock));
+        let own = [relations::open(BLOCK_MAPS, table)?, relations::open(CHANGES, table)?, relations::open(HOT, table)?];
         let [maps, log, hot] = own.each_ref().map(OpenRel::get);
         xact::see_last_command();
         xact::with_newest_snapshot(|snapshot| {
@@ -206,22 +185,13 @@ pub fn next_blocks(table: Oid, first: u32) -> Result<Step> {
         };
         let (cutoff, size) = (capture::target(pass.log, cutoff), pass.table.blocks());
         let (mut sender, mut step) = (RowSender::of_table(lake.cold.clone(), pass.table, 0)?, Step::default());
-        let (began, mut next_look) = (Instant::now(), WAITERS_INTERVAL);
-        while first + step.blocks < size
-            && step.added < gucs::maintenance::pass_batch_rows()
-            && began.elapsed() < STEP_TIME
-        {
+        let mut limit = StepLimit::begin();
+        while first + step.blocks < size && !limit.is_reached(step.added) {
             let start = first + step.blocks;
-            let end = size.min(start.saturating_add(step.blocks.clamp(1, CHUNK_BLOCKS_MAX)));
+            let end = size.min(start.saturating_add(StepLimit::chunk_after(step.blocks)));
             // SAFETY: the sender was made for the table.
             step.added += unsafe { pass.copy_first(start..end, &cutoff, &mut sender) }?;
             step.blocks = end - first;
-            if began.elapsed() > next_look {
-                next_look = began.elapsed() + WAITERS_INTERVAL;
-                if hot_rows::blocks_others() {
-                    break;
-                }
-            }
         }
         if let Some(action) = sender.end_input()? {
             let written = write::apply(&lake.cold.table, vec![action], Write::Unseen, xact::writing_command())?;

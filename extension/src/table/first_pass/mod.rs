@@ -9,11 +9,17 @@
 //! | [`copy`] | Bringing the copies of some blocks up to date |
 //! | [`capture`] | Noting the blocks that other sessions change meanwhile |
 //! | [`block_map`] | Where the rows of each block have gone |
+//! | [`verification`] | Proving that the copies have exactly the rows of the table |
+//! | [`late_snapshot`] | Renewing the snapshot of a statement that has waited for the exchange |
 //! | [`new_heap`] | Creating the new heap and its indexes, and describing what its rows depend on |
 //! | [`relations`] | Finding and reading the pass's own tables |
+//! | [`step_limit`] | Ending a step |
 
 mod block_map;
 pub(super) mod capture;
 pub mod copy;
+pub mod late_snapshot;
 pub mod new_heap;
-mod relations;
+pub mod relations;
+mod step_limit;
+pub mod verification;

@@ -4,7 +4,7 @@ use std::{ffi::CString, ptr::null_mut};
 
 use pgrx::pg_sys::{self, Datum, Oid};
 
-use super::relations::{self, BLOCK_MAPS, CHANGES, HOT, SCHEMA};
+use super::relations::{self, BLOCK_MAPS, CHANGES, HOT, SCHEMA, SUMS};
 use crate::{
     delta::row_versions::Moved,
     error::Result,
@@ -134,8 +134,8 @@ fn key_order(index: Oid) -> Vec<(Oid, Oid, i16)> {
 /// lake has other text for them, as after the renaming of an enum's label.
 pub fn basis(table: Oid) -> i64 {
     let mut facts = Facts::new();
-    // The block maps name rows of the new heap, and none of the three tables may have been truncated.
-    for own in [BLOCK_MAPS, CHANGES, HOT].into_iter().filter_map(|kind| relations::find(kind, table)) {
+    // The block maps name rows of the new heap, and none of these tables may have been truncated.
+    for own in [BLOCK_MAPS, CHANGES, HOT, SUMS].into_iter().filter_map(|kind| relations::find(kind, table)) {
         facts.add_text(&format!("{:?}", syscache::class(own).map(|class| class.relfilenode)));
     }
     catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
@@ -162,6 +162,6 @@ pub fn announce(table: Oid, foreign_table: Oid) -> Result<()> {
             catalog::with_relation(index, pg_sys::AccessExclusiveLock, predicate::transfer_to_table);
         }
     });
-    Moved::unknown().record(table);
+    Moved::to_new_heap().record(table);
     joint::note_new_heap(table, &catalog::cold_table(foreign_table).table)
 }

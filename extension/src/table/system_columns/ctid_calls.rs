@@ -19,6 +19,7 @@ use crate::{
     pg::{
         catalog, functions,
         node::Step,
+        syscache,
         tree::{Kind, List, Tree, Walk},
     },
     txn::joint,
@@ -146,6 +147,13 @@ impl<'a> Rewriter<'a> {
             [None, None] => (None, operands.iter().rposition(|operand| is_tid && is_given(*operand))?),
         };
         let table = column.or(self.only_table).filter(|table| may_have_moved_rows(*table))?;
+        // The check accepts a value that is valid for any partition. In another partition, its TID may belong to a new row.
+        let needs_same_tag = function == pg_sys::F_TIDEQ
+            && !matches!(found.kind(), Kind::DistinctExpr(_))
+            && column.is_some_and(|table| syscache::class(table).is_some_and(|class| class.relhassubclass))
+            && is_given(operands[value]);
+        // SAFETY: each rewritten operand has the type of its original.
+        let has_same_tag = needs_same_tag.then(|| unsafe { found.map_children(|child| self.node(child)) });
         // SAFETY: only a copy of the call is changed, and each operand keeps its type.
         unsafe {
             let table =
@@ -168,7 +176,7 @@ impl<'a> Rewriter<'a> {
             }
             // A condition of its own runs once, before the statement can return the same TID. A list also stays hashable.
             Some(match is_checked_first {
-                true => found.builder().and([always_true(checked), copy]),
+                true => found.builder().and([always_true(checked), copy].into_iter().chain(has_same_tag)),
                 false => copy,
             })
         }
