@@ -2,7 +2,7 @@
 # PROFILE=release builds and installs optimised programs.
 SHELL := /bin/bash
 .DELETE_ON_ERROR:
-.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-outage torture-recovery torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
+.PHONY: help deps build install up down status reset psql demo test twin torture torture-commits torture-compactor torture-delta torture-embedded torture-keys torture-mesh torture-outage torture-recovery torture-steps torture-subscription torture-tiering crowd histories pairs fuzz bench model lint
 SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys indexes rollups idle scale,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday application plans searches,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
@@ -95,6 +95,8 @@ torture-subscription: install ## replicate pgbench to Iceberg tables while the s
 	@.local/venv/bin/python tests/torture/subscription/torture_subscription.py --seconds $(or $(SECONDS),600) $(if $(KILLS),--kills $(KILLS)) $(if $(RATE),--rate $(RATE)) $(if $(SEED),--seed $(SEED))
 torture-tiering: install ## tier and untier a large unpartitioned table under a write load, and while processes are killed; ROWS= KILLS= SEED= PART=time|xmin|zero|failover
 	@.local/venv/bin/python tests/torture/tiering/torture_tiering.py $(if $(PART),--part $(PART)) $(if $(ROWS),--rows $(ROWS)) $(if $(KILLS),--kills $(KILLS)) $(if $(SEED),--seed $(SEED))
+torture-steps: install ## call the steps of tiering in random orders, mixed with DDL and kills, and compare the rows with a heap table; ORDERS= SEED=
+	@.local/venv/bin/python tests/torture/steps/torture_steps.py $(if $(ORDERS),--orders $(ORDERS)) $(if $(SEED),--seed $(SEED))
 torture-outage: install ## run pgbench on hot rows while the lake is down and transactions are idle; SECONDS= RATE=
 	@.local/venv/bin/python tests/torture/outage/torture_outage.py --seconds $(or $(SECONDS),600) $(if $(RATE),--rate $(RATE))
 pairs: install ## compare pairs of concurrent statements on cold tables and heap tables; PART=changes|joins EVERY=
