@@ -45,6 +45,12 @@ async fn require_sole_run(connection: &mut PgConnection, work: &Work<'_>, head: 
     Ok(())
 }
 
+/// Whether a failover or `pg_upgrade` is too recent to know that the former server has stopped.
+pub async fn awaits_predecessor(connection: &mut PgConnection, work: &Work<'_>) -> Result<bool> {
+    let ask = sqlx::query_scalar("SELECT coldfront._awaits_predecessor()");
+    Ok(!work.dry_run && ask.fetch_one(connection).await.during("looking for the server that this one replaces")?)
+}
+
 /// Whether the server has run for too short a time to know that no other one needs the files that it does not list.
 async fn is_too_early(connection: &mut PgConnection, work: &Work<'_>) -> Result<bool> {
     let ask = sqlx::query_scalar("SELECT coldfront._is_new_run()");

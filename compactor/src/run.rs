@@ -240,6 +240,10 @@ async fn remove(
     policy: &Policy,
     head: Loaded,
 ) -> Result<Outcome> {
+    if clones::awaits_predecessor(connection, work).await? {
+        return Ok(Outcome::nothing("postponed until the server has run for coldfront.mark_interval"));
+    }
+
     let is_too_early = clones::check(connection, work, &head).await?;
     match task {
         Task::Expire => expire::run(work, policy, head).await,

@@ -38,16 +38,24 @@ pub fn confine(lake: &Lake, url: &str) -> Result<()> {
     if !lake.is_embedded() {
         return Ok(());
     }
-    let is_inside = match path(url) {
+    for warehouse in [&lake.warehouse].into_iter().chain(&lake.originals) {
+        if is_inside(url, warehouse)? {
+            return Ok(());
+        }
+    }
+    Err(LakeError::Outside { url: url.to_owned(), warehouse: lake.warehouse.clone() })
+}
+
+fn is_inside(url: &str, warehouse: &str) -> Result<bool> {
+    Ok(match path(url) {
         // A symbolic link may lead out of the warehouse.
         Some(path) => match path.canonicalize() {
-            Ok(real) => Path::new(&lake.warehouse).canonicalize().is_ok_and(|root| real.starts_with(root)),
-            Err(cause) if path.starts_with(&lake.warehouse) => return Err(unreadable(url, cause)),
+            Ok(real) => Path::new(warehouse).canonicalize().is_ok_and(|root| real.starts_with(root)),
+            Err(cause) if path.starts_with(warehouse) => return Err(unreadable(url, cause)),
             Err(_) => false,
         },
-        None => object_url::below(url, &lake.warehouse).is_some(),
-    };
-    if is_inside { Ok(()) } else { Err(LakeError::Outside { url: url.to_owned(), warehouse: lake.warehouse.clone() }) }
+        None => object_url::below(url, warehouse).is_some(),
+    })
 }
 
 fn unreadable(url: &str, cause: io::Error) -> LakeError {

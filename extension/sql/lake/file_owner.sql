@@ -90,7 +90,8 @@ DECLARE
     v_owner text := (SELECT noted_by FROM coldfront.lake_token WHERE iceberg_table = p_ref);
 BEGIN
     PERFORM coldfront._note_original(p_ref) WHERE NOT coldfront._is_this_database(v_owner);
-    IF NOT coldfront._is_this_database(v_owner) AND NOT coldfront._is_lost(p_ref) THEN
+    IF (NOT coldfront._is_this_database(v_owner) OR coldfront._is_inherited(p_ref))
+       AND NOT coldfront._is_lost(p_ref) THEN
         PERFORM coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', v_owner))
            FROM coldfront._marked_uuid(p_ref) AS u WHERE u IS NOT NULL AND coldfront._marked_owner(u) IS NULL;
     END IF;
@@ -111,12 +112,17 @@ $$;
 
 -- After a failover or pg_upgrade, this keeps the former server from removing files if it is started again.
 CREATE OR REPLACE FUNCTION coldfront._mark_inherited_tables() RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._mark_owner(iceberg_table)
-      FROM coldfront.tiered_views
-     WHERE CASE WHEN coldfront._lake_is_embedded() AND current_setting('coldfront.warehouse') <> ''
-                THEN coldfront._owns_files(iceberg_table) END;
-    UPDATE coldfront.server_identity SET has_marked = true;
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._lock_marks();
+    IF coldfront._may_confirm_succession() AND coldfront._predecessor_seen_at(p_reads_marks => true) IS NULL THEN
+        PERFORM coldfront._mark_owner(iceberg_table)
+           FROM coldfront.tiered_views
+          WHERE CASE WHEN coldfront._lake_is_embedded() AND current_setting('coldfront.warehouse') <> ''
+                     THEN coldfront._owns_files(iceberg_table) END;
+        UPDATE coldfront.server_identity SET has_marked = true;
+    END IF;
+END
 $$;
 
 -- Releases before 0.3.0 did not record which database adopted a table.

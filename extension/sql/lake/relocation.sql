@@ -150,8 +150,10 @@ CREATE OR REPLACE FUNCTION coldfront._upkeep_tasks(p_relocates boolean) RETURNS 
                    ('_relocate_tables',
                     p_relocates
                     AND (EXISTS (SELECT FROM coldfront._misplaced_tables(true)) OR coldfront._has_0_2_layout())),
-                   ('_mark_inherited_tables', NOT (coldfront._current_identity()).has_marked),
-                   ('_purge_expired_tables', EXISTS (SELECT FROM coldfront._expired_tables())),
+                   ('_mark_inherited_tables', coldfront._may_confirm_succession()),
+                   ('_finish_retirements', EXISTS (SELECT FROM coldfront._retired_entries())),
+                   ('_purge_expired_tables',
+                    EXISTS (SELECT FROM coldfront._expired_tables()) AND NOT coldfront._doubts_succession()),
                    ('_finish_drops', EXISTS (SELECT FROM coldfront.pending_drop WHERE lake = coldfront._lake_key())))
            AS t (task, is_due)
      WHERE is_due

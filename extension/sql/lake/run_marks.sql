@@ -14,14 +14,21 @@ CREATE OR REPLACE FUNCTION coldfront._mark_interval() RETURNS interval
     SELECT current_setting('coldfront.mark_interval')::interval;
 $$;
 
--- A clone has its own copy of a warehouse in the data directory. The function runs as its owner to read the settings;
--- it reveals nothing but the result.
-CREATE OR REPLACE FUNCTION coldfront._uses_marks() RETURNS boolean
+-- A physical copy has its own files if the warehouse is in the data directory. The function runs as its owner to read
+-- the settings; it reveals nothing but the result.
+CREATE OR REPLACE FUNCTION coldfront._lake_is_shared() RETURNS boolean
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN coldfront._mark_interval() > '0' AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
+    RETURN coldfront._lake_is_configured()
        AND coldfront._embedded_warehouse() IS DISTINCT FROM coldfront._default_warehouse()
        AND NOT coldfront._warehouse_is_in_data_directory();
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._uses_marks() RETURNS boolean
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN coldfront._mark_interval() > '0' AND NOT pg_is_in_recovery() AND coldfront._lake_is_shared();
 END
 $$;
 
@@ -226,7 +233,7 @@ BEGIN
     PERFORM set_config('synchronous_commit', 'local', true), coldfront._lock_marks();
     v_marks := coldfront._compare_marks(v_run.owner);
     IF v_marks IS NOT NULL THEN
-        PERFORM coldfront._try_write_marks(v_run.owner, v_marks, NULL);
+        PERFORM coldfront._try_write_marks(v_run.owner, v_marks, NULL), coldfront._watch_predecessors();
         UPDATE coldfront.server_run
            SET compared_at = coalesce(compared_at, clock_timestamp()), rivals = coldfront._rivals(v_marks)
          WHERE (owner, run) = (v_run.owner, v_run.run);
@@ -248,6 +255,9 @@ DECLARE
 BEGIN
     IF v_error.state IS NOT NULL THEN
         RAISE WARNING 'coldfront: could not leave the mark of this server in the lake: %', v_error.message;
+    ELSIF coldfront._may_confirm_succession() THEN
+        -- The upkeep worker repeats this without a time limit, and logs its errors.
+        PERFORM coldfront._error_of('SELECT coldfront._mark_inherited_tables()', '1 minute');
     END IF;
 END
 $$;
@@ -318,6 +328,8 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot remove files of %, because this server is a clone of its owner', p_ref
             USING ERRCODE = '55000', HINT = 'See coldfront.check().';
     END IF;
+    PERFORM coldfront._require_stopped_predecessors(p_ref);
+
     v_cause := coalesce(coldfront._describe_rivals(coldfront._rivals(v_marks)),
                         (SELECT format('another database has written its metadata file %s', path)
                            FROM coldfront._newer_metadata() WHERE iceberg_table = p_ref));
@@ -368,6 +380,7 @@ BEGIN
             (SELECT owner FROM coldfront.server_run ORDER BY began_at DESC LIMIT 2)) AS o (owner),
            jsonb_each(CASE WHEN NOT coldfront._is_this_database(o.owner) THEN coldfront._read_marks(o.owner) END)
      WHERE NOT value ? 'state' AND NOT coldfront._owns_files(p_entry.iceberg_table);
+    v_seen := greatest(v_seen, coldfront._predecessor_seen_at(p_reads_marks => false));
     IF v_seen > clock_timestamp() - 2 * coldfront._mark_interval() THEN
         RAISE WARNING 'coldfront: the owner of %.% was running at %, and may still be in use',
             quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), date_trunc('second', v_seen)

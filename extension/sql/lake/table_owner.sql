@@ -144,6 +144,10 @@ DECLARE
     v_token text := coldfront._require_lake_owner(v_ref);
 BEGIN
     IF coldfront._last_token(v_ref) IS DISTINCT FROM v_token THEN
+        -- With a token that it does not know, a predecessor that is still running would count as the copy.
+        PERFORM coldfront._require_stopped_predecessors(v_ref)
+          WHERE NOT coldfront._lake_is_embedded() AND coldfront._is_inherited(v_ref)
+            AND coldfront._predecessor_seen_at(p_reads_marks => false) IS NOT NULL;
         PERFORM coldfront._give_token(v_ref);
     END IF;
 END
@@ -168,6 +172,7 @@ DECLARE
 BEGIN
     IF NOT v_other AND v_token IS NOT NULL AND NOT coldfront._has_other_owner(p_ref, v_token)
        AND coldfront._owns_files(p_ref) THEN
+        PERFORM coldfront._mark_original(p_ref) WHERE coldfront._doubts_succession();
         PERFORM coldfront._set_lake_property(p_ref, 'coldfront.owner', '');
     ELSIF NOT v_other THEN
         PERFORM coldfront._mark_original(p_ref);

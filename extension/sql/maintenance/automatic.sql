@@ -288,6 +288,9 @@ CREATE OR REPLACE FUNCTION coldfront._due_passes() RETURNS TABLE (schema_name na
                       FROM pg_settings
                      WHERE name = 'coldfront.maintenance_naptime') AS n (pause)
      WHERE NOT coldfront._is_copied_lifecycle(schema_name, table_name)
+       AND NOT coldfront._is_stray_lifecycle(schema_name, table_name)
+       -- A pass would take the tables of a REST catalog from a predecessor that is still running.
+       AND (SELECT coldfront._lake_is_embedded() OR NOT coldfront._doubts_succession())
        AND NOT coldfront._awaits_restore(schema_name, table_name)
        AND NOT pg_is_in_recovery() AND coldfront._lake_is_configured()
        -- A pass by rows reads the whole hot tier, so it takes at most a hundredth of the time, but runs

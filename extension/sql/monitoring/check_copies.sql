@@ -4,7 +4,14 @@
 CREATE OR REPLACE FUNCTION coldfront._check_copies(p_wait interval)
     RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_seen timestamptz := coldfront._predecessor_seen_at(p_reads_marks => false);
 BEGIN
+    IF v_seen IS NOT NULL THEN
+        RETURN QUERY SELECT 'warning', format('no files are removed, because %s. %s',
+                                              coldfront._describe_predecessor(v_seen), coldfront._predecessor_advice()),
+                            'SELECT coldfront.make_independent();';
+    END IF;
     -- A clone that yields here is reported with its tables.
     IF p_wait IS NOT NULL AND coldfront._leaves_marks() THEN
         PERFORM coldfront._error_of('SELECT coldfront._notice_clone()', p_wait);

@@ -81,7 +81,13 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._check_tiering() RETURNS TABLE (severity text, problem text, remedy text)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT 'warning', problem, remedy FROM coldfront._replaced_tables();
+    SELECT 'warning', problem, remedy FROM coldfront._replaced_tables()
+    UNION ALL
+    SELECT 'error', format('%s. %s', s.problem, s.hint),
+           format('DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (%L, %L);',
+                  schema_name, table_name)
+      FROM coldfront.partition_config, coldfront._describe_stray_lifecycle(schema_name, table_name) AS s
+     WHERE coldfront._is_stray_lifecycle(schema_name, table_name);
 $$;
 
 -- Warns once, in the statement that gives a table such a name. SECURITY DEFINER lets it use the notes. It reports only

@@ -15,6 +15,10 @@ CREATE OR REPLACE FUNCTION coldfront._yield_to_drops(p_relation regclass) RETURN
        AND refclassid <> 'pg_namespace'::regclass;
 $$;
 
+-- See extension/src/ddl/storage_exchange.rs.
+CREATE OR REPLACE FUNCTION coldfront._allow_exchange(p_table oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_allow_exchange_wrapper';
+
 -- Exchanges the files of two heaps or two indexes, with the statistics and the horizons that describe them. The caller
 -- has locked the table exclusively. The pointers to large values name their TOAST table, so that is exchanged whole.
 CREATE OR REPLACE FUNCTION coldfront._exchange_files(p_relation regclass, p_new regclass) RETURNS void
@@ -23,6 +27,7 @@ DECLARE
     v_toasts oid[] := ARRAY[(SELECT reltoastrelid FROM pg_class WHERE oid = p_relation),
                             (SELECT reltoastrelid FROM pg_class WHERE oid = p_new)];
 BEGIN
+    PERFORM coldfront._allow_exchange(p_relation), coldfront._allow_exchange(p_new);
     UPDATE pg_class AS c
        SET (relfilenode, reltablespace, relpages, reltuples, relallvisible, relfrozenxid, relminmxid, reltoastrelid)
            = (o.relfilenode, o.reltablespace, o.relpages, o.reltuples, o.relallvisible, o.relfrozenxid, o.relminmxid,

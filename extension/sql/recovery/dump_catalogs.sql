@@ -119,7 +119,8 @@ CREATE OR REPLACE FUNCTION coldfront._dumped_labels(p_user oid) RETURNS TABLE (r
                    'vectors', coldfront._describe_vectors(d.entry) -> 'config', 'time_travel', g.roles)
                || CASE WHEN d.relation IS NULL THEN '{}' ELSE coldfront._dumped_storage(d.entry) END)
       FROM locked AS l
-      LEFT JOIN coldfront.partition_config AS p USING (schema_name, table_name)
+      LEFT JOIN (SELECT * FROM coldfront.partition_config
+                  WHERE NOT coldfront._is_stray_lifecycle(schema_name, table_name)) AS p USING (schema_name, table_name)
       LEFT JOIN coldfront.archive_watermark AS w USING (schema_name, table_name)
       LEFT JOIN coldfront.maintenance_config AS m USING (schema_name, table_name)
       LEFT JOIN coldfront.tiered_views AS v USING (schema_name, table_name)
@@ -151,7 +152,12 @@ BEGIN
                 THEN format('%s iceberg_table = ANY (%L)', coalesce(nullif(condition, '') || ' AND', 'WHERE'), v_refs)
             WHEN c.relname IN ('partition_config', 'archive_watermark', 'maintenance_config', 'vector_config')
                 THEN format('WHERE (schema_name, table_name) IN (SELECT schema_name, table_name '
-                            'FROM coldfront.tiered_views WHERE iceberg_table = ANY (%L))', v_refs)
+                            'FROM coldfront.tiered_views WHERE iceberg_table = ANY (%L))',
+                            -- A restore would bind a stray lifecycle to the table that has its name.
+                            ARRAY(SELECT iceberg_table FROM coldfront.tiered_views
+                                   WHERE iceberg_table = ANY (v_refs)
+                                     AND NOT (c.relname = 'partition_config'
+                                              AND coldfront._is_stray_lifecycle(schema_name, table_name))))
             WHEN c.relname = 'iceberg_tables'
                 THEN format('WHERE array_to_json(ARRAY[catalog_name, table_namespace, table_name])::text <> ALL (%L)',
                             v_omitted)

@@ -1,6 +1,21 @@
 -- Gives a copy of a database Iceberg tables of its own. The rows are read as a query sees them and written to a new
 -- table, so the original's table is only read, and the result does not depend on any of its files.
 
+-- Lets the current transaction read another warehouse. It must come before the first request to the engine.
+CREATE OR REPLACE FUNCTION coldfront._read_original(p_warehouse text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_read_original_wrapper';
+
+-- Returns the warehouse of a table in the embedded catalog, unless it is the configured one or a default warehouse,
+-- which is relocated instead. A metadata file is at <warehouse>/<namespace>/<table>/metadata/<file>, but other programs
+-- can put a table anywhere.
+CREATE OR REPLACE FUNCTION coldfront._other_warehouse(p_ref text) RETURNS text
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(substring(file FROM '^(.*[^/:])(?:/[^/]+){4}$'), substring(file FROM '^(.*[^/:])(?:/[^/]+){2}$'))
+      FROM regexp_replace(coldfront._metadata_location(p_ref), '^file:/+', '/') AS file
+     WHERE NOT coldfront._is_in_warehouse(file, coldfront._embedded_warehouse())
+       AND file NOT LIKE '/%/coldfront/warehouse/%';
+$$;
+
 -- Writes the rows of a relation's foreign table to a new Iceberg table, and returns the name of that table.
 CREATE OR REPLACE FUNCTION coldfront._copy_lake_table(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
@@ -76,6 +91,7 @@ DECLARE
     v_view   regclass := coldfront._view_of(p_entry);
     v_new    text;
     v_column text;
+    v_hint   text;
 BEGIN
     IF coldfront._bakery_armed() THEN
         RAISE EXCEPTION 'coldfront: cannot give % its own Iceberg table while this database is in a mesh', v_view
@@ -87,7 +103,17 @@ BEGIN
     PERFORM coldfront._lock_relation(coldfront._heap_part(p_entry.foreign_table)),
             coldfront._lock_relation(coldfront._foreign_table(p_entry.foreign_table));
     PERFORM coldfront._invalidate_attempts(p_entry.schema_name, p_entry.table_name);
-    v_new := coldfront._copy_lake_table(p_entry);
+    BEGIN
+        v_new := coldfront._copy_lake_table(p_entry);
+    EXCEPTION WHEN insufficient_privilege THEN
+        GET STACKED DIAGNOSTICS v_hint = PG_EXCEPTION_HINT;
+        RAISE EXCEPTION '%', SQLERRM USING ERRCODE = '42501', HINT = concat_ws(
+            ' ', nullif(v_hint, ''),
+            CASE WHEN coldfront._lake_is_embedded()
+                 THEN 'If this database may only read its original''s warehouse, set coldfront.warehouse to another '
+                      'one and repeat the call.' END);
+    END;
+    PERFORM coldfront._return_owner_mark(p_entry.iceberg_table);
     PERFORM coldfront._switch_lake_table(p_entry, v_new);
     RAISE NOTICE 'coldfront: % now has its own Iceberg table %', v_view, v_new;
     FOREACH v_column IN ARRAY p_entry.vec_columns LOOP
@@ -102,10 +128,11 @@ CREATE OR REPLACE FUNCTION coldfront.make_independent(p_schema text DEFAULT NULL
     RETURNS integer
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_entry coldfront.tiered_views;
-    v_owner text := coldfront._owner_id();
-    v_marks jsonb;
-    v_count integer := 0;
+    v_entry        coldfront.tiered_views;
+    v_owner        text := coldfront._owner_id();
+    v_marks        jsonb;
+    v_is_elsewhere boolean;
+    v_count        integer := 0;
 BEGIN
     PERFORM coldfront._reject_on_standby(), coldfront._await_relocation();
     IF (p_schema IS NULL) <> (p_table IS NULL) THEN
@@ -120,6 +147,14 @@ BEGIN
             USING ERRCODE = '25001', HINT = 'Run the statement in a READ COMMITTED transaction.';
     END IF;
     PERFORM coldfront._registered(p_schema, p_table) WHERE p_table IS NOT NULL;
+    PERFORM coldfront._read_original(warehouse)
+       FROM (SELECT DISTINCT coldfront._other_warehouse(iceberg_table) FROM coldfront.tiered_views
+              WHERE p_table IS NULL OR (schema_name, table_name) = (p_schema, p_table)) AS other (warehouse);
+    v_is_elsewhere := EXISTS (SELECT FROM coldfront.tiered_views
+                               WHERE coldfront._other_warehouse(iceberg_table) IS NOT NULL);
+    -- The caller has decided that a failover or pg_upgrade was only a rehearsal.
+    PERFORM coldfront._disinherit()
+      WHERE p_table IS NULL AND (coldfront._lake_is_shared() OR v_is_elsewhere) AND NOT coldfront._bakery_armed();
     -- If two servers both take themselves for the original, the caller has decided that this one is the copy. A
     -- rollback does not undo that, so a call for one table, or one that a mesh will refuse, does not decide it.
     IF p_table IS NULL AND coldfront._leaves_marks() AND NOT coldfront._bakery_armed() THEN
@@ -155,7 +190,9 @@ COMMENT ON FUNCTION coldfront.make_independent(text, text) IS
 -- A table that the catalog does not show counts as this database's own if that has recorded it so.
 CREATE OR REPLACE FUNCTION coldfront._is_own_table(p_entry coldfront.tiered_views) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN NOT coldfront._owns_files(p_entry.iceberg_table) THEN false
+    SELECT CASE WHEN coldfront._other_warehouse(p_entry.iceberg_table) IS NOT NULL THEN false
+                WHEN coldfront._is_inherited(p_entry.iceberg_table) THEN false
+                WHEN NOT coldfront._owns_files(p_entry.iceberg_table) THEN false
                 -- Another database may archive to the table of a read-only relation.
                 WHEN coldfront._kind(p_entry) = 'read_only' THEN true
                 ELSE NOT EXISTS (SELECT FROM coldfront._identify(p_entry.iceberg_table)

@@ -78,7 +78,7 @@ CREATE OR REPLACE FUNCTION coldfront._other_parts(p_source regclass, p_table reg
              SELECT r.* FROM tree AS t JOIN pg_inherits ON inhparent = t.oid JOIN relation AS r ON r.oid = inhrelid
               WHERE NOT t.is_partitioned OR t.oid IN (SELECT coldfront._ancestors(p_table)))
     SELECT oid::regclass,
-           CASE WHEN retention_period IS NOT NULL
+           CASE WHEN retention_period IS NOT NULL AND NOT coldfront._is_stray_lifecycle(schema_name, table_name)
                 THEN (SELECT key FROM coldfront._retention_start(schema_name, table_name) WHERE key_column = p_column)
            END
       FROM tree WHERE oid <> p_table AND NOT (is_partitioned AND oid IN (SELECT coldfront._ancestors(p_table)));

@@ -16,6 +16,20 @@ CREATE TABLE IF NOT EXISTS coldfront.server_run (
 COMMENT ON TABLE coldfront.server_run IS 'The runs of the server in which this database has marked a shared lake';
 GRANT SELECT, INSERT, UPDATE ON coldfront.server_run TO coldfront_admin;
 
+-- See lake/succession.sql.
+CREATE TABLE IF NOT EXISTS coldfront.predecessor (
+    owner        text PRIMARY KEY,
+    -- The time of its latest mark, and that of the first one which appeared while it was being watched.
+    last_mark    timestamptz,
+    first_mark   timestamptz,
+    -- When this server last found a new mark, by its own clock.
+    seen_at      timestamptz,
+    -- Whether an administrator has declared that this database replaces it.
+    is_dismissed boolean NOT NULL DEFAULT false
+);
+COMMENT ON TABLE coldfront.predecessor IS 'The marks of the servers that this one follows by failover or pg_upgrade';
+GRANT SELECT, INSERT, UPDATE ON coldfront.predecessor TO coldfront_admin;
+
 CREATE TABLE IF NOT EXISTS coldfront.newer_metadata (
     iceberg_table text PRIMARY KEY
         REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,

@@ -3,7 +3,7 @@
 CREATE SCHEMA IF NOT EXISTS coldfront_archive;
 COMMENT ON SCHEMA coldfront_archive IS 'ColdFront: the working tables of archive passes';
 
--- The lifecycle of each partitioned table. Tables are identified by name, because OIDs differ between servers.
+-- The lifecycle of each table. It is stored by name, because OIDs differ between servers; see lifecycle_table below.
 CREATE TABLE IF NOT EXISTS coldfront.partition_config (
     schema_name          name NOT NULL,
     table_name           name NOT NULL,
@@ -47,6 +47,17 @@ ALTER TABLE coldfront.partition_config
         CHECK (id_scheme IN ('snowflake', 'uuidv7', 'seconds', 'milliseconds', 'microseconds', 'nanoseconds'));
 COMMENT ON TABLE coldfront.partition_config IS
     'Lifecycle of tiered and partitioned tables, applied by coldfront-archiver';
+
+-- The table for which each lifecycle was stored, or NULL if there was none. See tiering/lifecycle_tables.sql. These
+-- rows are local to this server, and the library reads the columns by position.
+CREATE TABLE IF NOT EXISTS coldfront.lifecycle_table (
+    schema_name name NOT NULL,
+    table_name  name NOT NULL,
+    relation    regclass,
+    PRIMARY KEY (schema_name, table_name)
+) USING heap;
+CREATE INDEX IF NOT EXISTS lifecycle_table_relation ON coldfront.lifecycle_table (relation);
+GRANT SELECT ON coldfront.lifecycle_table TO coldfront_admin;
 
 -- Rows with the partition column below the cutoff are cold. The literal does not depend on session settings.
 CREATE TABLE IF NOT EXISTS coldfront.archive_watermark (

@@ -56,7 +56,7 @@ DECLARE
     v_cutoff text := coalesce(coldfront._cutoff_of(p_schema, p_table), coldfront._key_min(v_key.key_type));
     v_next   text;
 BEGIN
-    SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
+    v_config := coldfront._lifecycle(p_schema, p_table);
     EXECUTE format($q$
         WITH leaf AS (SELECT leaf, lower_bound::%1$s AS lo, upper_bound::%1$s AS hi
                         FROM coldfront._leaves($1) WHERE NOT is_default),

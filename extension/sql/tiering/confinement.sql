@@ -25,6 +25,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: relation %.% does not exist', quote_ident(p_schema), quote_ident(p_table)
             USING ERRCODE = '42P01';
     END IF;
+    PERFORM coldfront._refuse_stray_lifecycle(p_schema, p_table);
 END
 $$;
 

@@ -65,7 +65,7 @@ DECLARE
     v_is_wrong  boolean;
 BEGIN
     PERFORM coldfront._reject_on_standby();
-    SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
+    v_config := coldfront._lifecycle(p_schema, p_table);
     v_root := coldfront._hot_table(p_schema, p_table);
     IF EXISTS (SELECT FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table) THEN
         PERFORM coldfront._convert_if_view(coldfront._entry_of(v_name::regclass));

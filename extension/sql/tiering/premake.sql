@@ -195,7 +195,7 @@ DECLARE
     v_cutoff text;
     v_from   text;
 BEGIN
-    SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
+    v_config := coldfront._lifecycle(p_schema, p_table);
     -- This is the first step of a pass, and the table may have been empty when it was registered.
     PERFORM coldfront._refuse_during_restore(p_schema, p_table), coldfront._check_ids(v_config, false);
     IF NOT v_config.makes_partitions THEN

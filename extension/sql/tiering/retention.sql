@@ -9,7 +9,7 @@ DECLARE
     v_config coldfront.partition_config;
     v_type   text;
 BEGIN
-    SELECT * INTO STRICT v_config FROM coldfront.partition_config WHERE schema_name = p_schema AND table_name = p_table;
+    v_config := coldfront._lifecycle(p_schema, p_table);
     PERFORM coldfront._check_ids(v_config, true) WHERE v_config.retention_period IS NOT NULL;
     IF v_config.time_column IS NULL THEN
         SELECT k.key_column, k.key_type INTO key_column, v_type
@@ -267,8 +267,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._expire_partition(p_schema text, p_table text, p_leaf oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_config coldfront.partition_config := (SELECT c FROM coldfront.partition_config AS c
-                                             WHERE (schema_name, table_name) = (p_schema, p_table));
+    v_config coldfront.partition_config := coldfront._lifecycle(p_schema, p_table);
     v_expiry text := coldfront._expiry(p_schema, p_table);
 BEGIN
     PERFORM coldfront._require_read_committed('remove an expired partition');

@@ -19,8 +19,7 @@ CREATE OR REPLACE FUNCTION coldfront._pack_rows(p_table oid, p_end_block bigint)
 CREATE OR REPLACE FUNCTION coldfront._row_tiers(p_schema text, p_table text) RETURNS TABLE (relation oid, name text)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET constraint_exclusion = on SET row_security = off AS $$
 DECLARE
-    v_config coldfront.partition_config := (SELECT p FROM coldfront.partition_config AS p
-                                             WHERE (schema_name, table_name) = (p_schema, p_table));
+    v_config coldfront.partition_config := coldfront._lifecycle(p_schema, p_table);
     v_root   regclass := coldfront._configured_table(v_config);
     v_is_due boolean;
     v_phase  text;

@@ -58,11 +58,10 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._row_lifecycle(p_table regclass) RETURNS coldfront.partition_config
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT p.*
-      FROM coldfront.partition_config AS p
-      JOIN pg_namespace AS n ON n.nspname = p.schema_name
-      JOIN pg_class AS c ON (c.relnamespace, c.relname) = (n.oid, p.table_name)
-     WHERE p.time_column IS NOT NULL AND (c.oid = p_table OR c.oid IN (SELECT pg_partition_ancestors(p_table)))
-     ORDER BY c.oid = p_table DESC LIMIT 1;
+      FROM (SELECT p_table UNION SELECT pg_partition_ancestors(p_table)) AS t (relation),
+           coldfront._lifecycle_of(relation) AS p
+     WHERE p.time_column IS NOT NULL
+     ORDER BY relation = p_table DESC LIMIT 1;
 $$;
 
 -- Returns the type of a column without its modifier, or the base type if that is a domain.

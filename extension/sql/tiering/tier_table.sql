@@ -175,8 +175,7 @@ BEGIN
     ELSIF NOT pg_has_role(v_class.relowner, 'USAGE') THEN
         RAISE EXCEPTION 'coldfront: must be owner of table %', p_table USING ERRCODE = '42501';
     END IF;
-    SELECT * INTO v_config FROM coldfront.partition_config
-     WHERE (schema_name, table_name) = (v_class.nspname, v_class.relname);
+    SELECT * INTO v_config FROM coldfront._lifecycle_of(p_table);
     IF NOT FOUND THEN
         SELECT v_class.nspname, v_class.relname, 0, '2023-01-01 00:00:00+00', 'drop', false, false
           INTO v_config.schema_name, v_config.table_name, v_config.premake, v_config.id_epoch,

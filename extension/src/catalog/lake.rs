@@ -2,13 +2,16 @@
 //!
 //! The secrets are read as the bootstrap superuser in a single guarded call, and are passed only to the engine.
 
-use std::{cell::Cell, collections::BTreeMap};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+};
 
 use coldfront_core::{
     frame::{CatalogAuth, EMBEDDED, Lake, Storage},
     sqlstate,
 };
-use pgrx::{Spi, pg_sys};
+use pgrx::{Spi, pg_extern, pg_sys};
 
 use super::{embedded, extension_version};
 use crate::{
@@ -17,6 +20,9 @@ use crate::{
     pg::{catalog, config, privilege},
 };
 
+/// The role `pg_read_server_files`.
+const READ_SERVER_FILES: pg_sys::Oid = pg_sys::Oid::from_u32(4569);
+
 thread_local! {
     /// Counts changes of `coldfront.storage_secret` seen by this backend.
     static GENERATION: Cell<u64> = const { Cell::new(1) };
@@ -24,6 +30,27 @@ thread_local! {
     static IN_USE: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
     /// OID of `coldfront.storage_secret`, once known.
     static SECRETS: Cell<u32> = const { Cell::new(0) };
+    /// See [`Lake::originals`].
+    static ORIGINALS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Lets the current transaction read another warehouse, unless it has already used the engine.
+#[pg_extern]
+fn _read_original(warehouse: &str) {
+    let is_directory = !warehouse.contains("://") || warehouse.starts_with("file:");
+    if is_directory && !privilege::has_privileges_of(privilege::current_user(), READ_SERVER_FILES) {
+        Error::refused(
+            sqlstate::INSUFFICIENT_PRIVILEGE,
+            format!("coldfront: permission denied to read directory {warehouse}, which is outside the warehouse"),
+            "Repeat the call as a superuser, or with the privileges of pg_read_server_files.",
+        )
+        .raise();
+    }
+    ORIGINALS.with_borrow_mut(|all| all.push(warehouse.to_owned()));
+}
+
+pub fn end_transaction() {
+    ORIGINALS.take();
 }
 
 /// Whether settings or secrets may have changed since [`mark_in_use`].
@@ -42,6 +69,7 @@ fn fingerprint() -> u64 {
     let mut hasher = DefaultHasher::new();
     gucs::warehouse().hash(&mut hasher);
     gucs::catalog_url().hash(&mut hasher);
+    ORIGINALS.with_borrow(|all| all.hash(&mut hasher));
     hasher.finish()
 }
 
@@ -53,16 +81,20 @@ pub fn current() -> Result<Lake> {
 fn with_secrets(stored: Stored) -> Result<Lake> {
     if embedded::is_used() {
         crate::catalog::relocation::await_files();
-        let lake = Lake { warehouse: embedded::warehouse(), catalog_uri: EMBEDDED.into(), ..Lake::default() };
-        if lake.has_directory() {
+        let originals = ORIGINALS.with_borrow(Vec::clone);
+        let lake =
+            Lake { warehouse: embedded::warehouse(), catalog_uri: EMBEDDED.into(), originals, ..Lake::default() };
+        let Some(bucket) =
+            [&lake.warehouse].into_iter().chain(&lake.originals).find(|root| root.contains("://")).cloned()
+        else {
             return Ok(lake);
-        }
+        };
         // Without a secret, the engine would contact the cloud provider's default endpoint.
         return match stored.storage {
             Some(storage) => Ok(Lake { storage: Some(storage), properties: stored.properties, ..lake }),
             None => Err(Error::refused(
                 sqlstate::UNDEFINED_OBJECT,
-                format!("coldfront: this database has no credentials for its warehouse {}", lake.warehouse),
+                format!("coldfront: this database has no credentials for its warehouse {bucket}"),
                 "Set them with coldfront.set_storage_secret().",
             )),
         };
@@ -73,6 +105,7 @@ fn with_secrets(stored: Stored) -> Result<Lake> {
         catalog_auth: stored.catalog.unwrap_or_default(),
         storage: stored.storage,
         properties: stored.properties,
+        originals: Vec::new(),
     })
 }
 

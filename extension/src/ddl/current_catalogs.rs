@@ -15,8 +15,15 @@ use super::guard;
 use crate::pg::{internals, own_code, own_relations, tree::Tree, xact};
 
 /// The extension's tables whose rows are renamed or dropped together with a relation.
-const DEFINITIONS: [&str; 6] =
-    ["tiered_views", "archive_watermark", "partition_config", "maintenance_config", "vector_config", "lake_row_count"];
+const DEFINITIONS: [&str; 7] = [
+    "lifecycle_table",
+    "tiered_views",
+    "archive_watermark",
+    "partition_config",
+    "maintenance_config",
+    "vector_config",
+    "lake_row_count",
+];
 
 thread_local! {
     static HAS_RUN_DDL: Cell<bool> = const { Cell::new(false) };

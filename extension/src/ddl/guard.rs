@@ -6,16 +6,16 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_guard, pg_sys};
 
 use super::{
-    restore, syntax,
+    dropped_names, restore, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
     catalog::{
-        real_tables, registry,
+        real_tables,
         table::{Table, has_view_sources},
     },
     delta,
-    error::{Error, OrRaise},
+    error::Error,
     pg::{catalog, node, privilege, tree::Tree, xact},
 };
 
@@ -53,13 +53,17 @@ pub fn while_enforced<T>(f: impl FnOnce() -> T) -> T {
 /// Raises an error if a registered relation is dropped by any means, including CASCADE and DROP OWNED.
 #[pg_guard]
 pub extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: Option<&pg_sys::ObjectAccessDrop>) {
-    if xact::can_use_engine() && !is_suspended() && !is_internal(argument) {
-        if !restore::is_cleaned(relation) {
-            refuse_drop(relation);
-            delta::refuse_drop(relation);
-        }
-        delete_lifecycle(relation);
+    if !xact::can_use_engine() || is_suspended() {
+        return;
     }
+    if is_internal(argument) {
+        return dropped_names::after_cleanup(relation);
+    }
+    if !restore::is_cleaned(relation) {
+        refuse_drop(relation);
+        delta::refuse_drop(relation);
+    }
+    dropped_names::after_statement(relation);
 }
 
 /// Whether a drop is part of another operation, such as the cleanup of temporary tables.
@@ -102,25 +106,6 @@ pub fn refuse_drop_of_tier(statement: Tree<pg_sys::DropStmt>) {
             tier_roles::refuse_for_part("drop", relation, &entry);
         }
     }
-}
-
-/// Deletes the lifecycle of a dropped partitioned table, which every archiver pass would otherwise report as missing.
-fn delete_lifecycle(relation: pg_sys::Oid) {
-    if catalog::relation_kind(relation) != b'p' || !registry::exists() {
-        return;
-    }
-    let (schema, table) = catalog::schema_and_name(relation);
-    let query = include_str!("../../sql/query/lifecycle_drop.sql");
-    let names = [schema.into(), table.into()];
-    // A database that has not been updated lacks the function.
-    let note = catalog::installed_function(c"_note_former_lifecycle", &[pg_sys::TEXTOID; 2])
-        .map(|_| "SELECT coldfront._note_former_lifecycle($1, $2)");
-    let run = || note.into_iter().chain([query]).try_for_each(|query| Spi::run_with_args(query, &names));
-    privilege::as_bootstrap_superuser(run)
-        .map_err(|e| {
-            Error::value("XX000", format!("coldfront: could not remove the lifecycle of the dropped table: {e}"))
-        })
-        .or_raise();
 }
 
 /// Rejects column changes made directly to a cold foreign table or a base table, because the other parts would not follow.

@@ -5,7 +5,7 @@ use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
 
 use super::{
-    guard, syntax,
+    dropped_names, guard, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
@@ -20,8 +20,8 @@ pub enum Pending {
     Relation { relation: pg_sys::Oid, entry: Table },
     /// The hot table or the cold partition of a tiered table.
     Tier { relation: pg_sys::Oid, entry: Table, role: Role },
-    /// A partitioned table that is not tiered, but may have a lifecycle.
-    Partitioned { relation: pg_sys::Oid, schema: String, table: String },
+    /// A table that is not registered, but may have a lifecycle.
+    Unregistered { relation: pg_sys::Oid, schema: String, table: String },
     /// A column of such a table.
     Column { relation: pg_sys::Oid, old: String, new: String },
     /// A schema, which may contain registered relations.
@@ -38,7 +38,7 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
         return Some(Pending::Schema { old, new: statement.newname() });
     }
     match pending(statement.relation())? {
-        Pending::Partitioned { relation, .. } if statement.rename_type() == pg_sys::ObjectType::OBJECT_COLUMN => {
+        Pending::Unregistered { relation, .. } if statement.rename_type() == pg_sys::ObjectType::OBJECT_COLUMN => {
             let (old, new) = (statement.subname().unwrap_or_default(), statement.newname());
             extension_version::check().is_ok().then_some(Pending::Column { relation, old, new })
         }
@@ -58,11 +58,11 @@ fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
         return Some(Pending::Tier { relation, entry, role });
     }
     let Some(entry) = Table::find(relation) else {
-        if catalog::relation_kind(relation) != b'p' || !registry::exists() {
+        if !dropped_names::may_have_lifecycle(relation) {
             return None;
         }
         let (schema, table) = catalog::schema_and_name(relation);
-        return Some(Pending::Partitioned { relation, schema, table });
+        return Some(Pending::Unregistered { relation, schema, table });
     };
     if catalog::relation_kind(relation) == b'f' || real_tables::is_base_table(relation) {
         guard::refuse_columns(&entry);
@@ -85,7 +85,7 @@ pub fn propagate(pending: &Pending) {
             (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))
         }
         Pending::Tier { relation, entry, role } => return record_tier(*relation, entry, *role),
-        Pending::Partitioned { relation, schema, table } => {
+        Pending::Unregistered { relation, schema, table } => {
             let (new_schema, new_table) = catalog::schema_and_name(*relation);
             let names = vec![schema.clone(), table.clone(), new_schema, new_table];
             (include_str!("../../sql/query/lifecycle_rename.sql"), names, None)

@@ -8,8 +8,8 @@
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    catalog::table_changes,
-    ddl::{current_catalogs, dump_catalogs, indexes, real_tables},
+    catalog::{lake, table_changes},
+    ddl::{current_catalogs, dump_catalogs, indexes, real_tables, storage_exchange},
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
     error::{OrRaise, Result},
@@ -25,6 +25,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
             super::subscriber::prepare_worker();
             dump_catalogs::warn_at_connection();
+            storage_exchange::before_commit();
             settle_real_tables();
             indexes::before_commit();
             rollup::writes::before_commit().or_raise();
@@ -33,6 +34,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             drops::prepare_with(pre_commit).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
+            storage_exchange::before_commit();
             settle_real_tables();
             bulk::consumers::verify().or_raise();
             table::serializable::before_commit();
@@ -89,6 +91,8 @@ fn end(committed: bool) {
     indexes::end_transaction(committed);
     rollup::writes::end_transaction();
     current_catalogs::end_transaction();
+    storage_exchange::end_transaction();
+    lake::end_transaction();
     rowid::reset();
 }
 

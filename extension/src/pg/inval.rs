@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::OnceLock,
 };
 
@@ -12,6 +12,13 @@ static CALLBACK: OnceLock<fn(pg_sys::Oid)> = OnceLock::new();
 
 thread_local! {
     static CHANGES: Cell<u64> = const { Cell::new(0) };
+    static INVALIDATED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
+}
+
+/// Returns and forgets the relations that were invalidated while this process had a transaction ID. They include all
+/// whose rows in `pg_class` it has changed.
+pub fn take_invalidated() -> BTreeSet<u32> {
+    INVALIDATED.take()
 }
 
 /// Returns a counter that increases whenever a relation's definition may have changed.
@@ -70,6 +77,9 @@ pub fn accept() {
 #[pg_guard]
 unsafe extern "C-unwind" fn relation_changed(_arg: pg_sys::Datum, relation: pg_sys::Oid) {
     note_change();
+    if relation.to_u32() >= pg_sys::FirstNormalObjectId && super::xact::has_id() {
+        INVALIDATED.with_borrow_mut(|all| all.insert(relation.to_u32()));
+    }
     super::internals::keep_heap_routine();
     if let Some(callback) = CALLBACK.get() {
         callback(relation);

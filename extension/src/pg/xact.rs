@@ -81,6 +81,12 @@ pub fn as_read_committed<T>(f: impl FnOnce() -> T) -> T {
     }
 }
 
+/// Runs `f` as if the transaction were READ WRITE.
+pub fn as_writable<T>(f: impl FnOnce() -> T) -> T {
+    // SAFETY: the variable is static, and only the backend's single thread accesses it.
+    unsafe { with_value(&raw mut pg_sys::XactReadOnly, false, f) }
+}
+
 /// Whether a REPEATABLE READ or SERIALIZABLE transaction has taken its snapshot.
 pub fn has_transaction_snapshot() -> bool {
     uses_transaction_snapshot() && has_taken_snapshot()

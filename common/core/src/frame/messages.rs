@@ -48,6 +48,9 @@ pub struct Lake {
     /// The properties given to `coldfront.set_catalog_properties`.
     #[serde(default)]
     pub properties: BTreeMap<String, String>,
+    /// Other warehouses that an embedded lake may read, but not change, while it copies its original's tables.
+    #[serde(default)]
+    pub originals: Vec<String>,
 }
 
 /// The catalog URI that selects the embedded catalog.

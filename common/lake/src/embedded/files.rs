@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use coldfront_core::checksum::seal;
+use coldfront_core::frame::Lake;
 use flate2::read::MultiGzDecoder;
 
 use crate::embedded::contents::damaged;
@@ -25,6 +26,8 @@ pub struct Files {
     /// The former warehouse, whose paths [`Self::resolve`] translates.
     pub(crate) former_root: Option<String>,
     backend: Backend,
+    /// The warehouses of [`Lake::originals`], which only [`Self::read`] uses.
+    originals: Vec<Files>,
 }
 
 #[derive(Clone)]
@@ -47,7 +50,12 @@ impl Files {
         };
         let is_in_data_directory =
             lake.has_directory() && Path::new(&root).ancestors().any(|directory| directory.join("PG_VERSION").exists());
-        Self { root, is_in_data_directory, former_root: None, backend }
+        let original = |warehouse: &String| {
+            let lake = Lake { warehouse: warehouse.clone(), originals: Vec::new(), ..lake.clone() };
+            Self::of(&Arc::new(Stores::new(&lake, stores.profile)))
+        };
+        let originals = lake.originals.iter().map(original).collect();
+        Self { root, is_in_data_directory, former_root: None, backend, originals }
     }
 
     /// Returns this warehouse as the copy of a former one, if any.
@@ -71,7 +79,8 @@ impl Files {
 
     /// Reads a whole file, and decompresses it if it is a gzipped metadata file. Spec, "Table Metadata and Snapshots".
     pub fn read_unverified(&self, location: &str) -> Result<Vec<u8>> {
-        let content = match &self.backend {
+        let holder = self.originals.iter().find(|original| original.contains(location)).unwrap_or(self);
+        let content = match &holder.backend {
             Backend::Directory(directory) => directory.read(location),
             Backend::Objects(objects) => objects.read(location),
         }?;

@@ -1,0 +1,165 @@
+-- Tells a failover or pg_upgrade from its rehearsal. See docs/internals/copies.md.
+--
+-- The resulting server inherits the tables of its predecessor, and may write to them at once. But nothing in its data
+-- directory proves that the predecessor has stopped. It therefore watches that server's marks, and removes no file
+-- while they change. Only after they have stood still does it put its own name in the owner marks.
+
+-- Returns the _owner_id() that this database had on its latest predecessors. The functions with SECURITY DEFINER in
+-- this file read or write coldfront.server_identity.
+CREATE OR REPLACE FUNCTION coldfront._predecessors() RETURNS SETOF text
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT regexp_replace(p.server, '/', format('/%s/', d.oid))
+      FROM unnest((coldfront._current_identity()).predecessors) WITH ORDINALITY AS p (server, place), pg_database AS d
+     -- Releases before 0.3.0 identified a server by its system identifier alone, and left no marks.
+     WHERE d.datname = current_database() AND p.server LIKE '%/%'
+     ORDER BY p.place DESC LIMIT 4;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._has_confirmed_succession() RETURNS boolean
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT (coldfront._current_identity()).has_marked;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._watched_predecessors() RETURNS SETOF text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT p FROM coldfront._predecessors() AS p
+     WHERE coldfront._uses_marks() AND p NOT IN (SELECT owner FROM coldfront.predecessor WHERE is_dismissed);
+$$;
+
+-- Whether this database owns a table in a shared lake only because it follows another server.
+CREATE OR REPLACE FUNCTION coldfront._is_inherited(p_ref text) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._lake_is_shared() AND EXISTS (SELECT FROM coldfront._predecessors())
+       AND EXISTS (SELECT FROM coldfront.lake_token
+                    WHERE iceberg_table = p_ref AND noted_by <> coldfront._owner_id()
+                      AND coldfront._is_this_database(noted_by));
+$$;
+
+-- pg_upgrade changes the OID of the extension, so the marks of all extensions count.
+CREATE OR REPLACE FUNCTION coldfront._last_mark(p_owner text) RETURNS timestamptz
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT max((value ->> 'written_at')::timestamptz) FROM jsonb_each(coldfront._read_marks(p_owner))
+     WHERE NOT value ? 'state';
+$$;
+
+-- Records the marks of the predecessors. Only a change between two readings is a sign of life, so the clocks of the
+-- servers need not agree.
+CREATE OR REPLACE FUNCTION coldfront._watch_predecessors() RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO coldfront.predecessor AS p (owner, last_mark)
+    SELECT w, coldfront._last_mark(w) FROM coldfront._watched_predecessors() AS w
+        ON CONFLICT (owner) DO UPDATE
+       SET (last_mark, first_mark, seen_at)
+           = (excluded.last_mark, coalesce(p.first_mark, excluded.last_mark), clock_timestamp())
+     WHERE excluded.last_mark IS NOT NULL AND excluded.last_mark IS DISTINCT FROM p.last_mark;
+$$;
+
+-- Returns the time of the last mark of a predecessor that must be assumed to run, or NULL if there is none.
+CREATE OR REPLACE FUNCTION coldfront._predecessor_seen_at(p_reads_marks boolean) RETURNS timestamptz
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH known AS MATERIALIZED (
+        SELECT *, CASE WHEN p_reads_marks AND owner IN (SELECT coldfront._watched_predecessors())
+                       THEN coldfront._last_mark(owner) END AS found
+          FROM coldfront.predecessor
+         WHERE NOT is_dismissed AND coldfront._uses_marks() AND coldfront._is_this_database(owner))
+    SELECT max(coalesce(found, last_mark))
+      FROM known, coldfront._mark_interval() AS period
+     WHERE found IS NOT NULL AND found IS DISTINCT FROM last_mark
+        -- The predecessor may only be restarting, or failing over to a server that has the better claim.
+        OR seen_at + 3 * period > clock_timestamp()
+        -- No failover leaves the former primary running for this long, so a later silence proves nothing.
+        OR last_mark - first_mark > greatest('1 hour', 12 * period);
+$$;
+
+-- Whether a predecessor could be running without having left a mark since this run began.
+CREATE OR REPLACE FUNCTION coldfront._awaits_predecessor() RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._uses_marks() AND NOT coldfront._has_confirmed_succession() AND coldfront._is_new_run()
+       AND EXISTS (SELECT FROM coldfront._watched_predecessors());
+$$;
+
+-- This and the next function do not contact the lake.
+CREATE OR REPLACE FUNCTION coldfront._doubts_succession() RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._awaits_predecessor() OR coldfront._predecessor_seen_at(p_reads_marks => false) IS NOT NULL;
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._may_confirm_succession() RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    -- A database without tables leaves no marks, and has inherited nothing.
+    SELECT NOT coldfront._has_confirmed_succession()
+       AND NOT (coldfront._leaves_marks() AND coldfront._doubts_succession());
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._describe_predecessor(p_seen_at timestamptz) RETURNS text
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
+RETURN 'the server from which this one was promoted or upgraded was still running at '
+       || pg_catalog.date_trunc('second', p_seen_at);
+
+CREATE OR REPLACE FUNCTION coldfront._predecessor_advice() RETURNS text
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
+RETURN 'If this server is a copy, run SELECT coldfront.make_independent(). '
+       'Only if it replaces the other one, stop that and run SELECT coldfront.take_over()';
+
+-- Raises an error if a predecessor may still need the files of a table.
+CREATE OR REPLACE FUNCTION coldfront._require_stopped_predecessors(p_ref text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- This is asked first, so that the marks that are read next are those after the interval.
+    v_is_early boolean := coldfront._awaits_predecessor();
+    v_seen_at  timestamptz := coldfront._predecessor_seen_at(p_reads_marks => true);
+BEGIN
+    IF v_seen_at IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: cannot remove files of %, because %',
+            p_ref, coldfront._describe_predecessor(v_seen_at)
+            USING ERRCODE = '55000', HINT = coldfront._predecessor_advice() || '.';
+    ELSIF v_is_early THEN
+        RAISE EXCEPTION 'coldfront: cannot remove files of % yet, because the server from which this one was promoted '
+                        'or upgraded may still be running', p_ref
+            USING ERRCODE = '55000',
+                  HINT = format('Try again when this server has run for coldfront.mark_interval. %s.',
+                                coldfront._predecessor_advice());
+    END IF;
+END
+$$;
+
+-- Ends the watch once an administrator has taken over all tables.
+CREATE OR REPLACE FUNCTION coldfront._dismiss_predecessors() RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO coldfront.predecessor (owner, is_dismissed)
+    SELECT owner, true
+      FROM (SELECT coldfront._predecessors() UNION SELECT owner FROM coldfront.predecessor) AS known (owner)
+     WHERE NOT EXISTS (SELECT FROM coldfront.lake_token JOIN coldfront.tiered_views USING (iceberg_table)
+                        WHERE noted_by <> (SELECT coldfront._owner_id()))
+        ON CONFLICT (owner) DO UPDATE SET is_dismissed = true;
+$$;
+
+-- Makes this database a copy like any other. A table that it has dropped may have been an inherited one, so those are
+-- left to the predecessor too.
+CREATE OR REPLACE FUNCTION coldfront._disinherit() RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_predecessor text := (SELECT * FROM coldfront._predecessors() LIMIT 1);
+BEGIN
+    IF v_predecessor IS NOT NULL THEN
+        PERFORM coldfront._lock_marks(), coldfront._record_identity();
+        UPDATE coldfront.kept_table SET dropped_by = v_predecessor WHERE dropped_by = coldfront._owner_id();
+        UPDATE coldfront.server_identity SET (predecessors, has_marked) = ('{}', true)
+         WHERE server = coldfront._server_id();
+    END IF;
+END
+$$;
+
+-- Gives a table back to its recorded owner if this server has put its own name in the owner mark as a successor.
+CREATE OR REPLACE FUNCTION coldfront._return_owner_mark(p_ref text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', noted_by))
+       FROM coldfront.lake_token, coldfront._marked_uuid(p_ref) AS u
+      WHERE iceberg_table = p_ref AND noted_by <> coldfront._owner_id()
+        AND coldfront._marked_owner(u) = coldfront._owner_id();
+EXCEPTION WHEN io_error OR insufficient_privilege THEN
+    RAISE WARNING 'coldfront: could not record the owner of % in the warehouse: %', p_ref, SQLERRM
+        USING HINT = 'If coldfront.check() calls the original a copy, run SELECT coldfront.take_over() there.';
+END
+$$;
