@@ -1,12 +1,14 @@
 """Writes the archives of this directory with the programs of a release.
 
-    COLDFRONT_PG_HOME=/checkout/of/the/release/.local/pg18 .local/venv/bin/python tests/data/generate.py VERSION [embedded] [stack] [mesh] [manifests]
+    COLDFRONT_PG_HOME=/checkout/of/the/release/.local/pg18 .local/venv/bin/python tests/data/generate.py VERSION [embedded] [stack] [mesh] [wal] [manifests]
 """
 
 from __future__ import annotations
 
+import gzip
 import io
 import os
+import shutil
 import sys
 import tarfile
 from pathlib import Path
@@ -18,6 +20,7 @@ import lake
 import psycopg
 import stored
 import type_matrix
+import write_clock
 from archive import Archiver, make
 from bare import Bare
 from mesh import Mesh
@@ -115,12 +118,45 @@ def forms_since_0_4_0(db: psycopg.Connection, archiver: Archiver) -> None:
         update_and_delete(db, source, 1)
 
     db.execute("SELECT coldfront.drain('kept.indexed'), coldfront.drain('kept.defaulted')")
+    # From release 0.5.0 on, a default is deferred only on request.
+    db.execute("SELECT set_config(name, 'on', false) FROM pg_settings WHERE name = 'coldfront.defer_defaults'")
     stored.change(db, "kept.defaulted", "ALTER TABLE {} ADD added int DEFAULT 7", "UPDATE {} SET added = NULL WHERE id = 3")
     db.execute("SELECT coldfront.drain('kept.defaulted')")
     db.execute("CREATE INDEX indexed_by_time ON kept.indexed (ts, id); CREATE INDEX indexed_by_expression ON kept.indexed ((id * 2))")
     for index in ("indexed_pkey", "indexed_by_time", "indexed_by_expression", "by_rows_pkey"):
         cold_indexes.prewarm(db, f"kept.{index}")
     update_and_delete(db, "kept.indexed", 1)
+
+
+def forms_since_0_5_0(db: psycopg.Connection, archiver: Archiver) -> None:
+    """Adds a table without a time column, GIN indexes, and two first passes that are under way."""
+    columns = COLUMNS.replace("id bigint", "id int PRIMARY KEY")
+    for relation, method in (("untimed", "heap"), ("searched", "iceberg")):
+        db.execute(f"CREATE TABLE kept.{relation} ({columns}) USING {method}; CREATE TABLE kept.{relation}_was ({columns})")
+        stored.change(db, f"kept.{relation}", insert(1, 200))
+    db.execute(write_clock.tiering_call("kept.untimed", "30 days"))
+    archiver.run("kept.untimed")
+    write_clock.check_division(db, "kept.untimed", "30 days")
+    db.execute("SELECT coldfront.drain('kept.searched')")
+    for index, key in (("searched_by_json", "j"), ("searched_by_words", "to_tsvector('simple', v)")):
+        db.execute(f"CREATE INDEX {index} ON kept.searched USING gin ({key})")
+        cold_indexes.prewarm(db, f"kept.{index}")
+    for relation in ("kept.untimed", "kept.searched"):
+        update_and_delete(db, relation, 1)
+
+    db.execute("SET coldfront.first_pass_min_size = 0; SET coldfront.pass_batch_rows = 1000")
+    for relation in ("kept.copying", "kept.skipping"):
+        db.execute(f"CREATE TABLE {relation} (id int PRIMARY KEY, ts timestamptz, v text); CREATE TABLE {relation}_was (LIKE {relation})")
+        rows = "SELECT i, CASE i % 5 WHEN 0 THEN timestamptz '2999-01-01' ELSE '2024-01-01' END, 'row ' || i FROM generate_series(1, 2500) AS i"
+        stored.change(db, relation, f"INSERT INTO {{}} {rows}")
+        db.execute("CALL coldfront.tier_table(%s, time_column => 'ts', hot_period => '30 days')", [relation])
+    assert db.execute("SELECT coldfront._for_owner('kept.copying'::regclass, '_first_pass_step')").fetchone() == ("copying rows",)
+    update_and_delete(db, "kept.copying", 1)
+    # A late batch of an ordinary pass stores its position in the first pass, which has not copied those blocks.
+    db.execute("SELECT coldfront._move_rows('kept.skipping', 1000)")
+    passes = "SELECT next_block > 0, rows_moved > 0 FROM coldfront.row_pass WHERE phase = 'copying rows' ORDER BY iceberg_table"
+    assert db.execute(passes).fetchall() == [(True, True), (True, False)]
+    db.execute("RESET coldfront.first_pass_min_size; RESET coldfront.pass_batch_rows")
 
 
 def store_token(db: psycopg.Connection) -> None:
@@ -140,6 +176,8 @@ def single_server(server: Bare | Stack, version: str) -> None:
             forms_since_0_3_0(db, archiver)
         if version not in ("0.2.0", "0.3.0"):
             forms_since_0_4_0(db, archiver)
+        if version not in ("0.2.0", "0.3.0", "0.4.0"):
+            forms_since_0_5_0(db, archiver)
         db.execute("SELECT coldfront.grant_app_access('app'); GRANT EXECUTE ON FUNCTION coldfront.archive_status() TO app")
         db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name) VALUES ('kept', 'direct')")
 
@@ -176,8 +214,33 @@ def pack(directory: Path, kind: str, version: str) -> None:
 def embedded(version: str) -> None:
     with stored.fixed_directory(version) as directory, Bare(directory / "embedded", **SETTINGS) as bare:
         single_server(bare, version)
+        if version not in ("0.2.0", "0.3.0", "0.4.0"):
+            with bare.connect() as db:
+                dump = bare.pg.tool("pg_dump", "-d", db.info.dsn).stdout
+            stored.dump(version).write_bytes(gzip.compress(dump.encode(), mtime=0))
         stop(bare.pg)
         pack(bare.dir, "embedded", version)
+
+
+def wal(version: str) -> None:
+    """Stores a standby that was made before the first table, with WAL that it has received but not replayed."""
+    with Bare(LOCAL / f"tests/generate-{os.getpid()}", **SETTINGS, wal_keep_size="1GB") as bare:
+        standby = bare.pg.base_backup("wal/pg", "--no-sync", "--no-manifest")
+        with bare.connect() as db:
+            decoupled_tables(db, version)
+            db.execute("CREATE TABLE kept.purged USING iceberg AS SELECT 1 AS id")
+            db.execute("SELECT coldfront.drain('kept.purged')")
+            db.execute("SELECT coldfront.drop_iceberg_table('kept', 'purged', true)")
+            update_and_delete(db, "kept.undrained", 5)
+            db.execute("CREATE TABLE kept.files (name text)")
+            db.execute("INSERT INTO kept.files SELECT unnest(%s::text[])", [sorted(bare.files())])
+        bare.pg.stop()
+        first = min(segment.name for segment in (standby.data / "pg_wal").glob("0*"))
+        for segment in (bare.pg.data / "pg_wal").glob("0" * 7 + "?" * 17):
+            if segment.name >= first:
+                shutil.copy(segment, standby.data / "pg_wal")
+        (standby.data / "standby.signal").touch()
+        pack(bare.pg.dir / "wal", "wal", version)
 
 
 def stack(version: str) -> None:
@@ -231,6 +294,6 @@ def manifests(version: str) -> None:
 
 if __name__ == "__main__":
     os.umask(0o022)
-    KINDS = {"embedded": embedded, "stack": stack, "mesh": mesh, "manifests": manifests}
+    KINDS = {"embedded": embedded, "stack": stack, "mesh": mesh, "wal": wal, "manifests": manifests}
     for name in sys.argv[2:] or KINDS:
         KINDS[name](sys.argv[1])

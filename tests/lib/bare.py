@@ -57,7 +57,8 @@ class Bare:
         self.pg.start()
         self.pg.ensure_database()
         with self.connect() as db:
-            db.execute(INSTALL)
+            if not (self.pg.data / "standby.signal").exists():
+                db.execute(INSTALL)
         return self
 
     def __exit__(self, kind: type | None, error: BaseException | None, trace: object) -> None:

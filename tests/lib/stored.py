@@ -29,6 +29,10 @@ def archive(kind: str, version: str) -> Path:
     return REPO / f"tests/data/{kind}-{version}.tar.xz"
 
 
+def dump(version: str) -> Path:
+    return REPO / f"tests/data/dump-{version}.sql.gz"
+
+
 def differences(db: psycopg.Connection, relation: str) -> list[tuple]:
     """Returns the rows that a relation and its heap copy do not share."""
     one, other = f"SELECT t::text FROM {relation} AS t", f"SELECT t::text FROM {relation}_was AS t"
@@ -93,6 +97,13 @@ def _redirect_secrets(db: psycopg.Connection, old: dict[str, int], new: dict[str
 @contextmanager
 def embedded(version: str, **settings: str) -> Iterator[Bare]:
     with fixed_directory(version) as directory, Bare(_unpack("embedded", version, directory), **{**SETTINGS, **settings}) as bare:
+        yield bare
+
+
+@contextmanager
+def standby(version: str) -> Iterator[Bare]:
+    """Starts a standby that has the WAL of a release to replay, and no primary."""
+    with _emptied(LOCAL / f"tests/stored-{os.getpid()}-wal") as directory, Bare(_unpack("wal", version, directory), **SETTINGS) as bare:
         yield bare
 
 

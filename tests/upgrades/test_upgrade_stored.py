@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gzip
+import os
+from collections import Counter
 from pathlib import Path
 
 import cold_indexes
@@ -10,7 +13,9 @@ import psycopg
 import pytest
 import stored
 from archive import Archiver, left_overs
+from bare import Bare
 from compact import Compactor
+from conftest import SCRATCH
 from extension_objects import objects
 from probe import fails
 from rollup_tables import computed_rows
@@ -23,6 +28,7 @@ TIERED = ["kept.events", "kept.unfinished"]
 RELATIONS = {"0.1.0": ["kept.every_type", *TIERED], "0.2.0": ["kept.direct", "kept.undrained", *TIERED]}
 RELATIONS["0.3.0"] = ["kept.by_rows", "kept.keyed", *RELATIONS["0.2.0"]]
 RELATIONS["0.4.0"] = ["kept.expiring", "kept.indexed", "kept.defaulted", *RELATIONS["0.3.0"]]
+RELATIONS["0.5.0"] = ["kept.untimed", "kept.searched", *RELATIONS["0.4.0"]]
 ROLLUPS = ["kept.expiring_daily", "kept.ledger_daily", "kept.undrained_daily"]
 UPDATE = "ALTER EXTENSION coldfront UPDATE"
 # These pass through the hooks of the library, which must not need objects that the database does not have yet.
@@ -158,12 +164,12 @@ def test_a_server_of_an_older_release_opens_whole(kind, release, tmp_path):
 def test_stored_views_can_be_updated_by_way_of_each_release():
     with stored.embedded("0.2.0") as server, server.connect() as db:
         db.execute(f"{UPDATE} TO '0.3.0'")
-        db.execute(f"{UPDATE} TO '0.4.0'; {UPDATE}")
+        db.execute(f"{UPDATE} TO '0.4.0'; {UPDATE} TO '0.5.0'; {UPDATE}")
         assert_has_current_objects(server, "0.2.0")
         assert_equal_to_heap(db, RELATIONS["0.2.0"])
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
 @pytest.mark.parametrize("kind", ["stack", "embedded"])
 def test_every_form_of_table_opens_whole(kind, release, tmp_path):
     relations = RELATIONS[release]
@@ -204,16 +210,19 @@ def test_every_form_of_table_opens_whole(kind, release, tmp_path):
             assert app.execute("SELECT count(*) > 0, count(*) FILTER (WHERE id % 2 = 1) FROM kept.by_rows").fetchone() == (True, 0)
 
 
-def check_stored_indexes(server, db: psycopg.Connection, stored_runs: set[Path]) -> None:
+def check_stored_indexes(server, db: psycopg.Connection, release: str, stored_runs: set[Path]) -> None:
     db.execute("SET enable_seqscan = off")
-    for relation, condition in (("indexed", "id = 100"), ("indexed", "id * 2 = 42"), ("indexed", "ts = '2024-02-01 00:00+00'"), ("by_rows", "id = 100")):
+    lookups = [("indexed", "id = 100"), ("indexed", "id * 2 = 42"), ("indexed", "ts = '2024-02-01 00:00+00'"), ("by_rows", "id = 100")]
+    if release != "0.4.0":
+        lookups += [("searched", "j @> '[100]'"), ("searched", "to_tsvector('simple', v) @@ '7'")]
+    for relation, condition in lookups:
         query = f"SELECT * FROM kept.{relation}{{}} WHERE {condition}"
         assert cold_indexes.is_served(cold_indexes.usage(db, query.format(""))), query
-        assert cold_indexes.text_rows(db, query.format("")) == cold_indexes.text_rows(db, query.format("_was")) != []
+        assert Counter(cold_indexes.text_rows(db, query.format(""))) == Counter(cold_indexes.text_rows(db, query.format("_was"))) != {}
     db.execute("RESET enable_seqscan")
     # Only the expression index is built again, because 0.4.0 did not record all that its keys depend on.
     runs = cold_indexes.files(server.pg, "*.run")
-    assert runs >= stored_runs and len(runs - stored_runs) == 1 and len(stored_runs) >= 4
+    assert runs >= stored_runs and len(runs - stored_runs) == (release == "0.4.0") and len(stored_runs) >= 4
     assert db.execute("SELECT problem FROM coldfront.check('1 min', p_verify_indexes => true) WHERE problem ~ '^index '").fetchall() == []
 
 
@@ -226,22 +235,23 @@ def check_stored_summary(db: psycopg.Connection) -> None:
     assert db.execute(lookup).rowcount == 1
 
 
-def check_stored_rollups(db: psycopg.Connection) -> None:
+def check_stored_rollups(db: psycopg.Connection, release: str) -> None:
     for rollup in ROLLUPS:
         (buckets,) = db.execute(f"SELECT count(*) FROM {rollup}_was").fetchone()
         # 0.4.0 could miss changes, so only its frozen buckets are trusted.
-        assert (computed_rows(db, f"TABLE {rollup}") < buckets) == ("expiring" in rollup), rollup
+        assert (computed_rows(db, f"TABLE {rollup}") < buckets) == ("expiring" in rollup or release != "0.4.0"), rollup
     # Only the frozen buckets still count the expired rows.
     expired = "SELECT sum(rows), (SELECT count(*) FROM kept.expiring WHERE ts < '2000-01-01') FROM kept.expiring_daily WHERE day < '2000-01-01'"
     assert db.execute(expired).fetchone() == (40, 0)
     assert_equal_to_heap(db, ROLLUPS)
 
 
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
 @pytest.mark.parametrize("kind", ["stack", "embedded"])
-def test_rollups_indexes_defaults_and_retention_keep_working(kind, tmp_path):
+def test_rollups_indexes_defaults_and_retention_keep_working(kind, release, tmp_path):
     relations = ["kept.expiring", "kept.ledger", "kept.undrained", "kept.indexed", "kept.defaulted"]
     deferred = "SELECT FROM coldfront.check('1 min') WHERE problem ~ 'default of .* in kept.defaulted '"
-    with getattr(stored, kind)("0.4.0") as server, server.connect() as db:
+    with getattr(stored, kind)(release) as server, server.connect() as db:
         wait_until("the engine to move the stored indexes", cold_indexes.directory(server.pg).exists, 30, server.pg.log)
         stored_runs = cold_indexes.files(server.pg, "*.run")
         summaries = db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall()
@@ -249,14 +259,14 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, tmp_path):
         change(db, "kept.ledger", "UPDATE {} SET n = -1 WHERE id = 10")
         db.execute(UPDATE)
         assert db.execute("TABLE coldfront.lake_summary ORDER BY 1").fetchall() == summaries
-        check_stored_indexes(server, db, stored_runs)
+        check_stored_indexes(server, db, release, stored_runs)
         check_stored_summary(db)
-        check_stored_rollups(db)
+        check_stored_rollups(db, release)
         assert_equal_to_heap(db, relations)
         # A table in a REST catalog gets its default at once.
         assert db.execute(deferred).rowcount == (kind == "embedded")
         if kind == "stack":
-            take_over(db, RELATIONS["0.4.0"])
+            take_over(db, RELATIONS[release])
 
         for relation in ("kept.indexed", "kept.expiring"):
             fails(db, f"INSERT INTO {relation} (id, ts) VALUES (100, '2024-02-01')", "23505")
@@ -272,6 +282,44 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, tmp_path):
         Compactor(server, tmp_path).call("run", "--all")
         assert db.execute(deferred).rowcount == 0
         assert_equal_to_heap(db, relations + ROLLUPS)
+
+
+@pytest.mark.parametrize("relation", ["kept.copying", "kept.skipping"])
+def test_a_first_pass_of_0_5_0_loses_no_row(relation, tmp_path):
+    """The position of the second pass is beyond blocks that it has not copied."""
+    with stored.embedded("0.5.0", **{"coldfront.first_pass_min_size": "0"}) as server, server.connect() as db:
+        db.execute(UPDATE)
+        # The pass copies each changed block again, so the other blocks must stay as they are.
+        change(db, relation, "UPDATE {} SET v = 'after' WHERE id = 3", "DELETE FROM {} WHERE id = 7")
+        Archiver(server, tmp_path).run(relation)
+        assert_equal_to_heap(db, [relation])
+        db.execute("SELECT coldfront.drain(%s)", [relation])
+        due = db.execute(f"SELECT count(*) FROM {relation}_was WHERE id % 5 > 0").fetchone()
+        assert db.execute(f'SELECT count(*) FROM coldfront_cold."{relation}"').fetchone() == due
+
+
+def test_a_dump_of_0_5_0_is_restored(tmp_path):
+    relations = [*RELATIONS["0.5.0"], "kept.copying", "kept.skipping"]
+    with Bare(SCRATCH / f"stored-dump-{os.getpid()}", **stored.SETTINGS) as server, server.connect() as db:
+        db.execute("CREATE ROLE app; CREATE ROLE keeper")
+        server.pg.tool("psql", "-d", db.info.dsn, "-v", "ON_ERROR_STOP=1", input=gzip.decompress(stored.dump("0.5.0").read_bytes()).decode())
+        assert_equal_to_heap(db, relations + ROLLUPS)
+        Archiver(server, tmp_path).call("run")
+        for relation in relations:
+            db.execute("SELECT coldfront.drain(%s) WHERE coldfront._write_path(%s) = 'wal'", [relation, relation])
+            assert db.execute(f'SELECT count(*) > 0 FROM coldfront_cold."{relation}"').fetchone() == (True,), relation
+        assert_equal_to_heap(db, relations)
+
+
+def test_a_standby_replays_the_wal_of_0_5_0():
+    with stored.standby("0.5.0") as server, server.connect() as db:
+        logged = wait_until("the replay", lambda: {name for (name,) in db.execute("TABLE kept.files")})
+        assert server.files() == logged
+        db.execute("SELECT pg_promote()")
+        db.execute(UPDATE)
+        for relation in ("kept.direct", "kept.undrained"):
+            change(db, relation, "DELETE FROM {} WHERE id = 100")
+            assert_equal_to_heap(db, [relation])
 
 
 def wait_for_new_links(*servers: psycopg.Connection) -> None:
@@ -308,25 +356,26 @@ def replicate_ddl(source: psycopg.Connection, target: psycopg.Connection, schema
     run(f"SELECT coldfront.adopt_iceberg_table('{schema}', (parse_ident(iceberg_table))[3], NULL, table_name = 'lake') FROM coldfront.dropped_tables")
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
 def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
     with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
         wait_until("the servers to connect", lambda: not mesh.troubles(first) and not mesh.troubles(second))
         first.execute(UPDATE)
         # The second server stands in for one that still has the older library, by passing the check of the version.
         second.execute("UPDATE pg_extension SET extversion = default_version FROM pg_available_extensions WHERE name = extname AND name = 'coldfront'")
-        # This library calls these functions during DDL. They have nothing to do for the tables of this test.
-        for function in "_has_wrong_generated_values", "_note_wrong_generated_values", "_follow_time_unit":
-            second.execute(f"CREATE FUNCTION coldfront.{function}(regclass) RETURNS boolean RETURN false")
-        # It also passes this function an argument that the older one finds by itself.
-        second.execute("CREATE FUNCTION coldfront._hide_base_table(regclass, regclass) RETURNS void RETURN coldfront._hide_base_table($1)")
+        if release != "0.5.0":
+            # This library calls these functions during DDL. They have nothing to do for the tables of this test.
+            for function in "_has_wrong_generated_values", "_note_wrong_generated_values", "_follow_time_unit":
+                second.execute(f"CREATE FUNCTION coldfront.{function}(regclass) RETURNS boolean RETURN false")
+            # It also passes this function an argument that the older one finds by itself.
+            second.execute("CREATE FUNCTION coldfront._hide_base_table(regclass, regclass) RETURNS void RETURN coldfront._hide_base_table($1)")
         wait_for_new_links(first, second)
         replicate_ddl(first, second, "newer")
         # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.
         replicate_ddl(second, first, "older", "bigint" if release == "0.3.0" else "bigserial")
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
 def test_a_mesh_with_real_tables_is_updated_one_server_at_a_time(release):
     relations = ["kept.direct", "kept.undrained"]
     with stored.mesh(release) as mesh, mesh.connect(0) as first, mesh.connect(1) as second:
