@@ -77,6 +77,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") };
     gucs::init();
     server_identity::init();
+    catalog::embedded::identity::init();
     catalog::embedded::replay::init();
     worker::init();
     delta::shmem::init();

@@ -10,6 +10,7 @@ from pathlib import Path
 import psycopg
 from pyiceberg.catalog.sql import SqlCatalog
 from stack import Postgres
+from stored import change
 
 
 @contextmanager
@@ -20,6 +21,23 @@ def started(server: Postgres) -> Iterator[psycopg.Connection]:
             yield db
     finally:
         server.kill()
+
+
+def new_database(server: Postgres, name: str) -> psycopg.Connection:
+    with server.connect() as admin:
+        admin.execute(f"CREATE DATABASE {name}")
+    db = server.connect(dbname=name, options="-csearch_path=public")
+    db.execute("CREATE EXTENSION coldfront")
+    return db
+
+
+def create_twins(db: psycopg.Connection, name: str) -> None:
+    """Creates a table with a data file, a delete file and undrained changes, and its heap twin."""
+    db.execute(f"CREATE TABLE {name} (id int, v text) USING iceberg; CREATE TABLE {name}_was (LIKE {name})")
+    for statement in "INSERT INTO {} SELECT i, md5(i::text) FROM generate_series(1, 200) AS i", "DELETE FROM {} WHERE id = 1":
+        change(db, name, statement)
+        db.execute("SELECT coldfront.drain(%s)", [name])
+    change(db, name, "UPDATE {} SET v = 'changed' WHERE id = 3")
 
 
 def clone(server: Postgres, name: str, **settings: str) -> Postgres:

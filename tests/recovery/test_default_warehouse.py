@@ -186,6 +186,7 @@ def test_the_warehouse_moves_out_of_the_data_directory(bare: Bare) -> None:
         assert severity == "error" and "pg_basebackup fails" in problem
         setting, _, move, _ = remedy.replace("<new directory>", str(outside)).splitlines()
         db.execute(setting)
+        copy.stop()
     subprocess.run(move, shell=True, check=True)
     with started(copy) as db:
         change(db, "parts", INSERT, *CHANGES)

@@ -220,7 +220,7 @@ def test_the_files_that_stayed_in_a_former_data_directory(bare: Bare) -> None:
     subprocess.run(["cp", "-a", bare.pg.data, moved.data], check=True)
     shutil.rmtree(moved.data / "coldfront/warehouse")
     with started(moved) as db:
-        (remedy,) = {remedy for _, remedy in errors(db)}
+        ((_, _, remedy),) = findings(db, "lake")
         succeeds(moved, remedy)
         shutil.rmtree(bare.warehouse)
         with moved.connect() as again:

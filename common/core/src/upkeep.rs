@@ -63,7 +63,9 @@ pub enum Upkeep {
     RunMark { table: String, uuid: String },
     /// Creates or replaces such a mark.
     SetRunMark { table: String, uuid: String, text: String },
-    /// Renames the files of a default warehouse of release 0.2.0.
+    /// Returns the SHA-256 of a file of the warehouse, in hexadecimal digits.
+    Digest { file: String },
+    /// Gives the tables of the default warehouse the short layout.
     ShortenNames,
     /// Returns `metadata`, a new metadata file with current paths, and `files`, the current path of each given data file.
     Relocate {

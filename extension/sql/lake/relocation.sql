@@ -97,6 +97,10 @@ BEGIN
     UPDATE coldfront_catalog.iceberg_tables
        SET metadata_location = v_new ->> 'metadata', previous_metadata_location = NULL
      WHERE (catalog_name, table_namespace, table_name) = (p.catalog_name, p.table_namespace, p.table_name);
+    PERFORM coldfront._note_move(p_from, v_new ->> 'metadata', v_new -> 'lost_history' = '[]')
+      WHERE p_from IS NOT NULL OR p.metadata_location LIKE '%/coldfront/warehouse/%'
+                                  AND NOT coldfront._is_in_warehouse(p.metadata_location,
+                                                                     coldfront._embedded_warehouse());
 END
 $$;
 
@@ -131,6 +135,7 @@ BEGIN
                 USING HINT = 'See coldfront.check().';
         END;
     END LOOP;
+    PERFORM coldfront._end_move();
 END
 $$;
 

@@ -3,6 +3,9 @@
 CREATE OR REPLACE FUNCTION coldfront._log_commit(p_from text, p_to text) RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', '_log_commit_wrapper';
 
+CREATE OR REPLACE FUNCTION coldfront._log_former_names(p_directory text) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_log_former_names_wrapper';
+
 -- The compactor announces the data files of its next commit, and the files that it is about to remove.
 CREATE OR REPLACE FUNCTION coldfront._log_ahead(p_files text[]) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_log_ahead_wrapper';
@@ -13,8 +16,16 @@ CREATE OR REPLACE FUNCTION coldfront._log_removal(p_files text[]) RETURNS void
 -- engine. It reads only files of the default warehouse, and the caller sees none of their content.
 CREATE OR REPLACE FUNCTION coldfront._follow_catalog_change() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_long text := substring(OLD.metadata_location FROM '^.*/coldfront/warehouse/([^/]+/[^/]+)/metadata/[^/]+$');
 BEGIN
-    PERFORM coldfront._log_commit(OLD.metadata_location, NEW.metadata_location);
+    -- The files of a table that gets the short layout have all been renamed, so standbys need them again.
+    IF v_long IS NOT NULL AND NEW.metadata_location ~ '/coldfront/warehouse/[^/]+/[^/]+$'
+       AND NOT EXISTS (SELECT FROM coldfront.unlogged_directory WHERE directory = '') THEN
+        PERFORM coldfront._log_commit(NULL, NEW.metadata_location), coldfront._log_former_names(v_long);
+    ELSE
+        PERFORM coldfront._log_commit(OLD.metadata_location, NEW.metadata_location);
+    END IF;
     -- A restored dump can name the default warehouse of another server. Its files are then copied by hand, and the
     -- relocation takes them for files that the standbys have.
     INSERT INTO coldfront.unlogged_directory

@@ -193,6 +193,8 @@ CREATE OR REPLACE FUNCTION coldfront._erasure_limits(p_table regclass) RETURNS S
     SELECT 'an erasure does not reach the WAL and its archives, backups, dumps, versions in a bucket, logs, '
            'subscribers, or copies of the rows in other tables'
     UNION ALL
+    SELECT coldfront._former_warehouse_limits(p_table)
+    UNION ALL
     SELECT 'each other server of the mesh has its own heap, statistics, indexes and caches, so repeat the call there'
      WHERE EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_claims')
     UNION ALL

@@ -151,7 +151,8 @@ BEGIN
         RETURN;
     ELSIF starts_with(v_warehouse, '/') THEN
         -- A local directory needs no credentials.
-        IF NOT coldfront._may_write(v_warehouse) THEN
+        RETURN QUERY SELECT * FROM coldfront._check_warehouse_identity();
+        IF NOT FOUND AND NOT coldfront._may_write(v_warehouse) THEN
             problem := format('the server''s operating system user cannot write to %s (coldfront.warehouse)',
                               v_warehouse);
             remedy := format('install -d -o <user of the server> -m 700 %L', v_warehouse);

@@ -22,6 +22,7 @@ BEGIN
                format('SELECT coldfront.purge_dropped_table(%L, %L, %L);', k.schema_name, k.table_name, k.table_uuid)
           FROM coldfront.dropped_tables AS k
          WHERE k.error IS NOT NULL;
+    RETURN QUERY SELECT * FROM coldfront._check_unused_files();
     IF NOT coldfront._warehouse_is_in_data_directory() THEN
         RETURN;
     END IF;

@@ -1,5 +1,5 @@
--- Moves the tables of the embedded lake to a copy of their warehouse. The old location is neither read nor changed, so
--- it may be gone, or belong to a store with other credentials.
+-- Moves the tables of the embedded lake to a copy of their warehouse. The old location is not needed, so it may be
+-- gone, or belong to a store with other credentials. unused_files.sql describes what becomes of it.
 
 -- Raises an error, or with p_allow_missing a warning, if a relocated table lacks a file of any snapshot.
 CREATE OR REPLACE FUNCTION coldfront._require_complete_copy(p_ref text, p_metadata text, p_allow_missing boolean)
@@ -16,6 +16,19 @@ BEGIN
         RAISE EXCEPTION '%', v_problem USING ERRCODE = '58030';
     END IF;
 END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._prepare_move_target(p_from text, p_to text) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    -- A directory that was used before has lost its identity if it was removed, and has now been filled again.
+    SELECT coldfront._accept_warehouse()
+      FROM coldfront_catalog.iceberg_tables, regexp_replace(metadata_location, '^file:/+', '/') AS path
+    HAVING coldfront._warehouse_problem() IS NOT NULL AND NOT bool_or(starts_with(path, p_to || '/'))
+       AND bool_or(starts_with(path, p_from || '/')
+                   AND coldfront._path_exists(p_to || substr(path, length(p_from) + 1)));
+    -- Base backups need short names. The copies get them before any table refers to them, or standbys receive them.
+    SELECT coldfront._upkeep('{"task": "shorten_names"}')
+     WHERE p_to = coldfront._default_warehouse() AND coldfront._warehouse_is_in_data_directory();
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront.relocate_warehouse(p_from text, p_allow_missing boolean DEFAULT false)
@@ -45,6 +58,7 @@ BEGIN
     -- Sessions that still use the old warehouse must not commit, or add its paths to a delta, during the relocation.
     PERFORM coldfront._lock_relation(to_regclass(coldfront._cold_name(foreign_table)))
        FROM coldfront.tiered_views;
+    PERFORM coldfront._prepare_move_target(v_from, v_to);
     FOR v_table IN SELECT t.* FROM coldfront_catalog.iceberg_tables AS t
                     WHERE t.iceberg_type IS DISTINCT FROM 'VIEW'
                       AND coldfront._is_in_former_warehouse(t.metadata_location, v_from)
@@ -73,6 +87,7 @@ BEGIN
     IF NOT FOUND THEN
         RAISE WARNING 'coldfront: no table of this database is in %', v_from;
     END IF;
+    PERFORM coldfront._end_move();
     RETURN v_count;
 END
 $$;

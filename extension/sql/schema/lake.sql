@@ -99,3 +99,19 @@ CREATE TABLE IF NOT EXISTS coldfront.unlogged_directory (directory text PRIMARY 
 COMMENT ON TABLE coldfront.unlogged_directory IS
     'Directories of the default warehouse with files that have not gone through the WAL';
 GRANT SELECT, INSERT, DELETE ON coldfront.unlogged_directory TO coldfront_admin;
+
+CREATE TABLE IF NOT EXISTS coldfront.former_warehouse (
+    table_uuid text,
+    warehouse  text,
+    -- The directory of the table's metadata files, which is the same below both warehouses.
+    directory  text NOT NULL,
+    -- The warehouse that has the table now; NULL if the move has lost some of its snapshots.
+    moved_to   text,
+    -- Whether the files are in the default warehouse, which keeps them until their copies have been verified.
+    is_pending boolean NOT NULL,
+    -- Why the last verification has failed.
+    error      text,
+    PRIMARY KEY (table_uuid, warehouse)
+);
+COMMENT ON TABLE coldfront.former_warehouse IS 'Warehouses that tables have left, and that may still have their files';
+GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.former_warehouse TO coldfront_admin;

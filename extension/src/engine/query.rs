@@ -8,7 +8,7 @@ use coldfront_core::{
     write::is_query,
 };
 
-use super::{client::Interrupts, copy_guard, session};
+use super::{client::Interrupts, copy_guard, session, write};
 use crate::{
     catalog::relocation,
     convert::text_rows,
@@ -68,6 +68,9 @@ fn read_batches(
         relocation::await_relocation();
     }
     session::ensure_connected()?;
+    if scope == Scope::Write && !is_query(sql) {
+        write::admit_raw_sql()?;
+    }
     let unreadable =
         |e: arrow_schema::ArrowError| Error::EngineLost { cause: format!("Could not decode the engine's rows: {e}.") };
     let mut decoder = StreamDecoder::new();

@@ -14,7 +14,10 @@ use super::{
     transaction::{Dirty, Write},
 };
 use crate::{
-    catalog::{embedded, relocation, server_identity},
+    catalog::{
+        embedded::{self, claims, identity},
+        relocation, server_identity,
+    },
     error::Result,
     pg::xact,
 };
@@ -22,6 +25,10 @@ use crate::{
 /// Changes a table on behalf of the command with the ID `command`. The caller holds the table's write lock.
 pub fn apply(table: &TableRef, actions: Vec<Action>, kind: Write, command: u32) -> Result<Written> {
     session::ensure_connected()?;
+    identity::require()?;
+    if embedded::is_used() && actions.iter().any(|action| matches!(action, Action::Create(_))) {
+        claims::expect_new_table();
+    }
     match actions[..] {
         [Action::Create(_) | Action::Drop] => server_identity::refresh().map(drop)?,
         _ => copy_guard::require_writer(table)?,
@@ -53,6 +60,7 @@ pub fn stage(table: &TableRef, rows: Rows) -> Result<Vec<String>> {
 /// Like [`stage`], for rows whose origin decides how their files are written.
 pub fn stage_from(table: &TableRef, rows: Rows, origin: Origin) -> Result<Vec<String>> {
     relocation::await_relocation();
+    identity::require()?;
     copy_guard::require_writer(table)?;
     let files: Vec<String> = session::with(|s| {
         s.refuse_doomed()?;
@@ -64,11 +72,20 @@ pub fn stage_from(table: &TableRef, rows: Rows, origin: Origin) -> Result<Vec<St
     embedded::log::staged(&files).map(|()| files)
 }
 
+/// Must precede a statement of raw SQL that may write files or create a table.
+pub fn admit_raw_sql() -> Result<()> {
+    if embedded::is_used() {
+        claims::expect_new_table();
+    }
+    identity::require()
+}
+
 /// Runs raw SQL that changes `table`, and returns the number of changed rows.
 pub fn exec(sql: &str, table: &TableRef) -> Result<u64> {
     let verb = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     let kind = if matches!(verb.as_str(), "CREATE" | "ALTER" | "DROP") { Write::Unseen } else { Write::Rows };
     session::ensure_connected()?;
+    admit_raw_sql()?;
     copy_guard::require_writer(table)?;
     let rows = session::with(|s| -> Result<u64> {
         s.refuse_doomed()?;

@@ -106,6 +106,10 @@ pub fn engine_autostart() -> bool {
     ENGINE_AUTOSTART.get()
 }
 
+pub fn recovery_window() -> Duration {
+    Duration::from_secs(RECOVERY_WINDOW_S.get().unsigned_abs().into())
+}
+
 /// Interval between drains, or `None` if periodic drains are disabled.
 pub fn drain_every() -> Option<Duration> {
     positive(DRAIN_MS.get()).map(|ms| Duration::from_millis(ms.unsigned_abs().into()))

@@ -214,6 +214,12 @@ fn with_advisory_in<T>(key: i64, mode: u32, f: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Waits for the other transactions that hold a lock now, without blocking later ones.
+pub fn await_holders(key: i64) {
+    // SAFETY: the lock tag is fully initialized.
+    unsafe { pg_sys::WaitForLockers(tag(key), pg_sys::ExclusiveLock as i32, false) };
+}
+
 /// Whether another process that is in a transaction holds a lock.
 pub fn is_held(key: i64) -> bool {
     let mut count = 0;

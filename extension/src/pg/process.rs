@@ -70,6 +70,18 @@ pub fn connect_worker(database: pg_sys::Datum) {
         Some(pg_sys::Oid::from(database.value() as u32)),
         None,
     );
+    override_database_settings();
+}
+
+/// Like [`connect_worker`], also for a database that accepts no connections.
+pub fn connect_worker_even_if_closed(database: pg_sys::Datum) {
+    let (database, flags) = (Oid::from(database.value() as u32), pg_sys::BGWORKER_BYPASS_ALLOWCONN);
+    // SAFETY: only a background worker that has no connection yet calls this.
+    unsafe { pg_sys::BackgroundWorkerInitializeConnectionByOid(database, Oid::INVALID, flags) };
+    override_database_settings();
+}
+
+fn override_database_settings() {
     for (name, value) in [
         (c"role", c"none"),
         (c"search_path", c"pg_catalog, pg_temp"),

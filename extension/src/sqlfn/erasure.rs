@@ -7,7 +7,10 @@ use pgrx::{Spi, datum::Interval, pg_extern, pg_sys};
 use serde::Deserialize;
 
 use crate::{
-    catalog::{embedded::log, extension_version},
+    catalog::{
+        embedded::{identity, log},
+        extension_version,
+    },
     error::{Error, OrRaise, Result},
     pg::{call::Call, catalog, privilege},
     txn,
@@ -65,5 +68,6 @@ fn erase<'a>(table: pg_sys::Oid, name: &str, max_wait: Interval, flags: impl Ite
 
 #[pg_extern]
 fn _log_erasure(table_uuid: &str, location: &str) {
+    identity::verify().or_raise();
     log::erasure(table_uuid, location).or_raise();
 }

@@ -38,6 +38,7 @@ mod unguarded;
 mod upkeep;
 mod vectors;
 mod warehouse;
+mod warehouse_life;
 mod watermark;
 
 /// The version-1 calling convention record, for functions that cannot use `#[pg_extern]`.

@@ -53,6 +53,7 @@ impl Drop for Temporary {
 fn _repair_file(tables: JsonB, path: &str, source: Option<&str>) -> String {
     let tables = serde_json::from_value(tables.0)
         .map_err(|error| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid request: {error}")));
+    embedded::identity::verify().or_raise();
     repair(&Target::new(tables.or_raise(), path).or_raise(), source).or_raise().to_owned()
 }
 

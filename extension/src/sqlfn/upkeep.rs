@@ -4,7 +4,7 @@ use coldfront_core::{frame::Kind, sqlstate, upkeep::Upkeep};
 use pgrx::{JsonB, pg_extern};
 
 use crate::{
-    catalog::{lake, registry, relocation},
+    catalog::{embedded::identity, lake, registry, relocation},
     engine::{
         client::{Interrupts, decode},
         session,
@@ -19,6 +19,9 @@ fn _upkeep(request: JsonB) -> JsonB {
         .or_raise();
     lake::require_configured().or_raise();
     session::ensure_connected().or_raise();
+    if matches!(request, Upkeep::SetOwner { .. }) {
+        identity::require().or_raise();
+    }
     JsonB(session::with(|s| s.upkeep(&request, Interrupts::Serve)).or_raise())
 }
 

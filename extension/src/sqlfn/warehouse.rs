@@ -17,7 +17,11 @@ use coldfront_core::{
 use pgrx::pg_extern;
 
 use crate::{
-    catalog::embedded::{self, log},
+    catalog::embedded::{
+        self, claims,
+        identity::{self, Directory},
+        log,
+    },
     engine::upkeep,
     error::{Error, OrRaise},
     pg::interrupts,
@@ -46,7 +50,16 @@ fn _default_warehouse() -> String {
 
 #[pg_extern]
 fn _log_commit(from: Option<&str>, to: Option<&str>) {
-    if let Some(to) = to.filter(|to| from != Some(to) && log::covers(to)) {
+    let Some(to) = to.filter(|to| from != Some(to)) else { return };
+    if let Some(warehouse) = Directory::containing(to) {
+        // A restored dump names files that may arrive only later.
+        let has_arrived = warehouse::local_path(to).is_some_and(|path| Path::new(path).exists());
+        if has_arrived { warehouse.require() } else { warehouse.verify() }.or_raise();
+    }
+    if from.map(|from| Path::new(from).parent()) != Some(Path::new(to).parent()) {
+        claims::claim_table(to).or_raise();
+    }
+    if log::covers(to) {
         // Without an intact predecessor to compare with, the engine returns all files of the table.
         let may_be_old =
             || from.and_then(warehouse::local_path).is_none_or(|from| checksum::file::verify(Path::new(from)).is_err());
@@ -54,13 +67,24 @@ fn _log_commit(from: Option<&str>, to: Option<&str>) {
     }
 }
 
+/// Makes the standbys remove the former names of the files that were renamed out of a table's directory.
+#[pg_extern]
+fn _log_former_names(directory: &str) {
+    let (root, prefix) = (embedded::default_warehouse(), format!("{directory}/"));
+    let renames = fs::read_to_string(Path::new(&root).with_file_name(warehouse::RENAME_LOG)).unwrap_or_default();
+    let former = renames.lines().filter_map(|line| line.split('\t').next()).filter(|name| name.starts_with(&prefix));
+    log::removal_at_commit(&former.chain([prefix.as_str()]).map(|name| format!("{root}/{name}")).collect::<Vec<_>>());
+}
+
 #[pg_extern]
 fn _log_ahead(locations: Vec<String>) {
+    identity::verify().or_raise();
     log::ahead(&locations).or_raise();
 }
 
 #[pg_extern]
 fn _log_removal(locations: Vec<String>) {
+    identity::verify().or_raise();
     log::removal(&locations);
 }
 
@@ -71,6 +95,7 @@ fn _files_of(metadata: &str) -> Vec<String> {
 
 #[pg_extern]
 fn _log_existing(locations: Vec<String>, bytes_per_second: i64) -> i64 {
+    identity::verify().or_raise();
     let (bytes, paths) = log::existing(&locations, bytes_per_second.unsigned_abs()).or_raise();
     if !paths.is_empty() {
         upkeep::ask::<()>(&Upkeep::Suspect { paths }).or_raise();
@@ -96,6 +121,7 @@ fn _is_on_local_disk(directory: &str) -> bool {
 #[pg_extern]
 fn _complete_file(name: &str, offset: i64, content: &[u8]) {
     let failed = |error| format!("coldfront: could not restore file \"{name}\" of the warehouse: {error}");
+    Directory::default_warehouse().verify().or_raise();
     complete_file(name, offset.unsigned_abs(), content)
         .map_err(|e| Error::value(sqlstate::IO_ERROR, failed(e)))
         .or_raise();
@@ -127,7 +153,12 @@ pub fn take_over_in_upgrade() {
     // The shell that started this server has recorded the working directory of pg_upgrade.
     let old = PathBuf::from(std::env::var_os("PWD").unwrap_or_default()).join(given.or_raise());
     let source = old.join(warehouse::DIRECTORY).display().to_string();
-    let taken = upgrade::take_over(&old, new, interrupts::serve);
+    let taken = match Directory::in_data_directory(&old).mismatch() {
+        // The default warehouse may have been moved out of the data directory on purpose.
+        Some(cause) if old.join(warehouse::DIRECTORY).symlink_metadata().is_ok() => Err(io::Error::other(cause)),
+        _ => upgrade::take_over(&old, new, interrupts::serve),
+    };
+    let taken = taken.and_then(|count| Directory::default_warehouse().adopt().map(|()| count));
     match taken.map_err(|e| failed(format!("take over the warehouse {source}"), e)).or_raise() {
         0 => {}
         count => pgrx::log!("coldfront: took over {count} files from the warehouse {source}"),

@@ -46,6 +46,7 @@ pub fn pre_commit() -> Result<()> {
     // The bookkeeping below assigns a transaction ID too.
     let changes_postgres = xact::has_id() || session::with(|s| s.txn.has_unseen());
     mesh::assert_claims()?;
+    embedded::identity::verify()?;
     record_uuids()?;
     session::with(|s| s.refuse_doomed())?;
     let tables: Vec<TableRef> = publication::call(&Protocol::ChangedTables)?;

@@ -21,7 +21,7 @@ use super::{
     attempt::{attempt, roll_back, try_transaction},
     databases, metrics, reload_config,
     rounds::Rounds,
-    start_worker, status,
+    start_worker, status, sweep,
     visit::Visit,
 };
 use crate::{
@@ -90,9 +90,12 @@ pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
         Rounds::new("marks", gucs::maintenance::leaves_marks).starting_now(gucs::maintenance::mark_period),
         Rounds::new("status", status::is_wanted).every(status::period),
     ];
+    // A sweep belongs to no database.
+    let mut sweeps = Rounds::new("sweep", || true);
+    let due_sweeps = || Vec::from_iter(BackgroundWorker::transaction(sweep::is_due).then_some(pg_sys::InvalidOid));
     loop {
         let pauses = rounds.iter_mut().map(|job| job.advance(|| BackgroundWorker::transaction(databases)));
-        let mut pause = pauses.fold(until_next_round(last), Duration::min);
+        let mut pause = pauses.fold(until_next_round(last), Duration::min).min(sweeps.advance(due_sweeps));
         if is_urgent || !queue.is_empty() {
             pause = pause.min(BACKOFF / 10);
         }

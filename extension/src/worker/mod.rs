@@ -6,6 +6,7 @@
 //! down. It never connects to a database. If the supervisor is killed, the kernel signals its children to exit too.
 
 mod attempt;
+mod census;
 mod children;
 mod commands;
 mod drains;
@@ -24,6 +25,7 @@ mod standby;
 mod statistics;
 mod status;
 mod supervisor;
+pub mod sweep;
 mod upkeep;
 mod verification;
 mod visit;

@@ -9,6 +9,8 @@ pub mod upgrade;
 pub const DIRECTORY: &str = "coldfront/warehouse";
 /// What every location in the default warehouse of any data directory contains.
 pub const INFIX: &str = "/coldfront/warehouse/";
+/// A file beside the default warehouse that has the old and the new name of each file that got the short layout.
+pub const RENAME_LOG: &str = "renamed-files.tsv";
 
 /// The path of a location, which clients write as `/path`, `file:/path` or `file:///path`. It is `None` for a location
 /// in an object store.

@@ -21,8 +21,6 @@ pub const DATA_PATH: &str = "write.data.path";
 /// The longest path below the default warehouse that a base backup accepts.
 const RELATIVE_PATH_MAX_BYTES: usize = 79;
 const SHORT_NAME_CHARS: u32 = 8;
-/// A file beside the default warehouse that records the old and the new name of each renamed file.
-const RENAME_LOG: &str = "renamed-files.tsv";
 
 impl Files {
     /// Chooses an unused location for a new table, and adds the properties that its layout needs.
@@ -65,7 +63,8 @@ impl Files {
         renamed.filter(|renamed| !Path::new(&plain).exists() && Path::new(renamed).exists()).unwrap_or(plain)
     }
 
-    /// Renames the files of a default warehouse of release 0.2.0 to the short layout, including those that no table uses.
+    /// Renames the files of a default warehouse of release 0.2.0, and those that were copied from another warehouse, to the
+    /// short layout, including those that no table uses. The relocation of each table logs its new names.
     ///
     /// A new name depends only on the old one, so [`Self::resolve`] finds each file at any time, for every database. The names
     /// that select a directory for renaming are renamed last, so an interrupted call can be repeated.
@@ -86,7 +85,7 @@ impl Files {
             return Ok(());
         }
         tables.sort_by_key(|table| is_from_0_2(table));
-        let mut log = fs::File::options().create(true).append(true).open(root.with_file_name(RENAME_LOG))?;
+        let mut log = fs::File::options().create(true).append(true).open(root.with_file_name(warehouse::RENAME_LOG))?;
         for table in tables {
             let files = descendants(&table)?;
             let mut names: Vec<&str> = files.iter().filter_map(|file| file.strip_prefix(root).ok()?.to_str()).collect();

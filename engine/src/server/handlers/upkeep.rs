@@ -129,6 +129,14 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             let write = instance.stores.put(&url, text.into());
             Ok(instance.objects.wait(&|| request.is_cancelled(), write).map(Value::from)?)
         }
+        Upkeep::Digest { file } => {
+            if !files()?.contains(&file) {
+                return Err(error::protocol(format!("{file} is not in the warehouse")));
+            }
+            let content = instance.objects.wait(&|| request.is_cancelled(), instance.stores.get(&file))?;
+            let digest = ring::digest::digest(&ring::digest::SHA256, &content);
+            Ok(digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>().into())
+        }
         Upkeep::ShortenNames => files()?.shorten_names().map(Value::from),
         Upkeep::Layout { table, metadata } => {
             // The session's transaction may have created or changed the table.

@@ -5,6 +5,8 @@
 //! files. The new locations are stored at PRE_COMMIT and take effect with PostgreSQL's commit record, so changes to the
 //! heap and to any number of Iceberg tables commit atomically.
 
+pub mod claims;
+pub mod identity;
 pub mod log;
 mod pointer;
 pub mod publish;
@@ -34,6 +36,12 @@ pub fn warehouse() -> String {
 /// Whether the settings select the warehouse whose files go through the WAL.
 pub fn uses_default_warehouse() -> bool {
     is_used() && warehouse() == default_warehouse()
+}
+
+/// FNV-1a in hexadecimal digits. Stored names depend on it, so it must never change.
+fn stable_hash(text: &str) -> String {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    format!("{:016x}", text.bytes().fold(0xcbf2_9ce4_8422_2325, step))
 }
 
 pub fn default_warehouse() -> String {

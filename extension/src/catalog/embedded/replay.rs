@@ -11,6 +11,7 @@ use coldfront_core::{
 };
 use pgrx::{pg_guard, pg_sys};
 
+use super::identity::Directory;
 use crate::{error::Error, pg::wal};
 
 /// The directory of the erasures that this server has replayed, but that its engine has yet to follow. Each is an empty
@@ -47,6 +48,10 @@ unsafe extern "C-unwind" fn redo(reader: *mut pg_sys::XLogReaderState) {
 
 fn apply(warehouse: &Warehouse<'_>, record: &wal::Record<'_>) -> io::Result<()> {
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the record has an unknown format");
+    // The record of an erasure in another warehouse has no directory.
+    if record.info != record::ERASE || !Erasure::decode(record.data).ok_or_else(invalid)?.directory.is_empty() {
+        Directory::default_warehouse().require_for_replay()?;
+    }
     match record.info {
         record::WRITE => warehouse.write(&Part::decode(record.data).ok_or_else(invalid)?),
         record::REMOVE => remove(warehouse, &record::decode_removal(record.data).ok_or_else(invalid)?, record.end),

@@ -1,0 +1,185 @@
+"""Dropped databases and moved tables leave no files in the default warehouse, on the primary or on its standby."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+import recovery
+from bare import Bare
+from conftest import SCRATCH
+from probe import Running, fails, waits_for
+from stack import Postgres, wait_until
+from stored import change, differences
+from warehouse import create_twins, files, findings, metadata_file, new_database
+
+pytestmark = pytest.mark.coldfront
+
+SETTINGS = {**recovery.SETTINGS, "coldfront.drain_ms": "0", "coldfront.maintenance_naptime": "1s", "max_worker_processes": "16"}
+PURGE = "SELECT coldfront.purge_unused_files()"
+RELOCATE = "SELECT coldfront.relocate_warehouse(%s)"
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"unused-files-{os.getpid()}", **SETTINGS) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def standby(bare: Bare) -> Iterator[Postgres]:
+    with recovery.standby_of(bare) as made:
+        yield made
+
+
+@pytest.fixture
+def admin(bare: Bare, standby: Postgres) -> Iterator[psycopg.Connection]:
+    with bare.connect() as db:
+        yield db
+
+
+def has_files(bare: Bare, standby: Postgres, directory: Path) -> list[bool]:
+    with bare.connect() as db:
+        recovery.wait_for_replay(db, standby)
+    return [bool(files(server.data / directory.relative_to(bare.pg.data))) for server in (bare.pg, standby)]
+
+
+def set_window(db: psycopg.Connection, window: str) -> None:
+    db.execute(f"ALTER SYSTEM SET coldfront.recovery_window = '{window}'")
+    db.execute("SELECT pg_reload_conf()")
+
+
+def switch(db: psycopg.Connection, warehouse: object) -> None:
+    db.execute(f"SET coldfront.warehouse = '{warehouse}'")
+    db.execute(f"ALTER DATABASE {db.info.dbname} SET coldfront.warehouse FROM CURRENT")
+
+
+def erasure_notes(db: psycopg.Connection) -> str:
+    notes: list[str] = []
+    db.add_notice_handler(lambda notice: notes.append(notice.message_primary))
+    db.execute("CALL coldfront.erase_deleted_rows('t', dry_run => true, no_other_writers => true)")
+    return "\n".join(notes)
+
+
+def test_a_dropped_database_is_reported_and_removed_after_the_window(bare: Bare, standby: Postgres, admin: psycopg.Connection) -> None:
+    create_twins(admin, "neighbor")
+    with new_database(bare.pg, "dropped") as db:
+        create_twins(db, "t")
+        directory = metadata_file(db, "t").parent
+    admin.execute("DROP DATABASE dropped")
+    wait_until("a sweep", lambda: list(bare.warehouse.rglob("dropped-at-*")))
+    ((severity, problem, _),) = findings(admin, "warehouse")
+    assert severity == "warning" and directory.name in problem and has_files(bare, standby, directory) == [True, True]
+    set_window(admin, "0")
+    try:
+        wait_until("the removal", lambda: not list(bare.warehouse.rglob("dropped-at-*")))
+    finally:
+        set_window(admin, "7d")
+    assert has_files(bare, standby, directory) == [False, False]
+    assert findings(admin, "warehouse") == differences(admin, "neighbor") == []
+
+
+def test_a_closed_template_keeps_the_files_of_its_dropped_original(bare: Bare, standby: Postgres, admin: psycopg.Connection) -> None:
+    with new_database(bare.pg, "original") as db:
+        create_twins(db, "t")
+        directory = metadata_file(db, "t").parent
+    admin.execute("CREATE DATABASE closed TEMPLATE original IS_TEMPLATE true ALLOW_CONNECTIONS false")
+    admin.execute("DROP DATABASE original")
+    assert admin.execute(PURGE).fetchone() == (0,)
+    admin.execute("CREATE DATABASE third TEMPLATE closed")
+    admin.execute("ALTER DATABASE closed IS_TEMPLATE false")
+    admin.execute("DROP DATABASE closed")
+    assert admin.execute(PURGE).fetchone() == (0,)
+    with bare.connect(dbname="third", options="-csearch_path=public") as db:
+        assert differences(db, "t") == []
+    admin.execute("DROP DATABASE third")
+    ((_, _, remedy),) = findings(admin, "warehouse")
+    assert admin.execute(remedy).fetchone()[0] > 0 and has_files(bare, standby, directory) == [False, False]
+
+
+def test_files_of_unknown_origin_go_only_on_request(bare: Bare, admin: psycopg.Connection) -> None:
+    create_twins(admin, "model")
+    stray = bare.warehouse / "leftover"
+    subprocess.run(["cp", "-a", metadata_file(admin, "model").parent, stray], check=True)
+    ((_, problem, remedy),) = wait_until("the report", lambda: findings(admin, "warehouse"))
+    assert "no database uses" in problem and files(stray)
+    admin.execute("CREATE ROLE operator IN ROLE coldfront_admin; SET ROLE operator")
+    fails(admin, remedy, "42501")
+    admin.execute("RESET ROLE")
+    admin.execute(remedy)
+    assert not stray.exists() and findings(admin, "warehouse") == differences(admin, "model") == []
+
+
+def test_a_table_that_is_being_created_keeps_its_files(bare: Bare, admin: psycopg.Connection) -> None:
+    with bare.connect() as db:
+        with db.transaction():
+            create_twins(db, "fresh")
+            with db.transaction(force_rollback=True):
+                fails(db, PURGE, "25001")
+            purge = Running(bare.connect(), PURGE)
+            waits_for(admin, purge.pid, "Lock")
+        purge.works()
+        assert differences(db, "fresh") == []
+
+
+def test_a_move_out_removes_the_former_files_and_a_move_back_reaches_the_standby(bare: Bare, standby: Postgres) -> None:
+    outside = bare.pg.dir / "outside"
+    with new_database(bare.pg, "moving") as db:
+        create_twins(db, "t")
+        directory = metadata_file(db, "t").parent
+        subprocess.run(["cp", "-aT", bare.warehouse, outside], check=True)
+        switch(db, outside)
+        assert db.execute(RELOCATE, [str(bare.warehouse)]).fetchone() == (1,)
+        wait_until("the removal", lambda: not directory.exists())
+        assert has_files(bare, standby, directory) == [False, False]
+        assert differences(db, "t") == [] and "former warehouse" not in erasure_notes(db)
+
+        # This table has the long names of a warehouse outside the data directory.
+        create_twins(db, "long")
+        for name in directory.name, "public":
+            subprocess.run(["cp", "-a", outside / name, bare.warehouse], check=True)
+        switch(db, "")
+        assert db.execute(RELOCATE, [str(outside)]).fetchone() == (2,)
+        shutil.rmtree(outside)
+        assert f"former warehouse {outside}," in erasure_notes(db)
+    for server in bare.pg, standby:
+        with server.connect(dbname="moving", options="-csearch_path=public") as db, bare.connect() as primary:
+            recovery.wait_for_replay(primary, standby)
+            assert differences(db, "t") == differences(db, "long") == findings(db, "files") == findings(db, "warehouse") == []
+
+
+def test_the_automatic_relocation_of_a_copied_warehouse_removes_the_former_files(bare: Bare, standby: Postgres) -> None:
+    with new_database(bare.pg, "copied") as db:
+        create_twins(db, "t")
+        directory = metadata_file(db, "t").parent
+        subprocess.run(["cp", "-aT", bare.warehouse, bare.pg.dir / "copied"], check=True)
+        switch(db, bare.pg.dir / "copied")
+    with bare.connect(dbname="copied", options="-csearch_path=public") as db:
+        change(db, "t", "DELETE FROM {} WHERE id = 2")
+        wait_until("the removal", lambda: not directory.exists())
+        assert has_files(bare, standby, directory) == [False, False] and differences(db, "t") == []
+
+
+def test_files_that_are_renamed_while_in_use_reach_the_standby() -> None:
+    """A table keeps its long names while the warehouse is a link, and gets short ones once that is in the data directory."""
+    with Bare(SCRATCH / f"renamed-files-{os.getpid()}", **SETTINGS) as site, recovery.standby_of(site) as standby:
+        subprocess.run(["mkdir", "-p", site.pg.dir / "disk", site.warehouse.parent], check=True, cwd="/", **site.pg.run_as())
+        site.warehouse.symlink_to(site.pg.dir / "disk")
+        with site.connect() as db:
+            db.execute(f"SET coldfront.warehouse = '{site.pg.dir}/disk'")
+            create_twins(db, "t")
+            db.execute("RESET coldfront.warehouse")
+            db.execute(RELOCATE, [f"{site.pg.dir}/disk"])
+            assert "/metadata/" in str(metadata_file(db, "t"))
+        site.warehouse.unlink()
+        (site.pg.dir / "disk").rename(site.warehouse)
+        with site.connect() as db, standby.connect() as reader:
+            change(db, "t", "DELETE FROM {} WHERE id = 2")
+            recovery.wait_for_replay(db, standby)
+            assert "/metadata/" not in str(metadata_file(db, "t"))
+            assert differences(reader, "t") == [] and not files(standby.data / "coldfront/warehouse/public")

@@ -1,0 +1,84 @@
+"""The removal of unused directories from the default warehouse believes neither the claims nor the record of a move."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+import recovery
+from bare import Bare
+from conftest import SCRATCH
+from probe import fails
+from stack import wait_until
+from stored import differences
+from warehouse import create_twins, files, findings, metadata_file, new_database
+
+pytestmark = pytest.mark.coldfront
+
+SETTINGS = {**recovery.SETTINGS, "coldfront.drain_ms": "0", "coldfront.recovery_window": "0", "coldfront.maintenance_naptime": "1s"}
+PURGE = "SELECT coldfront.purge_unused_files()"
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    with Bare(SCRATCH / f"false-claims-{os.getpid()}", **SETTINGS) as made:
+        yield made
+
+
+@pytest.mark.parametrize("holder", ["999999", "moved"])
+def test_a_false_claim_removes_no_file_in_use(bare: Bare, holder: str) -> None:
+    with new_database(bare.pg, f"as_{holder}") as db:
+        create_twins(db, "t")
+        before = bare.files()
+        (oid,) = db.execute("SELECT oid FROM pg_database WHERE datname = current_database()").fetchone()
+        (claims,) = bare.warehouse.glob(f"coldfront-claims/*/{oid}")
+        forged = claims.rename(claims.with_name(holder))
+        wait_until("a sweep", lambda: not forged.exists())
+        assert bare.files() == before and list(claims.iterdir()) and differences(db, "t") == []
+
+
+def test_nothing_is_removed_while_a_database_cannot_be_examined(bare: Bare) -> None:
+    with new_database(bare.pg, "dropped") as db:
+        create_twins(db, "t")
+        directory = metadata_file(db, "t").parent
+    with new_database(bare.pg, "locked") as holder, bare.connect() as db:
+        with holder.transaction():
+            holder.execute("LOCK coldfront_catalog.iceberg_tables")
+            db.execute("DROP DATABASE dropped")
+            assert 'database "locked" could not be examined' in str(fails(db, PURGE, "55000"))
+            ((_, _, remedy),) = findings(db, "warehouse")
+            assert files(directory)
+        db.execute(remedy)
+        assert not directory.exists() and findings(db, "warehouse") == []
+
+
+@pytest.mark.parametrize("fault", ["flipped_bit", "missing_file", "false_record"])
+def test_the_former_files_stay_unless_the_copy_equals_them(bare: Bare, fault: str) -> None:
+    outside = bare.pg.dir / fault
+    with new_database(bare.pg, fault) as db:
+        create_twins(db, "t")
+        directory = metadata_file(db, "t").parent
+        before, copy = files(directory), ["cp", "-aT", bare.warehouse, outside]
+        subprocess.run(copy, check=True)
+        victim = outside / max(directory.rglob("*.parquet"), key=lambda file: file.stat().st_size).relative_to(bare.warehouse)
+        db.execute(f"SET coldfront.warehouse = '{outside}'")
+        with db.transaction():
+            db.execute("SELECT coldfront.relocate_warehouse(%s)", [str(bare.warehouse)])
+            if fault == "flipped_bit":
+                content = bytearray(victim.read_bytes())
+                content[len(content) // 2] ^= 1
+                victim.write_bytes(content)
+            elif fault == "missing_file":
+                victim.unlink()
+            else:
+                db.execute("UPDATE coldfront.former_warehouse SET moved_to = moved_to || '/elsewhere'")
+        ((severity, _, remedy),) = wait_until("the report", lambda: findings(db, "warehouse"))
+        db.execute(remedy)
+        assert severity == "error" and files(directory) == before
+        subprocess.run(copy, check=True)
+        db.execute("UPDATE coldfront.former_warehouse SET moved_to = %s", [str(outside)])
+        assert any(str(bare.warehouse) in note for (note,) in db.execute("SELECT coldfront._erasure_limits('t')"))
+        db.execute(remedy)
+        assert not directory.exists() and differences(db, "t") == findings(db, "warehouse") == []
