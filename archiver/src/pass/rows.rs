@@ -25,12 +25,7 @@ const BATCH_ROWS: (i64, i64) = (5_000, 490_000);
 const SHRINK_ROUNDS: usize = 3;
 
 pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
-    let outcome = visit_tiers(work, lifecycle).await;
-    // During a first pass, expired rows could only be deleted one by one. Right after it, they go as whole files.
-    if matches!(outcome, Ok(false)) && is_in_first_pass(work).await? {
-        return Ok(());
-    }
-    let outcome = outcome.map(drop);
+    let outcome = visit_tiers(work, lifecycle).await.map(drop);
     // A long transaction, or another program's row that violates a key, can stop the other steps in every pass. Neither
     // may keep rows past their retention.
     let is_violation = |error: &Error| error.sqlstate().is_some_and(|state| state.starts_with("23"));
@@ -40,13 +35,6 @@ pub async fn run(work: &mut Work<'_>, lifecycle: &Lifecycle) -> Result<()> {
         expire::all_rows(work).await?;
     }
     outcome
-}
-
-async fn is_in_first_pass(work: &mut Work<'_>) -> Result<bool> {
-    let query = "SELECT EXISTS (SELECT FROM coldfront._leaf_tables(to_regclass(format('%I.%I', $1, $2))) AS t \
-                 WHERE coldfront._hides_lake(t))";
-    let query = sqlx::query_scalar(query).bind(&work.table.schema).bind(&work.table.name);
-    Ok(query.fetch_one(&mut work.connection).await.during("looking for a first pass")?)
 }
 
 /// Returns false if the pass has stopped early.
