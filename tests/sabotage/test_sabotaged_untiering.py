@@ -63,6 +63,31 @@ def test_false_progress_and_a_false_summary_lose_no_row(db, by_rows, call):
     assert_untiers(db, call)
 
 
+@pytest.mark.parametrize("call", [UNTIER, f"DO $$BEGIN {UNTIER}; END$$"], ids=["batches", "rewrite"])
+def test_a_cutoff_that_hides_the_cold_rows_does_not_give_them_up(db, by_rows, call):
+    db.execute("SELECT coldfront._write_row_cutoff('t', '-infinity')")
+    hint = fails(db, call, "XX001").diag.message_hint
+    db.execute(hint.removeprefix("As a superuser, run ").removesuffix("."))
+    assert_untiers(db, call)
+
+
+def test_a_rewrite_that_loses_a_row_is_undone(db, by_rows):
+    db.execute(f"""
+        CREATE FUNCTION lose_row() RETURNS event_trigger LANGUAGE plpgsql AS $$
+        BEGIN
+            IF NOT coldfront._is_real('{by_rows}') THEN
+                DELETE FROM {by_rows} WHERE id = 1;
+            END IF;
+        END $$;
+        CREATE EVENT TRIGGER lose_row ON ddl_command_end WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION lose_row()""")
+    try:
+        assert "has only 99 of its 100 rows" in str(fails(db, f"DO $$BEGIN {UNTIER}; END$$", "XX001"))
+    finally:
+        db.execute("DROP EVENT TRIGGER lose_row")
+    assert_equals_twin(db)
+    assert_untiers(db)
+
+
 def test_an_old_snapshot_cannot_remove_the_cold_tier(stack, db, schema, archiver, by_rows):
     """That snapshot sees an empty lake and a finished restore, but a pass has moved the rows again."""
     while value(db, RESTORE) is None:

@@ -170,6 +170,7 @@ DECLARE
 BEGIN
     -- In a copy of the database, they would be hot rows that the original has archived since.
     PERFORM coldfront._require_file_owner(v_entry.iceberg_table, coldfront._lake_token(v_entry.iceberg_table));
+    PERFORM coldfront._require_only_copies(p_table) WHERE coldfront._hides_lake(p_table);
     IF coldfront._as_owner(p_table, format('SELECT %s LIMIT 1', v_rows)) = 0 THEN
         RETURN;
     END IF;

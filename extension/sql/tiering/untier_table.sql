@@ -45,6 +45,24 @@ BEGIN
 END
 $$;
 
+-- Brings all rows of a locked table into a new heap, which gives up its cold tier. The first count comes from the
+-- manifests and not from the scan that the rewrite uses.
+CREATE OR REPLACE FUNCTION coldfront._rewrite_as_heap(p_table regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
+DECLARE
+    v_before bigint;
+    v_after  bigint;
+BEGIN
+    EXECUTE format('SELECT count(*) FROM ONLY %s', p_table) INTO v_before;
+    EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
+    EXECUTE format('SELECT count(*) FROM ONLY %s', p_table) INTO v_after;
+    IF v_after < v_before THEN
+        RAISE EXCEPTION 'coldfront: the new heap of % has only % of its % rows', p_table, v_after, v_before
+            USING ERRCODE = 'XX001', HINT = 'No row was changed. Call coldfront.untier_table() again.';
+    END IF;
+END
+$$;
+
 -- Ends tiering in the caller's transaction.
 CREATE OR REPLACE FUNCTION coldfront._do_untier_at_once(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -80,7 +98,7 @@ BEGIN
         PERFORM coldfront._request_locks(ARRAY[v_table::oid]), coldfront._drop_abandoned_indexes(v_table);
         PERFORM coldfront._insert_hidden_rows(v_table);
         PERFORM coldfront._note_untiering(v_table, pg_current_xact_id()::text::bigint);
-        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', v_table);
+        PERFORM coldfront._rewrite_as_heap(v_table);
     END LOOP;
     DELETE FROM coldfront.partition_config
      WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
