@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Iterator
 from itertools import count
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -213,6 +215,20 @@ def test_the_only_running_server_still_removes_orphans(bare: Bare, event: str) -
 
 
 @pytest.mark.parametrize("bare", [OFTEN | {"coldfront.warehouse": ""}], indirect=True)
+def test_a_damaged_mark_does_not_make_a_server_a_clone(bare: Bare) -> None:
+    with bare.connect() as db:
+        has_marked(db)
+        warehouse = Path(db.execute("SHOW coldfront.warehouse").fetchone()[0].removeprefix("file://"))
+    bare.pg.stop()
+    (marks,) = (path for path in warehouse.glob("coldfront/owners/metadata/*") if b'"beat"' in path.read_bytes())
+    # A higher beat than the recorded one would mean that the data directory was copied while that run went on.
+    marks.write_bytes(re.sub(rb'(?<="beat": )\d', lambda digit: b"9" + digit[0], marks.read_bytes()))
+    bare.pg.start()
+    with bare.connect() as db:
+        has_marked(db)
+        assert not (bare.pg.data / "coldfront.clone").exists()
+
+
 def test_the_default_warehouse_has_no_marks(bare: Bare) -> None:
     with bare.connect() as db:
         assert_removes_orphans(bare.pg, db)

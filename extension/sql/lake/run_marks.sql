@@ -99,7 +99,7 @@ DECLARE
 BEGIN
     v_text := coldfront._access_marks(p_owner, NULL);
     -- A power cut can leave a new file empty.
-    RETURN CASE WHEN v_text IS JSON OBJECT THEN v_text::jsonb ELSE '{}' END;
+    RETURN CASE WHEN v_text IS JSON OBJECT THEN v_text::jsonb - 'coldfront-checksum' ELSE '{}' END;
 EXCEPTION WHEN insufficient_privilege OR invalid_authorization_specification THEN
     -- S3 denies access to a missing object unless the client may list the bucket. And a REST catalog can drop a table
     -- whose store rejects this server.

@@ -5,6 +5,7 @@
 //! has derived from it, and a good copy from some other intact file.
 
 pub mod file;
+pub mod mark;
 pub mod parquet;
 pub mod seal;
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use coldfront_core::checksum::mark;
 use uuid::Uuid;
 
 use crate::embedded::contents::unless_lost;
@@ -11,15 +12,15 @@ use crate::embedded::{Error, Files, Result};
 impl Files {
     /// The database that the mark of a table names.
     pub fn owner(&self, table_uuid: &str) -> Result<Option<String>> {
-        let mark = unless_lost(self.read(&self.owner_mark(table_uuid)?))?;
-        Ok(mark.map(|mark| String::from_utf8_lossy(&mark).into_owned()))
+        let url = self.owner_mark(table_uuid)?;
+        Ok(unless_lost(self.read(&url))?.and_then(|file| mark::decode(&url, &file)))
     }
 
     /// Returns the location of the mark.
     pub fn set_owner(&self, table_uuid: &str, owner: &str) -> Result<String> {
-        let mark = self.owner_mark(table_uuid)?;
-        self.replace(&mark, owner.as_bytes())?;
-        self.sync(&BTreeSet::from([mark.clone()])).map(|()| mark)
+        let url = self.owner_mark(table_uuid)?;
+        self.replace(&url, &mark::encode(&url, owner))?;
+        self.sync(&BTreeSet::from([url.clone()])).map(|()| url)
     }
 
     /// Marks are outside the locations of tables, where orphan removal does not reach them. They are named like the

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use coldfront_core::checksum::mark;
 use coldfront_core::frame::{Failure, Frame, Kind, Scope};
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
@@ -119,14 +120,14 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             let read = async {
                 match instance.stores.get(&url).await {
                     Err(error) if error.is_missing() => Ok(Value::Null),
-                    found => found.map(|text| String::from_utf8_lossy(&text).into()),
+                    found => found.map(|file| mark::decode(&url, &file).into()),
                 }
             };
             Ok(instance.objects.wait(&|| request.is_cancelled(), read)?)
         }
         Upkeep::SetRunMark { table, uuid, text } => {
             let url = run_mark(&instance, request, &table, &uuid)?;
-            let write = instance.stores.put(&url, text.into());
+            let write = instance.stores.put(&url, mark::encode(&url, &text).into());
             Ok(instance.objects.wait(&|| request.is_cancelled(), write).map(Value::from)?)
         }
         Upkeep::Digest { file } => {
