@@ -339,7 +339,8 @@ def test_a_round_reads_only_what_is_new(db, env, table, compactor):
         wait_until("the files to be merged", lambda: any("5 files became 1" in said["message"] for said in serving.rounds(f"cp.{table}")), 30, serving.log)
         merged = next(said for said in serving.rounds(f"cp.{table}") if "5 files became 1" in said["message"])
     # The table, its manifest list and the new manifest; five files; file, manifest and manifest list written; the commit.
-    assert merged["requests"] <= 12, merged
+    # The check of the commit reads the three new files back, and asks twice for the size of the data file.
+    assert merged["requests"] <= 18, merged
     same_everywhere(db, env, table)
 
 

@@ -16,6 +16,33 @@ pub async fn lock_table(connection: &mut PgConnection, relation: &Relation) -> R
     if taken { Ok(()) } else { Err(Error::Busy(relation.to_string())) }
 }
 
+/// The identity of a task or an erasure: a lock with a random key, on the connection that has [locked](lock_table) its tables.
+///
+/// The steps of a job use other connections. If that one ends, another compactor may take the job's files for orphans.
+#[derive(Debug, Clone, Copy)]
+pub struct Job(i64);
+
+impl Job {
+    pub async fn begin(connection: &mut PgConnection) -> Result<Self> {
+        let job = Self(coldfront_lake::commit::random_id());
+        let lock = sqlx::query("SELECT coldfront._session_lock($1)").bind(job.0);
+        lock.execute(connection).await.during("beginning a job")?;
+        Ok(job)
+    }
+
+    pub async fn end(self, connection: &mut PgConnection) -> Result<()> {
+        let unlock = sqlx::query("SELECT coldfront._session_unlock($1)").bind(self.0);
+        unlock.execute(connection).await.during("ending a job")?;
+        Ok(())
+    }
+
+    /// `connection` must not be the one on which the job began.
+    pub async fn is_running(self, connection: &mut PgConnection) -> Result<bool> {
+        let is_free = sqlx::query_scalar::<_, bool>("SELECT coldfront._try_session_lock($1)").bind(self.0);
+        Ok(!is_free.fetch_one(connection).await.during("checking that the job still holds its locks")?)
+    }
+}
+
 /// Stops the compactor that the server started in this database. Returns false if there is none.
 pub async fn stop_automatic(connection: &mut PgConnection) -> Result<bool> {
     let stop = sqlx::query_scalar("SELECT coldfront._stop_auto_maintenance()");

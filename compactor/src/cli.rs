@@ -158,6 +158,9 @@ pub struct PolicyArgs {
     /// Encode every data file anew, for example after a change of the table's codec or encoding
     #[arg(long)]
     pub rewrite_all: bool,
+    /// Accept a snapshot whose summary counts more files than its manifests list, and correct that summary
+    #[arg(long)]
+    pub recount: bool,
     /// Sort rewritten files by this column; may be given more than once [default: the table's sort order]
     #[arg(long = "sort-by")]
     pub sort_by: Vec<String>,

@@ -105,6 +105,14 @@ pub async fn pins(connection: &mut PgConnection, relation: &Relation) -> Result<
     Ok(pins.fetch_all(connection).await.during(format!("reading the pinned snapshots of {relation}"))?)
 }
 
+/// Whether a relation still uses the Iceberg table that has this name and this UUID.
+pub async fn is_registered(connection: &mut PgConnection, relation: &Relation, uuid: Option<&String>) -> Result<bool> {
+    let query = "SELECT EXISTS (SELECT FROM coldfront.tiered_views \
+                 WHERE iceberg_table = $1 AND (lower(table_uuid) <> lower($2)) IS NOT TRUE)";
+    let ask = sqlx::query_scalar(query).bind(&relation.reference).bind(uuid.cloned());
+    Ok(ask.fetch_one(connection).await.during(format!("looking for {relation} in the registry"))?)
+}
+
 /// Waits until a running commit to the table has been published. The key is that of the extension's `locks::commits_xact`.
 pub async fn await_commit(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
     let wait = sqlx::query("SELECT coldfront._share_lock(hashtextextended('coldfront_commit:' || $1, 0))");

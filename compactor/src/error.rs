@@ -48,6 +48,11 @@ impl Error {
         matches!(self, Self::Database(error) if matches!(error.sqlstate().as_deref(), Some("55P03" | "55006")))
     }
 
+    /// Returns true if a step has refused to go on, because its evidence contradicted it.
+    pub fn is_failed_check(&self) -> bool {
+        matches!(self, Self::Stated { sqlstate, .. } if *sqlstate == coldfront_core::sqlstate::DATA_CORRUPTED)
+    }
+
     /// The message with all its causes, and the server's hint.
     pub fn chain(&self) -> String {
         database::chain(self)

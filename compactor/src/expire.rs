@@ -19,8 +19,10 @@ use iceberg::spec::{MAIN_BRANCH, ManifestFile, Operation, Snapshot, SnapshotRef,
 
 use crate::db;
 use crate::error::{Error, Result};
+use crate::evidence::{counts, removal};
 use crate::failpoint;
 use crate::metrics;
+use crate::names::Names;
 use crate::policy::Policy;
 use crate::readers;
 use crate::retention;
@@ -60,6 +62,8 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
         let count = chosen.count();
         return Ok(Outcome::nothing(format!("would expire {count} snapshots and {} references", chosen.refs.len())));
     }
+    // The snapshots that expire may be the last ones with rows that the current one has lost.
+    removal::require_whole(work, &head).await?;
     failpoint::reach(failpoint::PLANNED).await;
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
@@ -103,6 +107,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
             )
         }
         None => {
+            removal::require_unused(&mut connection, work, &[&files.data, &files.metadata]).await?;
             let removed =
                 catalog.remove_files(&files.data).await?.objects + catalog.remove_files(&files.metadata).await?.objects;
             (removed, format!("{expired} snapshots expired, {removed} files removed"))
@@ -260,10 +265,10 @@ async fn unreferenced(
     })
     .await?;
     if !candidates.is_empty() {
-        each_file(work, live.values(), false, |path| {
-            candidates.remove(path);
-        })
-        .await?;
+        // Two manifests may spell the URL of one file differently.
+        let mut needed = Names::default();
+        each_file(work, live.values(), false, |path| needed.add(path)).await?;
+        candidates.retain(|path| !needed.has(path));
     }
     let live_statistics: HashSet<&str> = after
         .statistics_iter()
@@ -352,7 +357,7 @@ async fn expired_manifests(
         let mut lists = futures::stream::iter(batch)
             .map(|snapshot| async move {
                 match reader.manifests(metadata, snapshot).await {
-                    Err(error) if is_lost(&error) => Ok(Vec::new()),
+                    Err(error) if error.is_lost() => Ok(Vec::new()),
                     other => other,
                 }
             })
@@ -383,21 +388,19 @@ async fn each_file(
     let mut reads = futures::stream::iter(manifests)
         .map(|manifest| async move {
             match reader.manifest(manifest).await {
-                Err(error) if expired && is_lost(&error) => Ok(None),
-                other => other.map(Some),
+                // The files that an unreadable manifest of an expired snapshot names are left to the orphan task.
+                Err(error) if expired && error.is_lost() => Ok(None),
+                other => other.map(|content| Some((manifest, content))),
             }
         })
         .buffer_unordered(CONCURRENCY);
-    while let Some(content) = reads.try_next().await? {
-        let entries = content.iter().flat_map(|content| &content.entries);
-        for entry in entries.filter(|entry| expired || entry.is_alive()) {
-            visit(entry.file_path());
+    while let Some(read) = reads.try_next().await? {
+        let Some((manifest, content)) = read else { continue };
+        let entries = content.entries.iter().filter(|entry| expired || entry.is_alive());
+        if !expired {
+            counts::check_manifest(work, manifest, entries.clone().count())?;
         }
+        entries.for_each(|entry| visit(entry.file_path()));
     }
     Ok(())
-}
-
-/// The files that an unreadable manifest of an expired snapshot names are left to the orphan task.
-fn is_lost(error: &coldfront_lake::LakeError) -> bool {
-    error.is_missing() || matches!(error, coldfront_lake::LakeError::Damaged { .. })
 }

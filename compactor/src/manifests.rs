@@ -8,10 +8,13 @@ use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change};
 use coldfront_lake::manifest::needs_repair;
 use coldfront_lake::metadata::{Loaded, writable};
+use coldfront_lake::view::Viewer;
 use futures::TryStreamExt;
-use iceberg::spec::{ManifestFile, Operation, TableMetadata};
+use iceberg::spec::{ManifestFile, Operation, SnapshotRef, TableMetadata};
 
 use crate::error::{Error, Result};
+use crate::evidence::counts;
+use crate::evidence::rewrite::{self, Parent};
 use crate::failpoint;
 use crate::policy::Policy;
 use crate::work::{Outcome, Work};
@@ -25,12 +28,16 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     // This also fills the cache, which shortens the time for which the write lock is held.
     let invalid = find_invalid(work, &manifests).await?;
     let mut chosen = choose(&head.metadata, &manifests, &invalid, policy);
-    if chosen.is_empty() {
+    let is_miscounted = |snapshot: &SnapshotRef| counts::shortfall(snapshot, &manifests).is_some();
+    let recounts = work.recounts && head.metadata.current_snapshot().is_some_and(is_miscounted);
+    if chosen.is_empty() && !recounts {
         return Ok(Outcome::nothing("nothing to do"));
     }
     if work.dry_run {
         return Ok(Outcome::nothing(format!("would rewrite {} of {} manifests", chosen.len(), manifests.len())));
     }
+    let mut viewer = Viewer::default();
+    let mut view = viewer.view(&work.reader, &head).await?;
     failpoint::reach(failpoint::PLANNED).await;
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
@@ -41,21 +48,25 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     loop {
         if !std::mem::take(&mut is_first) || !work.is_fresh(&head) {
             head = work.load().await?;
-            manifests = work.reader.current_manifests(&head.metadata).await?;
+            view = viewer.view(&work.reader, &head).await?;
+            manifests = view.manifests.clone();
             chosen = choose(&head.metadata, &manifests, &invalid, policy);
         }
-        if chosen.is_empty() {
+        if chosen.is_empty() && !recounts {
             claim.release().await?;
             return Ok(Outcome::nothing("nothing to do"));
         }
         let change = Change {
             operation: Some(Operation::Replace),
             rewritten: chosen.clone(),
+            totals: Some(view.totals),
             notes: HashMap::from([("coldfront.task".to_owned(), "rewrite-manifests".to_owned())]),
             ..Change::default()
         };
         let prepared = commit::build(&work.reader, &work.relation.id, &head, change).await?;
         failpoint::reach(failpoint::PREPARED).await;
+        let parent = Parent { metadata: &head.metadata, viewer: &viewer, view: &view };
+        let prepared = rewrite::with_same_files(work, &parent, prepared).await?;
         if let Some(after) = commits.send::<Error>(prepared, claim.is_held()).await? {
             failpoint::reach(failpoint::COMMITTED).await;
             claim.release().await?;

@@ -48,6 +48,13 @@ pub async fn refuse_shared(work: &Work<'_>, directory: &str) -> Result<()> {
     }
 }
 
+/// Returns another table that keeps its files in the directory of an object.
+pub async fn owner_of(work: &Work<'_>, url: &str) -> Result<Option<TableId>> {
+    let all = work.locations.get_or_try_init(|| locations(work)).await?;
+    let directory = url.rsplit_once('/').map_or("", |(directory, _)| directory);
+    Ok(all.iter().find(|used| used.table != work.relation.id && used.has(directory)).map(|used| used.table.clone()))
+}
+
 impl TableDirectory {
     fn has(&self, directory: &str) -> bool {
         ObjectUrl::parse(&self.directory).identity() == ObjectUrl::parse(directory).identity()

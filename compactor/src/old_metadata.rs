@@ -11,6 +11,7 @@ use coldfront_lake::store::ObjectUrl;
 use futures::TryStreamExt;
 
 use crate::error::Result;
+use crate::evidence::removal;
 use crate::failpoint;
 use crate::metrics;
 use crate::neighbors;
@@ -68,6 +69,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let still: HashSet<&str> = replaced(&found, &now).into_iter().map(|file| file.url.as_str()).collect();
     let old: Vec<String> =
         old.into_iter().filter(|file| still.contains(file.url.as_str())).map(|file| file.url.clone()).collect();
+    removal::require_unused(&mut connection, work, &[&old]).await?;
     let removed = work.catalog.remove_files(&old).await?;
     Ok(Outcome::done(
         format!("{} of {} old metadata files removed", removed.objects, old.len()),

@@ -8,19 +8,18 @@
 use coldfront_program::output;
 use coldfront_program::progress::Progress;
 use std::collections::HashSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use chrono::Utc;
-use coldfront_lake::LakeError;
 use coldfront_lake::metadata::{Loaded, writable};
-use coldfront_lake::store::ObjectUrl;
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{SnapshotRef, TableMetadata};
 
 use crate::claim::block_exports;
 use crate::error::{Error, Result};
+use crate::evidence::{counts, removal};
 use crate::failpoint;
 use crate::metrics;
+use crate::names::Names;
 use crate::neighbors::{self, is_below};
 use crate::policy::Policy;
 use crate::readers;
@@ -31,26 +30,6 @@ use crate::work::{Outcome, Work};
 const CONCURRENCY: usize = 32;
 /// The number of objects to remove between updates of the progress bar.
 const REMOVE_BATCH: usize = 10_000;
-
-/// A set of object names, stored as hashes. A collision only causes an orphan to be kept.
-#[derive(Default)]
-struct Names(HashSet<u64>);
-
-impl Names {
-    fn hash(url: &str) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        ObjectUrl::parse(url).identity().hash(&mut hasher);
-        hasher.finish()
-    }
-
-    fn add(&mut self, url: &str) {
-        self.0.insert(Self::hash(url));
-    }
-
-    fn has(&self, url: &str) -> bool {
-        self.0.contains(&Self::hash(url))
-    }
-}
 
 /// The objects that retained metadata references.
 #[derive(Default)]
@@ -114,6 +93,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     let progress = Progress::start(format!("{} orphans", work.relation), orphans.len() as u64);
     let (mut objects, mut failed, total) = (0, 0, bytes(&orphans));
     let urls: Vec<String> = orphans.into_iter().map(|orphan| orphan.url).collect();
+    removal::require_unused(&mut connection, work, &[&urls]).await?;
     for urls in urls.chunks(REMOVE_BATCH) {
         let removed = work.catalog.remove_files(urls).await?;
         objects += removed.objects;
@@ -230,11 +210,12 @@ impl Referenced {
         progress: &Progress,
     ) -> Result<()> {
         let reader = &work.reader;
-        let mut lists = futures::stream::iter(snapshots)
-            .map(|snapshot| async move {
-                Ok::<_, LakeError>((snapshot, retention::manifests(work, metadata, snapshot).await?))
-            })
-            .buffer_unordered(CONCURRENCY);
+        let mut lists =
+            futures::stream::iter(snapshots)
+                .map(|snapshot| async move {
+                    Ok::<_, Error>((snapshot, retention::manifests(work, metadata, snapshot).await?))
+                })
+                .buffer_unordered(CONCURRENCY);
         let mut manifests = Vec::new();
         while let Some((snapshot, list)) = lists.try_next().await? {
             self.snapshots.insert(snapshot.snapshot_id());
@@ -249,12 +230,12 @@ impl Referenced {
             progress.advance(1);
         }
         let mut reads = futures::stream::iter(&manifests)
-            .map(|manifest| async move { reader.manifest(manifest).await })
+            .map(|manifest| async move { reader.manifest(manifest).await.map(|content| (manifest, content)) })
             .buffer_unordered(CONCURRENCY);
-        while let Some(content) = reads.try_next().await? {
-            for entry in content.entries.iter().filter(|entry| entry.is_alive()) {
-                self.names.add(entry.file_path());
-            }
+        while let Some((manifest, content)) = reads.try_next().await? {
+            let live = content.entries.iter().filter(|entry| entry.is_alive());
+            counts::check_manifest(work, manifest, live.clone().count())?;
+            live.for_each(|entry| self.names.add(entry.file_path()));
         }
         Ok(())
     }

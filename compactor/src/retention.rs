@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use coldfront_lake::embedded;
 use coldfront_lake::history::{self, Entry, History};
 use coldfront_lake::metadata::{Loaded, now_ms};
-use coldfront_lake::{Result as LakeResult, embedded};
 use iceberg::spec::{ManifestFile, Snapshot, SnapshotRef, Summary, TableMetadata};
 
 use crate::error::{Error, Result};
+use crate::evidence::counts;
 use crate::policy::Policy;
 use crate::work::Work;
 
@@ -23,12 +24,14 @@ pub async fn history(work: &Work<'_>, policy: &Policy, metadata: &TableMetadata)
     }
 }
 
-/// Returns the snapshots of history entries without their summaries, which would take most of the memory.
+/// Returns the snapshots of history entries with only the totals of their summaries. The rest would take much memory.
 pub fn snapshots(entries: &[Entry]) -> Result<Vec<SnapshotRef>> {
     let slim = entries.iter().map(|entry| {
         let full = entry.snapshot()?;
-        let summary =
-            Summary { operation: full.summary().operation.clone(), additional_properties: Default::default() };
+        let fields = &full.summary().additional_properties;
+        let totals =
+            counts::TOTALS.iter().filter_map(|(field, _)| Some(((*field).to_owned(), fields.get(*field)?.clone())));
+        let summary = Summary { operation: full.summary().operation.clone(), additional_properties: totals.collect() };
         let snapshot = Snapshot::builder()
             .with_snapshot_id(entry.id)
             .with_sequence_number(full.sequence_number())
@@ -40,16 +43,15 @@ pub fn snapshots(entries: &[Entry]) -> Result<Vec<SnapshotRef>> {
     slim.collect()
 }
 
-/// Returns the manifests of a retained snapshot. Other programs do not know about history files, so their maintenance
-/// may have destroyed a snapshot that only those list. Such a snapshot needs no files any more.
-pub async fn manifests(
-    work: &Work<'_>,
-    metadata: &TableMetadata,
-    snapshot: &Snapshot,
-) -> LakeResult<Vec<ManifestFile>> {
+/// Returns the manifests of a retained snapshot, and fails if its summary shows that some are lacking.
+///
+/// Other programs do not know about history files, so their maintenance may have destroyed a snapshot that only those
+/// list. Such a snapshot needs no files any more.
+pub async fn manifests(work: &Work<'_>, metadata: &TableMetadata, snapshot: &Snapshot) -> Result<Vec<ManifestFile>> {
     match work.reader.manifests(metadata, snapshot).await {
         Err(error) if error.is_missing() && metadata.snapshot_by_id(snapshot.snapshot_id()).is_none() => Ok(Vec::new()),
-        other => other,
+        Err(error) => Err(error.into()),
+        Ok(manifests) => counts::check_list(work, snapshot, &manifests).map(|()| manifests),
     }
 }
 

@@ -16,6 +16,7 @@ use coldfront_program::{output, standby};
 use coldfront_telemetry::label_value;
 use sqlx::PgConnection;
 
+use crate::claim::Job;
 use crate::cli::{PolicyArgs, Run, Task};
 use crate::db::{During, Relation};
 use crate::error::{Error, Result};
@@ -140,6 +141,8 @@ impl Session<'_> {
         let catalog = Arc::clone(&self.catalog);
         let (locations, cache) = (Arc::clone(&self.locations), Arc::clone(&self.cache));
         let mut work = Work::begin(relation, self.settings, catalog, locations, cache, dry_run);
+        let job = Job::begin(&mut self.connection).await?;
+        (work.job, work.recounts) = (Some(job), args.recount);
         let before = work.requests();
         let outcome = perform(&mut self.connection, &mut work, task, args).await;
         let requests = work.requests() - before;
@@ -173,11 +176,12 @@ impl Session<'_> {
         } else {
             self.record(relation, task, seconds, &text, failed, outcome.is_ok()).await?;
         }
+        job.end(&mut self.connection).await?;
         Ok(outcome.is_ok())
     }
 
     /// A postponed run has neither failed nor succeeded.
-    async fn record(
+    pub async fn record(
         &mut self,
         relation: &Relation,
         task: Task,
@@ -244,7 +248,7 @@ async fn remove(
         return Ok(Outcome::nothing("postponed until the server has run for coldfront.mark_interval"));
     }
 
-    let is_too_early = clones::check(connection, work, &head).await?;
+    let is_too_early = clones::check(connection, work).await?;
     match task {
         Task::Expire => expire::run(work, policy, head).await,
         _ if is_too_early => Ok(Outcome::nothing("postponed until the server has run for coldfront.mark_interval")),

@@ -1,6 +1,6 @@
 //! The context of a task: the relation, access to its catalog and object store, and the outcome to report.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use coldfront_lake::catalog::Catalog;
@@ -10,9 +10,10 @@ use coldfront_program::database;
 use sqlx::PgConnection;
 use tokio::sync::OnceCell;
 
+use crate::claim::Job;
 use crate::compact;
-use crate::db::Relation;
-use crate::error::Result;
+use crate::db::{self, Relation};
+use crate::error::{Error, Result};
 use crate::lake::write_lock::Claim;
 use crate::neighbors::TableDirectory;
 use crate::settings::Settings;
@@ -31,6 +32,12 @@ pub struct Work<'a> {
     pub reader: Arc<Reader>,
     pub jobs: usize,
     pub dry_run: bool,
+    /// Whether a summary may count more files than its snapshot lists.
+    pub recounts: bool,
+    /// The job that has locked the table, if the work changes anything.
+    pub job: Option<Job>,
+    /// The UUID of the table that was loaded first. The registry may not have it yet.
+    uuid: OnceLock<String>,
     /// The last state that compaction saw, for the table's statistics.
     pub measured: Option<compact::State>,
     /// Snapshot that was loaded last, and when.
@@ -72,6 +79,9 @@ impl<'a> Work<'a> {
             catalog,
             jobs: settings.jobs,
             dry_run,
+            recounts: false,
+            job: None,
+            uuid: OnceLock::new(),
             measured: None,
             seen: Mutex::default(),
         }
@@ -79,6 +89,10 @@ impl<'a> Work<'a> {
 
     pub async fn load(&self) -> Result<Loaded> {
         let head = self.catalog.load(&self.relation.id).await?;
+        let uuid = head.metadata.uuid().to_string();
+        if *self.uuid.get_or_init(|| uuid.clone()) != uuid {
+            return Err(self.catalog.other_table(&self.relation.id).into());
+        }
         self.loaded(&head);
         Ok(head)
     }
@@ -104,7 +118,26 @@ impl<'a> Work<'a> {
 
     /// Takes the table's write lock. The wait is limited, so that other tables are not starved.
     pub async fn claim<'c>(&self, connection: &'c mut PgConnection) -> Result<Claim<'c>> {
-        Ok(Claim::take(connection, &self.relation.to_string(), &self.relation.reference).await?)
+        let mut claim = Claim::take(connection, &self.relation.to_string(), &self.relation.reference).await?;
+        self.require_job(claim.connection()).await?;
+        Ok(claim)
+    }
+
+    /// Fails unless the job still holds its locks, and its table is still that of a relation. `connection` must be one of
+    /// [`Self::claims`].
+    pub async fn require_job(&self, connection: &mut PgConnection) -> Result<()> {
+        if let Some(job) = self.job
+            && !job.is_running(connection).await?
+        {
+            return Err(Error::Refused(format!(
+                "the session that had locked {} for this task has ended",
+                self.relation
+            )));
+        }
+        match db::is_registered(connection, self.relation, self.uuid.get()).await? {
+            true => Ok(()),
+            false => Err(Error::Refused(format!("{} was dropped, released or replaced concurrently", self.relation))),
+        }
     }
 
     /// Requests to the catalog and the store so far.

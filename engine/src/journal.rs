@@ -6,6 +6,8 @@
 //! therefore trusted only in its original file and until the next reboot. A copy (in a base backup) describes another
 //! server's transactions, and after a power failure the last lines may be missing, including the one for COMMIT.
 
+pub mod attempts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -148,6 +150,7 @@ impl Entries {
 /// The directory of journals.
 #[derive(Debug)]
 pub struct JournalDir {
+    pub attempts: attempts::Attempts,
     path: PathBuf,
     next: AtomicU64,
     /// Journals whose transaction is over but whose objects may still be there.
@@ -176,7 +179,8 @@ impl JournalDir {
         }
         // Names never repeat across processes, so a left-over file is never appended to.
         let start = UNIX_EPOCH.elapsed().map_or(0, |t| u64::try_from(t.as_micros()).unwrap_or(0));
-        Ok(Arc::new(Self { path, next: AtomicU64::new(start), left_over: Mutex::new(left_over) }))
+        let attempts = attempts::Attempts::new(path.with_file_name("commits"));
+        Ok(Arc::new(Self { attempts, path, next: AtomicU64::new(start), left_over: Mutex::new(left_over) }))
     }
 
     /// Begins the journal of a transaction. Its file appears with the first object.

@@ -7,3 +7,13 @@ DROP FUNCTION IF EXISTS coldfront._enter_first_pass(regclass), coldfront._first_
                         coldfront._finish_first_pass(regclass), coldfront._fail_first_pass(regclass),
                         coldfront._begin_row_pass(regclass), coldfront._move_rows(regclass, bigint),
                         coldfront._pack_next_rows(regclass), coldfront._next_row_phase(regclass);
+-- The commits of other databases are no longer recognized by their times. The compactor looks for them anew.
+DROP FUNCTION IF EXISTS coldfront._note_newer_metadata(text, text, timestamptz), coldfront._newer_metadata(),
+    coldfront._dismiss_newer_metadata(text);
+DO $$
+BEGIN
+    IF pg_catalog.to_regclass('coldfront.newer_metadata') IS NOT NULL THEN
+        DELETE FROM coldfront.newer_metadata;
+    END IF;
+END
+$$;

@@ -201,7 +201,7 @@ def test_the_only_running_server_still_removes_orphans(bare: Bare, event: str) -
     server = bare.pg.base_backup("standby", "--no-sync", "-R") if event == "failover" else bare.pg
     with bare.connect() as db:
         has_marked(db)
-        # A commit that is lost leaves such a file.
+        # A mere copy of a metadata file is no commit. test_unaccounted_commits.py has those that a crash interrupts.
         shutil.copy(metadata_file(db, "t"), metadata_file(db, "t").with_name("00099-lost.metadata.json"))
         if event == "new extension":
             db.execute(PURGE)
@@ -262,8 +262,6 @@ def test_a_clone_notices_its_original_in_an_object_store(private_stack: Stack) -
         server = clone(pg, "clone")
         with started(server) as copy:
             pass_interval(copy)
-            # The store truncates the time of a file to seconds, and only files from after the clone's start count.
-            holds(copy, "date_trunc('second', clock_timestamp()) > (coldfront._this_run()).began_at")
             db.execute("INSERT INTO t VALUES (2)")
             assert metadata_file(db, "t").name in maintain(server, copy, "public.t", check=False).stderr
             assert RIVAL in maintain(pg, db, "public.t", check=False).stderr

@@ -1,5 +1,7 @@
 //! Requests for work on the lake that is not part of an engine transaction. The extension's SQL builds them as JSON.
 
+use std::collections::{BTreeMap, HashSet};
+
 use serde::{Deserialize, Serialize};
 
 /// How the path of a server's mark begins, below the location of a table in a REST catalog. The mark is named like a
@@ -42,6 +44,14 @@ pub enum Upkeep {
     },
     /// Removes the files that a metadata file names.
     Purge { metadata: String },
+    /// Returns why `Purge` must not run, or null. `uuid` is that of the table to purge, if it is known, and `others` has
+    /// the metadata file of each other table in the catalog.
+    PurgeObstacle { metadata: String, uuid: Option<String>, others: BTreeMap<String, String> },
+    /// Returns `strays`, the metadata files beside the current one that have not led to it and that this engine has not
+    /// written, newest first. The files with the names in `excused` are left out, and `gone` has those that do not exist.
+    StrayMetadata { uuid: String, metadata: String, excused: HashSet<String> },
+    /// Returns the first of these strays that is a commit to the table whose current metadata file is `metadata`, or null.
+    FirstCommit { metadata: String, files: Vec<String> },
     /// Removes a table's indexes and row copies, and empties the caches. It needs no lake.
     Erase { uuid: String },
     /// Returns the files and the directory that `Purge` would remove.

@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use iceberg::spec::{DataContentType, DataFileFormat, ManifestEntry, ManifestFile, StructType, TableMetadata};
+use iceberg::spec::{
+    DataContentType, DataFileFormat, ManifestEntry, ManifestFile, Snapshot, StructType, TableMetadata,
+};
 
 use crate::error::{LakeError, Result};
 use crate::io::ObjectIo;
@@ -90,7 +92,7 @@ pub async fn lacking_defaults(reader: &Reader, metadata: &Arc<TableMetadata>) ->
 }
 
 /// Creates views of successive snapshots of one table, and reads the manifests that they share only once.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Viewer {
     manifests: HashMap<String, Arc<Vec<Arc<File>>>>,
     partitions: HashMap<Arc<Partition>, ()>,
@@ -106,15 +108,28 @@ impl Viewer {
     }
 
     pub async fn view(&mut self, reader: &Reader, head: &Loaded) -> Result<View> {
-        let manifests = reader.current_manifests(&head.metadata).await?;
-        let defaults = defaults::field_ids(&head.metadata);
+        self.view_of(reader, &head.metadata, head.metadata.current_snapshot().map(|snapshot| &**snapshot)).await
+    }
+
+    /// Like [`Self::view`], for a snapshot that need not be part of the metadata yet.
+    pub async fn view_of(
+        &mut self,
+        reader: &Reader,
+        metadata: &TableMetadata,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<View> {
+        let manifests = match snapshot {
+            Some(snapshot) => reader.manifests(metadata, snapshot).await?,
+            None => Vec::new(),
+        };
+        let defaults = defaults::field_ids(metadata);
         if self.defaults != defaults {
             (self.defaults, self.manifests) = (defaults, HashMap::new());
         }
         let known = std::mem::take(&mut self.manifests);
-        let present = head.metadata.partition_specs_iter();
+        let present = metadata.partition_specs_iter();
         let present: HashMap<i32, StructType> =
-            present.filter_map(|spec| Some((spec.spec_id(), present_type(&head.metadata, spec)?))).collect();
+            present.filter_map(|spec| Some((spec.spec_id(), present_type(metadata, spec)?))).collect();
         let missing = manifests.iter().filter(|m| !known.contains_key(&m.manifest_path)).cloned().collect();
         let mut reads = reader.each_manifest(missing);
         let mut found = HashMap::new();
@@ -131,11 +146,10 @@ impl Viewer {
                 self.manifests.insert(manifest.manifest_path.clone(), files);
             }
         }
-        Ok(self.assemble(head, manifests))
+        Ok(self.assemble(snapshot.map_or(0, Snapshot::sequence_number), manifests))
     }
 
-    fn assemble(&self, head: &Loaded, manifests: Vec<ManifestFile>) -> View {
-        let sequence = head.metadata.current_snapshot().map_or(0, |snapshot| snapshot.sequence_number());
+    fn assemble(&self, sequence: i64, manifests: Vec<ManifestFile>) -> View {
         let mut view = View { sequence, by_manifest: self.manifests.clone(), ..View::default() };
         for file in manifests.iter().filter_map(|m| self.manifests.get(&m.manifest_path)).flat_map(|f| f.iter()) {
             view.totals.add(file.content, file.records, file.bytes);

@@ -7,11 +7,12 @@ use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::commit::{self, Change};
 use coldfront_lake::metadata::NewFile;
 use coldfront_lake::write;
-use iceberg::spec::Operation;
+use iceberg::spec::{DataContentType, Operation};
 
 use super::{Done, Ready, State};
 use crate::db::During;
 use crate::error::{Error, Result};
+use crate::evidence::rewrite::Proof;
 use crate::failpoint;
 use crate::work::Work;
 
@@ -21,6 +22,13 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
     if let Err(error) = index_files(work, &mut connection, &ready).await {
         tracing::debug!(%error, "could not index the new files; leaving them to the first lookup");
     }
+    let mut proof = match read_evidence(work, state, &ready).await {
+        Ok(proof) => proof,
+        Err(error) => {
+            discard(work, ready, done).await;
+            return Err(error);
+        }
+    };
     if let Err(error) = work.catalog.announce_files(&new_files(&ready)).await {
         tracing::debug!(%error, "could not log the new files; leaving that to the commit");
     }
@@ -61,6 +69,12 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
         let change = change(state, &ready, &deletes, removed);
         let prepared = commit::build(&work.reader, &work.relation.id, &state.head, change).await?;
         failpoint::reach(failpoint::PREPARED).await;
+        if let Err(error) = proof.check(work, &state.as_parent(), &state.deletes, &prepared).await {
+            prepared.discard(&reader).await;
+            write::discard(reader.io(), &deletes).await;
+            discard(work, ready, done).await;
+            return Err(error);
+        }
         match commits.send(prepared, claim.is_held()).await {
             Ok(None) => write::discard(reader.io(), &deletes).await,
             Ok(Some(head)) => {
@@ -80,6 +94,20 @@ pub async fn round(work: &mut Work<'_>, state: &mut State, mut ready: Vec<Ready>
             }
         }
     }
+}
+
+/// Reads as much as possible for the check of the commit, before writers have to wait.
+async fn read_evidence(work: &Work<'_>, state: &State, ready: &[Ready]) -> Result<Proof> {
+    let mut proof = Proof::new(ready.iter().map(|ready| ready.sequence).min().unwrap_or_default());
+    proof.read_written(work, ready.iter().flat_map(|ready| &ready.files)).await?;
+    let inputs = ready.iter().flat_map(|ready| &ready.bin.inputs);
+    let inputs: Vec<_> = inputs.map(|input| Arc::clone(&input.file)).collect();
+    proof.read_deletes(work, &state.head.metadata, &state.deletes, &inputs).await?;
+    let dangling = state.deletes.dangling(&state.view, &HashSet::new(), &[]);
+    let dangling: HashSet<&str> = dangling.iter().map(String::as_str).collect();
+    let positions = state.view.deletes.iter().filter(|file| file.content == DataContentType::PositionDeletes);
+    proof.read_positions(work, positions.map(|file| file.path.as_str()).filter(|path| dangling.contains(path))).await?;
+    Ok(proof)
 }
 
 fn new_files(ready: &[Ready]) -> Vec<String> {

@@ -17,6 +17,7 @@ use iceberg::spec::Operation;
 use super::plan::own_deletes;
 use super::{Done, State};
 use crate::error::{Error, Result};
+use crate::evidence::rewrite::Proof;
 use crate::failpoint;
 use crate::policy::Policy;
 use crate::work::Work;
@@ -94,6 +95,9 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, state: &mut State, done: 
 async fn commit(work: &mut Work<'_>, state: &mut State, merges: &[Merge], merged: &[NewFile]) -> Result<bool> {
     let removed: HashSet<String> =
         merges.iter().flat_map(|merge| &merge.inputs).map(|file| file.path.clone()).collect();
+    let mut proof = Proof::default();
+    let paths = removed.iter().map(String::as_str).chain(merged.iter().map(|new| new.file.file_path()));
+    proof.read_positions(work, paths).await?;
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
     failpoint::reach(failpoint::CLAIMED).await;
@@ -116,6 +120,10 @@ async fn commit(work: &mut Work<'_>, state: &mut State, merges: &[Merge], merged
         };
         let prepared = commit::build(&work.reader, &work.relation.id, &state.head, change).await?;
         failpoint::reach(failpoint::PREPARED).await;
+        if let Err(error) = proof.check(work, &state.as_parent(), &state.deletes, &prepared).await {
+            prepared.discard(&reader).await;
+            return Err(error);
+        }
         if let Some(head) = commits.send::<Error>(prepared, claim.is_held()).await? {
             failpoint::reach(failpoint::COMMITTED).await;
             work.loaded(&head);

@@ -21,6 +21,8 @@ use coldfront_lake::view::{File, View, Viewer};
 use futures::StreamExt;
 
 use crate::error::{Error, Result};
+use crate::evidence::counts;
+use crate::evidence::rewrite::Parent;
 use crate::failpoint;
 use crate::policy::Policy;
 use crate::work::{Outcome, Work};
@@ -55,6 +57,10 @@ impl State {
         Ok(Self { head, viewer, view, deletes })
     }
 
+    fn as_parent(&self) -> Parent<'_> {
+        Parent { metadata: &self.head.metadata, viewer: &self.viewer, view: &self.view }
+    }
+
     /// Returns the manifests that list any of these files.
     fn manifests_of(&self, paths: &HashSet<String>) -> HashSet<String> {
         let holds = |files: &[Arc<File>]| files.iter().any(|file| paths.contains(&file.path));
@@ -81,6 +87,8 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, head: Loaded) -> Result<O
     if work.dry_run {
         return Ok(planned(&plan::bins(&state.view, &state.deletes, policy), &state, policy));
     }
+    // A delete file would look unused if its data file were not listed.
+    counts::check_view(work, &state.head.metadata, &state.view)?;
     let mut done = Done::default();
     let outcome = rounds(work, policy, &mut state, &mut done).await;
     // Record the statistics even if a partition failed, since others may have been compacted.

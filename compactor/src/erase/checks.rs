@@ -15,6 +15,7 @@ use sqlx::PgConnection;
 use super::{Target, files, refusal, snapshots};
 use crate::compact::State;
 use crate::error::{Error, Result};
+use crate::evidence::removal;
 use crate::neighbors::{self, is_below};
 use crate::{retention, run};
 
@@ -39,6 +40,7 @@ pub async fn plan(connection: &mut PgConnection, target: &mut Target<'_>) -> Res
     refuse_settings(target, &head)?;
     let (work, policy) = (&target.work, target.policy(&head)?);
     neighbors::refuse_shared(work, head.metadata.location()).await?;
+    removal::require_whole(work, &head).await?;
     refuse_files_elsewhere(target, &head).await?;
     target.former.read(work, &policy, &head).await?;
     files::refuse_foreign_uploads(target, &head).await?;

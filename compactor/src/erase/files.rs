@@ -19,6 +19,7 @@ use uuid::{Uuid, Version};
 use super::{Target, checks, refusal, waits};
 use crate::db::During;
 use crate::error::{Error, Result};
+use crate::evidence::removal;
 use crate::orphans::{self, Referenced};
 use crate::policy::Policy;
 use crate::{clones, failpoint, neighbors, run};
@@ -70,8 +71,8 @@ fn uploading(target: &Target<'_>, url: &str) -> Error {
 
 /// Fails if a clone of this server may need the table's files. It leaves a mark in the lake, so a dry run omits it.
 pub async fn require_sole_owner(connection: &mut PgConnection, target: &Target<'_>) -> Result<()> {
-    let head = run::load_owned(connection, &target.work).await?;
-    let is_too_early = clones::check(connection, &target.work, &head).await?;
+    run::load_owned(connection, &target.work).await?;
+    let is_too_early = clones::check(connection, &target.work).await?;
     if is_too_early {
         let problem = format!("the server has not run long enough to know that no clone uses {}", target.name);
         return Err(refusal(problem, "Repeat the call when it has run for coldfront.mark_interval."));
@@ -106,7 +107,9 @@ pub async fn remove_unreferenced(connection: &mut PgConnection, target: &Target<
     listed.extend(superseded);
     failpoint::reach(failpoint::REMOVING).await;
     require_sole_owner(connection, target).await?;
-    let removed = work.catalog.remove_files(&Vec::from_iter(listed)).await?;
+    let listed = Vec::from_iter(listed);
+    removal::require_unused(&mut claims, work, &[&listed]).await?;
+    let removed = work.catalog.remove_files(&listed).await?;
     let is_left = |path: &&PathBuf| std::fs::remove_file(path).is_err_and(|error| error.kind() != ErrorKind::NotFound);
     match removed.failed + partial.iter().filter(is_left).count() as u64 {
         0 => Ok(()),

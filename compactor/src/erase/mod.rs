@@ -20,7 +20,8 @@ use coldfront_program::output;
 use sqlx::PgConnection;
 use sqlx::postgres::PgDatabaseError;
 
-use crate::cli::{Erase, PolicyArgs};
+use crate::claim::Job;
+use crate::cli::{Erase, PolicyArgs, Task};
 use crate::db::{During, Relation};
 use crate::error::{Error, Result};
 use crate::orphans::Referenced;
@@ -28,6 +29,10 @@ use crate::policy::Policy;
 use crate::run::Session;
 use crate::settings::Settings;
 use crate::work::Work;
+
+/// An erasure that succeeds has expired all snapshots, so it ends what [`report`] or the task `expire` has recorded.
+const FORGET_FAILURE: &str =
+    "DELETE FROM coldfront.maintenance_run WHERE schema_name = $1 AND table_name = $2 AND task = 'expire' AND failed";
 
 /// One of the Iceberg tables of an erasure.
 struct Target<'a> {
@@ -78,18 +83,21 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
     }
     let relations = relations(&mut session, table).await?;
     let mut targets = targets(&mut session, &relations, args).await?;
-    let connection = &mut session.connection;
     if !args.dry_run {
-        for target in &targets {
-            waits::lock_table(connection, target.work.relation, settings).await?;
+        let job = Job::begin(&mut session.connection).await?;
+        for target in &mut targets {
+            waits::lock_table(&mut session.connection, target.work.relation, settings).await?;
+            target.work.job = Some(job);
         }
         // A deletion that is in progress is included, and a transaction that would stop the erasure later does so now.
-        waits::for_older_transactions(connection, settings, false).await?;
+        waits::for_older_transactions(&mut session.connection, settings, false).await?;
     }
     let mut plans = Vec::new();
     for target in &mut targets {
-        plans.push(checks::plan(connection, target).await?);
+        let plan = checks::plan(&mut session.connection, target).await;
+        plans.push(if args.dry_run { plan? } else { report(&mut session, target, plan).await? });
     }
+    let connection = &mut session.connection;
     let limits = sqlx::query_scalar("SELECT coldfront._erasure_limits($1::bigint::oid)").bind(table);
     let limits: Vec<String> = limits.fetch_all(&mut *connection).await.during("describing the erasure")?;
     if args.dry_run {
@@ -103,12 +111,10 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
     }
     heaps::delete_derived_rows(connection, table).await?;
     for target in &mut targets {
-        snapshots::apply_deletes(connection, target).await?;
-        let (after, given_up) = snapshots::keep_only_current(connection, target).await?;
-        notes.push(given_up);
-        files::remove_unreferenced(connection, target, &after).await?;
-        notes.extend(checks::centroids(target, &after));
+        let erased = erase_from_lake(&mut session.connection, target, notes).await;
+        report(&mut session, target, erased).await?;
     }
+    let connection = &mut session.connection;
     heaps::rewrite(connection, table, &targets, settings).await?;
     for target in &targets {
         files::empty_caches(connection, target).await?;
@@ -116,6 +122,31 @@ async fn erase(args: &Erase, settings: &Settings, name: &mut String, notes: &mut
     notes.extend(limits);
     notes.push(format!("the deleted rows of {name} are erased"));
     Ok(())
+}
+
+async fn erase_from_lake(
+    connection: &mut PgConnection,
+    target: &mut Target<'_>,
+    notes: &mut Vec<String>,
+) -> Result<()> {
+    snapshots::apply_deletes(connection, target).await?;
+    let (after, given_up) = snapshots::keep_only_current(connection, target).await?;
+    notes.push(given_up);
+    files::remove_unreferenced(connection, target, &after).await?;
+    notes.extend(checks::centroids(target, &after));
+    let relation = target.work.relation;
+    let forget = sqlx::query(FORGET_FAILURE).bind(&relation.schema).bind(&relation.table);
+    forget.execute(connection).await.during(format!("recording the erasure of {relation}"))?;
+    Ok(())
+}
+
+/// Records a failed check for `coldfront.check()`. It counts as a failure of the task `expire`, which an erasure includes.
+async fn report<T>(session: &mut Session<'_>, target: &Target<'_>, outcome: Result<T>) -> Result<T> {
+    if let Some(error) = outcome.as_ref().err().filter(|error| error.is_failed_check()) {
+        let text = format!("during an erasure, {}", error.chain());
+        session.record(target.work.relation, Task::Expire, 0.0, &text, true, false).await?;
+    }
+    outcome
 }
 
 /// Returns the OID and the qualified name of a table. Unlike a cast, the input function accepts an OID too.

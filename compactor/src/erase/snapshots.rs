@@ -15,6 +15,8 @@ use sqlx::PgConnection;
 use super::{Target, checks};
 use crate::compact::{self, State};
 use crate::error::{Error, Result};
+use crate::evidence::removal;
+use crate::evidence::rewrite::{self, Parent};
 use crate::{db, failpoint, retention, run};
 
 /// The number of times that concurrent changes may undo a step.
@@ -51,6 +53,7 @@ pub async fn apply_deletes(connection: &mut PgConnection, target: &mut Target<'_
 pub async fn keep_only_current(connection: &mut PgConnection, target: &mut Target<'_>) -> Result<(Loaded, String)> {
     let head = run::load_owned(connection, &target.work).await?;
     let (work, policy) = (&target.work, target.policy(&head)?);
+    removal::require_whole(work, &head).await?;
     target.former.read(work, &policy, &head).await?;
     let lost = describe_past(&head, &retention::history(work, &policy, &head.metadata).await?);
     // What was read before the lock is taken need not be read under it.
@@ -82,6 +85,8 @@ pub async fn keep_only_current(connection: &mut PgConnection, target: &mut Targe
                 ..Change::default()
             };
             let prepared = commit::build(&work.reader, &work.relation.id, &head, change).await?;
+            let parent = Parent { metadata: &head.metadata, viewer: &viewer, view: &view };
+            let prepared = rewrite::with_same_files(work, &parent, prepared).await?;
             let id = prepared.snapshot_id;
             clean = commits.send::<Error>(prepared, claim.is_held()).await?.map(|_| id);
             continue;

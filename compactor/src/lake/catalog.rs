@@ -7,6 +7,7 @@ use coldfront_core::ident::CATALOG_ALIAS;
 use coldfront_lake::LakeError;
 use coldfront_lake::catalog::{Catalog, TableId};
 use coldfront_lake::embedded::catalog::{FileChange, Pointers};
+use coldfront_lake::embedded::file_name;
 use coldfront_program::database;
 use coldfront_program::error::ProgramError;
 use futures::FutureExt;
@@ -79,16 +80,28 @@ impl Pointers for CatalogSession {
         .boxed()
     }
 
+    fn announce<'a>(&'a self, table_uuid: &'a str, file_name: &'a str) -> BoxFuture<'a, Result<(), LakeError>> {
+        async move {
+            let mut session = self.open().await?;
+            let Some(connection) = session.as_mut() else { return Ok(()) };
+            let query = sqlx::query("SELECT coldfront._announce_commit($1, $2)").bind(table_uuid).bind(file_name);
+            let announced = query.execute(connection).await;
+            reset_on_error(&mut session, announced).map(drop)
+        }
+        .boxed()
+    }
+
     fn set<'a>(&'a self, table: &'a TableId, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<bool, LakeError>> {
         async move {
             let mut session = self.open().await?;
             let Some(connection) = session.as_mut() else { return Ok(false) };
             let query = sqlx::query(
-                "UPDATE coldfront_catalog.iceberg_tables SET metadata_location = $5, previous_metadata_location = $4 \
+                "WITH announced AS (DELETE FROM coldfront.excused_commit WHERE file_name = $6) \
+                 UPDATE coldfront_catalog.iceberg_tables SET metadata_location = $5, previous_metadata_location = $4 \
                  WHERE catalog_name = $1 AND table_namespace = $2 AND table_name = $3 AND metadata_location = $4",
             );
             let query = query.bind(CATALOG_ALIAS).bind(table.namespace.join(".")).bind(&table.name).bind(from).bind(to);
-            let changed = query.execute(&mut *connection).await;
+            let changed = query.bind(file_name(to)).execute(&mut *connection).await;
             // Until a cold tier has a new summary, its statements ask the lake. They also make a worker try again.
             let refresh = sqlx::query("SELECT coldfront._refresh_summary(coldfront._table_ref($1, $2))");
             _ = refresh.bind(table.namespace.join(".")).bind(&table.name).execute(connection).await;

@@ -51,6 +51,7 @@ impl TableMetadata {
         let schemas: Vec<serde_json::Value> = serde_json::from_str(&self.schemas).unwrap_or_default();
         let current = schemas.iter().find(|schema| schema["schema-id"] == self.current_schema_id);
         Description {
+            location: self.location.clone(),
             uuid: Some(self.table_uuid.clone()).filter(|uuid| !uuid.is_empty()),
             format_version: self.format_version,
             columns: current.and_then(|schema| schema["fields"].as_array().cloned()).unwrap_or_default(),

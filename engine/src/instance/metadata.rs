@@ -217,6 +217,7 @@ pub fn description(metadata: &TableMetadata) -> Description {
     let omitted = unknown::columns(metadata).into_iter().map(|(name, kind)| json!({"name": name, "type": kind}));
     Description {
         uuid: (!metadata.uuid().is_nil()).then(|| metadata.uuid().to_string()),
+        location: metadata.location().to_owned(),
         format_version: metadata.format_version() as u32,
         columns: metadata
             .current_schema()

@@ -52,6 +52,8 @@ fn settle(instance: &Instance, path: &Path, entries: &Entries) -> bool {
                 return false;
             }
         }
+    } else if let Some(is_settled) = contradiction(instance, path, entries) {
+        return is_settled;
     }
     match remove_staged(instance, entries, REMOVE_LIMIT) {
         Ok(()) => {
@@ -63,6 +65,25 @@ fn settle(instance: &Instance, path: &Path, entries: &Entries) -> bool {
             tracing::warn!(path = %path.display(), "{chain:#}; will retry");
             false
         }
+    }
+}
+
+/// Looks for evidence against a journal which says that no commit was sent, because that line may have been lost. Returns
+/// `None` if the objects may be removed, and otherwise whether the journal is settled.
+fn contradiction(instance: &Instance, path: &Path, entries: &Entries) -> Option<bool> {
+    let has_object = |part: &str| entries.objects.iter().any(|object| object.contains(part));
+    if instance.lake.is_embedded() {
+        // A commit needs a metadata file, and only PostgreSQL knows whether that has become current.
+        return has_object(".metadata.json").then_some(true);
+    }
+    // A commit of any of the objects needs a manifest list.
+    match verdict::ask(instance.catalog().filter(|_| has_object("/snap-"))?, entries) {
+        Verdict::Committed => {
+            tracing::error!(path = %path.display(), "a table uses the objects of a staging journal that records no commit; keeping them");
+            Some(true)
+        }
+        Verdict::Unreachable(_) => Some(false),
+        Verdict::NotCommitted | Verdict::Untraceable(_) => None,
     }
 }
 

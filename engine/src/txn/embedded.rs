@@ -12,6 +12,7 @@ use iceberg::spec::TableMetadata;
 use super::{Change, LakeTransaction};
 use crate::catalog::embedded::Catalog;
 use crate::error;
+use crate::journal::attempts::Attempt;
 use crate::publish::change::parse;
 use crate::request::IsCanceled;
 
@@ -20,11 +21,12 @@ pub struct Prepared {
     catalog: Arc<Catalog>,
     pub moved: Vec<Moved>,
     files: BTreeSet<String>,
+    attempts: Vec<Attempt>,
 }
 
 impl LakeTransaction {
     pub(super) fn prepare(&self, catalog: &Arc<Catalog>, is_canceled: IsCanceled<'_>) -> Result<Prepared, Failure> {
-        let (mut moved, mut files) = (Vec::new(), BTreeSet::new());
+        let (mut moved, mut files, mut attempts) = (Vec::new(), BTreeSet::new(), Vec::new());
         let file_of = |table| self.locations.get(table).and_then(Source::file).map(str::to_owned);
         for change in self.changes.all() {
             if let Change::Drop { table, purge, is_new: false } = change {
@@ -38,7 +40,13 @@ impl LakeTransaction {
             let updates = parse(table, change.dated_updates().into())?;
             let (shared, name, base, required) =
                 (catalog.clone(), table.name.clone(), from.clone(), change.requirements());
-            let write = move || shared.files.write_next(&name, base.as_deref(), staged, &required, updates);
+            // A clone has its own copy of a warehouse in the data directory, so nobody looks for its commits there.
+            let records = (!shared.files.is_in_data_directory).then(|| self.instance.journals.attempts.clone());
+            let write = move || {
+                let next = shared.files.build_next(&name, base.as_deref(), staged, &required, updates)?;
+                let attempt = records.map(|records| records.begin(&next.table_uuid, &next.location));
+                shared.files.write(&next.location, &next.content).map(|()| (next.location, attempt))
+            };
             let next = match self.instance.lake.has_directory() {
                 true => write(),
                 // After a cancellation the thread may still write its file, which is then an orphan.
@@ -47,7 +55,8 @@ impl LakeTransaction {
                     self.instance.objects.wait(is_canceled, task)?
                 }
             };
-            let to = next.map_err(failure)?.location;
+            let (to, attempt) = next.map_err(failure)?;
+            attempts.extend(attempt);
             self.staging.adopt(&to);
             files.extend(change.files.iter().chain([&to]).cloned());
             moved.push(Moved { table: table.clone(), from, to: Some(to), purge: false });
@@ -56,7 +65,7 @@ impl LakeTransaction {
         // The mark protects the files even if the journal cannot be removed.
         self.staging.committing();
         self.staging.committed();
-        Ok(Prepared { catalog: catalog.clone(), moved, files })
+        Ok(Prepared { catalog: catalog.clone(), moved, files, attempts })
     }
 }
 
@@ -64,8 +73,14 @@ impl Prepared {
     /// Removes the files that PostgreSQL's commit or rollback has made obsolete.
     pub fn settle(self, committed: bool) {
         if !committed {
-            return self.files.iter().for_each(|file| self.catalog.files.forget(file));
+            // The records stay if a file cannot be removed.
+            match self.catalog.files.remove(&self.files) {
+                Ok(()) => self.attempts.into_iter().for_each(Attempt::end),
+                Err(error) => tracing::warn!(%error, "could not remove the files of a commit that was rolled back"),
+            }
+            return;
         }
+        self.attempts.into_iter().for_each(Attempt::end);
         for metadata in self.moved.iter().filter(|moved| moved.purge).filter_map(|moved| moved.from.as_ref()) {
             if let Err(error) = self.catalog.files.purge(metadata) {
                 tracing::warn!(%error, "could not remove the files of a dropped table");

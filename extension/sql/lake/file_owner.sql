@@ -107,7 +107,7 @@ CREATE OR REPLACE FUNCTION coldfront._take_files(p_ref text) RETURNS void
     INSERT INTO coldfront.lake_token (iceberg_table, tokens)
     VALUES (p_ref, '{}')
         ON CONFLICT (iceberg_table) DO UPDATE SET noted_by = DEFAULT;
-    SELECT coldfront._mark_owner(p_ref), coldfront._dismiss_newer_metadata(p_ref);
+    SELECT coldfront._mark_owner(p_ref);
 $$;
 
 -- After a failover or pg_upgrade, this keeps the former server from removing files if it is started again.

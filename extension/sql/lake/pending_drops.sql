@@ -18,18 +18,26 @@ $$;
 -- token, so that must be one whose owner has been checked.
 CREATE OR REPLACE FUNCTION coldfront._queue_drop(p_ref text, p_purge boolean) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_table jsonb;
 BEGIN
     -- A REST catalog would also take the renamed table away from the other server.
     PERFORM coldfront._require_sole_run(p_ref) WHERE p_purge OR NOT coldfront._lake_is_embedded();
     IF coldfront._lake_is_embedded() THEN
+        IF p_purge THEN
+            PERFORM coldfront._require_unshared_files(p_ref, coldfront._metadata_location(p_ref), NULL, true);
+            DELETE FROM coldfront.excused_commit WHERE table_uuid = (SELECT coldfront._marked_uuid(p_ref));
+        END IF;
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, metadata_location)
         SELECT p_ref, p_purge AND NOT coldfront._is_lost(p_ref), coldfront._marked_uuid(p_ref), m
           FROM coldfront._metadata_location(p_ref) AS m WHERE m IS NOT NULL;
     ELSE
+        v_table := coldfront._describe_lake_table(p_ref);
+        PERFORM coldfront._require_unshared_location(p_ref, v_table ->> 'location') WHERE p_purge;
         INSERT INTO coldfront.pending_drop (iceberg_table, purge, table_uuid, token)
         SELECT p_ref, p_purge, i.uuid,
                coalesce(k.token, CASE WHEN NOT coldfront._has_other_owner(p_ref, i.token) THEN i.token END)
-          FROM (SELECT coldfront._lake_uuid(p_ref), coldfront._lake_token(p_ref) OFFSET 0) AS i (uuid, token)
+          FROM (SELECT v_table ->> 'uuid', coldfront._lake_token(p_ref) OFFSET 0) AS i (uuid, token)
           LEFT JOIN coldfront.kept_table AS k ON k.table_uuid = i.uuid;
     END IF;
     RETURN FOUND;
@@ -104,11 +112,16 @@ DECLARE
     v_response jsonb;
 BEGIN
     PERFORM coldfront._publish_pending(p.iceberg_table) WHERE NOT p.purge AND coldfront._is_this_database(p.dropped_by);
-    SELECT coldfront._upkeep(coldfront._drop_request(p)) INTO v_response
-     WHERE coldfront._is_this_database(p.dropped_by)
-       AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid)
-       AND CASE WHEN p.metadata_location IS NOT NULL
-                THEN coldfront._is_this_database(coldfront._marked_owner(p.table_uuid)) END IS NOT FALSE;
+    PERFORM WHERE coldfront._is_this_database(p.dropped_by)
+        AND NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE table_uuid = p.table_uuid)
+        AND CASE WHEN p.metadata_location IS NOT NULL
+                 THEN coldfront._is_this_database(coldfront._marked_owner(p.table_uuid)) END IS NOT FALSE;
+    IF FOUND THEN
+        PERFORM coldfront._require_unregistered(p.iceberg_table, p.table_uuid),
+                coldfront._require_unshared_files(p.iceberg_table, p.metadata_location, p.table_uuid, false)
+          WHERE p.purge OR p.metadata_location IS NOT NULL;
+        v_response := coldfront._upkeep(coldfront._drop_request(p));
+    END IF;
     outcome := coalesce(v_response ->> 'outcome', CASE v_response WHEN 'false' THEN 'incomplete' ELSE 'done' END);
     reason := v_response ->> 'reason';
 EXCEPTION WHEN undefined_table THEN

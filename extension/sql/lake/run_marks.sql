@@ -269,34 +269,6 @@ CREATE OR REPLACE FUNCTION coldfront._is_new_run() RETURNS boolean
        AND ((coldfront._this_run()).compared_at + coldfront._mark_interval() <= clock_timestamp()) IS NOT TRUE;
 $$;
 
--- Records the newest metadata file that has a higher number than the current one. NULL means that there is none.
-CREATE OR REPLACE FUNCTION coldfront._note_newer_metadata(p_ref text, p_path text, p_written_at timestamptz)
-    RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.newer_metadata AS n (iceberg_table, path, written_at)
-    SELECT iceberg_table, p_path, p_written_at FROM coldfront.tiered_views WHERE iceberg_table = p_ref
-       FOR KEY SHARE SKIP LOCKED
-        ON CONFLICT (iceberg_table) DO UPDATE SET path = excluded.path, written_at = excluded.written_at
-     WHERE n.path IS DISTINCT FROM excluded.path;
-$$;
-
--- An earlier file may be that of a commit which a crash or a failover has lost.
-CREATE OR REPLACE FUNCTION coldfront._newer_metadata() RETURNS SETOF coldfront.newer_metadata
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT n.* FROM coldfront.newer_metadata AS n, coldfront._this_run() AS r
-     WHERE n.written_at > r.began_at AND (n.written_at <= n.dismissed_at) IS NOT TRUE;
-$$;
-
--- NULL stands for all tables.
-CREATE OR REPLACE FUNCTION coldfront._dismiss_newer_metadata(p_ref text) RETURNS void
-    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    INSERT INTO coldfront.newer_metadata AS n (iceberg_table, dismissed_at)
-    SELECT iceberg_table, clock_timestamp() FROM coldfront.tiered_views
-     WHERE iceberg_table = coalesce(p_ref, iceberg_table) AND coldfront._lake_is_embedded()
-        -- The store's clock may be ahead.
-        ON CONFLICT (iceberg_table) DO UPDATE SET dismissed_at = greatest(excluded.dismissed_at, n.written_at);
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._rival_advice() RETURNS text
     LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
 RETURN 'In the copy, run SELECT coldfront.make_independent(). '
@@ -331,8 +303,7 @@ BEGIN
     PERFORM coldfront._require_stopped_predecessors(p_ref);
 
     v_cause := coalesce(coldfront._describe_rivals(coldfront._rivals(v_marks)),
-                        (SELECT format('another database has written its metadata file %s', path)
-                           FROM coldfront._newer_metadata() WHERE iceberg_table = p_ref));
+                        coldfront._describe_unaccounted(coldfront._unaccounted_commit(p_ref)));
     IF v_cause IS NOT NULL THEN
         RAISE EXCEPTION 'coldfront: cannot remove files of %, because %', p_ref, v_cause
             USING ERRCODE = '55000', HINT = coldfront._rival_advice() || '.';
@@ -346,7 +317,7 @@ DECLARE
     v_owner text := coldfront._owner_id();
     v_marks jsonb;
 BEGIN
-    PERFORM coldfront._reject_on_standby(), coldfront._lock_marks(), coldfront._dismiss_newer_metadata(NULL);
+    PERFORM coldfront._reject_on_standby(), coldfront._lock_marks(), coldfront._dismiss_commits(NULL);
     v_marks := CASE WHEN coldfront._leaves_marks() THEN coldfront._compare_marks(v_owner) ELSE '{}' END;
     IF v_marks IS NULL THEN
         RAISE EXCEPTION 'coldfront: cannot dismiss the copies of this database, because it is a copy itself'

@@ -20,9 +20,9 @@ BEGIN
         SELECT 'warning', format('%s. %s', cause, coldfront._rival_advice()), 'SELECT coldfront.dismiss_copies();'
           FROM (SELECT 'no files are removed, because ' || coldfront._describe_rivals(coldfront._rivals('{}'))
                 UNION ALL
-                SELECT format('no files of %I.%I are removed, because another database has written its metadata '
-                              'file %s', v.schema_name, v.table_name, n.path)
-                  FROM coldfront._newer_metadata() AS n JOIN coldfront.tiered_views AS v USING (iceberg_table))
+                SELECT format('no files of %I.%I are removed, because %s', v.schema_name, v.table_name,
+                              coldfront._describe_unaccounted(n.path))
+                  FROM coldfront.newer_metadata AS n JOIN coldfront.tiered_views AS v USING (iceberg_table))
                AS found (cause)
          WHERE cause IS NOT NULL AND coldfront._leaves_marks();
 END

@@ -263,10 +263,12 @@ BEGIN
     DELETE FROM coldfront.pending_drop WHERE table_uuid = p.table_uuid;
     DELETE FROM coldfront.kept_table WHERE table_uuid = p.table_uuid AND lake IS NULL;
     PERFORM coldfront._note_purge(p.table_uuid);
+    PERFORM coldfront._require_unregistered(coalesce(p_ref, p.stored_as), p.table_uuid);
     IF p_ref IS NOT NULL THEN
         PERFORM coldfront._drop_lake_table(p_ref, true);
         RETURN;
     ELSIF p.lake IS NULL THEN
+        PERFORM coldfront._require_missing(p.stored_as, p.table_uuid);
         PERFORM coldfront._drop_lake_table(p.stored_as, false);
     END IF;
     RAISE NOTICE

@@ -41,6 +41,7 @@ BEGIN
     v_found := coldfront._intact_state(v_entry);
     PERFORM coldfront._relocate(t, v_found ->> 'metadata') FROM coldfront_catalog.iceberg_tables AS t
       WHERE ARRAY[t.catalog_name, t.table_namespace, t.table_name]::text[] = parse_ident(v_entry.iceberg_table);
+    PERFORM coldfront._dismiss_commits(v_entry.iceberg_table);
     IF coldfront._has_rows(coldfront._delta(v_entry.foreign_table)) THEN
         PERFORM coldfront.set_aside_conflicts(v_name::regclass);
     END IF;

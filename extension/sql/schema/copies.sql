@@ -34,13 +34,23 @@ CREATE TABLE IF NOT EXISTS coldfront.newer_metadata (
     iceberg_table text PRIMARY KEY
         REFERENCES coldfront.tiered_views (iceberg_table) ON UPDATE CASCADE ON DELETE CASCADE,
     path          text,
+    -- Only releases before 0.6.0 used these times.
     written_at    timestamptz,
-    -- Files up to this time belong to a database that this one has replaced or dismissed.
     dismissed_at  timestamptz
 );
 COMMENT ON TABLE coldfront.newer_metadata IS
-    'Metadata files that are newer than the current one of their table, as last found by the compactor';
+    'The newest commit to each table that this database cannot account for, as last found by the compactor';
 GRANT SELECT, INSERT, UPDATE, DELETE ON coldfront.newer_metadata TO coldfront_admin;
+
+-- See lake/unaccounted_commits.sql.
+CREATE TABLE IF NOT EXISTS coldfront.excused_commit (
+    table_uuid text COLLATE "C",
+    file_name  text COLLATE "C",
+    PRIMARY KEY (file_name, table_uuid)
+);
+COMMENT ON TABLE coldfront.excused_commit IS
+    'Metadata files that an administrator has dismissed, or that the compactor has written and not committed';
+GRANT SELECT, INSERT, DELETE ON coldfront.excused_commit TO coldfront_admin;
 
 CREATE TABLE IF NOT EXISTS coldfront.original_table (iceberg_table text PRIMARY KEY);
 COMMENT ON TABLE coldfront.original_table IS

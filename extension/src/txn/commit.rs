@@ -67,6 +67,11 @@ pub fn pre_commit() -> Result<()> {
     })?;
     if plan.is_none() {
         xact::with_snapshot(|| embedded::publish(&moved))?;
+        if !moved.is_empty() && !embedded::uses_default_warehouse() {
+            // The engine forgets its record of a metadata file when it learns of the commit. If a crash then lost the
+            // commit, the file would look like that of a clone.
+            xact::force_sync_commit();
+        }
         // The engine removes the files of a table that raw SQL has dropped when it learns of the commit.
         for metadata in moved.iter().filter(|moved| moved.purge).filter_map(|moved| moved.from.as_deref()) {
             embedded::log::removal_at_commit(&session::with(|s| s.files_to_purge(metadata, Interrupts::Serve))?);

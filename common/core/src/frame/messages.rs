@@ -372,6 +372,7 @@ pub struct Describe {
 pub struct Description {
     /// A table of format version 1 may have none.
     pub uuid: Option<String>,
+    pub location: String,
     pub format_version: u32,
     /// The fields of the current schema, in the format of table metadata.
     pub columns: Vec<serde_json::Value>,

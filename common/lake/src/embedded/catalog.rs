@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::embedded::{Error, Files, Next};
+use crate::embedded::{Error, Files, Next, file_name};
 use crate::store::Stores;
 use futures::future::BoxFuture;
 use iceberg::{TableRequirement, TableUpdate};
@@ -14,6 +14,8 @@ use crate::rest::TableId;
 /// The current metadata location of each table, as stored in PostgreSQL.
 pub trait Pointers: Send + Sync {
     fn get<'a>(&'a self, table: &'a TableId) -> BoxFuture<'a, Result<Option<String>>>;
+    /// Durably records the name of a metadata file that is about to be written. [`Self::set`] removes the record.
+    fn announce<'a>(&'a self, table_uuid: &'a str, file_name: &'a str) -> BoxFuture<'a, Result<()>>;
     /// Durably swaps the location `from` for `to`. Returns false if the current location is not `from`.
     fn set<'a>(&'a self, table: &'a TableId, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<bool>>;
     fn tables(&self) -> BoxFuture<'_, Result<Vec<TableId>>>;
@@ -76,8 +78,11 @@ impl Embedded {
         let from = self.metadata_location(table).await?;
         let (files, name, at) = (self.files.clone(), table.to_string(), from.clone());
         let (requirements, updates) = (requirements.to_vec(), updates.to_vec());
+        let next = run(table, move || files.build_next(&name, Some(&at), None, &requirements, updates)).await?;
+        self.pointers.announce(&next.table_uuid, file_name(&next.location)).await?;
+        let files = self.files.clone();
         let Next { location: to, content, .. } = run(table, move || {
-            let next = files.write_next(&name, Some(&at), None, &requirements, updates)?;
+            files.write(&next.location, &next.content)?;
             let synced = files.sync_commit(&next.written, [next.location.clone()].into_iter());
             synced.inspect_err(|_| files.forget(&next.location))?;
             Ok(next)

@@ -22,7 +22,7 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 pub struct Files {
     pub(crate) root: String,
     /// Whether base backups copy the warehouse.
-    pub(crate) is_in_data_directory: bool,
+    pub is_in_data_directory: bool,
     /// The former warehouse, whose paths [`Self::resolve`] translates.
     pub(crate) former_root: Option<String>,
     backend: Backend,
@@ -141,7 +141,7 @@ impl Files {
     }
 
     /// Removes those of the files that exist and are inside the warehouse.
-    pub(crate) fn remove(&self, locations: &BTreeSet<String>) -> Result<()> {
+    pub fn remove(&self, locations: &BTreeSet<String>) -> Result<()> {
         let inside: Vec<&str> = locations.iter().map(String::as_str).filter(|file| self.contains(file)).collect();
         match &self.backend {
             Backend::Directory(directory) => inside.iter().try_for_each(|file| directory.remove(file)),

@@ -10,6 +10,7 @@ mod files;
 mod flatten;
 mod history;
 mod layout;
+mod lineage;
 mod next;
 mod objects;
 mod owner;
@@ -20,6 +21,7 @@ mod rewrite;
 
 pub use files::Files;
 pub use flatten::is_staging_property;
+pub use lineage::file_name;
 pub use next::{Next, Written, version};
 
 pub type Result<T> = std::result::Result<T, Error>;

@@ -13,8 +13,9 @@ use crate::error::LakeError;
 use crate::metadata::{unknown, writable};
 use crate::{history, manifest};
 
-/// A metadata file that has been written but not yet committed.
+/// A metadata file that has not been committed yet.
 pub struct Next {
+    pub table_uuid: String,
     pub location: String,
     pub content: Vec<u8>,
     pub written: Vec<Written>,
@@ -33,8 +34,11 @@ impl Files {
         unknown::parse(&text).map_err(|e| Error::Broken(format!("{location} cannot be read: {e}")))
     }
 
-    /// Writes the metadata file that follows `from`. A new table starts from `staged` instead.
-    pub fn write_next(
+    /// Builds the metadata file that follows `from`. A new table starts from `staged` instead.
+    ///
+    /// The caller records the file's name before it writes the file, so that what a crash leaves is not taken for the commit
+    /// of another server.
+    pub fn build_next(
         &self,
         table: &str,
         from: Option<&str>,
@@ -68,8 +72,7 @@ impl Files {
         let location = format!("{directory}/{version:05}-{}.metadata.json", Uuid::new_v4());
         let content = seal::seal_json(&location, &content);
         self.adjust_reserve(is_expiry, content.len() as u64);
-        self.write(&location, &content)?;
-        Ok(Next { location, content, written })
+        Ok(Next { table_uuid: metadata.uuid().to_string(), location, content, written })
     }
 
     /// Syncs the metadata files and all files that the new snapshots add, so that an acknowledged commit survives a

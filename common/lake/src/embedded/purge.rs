@@ -1,11 +1,12 @@
 //! Removes the files of a dropped table. Only files that its metadata names are removed, because another table can share its
 //! directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::embedded::contents::{STATISTICS, strings, unless_lost};
 use crate::embedded::relocate::{FORMER_WAREHOUSE, RELOCATED_FROM};
 use crate::embedded::{Files, Result};
+use crate::store::ObjectUrl;
 
 /// What a purge removes.
 #[derive(Default)]
@@ -18,7 +19,7 @@ struct Plan {
 
 impl Files {
     pub fn purge(&self, location: &str) -> Result<()> {
-        let plan = self.plan_purge(location)?;
+        let plan = self.plan_purge(location, false)?;
         plan.groups.iter().try_for_each(|files| self.remove(files))?;
         if let Some(directory) = plan.directory {
             self.remove_empty_table(&directory);
@@ -29,19 +30,54 @@ impl Files {
 
     /// Returns the files that [`Self::purge`] would remove, and the table's directory with a final slash.
     pub fn files_to_purge(&self, location: &str) -> Result<Vec<String>> {
-        let plan = self.plan_purge(location)?;
+        let plan = self.plan_purge(location, false)?;
         let directory = plan.directory.map(|directory| format!("{}/", directory.trim_end_matches('/')));
         Ok(plan.groups.into_iter().flatten().chain(directory).filter(|file| self.contains(file)).collect())
     }
 
-    fn plan_purge(&self, location: &str) -> Result<Plan> {
+    /// Says why [`Self::purge`] must not run, if the metadata file does not belong to the table with the given UUID, or if
+    /// another table needs one of the files. `others` has the metadata file of each other table in the catalog. Only those
+    /// tables are read whose directory has one of the files.
+    pub fn purge_obstacle(
+        &self,
+        location: &str,
+        uuid: Option<&str>,
+        others: &BTreeMap<String, String>,
+    ) -> Result<Option<String>> {
+        let Some(current) = unless_lost(self.json(&self.resolve(location)))? else { return Ok(None) };
+        if let (Some(expected), Some(found)) = (uuid, current["table-uuid"].as_str())
+            && !found.eq_ignore_ascii_case(expected)
+        {
+            return Ok(Some(format!("{location} belongs to the table with the UUID {found} instead of {expected}")));
+        }
+        let key = |url: &str| ObjectUrl::parse(url).identity().2.into_owned();
+        let files = self.plan_purge(location, false)?.groups.into_iter().flatten();
+        let doomed: BTreeSet<String> = files.filter(|file| self.contains(file)).map(|file| key(&file)).collect();
+        for (table, metadata) in others {
+            let metadata = self.resolve(metadata);
+            let directory = metadata.rsplit_once('/').map_or("", |(directory, _)| directory);
+            let prefix = key(directory.strip_suffix("/metadata").unwrap_or(directory)) + "/";
+            let is_near = doomed.range(prefix.clone()..).next().is_some_and(|file| file.starts_with(&prefix));
+            if !is_near || !self.contains(&metadata) {
+                continue;
+            }
+            let mut needed = self.plan_purge(&metadata, true)?.groups.into_iter().flatten().chain([metadata]);
+            if let Some(file) = needed.find(|file| self.contains(file) && doomed.contains(&key(file))) {
+                return Ok(Some(format!("the table {table} of the catalog needs {file} too")));
+            }
+        }
+        Ok(None)
+    }
+
+    /// With `includes_shared`, the plan also has the data files that the table declares as shared.
+    fn plan_purge(&self, location: &str, includes_shared: bool) -> Result<Plan> {
         let location = self.resolve(location);
         let Some(current) = unless_lost(self.json(&location))? else { return Ok(Plan::default()) };
         if let (None, Some(former)) = (&self.former_root, current["properties"][FORMER_WAREHOUSE].as_str())
             && !self.contains(former)
         {
             // The copies of the files that the relocation replaced still name each other by their former paths.
-            return self.copied_from(Some(former)).plan_purge(&location);
+            return self.copied_from(Some(former)).plan_purge(&location, includes_shared);
         }
         let history = self.metadata_history(&location)?;
         let (mut lists, mut history_files) = (BTreeSet::new(), BTreeSet::new());
@@ -57,7 +93,9 @@ impl Files {
         }
         let manifests = self.children_of_all(&lists)?;
         // With this property, the data files belong to another table as well.
-        if !current["properties"]["gc.enabled"].as_str().is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+        let shares =
+            current["properties"]["gc.enabled"].as_str().is_some_and(|value| value.eq_ignore_ascii_case("false"));
+        if includes_shared || !shares {
             data.extend(self.children_of_all(&manifests)?);
         }
         let mut groups = vec![data, manifests, lists, history_files];

@@ -213,4 +213,9 @@ impl LakeError {
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Store { error: object_store::Error::NotFound { .. }, .. })
     }
+
+    /// Whether a file is missing or damaged, so that a retry cannot help.
+    pub fn is_lost(&self) -> bool {
+        self.is_missing() || matches!(self, Self::Damaged { .. })
+    }
 }

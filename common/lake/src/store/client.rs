@@ -139,6 +139,16 @@ impl Stores {
         store.get_range(&path, range).await.map_err(|source| failed("read", url, source))
     }
 
+    /// Returns the size of an object, or `None` if it does not exist.
+    pub async fn size_of(&self, url: &str) -> Result<Option<u64>> {
+        let (store, path) = self.locate(url)?;
+        self.requests.fetch_add(1, Relaxed);
+        match store.head(&path).await.map_err(|source| failed("read", url, source)) {
+            Err(error) if error.is_missing() => Ok(None),
+            found => found.map(|object| Some(object.size)),
+        }
+    }
+
     pub async fn put(&self, url: &str, bytes: Bytes) -> Result<()> {
         self.require_named_account(url)?;
         let (store, path) = self.locate(url)?;

@@ -17,6 +17,7 @@ mod report;
 mod rollback;
 mod rollups;
 mod stats;
+mod strays;
 mod undo;
 mod upkeep;
 mod vectors;

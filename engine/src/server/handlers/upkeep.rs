@@ -15,7 +15,7 @@ use coldfront_lake::{LakeError, verify};
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 
-use super::{inspect, instance, parse};
+use super::{inspect, instance, parse, strays};
 use crate::catalog::{LakeCatalog, client};
 use crate::error;
 use crate::findings;
@@ -102,6 +102,13 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
             }
             files()?.purge(&metadata).map(Value::from)
         }
+        Upkeep::PurgeObstacle { metadata, uuid, others } => {
+            files()?.purge_obstacle(&metadata, uuid.as_deref(), &others).map(Value::from)
+        }
+        Upkeep::StrayMetadata { uuid, metadata, excused } => {
+            Ok(strays::find(&instance, request, files()?, &uuid, &metadata, excused)?)
+        }
+        Upkeep::FirstCommit { metadata, files: strays } => files()?.first_commit(&metadata, strays).map(Value::from),
         Upkeep::Erase { .. } => unreachable!("it has been answered without a lake"),
         Upkeep::FilesToPurge { metadata } => files()?.files_to_purge(&metadata).map(Value::from),
         Upkeep::AddedFiles { from, to } => files()?.added_files(from.as_deref(), &to).map(|added| json!(added)),

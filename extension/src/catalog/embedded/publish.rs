@@ -32,7 +32,9 @@ pub fn is_publishing() -> bool {
 pub fn publish(moved: &[Moved]) -> Result<()> {
     for Moved { table, from, to, purge } in moved {
         if *purge {
-            run("SELECT coldfront._require_file_owner($1, NULL)", &[table.to_string().into()])?;
+            let check =
+                "SELECT coldfront._require_file_owner($1, NULL), coldfront._require_unshared_files($1, $2, NULL, true)";
+            run(check, &[table.to_string().into(), from.as_deref().into()])?;
         }
         let (change, locations): (_, &[&Option<String>]) = match (from, to) {
             (Some(_), Some(_)) => (include_str!("../../../sql/query/catalog_move.sql"), &[from, to]),
