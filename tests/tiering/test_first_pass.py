@@ -156,6 +156,9 @@ def test_an_index_that_is_altered_while_the_exchange_waits_gets_a_new_counterpar
         assert "again" not in twins.finish()
         admin.execute("SELECT bt_index_check(indexrelid) FROM pg_index WHERE indrelid = 's.t'::regclass")
         assert admin.execute("SELECT tablespace FROM pg_indexes WHERE indexname = 't_pkey'").fetchone() == ("other",)
+        # A standby of this server would refuse a tablespace within the data directory.
+        admin.execute("DROP TABLE s.t")
+        admin.execute("DROP TABLESPACE other")
 
 
 @pytest.mark.parametrize(
