@@ -108,10 +108,11 @@ def test_a_clone_waits_for_the_next_mark_of_its_original(bare: Bare) -> None:
     with bare.connect() as db:
         has_marked(db)
         server = clone(bare.pg, "clone")
-        db.execute("INSERT INTO t VALUES (2)")
-        before = files(bare.pg.dir / "lake/public")
         with started(server) as copy:
             assert "postponed until the server has run" in maintain(server, copy, "public.t").stderr
+            db.execute("INSERT INTO t VALUES (2)")
+            before = files(bare.pg.dir / "lake/public")
+            assert "cannot account for" in maintain(server, copy, "public.t", check=False).stderr
             assert files(bare.pg.dir / "lake/public") >= before
             assert RIVAL in maintain(bare.pg, db, "public.t", check=False).stderr
             pass_interval(copy)
@@ -202,7 +203,8 @@ def test_the_only_running_server_still_removes_orphans(bare: Bare, event: str) -
     with bare.connect() as db:
         has_marked(db)
         # A mere copy of a metadata file is no commit. test_unaccounted_commits.py has those that a crash interrupts.
-        shutil.copy(metadata_file(db, "t"), metadata_file(db, "t").with_name("00099-lost.metadata.json"))
+        stray = shutil.copy(metadata_file(db, "t"), metadata_file(db, "t").with_name("00099-lost.metadata.json"))
+        os.chown(stray, bare.pg.data.stat().st_uid, -1)
         if event == "new extension":
             db.execute(PURGE)
             db.execute("DROP EXTENSION coldfront; CREATE EXTENSION coldfront")
