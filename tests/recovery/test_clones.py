@@ -216,7 +216,6 @@ def test_the_only_running_server_still_removes_orphans(bare: Bare, event: str) -
         assert_removes_orphans(server, db)
 
 
-@pytest.mark.parametrize("bare", [OFTEN | {"coldfront.warehouse": ""}], indirect=True)
 def test_a_damaged_mark_does_not_make_a_server_a_clone(bare: Bare) -> None:
     with bare.connect() as db:
         has_marked(db)
@@ -231,6 +230,7 @@ def test_a_damaged_mark_does_not_make_a_server_a_clone(bare: Bare) -> None:
         assert not (bare.pg.data / "coldfront.clone").exists()
 
 
+@pytest.mark.parametrize("bare", [OFTEN | {"coldfront.warehouse": ""}], indirect=True)
 def test_the_default_warehouse_has_no_marks(bare: Bare) -> None:
     with bare.connect() as db:
         assert_removes_orphans(bare.pg, db)
@@ -302,10 +302,11 @@ def test_a_clone_erases_nothing(bare: Bare) -> None:
     with bare.connect() as db:
         has_marked(db)
         server = clone(bare.pg, "clone")
-        db.execute("INSERT INTO t VALUES (2)")
-        before = files(bare.pg.dir / "lake/public")
         with started(server) as copy:
             assert "has not run long enough" in str(fails(copy, erase, "55000"))
+            db.execute("INSERT INTO t VALUES (2)")
+            before = files(bare.pg.dir / "lake/public")
+            assert "cannot account for" in str(fails(copy, erase, "55000"))
             # The original leaves a mark within the interval, and notices the clone too.
             assert RIVAL in str(fails(db, erase, "55000"))
             pass_interval(copy)
