@@ -216,6 +216,7 @@ def test_the_only_running_server_still_removes_orphans(bare: Bare, event: str) -
         assert_removes_orphans(server, db)
 
 
+@pytest.mark.parametrize("bare", [OFTEN], indirect=True)
 def test_a_damaged_mark_does_not_make_a_server_a_clone(bare: Bare) -> None:
     with bare.connect() as db:
         has_marked(db)
