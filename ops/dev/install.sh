@@ -43,6 +43,10 @@ for step in $(basename -s .sql "$ROOT"/extension/upgrade/*.sql | sort --version-
     # PostgreSQL takes the shortest path, so only UPDATE TO an older version uses the steps between releases.
     cat -- "$migration" "$scripts/${step#*--}" >"$scripts/$step"
 done
+# The build of an earlier version has left update scripts that this one does not have.
+for script in "$extension_dir"/coldfront--*--*.sql; do
+    [ -e "$scripts/$(basename -s .sql "${script##*/coldfront--}")" ] || rm -f "$script"
+done
 for script in "$scripts"/*; do
     put 644 "$script" "$extension_dir/coldfront--${script##*/}.sql"
 done
