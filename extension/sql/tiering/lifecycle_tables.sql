@@ -56,14 +56,16 @@ END
 $$;
 
 -- Returns the lifecycle with a name, or raises an error. It locks the table, which therefore keeps that name until the
--- end of the transaction. _work_on() does the same for the name of the schema.
-CREATE OR REPLACE FUNCTION coldfront._lifecycle(p_schema name, p_table name) RETURNS coldfront.partition_config
+-- end of the transaction. _work_on() does the same for the name of the schema. A caller that will wait for an exclusive
+-- lock on the table passes false for p_locks until it has that lock, so that it cannot deadlock with a migration.
+CREATE OR REPLACE FUNCTION coldfront._lifecycle(p_schema name, p_table name, p_locks boolean DEFAULT true)
+    RETURNS coldfront.partition_config
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_table  regclass := coldfront._lifecycle_table(p_schema, p_table);
     v_config coldfront.partition_config;
 BEGIN
-    PERFORM coldfront._share_relation(v_table);
+    PERFORM coldfront._share_relation(v_table) WHERE p_locks;
     PERFORM coldfront._refuse_stray_lifecycle(p_schema, p_table);
     SELECT * INTO v_config FROM coldfront._lifecycle_of(v_table) WHERE (schema_name, table_name) = (p_schema, p_table);
     IF NOT FOUND THEN

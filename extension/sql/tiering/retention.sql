@@ -9,7 +9,7 @@ DECLARE
     v_config coldfront.partition_config;
     v_type   text;
 BEGIN
-    v_config := coldfront._lifecycle(p_schema, p_table);
+    v_config := coldfront._lifecycle(p_schema, p_table, p_locks => false);
     PERFORM coldfront._check_ids(v_config, true) WHERE v_config.retention_period IS NOT NULL;
     IF v_config.time_column IS NULL THEN
         SELECT k.key_column, k.key_type INTO key_column, v_type
@@ -123,14 +123,18 @@ CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS b
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
-    v_expiry text := coldfront._expiry(v_config.schema_name, v_config.table_name);
+    v_expiry text;
     v_part   regclass := p_table;
-    v_below  text := v_expiry;
+    v_below  text;
     v_key    record;
     v_rows   text;
     v_tier   regclass;
     v_count  bigint;
 BEGIN
+    -- The lock keeps the name, by which the boundary is looked up, with this table.
+    PERFORM coldfront._lifecycle(v_config.schema_name, v_config.table_name);
+    v_expiry := coldfront._expiry(v_config.schema_name, v_config.table_name);
+    v_below := v_expiry;
     IF NOT v_config.enabled THEN
         RETURN 0;
     ELSIF v_config.time_column IS NULL THEN
@@ -267,7 +271,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._expire_partition(p_schema text, p_table text, p_leaf oid) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_config coldfront.partition_config := coldfront._lifecycle(p_schema, p_table);
+    v_config coldfront.partition_config := coldfront._lifecycle(p_schema, p_table, p_locks => false);
     v_expiry text := coldfront._expiry(p_schema, p_table);
 BEGIN
     PERFORM coldfront._require_read_committed('remove an expired partition');
@@ -276,7 +280,8 @@ BEGIN
     PERFORM coldfront._request_locks(ARRAY[inhparent, inhrelid] || coldfront._key_partners(p_leaf))
        FROM pg_inherits WHERE inhrelid = p_leaf;
     -- During the wait, the partition may have been attached with other bounds or to another table.
-    PERFORM coldfront._lock_relation(p_leaf), coldfront._hold_retention(v_config);
+    PERFORM coldfront._lock_relation(p_leaf), coldfront._lifecycle(p_schema, p_table);
+    PERFORM coldfront._hold_retention(v_config);
     PERFORM coldfront._require_expired(p_schema, p_table, p_leaf);
     PERFORM coldfront._postpone_dumps(p_leaf);
     EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
