@@ -134,6 +134,10 @@ def test_a_query_reports_damage_until_the_remedy_has_run(pair: Pair, side: str, 
 @pytest.mark.parametrize("side", ["primary", "standby"])
 def test_a_server_finds_damage_by_itself(pair: Pair, side: str) -> None:
     server, (table, names) = getattr(pair, side), pair.create()
+    # A standby that starts again replays the WAL from its last restartpoint, which could write the files again.
+    pair.primary.db.execute("CHECKPOINT")
+    pair.catch_up()
+    pair.standby.db.execute("CHECKPOINT")
     data, deletes = server.warehouse / names["data"], server.warehouse / names["deletes"]
     with flipped(data, middle(data)):
         aside = deletes.rename(deletes.with_suffix(".aside"))
@@ -203,6 +207,26 @@ def test_damaged_files_are_not_logged(pair: Pair) -> None:
         assert pair.primary.repair(pair.primary.warehouse / name, backup) == "restored and sent"
     pair.catch_up()
     assert {name: (pair.standby.warehouse / name).read_bytes() for name in intact} == intact
+
+
+@pytest.mark.parametrize("kind", ["data", "list", "metadata"])
+def test_a_file_with_the_content_of_another_is_damaged(pair: Pair, kind: str) -> None:
+    server, (table, names), (_, of_twin) = pair.primary, pair.create(), pair.create()
+    path = server.warehouse / names[kind]
+    path.write_bytes((server.warehouse / of_twin[kind]).read_bytes())
+    forget_files(server.db, table)
+    fails(server.db, f"TABLE {table}", "XX001")
+    assert server.verify(table).returncode == 1
+    assert server.repair(path, pair.standby.warehouse / names[kind]) == "restored and sent"
+    assert differences(server.db, table) == []
+
+
+def test_a_file_of_a_dropped_table_can_be_repaired(pair: Pair) -> None:
+    server, (table, names) = pair.primary, pair.create()
+    server.db.execute(f"DROP TABLE {table}")
+    path, good = server.warehouse / names["data"], pair.standby.warehouse / names["data"]
+    flip(path, middle(path))
+    assert server.repair(path, good) == "restored and sent" and path.read_bytes() == good.read_bytes()
 
 
 @pytest.mark.parametrize("kind", ["data", "manifest"])

@@ -6,6 +6,7 @@ import os
 import shutil
 from collections.abc import Iterator
 
+import pyarrow.parquet as pq
 import pytest
 from bare import Bare
 from conftest import SCRATCH
@@ -47,7 +48,8 @@ def test_compaction_compares_its_rows_with_the_manifests(t: Victim) -> None:
     t.write("DELETE FROM {} WHERE id IN (1, 2, 120)")
     largest, _, smallest = t.data_files()
     content, before = largest.read_bytes(), t.files()
-    largest.write_bytes(smallest.read_bytes())
+    # A file without checksums cannot be recognized as the wrong one.
+    pq.write_table(pq.read_table(smallest).replace_schema_metadata(), largest)
     t.assert_refused(t.run("compact"), "the new files have 107 rows, but those that they replace have 177")
     assert t.files() == before
     largest.write_bytes(content)

@@ -33,6 +33,16 @@ CREATE OR REPLACE FUNCTION coldfront._verified_tables(p_ref text) RETURNS jsonb
      WHERE v.iceberg_table = p_ref OR p_ref IS NULL;
 $$;
 
+-- Like _verified_tables, for the dropped tables that the embedded catalog keeps, and for those of other clients.
+CREATE OR REPLACE FUNCTION coldfront._tables_without_relation() RETURNS jsonb
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(jsonb_agg(jsonb_build_object(
+               'id', ref, 'table', ref, 'relation', ref, 'metadata', t.metadata_location,
+               'reported', '[]'::jsonb, 'discarded', '[]'::jsonb)), '[]')
+      FROM coldfront_catalog.iceberg_tables AS t, coldfront._table_ref(t.table_namespace, t.table_name) AS ref
+     WHERE coldfront._lake_is_embedded() AND ref NOT IN (SELECT iceberg_table FROM coldfront.tiered_views);
+$$;
+
 -- Returns the engine's findings for one table or all, after it has checked them for at most p_limit.
 CREATE OR REPLACE FUNCTION coldfront._ask_findings(p_ref text, p_limit interval, p_is_thorough boolean) RETURNS jsonb
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -154,7 +164,8 @@ BEGIN
     IF p_path IS NULL THEN
         RAISE EXCEPTION 'coldfront: the path of the file to repair must not be null' USING ERRCODE = '22004';
     END IF;
-    v_outcome := coldfront._repair_file(coldfront._verified_tables(NULL), p_path, p_source);
+    v_outcome := coldfront._repair_file(coldfront._verified_tables(NULL) || coldfront._tables_without_relation(),
+                                        p_path, p_source);
     PERFORM coldfront._update_findings();
     RETURN v_outcome;
 END

@@ -125,8 +125,10 @@ impl Target {
 
     fn restore(&self, copy: &Path) -> Result<()> {
         let (path, name) = (Path::new(&self.path), checksum::name(&self.name));
-        // Base backups skip a name with this prefix, and the suffix tells the engine the format.
-        let temporary = Temporary(path.with_file_name(format!("pgsql_tmp.{}.{name}", std::process::id())));
+        // Base backups skip a name with this prefix, and the suffix tells the engine the format. With the file's UUID in
+        // its name, the temporary file would seem to have the content of another one.
+        let suffix = name.split_once('.').map_or(name, |(_, suffix)| suffix);
+        let temporary = Temporary(path.with_file_name(format!("pgsql_tmp.{}.{suffix}", std::process::id())));
         let unfit = |problem: &str| {
             self.refusal(
                 sqlstate::DATA_CORRUPTED,

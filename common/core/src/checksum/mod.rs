@@ -40,7 +40,7 @@ pub enum Proof {
     Absent,
     /// The file is intact, and was written under the name that it has.
     Intact,
-    /// The file is intact, but was written under another name.
+    /// The file is intact, and has been renamed.
     OtherName,
 }
 
@@ -79,6 +79,29 @@ pub fn verify(url: &str, file: &[u8]) -> Result<Proof, Damage> {
             Err(Damage::new(url, "it is not valid JSON"))
         }
         _ => Ok(proof),
+    }
+}
+
+/// Judges an intact file that was written under another name than that of `url`.
+///
+/// ColdFront puts a UUID into the name of each new file, and never gives such a name to an existing one. If the name has one,
+/// the content of some other file has therefore replaced the right one, as after a mistaken restore. The short layout and
+/// other programs rename files, but choose other names.
+fn renamed(url: &str) -> Result<Proof, Damage> {
+    const UUID_SHAPE: &[u8] = b"00000000-0000-0000-0000-000000000000";
+    let is_uuid = |text: &[u8]| {
+        let fits = |(byte, shape): (&u8, &u8)| if *shape == b'-' { byte == shape } else { byte.is_ascii_hexdigit() };
+        text.iter().zip(UUID_SHAPE).all(fits)
+    };
+    let mut uuids = name(url).as_bytes().windows(UUID_SHAPE.len()).map(is_uuid);
+    let is_own_name = match Format::of(url) {
+        Format::Parquet => uuids.next() == Some(true),
+        Format::Avro | Format::Metadata => uuids.any(|is_uuid| is_uuid) && !url.ends_with(".gz.metadata.json"),
+        Format::Other => false,
+    };
+    match is_own_name {
+        true => Err(Damage::new(url, format!("{MISMATCH}, because it has the content of another file"))),
+        false => Ok(Proof::OtherName),
     }
 }
 

@@ -18,7 +18,7 @@
 use crc32fast::Hasher;
 use memchr::memmem;
 
-use super::{Damage, MISMATCH, Proof, name};
+use super::{Damage, MISMATCH, Proof, name, renamed};
 
 pub const BLOCK_BYTES: u64 = 256 * 1024;
 pub const KEY: &str = "coldfront.checksums";
@@ -88,7 +88,7 @@ fn read_entry(url: &str, size: u64, tail: &[u8], marker: usize) -> Result<Option
     let has_name = rest.starts_with(name(url).as_bytes());
     let recorded = marker.checked_sub(CRC_DIGITS + OFFSET_DIGITS).and_then(|at| hex(&tail[at..at + OFFSET_DIGITS]));
     if let Some(crcs) = recorded.and_then(|offset| parse(size, tail, marker, offset)) {
-        return Ok(Some(Checksums { crcs, proof: if has_name { Proof::Intact } else { Proof::OtherName } }));
+        return Ok(Some(Checksums { crcs, proof: if has_name { Proof::Intact } else { renamed(url)? } }));
     }
     // A tool that rewrites a file may copy the entry, and a column may hold a Parquet file. Three signs say that the
     // entry belongs to this file, and the damage may have hit one of them.

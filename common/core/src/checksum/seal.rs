@@ -10,7 +10,7 @@
 
 use crc32fast::Hasher;
 
-use super::{Damage, MISMATCH, Proof, name};
+use super::{Damage, MISMATCH, Proof, name, renamed};
 
 pub const KEY: &str = "coldfront-checksum";
 /// The value that an Avro header has until [`seal_avro`] fills it in.
@@ -66,7 +66,7 @@ impl Position {
         }
         let matches_with = |digest: &[u8]| self.checksum(file, digest).as_bytes() == checksum;
         if matches_with(digest) {
-            return Ok(if has_name { Proof::Intact } else { Proof::OtherName });
+            return if has_name { Ok(Proof::Intact) } else { renamed(url) };
         }
         // The second test finds damage to the digest itself.
         match has_name || matches_with(expected.as_bytes()) {
