@@ -22,7 +22,7 @@ from warehouse import create_twins, findings, started
 pytestmark = pytest.mark.coldfront
 
 SETTINGS = {**recovery.SETTINGS, "coldfront.drain_ms": "0", "wal_keep_size": "256MB"}
-RECORD = "coldfront/warehouse.identity"
+RECORD = "coldfront.identity"
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +67,21 @@ def test_replay_stops_until_the_disk_is_back(bare: Bare, name: str) -> None:
             recovery.wait_for_replay(db, standby)
             recovery.promote(standby)
             assert differences(reader, name) == []
+
+
+def test_replay_stops_if_the_disk_of_the_whole_directory_is_missing(bare: Bare) -> None:
+    with bare.connect() as db:
+        create_twins(db, "higher")
+        standby = recovery.base_backup(bare, "-R")
+        try:
+            standby.start()
+            recovery.wait_for_replay(db, standby)
+            standby.stop()
+            create_twins(db, "later")
+            with unmounted(standby, standby.data / "coldfront"):
+                assert_replay_stops(standby)
+        finally:
+            standby.kill()
 
 
 def test_a_standby_that_has_lost_its_disk_gets_the_files_again(bare: Bare) -> None:

@@ -139,6 +139,12 @@ def test_a_move_out_removes_the_former_files_and_a_move_back_reaches_the_standby
         assert has_files(bare, standby, directory) == [False, False]
         assert differences(db, "t") == [] and "former warehouse" not in erasure_notes(db)
 
+        # An earlier release would have left the files.
+        subprocess.run(["cp", "-a", outside / directory.name, bare.warehouse], check=True)
+        assert PURGE in erasure_notes(db)
+        db.execute(PURGE)
+        assert not directory.exists() and "former warehouse" not in erasure_notes(db)
+
         # This table has the long names of a warehouse outside the data directory.
         create_twins(db, "long")
         for name in directory.name, "public":

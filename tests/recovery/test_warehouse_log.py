@@ -281,7 +281,7 @@ def test_an_updated_cluster_sends_its_earlier_files_on_request() -> None:
         standby = recovery.base_backup(site, "-R")
         # This is a standby that was made before the first table.
         shutil.rmtree(standby.data / "coldfront/warehouse")
-        (standby.data / "coldfront/warehouse.identity").unlink()
+        (standby.data / "coldfront.identity").unlink()
         with site.connect() as db, started(standby) as reader:
             db.execute("ALTER EXTENSION coldfront UPDATE")
             ((_, problem, remedy),) = findings(db, "protection")

@@ -54,7 +54,7 @@ def test_nothing_is_removed_while_a_database_cannot_be_examined(bare: Bare) -> N
         assert not directory.exists() and findings(db, "warehouse") == []
 
 
-@pytest.mark.parametrize("fault", ["flipped_bit", "missing_file", "false_record"])
+@pytest.mark.parametrize("fault", ["flipped_bit", "missing_file", "link_to_the_original", "false_record"])
 def test_the_former_files_stay_unless_the_copy_equals_them(bare: Bare, fault: str) -> None:
     outside = bare.pg.dir / fault
     with new_database(bare.pg, fault) as db:
@@ -72,13 +72,36 @@ def test_the_former_files_stay_unless_the_copy_equals_them(bare: Bare, fault: st
                 victim.write_bytes(content)
             elif fault == "missing_file":
                 victim.unlink()
+            elif fault == "link_to_the_original":
+                victim.unlink()
+                victim.symlink_to(bare.warehouse / victim.relative_to(outside))
             else:
                 db.execute("UPDATE coldfront.former_warehouse SET moved_to = moved_to || '/elsewhere'")
         ((severity, _, remedy),) = wait_until("the report", lambda: findings(db, "warehouse"))
         db.execute(remedy)
         assert severity == "error" and files(directory) == before
+        victim.unlink(missing_ok=True)
         subprocess.run(copy, check=True)
         db.execute("UPDATE coldfront.former_warehouse SET moved_to = %s", [str(outside)])
         assert any(str(bare.warehouse) in note for (note,) in db.execute("SELECT coldfront._erasure_limits('t')"))
         db.execute(remedy)
         assert not directory.exists() and differences(db, "t") == findings(db, "warehouse") == []
+
+
+@pytest.mark.privileged
+def test_a_second_mount_of_the_default_warehouse_is_no_copy(bare: Bare) -> None:
+    (outside := bare.pg.dir / "mounted").mkdir()
+    with new_database(bare.pg, "mounted") as db:
+        create_twins(db, "t")
+        before = files(metadata_file(db, "t").parent)
+        if subprocess.run(["mount", "--bind", bare.warehouse, outside], capture_output=True).returncode:
+            pytest.skip("this machine does not allow a mount")
+        try:
+            db.execute(f"SET coldfront.warehouse = '{outside}'")
+            db.execute("SELECT coldfront.relocate_warehouse(%s)", [str(bare.warehouse)])
+            error = "SELECT error FROM coldfront.former_warehouse"
+            assert "is no copy" in wait_until("the comparison", lambda: db.execute(error).fetchone()[0])
+            db.execute(PURGE)
+            assert all(file.exists() for file in before) and differences(db, "t") == []
+        finally:
+            subprocess.run(["umount", "--lazy", outside], check=True)

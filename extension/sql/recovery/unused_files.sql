@@ -9,6 +9,9 @@ CREATE OR REPLACE FUNCTION coldfront._leftover_directories(OUT directory text, O
     RETURNS SETOF record
     LANGUAGE c AS 'MODULE_PATHNAME', '_leftover_directories_wrapper';
 
+CREATE OR REPLACE FUNCTION coldfront._secure_copy(p_copy text, p_original text) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_secure_copy_wrapper';
+
 CREATE OR REPLACE FUNCTION coldfront.purge_unused_files() RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -99,6 +102,8 @@ BEGIN
             IF coldfront._upkeep(jsonb_build_object('task', 'digest', 'file', v_file)) #>> '{}'
                <> encode(sha256(pg_read_binary_file(v_original)), 'hex') THEN
                 RAISE EXCEPTION '% differs from %', v_file, v_original USING ERRCODE = 'XX001';
+            ELSIF (CASE WHEN starts_with(v_file, '/') THEN NOT coldfront._secure_copy(v_file, v_original) END) THEN
+                RAISE EXCEPTION '% is no copy, but another path to %', v_file, v_original USING ERRCODE = 'XX001';
             END IF;
         END LOOP;
     END LOOP;

@@ -22,8 +22,9 @@ use crate::{
 };
 
 const MARKER_PREFIX: &str = "coldfront-identity-";
-/// The record of the default warehouse, whose name must not depend on the place of the data directory.
-const DEFAULT_RECORD: &str = "coldfront/warehouse.identity";
+/// The record of the default warehouse, whose name must not depend on the place of the data directory. It is not
+/// below `coldfront`, because that directory may be the mount point too.
+const DEFAULT_RECORD: &str = "coldfront.identity";
 
 /// A warehouse in a local directory.
 pub struct Directory {
