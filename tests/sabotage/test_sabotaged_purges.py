@@ -129,8 +129,9 @@ def test_a_journal_that_has_lost_its_commit(request: pytest.FixtureRequest, site
             saved.hardlink_to(journal)
     server.stop()
     lines = saved.read_text().splitlines(keepends=True)
-    assert '"committing"\n' in lines
-    saved.write_text("".join(line for line in lines if line != '"committing"\n'))
+    kept = [line for line in lines if not line.startswith('"committing"\t')]
+    assert len(kept) == len(lines) - 1
+    saved.write_text("".join(kept))
     saved.rename(journal)
     server.start()
     with server.connect() as db:

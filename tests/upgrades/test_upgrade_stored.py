@@ -187,7 +187,7 @@ def test_every_form_of_table_opens_whole(kind, release, tmp_path):
         assert_has_current_objects(server, release)
         if kind == "stack":
             assert_equal_to_heap(db, [*relations, "kept.adopted"])
-            take_over(db, relations)
+            take_over(db, [*relations, "kept.copying", "kept.skipping"] if release == "0.5.0" else relations)
         db.execute("SELECT coldfront.undrop_table('kept', 'dropped')")
         assert_equal_to_heap(db, [*relations, "kept.adopted", "kept.dropped"])
         if release == "0.3.0":  # That release marked the widened key, and then pushed down no predicate on it.
