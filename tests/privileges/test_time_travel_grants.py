@@ -11,7 +11,6 @@ import pytest
 from bare import Bare
 from conftest import SCRATCH
 from probe import fails
-from stored import RELEASES
 
 pytestmark = pytest.mark.coldfront
 NUMBERS = itertools.count(1)
@@ -113,7 +112,8 @@ def test_a_grant_follows_its_table_and_its_role(bare):
 
 
 def test_an_updated_database_stays_open_until_it_is_restricted(bare):
-    with database(bare, f"VERSION '{RELEASES[-1]}'") as db:
+    """Release 0.4.0 is the last one without these grants."""
+    with database(bare, "VERSION '0.4.0'") as db:
         db.execute("ALTER EXTENSION coldfront UPDATE")
         past, hints = create(db), []
         db.add_notice_handler(lambda notice: hints.append(notice.message_hint))
