@@ -128,14 +128,17 @@ def test_a_table_that_takes_the_name_while_a_step_waits(stack: Bare, db: psycopg
     name = make(db, "public", "t", [-6, 0], rows=10)
     db.execute("INSERT INTO coldfront.partition_config (schema_name, table_name, period, retention_period) VALUES ('public', 't', 'monthly', '2 months')")
     with stack.connect(autocommit=False) as migration, stack.connect() as archiver:
+        expire = "SELECT coldfront._expire_partition('public', 't', {})"
+        (old_leaf,) = db.execute("SELECT 'p99_t'::regclass::oid").fetchone()
         migration.execute(f"ALTER TABLE {name} RENAME TO u; ALTER TABLE p99_t RENAME TO old_u; ALTER TABLE p98_t RENAME TO new_u")
         make(migration, "public", "t", [-6, 0], rows=10)
-        (leaf,) = migration.execute("SELECT 'p99_t'::regclass::oid").fetchone()
-        step = Running(archiver, f"SELECT coldfront._expire_partition('public', 't', {leaf})")
+        (new_leaf,) = migration.execute("SELECT 'p99_t'::regclass::oid").fetchone()
+        step = Running(archiver, expire.format(old_leaf))
         waits_for(db, step.pid, "Lock")
         migration.commit()
         assert "has no lifecycle" in str(step.fails("P0002"))
-    assert db.execute("SELECT count(*) FROM t").fetchone() == (20,)
+        assert "has no lifecycle" in str(fails(archiver, expire.format(new_leaf), "P0002"))
+    assert db.execute("SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM u)").fetchone() == (20, 20)
 
 
 @pytest.mark.parametrize("kind", ["iceberg", "tiered"])
