@@ -11,6 +11,7 @@ import pytest
 import stored
 from bare import Bare
 from conftest import SCRATCH
+from damage import flip
 from probe import create, fails
 from stack import PG_HOME, Postgres, wait_until
 from warehouse import files, findings, maintain, metadata_file, started
@@ -105,6 +106,21 @@ def test_a_base_backup_removes_nothing_until_it_takes_over(bare: Bare) -> None:
         with bare.connect() as db:
             assert_removes_nothing(bare.pg, db, "drill")
         assert_owns(server, copy, "drill")
+
+
+def test_a_damaged_owner_mark_stops_removals_until_it_is_written_again(bare: Bare) -> None:
+    fill(bare, "marked")
+    with bare.connect() as db:
+        take_over = "SELECT coldfront.take_over('public', 'marked')"
+        db.execute(take_over)
+        (uuid,) = db.execute("SELECT table_uuid FROM coldfront.tiered_views WHERE table_name = 'marked'").fetchone()
+        mark = bare.pg.dir / f"lake/coldfront/owners/metadata/{uuid}.stats"
+        assert mark.read_text().startswith('{"coldfront-checksum":')
+        # This bit is in the checksum itself, so the mark still has the right name.
+        flip(mark, 8 * len('{"coldfront-checksum":"'))
+        assert_removes_nothing(bare.pg, db, "marked")
+        db.execute(take_over)
+        maintain(bare.pg, db, "public.marked")
 
 
 def test_a_copy_does_not_become_the_owner_by_adopting_a_table(bare: Bare) -> None:

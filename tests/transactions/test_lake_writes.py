@@ -5,11 +5,14 @@ from __future__ import annotations
 import itertools
 import json
 import random
+import uuid
+from pathlib import Path
 
 import lake
 import psycopg
 import pytest
 from bare import Bare
+from damage import flipped
 from probe import Running, fails, waits_for
 from pyiceberg.table import StaticTable
 
@@ -275,6 +278,37 @@ def test_rows_can_be_added_after_an_upgrade_to_format_version_3(t):
         t.raw("INSERT INTO $t VALUES (2, 'b')")
     assert t.rows() == [(1, "a"), (2, "b")]
     assert t.iceberg().metadata.next_row_id == 2
+    t.db.execute("DROP TABLE t")
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_the_files_of_raw_sql_have_checksums(t, version):
+    t.create(partition="bucket(2, id)")
+    if version == 3 and isinstance(t.server, Bare):
+        original = Path(t.iceberg().metadata_location)
+        metadata = json.loads(original.read_text()) | {"format-version": 3, "next-row-id": 0}
+        (upgraded := original.with_name(f"9-{uuid.uuid4()}.metadata.json")).write_text(json.dumps(metadata))
+        t.db.execute("UPDATE coldfront_catalog.iceberg_tables SET metadata_location = %s WHERE table_namespace = %s", [str(upgraded), t.schema])
+    elif version == 3:
+        t.write({"metadata": {"action": "upgrade-format-version", "format-version": 3}})
+    t.raw("INSERT INTO $t SELECT i, md5(i::text) FROM range(1, 301) AS r (i)")
+    t.db.execute("INSERT INTO t VALUES (301, 'last')")
+    # SeaweedFS denies the files of deletion vectors.
+    deletes = version == 2 or isinstance(t.server, Bare)
+    if deletes:
+        t.raw("UPDATE $t SET v = 'new' WHERE id = 7")
+    assert t.rows("SELECT count(*), sum(id), count(*) FILTER (WHERE v = 'new') FROM t") == [(301, 45451, int(deletes))]
+    if version == 2:
+        t.check(t.rows())
+    dsn = f"postgres://{t.server.pg.user}@127.0.0.1:{t.server.pg.port}/{t.server.pg.dbname}"
+    report = t.server.pg.tool("coldfront-compactor", "--dsn", dsn, "verify", "--checksums", "--row-counts", f"--table={t.schema}.t").stdout
+    # The test has written one metadata file itself.
+    assert f"0 missing or damaged, {int(version == 3 and isinstance(t.server, Bare))} without checksums" in report
+    if version == 3 and deletes:
+        (vector,) = Path(t.iceberg().location()).rglob("*.puffin")
+        with flipped(vector, vector.read_bytes().index(b"\xd1\xd3\x39\x64") * 8 + 40):
+            done = t.server.pg.tool("coldfront-compactor", "--dsn", dsn, "verify", "--checksums", f"--table={t.schema}.t", check=False)
+        assert done.returncode == 1 and "the deletion vector" in done.stdout
     t.db.execute("DROP TABLE t")
 
 

@@ -3,7 +3,8 @@
 //! Only a definite answer counts as damage. A store that is unreachable or denies access is an error. All paths are
 //! those under which this server has the files, even if the metadata names the default warehouse of another one.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use coldfront_core::checksum::{self, Proof};
@@ -12,6 +13,7 @@ use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataContentType, DataFileFormat, Snapshot, TableMetadata};
 use object_store::ObjectStoreExt;
 
+use crate::deletes::positions;
 use crate::embedded::{self, Files};
 use crate::error::{InParquet, LakeError, Result};
 use crate::history::History;
@@ -61,6 +63,8 @@ pub struct Expected {
     pub bytes: Option<u64>,
     /// The number of rows, if this is a Parquet file.
     pub rows: Option<u64>,
+    /// The deletion vectors in the file, each of which has its own checksum.
+    pub vectors: HashSet<Range<u64>>,
     /// Whether queries on the current snapshot need the file.
     pub is_current: bool,
     /// The table only remembers the file, which may have been removed.
@@ -69,7 +73,8 @@ pub struct Expected {
 
 impl Expected {
     pub fn small(path: &str, kind: Kind, is_current: bool) -> Self {
-        Self { path: path.to_owned(), kind, bytes: None, rows: None, is_current, is_optional: false }
+        let (path, vectors) = (path.to_owned(), HashSet::new());
+        Self { path, kind, bytes: None, rows: None, vectors, is_current, is_optional: false }
     }
 
     fn optional(path: &str, kind: Kind) -> Self {
@@ -207,6 +212,7 @@ impl Inventory {
         let mut contents = stream::iter(manifests)
             .map(|manifest| async move { (reader.manifest(&manifest).await, manifest.manifest_path) })
             .buffered(CONCURRENT_REQUESTS);
+        let mut vectors = HashMap::<String, HashSet<Range<u64>>>::new();
         while let Some((content, path)) = contents.next().await {
             let entries = match content {
                 Ok(content) => content.entries,
@@ -217,15 +223,21 @@ impl Inventory {
             };
             self.files.push(Expected::small(&path, Kind::Manifest, is_current));
             for entry in entries.iter().filter(|entry| entry.is_alive()) {
+                let (path, file) = (entry.file_path(), &entry.data_file);
+                if let (Some(offset @ 0..), Some(length @ 1..)) = (file.content_offset(), file.content_size_in_bytes())
+                {
+                    vectors.entry(path.to_owned()).or_default().insert(offset as u64..offset as u64 + length as u64);
+                }
+                let kind = if entry.content_type() == DataContentType::Data { Kind::Data } else { Kind::Deletes };
                 self.add(Expected {
-                    path: entry.file_path().to_owned(),
-                    kind: if entry.content_type() == DataContentType::Data { Kind::Data } else { Kind::Deletes },
                     bytes: Some(entry.file_size_in_bytes()),
                     rows: (entry.file_format() == DataFileFormat::Parquet).then(|| entry.record_count()),
-                    is_current,
-                    is_optional: false,
+                    ..Expected::small(path, kind, is_current)
                 });
             }
+        }
+        for file in &mut self.files {
+            file.vectors.extend(vectors.remove(&file.path).unwrap_or_default());
         }
         Ok(())
     }
@@ -291,6 +303,12 @@ async fn check_file(stores: Arc<Stores>, file: Expected, depth: Depth) -> Result
     let bytes = store.head(&path).await.map_err(failed)?.size;
     if bytes != recorded {
         return Err(differs("bytes", bytes, recorded));
+    }
+    if depth.checksums && !file.vectors.is_empty() {
+        for range in &file.vectors {
+            positions::vector_at(&*stores, &file.path, range.clone()).await?;
+        }
+        return Ok(Verdict::Intact);
     }
     let Some(expected) = file.rows.filter(|_| depth != Depth::default()) else {
         return Ok(if depth.checksums { Verdict::WithoutChecksums } else { Verdict::Intact });

@@ -2,7 +2,7 @@
 //!
 //! Only DuckDB's data files are kept. Its manifests can have invalid statistics, and its delete files assume that all
 //! data files have the current partition spec, so both are read and then written again. Format version 3 is the
-//! exception, because only DuckDB can write it.
+//! exception, because only DuckDB can write it. All files that are kept get checksums.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,12 +10,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use coldfront_core::frame::Failure;
 use coldfront_core::ident::TableRef;
 use coldfront_core::sqlstate;
+use coldfront_lake::LakeError;
 use coldfront_lake::commit::difference::{Difference, difference};
 use coldfront_lake::deletes::positions;
 use coldfront_lake::io::ObjectIo;
 use coldfront_lake::metadata::NewFile;
 use coldfront_lake::read::Reader;
-use coldfront_lake::{LakeError, write};
+use coldfront_lake::write::foreign::{self, DataFile, Replacements, Stored};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{DataContentType, FormatVersion, PrimitiveType, Snapshot, TableMetadata, Transform};
 use iceberg::{TableRequirement, TableUpdate};
@@ -26,9 +27,12 @@ use super::row_lineage;
 use crate::error::{self, failure};
 use crate::publish::change::parse;
 use crate::request::IsCanceled;
+use crate::staging;
 use crate::txn::{LakeTransaction, RowChange};
 
 const CONCURRENT_READS: usize = 16;
+/// Each copy of a large object buffers several parts.
+const CONCURRENT_COPIES: usize = 6;
 
 /// Records the tables that a statement has staged, so that they are cleaned up even if it has failed.
 pub fn note_staged_tables(lake: &mut LakeTransaction, requests: &[Captured]) {
@@ -83,6 +87,8 @@ fn absorb_snapshots(
 ) -> Result<(), Failure> {
     let objects = lake.instance.objects.clone();
     let mut parent = lake.table(table, is_canceled)?.current_snapshot().map(|parent| Snapshot::clone(parent));
+    // A later snapshot of the statement can refer to the files of an earlier one.
+    let mut replacements = Replacements::new();
     for update in updates {
         let TableUpdate::AddSnapshot { snapshot } = update else { continue };
         let metadata = lake.table(table, is_canceled)?;
@@ -95,19 +101,20 @@ fn absorb_snapshots(
         lake.staging.has_raw_rows.store(true, Relaxed);
         found.added.iter().for_each(|new| lake.staging.adopt(new.file.file_path()));
         lake.require_writable(table, &metadata)?;
-        if found.added.iter().any(|new| new.file.content_type() == DataContentType::Data) {
+        if found.added.iter().any(is_data) {
             require_valid_partitions(table, &metadata)?;
         }
+        let added = objects.wait(is_canceled, add_checksums(lake, &metadata, &found, &mut replacements))?;
         if metadata.format_version() == FormatVersion::V3 {
             let mut files = found.manifests;
             files.push(snapshot.manifest_list().to_owned());
-            objects.wait(is_canceled, lake.staging.store_held(&metadata, &files))?;
-            files.extend(found.added.iter().map(|new| new.file.file_path().to_owned()));
+            objects.wait(is_canceled, store_manifests(lake, &metadata, &files, &mut replacements))?;
+            files.extend(found.added.iter().map(|new| present_path(&replacements, new.file.file_path())));
             let manifests = objects.wait(is_canceled, reader.manifests(&metadata, &snapshot))?;
             let corrected = row_lineage::with_all_assigned_ids(table, &snapshot, &manifests)?;
             lake.add_snapshot(table, &metadata, corrected, files)?;
         } else {
-            let rows = objects.wait(is_canceled, row_change(lake, &metadata, found))?;
+            let rows = objects.wait(is_canceled, row_change(lake, &metadata, &found, added, &replacements))?;
             lake.change_rows(table, rows, is_canceled)?;
         }
         parent = Some(snapshot);
@@ -115,33 +122,75 @@ fn absorb_snapshots(
     Ok(())
 }
 
-async fn row_change(
+fn is_data(new: &NewFile) -> bool {
+    new.file.content_type() == DataContentType::Data
+}
+
+fn present_path(replacements: &Replacements, path: &str) -> String {
+    replacements.get(path).map_or(path, |stored| &stored.url).to_owned()
+}
+
+/// Gives the new data files their checksums and their final names.
+async fn add_checksums<'a>(
     lake: &LakeTransaction,
     metadata: &TableMetadata,
-    found: Difference,
-) -> Result<RowChange, LakeError> {
+    found: &'a Difference,
+    replacements: &mut Replacements,
+) -> Result<Vec<(&'a NewFile, DataFile)>, LakeError> {
     let io: Arc<dyn ObjectIo> = lake.instance.stores.clone();
-    let reader = Reader::uncached(io.clone());
     let warehouse = lake.instance.catalog().and_then(|lake| lake.embedded());
-    let final_path = |path: &str| warehouse.and_then(|catalog| catalog.files.flat_path(metadata.location(), path));
-    let (data, deletes): (Vec<_>, Vec<_>) =
-        found.added.iter().partition(|new| new.file.content_type() == DataContentType::Data);
-    let describe = async |new: &NewFile| {
-        let (staged, moved) = (new.file.file_path(), final_path(new.file.file_path()));
+    let add = async |new: &'a NewFile| {
+        let (staged, bytes) = (new.file.file_path(), new.file.file_size_in_bytes());
+        let moved = warehouse.and_then(|catalog| catalog.files.flat_path(metadata.location(), staged));
         if let Some(moved) = &moved {
             lake.staging.rename(staged, moved)?;
         }
         // The file is about to get another footer.
-        lake.instance.objects.table(metadata).object(staged).evict(new.file.file_size_in_bytes());
-        write::describe_foreign(&io, metadata, moved.as_deref().unwrap_or(staged), new).await
+        lake.instance.objects.table(metadata).object(staged).evict(bytes);
+        let create = |url: &str| staging::upload(&lake.staging, url, None);
+        DataFile::with_checksums(&io, moved.as_deref().unwrap_or(staged), bytes, create).await.map(|file| (new, file))
     };
-    let added = futures::stream::iter(data).map(|new| describe(new)).buffered(CONCURRENT_READS).try_collect().await?;
-    let mut rows = RowChange { added, removed: found.removed, ..RowChange::default() };
+    let is_new = |new: &&NewFile| is_data(new) && !replacements.contains_key(new.file.file_path());
+    let data: Vec<_> = found.added.iter().filter(is_new).collect();
+    let added: Vec<_> = futures::stream::iter(data).map(add).buffered(CONCURRENT_COPIES).try_collect().await?;
+    replacements.extend(added.iter().map(|(new, file)| (new.file.file_path().to_owned(), file.stored.clone())));
+    Ok(added)
+}
+
+/// Stores DuckDB's own manifests with checksums. Their list must be last, because it has their sizes.
+async fn store_manifests(
+    lake: &LakeTransaction,
+    metadata: &TableMetadata,
+    urls: &[String],
+    replacements: &mut Replacements,
+) -> Result<(), LakeError> {
+    let objects = &lake.instance.objects;
+    for url in urls {
+        let Some(content) = objects.held(url) else { continue };
+        let content = foreign::manifest_with_checksum(url, &content, replacements)?;
+        replacements.insert(url.clone(), Stored { url: url.clone(), bytes: content.len() as u64 });
+        objects.hold(url, content.into());
+    }
+    lake.staging.store_held(metadata, urls).await
+}
+
+async fn row_change(
+    lake: &LakeTransaction,
+    metadata: &TableMetadata,
+    found: &Difference,
+    added: Vec<(&NewFile, DataFile)>,
+    replacements: &Replacements,
+) -> Result<RowChange, LakeError> {
+    let reader = Reader::uncached(lake.instance.stores.clone());
+    let added = added.into_iter().map(|(new, file)| file.describe(metadata, new)).collect::<Result<_, _>>()?;
+    let removed = found.removed.iter().map(|path| present_path(replacements, path)).collect();
+    let mut rows = RowChange { added, removed, ..RowChange::default() };
+    let deletes: Vec<_> = found.added.iter().filter(|new| !is_data(new)).collect();
     let mut reads =
         futures::stream::iter(deletes).map(|new| positions::read(&reader, &new.file)).buffered(CONCURRENT_READS);
     while let Some(named) = reads.try_next().await? {
         for (path, positions) in named {
-            *rows.deleted.entry(final_path(&path).unwrap_or(path)).or_default() |= positions;
+            *rows.deleted.entry(present_path(replacements, &path)).or_default() |= positions;
         }
     }
     Ok(rows)

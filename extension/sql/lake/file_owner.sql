@@ -39,10 +39,19 @@ CREATE OR REPLACE FUNCTION coldfront._marked_uuid(p_ref text) RETURNS text
      WHERE coldfront._metadata_location(p_ref) IS NOT NULL;
 $$;
 
--- The database that the owner mark of a table names; NULL if there is no mark.
+-- The database that the owner mark of a table names; NULL if there is no mark. Releases before 0.6.0 wrote only the name.
 CREATE OR REPLACE FUNCTION coldfront._marked_owner(p_uuid text) RETURNS text
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._upkeep(jsonb_build_object('task', 'owner', 'uuid', p_uuid)) #>> '{}';
+    SELECT coalesce(CASE WHEN mark IS JSON OBJECT THEN mark::jsonb ->> 'database' END, mark)
+      FROM coldfront._upkeep(jsonb_build_object('task', 'owner', 'uuid', p_uuid)) AS answer,
+           LATERAL (SELECT answer #>> '{}') AS m (mark);
+$$;
+
+-- The engine gives a JSON object a checksum.
+CREATE OR REPLACE FUNCTION coldfront._write_owner_mark(p_uuid text, p_owner text) RETURNS void
+    LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', p_uuid,
+                                                'owner', jsonb_build_object('database', p_owner)::text));
 $$;
 
 CREATE OR REPLACE FUNCTION coldfront._owns_files(p_ref text) RETURNS boolean
@@ -78,8 +87,7 @@ $$;
 -- one calls take_over().
 CREATE OR REPLACE FUNCTION coldfront._mark_owner(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', coldfront._owner_id()))
-      FROM coldfront._marked_uuid(p_ref) AS u WHERE u IS NOT NULL;
+    SELECT coldfront._write_owner_mark(coldfront._marked_uuid(p_ref), coldfront._owner_id());
 $$;
 
 -- A copy that gives up a relation loses its record of the owner, but keeps the table in its embedded catalog. The mark
@@ -92,7 +100,7 @@ BEGIN
     PERFORM coldfront._note_original(p_ref) WHERE NOT coldfront._is_this_database(v_owner);
     IF (NOT coldfront._is_this_database(v_owner) OR coldfront._is_inherited(p_ref))
        AND NOT coldfront._is_lost(p_ref) THEN
-        PERFORM coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', v_owner))
+        PERFORM coldfront._write_owner_mark(u, v_owner)
            FROM coldfront._marked_uuid(p_ref) AS u WHERE u IS NOT NULL AND coldfront._marked_owner(u) IS NULL;
     END IF;
 EXCEPTION WHEN io_error OR insufficient_privilege THEN

@@ -154,7 +154,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._return_owner_mark(p_ref text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._upkeep(jsonb_build_object('task', 'set_owner', 'uuid', u, 'owner', noted_by))
+    PERFORM coldfront._write_owner_mark(u, noted_by)
        FROM coldfront.lake_token, coldfront._marked_uuid(p_ref) AS u
       WHERE iceberg_table = p_ref AND noted_by <> coldfront._owner_id()
         AND coldfront._marked_owner(u) = coldfront._owner_id();

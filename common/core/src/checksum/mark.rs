@@ -1,8 +1,7 @@
-//! The checksum of a file with the marks of running servers.
+//! The checksum of a file that marks running servers or the owner of a table.
 //!
 //! One wrong digit in such a file could make a server take itself for a clone for good. Each server writes its mark again at
-//! the next interval, so a damaged file counts as missing. The mark of a table's owner needs no checksum, because it is
-//! compared as a whole: any damage makes it name no database.
+//! the next interval, so a damaged file of that kind counts as missing.
 
 use super::seal;
 

@@ -1,6 +1,7 @@
 //! Reads and encodes position deletes. Spec, "Position Delete Files" and "Deletion Vectors".
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
@@ -18,6 +19,7 @@ use parquet::errors::ParquetError;
 use roaring::RoaringTreemap;
 
 use crate::error::{InParquet, LakeError, Result};
+use crate::io::ObjectIo;
 use crate::manifest::field::{DELETE_FILE_PATH, DELETE_POSITION};
 use crate::parquet::checksum::{self, Sink};
 use crate::parquet::writer;
@@ -106,10 +108,14 @@ async fn read_vector(reader: &Reader, file: &DataFile) -> Result<Positions> {
     else {
         return Err(LakeError::damaged(url, "its manifest entry does not locate a deletion vector"));
     };
-    let blob = reader.io().get_range(url, offset as u64..offset as u64 + length as u64).await?;
-    let bitmap = decode_vector(&blob)
-        .ok_or_else(|| LakeError::damaged(url, format!("the deletion vector at offset {offset} is invalid")))?;
+    let bitmap = vector_at(&**reader.io(), url, offset as u64..offset as u64 + length as u64).await?;
     Ok(HashMap::from([(data_file, bitmap)]))
+}
+
+/// Reads a deletion vector, and verifies its checksum.
+pub(crate) async fn vector_at(io: &dyn ObjectIo, url: &str, range: Range<u64>) -> Result<RoaringTreemap> {
+    let invalid = || LakeError::damaged(url, format!("the deletion vector at offset {} is invalid", range.start));
+    decode_vector(&io.get_range(url, range.clone()).await?).ok_or_else(invalid)
 }
 
 /// Puffin specification, "deletion-vector-v1": a length, a magic number, a portable Roaring bitmap and a CRC.

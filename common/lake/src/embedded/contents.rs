@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use coldfront_core::checksum::seal;
 use serde_json::Value;
 
-use crate::embedded::avro::Container;
 use crate::embedded::{Error, Files, Result};
+use crate::manifest::container::Container;
 use crate::manifest::field;
 
 /// The status of a manifest entry whose file is no longer part of the table.

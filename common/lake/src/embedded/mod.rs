@@ -2,7 +2,6 @@
 //! write a new metadata file for each commit. Only PostgreSQL's catalog table knows which one is current.
 
 mod added;
-mod avro;
 pub mod catalog;
 mod contents;
 mod directory;

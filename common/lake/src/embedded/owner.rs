@@ -9,11 +9,14 @@ use uuid::Uuid;
 use crate::embedded::contents::unless_lost;
 use crate::embedded::{Error, Files, Result};
 
+const DAMAGED: &str = "a database whose mark is damaged";
+
 impl Files {
-    /// The database that the mark of a table names.
+    /// The database that the mark of a table names. A damaged mark names one that does not exist, so that nobody removes
+    /// the table's files until an administrator has decided.
     pub fn owner(&self, table_uuid: &str) -> Result<Option<String>> {
         let url = self.owner_mark(table_uuid)?;
-        Ok(unless_lost(self.read(&url))?.and_then(|file| mark::decode(&url, &file)))
+        Ok(unless_lost(self.read_unverified(&url))?.map(|file| mark::decode(&url, &file).unwrap_or(DAMAGED.into())))
     }
 
     /// Returns the location of the mark.

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, HashMap};
 use roaring::RoaringTreemap;
 
 use crate::deletes::positions;
-use crate::embedded::avro::{Container, Record};
 use crate::embedded::contents::{DELETED, damaged};
 use crate::embedded::layout::hash;
 use crate::embedded::{Files, Result};
+use crate::manifest::container::{Container, Record};
 use crate::manifest::field;
 
 /// The content type of a position delete file.

@@ -6,6 +6,7 @@
 
 pub(crate) mod avro;
 pub mod bounds;
+pub(crate) mod container;
 mod decode;
 mod encode;
 pub(crate) mod field;

@@ -11,8 +11,12 @@ use coldfront_core::checksum::parquet::{Blocks, KEY, TRAILER_BYTES, footer_offse
 use memchr::memmem;
 use parquet::file::metadata::KeyValue;
 
+use crate::error::{LakeError, Result};
+use crate::io::{ObjectIo, Upload};
+
 /// The footer's `created_by`, by whose first word readers recognize the writer.
 pub const CREATED_BY: &str = concat!("coldfront ", env!("CARGO_PKG_VERSION"));
+const NO_FOOTER: &str = "it has no valid footer";
 
 /// Buffers the output of a Parquet writer and computes its checksums.
 ///
@@ -78,15 +82,8 @@ impl Sink {
 }
 
 /// Adds checksums to a local file of another writer, whose footer must have no key-value entries. Returns the new size.
-///
-/// The entries are appended to the encoded footer, which keeps everything else in it exactly as it was.
 pub(crate) fn add_to_file(path: &Path, url: &str) -> io::Result<u64> {
-    /// In Thrift's compact protocol: a list with the explicit field ID 5, which has two structs.
-    const TWO_ENTRIES: [u8; 3] = [0x09, 0x0a, 0x2c];
-    /// A string that is the next field of its struct.
-    const NEXT_STRING: u8 = 0x18;
-    const END_OF_STRUCT: u8 = 0;
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the file has no valid footer");
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, NO_FOOTER);
     let file = File::options().read(true).write(true).open(path)?;
     let read_range = |range: Range<u64>| {
         let mut bytes = vec![0; (range.end - range.start) as usize];
@@ -99,8 +96,45 @@ pub(crate) fn add_to_file(path: &Path, url: &str) -> io::Result<u64> {
     for start in (0..offset).step_by(BLOCK_BYTES as usize) {
         blocks.update(&read_range(start..offset.min(start + BLOCK_BYTES))?);
     }
-    let mut footer = read_range(offset..end)?;
-    footer.pop_if(|last| *last == END_OF_STRUCT).ok_or_else(invalid)?;
+    let footer = footer_with_checksums(read_range(offset..end)?, &blocks, url).ok_or_else(invalid)?;
+    file.write_all_at(&footer, offset)?;
+    Ok(offset + footer.len() as u64)
+}
+
+/// Like [`add_to_file`], for the object `from`, which cannot be changed. It is copied to `upload`, whose name is `url`.
+pub(crate) async fn add_to_copy(
+    io: &dyn ObjectIo,
+    from: &str,
+    size: u64,
+    upload: &mut dyn Upload,
+    url: &str,
+) -> Result<u64> {
+    const PART_BYTES: u64 = 8 << 20;
+    let invalid = || LakeError::damaged(from, NO_FOOTER);
+    let end = size.checked_sub(TRAILER_BYTES as u64).ok_or_else(invalid)?;
+    let offset = footer_offset(size, &io.get_range(from, end..size).await?).ok_or_else(invalid)?;
+    let mut blocks = Blocks::default();
+    for start in (0..offset).step_by(PART_BYTES as usize) {
+        let part = io.get_range(from, start..offset.min(start + PART_BYTES)).await?;
+        blocks.update(&part);
+        upload.write(part).await?;
+    }
+    let footer = io.get_range(from, offset..end).await?.to_vec();
+    let footer = footer_with_checksums(footer, &blocks, url).ok_or_else(invalid)?;
+    let new_size = offset + footer.len() as u64;
+    upload.write(footer.into()).await?;
+    upload.finish().await.map(|()| new_size)
+}
+
+/// Returns the end of a file from its footer on. The entries are appended to the encoded footer, which keeps everything
+/// else in it exactly as it was.
+fn footer_with_checksums(mut footer: Vec<u8>, blocks: &Blocks, url: &str) -> Option<Vec<u8>> {
+    /// In Thrift's compact protocol: a list with the explicit field ID 5, which has two structs.
+    const TWO_ENTRIES: [u8; 3] = [0x09, 0x0a, 0x2c];
+    /// A string that is the next field of its struct.
+    const NEXT_STRING: u8 = 0x18;
+    const END_OF_STRUCT: u8 = 0;
+    footer.pop_if(|last| *last == END_OF_STRUCT)?;
     footer.extend(TWO_ENTRIES);
     // Readers expect our name after the checksums.
     for entry in [[KEY, blocks.entry(url).as_str()], ["coldfront.checksums-by", CREATED_BY]] {
@@ -111,11 +145,9 @@ pub(crate) fn add_to_file(path: &Path, url: &str) -> io::Result<u64> {
         footer.push(END_OF_STRUCT);
     }
     footer.push(END_OF_STRUCT);
-    footer.extend(u32::try_from(footer.len()).map_err(|_| invalid())?.to_le_bytes());
+    footer.extend(u32::try_from(footer.len()).ok()?.to_le_bytes());
     footer.extend(b"PAR1");
-    seal_footer(&mut footer).ok_or_else(invalid)?;
-    file.write_all_at(&footer, offset)?;
-    Ok(offset + footer.len() as u64)
+    seal_footer(&mut footer).map(|()| footer)
 }
 
 /// Encodes a string as Thrift's compact protocol does.

@@ -1,6 +1,7 @@
 //! Writes the data files and delete files of a table. They become part of it through [`crate::commit::build`].
 
 mod clusters;
+pub mod foreign;
 mod keys;
 mod spill;
 mod table;
@@ -10,11 +11,9 @@ mod transform;
 mod vector;
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coldfront_core::warehouse;
 use futures::StreamExt;
 use iceberg::spec::{DataContentType, FormatVersion, TableMetadata};
 pub use keys::{Run, sort, table_order};
@@ -26,10 +25,8 @@ use crate::deletes::positions;
 use crate::error::{InParquet, LakeError, Result};
 use crate::io::{self, ObjectIo};
 use crate::metadata::{NewFile, writable};
-use crate::parquet::checksum;
 use crate::parquet::data_file;
 pub use crate::parquet::data_file::Partition;
-use crate::parquet::source::Source;
 use crate::parquet::writer::Written;
 
 const CONCURRENT_UPLOADS: usize = 16;
@@ -82,33 +79,6 @@ async fn delete_file(io: &Arc<dyn ObjectIo>, metadata: &TableMetadata, rows: Del
     let file = data_file::build(entry.content(DataContentType::PositionDeletes).referenced_data_file(Some(path)))?;
     io.put(&written.url, content).await?;
     Ok(NewFile { file, spec_id: partition.spec_id })
-}
-
-/// Returns a valid entry for a Parquet file that DuckDB wrote and that is now at `url`. The statistics in `new` are
-/// replaced with those of the file's footer. A local file also gets checksums, for which an object would have to be
-/// uploaded again.
-pub async fn describe_foreign(
-    io: &Arc<dyn ObjectIo>,
-    metadata: &TableMetadata,
-    url: &str,
-    new: &NewFile,
-) -> Result<NewFile> {
-    let NewFile { ref file, spec_id } = *new;
-    let (url, mut bytes) = (url.to_owned(), file.file_size_in_bytes());
-    let footer = Arc::clone(Source::open_footer(io, &url, bytes).await?.metadata());
-    let has_entries = footer.file_metadata().key_value_metadata().is_some_and(|entries| !entries.is_empty());
-    if let Some(path) = warehouse::local_path(&url).filter(|_| !has_entries) {
-        let (path, name) = (PathBuf::from(path), url.clone());
-        let added = tokio::task::spawn_blocking(move || checksum::add_to_file(&path, &name)).await;
-        bytes = added.map_err(LakeError::Task)?.map_err(|source| LakeError::Upload { what: url.clone(), source })?;
-    }
-    let written = Written { url, metadata: footer, bytes, nan_counts: file.nan_value_counts().clone() };
-    let mut entry = data_file::builder(&written, &Partition { spec_id, values: file.partition().clone() }, metadata);
-    entry
-        .content(file.content_type())
-        .equality_ids(file.equality_ids())
-        .referenced_data_file(file.referenced_data_file());
-    Ok(NewFile { file: data_file::build(&entry)?, spec_id })
 }
 
 /// Deletes files that will not be committed, if possible.
