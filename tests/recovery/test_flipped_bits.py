@@ -141,9 +141,7 @@ def test_each_flipped_bit_gives_an_error_or_the_right_answer(lake: Lake, count: 
         with flipped(path, bit):
             forget_files(lake.db, table)
             answers = [(sql, lake.answer(sql), expected) for sql, expected in lake.probes[table]]
-            # Without its history file, a table does not know its earlier snapshots.
-            errors = ("XX001", "42704", "72000") if kind == "history" else ("XX001",)
-            assert [answer for answer in answers if answer[1] not in (answer[2], *errors)] == [], f"bit {bit} of {path}"
+            assert [answer for answer in answers if answer[1] not in (answer[2], "XX001")] == [], f"bit {bit} of {path}"
             outcomes[kind, "error" if any(found != expected for _, found, expected in answers) else "right"] += 1
             code, report = lake.verify(f"--table=public.{table}")
             assert code == 1 and f" {path} is " in report and " 1 missing or damaged" in report, f"bit {bit} of {path}: {report}"

@@ -66,6 +66,10 @@ pub async fn search(
     }
     let all = history::complete(io, metadata).await?;
     let found = states(&all, point);
+    // The state has not expired if a file that cannot be read may have it.
+    if found.is_empty() && point.is_some() {
+        history::History::read(io, metadata).await?.damage.map_or(Ok(()), Err)?;
+    }
     Ok((all, found))
 }
 

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coldfront_core::checksum::{Damage, seal};
 use file::HistoryFile;
 pub use file::{Entry, last_replaced_ms};
 use iceberg::TableUpdate;
@@ -76,6 +77,8 @@ pub struct History {
     pub snapshot_log: Vec<SnapshotLog>,
     /// The history files that are missing or damaged.
     pub lost: Vec<String>,
+    /// The first of those that fails its checksum.
+    pub damage: Option<Damage>,
     files: Vec<String>,
 }
 
@@ -206,7 +209,8 @@ impl Walk {
         let (urls, history) = (std::mem::take(&mut self.next), &mut self.history);
         let unread = self.expired_ms.saturating_add(1)..urls.last().map_or(0, |url| last_replaced_ms(url));
         for (url, content) in urls.into_iter().zip(contents) {
-            let Some(file) = content.and_then(|content| HistoryFile::decode(&url, &content, self.table)) else {
+            let Some(file) = content.as_ref().and_then(|content| HistoryFile::decode(&url, content, self.table)) else {
+                history.damage = history.damage.take().or_else(|| seal::verify(&url, &content?).err());
                 history.lost.push(url);
                 continue;
             };
