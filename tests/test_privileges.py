@@ -182,7 +182,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
     (tier_table,) = superuser.execute("SELECT substr('coldfront.tier_table'::regproc::regprocedure::text, 11)").fetchone()
     of_owners = [
         tier_table, "untier_table(regclass)", "_untier_if_lost(regclass)", "_untier_at_once(regclass)", "_begin_untiering(regclass)",
-        "_untier_step(regclass,timestamp with time zone,boolean)", "drain(regclass)", "prewarm(regclass)", "archive_status()",
+        "_untier_step(regclass,bigint,timestamp with time zone,boolean)", "drain(regclass)", "prewarm(regclass)", "archive_status()",
         "_read_tiering_progress()", "_time_remaining(name,name)", "_read_stat_relations()", "_index_reports(interval)", "forget_tiering(regclass)",
         "table_status(interval)", "advise(interval,text)", "_advise_tables(interval,bigint)", "_advise_table(regclass,interval,bigint)",
     ]  # fmt: skip

@@ -1,7 +1,7 @@
-//! What this server knows about missing and damaged files, and how far its verification has come.
+//! What this server knows about missing and damaged files and failed checks, and how far its verification has come.
 //!
 //! A standby cannot write to a table, and its files are not those of its primary, so this is kept in the state
-//! directory. All of it can be found out again, so a file that is lost or damaged only makes the engine start over.
+//! directory. No decision depends on it, so a file that is lost or damaged only makes the engine start over.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,12 +16,16 @@ use serde::{Deserialize, Serialize};
 const SUSPECTS_MAX: usize = 1000;
 /// No table claims a suspect that belongs to a dropped one, or to none.
 const SUSPECT_LIFETIME_MS: i64 = 3_600_000;
+const FAILED_CHECK_LIFETIME_MS: i64 = 7 * 24 * 3_600_000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Findings {
     /// The files on which a reader has failed, and when. A reader does not know whether a table still needs its file.
     pub suspects: BTreeMap<String, i64>,
     pub databases: BTreeMap<String, Database>,
+    /// The time and the message of each table's last failed check, by the table's UUID.
+    #[serde(default)]
+    failed_checks: BTreeMap<String, (i64, String)>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -111,6 +115,18 @@ pub fn suspect(path: &str) {
     if read(|findings| findings.suspects.len() < SUSPECTS_MAX && !findings.suspects.contains_key(path)) {
         change(|findings| findings.suspects.insert(path.to_owned(), now_ms()));
     }
+}
+
+/// Notes that a step has refused to destroy rows or files of a table, and cannot record that in PostgreSQL.
+pub fn note_failed_check(uuid: &str, message: String) {
+    change(|findings| findings.failed_checks.insert(uuid.to_owned(), (now_ms(), message)));
+}
+
+pub fn failed_checks() -> BTreeMap<String, String> {
+    change(|findings| {
+        findings.failed_checks.retain(|_, (noted_ms, _)| (now_ms() - *noted_ms).abs() < FAILED_CHECK_LIFETIME_MS);
+        findings.failed_checks.iter().map(|(uuid, (_, message))| (uuid.clone(), message.clone())).collect()
+    })
 }
 
 impl Findings {

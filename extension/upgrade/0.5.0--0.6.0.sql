@@ -7,6 +7,10 @@ DROP FUNCTION IF EXISTS coldfront._enter_first_pass(regclass), coldfront._first_
                         coldfront._finish_first_pass(regclass), coldfront._fail_first_pass(regclass),
                         coldfront._begin_row_pass(regclass), coldfront._move_rows(regclass, bigint),
                         coldfront._pack_next_rows(regclass), coldfront._next_row_phase(regclass);
+-- So do the steps of untiering.
+DROP FUNCTION IF EXISTS coldfront._begin_untiering(regclass), coldfront._do_begin_untiering(regclass),
+                        coldfront._try_untier_step(regclass), coldfront._untier_step(regclass, timestamptz, boolean),
+                        coldfront._do_untier_step(regclass, timestamptz, boolean);
 -- The commits of other databases are no longer recognized by their times. The compactor looks for them anew.
 DROP FUNCTION IF EXISTS coldfront._note_newer_metadata(text, text, timestamptz), coldfront._newer_metadata(),
     coldfront._dismiss_newer_metadata(text);

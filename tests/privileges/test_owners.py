@@ -125,7 +125,7 @@ def test_another_role_neither_sees_nor_changes_the_tiering(bare, schema, db):
     create(db, "rows")
     db.execute(f"{TIER}; GRANT ALL ON t TO other")
     calls = ["drain('t')", "prewarm('t')", "prewarm('t_pkey')", "_untier_if_lost('t')", "_untier_at_once('t')", "_begin_untiering('t')"]
-    calls += ["_untier_step('t', NULL, false)", "_do_drain('t')", "forget_tiering('t')"]
+    calls += ["_untier_step('t', 0, NULL, false)", "_do_drain('t')", "forget_tiering('t')"]
     with connect(bare, schema, user="other") as other:
         for statement in TIER, "CALL coldfront.untier_table('t')", *(f"SELECT coldfront.{call}" for call in calls):
             fails(other, statement, DENIED)

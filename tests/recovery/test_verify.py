@@ -178,6 +178,32 @@ def test_a_lost_object_of_a_rest_catalog(own_stack: Stack, tmp_path: Path) -> No
     compactor.call("verify", f"--table={schema}.t")
 
 
+def test_an_object_is_repaired_from_a_good_copy(own_stack: Stack, tmp_path: Path) -> None:
+    db, env, compactor = own_stack.connect(), own_stack.environment(), Compactor(own_stack, tmp_path)
+    repair, store, backup = "SELECT coldfront.repair_file(%s, %s)", lake.s3(env), own_stack.pg.dir / "backup"
+    create(db, "public", "mended", "id int")
+    db.execute("INSERT INTO mended SELECT generate_series(1, 100)")
+    table = lake.catalog(env).load_table("public.mended")
+    ((data,), (manifest,)) = [task.file.file_path for task in table.scan().plan_files()], table.current_snapshot().manifests(table.io)
+    for path, is_missing in (data, False), (manifest.manifest_path, False), (data, True):
+        _, _, bucket, key = path.split("/", 3)
+        intact = store.get_object(Bucket=bucket, Key=key)["Body"].read()
+        damaged = intact[:40] + bytes([intact[40] ^ 1]) + intact[41:]
+        store.delete_object(Bucket=bucket, Key=key) if is_missing else store.put_object(Bucket=bucket, Key=key, Body=damaged)
+        compactor.call("verify", "--table=public.mended", "--checksums", code=1)
+        assert "coldfront.repair_file()" in str(findings(db, "files"))
+        (copy := backup / key).parent.mkdir(parents=True, exist_ok=True)
+        copy.write_bytes(damaged)
+        for source, state in (None, "XX001"), (str(backup), "XX001"), (str(backup / "elsewhere"), "58030"):
+            with pytest.raises(psycopg.Error) as refusal:
+                db.execute(repair, [path, source])
+            assert refusal.value.sqlstate == state, refusal.value
+        copy.write_bytes(intact)
+        assert [db.execute(repair, [path, str(backup)]).fetchone()[0] for _ in range(2)] == ["restored", "intact"]
+        assert store.get_object(Bucket=bucket, Key=key)["Body"].read() == intact and "mended" not in str(findings(db, "files"))
+    assert db.execute("SELECT sum(id) FROM mended").fetchone() == (5050,)
+
+
 def test_check_reports_a_low_limit_on_open_files(bare: Bare) -> None:
     with bare.connect() as db:
         assert findings(db, "limits") == []

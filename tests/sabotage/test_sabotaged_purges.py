@@ -141,3 +141,5 @@ def test_a_journal_that_has_lost_its_commit(request: pytest.FixtureRequest, site
     server.tool("coldfront-compactor", "--dsn", dsn, "verify", "--table", "public.staged")
     with server.connect() as db:
         assert db.execute("SELECT sum(id) FROM staged").fetchone() == (500500,)
+        # The journal of the embedded lake leaves all files to the compactor, so there is no contradiction to report.
+        assert ("public.staged" in str(findings(db, "files"))) == (site == "own_stack")

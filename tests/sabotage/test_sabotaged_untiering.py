@@ -84,6 +84,7 @@ def test_a_rewrite_that_loses_a_row_is_undone(db, by_rows):
         assert "has only 99 of its 100 rows" in str(fails(db, f"DO $$BEGIN {UNTIER}; END$$", "XX001"))
     finally:
         db.execute("DROP EVENT TRIGGER lose_row")
+    assert value(db, f"SELECT count(*) FROM coldfront.check('1 min') WHERE problem LIKE '%%{by_rows} %%has only 99 of its 100 rows'") == 1
     assert_equals_twin(db)
     assert_untiers(db)
 
@@ -113,10 +114,24 @@ def test_steps_of_an_earlier_untiering_do_not_harm_a_new_tier(db, archiver, by_r
     assert_untiers(db)
     db.execute("CALL coldfront.tier_table('t', 'ts', '30 days')")
     archiver.run(by_rows)
-    fails(db, "SELECT coldfront._untier_step('t', NULL, false)", "55000")
+    fails(db, "SELECT coldfront._untier_step('t', 0, NULL, false)", "55000")
     for step in REMOVE, "SELECT coldfront._restore_rows('t', 'infinity')", REMOVE, RESTORE, RESTORE:
         db.execute(step)
         assert_equals_twin(db)
+    assert_untiers(db)
+
+
+def test_an_untiering_that_was_called_off_takes_no_further_step(db, by_rows):
+    begin, step = "SELECT coldfront._begin_untiering('t')", "SELECT coldfront._untier_step('t', {}, NULL, false)"
+    first = value(db, begin)
+    db.execute("ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t")
+    assert value(db, begin) == first
+    db.execute(f"CALL coldfront.tier_table('t', 'ts', '30 days'); UPDATE coldfront.partition_config SET enabled = false {OWN}")
+    fails(db, step.format(first), "55000")
+    second = value(db, begin)
+    fails(db, step.format(first), "55000")
+    assert value(db, f'SELECT count(*) FROM coldfront_cold."{by_rows}"') == 80
+    db.execute(step.format(second))
     assert_untiers(db)
 
 

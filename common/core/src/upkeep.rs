@@ -117,6 +117,12 @@ pub enum Upkeep {
     /// Returns an [`Examination`] of a file, or null if none of the tables has it. With `copy`, that file of the
     /// warehouse is examined in its place.
     Examine { tables: Vec<VerifiedTable>, path: String, copy: Option<String> },
+    /// Replaces a faulty object with the copy in `source`. Returns a [`Restoration`], or null if no table has the object.
+    RestoreObject { tables: Vec<VerifiedTable>, path: String, source: Option<String> },
+    /// Records that a step has refused to destroy rows or files of a table, which its rollback would forget.
+    NoteFailedCheck { uuid: String, message: String },
+    /// Returns the messages of the last week's failed checks, by the UUIDs of their tables.
+    FailedChecks,
     /// Returns `metadata`, the newest intact predecessor of a lost metadata file, and `files`, its data files; or null.
     NewestIntact { metadata: String, uuid: String },
 }
@@ -141,4 +147,17 @@ pub struct VerifiedTable {
 pub struct Examination {
     /// Completes a sentence that begins with the file's name, unless no fault was found.
     pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Restoration {
+    Intact,
+    Restored,
+    /// No source was given. The text is that of [`Examination::problem`].
+    Faulty(String),
+    NoCopy,
+    UnfitCopy {
+        copy: String,
+        problem: String,
+    },
 }

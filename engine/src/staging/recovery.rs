@@ -7,6 +7,7 @@ use coldfront_lake::rest::SEND_LIMIT;
 
 use super::remove::remove_staged;
 use super::verdict::{self, Verdict};
+use crate::findings;
 use crate::instance::Instance;
 use crate::journal::{self, Entries};
 
@@ -80,6 +81,10 @@ fn contradiction(instance: &Instance, path: &Path, entries: &Entries) -> Option<
     match verdict::ask(instance.catalog().filter(|_| has_object("/snap-"))?, entries) {
         Verdict::Committed => {
             tracing::error!(path = %path.display(), "a table uses the objects of a staging journal that records no commit; keeping them");
+            for table in &entries.tables {
+                let message = "the engine's journal called committed files uncommitted, and they were kept";
+                findings::note_failed_check(&table.uuid, message.to_owned());
+            }
             Some(true)
         }
         Verdict::Unreachable(_) => Some(false),

@@ -187,7 +187,7 @@ impl Verifier<'_> {
     }
 
     /// Removes a repaired file from the cache, which may have blocks that were read ahead while it was damaged.
-    fn evict(&self, metadata: Option<&TableMetadata>, path: &str, bytes: u64) {
+    pub(super) fn evict(&self, metadata: Option<&TableMetadata>, path: &str, bytes: u64) {
         let Some(metadata) = metadata else { return };
         // On a standby, the cache knows the file by its path on the primary.
         let below = path.strip_prefix(&self.own_path(metadata.location()));

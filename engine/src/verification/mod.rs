@@ -6,6 +6,7 @@
 
 mod confirm;
 mod pass;
+mod restore;
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use iceberg::spec::TableMetadata;
 use crate::catalog::LakeCatalog;
 use crate::findings::{self, Database};
 use crate::journal::is_below;
-use crate::storage::Objects;
+use crate::storage::{Objects, is_local};
 pub use confirm::Scope;
 
 pub struct Verifier<'a> {
@@ -40,6 +41,24 @@ pub fn is_due(database: &str, table_count: usize, period_s: Option<u64>) -> bool
     })
 }
 
+/// A file as its table describes it.
+struct Listed {
+    expected: Expected,
+    /// What is wrong with the file, if the table could not be listed without reading it.
+    fault: Option<String>,
+    metadata: Option<Arc<TableMetadata>>,
+}
+
+/// Returns what keeps the file at `path` from being the expected one.
+async fn problem_of(stores: &Arc<Stores>, expected: &Expected, path: &str) -> Result<Option<String>> {
+    let file = Expected { path: path.to_owned(), is_optional: false, ..expected.clone() };
+    Ok(match verify::check_one(stores, file, Depth::ALL).await {
+        Ok(Verdict::Faulty(fault)) => Some(fault.problem),
+        Ok(_) => None,
+        Err(error) => Some(confirm::unreadable(error)?.1),
+    })
+}
+
 impl Verifier<'_> {
     /// Checks a file of a table in the embedded lake, or a copy that is meant to replace it. Returns `None` if no table
     /// has the file.
@@ -53,23 +72,39 @@ impl Verifier<'_> {
         if let Some(url) = copy.clone().filter(|copy| !self.is_in_warehouse(copy)) {
             return Err(LakeError::Outside { url, warehouse: stores.lake.warehouse.clone() });
         }
-        let is_wanted = |other: &str| object_url::ObjectUrl::parse(other).key == path;
-        let may_have = |table: &&VerifiedTable| self.directory(table).is_some_and(|own| is_below(path, &own));
-        for table in tables.iter().filter(may_have) {
-            let inventory = self.inventory(&stores, table, true).await?;
-            let expected = match inventory.faults.into_iter().find(|fault| is_wanted(&fault.path)) {
-                Some(fault) if copy.is_none() => return Ok(Some(Examination { problem: Some(fault.problem) })),
-                Some(fault) => Some(Expected::small(&fault.path, fault.kind, fault.is_current)),
-                None => inventory.files.into_iter().find(|file| is_wanted(&file.path)),
+        let Some(Listed { expected, fault, .. }) = self.find(&stores, tables, path).await? else { return Ok(None) };
+        let problem = match (fault, copy) {
+            (Some(problem), None) => Some(problem),
+            (_, copy) => problem_of(&stores, &expected, copy.as_deref().unwrap_or(path)).await?,
+        };
+        Ok(Some(Examination { problem }))
+    }
+
+    /// Looks for a file in the metadata of the tables whose locations have it.
+    async fn find(&self, stores: &Arc<Stores>, tables: &[VerifiedTable], path: &str) -> Result<Option<Listed>> {
+        let wanted = object_url::ObjectUrl::parse(path).key;
+        let is_wanted =
+            |other: &str| other == path || is_local(other) && object_url::ObjectUrl::parse(other).key == wanted;
+        for table in tables {
+            let location = match self.directory(table) {
+                Some(location) => location,
+                None if self.lake.embedded().is_some() => continue,
+                None => match self.load_from_catalog(table).await {
+                    Err(LakeError::NotFound { .. }) => continue,
+                    loaded => loaded?.location().to_owned(),
+                },
             };
-            let Some(expected) = expected else { continue };
-            let file = Expected { path: copy.unwrap_or_else(|| path.to_owned()), is_optional: false, ..expected };
-            let problem = match verify::check_one(&stores, file, Depth::ALL).await {
-                Ok(Verdict::Faulty(fault)) => Some(fault.problem),
-                Ok(_) => None,
-                Err(error) => Some(confirm::unreadable(error)?.1),
-            };
-            return Ok(Some(Examination { problem }));
+            if !is_below(path, &location) {
+                continue;
+            }
+            let Inventory { faults, files, metadata, .. } = self.inventory(stores, table, true).await?;
+            if let Some(fault) = faults.into_iter().find(|fault| is_wanted(&fault.path)) {
+                let expected = Expected::small(&fault.path, fault.kind, fault.is_current);
+                return Ok(Some(Listed { expected, fault: Some(fault.problem), metadata }));
+            }
+            if let Some(expected) = files.into_iter().find(|file| is_wanted(&file.path)) {
+                return Ok(Some(Listed { expected, fault: None, metadata }));
+            }
         }
         Ok(None)
     }

@@ -20,3 +20,22 @@ CREATE OR REPLACE FUNCTION coldfront._check_steps() RETURNS TABLE (severity text
       FROM coldfront.archive_failure AS f JOIN coldfront.partition_config AS c USING (schema_name, table_name)
      WHERE NOT c.enabled AND starts_with(f.error, 'untiering failed');
 $$;
+
+-- Reports the failed checks that only the engine has recorded. See coldfront._refuse_destruction().
+CREATE OR REPLACE FUNCTION coldfront._check_refusals() RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM coldfront.tiered_views) THEN
+        RETURN QUERY
+            SELECT 'warning',
+                   format('a step refused to destroy data of %I.%I within the last week: %s',
+                          v.schema_name, v.table_name, f.value),
+                   'coldfront-compactor verify --checksums --row-counts --table '
+                   || coldfront._shell_quote(format('%I.%I', v.schema_name, v.table_name))
+              FROM jsonb_each_text(coldfront._upkeep('{"task": "failed_checks"}')) AS f
+              JOIN coldfront.tiered_views AS v ON f.key = coalesce(v.table_uuid, v.iceberg_table);
+    END IF;
+EXCEPTION WHEN OTHERS THEN
+    NULL; -- The part "engine" reports an engine that does not answer.
+END
+$$;

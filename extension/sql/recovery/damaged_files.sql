@@ -166,13 +166,16 @@ BEGIN
     END IF;
     v_outcome := coldfront._repair_file(coldfront._verified_tables(NULL) || coldfront._tables_without_relation(),
                                         p_path, p_source);
+    IF NOT pg_is_in_recovery() THEN
+        DELETE FROM coldfront.damaged_file WHERE path = p_path AND NOT is_discarded;
+    END IF;
     PERFORM coldfront._update_findings();
     RETURN v_outcome;
 END
 $$;
 COMMENT ON FUNCTION coldfront.repair_file(text, text) IS
-    'Replaces a missing or damaged file of a warehouse directory with the copy in "p_source", after verifying that '
-    'copy. On a primary, it then sends the intact file to the standbys. Reading "p_source" requires the privileges of '
+    'Replaces a missing or damaged file with the copy in "p_source", after verifying that copy. On a primary, it then '
+    'sends an intact file of the default warehouse to the standbys. Reading "p_source" requires the privileges of '
     '"pg_read_server_files"';
 
 -- Returns the call that repairs a file, or NULL if the file is in an object store.

@@ -54,6 +54,8 @@ CREATE TABLE IF NOT EXISTS coldfront.lifecycle_table (
     schema_name name NOT NULL,
     table_name  name NOT NULL,
     relation    regclass,
+    -- Identifies the call of untier_table() that has disabled the lifecycle.
+    untiering   bigint,
     PRIMARY KEY (schema_name, table_name)
 ) USING heap;
 CREATE INDEX IF NOT EXISTS lifecycle_table_relation ON coldfront.lifecycle_table (relation);

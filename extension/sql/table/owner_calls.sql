@@ -66,10 +66,10 @@ CREATE OR REPLACE FUNCTION coldfront._untier_if_lost(p_table regclass) RETURNS b
 CREATE OR REPLACE FUNCTION coldfront._untier_at_once(p_table regclass) RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_call';
 
-CREATE OR REPLACE FUNCTION coldfront._begin_untiering(p_table regclass) RETURNS boolean
+CREATE OR REPLACE FUNCTION coldfront._begin_untiering(p_table regclass) RETURNS bigint
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_call';
 
-CREATE OR REPLACE FUNCTION coldfront._untier_step(p_table regclass, INOUT blocked_since timestamptz,
+CREATE OR REPLACE FUNCTION coldfront._untier_step(p_table regclass, p_untiering bigint, INOUT blocked_since timestamptz,
                                                   INOUT has_told boolean, OUT pause_s float8)
     LANGUAGE c AS 'MODULE_PATHNAME', 'coldfront_owner_call';
 

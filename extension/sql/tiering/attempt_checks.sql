@@ -19,17 +19,6 @@ CREATE OR REPLACE FUNCTION coldfront._is_same_key(p_key text, p_other text, p_ty
     SELECT NOT coldfront._is_below(p_key, p_other, p_type) AND NOT coldfront._is_below(p_other, p_key, p_type);
 $$;
 
--- At a higher level, the checks that follow a lock would not see what has happened before the lock was granted.
-CREATE OR REPLACE FUNCTION coldfront._require_read_committed(p_action text) RETURNS void
-    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-        RAISE EXCEPTION 'coldfront: cannot % at isolation level REPEATABLE READ or SERIALIZABLE', p_action
-            USING ERRCODE = '25001', HINT = 'Use READ COMMITTED.';
-    END IF;
-END
-$$;
-
 -- The steps that delete, verify or reveal rows beyond the cutoff take turns. No application takes this lock.
 CREATE OR REPLACE FUNCTION coldfront._lock_invisible_rows(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$

@@ -90,19 +90,21 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._bind_lifecycle() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    v_table regclass;
+    v_table     regclass;
+    v_untiering bigint;
 BEGIN
     IF (OLD.schema_name, OLD.table_name) = (NEW.schema_name, NEW.table_name) THEN
         RETURN NEW;
     END IF;
     DELETE FROM coldfront.lifecycle_table WHERE (schema_name, table_name) = (OLD.schema_name, OLD.table_name)
-    RETURNING relation INTO v_table;
+    RETURNING relation, untiering INTO v_table, v_untiering;
     IF TG_OP = 'DELETE' THEN
         RETURN OLD;
     END IF;
     -- After a rename, the lifecycle keeps its table. If that still has the former name, the caller wants another one.
     IF TG_OP = 'INSERT' OR coldfront._has_name(v_table, OLD.schema_name, OLD.table_name) THEN
         v_table := to_regclass(format('%I.%I', NEW.schema_name, NEW.table_name));
+        v_untiering := NULL;
     ELSIF NOT FOUND THEN
         RETURN NEW;
     END IF;
@@ -111,10 +113,10 @@ BEGIN
         DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (NEW.schema_name, NEW.table_name);
     END IF;
     INSERT INTO coldfront.lifecycle_table
-    SELECT NEW.schema_name, NEW.table_name, v_table
+    SELECT NEW.schema_name, NEW.table_name, v_table, v_untiering
      WHERE NOT EXISTS (SELECT FROM coldfront.lifecycle_table
                         WHERE (schema_name, table_name, relation) = (NEW.schema_name, NEW.table_name, v_table))
-        ON CONFLICT (schema_name, table_name) DO UPDATE SET relation = excluded.relation;
+        ON CONFLICT (schema_name, table_name) DO UPDATE SET relation = excluded.relation, untiering = NULL;
     RETURN NEW;
 END
 $$;

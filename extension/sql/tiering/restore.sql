@@ -161,9 +161,10 @@ BEGIN
                             v_key.key_type)
        INTO v_cold;
     IF v_cold IS DISTINCT FROM v_heap THEN
-        RAISE EXCEPTION 'coldfront: row count or checksum mismatch: % rows of % were restored, and Iceberg holds %',
-            v_heap.rows, v_name, v_cold.rows
-            USING ERRCODE = 'XX001', HINT = 'Check that every value of the LIST key still has a partition.';
+        PERFORM coldfront._refuse_destruction(
+            p_entry, format('row count or checksum mismatch: %s rows of %s were restored, and Iceberg holds %s',
+                            v_heap.rows, v_name, v_cold.rows),
+            'Check that every value of the LIST key still has a partition.');
     END IF;
     row_count := v_heap.rows;
     PERFORM coldfront._lock_briefly(v_name, 'ACCESS EXCLUSIVE');

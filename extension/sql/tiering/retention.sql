@@ -32,6 +32,15 @@ CREATE OR REPLACE FUNCTION coldfront._expiry(p_schema text, p_table text) RETURN
       FROM coldfront._retention_start(p_schema, p_table);
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._raise_changed_retention(p_schema text, p_table text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE EXCEPTION 'coldfront: the retention of %.% changed while its rows were expiring',
+        quote_ident(p_schema), quote_ident(p_table)
+        USING ERRCODE = '40001', HINT = 'No row was removed. The next pass uses the new setting.';
+END
+$$;
+
 -- A transaction calls this before it removes the rows of p_part below p_below, which it has found expired, given
 -- p_expiry. With a longer retention period, it would remove a part of a bucket.
 CREATE OR REPLACE FUNCTION coldfront._freeze_rollups(p_schema text, p_table text, p_expiry text, p_part regclass,
@@ -41,9 +50,7 @@ CREATE OR REPLACE FUNCTION coldfront._freeze_rollups(p_schema text, p_table text
 BEGIN
     PERFORM coldfront._freeze_buckets(p_part, key_column, p_below) FROM coldfront._retention_start(p_schema, p_table);
     IF p_expiry IS DISTINCT FROM coldfront._expiry(p_schema, p_table) THEN
-        RAISE EXCEPTION 'coldfront: the retention of %.% changed while its rows were expiring',
-            quote_ident(p_schema), quote_ident(p_table)
-            USING ERRCODE = '40001', HINT = 'No row was removed. The next pass uses the new setting.';
+        PERFORM coldfront._raise_changed_retention(p_schema, p_table);
     END IF;
 END
 $$;
@@ -59,9 +66,7 @@ BEGIN
             IS NOT DISTINCT FROM (p.retention_period, p.period, p.time_column, p.id_scheme, p.id_epoch, p.expiration)
         FOR SHARE;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'coldfront: the retention of %.% changed while its rows were expiring',
-            quote_ident(p.schema_name), quote_ident(p.table_name)
-            USING ERRCODE = '40001', HINT = 'No row was removed. The next pass uses the new setting.';
+        PERFORM coldfront._raise_changed_retention(p.schema_name, p.table_name);
     END IF;
 END
 $$;

@@ -50,6 +50,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._rewrite_as_heap(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
+    v_entry  coldfront.tiered_views := coldfront._entry_of(p_table);
     v_before bigint;
     v_after  bigint;
 BEGIN
@@ -57,8 +58,9 @@ BEGIN
     EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
     EXECUTE format('SELECT count(*) FROM ONLY %s', p_table) INTO v_after;
     IF v_after < v_before THEN
-        RAISE EXCEPTION 'coldfront: the new heap of % has only % of its % rows', p_table, v_after, v_before
-            USING ERRCODE = 'XX001', HINT = 'No row was changed. Call coldfront.untier_table() again.';
+        PERFORM coldfront._refuse_destruction(
+            v_entry, format('the new heap of %s has only %s of its %s rows', p_table, v_after, v_before),
+            'No row was changed. Call coldfront.untier_table() again.');
     END IF;
 END
 $$;
@@ -126,8 +128,9 @@ BEGIN
 END
 $$;
 
--- Returns whether the rows can come back in batches, and if so, stops the archiver.
-CREATE OR REPLACE FUNCTION coldfront._do_begin_untiering(p_table regclass) RETURNS boolean
+-- Stops the archiver, and returns the number that each step must present. Returns NULL if the rows cannot come back in
+-- batches. A call that finds an untiering under way continues it, so two sessions can share the work.
+CREATE OR REPLACE FUNCTION coldfront._do_begin_untiering(p_table regclass) RETURNS bigint
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._lifecycle_to_end(p_table);
@@ -135,18 +138,43 @@ BEGIN
     PERFORM coldfront._require_file_owner(iceberg_table, coldfront._lake_token(iceberg_table))
        FROM coldfront._row_tiered_parts(p_table) AS t, coldfront._entry_of(t);
     IF NOT FOUND THEN
-        RETURN false;
+        RETURN NULL;
     END IF;
     PERFORM coldfront._unsettle_restore(p_table);
     UPDATE coldfront.partition_config SET enabled = false
      WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
-    RETURN true;
+    -- A restore that disabled triggers has left the lifecycle without a binding.
+    INSERT INTO coldfront.lifecycle_table AS l (schema_name, table_name, relation, untiering)
+    SELECT v_config.schema_name, v_config.table_name, p_table, pg_current_xact_id()::text::bigint WHERE FOUND
+        ON CONFLICT (schema_name, table_name) DO UPDATE SET untiering = coalesce(l.untiering, excluded.untiering);
+    RETURN coldfront._untiering_of(p_table);
 END
 $$;
 
+-- Returns the number of the untiering that is under way, or NULL. It is 0 for a table without a lifecycle, which no pass
+-- can be working on.
+CREATE OR REPLACE FUNCTION coldfront._untiering_of(p_table regclass) RETURNS bigint
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN NOT EXISTS (SELECT FROM coldfront._lifecycle_of(p_table)) THEN 0
+                ELSE (SELECT max(untiering) FROM coldfront.lifecycle_table WHERE relation = p_table) END;
+$$;
+
+-- Enabling a lifecycle calls off its untiering, even if the lifecycle is disabled again before the next step.
+CREATE OR REPLACE FUNCTION coldfront._call_off_untiering() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    UPDATE coldfront.lifecycle_table SET untiering = NULL
+     WHERE (schema_name, table_name) = (NEW.schema_name, NEW.table_name) AND untiering IS NOT NULL;
+    RETURN NEW;
+END
+$$;
+CREATE OR REPLACE TRIGGER call_off_untiering BEFORE UPDATE OF enabled ON coldfront.partition_config
+    FOR EACH ROW WHEN (NEW.enabled AND NOT OLD.enabled) EXECUTE FUNCTION coldfront._call_off_untiering();
+ALTER TABLE coldfront.partition_config ENABLE ALWAYS TRIGGER call_off_untiering;
+
 -- Takes the next step, and returns for how many seconds the caller should pause, or NULL at the end. It raises 55P03
 -- if it has to wait for other sessions. Writers that have waited for a batch get as much time as it took.
-CREATE OR REPLACE FUNCTION coldfront._try_untier_step(p_table regclass) RETURNS float8
+CREATE OR REPLACE FUNCTION coldfront._try_untier_step(p_table regclass, p_untiering bigint) RETURNS float8
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._lifecycle_to_end(p_table);
@@ -156,7 +184,10 @@ DECLARE
     v_holder integer;
 BEGIN
     PERFORM set_config('lock_timeout', current_setting('coldfront.lock_queue_ms'), true);
-    IF v_config.enabled THEN
+    IF v_config.enabled IS NULL AND NOT EXISTS (SELECT FROM coldfront._row_tiered_parts(p_table)) THEN
+        -- Another session has taken the last step.
+        RETURN NULL;
+    ELSIF v_config.enabled OR (coldfront._untiering_of(p_table) IN (p_untiering, 0)) IS NOT TRUE THEN
         RAISE EXCEPTION 'coldfront: the lifecycle of % was enabled again, so the table stays tiered', p_table
             USING ERRCODE = '55000';
     -- An owner can call a step without the checks that precede it in untier_table().
@@ -204,11 +235,12 @@ $$;
 
 -- Like _try_untier_step, but asks for a pause while it is blocked, until the session's lock_timeout has passed. A
 -- failed verification is raised only if it recurs, so that the caller first commits its record for check().
-CREATE OR REPLACE FUNCTION coldfront._do_untier_step(p_table regclass, INOUT blocked_since timestamptz,
-                                                     INOUT has_told boolean, OUT pause_s float8)
+CREATE OR REPLACE FUNCTION coldfront._do_untier_step(p_table regclass, p_untiering bigint,
+                                                     INOUT blocked_since timestamptz, INOUT has_told boolean,
+                                                     OUT pause_s float8)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    pause_s := coldfront._try_untier_step(p_table);
+    pause_s := coldfront._try_untier_step(p_table, p_untiering);
     SELECT NULL, false INTO blocked_since, has_told;
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
     blocked_since := coalesce(blocked_since, now());
@@ -239,13 +271,17 @@ CREATE OR REPLACE PROCEDURE coldfront.untier_table(relation regclass)
     LANGUAGE plpgsql AS $$
 DECLARE
     v_may_commit    pg_catalog.bool := coldfront._may_commit();
+    v_untiering     pg_catalog.int8;
     v_blocked_since pg_catalog.timestamptz;
     v_has_told      pg_catalog.bool := false;
     v_pause_s       pg_catalog.float8;
 BEGIN
     IF coldfront._untier_if_lost(relation) THEN
         RETURN;
-    ELSIF NOT (v_may_commit AND coldfront._begin_untiering(relation)) THEN
+    ELSIF v_may_commit THEN
+        v_untiering := coldfront._begin_untiering(relation);
+    END IF;
+    IF v_untiering IS NULL THEN
         PERFORM coldfront._untier_at_once(relation);
         RETURN;
     END IF;
@@ -253,7 +289,7 @@ BEGIN
     SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     LOOP
         SELECT * INTO v_blocked_since, v_has_told, v_pause_s
-          FROM coldfront._untier_step(relation, v_blocked_since, v_has_told);
+          FROM coldfront._untier_step(relation, v_untiering, v_blocked_since, v_has_told);
         COMMIT AND CHAIN;
         EXIT WHEN v_pause_s IS NULL;
         PERFORM pg_catalog.pg_sleep(v_pause_s);

@@ -107,12 +107,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: must be owner of %', coldfront._view_of(v_entry) USING ERRCODE = '42501';
     END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
-    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-        RAISE EXCEPTION
-            'coldfront: cannot change a vector index of % at isolation level REPEATABLE READ or SERIALIZABLE',
-            coldfront._view_of(v_entry)
-            USING ERRCODE = '25001', HINT = 'Use READ COMMITTED.';
-    END IF;
+    PERFORM coldfront._require_read_committed(format('change a vector index of %s', coldfront._view_of(v_entry)));
     PERFORM coldfront._share_relation(coldfront._view_of(v_entry));
     -- Undrained changes name rows by their positions, so they must reach the lake before the rows move.
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));

@@ -1,7 +1,6 @@
-//! `coldfront.repair_file()` replaces a missing or damaged file of a warehouse directory with a good copy, and sends a good
-//! file to the standbys.
+//! `coldfront.repair_file()` replaces a missing or damaged file with a good copy, and sends a good file to the standbys.
 //!
-//! The backend reads the copy, because an engine that runs as a service cannot see other directories. It verifies the
+//! The engine replaces an object. For a warehouse directory, the backend reads the copy, because an engine that runs as a service cannot see other directories. It verifies the
 //! checksums on the way, and the engine compares the result with the table's metadata before it replaces anything.
 
 use std::{
@@ -16,7 +15,7 @@ use coldfront_core::{
         file::{self, Verified},
     },
     sqlstate,
-    upkeep::{Examination, Upkeep, VerifiedTable},
+    upkeep::{Examination, Restoration, Upkeep, VerifiedTable},
     warehouse::{self, redo::is_valid_name},
 };
 use pgrx::{JsonB, pg_extern};
@@ -54,17 +53,42 @@ fn _repair_file(tables: JsonB, path: &str, source: Option<&str>) -> String {
     let tables = serde_json::from_value(tables.0)
         .map_err(|error| Error::value(sqlstate::INVALID_PARAMETER, format!("coldfront: invalid request: {error}")));
     embedded::identity::verify().or_raise();
-    repair(&Target::new(tables.or_raise(), path).or_raise(), source).or_raise().to_owned()
-}
-
-fn repair(target: &Target, source: Option<&str>) -> Result<&'static str> {
     if source.is_some() && !privilege::has_role(c"pg_read_server_files") {
-        return Err(Error::refused(
+        Error::refused(
             sqlstate::INSUFFICIENT_PRIVILEGE,
             "coldfront: permission denied to repair a file from a copy",
             "Only roles with the privileges of pg_read_server_files may read files of the server.",
-        ));
+        )
+        .raise();
     }
+    let outcome = match warehouse::local_path(path) {
+        Some(_) => repair(&Target::new(tables.or_raise(), path).or_raise(), source),
+        None => repair_object(tables.or_raise(), path, source),
+    };
+    outcome.or_raise().to_owned()
+}
+
+fn repair_object(tables: Vec<VerifiedTable>, path: &str, source: Option<&str>) -> Result<&'static str> {
+    let request = Upkeep::RestoreObject { tables, path: path.to_owned(), source: source.map(str::to_owned) };
+    let (state, reason, hint) = match upkeep::ask::<Option<Restoration>>(&request)?.ok_or_else(|| unknown_file(path))? {
+        Restoration::Intact => return Ok("intact"),
+        Restoration::Restored => return Ok("restored"),
+        Restoration::Faulty(problem) => {
+            (sqlstate::DATA_CORRUPTED, format!("it {problem}"), "Pass a good copy as the second argument.")
+        }
+        Restoration::NoCopy => (
+            sqlstate::IO_ERROR,
+            format!("\"{}\" has no copy of it that the engine can read", source.unwrap_or_default()),
+            "Pass a copy with the same file name, or a bucket or a directory that has it.",
+        ),
+        Restoration::UnfitCopy { copy, problem } => {
+            (sqlstate::DATA_CORRUPTED, format!("the copy \"{copy}\" {problem}"), OTHER_COPY_HINT)
+        }
+    };
+    Err(refusal(path, state, &reason, hint))
+}
+
+fn repair(target: &Target, source: Option<&str>) -> Result<&'static str> {
     let is_restored = match (target.problem(None)?, source) {
         (Some(_), Some(source)) => target.restore(&target.find_copy(source)?).map(|()| true)?,
         (Some(problem), None) => {
@@ -93,8 +117,8 @@ impl Target {
         if !embedded::is_used() || !root.starts_with('/') {
             return Err(Error::refused(
                 sqlstate::FEATURE_NOT_SUPPORTED,
-                format!("coldfront: cannot repair file \"{path}\", because the warehouse is not a directory"),
-                "Restore the object with the tools of its store, and run coldfront-compactor verify.",
+                format!("coldfront: cannot repair file \"{path}\", because it is not in a warehouse directory"),
+                "Copy a good file to that path, and run coldfront-compactor verify.",
             ));
         }
         let name = warehouse::name_below(path, &root).or_else(|| warehouse::name_elsewhere(path, &root));
@@ -185,8 +209,12 @@ impl Target {
     }
 
     fn refusal(&self, state: &'static str, reason: &str, hint: &str) -> Error {
-        Error::refused(state, format!("coldfront: could not repair file \"{}\": {reason}", self.path), hint)
+        refusal(&self.path, state, reason, hint)
     }
+}
+
+fn refusal(path: &str, state: &'static str, reason: &str, hint: &str) -> Error {
+    Error::refused(state, format!("coldfront: could not repair file \"{path}\": {reason}"), hint)
 }
 
 fn unknown_file(path: &str) -> Error {

@@ -30,8 +30,8 @@ BY_ROWS = {
     "move": f"SELECT is_done FROM coldfront._move_rows({TABLE}, 1000, coalesce(%(pass)s::bigint, %(first)s))",
     "pack": f"SELECT coldfront._pack_next_rows({TABLE}, coalesce(%(pass)s::bigint, %(first)s))",
     "next": f"SELECT coldfront._next_row_phase({TABLE}, coalesce(%(pass)s::bigint, %(first)s), %(phase)s) AS phase",
-    "begin untiering": f"SELECT coldfront._begin_untiering({TABLE})",
-    "untier": f"SELECT coldfront._untier_step({TABLE}, NULL, false)",
+    "begin untiering": f"SELECT coldfront._begin_untiering({TABLE}) AS untiering",
+    "untier": f"SELECT coldfront._untier_step({TABLE}, %(untiering)s, NULL, false)",
 }
 # Release 0.5.0 has no numbers for its passes. With its programs in COLDFRONT_PG_HOME, these orders lose rows.
 BY_ROWS_OF_0_5 = {
@@ -44,6 +44,8 @@ BY_ROWS_OF_0_5 = {
     "move": f"SELECT is_done FROM coldfront._move_rows({TABLE}, 1000)",
     "pack": f"SELECT coldfront._pack_next_rows({TABLE})",
     "next": f"SELECT coldfront._next_row_phase({TABLE}) AS phase",
+    "begin untiering": f"SELECT coldfront._begin_untiering({TABLE})",
+    "untier": f"SELECT coldfront._untier_step({TABLE}, NULL, false)",
 }
 BY_PARTITIONS = {
     "prepare": f"SELECT coldfront._tier_prepare({NAME})",
@@ -65,7 +67,7 @@ BY_PARTITIONS = {
     "drop partitions": "SELECT coldfront._attempt_drop(%(attempt)s)",
     "purge invisible": f"SELECT coldfront._purge_invisible({NAME})",
 }
-ARGUMENTS = ["first", "pass", "phase", "is_done", "upper", "attempt", "row_count", "checksum", "flipped"]
+ARGUMENTS = ["first", "pass", "phase", "is_done", "upper", "attempt", "row_count", "checksum", "flipped", "untiering"]
 # A step that does not get on is repeated at most this often.
 REPEATS_MAX = 40
 

@@ -178,6 +178,15 @@ pub fn upkeep(worker: &mut Worker, request: &Request, frame: &Frame) -> Result<R
         Upkeep::Examine { tables, path, copy } => {
             Ok(json!(instance.objects.wait(&|| request.is_cancelled(), verifier.examine(&tables, &path, copy))?))
         }
+        Upkeep::RestoreObject { tables, path, source } => {
+            let restore = verifier.restore(&tables, &path, source.as_deref());
+            Ok(json!(instance.objects.wait(&|| request.is_cancelled(), restore)?))
+        }
+        Upkeep::NoteFailedCheck { uuid, message } => {
+            findings::note_failed_check(&uuid, message);
+            Ok(Value::Null)
+        }
+        Upkeep::FailedChecks => Ok(json!(findings::failed_checks())),
         Upkeep::Relocate { metadata, files: data, from } => {
             let files = files()?.copied_from(from.as_deref());
             files.relocate(&metadata).and_then(|new| {
