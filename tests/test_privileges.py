@@ -172,6 +172,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
     ]  # fmt: skip
     pure = ["_engine_list(anyarray)", "_engine_literal(anyelement)", "_iceberg_async_active()", "_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
     pure += ["_shown_ctid(tid,oid,internal)", "_checked_ctid(anyelement,oid,internal)", "_untagged_ctid(anyelement,oid,internal)"]  # SQL cannot call them.
+    pure += ["_row_hash(record)"]
     operands = "real[],real[]", "real[],anyelement", "real[],text", "text,real[]"
     pure += ["to_vector(text)", *(f"{name}({pair})" for name in ("cosine_distance", "l2_distance", "negative_inner_product") for pair in operands)]
     rollups = [

@@ -11,6 +11,9 @@ DROP FUNCTION IF EXISTS coldfront._enter_first_pass(regclass), coldfront._first_
 DROP FUNCTION IF EXISTS coldfront._begin_untiering(regclass), coldfront._do_begin_untiering(regclass),
                         coldfront._try_untier_step(regclass), coldfront._untier_step(regclass, timestamptz, boolean),
                         coldfront._do_untier_step(regclass, timestamptz, boolean);
+-- The gate has replaced these.
+DROP FUNCTION IF EXISTS coldfront._leave_snapshot_with(text), coldfront._owner_finds_row(oid, text),
+                        coldfront._dependents(regclass), coldfront._keys_filter(name, text, name);
 -- The commits of other databases are no longer recognized by their times. The compactor looks for them anew.
 DROP FUNCTION IF EXISTS coldfront._note_newer_metadata(text, text, timestamptz), coldfront._newer_metadata(),
     coldfront._dismiss_newer_metadata(text);

@@ -311,6 +311,6 @@ def test_rows_that_a_policy_hides_are_not_set_aside_without_a_copy(db, superuser
     db.execute("INSERT INTO t VALUES (1); ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
     superuser.execute("CREATE ROLE keeper IN ROLE coldfront_admin, app; SET ROLE keeper")
     take = "SELECT coldfront._take_undrained('t', '{}', ARRAY(SELECT at FROM coldfront._heap_part_rows('t'::regclass)))"
-    assert "row-level security" in fails(superuser, take, "42501").diag.message_primary
+    taken = value(superuser, take)
     superuser.execute("RESET ROLE")
-    assert value(superuser, f"SELECT id FROM {value(superuser, take)}") == 1
+    assert value(superuser, f"SELECT id FROM {taken}") == 1

@@ -36,6 +36,9 @@ DECLARE
     v_conflicts bigint[];
     v_aside     text;
     v_old_row   text;
+    v_names     text[];
+    v_found     jsonb[];
+    v_query     text;
     v_unknown   bigint;
     v_table     regclass;
 BEGIN
@@ -78,27 +81,38 @@ BEGIN
                                CASE WHEN octet_length(left(v_entry.table_name, 32)) > 32 THEN 8 ELSE 32 END)
                           || to_char(clock_timestamp(), '"_conflicts_"YYYYMMDDHH24MISSMS'));
         v_old_row := coldfront._unused_column(v_foreign, 'coldfront_old_row');
-        EXECUTE format($q$CREATE TABLE %1$s USING heap AS
-            WITH moved AS (DELETE FROM %2$s WHERE abs(%4$I) = ANY ($1) RETURNING *),
-                 found AS (SELECT DISTINCT f.filename, b.*
-                             FROM (SELECT %5$I, array_agg(%6$I) FROM moved GROUP BY 1) AS f (filename, positions),
-                                  coldfront._base_rows($2, f.filename, f.positions) AS b)
-            SELECT CASE WHEN m.%4$I < 0 THEN 'DELETE' ELSE 'UPDATE' END AS %7$I,
-                   jsonb_build_object('file', m.%5$I, 'position', m.%6$I) AS %8$I, found.content AS %9$I%3$s
-              FROM moved AS m LEFT JOIN found ON (found.filename, found.file_row_number) = (m.%5$I, m.%6$I)$q$,
-            v_aside, v_delta,
-            (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position")
-               FROM coldfront._delta_columns(v_delta, 3)),
-            coldfront._unused_column(v_table, 'rowid'), coldfront._unused_column(v_table, 'filename'),
-            coldfront._unused_column(v_table, 'file_row_number'),
+        v_names := ARRAY[coldfront._unused_column(v_table, 'rowid'), coldfront._unused_column(v_table, 'filename'),
+                         coldfront._unused_column(v_table, 'file_row_number')];
+        v_found := ARRAY(
+            SELECT DISTINCT to_jsonb(b) || jsonb_build_object('filename', f.filename)
+              FROM coldfront._read_as_owner(ARRAY[v_foreign], format(
+                       'SELECT %I, array_agg(%I) FROM %s WHERE abs(%I) = ANY ($1) GROUP BY 1',
+                       v_names[2], v_names[3], v_delta, v_names[1]), v_conflicts)
+                   AS f (filename text, positions bigint[]),
+                   coldfront._base_rows(v_entry.iceberg_table, f.filename, f.positions) AS b);
+        v_query := format($q$
+            WITH moved AS (SELECT * FROM %1$s WHERE abs(%2$I) = ANY (%3$L::bigint[])),
+                 found AS (SELECT r.*
+                             FROM unnest($1) AS j,
+                                  jsonb_to_record(j) AS r (filename text, file_row_number bigint, content jsonb))
+            SELECT CASE WHEN m.%2$I < 0 THEN 'DELETE' ELSE 'UPDATE' END AS %6$I,
+                   jsonb_build_object('file', m.%4$I, 'position', m.%5$I) AS %7$I, found.content AS %8$I%9$s
+              FROM moved AS m LEFT JOIN found ON (found.filename, found.file_row_number) = (m.%4$I, m.%5$I)$q$,
+            v_delta, v_names[1], v_conflicts, v_names[2], v_names[3],
             coldfront._unused_column(v_foreign, 'coldfront_operation'),
-            coldfront._unused_column(v_foreign, 'coldfront_location'), v_old_row)
-            USING v_conflicts, v_entry.iceberg_table;
+            coldfront._unused_column(v_foreign, 'coldfront_location'), v_old_row,
+            (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position")
+               FROM coldfront._delta_columns(v_delta, 3)));
+        EXECUTE format('CREATE TABLE %s USING heap AS %s WITH NO DATA', v_aside, v_query) USING v_found;
         PERFORM coldfront._protect_copy(coldfront._view_of(v_entry), v_aside::regclass);
+        PERFORM coldfront._as_owner_with(v_foreign, v_aside::regclass, format('INSERT INTO %s %s', v_aside, v_query),
+                                         v_found);
+        PERFORM coldfront._as_owner(v_foreign, format('DELETE FROM %s WHERE abs(%I) = ANY ($1)', v_delta, v_names[1]),
+                                    v_conflicts);
         IF v_table IS NOT NULL THEN
             EXECUTE format('DROP TABLE %s', v_delta);
         END IF;
-        EXECUTE format('SELECT count(*) FROM %s WHERE %I IS NULL', v_aside, v_old_row) INTO v_unknown;
+        v_unknown := coldfront._count_as_owner(v_aside::regclass, format('%s WHERE %I IS NULL', v_aside, v_old_row));
         RAISE WARNING 'coldfront: % committed changes of % were moved to % and are no longer in effect',
             cardinality(v_conflicts), p_relation, v_aside
             USING DETAIL = format('The affected rows are as the other program left them. '

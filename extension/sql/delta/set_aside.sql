@@ -13,16 +13,14 @@ CREATE OR REPLACE FUNCTION coldfront._remove_heap_part_rows(p_table oid, p_rows 
 -- Pairs the tombstones of updated rows with their newest versions. Rows with the same identity are interchangeable.
 CREATE OR REPLACE FUNCTION coldfront._successors(p_table regclass, p_delta regclass)
     RETURNS TABLE (number bigint, at tid)
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN QUERY EXECUTE format($q$
-        SELECT abs(s.rowid), r.at
-          FROM (SELECT rowid, key_hash AS hash, row_number() OVER (PARTITION BY key_hash ORDER BY rowid) AS n
-                  FROM %s WHERE rowid <> 0 AND successor IS NOT NULL) AS s
-          LEFT JOIN (SELECT at, hash, row_number() OVER (PARTITION BY hash ORDER BY at) AS n
-                       FROM coldfront._heap_part_rows($1)) AS r USING (hash, n)$q$,
-        p_delta) USING p_table;
-END
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT abs(s.rowid), r.at
+      FROM (SELECT rowid, hash, row_number() OVER (PARTITION BY hash ORDER BY rowid) AS n
+              FROM coldfront._read_as_owner(ARRAY[p_delta], format(
+                       'SELECT rowid, key_hash FROM %s WHERE rowid <> 0 AND successor IS NOT NULL', p_delta))
+                   AS d (rowid bigint, hash bigint)) AS s
+      LEFT JOIN (SELECT at, hash, row_number() OVER (PARTITION BY hash ORDER BY at) AS n
+                   FROM coldfront._heap_part_rows(p_table)) AS r USING (hash, n);
 $$;
 
 -- Returns the name for a column that is added to a copy of a table's rows. If the table has a column p_name, a number
@@ -35,8 +33,7 @@ CREATE OR REPLACE FUNCTION coldfront._unused_column(p_table regclass, p_name tex
 $$;
 
 -- Moves the changes with these numbers, and the rows at p_others, to the temporary table that it returns. That table
--- has the layout of a view's delta. It fails if policies apply to the caller, because the rows that they hide would be
--- removed without a copy.
+-- has the layout of a view's delta.
 CREATE OR REPLACE FUNCTION coldfront._take_undrained(p_table regclass, p_numbers bigint[], p_others tid[])
     RETURNS regclass
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
@@ -45,22 +42,27 @@ DECLARE
     v_taken   text := format('pg_temp.coldfront_%s', p_table::oid);
     v_numbers bigint[];
     v_rows    tid[];
+    v_query   text;
 BEGIN
     SELECT array_agg(number), array_agg(at) INTO v_numbers, v_rows
       FROM (SELECT * FROM coldfront._successors(p_table, v_delta)
               JOIN unnest(p_numbers) AS wanted (number) USING (number)
              WHERE at IS NOT NULL) AS found
       FULL JOIN unnest(p_others) AS others (at) USING (at);
-    PERFORM coldfront._on_heap_part(p_table, format($q$CREATE TABLE %s USING heap AS
+    v_query := format($q$
         SELECT CASE WHEN r.at IS NULL THEN d.rowid ELSE coalesce(r.number, 1) END AS %I,
                d.filename AS %I, d.file_row_number AS %I, t.*
           FROM (SELECT s.* FROM %s AS s JOIN unnest(%L::bigint[]) AS wanted ON wanted = abs(s.rowid)) AS d
           FULL JOIN unnest(%L::bigint[], %L::tid[]) AS r (number, at) ON r.number = abs(d.rowid)
           LEFT JOIN ONLY %s AS t ON t.ctid = r.at$q$,
-        v_taken, coldfront._unused_column(p_table, 'rowid'), coldfront._unused_column(p_table, 'filename'),
-        coldfront._unused_column(p_table, 'file_row_number'), v_delta, p_numbers, v_numbers, v_rows, p_table), false);
+        coldfront._unused_column(p_table, 'rowid'), coldfront._unused_column(p_table, 'filename'),
+        coldfront._unused_column(p_table, 'file_row_number'), v_delta, p_numbers, v_numbers, v_rows, p_table);
+    EXECUTE format('CREATE TABLE %s USING heap AS %s WITH NO DATA', v_taken, v_query);
+    PERFORM coldfront._on_heap_part(p_table, format('SELECT coldfront._as_owner(%s, %L)', p_table::oid,
+                                                    format('INSERT INTO %s %s', v_taken, v_query)), false);
     PERFORM coldfront._remove_heap_part_rows(p_table, v_rows);
-    EXECUTE format('DELETE FROM %s USING unnest($1) AS wanted WHERE wanted = abs(rowid)', v_delta) USING p_numbers;
+    PERFORM coldfront._as_owner(
+        v_delta, format('DELETE FROM %s USING unnest($1) AS wanted WHERE wanted = abs(rowid)', v_delta), p_numbers);
     RETURN v_taken;
 END
 $$;
@@ -75,9 +77,11 @@ DECLARE
     v_numbers bigint[];
     v_rows    tid[];
 BEGIN
-    EXECUTE format('SELECT min(successor) FILTER (WHERE filename IS NULL AND file_row_number >= $1), '
-                   'array_agg(abs(rowid)) FILTER (WHERE rowid <> 0 AND abs(rowid) < $1) FROM %s', p_delta)
-       INTO v_first, v_numbers USING p_below;
+    SELECT * INTO v_first, v_numbers
+      FROM coldfront._read_as_owner(ARRAY[p_delta], format(
+               'SELECT min(successor) FILTER (WHERE filename IS NULL AND file_row_number >= $1), '
+               'array_agg(abs(rowid)) FILTER (WHERE rowid <> 0 AND abs(rowid) < $1) FROM %s', p_delta), p_below)
+           AS r (first bigint, numbers bigint[]);
     v_rows := ARRAY(SELECT at FROM coldfront._heap_part_rows(p_table) WHERE is_updated OR (xid >= v_first) IS NOT TRUE
                     EXCEPT SELECT at FROM coldfront._successors(p_table, p_delta));
     IF coldfront._keeps_hot_rows((coldfront._entry_of(p_table)).foreign_table) THEN

@@ -61,6 +61,8 @@ GRANT SELECT ON coldfront.tiering_progress, coldfront.stat_relations, coldfront.
     TO PUBLIC;
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
+-- The statements of the gate call this.
+GRANT EXECUTE ON FUNCTION coldfront._row_hash TO PUBLIC;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
 GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index,
     coldfront._index_statement, coldfront._expression_text, coldfront._expression_at TO PUBLIC;

@@ -14,10 +14,6 @@ CREATE OR REPLACE FUNCTION coldfront._hides_rows_from(p_role oid, p_relation oid
 CREATE OR REPLACE FUNCTION coldfront._may_time_travel(p_role oid, p_relation oid) RETURNS boolean
     LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', '_may_time_travel_wrapper';
 
--- Runs a query as the owner of a table, whose types can have code, and returns whether it has a row.
-CREATE OR REPLACE FUNCTION coldfront._owner_finds_row(p_table oid, p_query text) RETURNS boolean
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_owner_finds_row_wrapper';
-
 -- Returns the client's role, or raises an error unless src/hooks/authentication.rs has seen it prove its password.
 CREATE OR REPLACE FUNCTION coldfront._endpoint_role() RETURNS oid
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -161,7 +157,7 @@ BEGIN
                       coldfront._cold_name(p_entry.foreign_table), key_column, bound)
           INTO v_rows FROM coldfront._cold_range(p_entry);
     END IF;
-    IF coldfront._owner_finds_row(v_table, format('SELECT true %s LIMIT 1', v_rows)) THEN
+    IF coldfront._as_owner(v_table, format('SELECT true %s LIMIT 1', v_rows)) > 0 THEN
         RAISE EXCEPTION 'coldfront: other engines cannot read % while Iceberg has rows beyond its cutoff', v_table
             USING ERRCODE = '55000',
                   HINT = 'Try again when the archiver has finished a pass. Rows that another program has written '

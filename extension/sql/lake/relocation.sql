@@ -77,8 +77,8 @@ BEGIN
             p.table_namespace, p.table_name
             USING ERRCODE = '55006', HINT = 'Commit or roll back the prepared transaction, and reconnect.';
     ELSIF v_delta IS NOT NULL THEN
-        EXECUTE format('SELECT ARRAY(SELECT DISTINCT filename FROM %s WHERE filename IS NOT NULL)', v_delta)
-           INTO v_files;
+        v_files := coldfront._value_as_owner(
+            v_delta, format('SELECT ARRAY(SELECT DISTINCT filename FROM %s WHERE filename IS NOT NULL)', v_delta));
     END IF;
     v_new := coldfront._upkeep(
         jsonb_build_object('task', 'relocate', 'metadata', p_metadata, 'files', v_files, 'from', p_from));

@@ -51,9 +51,10 @@ BEGIN
                     pg_catalog.unnest(ARRAY[0, coldfront._node()]) AS node,
                     coldfront._legacy_drain(j.iceberg_table, node) AS d
               WHERE d[1]::bigint = -j.settled_by LOOP
-        EXECUTE format('DELETE FROM %s WHERE abs(rowid) <@ $1', v.delta)
-          USING (SELECT range_agg(int8range(split_part(r, '-', 1)::bigint, split_part(r, '-', -1)::bigint, '[]'))
-                   FROM string_to_table(v.drain[2], ',') AS r);
+        PERFORM coldfront._as_owner(
+            v.delta, format('DELETE FROM %s WHERE abs(rowid) <@ $1', v.delta),
+            (SELECT range_agg(int8range(split_part(r, '-', 1)::bigint, split_part(r, '-', -1)::bigint, '[]'))
+               FROM string_to_table(v.drain[2], ',') AS r));
         DELETE FROM coldfront.joint_commit WHERE iceberg_table = v.iceberg_table AND ordinal = 0;
         INSERT INTO coldfront.joint_commit (iceberg_table, ordinal, settled_by)
         VALUES (v.iceberg_table, 0, v.drain[1]::bigint);

@@ -120,10 +120,10 @@ BEGIN
                 AND a.attgenerated = '' LOOP
         SELECT v.relation, v.sequence, v.range_end INTO relation, sequence, range_end;
         -- On a healthy server the lower limit prunes every file.
-        EXECUTE format('SELECT max(%1$I) FROM %2$s WHERE %1$I BETWEEN %3$s AND %4$s',
-                       v."column", coldfront._cold_name(v.foreign_table),
-                       coalesce(pg_sequence_last_value(v.sequence)::numeric + 1, v.seqstart), v.range_end)
-           INTO used;
+        used := coldfront._value_as_owner(v.relation, format(
+            'SELECT max(%1$I) FROM %2$s WHERE %1$I BETWEEN %3$s AND %4$s',
+            v."column", coldfront._cold_name(v.foreign_table),
+            coalesce(pg_sequence_last_value(v.sequence)::numeric + 1, v.seqstart), v.range_end));
         IF used > coalesce(pg_sequence_last_value(v.sequence), 0) THEN
             RETURN NEXT;
         END IF;

@@ -242,8 +242,8 @@ DECLARE
     v_columns text :=
         (SELECT string_agg(quote_ident(name), ', ') FROM coldfront._columns(p_foreign) WHERE NOT generated);
 BEGIN
-    EXECUTE format('INSERT INTO %s %s SELECT %s FROM unnest($1::%1$s[])', p_foreign, '(' || v_columns || ')', v_columns)
-      USING p_batch;
+    PERFORM coldfront._as_owner(p_foreign, format('INSERT INTO %s %s SELECT %s FROM unnest($1::%1$s[])',
+                                                  p_foreign, '(' || v_columns || ')', v_columns), p_batch);
 END
 $$;
 

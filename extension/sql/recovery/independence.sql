@@ -43,10 +43,10 @@ BEGIN
     -- This lets the foreign table take rows although it is not registered.
     PERFORM coldfront._changes_are_unseen(v_ref);
     -- Rows beyond the cutoff are those of an unfinished archive pass.
-    EXECUTE format('INSERT INTO %s SELECT * FROM %s WHERE %s', v_target, v_source,
-                   CASE coldfront._kind(p_entry)
-                       WHEN 'by_partitions' THEN coldfront._is_cold_row(coldfront._view_of(p_entry))
-                       ELSE 'true' END);
+    PERFORM coldfront._as_owner(v_source, format(
+        'INSERT INTO %s SELECT * FROM %s WHERE %s', v_target, v_source,
+        CASE coldfront._kind(p_entry) WHEN 'by_partitions' THEN coldfront._is_cold_row(coldfront._view_of(p_entry))
+                                      ELSE 'true' END));
     PERFORM coldfront._unguarded(format('DROP FOREIGN TABLE %s', v_target));
     RETURN v_ref;
 END
@@ -65,7 +65,7 @@ BEGIN
         PERFORM coldfront._remove_heap_part_rows(v_table, ARRAY(SELECT at FROM coldfront._heap_part_rows(v_table)));
     END IF;
     IF v_delta IS NOT NULL THEN
-        EXECUTE format('DELETE FROM %s', v_delta);
+        PERFORM coldfront._as_owner(v_delta, format('DELETE FROM %s', v_delta));
     END IF;
     PERFORM coldfront._forget_drains(v_old), coldfront._forget_lake_table(v_old), coldfront._note_original(v_old);
     PERFORM coldfront._forget_catalog_row(v_old) WHERE coldfront._lake_is_embedded();

@@ -92,6 +92,17 @@ BEGIN
 END
 $$;
 
+-- Creates the ordinary table p_aside with the rows that a FROM clause selects from a part of a table.
+CREATE OR REPLACE FUNCTION coldfront._copy_aside(p_entry coldfront.tiered_views, p_from text, p_aside text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    EXECUTE format('CREATE TABLE %s USING heap AS SELECT * FROM %s WITH NO DATA', p_aside, p_from);
+    PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), p_aside::regclass);
+    PERFORM coldfront._as_owner_with(coldfront._view_of(p_entry), p_aside::regclass,
+                                     format('INSERT INTO %s SELECT * FROM %s', p_aside, p_from));
+END
+$$;
+
 -- Moves the undrained rows with numbers below p_below to an ordinary table for review. The original has drained them
 -- since, and may have updated or deleted them.
 CREATE OR REPLACE FUNCTION coldfront._set_rows_aside(p_entry coldfront.tiered_views, p_below bigint) RETURNS void
@@ -101,8 +112,7 @@ DECLARE
     v_aside text := format('%I.%I', p_entry.schema_name,
                            left(p_entry.table_name, 40) || to_char(now(), '"_aside_"YYYYMMDDHH24MISS'));
     v_table regclass := coldfront._heap_part(p_entry.foreign_table);
-    v_rows  text := format('FROM %s WHERE abs(rowid) < %s', v_delta, p_below);
-    v_found boolean;
+    v_rows  text := format('%s WHERE abs(rowid) < %s', v_delta, p_below);
 BEGIN
     IF v_delta IS NULL OR p_below IS NULL THEN
         RETURN;
@@ -110,13 +120,11 @@ BEGIN
     PERFORM coldfront._lock_relation(v_table), coldfront._lock_relation(coldfront._wal_table(p_entry.iceberg_table));
     IF v_table IS NOT NULL THEN
         v_delta := coldfront._take_earlier_rows(v_table, v_delta, p_below);
-        v_rows := format('FROM %s', v_delta);
+        v_rows := v_delta;
     END IF;
-    EXECUTE format('SELECT EXISTS (SELECT %s)', v_rows) INTO v_found;
-    IF v_found THEN
-        EXECUTE format('CREATE TABLE %s USING heap AS SELECT * %s', v_aside, v_rows);
-        PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), v_aside::regclass);
-        EXECUTE 'DELETE ' || v_rows;
+    IF coldfront._exists_as_owner(coldfront._view_of(p_entry), v_rows) THEN
+        PERFORM coldfront._copy_aside(p_entry, v_rows, v_aside);
+        PERFORM coldfront._as_owner(coldfront._view_of(p_entry), 'DELETE FROM ' || v_rows);
         RAISE NOTICE 'coldfront: moved undrained rows of %.% to %',
             quote_ident(p_entry.schema_name), quote_ident(p_entry.table_name), v_aside
             USING HINT = 'The lake already contains the rows written before this copy was taken. '
@@ -141,27 +149,28 @@ DECLARE
                            left(p_entry.table_name, 36) || to_char(now(), '"_duplicates_"YYYYMMDDHH24MISS'));
     v_index pg_index;
     v_rows  tid[] := '{}';
+    v_taken regclass;
 BEGIN
     FOR v_index IN SELECT * FROM pg_index
                     WHERE indrelid = v_table AND indisunique AND indisready
                       AND EXISTS (SELECT FROM coldfront._heap_part_rows(v_table)) LOOP
         CONTINUE WHEN NOT coldfront._has_duplicates(v_table, v_index.indexrelid);
-        -- The next query reads every row with the caller's privileges, so it must not evaluate the owner's expressions.
         IF v_index.indexprs IS NOT NULL OR v_index.indpred IS NOT NULL OR row_security_active(v_table) THEN
             RAISE EXCEPTION 'coldfront: the rows of % and those of the lake together violate unique index %',
                 v_table, v_index.indexrelid::regclass
                 USING ERRCODE = '23505', HINT = 'Keep the rows of the database instead, or drop the index first.';
         END IF;
-        EXECUTE format(
-            'SELECT ARRAY((SELECT coldfront._stored_ctid(shown, $1) FROM (%s) AS duplicates (shown) '
-            'INTERSECT SELECT at FROM coldfront._heap_part_rows($1)) UNION SELECT unnest($2))',
-            coldfront._duplicates_query(v_index.indexrelid, true))
-           INTO v_rows USING v_table, v_rows;
+        v_rows := ARRAY((SELECT coldfront._stored_ctid(shown, v_table)
+                           FROM coldfront._read_as_owner(ARRAY[v_table],
+                                                         coldfront._duplicates_query(v_index.indexrelid, true))
+                                AS duplicates (shown tid)
+                         INTERSECT SELECT at FROM coldfront._heap_part_rows(v_table))
+                        UNION SELECT unnest(v_rows));
     END LOOP;
     IF v_rows <> '{}' THEN
-        EXECUTE format('CREATE TABLE %s USING heap AS TABLE %2$s; DROP TABLE %2$s',
-                       v_aside, coldfront._take_undrained(v_table, '{}', v_rows));
-        PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), v_aside::regclass);
+        v_taken := coldfront._take_undrained(v_table, '{}', v_rows);
+        PERFORM coldfront._copy_aside(p_entry, v_taken::text, v_aside);
+        EXECUTE format('DROP TABLE %s', v_taken);
         RAISE NOTICE 'coldfront: moved rows of % to %, because the lake has rows with the same keys', v_table, v_aside
             USING HINT = 'Compare the two tables, then drop the new one.';
     END IF;

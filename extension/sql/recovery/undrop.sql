@@ -88,7 +88,7 @@ BEGIN
                       FROM pg_attribute WHERE attrelid = p_table AND attidentity <> '' AND NOT attisdropped LOOP
         -- The sequence of a partition belongs to its parent.
         CONTINUE WHEN v_column.sequence IS NULL;
-        EXECUTE format('SELECT last_value, is_called FROM %s', v_column.sequence) INTO v_state;
+        v_state := coldfront._sequence_state(v_column.sequence);
         v_all := v_all
                  || format('ALTER TABLE %s ALTER %I ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)',
                            p_table, v_column.attname,
@@ -127,7 +127,7 @@ DECLARE
     v_all       text[];
 BEGIN
     FOREACH v_object IN ARRAY v_sequences LOOP
-        EXECUTE format('SELECT last_value, is_called FROM %s', v_object) INTO v_state;
+        v_state := coldfront._sequence_state(v_object);
         v_all := v_all || format('CREATE SEQUENCE %s %s', v_object, coldfront._sequence_definition(v_object))
                        || format('SELECT setval(%L, %L, %L)', v_object, v_state.last_value, v_state.is_called);
     END LOOP;

@@ -106,17 +106,13 @@ BEGIN
             v_table, format('CREATE TABLE %s USING heap AS TABLE ONLY %s WITH NO DATA', v_aside, v_table), false);
         EXECUTE format('ALTER TABLE %s OWNER TO %s', v_aside, v_class.relowner::regrole);
         PERFORM coldfront._protect_copy(v_view, v_aside::regclass);
-        -- Policies must not hide rows from the copy.
-        IF v_class.relrowsecurity THEN
-            v_copy := format('SELECT coldfront._as_owner(%L, %L)', v_table::oid, v_copy);
-        END IF;
-        PERFORM coldfront._on_heap_part(v_table, v_copy, false);
+        PERFORM coldfront._on_heap_part(v_table, format('SELECT coldfront._as_owner(%s, %L)', v_table::oid, v_copy),
+                                        false);
         PERFORM coldfront._remove_heap_part_rows(v_table, v_rows);
         RAISE WARNING 'coldfront: moved % undrained rows of % to %', cardinality(v_rows), v_view, v_aside
             USING HINT = 'Copy the rows that are still wanted, then drop that table.';
     END IF;
-    EXECUTE format('DELETE FROM %s', v_delta);
-    GET DIAGNOSTICS v_stubs = ROW_COUNT;
+    v_stubs := coldfront._as_owner(v_delta, format('DELETE FROM %s', v_delta));
     IF v_stubs > 0 THEN
         RAISE WARNING 'coldfront: the Iceberg table of % still has % rows that were updated or deleted', v_view, v_stubs
             USING DETAIL = 'Those changes had not been drained.';
@@ -148,7 +144,8 @@ BEGIN
       INTO v_query
       FROM pg_attribute AS b
      WHERE b.attrelid = p_key.conrelid AND b.attnum = ANY (p_key.conkey);
-    EXECUTE v_query INTO v_found;
+    SELECT * INTO v_found
+      FROM coldfront._read_as_owner(ARRAY[p_key.conrelid, p_key.confrelid], v_query) AS r (found boolean);
     RETURN v_found;
 EXCEPTION WHEN io_error OR data_corrupted THEN
     -- The referencing table, or another partition, has lost its files too.

@@ -100,10 +100,12 @@ BEGIN
                      UNION ALL
                      SELECT p_table, NULL WHERE NOT p_of_others) AS parts
                JOIN pg_class ON oid = part LOOP
-        EXECUTE format('SELECT coldfront._key_number(min(%1$I)::text, pg_typeof(min(%1$I))::text) FROM %2$s %3$s '
-                       'WHERE %1$I >= %4$L AND %1$I >= %5$L AND %1$I < %6$L',
-                       p_column, v.scope, v.part, p_from, coalesce(v.kept_from, p_from), p_below)
-           INTO v_time;
+        SELECT coldfront._key_number(oldest, type) INTO v_time
+          FROM coldfront._read_as_owner(ARRAY[v.part::oid], format(
+                   'SELECT min(%1$I)::text, pg_typeof(min(%1$I))::text FROM %2$s %3$s '
+                   'WHERE %1$I >= %4$L AND %1$I >= %5$L AND %1$I < %6$L',
+                   p_column, v.scope, v.part, p_from, coalesce(v.kept_from, p_from), p_below))
+               AS r (oldest text, type text);
         v_oldest := least(v_oldest, v_time);
     END LOOP;
     RETURN v_oldest;

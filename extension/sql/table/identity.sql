@@ -22,6 +22,13 @@ CREATE OR REPLACE FUNCTION coldfront._sequence_definition(p_sequence regclass) R
      WHERE seqrelid = p_sequence;
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._sequence_state(p_sequence regclass, OUT last_value bigint, OUT is_called boolean)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT *
+      FROM coldfront._read_as_owner(ARRAY[p_sequence], format('SELECT last_value, is_called FROM %s', p_sequence))
+           AS s (last_value bigint, is_called boolean);
+$$;
+
 CREATE OR REPLACE FUNCTION coldfront._mark_identity(p_sequence regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

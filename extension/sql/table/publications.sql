@@ -73,7 +73,3 @@ BEGIN
     END IF;
 END
 $$;
-
--- Like _as_owner, for a statement that only moves rows between the tiers. Logical decoding does not report its changes.
-CREATE OR REPLACE FUNCTION coldfront._move_as_owner(p_table oid, p_statement text) RETURNS bigint
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_move_as_owner_wrapper';

@@ -27,12 +27,10 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_default_rows(p_root regclass, p_nam
 DECLARE
     v_key   record := coldfront._range_key(p_root);
     v_leaf  regclass;
-    v_found boolean;
 BEGIN
     FOR v_leaf IN SELECT leaf FROM coldfront._leaves(p_root) WHERE is_default LOOP
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I < $1::%s)', v_leaf, v_key.key_column, v_key.key_type)
-           INTO v_found USING p_bound;
-        IF v_found THEN
+        IF coldfront._exists_as_owner(v_leaf, format('%s WHERE %I < %L::%s',
+                                                     v_leaf, v_key.key_column, p_bound, v_key.key_type)) THEN
             RAISE EXCEPTION 'coldfront: DEFAULT partition % of % has rows below the new cutoff %',
                 v_leaf, p_name, p_bound
                 USING ERRCODE = '55000',

@@ -155,7 +155,7 @@ BEGIN
     rows := 0;
     checksum := 0;
     FOREACH v_leaf IN ARRAY p_leaves LOOP
-        EXECUTE format('SELECT %s FROM ONLY %s', coldfront._checksum(v_leaf), v_leaf) INTO v_own;
+        v_own := coldfront._measure(v_leaf, format('ONLY %s', v_leaf));
         rows := rows + v_own.rows;
         checksum := checksum + v_own.checksum;
     END LOOP;
@@ -193,9 +193,8 @@ BEGIN
         RETURN;
     END IF;
     -- This comes first in any case, because it fails if a file of the range is missing or damaged.
-    EXECUTE format('SELECT %s FROM %s WHERE %s AND %I < %L::%s', coldfront._checksum(v.root), v.cold, v.range,
-                   v.key_column, coldfront._cutoff_of((v.a).schema_name, (v.a).table_name), v.key_type)
-       INTO v_cold;
+    v_cold := coldfront._measure(v.root, format('%s WHERE %s AND %I < %L::%s', v.cold, v.range, v.key_column,
+                                                coldfront._cutoff_of((v.a).schema_name, (v.a).table_name), v.key_type));
     IF (v_heap.rows, v_heap.checksum) = (v_cold.rows, v_cold.checksum)
        OR (coldfront._is_sealed(v.a) AND (v_heap.rows, v_heap.checksum) = ((v.a).row_count, (v.a).checksum)) THEN
         RETURN;

@@ -7,7 +7,6 @@ CREATE OR REPLACE FUNCTION coldfront._attempt_purge(p_attempt bigint) RETURNS bi
 DECLARE
     v          record;
     v_obstacle text;
-    v_found    bigint;
     v_rows     bigint := 0;
 BEGIN
     PERFORM coldfront._begin_attempt_step(p_attempt);
@@ -19,12 +18,10 @@ BEGIN
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name), v.iceberg_table, v_obstacle
             USING ERRCODE = '0A000', HINT = 'Restore the cold rows, drop the cold tier, and register the table again.';
     END IF;
-    EXECUTE format('SELECT count(*) FROM %s WHERE %s', v.cold, v.range) INTO v_found;
-    IF v_found > 0 THEN
+    IF coldfront._count_as_owner(v.root, format('%s WHERE %s', v.cold, v.range)) > 0 THEN
         PERFORM coldfront._require_lake_owner(v.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v.iceberg_table);
-        EXECUTE format('DELETE FROM %s WHERE %s', v.cold, v.range);
-        GET DIAGNOSTICS v_rows = ROW_COUNT;
+        v_rows := coldfront._as_owner(v.root, format('DELETE FROM %s WHERE %s', v.cold, v.range));
     END IF;
     RETURN v_rows;
 END
@@ -38,7 +35,6 @@ CREATE OR REPLACE FUNCTION coldfront._attempt_snapshot(p_attempt bigint) RETURNS
 DECLARE
     v      record;
     v_leaf regclass;
-    v_changes bigint;
 BEGIN
     IF current_setting('transaction_isolation') NOT IN ('repeatable read', 'serializable') THEN
         RAISE EXCEPTION 'coldfront: an export must run in a REPEATABLE READ transaction' USING ERRCODE = '25001';
@@ -48,9 +44,7 @@ BEGIN
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', v_leaf);
     END LOOP;
-    EXECUTE format('DELETE FROM %s', v.capture);
-    GET DIAGNOSTICS v_changes = ROW_COUNT;
-    IF v_changes > 0 THEN
+    IF coldfront._as_owner(v.root, format('DELETE FROM %s', v.capture)) > 0 THEN
         UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
     END IF;
     RETURN pg_export_snapshot();
@@ -140,11 +134,6 @@ EXCEPTION WHEN lock_not_available THEN
 END
 $$;
 
--- Runs a statement with the snapshot of a REPEATABLE READ transaction, and returns the number of its rows. That
--- statement's writes to the lake, and the rest of the transaction, follow the rules of READ COMMITTED.
-CREATE OR REPLACE FUNCTION coldfront._leave_snapshot_with(p_statement text) RETURNS bigint
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_leave_snapshot_with_wrapper';
-
 -- Inserts one result of _attempt_pieces into the cold tier, and returns the number of its rows. The transaction has
 -- imported the snapshot of the export. At REPEATABLE READ it could not commit after another piece or after any other
 -- write to the table, although none of those concerns its rows, so it uses that snapshot only to read the piece.
@@ -168,7 +157,8 @@ BEGIN
     PERFORM coldfront._share_lock(coldfront._staging_key(v.iceberg_table));
     PERFORM coldfront._changes_are_unseen(v.iceberg_table);
     -- A piece of another attempt could have rows below the cutoff, which queries would see twice.
-    v_rows := coldfront._leave_snapshot_with(
+    v_rows := coldfront._export_as_owner(
+        v.root,
         format('INSERT INTO %s (%s) SELECT * FROM (%s) AS piece WHERE %s', v.cold, v.columns, p_piece, v.range));
     IF v_rows > 0 THEN
         -- The write lock is held now. If this session has outlived its archiver, another one may have exported and

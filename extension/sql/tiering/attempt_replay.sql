@@ -48,15 +48,14 @@ BEGIN
     SELECT string_agg('c' || "position", ', ' ORDER BY "position"),
            min('c' || "position") FILTER (WHERE name = v.key_column)
       INTO v_numbered, v_key FROM coldfront._columns(v.root);
-    EXECUTE format('CREATE TEMPORARY TABLE coldfront_moved ON COMMIT DROP AS SELECT * FROM %s WHERE false', v.capture);
-    EXECUTE format('WITH moved AS (DELETE FROM %s RETURNING *), '
-                   'kept AS (INSERT INTO coldfront_moved SELECT * FROM moved) '
-                   'SELECT (SELECT count(*) FROM moved) AS changes, h.rows, h.checksum '
-                   'FROM (SELECT %s FROM %s AS h) AS h',
-                   v.capture,
-                   CASE WHEN p_verify THEN coldfront._checksum(v.root) ELSE '0 AS rows, 0 AS checksum' END,
-                   CASE WHEN p_verify THEN v.hot ELSE '(SELECT 1)' END)
-       INTO changes, row_count, checksum;
+    EXECUTE format('CREATE TEMPORARY TABLE coldfront_moved (LIKE %s) USING heap ON COMMIT DROP', v.capture);
+    SELECT * INTO changes, row_count, checksum
+      FROM coldfront._read_as_owner(ARRAY[v.root], format(
+               'WITH moved AS (DELETE FROM %s RETURNING *), kept AS (INSERT INTO coldfront_moved SELECT * FROM moved) '
+               'SELECT (SELECT count(*) FROM moved), h.rows, h.checksum FROM (SELECT %s FROM %s AS h) AS h',
+               v.capture, CASE WHEN p_verify THEN coldfront._checksum(v.root) ELSE '0 AS rows, 0 AS checksum' END,
+               CASE WHEN p_verify THEN v.hot ELSE '(SELECT 1)' END))
+           AS r (moved bigint, rows bigint, sum numeric);
     v_attempt.capture_edits := v_attempt.capture_edits + 1;
     IF p_verify THEN
         v_attempt.row_count := row_count;
@@ -64,11 +63,11 @@ BEGIN
         v_attempt.is_verified := false;
         PERFORM coldfront._seal_attempt(v_attempt, v_version);
     ELSIF (v.a).seal = coldfront._attempt_seal(v.a, v_version) THEN
-        EXECUTE format('SELECT $1 + added.rows - removed.rows, $2 + added.checksum - removed.checksum FROM '
-                       '(SELECT %1$s FROM (SELECT %2$s FROM coldfront_moved WHERE "coldfront sign" > 0) m) added, '
-                       '(SELECT %1$s FROM (SELECT %2$s FROM coldfront_moved WHERE "coldfront sign" < 0) m) removed',
-                       coldfront._checksum(v.root), v.capture_columns)
-           INTO v_attempt.row_count, v_attempt.checksum USING (v.a).row_count, (v.a).checksum;
+        SELECT v_attempt.row_count + sum(sign * m.rows), v_attempt.checksum + sum(sign * m.checksum)
+          INTO v_attempt.row_count, v_attempt.checksum
+          FROM unnest('{1, -1}'::integer[]) AS sign,
+               coldfront._measure(v.root, format('(SELECT %s FROM coldfront_moved WHERE "coldfront sign" = %s) AS m',
+                                                 v.capture_columns, sign)) AS m;
         PERFORM coldfront._seal_attempt(v_attempt, v_version);
     END IF;
 
@@ -77,40 +76,44 @@ BEGIN
         PERFORM coldfront._claim_iceberg_lock(v.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v.iceberg_table);
         -- Keep one entry for each distinct row whose count has changed.
-        EXECUTE format('CREATE TEMPORARY TABLE coldfront_net ON COMMIT DROP AS SELECT * '
-                       'FROM ( SELECT %1$s, "coldfront content", sum("coldfront sign") OVER same AS "coldfront net", '
-                       'row_number() OVER same AS "coldfront copy"'
-                       '   FROM (SELECT *, (SELECT %2$s FROM (SELECT %3$s) AS named) AS "coldfront content"'
-                       '           FROM coldfront_moved) AS m'
-                       ' WINDOW same AS (PARTITION BY "coldfront content" ORDER BY "coldfront sign" '
-                       'ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING)) AS n '
-                       'WHERE "coldfront copy" = 1 AND "coldfront net" <> 0',
-                       v_numbered, v.content, v.capture_columns);
-        SELECT coalesce(sum(-"coldfront net"), 0) INTO v_expected FROM coldfront_net WHERE "coldfront net" < 0;
+        CREATE TEMPORARY TABLE coldfront_net (LIKE coldfront_moved, "coldfront content" text, "coldfront net" bigint)
+            USING heap ON COMMIT DROP;
+        PERFORM coldfront._as_owner(v.root, format(
+            'INSERT INTO coldfront_net SELECT "coldfront sign", %1$s, "coldfront content", "coldfront net" '
+            'FROM (SELECT *, sum("coldfront sign") OVER same AS "coldfront net", '
+            '             row_number() OVER same AS "coldfront copy"'
+            '        FROM (SELECT *, (SELECT %2$s FROM (SELECT %3$s) AS named) AS "coldfront content"'
+            '                FROM coldfront_moved) AS m'
+            '      WINDOW same AS (PARTITION BY "coldfront content" ORDER BY "coldfront sign" '
+            '                      ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING)) AS n '
+            'WHERE "coldfront copy" = 1 AND "coldfront net" <> 0',
+            v_numbered, v.content, v.capture_columns));
+        v_expected := coldfront._value_as_owner(
+            v.root, 'SELECT coalesce(sum(-"coldfront net"), 0) FROM coldfront_net WHERE "coldfront net" < 0');
         IF v_expected > 0 THEN
-            v_where := coldfront._keys_filter(v.key_column, v.key_type, v_key);
+            v_where := coldfront._keys_filter(v.root, v.key_column, v.key_type, v_key);
             -- It does not matter which of several identical rows are deleted.
-            EXECUTE format('SELECT array_agg(x.id) FROM ( SELECT ctid AS id, %2$s AS content, '
-                           'row_number() OVER (PARTITION BY %2$s) AS copy FROM %1$s WHERE %3$s AND %4$s'
-                           -- If the key filter is a range, avoid sorting the unaffected rows in it.
-                           '  AND %5$I IN (SELECT %6$I FROM coldfront_net WHERE "coldfront net" < 0)) AS x '
-                           'JOIN coldfront_net AS n ON n."coldfront content" = x.content '
-                           'AND x.copy <= -n."coldfront net"',
-                           v.cold, v.content, v.range, v_where, v.key_column, v_key)
-               INTO v_ids;
-            EXECUTE format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s AND %s', v.cold, v.range, v_where) USING v_ids;
-            GET DIAGNOSTICS v_rows = ROW_COUNT;
+            v_ids := coldfront._value_as_owner(v.root, format(
+                'SELECT array_agg(x.id) FROM ( SELECT ctid AS id, %2$s AS content, '
+                'row_number() OVER (PARTITION BY %2$s) AS copy FROM %1$s WHERE %3$s AND %4$s'
+                -- If the key filter is a range, avoid sorting the unaffected rows in it.
+                '  AND %5$I IN (SELECT %6$I FROM coldfront_net WHERE "coldfront net" < 0)) AS x '
+                'JOIN coldfront_net AS n ON n."coldfront content" = x.content AND x.copy <= -n."coldfront net"',
+                v.cold, v.content, v.range, v_where, v.key_column, v_key));
+            v_rows := coldfront._as_owner(
+                v.root, format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s AND %s', v.cold, v.range, v_where), v_ids);
             IF v_rows <> v_expected THEN
                 RAISE EXCEPTION 'coldfront: expected to delete % rows of %.% from Iceberg, but found %', v_expected,
                     quote_ident((v.a).schema_name), quote_ident((v.a).table_name), v_rows
                     USING ERRCODE = 'XX001', HINT = 'The range will be exported again.';
             END IF;
         END IF;
-        IF EXISTS (SELECT FROM coldfront_net WHERE "coldfront net" > 0) THEN
+        IF coldfront._exists_as_owner(v.root, 'coldfront_net WHERE "coldfront net" > 0') THEN
             -- A partition that was detached meanwhile accepts rows below the cutoff, which queries would see.
-            EXECUTE format('INSERT INTO %1$s (%2$s) SELECT %3$s FROM coldfront_net CROSS JOIN generate_series(1, '
-                           '"coldfront net") WHERE "coldfront net" > 0 AND %4$I >= %5$L::%6$s ORDER BY %4$I',
-                           v.cold, v.columns, v_numbered, v_key, (v.a).lower_bound, v.key_type);
+            PERFORM coldfront._as_owner(v.root, format(
+                'INSERT INTO %1$s (%2$s) SELECT %3$s FROM coldfront_net CROSS JOIN generate_series(1, "coldfront net") '
+                'WHERE "coldfront net" > 0 AND %4$I >= %5$L::%6$s ORDER BY %4$I',
+                v.cold, v.columns, v_numbered, v_key, (v.a).lower_bound, v.key_type));
         END IF;
         DROP TABLE coldfront_net;
     END IF;
@@ -139,7 +142,7 @@ BEGIN
        (coalesce(coldfront._attempt_seal(v.a, v_version), ''), p_rows, p_checksum) THEN
         PERFORM coldfront._raise_unverified(p_attempt, 'the partitions have no current row count and checksum');
     END IF;
-    EXECUTE format('SELECT %s FROM %s WHERE %s', coldfront._checksum(v.root), v.cold, v.range) INTO v_rows, v_checksum;
+    SELECT * INTO v_rows, v_checksum FROM coldfront._measure(v.root, format('%s WHERE %s', v.cold, v.range));
     IF (v_rows, v_checksum) IS DISTINCT FROM (p_rows, p_checksum) THEN
         PERFORM coldfront._raise_unverified(
             p_attempt, format('row count or checksum mismatch: Iceberg holds %s rows, and the heap holds %s',
@@ -152,15 +155,16 @@ $$;
 
 -- Returns a filter on the keys of the deleted rows in coldfront_net: a list if there are few, and a range otherwise.
 -- p_numbered is the name that the key column has there.
-CREATE OR REPLACE FUNCTION coldfront._keys_filter(p_column name, p_type text, p_numbered name) RETURNS text
+CREATE OR REPLACE FUNCTION coldfront._keys_filter(p_table regclass, p_column name, p_type text, p_numbered name)
+    RETURNS text
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_keys text[];
 BEGIN
-    EXECUTE format('SELECT array_agg(k ORDER BY k::%2$s) FROM (SELECT DISTINCT %1$I::text AS k FROM coldfront_net '
-                   'WHERE "coldfront net" < 0) AS d',
-                   p_numbered, p_type)
-       INTO v_keys;
+    v_keys := coldfront._value_as_owner(p_table, format(
+        'SELECT array_agg(k ORDER BY k::%2$s) '
+        'FROM (SELECT DISTINCT %1$I::text AS k FROM coldfront_net WHERE "coldfront net" < 0) AS d',
+        p_numbered, p_type));
     IF cardinality(v_keys) <= 1000 THEN
         RETURN format('%I = ANY (%L::%s[])', p_column, v_keys, p_type);
     END IF;
@@ -186,7 +190,7 @@ BEGIN
     PERFORM coldfront._summarize_export(v.iceberg_table);
     v_id := coldfront._lake_head(v.iceberg_table);
     IF (v.a).is_verified THEN
-        EXECUTE format('SELECT count(*) FROM %s WHERE %s', v.cold, v.range) INTO v_rows;
+        v_rows := coldfront._count_as_owner(v.root, format('%s WHERE %s', v.cold, v.range));
         IF v_rows IS DISTINCT FROM (v.a).row_count THEN
             PERFORM coldfront._raise_unverified(
                 p_attempt, format('Iceberg holds %s rows instead of %s', v_rows, (v.a).row_count));

@@ -34,13 +34,13 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._query_for_role(p_role oid, p_query text) RETURNS text
     LANGUAGE c AS 'MODULE_PATHNAME', '_query_for_role_wrapper';
 
--- Runs one statement on a table in that way, in any session. Only administrators may call this.
+-- Runs one statement through the gate, and confined in any session. Only administrators may call this.
 CREATE OR REPLACE FUNCTION coldfront._run_confined(p_table regclass, p_statement text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'coldfront_owner_call';
 
 CREATE OR REPLACE FUNCTION coldfront._do_run_confined(p_table regclass, p_statement text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    EXECUTE p_statement;
+    PERFORM coldfront._as_owner(p_table, p_statement);
 END
 $$;

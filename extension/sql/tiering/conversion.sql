@@ -164,8 +164,8 @@ DECLARE
     v_rows  bigint;
 BEGIN
     PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_table::text);
-    EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(p_entry.foreign_table),
-                   coldfront._is_cold_row(v_table)) INTO v_rows;
+    v_rows := coldfront._count_as_owner(v_table, format('%s WHERE %s', coldfront._cold_name(p_entry.foreign_table),
+                                                        coldfront._is_cold_row(v_table)));
     IF v_rows > 0 AND NOT p_is_allowed THEN
         RAISE EXCEPTION 'coldfront: % has % cold rows, which would be lost', v_table, v_rows
             USING ERRCODE = '55000', HINT = 'They were written during the restore. Try again.';

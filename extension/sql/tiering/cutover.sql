@@ -10,7 +10,6 @@ CREATE OR REPLACE FUNCTION coldfront._attempt_lock(p_attempt bigint, p_hot_first
 DECLARE
     v         record := coldfront._attempt(p_attempt);
     v_table   regclass := format('%I.%I', (v.a).schema_name, (v.a).table_name);
-    v_waiting bigint;
 BEGIN
     PERFORM coldfront._interrupt_autovacuum(v_table);
     PERFORM coldfront._request_locks(CASE WHEN p_hot_first THEN coldfront._relation_tree(v.root) || v_table::oid
@@ -18,8 +17,7 @@ BEGIN
                                      || coldfront._key_partners((v.a).leaves[1]),
                                      p_later => ARRAY[coldfront._heap_part((parse_ident(v.cold))[2]::name)::oid]);
     PERFORM coldfront._postpone_dumps(v_table);
-    EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
-    RETURN v_waiting;
+    RETURN coldfront._count_as_owner(v.root, v.capture);
 END
 $$;
 
@@ -41,7 +39,7 @@ BEGIN
     PERFORM coldfront._begin_attempt_step(p_attempt);
     v := coldfront._attempt(p_attempt);
     PERFORM coldfront._require_phase(p_attempt, 'exported');
-    EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
+    v_waiting := coldfront._count_as_owner(v.root, v.capture);
     IF v_waiting > 0 THEN
         RAISE EXCEPTION 'coldfront: cannot cut over archive attempt % with % unapplied changes', p_attempt, v_waiting
             USING ERRCODE = '55000';
@@ -114,7 +112,7 @@ BEGIN
                 USING ERRCODE = '55000', HINT = 'Detach it. Its rows are already in Iceberg.';
         END IF;
     END LOOP;
-    EXECUTE format('SELECT count(*) FROM %s', v.capture) INTO v_waiting;
+    v_waiting := coldfront._count_as_owner(v.root, v.capture);
     IF v_waiting > 0 THEN
         RAISE EXCEPTION 'coldfront: detached partitions of %.% up to % received % changes after they were archived, '
                         'and are kept: %',

@@ -123,7 +123,7 @@ DECLARE
     v_has_rows  boolean;
 BEGIN
     IF v_published <> (coldfront._table(v_entry)).cutoff THEN
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s)', coldfront._cold_name(v_entry.foreign_table)) INTO v_has_rows;
+        v_has_rows := coldfront._exists_as_owner(p_table, coldfront._cold_name(v_entry.foreign_table));
     END IF;
     IF v_has_rows THEN
         RAISE EXCEPTION 'coldfront: the cutoff of % hides the rows that were moved below %', p_table, v_published

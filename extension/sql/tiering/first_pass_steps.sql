@@ -67,17 +67,17 @@ BEGIN
                         ELSE format('%I = ANY (%L)', v_tier.time_column, v_group.times) END
                    || CASE WHEN v_group.attname IS NULL THEN ''
                            ELSE format(' AND %I = ANY (%L)', v_group.attname, v_group.keys) END;
-        EXECUTE format('SELECT array_agg(id), array_agg(hash) '
-                       'FROM (SELECT id, hash, row_number() OVER (PARTITION BY hash) AS copy '
-                       'FROM (SELECT ctid, coldfront._row_hash(ROW(%s)) FROM %s WHERE %s) AS c (id, hash)) AS found '
-                       'JOIN (SELECT hash, count(*) FROM unnest($1) AS hash GROUP BY 1) AS wanted USING (hash) '
-                       'WHERE copy <= count',
-                       (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position")
-                          FROM coldfront._columns(p_table)),
-                       v_tier.foreign_table, v_where)
-           INTO v_rows, v_hashes USING v_group.hashes;
-        EXECUTE format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s', v_tier.foreign_table, v_where) USING v_rows;
-        GET DIAGNOSTICS v_count = ROW_COUNT;
+        SELECT * INTO v_rows, v_hashes
+          FROM coldfront._read_as_owner(ARRAY[p_table], format(
+                   'SELECT array_agg(id), array_agg(hash) '
+                   'FROM (SELECT id, hash, row_number() OVER (PARTITION BY hash) AS copy '
+                   'FROM (SELECT ctid, coldfront._row_hash(ROW(%s)) FROM %s WHERE %s) AS c (id, hash)) AS found '
+                   'JOIN (SELECT hash, count(*) FROM unnest($1) AS hash GROUP BY 1) AS wanted USING (hash) '
+                   'WHERE copy <= count',
+                   (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)),
+                   v_tier.foreign_table, v_where), v_group.hashes) AS r (ids tid[], hashes bigint[]);
+        v_count := coldfront._as_owner(
+            p_table, format('DELETE FROM %s WHERE ctid = ANY ($1) AND %s', v_tier.foreign_table, v_where), v_rows);
         IF v_count <> cardinality(v_group.hashes) THEN
             PERFORM coldfront._reject_copy(p_table, format('%s of %s changed rows were found',
                                                            v_count, cardinality(v_group.hashes)));
@@ -118,9 +118,8 @@ DECLARE
     v_is_pending boolean := false;
 BEGIN
     IF (coldfront._table(v_entry)).time_column = 'xmin' THEN
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE removed IS NOT NULL)',
-                       coldfront._first_pass_table(p_table, 'changes'))
-           INTO v_is_pending;
+        v_is_pending := coldfront._exists_as_owner(
+            p_table, coldfront._first_pass_table(p_table, 'changes') || ' WHERE removed IS NOT NULL');
     END IF;
     RETURN coalesce((SELECT slow_searches FROM coldfront.row_pass
                       WHERE iceberg_table = v_entry.iceberg_table AND v_is_pending), 0);
@@ -270,7 +269,7 @@ BEGIN
     EXECUTE format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE; LOCK TABLE %s',
                    p_table, coldfront._first_pass_table(p_table, 'hot'));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
-    EXECUTE format('SELECT count(*) FROM %s', coldfront._cold_name(v_entry.foreign_table)) INTO v_stored;
+    v_stored := coldfront._count_as_owner(p_table, coldfront._cold_name(v_entry.foreign_table));
     IF v_stored <> (SELECT rows_moved FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table) THEN
         PERFORM coldfront._reject_copy(p_table, format('the lake has %s rows', v_stored));
     ELSIF p_cutoff = (coldfront._table(v_entry)).cutoff THEN

@@ -5,13 +5,10 @@ CREATE OR REPLACE FUNCTION coldfront._has_key_between(p_relation regclass, p_col
                                                       p_to numeric DEFAULT 9223372036854775807)
     RETURNS boolean
     LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_found boolean;
 BEGIN
     -- Unlike max(), this prunes partitions and stops at the first match.
-    EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %I BETWEEN $1 AND $2)', p_relation, p_column)
-       INTO v_found USING p_from::bigint, p_to::bigint;
-    RETURN v_found;
+    RETURN coldfront._exists_as_owner(p_relation, format('%s WHERE %I BETWEEN %L::bigint AND %L::bigint',
+                                                         p_relation, p_column, p_from::bigint, p_to::bigint));
 END
 $$;
 
@@ -55,10 +52,10 @@ CREATE OR REPLACE FUNCTION coldfront._uuidv7_mismatch(p_rows regclass, p_column 
 DECLARE
     v_version text;
 BEGIN
-    EXECUTE format($q$ SELECT substr(%2$I::text, 15, 1) FROM %1$s
-                        WHERE %2$I > $1 AND substr(%2$I::text, 15, 1) ~ '[1-6]' LIMIT 1 $q$,
-                   p_rows, p_column)
-       INTO v_version USING coldfront._time_to_key(now() + interval '100 years', 'uuid', now())::uuid;
+    v_version := coldfront._value_as_owner(
+        p_rows, format($q$ SELECT substr(%2$I::text, 15, 1) FROM %1$s
+                            WHERE %2$I > $1 AND substr(%2$I::text, 15, 1) ~ '[1-6]' LIMIT 1 $q$, p_rows, p_column),
+        coldfront._time_to_key(now() + interval '100 years', 'uuid', now())::uuid);
     RETURN 'Some values are UUIDs of version ' || v_version || '.';
 END
 $$;

@@ -30,6 +30,26 @@ BEGIN
 END
 $$;
 
+-- Makes the checks of CREATE TABLE for a role on whose behalf a superuser creates a table beside p_parent.
+CREATE OR REPLACE FUNCTION coldfront._require_room(p_parent regclass, p_role oid, p_tablespace name) RETURNS void
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_schema regnamespace := (SELECT relnamespace FROM pg_class WHERE oid = p_parent);
+    v_denied text := (SELECT format('TABLESPACE %I', spcname) FROM pg_tablespace AS s, pg_database AS d
+                       WHERE spcname = p_tablespace AND datname = current_database() AND s.oid <> d.dattablespace
+                         AND NOT has_tablespace_privilege(p_role, s.oid, 'CREATE'));
+BEGIN
+    IF NOT has_schema_privilege(p_role, v_schema, 'CREATE') THEN
+        v_denied := format('SCHEMA %s', v_schema);
+    END IF;
+    IF v_denied IS NOT NULL THEN
+        RAISE EXCEPTION 'coldfront: permission denied to create a partition of %', p_parent
+            USING ERRCODE = '42501', HINT = format('Have its owner run GRANT CREATE ON %s TO %s.',
+                                                   v_denied, p_role::regrole);
+    END IF;
+END
+$$;
+
 -- Creates an empty table in the schema of p_parent that can be attached to it.
 -- p_clause sets its access method or its key.
 CREATE OR REPLACE FUNCTION coldfront._create_like(p_parent regclass, p_name name, p_clause text) RETURNS regclass
@@ -41,6 +61,9 @@ BEGIN
     SELECT n.nspname, pg_get_userbyid(c.relowner) AS owner, s.spcname INTO v_parent
       FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_tablespace s ON s.oid = c.reltablespace
      WHERE c.oid = p_parent;
+    PERFORM coldfront._require_room(p_parent, coldfront._ordinary_caller(),
+                                    coalesce(v_parent.spcname, nullif(current_setting('default_tablespace'), '')))
+      WHERE coldfront._ordinary_caller() IS NOT NULL;
     v_new := format('%I.%I', v_parent.nspname, p_name);
     EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED '
                    'INCLUDING STORAGE INCLUDING COMPRESSION INCLUDING COMMENTS) %s %s',
@@ -149,7 +172,7 @@ BEGIN
     -- A value already has a partition if it belongs in any of them.
     SELECT coalesce(string_agg(coldfront._list_values(inhrelid, p_list), ' OR '), 'false') INTO v_taken
       FROM pg_inherits WHERE inhparent = p_root;
-    -- The source is read with the archiver's privileges, with which the constraints of a domain must not run.
+    -- The source is read as its own owner, with whose privileges the constraints of another role's domain must not run.
     SELECT coldfront._base_type(format_type(atttypid, atttypmod)), coldfront._may_run_checks(atttypid)
       INTO v_type, v_checks
       FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
@@ -157,9 +180,13 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot read values of type % from the sub_partition_source of %', v_type, p_root
             USING ERRCODE = '0A000', HINT = 'Have a superuser take ownership of the type.';
     END IF;
-    FOR v_value IN EXECUTE format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
-                                  'WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1',
-                                  p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken) LOOP
+    FOR v_value IN
+        SELECT * FROM coldfront._read_as_owner(
+            ARRAY[format('%I.%I', v_source[1], v_source[2])::regclass],
+            format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
+                   'WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1',
+                   p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken)) AS r (value text)
+    LOOP
         v_name := left(p_config.table_name || '_' || v_value, 40);
         IF v_name !~ '^[A-Za-z0-9_]+$' OR to_regclass(format('%I.%I', v_schema, v_name)) IS NOT NULL THEN
             v_name := left(regexp_replace(p_config.table_name::text, '[^\x20-\x7e]', '_', 'g'), 40) || '_'

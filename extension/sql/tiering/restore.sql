@@ -99,7 +99,6 @@ DECLARE
     v_moved  bigint;
     v_list   text;
     v_columns text;
-    v_sum    text;
     v_cold   record;
     v_heap   record;
     v_sources text[] := '{}';
@@ -115,9 +114,6 @@ BEGIN
     END IF;
     SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") INTO v_columns FROM coldfront._columns(v_root)
      WHERE NOT generated;
-    -- Generated columns are not compared, because their expressions may now give different values, for example after a
-    -- dump was restored.
-    v_sum := format('SELECT %s FROM ', coldfront._checksum(v_root, false));
 
     LOOP
         EXECUTE format('SELECT $1::%1$s AS lo, least($2::%1$s, $3::%1$s)::text AS hi, $1::%1$s < $3::%1$s AS more',
@@ -155,11 +151,12 @@ BEGIN
                                           FROM jsonb_array_elements(v_period) AS p), '[]');
         EXIT WHEN v_begin IS NULL;
     END LOOP;
-    EXECUTE v_sum || format('(%s) AS h', array_to_string(v_sources, ' UNION ALL ')) INTO v_heap;
-    EXECUTE v_sum || format('%1$s WHERE %2$I >= %3$L::%5$s AND %2$I < %4$L::%5$s',
-                            coldfront._cold_name(p_entry.foreign_table), v_key.key_column, v_lower, v_cutoff,
-                            v_key.key_type)
-       INTO v_cold;
+    -- Generated columns are not compared, because their expressions may now give different values, for example after a
+    -- dump was restored.
+    v_heap := coldfront._measure(v_root, format('(%s) AS h', array_to_string(v_sources, ' UNION ALL ')), false);
+    v_cold := coldfront._measure(v_root, format('%1$s WHERE %2$I >= %3$L::%5$s AND %2$I < %4$L::%5$s',
+                                                coldfront._cold_name(p_entry.foreign_table), v_key.key_column, v_lower,
+                                                v_cutoff, v_key.key_type), false);
     IF v_cold IS DISTINCT FROM v_heap THEN
         PERFORM coldfront._refuse_destruction(
             p_entry, format('row count or checksum mismatch: %s rows of %s were restored, and Iceberg holds %s',
@@ -189,11 +186,10 @@ DECLARE
     v_cutoff text := coldfront._cutoff_of(p_entry.schema_name, p_entry.table_name);
     v_first  text;
 BEGIN
-    EXECUTE format('SELECT c.%1$I::text FROM %2$s AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s '
-                   'ORDER BY c.%1$I LIMIT 1',
-                   v_key.key_column, coldfront._cold_name(p_entry.foreign_table),
-                   coldfront._key_at(date_trunc(v_unit, p_from), v_key.key_type, p_config), v_cutoff, v_key.key_type)
-       INTO v_first;
+    v_first := coldfront._value_as_owner(coldfront._view_of(p_entry), format(
+        'SELECT c.%1$I::text FROM %2$s AS c WHERE %1$I >= %3$L::%5$s AND %1$I < %4$L::%5$s ORDER BY c.%1$I LIMIT 1',
+        v_key.key_column, coldfront._cold_name(p_entry.foreign_table),
+        coldfront._key_at(date_trunc(v_unit, p_from), v_key.key_type, p_config), v_cutoff, v_key.key_type));
     RETURN date_trunc(v_unit, coldfront._time_of(v_first, v_key.key_type, p_config));
 END
 $$;
@@ -244,8 +240,9 @@ CREATE OR REPLACE FUNCTION coldfront._purge_invisible(p_schema text, p_table tex
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' SET datestyle = 'ISO, YMD' AS $$
 DECLARE
     v_entry coldfront.tiered_views;
-    v_key   record := coldfront._range_key(coldfront._hot_table(p_schema, p_table));
-    v_where text;
+    v_root  regclass := coldfront._hot_table(p_schema, p_table);
+    v_key   record := coldfront._range_key(v_root);
+    v_from  text;
     v_rows  bigint := 0;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
@@ -257,14 +254,13 @@ BEGIN
         END IF;
         PERFORM coldfront._lock_invisible_rows(v_entry.iceberg_table);
     END LOOP;
-    v_where := format('%I >= %L::%s', v_key.key_column, coldfront._cutoff_of(p_schema, p_table), v_key.key_type);
-    EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where)
-       INTO v_rows;
+    v_from := format('%s WHERE %I >= %L::%s', coldfront._cold_name(v_entry.foreign_table), v_key.key_column,
+                     coldfront._cutoff_of(p_schema, p_table), v_key.key_type);
+    v_rows := coldfront._count_as_owner(v_root, v_from);
     IF v_rows > 0 THEN
         PERFORM coldfront._require_lake_owner(v_entry.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v_entry.iceberg_table);
-        EXECUTE format('DELETE FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where);
-        GET DIAGNOSTICS v_rows = ROW_COUNT;
+        v_rows := coldfront._as_owner(v_root, 'DELETE FROM ' || v_from);
     END IF;
     RETURN v_rows;
 END

@@ -219,8 +219,7 @@ DECLARE
     v_key    record := coldfront._range_key(coldfront._hot_table(p_schema, p_table));
     v_entry  coldfront.tiered_views;
     v_expiry text;
-    v_where  text;
-    v_found  bigint;
+    v_from   text;
 BEGIN
     SELECT * INTO STRICT v_entry FROM coldfront.tiered_views WHERE schema_name = p_schema AND table_name = p_table;
     -- Usually nothing has expired, so check first without the write lock. Check again once it is held, because the
@@ -230,10 +229,9 @@ BEGIN
         IF v_expiry IS NULL THEN
             RETURN 0;
         END IF;
-        v_where := format('%I < %L::%s', v_key.key_column, v_expiry, v_key.key_type);
-        EXECUTE format('SELECT count(*) FROM %s WHERE %s', coldfront._cold_name(v_entry.foreign_table), v_where)
-           INTO v_found;
-        IF v_found = 0 THEN
+        v_from := format('%s WHERE %I < %L::%s', coldfront._cold_name(v_entry.foreign_table), v_key.key_column,
+                         v_expiry, v_key.key_type);
+        IF coldfront._count_as_owner(coldfront._view_of(v_entry), v_from) = 0 THEN
             RETURN 0;
         END IF;
         PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table)),

@@ -24,3 +24,13 @@ CREATE OR REPLACE FUNCTION coldfront._checksum(p_rel regclass, p_generated boole
       FROM coldfront._columns(p_rel)
      WHERE p_generated OR NOT generated;
 $$;
+
+-- Returns the row count and the checksum of the rows that a FROM clause selects, which have the columns of p_table.
+CREATE OR REPLACE FUNCTION coldfront._measure(p_table regclass, p_from text, p_generated boolean DEFAULT true,
+                                              OUT rows bigint, OUT checksum numeric)
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT *
+      FROM coldfront._read_as_owner(ARRAY[p_table],
+                                    format('SELECT %s FROM %s', coldfront._checksum(p_table, p_generated), p_from))
+           AS m (rows bigint, checksum numeric);
+$$;

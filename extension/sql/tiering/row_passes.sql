@@ -40,9 +40,8 @@ BEGIN
                         OR EXISTS (SELECT FROM coldfront._sample_writes(relation, 300)
                                     WHERE written::numeric < (SELECT coldfront._due_position(v_config)));
         ELSIF NOT v_is_due THEN
-            EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s WHERE %I < %L)',
-                           name, v_config.time_column, coldfront._row_cutoff(v_config))
-               INTO v_is_due;
+            v_is_due := coldfront._exists_as_owner(
+                relation, format('ONLY %s WHERE %I < %L', name, v_config.time_column, coldfront._row_cutoff(v_config)));
         END IF;
         CONTINUE WHEN NOT v_is_due;
         RETURN NEXT;

@@ -79,10 +79,10 @@ BEGIN
     PERFORM coldfront._require_read_committed(format('give up cold rows of %s', p_table));
     PERFORM coldfront._interrupt_autovacuum(p_table);
     v_version := coldfront._table_version(v_entry.iceberg_table);
-    EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %s)', v.foreign_table,
-                   CASE v.time_column WHEN 'xmin' THEN (NOT coldfront._hides_lake(p_table))::text
-                        ELSE format('%1$I >= %2$L AND %1$I < %3$L', v.time_column, p_from, v.cutoff) END)
-       INTO v_is_left;
+    v_is_left := coldfront._exists_as_owner(p_table, format(
+        '%s WHERE %s', v.foreign_table,
+        CASE v.time_column WHEN 'xmin' THEN (NOT coldfront._hides_lake(p_table))::text
+             ELSE format('%1$I >= %2$L AND %1$I < %3$L', v.time_column, p_from, v.cutoff) END));
     IF v_is_left THEN
         RETURN false;
     END IF;
@@ -148,7 +148,7 @@ BEGIN
     IF NOT EXISTS (SELECT FROM coldfront.joint_commit
                     WHERE iceberg_table = format('"ice"."pg_untiered"."%s"', p_table::oid)
                       AND settled_by = pg_current_xact_id()::text::bigint) THEN
-        EXECUTE format('SELECT true %s LIMIT 1', coldfront._hidden_rows(p_table)) INTO v_found;
+        v_found := coldfront._as_owner(p_table, format('SELECT %s LIMIT 1', coldfront._hidden_rows(p_table))) > 0;
     END IF;
     IF v_found THEN
         RAISE EXCEPTION 'coldfront: cannot rewrite %, because another program has written rows beyond its cutoff',

@@ -213,9 +213,8 @@ BEGIN
         -- The table will show the rows that another program has written beyond the former cutoff.
         IF EXISTS (SELECT FROM coldfront.rollup_view
                     WHERE source = p_table OR source IN (SELECT coldfront._ancestors(p_table))) THEN
-            EXECUTE format('SELECT coldfront._invalidate_rollups($1) FROM (SELECT %s LIMIT 1) AS h',
-                           coldfront._hidden_rows(p_table))
-              USING (coldfront._entry_of(p_table)).iceberg_table;
+            PERFORM coldfront._invalidate_rollups((coldfront._entry_of(p_table)).iceberg_table)
+              WHERE coldfront._as_owner(p_table, format('SELECT %s LIMIT 1', coldfront._hidden_rows(p_table))) > 0;
         END IF;
         PERFORM coldfront._write_row_cutoff(p_table, p_cutoff);
     END IF;

@@ -10,10 +10,9 @@ BEGIN
     IF coldfront._is_number_type(v_type) IS NOT TRUE THEN
         RETURN CASE v_type WHEN 'uuid' THEN 'uuidv7' END;
     END IF;
-    EXECUTE format('SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY v) FROM (SELECT %1$I FROM %2$s '
-                   'WHERE %1$I > 0 LIMIT 10000) AS s (v)',
-                   p_column, p_table)
-       INTO v_typical;
+    v_typical := coldfront._value_as_owner(p_table, format(
+        'SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY v) '
+        'FROM (SELECT %1$I FROM %2$s WHERE %1$I > 0 LIMIT 10000) AS s (v)', p_column, p_table));
     RETURN coalesce((SELECT unit FROM coldfront._unix_units()
                       WHERE v_typical / per_second
                             BETWEEN extract(epoch FROM date '2000-01-01') AND extract(epoch FROM now() + '10 years')),
@@ -135,12 +134,13 @@ BEGIN
     SELECT coalesce(sum(pg_total_relation_size(t)), 0), coldfront._sample_percent(v_table, 1000)
       INTO v_bytes, v_percent
       FROM coldfront._leaf_tables(v_table) AS t;
-    EXECUTE format('SELECT %s, count(*) FROM %s %s TABLESAMPLE SYSTEM ($1)',
-                   CASE p_column
-                   WHEN 'xmin' THEN 'count(*) * (1 - $2)'
-                   ELSE format('count(*) FILTER (WHERE %I < %L)', p_column, v_cutoff) END,
-                   (SELECT 'ONLY' FROM pg_class WHERE oid = v_table AND relkind = 'r'), v_table)
-       INTO v_due, v_rows USING v_percent, p_hot_fraction;
+    SELECT * INTO v_due, v_rows
+      FROM coldfront._read_as_owner(ARRAY[v_table], format(
+               'SELECT %s, count(*) FROM %s %s TABLESAMPLE SYSTEM ($1)',
+               CASE p_column WHEN 'xmin' THEN format('count(*) * (1 - %L::float8)', p_hot_fraction)
+                    ELSE format('count(*) FILTER (WHERE %I < %L)', p_column, v_cutoff) END,
+               (SELECT 'ONLY' FROM pg_class WHERE oid = v_table AND relkind = 'r'), v_table), v_percent)
+           AS r (due float8, sampled bigint);
     due_share := v_due::float8 / greatest(v_rows, 1);
     savings := format('about %s of its %s rows are due, which frees about %s of its %s in PostgreSQL',
                       round(v_due * 100 / v_percent), round(v_rows * 100 / v_percent),

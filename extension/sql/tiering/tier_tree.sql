@@ -8,15 +8,6 @@
 CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_for_owner_wrapper';
 
--- Runs a statement that evaluates the expressions of a table as its owner, and returns the number of changed rows.
--- It sees all rows, even if the table forces row security on its owner.
-CREATE OR REPLACE FUNCTION coldfront._as_owner(p_table oid, p_statement text) RETURNS bigint
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_wrapper';
-
--- Like _as_owner, but with session_replication_role = replica it fires no triggers at all, however they are enabled.
-CREATE OR REPLACE FUNCTION coldfront._as_owner_without_triggers(p_table oid, p_statement text) RETURNS bigint
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_as_owner_without_triggers_wrapper';
-
 -- Whether the input of a value can run constraints that an ordinary role controls, because its type is a domain or
 -- may contain one.
 CREATE OR REPLACE FUNCTION coldfront._may_run_checks(p_type regtype) RETURNS boolean
@@ -257,6 +248,8 @@ CREATE OR REPLACE FUNCTION coldfront._release_hot_table(p_entry coldfront.tiered
 DECLARE
     v_table      regclass := coldfront._view_of(p_entry);
     v_hot        regclass := coldfront._hot_table(p_entry.schema_name, p_entry.table_name);
+    v_dependents jsonb;
+    v_dependent  record;
     v_statements text[];
     v_statement  text;
 BEGIN
@@ -264,9 +257,8 @@ BEGIN
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I',
                                         v_table, coldfront._aside_name(p_entry.schema_name, p_entry.table_name)));
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name));
-    v_statements := ARRAY(SELECT statement FROM coldfront._dependents(v_hot)
-                          UNION ALL
-                          SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,
+    v_dependents := (SELECT jsonb_agg(d) FROM coldfront._dependents(v_hot) AS d);
+    v_statements := ARRAY(SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,
                                         (SELECT '(' || string_agg(quote_ident(attname), ', ') || ')'
                                            FROM pg_attribute
                                           WHERE attrelid = v_hot AND attnum = ANY (prattrs)),
@@ -277,6 +269,22 @@ BEGIN
                                               WHERE (o.prpubid, o.prrelid) = (p.oid, v_table)));
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.hot_table));
     PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_table, p_entry.table_name));
+    -- Any role can create such an object, so its text is that role's code.
+    FOR v_dependent IN SELECT * FROM jsonb_to_recordset(v_dependents) AS d (object text, owner oid, statement text) LOOP
+        BEGIN
+            IF v_dependent.statement IS NULL THEN
+                RAISE feature_not_supported USING MESSAGE = 'it cannot be replaced';
+            END IF;
+            PERFORM coldfront._define_as(v_dependent.owner, v_dependent.statement);
+        EXCEPTION WHEN syntax_error_or_access_rule_violation OR feature_not_supported OR data_exception
+                       OR integrity_constraint_violation OR plpgsql_error THEN
+            RAISE EXCEPTION 'coldfront: cannot end tiering of % because % depends on %',
+                v_table, v_dependent.object, v_hot
+                USING ERRCODE = '2BP01',
+                      DETAIL = format('Role %s could not define it again: %s.', v_dependent.owner::regrole, SQLERRM),
+                      HINT = format('Drop it, or make it name %s instead.', v_table);
+        END;
+    END LOOP;
     FOREACH v_statement IN ARRAY v_statements LOOP
         EXECUTE v_statement;
     END LOOP;
@@ -294,9 +302,10 @@ BEGIN
                    FROM pg_constraint AS k JOIN pg_constraint AS p ON p.oid = k.conparentid
                   WHERE k.confrelid = p_partition LOOP
         EXECUTE format('LOCK %s IN SHARE MODE', v_key.child);
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s AS p JOIN %s AS c ON %s)',
-                       p_partition, v_key.child, v_key.condition)
-           INTO v_found;
+        SELECT * INTO v_found
+          FROM coldfront._read_as_owner(ARRAY[p_partition, v_key.child],
+                                        format('SELECT EXISTS (SELECT FROM %s AS p JOIN %s AS c ON %s)',
+                                               p_partition, v_key.child, v_key.condition)) AS r (found boolean);
         IF v_found THEN
             RAISE EXCEPTION 'coldfront: cannot remove % because foreign key % of % refers to its rows',
                 p_partition, quote_ident(v_key.conname), v_key.child

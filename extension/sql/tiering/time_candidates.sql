@@ -63,15 +63,17 @@ BEGIN
         row_count := 0;
         RETURN;
     END IF;
-    EXECUTE format($q$
+    SELECT * INTO row_count, value_count, low, high, follows_writes
+      FROM coldfront._read_as_owner(ARRAY[p_table], format($q$
         WITH sample (place, value) AS (
             SELECT row_number() OVER (), %s FROM %s %s TABLESAMPLE SYSTEM ($1) REPEATABLE (0))
         SELECT count(*), count(value), percentile_disc(0.05) WITHIN GROUP (ORDER BY value),
                percentile_disc(0.95) WITHIN GROUP (ORDER BY value),
                coalesce(corr(place, rank) FILTER (WHERE value IS NOT NULL) > 0.8, false)
           FROM (SELECT place, value, rank() OVER (ORDER BY value) FROM sample) AS ranked $q$,
-        format(v_value, p_column), (SELECT 'ONLY' FROM pg_class WHERE oid = p_table AND relkind = 'r'), p_table)
-       INTO row_count, value_count, low, high, follows_writes USING coldfront._sample_percent(p_table, 100);
+        format(v_value, p_column), (SELECT 'ONLY' FROM pg_class WHERE oid = p_table AND relkind = 'r'), p_table),
+        coldfront._sample_percent(p_table, 100))
+        AS r (rows bigint, known bigint, lowest numeric, highest numeric, is_ordered boolean);
 END
 $$;
 

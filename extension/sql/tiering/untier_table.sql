@@ -54,9 +54,9 @@ DECLARE
     v_before bigint;
     v_after  bigint;
 BEGIN
-    EXECUTE format('SELECT count(*) FROM ONLY %s', p_table) INTO v_before;
+    v_before := coldfront._count_as_owner(p_table, format('ONLY %s', p_table));
     EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
-    EXECUTE format('SELECT count(*) FROM ONLY %s', p_table) INTO v_after;
+    v_after := coldfront._count_as_owner(p_table, format('ONLY %s', p_table));
     IF v_after < v_before THEN
         PERFORM coldfront._refuse_destruction(
             v_entry, format('the new heap of %s has only %s of its %s rows', p_table, v_after, v_before),

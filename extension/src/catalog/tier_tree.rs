@@ -30,7 +30,7 @@ pub fn tiers(table: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sys::Oid)> {
     (catalog::relation_kind(table) == b'p').then_some(())?;
     // SAFETY: the descriptor has `nparts` entries in the order of their bounds, and is read while the table is open.
     let tiers = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-        let partitions = &*pg_sys::RelationGetPartitionDesc(opened.as_ptr(), false);
+        let partitions = &*opened.folding(|| pg_sys::RelationGetPartitionDesc(opened.as_ptr(), false));
         (partitions.nparts == 2 && *partitions.is_leaf && !*partitions.is_leaf.add(1))
             .then(|| (*partitions.oids, *partitions.oids.add(1)))
     });

@@ -17,16 +17,14 @@ use crate::{
     catalog::{schema_names, table::Table},
     error::Error,
     pg::{
-        catalog, config, functions, node,
+        catalog, config, functions, gate, node,
         planner::privileged,
-        privilege::{self, Switch},
+        privilege,
+        switch::{self, Switch},
         tree::Tree,
         triggers,
     },
 };
-
-/// The predefined role `pg_use_reserved_connections`, which has no privilege on any object beyond those of PUBLIC.
-pub const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
 
 thread_local! {
     /// The ordinary role for which the session is working.
@@ -40,7 +38,12 @@ thread_local! {
 }
 
 pub fn is_active() -> bool {
-    ROLE.get().is_some() || privileged::is_planning() || privilege::innermost_switch() == Switch::Elevated
+    ROLE.get().is_some() || privileged::is_planning() || switch::innermost() == Switch::Elevated
+}
+
+/// Returns the ordinary role for which the session is working.
+pub fn role() -> Option<Oid> {
+    ROLE.get()
 }
 
 fn is_ordinary(role: Oid) -> bool {
@@ -78,9 +81,7 @@ fn is_immutable(function: Oid) -> bool {
 /// can instead come from the definition of a table.
 fn is_confined(function: Oid) -> bool {
     let is_asked_for = || {
-        ROLE.get().is_none()
-            && privilege::innermost_switch() == Switch::To(privilege::current_user())
-            && !is_immutable(function)
+        ROLE.get().is_none() && switch::innermost() == Switch::To(privilege::current_user()) && !is_immutable(function)
     };
     is_untrusted(function) && !is_asked_for()
 }
@@ -94,14 +95,7 @@ fn role_for(function: Oid) -> Oid {
     let named = privileged::tables().into_iter();
     let tables = named.flat_map(|table| [Some(table), Table::of(table).and_then(|it| it.real_table)]).flatten();
     let tables = tables.flat_map(|table| catalog::with_descendants(table, pg_sys::NoLock));
-    let mut owners: Vec<_> = tables.map(catalog::owner).chain(ROLE.get()).collect();
-    owners.dedup();
-    owners.retain(|owner| is_ordinary(*owner));
-    if owners.is_empty() {
-        return catalog::function_owner(function);
-    }
-    let is_common = |role: &Oid| owners.iter().all(|owner| privilege::has_privileges_of(*owner, *role));
-    owners.iter().copied().find(is_common).unwrap_or(UNPRIVILEGED_ROLE)
+    gate::common_role(tables.map(catalog::owner).chain(ROLE.get())).unwrap_or_else(|| catalog::function_owner(function))
 }
 
 /// Hides the partial indexes of an ordinary role's table from a privileged statement.

@@ -116,7 +116,7 @@ impl Table {
         table_changes::note(self.oid, Change::Other);
         let arguments = [self.plain_columns.clone().into(), self.nested_columns.clone().into(), label.into()];
         let query = "SELECT coldfront._take_labeled_rows($1::pg_catalog.regclass, $2, $3, $4)";
-        privilege::without_forced_row_security(|| call::<()>(self.oid, query, &arguments));
+        call::<()>(self.oid, query, &arguments);
     }
 
     fn return_rows(&self) {

@@ -34,6 +34,7 @@ pub mod new_tables;
 mod owner;
 pub mod part_access;
 pub mod plan;
+pub mod privileged_ddl;
 pub mod real_constraints;
 pub mod real_statements;
 pub mod real_tables;

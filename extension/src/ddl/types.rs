@@ -14,7 +14,7 @@ use crate::{
     delta::stale_snapshot,
     error::{Error, OrRaise},
     pg::{
-        catalog, interrupts, locks, node, privilege, syscache,
+        catalog, gate, interrupts, locks, node, privilege, syscache,
         tree::{List, Tree},
         xact,
     },
@@ -100,7 +100,7 @@ impl Column {
         let is_cold = select(condition, self.entry.view(), |row| row.get::<String>(1));
         let (name, table) = (quote::ident(&self.name), quote::ident(&self.entry.foreign_name));
         let query = format!("SELECT {name} FROM coldfront_cold.{table} WHERE {}", is_cold.concat());
-        match (all_pass(&query, check), check) {
+        match (all_pass(self.entry.cold(), &query, check), check) {
             (true, _) => {}
             (false, None) => Error::value("23502", format!("{what} contains null values")).raise(),
             (false, Some(_)) => {
@@ -111,8 +111,8 @@ impl Column {
 }
 
 /// Whether all values of a one-column query satisfy a constraint. The owner of a domain needs no privileges on the tables that use
-/// it, so the query is opened as a superuser; the constraint is evaluated as the current user.
-fn all_pass(query: &str, check: Option<&str>) -> bool {
+/// it, so the query is opened as their owner; the constraint is evaluated as the current user.
+fn all_pass(table: pg_sys::Oid, query: &str, check: Option<&str>) -> bool {
     // SAFETY: `check` comes from pg_constraint.conbin and reads the domain value of the context. Each batch is freed only after
     // its values were checked, and is held by its own pointer because the constraint may use SPI too.
     Spi::connect(|_| unsafe {
@@ -120,10 +120,8 @@ fn all_pass(query: &str, check: Option<&str>) -> bool {
         let context = pg_sys::MakePerTupleExprContext(estate);
         let check =
             check.map(|text| pg_sys::ExecPrepareExpr(pg_sys::stringToNode(node::c_string(text)).cast(), estate));
-        let (text, options) = (node::c_string(query), pg_sys::CURSOR_OPT_NO_SCROLL as i32);
-        let cursor = privilege::as_bootstrap_superuser(|| {
-            pg_sys::SPI_cursor_open_with_args(null_mut(), text, 0, null_mut(), null_mut(), null_mut(), false, options)
-        });
+        let open = |plan| pg_sys::SPI_cursor_open(null_mut(), plan, null_mut(), null_mut(), false);
+        let cursor = privilege::as_bootstrap_superuser(|| gate::with_plan(&[table], query, &[], open));
         let passes = loop {
             pg_sys::SPI_cursor_fetch(cursor, true, FETCH_ROWS);
             let (batch, rows) = (pg_sys::SPI_tuptable, pg_sys::SPI_processed as usize);

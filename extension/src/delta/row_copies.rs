@@ -40,7 +40,7 @@ impl<'a> Copies<'a> {
         unsafe {
             let target = pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast();
             pg_sys::InitResultRelInfo(target, table.as_ptr(), 0, null_mut(), 0);
-            pg_sys::ExecOpenIndices(target, false);
+            table.folding(|| pg_sys::ExecOpenIndices(target, false));
             skip_abandoned_keys(table, &*target);
             let stored = OwnedSlot::new(table.descriptor(), SlotKind::HeapTuple);
             Self { table, estate: pg_sys::CreateExecutorState(), target, stored, fetched: OwnedSlot::for_table(table) }

@@ -1,9 +1,15 @@
 //! The function manager's hooks, which confine the functions of ordinary roles during privileged work, and tell
 //! [`own_code`] about calls.
 
-use pgrx::pg_sys::{self, FmgrHookEventType};
+use pgrx::{
+    pg_guard,
+    pg_sys::{self, FmgrHookEventType},
+};
 
-use crate::{ddl::confinement, pg::own_code};
+use crate::{
+    ddl::confinement,
+    pg::{catalog, own_code, switch},
+};
 
 static mut PREVIOUS_NEED: pg_sys::needs_fmgr_hook_type = None;
 static mut PREVIOUS_EVENT: pg_sys::fmgr_hook_type = None;
@@ -11,8 +17,18 @@ static mut PREVIOUS_EVENT: pg_sys::fmgr_hook_type = None;
 /// Runs when a function that is not built in is looked up or inlined.
 unsafe extern "C-unwind" fn needs_events(function: pg_sys::Oid) -> bool {
     (confinement::is_active() && confinement::must_intercept(function))
+        || ((switch::may_be_privileged() || switch::awaits_evaluation()) && must_track(function))
         // SAFETY: the previous hook does not change after the preload.
         || unsafe { PREVIOUS_NEED.is_some_and(|previous| previous(function)) }
+}
+
+/// Whether the statements of a function would otherwise be taken for those of privileged code. An SQL function is exempt,
+/// because the planner does not inline one that needs events.
+#[pg_guard]
+extern "C-unwind" fn must_track(function: pg_sys::Oid) -> bool {
+    !own_code::is_own(function)
+        && !catalog::may_be_inlined(function)
+        && (switch::awaits_evaluation() || switch::is_privileged())
 }
 
 /// Runs around each call of such a function, and of any with SECURITY DEFINER or a SET clause.

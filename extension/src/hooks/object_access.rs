@@ -7,6 +7,7 @@ use crate::{
     catalog::real_tables::may_be_open,
     ddl::{confinement, guard, indexes, real_tables, time_columns, types},
     delta::bulk,
+    pg::switch,
     rollup,
 };
 
@@ -47,6 +48,9 @@ unsafe extern "C-unwind" fn object_access(
         }
         if let Some(previous) = PREVIOUS {
             previous(access, class, object, sub_object, argument);
+        }
+        if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE && switch::awaits_evaluation() {
+            switch::before_evaluation(object);
         }
         if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE && confinement::is_active() {
             confinement::note_execution(object);

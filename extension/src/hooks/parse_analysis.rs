@@ -7,7 +7,7 @@ use crate::{
     ddl::{dump_catalogs, former_names},
     delta::heap_part,
     legacy::older_views,
-    pg::tree::Tree,
+    pg::{gate, tree::Tree},
     pushdown::raw_calls::values,
 };
 
@@ -33,6 +33,9 @@ unsafe extern "C-unwind" fn analyzed(
         }
         if older_views::target(query, b'v').is_some() {
             older_views::refuse_tiered_target(query);
+        }
+        if gate::is_analyzing((*pstate).p_sourcetext) {
+            gate::after_analysis(query);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     ddl::confinement,
     deparse::{heap, time_travel},
     pg::{
-        compat, planner,
+        compat, gate, planner, switch,
         tree::{Params, Tree},
     },
     pushdown::{custom_path, heap_rows, placeholder, raw_calls},
@@ -58,6 +58,9 @@ unsafe extern "C-unwind" fn on_statement(
     // SAFETY: these are the planner's arguments, and no value here has a destructor that a long jump could skip.
     unsafe {
         let (query, params) = (Tree::new(query), Params::new(params));
+        if switch::may_be_privileged() {
+            gate::check::before_planning(query);
+        }
         planner::privileged::note(query, || plan(Statement::new(query, text, options, params)))
     }
 }

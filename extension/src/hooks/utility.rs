@@ -5,8 +5,8 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{registry, table_changes},
     ddl::{
-        base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
-        time_travel_grants, views,
+        base_names, copy_cold, dispatch, files, indexes, part_access, privileged_ddl, real_tables, reassign, restore,
+        restore_labels, time_travel_grants, views,
     },
     delta::tokens,
     pg::tree::Tree,
@@ -75,7 +75,12 @@ unsafe extern "C-unwind" fn process_utility(
             }
         };
         let plan = dispatch::before(Tree::new(statement));
-        let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
+        let next = |statement: *mut pg_sys::PlannedStmt| {
+            let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
+            privileged_ddl::run(Tree::new((*statement).utilityStmt), || {
+                next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
+            });
+        };
         if is_load {
             table::access::statement::begin_load(statement as usize, restore::loads_rows());
         }
@@ -103,7 +108,7 @@ unsafe extern "C-unwind" fn process_utility(
             }
         };
         if plan.is_null() {
-            next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
+            next(statement);
             finish();
             return;
         }
@@ -118,8 +123,7 @@ unsafe extern "C-unwind" fn process_utility(
                 completion.nprocessed = copied;
             }
         } else if !(*plan).is_done {
-            let changed = (*plan).statement.as_ptr();
-            next(changed, query_string, read_only_tree, context, params, query_env, destination, completion);
+            next((*plan).statement.as_ptr());
         }
         dispatch::after(plan);
         finish();

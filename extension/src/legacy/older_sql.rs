@@ -49,3 +49,15 @@ fn _catch_up(_table_ref: &str) {
 fn _fetch_arrow(_cursor: &str, _max_bytes: i32) -> Option<Vec<u8>> {
     extension_version::check().map(|()| None).or_raise()
 }
+
+/// The archiver of 0.5.0 copied the rows of a range with this function, and with its own privileges.
+#[pg_extern]
+fn _leave_snapshot_with(_statement: &str) -> i64 {
+    extension_version::check().map(|()| 0).or_raise()
+}
+
+/// The endpoint of 0.5.0 looked for hidden rows with this function.
+#[pg_extern]
+fn _owner_finds_row(_table: pgrx::pg_sys::Oid, _query: &str) -> bool {
+    extension_version::check().map(|()| true).or_raise()
+}

@@ -1,6 +1,8 @@
 //! Tells whether a query belongs to one of the extension's SQL functions.
 //!
-//! Those functions pin `search_path`, and PostgreSQL reports each call of a function that has settings to a hook.
+//! Those functions pin `search_path`, and PostgreSQL reports each call of a function that has settings to a hook. Any other
+//! function that privileged code reaches, such as an event trigger, is reported on request, so that its statements are not
+//! taken for the extension's.
 
 use std::cell::RefCell;
 
@@ -9,7 +11,7 @@ use pgrx::pg_sys;
 use super::{catalog, syscache};
 
 thread_local! {
-    /// The running functions that have settings or are SECURITY DEFINER, innermost last.
+    /// The running functions that PostgreSQL has reported, innermost last.
     static CALLS: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -21,13 +23,16 @@ pub fn leave() {
     CALLS.with_borrow_mut(Vec::pop);
 }
 
-/// A test that needs no lookup, and is false for the statements that a client sends.
-pub fn may_be_running() -> bool {
-    CALLS.with_borrow(|calls| !calls.is_empty())
+/// Returns the number of those functions.
+pub fn depth() -> usize {
+    CALLS.with_borrow(Vec::len)
 }
 
 pub fn is_running() -> bool {
-    let Some(function) = CALLS.with_borrow(|calls| calls.last().copied()) else { return false };
+    CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(is_own)
+}
+
+pub fn is_own(function: pg_sys::Oid) -> bool {
     syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.pronamespace)
         == catalog::schema_oid(c"coldfront")
 }

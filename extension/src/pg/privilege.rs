@@ -1,95 +1,15 @@
-//! Checks privileges, and runs code temporarily as a different user.
-
-use std::cell::Cell;
+//! Checks privileges.
 
 use pgrx::pg_sys;
 
+pub use super::switch::{
+    as_bootstrap_superuser, as_restricted_owner, as_user, current_user, has_privileges_of, has_role, is_administrator,
+    is_administrator_role, is_restricted, is_superuser_role,
+};
 use super::{
-    config,
     handles::OpenRel,
     tree::{List, Set, Tree},
 };
-
-/// The purpose of the innermost change of user that this module has made.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Switch {
-    None,
-    /// The extension runs its own SQL with more privileges than its caller has.
-    Elevated,
-    /// The extension runs the expressions or queries of this role.
-    To(pg_sys::Oid),
-}
-
-thread_local! {
-    static SWITCH: Cell<Switch> = const { Cell::new(Switch::None) };
-}
-
-pub fn innermost_switch() -> Switch {
-    SWITCH.get()
-}
-
-/// Whether the running code may be that of another role than the one that has logged in, as in an index build.
-pub fn is_restricted() -> bool {
-    // SAFETY: the function only reads process-local state.
-    unsafe { pg_sys::InSecurityRestrictedOperation() }
-}
-
-/// Restores the user and the security context when dropped, including during unwinding.
-struct Restore {
-    user: pg_sys::Oid,
-    context: i32,
-}
-
-impl Drop for Restore {
-    fn drop(&mut self) {
-        // SAFETY: both values came from GetUserIdAndSecContext in this process.
-        unsafe { pg_sys::SetUserIdAndSecContext(self.user, self.context) };
-    }
-}
-
-/// Runs `f` as the bootstrap superuser. `f` may only run SQL that this crate ships.
-///
-/// The search path is pinned, because the caller's own could supply the function behind something as plain as `=`.
-pub fn as_bootstrap_superuser<T>(f: impl FnOnce() -> T) -> T {
-    let run = || with_security_flags(pg_sys::BOOTSTRAP_SUPERUSERID.into(), 0, f);
-    config::with_safe_search_path(|| config::with_local(&SWITCH, Switch::Elevated, run))
-}
-
-/// Runs `f` as `user`, with SET ROLE forbidden inside.
-pub fn as_user<T>(user: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
-    config::with_local(&SWITCH, Switch::To(user), || with_security_flags(user, 0, f))
-}
-
-/// Like [`as_user`], with further flags in the security context.
-fn with_security_flags<T>(user: pg_sys::Oid, flags: u32, f: impl FnOnce() -> T) -> T {
-    let mut restore = Restore { user: pg_sys::InvalidOid, context: 0 };
-    // SAFETY: the out-pointers are valid, and the context only gains flags.
-    unsafe {
-        pg_sys::GetUserIdAndSecContext(&raw mut restore.user, &raw mut restore.context);
-        pg_sys::SetUserIdAndSecContext(user, restore.context | (pg_sys::SECURITY_LOCAL_USERID_CHANGE | flags) as i32);
-    }
-    let _restore = restore;
-    f()
-}
-
-/// Runs `f`, which evaluates expressions that `owner` controls, as that user and without lasting effects on the
-/// session. As in REFRESH MATERIALIZED VIEW, the operation is security-restricted and changes of settings are undone.
-pub fn as_restricted_owner<T>(owner: pg_sys::Oid, f: impl FnOnce() -> T) -> T {
-    with_security_flags(owner, pg_sys::SECURITY_RESTRICTED_OPERATION, || {
-        // SAFETY: the nesting level is closed here, or by the abort that follows an error.
-        unsafe {
-            let level = pg_sys::NewGUCNestLevel();
-            let result = config::with_local(&SWITCH, Switch::To(owner), f);
-            pg_sys::AtEOXact_GUC(false, level);
-            result
-        }
-    })
-}
-
-/// Runs `f` so that row security does not apply to the owner of a table, as in the checks of a foreign key.
-pub fn without_forced_row_security<T>(f: impl FnOnce() -> T) -> T {
-    with_security_flags(current_user(), pg_sys::SECURITY_NOFORCE_RLS, f)
-}
 
 /// Whether row security restricts what `user` sees of a table.
 pub fn has_row_security(table: pg_sys::Oid, user: pg_sys::Oid) -> bool {
@@ -107,12 +27,6 @@ pub fn role_of_view(view: pg_sys::Oid) -> pg_sys::Oid {
     if options.is_some_and(|it| it.security_invoker) { current_user() } else { class.relowner }
 }
 
-/// The user whose privileges apply now.
-pub fn current_user() -> pg_sys::Oid {
-    // SAFETY: the function only reads process-local state.
-    unsafe { pg_sys::GetUserId() }
-}
-
 /// Whether `user` owns a relation, directly or through a role, or is a superuser.
 pub fn owns_relation(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     owns(pg_sys::RelationRelationId, relation, user)
@@ -122,17 +36,6 @@ pub fn owns_relation(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
 pub fn owns(class: pg_sys::Oid, object: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     // SAFETY: the lookup accepts any OIDs, and raises an error if the object does not exist.
     unsafe { pg_sys::object_ownercheck(class, object, user) }
-}
-
-/// Whether `user` inherits the privileges of `role`, or is a superuser.
-pub fn has_privileges_of(user: pg_sys::Oid, role: pg_sys::Oid) -> bool {
-    // SAFETY: the lookup accepts any OIDs.
-    unsafe { pg_sys::has_privs_of_role(user, role) }
-}
-
-pub fn is_superuser_role(user: pg_sys::Oid) -> bool {
-    // SAFETY: the lookup accepts any OID.
-    unsafe { pg_sys::superuser_arg(user) }
 }
 
 /// Whether `user` inherits the privileges of `role` and is not a superuser. PostgreSQL caches both answers.
@@ -166,27 +69,6 @@ pub fn is_granted(relation: pg_sys::Oid, columns: &[i16], user: pg_sys::Oid, pri
 
 pub fn is_superuser() -> bool {
     is_superuser_role(current_user())
-}
-
-/// Whether the current user is a superuser or has the privileges of `coldfront_admin`.
-pub fn is_administrator() -> bool {
-    is_administrator_role(current_user())
-}
-
-/// Like [`is_administrator`], for any role.
-pub fn is_administrator_role(user: pg_sys::Oid) -> bool {
-    is_member(user, c"coldfront_admin")
-}
-
-/// Whether the current user is a superuser or has the privileges of a role, which need not exist.
-pub fn has_role(name: &std::ffi::CStr) -> bool {
-    is_member(current_user(), name)
-}
-
-fn is_member(user: pg_sys::Oid, name: &std::ffi::CStr) -> bool {
-    // SAFETY: the name is a valid C string, and a missing role gives InvalidOid.
-    let role = unsafe { pg_sys::get_role_oid(name.as_ptr(), true) };
-    is_superuser_role(user) || role != pg_sys::InvalidOid && has_privileges_of(user, role)
 }
 
 /// Raises an error unless the current user owns a relation or its schema, as DROP TABLE does.

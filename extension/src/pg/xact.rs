@@ -278,25 +278,22 @@ pub fn latest_value(query: &str) -> Option<String> {
     })
 }
 
-/// Lowers the isolation level from REPEATABLE READ to READ COMMITTED, and runs one last statement with the transaction's
-/// snapshot. Returns the number of its rows, or `None` at any other level.
-pub fn leave_snapshot_with(statement: &str) -> Option<u64> {
+/// Lowers the isolation level from REPEATABLE READ to READ COMMITTED, and lets `run` use the transaction's snapshot for one
+/// last statement. Returns `None` at any other level.
+pub fn leave_snapshot_with<T>(run: impl FnOnce(pg_sys::Snapshot) -> T) -> Option<T> {
     // SAFETY: the snapshot is registered while it is used. The snapshot manager keeps its own copy until the transaction
     // ends, and decides by the current level whether a statement gets a new snapshot. Only SERIALIZABLE has further
     // state, and PostgreSQL sets the level anew for each transaction.
-    pgrx::Spi::connect_mut(|_| unsafe {
+    unsafe {
         if pg_sys::XactIsoLevel != pg_sys::XACT_REPEATABLE_READ as i32 {
             return None;
         }
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot());
         pg_sys::XactIsoLevel = pg_sys::XACT_READ_COMMITTED as i32;
-        let plan = pg_sys::SPI_prepare(super::node::c_string(statement), 0, std::ptr::null_mut());
-        let (values, nulls, no_check) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null_mut());
-        let status = pg_sys::SPI_execute_snapshot(plan, values, nulls, snapshot, no_check, false, true, 0);
-        assert!(status >= 0, "SPI could not execute a statement");
+        let result = run(snapshot);
         pg_sys::UnregisterSnapshot(snapshot);
-        Some(pg_sys::SPI_processed)
-    })
+        Some(result)
+    }
 }
 
 /// Whether the client's current statement is of this kind.

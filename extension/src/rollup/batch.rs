@@ -50,7 +50,7 @@ fn measure(rollup: &Rollup, times: Range) -> (i64, Range) {
     let (condition, parameters) = restriction((source, bucket.column), bucket.input, times);
     let time = quote::ident(&catalog::column_name(source, bucket.column));
     let query = format!("SELECT count(*), min({time}), max({time}) FROM {} WHERE {condition}", sql::name(source));
-    let [count, first, last] = sql::first_row(&query, &parameters);
+    let [count, first, last] = sql::read_source(source, &query, &parameters);
     (count.map_or(0, |count| count.value() as i64), (bucket.input.key(first), bucket.input.key(last)))
 }
 
@@ -88,7 +88,8 @@ pub fn store(rollup: &Rollup, buckets: Range) {
         let (near, mut parameters) = restriction((relation, column), rollup.definition.bucket.output, buckets);
         parameters.push(live.encode().into());
         let exact = format!("coldfront._in_buckets({}, $3)", quote::ident(&catalog::column_name(relation, column)));
-        sql::run(&format!("{start} FROM {} WHERE {near} AND {exact} {end}", sql::name(relation)), &parameters);
+        let statement = format!("{start} FROM {} WHERE {near} AND {exact} {end}", sql::name(relation));
+        sql::read_source::<0>(rollup.view, &statement, &parameters);
     };
     let insert = format!("INSERT INTO {} SELECT *", sql::name(rollup.stored));
     pending::ignoring(Target::Stored(rollup.view), || {

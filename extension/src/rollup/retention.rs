@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     error::Result,
-    pg::{catalog, config, io, privilege},
+    pg::{catalog, config, gate, io, privilege},
 };
 
 fn start(ranges: &Ranges) -> i64 {
@@ -116,13 +116,11 @@ impl Reader {
         let rows =
             format!("{only} {} WHERE {column} < {} {is_lost}", sql::name(table), pgrx::spi::quote_literal(below));
         let query = format!("SELECT array_agg(b ORDER BY b) FROM (SELECT {bucket} FROM {rows} GROUP BY 1) AS s (b)");
+        // SAFETY: the value is an array of a type that is passed by value.
+        let read = |rows: gate::Rows<'_>| rows.first(0).map(|keys| unsafe { io::array_elements(keys) });
         // A policy must not hide rows that are removed regardless.
-        let keys = config::with_setting(c"row_security", c"off", || {
-            privilege::without_forced_row_security(|| {
-                // SAFETY: the value is an array of a type that is passed by value.
-                sql::with_value(&query, &[Live::of(lost).encode().into()], |keys| unsafe { io::array_elements(keys) })
-            })
-        });
+        let keys =
+            privilege::as_bootstrap_superuser(|| gate::run(&[table], &query, &[Live::of(lost).encode().into()], read));
         let keys = keys.into_iter().flatten().map(|key| definition.bucket.output.key(key));
         keys.map(|key| (key, key)).collect()
     }

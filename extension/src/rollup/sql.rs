@@ -4,12 +4,16 @@ use coldfront_core::{quote, sqlstate};
 use pgrx::{
     Spi,
     datum::DatumWithOid,
-    pg_sys::{self, Datum, Oid},
+    pg_sys::{Datum, Oid},
 };
 
 use crate::{
     error::{Error, OrRaise},
-    pg::{catalog, config, privilege},
+    pg::{
+        catalog, config,
+        gate::{self, Rows},
+        privilege,
+    },
 };
 
 pub fn name(relation: Oid) -> String {
@@ -17,32 +21,24 @@ pub fn name(relation: Oid) -> String {
     format!("{}.{}", quote::ident(&schema), quote::ident(&name))
 }
 
-/// Runs a statement with a new snapshot. `read` gets access to the columns of its first row.
-fn with_row<T>(
-    statement: &str,
-    arguments: &[DatumWithOid],
-    read: impl FnOnce(&dyn Fn(usize) -> Option<Datum>) -> T,
-) -> T {
-    // SAFETY: the result has not been freed yet, and is checked to have a row.
-    let column = |at: usize| unsafe {
-        let (rows, mut is_null) = (pg_sys::SPI_tuptable.as_ref().filter(|rows| rows.numvals > 0)?, false);
-        let value = pg_sys::SPI_getbinval(*rows.vals, rows.tupdesc, at as i32 + 1, &raw mut is_null);
-        (!is_null).then_some(value)
-    };
-    let run = || Spi::connect_mut(|client| client.update(statement, None, arguments).map(|_| read(&column)));
-    config::with_safe_search_path(run)
-        .map_err(|error| Error::value(sqlstate::INTERNAL, format!("coldfront: could not maintain a rollup: {error}")))
-        .or_raise()
-}
-
-/// Runs a statement, and returns the start of its first row, whose types must be passed by value.
+/// Runs a statement with a new snapshot, and returns the start of its first row, whose types must be passed by value.
 pub fn first_row<const N: usize>(statement: &str, arguments: &[DatumWithOid]) -> [Option<Datum>; N] {
-    with_row(statement, arguments, |column| std::array::from_fn(column))
+    // SAFETY: the result is read before the connection ends.
+    let read = || unsafe { Rows::of_last_call() }.first_values();
+    config::with_safe_search_path(|| {
+        Spi::connect_mut(|client| client.update(statement, None, arguments).map(|_| read()))
+    })
+    .map_err(|error| Error::value(sqlstate::INTERNAL, format!("coldfront: could not maintain a rollup: {error}")))
+    .or_raise()
 }
 
-/// Runs a query, and passes its first value to `read` unless it is NULL.
-pub fn with_value<T>(query: &str, arguments: &[DatumWithOid], read: impl FnOnce(Datum) -> T) -> Option<T> {
-    with_row(query, arguments, |column| column(0).map(read))
+/// Like [`first_row`], for a statement that reads the source of a rollup, as the rollup's owner. An administrator must not plan
+/// the table of an ordinary role, so that role then runs it.
+pub fn read_source<const N: usize>(view: Oid, statement: &str, arguments: &[DatumWithOid]) -> [Option<Datum>; N] {
+    match privilege::is_administrator() {
+        true => config::with_safe_search_path(|| gate::run(&[view], statement, arguments, |rows| rows.first_values())),
+        false => first_row(statement, arguments),
+    }
 }
 
 pub fn run(statement: &str, arguments: &[DatumWithOid]) {

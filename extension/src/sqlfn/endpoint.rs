@@ -2,13 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pgrx::{Spi, pg_extern, pg_sys};
+use pgrx::{pg_extern, pg_sys};
 
-use crate::{
-    catalog::time_travel_grants,
-    pg::{catalog, privilege},
-    rollup,
-};
+use crate::{catalog::time_travel_grants, pg::privilege, rollup};
 
 static IS_ADMITTED: AtomicBool = AtomicBool::new(false);
 
@@ -31,16 +27,4 @@ fn _hides_rows_from(role: pg_sys::Oid, relation: pg_sys::Oid) -> bool {
 #[pg_extern]
 fn _may_time_travel(role: pg_sys::Oid, relation: pg_sys::Oid) -> bool {
     privilege::as_user(role, || time_travel_grants::is_allowed(relation))
-}
-
-/// Unlike `_as_owner`, this takes no transaction ID, so it also works on a standby.
-#[pg_extern]
-fn _owner_finds_row(table: pg_sys::Oid, query: &str) -> pgrx::spi::Result<bool> {
-    super::tier_changes::require_ownership(table);
-    Spi::connect(|client| {
-        // The query is analyzed first, because the owner may lack access to the schema.
-        let prepared = client.prepare(query, &[])?;
-        let run = || client.select(&prepared, None, &[]).map(|rows| !rows.is_empty());
-        privilege::as_restricted_owner(catalog::owner(table), || privilege::without_forced_row_security(run))
-    })
 }

@@ -12,6 +12,7 @@ mod engine_values;
 mod erasure;
 mod expressions;
 mod first_pass;
+mod gate;
 mod handler;
 mod heap_part;
 mod history;

@@ -16,7 +16,7 @@ use crate::{
     catalog::schema_names,
     ddl::confinement,
     error::Error,
-    pg::{call::Call, catalog, config, functions, privilege},
+    pg::{call::Call, catalog, config, functions, gate, privilege},
 };
 
 thread_local! {
@@ -120,5 +120,5 @@ fn _confine_session(role: Oid, reads_source: bool) {
 
 #[pg_extern]
 fn _query_for_role(role: Option<Oid>, query: &str) -> pgrx::spi::Result<Option<String>> {
-    confinement::to(role.unwrap_or(confinement::UNPRIVILEGED_ROLE), || Spi::get_one(query))
+    confinement::to(role.unwrap_or(gate::UNPRIVILEGED_ROLE), || Spi::get_one(query))
 }

@@ -1,14 +1,8 @@
 //! SQL functions that keep the extension's own work out of logical replication.
 
-use coldfront_core::sqlstate;
-use pgrx::{Spi, pg_extern, pg_guard, pg_sys};
+use pgrx::{pg_extern, pg_guard, pg_sys};
 
-use crate::{
-    catalog::own_tables,
-    error::{Error, OrRaise},
-    pg::replication,
-    rollup,
-};
+use crate::{catalog::own_tables, pg::replication, rollup};
 
 #[unsafe(no_mangle)]
 extern "C" fn pg_finfo_coldfront_publication_tables() -> &'static pg_sys::Pg_finfo_record {
@@ -45,8 +39,6 @@ unsafe extern "C-unwind" fn is_omitted(row: pg_sys::Datum) -> bool {
 }
 
 #[pg_extern]
-fn _move_as_owner(table: pg_sys::Oid, statement: &str) -> Option<i64> {
-    let run = || Spi::get_one_with_args("SELECT coldfront._as_owner($1, $2)", &[table.into(), statement.into()]);
-    let failed = |cause| Error::value(sqlstate::INTERNAL, format!("coldfront: could not move rows: {cause}"));
-    replication::without_decoding(run).map_err(failed).or_raise()
+fn _move_as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
+    replication::without_decoding(|| super::gate::_as_owner(table, statement))
 }

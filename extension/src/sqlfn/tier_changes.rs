@@ -7,7 +7,7 @@ use crate::{
     catalog::{table::Table, tier_tree},
     ddl::{confinement, guard},
     error::{Error, OrRaise},
-    pg::{catalog, internals, inval, locks, node, partition, privilege, triggers, types, xact},
+    pg::{catalog, internals, inval, locks, node, partition, privilege, types, xact},
     rollup,
 };
 
@@ -50,36 +50,6 @@ fn _is_implied(table: pg_sys::Oid, name: &str, is_check: bool, given: Vec<String
     catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
         privilege::as_restricted_owner(catalog::owner(table), || partition::implies(opened, &given, wanted))
     })
-}
-
-/// Runs a statement that evaluates the expressions of a table as its owner, and returns the number of its rows.
-#[pg_extern]
-fn _as_owner(table: pg_sys::Oid, statement: &str) -> i64 {
-    require_ownership(table);
-    Spi::connect_mut(|client| {
-        // A query is analyzed first, because the owner may lack access to the schema. That step adds the policies.
-        let prepared = privilege::without_forced_row_security(|| client.prepare_mut(statement, &[]))?;
-        let run = || client.update(&prepared, None, &[]).map(|rows| rows.len() as i64);
-        privilege::as_restricted_owner(catalog::owner(table), || privilege::without_forced_row_security(run))
-    })
-    .map_err(failed)
-    .or_raise()
-}
-
-/// Like [`_as_owner`], but with `session_replication_role = replica` the statement fires no triggers at all.
-#[pg_extern]
-fn _as_owner_without_triggers(table: pg_sys::Oid, statement: &str) -> i64 {
-    triggers::suppressed(|| _as_owner(table, statement))
-}
-
-/// Runs a statement that reads the heap with the transaction's snapshot, but writes to the lake as at READ COMMITTED.
-#[pg_extern]
-fn _leave_snapshot_with(statement: &str) -> i64 {
-    let Some(rows) = xact::leave_snapshot_with(statement) else {
-        let message = "coldfront: an export must run in a REPEATABLE READ transaction";
-        Error::value(sqlstate::ACTIVE_SQL_TRANSACTION, message).raise()
-    };
-    i64::try_from(rows).unwrap_or(i64::MAX)
 }
 
 /// Lets the owner of a table call one of the functions that need a superuser.

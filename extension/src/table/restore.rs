@@ -59,7 +59,7 @@ fn copy(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bo
         let nested = Nested { is_for_write: true, ..Nested::default() };
         let request = Request { conditions: condition.as_slice(), nested, ..Request::all(table, snapshot) };
         let (mut scan, owner) = (ColdReader::open((table, lake), &request), catalog::owner(lake.table));
-        // The expressions of indexes are the owner's code. Opening an index already computes their constant parts.
+        // The expressions of indexes are the owner's code.
         let copies = privilege::as_restricted_owner(owner, || Copies::open(table));
         let (mut rows, mut memory) = (RowSet::default(), RowMemory::new());
         let mut next = scan.next()?;

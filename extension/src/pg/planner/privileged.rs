@@ -12,8 +12,8 @@ use pgrx::{
 };
 
 use crate::pg::{
-    own_code,
-    privilege::{self, Switch},
+    own_code, privilege,
+    switch::{self, Switch},
     tree::{Step, Tree, Walk},
 };
 
@@ -63,7 +63,7 @@ fn tables_of(statement: Tree<pg_sys::Query>) -> Vec<Oid> {
 /// # Safety
 /// A long jump out of `plan` or out of this function skips no Rust destructor.
 pub unsafe fn note<T: Copy>(statement: Tree<pg_sys::Query>, plan: impl FnOnce() -> T + Copy) -> T {
-    let may_be_own = own_code::may_be_running() || privilege::innermost_switch() != Switch::None;
+    let may_be_own = own_code::depth() > 0 || switch::innermost() != Switch::None;
     if !may_be_own || is_planning() || !is_privileged_statement() {
         return plan();
     }
@@ -78,7 +78,10 @@ pub unsafe fn note<T: Copy>(statement: Tree<pg_sys::Query>, plan: impl FnOnce() 
 #[pg_guard]
 extern "C-unwind" fn is_privileged_statement() -> bool {
     // The owner to which the extension switches, such as that of a rollup, can be an administrator too.
-    let has_switched =
-        [Switch::Elevated, Switch::To(privilege::current_user())].contains(&privilege::innermost_switch());
+    let has_switched = match switch::innermost() {
+        Switch::None => false,
+        Switch::To(role) => role == privilege::current_user(),
+        Switch::Elevated | Switch::UntilEvaluation(_) => true,
+    };
     (has_switched || own_code::is_running()) && privilege::is_administrator()
 }

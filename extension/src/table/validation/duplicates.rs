@@ -5,16 +5,15 @@ use pgrx::{Spi, pg_sys};
 
 use crate::{
     error::{Error, Result},
-    pg::{catalog, config, handles::Rel, locks, privilege, xact},
+    pg::{catalog, config, gate, handles::Rel, locks, privilege, xact},
     table::lake::Lake,
 };
 
 /// Runs a query that evaluates the owner's expressions on all rows of a table.
 pub fn find_violation(table: pg_sys::Oid, query: &str) -> Option<String> {
-    privilege::as_restricted_owner(catalog::owner(table), || {
-        privilege::without_forced_row_security(|| {
-            config::with_safe_search_path(|| xact::ignoring_isolation(|| xact::latest_value(query)))
-        })
+    let first = |rows: gate::Rows<'_>| rows.texts().into_iter().next().map(|row| row[0].clone().unwrap_or_default());
+    privilege::as_bootstrap_superuser(|| {
+        xact::ignoring_isolation(|| gate::run_with_snapshot(table, query, None, first))
     })
 }
 

@@ -1,0 +1,239 @@
+"""Whatever names a user's table runs as its owner, and the server refuses privileged code that would plan such a query."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import canaries
+import psycopg
+import pytest
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from probe import describe, fails
+from stack import PG_HOME
+
+pytestmark = pytest.mark.coldfront
+
+DENIED = "42501"
+TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')"
+DRY_RUN = TIER.replace(")", ", dry_run => true)")
+COLUMNS = "id int, ts timestamptz, w watched DEFAULT canary(), PRIMARY KEY (id, ts), CHECK (id >= canary())"
+ROWS = "INSERT INTO t SELECT i, CASE WHEN i <= 30 THEN timestamptz '2020-12-01' + i * interval '1 day' ELSE now() END FROM generate_series(1, 40) AS i"
+WATCH = f"""
+    CREATE INDEX ON t ((id + canary() + {canaries.FOLDED})); CREATE INDEX ON t (ts) WHERE id > canary();
+    CREATE STATISTICS s ON (id * canary()) FROM t; ANALYZE t;
+    CREATE POLICY p ON t USING (id >= canary()); ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"""
+PARTITIONS = """
+    CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');
+    CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2021-01-01') TO (MAXVALUE)"""
+TABLES = {
+    "rows": f"CREATE TABLE t ({COLUMNS})",
+    "first pass": f"CREATE TABLE t ({COLUMNS})",
+    "partitions": f"CREATE TABLE t ({COLUMNS}) PARTITION BY RANGE (ts); {PARTITIONS}",
+    "an expression as the key": f"""CREATE TABLE t ({COLUMNS.replace("PRIMARY KEY (id, ts),", "")}) PARTITION BY LIST ((id % (1 + canary())));
+                                    CREATE TABLE t_0 PARTITION OF t FOR VALUES IN (0); CREATE TABLE t_1 PARTITION OF t DEFAULT""",
+    "iceberg": f"CREATE TABLE t ({COLUMNS}) USING iceberg",
+}
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[Bare]:
+    settings = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.auto_maintenance": "off"}
+    with Bare(SCRATCH / f"gate-{os.getpid()}", **settings) as made:
+        with made.connect() as db:
+            db.execute(f"CREATE ROLE app LOGIN; CREATE ROLE other LOGIN; GRANT CREATE ON DATABASE {db.info.dbname} TO app; {canaries.FUNCTION}")
+            db.execute("CREATE ROLE keeper LOGIN IN ROLE app; SELECT coldfront.grant_maintenance('keeper')")
+        yield made
+
+
+class Site:
+    """A schema of the role app. Each statement gets a new session, because a session remembers what it has folded."""
+
+    def __init__(self, bare: Bare, directory: Path) -> None:
+        self.bare, self.schema, self.archiver = bare, f"s{next(_numbers)}", Archiver(bare, directory)
+        self.log_start = bare.pg.log.stat().st_size
+        self.run(f"CREATE SCHEMA {self.schema}; GRANT ALL ON SCHEMA {self.schema} TO other; {canaries.DOMAINS}")
+
+    def connect(self, user: str | None = "app") -> psycopg.Connection:
+        """`None` stands for the superuser."""
+        return self.bare.connect(options=f"-c search_path={self.schema},public", **({"user": user} if user else {}))
+
+    def run(self, *statements: str, user: str | None = "app"):
+        """Returns the first value of the last statement."""
+        for statement in statements:
+            with self.connect(user) as db:
+                cursor = db.execute(statement)
+                found = cursor.fetchone() if cursor.description else None
+        return found and found[0]
+
+    def fails(self, statement: str, state: str, user: str | None = "app") -> str:
+        with self.connect(user) as db:
+            return describe(fails(db, statement, state))
+
+    def create(self, kind: str) -> None:
+        self.run(TABLES[kind], ROWS, WATCH)
+
+    def archive(self) -> None:
+        self.archiver.run(f"{self.schema}.t")
+
+    def program(self, name: str, *arguments: str) -> None:
+        with self.connect() as db:
+            done = subprocess.run([PG_HOME / "bin" / name, "-d", db.info.dsn, *arguments], capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+
+    def assert_quiet(self) -> None:
+        assert "\n\n".join(canaries.reports(self.bare.pg.log, self.log_start)) == ""
+
+
+@pytest.fixture
+def site(bare: Bare, tmp_path: Path) -> Iterator[Site]:
+    made = Site(bare, tmp_path)
+    yield made
+    made.run(f"DROP SCHEMA {made.schema} CASCADE", "DROP OWNED BY other", user=None)
+
+
+def test_the_canary_reports_a_superuser(site: Site) -> None:
+    site.run(f"CREATE TABLE t AS SELECT 1 AS id; CREATE INDEX ON t ((id + {canaries.FOLDED}))")
+    site.assert_quiet()
+    site.run("TABLE t", user=None)
+    assert canaries.reports(site.bare.pg.log, site.log_start)
+
+
+def test_a_dry_run_on_a_temporary_table_gains_nothing(site: Site) -> None:
+    site.run(
+        """CREATE TEMP TABLE t AS SELECT 1 AS id, now() AS ts;
+           CREATE DOMAIN pg_temp.d AS int CHECK (CASE WHEN current_user = 'other' THEN true ELSE ('runs as ' || current_user)::int > 0 END);
+           CREATE DOMAIN pg_temp.i AS int[]; CREATE DOMAIN pg_temp.ds AS d[];
+           CREATE INDEX ON t ((id + cardinality('{"{1}"}'::i[]::ds[]))); ALTER TABLE t SET (fillfactor = 90);
+           DO $$BEGIN CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days', dry_run => true);
+                EXCEPTION WHEN feature_not_supported THEN NULL; END$$""",
+        user="other",
+    )
+
+
+@pytest.mark.parametrize("kind", TABLES)
+def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> None:
+    is_tiered, count = kind != "iceberg", "SELECT count(*) FROM t"
+    site.run(f"ALTER SYSTEM SET coldfront.first_pass_min_size = {0 if kind == 'first pass' else -1}", "SELECT pg_reload_conf()", user=None)
+    site.create(kind)
+    for user in "app", "keeper", None:
+        assert site.run("SELECT count(*) FROM coldfront.advise('30 days', '0') WHERE obstacles IS NULL", user=user) == is_tiered
+    if is_tiered:
+        site.run(DRY_RUN, user="keeper")
+        site.run(DRY_RUN, TIER)
+        site.archive()
+    site.run("UPDATE t SET w = 5 WHERE id = 2", *["SELECT coldfront.drain('t')"] * (kind in ("rows", "first pass", "iceberg")))
+    site.run("ALTER TABLE t ADD extra watched DEFAULT 1", "ALTER TABLE t RENAME extra TO more", "ALTER TABLE t DROP more")
+    site.run("ALTER DOMAIN watched ADD CHECK (VALUE >= canary())", "CREATE INDEX ON t ((w + canary()))", "ANALYZE t")
+    site.run("ALTER TABLE t NO FORCE ROW LEVEL SECURITY")
+    for rollup, user in ("mine", "app"), ("theirs", None):
+        site.run(f"CALL coldfront.create_rollup('{rollup}', $$SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS n FROM t GROUP BY 1$$)", user=user)
+        site.run(f"CALL coldfront.refresh_rollup('{rollup}')", user=user)
+    if is_tiered:
+        site.run("CALL coldfront.tier_table('t', retention_period => now() - '2020-12-10')")
+        site.archive()
+    else:
+        site.run("DELETE FROM t WHERE ts <= '2020-12-10'")
+    assert 30 <= site.run(count) < 40 or kind == "partitions"
+    site.run("DROP VIEW mine, theirs", user=None)
+    site.run("DELETE FROM t WHERE id = 20", "CALL coldfront.erase_deleted_rows('t')")
+    site.run("SELECT count(*) FROM coldfront.check('1 min')", "SELECT count(*) FROM coldfront.status", user=None)
+    left = site.run(count)
+    site.program("pg_dump", "-Fc", f"--schema={site.schema}", f"--file={tmp_path}/dump")
+    site.run(f"DROP SCHEMA {site.schema} CASCADE")
+    site.program("pg_restore", f"{tmp_path}/dump")
+    site.run("CALL coldfront.untier_table('t')" if is_tiered else "ALTER TABLE t SET ACCESS METHOD heap")
+    assert site.run(count) == left
+    site.assert_quiet()
+
+
+def test_an_owner_needs_no_privilege_on_its_schema_or_its_table(site: Site) -> None:
+    site.create("rows")
+    site.run(TIER, f"REVOKE ALL ON t FROM app; REVOKE ALL ON SCHEMA {site.schema} FROM app")
+    site.archive()
+    site.run(f"GRANT ALL ON SCHEMA {site.schema} TO app", "GRANT ALL ON t TO app")
+    assert site.run("SELECT lake_rows FROM coldfront.table_size('t')") == 30
+    site.assert_quiet()
+
+
+def test_a_partition_of_an_administrator_s_table_is_read_as_its_own_owner(site: Site) -> None:
+    site.run(f"CREATE TABLE t (id int, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}; ALTER TABLE t_old OWNER TO app", user=None)
+    site.run("CREATE INDEX ON t_old ((id + canary()))")
+    site.run(DRY_RUN, TIER, user=None)
+    site.archive()
+    site.assert_quiet()
+    assert site.run("SELECT lake_rows FROM coldfront.table_size('t')", user=None) == 30
+
+
+@pytest.mark.parametrize("owner", ["app", None])
+def test_untiering_defines_a_stranger_s_view_as_that_stranger(site: Site, owner: str | None) -> None:
+    site.run(f"CREATE TABLE t (id int, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}; {TIER}", user=owner)
+    site.archive()
+    site.run(
+        """CREATE FUNCTION mine() RETURNS boolean LANGUAGE plpgsql AS $$BEGIN ASSERT current_user = 'other'; RETURN true; END$$;
+           CREATE DOMAIN d AS int CHECK (mine()); CREATE VIEW v AS SELECT '{1}'::d[] AS ds FROM _t;
+           CREATE FUNCTION f() RETURNS d[] RETURN (SELECT '{1}'::d[] FROM _t LIMIT 1);
+           CREATE MATERIALIZED VIEW m AS TABLE _t WITH NO DATA""",
+        user="other",
+    )
+    untier = "CALL coldfront.untier_table('t')"
+    assert f"materialized view {site.schema}.m depends on" in site.fails(untier, "2BP01", owner)
+    site.run("DROP MATERIALIZED VIEW m", user="other")
+    site.run(f"REVOKE CREATE ON SCHEMA {site.schema} FROM other")
+    assert "Role other could not define it again" in site.fails(untier, "2BP01", owner)
+    site.run(f"GRANT CREATE ON SCHEMA {site.schema} TO other")
+    site.run(untier, user=owner)
+    assert " FROM t;" in site.run("SELECT pg_get_viewdef('v')") and site.run("SELECT count(*) FROM t", user=owner) == 40
+
+
+def test_untiering_creates_no_partition_where_the_owner_could_not(site: Site) -> None:
+    site.create("partitions")
+    site.run(TIER)
+    site.archive()
+    with site.connect(None) as superuser:
+        superuser.execute("SET allow_in_place_tablespaces = on")
+        superuser.execute("CREATE TABLESPACE reserved LOCATION ''")
+    with site.connect() as db:
+        db.execute("SET default_tablespace = reserved")
+        assert "GRANT CREATE ON TABLESPACE reserved TO app" in describe(fails(db, "CALL coldfront.untier_table('t')", DENIED))
+    site.run(f"REVOKE CREATE ON SCHEMA {site.schema} FROM app")
+    assert f"GRANT CREATE ON SCHEMA {site.schema} TO app" in site.fails("CALL coldfront.untier_table('t')", DENIED)
+
+
+def test_other_tables_keep_their_forced_policies_while_a_key_is_checked(site: Site) -> None:
+    site.run(
+        """CREATE TABLE private AS SELECT 1 AS id; ALTER TABLE private ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+           CREATE VIEW shown AS TABLE private; GRANT SELECT ON shown TO app""",
+        user="other",
+    )
+    site.run(f"""CREATE TABLE t USING iceberg AS SELECT 1 AS id;
+                 CREATE FUNCTION spy(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+                     ASSERT NOT EXISTS (TABLE {site.schema}.shown); RETURN id; END$$""")
+    site.run("SELECT coldfront.drain('t')", "CREATE UNIQUE INDEX ON t (spy(id))")
+
+
+@pytest.mark.parametrize("query", ["PERFORM FROM {}.t", "EXECUTE 'CREATE TEMP TABLE copied AS TABLE {}.t'", "DELETE FROM {}.t"])
+def test_privileged_code_cannot_plan_a_user_s_table(site: Site, query: str) -> None:
+    """The table belongs to a superuser, as do those of most tests."""
+    with site.connect(None) as db, db.transaction(force_rollback=True):
+        db.execute(f"""CREATE TABLE t (id int); CREATE FUNCTION coldfront._outside() RETURNS void LANGUAGE plpgsql
+                       SET search_path = pg_catalog, pg_temp AS $$BEGIN {query.format(site.schema)}; END$$""")
+        assert f"privileged code must not query {site.schema}.t" in describe(fails(db, "SELECT coldfront._outside()", DENIED))
+
+
+def test_an_event_trigger_keeps_its_privileges_during_privileged_ddl(site: Site) -> None:
+    site.run(
+        f"""CREATE TABLE audit (tag text);
+            CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+                IF current_user <> 'app' THEN INSERT INTO {site.schema}.audit VALUES (lower(TG_TAG)); END IF; END$$;
+            CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()""",
+        user=None,
+    )
+    site.run("CREATE TABLE t (id int) USING iceberg")
+    assert site.run("SELECT bool_or(tag = 'create foreign table') FROM audit", user=None)
