@@ -37,22 +37,22 @@ CREATE INDEX ON payments (customer, created_at); CREATE INDEX ON payments (merch
 CHECKSUM = "SELECT (count(*), sum(id), sum(amount), sum(customer), max(reference), min(created_at))::text FROM payments WHERE id < {}"
 IS_DONE = "SELECT bool_and(phase = 'done') FROM coldfront.row_pass"
 PASS_TIME = "SELECT extract(epoch FROM finished_at - '{}')::float8 FROM coldfront.row_pass"
+# The procedure commits in each round, because the pass waits for old snapshots.
 WATCH_LOCK = """
-CREATE FUNCTION pg_temp.watch_lock() RETURNS float8 LANGUAGE plpgsql AS $$
+CREATE PROCEDURE pg_temp.watch_lock(INOUT longest_ms float8) LANGUAGE plpgsql AS $$
 DECLARE
     free_at timestamptz := clock_timestamp();
-    longest interval := '0';
 BEGIN
     LOOP
         IF NOT EXISTS (SELECT FROM pg_locks WHERE (relation, mode, granted) = ('payments'::regclass, 'AccessExclusiveLock', true)) THEN
             EXIT WHEN (SELECT rows_copied > 0 FROM coldfront.row_pass);
             free_at := clock_timestamp();
         ELSE
-            longest := greatest(longest, clock_timestamp() - free_at);
+            longest_ms := greatest(longest_ms, extract(epoch FROM clock_timestamp() - free_at) * 1000);
         END IF;
         PERFORM pg_sleep(0.001);
+        COMMIT;
     END LOOP;
-    RETURN extract(epoch FROM longest) * 1000;
 END $$"""
 seconds_by_size: dict[int, float] = {}
 
@@ -92,7 +92,7 @@ def exchange_lock_ms(bare: Bare) -> float:
         is_near = "SELECT bool_and(phase NOT IN ('copying rows', 'building indexes')) FROM coldfront.row_pass"
         wait_until("the end of the copy", lambda: value(db, is_near), 3600)
         db.execute(f"SET statement_timeout = 0; {WATCH_LOCK}")
-        return float(str(value(db, "SELECT pg_temp.watch_lock()")))
+        return float(str(value(db, "CALL pg_temp.watch_lock(0)")))
 
 
 @dataclass
