@@ -374,7 +374,9 @@ def test_the_files_of_tables_are_out_of_reach(stack, schema_db):
     db.execute(f"CREATE ROLE {name} IN ROLE coldfront_read_files; GRANT ALL ON mine TO {name}; SET ROLE {name}")
     # The client of the store removes this character from its requests.
     disguised = url.replace("/data/", "/da\U0010fffdta/")
-    for spelling in (url, disguised, url.replace("/data/", "/d*/"), url.replace("s3://", "s3a://")):
+    directory = url.partition("/data/")[0]
+    missing = [f"{directory}/{rest}" for rest in ("data/no.parquet", "data/no*.parquet", "d*/no/*.parquet", "data/no*/a.parquet", "**/no*.parquet")]
+    for spelling in (url, disguised, url.replace("/data/", "/d*/"), url.replace("s3://", "s3a://"), f"{directory}/**/*.parquet", *missing):
         message = fails(db, f"COPY mine FROM '{spelling}'", "42501").diag.message_primary
         assert "files of Iceberg tables" in message and spelling in message, "a pattern must not reveal the names of files"
     db.execute("RESET ROLE")

@@ -3,7 +3,7 @@
 //! The credentials are those of the database. Whoever could read or replace the files of a table with them would bypass
 //! the table's privileges.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use coldfront_core::files::{Place, WILDCARDS};
@@ -28,6 +28,14 @@ const MATCHING: MatchOptions =
 const HIDING: &str = ".\0";
 /// The search for Iceberg's metadata looks at this many objects of a directory.
 const LISTED_MAX: usize = 1000;
+
+/// What the search for a pattern has come across.
+#[derive(Default)]
+struct Search {
+    found: Vec<File>,
+    /// The directories whose names were compared with the pattern. Each ends with a slash.
+    directories: HashSet<String>,
+}
 
 #[derive(Clone)]
 pub struct File {
@@ -86,7 +94,12 @@ impl FileStore {
     /// Returns the files in the order of their names. There is at least one.
     pub fn find(&self, pattern: &str, is_canceled: IsCanceled<'_>) -> Result<Vec<File>, Failure> {
         let mut files = match pattern.find(WILDCARDS) {
-            None => vec![self.wait(is_canceled, self.head(pattern))?],
+            None => {
+                if !self.may_read_tables {
+                    self.refuse_tables(pattern, std::iter::once(pattern), is_canceled)?;
+                }
+                vec![self.wait(is_canceled, self.head(pattern))?]
+            }
             Some(wildcard) => {
                 let (directory, rest) = pattern.split_at(pattern[..wildcard].rfind('/').map_or(0, |at| at + 1));
                 let segments =
@@ -94,7 +107,8 @@ impl FileStore {
                 let segments = segments.map_err(|cause| {
                     failure(sqlstate::INVALID_PARAMETER, format!("invalid pattern \"{pattern}\": {}", cause.msg))
                 })?;
-                self.wait(is_canceled, self.search(directory, &segments))?
+                let search = self.wait(is_canceled, self.search(directory, &segments))?;
+                if self.may_read_tables { search.found } else { self.outside_tables(pattern, search, is_canceled)? }
             }
         };
         if files.is_empty() {
@@ -108,8 +122,20 @@ impl FileStore {
             return Err(super::bad_file(other, "is not a regular file"));
         }
         files.sort_by(|a, b| a.url.cmp(&b.url));
-        if !self.may_read_tables {
-            self.refuse_tables(pattern, files.iter().map(|file| file.url.as_str()), is_canceled)?;
+        Ok(files)
+    }
+
+    /// Leaves out the files of tables. The outcome must not depend on whether one of them matches, because a user could
+    /// otherwise guess their names, which have the values of their partitions.
+    fn outside_tables(&self, pattern: &str, search: Search, is_canceled: IsCanceled<'_>) -> Result<Vec<File>, Failure> {
+        let (mut files, mut known) = (Vec::new(), HashMap::new());
+        for file in search.found {
+            if !self.is_in_table(&file.url, &mut known, is_canceled)? {
+                files.push(file);
+            }
+        }
+        if files.is_empty() {
+            self.refuse_tables(pattern, search.directories.iter().map(String::as_str), is_canceled)?;
         }
         Ok(files)
     }
@@ -125,13 +151,14 @@ impl FileStore {
     }
 
     /// Lists only the directories that can have a match.
-    async fn search(&self, directory: &str, segments: &[Pattern]) -> coldfront_lake::Result<Vec<File>> {
-        let (mut found, mut pending) = (Vec::new(), vec![(directory.to_owned(), segments)]);
+    async fn search(&self, directory: &str, segments: &[Pattern]) -> coldfront_lake::Result<Search> {
+        let (mut search, mut pending) = (Search::default(), vec![(directory.to_owned(), segments)]);
         while let Some((directory, [segment, rest @ ..])) = pending.pop() {
             if !rest.is_empty() && !segment.as_str().contains(WILDCARDS) {
                 pending.push((format!("{directory}{}/", segment.as_str().trim_start_matches(HIDING)), rest));
                 continue;
             }
+            search.directories.insert(directory.clone());
             let (client, path) = self.stores().locate(&directory)?;
             let failed = |error| LakeError::Store { action: "list", what: directory.clone(), error };
             let (objects, pattern) = if segment.as_str() == "**" {
@@ -151,47 +178,31 @@ impl FileStore {
             for meta in objects {
                 let relative = meta.location.as_ref().strip_prefix(path.as_ref()).unwrap_or_default();
                 let relative = relative.trim_start_matches('/');
+                search.directories.extend(relative.rsplit_once('/').map(|(parent, _)| format!("{directory}{parent}/")));
                 let is_match = !relative.is_empty() && pattern.matches_with(&hidden(relative), MATCHING);
                 // A listing has the empty objects that stand for directories under names without their final slash.
                 if is_match
                     && (meta.size > 0
                         || !matches!(client.head(&meta.location).await, Err(object_store::Error::NotFound { .. })))
                 {
-                    found.push(file(format!("{directory}{relative}"), meta));
+                    search.found.push(file(format!("{directory}{relative}"), meta));
                 }
             }
         }
-        Ok(found)
+        Ok(search)
     }
 
-    /// Fails if a URL is in the embedded lake, or in the directory `data` or `metadata` of any Iceberg table. Local
-    /// files are exempt, because the roles that may use them have access to all files of the server. The error names
-    /// only the `pattern` that the user has written, because the names of its matches are protected too.
+    /// Fails if a URL is among the files of tables, whether or not it exists. The error names only the `pattern` that the
+    /// user has written.
     pub fn refuse_tables<'a>(
         &self,
         pattern: &str,
         urls: impl Iterator<Item = &'a str>,
         is_canceled: IsCanceled<'_>,
     ) -> Result<(), Failure> {
-        let lake = &self.stores().lake;
-        let warehouse = lake.is_embedded().then(|| bucket_and_key(&lake.warehouse) + "/");
-        let mut checked = HashSet::new();
-        for url in urls.filter(|url| ObjectUrl::parse(url).scheme != "file") {
-            // The client removes this marker from its requests, which could thus reach any object. A table bucket
-            // has nothing but tables, and cannot be listed.
-            let mut is_table = url.contains(store::object_url::EMPTY_SEGMENT)
-                || ObjectUrl::parse(url).is_managed()
-                || warehouse.as_ref().is_some_and(|prefix| bucket_and_key(url).starts_with(prefix));
-            // Azure reads a backslash as a slash.
-            let plain = url.replace('\\', "/");
-            let key_start = plain.len() - ObjectUrl::parse(&plain).key.len();
-            let directories = plain.match_indices("/data/").chain(plain.match_indices("/metadata/"));
-            for (end, _) in directories.filter(|(end, _)| end + 1 >= key_start) {
-                let metadata = format!("{}/metadata", plain[..end].trim_end_matches('/'));
-                is_table = is_table
-                    || checked.insert(metadata.clone()) && self.wait(is_canceled, self.has_metadata(&metadata))?;
-            }
-            if is_table {
+        let mut known = HashMap::new();
+        for url in urls {
+            if self.is_in_table(url, &mut known, is_canceled)? {
                 let message =
                     format!("permission denied for file \"{pattern}\", which is among the files of Iceberg tables");
                 let hint = "Use a location outside the warehouse, and read a table with a query.";
@@ -199,6 +210,43 @@ impl FileStore {
             }
         }
         Ok(())
+    }
+
+    /// Whether a URL is in the embedded lake, or in the directory `data` or `metadata` of any Iceberg table. Local files
+    /// are exempt, because the roles that may use them have access to all files of the server. `known` remembers which
+    /// directories have Iceberg's metadata.
+    fn is_in_table(
+        &self,
+        url: &str,
+        known: &mut HashMap<String, bool>,
+        is_canceled: IsCanceled<'_>,
+    ) -> Result<bool, Failure> {
+        let lake = &self.stores().lake;
+        if ObjectUrl::parse(url).scheme == "file" {
+            return Ok(false);
+        }
+        // The client removes this marker from its requests, which could thus reach any object. A table bucket has nothing
+        // but tables, and cannot be listed.
+        if url.contains(store::object_url::EMPTY_SEGMENT)
+            || ObjectUrl::parse(url).is_managed()
+            || lake.is_embedded() && bucket_and_key(url).starts_with(&(bucket_and_key(&lake.warehouse) + "/"))
+        {
+            return Ok(true);
+        }
+        // Azure reads a backslash as a slash.
+        let plain = url.replace('\\', "/");
+        let key_start = plain.len() - ObjectUrl::parse(&plain).key.len();
+        let directories = plain.match_indices("/data/").chain(plain.match_indices("/metadata/"));
+        for (end, _) in directories.filter(|(end, _)| end + 1 >= key_start) {
+            let metadata = format!("{}/metadata", plain[..end].trim_end_matches('/'));
+            if !known.contains_key(&metadata) {
+                known.insert(metadata.clone(), self.wait(is_canceled, self.has_metadata(&metadata))?);
+            }
+            if known[&metadata] {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn has_metadata(&self, directory: &str) -> coldfront_lake::Result<bool> {
