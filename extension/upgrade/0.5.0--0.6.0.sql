@@ -14,6 +14,8 @@ DROP FUNCTION IF EXISTS coldfront._begin_untiering(regclass), coldfront._do_begi
 -- The gate has replaced these.
 DROP FUNCTION IF EXISTS coldfront._leave_snapshot_with(text), coldfront._owner_finds_row(oid, text),
                         coldfront._dependents(regclass), coldfront._keys_filter(name, text, name);
+-- A mesh now holds back every definition whose owner is missing.
+DROP FUNCTION IF EXISTS coldfront._runs_code(jsonb, jsonb, boolean);
 -- The commits of other databases are no longer recognized by their times. The compactor looks for them anew.
 DROP FUNCTION IF EXISTS coldfront._note_newer_metadata(text, text, timestamptz), coldfront._newer_metadata(),
     coldfront._dismiss_newer_metadata(text);

@@ -62,21 +62,29 @@ def test_a_generated_column_does_not_run_as_a_superuser(servers, is_owner_known)
     run_as("app", UNPRIVILEGED, *servers)
     run_as(owner, "CREATE TABLE t (a int, b int GENERATED ALWAYS AS (a + one()) STORED) USING iceberg", first)
     assert trouble(*servers) == (None if is_owner_known else f"there is no role {owner}")
-    assert value(second, "SELECT to_regclass('t')") == "t"
+    assert value(second, "SELECT to_regclass('t')") == ("t" if is_owner_known else None)
 
 
 @pytest.mark.parametrize("column", ["text DEFAULT current_setting('port')", "with_default"])
-def test_a_default_waits_for_its_owner(servers, column):
+def test_a_definition_waits_for_its_owner(servers, column):
     first, second = servers
-    owner = f"owner{next(NUMBERS)}"
-    first.execute(f"CREATE ROLE {owner}")
+    owner, heir = f"owner{next(NUMBERS)}", f"owner{next(NUMBERS)}"
+    first.execute(f"CREATE ROLE {owner}; CREATE ROLE {heir}")
     run_as("app", "CREATE DOMAIN with_default AS text DEFAULT current_setting('port')", *servers)
-    run_as(owner, "CREATE TABLE t (id bigserial, at timestamptz DEFAULT now(), n int DEFAULT 0) USING iceberg", first)
+    run_as(owner, "CREATE TABLE t (id bigserial, at timestamptz DEFAULT now(), n int DEFAULT 0) USING iceberg; GRANT SELECT ON t TO app", first)
     assert trouble(*servers) == f"there is no role {owner}"
-    run_as(owner, f"ALTER TABLE t ADD late {column}", first)
-    assert trouble(*servers) == f"there is no role {owner}"
-    assert len(second.execute("TABLE t").description) == 3
+    assert value(second, "SELECT to_regclass('t')") is None
     second.execute(f"CREATE ROLE {owner}")
+    assert trouble(*servers) is None
+    assert value(second, "SELECT relowner::regrole::text FROM pg_class WHERE oid = 't'::regclass") == owner
+
+    first.execute(f"ALTER TABLE t OWNER TO {heir}; REVOKE SELECT ON t FROM app")
+    assert trouble(*servers) == f"there is no role {heir}"
+    assert not value(second, "SELECT has_table_privilege('app', 't', 'SELECT')")
+    run_as(heir, f"ALTER TABLE t ADD late {column}", first)
+    assert trouble(*servers) == f"there is no role {heir}"
+    assert len(second.execute("TABLE t").description) == 3
+    second.execute(f"CREATE ROLE {heir}")
     assert trouble(*servers) is None
     assert len(second.execute("TABLE t").description) == 4
 

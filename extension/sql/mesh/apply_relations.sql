@@ -192,23 +192,6 @@ BEGIN
 END
 $$;
 
--- Whether a change from one description to another could evaluate an expression.
--- The names of user-defined types have a dot. PostgreSQL evaluates the default of a new column, which can come from its
--- domain, even in an empty table. Constants, sequences and built-in functions without arguments are harmless.
-CREATE OR REPLACE FUNCTION coldfront._runs_code(p_is jsonb, p_was jsonb, p_has_rows boolean) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM jsonb_array_elements(p_is -> 'parts') AS p
-                    WHERE (p ->> 'kind' = 'index' OR (p ->> 'kind' = 'check' AND p_has_rows))
-                      AND (p_was -> 'parts' @> jsonb_build_array(p)) IS NOT TRUE)
-        OR EXISTS (SELECT FROM jsonb_array_elements(p_is -> 'columns') AS c
-                    WHERE (p_has_rows AND (c ?| '{default,generated}' OR c ->> 'type' LIKE '%.%')
-                           OR c ->> 'default' !~ '^([^(]*|\w+\(\)|nextval\(''[^'']*''::regclass\))$'
-                           OR EXISTS (SELECT FROM pg_type
-                                       WHERE typdefaultbin IS NOT NULL
-                                         AND starts_with(c ->> 'type', format_type(oid, NULL))))
-                      AND (p_was -> 'columns' @> jsonb_build_array(c - 'position')) IS NOT TRUE);
-$$;
-
 -- Creates or alters the real table of a definition. p_was is its former definition here, and p_columns has the former
 -- names of its columns by ID. The foreign table and the registry entry are new.
 -- Returns the reason if a constraint has to wait.
@@ -228,15 +211,10 @@ BEGIN
     PERFORM coldfront._unguarded(format('ALTER TABLE coldfront_delta.%I RENAME TO %I',
                                         p_was ->> 'foreign_table', p_is ->> 'foreign_table'))
       WHERE p_was -> 'foreign_table' <> p_is -> 'foreign_table';
-    IF EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
-        PERFORM coldfront._unguarded(format('ALTER TABLE %s OWNER TO %I', v_table, p_is ->> 'owner'));
-        PERFORM coldfront._mirror_owner(schema_name, table_name, v_table)
-           FROM coldfront.tiered_views
-          WHERE foreign_table = p_is ->> 'foreign_table';
-    ELSIF coldfront._runs_code(p_is -> 'real', p_was -> 'real', pg_relation_size(v_table) > 0) THEN
-        -- The owner's code would run as a superuser.
-        RAISE EXCEPTION 'there is no role %', quote_ident(p_is ->> 'owner');
-    END IF;
+    PERFORM coldfront._unguarded(format('ALTER TABLE %s OWNER TO %I', v_table, p_is ->> 'owner'));
+    PERFORM coldfront._mirror_owner(schema_name, table_name, v_table)
+       FROM coldfront.tiered_views
+      WHERE foreign_table = p_is ->> 'foreign_table';
     PERFORM coldfront._follow_real_columns(v_table, p_is -> 'real', jsonb_object_agg(value, v_now -> key))
        FROM jsonb_each_text(p_columns)
       WHERE value IS DISTINCT FROM v_now ->> key AND value <> coldfront._filler_column();
@@ -389,7 +367,10 @@ BEGIN
         PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %I.%I AS %s',
                                             p_is ->> 'schema', p_is ->> 'table', p_is ->> 'query'));
     ELSIF p_is - v_aside IS DISTINCT FROM p_was - v_aside THEN
-        IF p_was ? 'real' AND NOT p_is ? 'real' THEN
+        IF p_is IS NOT NULL AND NOT EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
+            -- The relation would belong to the superuser, as whom its owner's expressions would then run.
+            RAISE EXCEPTION 'there is no role %', quote_ident(p_is ->> 'owner');
+        ELSIF p_was ? 'real' AND NOT p_is ? 'real' THEN
             RAISE EXCEPTION 'it is a table on this server, but a view on another';
         ELSIF p_is ? 'real' AND NOT p_was ? 'real' THEN
             PERFORM coldfront._unguarded(format('SELECT coldfront._convert_view(%L)',
