@@ -213,6 +213,23 @@ def test_an_imitated_dump_does_not_hide_cold_rows_from_a_policy(db, other, schem
     assert read(f"COPY {blocked} TO STDOUT") == {1}
 
 
+def test_an_imitated_dump_gets_only_the_labels_of_tables_that_it_could_dump(db, other, schema):
+    db.execute("CREATE TABLE t (id int, hidden int) USING iceberg WITH (sort_by = 'hidden')")
+    other.execute("SET application_name = pg_dump; SELECT set_config('search_path', '', false)")
+
+    def labels() -> list[str]:
+        with other.transaction():
+            other.execute("SET TRANSACTION READ ONLY")
+            # This locks the table without a check of privileges.
+            other.execute(f"PREPARE locking AS TABLE {schema}.t")
+            other.execute("DEALLOCATE locking")
+            return [label for (label,) in other.execute("SELECT label FROM pg_catalog.pg_seclabel")]
+
+    assert labels() == []
+    db.execute("GRANT SELECT ON t TO other")
+    assert "hidden" in labels()[0]
+
+
 def test_a_role_without_privileges_cannot_take_rows_out_of_a_dump(bare, db, other, schema):
     def dump() -> str:
         with bare.connect() as superuser:
@@ -246,6 +263,20 @@ def test_a_rollup_keeps_no_oid_that_another_table_could_get(db, dropped):
     assert value(db, f"SELECT count(*) FROM coldfront.rollup_view WHERE {oid} IN (stored_table::oid, source::oid)") == 0
     db.execute("TABLE coldfront.stat_rollups; DROP VIEW r")
     assert value(db, "SELECT to_regclass('_r_stored')") is None
+
+
+def test_a_restored_oid_does_not_tie_a_rollup_to_another_table(db, other, superuser, schema):
+    """A dump of 0.4.0 has the OID of a dropped table as a number, which any table of the new database can have."""
+    db.execute("CREATE VIEW r AS SELECT 1 AS id; CREATE VIEW s AS TABLE r; CREATE TABLE _s_stored (id int); CREATE TABLE mine (id int)")
+    other.execute("CREATE TABLE theirs (id int)")
+    theirs, mine = (value(db, f"SELECT '{table}'::regclass::oid") for table in ("theirs", "mine"))
+    superuser.execute("SET check_function_bodies = off; SET row_security = off; SELECT set_config('search_path', '', false)")
+    for view, stored in ("r", theirs), ("r", mine), ("s", f"{schema}._s_stored"):
+        with superuser.cursor().copy("COPY coldfront.rollup_view (rollup, stored_table, source) FROM STDIN") as copy:
+            copy.write_row([f"{schema}.{view}", stored, theirs])
+    assert db.execute("SELECT rollup::text, source::oid FROM coldfront.rollup_view WHERE rollup IN ('r'::regclass, 's'::regclass)").fetchall() == [("s", 0)]
+    db.execute("DROP VIEW s, r")
+    assert db.execute("SELECT to_regclass('theirs'), to_regclass('mine'), to_regclass('_s_stored')").fetchone() == ("theirs", "mine", None)
 
 
 def test_a_monitor_does_not_see_the_values_in_the_error_of_a_refresh(bare, schema, db, superuser):

@@ -98,12 +98,14 @@ END
 $$;
 
 -- Returns the labels of the tables that pg_dump has locked, so that a partial dump does not reach the lake for others.
+-- Any role can lock any table by preparing a statement, so it must also have a privilege that LOCK TABLE requires.
 CREATE OR REPLACE FUNCTION coldfront._dumped_labels(p_user oid) RETURNS TABLE (relation oid, label jsonb)
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH locked AS MATERIALIZED (
         SELECT c.oid, n.nspname AS schema_name, c.relname AS table_name
           FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
-         WHERE c.oid IN (SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'relation'))
+         WHERE c.oid IN (SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'relation')
+           AND has_table_privilege(p_user, c.oid, 'SELECT, INSERT, UPDATE, DELETE, TRUNCATE'))
     SELECT l.oid, jsonb_strip_nulls(
                jsonb_build_object(
                    'kind', CASE t.kind WHEN 'read_only' THEN 'decoupled' ELSE t.kind END,

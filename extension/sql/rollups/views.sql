@@ -50,6 +50,31 @@ CREATE OR REPLACE FUNCTION coldfront._forget_dropped_parts() RETURNS void
 $$;
 SELECT coldfront._forget_dropped_parts() WHERE EXISTS (SELECT FROM coldfront.rollup_view);
 
+-- A dump of release 0.4.0 can have those OIDs as plain numbers, which name arbitrary tables of this database. Only a
+-- view that has been replaced can lack its tables, so the tables that a view still uses are the right ones.
+CREATE OR REPLACE FUNCTION coldfront._refuse_stray_parts() RETURNS trigger
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_used oid[] := ARRAY(SELECT refobjid FROM pg_rewrite AS r
+                            JOIN pg_depend ON (classid, objid, refclassid) = (r.tableoid, r.oid, 'pg_class'::regclass)
+                           WHERE ev_class = NEW.rollup);
+BEGIN
+    IF NEW.source <> ALL (v_used) AND NOT EXISTS (
+           SELECT FROM pg_class AS v, pg_class AS s
+            WHERE (v.oid, s.oid) = (NEW.rollup, NEW.source) AND pg_has_role(v.relowner, s.relowner, 'USAGE')) THEN
+        NEW.source := 0;
+    END IF;
+    IF NEW.stored_table <> ALL (v_used) AND NOT EXISTS (
+           SELECT FROM pg_class AS v JOIN pg_class AS s USING (relowner, relnamespace)
+            WHERE (v.oid, s.oid) = (NEW.rollup, NEW.stored_table) AND s.relname ~ '^_.*_stored\d*$') THEN
+        RETURN NULL;
+    END IF;
+    RETURN NEW;
+END
+$$;
+CREATE OR REPLACE TRIGGER refuse_stray_parts BEFORE INSERT ON coldfront.rollup_view
+    FOR EACH ROW EXECUTE FUNCTION coldfront._refuse_stray_parts();
+
 -- Drops the stored table with its view. A recorded dependency would not survive a dump.
 CREATE OR REPLACE FUNCTION coldfront._on_rollup_drop() RETURNS event_trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
