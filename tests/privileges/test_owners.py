@@ -238,6 +238,38 @@ def test_a_label_gives_an_owner_no_more_than_tier_table(db):
     fails(db, f"SECURITY LABEL FOR coldfront ON TABLE t IS '{json.dumps(label)}'", "55000")
 
 
+@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize(("change", "problem"), [({"premake": 10**9}, "premake"), ({"retention_period": "-1 day"}, "must be positive")])
+def test_a_label_with_an_invalid_lifecycle_is_not_applied(db, schema, method, change, problem):
+    create(db, method)
+    db.execute(f"{TIER}; CREATE TABLE restored (LIKE t) {'PARTITION BY RANGE (ts)' * (method == 'partitions')}")
+    lifecycle = value(db, f"SELECT to_jsonb(p) FROM coldfront.partition_config AS p WHERE schema_name = '{schema}'")
+    label = {"kind": "by_rows", "time_column": "ts", "cutoff": "2021-01-01"} if method == "rows" else {}
+    details = []
+    db.add_notice_handler(lambda notice: details.append(notice.message_detail or ""))
+    db.execute(f"SECURITY LABEL FOR coldfront ON TABLE restored IS '{json.dumps(label | {'lifecycle': lifecycle | change})}'")
+    assert problem in "".join(details)
+    assert value(db, "SELECT count(*) FROM coldfront.partition_config WHERE table_name = 'restored'") == 0
+
+
+@pytest.mark.parametrize("imitation", ["SET check_function_bodies = off; SET row_security = off", "BEGIN; SET TRANSACTION READ ONLY"])
+def test_another_role_cannot_stop_a_pass_with_advisory_locks(bare, schema, db, tmp_path, imitation):
+    create(db, "partitions")
+    db.execute(TIER)
+    oid = value(db, "SELECT 't'::regclass::oid")
+    with bare.connect() as superuser:
+        superuser.execute("INSERT INTO coldfront.last_pass (schema_name, table_name) VALUES (%s, 't') ON CONFLICT DO NOTHING", [schema])
+    with connect(bare, schema, user="other", application_name="pg_dump") as other:
+        for seed in "0", "oid::bigint":
+            for name in f"archiver:{oid}", f"invisible:ice.{schema}.t", "marks", "relocation", "privileges":
+                other.execute(f"SELECT pg_advisory_lock(hashtextextended('coldfront_{name}', {seed})) FROM pg_database WHERE datname = current_database()")
+        for statement in "SELECT set_config('search_path', '', false)", *imitation.split("; "), "SET lock_timeout = 0":
+            other.execute(statement)
+        assert value(other, "SELECT count(*) FROM pg_locks WHERE (locktype, database, pid) = ('advisory', 0, pg_backend_pid())") == 1
+        Archiver(bare, tmp_path).run(f"{schema}.t")
+    assert cold_rows(db) == 30
+
+
 def replaced(superuser: psycopg.Connection) -> list[str]:
     return [remedy for (remedy,) in superuser.execute("SELECT remedy FROM coldfront.check() WHERE part = 'tiering'")]
 

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.coldfront
 SETTINGS = {**recovery.SETTINGS, "coldfront.drain_ms": "0"}
 INSERT = "INSERT INTO {{}} SELECT i, md5(i::text) FROM generate_series({}, {}) AS i".format
 CHANGES = ["UPDATE {} SET v = v || '+' WHERE id % 3 = 0", "DELETE FROM {0} WHERE id = (SELECT min(id) FROM {0})"]
-RELOCATION_LOCK = "hashtextextended('coldfront_relocation', 0)"
+RELOCATION_LOCK = "coldfront._database_key('coldfront_relocation')"
 _numbers = itertools.count(1)
 
 
@@ -204,7 +204,7 @@ def test_a_promoted_standby_needs_nothing_of_its_primary() -> None:
             recovery.create_table(db, "direct", "id int", "lake")
             recovery.wait_for_replay(db, standby)
         with standby.connect() as blocker, standby.connect() as old, standby.connect() as db:
-            blocker.execute(f"SELECT pg_advisory_lock({RELOCATION_LOCK})")
+            blocker.execute(f"SELECT coldfront._session_lock({RELOCATION_LOCK})")
             recovery.fail_over(site, standby)
             # The relocation cannot begin, which delays writers but no reader.
             old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT start")
@@ -233,7 +233,7 @@ def test_more_writers_than_worker_slots_wait_for_the_relocation() -> None:
             create(db, "t")
             recovery.wait_for_replay(db, standby)
         with standby.connect() as blocker, standby.connect() as db:
-            blocker.execute(f"SELECT pg_advisory_lock({RELOCATION_LOCK})")
+            blocker.execute(f"SELECT coldfront._session_lock({RELOCATION_LOCK})")
             recovery.fail_over(site, standby)
             slots = int(db.execute("SHOW max_worker_processes").fetchone()[0])
             writers = [Running(standby.connect(), f"DELETE FROM t WHERE id = {n}; DELETE FROM t_was WHERE id = {n}") for n in range(10, 12 + slots)]

@@ -51,7 +51,7 @@ def test_an_owner_runs_a_pass_after_the_one_that_is_running(bare, db):
     with bare.connect() as other:
         other.execute("SET ROLE other; SET search_path = public")
         fails(other, call, "42501")
-        other.execute(f"SELECT pg_advisory_lock(hashtextextended('coldfront_archiver:' || '{table}'::regclass::oid, 0))")
+        other.execute(f"RESET ROLE; SELECT coldfront._session_lock(coldfront._archiver_key('{table}'))")
         running = Running(db, call)
         wait_until("the first attempt", lambda: "while another archiver works on it" in bare.pg.log.read_text())
     running.works()

@@ -14,23 +14,24 @@ pub struct Lock {
 /// Takes the lock, or returns `None` if another session holds it.
 pub async fn take(connection: &mut PgConnection, table: &Table) -> Result<Option<Lock>> {
     let what = format!("locking {table} against other archivers");
-    let key: i64 = sqlx::query_scalar(
-        "SELECT hashtextextended('coldfront_archiver:' || format('%I.%I', $1::text, $2::text)::regclass::oid, 0)",
-    )
-    .bind(&table.schema)
-    .bind(&table.name)
-    .fetch_one(&mut *connection)
-    .await
-    .during(&what)?;
-    let taken: bool =
-        sqlx::query_scalar("SELECT pg_try_advisory_lock($1)").bind(key).fetch_one(connection).await.during(&what)?;
+    let key: i64 = sqlx::query_scalar("SELECT coldfront._archiver_key(format('%I.%I', $1::text, $2::text)::regclass)")
+        .bind(&table.schema)
+        .bind(&table.name)
+        .fetch_one(&mut *connection)
+        .await
+        .during(&what)?;
+    let taken: bool = sqlx::query_scalar("SELECT coldfront._try_session_lock($1)")
+        .bind(key)
+        .fetch_one(connection)
+        .await
+        .during(&what)?;
     Ok(taken.then_some(Lock { key }))
 }
 
 impl Lock {
     /// Releases the lock without waiting for the server to notice the end of the session.
     pub async fn release(self, connection: &mut PgConnection) {
-        let unlock = sqlx::query("SELECT pg_advisory_unlock($1)").bind(self.key);
+        let unlock = sqlx::query("SELECT coldfront._session_unlock($1)").bind(self.key);
         if let Err(error) = unlock.execute(connection).await {
             tracing::debug!(%error, "could not release the lock; it will be released when the session ends");
         }

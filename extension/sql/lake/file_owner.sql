@@ -39,7 +39,8 @@ CREATE OR REPLACE FUNCTION coldfront._marked_uuid(p_ref text) RETURNS text
      WHERE coldfront._metadata_location(p_ref) IS NOT NULL;
 $$;
 
--- The database that the owner mark of a table names; NULL if there is no mark. Releases before 0.6.0 wrote only the name.
+-- The database that the owner mark of a table names; NULL if there is no mark. Releases before 0.6.0 wrote only the
+-- name.
 CREATE OR REPLACE FUNCTION coldfront._marked_owner(p_uuid text) RETURNS text
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(CASE WHEN mark IS JSON OBJECT THEN mark::jsonb ->> 'database' END, mark)

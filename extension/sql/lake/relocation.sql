@@ -141,7 +141,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._lock_relocation() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
-    SELECT pg_advisory_xact_lock(hashtextextended('coldfront_relocation', 0));
+    SELECT coldfront._exclusive_lock(coldfront._database_key('coldfront_relocation'));
 $$;
 
 -- The statements that the background worker has to run, each in its own transaction (src/worker/upkeep.rs).

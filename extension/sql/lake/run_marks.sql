@@ -244,7 +244,7 @@ $$;
 -- Keeps the processes of this server from overwriting each other's changes to the marks.
 CREATE OR REPLACE FUNCTION coldfront._lock_marks() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_advisory_xact_lock(hashtextextended('coldfront_marks', 0));
+    SELECT coldfront._exclusive_lock(coldfront._database_key('coldfront_marks'));
 $$;
 
 -- The task of the background worker, which visits the databases one at a time.

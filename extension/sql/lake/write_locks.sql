@@ -16,8 +16,8 @@ CREATE OR REPLACE FUNCTION coldfront._claim_iceberg_lock(p_ref text) RETURNS voi
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_claim_iceberg_lock_wrapper';
 COMMENT ON FUNCTION coldfront._claim_iceberg_lock IS 'Takes the write lock of a table';
 
--- Locks for the archiver and the compactor. Like write locks they are cluster-wide, because several databases may share
--- a lake. They are released at the end of the session or the transaction.
+-- The locks of ColdFront's own work. Like write locks they belong to no database, because several databases may share a
+-- lake. No role can therefore take one with pg_advisory_lock(). They last until the session or the transaction ends.
 CREATE OR REPLACE FUNCTION coldfront._try_session_lock(p_key bigint) RETURNS boolean
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_try_session_lock_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._session_lock(p_key bigint) RETURNS void
@@ -26,6 +26,35 @@ CREATE OR REPLACE FUNCTION coldfront._session_unlock(p_key bigint) RETURNS boole
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_session_unlock_wrapper';
 CREATE OR REPLACE FUNCTION coldfront._share_lock(p_key bigint) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_share_lock_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._share_session_lock(p_key bigint) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_share_session_lock_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._exclusive_lock(p_key bigint) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_exclusive_lock_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._try_exclusive_lock(p_key bigint) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_try_exclusive_lock_wrapper';
+
+-- Returns the key of such a lock if it concerns only this database.
+CREATE OR REPLACE FUNCTION coldfront._database_key(p_name text) RETURNS bigint
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT hashtextextended(p_name, oid::bigint) FROM pg_database WHERE datname = current_database();
+$$;
+
+-- Whether a dump or a restore that may concern a table holds the lock of this class. Any role can imitate those
+-- programs, so a session counts only if its role could lock the table or a related partition anyway.
+CREATE OR REPLACE FUNCTION coldfront._is_awaited_by_client(p_class oid, p_table oid) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (
+        SELECT FROM pg_locks AS l
+          JOIN pg_database AS d ON (l.locktype, l.database, l.classid, l.objid) = ('advisory', 0, p_class, d.oid)
+          LEFT JOIN pg_stat_activity AS a USING (pid)
+         WHERE d.datname = current_database() AND l.mode = 'ShareLock'
+           -- The transaction's copy of pg_stat_activity can be older than the session.
+           AND (a.usesysid IS NULL OR EXISTS (
+                    SELECT FROM pg_class AS c, pg_roles AS r
+                     WHERE c.oid = ANY (coldfront._relation_tree(coalesce(pg_partition_root(p_table)::oid, p_table)))
+                       AND pg_has_role(a.usesysid, r.oid, 'MEMBER')
+                       AND (r.oid = c.relowner OR has_table_privilege(r.oid, c.oid, 'SELECT')))));
+$$;
 
 -- Locks relations for background work, so that other sessions queue for at most coldfront.lock_queue_ms. It keeps
 -- trying for the caller's lock_timeout. With p_is_upgrade, it never queues behind a reader that might still write.

@@ -99,7 +99,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._hold_off_archiver(p_table regclass) RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(bool_and(is_taken), true)
-      FROM (SELECT pg_try_advisory_lock(coldfront._archiver_key(t))
+      FROM (SELECT coldfront._try_session_lock(coldfront._archiver_key(t))
               FROM (SELECT DISTINCT coldfront._with_ancestors(coldfront._view_of(v))
                       FROM coldfront._erased_entries(p_table) AS v) AS a (t)) AS l (is_taken);
 $$;

@@ -185,7 +185,7 @@ $$;
 -- Serializes the changes to one link until the transaction ends.
 CREATE OR REPLACE FUNCTION coldfront._lock_link(p_node integer) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_advisory_xact_lock(hashtext('coldfront_link'), p_node)
+    SELECT coldfront._exclusive_lock(coldfront._database_key('coldfront_link:' || p_node))
 $$;
 
 -- Drops a peer's slot, even if a copy of the peer or a dead connection holds it.

@@ -5,7 +5,8 @@
 CREATE OR REPLACE FUNCTION coldfront._advice_on_file(p_entry coldfront.tiered_views, p_path text, p_is_vital boolean)
     RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN coldfront._repair_call(p_path) IS NULL AND coldfront._is_local_path(p_path) THEN 'Restore such files'
+    SELECT CASE WHEN coldfront._repair_call(p_path) IS NULL AND coldfront._is_local_path(p_path)
+                THEN 'Restore such files'
                 ELSE 'Restore such files from a good copy with coldfront.repair_file()' END
            || CASE WHEN pg_is_in_recovery() AND starts_with(p_path, coldfront._default_warehouse() || '/')
                        THEN format(', or have the primary send each again by running SELECT coldfront.repair_file(%L) '

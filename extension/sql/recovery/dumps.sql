@@ -21,8 +21,8 @@ CREATE OR REPLACE FUNCTION coldfront._note_step(p_ref text, p_step text, p_detai
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO coldfront.restore_step
     SELECT p_ref, p_step, k, p_detail
-      FROM hashtextextended('coldfront_restore:' || pg_postmaster_start_time(), pg_backend_pid()) AS k,
-           pg_advisory_lock_shared(k)
+      FROM coldfront._database_key(concat('coldfront_restore:', pg_postmaster_start_time(), pg_backend_pid())) AS k,
+           coldfront._share_session_lock(k)
         ON CONFLICT (iceberg_table, step) DO UPDATE SET session_key = excluded.session_key, detail = excluded.detail;
 $$;
 
@@ -32,8 +32,8 @@ CREATE OR REPLACE FUNCTION coldfront._is_being_restored(p_ref text, p_step text 
     SELECT EXISTS (
         SELECT FROM coldfront.restore_step AS s
          WHERE CASE WHEN s.iceberg_table <> p_ref OR s.step <> p_step THEN false ELSE s.session_key IN (
-                   SELECT classid::bigint << 32 | objid::bigint FROM pg_locks AS l, pg_database AS d
-                    WHERE locktype = 'advisory' AND d.oid = l.database AND d.datname = current_database()) END);
+                   SELECT classid::bigint << 32 | objid::bigint FROM pg_locks
+                    WHERE locktype = 'advisory' AND database = 0) END);
 $$;
 
 -- Returns the Iceberg table that a cold foreign table reads.

@@ -9,10 +9,8 @@ CREATE OR REPLACE FUNCTION coldfront._awaits_restore(p_schema name, p_table name
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN EXISTS (SELECT FROM coldfront.last_pass
                               WHERE (schema_name, table_name) = (p_schema, p_table) AND succeeded_at IS NULL)
-                THEN EXISTS (SELECT FROM pg_locks AS l, pg_database AS d
-                              WHERE (l.locktype, l.database, l.classid, l.objid)
-                                    = ('advisory', 0, x'63667273'::integer::oid, d.oid)
-                                AND d.datname = current_database())
+                THEN coldfront._is_awaited_by_client(x'63667273'::integer::oid,
+                                                     to_regclass(format('%I.%I', p_schema, p_table)))
                 ELSE false END;
 $$;
 
@@ -188,6 +186,33 @@ BEGIN
 END
 $$;
 
+-- Applies the checks of _check_config that need no partitions and no rows to the lifecycle of a label. A pass examines
+-- those again.
+CREATE OR REPLACE FUNCTION coldfront._lifecycle_obstacles(p_table regclass, p_lifecycle jsonb)
+    RETURNS SETOF coldfront._obstacle
+    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_name     text[] := (pg_identify_object_as_address('pg_class'::regclass, p_table, 0)).object_names;
+    v_config   coldfront.partition_config;
+    v_key_type text := 'NULL';
+BEGIN
+    v_config := jsonb_populate_record(
+        v_config, p_lifecycle || jsonb_build_object('schema_name', v_name[1], 'table_name', v_name[2]));
+    IF v_config.time_column IS NOT NULL THEN
+        RETURN QUERY SELECT * FROM coldfront._row_obstacles(v_config, NULL);
+        RETURN;
+    END IF;
+    -- The time column of a table with a LIST level is known only from its partitions.
+    IF NOT EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid = p_table AND partstrat = 'l') THEN
+        v_key_type := format('(coldfront._range_key(%L)).key_type', p_table);
+    END IF;
+    RETURN QUERY
+        SELECT * FROM coldfront._obstacle_of(
+                          format('SELECT coldfront._refuse_reserved_schema(%L), coldfront._check_lifecycle(%L, %s)',
+                                 v_name[1], v_config, v_key_type));
+END
+$$;
+
 -- Returns the part of a label that an ordinary role may apply, which is what it could also set up by other means.
 CREATE OR REPLACE FUNCTION coldfront._permitted_label(p_table regclass, p_label jsonb, p_role oid) RETURNS jsonb
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -205,7 +230,9 @@ BEGIN
         v_label := v_label - 'lifecycle';
     END IF;
     SELECT * INTO v_obstacle FROM coldfront._privilege_obstacles(p_table, p_role)
-     WHERE v_kind <> 'decoupled' OR v_label ? 'lifecycle';
+     WHERE v_kind <> 'decoupled' OR v_label ? 'lifecycle'
+    UNION ALL
+    SELECT * FROM coldfront._lifecycle_obstacles(p_table, v_label -> 'lifecycle');
     IF FOUND THEN
         RAISE WARNING 'coldfront: % is restored with all its rows, but without its tiering', p_table
             USING DETAIL = coldfront._list_obstacles(ARRAY[v_obstacle]);

@@ -98,7 +98,7 @@ CREATE OR REPLACE FUNCTION coldfront._refuse_registered(p_ref text, p_uuid text)
 DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
-    PERFORM pg_advisory_xact_lock(hashtextextended('coldfront_adoption:' || p_uuid, 0));
+    PERFORM coldfront._exclusive_lock(coldfront._database_key('coldfront_adoption:' || p_uuid));
     SELECT * INTO v_entry FROM coldfront.tiered_views
      WHERE CASE WHEN iceberg_table = p_ref THEN true
                 WHEN table_uuid = p_uuid OR (lower(iceberg_table) = lower(p_ref) AND p_uuid IS NOT NULL)

@@ -131,7 +131,7 @@ $$;
 -- workers of a parallel restore take turns.
 CREATE OR REPLACE FUNCTION coldfront._confine_foreign_tables() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_advisory_xact_lock(hashtextextended('coldfront_privileges', 0));
+    SELECT coldfront._exclusive_lock(coldfront._database_key('coldfront_privileges'));
     SELECT coldfront._confine_grants(to_regclass(coldfront._cold_name(foreign_table)), relation)
       FROM coldfront.tiered_views AS v, coldfront._view_of(v) AS relation WHERE relation IS NOT NULL;
 $$;

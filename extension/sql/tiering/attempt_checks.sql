@@ -22,7 +22,7 @@ $$;
 -- The steps that delete, verify or reveal rows beyond the cutoff take turns. No application takes this lock.
 CREATE OR REPLACE FUNCTION coldfront._lock_invisible_rows(p_ref text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_advisory_xact_lock(hashtextextended('coldfront_invisible:' || p_ref, 0));
+    SELECT coldfront._exclusive_lock(coldfront._database_key('coldfront_invisible:' || p_ref));
 $$;
 
 -- Takes that lock for a step of an attempt. The step must read the attempt's row afterward.

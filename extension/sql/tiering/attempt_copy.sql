@@ -118,7 +118,7 @@ $$;
 -- Makes this session a part of the export that has this snapshot, until it disconnects.
 CREATE OR REPLACE FUNCTION coldfront._join_export(p_snapshot text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT pg_advisory_lock_shared(hashtextextended('coldfront_export:' || p_snapshot, 0));
+    SELECT coldfront._share_session_lock(coldfront._database_key('coldfront_export:' || p_snapshot));
 $$;
 
 -- Waits for the sessions that have joined an export, and returns whether they have all ended. The session that holds
@@ -127,7 +127,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._await_export(p_snapshot text) RETURNS boolean
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '30s' AS $$
 BEGIN
-    PERFORM pg_advisory_xact_lock(hashtextextended('coldfront_export:' || p_snapshot, 0));
+    PERFORM coldfront._exclusive_lock(coldfront._database_key('coldfront_export:' || p_snapshot));
     RETURN true;
 EXCEPTION WHEN lock_not_available THEN
     RETURN false;

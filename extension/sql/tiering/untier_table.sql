@@ -5,17 +5,17 @@ CREATE OR REPLACE FUNCTION coldfront._may_commit(p_when_nested boolean DEFAULT f
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_may_commit_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._archiver_key(p_table regclass) RETURNS bigint
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT hashtextextended('coldfront_archiver:' || p_table::oid, 0);
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._database_key('coldfront_archiver:' || p_table::oid);
 $$;
 
 -- Waits for a running pass over a table, and prevents new ones until the transaction ends.
 CREATE OR REPLACE FUNCTION coldfront._exclude_archiver(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF NOT pg_try_advisory_xact_lock(coldfront._archiver_key(p_table)) THEN
+    IF NOT coldfront._try_exclusive_lock(coldfront._archiver_key(p_table)) THEN
         RAISE NOTICE 'coldfront: waiting for the archiver to finish its pass over %', p_table;
-        PERFORM pg_advisory_xact_lock(coldfront._archiver_key(p_table));
+        PERFORM coldfront._exclusive_lock(coldfront._archiver_key(p_table));
     END IF;
 END
 $$;
@@ -151,8 +151,8 @@ BEGIN
 END
 $$;
 
--- Returns the number of the untiering that is under way, or NULL. It is 0 for a table without a lifecycle, which no pass
--- can be working on.
+-- Returns the number of the untiering that is under way, or NULL. It is 0 for a table without a lifecycle, which no
+-- pass can be working on.
 CREATE OR REPLACE FUNCTION coldfront._untiering_of(p_table regclass) RETURNS bigint
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN NOT EXISTS (SELECT FROM coldfront._lifecycle_of(p_table)) THEN 0
@@ -193,7 +193,7 @@ BEGIN
     -- An owner can call a step without the checks that precede it in untier_table().
     ELSIF coldfront._kind(coldfront._entry_of(p_table)) = 'by_partitions' THEN
         RAISE EXCEPTION 'coldfront: % is not tiered by rows', p_table USING ERRCODE = '55000';
-    ELSIF NOT pg_try_advisory_xact_lock(coldfront._archiver_key(p_table)) THEN
+    ELSIF NOT coldfront._try_exclusive_lock(coldfront._archiver_key(p_table)) THEN
         RAISE EXCEPTION 'coldfront: the archiver is working on %', p_table USING ERRCODE = '55P03';
     END IF;
     -- All partitions get their rows back first, so that one wait for old snapshots serves them all.

@@ -5,6 +5,8 @@
 
 use std::cell::Cell;
 
+use pgrx::{Spi, pg_sys};
+
 use crate::pg::locks;
 
 const LOCK_CLASS: u32 = 0x6366_6470;
@@ -47,7 +49,16 @@ pub(super) fn end() {
     }
 }
 
-/// Makes dumps wait for the end of this transaction before they begin. Returns false if one is starting.
-pub fn try_postpone_dumps() -> bool {
-    locks::try_exclude_in_database(LOCK_CLASS)
+/// Makes dumps wait for the end of this transaction before they begin. Returns false if one is starting that may include
+/// `table`. While only other sessions hold the lock, dumps are not postponed, so that no role can stop all passes with it.
+pub fn try_postpone_dumps(table: pg_sys::Oid) -> bool {
+    let query = "SELECT coldfront._is_awaited_by_client($1, $2)";
+    let is_awaited = || Spi::get_one_with_args(query, &[pg_sys::Oid::from(LOCK_CLASS).into(), table.into()]);
+    let try_lock = || locks::try_exclude_in_database(LOCK_CLASS);
+    if try_lock() {
+        return true;
+    }
+    let is_unconcerned = is_awaited() == Ok(Some(false));
+    // The dump may have released its lock in the meantime.
+    try_lock() || is_unconcerned
 }

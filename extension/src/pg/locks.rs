@@ -263,6 +263,11 @@ pub fn try_advisory_xact(key: i64) -> bool {
     try_acquire(&tag(key), pg_sys::ExclusiveLock, Holder::Transaction)
 }
 
+/// Like [`advisory_xact`], but a rollback to a savepoint releases the lock.
+pub fn exclusive(key: i64) {
+    acquire(&tag(key), pg_sys::ExclusiveLock, Holder::Transaction);
+}
+
 /// Takes a shared transaction-level lock, waiting if necessary.
 pub fn advisory_xact_shared(key: i64) {
     acquire(&tag(key), pg_sys::ShareLock, Holder::Transaction);
@@ -276,6 +281,11 @@ pub fn try_session(key: i64) -> bool {
 /// Takes an exclusive session-level lock, waiting if necessary.
 pub fn session(key: i64) {
     acquire(&tag(key), pg_sys::ExclusiveLock, Holder::Session);
+}
+
+/// Takes a shared session-level lock, waiting if necessary.
+pub fn share_session(key: i64) {
+    acquire(&tag(key), pg_sys::ShareLock, Holder::Session);
 }
 
 /// Returns the tag of a lock whose key consists of a class and the OID of the database.

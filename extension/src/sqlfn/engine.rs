@@ -45,6 +45,21 @@ fn _share_lock(key: i64) {
 }
 
 #[pg_extern]
+fn _share_session_lock(key: i64) {
+    locks::share_session(key);
+}
+
+#[pg_extern]
+fn _exclusive_lock(key: i64) {
+    locks::exclusive(key);
+}
+
+#[pg_extern]
+fn _try_exclusive_lock(key: i64) -> bool {
+    locks::try_advisory_xact(key)
+}
+
+#[pg_extern]
 fn _share_relation(relation: pg_sys::Oid) {
     locks::relation_to_read(relation);
 }

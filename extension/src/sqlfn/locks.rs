@@ -66,7 +66,7 @@ fn _request_locks(relations: Vec<pg_sys::Oid>, mode: &str, is_upgrade: bool, lat
 #[pg_extern]
 fn _postpone_dumps(table: pg_sys::Oid) {
     require_ownership(table);
-    if !dump_start::try_postpone_dumps() {
+    if !dump_start::try_postpone_dumps(table) {
         let message = format!(
             "coldfront: could not obtain lock on {} because a dump is starting",
             catalog::qualified_name(table)
