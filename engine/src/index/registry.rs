@@ -24,7 +24,8 @@ static VERSIONS: AtomicU64 = AtomicU64::new(1);
 
 /// The runs that serve a state.
 pub struct View {
-    pub state: Id,
+    /// The result of [`State::numbering`].
+    pub numbering: (Id, u64),
     pub runs: Vec<Arc<Run>>,
     /// The numbers of the files that no run covers, in the order of their IDs, with the keys that they may have.
     pub uncovered: Vec<(usize, [Option<Bounds>; 2])>,

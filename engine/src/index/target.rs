@@ -70,7 +70,7 @@ impl Target {
     }
 
     pub fn cached_view(&self, state: &State) -> Option<Arc<View>> {
-        lock(&self.index.contents).views.iter().find(|view| view.state == state.id).cloned()
+        lock(&self.index.contents).views.iter().find(|view| view.numbering == state.numbering()).cloned()
     }
 
     pub fn view(&self, state: &State, is_canceled: IsCanceled<'_>) -> Result<Arc<View>> {
@@ -108,7 +108,7 @@ impl Target {
         let unfiltered = missing.iter().filter(|(id, _)| filters.iter().all(|filter| filter.member(*id).is_none()));
         let is_used = |run: &&Arc<Run>| run.members.iter().any(|it| !it.is_void && state.number_of(it.id).is_some());
         let view = Arc::new(View {
-            state: state.id,
+            numbering: state.numbering(),
             runs: all.iter().filter(is_used).cloned().collect(),
             uncovered: missing.iter().map(|(_, at)| (*at, self.layout.bounds(&state.files[*at].data))).collect(),
             unfiltered: unfiltered.map(|(_, number)| *number).collect(),

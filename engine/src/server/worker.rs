@@ -1,6 +1,7 @@
 //! Executes a session's requests one at a time. Between requests it reads ahead in the stream that was fetched last.
 
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -55,8 +56,13 @@ pub fn spawn(session: Arc<Session>, generation: u64, lost: bool) {
     };
     let count = session.count_worker();
     let name = format!("session-{}", session.number);
+    let owner = session.clone();
     let spawned = std::thread::Builder::new().name(name).spawn(move || {
-        worker.run();
+        // After a panic, the backend would wait for its answer without end, and keep its locks.
+        if catch_unwind(AssertUnwindSafe(|| worker.run())).is_err() {
+            tracing::error!(session = owner.number, "a request failed unexpectedly, so its session is closed");
+            owner.disconnect();
+        }
         drop(count);
     });
     if let Err(error) = spawned {

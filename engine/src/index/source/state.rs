@@ -61,6 +61,11 @@ pub struct State {
 }
 
 impl State {
+    /// Identifies the numbers of the files. A version that is loaded again has the same ID, but may get another base.
+    pub fn numbering(&self) -> (Id, u64) {
+        (self.id, self.files.shared().0)
+    }
+
     /// An earlier state of the table saves the work for the files that both have.
     pub(in crate::index) fn load(
         version: &Version,

@@ -54,6 +54,25 @@ fn a_resume_point_survives_a_rebuild() {
 }
 
 #[test]
+fn a_state_that_is_loaded_again_gets_its_own_view() {
+    let mut world = World::new();
+    (0..8).for_each(|key| world.add([key]));
+    let target = world.target();
+    let uncovered = |world: &World| {
+        let state = target.table.state(&world.version, &|| false).unwrap();
+        let view = target.view(&state, &|| false).unwrap();
+        view.uncovered.iter().map(|(number, _)| state.files[*number].id).collect::<Vec<_>>()
+    };
+    assert_eq!(uncovered(&world).len(), 8);
+    // The next state is derived from that one, so its numbers have gaps.
+    world.version.staged.truncate(4);
+    let derived = uncovered(&world);
+    assert_eq!(derived.len(), 4);
+    target.table.history.lock().unwrap().states.clear();
+    assert_eq!(uncovered(&world), derived);
+}
+
+#[test]
 fn damage_changes_no_answer() {
     let (mut world, mut random) = (World::new(), fastrand::Rng::with_seed(2));
     world.add((0..3100).map(|_| random.i64(..)));
