@@ -100,6 +100,19 @@ def test_a_lifecycle_follows_its_table(db: psycopg.Connection, archiver: Archive
     db.execute("DROP SCHEMA b CASCADE")
 
 
+@pytest.mark.parametrize("rename", ["ALTER TABLE u RENAME {} TO {}", "ALTER TYPE shape RENAME ATTRIBUTE {} TO {} CASCADE"])
+def test_a_lifecycle_follows_a_column_that_is_renamed_from_above(db: psycopg.Connection, archiver: Archiver, rename: str) -> None:
+    """No row is due, so there is no cold tier that would follow the column."""
+    db.execute(f"""CREATE TYPE shape AS (id int, ts timestamptz, born timestamptz);
+                   CREATE TABLE u {"OF shape" if "TYPE" in rename else "(LIKE shape)"} PARTITION BY LIST (id);
+                   CREATE TABLE t PARTITION OF u DEFAULT PARTITION BY LIST (id); CREATE TABLE t0 PARTITION OF t DEFAULT;
+                   INSERT INTO t SELECT i, now(), now() - interval '30 years' FROM generate_series(1, 400) AS i; {TIER}""")
+    db.execute(f"{rename.format('ts', 'at')}; {rename.format('born', 'ts')}")
+    archiver.call("run")
+    assert db.execute("SELECT count(*), (SELECT time_column FROM coldfront.partition_config) FROM t").fetchone() == (400, "at")
+    db.execute("DROP TABLE u; DROP TYPE shape")
+
+
 @pytest.mark.parametrize("cause", ["restored without its table", "restored without triggers", "renamed in the catalog"])
 def test_a_stray_lifecycle_deletes_nothing(db: psycopg.Connection, archiver: Archiver, cause: str) -> None:
     if cause == "renamed in the catalog":

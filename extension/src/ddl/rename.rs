@@ -5,13 +5,14 @@ use coldfront_core::quote;
 use pgrx::{Spi, pg_sys};
 
 use super::{
+    dependencies::Object,
     dropped_names, guard, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
     catalog::{extension_version, real_tables, registry, schema_names, table::Table},
     error::{Error, OrRaise},
-    pg::{catalog, privilege, tree::Tree},
+    pg::{catalog, privilege, syscache, tree::Tree},
 };
 
 /// The object that a statement is renaming.
@@ -22,7 +23,7 @@ pub enum Pending {
     Tier { relation: pg_sys::Oid, entry: Table, role: Role },
     /// A table that is not registered, but may have a lifecycle.
     Unregistered { relation: pg_sys::Oid, schema: String, table: String },
-    /// A column of such a table.
+    /// A column of any relation or composite type. Its partitions and typed tables follow, and may have lifecycles.
     Column { relation: pg_sys::Oid, old: String, new: String },
     /// A schema, which may contain registered relations.
     Schema { old: String, new: String },
@@ -37,13 +38,13 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
         schema_names::before_rename(&old).or_raise();
         return Some(Pending::Schema { old, new: statement.newname() });
     }
-    match pending(statement.relation())? {
-        Pending::Unregistered { relation, .. } if statement.rename_type() == pg_sys::ObjectType::OBJECT_COLUMN => {
-            let (old, new) = (statement.subname().unwrap_or_default(), statement.newname());
-            extension_version::check().is_ok().then_some(Pending::Column { relation, old, new })
-        }
-        other => Some(other),
+    use pg_sys::ObjectType::{OBJECT_ATTRIBUTE, OBJECT_COLUMN};
+    let renamed = pending(statement.relation());
+    if ![OBJECT_COLUMN, OBJECT_ATTRIBUTE].contains(&statement.rename_type()) {
+        return renamed;
     }
+    let (old, new) = (statement.subname().unwrap_or_default(), statement.newname());
+    registry::exists().then(|| Pending::Column { relation: syntax::resolve(statement.relation()), old, new })
 }
 
 pub fn before_move(statement: Tree<pg_sys::AlterObjectSchemaStmt>) -> Option<Pending> {
@@ -90,14 +91,7 @@ pub fn propagate(pending: &Pending) {
             let names = vec![schema.clone(), table.clone(), new_schema, new_table];
             (include_str!("../../sql/query/lifecycle_rename.sql"), names, None)
         }
-        Pending::Column { relation, old, new } => {
-            let (schema, table) = catalog::schema_and_name(*relation);
-            (
-                include_str!("../../sql/query/lifecycle_rename_column.sql"),
-                vec![schema, table, old.clone(), new.clone()],
-                None,
-            )
-        }
+        Pending::Column { relation, old, new } => return record_column(*relation, old, new),
         Pending::Schema { old, new } => {
             let names = vec![old.clone(), new.clone()];
             (include_str!("../../sql/query/registry_rename_schema.sql"), names, Some(new.clone()))
@@ -116,6 +110,30 @@ pub fn propagate(pending: &Pending) {
     })
     .map_err(failed)
     .or_raise();
+}
+
+/// Renames the time column in each lifecycle that the statement has reached. Retention would otherwise delete rows by the
+/// next column of that name. The lifecycle of a registered table follows its cold tier instead.
+fn record_column(relation: pg_sys::Oid, old: &str, new: &str) {
+    let tables = typed_tables(relation).into_iter().chain([relation]);
+    let tables = tables.flat_map(|table| catalog::with_descendants(table, pg_sys::NoLock));
+    for table in tables.filter(|table| dropped_names::may_have_lifecycle(*table) && Table::find(*table).is_none()) {
+        if extension_version::check().is_err() {
+            return;
+        }
+        let (schema, name) = catalog::schema_and_name(table);
+        let names = [schema.as_str(), name.as_str(), old, new].map(Into::into);
+        let run = || Spi::run_with_args(include_str!("../../sql/query/lifecycle_rename_column.sql"), &names);
+        guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(failed).or_raise();
+    }
+}
+
+/// Returns the tables that were created as `OF` a composite type.
+fn typed_tables(composite: pg_sys::Oid) -> Vec<pg_sys::Oid> {
+    let Some(class) = syscache::class(composite).filter(|class| class.relkind as u8 == b'c') else { return Vec::new() };
+    let users = Object { class: pg_sys::TypeRelationId, id: class.reltype, column: 0 }.dependents().into_iter();
+    let is_typed = |table: &pg_sys::Oid| syscache::class(*table).is_some_and(|table| table.reloftype == class.reltype);
+    users.filter_map(|(user, _)| user.as_relation()).filter(is_typed).collect()
 }
 
 /// Records the new name of a hot table. Both tiers must stay in the schema of their table.
