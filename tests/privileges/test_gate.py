@@ -206,6 +206,24 @@ def test_untiering_creates_no_partition_where_the_owner_could_not(site: Site) ->
     assert f"GRANT CREATE ON SCHEMA {site.schema} TO app" in site.fails("CALL coldfront.untier_table('t')", DENIED)
 
 
+@pytest.mark.parametrize("parent_owner", ["app", "other"])
+def test_an_administrator_s_rollback_checks_keys_as_their_owners(site: Site, parent_owner: str) -> None:
+    site.run(
+        f"CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1), (2); CREATE INDEX ON parent ((id + {canaries.FOLDED}))",
+        "GRANT REFERENCES ON parent TO app",
+        user=parent_owner,
+    )
+    site.run(f"CREATE TABLE t (id int REFERENCES parent) USING iceberg; CREATE INDEX ON t ((id + {canaries.FOLDED}))")
+    current = "SELECT snapshot_id FROM coldfront.snapshots('t') WHERE is_current"
+    valid, invalid = (site.run(f"INSERT INTO t VALUES ({key})", "SELECT coldfront.drain('t')", current) for key in (1, 2))
+    site.run("DELETE FROM t", "SELECT coldfront.drain('t')")
+    site.run("DELETE FROM parent WHERE id = 2", user=parent_owner)
+    site.fails(f"SELECT coldfront.rollback_table('t', {invalid})", "23503", None)
+    site.run(f"SELECT coldfront.rollback_table('t', {valid})", user=None)
+    assert site.run("SELECT array_agg(id) FROM t") == [1]
+    site.assert_quiet()
+
+
 def test_other_tables_keep_their_forced_policies_while_a_key_is_checked(site: Site) -> None:
     site.run(
         """CREATE TABLE private AS SELECT 1 AS id; ALTER TABLE private ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;

@@ -16,7 +16,7 @@ use crate::{
         handles::{OwnedSlot, Rel, Slot},
         interrupts,
         memory::in_temporary_context,
-        node, xact,
+        node, switch, xact,
     },
 };
 
@@ -42,24 +42,25 @@ pub fn for_each_cold_row(table: pg_sys::Oid, mut visit: impl FnMut(Slot<'_>) -> 
 /// Raises PostgreSQL's error if the rows violate a foreign key from or to the table or one of its parents.
 pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
     let keys = Spi::connect(|client| {
-        let rows = client.select(include_str!("../../sql/query/foreign_keys.sql"), None, &[table.into()])?;
+        let arguments = [table.into(), switch::is_privileged().into()];
+        let rows = client.select(include_str!("../../sql/query/foreign_keys.sql"), None, &arguments)?;
         rows.map(|row| Ok((row.get(1)?, row.get::<String>(2)?, row.get(3)?, row.get(4)?, row.get(5)?)))
             .collect::<pgrx::spi::Result<Vec<_>>>()
     });
     for key in keys.map_err(|error| Error::value(sqlstate::INTERNAL, error.to_string()))? {
-        let (Some(tgconstraint), Some(name), Some(child), Some(parent), Some(has_period)) = key else { continue };
+        let (Some(tgconstraint), Some(name), Some(child), Some(parent), Some(is_by_row)) = key else { continue };
         let lock = pg_sys::ShareRowExclusiveLock;
         let is_checked = catalog::with_relation(child, lock, |child| {
             catalog::with_relation(parent, lock, |parent| {
                 // SAFETY: both tables are open. Like ALTER TABLE, this describes the constraint by a trigger.
-                unsafe {
+                switch::unprivileged(catalog::owner(child.oid()), || unsafe {
                     let (tgname, tgconstrrelid) = (node::c_string(&name), parent.oid());
                     let mut trigger = pg_sys::Trigger { tgname, tgconstraint, tgconstrrelid, ..Default::default() };
-                    if has_period {
+                    if is_by_row {
                         check_each_row(&raw mut trigger, child);
                     }
-                    has_period || pg_sys::RI_Initial_Check(&raw mut trigger, child.as_ptr(), parent.as_ptr())
-                }
+                    is_by_row || pg_sys::RI_Initial_Check(&raw mut trigger, child.as_ptr(), parent.as_ptr())
+                })
             })
         });
         if !is_checked {
@@ -74,8 +75,8 @@ pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
     Ok(())
 }
 
-/// Runs the trigger that checks a foreign key for each row of a table. The query of `RI_Initial_Check` would accept a
-/// period that the referenced rows cover only in part.
+/// Runs the trigger that checks a foreign key for each row of a table. It reads the referenced table as its owner. The
+/// query of `RI_Initial_Check` would accept a period that the referenced rows cover only in part.
 unsafe fn check_each_row(trigger: *mut pg_sys::Trigger, table: Rel<'_>) {
     // SAFETY: the slot was made for the table, and the call has the context of an AFTER INSERT trigger.
     xact::with_newest_snapshot(|snapshot| unsafe {
