@@ -8,8 +8,8 @@ import pytest
 from archive import bound, make
 from bare import Bare
 from conftest import SCRATCH
-from probe import fails
-from sabotaged import assert_equals_twin, value
+from probe import Running, fails, waits_for
+from sabotaged import assert_equals_twin, both, value
 
 pytestmark = pytest.mark.coldfront
 
@@ -69,6 +69,32 @@ def test_a_cutoff_that_hides_the_cold_rows_does_not_give_them_up(db, by_rows, ca
     hint = fails(db, call, "XX001").diag.message_hint
     db.execute(hint.removeprefix("As a superuser, run ").removesuffix("."))
     assert_untiers(db, call)
+
+
+def test_batches_that_find_no_row_do_not_run_without_end(db, by_rows):
+    definition = value(db, "SELECT pg_get_functiondef('coldfront._restore_batch(oid, text)'::regprocedure)")
+    db.execute(f"{definition.split('LANGUAGE')[0]} LANGUAGE sql AS 'SELECT 0::bigint, true'")
+    try:
+        assert "find none" in str(fails(db, UNTIER, "XX001"))
+    finally:
+        db.execute(definition)
+    assert value(db, f"SELECT count(*) FROM coldfront.check('1 min') WHERE problem LIKE '%%{by_rows} %%find none%%'") == 1
+    assert_equals_twin(db)
+    assert_untiers(db)
+
+
+def test_a_writer_of_cold_rows_does_not_deadlock_with_the_drain_of_an_untiering(stack, db, schema, by_partitions):
+    """A block cannot commit the drain before it waits for the table."""
+    oldest = "DELETE FROM {} WHERE id = (SELECT min(id) FROM twin)"
+    both(db, oldest)
+    with stack.connect(options=f"-c search_path={schema}") as holder, stack.connect(options=f"-c search_path={schema}") as caller:
+        holder.execute("BEGIN; LOCK t IN ROW EXCLUSIVE MODE")
+        untiering = Running(caller, f"DO $$BEGIN {UNTIER}; END$$")
+        waits_for(db, untiering.pid, ("Lock", "Timeout"))
+        both(holder, oldest)
+        holder.execute("COMMIT")
+        untiering.works()
+    assert_equals_twin(db)
 
 
 def test_a_rewrite_that_loses_a_row_is_undone(db, by_rows):

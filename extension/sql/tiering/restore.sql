@@ -65,7 +65,7 @@ BEGIN
                                           CASE WHEN v_try <= 3 THEN 'EXCLUSIVE' ELSE 'ACCESS EXCLUSIVE' END);
             EXIT;
         EXCEPTION WHEN deadlock_detected THEN
-            IF v_try = 60 THEN
+            IF v_try = 60 OR coldfront._blocks_user_of(coldfront._view_of(v_entry)) THEN
                 RAISE;
             END IF;
             -- A transaction that had read the relation was waiting to write. The rollback has let it proceed.
@@ -209,6 +209,14 @@ BEGIN
 END
 $$;
 
+-- Whether a transaction that has a lock on a relation is waiting for this one. It cannot release that lock.
+CREATE OR REPLACE FUNCTION coldfront._blocks_user_of(p_relation regclass) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pg_locks JOIN pg_database AS d ON d.oid = database
+                    WHERE (relation, datname) = (p_relation, current_database()) AND granted
+                      AND pg_backend_pid() = ANY (pg_blocking_pids(pid)));
+$$;
+
 -- Locks a relation with short, repeated waits, so that other sessions do not queue for long. Earlier work is kept
 -- between attempts. A lock upgrade never queues behind a reader that might still write, because that reader would get a
 -- deadlock error. Instead, this session yields if the reader does write.
@@ -227,6 +235,11 @@ BEGIN
             EXECUTE format('LOCK TABLE %s IN %s MODE', p_relation, p_mode);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
+            -- The waits are too short for PostgreSQL to detect a deadlock.
+            IF coldfront._blocks_user_of(p_relation::regclass) THEN
+                RAISE EXCEPTION 'coldfront: a transaction that uses % is waiting for this one', p_relation
+                    USING ERRCODE = '40P01', HINT = 'Try again.';
+            END IF;
             PERFORM pg_sleep(least(0.05 * (v_try + 1), 1) * (0.5 + random()));
         END;
     END LOOP;

@@ -83,6 +83,9 @@ BEGIN
     IF coldfront._kind(v_entry) = 'by_partitions' THEN
         UPDATE coldfront.partition_config SET enabled = false
          WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
+        -- A drain keeps its locks until the commit, so a writer that then waited for them would never leave the table.
+        PERFORM coldfront._lock_briefly(p_table::text, 'EXCLUSIVE')
+          WHERE coldfront._has_rows(coldfront._delta(v_entry.foreign_table));
         PERFORM coldfront._hold_lake_table(v_config.schema_name, v_config.table_name);
         PERFORM coldfront.drain(p_table) WHERE coldfront._write_path(v_entry.foreign_table) = 'wal';
         PERFORM coldfront._restore(v_config.schema_name, v_config.table_name, '-infinity');
@@ -138,17 +141,26 @@ BEGIN
     PERFORM coldfront._require_file_owner(iceberg_table, coldfront._lake_token(iceberg_table))
        FROM coldfront._row_tiered_parts(p_table) AS t, coldfront._entry_of(t);
     IF NOT FOUND THEN
+        -- The caller commits this drain, so that the restore of partitions can release its locks for a writer.
+        PERFORM coldfront.drain(p_table) FROM coldfront._entry_of(p_table) AS e
+          WHERE coldfront._kind(e) = 'by_partitions' AND coldfront._write_path(e.foreign_table) = 'wal';
         RETURN NULL;
     END IF;
     PERFORM coldfront._unsettle_restore(p_table);
     UPDATE coldfront.partition_config SET enabled = false
      WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);
-    -- A restore that disabled triggers has left the lifecycle without a binding.
-    INSERT INTO coldfront.lifecycle_table AS l (schema_name, table_name, relation, untiering)
-    SELECT v_config.schema_name, v_config.table_name, p_table, pg_current_xact_id()::text::bigint WHERE FOUND
-        ON CONFLICT (schema_name, table_name) DO UPDATE SET untiering = coalesce(l.untiering, excluded.untiering);
+    PERFORM coldfront._number_untiering(p_table, v_config.schema_name, v_config.table_name) WHERE FOUND;
     RETURN coldfront._untiering_of(p_table);
 END
+$$;
+
+-- The function runs as its owner because administrators cannot write that table. It inserts a row if a restore that
+-- disabled triggers has left the lifecycle without a binding.
+CREATE OR REPLACE FUNCTION coldfront._number_untiering(p_table regclass, p_schema name, p_name name) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO coldfront.lifecycle_table AS l (schema_name, table_name, relation, untiering)
+    VALUES (p_schema, p_name, p_table, pg_current_xact_id()::text::bigint)
+        ON CONFLICT (schema_name, table_name) DO UPDATE SET untiering = coalesce(l.untiering, excluded.untiering);
 $$;
 
 -- Returns the number of the untiering that is under way, or NULL. It is 0 for a table without a lifecycle, which no
@@ -171,6 +183,25 @@ $$;
 CREATE OR REPLACE TRIGGER call_off_untiering BEFORE UPDATE OF enabled ON coldfront.partition_config
     FOR EACH ROW WHEN (NEW.enabled AND NOT OLD.enabled) EXECUTE FUNCTION coldfront._call_off_untiering();
 ALTER TABLE coldfront.partition_config ENABLE ALWAYS TRIGGER call_off_untiering;
+
+-- Returns to the batches after the last step has found cold rows. It raises an error if that has happened before, and
+-- neither a batch nor the lake has changed anything since, because the two steps would then alternate without end.
+CREATE OR REPLACE FUNCTION coldfront._resume_batches(p_tier regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_ref     text := (coldfront._entry_of(p_tier)).iceberg_table;
+    v_version text := coalesce(coldfront._table_version(v_ref), '');
+BEGIN
+    UPDATE coldfront.row_pass SET settled_by = NULL, basis = hashtextextended(v_version, rows_moved)
+     WHERE iceberg_table = v_ref AND basis IS DISTINCT FROM hashtextextended(v_version, rows_moved);
+    IF NOT FOUND AND EXISTS (SELECT FROM coldfront.row_pass WHERE iceberg_table = v_ref) THEN
+        RAISE EXCEPTION 'coldfront: % still has cold rows, but the batches that bring them back find none', p_tier
+            USING ERRCODE = 'XX001',
+                  HINT = 'No row was lost. Run coldfront-compactor verify --checksums, repair the files that it '
+                         'reports, and call coldfront.untier_table() again.';
+    END IF;
+END
+$$;
 
 -- Takes the next step, and returns for how many seconds the caller should pause, or NULL at the end. It raises 55P03
 -- if it has to wait for other sessions. Writers that have waited for a batch get as much time as it took.
@@ -216,8 +247,7 @@ BEGIN
             END IF;
         EXCEPTION WHEN transaction_integrity_constraint_violation THEN
             -- The tier is still there, so its hidden rows stay in it, and the next step is another batch.
-            UPDATE coldfront.row_pass SET settled_by = NULL
-             WHERE iceberg_table = (coldfront._entry_of(v_tier)).iceberg_table;
+            PERFORM coldfront._resume_batches(v_tier);
         END;
     ELSIF v_tier IS NOT NULL THEN
         v_batch := coldfront._restore_rows(v_tier, coldfront._least_time(v_tier));
@@ -280,6 +310,7 @@ BEGIN
         RETURN;
     ELSIF v_may_commit THEN
         v_untiering := coldfront._begin_untiering(relation);
+        COMMIT AND CHAIN;
     END IF;
     IF v_untiering IS NULL THEN
         PERFORM coldfront._untier_at_once(relation);
