@@ -79,7 +79,18 @@ pub fn read(url: &str, size: u64, tail: &[u8]) -> Result<Option<Checksums>, Dama
     }
     let by_offset =
         footer_offset(size, tail).and_then(|offset| memmem::rfind(tail, format!("{offset:016x}").as_bytes()));
-    by_offset.map_or(Ok(None), |at| read_entry(url, size, tail, at + OFFSET_DIGITS + CRC_DIGITS))
+    match by_offset.map(|at| read_entry(url, size, tail, at + OFFSET_DIGITS + CRC_DIGITS)).transpose()?.flatten() {
+        None if has_own_key(size, tail) => Err(Damage::new(url, format!("{MISMATCH} in the footer"))),
+        checksums => Ok(checksums),
+    }
+}
+
+/// Whether ColdFront has written an entry into this footer, even if nothing is left of its value. A tool that copies the
+/// entry gives its own name as the writer's.
+fn has_own_key(size: u64, tail: &[u8]) -> bool {
+    let start = footer_offset(size, tail).and_then(|offset| tail.len().checked_sub((size - offset) as usize));
+    let footer = start.map_or(&[][..], |start| &tail[start..]);
+    memmem::rfind(footer, KEY.as_bytes()).is_some_and(|key| memmem::find(&footer[key..], WRITER_NAME).is_some())
 }
 
 /// Reads the entry whose marker should be at the position `marker` of the tail.

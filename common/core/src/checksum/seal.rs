@@ -23,12 +23,14 @@ const DIGITS: usize = 8;
 struct Position {
     key: usize,
     value: usize,
+    /// The bytes between the two.
+    separator: &'static [u8],
 }
 
 /// The key follows the magic number, the number of entries and its own length, and precedes the value's length.
-const IN_AVRO: Position = Position { key: 6, value: 6 + KEY.len() + 1 };
+const IN_AVRO: Position = Position { key: 6, value: 6 + KEY.len() + 1, separator: b"\x20" };
 /// The key follows a brace and a quote, and precedes a colon between two quotes.
-const IN_JSON: Position = Position { key: 2, value: 2 + KEY.len() + 3 };
+const IN_JSON: Position = Position { key: 2, value: 2 + KEY.len() + 3, separator: br#"":""# };
 
 /// Fills in the seal of an Avro file. Its header must begin with a block of fewer than 64 entries, the first of which
 /// has [`KEY`] and [`PLACEHOLDER`].
@@ -68,8 +70,9 @@ impl Position {
         if matches_with(digest) {
             return if has_name { Ok(Proof::Intact) } else { renamed(url) };
         }
-        // The second test finds damage to the digest itself.
-        match has_name || matches_with(expected.as_bytes()) {
+        // A copied seal still consists of digits. The last test finds a wrong digit in the digest.
+        let is_overwritten = file[..self.value].ends_with(self.separator) && !value.iter().all(u8::is_ascii_hexdigit);
+        match has_name || is_overwritten || matches_with(expected.as_bytes()) {
             true => Err(Damage::new(url, MISMATCH)),
             false => Ok(Proof::Absent),
         }
@@ -110,6 +113,14 @@ mod tests {
                 assert!(verify(URL, &file).is_err(), "bit {bit}");
                 file[bit / 8] ^= 1 << (bit % 8);
             }
+        }
+    }
+
+    #[test]
+    fn an_overwritten_seal_does_not_look_like_none() {
+        for (mut file, position) in files().into_iter().zip([IN_AVRO, IN_JSON]) {
+            file[position.value..][..2 * DIGITS].fill(0);
+            assert!(verify(URL, &file).is_err());
         }
     }
 

@@ -185,6 +185,15 @@ mod tests {
     }
 
     #[test]
+    fn an_overwritten_entry_does_not_look_like_none() {
+        let mut file = file(20);
+        let value = memmem::find(&file, KEY.as_bytes()).unwrap() + KEY.len();
+        let writer = memmem::rfind(&file, CREATED_BY.as_bytes()).unwrap();
+        file[value..writer].fill(0);
+        assert!(verify_file(URL, &file).is_err());
+    }
+
+    #[test]
     fn each_block_of_a_renamed_file_is_verified() {
         let mut file = file(400_000);
         assert!(file.len() as u64 > 2 * BLOCK_BYTES);
