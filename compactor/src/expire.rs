@@ -14,12 +14,14 @@ use coldfront_lake::commit;
 use coldfront_lake::commit::locked::Commits;
 use coldfront_lake::history::{self, Entry, History};
 use coldfront_lake::metadata::{Loaded, now_ms, writable};
+use coldfront_lake::verify::{Depth, Expected};
 use futures::{StreamExt, TryStreamExt};
 use iceberg::spec::{MAIN_BRANCH, ManifestFile, Operation, Snapshot, SnapshotRef, SnapshotRetention, TableMetadata};
 
 use crate::db;
 use crate::error::{Error, Result};
-use crate::evidence::{counts, removal};
+use crate::evidence::counts;
+use crate::evidence::removal::{self, Whole};
 use crate::failpoint;
 use crate::metrics;
 use crate::names::Names;
@@ -63,7 +65,9 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
         return Ok(Outcome::nothing(format!("would expire {count} snapshots and {} references", chosen.refs.len())));
     }
     // The snapshots that expire may be the last ones with rows that the current one has lost.
-    removal::require_whole(work, &head).await?;
+    let whole = removal::require_whole(work, &head).await?;
+    let replacements = replacements(whole, &head.metadata, &history, &chosen)?;
+    removal::require_intact(work, replacements, Depth { checksums: true, rows: false }).await?;
     failpoint::reach(failpoint::PLANNED).await;
     let mut connection = work.claims().await?;
     let mut claim = work.claim(&mut connection).await?;
@@ -117,6 +121,31 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
         text,
         &[(metrics::SNAPSHOTS_EXPIRED_TOTAL, chosen.count() as u64), (metrics::OBJECTS_REMOVED_TOTAL, removed)],
     ))
+}
+
+/// Returns the current files that may have taken the place of those that an expiry gives up. A compaction has verified its
+/// files, but they have been on the disk for the whole recovery window since.
+fn replacements(mut whole: Whole, metadata: &TableMetadata, history: &History, plan: &Plan) -> Result<Vec<Expected>> {
+    let listed = plan.snapshots.iter().filter_map(|id| metadata.snapshot_by_id(*id));
+    let entries = history.entries[..plan.entries].iter().map(|entry| entry.sequence_number);
+    let last = listed.map(|snapshot| snapshot.sequence_number()).chain(entries).max().unwrap_or_default();
+    let all = metadata.snapshots().map(|snapshot| snapshot.sequence_number());
+    let all = all.chain(history.entries.iter().map(|entry| entry.sequence_number));
+    let successor = all.filter(|number| *number > last).min().unwrap_or(last);
+    let mut files = Vec::new();
+    for snapshot in metadata.snapshots().filter(|snapshot| snapshot.sequence_number() <= successor) {
+        if snapshot.summary().operation != Operation::Append {
+            files.extend(whole.files.remove(&Some(snapshot.snapshot_id())).unwrap_or_default());
+        }
+    }
+    for entry in history.entries.iter().take_while(|entry| entry.sequence_number <= successor) {
+        if let Some(added) = whole.files.remove(&Some(entry.id))
+            && entry.snapshot()?.summary().operation != Operation::Append
+        {
+            files.extend(added);
+        }
+    }
+    Ok(files)
 }
 
 /// Extends [`plan`] to the history files, whose entries expire in order and before their descendants.

@@ -1,5 +1,5 @@
-//! The task `rewrite-manifests` repairs invalid manifests and merges small ones. The new manifests are sorted by
-//! partition, so that readers can prune most of them.
+//! The task `rewrite-manifests` repairs invalid manifests, adds missing checksums, and merges small manifests. The new ones
+//! are sorted by partition, so that readers can prune most of them.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     writable::check(&work.relation.to_string(), &head.metadata)?;
     let mut manifests = work.reader.current_manifests(&head.metadata).await?;
     // This also fills the cache, which shortens the time for which the write lock is held.
-    let invalid = find_invalid(work, &manifests).await?;
+    let invalid = find_invalid(work, &head.metadata, &manifests).await?;
     let mut chosen = choose(&head.metadata, &manifests, &invalid, policy);
     let is_miscounted = |snapshot: &SnapshotRef| counts::shortfall(snapshot, &manifests).is_some();
     let recounts = work.recounts && head.metadata.current_snapshot().is_some_and(is_miscounted);
@@ -80,14 +80,28 @@ pub async fn run(work: &mut Work<'_>, policy: &Policy, mut head: Loaded) -> Resu
     }
 }
 
-async fn find_invalid(work: &Work<'_>, manifests: &[ManifestFile]) -> Result<HashSet<String>> {
+async fn find_invalid(
+    work: &Work<'_>,
+    metadata: &TableMetadata,
+    manifests: &[ManifestFile],
+) -> Result<HashSet<String>> {
     let (mut contents, mut invalid) = (work.reader.each_manifest(manifests.to_vec()), HashSet::new());
     while let Some((file, content)) = contents.try_next().await? {
-        if needs_repair(&file, content) {
+        if (!content.has_checksum && !is_of_other_writer(work, metadata, &file)) || needs_repair(&file, content) {
             invalid.insert(file.manifest_path);
         }
     }
     Ok(invalid)
+}
+
+/// Whether another program may still be writing to the table. A rewrite after each of its commits would compete with it, so
+/// its manifests get their checksums only once their snapshots have expired.
+fn is_of_other_writer(work: &Work<'_>, metadata: &TableMetadata, manifest: &ManifestFile) -> bool {
+    let is_foreign = |snapshot: &SnapshotRef| {
+        !snapshot.summary().additional_properties.keys().any(|key| key.starts_with("coldfront."))
+    };
+    !work.catalog.stores().lake.is_embedded()
+        && metadata.snapshot_by_id(manifest.added_snapshot_id).is_some_and(is_foreign)
 }
 
 /// Chooses the invalid manifests, and those below half the target size if there are more of them than the policy allows.

@@ -10,8 +10,10 @@ import pyarrow.parquet as pq
 import pytest
 from bare import Bare
 from conftest import SCRATCH
+from damage import flip
 from file_sabotage import AT_ONCE, SETTINGS, Victim
 from probe import fails
+from recovery import run_program
 from stack import wait_until
 from warehouse import metadata_file, sql_catalog
 
@@ -126,6 +128,25 @@ def test_nothing_is_removed_from_an_incomplete_table(t: Victim, task: str, fault
         assert t.files() == before
     t.assert_recovers(task)
     assert (t.directory / "orphan.parquet").exists() == (task == "expire")
+
+
+@pytest.mark.parametrize(("task", "fault"), [("expire", "checksum mismatch"), ("expire", "has 0 bytes"), ("orphans", "checksum mismatch")])
+def test_the_files_that_a_damaged_one_has_replaced_are_kept(t: Victim, task: str, fault: str) -> None:
+    assert t.run("compact").returncode == 0
+    (path,) = t.data_files()
+    shutil.copy(path, t.directory / "orphan.parquet")
+    content, before = path.read_bytes(), t.files()
+    if fault == "has 0 bytes":
+        path.write_bytes(b"")
+    else:
+        flip(path, 320)
+    if task == "orphans":
+        # Only expiry reads files in which nobody has found damage.
+        assert run_program(t.bare.pg, "compactor", "verify", "--checksums", "--table", f"public.{t.name}", check=False).returncode == 1
+    t.assert_refused(t.run(task), fault)
+    assert t.files() == before
+    path.write_bytes(content)
+    t.assert_recovers(task)
 
 
 def test_a_loss_is_not_forgotten_after_later_commits(t: Victim) -> None:

@@ -18,6 +18,7 @@ from compact import Compactor
 from conftest import SCRATCH
 from extension_objects import objects
 from probe import fails
+from pyiceberg.table import StaticTable
 from rollup_tables import computed_rows
 from stack import wait_until
 from stored import change, differences
@@ -65,6 +66,15 @@ def assert_has_current_objects(server, release: str) -> None:
 
 def hot_rows_of_events(db: psycopg.Connection) -> str:
     return db.execute("SELECT format('%I >= %L', partition_column, cutoff) FROM coldfront.archive_watermark WHERE table_name = 'events'").fetchone()[0]
+
+
+def manifests_without_checksums(db: psycopg.Connection) -> list[str]:
+    """Examines the current snapshots of the tables that the compactor maintains."""
+    locations = db.execute("SELECT coldfront._metadata_location(iceberg_table) FROM coldfront.tiered_views AS v WHERE coldfront._kind(v) <> 'read_only'")
+    tables = [table for (location,) in locations if (table := StaticTable.from_metadata(location)).current_snapshot()]
+    paths = [manifest.manifest_path for table in tables for manifest in table.current_snapshot().manifests(table.io)]
+    assert paths
+    return [path for path in paths if b"coldfront-checksum" not in Path(path).read_bytes()[:32]]
 
 
 def take_over(db: psycopg.Connection, relations: list[str]) -> None:
@@ -206,6 +216,8 @@ def test_every_form_of_table_opens_whole(kind, release, tmp_path):
         assert left_overs(db, "kept") == []
         Compactor(server, tmp_path).call("run", "--all")
         assert_equal_to_heap(db, relations)
+        if kind == "embedded":
+            assert manifests_without_checksums(db) == []
         with server.connect(user="app") as app:
             assert app.execute("SELECT count(*) > 0, count(*) FILTER (WHERE id % 2 = 1) FROM kept.by_rows").fetchone() == (True, 0)
 

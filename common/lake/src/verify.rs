@@ -10,7 +10,7 @@ use std::sync::Arc;
 use coldfront_core::checksum::{self, Proof};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use iceberg::spec::{DataContentType, DataFileFormat, Snapshot, TableMetadata};
+use iceberg::spec::{DataContentType, DataFileFormat, ManifestEntry, Snapshot, TableMetadata};
 use object_store::ObjectStoreExt;
 
 use crate::deletes::positions;
@@ -75,6 +75,16 @@ impl Expected {
     pub fn small(path: &str, kind: Kind, is_current: bool) -> Self {
         let (path, vectors) = (path.to_owned(), HashSet::new());
         Self { path, kind, bytes: None, rows: None, vectors, is_current, is_optional: false }
+    }
+
+    /// Describes a data file or a delete file, without its deletion vectors.
+    pub fn of_entry(entry: &ManifestEntry, is_current: bool) -> Self {
+        let kind = if entry.content_type() == DataContentType::Data { Kind::Data } else { Kind::Deletes };
+        Self {
+            bytes: Some(entry.file_size_in_bytes()),
+            rows: (entry.file_format() == DataFileFormat::Parquet).then(|| entry.record_count()),
+            ..Self::small(entry.file_path(), kind, is_current)
+        }
     }
 
     fn optional(path: &str, kind: Kind) -> Self {
@@ -228,12 +238,7 @@ impl Inventory {
                 {
                     vectors.entry(path.to_owned()).or_default().insert(offset as u64..offset as u64 + length as u64);
                 }
-                let kind = if entry.content_type() == DataContentType::Data { Kind::Data } else { Kind::Deletes };
-                self.add(Expected {
-                    bytes: Some(entry.file_size_in_bytes()),
-                    rows: (entry.file_format() == DataFileFormat::Parquet).then(|| entry.record_count()),
-                    ..Expected::small(path, kind, is_current)
-                });
+                self.add(Expected::of_entry(entry, is_current));
             }
         }
         for file in &mut self.files {

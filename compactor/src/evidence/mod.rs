@@ -18,7 +18,8 @@ use crate::work::Work;
 /// The number of concurrent requests.
 const CONCURRENCY: usize = 32;
 
-const DAMAGE_HINT: &str = "Run coldfront-compactor verify, and restore or discard the files that it reports.";
+const DAMAGE_HINT: &str =
+    "Run coldfront-compactor verify --checksums, and restore or discard the files that it reports.";
 
 fn unproven(work: &Work<'_>, problem: impl std::fmt::Display, hint: &str) -> Error {
     let problem = format!("the files of {} failed a check and were kept: {problem}", work.relation);

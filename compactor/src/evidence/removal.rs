@@ -1,16 +1,18 @@
 //! Proves that a table is whole, and that it does not need the files that a task has chosen for removal.
 //!
 //! A file that the current snapshot has lost may survive under another name, or its rows in an earlier snapshot. While
-//! anything is missing, nothing is therefore given up.
+//! anything is missing or damaged, nothing is therefore given up.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use coldfront_lake::metadata::{Loaded, writable};
+use coldfront_lake::verify::{self, Depth, Expected, Verdict};
 use coldfront_lake::{history, vectors};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt};
 use sqlx::PgConnection;
 
 use super::{CONCURRENCY, DAMAGE_HINT, counts, if_lost, store_reader, unproven};
+use crate::db::During;
 use crate::error::Result;
 use crate::names::Names;
 use crate::neighbors::{self, is_below};
@@ -19,46 +21,79 @@ use crate::{clones, db};
 
 const PLAN_HINT: &str = "Run coldfront-compactor verify, and then repeat the task.";
 
-/// Fails unless the current snapshot lists all its files, and the store has them. Returns their names.
-pub async fn require_whole(work: &Work<'_>, head: &Loaded) -> Result<Names> {
-    let mut names = Names::default();
-    let Some(snapshot) = head.metadata.current_snapshot() else { return Ok(names) };
+const DAMAGED: &str = "SELECT path FROM coldfront._damaged_files($1, '10 seconds')";
+
+/// The files of a snapshot.
+#[derive(Default)]
+pub struct Whole {
+    names: Names,
+    /// The data files and delete files, by the snapshot that has added them.
+    pub files: HashMap<Option<i64>, Vec<Expected>>,
+}
+
+/// Fails unless the current snapshot lists all its files, and the store has them with their sizes. The files in which
+/// damage has been found before are read again.
+pub async fn require_whole(work: &Work<'_>, head: &Loaded) -> Result<Whole> {
+    let mut whole = Whole::default();
+    let Some(snapshot) = head.metadata.current_snapshot() else { return Ok(whole) };
     let reader = store_reader(work);
     let manifests = reader.manifests(&head.metadata, snapshot).await.map_err(|error| if_lost(work, error))?;
     counts::check_list(work, snapshot, &manifests)?;
-    names.add(snapshot.manifest_list());
-    let (mut contents, mut files) = (reader.each_manifest(manifests), Vec::new());
+    whole.names.add(snapshot.manifest_list());
+    let mut contents = reader.each_manifest(manifests);
     while let Some((manifest, content)) = contents.try_next().await.map_err(|error| if_lost(work, error))? {
-        let before = files.len();
-        files.extend(content.entries.iter().filter(|entry| entry.is_alive()).map(|entry| entry.file_path().to_owned()));
-        counts::check_manifest(work, &manifest, files.len() - before)?;
-        names.add(&manifest.manifest_path);
+        let alive = || content.entries.iter().filter(|entry| entry.is_alive());
+        counts::check_manifest(work, &manifest, alive().count())?;
+        whole.names.add(&manifest.manifest_path);
+        for entry in alive() {
+            whole.names.add(entry.file_path());
+            whole.files.entry(entry.snapshot_id).or_default().push(Expected::of_entry(entry, true));
+        }
     }
-    files.iter().for_each(|file| names.add(file));
-    require_present(work, head, files).await?;
-    Ok(names)
+    let (listed, damaged) = (listed_sizes(work, head, &whole).await, damaged_files(work).await?);
+    let files = || whole.files.values().flatten();
+    let unseen = files().filter(|file| !listed.has(&sized_name(&file.path, file.bytes.unwrap_or_default())));
+    require_intact(work, unseen.cloned().collect(), Depth::default()).await?;
+    require_intact(work, files().filter(|file| damaged.has(&file.path)).cloned().collect(), Depth::ALL).await?;
+    Ok(whole)
 }
 
-async fn require_present(work: &Work<'_>, head: &Loaded, mut files: Vec<String>) -> Result<()> {
-    let stores = work.catalog.stores();
-    // A listing only saves requests. Each file that it does not show is asked for, also if the store cannot list.
-    if files.len() > CONCURRENCY
-        && let Ok(mut listing) = stores.list(&writable::data_dir(&head.metadata))
-    {
-        let mut listed = Names::default();
-        while let Some(Ok((url, _))) = listing.next().await {
-            listed.add(&url);
-        }
-        files.retain(|file| !listed.has(file));
-    }
-    let sizes = stream::iter(&files).map(|file| async move { stores.size_of(file).await.map(|size| (file, size)) });
-    let mut sizes = sizes.buffer_unordered(CONCURRENCY);
-    while let Some((file, size)) = sizes.try_next().await? {
-        if size.is_none() {
-            return Err(unproven(work, format!("the current snapshot needs {file}, which is missing"), DAMAGE_HINT));
+/// Fails unless these files of the current snapshot pass a check.
+pub async fn require_intact(work: &Work<'_>, files: Vec<Expected>, depth: Depth) -> Result<()> {
+    let jobs = if depth == Depth::default() { CONCURRENCY } else { work.jobs };
+    let mut verdicts = verify::check(work.catalog.stores(), files, depth, jobs);
+    while let Some(verdict) = verdicts.try_next().await? {
+        if let Verdict::Faulty(fault) = verdict {
+            let problem = format!("the current snapshot needs {}, which {}", fault.path, fault.problem);
+            return Err(unproven(work, problem, DAMAGE_HINT));
         }
     }
     Ok(())
+}
+
+fn sized_name(url: &str, bytes: u64) -> String {
+    format!("{url} {bytes}")
+}
+
+/// A listing only saves requests. Each file that it does not show is asked for, also if the store cannot list.
+async fn listed_sizes(work: &Work<'_>, head: &Loaded, whole: &Whole) -> Names {
+    let mut listed = Names::default();
+    if whole.files.values().map(Vec::len).sum::<usize>() > CONCURRENCY
+        && let Ok(mut listing) = work.catalog.stores().list(&writable::data_dir(&head.metadata))
+    {
+        while let Some(Ok((url, object))) = listing.next().await {
+            listed.add(&sized_name(&url, object.size));
+        }
+    }
+    listed
+}
+
+async fn damaged_files(work: &Work<'_>) -> Result<Names> {
+    let query = sqlx::query_scalar::<_, String>(DAMAGED).bind(&work.relation.reference);
+    let paths = query.fetch_all(&mut work.claims().await?).await;
+    let mut names = Names::default();
+    paths.during(format!("reading the damaged files of {}", work.relation))?.iter().for_each(|path| names.add(path));
+    Ok(names)
 }
 
 /// The last check before files are removed. It loads the table anew, and fails unless it is still this job's table, no
@@ -74,7 +109,7 @@ pub async fn require_unused(connection: &mut PgConnection, work: &Work<'_>, file
     db::require_owner(connection, work.relation, None).await?;
     clones::require_sole_run(connection, work).await?;
     let head = work.load().await?;
-    let (metadata, mut needed) = (&head.metadata, require_whole(work, &head).await?);
+    let (metadata, mut needed) = (&head.metadata, require_whole(work, &head).await?.names);
     let statistics = (metadata.statistics_iter().map(|file| file.statistics_path.as_str()))
         .chain(metadata.partition_statistics_iter().map(|file| file.statistics_path.as_str()));
     (head.metadata_location.as_deref().into_iter().chain(history::newest_file(metadata)))

@@ -70,7 +70,10 @@ fn undoing_a_failed_statement_removes_only_its_files() {
     let engine = Engine::start();
     let mut client = client_with(&engine, "failed", PARTITIONED);
     insert(&mut client, "failed", 1000);
-    let before = objects("failed");
+    let mut before = objects("failed");
+    // The originals of the copies with checksums go too. DuckDB names its files with UUIDs of version 7.
+    before.retain(|object| object.rsplit('/').next().is_some_and(|name| name.as_bytes()[14] != b'7'));
+    assert_eq!(before.len(), 4);
     let sql = "INSERT INTO \"ice\".\"t\".\"failed\" SELECT i, CASE WHEN i = 1500000 THEN error('22012: no') ELSE 'x' END FROM range(2000000) r(i)";
     assert_eq!(client.exec(Scope::Write, sql).unwrap_err().sqlstate, "22012");
     client.call(Kind::Undo, &Undo { writes: 1, streams_from: 1, inputs_from: 1 }).unwrap();

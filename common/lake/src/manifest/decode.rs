@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use coldfront_core::checksum::seal;
+use coldfront_core::checksum::{Proof, seal};
 use iceberg::spec::{
     DataContentType, DataFileBuilder, Datum, FieldSummary, Literal, ManifestContentType, ManifestEntry, ManifestFile,
     ManifestStatus, NestedField, PartitionSpec, PrimitiveType, Schema, SchemaRef, Struct, StructType, Transform, Type,
@@ -33,6 +33,7 @@ pub struct ManifestContent {
     pub entries: Vec<ManifestEntry>,
     /// Whether the file has bounds that other readers reject. They are widened or omitted in `entries`.
     pub has_invalid_bounds: bool,
+    pub has_checksum: bool,
 }
 
 pub fn decode_list(url: &str, bytes: &[u8]) -> Result<Vec<ManifestFile>> {
@@ -85,13 +86,14 @@ fn summaries(tokens: Tokens<'_>) -> Option<Vec<FieldSummary>> {
 
 /// Decodes the manifest that `file` describes.
 pub fn decode(file: &ManifestFile, bytes: &[u8]) -> Result<ManifestContent> {
-    seal::verify(&file.manifest_path, bytes)?;
+    let proof = seal::verify(&file.manifest_path, bytes)?;
     let damaged = |cause| LakeError::damaged(&file.manifest_path, cause);
     let decoder = Decoder::new(bytes).ok_or_else(|| damaged("it is not a valid manifest"))?;
     let (schema, spec) = definition(&decoder)
         .map_err(|error| LakeError::metadata(format!("the schema in manifest {}", file.manifest_path))(error.into()))?;
     let mut content = ManifestContent::new(schema, &spec, file.partition_spec_id)
         .ok_or_else(|| damaged("the manifest has an invalid partition spec"))?;
+    content.has_checksum = proof != Proof::Absent;
     let mut next_row_id = file.first_row_id.filter(|_| file.content == ManifestContentType::Data);
     let entries = decoder.records(|tokens| content.entry(tokens, file, &mut next_row_id));
     content.entries = entries.ok_or_else(|| damaged("the manifest has an invalid entry"))?;
@@ -130,7 +132,14 @@ impl ManifestContent {
             Some(Arc::new(NestedField::optional(field.field_id, &field.name, kind)))
         });
         let partition_type = StructType::new(fields.collect::<Option<_>>()?);
-        Some(Self { schema: Arc::new(schema), spec, partition_type, entries: Vec::new(), has_invalid_bounds: false })
+        Some(Self {
+            schema: Arc::new(schema),
+            spec,
+            partition_type,
+            entries: Vec::new(),
+            has_invalid_bounds: false,
+            has_checksum: false,
+        })
     }
 
     fn entry(

@@ -19,6 +19,7 @@ use crate::catalog::TableId;
 use crate::commit::{self, Change};
 use crate::io::Upload;
 use crate::metadata::Loaded;
+use crate::parquet::source::Source;
 use crate::read::Reader;
 use crate::view::Viewer;
 
