@@ -257,7 +257,7 @@ class Rows(Tiered):
             name = f"{self.schema}.{table.name}"
             # The archiver would skip a table over which the server's own pass is running.
             made = admin.run(
-                f"DO $$BEGIN {self.tiering_call(name)};"
+                f"DO $$BEGIN {self.tiering_call(name)}; SET LOCAL ROLE NONE;"
                 f" UPDATE coldfront.partition_config SET is_automatic = false WHERE schema_name = {literal(self.schema)}; END$$"
             )
             if made.error in REFUSALS:

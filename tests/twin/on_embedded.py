@@ -1,4 +1,4 @@
-"""Calls run.py with this program's arguments, on a temporary server with the embedded lake."""
+"""Calls run.py with this program's arguments, on a temporary server with the embedded lake. --canaries needs no log here."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ def environment(bare: Bare) -> dict[str, str]:
 def main() -> int:
     os.umask(0o022)  # PostgreSQL's user has to pass through our directories.
     with Bare(LOCAL / "tests" / f"twin-embedded-{os.getpid()}", fsync="off") as bare:
-        status = subprocess.run([sys.executable, HERE / "run.py", *sys.argv[1:]], env=os.environ | environment(bare)).returncode
+        arguments = [f"--canaries={bare.pg.log}" if argument == "--canaries" else argument for argument in sys.argv[1:]]
+        status = subprocess.run([sys.executable, HERE / "run.py", *arguments], env=os.environ | environment(bare)).returncode
         bare.keep = status != 0
     return status
 

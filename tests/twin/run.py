@@ -22,8 +22,11 @@ from psycopg.conninfo import make_conninfo
 
 import indexing
 import modes
+import owning
 from script import Script, ScriptError, Statement, parse
 from session import Outcome, Session
+
+import canaries  # isort: skip
 
 HERE = Path(__file__).resolve().parent
 RUN_LOCK = 0x7477696E  # one run at a time per database
@@ -53,6 +56,7 @@ class Totals:
     refused: int = 0
     used_indexes: int = 0
     indexes: str | None = None
+    has_canaries: bool = False
     show: bool = False
     lists_refusals: bool = False
     failures: list[str] = field(default_factory=list)
@@ -70,14 +74,16 @@ class Totals:
 class Side:
     """A mode's relation and the sessions a script has opened on it."""
 
-    def __init__(self, mode: modes.Heap, timeout_s: float):
-        self.mode, self.timeout_s = mode, timeout_s
+    def __init__(self, mode: modes.Heap, timeout_s: float, has_canaries: bool = False):
+        self.mode, self.timeout_s, self.has_canaries = mode, timeout_s, has_canaries
         self.admin = Session(conninfo("twin admin"), timeout_s)
         self.sessions: dict[int, Session] = {}
 
     def set_up(self, script: Script) -> None:
         self.mode.drop(self.admin, script)
         self.mode.create(self.admin, script)
+        if self.has_canaries:
+            owning.hand_over(self.mode, self.admin, script)
         for statement in script.load:
             outcome = self.session(1).run(statement)
             if outcome.error:
@@ -86,7 +92,7 @@ class Side:
 
     def session(self, number: int) -> Session:
         if number not in self.sessions:
-            options = f"-c search_path={self.mode.schema},public -c TimeZone=UTC"
+            options = f"-c search_path={self.mode.schema},public -c TimeZone=UTC" + f" -c role={owning.ROLE}" * self.has_canaries
             self.sessions[number] = Session(conninfo("twin", options=options), self.timeout_s)
         return self.sessions[number]
 
@@ -104,6 +110,7 @@ class Side:
         for session in self.sessions.values():
             session.close()
         self.sessions.clear()
+        self.admin.run("RESET ROLE")
         self.mode.drop(self.admin, script)
 
 
@@ -112,7 +119,7 @@ def conninfo(name: str, **options) -> str:
 
 
 def run_script(script: Script, mode: modes.Heap, timeout_s: float, keep: bool, totals: Totals) -> None:
-    heap, other = Side(modes.Heap(beside=mode), timeout_s), Side(mode, timeout_s)
+    heap, other = (Side(it, timeout_s, totals.has_canaries) for it in (modes.Heap(beside=mode), mode))
     try:
         heap.set_up(script)
         other.set_up(script)
@@ -211,7 +218,7 @@ def run_file(path: Path, mode: modes.Heap, arguments: argparse.Namespace, totals
 
 
 def run_mode(mode: modes.Heap, files: list[Path], arguments: argparse.Namespace) -> Totals:
-    totals = Totals(show=arguments.show, lists_refusals=arguments.refusals, indexes=arguments.indexes)
+    totals = Totals(show=arguments.show, lists_refusals=arguments.refusals, indexes=arguments.indexes, has_canaries=bool(arguments.canaries))
     for path in files:
         run_file(path, mode, arguments, totals)
     return totals
@@ -223,6 +230,7 @@ def arguments_of(argv: list[str]) -> argparse.Namespace:
     parser.add_argument("--dir", type=Path, default=HERE)
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds a statement may take (default 120)")
     parser.add_argument("--indexes", choices=["pages", "copies"], help="index each column, and read the rows from this source at first")
+    parser.add_argument("--canaries", type=Path, metavar="LOG", help="run as an ordinary owner, and fail if this log shows its code with privileges")
     parser.add_argument("--once", action="store_true", help="run each script in only one of its modes, which its name decides")
     parser.add_argument("--keep", action="store_true", help="leave the relations of the last file behind")
     parser.add_argument("--show", action="store_true", help="print what each statement gave")
@@ -250,10 +258,16 @@ def main(argv: list[str]) -> int:
         sys.exit(f"{error}\nIs the stack up, and are its addresses set (. .local/env)?")
     lock.run(f"SELECT pg_advisory_lock({RUN_LOCK})")
     totals = Totals()
+    if arguments.canaries:
+        owning.prepare(lock)
+        log_start = arguments.canaries.stat().st_size
     with ThreadPoolExecutor(len(chosen)) as pool:
         for of_mode in pool.map(lambda mode: run_mode(mode, files, arguments), chosen):
             totals.add(of_mode)
     lock.close()
+    for found in canaries.reports(arguments.canaries, log_start) if arguments.canaries else ():
+        totals.failed += 1
+        say(f"FAILED  {found}")
     if totals.refused:
         say(f"{totals.refused} statements were refused where a script allows it")
     if arguments.indexes:
