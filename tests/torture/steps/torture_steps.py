@@ -96,7 +96,8 @@ class Order:
         return Pass(self.bare, self.steps, self.counts)
 
     def create(self) -> None:
-        self.db.execute("DROP TABLE IF EXISTS t, h CASCADE")
+        # An order can end between a cutover and the drop of its partitions, which then are tables of their own.
+        self.db.execute("DROP TABLE IF EXISTS t, h CASCADE; DROP TABLE IF EXISTS t_0, t_1, t_2")
         self.db.execute(f"CREATE TABLE t (id int, ts timestamptz, note text, PRIMARY KEY (id, ts)) {TABLES[self.kind][0]}")
         self.db.execute("CREATE TABLE h (LIKE t INCLUDING ALL)")
         for number, (lower, upper) in enumerate(PARTITIONS if self.kind == "partitions" else []):
