@@ -121,8 +121,8 @@ def test_manifests_with_unknown_types_and_transforms(lake: Lake) -> None:
     lake.call("release_iceberg_table", "public", "t")
     original = metadata_file(db, "t")
     for manifest in original.parent.glob("*.avro"):
-        # The manifests of another engine have no checksum.
-        manifest.write_bytes(re.sub(rb"(coldfront-checksum.)\w{16}", rb"\g<1>" + b"-" * 16, replaced(manifest.read_bytes())))
+        # The manifests of another engine have at most the copied checksum of another file.
+        manifest.write_bytes(re.sub(rb"(coldfront-checksum.)\w{16}", rb"\g<1>" + b"0" * 16, replaced(manifest.read_bytes())))
     # The new UUID bypasses the engine's cache.
     metadata = json.loads(replaced(original.read_bytes())) | {"format-version": 3, "next-row-id": 0, "table-uuid": str(uuid.uuid4())}
     (file := original.with_name("9-other.metadata.json")).write_text(json.dumps(metadata))
