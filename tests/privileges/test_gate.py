@@ -224,6 +224,31 @@ def test_an_administrator_s_rollback_checks_keys_as_their_owners(site: Site, par
     site.assert_quiet()
 
 
+@pytest.mark.parametrize("owner", ["app", None])
+def test_the_owner_of_a_referenced_table_gains_nothing_from_new_partitions(site: Site, owner: str | None) -> None:
+    site.run("CREATE TABLE p AS SELECT generate_series(1, 40) AS id; ALTER TABLE p ADD PRIMARY KEY (id); GRANT SELECT, REFERENCES ON p TO app", user="other")
+    site.run(f"CREATE TABLE t (id int REFERENCES p, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}; {TIER}", user=owner)
+    site.run(
+        """CREATE DOMAIN d AS int CHECK (current_user IN ('other', 'pg_use_reserved_connections')); CREATE DOMAIN ds AS d[];
+           CREATE INDEX ON p ((id + cardinality('{"{1}"}'::ints[]::ds[])))""",
+        user="other",
+    )
+    site.archive()
+    site.run("CALL coldfront.untier_table('t')", user=owner)
+    assert site.run("SELECT count(*) FROM t", user=owner) == 40
+
+
+def test_a_foreign_key_to_the_registry_is_not_privileged_code(site: Site) -> None:
+    site.run("CREATE TABLE t (id int, ts timestamptz)", TIER)
+    site.run(
+        f"""CREATE TABLE notes (s name, t name, FOREIGN KEY (s, t) REFERENCES coldfront.partition_config ON DELETE CASCADE ON UPDATE CASCADE);
+            INSERT INTO notes VALUES ('{site.schema}', 't')""",
+        user=None,
+    )
+    site.run("DROP TABLE t")
+    assert site.run("SELECT count(*) FROM notes", user=None) == 0
+
+
 def test_other_tables_keep_their_forced_policies_while_a_key_is_checked(site: Site) -> None:
     site.run(
         """CREATE TABLE private AS SELECT 1 AS id; ALTER TABLE private ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
@@ -238,10 +263,11 @@ def test_other_tables_keep_their_forced_policies_while_a_key_is_checked(site: Si
 
 @pytest.mark.parametrize("query", ["PERFORM FROM {}.t", "EXECUTE 'CREATE TEMP TABLE copied AS TABLE {}.t'", "DELETE FROM {}.t"])
 def test_privileged_code_cannot_plan_a_user_s_table(site: Site, query: str) -> None:
-    """The table belongs to a superuser, as do those of most tests."""
+    """The table belongs to a superuser, as do those of most tests. A user's function in the same schema is not privileged."""
     with site.connect(None) as db, db.transaction(force_rollback=True):
         db.execute(f"""CREATE TABLE t (id int); CREATE FUNCTION coldfront._outside() RETURNS void LANGUAGE plpgsql
                        SET search_path = pg_catalog, pg_temp AS $$BEGIN {query.format(site.schema)}; END$$""")
+        db.execute("SELECT coldfront._outside(); DROP TABLE IF EXISTS copied; DISCARD PLANS; ALTER EXTENSION coldfront ADD FUNCTION coldfront._outside()")
         assert f"privileged code must not query {site.schema}.t" in describe(fails(db, "SELECT coldfront._outside()", DENIED))
 
 

@@ -61,7 +61,8 @@ unsafe extern "C-unwind" fn on_statement(
         if switch::may_be_privileged() {
             gate::check::before_planning(query);
         }
-        planner::privileged::note(query, || plan(Statement::new(query, text, options, params)))
+        let plan = || planner::privileged::note(query, || plan(Statement::new(query, text, options, params)));
+        gate::key_checks::plan(query, text, plan)
     }
 }
 

@@ -61,6 +61,11 @@ pub fn extension_of(class: pg_sys::Oid, object: pg_sys::Oid) -> Option<pg_sys::O
     Some(unsafe { pg_sys::getExtensionOfObject(class, object) }).filter(|oid| *oid != pg_sys::InvalidOid)
 }
 
+/// Whether an object belongs to ColdFront.
+pub fn is_extension_member(class: pg_sys::Oid, object: pg_sys::Oid) -> bool {
+    extension_of(class, object).is_some_and(|extension| Some(extension) == extension_oid(c"coldfront"))
+}
+
 pub fn extension_oid(name: &CStr) -> Option<pg_sys::Oid> {
     // SAFETY: the name is a C string, and a missing extension gives an invalid OID.
     Some(unsafe { pg_sys::get_extension_oid(name.as_ptr(), true) }).filter(|oid| *oid != pg_sys::InvalidOid)

@@ -32,6 +32,12 @@ pub fn is_running() -> bool {
     CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(is_own)
 }
 
+/// Like [`is_running`], but also looks up the membership. A role that is named coldfront creates its functions in that schema.
+pub fn is_member_running() -> bool {
+    let is_member = |function| is_own(function) && catalog::is_extension_member(pg_sys::ProcedureRelationId, function);
+    CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(is_member)
+}
+
 pub fn is_own(function: pg_sys::Oid) -> bool {
     syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.pronamespace)
         == catalog::schema_oid(c"coldfront")

@@ -44,7 +44,7 @@ pub fn may_be_privileged() -> bool {
 /// statements of a client are never privileged, and neither is the work for an owner who happens to be a superuser.
 pub fn is_privileged() -> bool {
     match is_in_function() {
-        true => innermost() != Switch::To(current_user()) && own_code::is_running() && is_administrator(),
+        true => innermost() != Switch::To(current_user()) && is_administrator() && own_code::is_member_running(),
         false => innermost() == Switch::Elevated && is_administrator(),
     }
 }

@@ -32,8 +32,12 @@ pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>) {
 }
 
 fn is_trusted(relation: Oid) -> bool {
-    let is_member = |extension| Some(extension) == catalog::extension_oid(c"coldfront");
+    // PostgreSQL carries out the action of a user's foreign key to the registry as the owner of the user's table.
+    // SAFETY: the function only reads process-local state.
+    let is_key_action =
+        || unsafe { pg_sys::InNoForceRLSOperation() } && catalog::owner(relation) == switch::current_user();
     // A role that is named coldfront creates its tables in that schema by default.
     relation.to_u32() < pg_sys::FirstNormalObjectId
-        || catalog::extension_of(pg_sys::RelationRelationId, relation).is_some_and(is_member)
+        || catalog::is_extension_member(pg_sys::RelationRelationId, relation)
+        || is_key_action()
 }

@@ -6,6 +6,7 @@
 //! in the statement's tree, and therefore never reaches a statement that the owner's code runs.
 
 pub mod check;
+pub mod key_checks;
 mod names;
 mod roles;
 
