@@ -87,7 +87,7 @@ async fn find_invalid(
 ) -> Result<HashSet<String>> {
     let (mut contents, mut invalid) = (work.reader.each_manifest(manifests.to_vec()), HashSet::new());
     while let Some((file, content)) = contents.try_next().await? {
-        if (!content.has_checksum && !is_of_other_writer(metadata, &file)) || needs_repair(&file, content) {
+        if (!content.has_checksum && !is_of_other_writer(work, metadata, &file)) || needs_repair(&file, content) {
             invalid.insert(file.manifest_path);
         }
     }
@@ -96,11 +96,12 @@ async fn find_invalid(
 
 /// Whether another program may still be writing to the table. A rewrite after each of its commits would compete with it, so
 /// its manifests get their checksums only once their snapshots have expired.
-fn is_of_other_writer(metadata: &TableMetadata, manifest: &ManifestFile) -> bool {
+fn is_of_other_writer(work: &Work<'_>, metadata: &TableMetadata, manifest: &ManifestFile) -> bool {
     let is_foreign = |snapshot: &SnapshotRef| {
         !snapshot.summary().additional_properties.keys().any(|key| key.starts_with("coldfront."))
     };
-    metadata.snapshot_by_id(manifest.added_snapshot_id).is_some_and(is_foreign)
+    !work.catalog.stores().lake.is_embedded()
+        && metadata.snapshot_by_id(manifest.added_snapshot_id).is_some_and(is_foreign)
 }
 
 /// Chooses the invalid manifests, and those below half the target size if there are more of them than the policy allows.

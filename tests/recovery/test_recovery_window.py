@@ -355,6 +355,8 @@ def test_the_orphan_task_of_a_neighbor_spares_a_dropped_table(bare: Bare) -> Non
             for path in [root.parent, root, *root.rglob("*")]:
                 os.chown(path, bare.pg.data.stat().st_uid, -1)
             db.execute("SELECT coldfront.adopt_iceberg_table('public', %s, 'shared', true)", [table])
+        # This replaces the table's own manifest, which has no checksum.
+        maintain(bare.pg, db, "public.stays", check=False)
         before = files(root)
         db.execute("DROP TABLE goes")
         assert "keeps files in" in maintain(bare.pg, db, "public.stays", check=False).stderr
