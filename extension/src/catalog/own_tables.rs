@@ -14,8 +14,7 @@ pub fn is_own(table: pg_sys::Oid) -> bool {
     match catalog::schema_and_name(table).0.as_str() {
         "coldfront_archive" | "coldfront_cold" | "coldfront_delta" => true,
         // By default, a role that is named coldfront creates its tables in that schema.
-        "coldfront" | "coldfront_catalog" => catalog::extension_of(pg_sys::RelationRelationId, table)
-            .is_some_and(|extension| Some(extension) == catalog::extension_oid(c"coldfront")),
+        "coldfront" | "coldfront_catalog" => catalog::is_extension_member(pg_sys::RelationRelationId, table),
         _ => false,
     }
 }

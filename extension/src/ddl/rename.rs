@@ -39,6 +39,7 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
         return Some(Pending::Schema { old, new: statement.newname() });
     }
     use pg_sys::ObjectType::{OBJECT_ATTRIBUTE, OBJECT_COLUMN};
+    // This also rejects the rename of a part's column.
     let renamed = pending(statement.relation());
     if ![OBJECT_COLUMN, OBJECT_ATTRIBUTE].contains(&statement.rename_type()) {
         return renamed;

@@ -95,9 +95,8 @@ pub extern "C-unwind" fn coldfront_census_main(database: pg_sys::Datum) {
 
 /// Without the extension, a schema of its name could belong to anybody.
 fn has_catalog() -> bool {
-    let (table, extension) =
-        (catalog::relation_oid("coldfront_catalog", "iceberg_tables"), catalog::extension_oid(c"coldfront"));
-    table != 0 && extension.is_some() && catalog::extension_of(pg_sys::RelationRelationId, table.into()) == extension
+    let table = catalog::relation_oid("coldfront_catalog", "iceberg_tables");
+    table != 0 && catalog::is_extension_member(pg_sys::RelationRelationId, table.into())
 }
 
 fn release_moved_tables() -> Result<()> {
