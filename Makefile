@@ -64,7 +64,7 @@ test-assertions: install ## run a script under Valgrind, and the integration tes
 test-long: install ## run all integration tests and twin scripts, including those that take too long for CI; TOPIC= selects a folder
 	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(INTEGRATION_TESTS) $$paths
 ifeq ($(TOPIC),)
-	@$(MAKE) --no-print-directory twin
+	@$(MAKE) --no-print-directory twin twin-canaries
 endif
 .PHONY: test-recovery
 test-recovery: install ## restore a busy server with pg_basebackup, pgBackRest, pg_dump, pg_upgrade and Patroni; ONLY= SEED=
@@ -77,6 +77,9 @@ test-alerts: install ## provoke every alert in Prometheus, beside a healthy serv
 	@ops/dev/test-tools.sh && .local/venv/bin/python tests/alerts/alerts.py $(ONLY)
 twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=decoupled|wal|real|tiered|rows|xmin|zero|failover|heap CATALOG=rest|embedded INDEXES=pages|copies
 	@ops/dev/twin.sh
+.PHONY: twin-canaries
+twin-canaries: install ## run the twin scripts as an ordinary owner, and fail if its expressions get more privileges; MODE=
+	@for mode in $(or $(MODE),all real xmin zero); do CATALOG=embedded MODE=$$mode ops/dev/twin.sh --canaries || exit; done
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))
 torture-compactor: install ## kill the compactor during concurrent writes; ROUNDS= SEED= INSERTS=

@@ -23,7 +23,7 @@ pub async fn connect(settings: &Settings) -> Result<PgConnection> {
 /// Each session runs this before it touches a table. Its parameters are the schema and the name of that table.
 pub const WORK_ON: &str = "SELECT coldfront._work_on($1, $2)";
 
-/// Opens a session for the work on one table, in which the code of its owner runs with the owner's privileges.
+/// Opens a session for the work on one table, whose name keeps its meaning until the session ends.
 pub async fn connect_for(table: &Table, settings: &Settings) -> Result<PgConnection> {
     let mut connection = connect(settings).await?;
     let query = sqlx::query(WORK_ON).bind(&table.schema).bind(&table.name);

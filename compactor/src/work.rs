@@ -113,7 +113,7 @@ impl<'a> Work<'a> {
     /// Opens a connection for the write lock. It is separate from the one with the compactor's lock, and can fail
     /// independently.
     pub async fn claims(&self) -> Result<PgConnection> {
-        Ok(database::connect(&self.settings.connection, self.settings.lock_wait).await?)
+        Ok(database::open(&self.settings.connection, self.settings.lock_wait).await?)
     }
 
     /// Takes the table's write lock. The wait is limited, so that other tables are not starved.

@@ -26,3 +26,11 @@ BEGIN
     END IF;
 END
 $$;
+-- DDL now goes through the gate too, which makes the confinement of its expressions unnecessary.
+DROP FUNCTION IF EXISTS coldfront._unguarded(text), coldfront._on_heap_part(oid, text, boolean),
+    coldfront._confine_session(oid, boolean), coldfront._query_for_role(oid, text),
+    coldfront._run_confined(regclass, text), coldfront._do_run_confined(regclass, text),
+    coldfront._alter_as_owner(regclass, text, text), coldfront._may_run_checks(regtype),
+    coldfront._refuse_running_code(regclass, text), coldfront._describe_dependency(oid, oid);
+-- See legacy/protect_parts.sql.
+SELECT pg_catalog.set_config('coldfront_update.closes_sequences', 'on', true);

@@ -32,9 +32,7 @@ def seen(env, name: str) -> tuple[list[str], int]:
 
 
 def path(db, schema: str) -> str:
-    return db.execute(
-        "SELECT coldfront._write_path(foreign_table) FROM coldfront.tiered_views WHERE schema_name = %s", [schema]
-    ).fetchone()[0]
+    return db.execute("SELECT coldfront._write_path(foreign_table) FROM coldfront.tiered_views WHERE schema_name = %s", [schema]).fetchone()[0]
 
 
 def test_other_engines_see_the_columns(db, env, schema, table):
@@ -59,10 +57,7 @@ def test_a_column_in_place_of_one_that_was_added_last(db, env, table):
 
 def test_columns_that_were_renamed_in_the_view_alone(db, env, schema, table):
     """As release 0.1.0 did."""
-    db.execute(
-        "SELECT coldfront._unguarded('ALTER VIEW t RENAME id TO x'), coldfront._unguarded('ALTER VIEW t RENAME n TO id'),"
-        " coldfront._unguarded('ALTER VIEW t RENAME x TO n')"
-    )
+    db.execute("SELECT coldfront._unguarded(NULL, 'ALTER VIEW t RENAME id TO x; ALTER VIEW t RENAME n TO id; ALTER VIEW t RENAME x TO n')")
     db.execute("ALTER TABLE t ADD CONSTRAINT c CHECK (n > 0)")
     assert seen(env, table)[0] == ["n", "v", "id"]
     fails(db, "INSERT INTO t (n) VALUES (0)", "23514")

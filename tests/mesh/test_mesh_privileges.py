@@ -5,7 +5,9 @@ from __future__ import annotations
 import itertools
 import os
 
+import canaries
 import pytest
+from archive import Archiver
 from conftest import SCRATCH
 from mesh import Mesh
 from stack import wait_until
@@ -89,6 +91,44 @@ def test_a_definition_waits_for_its_owner(servers, column):
     assert len(second.execute("TABLE t").description) == 4
 
 
+@pytest.mark.parametrize("kind", ["table", "view", "tiered"])
+def test_the_whole_life_of_a_table_in_a_mesh(mesh, servers, kind, tmp_path):
+    """tests/privileges/test_gate.py has the steps that a mesh does not replicate."""
+    first, second = servers
+    schema, starts = value(first, "SELECT current_schema"), [server.log.stat().st_size for server in mesh.servers]
+    for db in servers:
+        db.execute(f"{canaries.FUNCTION.replace('CREATE', 'CREATE OR REPLACE')}; SET search_path = {schema}, public")
+    run_as("app", canaries.DOMAINS, *servers)
+    columns = f"id int CHECK (id >= {canaries.FOLDED}), ts timestamptz, ws watched[] DEFAULT '{{1}}', g int GENERATED ALWAYS AS (id + canary()) STORED"
+
+    def step(statements: str) -> None:
+        run_as("app", statements, first)
+        assert trouble(*servers) is None
+
+    if kind == "tiered":
+        run_as(
+            "app",
+            f"CREATE TABLE t ({columns}) PARTITION BY RANGE (ts); CREATE TABLE old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01')",
+            first,
+        )
+        run_as("app", "INSERT INTO t VALUES (1, '2020-06-01')", first)
+        first.execute("CALL coldfront.tier_table('t', hot_period => '30 days')")
+        Archiver(mesh.stack, tmp_path).run(f"{schema}.t")
+    else:
+        step(f"SET coldfront.real_tables = {kind == 'table'}; CREATE TABLE t ({columns}) USING iceberg; INSERT INTO t VALUES (1, '2020-06-01')")
+        step("SELECT coldfront.drain('t')")
+    step(f"ALTER TABLE t ADD more watched[] DEFAULT '{{1}}', ADD CHECK (g > {canaries.FOLDED})")
+    if kind != "view":
+        step(f"CREATE INDEX ON t ((id + {canaries.FOLDED})) WHERE id > canary(); CREATE POLICY p ON t USING ('{{1}}'::watched[] IS NOT NULL)")
+    step("ALTER TABLE t RENAME more TO less; ALTER TABLE t ALTER less SET DEFAULT '{2}'; GRANT SELECT ON t TO other")
+    second.execute("SET ROLE app")
+    wait_until("the row", lambda: second.execute("SELECT id, g FROM t").fetchall() == [(1, 2)])
+    second.execute("RESET ROLE")
+    first.execute("CALL coldfront.untier_table('t')" if kind == "tiered" else "DROP TABLE t")
+    wait_until("the removal", lambda: value(second, "SELECT to_regclass('t')") is None)
+    assert [report for server, start in zip(mesh.servers, starts, strict=True) for report in canaries.reports(server.log, start)] == []
+
+
 def test_a_failed_assertion_does_not_stop_the_replication(servers):
     first, second = servers
     run_as("app", UNPRIVILEGED, first)
@@ -146,9 +186,7 @@ def test_a_revoke_reaches_what_was_passed_on_at_another_server(servers, revoked,
     assert value(second, "SELECT ARRAY(SELECT r FROM unnest('{other,third}'::name[]) AS r WHERE has_table_privilege(r, 't', 'SELECT'))") == readers
 
 
-@pytest.mark.parametrize(
-    ("given", "taken"), [("GRANT SELECT ON t TO {}", "DROP OWNED BY {}"), ("ALTER TABLE t OWNER TO {}", "REASSIGN OWNED BY {} TO app")]
-)
+@pytest.mark.parametrize(("given", "taken"), [("GRANT SELECT ON t TO {}", "DROP OWNED BY {}"), ("ALTER TABLE t OWNER TO {}", "REASSIGN OWNED BY {} TO app")])
 def test_a_retired_role_loses_its_access_on_all_servers(servers, given, taken):
     first, second = servers
     role = f"retired{next(NUMBERS)}"

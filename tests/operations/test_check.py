@@ -169,7 +169,7 @@ def no_partitions(setup: Setup) -> None:
 
 
 def of_nothing(view: str) -> Break:
-    return sql(f"SELECT coldfront._unguarded('CREATE OR REPLACE VIEW {view} AS ' || coldfront._placeholder_query('{view}'))")
+    return sql(f"SELECT coldfront._unguarded(NULL, 'CREATE OR REPLACE VIEW {view} AS ' || coldfront._placeholder_query('{view}'))")
 
 
 BROKEN: dict[str, tuple[Break, str]] = {

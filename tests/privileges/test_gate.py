@@ -37,6 +37,8 @@ TABLES = {
     "partitions": f"CREATE TABLE t ({COLUMNS}) PARTITION BY RANGE (ts); {PARTITIONS}",
     "an expression as the key": f"""CREATE TABLE t ({COLUMNS.replace("PRIMARY KEY (id, ts),", "")}) PARTITION BY LIST ((id % (1 + canary())));
                                     CREATE TABLE t_0 PARTITION OF t FOR VALUES IN (0); CREATE TABLE t_1 PARTITION OF t DEFAULT""",
+    "view": f"""SET coldfront.real_tables = off;
+                CREATE TABLE t ({COLUMNS.replace("PRIMARY KEY (id, ts),", "")}, CHECK ({canaries.FOLDED} > 0)) USING iceberg""",
     "iceberg": f"CREATE TABLE t ({COLUMNS}) USING iceberg",
 }
 _numbers = itertools.count()
@@ -77,7 +79,7 @@ class Site:
             return describe(fails(db, statement, state))
 
     def create(self, kind: str) -> None:
-        self.run(TABLES[kind], ROWS, WATCH)
+        self.run(TABLES[kind], ROWS, *[WATCH] * (kind != "view"))
 
     def archive(self) -> None:
         self.archiver.run(f"{self.schema}.t")
@@ -117,7 +119,7 @@ def test_a_dry_run_on_a_temporary_table_gains_nothing(site: Site) -> None:
     )
 
 
-@pytest.mark.parametrize("kind", TABLES)
+@pytest.mark.parametrize("kind", [kind for kind in TABLES if kind != "view"])
 def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> None:
     is_tiered, count = kind != "iceberg", "SELECT count(*) FROM t"
     site.run(f"ALTER SYSTEM SET coldfront.first_pass_min_size = {0 if kind == 'first pass' else -1}", "SELECT pg_reload_conf()", user=None)
@@ -151,6 +153,53 @@ def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> Non
     site.run("CALL coldfront.untier_table('t')" if is_tiered else "ALTER TABLE t SET ACCESS METHOD heap")
     assert site.run(count) == left
     site.assert_quiet()
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "view"])
+def test_a_definition_is_copied_and_restored_as_its_owner(site: Site, kind: str) -> None:
+    site.create(kind)
+    site.run(f"ALTER TABLE t ADD ws watched[] DEFAULT '{{1}}', ADD g int GENERATED ALWAYS AS (id + {canaries.FOLDED}) STORED")
+    site.run("CREATE TABLE copied (LIKE t INCLUDING ALL) USING heap", "DROP TABLE t")
+    site.run(f"SELECT coldfront.undrop_table('{site.schema}', 't')", user=None)
+    site.run("ALTER TABLE t SET ACCESS METHOD iceberg")
+    assert site.run("SELECT count(*) FROM t WHERE g = id + 1") == 40
+    site.assert_quiet()
+
+
+ESCAPES = {
+    "DDL": ("ALTER SCHEMA {0} RENAME TO {0}_swapped", "cannot run ALTER SCHEMA within"),
+    "DDL through the gate": ("PERFORM coldfront._ddl(NULL, 'ALTER TABLE {0}.t RENAME TO u')", "cannot run ALTER TABLE within"),
+    "an entry point": ("PERFORM coldfront.forget_tiering('{0}.t')", "cannot start further maintenance"),
+}
+
+
+@pytest.mark.parametrize("escape", ESCAPES)
+@pytest.mark.parametrize("kind", ["rows", "partitions"])
+def test_an_owner_s_code_cannot_change_the_table_in_the_middle_of_a_step(site: Site, kind: str, escape: str) -> None:
+    statement, message = ESCAPES[escape]
+    site.run(TABLES[kind], ROWS, "CREATE FUNCTION act() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'; CREATE INDEX ON t ((id + act()))")
+    site.run(f"""CREATE FUNCTION escape() RETURNS int LANGUAGE plpgsql AS $$BEGIN {statement.format(site.schema)}; RETURN 1; END$$;
+                 CREATE OR REPLACE FUNCTION act() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN {site.schema}.escape(); END'""")
+    assert message in site.fails(DRY_RUN, DENIED)
+
+
+def test_an_inlined_function_finds_no_name_that_its_owner_cannot(site: Site) -> None:
+    site.run("CREATE SCHEMA closed; CREATE FUNCTION closed.secret(int) RETURNS int LANGUAGE plpgsql AS $$BEGIN RAISE 'revealed'; END$$", user=None)
+    site.run("CREATE FUNCTION f(int) RETURNS int LANGUAGE sql AS 'SELECT 1'; CREATE TABLE t (id int); INSERT INTO t VALUES (1)")
+    site.run("SET check_function_bodies = off; CREATE OR REPLACE FUNCTION f(int) RETURNS int LANGUAGE sql AS 'SELECT closed.secret($1)'")
+    assert "schema closed" in site.fails("SELECT coldfront._ddl('t'::regclass, 'ALTER TABLE t ADD CHECK (f(id) > 0)')", DENIED, None)
+
+
+def test_check_prints_the_grant_that_a_pass_lacks(site: Site) -> None:
+    site.run("CREATE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'", user="other")
+    site.run(TABLES["rows"], ROWS, "CREATE INDEX ON t ((id + f()))", TIER)
+    site.run("REVOKE EXECUTE ON FUNCTION f FROM PUBLIC", user="other")
+    assert "coldfront.check() prints the GRANT" in site.archiver.run(f"{site.schema}.t", code=1).stderr
+    remedies = "SELECT string_agg(remedy, ' ') FROM coldfront.check() WHERE part = 'privileges'"
+    assert site.run(remedies, user=None) == f"GRANT EXECUTE ON FUNCTION {site.schema}.f() TO app;"
+    site.run(site.run(remedies, user=None), user=None)
+    site.archive()
+    assert site.run(remedies, user=None) is None and site.run("SELECT lake_rows FROM coldfront.table_size('t')") == 30
 
 
 def test_an_owner_needs_no_privilege_on_its_schema_or_its_table(site: Site) -> None:
@@ -261,14 +310,28 @@ def test_other_tables_keep_their_forced_policies_while_a_key_is_checked(site: Si
     site.run("SELECT coldfront.drain('t')", "CREATE UNIQUE INDEX ON t (spy(id))")
 
 
-@pytest.mark.parametrize("query", ["PERFORM FROM {}.t", "EXECUTE 'CREATE TEMP TABLE copied AS TABLE {}.t'", "DELETE FROM {}.t"])
-def test_privileged_code_cannot_plan_a_user_s_table(site: Site, query: str) -> None:
+OUTSIDE = {
+    "PERFORM FROM {0}.t": "query {0}.t",
+    "EXECUTE 'CREATE TEMP TABLE copied AS TABLE {0}.t'": "query {0}.t",
+    "DELETE FROM {0}.t": "query {0}.t",
+    "COPY {0}.t TO '/dev/null'": "query {0}.t",
+    "EXECUTE 'EXECUTE cached'": "query {0}.t",
+    "ALTER TABLE {0}.t SET (fillfactor = 50)": "run ALTER TABLE outside the gate",
+    "ANALYZE {0}.t": "run ANALYZE outside the gate",
+    "PERFORM public.canary()": "call canary()",
+}
+
+
+@pytest.mark.parametrize("statement", OUTSIDE)
+def test_privileged_code_cannot_use_a_user_s_table(site: Site, statement: str) -> None:
     """The table belongs to a superuser, as do those of most tests. A user's function in the same schema is not privileged."""
     with site.connect(None) as db, db.transaction(force_rollback=True):
-        db.execute(f"""CREATE TABLE t (id int); CREATE FUNCTION coldfront._outside() RETURNS void LANGUAGE plpgsql
-                       SET search_path = pg_catalog, pg_temp AS $$BEGIN {query.format(site.schema)}; END$$""")
-        db.execute("SELECT coldfront._outside(); DROP TABLE IF EXISTS copied; DISCARD PLANS; ALTER EXTENSION coldfront ADD FUNCTION coldfront._outside()")
-        assert f"privileged code must not query {site.schema}.t" in describe(fails(db, "SELECT coldfront._outside()", DENIED))
+        db.execute(f"""CREATE TABLE t (id int); PREPARE cached AS TABLE {site.schema}.t; CREATE FUNCTION coldfront._outside() RETURNS void LANGUAGE plpgsql
+                       SET search_path = pg_catalog, pg_temp AS $$BEGIN {statement.format(site.schema)}; END$$""")
+        db.execute("SELECT coldfront._outside(); DROP TABLE IF EXISTS copied; ALTER EXTENSION coldfront ADD FUNCTION coldfront._outside()")
+        if "cached" not in statement:
+            db.execute("DISCARD PLANS")
+        assert f"privileged code must not {OUTSIDE[statement].format(site.schema)}" in describe(fails(db, "SELECT coldfront._outside()", DENIED))
 
 
 def test_an_event_trigger_keeps_its_privileges_during_privileged_ddl(site: Site) -> None:

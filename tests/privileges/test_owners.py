@@ -131,7 +131,7 @@ def test_another_role_neither_sees_nor_changes_the_tiering(bare, schema, db):
             fails(other, statement, DENIED)
         fails(other, "SELECT coldfront.drain(NULL)", "42809")
         assert shown(other) == [0, 0, 0, 0]
-    fails(db, "SELECT coldfront._run_confined('t', 'SELECT')", DENIED)
+    fails(db, "SELECT coldfront._unguarded('t'::regclass, 'SELECT')", DENIED)
     fails(db, "CALL coldfront.tier_table('t', method => 'none')", "22023")
     assert value(db, "SELECT current_user") == "app"
 
@@ -172,7 +172,7 @@ def test_the_owner_s_code_runs_as_the_owner(bare, schema, db, superuser, method,
 def test_the_capture_of_changes_runs_none_of_the_owner_s_code(bare, schema, db, superuser):
     create(db, "partitions")
     db.execute(f"{OWN_CODE}; {TIER}")
-    for step in "_work_on", "_tier_prepare", "_tier_convert":
+    for step in "_tier_prepare", "_tier_convert":
         superuser.execute(f"SELECT coldfront.{step}('{schema}', 't')")
     attempt = value(superuser, f"SELECT coldfront._attempt_open('{schema}', 't', coldfront._next_cutoff('{schema}', 't'))")
     superuser.execute(f"SELECT coldfront._attempt_watch({attempt}, 't_old'::regclass)")
@@ -199,14 +199,12 @@ def test_an_index_on_an_inlined_function_still_matches(bare, schema, db):
         assert fresh.execute("INSERT INTO t VALUES (1, now()) ON CONFLICT (twice(id)) DO NOTHING").rowcount == 0
 
 
-def test_privileged_steps_refuse_code_that_needs_no_function(db, superuser, schema):
+def test_the_session_of_a_program_refuses_a_user_s_code(db, superuser, schema):
     create(db, "rows")
-    db.execute("CREATE DOMAIN d AS int CHECK (query_to_xml('SELECT', true, true, '') IS NOT NULL); CREATE VIEW v AS SELECT 1")
+    db.execute("CREATE VIEW v AS SELECT 1; CREATE FUNCTION who() RETURNS name RETURN current_user; ALTER FUNCTION who SET role = other")
     superuser.execute(f"SELECT coldfront._work_on('{schema}', 't')")
-    assert "calls query_to_xml()" in describe(fails(superuser, "SELECT '{1}'::d[]", DENIED))
-    assert "is not a table" in describe(fails(superuser, "TABLE v", DENIED))
-    db.execute("CREATE FUNCTION who() RETURNS name RETURN current_user; ALTER FUNCTION who SET role = other")
-    assert value(superuser, "SELECT who()") == "app"
+    for statement in "TABLE v", "SELECT who()", "COPY t FROM '/dev/null'", "COPY t TO '/dev/null'", "CREATE INDEX ON t (ts)":
+        assert "privileged code must not" in describe(fails(superuser, statement, DENIED))
 
 
 @pytest.mark.parametrize("method", METHODS)
@@ -430,7 +428,8 @@ def test_the_domain_of_a_list_key_is_checked_as_the_owner(bare, schema, db, supe
     Archiver(bare, tmp_path).run(f"{schema}.t")
     assert db.execute("INSERT INTO t VALUES ('b', now())").rowcount == 1
     superuser.execute(f"INSERT INTO regions VALUES ('c'); REVOKE CREATE ON SCHEMA {schema} FROM app")
-    assert "checks of the partition key" in Archiver(bare, tmp_path).run(f"{schema}.t", code=None).stderr
+    Archiver(bare, tmp_path).run(f"{schema}.t")
+    assert db.execute("INSERT INTO t VALUES ('c', now())").rowcount == 1
 
 
 def test_untiering_follows_a_table_that_is_renamed_while_it_waits(bare, schema, db, superuser):

@@ -284,7 +284,7 @@ def test_undrop_refuses_changed_dependencies_and_runs_no_code_of_the_owner(bare:
                 EXECUTE FUNCTION suppress_redundant_updates_trigger();
             ALTER FUNCTION who OWNER TO CURRENT_USER;
             CREATE TABLE computed (a int, b bool GENERATED ALWAYS AS (who(1)) STORED) USING iceberg;
-            ALTER FUNCTION who OWNER TO maker""")
+            ALTER FUNCTION who OWNER TO maker; ALTER TABLE literal OWNER TO maker; ALTER TABLE computed OWNER TO maker""")
         messages = []
         db.add_notice_handler(lambda notice: messages.append(notice.message_primary))
         db.execute("DROP TABLE typed, literal, computed")
@@ -300,15 +300,10 @@ def test_undrop_refuses_changed_dependencies_and_runs_no_code_of_the_owner(bare:
             "CREATE OR REPLACE FUNCTION who(int) RETURNS bool RETURN false",
         ):
             assert "has changed" in str(fails(db, f"SET ROLE maker; {change}; RESET ROLE; {undrop('typed')}", "55000"))
-        for table in "literal", "computed":
-            assert "another role's code" in str(fails(db, undrop(table), "55000"))
         db.execute("ALTER TYPE label ADD VALUE '0' BEFORE '1'")
-        db.execute(undrop("typed"))
-        assert f"runs as {db.info.user}" not in messages
+        db.execute("; ".join(map(undrop, ["typed", "literal", "computed"])))
+        assert "runs as maker" in messages and f"runs as {db.info.user}" not in messages
         assert db.execute("SELECT typed::text FROM typed").fetchall() == [("({1},1.55,t)",)]
-        db.execute("ALTER DOMAIN amount OWNER TO CURRENT_USER; ALTER FUNCTION who OWNER TO CURRENT_USER")
-        db.execute(f"{undrop('literal')}; {undrop('computed')}")
-        assert f"runs as {db.info.user}" in messages
 
 
 def test_recovery_undoes_a_drop(server, db, catalog) -> None:

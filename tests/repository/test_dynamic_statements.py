@@ -14,11 +14,18 @@ from stack import REPO
 EXTENSION = REPO / "extension"
 LISTED = Path(__file__).with_name("outside_the_gate.txt")
 PATTERNS = {
-    ".sql": r"(?<!GRANT )(?<!REVOKE )(?<!')\bEXECUTE\b(?! (?:FUNCTION|PROCEDURE)\b)|coldfront\._unguarded\((?!p_statement text)",
+    ".sql": r"(?<!GRANT )(?<!REVOKE )(?<!')\bEXECUTE\b(?! (?:FUNCTION|PROCEDURE)\b)",
     # The first argument is neither a literal nor a constant.
     ".rs": r"(?:\bSpi::(?:run|get_)\w*|\bclient\.(?:select|update|open_cursor)|\blatest_value)(?:::<[^(]*>)?\((?!\s*(?:\"|include_str!|[A-Z_]+[,)]))"
     r"|\bSPI_(?:execute|prepare)\w*\(",
 }
+# PostgreSQL's functions that evaluate parts of a table's definition, or of any expression that they are given.
+EVALUATING = (
+    r"\b(?:ExecOpenIndices|BuildIndexInfo|RelationGetPartition(?:Key|Desc|Qual)|RelationGetIndex(?:Expressions|Predicate)|ExecPrepare\w+"
+    r"|expression_planner|eval_const_expressions|evaluate_expr|ExecConstraints|ExecPartitionCheck)\("
+)
+# The other files fold the expressions of a statement that the server's hooks have checked.
+MAY_EVALUATE = {"pg/gate/token.rs", "ddl/copy_cold.rs", "pg/tree/expression.rs", "pushdown/raw_calls.rs", "pushdown/table_functions.rs"}
 
 
 def count(text: str, suffix: str) -> int:
@@ -36,12 +43,17 @@ def test_the_list_only_shrinks():
     assert found() == listed, "run a new statement through the gate, and lower the number of a file that has lost one"
 
 
+def test_rust_needs_the_gate_s_token_to_evaluate_a_definition():
+    sources = EXTENSION / "src"
+    assert {str(path.relative_to(sources)) for path in sources.rglob("*.rs") if re.search(EVALUATING, path.read_text())} == MAY_EVALUATE
+
+
 @pytest.mark.parametrize(
     ("suffix", "inside", "outside"),
     [
         (".sql", "PERFORM coldfront._as_owner(t, format('TABLE %s', t));", "EXECUTE format('TABLE %s', t);"),
         (".sql", "GRANT EXECUTE ON FUNCTION f TO PUBLIC;", "RETURN QUERY EXECUTE v_query;"),
-        (".sql", "CREATE TRIGGER t AFTER INSERT ON t EXECUTE FUNCTION f();", "PERFORM coldfront._unguarded(v_statement);"),
+        (".sql", "CREATE TRIGGER t AFTER INSERT ON t EXECUTE FUNCTION f();", "EXECUTE v_statement;"),
         (".rs", "gate::run(&[table], &query, &[], read)", "Spi::get_one::<i64>(&query)"),
         (".rs", 'Spi::run(\n    "SELECT coldfront.drain($1)")', 'Spi::run(\n    &format!("TABLE {name}"))'),
         (".rs", "client.select(DUE_TABLES, None, &[])", "client.select(query, None, &[])"),

@@ -89,7 +89,7 @@ def test_modules_import_only_from_lower_layers(crate):
     [
         ("engine/added.rs", "use crate::txn;", "txn"),
         ("engine/added.rs", "pub use crate::{pg::{self, node as n}, txn::{a, b},};", "txn"),
-        ("engine/added.rs", "fn f() { g('\"', \"s3://b\", crate::txn::f::<u8>()); }", "txn"),
+        ("engine/added.rs", 'fn f() { g(\'"\', "s3://b", crate::txn::f::<u8>()); }', "txn"),
         ("engine/added.rs", "use super::super::txn;", "txn"),
         ("engine/added/mod.rs", "use super::{session, super::txn};", "txn"),
         ("engine/added.rs", "mod inner { use super::super::session; } use super::super::txn;", "txn"),

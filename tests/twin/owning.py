@@ -29,9 +29,7 @@ def hand_over(mode: Heap, admin: Session, script: Script) -> None:
     mode.must(admin, f"SET ROLE {ROLE}; SET search_path = public")
     for table in script.tables:
         name = f"{mode.schema}.{table.name}"
-        # A view takes no index, and no constraint with a domain.
-        is_view = kinds[table.name] == "v"
-        expression = "canary()" if is_view else f"canary() + {canaries.FOLDED}"
+        expression = f"canary() + {canaries.FOLDED}"
         mode.must(admin, f"ALTER TABLE {name} ADD CONSTRAINT canary CHECK ({expression} > 0)")
-        if not is_view:
+        if kinds[table.name] != "v":
             mode.must(admin, f"CREATE INDEX {table.name}_canary ON {name} (({expression}))")

@@ -20,7 +20,8 @@ const SESSION_SETTINGS: &str = "SET default_transaction_isolation = 'read commit
                         'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')";
 
 /// The hint for missing privileges.
-const PRIVILEGES_HINT: &str = "as a superuser, run SELECT coldfront.grant_maintenance('role') for this program's role";
+const PRIVILEGES_HINT: &str = "as a superuser, run SELECT coldfront.grant_maintenance('role') for this program's role; \
+                      if the table's owner lacks the privilege, coldfront.check() prints the GRANT";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 const LOCK_HINT: &str = "another transaction is holding a lock: look for transactions that are idle in pg_stat_activity or listed in \
                       pg_prepared_xacts";
@@ -36,14 +37,19 @@ pub async fn open(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgC
             .await
             .map_err(|error| unreachable(options, &error))?;
     match installed {
-        Some(version) if version == env!("CARGO_PKG_VERSION") => Ok(connection),
+        Some(version) if version == env!("CARGO_PKG_VERSION") => {
+            // The server then refuses any statement of this program that would run a user's code with its privileges.
+            let enter = sqlx::query("SELECT coldfront._enter_own_session()").execute(&mut connection).await;
+            enter.map_err(|error| unreachable(options, &error))?;
+            Ok(connection)
+        }
         Some(version) => Err(ProgramError::OtherVersion { database: target(options), version }),
         None => Err(ProgramError::NoExtension(target(options))),
     }
 }
 
 /// Opens a session with the lock timeout `lock_wait`. It ends soon after this program exits, even during a statement.
-pub async fn connect(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgConnection, ProgramError> {
+async fn connect(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgConnection, ProgramError> {
     // Zero would disable the timeout.
     let lock_ms = lock_wait.as_millis().clamp(1, i32::MAX as u128);
     let begin = async {

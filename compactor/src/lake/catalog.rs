@@ -37,7 +37,7 @@ pub(super) struct CatalogSession {
 
 impl CatalogSession {
     pub(super) async fn connect(&self) -> Result<PgConnection, ProgramError> {
-        database::connect(&self.options, LOCK_WAIT).await
+        database::open(&self.options, LOCK_WAIT).await
     }
 
     /// Returns the session, opening it if necessary.

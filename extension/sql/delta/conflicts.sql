@@ -93,7 +93,7 @@ BEGIN
         v_query := format($q$
             WITH moved AS (SELECT * FROM %1$s WHERE abs(%2$I) = ANY (%3$L::bigint[])),
                  found AS (SELECT r.*
-                             FROM unnest($1) AS j,
+                             FROM unnest(%10$L::jsonb[]) AS j,
                                   jsonb_to_record(j) AS r (filename text, file_row_number bigint, content jsonb))
             SELECT CASE WHEN m.%2$I < 0 THEN 'DELETE' ELSE 'UPDATE' END AS %6$I,
                    jsonb_build_object('file', m.%4$I, 'position', m.%5$I) AS %7$I, found.content AS %8$I%9$s
@@ -102,15 +102,15 @@ BEGIN
             coldfront._unused_column(v_foreign, 'coldfront_operation'),
             coldfront._unused_column(v_foreign, 'coldfront_location'), v_old_row,
             (SELECT string_agg(format(', m.%I', name), '' ORDER BY "position")
-               FROM coldfront._delta_columns(v_delta, 3)));
-        EXECUTE format('CREATE TABLE %s USING heap AS %s WITH NO DATA', v_aside, v_query) USING v_found;
+               FROM coldfront._delta_columns(v_delta, 3)), v_found);
+        PERFORM coldfront._ddl(p_relation,
+                               format('CREATE TABLE %s USING heap AS %s WITH NO DATA', v_aside, v_query));
         PERFORM coldfront._protect_copy(coldfront._view_of(v_entry), v_aside::regclass);
-        PERFORM coldfront._as_owner_with(v_foreign, v_aside::regclass, format('INSERT INTO %s %s', v_aside, v_query),
-                                         v_found);
+        PERFORM coldfront._as_owner_with(v_foreign, v_aside::regclass, format('INSERT INTO %s %s', v_aside, v_query));
         PERFORM coldfront._as_owner(v_foreign, format('DELETE FROM %s WHERE abs(%I) = ANY ($1)', v_delta, v_names[1]),
                                     v_conflicts);
         IF v_table IS NOT NULL THEN
-            EXECUTE format('DROP TABLE %s', v_delta);
+            PERFORM coldfront._ddl(p_relation, format('DROP TABLE %s', v_delta));
         END IF;
         v_unknown := coldfront._count_as_owner(v_aside::regclass, format('%s WHERE %I IS NULL', v_aside, v_old_row));
         RAISE WARNING 'coldfront: % committed changes of % were moved to % and are no longer in effect',

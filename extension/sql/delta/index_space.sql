@@ -32,7 +32,8 @@ DECLARE
 BEGIN
     FOR v_attempt IN 1..10 LOOP
         BEGIN
-            PERFORM coldfront._unguarded(format('LOCK TABLE ONLY %s IN ACCESS EXCLUSIVE MODE NOWAIT', oid::regclass))
+            PERFORM coldfront._unguarded(p_table,
+                                         format('LOCK TABLE ONLY %s IN ACCESS EXCLUSIVE MODE NOWAIT', oid::regclass))
                FROM pg_class WHERE oid = p_table AND pg_relation_size(p_table) = 0;
             EXIT WHEN NOT FOUND;
             -- Rows may have arrived since VACUUM. Without the guard, the indexes of the cold rows are kept.
@@ -40,7 +41,7 @@ BEGIN
                                      FROM pg_index
                                     WHERE indrelid = p_table AND indexrelid = ANY (v_indexes) AND indisvalid
                                       AND pg_relation_size(p_table) = 0 LOOP
-                PERFORM coldfront._unguarded(format('REINDEX INDEX %s', v_index));
+                PERFORM coldfront._unguarded(p_table, format('REINDEX INDEX %s', v_index));
                 PERFORM coldfront._keep_computed_keys(v_index, v_file, pg_relation_filenode(v_index));
             END LOOP;
             RETURN;

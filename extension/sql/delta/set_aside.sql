@@ -1,6 +1,6 @@
 -- Moves undrained rows of a real table to an ordinary table. See set_aside_conflicts() and take_over().
 
-CREATE OR REPLACE FUNCTION coldfront._on_heap_part(p_table oid, p_statement text, p_runs_code boolean) RETURNS void
+CREATE OR REPLACE FUNCTION coldfront._on_heap_part(p_table oid, p_statement text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_on_heap_part_wrapper';
 
 CREATE OR REPLACE FUNCTION coldfront._heap_part_rows(p_table oid)
@@ -57,9 +57,9 @@ BEGIN
           LEFT JOIN ONLY %s AS t ON t.ctid = r.at$q$,
         coldfront._unused_column(p_table, 'rowid'), coldfront._unused_column(p_table, 'filename'),
         coldfront._unused_column(p_table, 'file_row_number'), v_delta, p_numbers, v_numbers, v_rows, p_table);
-    EXECUTE format('CREATE TABLE %s USING heap AS %s WITH NO DATA', v_taken, v_query);
+    PERFORM coldfront._ddl(p_table, format('CREATE TABLE %s USING heap AS %s WITH NO DATA', v_taken, v_query));
     PERFORM coldfront._on_heap_part(p_table, format('SELECT coldfront._as_owner(%s, %L)', p_table::oid,
-                                                    format('INSERT INTO %s %s', v_taken, v_query)), false);
+                                                    format('INSERT INTO %s %s', v_taken, v_query)));
     PERFORM coldfront._remove_heap_part_rows(p_table, v_rows);
     PERFORM coldfront._as_owner(
         v_delta, format('DELETE FROM %s USING unnest($1) AS wanted WHERE wanted = abs(rowid)', v_delta), p_numbers);

@@ -61,7 +61,8 @@ CREATE OR REPLACE FUNCTION coldfront._forget_plans(p_foreign_table oid) RETURNS 
 CREATE OR REPLACE FUNCTION coldfront._mark_write_path(p_foreign_table name, p_path text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (%s)', coldfront._cold_name(p_foreign_table),
+    PERFORM coldfront._unguarded(NULL,
+                                 format('ALTER FOREIGN TABLE %s OPTIONS (%s)', coldfront._cold_name(p_foreign_table),
                                         CASE p_path WHEN 'lake' THEN $o$ADD write_path 'lake'$o$
                                                     ELSE 'DROP write_path' END));
 END
@@ -111,9 +112,9 @@ BEGIN
         RETURN;
     END IF;
     IF p_purge THEN
-        EXECUTE format('TRUNCATE coldfront_delta.%I', p_foreign_table);
+        PERFORM coldfront._ddl(NULL, format('TRUNCATE coldfront_delta.%I', p_foreign_table));
     END IF;
-    EXECUTE format('DROP TABLE coldfront_delta.%I', p_foreign_table);
+    PERFORM coldfront._ddl(NULL, format('DROP TABLE coldfront_delta.%I', p_foreign_table));
 END
 $$;
 

@@ -61,11 +61,13 @@ GRANT SELECT ON coldfront.tiering_progress, coldfront.stat_relations, coldfront.
     TO PUBLIC;
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
+-- Each session of a program calls this, whatever its role. It only adds checks.
+GRANT EXECUTE ON FUNCTION coldfront._enter_own_session TO PUBLIC;
 -- The statements of the gate call this.
 GRANT EXECUTE ON FUNCTION coldfront._row_hash TO PUBLIC;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
 GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index,
-    coldfront._index_statement, coldfront._expression_text, coldfront._expression_at TO PUBLIC;
+    coldfront._index_statement, coldfront._expression_text, coldfront._expression_at, coldfront._ddl TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -77,9 +79,9 @@ BEGIN
                           coalesce(l.table_name, v.table_name) AS table_name
                      FROM coldfront.tiered_views AS v, coldfront._row_lifecycle(coldfront._view_of(v)) AS l
                     ORDER BY 1, 2 LOOP
-        EXECUTE format('GRANT USAGE ON SCHEMA %I TO %I', v_entry.schema_name, p_role);
-        EXECUTE format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I',
-                       v_entry.schema_name, v_entry.table_name, p_role);
+        PERFORM coldfront._ddl(NULL, format('GRANT USAGE ON SCHEMA %I TO %I', v_entry.schema_name, p_role));
+        PERFORM coldfront._ddl(NULL, format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I',
+                                            v_entry.schema_name, v_entry.table_name, p_role));
     END LOOP;
 END
 $$;
@@ -133,7 +135,6 @@ GRANT EXECUTE ON FUNCTION coldfront.table_watermark(regclass), coldfront.at_leas
 REVOKE EXECUTE ON FUNCTION coldfront._loopback(text), coldfront._remote(text, text), coldfront.mesh_join(text, text),
     coldfront.mesh_leave(text), coldfront.mesh_join_all(text, text, text, text), coldfront._start_mesh_repair(),
     coldfront._hasten_apply_worker(oid) FROM coldfront_admin;
-REVOKE EXECUTE ON FUNCTION coldfront._query_for_role FROM coldfront_admin;
 -- These act on the files of all databases.
 REVOKE EXECUTE ON FUNCTION coldfront.purge_unused_files(), coldfront._sweep_warehouse() FROM coldfront_admin;
 REVOKE ALL ON PROCEDURE coldfront._release(text, bigint) FROM PUBLIC;

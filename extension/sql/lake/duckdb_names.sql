@@ -28,7 +28,7 @@ DECLARE
                          (SELECT min(' (typed rows)') FROM coldfront._row_functions() WHERE is_public AND is_typed));
 BEGIN
     IF v_new <> coalesce(v_old, '') THEN
-        EXECUTE format('COMMENT ON EXTENSION coldfront IS %L', v_new);
+        PERFORM coldfront._ddl(NULL, format('COMMENT ON EXTENSION coldfront IS %L', v_new));
     END IF;
 END
 $$;
@@ -57,13 +57,15 @@ BEGIN
                                  CASE WHEN g.is_grantable THEN 'WITH GRANT OPTION' END), '; ')
           INTO v_grants
           FROM pg_proc AS p, aclexplode(p.proacl) AS g WHERE p.oid = to_regprocedure(v.public_name || '(text)');
-        EXECUTE coalesce(v_grants, '');
+        PERFORM coldfront._ddl(NULL, coalesce(v_grants, ''));
         IF v.present_name IS NOT NULL THEN
-            EXECUTE format('ALTER FUNCTION %s(text) SET SCHEMA duckdb; ALTER FUNCTION duckdb.%I(text) RENAME TO %I',
-                           v.public_name, v_name[2], v.present_name);
+            PERFORM coldfront._ddl(NULL,
+                format('ALTER FUNCTION %s(text) SET SCHEMA duckdb; ALTER FUNCTION duckdb.%I(text) RENAME TO %I',
+                       v.public_name, v_name[2], v.present_name));
         END IF;
-        EXECUTE format('ALTER FUNCTION duckdb.%I(text) RENAME TO %I; ALTER FUNCTION duckdb.%2$I(text) SET SCHEMA %I',
-                       v.own_name, v_name[2], v_name[1]);
+        PERFORM coldfront._ddl(NULL,
+            format('ALTER FUNCTION duckdb.%I(text) RENAME TO %I; ALTER FUNCTION duckdb.%2$I(text) SET SCHEMA %I',
+                   v.own_name, v_name[2], v_name[1]));
     END LOOP;
     PERFORM coldfront._mark_typed_rows();
 END

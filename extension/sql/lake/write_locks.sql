@@ -111,7 +111,7 @@ BEGIN
         PERFORM set_config('lock_timeout', (setting::integer + 2000)::text, true)
            FROM pg_settings
           WHERE name = 'deadlock_timeout';
-        EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', p_root);
+        PERFORM coldfront._ddl(p_root, format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', p_root));
         PERFORM set_config('lock_timeout', v_lock_timeout, true);
     END IF;
 END

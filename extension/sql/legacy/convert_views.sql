@@ -17,8 +17,8 @@ BEGIN
                                ELSE '_add_base_table' END AS function
                      FROM coldfront._views_left() AS v LOOP
         BEGIN
-            PERFORM coldfront._unguarded(pg_catalog.format('SELECT coldfront.%s(%s)',
-                                                           v_entry.function, v_entry.view::oid));
+            PERFORM coldfront._unguarded(
+                v_entry.view, pg_catalog.format('SELECT coldfront.%s(%s)', v_entry.function, v_entry.view::oid));
         EXCEPTION WHEN OTHERS THEN
             RAISE WARNING 'coldfront: could not convert the view %', v_entry.view
                 USING DETAIL = SQLERRM,

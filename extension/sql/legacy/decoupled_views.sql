@@ -31,7 +31,8 @@ CREATE OR REPLACE FUNCTION coldfront._replace_delta(p_entry coldfront.tiered_vie
 DECLARE
     v_former regclass := coldfront._delta(p_entry.foreign_table);
 BEGIN
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_former, 'coldfront_' || v_former::oid))
+    PERFORM coldfront._unguarded(p_table,
+                                 format('ALTER TABLE %s RENAME TO %I', v_former, 'coldfront_' || v_former::oid))
       WHERE v_former IS NOT NULL;
     PERFORM coldfront._create_stubs(p_table);
     IF v_former IS NULL THEN
@@ -40,7 +41,7 @@ BEGIN
         PERFORM coldfront._adopt_delta(p_table, v_former);
         PERFORM setval(pg_get_serial_sequence(coldfront._delta(p_entry.foreign_table)::text, 'rowid'), last)
            FROM pg_sequence_last_value(pg_get_serial_sequence(v_former::text, 'rowid')) AS last WHERE last IS NOT NULL;
-        PERFORM coldfront._unguarded(format('DROP TABLE %s', v_former));
+        PERFORM coldfront._unguarded(p_table, format('DROP TABLE %s', v_former));
         -- An older snapshot would not see the undrained rows.
         PERFORM coldfront._note_cutover(p_entry.iceberg_table, pg_current_xact_id()::xid::text::bigint);
     END IF;
@@ -79,39 +80,41 @@ BEGIN
     PERFORM coldfront._lock_relation(v_table);
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, v_table)
       WHERE coldfront._delta(v_entry.foreign_table) IS NOT NULL;
-    EXECUTE format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_base', v_table);
+    PERFORM coldfront._ddl(p_view, format('ALTER FOREIGN TABLE %s SET SCHEMA coldfront_base', v_table));
     -- Writes that name the foreign table are redirected only if its columns have the same numbers.
-    EXECUTE (SELECT format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront %s; %s', v_name,
-                           string_agg(
-                               CASE WHEN attisdropped THEN format('%I integer', attname)
-                                    ELSE format('%I %s %s %s', attname, coldfront._declared_type(v_table, attname),
-                                                coldfront._options_clause(attfdwoptions),
-                                                coldfront._collate(atttypid, attcollation)) END, ', ' ORDER BY attnum),
-                           (SELECT coldfront._options_clause(ftoptions) FROM pg_foreign_table WHERE ftrelid = v_table),
-                           string_agg(format('ALTER FOREIGN TABLE %s DROP %I;', v_name, attname), ' ')
-                               FILTER (WHERE attisdropped))
-               FROM pg_attribute
-              WHERE attrelid = v_table AND attnum > 0);
+    PERFORM coldfront._ddl(p_view,
+        (SELECT format('CREATE FOREIGN TABLE %s (%s) SERVER coldfront %s; %s', v_name,
+                       string_agg(
+                           CASE WHEN attisdropped THEN format('%I integer', attname)
+                                ELSE format('%I %s %s %s', attname, coldfront._declared_type(v_table, attname),
+                                            coldfront._options_clause(attfdwoptions),
+                                            coldfront._collate(atttypid, attcollation)) END, ', ' ORDER BY attnum),
+                       (SELECT coldfront._options_clause(ftoptions) FROM pg_foreign_table WHERE ftrelid = v_table),
+                       string_agg(format('ALTER FOREIGN TABLE %s DROP %I;', v_name, attname), ' ')
+                           FILTER (WHERE attisdropped))
+           FROM pg_attribute
+          WHERE attrelid = v_table AND attnum > 0));
     v_cold := v_name;
     PERFORM coldfront._copy_properties(v_table, v_cold), coldfront._copy_statistics_settings(v_table, v_cold);
-    EXECUTE format('COMMENT ON FOREIGN TABLE %s IS NULL', v_table);
+    PERFORM coldfront._ddl(p_view, format('COMMENT ON FOREIGN TABLE %s IS NULL', v_table));
     UPDATE pg_statistic SET starelid = v_cold WHERE starelid = v_table;
     UPDATE pg_class AS c SET (relpages, reltuples) = (t.relpages, t.reltuples)
       FROM pg_class AS t
      WHERE (c.oid, t.oid) = (v_cold, v_table);
 
-    EXECUTE format('CREATE TABLE %s () USING heap', v_model);
+    PERFORM coldfront._ddl(p_view, format('CREATE TABLE %s () USING heap', v_model));
     DELETE FROM pg_foreign_table WHERE ftrelid = v_table;
     DELETE FROM pg_depend
      WHERE (classid, objid, refclassid) = ('pg_class'::regclass, v_table, 'pg_foreign_server'::regclass);
     UPDATE pg_attribute SET attfdwoptions = NULL WHERE attrelid = v_table AND attfdwoptions IS NOT NULL;
     PERFORM coldfront._take_storage(v_table, v_model::regclass);
     -- A publication of all tables needs a replica identity.
-    EXECUTE format('ALTER TABLE %s REPLICA IDENTITY FULL, SET ACCESS METHOD iceberg; DROP VIEW %s', v_table, v_model);
+    PERFORM coldfront._ddl(p_view,
+        format('ALTER TABLE %s REPLICA IDENTITY FULL, SET ACCESS METHOD iceberg; DROP VIEW %s', v_table, v_model));
     PERFORM coldfront._set_has_cold_rows(v_table);
     IF NOT EXISTS (SELECT FROM coldfront._columns(p_view)) THEN
         PERFORM coldfront._allow_empty_rows(p_view, v_table);
-        EXECUTE format('ALTER TABLE %s DROP %I', v_table, coldfront._filler_column());
+        PERFORM coldfront._ddl(p_view, format('ALTER TABLE %s DROP %I', v_table, coldfront._filler_column()));
     END IF;
     PERFORM coldfront._replace_delta(v_entry, v_table), coldfront._leave_extension(v_cold);
     PERFORM coldfront._warn_of_publications(NULL, p_view) WHERE EXISTS (SELECT FROM pg_publication WHERE puballtables);
@@ -125,7 +128,8 @@ BEGIN
         PERFORM coldfront._for_owner(coldfront._view_of(p_entry), '_add_base_table')
           WHERE coldfront._heap_part(p_entry.foreign_table) IS NULL;
     ELSIF p_entry.foreign_table IN (SELECT foreign_table FROM coldfront._tiered_views_left()) THEN
-        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg', coldfront._view_of(p_entry));
+        PERFORM coldfront._ddl(coldfront._view_of(p_entry),
+                               format('ALTER TABLE %s SET ACCESS METHOD iceberg', coldfront._view_of(p_entry)));
     END IF;
 END
 $$;

@@ -20,7 +20,7 @@ $$;
 -- Drops those triggers, except on the tables to which a remaining view refers.
 CREATE OR REPLACE FUNCTION coldfront._drop_former_triggers() RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass))
+    SELECT coldfront._unguarded(tgrelid, format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass))
       FROM pg_trigger JOIN pg_proc AS f ON f.oid = tgfoid
      WHERE f.pronamespace = 'coldfront'::regnamespace AND f.prosrc = 'coldfront_need_parents'
        AND NOT EXISTS (SELECT FROM coldfront._tiered_views_left() AS v, pg_constraint
@@ -73,8 +73,8 @@ BEGIN
          WHERE attrelid IN (p_hot, p_table) AND attname = v_item.attname;
         -- A partition inherits the identity only as of PostgreSQL 17.
         IF v_item.attidentity <> '' AND current_setting('server_version_num')::integer < 170000 THEN
-            EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT nextval(%L)',
-                           p_hot, v_item.attname, v_item.sequence);
+            PERFORM coldfront._ddl(p_hot, format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT nextval(%L)',
+                                                 p_hot, v_item.attname, v_item.sequence));
         END IF;
     END LOOP;
 END
@@ -91,19 +91,19 @@ DECLARE
     v_cutoff text;
     v_links  pg_inherits[];
 BEGIN
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_hot);
+    PERFORM coldfront._ddl(v_hot, format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_hot));
     SELECT cutoff INTO STRICT v_cutoff FROM coldfront.archive_watermark
      WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
     PERFORM coldfront._set_stranded_rows_aside(v_entry, v_hot);
-    EXECUTE format(
+    PERFORM coldfront._ddl(v_hot, format(
         'CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) PARTITION BY RANGE (%I)',
-        coldfront._cold_name(p_scratch), v_hot, v_key);
+        coldfront._cold_name(p_scratch), v_hot, v_key));
     v_model := coldfront._cold_name(p_scratch);
     DELETE FROM pg_partitioned_table WHERE partrelid = v_model;
     PERFORM coldfront._view_to_heap(p_view, v_model);
     PERFORM coldfront._set_partition_key(p_view, v_key, NULL);
-    EXECUTE format('DROP VIEW %s', v_model);
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s ALTER %I SET NOT NULL', p_view, name))
+    PERFORM coldfront._ddl(v_hot, format('DROP VIEW %s', v_model));
+    PERFORM coldfront._unguarded(v_hot, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_view, name))
        FROM coldfront._columns(v_hot)
       WHERE not_null;
     PERFORM coldfront._copy_not_null_names(v_hot, p_view), coldfront._lift_sequences(v_hot, p_view),

@@ -164,7 +164,7 @@ BEGIN
                     UNION
                    SELECT coldfront._foreign_table(v.foreign_table) FROM coldfront._erased_entries(p_table) AS v
                     ORDER BY 1 LOOP
-        EXECUTE format('ANALYZE %s', v_table);
+        PERFORM coldfront._ddl(v_table, format('ANALYZE %s', v_table));
     END LOOP;
     PERFORM coldfront._remove_older_statistics(v_tables);
 END

@@ -53,14 +53,15 @@ BEGIN
                          'or run the archiver and the compactor as a superuser.';
     END LOOP;
     EXECUTE format('GRANT coldfront_admin, pg_read_all_settings TO %I WITH INHERIT TRUE', p_role);
-    EXECUTE format('GRANT SELECT ON coldfront.storage_secret TO %I', p_role);
+    PERFORM coldfront._ddl(NULL, format('GRANT SELECT ON coldfront.storage_secret TO %I', p_role));
     -- The archiver creates and drops partitions on behalf of their owners.
     FOR v_owner IN SELECT DISTINCT schema_name, owner FROM coldfront._managed_relations(p_tables) LOOP
         IF NOT pg_has_role(p_role, v_owner.owner, 'USAGE') OR NOT pg_has_role(p_role, v_owner.owner, 'SET') THEN
             EXECUTE format('GRANT %I TO %I WITH INHERIT TRUE, SET TRUE', v_owner.owner, p_role);
         END IF;
         IF NOT coldfront._may_create(v_owner.owner, v_owner.schema_name) THEN
-            EXECUTE format('GRANT USAGE, CREATE ON SCHEMA %I TO %I', v_owner.schema_name, v_owner.owner);
+            PERFORM coldfront._ddl(NULL,
+                format('GRANT USAGE, CREATE ON SCHEMA %I TO %I', v_owner.schema_name, v_owner.owner));
         END IF;
     END LOOP;
 END

@@ -131,7 +131,7 @@ BEGIN
         v_rows := coalesce(v_now.summarized_rows, (SELECT lake_rows FROM coldfront.table_size(v_now.named)));
         v_now.is_due := v_now.is_due OR abs(v_rows - coalesce(v_state.cold_rows, 0)) > v_now.cold_threshold;
         IF v_now.is_due THEN
-            EXECUTE format('ANALYZE %s', p_relation);
+            PERFORM coldfront._ddl(p_relation, format('ANALYZE %s', p_relation));
         END IF;
     END IF;
     IF v_now.is_due THEN

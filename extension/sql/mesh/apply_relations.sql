@@ -43,7 +43,7 @@ CREATE OR REPLACE FUNCTION coldfront._make_relation(p_ref text, p_is jsonb) RETU
 DECLARE
     v_view text := format('%I.%I', p_is ->> 'schema', p_is ->> 'table');
 BEGIN
-    EXECUTE format('CREATE SCHEMA IF NOT EXISTS %I', p_is ->> 'schema');
+    PERFORM coldfront._ddl(NULL, format('CREATE SCHEMA IF NOT EXISTS %I', p_is ->> 'schema'));
     -- A server's stamps are named after created_at, and two peers can apply a definition in the same microsecond. The
     -- low ten bits are therefore the node number.
     INSERT INTO coldfront.tiered_views (schema_name, table_name, iceberg_table, foreign_table, is_iceberg_only,
@@ -52,14 +52,18 @@ BEGIN
             p_is ->> 'foreign_table', true, (p_is ->> 'is_writable')::boolean,
             now() - ((extract(epoch FROM now()) * 1000000 - coldfront._node()) % 1024) * interval '1 microsecond');
     PERFORM coldfront._follow_tokens(p_ref, p_is);
-    EXECUTE format('CREATE FOREIGN TABLE %s (%s%s) SERVER coldfront OPTIONS (%s)',
-        coldfront._cold_name(p_is ->> 'foreign_table'), p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options');
+    -- The other relations are created for the owner of this one.
+    PERFORM coldfront._ddl_for(quote_ident(p_is ->> 'owner')::regrole, format(
+        'CREATE FOREIGN TABLE %1$s (%2$s%3$s) SERVER coldfront OPTIONS (%4$s); ALTER TABLE %1$s OWNER TO %5$I',
+        coldfront._cold_name(p_is ->> 'foreign_table'), p_is ->> 'columns', p_is ->> 'checks', p_is ->> 'options',
+        p_is ->> 'owner'));
     PERFORM coldfront._create_view(p_is ->> 'foreign_table', p_is) WHERE NOT (p_is ->> 'is_writable')::boolean;
     IF p_is ? 'home' THEN
         PERFORM coldfront._make_read_only(p_is ->> 'foreign_table',
                                           format('_refuse_away_from_home(%L, %L)', v_view, p_is ->> 'home'));
-        EXECUTE format('COMMENT ON VIEW %s IS %L',
-                       v_view, format('Read-only cold rows of a tiered table of server %s', p_is ->> 'home'));
+        PERFORM coldfront._ddl(v_view::regclass,
+            format('COMMENT ON VIEW %s IS %L',
+                   v_view, format('Read-only cold rows of a tiered table of server %s', p_is ->> 'home')));
     ELSIF NOT (p_is ->> 'is_writable')::boolean THEN
         PERFORM coldfront._make_read_only(p_is ->> 'foreign_table', '_refuse_write()');
     END IF;
@@ -83,13 +87,13 @@ DECLARE
 BEGIN
     -- Two columns may have swapped names, and a dropped one may have passed its name on.
     PERFORM coldfront._on_heap_part(
-                p_table, format('ALTER TABLE %s RENAME %I TO %I', p_table, key, 'coldfront_' || md5(key)), false)
+                p_table, format('ALTER TABLE %s RENAME %I TO %I', p_table, key, 'coldfront_' || md5(key)))
        FROM jsonb_each_text(p_renames);
     PERFORM coldfront._on_heap_part(
-                p_table, format('ALTER TABLE %s RENAME %I TO %I', p_table, 'coldfront_' || md5(key), value), false)
+                p_table, format('ALTER TABLE %s RENAME %I TO %I', p_table, 'coldfront_' || md5(key), value))
        FROM jsonb_each_text(p_renames)
       WHERE value IS NOT NULL;
-    PERFORM coldfront._on_heap_part(p_table, removal, false) FROM coldfront._table_parts(p_table) AS p
+    PERFORM coldfront._on_heap_part(p_table, removal) FROM coldfront._table_parts(p_table) AS p
       WHERE NOT p_real -> 'parts' @> jsonb_build_array(to_jsonb(p) - 'removal');
     SELECT string_agg(
                CASE WHEN n.name IS NULL THEN format('DROP COLUMN IF EXISTS %I CASCADE', o.name)
@@ -123,9 +127,7 @@ BEGIN
       FULL JOIN jsonb_to_recordset(p_real -> 'columns')
                 AS n ("position" bigint, name name, type text, not_null boolean, "default" text, generated text,
                       identity "char") USING (name);
-    -- Without a call, a qualified name or a new type, the owner's code cannot run, so the owner needs no
-    -- access to the schema.
-    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s %s', p_table, v_changes), v_changes ~ '[.(]| TYPE ')
+    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s %s', p_table, v_changes))
       WHERE v_changes IS NOT NULL;
 END
 $$;
@@ -180,10 +182,7 @@ BEGIN
          WHERE oid = p_table AND (relrowsecurity, relforcerowsecurity) <> (is_on, is_forced)
     LOOP
         BEGIN
-            -- Only the validation of a CHECK constraint and the input of a literal run the owner's code as
-            -- the current user.
-            PERFORM coldfront._on_heap_part(p_table, v_statement,
-                                            v_statement ~ '^ALTER TABLE .* CHECK \(' OR strpos(v_statement, '''') > 0);
+            PERFORM coldfront._on_heap_part(p_table, v_statement);
         EXCEPTION WHEN check_violation OR not_null_violation THEN
             v_trouble := SQLERRM;
         END;
@@ -204,14 +203,14 @@ BEGIN
     IF v_table IS NULL THEN
         v_table := coldfront._construct_table(p_is ->> 'foreign_table', 'wal', '');
     END IF;
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_table, p_is ->> 'table'))
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, p_is ->> 'table'))
       WHERE p_was -> 'table' <> p_is -> 'table';
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET SCHEMA %I', v_table, p_is ->> 'schema'))
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s SET SCHEMA %I', v_table, p_is ->> 'schema'))
       WHERE p_was -> 'schema' <> p_is -> 'schema';
-    PERFORM coldfront._unguarded(format('ALTER TABLE coldfront_delta.%I RENAME TO %I',
-                                        p_was ->> 'foreign_table', p_is ->> 'foreign_table'))
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE coldfront_delta.%I RENAME TO %I',
+                                                 p_was ->> 'foreign_table', p_is ->> 'foreign_table'))
       WHERE p_was -> 'foreign_table' <> p_is -> 'foreign_table';
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s OWNER TO %I', v_table, p_is ->> 'owner'));
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s OWNER TO %I', v_table, p_is ->> 'owner'));
     PERFORM coldfront._mirror_owner(schema_name, table_name, v_table)
        FROM coldfront.tiered_views
       WHERE foreign_table = p_is ->> 'foreign_table';
@@ -240,7 +239,7 @@ BEGIN
         p_was || jsonb_build_object('schema', 'coldfront_base', 'table', p_was -> 'foreign_table',
                                     'real', coldfront._describe_real_table(v_table)),
         p_columns);
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s SET SCHEMA coldfront_base', v_table)),
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s SET SCHEMA coldfront_base', v_table)),
             coldfront._create_view(p_is ->> 'foreign_table', p_is);
     RETURN v_trouble;
 END
@@ -254,7 +253,8 @@ DECLARE
     v_table regclass :=
         coldfront._construct_table(p_is ->> 'foreign_table', 'lake', coldfront._column_list_of(v_cold), p_is);
 BEGIN
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s %s', v_table, creation)) FROM coldfront._table_parts(v_cold)
+    PERFORM coldfront._unguarded(v_table,
+                                 format('ALTER TABLE %s %s', v_table, creation)) FROM coldfront._table_parts(v_cold)
       WHERE name IN (SELECT conname FROM pg_constraint WHERE conrelid = v_cold AND NOT convalidated);
     PERFORM coldfront._strip_definition(v_cold);
 END
@@ -272,10 +272,11 @@ DECLARE
     v_missing text[];
 BEGIN
     FOR v_grant IN SELECT g FROM jsonb_array_elements(v_now) AS g WHERE NOT p_grants @> jsonb_build_array(g) LOOP
-        EXECUTE format('REVOKE %s%s ON %s FROM %s CASCADE', v_grant ->> 'privilege',
-                       coalesce(' (' || quote_ident(v_grant ->> 'column') || ')', ''), v_object,
-                       CASE WHEN (v_grant ->> 'is_public')::boolean THEN 'PUBLIC'
-                            ELSE quote_ident(v_grant ->> 'role') END);
+        PERFORM coldfront._ddl(p_relation::regclass,
+                               format('REVOKE %s%s ON %s FROM %s CASCADE', v_grant ->> 'privilege',
+                                      coalesce(' (' || quote_ident(v_grant ->> 'column') || ')', ''), v_object,
+                                      CASE WHEN (v_grant ->> 'is_public')::boolean THEN 'PUBLIC'
+                                           ELSE quote_ident(v_grant ->> 'role') END));
     END LOOP;
     -- REVOKE cannot name another grantor, so what a grantee has passed on goes only with all other privileges.
     PERFORM coldfront._remove_grants(p_relation::regclass)
@@ -283,11 +284,12 @@ BEGIN
     v_now := coldfront._grants(p_relation::regclass);
     FOR v_grant IN SELECT g FROM jsonb_array_elements(p_grants) AS g WHERE NOT v_now @> jsonb_build_array(g) LOOP
         IF (v_grant ->> 'is_public')::boolean OR EXISTS (SELECT FROM pg_roles WHERE rolname = v_grant ->> 'role') THEN
-            EXECUTE format('GRANT %s%s ON %s TO %s%s', v_grant ->> 'privilege',
-                           coalesce(' (' || quote_ident(v_grant ->> 'column') || ')', ''), v_object,
-                           CASE WHEN (v_grant ->> 'is_public')::boolean THEN 'PUBLIC'
-                                ELSE quote_ident(v_grant ->> 'role') END,
-                           CASE WHEN (v_grant ->> 'may_grant')::boolean THEN ' WITH GRANT OPTION' ELSE '' END);
+            PERFORM coldfront._ddl(p_relation::regclass,
+                format('GRANT %s%s ON %s TO %s%s', v_grant ->> 'privilege',
+                       coalesce(' (' || quote_ident(v_grant ->> 'column') || ')', ''), v_object,
+                       CASE WHEN (v_grant ->> 'is_public')::boolean THEN 'PUBLIC'
+                            ELSE quote_ident(v_grant ->> 'role') END,
+                       CASE WHEN (v_grant ->> 'may_grant')::boolean THEN ' WITH GRANT OPTION' ELSE '' END));
         ELSE
             v_missing := v_missing || (v_grant ->> 'role');
         END IF;
@@ -306,7 +308,8 @@ DECLARE
 BEGIN
     IF EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
         IF (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view::regclass) <> p_is ->> 'owner' THEN
-            PERFORM coldfront._unguarded(format('ALTER TABLE %s OWNER TO %I', v_view, p_is ->> 'owner'));
+            PERFORM coldfront._unguarded(v_view::regclass,
+                                         format('ALTER TABLE %s OWNER TO %I', v_view, p_is ->> 'owner'));
             PERFORM coldfront._mirror_owner(p_is ->> 'schema', p_is ->> 'table', v_view::regclass);
         END IF;
     ELSE
@@ -364,7 +367,8 @@ BEGIN
         RETURN NULL;
     ELSIF p_is ? 'home' AND p_is - v_aside - 'query' = p_was - v_aside - 'query' THEN
         -- Only the cutoff has changed.
-        PERFORM coldfront._unguarded(format('CREATE OR REPLACE VIEW %I.%I AS %s',
+        PERFORM coldfront._unguarded(coldfront._foreign_table(p_was ->> 'foreign_table'),
+                                     format('CREATE OR REPLACE VIEW %I.%I AS %s',
                                             p_is ->> 'schema', p_is ->> 'table', p_is ->> 'query'));
     ELSIF p_is - v_aside IS DISTINCT FROM p_was - v_aside THEN
         IF p_is IS NOT NULL AND NOT EXISTS (SELECT FROM pg_roles WHERE rolname = p_is ->> 'owner') THEN
@@ -373,7 +377,8 @@ BEGIN
         ELSIF p_was ? 'real' AND NOT p_is ? 'real' THEN
             RAISE EXCEPTION 'it is a table on this server, but a view on another';
         ELSIF p_is ? 'real' AND NOT p_was ? 'real' THEN
-            PERFORM coldfront._unguarded(format('SELECT coldfront._convert_view(%L)',
+            PERFORM coldfront._unguarded(coldfront._foreign_table(p_was ->> 'foreign_table'),
+                                         format('SELECT coldfront._convert_view(%L)',
                                                 format('%I.%I', p_was ->> 'schema', p_was ->> 'table')));
         END IF;
         -- Statements lock the view first.
@@ -449,11 +454,9 @@ BEGIN
     BEGIN
         -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
-        -- Parsing a definition can run its owner's code, such as a function in a generated column.
-        v_trouble := coldfront._query_for_role(
-            to_regrole(quote_ident(coalesce(v_is, v_was) ->> 'owner')),
-            format('SELECT coldfront._apply_definition(%L, %L, %L, %L)', p_ref, v_is, v_was, p_may_wait));
-    -- OTHERS does not include a failed ASSERT in that code, which would stop the replication of the whole mesh.
+        PERFORM coldfront._keep_schema_names();
+        v_trouble := coldfront._apply_definition(p_ref, v_is, v_was, p_may_wait);
+    -- OTHERS does not include a failed ASSERT in the owner's code, which would stop the replication of the whole mesh.
     EXCEPTION WHEN OTHERS OR assert_failure THEN
         v_trouble := SQLERRM;
         IF NOT EXISTS (SELECT FROM coldfront.mesh_relations WHERE iceberg_table = p_ref AND trouble = v_trouble) THEN

@@ -38,8 +38,9 @@ BEGIN
                   HINT = 'If that server is permanently lost, remove it with coldfront.mesh_leave() first.';
     END IF;
     PERFORM coldfront._lock_relation(v_view::regclass);
-    PERFORM coldfront._unguarded('DROP TRIGGER read_only ON ' || coldfront._cold_name(v_entry.foreign_table));
-    EXECUTE format('COMMENT ON VIEW %s IS NULL', v_view);
+    PERFORM coldfront._unguarded(v_view::regclass,
+                                 'DROP TRIGGER read_only ON ' || coldfront._cold_name(v_entry.foreign_table));
+    PERFORM coldfront._ddl(v_view::regclass, format('COMMENT ON VIEW %s IS NULL', v_view));
     DELETE FROM coldfront.maintenance_config WHERE (schema_name, table_name) = (p_schema, p_table);
     -- The first statement lets this server publish the table, and the second does so at COMMIT.
     UPDATE coldfront.mesh_relations SET description = description - 'home', trouble = NULL

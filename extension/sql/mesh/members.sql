@@ -23,18 +23,20 @@ BEGIN
         PERFORM coldfront._drain_changes(iceberg_table)
            FROM coldfront.tiered_views
           WHERE coldfront._delta(foreign_table) IS NOT NULL;
-        CREATE PUBLICATION coldfront_claims FOR TABLE coldfront.claims;
+        PERFORM coldfront._ddl(NULL, 'CREATE PUBLICATION coldfront_claims FOR TABLE coldfront.claims');
         -- This publishes nothing. It marks a mesh in which coldfront.commit_wait = 'auto' waits for the lake, which
         -- one that was formed before release 0.4.0 does not.
         IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_durable') THEN
-            CREATE PUBLICATION coldfront_durable;
+            PERFORM coldfront._ddl(NULL, 'CREATE PUBLICATION coldfront_durable');
         END IF;
     END IF;
     IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'coldfront_news') THEN
         -- Only inserts are published, because each server deletes these rows independently.
-        CREATE PUBLICATION coldfront_news FOR TABLE coldfront.claim_acks (iceberg_table, ticket, node, is_taken_back),
-            coldfront.mesh_relations (iceberg_table, version, description)
-            WITH (publish = 'insert');
+        PERFORM coldfront._ddl(NULL, $ddl$
+            CREATE PUBLICATION coldfront_news
+                FOR TABLE coldfront.claim_acks (iceberg_table, ticket, node, is_taken_back),
+                          coldfront.mesh_relations (iceberg_table, version, description)
+                WITH (publish = 'insert')$ddl$);
     END IF;
     -- This raises an error if a setting is missing.
     PERFORM coldfront._bakery_armed();
@@ -308,7 +310,7 @@ BEGIN
         PERFORM coldfront._mesh_part(v_peer.node);
     END LOOP;
     IF NOT EXISTS (SELECT FROM coldfront._mesh_links()) THEN
-        DROP PUBLICATION IF EXISTS coldfront_claims, coldfront_news, coldfront_durable;
+        PERFORM coldfront._ddl(NULL, 'DROP PUBLICATION IF EXISTS coldfront_claims, coldfront_news, coldfront_durable');
     END IF;
 END
 $$;

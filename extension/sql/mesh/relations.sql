@@ -125,7 +125,8 @@ $$;
 -- Gives each column a stable ID, so that undrained rows can be matched to columns that another server has renamed.
 CREATE OR REPLACE FUNCTION coldfront._number_columns(p_foreign_table name) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded('ALTER FOREIGN TABLE ' || coldfront._cold_name(p_foreign_table)
+    SELECT coldfront._unguarded(NULL,
+                                'ALTER FOREIGN TABLE ' || coldfront._cold_name(p_foreign_table)
                                 || string_agg(format(' ALTER %I OPTIONS (ADD id %L)', attname, gen_random_uuid()), ','))
       FROM pg_attribute
      WHERE attrelid = to_regclass(coldfront._cold_name(p_foreign_table)) AND attnum > 0 AND NOT attisdropped

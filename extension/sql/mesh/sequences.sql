@@ -48,11 +48,12 @@ DECLARE
 BEGIN
     FOR v_is IN SELECT * FROM jsonb_array_elements(nullif(p_is -> 'sequences', 'null')) LOOP
         v_name := format('%I.%I', v_is ->> 'schema', v_is ->> 'name');
-        EXECUTE format('CREATE SCHEMA IF NOT EXISTS %I', v_is ->> 'schema');
+        PERFORM coldfront._ddl(NULL, format('CREATE SCHEMA IF NOT EXISTS %I', v_is ->> 'schema'));
         IF to_regclass(v_name) IS NOT NULL THEN
-            EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_name);
+            PERFORM coldfront._ddl(NULL, format('ALTER SEQUENCE %s OWNED BY NONE', v_name));
         ELSIF v_is ->> 'type' = 'bigint' THEN
-            EXECUTE format('CREATE SEQUENCE %s START %s', v_name, coldfront._node() * 1000000000000);
+            PERFORM coldfront._ddl(NULL,
+                                   format('CREATE SEQUENCE %s START %s', v_name, coldfront._node() * 1000000000000));
         ELSE
             RAISE EXCEPTION 'column "%" uses sequence %, whose type % is too small to give each server its own range',
                 v_is ->> 'column', v_name, v_is ->> 'type'
@@ -81,10 +82,11 @@ BEGIN
             PERFORM coldfront._mark_identity(v_name::regclass);
         END IF;
         v_missing := v_missing || coldfront._apply_grants(v_name, v_is -> 'grants');
-        EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_name);
-        EXECUTE format('ALTER SEQUENCE %s OWNER TO %I',
-                       v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view));
-        EXECUTE format('ALTER SEQUENCE %s OWNED BY %s.%I', v_name, v_view, v_is ->> 'column');
+        PERFORM coldfront._ddl(v_view, format('ALTER SEQUENCE %s OWNED BY NONE', v_name));
+        PERFORM coldfront._ddl(v_view,
+                               format('ALTER SEQUENCE %s OWNER TO %I',
+                                      v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = v_view)));
+        PERFORM coldfront._ddl(v_view, format('ALTER SEQUENCE %s OWNED BY %s.%I', v_name, v_view, v_is ->> 'column'));
     END LOOP;
     RETURN v_missing;
 END

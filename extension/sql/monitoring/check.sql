@@ -35,8 +35,8 @@ BEGIN
     v_wait := CASE WHEN coldfront._lake_is_configured() THEN p_wait END;
     FOREACH v_part IN ARRAY ARRAY['versions', 'settings', 'programs', 'lake', 'warehouse', 'protection', 'copies',
                                   'tables', 'tiering', 'files', 'indexes', 'restore', 'limits', 'scale', 'roles',
-                                  'publications', 'replication', 'mesh', 'durability', 'topology', 'engine', 'space',
-                                  'clock'] LOOP
+                                  'privileges', 'publications', 'replication', 'mesh', 'durability', 'topology',
+                                  'engine', 'space', 'clock'] LOOP
         BEGIN
             RETURN QUERY
                 EXECUTE format('SELECT f.severity, %L, f.problem, f.remedy FROM coldfront.%I(%s) AS f',

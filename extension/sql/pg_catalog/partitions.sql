@@ -118,7 +118,8 @@ BEGIN
         UPDATE pg_constraint SET (conparentid, coninhcount, conislocal) = (0, 0, true) WHERE oid = v_key.oid;
         DELETE FROM pg_depend
          WHERE (classid, objid) = ('pg_constraint'::regclass, v_key.oid) AND deptype IN ('i', 'P', 'S');
-        EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I', v_key.conrelid::regclass, v_key.conname);
+        PERFORM coldfront._ddl(v_key.conrelid,
+                               format('ALTER TABLE %s DROP CONSTRAINT %I', v_key.conrelid::regclass, v_key.conname));
     END LOOP;
 END
 $$;

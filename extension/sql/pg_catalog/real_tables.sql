@@ -23,7 +23,7 @@ CREATE OR REPLACE FUNCTION coldfront._switch_access_method(p_table regclass) RET
 BEGIN
     PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
     -- This changes nothing, but fails if a cursor or a deferred trigger of this session uses the table.
-    EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s SET ACCESS METHOD heap', p_table));
     UPDATE pg_class AS c SET relam = m.oid, reloptions = array_append(reloptions, 'has_cold_rows=true')
       FROM pg_am AS m
      WHERE c.oid = p_table AND m.amname = 'iceberg';
@@ -82,15 +82,15 @@ BEGIN
     DELETE FROM pg_depend USING pg_rewrite AS r
      WHERE (classid, objid, refclassid, refobjid) = (r.tableoid, r.oid, 'pg_class'::regclass, v_table)
        AND (r.ev_class, r.rulename) = (p_view, '_RETURN');
-    EXECUTE format('ALTER VIEW %s RENAME TO %I',
-                   p_view, coldfront._aside_name(v_entry.schema_name, v_entry.table_name));
-    EXECUTE format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name);
-    EXECUTE format('ALTER TABLE %s RENAME TO %I', v_table, v_entry.table_name);
+    PERFORM coldfront._ddl(v_table, format('ALTER VIEW %s RENAME TO %I',
+                                           p_view, coldfront._aside_name(v_entry.schema_name, v_entry.table_name)));
+    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s SET SCHEMA %I', v_table, v_entry.schema_name));
+    PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, v_entry.table_name));
     FOR v_item IN SELECT s.*, a.attnum, i.sequence IS NOT NULL AS is_identity
                     FROM coldfront._sequences_of(p_view) AS s
                     LEFT JOIN coldfront._identities(p_view, v_table) AS i USING (sequence)
                     JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (v_table, s."column") LOOP
-        EXECUTE format('ALTER VIEW %s ALTER %I DROP DEFAULT', p_view, v_item."column");
+        PERFORM coldfront._ddl(v_table, format('ALTER VIEW %s ALTER %I DROP DEFAULT', p_view, v_item."column"));
         UPDATE pg_depend SET (refobjid, refobjsubid) = (v_table, v_item.attnum)
          WHERE (classid, objid, refobjid) = ('pg_class'::regclass, v_item.sequence, p_view);
         PERFORM coldfront._serial_to_identity(v_table, v_item."column", v_item.sequence) WHERE v_item.is_identity;

@@ -5,7 +5,7 @@ CREATE OR REPLACE FUNCTION coldfront._serial_to_identity(p_table regclass, p_col
     RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s ALTER %I DROP DEFAULT', p_table, p_column));
+    PERFORM coldfront._unguarded(p_table, format('ALTER TABLE %s ALTER %I DROP DEFAULT', p_table, p_column));
     UPDATE pg_attribute SET attidentity = 'd' WHERE (attrelid, attname) = (p_table, p_column);
     UPDATE pg_depend SET deptype = 'i'
      WHERE (classid, objid, refobjid, deptype) = ('pg_class'::regclass, p_sequence, p_table, 'a');
@@ -27,7 +27,8 @@ BEGIN
                   RETURNING objid::regclass AS sequence, attname, deptype LOOP
         IF v_item.deptype = 'i' THEN
             UPDATE pg_attribute SET attidentity = '' WHERE (attrelid, attname) = (p_table, v_item.attname);
-            EXECUTE format('ALTER TABLE %s ALTER %I SET DEFAULT nextval(%L)', p_table, v_item.attname, v_item.sequence);
+            PERFORM coldfront._ddl(p_table,
+                format('ALTER TABLE %s ALTER %I SET DEFAULT nextval(%L)', p_table, v_item.attname, v_item.sequence));
             PERFORM coldfront._mark_identity(v_item.sequence);
         END IF;
         v_ties := v_ties || format('ALTER SEQUENCE %s OWNED BY %s.%I', v_item.sequence, p_table, v_item.attname);

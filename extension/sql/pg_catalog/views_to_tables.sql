@@ -80,21 +80,22 @@ CREATE OR REPLACE FUNCTION coldfront._move_definition(p_cold regclass, p_table r
 DECLARE
     v_item record;
 BEGIN
-    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name), false)
+    PERFORM coldfront._on_heap_part(p_table, format('ALTER TABLE %s ALTER %I SET NOT NULL', p_table, name))
        FROM coldfront._columns(p_cold)
       WHERE not_null;
     PERFORM coldfront._on_heap_part(
         p_table,
         format('SELECT coldfront._copy_not_null_names(%1$L, %2$L), coldfront._copy_statistics_settings(%1$L, %2$L)',
-               p_cold, p_table), false);
+               p_cold, p_table));
     PERFORM coldfront._on_heap_part(p_table,
                                     format('ALTER TABLE %s ADD CONSTRAINT %I %s',
-                                           p_table, conname, coldfront._check_definition(oid, p_table)), true)
+                                           p_table, conname, coldfront._check_definition(oid, p_table)))
        FROM pg_constraint
       WHERE conrelid = p_cold AND contype = 'c'
         AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = p_table);
     FOR v_item IN SELECT * FROM coldfront._identities(p_table, p_cold) LOOP
-        EXECUTE format('COMMENT ON SEQUENCE %1$s IS NULL; REVOKE USAGE ON SEQUENCE %1$s FROM PUBLIC', v_item.sequence);
+        PERFORM coldfront._ddl(p_table,
+            format('COMMENT ON SEQUENCE %s IS NULL', v_item.sequence));
         PERFORM coldfront._serial_to_identity(p_table, v_item."column", v_item.sequence);
     END LOOP;
     -- The table's name follows the first ON that is not part of a quoted name.
@@ -104,9 +105,9 @@ BEGIN
                    WHERE tgrelid = p_cold AND NOT tgisinternal LOOP
         PERFORM coldfront._on_heap_part(p_table,
                                         overlay(v_item.definition PLACING p_table::text FROM v_item.head
-                                                + 1 FOR length(p_cold::text)), true);
+                                                + 1 FOR length(p_cold::text)));
         UPDATE pg_trigger SET tgenabled = v_item.tgenabled WHERE (tgrelid, tgname) = (p_table, v_item.tgname);
-        PERFORM coldfront._unguarded(format('DROP TRIGGER %I ON %s', v_item.tgname, p_cold));
+        PERFORM coldfront._unguarded(p_table, format('DROP TRIGGER %I ON %s', v_item.tgname, p_cold));
     END LOOP;
 END
 $$;
@@ -132,11 +133,13 @@ BEGIN
             USING ERRCODE = '0A000';
     END IF;
     IF coldfront._kind(v_entry) <> 'by_partitions' THEN
-        EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap',
-                       coldfront._cold_name(v_scratch), v_source);
+        PERFORM coldfront._ddl(p_view,
+                               format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap',
+                                      coldfront._cold_name(v_scratch), v_source));
         v_model := coldfront._cold_name(v_scratch);
         PERFORM coldfront._view_to_heap(p_view, v_model);
-        EXECUTE format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model);
+        PERFORM coldfront._ddl(p_view,
+                               format('ALTER TABLE %s SET ACCESS METHOD iceberg; DROP VIEW %s', p_view, v_model));
         PERFORM coldfront._set_has_cold_rows(p_view);
     ELSE
         v_table := coldfront._view_to_tiers(p_view, v_scratch);
@@ -146,7 +149,8 @@ BEGIN
         PERFORM coldfront._strip_definition(v_cold), coldfront._replace_delta(v_entry, v_table);
         PERFORM coldfront._leave_extension(v_table);
     ELSE
-        PERFORM coldfront._adopt_delta(v_table, v_source), coldfront._unguarded(format('DROP TABLE %s', v_source));
+        PERFORM coldfront._adopt_delta(v_table, v_source), coldfront._unguarded(p_view,
+                                                                                format('DROP TABLE %s', v_source));
         PERFORM coldfront._note_cutover(v_entry.iceberg_table, pg_current_xact_id()::xid::text::bigint);
     END IF;
     PERFORM coldfront._forget_plans(v_cold);

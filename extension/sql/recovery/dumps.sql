@@ -81,7 +81,7 @@ BEGIN
         DELETE FROM coldfront.partition_config
          WHERE (schema_name, table_name) = (v_entry.schema_name, v_entry.table_name);
         DELETE FROM coldfront.restore_step WHERE iceberg_table = v_entry.iceberg_table;
-        PERFORM coldfront._unguarded(format('DROP TABLE %s', t))
+        PERFORM coldfront._unguarded(t, format('DROP TABLE %s', t))
            FROM coldfront._base_table(v_entry.foreign_table) AS t
           WHERE t IS NOT NULL;
         PERFORM coldfront._drop_delta(v_entry.foreign_table, true);
@@ -97,7 +97,7 @@ CREATE OR REPLACE FUNCTION coldfront._drop_for_restore(p_foreign regclass) RETUR
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._unregister_for_restore(p_foreign);
-    EXECUTE format('DROP FOREIGN TABLE %s', p_foreign);
+    PERFORM coldfront._ddl(p_foreign, format('DROP FOREIGN TABLE %s', p_foreign));
 END
 $$;
 
@@ -139,8 +139,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._drop_file_options(p_foreign regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
-                                        p_foreign, attname, option_name))
+    PERFORM coldfront._unguarded(p_foreign, format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (DROP %I)',
+                                                   p_foreign, attname, option_name))
        FROM pg_attribute, pg_options_to_table(attfdwoptions)
       WHERE attrelid = p_foreign AND option_name IN ('nested', 'widened', 'misplaced', 'initial_default');
 END
@@ -159,8 +159,8 @@ BEGIN
     IF coldfront._is_name_taken(v_ref) THEN
         v_name[3] := v_name[3] || '_' || left(gen_random_uuid()::text, 8);
         v_ref := coldfront._table_ref(v_name[2], v_name[3]);
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
-                                            p_foreign, v_name[3]));
+        PERFORM coldfront._unguarded(p_foreign, format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
+                                                       p_foreign, v_name[3]));
     END IF;
     PERFORM coldfront._drop_file_options(p_foreign);
     PERFORM coldfront._note_token(v_ref);
@@ -200,7 +200,7 @@ BEGIN
     LOCK coldfront.restore_step IN ROW EXCLUSIVE MODE;
     PERFORM coldfront._refuse_existing_relation(p_foreign), coldfront._lock_relation(p_foreign);
     IF coldfront._delta(v_foreign) IS NOT NULL THEN
-        EXECUTE format('TRUNCATE %s', coldfront._delta(v_foreign));
+        PERFORM coldfront._ddl(p_foreign, format('TRUNCATE %s', coldfront._delta(v_foreign)));
     END IF;
     PERFORM coldfront._forget_lake_table(v_old);
     PERFORM coldfront._forget_catalog_row(v_old) WHERE coldfront._is_being_restored(v_old, 'iceberg_tables');
@@ -313,8 +313,8 @@ BEGIN
         RAISE WARNING 'coldfront: %.% is not restored, because it conflicts with the existing table %.%',
             p.schema_name, p.table_name, v_other.schema_name, v_other.table_name;
         -- The dump's setval() would make the delta repeat its row numbers.
-        PERFORM coldfront._unguarded(format('ALTER SEQUENCE %s RENAME TO %I',
-                                            pg_get_serial_sequence(d::text, 'rowid'), 'rowid_' || gen_random_uuid()))
+        PERFORM coldfront._unguarded(d, format('ALTER SEQUENCE %s RENAME TO %I',
+                                               pg_get_serial_sequence(d::text, 'rowid'), 'rowid_' || gen_random_uuid()))
            FROM coldfront._delta(v_other.foreign_table) AS d
           WHERE d IS NOT NULL;
         RETURN false;
@@ -392,7 +392,7 @@ BEGIN
                     THEN format('coldfront._refuse_existing_relation(%L) IS NOT NULL', v_foreign) END;
     ELSIF p_table = coldfront._delta(v_name) THEN
         -- This waits for a concurrent _begin_restore, which truncates the delta.
-        EXECUTE format('LOCK %s IN ROW EXCLUSIVE MODE', p_table);
+        PERFORM coldfront._ddl(p_table, format('LOCK %s IN ROW EXCLUSIVE MODE', p_table));
         IF coldfront._restored_rows(v_foreign) IS NOT NULL THEN
             RETURN 'false';
         ELSIF pg_sequence_last_value(pg_get_serial_sequence(p_table::text, 'rowid')) IS NOT NULL THEN

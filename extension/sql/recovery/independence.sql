@@ -47,7 +47,7 @@ BEGIN
         'INSERT INTO %s SELECT * FROM %s WHERE %s', v_target, v_source,
         CASE coldfront._kind(p_entry) WHEN 'by_partitions' THEN coldfront._is_cold_row(coldfront._view_of(p_entry))
                                       ELSE 'true' END));
-    PERFORM coldfront._unguarded(format('DROP FOREIGN TABLE %s', v_target));
+    PERFORM coldfront._unguarded(v_source, format('DROP FOREIGN TABLE %s', v_target));
     RETURN v_ref;
 END
 $$;
@@ -71,8 +71,8 @@ BEGIN
     PERFORM coldfront._forget_catalog_row(v_old) WHERE coldfront._lake_is_embedded();
     DELETE FROM coldfront.damaged_file WHERE iceberg_table = v_old;
     DELETE FROM coldfront.newer_metadata WHERE iceberg_table = v_old;
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
-                                        v_foreign, (parse_ident(p_new))[3]));
+    PERFORM coldfront._unguarded(v_foreign, format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L)',
+                                                   v_foreign, (parse_ident(p_new))[3]));
     PERFORM coldfront._drop_file_options(v_foreign);
     UPDATE coldfront.tiered_views
        SET iceberg_table = p_new, table_uuid = coldfront._lake_uuid(p_new), created_at = now(), vec_columns = '{}'

@@ -96,7 +96,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._copy_aside(p_entry coldfront.tiered_views, p_from text, p_aside text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    EXECUTE format('CREATE TABLE %s USING heap AS SELECT * FROM %s WITH NO DATA', p_aside, p_from);
+    PERFORM coldfront._ddl(coldfront._view_of(p_entry),
+                           format('CREATE TABLE %s USING heap AS SELECT * FROM %s WITH NO DATA', p_aside, p_from));
     PERFORM coldfront._protect_copy(coldfront._view_of(p_entry), p_aside::regclass);
     PERFORM coldfront._as_owner_with(coldfront._view_of(p_entry), p_aside::regclass,
                                      format('INSERT INTO %s SELECT * FROM %s', p_aside, p_from));
@@ -131,7 +132,7 @@ BEGIN
                          'Check the table for later rows, then drop it.';
     END IF;
     IF v_table IS NOT NULL THEN
-        EXECUTE format('DROP TABLE %s', v_delta);
+        PERFORM coldfront._ddl(v_table, format('DROP TABLE %s', v_delta));
     END IF;
 END
 $$;
@@ -170,7 +171,7 @@ BEGIN
     IF v_rows <> '{}' THEN
         v_taken := coldfront._take_undrained(v_table, '{}', v_rows);
         PERFORM coldfront._copy_aside(p_entry, v_taken::text, v_aside);
-        EXECUTE format('DROP TABLE %s', v_taken);
+        PERFORM coldfront._ddl(v_table, format('DROP TABLE %s', v_taken));
         RAISE NOTICE 'coldfront: moved rows of % to %, because the lake has rows with the same keys', v_table, v_aside
             USING HINT = 'Compare the two tables, then drop the new one.';
     END IF;

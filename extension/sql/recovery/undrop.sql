@@ -172,7 +172,7 @@ DECLARE
     v_statements  text[];
 BEGIN
     BEGIN
-        PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', object, name))
+        PERFORM coldfront._unguarded(object, format('ALTER TABLE %s RENAME TO %I', object, name))
            FROM (VALUES (v_view, v_placeholder::text), (v_cold, v_placeholder), (v_real, v_placeholder)
                  UNION
                  SELECT part, v_placeholder || part::oid FROM unnest(v_parts) AS part) AS o (object, name)
@@ -327,29 +327,40 @@ DECLARE
     v_foreign     name := coldfront._foreign_table_name(p.schema_name, p_name);
     v_statement   text;
     v_part        record;
+    v_table       text := format('%I.%I', p.schema_name, p.table_name);
+    v_owner       regrole;
+    v_restored    oid[];
 BEGIN
-    PERFORM coldfront._verify_dependencies(p.definition -> 'dependencies', format('%I.%I', p.schema_name, p.table_name),
-                                           current_user);
+    PERFORM coldfront._keep_schema_names();
+    PERFORM coldfront._verify_dependencies(p.definition -> 'dependencies', v_table, current_user);
+    -- The user's relation is the last one that gets its owner.
+    SELECT owner::regrole INTO v_owner
+      FROM (SELECT owner
+              FROM jsonb_array_elements_text(p.definition -> 'statements') WITH ORDINALITY AS s (statement, number),
+                   substring(statement FROM '^ALTER TABLE (?:[^" ]|"[^"]*")+ OWNER TO (.*)$') AS owner
+             WHERE owner IS NOT NULL
+             ORDER BY number DESC LIMIT 1) AS last;
     FOR v_statement IN SELECT jsonb_array_elements_text(p.definition -> 'statements') LOOP
-        PERFORM coldfront._unguarded(v_statement);
+        PERFORM coldfront._ddl_for(v_owner, v_statement);
         IF current_setting('role') <> v_role THEN
             PERFORM set_config('role', v_role, true);
         END IF;
     END LOOP;
-    PERFORM coldfront._verify_named_relations(
-        p.definition -> 'named_relations',
-        ARRAY[format('%I.%I', p.schema_name, v_placeholder)::regclass, coldfront._foreign_table(v_placeholder),
-              coldfront._base_table(v_placeholder)],
-        format('%I.%I', p.schema_name, p.table_name));
-    EXECUTE format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L, SET relation %L)',
-                   coldfront._cold_name(v_placeholder), (parse_ident(p_ref))[3], p.schema_name || '.' || p_name);
-    EXECUTE format('ALTER TABLE %I.%I RENAME TO %I', p.schema_name, v_placeholder, p_name);
+    v_restored := ARRAY[format('%I.%I', p.schema_name, v_placeholder)::regclass,
+                        coldfront._foreign_table(v_placeholder), coldfront._base_table(v_placeholder)];
+    PERFORM coldfront._verify_named_relations(p.definition -> 'named_relations', v_restored, v_table);
+    PERFORM coldfront._refuse_new_dependencies(p.definition -> 'dependencies', v_restored, v_table);
+    PERFORM coldfront._ddl(NULL,
+        format('ALTER FOREIGN TABLE %s OPTIONS (SET table_name %L, SET relation %L)',
+               coldfront._cold_name(v_placeholder), (parse_ident(p_ref))[3], p.schema_name || '.' || p_name));
+    PERFORM coldfront._ddl(NULL, format('ALTER TABLE %I.%I RENAME TO %I', p.schema_name, v_placeholder, p_name));
     -- The list of sequences also has the indexes of a real table.
     FOR v_part IN SELECT c.oid::regclass, nspname, coalesce(p.definition -> 'sequences' ->> relname, v_foreign) AS name
                     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
                    WHERE c.oid IN (coldfront._foreign_table(v_placeholder), coldfront._base_table(v_placeholder))
                       OR p.definition -> 'sequences' ? relname LOOP
-        EXECUTE format('ALTER TABLE %s RENAME TO %I', v_part.oid, coldfront._unused_name(v_part.nspname, v_part.name));
+        PERFORM coldfront._ddl(NULL,
+            format('ALTER TABLE %s RENAME TO %I', v_part.oid, coldfront._unused_name(v_part.nspname, v_part.name)));
     END LOOP;
     -- Commit stamps are named after created_at. With a new one, older backups would take later commits for another
     -- writer's and show them.

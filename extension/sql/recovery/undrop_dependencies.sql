@@ -3,13 +3,12 @@
 
 -- Returns the owner of a type, function or operator, and a fingerprint that survives a dump and restore. Enum labels
 -- are separate, because new labels are harmless.
--- has_code is true if the owner can make the object evaluate expressions.
 CREATE OR REPLACE FUNCTION coldfront._describe_dependency(p_class oid, p_object oid)
-    RETURNS TABLE (owner name, has_code boolean, labels text[], fingerprint text)
+    RETURNS TABLE (owner name, labels text[], fingerprint text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET datestyle = 'ISO, YMD' SET intervalstyle = postgres
     SET timezone = 'UTC' SET extra_float_digits = 3 SET standard_conforming_strings = on SET bytea_output = hex
     SET lc_monetary = 'C' SET quote_all_identifiers = off AS $$
-    SELECT pg_get_userbyid(t.typowner), t.typtype IN ('c', 'd'),
+    SELECT pg_get_userbyid(t.typowner),
            ARRAY(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder),
            concat_ws(' ', CASE t.typtype WHEN 'c' THEN 'composite' WHEN 'd' THEN 'domain' WHEN 'e' THEN 'enum'
                                          WHEN 'r' THEN 'range' WHEN 'm' THEN 'multirange' ELSE t.typinput::text END,
@@ -27,43 +26,36 @@ CREATE OR REPLACE FUNCTION coldfront._describe_dependency(p_class oid, p_object 
                  WHERE t.oid IN (castsource, casttarget) AND l.lanname NOT IN ('internal', 'c')))
       FROM pg_type AS t WHERE (t.tableoid, t.oid) = (p_class, p_object)
     UNION ALL
-    SELECT pg_get_userbyid(f.proowner), true, '{}',
+    SELECT pg_get_userbyid(f.proowner), '{}',
            -- An update of an extension may replace the bodies of its functions.
            CASE WHEN f.prokind = 'a'
                   OR EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p_class, p_object, 'e'))
                 THEN 'RETURNS ' || pg_get_function_result(f.oid) ELSE pg_get_functiondef(f.oid) END
       FROM pg_proc AS f WHERE (f.tableoid, f.oid) = (p_class, p_object)
     UNION ALL
-    SELECT pg_get_userbyid(o.oprowner), true, '{}', o.oprcode::regprocedure::text
+    SELECT pg_get_userbyid(o.oprowner), '{}', o.oprcode::regprocedure::text
       FROM pg_operator AS o WHERE (o.tableoid, o.oid) = (p_class, p_object);
 $$;
 
--- Lists what the relations use, directly or indirectly. is_evaluated marks the objects whose code can run while the
--- definition is executed: PostgreSQL plans generation expressions and a real table's constraints and indexes, and
--- checks the domains inside array, range and composite literals when it parses them. The user's relation is first.
+-- Lists the types, functions and operators that the relations use, directly or indirectly.
 CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-    WITH RECURSIVE used (class, object, is_expression, is_evaluated) AS (
-        SELECT tableoid, oid, false, false FROM pg_class WHERE oid = ANY (p_relations)
+    WITH RECURSIVE used (class, object) AS (
+        SELECT tableoid, oid FROM pg_class WHERE oid = ANY (p_relations)
         UNION
-        SELECT d.tableoid, d.oid, true, a.attgenerated <> ''
-          FROM pg_attrdef AS d
-          JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
-         WHERE d.adrelid = ANY (p_relations)
+        SELECT tableoid, oid FROM pg_attrdef WHERE adrelid = ANY (p_relations)
         UNION
-        SELECT tableoid, oid, true, coldfront._is_real(conrelid) AND conrelid = p_relations[1]
-          FROM pg_constraint
-         WHERE conrelid = ANY (p_relations)
+        SELECT tableoid, oid FROM pg_constraint WHERE conrelid = ANY (p_relations)
         UNION
-        SELECT 'pg_class'::regclass, indexrelid, true, true FROM pg_index WHERE indrelid = ANY (p_relations)
+        SELECT 'pg_class'::regclass, indexrelid FROM pg_index WHERE indrelid = ANY (p_relations)
         UNION
-        SELECT tableoid, oid, true, false FROM pg_policy WHERE polrelid = ANY (p_relations)
+        SELECT tableoid, oid FROM pg_policy WHERE polrelid = ANY (p_relations)
         UNION
-        SELECT tableoid, oid, true, false FROM pg_rewrite WHERE ev_class = ANY (p_relations)
+        SELECT tableoid, oid FROM pg_rewrite WHERE ev_class = ANY (p_relations)
         UNION
-        SELECT tableoid, oid, true, false FROM pg_trigger WHERE tgrelid = ANY (p_relations)
+        SELECT tableoid, oid FROM pg_trigger WHERE tgrelid = ANY (p_relations)
         UNION
-        SELECT d.refclassid, d.refobjid, false, u.is_evaluated OR (u.is_expression AND t.typtype <> 'd') IS TRUE
+        SELECT d.refclassid, d.refobjid
           FROM used AS u
          CROSS JOIN LATERAL (
                    SELECT u.class, u.object
@@ -73,13 +65,12 @@ CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETUR
                    SELECT tableoid, oid FROM pg_constraint WHERE u.class = 'pg_type'::regclass AND contypid = u.object)
                     AS part (class, object)
           JOIN pg_depend AS d ON (d.classid, d.objid) = (part.class, part.object)
-          LEFT JOIN pg_type AS t ON (t.tableoid, t.oid) = (d.refclassid, d.refobjid)
          WHERE d.refclassid = ANY ('{pg_type,pg_proc,pg_operator}'::regclass[])
            -- A typed table is restored as an ordinary one.
            AND NOT EXISTS (SELECT FROM pg_class AS c
                             WHERE (c.tableoid, c.oid, 0, c.reloftype) = (d.classid, d.objid, d.objsubid, d.refobjid)))
-    SELECT coalesce(jsonb_agg(to_jsonb(a) || to_jsonb(d) || jsonb_build_object('is_evaluated', u.is_evaluated)), '[]')
-      FROM (SELECT class, object, bool_or(is_evaluated) AS is_evaluated FROM used GROUP BY 1, 2) AS u,
+    SELECT coalesce(jsonb_agg(to_jsonb(a) || to_jsonb(d)), '[]')
+      FROM used AS u,
            coldfront._describe_dependency(u.class, u.object) AS d,
            pg_identify_object_as_address(u.class, u.object, 0) AS a
      -- The definition itself creates the row types of the relations.
@@ -87,8 +78,8 @@ CREATE OR REPLACE FUNCTION coldfront._list_dependencies(p_relations oid[]) RETUR
                         WHERE c.oid = ANY (p_relations) AND u.class = t.tableoid AND u.object IN (t.oid, t.typarray));
 $$;
 
--- Raises an error unless p_caller can safely execute a definition that has these dependencies. Renaming a type takes no
--- lock on it, so the function locks catalog rows, which requires its owner's privileges.
+-- Raises an error if one of these dependencies has changed, or has passed to a role that p_caller cannot trust.
+-- Renaming a type takes no lock on it, so the function locks catalog rows, which requires its owner's privileges.
 CREATE OR REPLACE FUNCTION coldfront._verify_dependencies(p_dependencies jsonb, p_table text, p_caller name)
     RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -97,11 +88,10 @@ DECLARE
     v_address record;
     v_object  record;
     v_now     record;
-    v_rival   text;
     v_refusal text;
 BEGIN
     FOR v_saved IN SELECT * FROM jsonb_to_recordset(p_dependencies) AS d (type text, object_names text[],
-                       object_args text[], owner name, labels text[], fingerprint text, is_evaluated boolean) LOOP
+                       object_args text[], owner name, labels text[], fingerprint text) LOOP
         v_address := pg_get_object_address(v_saved.type, v_saved.object_names, v_saved.object_args);
         EXECUTE format('SELECT FROM %s WHERE oid = $1 FOR SHARE', v_address.classid::regclass) USING v_address.objid;
         v_object := pg_identify_object(v_address.classid, v_address.objid, 0);
@@ -117,26 +107,30 @@ BEGIN
                                 concat_ws(' ', v_saved.fingerprint, nullif(v_saved.labels, '{}'))),
                 HINT = 'Restore its previous definition and owner, and try again.';
         END IF;
-        CONTINUE WHEN NOT v_saved.is_evaluated OR NOT v_now.has_code;
-        -- The name can also resolve to an overload that matches the arguments better.
-        SELECT pg_describe_object(class, object, 0) INTO v_rival
-          FROM (SELECT v_address.classid, v_address.objid, v_now.owner
-                UNION ALL
-                SELECT tableoid, oid, pg_get_userbyid(proowner)
-                  FROM pg_proc
-                 WHERE proname = v_saved.object_names[2]::name AND pronamespace = v_object.schema::regnamespace
-                UNION ALL
-                SELECT tableoid, oid, pg_get_userbyid(oprowner)
-                  FROM pg_operator
-                 WHERE oprname = v_saved.object_names[2]::name
-                   AND oprnamespace = v_object.schema::regnamespace) AS c (class, object, owner)
-         WHERE NOT pg_has_role(owner, p_caller, 'USAGE');
-        IF FOUND THEN
-            RAISE EXCEPTION '% % could run another role''s code with your privileges', v_refusal, v_rival
-                USING ERRCODE = '55000',
-                      HINT = 'Have a superuser review the object and take ownership of it until the table is restored.';
-        END IF;
     END LOOP;
+END
+$$;
+
+-- Raises an error if a name in the restored definition has found another role's overload, which matches its arguments
+-- better. That role would control the table. The user's relation is the first one.
+CREATE OR REPLACE FUNCTION coldfront._refuse_new_dependencies(p_saved jsonb, p_restored oid[], p_table text)
+    RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_new record;
+BEGIN
+    SELECT * INTO v_new
+      FROM jsonb_to_recordset(coldfront._list_dependencies(p_restored))
+           AS d (type text, object_names text[], object_args text[], owner name)
+     WHERE NOT p_saved @> jsonb_build_array(to_jsonb(d) - 'owner')
+       AND NOT pg_has_role(owner, (SELECT relowner FROM pg_class WHERE oid = p_restored[1]), 'USAGE');
+    IF FOUND THEN
+        RAISE EXCEPTION 'coldfront: cannot restore dropped table %, because it would use % %(%) of role %', p_table,
+            v_new.type, array_to_string(v_new.object_names, '.'), array_to_string(v_new.object_args, ', '),
+            quote_ident(v_new.owner)
+            USING ERRCODE = '55000', DETAIL = 'The table did not use it at the time of the drop.',
+                  HINT = 'Rename or drop that object, and try again.';
+    END IF;
 END
 $$;
 

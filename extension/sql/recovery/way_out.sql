@@ -103,11 +103,10 @@ BEGIN
     v_rows := ARRAY(SELECT at FROM coldfront._heap_part_rows(v_table));
     IF v_rows <> '{}' THEN
         PERFORM coldfront._on_heap_part(
-            v_table, format('CREATE TABLE %s USING heap AS TABLE ONLY %s WITH NO DATA', v_aside, v_table), false);
-        EXECUTE format('ALTER TABLE %s OWNER TO %s', v_aside, v_class.relowner::regrole);
+            v_table, format('CREATE TABLE %s USING heap AS TABLE ONLY %s WITH NO DATA', v_aside, v_table));
+        PERFORM coldfront._ddl(v_table, format('ALTER TABLE %s OWNER TO %s', v_aside, v_class.relowner::regrole));
         PERFORM coldfront._protect_copy(v_view, v_aside::regclass);
-        PERFORM coldfront._on_heap_part(v_table, format('SELECT coldfront._as_owner(%s, %L)', v_table::oid, v_copy),
-                                        false);
+        PERFORM coldfront._on_heap_part(v_table, format('SELECT coldfront._as_owner(%s, %L)', v_table::oid, v_copy));
         PERFORM coldfront._remove_heap_part_rows(v_table, v_rows);
         RAISE WARNING 'coldfront: moved % undrained rows of % to %', cardinality(v_rows), v_view, v_aside
             USING HINT = 'Copy the rows that are still wanted, then drop that table.';
@@ -161,7 +160,7 @@ DECLARE
     v_key pg_constraint;
 BEGIN
     FOR v_key IN SELECT * FROM pg_constraint WHERE oid = ANY (coldfront._valid_references(p_table)) LOOP
-        EXECUTE format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', v_key.conrelid::regclass);
+        PERFORM coldfront._ddl(v_key.conrelid, format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', v_key.conrelid::regclass));
         -- An older snapshot could miss rows that refer to the cold tier.
         IF current_setting('transaction_isolation') <> 'read committed' THEN
             RAISE EXCEPTION 'coldfront: cannot check the foreign keys that refer to % at this isolation level', p_table

@@ -85,7 +85,7 @@ BEGIN
                       JOIN coldfront.rollup_view AS r ON d.object_type = 'view' AND r.rollup = d.objid LOOP
         PERFORM coldfront._keep_schema_names(), coldfront._unregister_rollup(v_rollup.rollup);
         IF EXISTS (SELECT FROM pg_class WHERE oid = v_rollup.stored_table) THEN
-            EXECUTE format('DROP TABLE %s', v_rollup.stored_table);
+            PERFORM coldfront._ddl(v_rollup.stored_table, format('DROP TABLE %s', v_rollup.stored_table));
         END IF;
     END LOOP;
     IF EXISTS (SELECT FROM pg_event_trigger_dropped_objects() AS d
@@ -121,11 +121,11 @@ BEGIN
                JOIN coldfront.rollup_view AS r ON c.object_type = 'view' AND r.rollup = c.objid
                JOIN pg_class AS w ON w.oid = r.rollup JOIN pg_class AS s ON s.oid = r.stored_table LOOP
         IF v.owner IS NOT NULL THEN
-            EXECUTE format('ALTER TABLE %s OWNER TO %s', v.stored_table, v.owner);
+            PERFORM coldfront._ddl(v.stored_table, format('ALTER TABLE %s OWNER TO %s', v.stored_table, v.owner));
         END IF;
         IF v.schema IS NOT NULL THEN
             PERFORM coldfront._free_names(v.stored_table, v.schema);
-            EXECUTE format('ALTER TABLE %s SET SCHEMA %I', v.stored_table, v.schema);
+            PERFORM coldfront._ddl(v.stored_table, format('ALTER TABLE %s SET SCHEMA %I', v.stored_table, v.schema));
         END IF;
     END LOOP;
 END
@@ -142,7 +142,7 @@ BEGIN
          WHERE (oid = p_table OR oid IN (SELECT indexrelid FROM pg_index WHERE indrelid = p_table))
            AND to_regclass(format('%I.%I', p_schema, relname)) IS NOT NULL
     LOOP
-        EXECUTE v_statement;
+        PERFORM coldfront._ddl(p_table, v_statement);
     END LOOP;
 END
 $$;

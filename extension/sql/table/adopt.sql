@@ -87,7 +87,8 @@ $$;
 -- p_call is the trigger function that raises the error, with its arguments.
 CREATE OR REPLACE FUNCTION coldfront._make_read_only(p_foreign_table name, p_call text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON %s '
+    SELECT coldfront._unguarded(NULL,
+                                format('CREATE TRIGGER read_only BEFORE INSERT OR UPDATE OR DELETE ON %s '
                                        'EXECUTE FUNCTION coldfront.%s', coldfront._cold_name(p_foreign_table), p_call));
 $$;
 
@@ -195,10 +196,10 @@ BEGIN
     PERFORM coldfront._create_foreign_table(
         v_foreign, coldfront._column_list(v_columns, CASE WHEN NOT p_writable THEN v_checks END), v_ref,
         p_schema || '.' || p_table);
-    PERFORM coldfront._unguarded(format(
+    PERFORM coldfront._unguarded(NULL, format(
                 'ALTER FOREIGN TABLE %s OPTIONS (ADD padded ''true'') %s', coldfront._cold_name(v_foreign),
                 string_agg(format(', ALTER %I OPTIONS (ADD nested ''true'')', n), ''))) FROM unnest(v_nested) AS n;
-    PERFORM coldfront._unguarded(coldfront._default_marker(v_foreign, f ->> 'name'))
+    PERFORM coldfront._unguarded(NULL, coldfront._default_marker(v_foreign, f ->> 'name'))
        FROM coldfront._describe_lake_table(v_ref) AS d, jsonb_array_elements(d -> 'columns') AS f
       WHERE d -> 'properties' ? ('coldfront.initial-default.' || (f ->> 'id')) AND f ->> 'name' = ANY (v_names);
     IF p_writable THEN

@@ -50,10 +50,11 @@ CREATE OR REPLACE FUNCTION coldfront._allow_empty_rows(p_view regclass, p_source
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM coldfront._columns(p_view)) THEN
-        EXECUTE format('CREATE OR REPLACE RULE empty_rows AS ON INSERT TO %s DO INSTEAD INSERT INTO %s DEFAULT VALUES',
-                       p_view, p_source);
+        PERFORM coldfront._ddl(p_source,
+            format('CREATE OR REPLACE RULE empty_rows AS ON INSERT TO %s DO INSTEAD INSERT INTO %s DEFAULT VALUES',
+                   p_view, p_source));
     ELSIF EXISTS (SELECT FROM pg_rewrite WHERE (ev_class, rulename) = (p_view, 'empty_rows')) THEN
-        EXECUTE format('DROP RULE empty_rows ON %s', p_view);
+        PERFORM coldfront._ddl(p_source, format('DROP RULE empty_rows ON %s', p_view));
     END IF;
 END
 $$;
@@ -69,7 +70,8 @@ BEGIN
     PERFORM coldfront._refuse_adopted(v_entry);
     FOR v_column IN SELECT * FROM coldfront._column_renames(p_view, v_table) LOOP
         PERFORM coldfront._rename_cold_column(v_entry, v_column.old_name, v_column.new_name);
-        EXECUTE format('ALTER TABLE %s RENAME %I TO %I', v_table, v_column.old_name, v_column.new_name);
+        PERFORM coldfront._ddl(p_view,
+                               format('ALTER TABLE %s RENAME %I TO %I', v_table, v_column.old_name, v_column.new_name));
     END LOOP;
 END
 $$;
@@ -97,8 +99,6 @@ BEGIN
                       CASE WHEN v_what IN ('a primary key', 'a unique constraint')
                            THEN ' To accept keys without enforcing them, SET coldfront.unchecked_keys = on.' END);
     END IF;
-    PERFORM coldfront._refuse_running_code(p_table, p_table::text)
-       FROM pg_class WHERE oid = p_table AND NOT pg_has_role(relowner, 'coldfront_admin', 'USAGE');
 END
 $$;
 
@@ -113,12 +113,13 @@ BEGIN
                      AND (t.attacl IS NOT NULL OR col_description(p_from, t.attnum) IS NOT NULL)
                      AND NOT EXISTS (SELECT FROM pg_attribute n
                                       WHERE n.attrelid = p_to AND n.attname = t.attname AND NOT n.attisdropped) LOOP
-        EXECUTE format('REVOKE ALL (%I) ON %s FROM PUBLIC', v_item.attname, p_from);
-        EXECUTE format('COMMENT ON COLUMN %s.%I IS NULL', p_from, v_item.attname);
+        PERFORM coldfront._ddl(p_from, format('REVOKE ALL (%I) ON %s FROM PUBLIC', v_item.attname, p_from));
+        PERFORM coldfront._ddl(p_from, format('COMMENT ON COLUMN %s.%I IS NULL', p_from, v_item.attname));
         FOR v_item IN SELECT v_item.attname, pg_get_userbyid(a.grantee) AS grantee
                         FROM pg_attribute t, aclexplode(t.attacl) AS a
                        WHERE t.attrelid = p_from AND t.attname = v_item.attname AND a.grantee <> 0 LOOP
-            EXECUTE format('REVOKE ALL (%I) ON %s FROM %I', v_item.attname, p_from, v_item.grantee);
+            PERFORM coldfront._ddl(p_from,
+                                   format('REVOKE ALL (%I) ON %s FROM %I', v_item.attname, p_from, v_item.grantee));
         END LOOP;
     END LOOP;
     PERFORM coldfront._copy_properties(p_from, p_to);
@@ -159,30 +160,31 @@ BEGIN
             USING ERRCODE = '2BP01', HINT = 'Drop it first, and create it again afterwards.';
     END IF;
     v_ties := coldfront._detach_sequences(p_table);
-    EXECUTE format('ALTER TABLE %s RENAME TO %I', p_table, v_entry.foreign_table);
-    EXECUTE format('ALTER TABLE %s SET SCHEMA coldfront_base', p_table);
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s RENAME TO %I', p_table, v_entry.foreign_table));
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s SET SCHEMA coldfront_base', p_table));
     IF v_is_kept THEN
-        EXECUTE format('ALTER VIEW %s RENAME TO %I', p_former, v_entry.table_name);
+        PERFORM coldfront._ddl(p_table, format('ALTER VIEW %s RENAME TO %I', p_former, v_entry.table_name));
     END IF;
-    EXECUTE format('CREATE OR REPLACE VIEW %s %s AS SELECT %s FROM %s', v_name, coldfront._with_clause(p_former),
-                   (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)),
-                   p_table);
+    PERFORM coldfront._ddl(p_table,
+        format('CREATE OR REPLACE VIEW %s %s AS SELECT %s FROM %s', v_name, coldfront._with_clause(p_former),
+               (SELECT string_agg(quote_ident(name), ', ' ORDER BY "position") FROM coldfront._columns(p_table)),
+               p_table));
     IF p_former IS NULL THEN
         PERFORM coldfront._copy_properties(p_table, v_name::regclass), coldfront._revoke_all(p_table);
-        EXECUTE format(
+        PERFORM coldfront._ddl(p_table, format(
             'GRANT ALL ON %1$s TO %2$s; COMMENT ON TABLE %1$s IS NULL; ALTER TABLE %1$s REPLICA IDENTITY FULL',
-            p_table, v_owner);
+            p_table, v_owner));
     ELSIF NOT v_is_kept THEN
         PERFORM coldfront._copy_view_properties(p_former, v_name::regclass);
-        EXECUTE format('DROP VIEW %s', p_former);
+        PERFORM coldfront._ddl(p_table, format('DROP VIEW %s', p_former));
     END IF;
-    EXECUTE format('ALTER VIEW %s OWNER TO %s', v_name, v_owner);
-    PERFORM coldfront._allow_empty_rows(v_name::regclass, p_table), coldfront._unguarded(array_to_string(v_ties, '; '));
+    PERFORM coldfront._ddl(p_table, format('ALTER VIEW %s OWNER TO %s', v_name, v_owner));
+    PERFORM coldfront._allow_empty_rows(v_name::regclass, p_table), coldfront._unguarded(p_table,
+                                                                                         array_to_string(v_ties, '; '));
     -- INSERT uses the defaults of the base table, but UPDATE … SET c = DEFAULT needs them on the view.
     PERFORM coldfront._on_heap_part(p_table,
                                     format('ALTER VIEW %s ALTER %I %s',
-                                           v_name, name, coalesce('SET DEFAULT ' || expression, 'DROP DEFAULT')),
-                                    has_schema_privilege(v_owner::oid, v_entry.schema_name, 'USAGE'))
+                                           v_name, name, coalesce('SET DEFAULT ' || expression, 'DROP DEFAULT')))
        FROM coldfront._columns(p_table), coldfront._column_expression(p_table, name) AS expression
       WHERE NOT generated AND expression IS DISTINCT FROM coldfront._column_expression(v_name::regclass, name);
 END
@@ -191,7 +193,8 @@ $$;
 -- Completes a TRUNCATE … RESTART IDENTITY.
 CREATE OR REPLACE FUNCTION coldfront._restart_sequences(p_view regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('ALTER SEQUENCE %s RESTART', sequence)) FROM coldfront._sequences_of(p_view);
+    SELECT coldfront._unguarded(p_view,
+                                format('ALTER SEQUENCE %s RESTART', sequence)) FROM coldfront._sequences_of(p_view);
 $$;
 
 -- Creates a temporary table p_name with the definition that a view would have as a heap table, as the source of LIKE.
@@ -203,18 +206,21 @@ DECLARE
     v_item   record;
 BEGIN
     -- INCLUDING CONSTRAINTS would fail on a whole-row reference.
-    EXECUTE format('CREATE TEMPORARY TABLE %I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap',
-                   p_name, v_source);
+    PERFORM coldfront._ddl(p_view,
+        format('CREATE TEMPORARY TABLE %I (LIKE %s INCLUDING DEFAULTS INCLUDING GENERATED) USING heap',
+               p_name, v_source));
     v_copy := format('pg_temp.%I', p_name);
     PERFORM coldfront._copy_checks(v_source, v_copy);
     FOR v_item IN SELECT * FROM coldfront._identities(p_view, v_source) LOOP
-        EXECUTE format('ALTER TABLE %1$s ALTER %2$I DROP DEFAULT; '
-                       'ALTER TABLE %1$s ALTER %2$I ADD GENERATED BY DEFAULT AS IDENTITY (%3$s)',
-                       v_copy, v_item."column",
-                       regexp_replace(coldfront._sequence_definition(v_item.sequence), '^AS \w+', ''));
+        PERFORM coldfront._ddl(p_view,
+                               format('ALTER TABLE %1$s ALTER %2$I DROP DEFAULT; '
+                                      'ALTER TABLE %1$s ALTER %2$I ADD GENERATED BY DEFAULT AS IDENTITY (%3$s)',
+                                      v_copy, v_item."column",
+                                      regexp_replace(coldfront._sequence_definition(v_item.sequence), '^AS \w+', '')));
     END LOOP;
     FOR v_item IN SELECT * FROM coldfront._column_renames(p_view, v_copy) LOOP
-        EXECUTE format('ALTER TABLE %s RENAME %I TO %I', v_copy, v_item.old_name, v_item.new_name);
+        PERFORM coldfront._ddl(p_view,
+                               format('ALTER TABLE %s RENAME %I TO %I', v_copy, v_item.old_name, v_item.new_name));
     END LOOP;
 END
 $$;

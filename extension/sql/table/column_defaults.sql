@@ -38,7 +38,7 @@ BEGIN
     END IF;
     PERFORM coldfront._set_lake_property(v_entry.iceberg_table, 'coldfront.initial-default.' || (v_field ->> 'id'),
                                          encode(p_value, 'hex'));
-    EXECUTE coldfront._default_marker(v_entry.foreign_table, p_column);
+    PERFORM coldfront._ddl(p_table, coldfront._default_marker(v_entry.foreign_table, p_column));
     RETURN true;
 END
 $$;

@@ -40,7 +40,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._create_foreign_table(p_name name, p_columns text, p_ref text, p_relation text)
     RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format(
+    SELECT coldfront._unguarded(NULL, format(
                'CREATE FOREIGN TABLE %s (%s) SERVER coldfront OPTIONS (namespace %L, table_name %L, relation %L)',
                coldfront._cold_name(p_name), p_columns, n[2], n[3], p_relation))
       FROM parse_ident(p_ref) AS n;
@@ -89,12 +89,12 @@ DECLARE
     v_query  text := replace(p_view ->> 'query', format('FROM %s;', coldfront._cold_name(p_foreign_table)),
                              'FROM ' || v_source);
 BEGIN
-    PERFORM coldfront._unguarded(format(
+    PERFORM coldfront._unguarded(v_source, format(
         'CREATE %s VIEW %s AS %s', CASE WHEN p_view ? 'replaces' THEN 'OR REPLACE' END, v_view,
         coalesce(v_query, coldfront._view_query(v_entry.schema_name, v_entry.table_name))));
     PERFORM coldfront._allow_empty_rows(v_view::regclass, v_source);
     -- INSERT uses the defaults of the base table, but UPDATE … SET c = DEFAULT needs them on the view.
-    PERFORM coldfront._unguarded(format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, key, value))
+    PERFORM coldfront._unguarded(v_source, format('ALTER VIEW %s ALTER COLUMN %I SET DEFAULT %s', v_view, key, value))
        FROM jsonb_each_text(nullif(p_view -> 'defaults', 'null')) WHERE value IS NOT NULL;
 END
 $$;
@@ -109,7 +109,7 @@ DECLARE
     v_entry coldfront.tiered_views := (SELECT v FROM coldfront.tiered_views AS v WHERE foreign_table = p_foreign_table);
     v_table regclass;
 BEGIN
-    PERFORM coldfront._unguarded(format(
+    PERFORM coldfront._unguarded(oid, format(
                 'CREATE TABLE %1$s (%2$s) USING iceberg; ALTER TABLE %1$s OWNER TO %3$s',
                 CASE WHEN p_view IS NULL THEN format('%I.%I', v_entry.schema_name, v_entry.table_name)
                      ELSE format('coldfront_base.%I', p_foreign_table) END, p_columns, relowner::regrole))
@@ -118,7 +118,7 @@ BEGIN
     PERFORM coldfront._set_has_cold_rows(v_table), coldfront._create_stubs(v_table);
     PERFORM coldfront._mark_write_path(p_foreign_table, 'lake') WHERE p_write_path = 'lake';
     -- A publication of all tables needs a replica identity.
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', v_table)),
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s REPLICA IDENTITY FULL', v_table)),
             coldfront._create_view(p_foreign_table, p_view) WHERE p_view IS NOT NULL;
     PERFORM coldfront._warn_of_publications(NULL, coldfront._view_of(v_entry))
       WHERE EXISTS (SELECT FROM pg_publication WHERE puballtables);
@@ -138,7 +138,7 @@ BEGIN
         v_name[1], v_name[2],
         jsonb_agg(jsonb_build_object('name', name, 'type', declared, 'collation', "collation") ORDER BY "position"),
         p_partition_by, p_sort_by) FROM coldfront._stored_columns(p_table);
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s ADD CHECK (%s)', p_table, unnest(v_storage.checks)));
+    PERFORM coldfront._unguarded(p_table, format('ALTER TABLE %s ADD CHECK (%s)', p_table, unnest(v_storage.checks)));
     PERFORM coldfront._construct_table(v_storage.foreign_name, 'wal'), coldfront._note_indexed_columns(p_table, NULL);
 END
 $$;
@@ -155,12 +155,13 @@ BEGIN
     DELETE FROM coldfront.tiered_views WHERE iceberg_table = p_entry.iceberg_table;
     IF (pg_identify_object('pg_class'::regclass, v_table, 0)).type = 'view' THEN
         PERFORM coldfront._drop_sequence_defaults(coldfront._view_source(p_entry.foreign_table));
-        EXECUTE format('DROP VIEW %s %s', v_table, p_behavior);
+        PERFORM coldfront._ddl(v_table, format('DROP VIEW %s %s', v_table, p_behavior));
         v_table := coldfront._base_table(p_entry.foreign_table);
     END IF;
     IF v_table IS NOT NULL AND NOT p_keeps_table THEN
-        EXECUTE format('DROP TABLE %s %s', v_table, p_behavior);
+        PERFORM coldfront._ddl(v_table, format('DROP TABLE %s %s', v_table, p_behavior));
     END IF;
-    EXECUTE format('DROP FOREIGN TABLE %s %s', coldfront._cold_name(p_entry.foreign_table), p_behavior);
+    PERFORM coldfront._ddl(NULL,
+                           format('DROP FOREIGN TABLE %s %s', coldfront._cold_name(p_entry.foreign_table), p_behavior));
 END
 $$;

@@ -1,8 +1,8 @@
 -- The gate. Privileged code must run each statement that names a user's relation, or a part that has a user's columns,
 -- with one of these functions, so that the owner's expressions get only the owner's privileges. The server refuses any
--- other query on such a relation. See extension/src/pg/gate/ and docs/internals/privileges.md.
+-- other query on it, and any other DDL. See extension/src/pg/gate/ and docs/internals/privileges.md.
 --
--- The statement sees all rows of the tables that it names, even if they force row security on their owner. It can call
+-- A query sees all rows of the tables that it names, even if they force row security on their owner. It can call
 -- only functions that everyone may execute.
 
 -- Runs a statement as the owner of a table, and returns the number of rows that it has changed or found.
@@ -59,6 +59,20 @@ CREATE OR REPLACE FUNCTION coldfront._exists_as_owner(p_table oid, p_from text) 
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._value_as_owner(p_table, format('SELECT EXISTS (SELECT FROM %s)', p_from))::boolean;
 $$;
+
+-- Runs DDL on a table or its parts. PostgreSQL finds and creates the objects with the caller's privileges, and becomes
+-- the table's owner before it evaluates any expression. Pass the user's table also for a part that belongs to someone
+-- else. If the table is NULL, an expression has only the privileges of PUBLIC. If the statements are, nothing happens.
+CREATE OR REPLACE FUNCTION coldfront._ddl(p_table oid, p_statements text) RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_ddl_wrapper';
+
+-- Like _ddl, but bypasses the hooks that would reject the change of a registered relation, or propagate it.
+CREATE OR REPLACE FUNCTION coldfront._unguarded(p_table oid, p_statements text) RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_unguarded_ddl_wrapper';
+
+-- Like _unguarded, for the definition of a role's table that does not exist yet.
+CREATE OR REPLACE FUNCTION coldfront._ddl_for(p_role oid, p_statements text) RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_ddl_for_wrapper';
 
 -- Runs a statement that defines an object of a role again, as that role.
 CREATE OR REPLACE FUNCTION coldfront._define_as(p_role oid, p_statement text) RETURNS void

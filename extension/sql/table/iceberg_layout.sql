@@ -122,7 +122,7 @@ BEGIN
     FOREACH v_check IN ARRAY (SELECT coldfront._partition_checks(coldfront._partition_terms_of(v_cold, p_retyped),
                                                                  array_agg(name::text), array_agg(type))
                                 FROM coldfront._stored_columns(p_table)) LOOP
-        EXECUTE format('ALTER TABLE %s ADD CHECK (%s)', p_table, v_check);
+        PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s ADD CHECK (%s)', p_table, v_check));
     END LOOP;
 END
 $$;

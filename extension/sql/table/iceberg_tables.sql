@@ -126,7 +126,8 @@ $$;
 -- Each foreign table stores the name of its relation for use in messages. This refreshes those names after a rename.
 CREATE OR REPLACE FUNCTION coldfront._name_cold_tables(p_schema name) RETURNS void
     LANGUAGE sql STRICT SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET relation %L)', ftrelid::regclass, name))
+    SELECT coldfront._unguarded(ftrelid,
+                                format('ALTER FOREIGN TABLE %s OPTIONS (SET relation %L)', ftrelid::regclass, name))
       FROM coldfront.tiered_views JOIN pg_foreign_table ON ftrelid = coldfront._foreign_table(foreign_table),
            concat(schema_name, '.', table_name) AS name
      WHERE schema_name = p_schema AND 'relation=' || name <> ALL (ftoptions);

@@ -32,9 +32,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._mark_identity(p_sequence regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    EXECUTE format('COMMENT ON SEQUENCE %s IS %L', p_sequence, 'Numbers an identity column.');
-    -- INSERT requires no privilege on the sequence of an identity column.
-    EXECUTE format('GRANT USAGE ON SEQUENCE %s TO PUBLIC', p_sequence);
+    PERFORM coldfront._ddl(p_sequence,
+                           format('COMMENT ON SEQUENCE %s IS %L', p_sequence, 'Numbers an identity column.'));
 END
 $$;
 
@@ -61,7 +60,7 @@ $$;
 -- Its view owns those, so the defaults would prevent it from being dropped.
 CREATE OR REPLACE FUNCTION coldfront._drop_sequence_defaults(p_table regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('ALTER TABLE %s ALTER %I DROP DEFAULT', p_table, a.attname))
+    SELECT coldfront._unguarded(p_table, format('ALTER TABLE %s ALTER %I DROP DEFAULT', p_table, a.attname))
       FROM pg_attrdef AS d JOIN pg_attribute AS a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
      WHERE d.adrelid = p_table AND a.attgenerated = ''
        AND EXISTS (SELECT FROM pg_depend AS p JOIN pg_class AS c ON c.oid = p.refobjid AND c.relkind = 'S'

@@ -25,7 +25,7 @@ DECLARE
 BEGIN
     PERFORM coldfront._follow_vector_column(p_entry.iceberg_table, p_old, p_new);
     PERFORM coldfront._rename_lake_column(p_entry.iceberg_table, p_old, p_new);
-    EXECUTE format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, p_old, p_new);
+    PERFORM coldfront._ddl(v_cold, format('ALTER FOREIGN TABLE %s RENAME COLUMN %I TO %I', v_cold, p_old, p_new));
     UPDATE coldfront.archive_watermark SET partition_column = p_new
      WHERE schema_name = p_entry.schema_name AND table_name = p_entry.table_name AND partition_column = p_old;
     UPDATE coldfront.maintenance_config SET sort_by = array_replace(sort_by, p_old::text, p_new::text)
@@ -106,7 +106,8 @@ BEGIN
             IF coldfront._has_older_members() AND NOT EXISTS (
                 SELECT FROM pg_attribute
                  WHERE attrelid = p_cold AND attname = v_column.name AND 'widened=true' = ANY (attfdwoptions)) THEN
-                EXECUTE format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD widened ''true'')', p_cold, v_column.name);
+                PERFORM coldfront._ddl(p_cold,
+                    format('ALTER FOREIGN TABLE %s ALTER %I OPTIONS (ADD widened ''true'')', p_cold, v_column.name));
             END IF;
         END IF;
     END LOOP;
@@ -174,7 +175,7 @@ BEGIN
             v_column.name, v_column.type, coalesce(' COLLATE ' || v_column."collation", ''));
     END LOOP;
     IF v_actions <> '{}' THEN
-        EXECUTE format('ALTER FOREIGN TABLE %s %s', p_cold, array_to_string(v_actions, ', '));
+        PERFORM coldfront._ddl(p_cold, format('ALTER FOREIGN TABLE %s %s', p_cold, array_to_string(v_actions, ', ')));
     END IF;
 END
 $$;
@@ -209,7 +210,8 @@ BEGIN
                     JOIN pg_class AS c ON c.oid = to_regclass(n)
                     JOIN pg_class AS o ON o.oid = p_changed AND o.relowner <> c.relowner
                    WHERE e.schema_name = p_schema AND e.table_name = p_table LOOP
-        EXECUTE format('ALTER %s %s OWNER TO %I', v_item.kind, v_item.relation, v_item.owner);
+        PERFORM coldfront._ddl(v_item.relation,
+                               format('ALTER %s %s OWNER TO %I', v_item.kind, v_item.relation, v_item.owner));
     END LOOP;
     PERFORM coldfront._hand_over_sequences(to_regclass(format('%I.%I', p_schema, p_table)));
 END
@@ -225,9 +227,11 @@ BEGIN
     FOR v_item IN SELECT s.*
                     FROM coldfront._sequences_of(p_relation) AS s
                     JOIN pg_class AS c ON c.oid = s.sequence AND c.relowner <> v_owner LOOP
-        EXECUTE format('ALTER SEQUENCE %s OWNED BY NONE', v_item.sequence);
-        EXECUTE format('ALTER SEQUENCE %s OWNER TO %I', v_item.sequence, pg_get_userbyid(v_owner));
-        EXECUTE format('ALTER SEQUENCE %s OWNED BY %s.%I', v_item.sequence, p_relation, v_item."column");
+        PERFORM coldfront._ddl(p_relation, format('ALTER SEQUENCE %s OWNED BY NONE', v_item.sequence));
+        PERFORM coldfront._ddl(p_relation,
+                               format('ALTER SEQUENCE %s OWNER TO %I', v_item.sequence, pg_get_userbyid(v_owner)));
+        PERFORM coldfront._ddl(p_relation,
+            format('ALTER SEQUENCE %s OWNED BY %s.%I', v_item.sequence, p_relation, v_item."column"));
     END LOOP;
 END
 $$;

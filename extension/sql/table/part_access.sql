@@ -8,8 +8,8 @@ CREATE OR REPLACE FUNCTION coldfront._remove_grants(p_relation regclass) RETURNS
 BEGIN
     IF EXISTS (SELECT FROM coldfront._privileges_of(p_relation)) THEN
         PERFORM coldfront._revoke_all(p_relation);
-        EXECUTE format('GRANT ALL ON %s TO %s', p_relation,
-                       (SELECT relowner::regrole FROM pg_class WHERE oid = p_relation));
+        PERFORM coldfront._ddl(p_relation, format('GRANT ALL ON %s TO %s', p_relation,
+                                                  (SELECT relowner::regrole FROM pg_class WHERE oid = p_relation)));
     END IF;
 END
 $$;
@@ -46,7 +46,7 @@ BEGIN
                        AND (g."column" IS NULL OR g."column" = p."column")) AS t;
     IF v_has_more THEN
         PERFORM coldfront._remove_grants(p_part);
-        EXECUTE coalesce(v_others, '');
+        PERFORM coldfront._ddl(p_table, coalesce(v_others, ''));
     END IF;
 END
 $$;
@@ -56,7 +56,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._share_default_privileges(p_foreign_table name) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._unguarded(format('GRANT %s ON %s TO %s', p.privilege, part, coldfront._grantee(p.grantee)))
+    PERFORM coldfront._unguarded(part, format('GRANT %s ON %s TO %s', p.privilege, part, coldfront._grantee(p.grantee)))
        FROM coldfront.tiered_views AS v, coldfront._privileges_of(coldfront._view_of(v)) AS p,
             unnest(ARRAY[coldfront._base_table(p_foreign_table), coldfront._foreign_table(p_foreign_table)]) AS part
       WHERE v.foreign_table = p_foreign_table AND p.privilege IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
@@ -67,7 +67,7 @@ $$;
 -- Enables row security on a new relation if the table has it. Without policies, only the owner then sees its rows.
 CREATE OR REPLACE FUNCTION coldfront._copy_row_security(p_table regclass, p_new regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY', p_new))
+    SELECT coldfront._unguarded(p_table, format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY', p_new))
       FROM pg_class WHERE oid = p_table AND relrowsecurity;
 $$;
 

@@ -9,10 +9,6 @@ CREATE OR REPLACE FUNCTION coldfront._placeholder_query(p_rel regclass) RETURNS 
       FROM coldfront._columns(p_rel);
 $$;
 
--- Runs DDL on a registered relation, bypassing the hooks that would reject or propagate it.
-CREATE OR REPLACE FUNCTION coldfront._unguarded(p_statement text) RETURNS void
-    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_unguarded_wrapper';
-
 CREATE OR REPLACE FUNCTION coldfront._grantee(p_role oid) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN p_role = 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(p_role)) END;
@@ -29,7 +25,7 @@ BEGIN
                      UNION
                      SELECT a.grantee FROM pg_attribute t, aclexplode(t.attacl) AS a
                       WHERE t.attrelid = p_rel AND NOT t.attisdropped LOOP
-        EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', p_rel, coldfront._grantee(v_grantee));
+        PERFORM coldfront._ddl(p_rel, format('REVOKE ALL ON %s FROM %s CASCADE', p_rel, coldfront._grantee(v_grantee)));
     END LOOP;
 END
 $$;
@@ -40,8 +36,8 @@ CREATE OR REPLACE FUNCTION coldfront._copy_properties(p_from regclass, p_to regc
 DECLARE
     v_item record;
 BEGIN
-    EXECUTE format('ALTER TABLE %s OWNER TO %I',
-                   p_to, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_from));
+    PERFORM coldfront._ddl(p_from, format('ALTER TABLE %s OWNER TO %I',
+                                          p_to, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_from)));
     PERFORM coldfront._revoke_all(p_to);
     FOR v_item IN SELECT a.*, NULL::name AS attname
                     FROM pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) AS a
@@ -49,10 +45,11 @@ BEGIN
                   UNION ALL
                   SELECT a.*, t.attname FROM pg_attribute t, aclexplode(t.attacl) AS a
                    WHERE t.attrelid = p_from AND NOT t.attisdropped LOOP
-        EXECUTE format('GRANT %s%s ON %s TO %s%s', v_item.privilege_type,
-                       CASE WHEN v_item.attname IS NULL THEN '' ELSE format(' (%I)', v_item.attname) END, p_to,
-                       coldfront._grantee(v_item.grantee),
-                       CASE WHEN v_item.is_grantable THEN ' WITH GRANT OPTION' ELSE '' END);
+        PERFORM coldfront._ddl(p_from,
+            format('GRANT %s%s ON %s TO %s%s', v_item.privilege_type,
+                   CASE WHEN v_item.attname IS NULL THEN '' ELSE format(' (%I)', v_item.attname) END, p_to,
+                   coldfront._grantee(v_item.grantee),
+                   CASE WHEN v_item.is_grantable THEN ' WITH GRANT OPTION' ELSE '' END));
     END LOOP;
     FOR v_item IN SELECT obj_description(p_from, 'pg_class') AS text, NULL::name AS attname
                   UNION ALL
@@ -60,11 +57,12 @@ BEGIN
                     FROM pg_attribute
                    WHERE attrelid = p_from AND attnum > 0 AND NOT attisdropped LOOP
         CONTINUE WHEN v_item.text IS NULL;
-        EXECUTE format('COMMENT ON %s %s%s IS %L',
-                       CASE WHEN v_item.attname IS NOT NULL THEN 'COLUMN'
-                            ELSE (pg_identify_object('pg_class'::regclass, p_to, 0)).type END,
-                       p_to, CASE WHEN v_item.attname IS NULL THEN '' ELSE format('.%I', v_item.attname) END,
-                       v_item.text);
+        PERFORM coldfront._ddl(p_from,
+            format('COMMENT ON %s %s%s IS %L',
+                   CASE WHEN v_item.attname IS NOT NULL THEN 'COLUMN'
+                        ELSE (pg_identify_object('pg_class'::regclass, p_to, 0)).type END,
+                   p_to, CASE WHEN v_item.attname IS NULL THEN '' ELSE format('.%I', v_item.attname) END,
+                   v_item.text));
     END LOOP;
 END
 $$;
@@ -111,8 +109,8 @@ BEGIN
     FOR v_check IN
         SELECT oid, conname FROM pg_constraint WHERE conrelid = p_from AND contype = 'c' ORDER BY conname
     LOOP
-        EXECUTE format('ALTER TABLE %s ADD CONSTRAINT %I %s',
-                       p_to, v_check.conname, coldfront._check_definition(v_check.oid, p_to));
+        PERFORM coldfront._ddl(p_from, format('ALTER TABLE %s ADD CONSTRAINT %I %s',
+                                              p_to, v_check.conname, coldfront._check_definition(v_check.oid, p_to)));
     END LOOP;
 END
 $$;
@@ -129,7 +127,8 @@ BEGIN
                   SELECT t.conname AS present, f.conname AS wanted FROM named AS f JOIN named AS t USING (attname)
                    WHERE f.conrelid = p_from AND t.conrelid = p_to AND t.coninhcount = 0
                      AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = p_to AND conname = f.conname) LOOP
-        EXECUTE format('ALTER TABLE %s RENAME CONSTRAINT %I TO %I', p_to, v_name.present, v_name.wanted);
+        PERFORM coldfront._ddl(p_from,
+            format('ALTER TABLE %s RENAME CONSTRAINT %I TO %I', p_to, v_name.present, v_name.wanted));
     END LOOP;
 END
 $$;
@@ -144,13 +143,14 @@ BEGIN
                       FROM pg_attribute AS f JOIN pg_attribute AS t USING (attname)
                      WHERE f.attrelid = p_from AND t.attrelid = p_to AND f.attnum > 0 AND NOT f.attisdropped
                        AND (f.attstattarget, f.attoptions) IS DISTINCT FROM (t.attstattarget, t.attoptions) LOOP
-        EXECUTE format('ALTER TABLE %s ALTER COLUMN %2$I '
-                       'SET STATISTICS %s, ALTER COLUMN %2$I RESET (n_distinct, n_distinct_inherited)',
-                       p_to, v_column.attname, coalesce(v_column.attstattarget, -1));
+        PERFORM coldfront._ddl(p_from,
+                               format('ALTER TABLE %s ALTER COLUMN %2$I '
+                                      'SET STATISTICS %s, ALTER COLUMN %2$I RESET (n_distinct, n_distinct_inherited)',
+                                      p_to, v_column.attname, coalesce(v_column.attstattarget, -1)));
         IF v_column.attoptions IS NOT NULL THEN
-            EXECUTE format('ALTER TABLE %s ALTER COLUMN %I SET (%s)', p_to, v_column.attname,
-                           (SELECT string_agg(format('%I = %L', option_name, option_value), ', ')
-                              FROM pg_options_to_table(v_column.attoptions)));
+            PERFORM coldfront._ddl(p_from, format('ALTER TABLE %s ALTER COLUMN %I SET (%s)', p_to, v_column.attname,
+                                                  (SELECT string_agg(format('%I = %L', option_name, option_value), ', ')
+                                                     FROM pg_options_to_table(v_column.attoptions))));
         END IF;
     END LOOP;
 END
@@ -241,9 +241,9 @@ $$;
 -- real table has dropped them.
 CREATE OR REPLACE FUNCTION coldfront._strip_definition(p_cold regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
-    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s',
-                                       p_cold, name, CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
+    SELECT coldfront._unguarded(p_cold, removal) FROM coldfront._table_parts(p_cold) WHERE kind = 'check';
+    SELECT coldfront._unguarded(p_cold, format('ALTER FOREIGN TABLE %s ALTER %I DROP NOT NULL, ALTER %2$I DROP %s',
+                                               p_cold, name, CASE WHEN generated THEN 'EXPRESSION' ELSE 'DEFAULT' END))
       FROM coldfront._columns(p_cold)
      WHERE not_null OR coldfront._column_expression(p_cold, name) IS NOT NULL;
 $$;

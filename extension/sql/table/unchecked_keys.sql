@@ -28,8 +28,8 @@ BEGIN
                    $re$^CHECK \(\(true OR \(ROW\('unchecked (PRIMARY KEY|UNIQUE|UNIQUE NULLS NOT DISTINCT)'$re$) AS kind
          WHERE k.conrelid = p_relation AND kind IS NOT NULL
     LOOP
-        EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I, ADD %s (%s)',
-                       p_relation, v_key.conname, v_key.kind, v_key.columns);
+        PERFORM coldfront._ddl(p_relation, format('ALTER TABLE %s DROP CONSTRAINT %I, ADD %s (%s)',
+                                                  p_relation, v_key.conname, v_key.kind, v_key.columns));
     END LOOP;
 END
 $$;

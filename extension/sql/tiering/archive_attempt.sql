@@ -176,21 +176,25 @@ BEGIN
                             ' OR ')]
       INTO v_names, v_values
       FROM coldfront._columns(v_root);
-    EXECUTE format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap',
-                   v_id, v_names);
+    PERFORM coldfront._ddl(v_root,
+        format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap',
+               v_id, v_names));
     PERFORM coldfront._copy_row_security(v_root, format('coldfront_archive.capture_%s', v_id)::regclass);
     -- A FOR ALL TABLES publication includes this table and must be able to replicate its deletes.
-    EXECUTE format('ALTER TABLE coldfront_archive.capture_%s REPLICA IDENTITY FULL', v_id);
-    EXECUTE format('CREATE TRIGGER coldfront_capture_%1$s_edits AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE '
-                   'ON coldfront_archive.capture_%1$s WHEN (pg_trigger_depth() = 0) '
-                   'EXECUTE FUNCTION coldfront._count_capture_edit()', v_id);
-    EXECUTE format('ALTER TABLE coldfront_archive.capture_%1$s ENABLE ALWAYS TRIGGER coldfront_capture_%1$s_edits',
-                   v_id);
+    PERFORM coldfront._ddl(v_root, format('ALTER TABLE coldfront_archive.capture_%s REPLICA IDENTITY FULL', v_id));
+    PERFORM coldfront._ddl(v_root,
+        format('CREATE TRIGGER coldfront_capture_%1$s_edits AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE '
+               'ON coldfront_archive.capture_%1$s WHEN (pg_trigger_depth() = 0) '
+               'EXECUTE FUNCTION coldfront._count_capture_edit()', v_id));
+    PERFORM coldfront._ddl(v_root,
+        format('ALTER TABLE coldfront_archive.capture_%1$s ENABLE ALWAYS TRIGGER coldfront_capture_%1$s_edits',
+               v_id));
     -- The function is SECURITY DEFINER so that writers need no privileges on the capture table. TRUNCATE is captured as
     -- a delete of every row. In a restored dump the partitions have different OIDs and are not being archived, so
     -- nothing is captured.
-    EXECUTE format('CREATE FUNCTION coldfront_archive.capture_%s() RETURNS trigger '
-                   'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L',
+    PERFORM coldfront._ddl(v_root, format(
+        'CREATE FUNCTION coldfront_archive.capture_%s() RETURNS trigger '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L',
         v_id, format($f$
         BEGIN
             IF TG_RELID <> ALL (%5$L::oid[]) THEN
@@ -204,14 +208,15 @@ BEGIN
             WHEN 'INSERT' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (1, %3$s);
             WHEN 'DELETE' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (-1, %2$s);
             WHEN 'UPDATE' THEN INSERT INTO coldfront_archive.capture_%1$s VALUES (-1, %2$s), (1, %3$s);
-            ELSE PERFORM coldfront._run_confined(
+            ELSE PERFORM coldfront._as_owner(
                 TG_RELID, format('INSERT INTO coldfront_archive.capture_%1$s SELECT -1, %%s FROM %%I.%%I',
                                  %4$L, TG_TABLE_SCHEMA, TG_TABLE_NAME));
             END CASE;
             RETURN NULL;
         END
-        $f$, v_id, v_values[1], v_values[2], v_values[3], v_leaves, v_values[4]));
-    EXECUTE format('REVOKE EXECUTE ON FUNCTION coldfront_archive.capture_%s() FROM PUBLIC', v_id);
+        $f$, v_id, v_values[1], v_values[2], v_values[3], v_leaves, v_values[4])));
+    PERFORM coldfront._ddl(v_root,
+                           format('REVOKE EXECUTE ON FUNCTION coldfront_archive.capture_%s() FROM PUBLIC', v_id));
     RETURN v_id;
 END
 $$;
@@ -232,15 +237,15 @@ BEGIN
         RETURN;
     END IF;
     PERFORM coldfront._interrupt_autovacuum(v_leaf), coldfront._request_locks(ARRAY[p_leaf], 'SHARE ROW EXCLUSIVE');
-    EXECUTE format('CREATE TRIGGER %1$I AFTER INSERT OR UPDATE OR DELETE ON %2$s FOR EACH ROW '
-                   'EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
-                   v_name, v_leaf, p_attempt);
-    EXECUTE format('CREATE TRIGGER %1$I BEFORE TRUNCATE ON %2$s FOR EACH STATEMENT '
-                   'EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
-                   v_name || '_truncate', v_leaf, p_attempt);
+    PERFORM coldfront._ddl(v_leaf, format('CREATE TRIGGER %1$I AFTER INSERT OR UPDATE OR DELETE ON %2$s FOR EACH ROW '
+                                          'EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
+                                          v_name, v_leaf, p_attempt));
+    PERFORM coldfront._ddl(v_leaf, format('CREATE TRIGGER %1$I BEFORE TRUNCATE ON %2$s FOR EACH STATEMENT '
+                                          'EXECUTE FUNCTION coldfront_archive.capture_%3$s()',
+                                          v_name || '_truncate', v_leaf, p_attempt));
     -- Capture replicated rows too.
-    EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I, ENABLE ALWAYS TRIGGER %I',
-                   v_leaf, v_name, v_name || '_truncate');
+    PERFORM coldfront._ddl(v_leaf, format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I, ENABLE ALWAYS TRIGGER %I',
+                                          v_leaf, v_name, v_name || '_truncate'));
     UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
 END
 $$;
@@ -251,8 +256,8 @@ CREATE OR REPLACE FUNCTION coldfront._attempt_abandon(p_attempt bigint) RETURNS 
 BEGIN
     PERFORM coldfront._request_locks(ARRAY(SELECT tgrelid FROM pg_trigger
                                             WHERE tgname = 'coldfront_capture_' || p_attempt ORDER BY 1));
-    EXECUTE format('DROP FUNCTION IF EXISTS coldfront_archive.capture_%s() CASCADE', p_attempt);
-    EXECUTE format('DROP TABLE IF EXISTS coldfront_archive.capture_%s', p_attempt);
+    PERFORM coldfront._ddl(NULL, format('DROP FUNCTION IF EXISTS coldfront_archive.capture_%s() CASCADE', p_attempt));
+    PERFORM coldfront._ddl(NULL, format('DROP TABLE IF EXISTS coldfront_archive.capture_%s', p_attempt));
     DELETE FROM coldfront.archive_attempt WHERE attempt_id = p_attempt;
 END
 $$;
@@ -281,7 +286,7 @@ BEGIN
                         AND t.tgname IN ('coldfront_capture_' || a.attempt_id,
                                          'coldfront_capture_' || a.attempt_id || '_truncate')
                       WHERE a.schema_name = p_schema AND a.table_name = p_table AND a.phase <> 'cut_over' LOOP
-        EXECUTE format('DROP TRIGGER %I ON %s', v_trigger.tgname, v_trigger.leaf);
+        PERFORM coldfront._ddl(v_trigger.leaf, format('DROP TRIGGER %I ON %s', v_trigger.tgname, v_trigger.leaf));
     END LOOP;
     -- An empty hash never matches, so the attempt remains stale even if the column change is reverted.
     UPDATE coldfront.archive_attempt SET columns_hash = ''

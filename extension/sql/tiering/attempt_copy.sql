@@ -42,7 +42,7 @@ BEGIN
     v := coldfront._attempt(p_attempt);
     PERFORM coldfront._require_phase(p_attempt, 'watching');
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
-        EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', v_leaf);
+        PERFORM coldfront._ddl(v_leaf, format('LOCK TABLE %s IN ACCESS SHARE MODE', v_leaf));
     END LOOP;
     IF coldfront._as_owner(v.root, format('DELETE FROM %s', v.capture)) > 0 THEN
         UPDATE coldfront.archive_attempt SET changed_by = pg_current_xact_id() WHERE attempt_id = p_attempt;
@@ -148,7 +148,8 @@ BEGIN
     -- An exclusive request for a partition waits for the session that holds the snapshot, and the application waits
     -- behind that request. The export gives way to it, instead of making the request the victim of a deadlock.
     BEGIN
-        EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE NOWAIT', array_to_string((v.a).leaves::regclass[], ', '));
+        PERFORM coldfront._ddl(NULL,
+            format('LOCK TABLE %s IN ACCESS SHARE MODE NOWAIT', array_to_string((v.a).leaves::regclass[], ', ')));
     EXCEPTION WHEN lock_not_available THEN
         RAISE EXCEPTION 'coldfront: another session is waiting to lock a partition of %.%',
             quote_ident((v.a).schema_name), quote_ident((v.a).table_name)

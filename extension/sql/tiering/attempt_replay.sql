@@ -37,7 +37,7 @@ BEGIN
     v := coldfront._attempt(p_attempt);
     IF p_verify THEN
         -- This lock prevents further column changes.
-        EXECUTE format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', v.root);
+        PERFORM coldfront._ddl(v.root, format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', v.root));
         v := coldfront._attempt(p_attempt);
     END IF;
     PERFORM coldfront._refuse_other_columns(v.a, v.root);
@@ -48,7 +48,8 @@ BEGIN
     SELECT string_agg('c' || "position", ', ' ORDER BY "position"),
            min('c' || "position") FILTER (WHERE name = v.key_column)
       INTO v_numbered, v_key FROM coldfront._columns(v.root);
-    EXECUTE format('CREATE TEMPORARY TABLE coldfront_moved (LIKE %s) USING heap ON COMMIT DROP', v.capture);
+    PERFORM coldfront._ddl(v.root,
+        format('CREATE TEMPORARY TABLE coldfront_moved (LIKE %s) USING heap ON COMMIT DROP', v.capture));
     SELECT * INTO changes, row_count, checksum
       FROM coldfront._read_as_owner(ARRAY[v.root], format(
                'WITH moved AS (DELETE FROM %s RETURNING *), kept AS (INSERT INTO coldfront_moved SELECT * FROM moved) '
@@ -76,8 +77,8 @@ BEGIN
         PERFORM coldfront._claim_iceberg_lock(v.iceberg_table);
         PERFORM coldfront._changes_are_unseen(v.iceberg_table);
         -- Keep one entry for each distinct row whose count has changed.
-        CREATE TEMPORARY TABLE coldfront_net (LIKE coldfront_moved, "coldfront content" text, "coldfront net" bigint)
-            USING heap ON COMMIT DROP;
+        PERFORM coldfront._ddl(v.root, 'CREATE TEMPORARY TABLE coldfront_net (LIKE coldfront_moved, '
+                                       '"coldfront content" text, "coldfront net" bigint) USING heap ON COMMIT DROP');
         PERFORM coldfront._as_owner(v.root, format(
             'INSERT INTO coldfront_net SELECT "coldfront sign", %1$s, "coldfront content", "coldfront net" '
             'FROM (SELECT *, sum("coldfront sign") OVER same AS "coldfront net", '
@@ -115,9 +116,9 @@ BEGIN
                 'WHERE "coldfront net" > 0 AND %4$I >= %5$L::%6$s ORDER BY %4$I',
                 v.cold, v.columns, v_numbered, v_key, (v.a).lower_bound, v.key_type));
         END IF;
-        DROP TABLE coldfront_net;
+        PERFORM coldfront._ddl(v.root, 'DROP TABLE coldfront_net');
     END IF;
-    DROP TABLE coldfront_moved;
+    PERFORM coldfront._ddl(v.root, 'DROP TABLE coldfront_moved');
 END
 $$;
 

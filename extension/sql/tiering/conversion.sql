@@ -217,7 +217,7 @@ BEGIN
     PERFORM coldfront._convert_if_view(p_entry);
     PERFORM coldfront._lock_to_drop(coldfront._view_of(p_entry), real_table, foreign_table)
        FROM coldfront._table(p_entry) WHERE v_lock_timeout = '0';
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name);
+    PERFORM coldfront._ddl(v_table, format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_name));
     PERFORM coldfront._claim_iceberg_lock(p_entry.iceberg_table);
     v_spared := coldfront._drop_keeps_lake_table(p_entry.iceberg_table, p_purge IS NOT FALSE);
     v_loss := coldfront._loss_of(p_entry) WHERE NOT p_purge;
@@ -249,7 +249,7 @@ BEGIN
     -- Autovacuum may have the delta, and yields only after deadlock_timeout.
     PERFORM set_config('lock_timeout', v_lock_timeout, true);
     PERFORM coldfront._drop_delta(p_entry.foreign_table, true), coldfront._forget_drains(p_entry.iceberg_table);
-    EXECUTE format('DROP FOREIGN TABLE %s', coldfront._cold_name(p_entry.foreign_table));
+    PERFORM coldfront._ddl(v_table, format('DROP FOREIGN TABLE %s', coldfront._cold_name(p_entry.foreign_table)));
     PERFORM coldfront._drop_cold_tier(v_name, p_entry.iceberg_table, v_spared, v_kept, v_purge);
 END
 $$;

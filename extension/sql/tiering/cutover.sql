@@ -52,12 +52,13 @@ BEGIN
     PERFORM coldfront._keep_row_versions(coldfront._heap_part((parse_ident(v.cold))[2]::name), (v.a).leaves);
     FOREACH v_leaf IN ARRAY (v.a).leaves LOOP
         PERFORM coldfront._for_owner(v_leaf, '_release_references');
-        EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
-                       (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass);
+        PERFORM coldfront._ddl(pg_partition_root(v_leaf),
+            format('ALTER TABLE %s DETACH PARTITION %s',
+                   (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = v_leaf), v_leaf::regclass));
         -- Drop the foreign keys, or referential actions would keep modifying the detached rows.
         FOR v_key IN SELECT conname FROM pg_constraint
                       WHERE conrelid = v_leaf AND contype = 'f' AND conparentid = 0 LOOP
-            EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I', v_leaf::regclass, v_key);
+            PERFORM coldfront._ddl(v_leaf, format('ALTER TABLE %s DROP CONSTRAINT %I', v_leaf::regclass, v_key));
         END LOOP;
     END LOOP;
     PERFORM coldfront._set_cutoff((v.a).schema_name, (v.a).table_name, (v.a).upper_bound);
@@ -131,7 +132,7 @@ BEGIN
         ON CONFLICT (iceberg_table) DO UPDATE SET rows = m.rows + excluded.rows, bytes = m.bytes + excluded.bytes;
     FOR v_leaf IN SELECT c.oid::regclass AS relation FROM pg_class c WHERE c.oid = ANY (v_leaves) LOOP
         v_dropped := v_dropped || v_leaf.relation::text;
-        EXECUTE format('DROP TABLE %s', v_leaf.relation);
+        PERFORM coldfront._ddl(v_leaf.relation, format('DROP TABLE %s', v_leaf.relation));
     END LOOP;
     PERFORM coldfront._attempt_abandon(p_attempt);
     RETURN v_dropped;

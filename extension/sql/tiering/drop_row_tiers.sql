@@ -7,7 +7,7 @@ CREATE OR REPLACE FUNCTION coldfront._keep_heap_part(p_table regclass) RETURNS v
 BEGIN
     PERFORM coldfront._switch_to_heap(p_table);
     -- This changes nothing, but fails if a cursor or a deferred trigger of this session uses the table.
-    EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s SET ACCESS METHOD heap', p_table));
     PERFORM coldfront._review_references(p_table);
 END
 $$;

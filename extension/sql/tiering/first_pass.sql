@@ -66,7 +66,7 @@ DECLARE
     v_log    regclass := to_regclass(coldfront._first_pass_table(p_table, 'changes'));
 BEGIN
     IF v_places IS NOT NULL THEN
-        EXECUTE format('LOCK TABLE %s', v_places);
+        PERFORM coldfront._ddl(p_table, format('LOCK TABLE %s', v_places));
     END IF;
     PERFORM coldfront._interrupt_autovacuum(v_log) WHERE v_log IS NOT NULL;
     RETURN v_log;
@@ -83,7 +83,7 @@ BEGIN
         -- DROP would make all writers queue behind an open transaction that has written to the log.
         PERFORM coldfront._request_locks(ARRAY[log::oid]) FROM coldfront._halt_first_pass(p_table) AS log
           WHERE log IS NOT NULL;
-        PERFORM coldfront._unguarded('DROP TABLE ' || v_own);
+        PERFORM coldfront._unguarded(p_table, 'DROP TABLE ' || v_own);
         DELETE FROM coldfront.row_pass
          WHERE iceberg_table = (coldfront._entry_of(p_table)).iceberg_table AND coldfront._is_first_pass_phase(phase);
     END IF;
@@ -144,7 +144,7 @@ DECLARE
     v_log   regclass := coldfront._halt_first_pass(p_table);
 BEGIN
     -- The cutoff changes only under an exclusive lock.
-    EXECUTE format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table);
+    PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table));
     IF coldfront._hides_lake(p_table) THEN
         PERFORM coldfront._hold_lake_table(v_entry.schema_name, v_entry.table_name);
         PERFORM coldfront._require_only_copies(p_table);
@@ -170,19 +170,23 @@ BEGIN
     PERFORM coldfront._request_locks(ARRAY[p_table::oid]);
     v_hot := coldfront._create_new_heap(p_table);
     PERFORM coldfront._yield_to_drops(v_hot);
-    EXECUTE format('ALTER TABLE %s SET (autovacuum_enabled = false, fillfactor = %s)', v_hot,
-                   coalesce((SELECT o.option_value FROM pg_class, pg_options_to_table(reloptions) AS o
-                              WHERE oid = p_table AND o.option_name = 'fillfactor'), '100'));
+    PERFORM coldfront._ddl(p_table,
+                           format('ALTER TABLE %s SET (autovacuum_enabled = false, fillfactor = %s)', v_hot,
+                                  coalesce((SELECT o.option_value FROM pg_class, pg_options_to_table(reloptions) AS o
+                                             WHERE oid = p_table AND o.option_name = 'fillfactor'), '100')));
     -- The library reads the columns of these tables by position.
-    EXECUTE format('CREATE TABLE %1$s (block bigint, item integer, removed_at bigint, removed text) USING heap; '
-                   'CREATE INDEX ON %1$s (block); COMMENT ON TABLE %1$s IS %2$L', v_changes, p_cutoff);
-    EXECUTE format('CREATE TABLE %1$s (block bigint, places bytea STORAGE PLAIN) USING heap; '
-                   'CREATE INDEX ON %1$s (block)', v_places);
-    EXECUTE format('CREATE TABLE %1$s (block bigint, sum bytea) USING heap WITH (autovacuum_enabled = false); '
-                   'CREATE INDEX ON %1$s (block)', v_sums);
+    PERFORM coldfront._ddl(p_table,
+        format('CREATE TABLE %1$s (block bigint, item integer, removed_at bigint, removed text) USING heap; '
+               'CREATE INDEX ON %1$s (block); COMMENT ON TABLE %1$s IS %2$L', v_changes, p_cutoff));
+    PERFORM coldfront._ddl(p_table, format('CREATE TABLE %1$s (block bigint, places bytea STORAGE PLAIN) USING heap; '
+                                           'CREATE INDEX ON %1$s (block)', v_places));
+    PERFORM coldfront._ddl(p_table,
+        format('CREATE TABLE %1$s (block bigint, sum bytea) USING heap WITH (autovacuum_enabled = false); '
+               'CREATE INDEX ON %1$s (block)', v_sums));
     FOREACH v_own IN ARRAY coldfront._first_pass_tables(p_table) LOOP
         -- Row security without a policy closes them to everybody, including pg_read_all_data and the table's owner.
-        EXECUTE format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY', v_own);
+        PERFORM coldfront._ddl(p_table,
+                               format('ALTER TABLE %s ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY', v_own));
         PERFORM coldfront._drop_with(v_own, p_table);
     END LOOP;
     DELETE FROM coldfront.heap_measurement WHERE iceberg_table = v_ref;

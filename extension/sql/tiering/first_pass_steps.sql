@@ -145,7 +145,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._drop_outdated_counterparts(p_table regclass) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('DROP INDEX %s', indexrelid::regclass)) FROM pg_index
+    SELECT coldfront._unguarded(p_table, format('DROP INDEX %s', indexrelid::regclass)) FROM pg_index
      WHERE indrelid = coldfront._first_pass_table(p_table, 'hot')::regclass
        AND NOT EXISTS (SELECT FROM coldfront._index_pairs(p_table) WHERE counterpart = indexrelid);
 $$;
@@ -174,8 +174,9 @@ CREATE OR REPLACE FUNCTION coldfront._enter_first_pass(p_table regclass, p_pass 
 DECLARE
     v_pass coldfront.row_pass;
 BEGIN
-    EXECUTE format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table);
-    EXECUTE format('LOCK TABLE %s IN ROW EXCLUSIVE MODE', coldfront._first_pass_table(p_table, 'places'));
+    PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table));
+    PERFORM coldfront._ddl(p_table,
+        format('LOCK TABLE %s IN ROW EXCLUSIVE MODE', coldfront._first_pass_table(p_table, 'places')));
     -- The lock on this row makes the steps of two sessions take turns.
     SELECT * INTO v_pass FROM coldfront.row_pass
      WHERE (iceberg_table, pass_id) = ((coldfront._entry_of(p_table)).iceberg_table, p_pass) FOR NO KEY UPDATE;
@@ -237,7 +238,8 @@ BEGIN
     ELSIF v_pass.phase = 'building indexes' THEN
         IF NOT coldfront._build_counterpart(p_table) THEN
             -- The first statements on cold rows need their statistics.
-            EXECUTE format('ANALYZE %s', coldfront._cold_name((coldfront._entry_of(p_table)).foreign_table));
+            PERFORM coldfront._ddl(p_table,
+                format('ANALYZE %s', coldfront._cold_name((coldfront._entry_of(p_table)).foreign_table)));
             UPDATE coldfront.row_pass SET phase = 'catching up' WHERE iceberg_table = v_pass.iceberg_table;
         END IF;
     ELSIF coldfront._slow_searches(p_table) > 100 THEN
@@ -266,8 +268,8 @@ DECLARE
     v_stored bigint;
 BEGIN
     PERFORM coldfront._interrupt_autovacuum(p_table);
-    EXECUTE format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE; LOCK TABLE %s',
-                   p_table, coldfront._first_pass_table(p_table, 'hot'));
+    PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE; LOCK TABLE %s',
+                                           p_table, coldfront._first_pass_table(p_table, 'hot')));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     v_stored := coldfront._count_as_owner(p_table, coldfront._cold_name(v_entry.foreign_table));
     IF v_stored <> (SELECT rows_moved FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table) THEN

@@ -136,53 +136,6 @@ CREATE OR REPLACE FUNCTION coldfront._row_type_user(p_rel regclass) RETURNS text
      LIMIT 1;
 $$;
 
--- The server copies the defaults and constraints of a view to its foreign table, and the archiver attaches partitions.
--- Neither may execute functions of the table's owner. A domain's CHECK constraint runs whenever a literal of a type
--- containing the domain is parsed. Functions in generated columns and constraints run for each row, or during planning
--- if their arguments are constant.
-CREATE OR REPLACE FUNCTION coldfront._refuse_running_code(p_rel regclass, p_name text) RETURNS void
-    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    v_type     text;
-    v_function regprocedure;
-BEGIN
-    SELECT format_type(t.oid, NULL) INTO v_type
-      FROM (SELECT 'pg_attrdef'::regclass AS class, oid FROM pg_attrdef WHERE adrelid = p_rel
-            UNION ALL
-            SELECT 'pg_constraint'::regclass, oid FROM pg_constraint WHERE conrelid = p_rel AND contype = 'c') AS e
-      JOIN pg_depend AS d ON (d.classid, d.objid, d.refclassid) = (e.class, e.oid, 'pg_type'::regclass)
-      JOIN pg_type AS t ON t.oid = d.refobjid
-      LEFT JOIN pg_type AS item ON item.oid = t.typelem
-     WHERE t.typtype IN ('c', 'd', 'm', 'r') OR item.typtype IN ('c', 'd', 'm', 'r') LIMIT 1;
-    IF v_type IS NOT NULL THEN
-        RAISE EXCEPTION 'coldfront: a default or constraint of % uses type %, '
-                        'whose checks would run with another role''s privileges',
-            p_name, v_type
-            USING ERRCODE = '0A000', HINT = 'Use a built-in type for the column, or remove the default or constraint.';
-    END IF;
-    SELECT f.oid INTO v_function
-      FROM (SELECT 'pg_attrdef'::regclass AS class, d.oid
-              FROM pg_attrdef AS d
-              JOIN pg_attribute AS a ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
-             WHERE d.adrelid = p_rel AND a.attgenerated <> ''
-            UNION ALL
-            SELECT 'pg_constraint'::regclass, oid FROM pg_constraint WHERE conrelid = p_rel AND contype = 'c') AS e
-      JOIN pg_depend AS d ON (d.classid, d.objid) = (e.class, e.oid)
-      LEFT JOIN pg_operator AS o ON (d.refclassid, d.refobjid) = ('pg_operator'::regclass, o.oid)
-      JOIN pg_proc AS f ON f.oid = CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid ELSE o.oprcode END
-      JOIN pg_language AS l ON l.oid = f.prolang AND l.lanname NOT IN ('internal', 'c')
-      JOIN pg_roles AS r ON r.oid = f.proowner AND NOT r.rolsuper LIMIT 1;
-    IF v_function IS NOT NULL THEN
-        RAISE EXCEPTION
-            'coldfront: a generated column or constraint of % calls %, which would run with another role''s privileges',
-            p_name, v_function
-            USING ERRCODE = '0A000',
-                  HINT = 'Have a superuser review the function and take ownership of it '
-                         'with ALTER FUNCTION … OWNER TO.';
-    END IF;
-END
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._check_config() RETURNS trigger
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -65,10 +65,11 @@ BEGIN
                                     coalesce(v_parent.spcname, nullif(current_setting('default_tablespace'), '')))
       WHERE coldfront._ordinary_caller() IS NOT NULL;
     v_new := format('%I.%I', v_parent.nspname, p_name);
-    EXECUTE format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED '
-                   'INCLUDING STORAGE INCLUDING COMPRESSION INCLUDING COMMENTS) %s %s',
-                   v_new, p_parent, p_clause, 'TABLESPACE ' || quote_ident(v_parent.spcname));
-    EXECUTE format('ALTER TABLE %s OWNER TO %I', v_new, v_parent.owner);
+    PERFORM coldfront._ddl(p_parent,
+        format('CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED '
+               'INCLUDING STORAGE INCLUDING COMPRESSION INCLUDING COMMENTS) %s %s',
+               v_new, p_parent, p_clause, 'TABLESPACE ' || quote_ident(v_parent.spcname)));
+    PERFORM coldfront._ddl(p_parent, format('ALTER TABLE %s OWNER TO %I', v_new, v_parent.owner));
     PERFORM coldfront._protect_partition(p_parent, v_new::regclass);
     RETURN v_new::regclass;
 END
@@ -100,10 +101,9 @@ CREATE OR REPLACE FUNCTION coldfront._attach_partition(p_parent regclass, p_new 
     RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._request_locks(p_new::oid || coldfront._key_partners(p_parent), 'SHARE ROW EXCLUSIVE');
-    SELECT coldfront._alter_as_owner(p_parent,
-                                     format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)',
-                                            p_parent, p_new, p_from, p_to));
-    SELECT coldfront._alter_as_owner(p_new, format('ALTER TABLE %s REPLICA IDENTITY %s', p_new, i))
+    SELECT coldfront._ddl(p_parent, format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (%L)',
+                                           p_parent, p_new, p_from, p_to));
+    SELECT coldfront._ddl(p_parent, format('ALTER TABLE %s REPLICA IDENTITY %s', p_new, i))
       FROM coldfront._inherited_identity(p_new) AS i
      WHERE i IS NOT NULL;
 $$;
@@ -164,25 +164,19 @@ DECLARE
     v_schema name := p_config.schema_name;
     v_taken  text;
     v_type   text;
-    v_checks boolean;
-    v_create text;
     v_value  text;
     v_name   name;
 BEGIN
     -- A value already has a partition if it belongs in any of them.
     SELECT coalesce(string_agg(coldfront._list_values(inhrelid, p_list), ' OR '), 'false') INTO v_taken
       FROM pg_inherits WHERE inhparent = p_root;
-    -- The source is read as its own owner, with whose privileges the constraints of another role's domain must not run.
-    SELECT coldfront._base_type(format_type(atttypid, atttypmod)), coldfront._may_run_checks(atttypid)
-      INTO v_type, v_checks
+    SELECT coldfront._base_type(format_type(atttypid, atttypmod)) INTO v_type
       FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
-    IF coldfront._may_run_checks(v_type::regtype) THEN
-        RAISE EXCEPTION 'coldfront: cannot read values of type % from the sub_partition_source of %', v_type, p_root
-            USING ERRCODE = '0A000', HINT = 'Have a superuser take ownership of the type.';
-    END IF;
     FOR v_value IN
         SELECT * FROM coldfront._read_as_owner(
-            ARRAY[format('%I.%I', v_source[1], v_source[2])::regclass],
+            -- A built-in type has no expressions. Any other can contain a domain of the table's owner.
+            ARRAY[format('%I.%I', v_source[1], v_source[2])::regclass]
+                || ARRAY(SELECT p_root WHERE v_type::regtype::oid >= 16384),
             format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
                    'WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1',
                    p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken)) AS r (value text)
@@ -194,15 +188,12 @@ BEGIN
         END IF;
         PERFORM coldfront._request_locks(ARRAY[p_root::oid]),
                 coldfront._request_locks(p_root::oid || coldfront._key_partners(p_root), 'SHARE ROW EXCLUSIVE');
-        v_create := format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)',
-                           v_schema, v_name, p_root, v_value, p_key);
-        IF v_checks THEN
-            PERFORM coldfront._alter_as_owner(p_root, v_create, 'CREATE');
-        ELSE
-            EXECUTE v_create;
-        END IF;
-        EXECUTE format('ALTER TABLE %I.%I OWNER TO %I',
-                       v_schema, v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_root));
+        PERFORM coldfront._ddl(p_root,
+            format('CREATE TABLE %I.%I PARTITION OF %s FOR VALUES IN (%L) PARTITION BY RANGE (%I)',
+                   v_schema, v_name, p_root, v_value, p_key));
+        PERFORM coldfront._ddl(p_root,
+            format('ALTER TABLE %I.%I OWNER TO %I',
+                   v_schema, v_name, (SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = p_root)));
         PERFORM coldfront._protect_partition(p_root, format('%I.%I', v_schema, v_name)::regclass);
         RETURN NEXT format('%I.%I', v_schema, v_name);
     END LOOP;

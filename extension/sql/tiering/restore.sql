@@ -232,7 +232,7 @@ BEGIN
             PERFORM coldfront._yield_to_writers(p_relation) WHERE p_mode = 'ACCESS EXCLUSIVE';
             PERFORM coldfront._request_locks(coldfront._relation_tree(p_relation::regclass), p_mode, v_is_upgrade);
             -- This adds the tables beneath a view, and partitions that were attached in the meantime.
-            EXECUTE format('LOCK TABLE %s IN %s MODE', p_relation, p_mode);
+            PERFORM coldfront._ddl(NULL, format('LOCK TABLE %s IN %s MODE', p_relation, p_mode));
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             -- The waits are too short for PostgreSQL to detect a deadlock.

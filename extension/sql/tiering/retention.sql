@@ -125,7 +125,7 @@ $$;
 -- Deletes the expired rows as a superuser, who can keep triggers from firing, as they do not when a partition is
 -- dropped. If the table is tiered by rows, its hot tier can have such rows too.
 CREATE OR REPLACE FUNCTION coldfront._delete_expired(p_table regclass) RETURNS bigint
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $$
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET session_replication_role = origin AS $$
 DECLARE
     v_config coldfront.partition_config := coldfront._own_lifecycle(p_table);
     v_expiry text;
@@ -173,7 +173,6 @@ BEGIN
     -- The actions of a rule must not write to other tables without their triggers and foreign keys.
     IF coldfront._is_referenced(v_config.schema_name, v_config.table_name)
        OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class = v_part AND ev_type = '4' AND ev_enabled IN ('A', 'R')) THEN
-        PERFORM set_config('session_replication_role', 'origin', true);
         -- A security-restricted operation cannot defer a trigger.
         SET CONSTRAINTS ALL IMMEDIATE;
         -- Each row is then deleted singly and queues a trigger, so only the oldest ones are taken.
@@ -182,6 +181,8 @@ BEGIN
                              v_rows, v_config.time_column,
                              least(100000, current_setting('coldfront.pass_batch_rows')::integer) - 1, v_expiry);
         END IF;
+    ELSE
+        PERFORM set_config('session_replication_role', 'replica', true);
     END IF;
     v_count := coldfront._as_owner_without_triggers(p_table, 'DELETE FROM ' || v_rows);
     PERFORM coldfront._hold_retention(v_config) WHERE v_count > 0;
@@ -287,10 +288,11 @@ BEGIN
     PERFORM coldfront._hold_retention(v_config);
     PERFORM coldfront._require_expired(p_schema, p_table, p_leaf);
     PERFORM coldfront._postpone_dumps(p_leaf);
-    EXECUTE format('ALTER TABLE %s DETACH PARTITION %s',
-                   (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_leaf), p_leaf::regclass);
+    PERFORM coldfront._ddl(pg_partition_root(p_leaf),
+        format('ALTER TABLE %s DETACH PARTITION %s',
+               (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = p_leaf), p_leaf::regclass));
     IF v_config.expiration = 'drop' THEN
-        EXECUTE format('DROP TABLE %s', p_leaf::regclass);
+        PERFORM coldfront._ddl(p_leaf, format('DROP TABLE %s', p_leaf::regclass));
     END IF;
 END
 $$;

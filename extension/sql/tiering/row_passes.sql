@@ -59,7 +59,7 @@ DECLARE
     v_moved  text;
 BEGIN
     -- Only under an exclusive lock can the cutoff change, or a first pass begin.
-    EXECUTE format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table);
+    PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', p_table));
     v_entry := coldfront._entry_of(p_table);
     v_cutoff := (coldfront._table(v_entry)).cutoff;
     IF NOT coldfront._keeps_hot_rows(v_entry.foreign_table)
@@ -129,7 +129,7 @@ BEGIN
         RAISE EXCEPTION 'coldfront: cannot move rows of % until the session that restores it has ended', p_table
             USING ERRCODE = '55006';
     END IF;
-    EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', p_table);
+    PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', p_table));
     PERFORM coldfront._lock_changes(v_ref, coldfront._wal_table(v_ref));
     PERFORM coldfront._require_lake_owner(v_ref);
 END

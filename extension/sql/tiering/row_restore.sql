@@ -38,7 +38,7 @@ BEGIN
     -- A batch skips an invalid unique index, for which this lock has to prove that nobody is building it.
     IF EXISTS (SELECT FROM pg_index WHERE indrelid = p_table AND indisunique AND indisready AND NOT indisvalid) THEN
         PERFORM coldfront._interrupt_autovacuum(p_table);
-        EXECUTE format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', p_table);
+        PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', p_table));
     END IF;
     PERFORM coldfront._lock_for_batch(p_table);
     DELETE FROM coldfront.row_pass WHERE iceberg_table = v_entry.iceberg_table AND phase <> 'restoring rows';
@@ -119,8 +119,8 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._drop_abandoned_indexes(p_table regclass) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    EXECUTE coalesce((SELECT string_agg(format('DROP INDEX %s;', i), ' ')
-                        FROM coldfront._abandoned_indexes(p_table) AS i), '');
+    PERFORM coldfront._ddl(p_table, coalesce((SELECT string_agg(format('DROP INDEX %s;', i), ' ')
+                                                FROM coldfront._abandoned_indexes(p_table) AS i), ''));
 END
 $$;
 

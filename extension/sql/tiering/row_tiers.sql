@@ -197,7 +197,8 @@ $$;
 -- The caller has locked the table exclusively.
 CREATE OR REPLACE FUNCTION coldfront._write_row_cutoff(p_table regclass, p_cutoff text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET cutoff %L)', foreign_table, p_cutoff))
+    SELECT coldfront._unguarded(p_table,
+                                format('ALTER FOREIGN TABLE %s OPTIONS (SET cutoff %L)', foreign_table, p_cutoff))
       FROM coldfront._table(coldfront._entry_of(p_table));
     SELECT coldfront._forget_plans(p_table);
 $$;
@@ -230,7 +231,8 @@ DECLARE
 BEGIN
     PERFORM coldfront._bind_table(p_table, NULL, NULL);
     v_cold := coldfront._foreign_table((coldfront._entry_of(p_table)).foreign_table);
-    EXECUTE format('ALTER FOREIGN TABLE %s OPTIONS (ADD time_column %L, ADD cutoff %L)', v_cold, p_column, p_cutoff);
+    PERFORM coldfront._ddl(p_table,
+        format('ALTER FOREIGN TABLE %s OPTIONS (ADD time_column %L, ADD cutoff %L)', v_cold, p_column, p_cutoff));
     PERFORM coldfront._copy_statistics_settings(p_table, v_cold);
 END
 $$;
@@ -286,7 +288,7 @@ BEGIN
     END IF;
     PERFORM coldfront._interrupt_autovacuum(p_table);
     -- This excludes DDL, but neither readers nor writers. The lake is changed before they have to wait.
-    EXECUTE format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', p_table);
+    PERFORM coldfront._ddl(p_table, format('LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', p_table));
     v_is_new := NOT coldfront._keeps_hot_rows((coldfront._entry_of(p_table)).foreign_table);
     IF v_is_new THEN
         PERFORM coldfront._raise_obstacle(o) FROM coldfront._row_obstacles(v_config, p_table) AS o;

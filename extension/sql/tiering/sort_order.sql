@@ -53,7 +53,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._change_sort_order(p_table regclass, p_keys text[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    EXECUTE format('LOCK TABLE %s IN ACCESS SHARE MODE', p_table);
+    PERFORM coldfront._ddl(p_table, format('LOCK TABLE %s IN ACCESS SHARE MODE', p_table));
     PERFORM coldfront._require_lake_owner(e.iceberg_table), coldfront._sort_cold_tier(p_table, e.iceberg_table, p_keys)
        FROM coldfront._leaf_tables(p_table) AS t, coldfront._entry_of(t) AS e
       WHERE e.iceberg_table IS NOT NULL;

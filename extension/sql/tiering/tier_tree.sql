@@ -8,48 +8,6 @@
 CREATE OR REPLACE FUNCTION coldfront._for_owner(p_table oid, p_function text) RETURNS text
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_for_owner_wrapper';
 
--- Whether the input of a value can run constraints that an ordinary role controls, because its type is a domain or
--- may contain one.
-CREATE OR REPLACE FUNCTION coldfront._may_run_checks(p_type regtype) RETURNS boolean
-    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    WITH RECURSIVE contained (oid) AS (
-        SELECT p_type::oid
-        UNION
-        SELECT inner_type
-          FROM contained JOIN pg_type AS t USING (oid),
-               LATERAL (VALUES (t.typbasetype), (t.typelem)
-                        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid
-                        UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid))
-                   AS i (inner_type))
-    SELECT EXISTS (SELECT FROM contained JOIN pg_type AS t USING (oid) JOIN pg_roles AS r ON r.oid = t.typowner
-                    WHERE t.typtype IN ('c', 'd', 'm', 'r') AND NOT r.rolsuper);
-$$;
-
--- Runs DDL that can evaluate the expressions of a table as its owner. If the owner lacks p_privilege on the schema, the
--- current user runs it, provided that the expressions are harmless.
-CREATE OR REPLACE FUNCTION coldfront._alter_as_owner(p_table regclass, p_statement text,
-                                                     p_privilege text DEFAULT 'USAGE')
-    RETURNS void
-    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    IF (SELECT has_schema_privilege(relowner, relnamespace, 'USAGE')
-           AND has_schema_privilege(relowner, relnamespace, p_privilege)
-          FROM pg_class
-         WHERE oid = p_table) THEN
-        PERFORM coldfront._as_owner(p_table, p_statement);
-    -- The bound of a partition is converted to the type of the key.
-    ELSIF EXISTS (SELECT FROM pg_partitioned_table JOIN pg_attribute ON attrelid = partrelid
-                   WHERE partrelid = p_table AND attnum = ANY (partattrs) AND coldfront._may_run_checks(atttypid)) THEN
-        RAISE EXCEPTION 'coldfront: the checks of the partition key of % would run with another role''s privileges',
-            p_table
-            USING ERRCODE = '42501', HINT = 'Grant USAGE and CREATE on the table''s schema to the table''s owner.';
-    ELSE
-        PERFORM coldfront._refuse_running_code(p_table, p_table::text);
-        EXECUTE p_statement;
-    END IF;
-END
-$$;
-
 CREATE OR REPLACE FUNCTION coldfront._move_cutoff(p_table oid, p_cutoff text) RETURNS void
     LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_move_cutoff_wrapper';
 
@@ -80,9 +38,8 @@ $$;
 
 CREATE OR REPLACE FUNCTION coldfront._attach_hot_table(p_table regclass, p_hot regclass, p_cutoff text) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._alter_as_owner(p_table,
-                                     format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (MAXVALUE)',
-                                            p_table, p_hot, p_cutoff));
+    SELECT coldfront._ddl(p_table, format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (%L) TO (MAXVALUE)',
+                                          p_table, p_hot, p_cutoff));
 $$;
 
 -- Creates the cold partition without reading the lake. The caller creates its delta.
@@ -97,12 +54,9 @@ BEGIN
     PERFORM coldfront._set_has_cold_rows(v_cold);
     PERFORM coldfront._on_heap_part(
         v_cold,
-        format('SELECT coldfront._alter_as_owner(%L, %L)', p_table,
-               format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (MINVALUE) TO (%L)',
-                      p_table, v_cold, p_cutoff)), false);
+        format('ALTER TABLE %s ATTACH PARTITION %s FOR VALUES FROM (MINVALUE) TO (%L)', p_table, v_cold, p_cutoff));
     -- Without a replica identity, PostgreSQL would refuse UPDATE and DELETE if the table is published or subscribed.
-    PERFORM coldfront._on_heap_part(v_cold, format('ALTER TABLE %s REPLICA IDENTITY %s', v_cold, coalesce(i, 'FULL')),
-                                    false)
+    PERFORM coldfront._on_heap_part(v_cold, format('ALTER TABLE %s REPLICA IDENTITY %s', v_cold, coalesce(i, 'FULL')))
        FROM coldfront._inherited_identity(v_cold) AS i
       WHERE i IS NOT NULL
          OR NOT EXISTS (SELECT FROM pg_index WHERE indrelid = v_cold AND indisprimary AND indimmediate);
@@ -181,9 +135,9 @@ BEGIN
                      WHERE inhparent = p_index AND indrelid = v_tier);
         CONTINUE WHEN v_child IS NOT NULL;
         v_known := ARRAY(SELECT indexrelid FROM pg_index WHERE indrelid = v_tier);
-        EXECUTE coldfront._index_statement(p_index, 'ONLY ' || v_tier, NULL);
+        PERFORM coldfront._ddl(v_tier, coldfront._index_statement(p_index, 'ONLY ' || v_tier, NULL));
         v_child := (SELECT indexrelid FROM pg_index WHERE indrelid = v_tier AND indexrelid <> ALL (v_known));
-        EXECUTE format('ALTER INDEX %s ATTACH PARTITION %s', p_index::regclass, v_child);
+        PERFORM coldfront._ddl(v_tier, format('ALTER INDEX %s ATTACH PARTITION %s', p_index::regclass, v_child));
     END LOOP;
     RETURN v_child;
 END
@@ -229,15 +183,7 @@ BEGIN
          WHERE stxrelid = p_hot
          ORDER BY 1
     LOOP
-        PERFORM coldfront._unguarded(v_item.removal);
-        -- Only a CHECK constraint and the input of a literal can run the owner's code as the current user.
-        IF v_item.creation ~ ' CHECK \(' OR strpos(v_item.creation, '''') > 0 THEN
-            PERFORM coldfront._alter_as_owner(p_hot, v_item.creation,
-                                              CASE v_item.step WHEN 2 THEN 'USAGE' ELSE 'CREATE' END);
-        ELSE
-            PERFORM coldfront._unguarded(v_item.creation);
-        END IF;
-        PERFORM coldfront._unguarded(v_item.comment);
+        PERFORM coldfront._unguarded(p_hot, concat_ws('; ', v_item.removal, v_item.creation, v_item.comment));
     END LOOP;
 END
 $$;
@@ -254,9 +200,10 @@ DECLARE
     v_statement  text;
 BEGIN
     -- The definitions are read while the hot table has the table's name.
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I',
+    PERFORM coldfront._unguarded(v_table,
+                                 format('ALTER TABLE %s RENAME TO %I',
                                         v_table, coldfront._aside_name(p_entry.schema_name, p_entry.table_name)));
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name));
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name));
     v_dependents := (SELECT jsonb_agg(d) FROM coldfront._dependents(v_hot) AS d);
     v_statements := ARRAY(SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,
                                         (SELECT '(' || string_agg(quote_ident(attname), ', ') || ')'
@@ -267,8 +214,8 @@ BEGIN
                            WHERE prrelid = v_hot
                              AND NOT EXISTS (SELECT FROM pg_publication_rel AS o
                                               WHERE (o.prpubid, o.prrelid) = (p.oid, v_table)));
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.hot_table));
-    PERFORM coldfront._unguarded(format('ALTER TABLE %s RENAME TO %I', v_table, p_entry.table_name));
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.hot_table));
+    PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, p_entry.table_name));
     -- Any role can create such an object, so its text is that role's code.
     FOR v_dependent IN SELECT * FROM jsonb_to_recordset(v_dependents) AS d (object text, owner oid, statement text) LOOP
         BEGIN
@@ -286,7 +233,7 @@ BEGIN
         END;
     END LOOP;
     FOREACH v_statement IN ARRAY v_statements LOOP
-        EXECUTE v_statement;
+        PERFORM coldfront._ddl(v_table, v_statement);
     END LOOP;
 END
 $$;
@@ -301,7 +248,7 @@ BEGIN
     FOR v_key IN SELECT p.conname, k.conrelid::regclass AS child, coldfront._reference_condition(k) AS condition
                    FROM pg_constraint AS k JOIN pg_constraint AS p ON p.oid = k.conparentid
                   WHERE k.confrelid = p_partition LOOP
-        EXECUTE format('LOCK %s IN SHARE MODE', v_key.child);
+        PERFORM coldfront._ddl(v_key.child, format('LOCK %s IN SHARE MODE', v_key.child));
         SELECT * INTO v_found
           FROM coldfront._read_as_owner(ARRAY[p_partition, v_key.child],
                                         format('SELECT EXISTS (SELECT FROM %s AS p JOIN %s AS c ON %s)',
@@ -326,7 +273,7 @@ DECLARE
     v_column name := (coldfront._range_key(v_hot)).list_column;
     v_rows   text;
 BEGIN
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_table);
+    PERFORM coldfront._ddl(v_table, format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', v_table));
     -- A DEFAULT partition has the rows that no other one has.
     SELECT format(CASE WHEN bool_or(oid = p_branch) THEN '%s' ELSE '(%s) IS NOT TRUE' END,
                   coalesce(min(test) FILTER (WHERE oid = p_branch), string_agg(test, ' OR '), 'false'))
@@ -372,11 +319,11 @@ BEGIN
     END IF;
     PERFORM coldfront._refuse_referenced_rows(v_cold) WHERE NOT v_review;
     PERFORM coldfront._release_references(v_cold);
-    EXECUTE format('ALTER TABLE %s DETACH PARTITION %s; DROP TABLE %2$s', p_table, v_cold);
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s DETACH PARTITION %s; DROP TABLE %2$s', p_table, v_cold));
     v_links := coldfront._hide_partitions(v_hot);
     PERFORM coldfront._lift_definition(v_hot, p_table);
     PERFORM coldfront._reparent(v_links, p_table);
-    EXECUTE format('ALTER TABLE %s DETACH PARTITION %s; DROP TABLE %2$s', p_table, v_hot);
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s DETACH PARTITION %s; DROP TABLE %2$s', p_table, v_hot));
     PERFORM coldfront._set_partition_key(p_table, v_column, v_key);
     PERFORM coldfront._show_partitions(v_links, p_table);
     PERFORM coldfront._redirect_partman(v_entry.schema_name, v_entry.hot_table, v_entry.table_name);

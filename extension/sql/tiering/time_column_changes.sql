@@ -46,7 +46,8 @@ BEGIN
     -- Nothing would hide them any more. The CASCADE of a domain has already taken the column that tells them apart.
     PERFORM coldfront._refuse_hidden_rows(p_table)
        FROM coldfront._columns(coldfront._foreign_table(v_entry.foreign_table)) WHERE name = p_column;
-    PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET time_column ''xmin'', SET cutoff %L)',
+    PERFORM coldfront._unguarded(p_table,
+                                 format('ALTER FOREIGN TABLE %s OPTIONS (SET time_column ''xmin'', SET cutoff %L)',
                                         coldfront._cold_name(v_entry.foreign_table),
                                         CASE WHEN coldfront._hides_lake(p_table) THEN '-infinity' ELSE '0' END));
     -- An older snapshot may see rows in the heap that have moved although they are above the new cutoff.
@@ -76,8 +77,8 @@ DECLARE
     v_cutoff text;
 BEGIN
     IF p_renames ? v_column THEN
-        PERFORM coldfront._unguarded(format('ALTER FOREIGN TABLE %s OPTIONS (SET time_column %L)',
-                                            v_tier.foreign_table, p_renames ->> v_column));
+        PERFORM coldfront._unguarded(p_table, format('ALTER FOREIGN TABLE %s OPTIONS (SET time_column %L)',
+                                                     v_tier.foreign_table, p_renames ->> v_column));
         v_config := coldfront._row_lifecycle(p_table);
         UPDATE coldfront.partition_config SET time_column = p_renames ->> v_column
          WHERE (schema_name, table_name) = (v_config.schema_name, v_config.table_name);

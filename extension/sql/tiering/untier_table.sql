@@ -55,7 +55,7 @@ DECLARE
     v_after  bigint;
 BEGIN
     v_before := coldfront._count_as_owner(p_table, format('ONLY %s', p_table));
-    EXECUTE format('ALTER TABLE %s SET ACCESS METHOD heap', p_table);
+    PERFORM coldfront._ddl(p_table, format('ALTER TABLE %s SET ACCESS METHOD heap', p_table));
     v_after := coldfront._count_as_owner(p_table, format('ONLY %s', p_table));
     IF v_after < v_before THEN
         PERFORM coldfront._refuse_destruction(

@@ -255,7 +255,7 @@ COMMENT ON FUNCTION coldfront.vector_indexes(text, text) IS
 CREATE OR REPLACE PROCEDURE coldfront.vector_status(p_schema text DEFAULT NULL, p_table text DEFAULT NULL)
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 BEGIN
-    DROP TABLE IF EXISTS pg_temp.cf_vector_status;
+    PERFORM coldfront._ddl(NULL, 'DROP TABLE IF EXISTS pg_temp.cf_vector_status');
     CREATE TEMPORARY TABLE cf_vector_status USING heap AS SELECT * FROM coldfront.vector_indexes(p_schema, p_table);
 END
 $$;

@@ -3,9 +3,11 @@
 //! The extension's statements name their tables, and `ALTER SCHEMA … RENAME` waits for no lock on a table. The owner of
 //! two schemas could therefore swap their names after `ALTER TABLE a.t OWNER TO …` has been composed, and a superuser
 //! would give away another role's table. Such a swap gains something only if it moves a relation of another role, so
-//! only the rename of a schema with such a relation waits for privileged work.
+//! only the rename of a schema with such a relation waits for privileged work. It excludes that work only while it
+//! commits, because nobody else sees it before, and an idle transaction must not stop the maintenance of all tables.
 
 use std::{
+    cell::RefCell,
     ffi::CString,
     time::{Duration, Instant},
 };
@@ -24,6 +26,11 @@ const LOCK_CLASS: u32 = 0x6366_736e;
 const WAIT: Duration = Duration::from_secs(5);
 const PAUSE_MS: i64 = 10;
 
+thread_local! {
+    /// The schemas that the transaction has renamed, each with the ordinary role that did so.
+    static RENAMED: RefCell<Vec<(pg_sys::Oid, pg_sys::Oid)>> = const { RefCell::new(Vec::new()) };
+}
+
 /// Prevents those renames until the transaction ends. Names must be looked up after this call.
 pub fn keep() {
     locks::share_in_database_xact(LOCK_CLASS);
@@ -36,15 +43,35 @@ pub fn keep_for_session() {
     inval::accept();
 }
 
-/// Waits until the current user may rename a schema. It does not join the queue of the lock, where it would block
-/// the further sessions of an archive pass for whose first session it waits.
-pub fn before_rename(schema: &str) -> Result<()> {
-    if privilege::is_administrator() || !has_relations_of_others(schema) {
-        return Ok(());
+/// Notes that the current user is about to rename a schema, and fails early if the commit would.
+pub fn before_rename(name: &str) -> Result<()> {
+    let schema = CString::new(name).ok().and_then(|name| catalog::schema_oid(&name));
+    let Some(schema) = schema.filter(|_| !privilege::is_administrator()) else { return Ok(()) };
+    RENAMED.with_borrow_mut(|renamed| renamed.push((schema, privilege::current_user())));
+    if has_relations_of_others(schema, privilege::current_user()) {
+        exclude_work(schema)?;
+        locks::admit_in_database(LOCK_CLASS);
     }
+    Ok(())
+}
+
+/// Waits until the transaction's renames may become visible.
+pub fn before_commit() -> Result<()> {
+    let renamed = RENAMED.take().into_iter().find(|(schema, user)| has_relations_of_others(*schema, *user));
+    renamed.map_or(Ok(()), |(schema, _)| exclude_work(schema))
+}
+
+pub fn end_transaction() {
+    RENAMED.take();
+}
+
+/// This does not join the queue of the lock, where it would block the further sessions of an archive pass for whose first
+/// session it waits.
+fn exclude_work(schema: pg_sys::Oid) -> Result<()> {
     let deadline = Instant::now() + WAIT;
     while !locks::try_exclude_in_database(LOCK_CLASS) {
         if Instant::now() > deadline {
+            let schema = catalog::schema_name(schema);
             return Err(Error::refused(
                 "55P03",
                 format!("coldfront: cannot rename schema {schema} while tables are being tiered or maintained"),
@@ -58,11 +85,10 @@ pub fn before_rename(schema: &str) -> Result<()> {
 }
 
 /// This reads the current catalog, because the transaction's snapshot could miss a relation.
-fn has_relations_of_others(schema: &str) -> bool {
-    let Some(schema) = CString::new(schema).ok().and_then(|name| catalog::schema_oid(&name)) else { return false };
+fn has_relations_of_others(schema: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     let key = Key::oid(pg_sys::Anum_pg_class_relnamespace as i16, schema);
     let owners = catalog::with_relation(pg_sys::RelationRelationId, pg_sys::AccessShareLock, |classes| {
         KeyScan::begin(classes, None, None, &[key]).collect(|row| row.oid(pg_sys::Anum_pg_class_relowner as _))
     });
-    owners.into_iter().any(|owner| !privilege::has_privileges_of(privilege::current_user(), owner))
+    owners.into_iter().any(|owner| !privilege::has_privileges_of(user, owner))
 }

@@ -10,7 +10,7 @@
 use pgrx::pg_sys;
 
 use super::{real_tables, table::Table};
-use crate::pg::{catalog, handles::Slot, io, node, partition, tree::Tree, types};
+use crate::pg::{catalog, gate::Unprivileged, handles::Slot, io, node, partition, tree::Tree, types};
 
 const KEY_TYPES: [pg_sys::Oid; 9] = [
     pg_sys::TIMESTAMPTZOID,
@@ -30,7 +30,7 @@ pub fn tiers(table: pg_sys::Oid) -> Option<(pg_sys::Oid, pg_sys::Oid)> {
     (catalog::relation_kind(table) == b'p').then_some(())?;
     // SAFETY: the descriptor has `nparts` entries in the order of their bounds, and is read while the table is open.
     let tiers = catalog::with_relation(table, pg_sys::NoLock, |opened| unsafe {
-        let partitions = &*opened.folding(|| pg_sys::RelationGetPartitionDesc(opened.as_ptr(), false));
+        let partitions = Unprivileged::enter_for(opened, |token| token.partitions(opened, false));
         (partitions.nparts == 2 && *partitions.is_leaf && !*partitions.is_leaf.add(1))
             .then(|| (*partitions.oids, *partitions.oids.add(1)))
     });

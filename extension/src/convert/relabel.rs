@@ -7,7 +7,7 @@ use super::{
     column_types::{base_type, column_type},
     nested::Storage,
 };
-use crate::pg::{node, syscache};
+use crate::pg::{gate::Unprivileged, node, syscache};
 
 /// A type and its modifier.
 pub type Type = (Oid, i32);
@@ -48,7 +48,9 @@ fn is_relabeling(from: Type, to: Type) -> bool {
         if cast.is_null() || !pg_sys::IsBinaryCoercible(from.0, to.0) {
             return false;
         }
-        let mut value = pg_sys::expression_planner(cast.cast());
+        // Planning also folds the constraints of a domain.
+        let owner = syscache::read(to.0, |ty: &pg_sys::FormData_pg_type| ty.typowner).expect("the type exists");
+        let mut value = Unprivileged::enter(owner, |token| token.plan(cast.cast()));
         while let Some(label) = node::cast::<pg_sys::RelabelType>(value) {
             value = (*label).arg;
         }

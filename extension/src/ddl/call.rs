@@ -3,8 +3,9 @@
 use coldfront_core::sqlstate;
 use pgrx::{FromDatum, IntoDatum, Spi, datum::DatumWithOid, pg_sys};
 
-use super::{confinement, guard};
+use super::guard;
 use crate::{
+    catalog::schema_names,
     error::{Error, OrRaise},
     pg::{catalog, privilege},
 };
@@ -23,7 +24,7 @@ pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, ot
             if rows.is_empty() || T::type_oid() == pg_sys::VOIDOID { Ok(None) } else { rows.first().get_one::<T>() }
         })
     };
-    let run = || confinement::to(catalog::owner(table), run);
+    schema_names::keep();
     guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(|error| failed(table, &error)).or_raise()
 }
 

@@ -7,9 +7,10 @@ use std::{ffi::c_char, ptr::null_mut};
 
 use pgrx::{pg_guard, pg_sys};
 
+use super::identity;
 use crate::{
     error::Error,
-    pg::{catalog, node, privilege, tree::Tree},
+    pg::{catalog, handles::Rel, node, privilege, tree::Tree},
 };
 
 unsafe extern "C-unwind" {
@@ -76,7 +77,9 @@ pub unsafe extern "C-unwind" fn begin(
             Error::refused("0A000", message, "Use INSERT statements instead.").raise();
         }
         let pg_sys::CopyStmt { filename, is_program, attlist, options, .. } = *statement;
-        pg_sys::BeginCopyFrom(parse, relation, filter.cast(), filename, is_program, source, attlist, options)
+        let begin =
+            || pg_sys::BeginCopyFrom(parse, relation, filter.cast(), filename, is_program, source, attlist, options);
+        if copy.view.is_some() { identity::with_unchecked_defaults(Rel::new(relation), begin) } else { begin() }
     }
 }
 

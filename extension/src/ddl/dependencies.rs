@@ -13,7 +13,6 @@ const DEPENDER_INDEX: Oid = Oid::from_u32(2673);
 const REFERENCE_INDEX: Oid = Oid::from_u32(2674);
 const SHARED_DEPEND: Oid = Oid::from_u32(1214);
 const SHARED_REFERENCE_INDEX: Oid = Oid::from_u32(1233);
-pub const CONSTRAINTS: Oid = Oid::from_u32(2606);
 
 /// A row of a system catalog, or a column of a relation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

@@ -3,10 +3,7 @@
 
 use pgrx::pg_sys::{self, Oid};
 
-use super::{
-    dependencies::{self, CONSTRAINTS},
-    syntax,
-};
+use super::{dependencies, syntax};
 use crate::{
     catalog::real_tables,
     pg::{catalog, handles::OpenRel, locks, partition, privilege, tree::Tree, xact},
@@ -50,7 +47,8 @@ pub fn prepare(parent: Option<Tree<pg_sys::RangeVar>>, detach: Tree<pg_sys::Part
 
 fn references(partition: Oid) -> Vec<Reference> {
     let columns = [c"oid", c"conrelid", c"conindid", c"conparentid"];
-    let keys = dependencies::scan(CONSTRAINTS, Oid::INVALID, &[(c"confrelid", partition)], columns).into_iter();
+    let keys =
+        dependencies::scan(catalog::CONSTRAINTS, Oid::INVALID, &[(c"confrelid", partition)], columns).into_iter();
     keys.filter(|[.., parent]| *parent != 0)
         .map(|[constraint, table, index, _]| Reference {
             constraint: constraint.into(),
@@ -80,11 +78,11 @@ impl Reference {
 
     fn release(&self) {
         let (id, internal) = (self.constraint, b'i' as std::ffi::c_char);
-        let address = pg_sys::ObjectAddress { classId: CONSTRAINTS, objectId: id, objectSubId: 0 };
+        let address = pg_sys::ObjectAddress { classId: catalog::CONSTRAINTS, objectId: id, objectSubId: 0 };
         // SAFETY: the constraint exists, because its tables are locked. The boundary turns an ERROR into a panic.
         unsafe {
             pg_sys::ffi::pg_guard_ffi_boundary(|| ConstraintSetParentConstraint(id, Oid::INVALID, Oid::INVALID));
-            pg_sys::deleteDependencyRecordsForClass(CONSTRAINTS, id, CONSTRAINTS, internal);
+            pg_sys::deleteDependencyRecordsForClass(catalog::CONSTRAINTS, id, catalog::CONSTRAINTS, internal);
             xact::see_last_command();
             pg_sys::performDeletion(&raw const address, pg_sys::DropBehavior::DROP_RESTRICT, 0);
         }

@@ -5,10 +5,7 @@
 //! missed, and [`verify`] rejects a statement that has left a table without its Iceberg table.
 
 use coldfront_core::{quote, sqlstate};
-use pgrx::{
-    Spi,
-    pg_sys::{self, DropBehavior::DROP_CASCADE, NodeTag as Tag, ObjectType as Kind},
-};
+use pgrx::pg_sys::{self, DropBehavior::DROP_CASCADE, NodeTag as Tag, ObjectType as Kind};
 
 use super::{
     call::call,
@@ -22,8 +19,8 @@ use crate::{
         table_changes::{self, Change},
     },
     engine::copy_guard,
-    error::{Error, OrRaise},
-    pg::{catalog, config, locks, partition, privilege, tree::Tree, xact},
+    error::Error,
+    pg::{catalog, config, gate, locks, partition, privilege, tree::Tree, xact},
     txn::joint,
 };
 
@@ -175,15 +172,13 @@ fn drop_columns_of_views(objects: &[Object]) -> bool {
     let columns = objects.iter().filter(|object| object.column != 0 && !objects.contains(&Object::relation(object.id)));
     let columns: Vec<_> = columns
         .filter_map(|object| Some((view_of(object.id)?, object)))
-        .map(|(view, object)| (catalog::schema_and_name(view), catalog::column_name(object.id, object.column)))
+        .map(|(view, object)| (view, catalog::schema_and_name(view), catalog::column_name(object.id, object.column)))
         .collect();
-    for ((schema, view), column) in &columns {
+    for (table, (schema, view), column) in &columns {
         pgrx::notice!("drop cascades to column {column} of table {schema}.{view}");
         let [schema, view, column] = [schema, view, column].map(|name| quote::ident(name));
-        let drop = || Spi::run(&format!("ALTER TABLE {schema}.{view} DROP COLUMN IF EXISTS {column} CASCADE"));
-        xact::with_snapshot(|| privilege::as_bootstrap_superuser(drop))
-            .map_err(|e| Error::value(sqlstate::INTERNAL, format!("coldfront: could not alter table {view}: {e}")))
-            .or_raise();
+        let drop = format!("ALTER TABLE {schema}.{view} DROP COLUMN IF EXISTS {column} CASCADE");
+        xact::with_snapshot(|| privilege::as_bootstrap_superuser(|| gate::ddl::run(Some(*table), &drop)));
     }
     xact::see_last_command();
     !columns.is_empty()

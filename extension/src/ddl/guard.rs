@@ -44,12 +44,6 @@ pub fn while_suspended<T>(f: impl FnOnce() -> T) -> T {
     f()
 }
 
-/// Runs `f`, which is a user's code, with the guards enabled.
-pub fn while_enforced<T>(f: impl FnOnce() -> T) -> T {
-    let _suspension = Suspension(IS_SUSPENDED.replace(false));
-    f()
-}
-
 /// Raises an error if a registered relation is dropped by any means, including CASCADE and DROP OWNED.
 #[pg_guard]
 pub extern "C-unwind" fn relation_dropped(relation: pg_sys::Oid, argument: Option<&pg_sys::ObjectAccessDrop>) {

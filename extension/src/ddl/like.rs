@@ -5,12 +5,12 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{confinement, guard, plan::Plan, syntax, views::registered};
+use super::{guard, plan::Plan, syntax, views::registered};
 use crate::{
-    catalog::{extension_version, real_tables, table::Table},
+    catalog::{extension_version, real_tables, schema_names, table::Table},
     error::{Error, OrRaise},
     pg::{
-        catalog, config, locks, privilege,
+        gate, locks, privilege,
         tree::{List, Tree},
     },
 };
@@ -25,8 +25,8 @@ pub fn handle(plan: &mut Plan) {
         locks::relation_to_read(entry.view());
         privilege::require(entry.view(), pg_sys::ACL_SELECT);
         let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
-        let create = || create_source(&entry, &name, like.options());
-        confinement::to(catalog::owner(entry.view()), create).map_err(failed).or_raise();
+        schema_names::keep();
+        create_source(&entry, &name).map_err(failed).or_raise();
         let source = like.builder().range_var("pg_temp", &name);
         like.set_relation(source);
         plan.like_sources.push(name);
@@ -51,21 +51,11 @@ fn source(range: Tree<pg_sys::RangeVar>) -> Option<Table> {
     })
 }
 
-fn create_source(entry: &Table, name: &str, options: u32) -> spi::Result<()> {
-    use pg_sys::TableLikeOption::{CREATE_TABLE_LIKE_INDEXES, CREATE_TABLE_LIKE_STATISTICS};
+fn create_source(entry: &Table, name: &str) -> spi::Result<()> {
     if real_tables::is_real_table(entry.view()) {
         let table = format!("{}.{}", quote::ident(&entry.schema), quote::ident(&entry.table));
-        let create = |except: &str| {
-            Spi::run(&format!("CREATE TEMPORARY TABLE {name} (LIKE {table} INCLUDING ALL {except}) USING heap"))
-        };
-        if options & (CREATE_TABLE_LIKE_INDEXES | CREATE_TABLE_LIKE_STATISTICS) == 0 {
-            as_superuser(|| create("EXCLUDING INDEXES EXCLUDING STATISTICS"))?;
-        } else {
-            // Copying an index can run the owner's functions, which must not get more privileges than the owner has.
-            privilege::as_user(catalog::owner(entry.view()), || {
-                config::with_safe_search_path(|| guard::while_suspended(|| create("")))
-            })?;
-        }
+        let create = format!("CREATE TEMPORARY TABLE {name} (LIKE {table} INCLUDING ALL) USING heap");
+        as_superuser(|| gate::ddl::run(Some(entry.view()), &create));
     } else {
         let query = "SELECT coldfront._create_like_source($1::pg_catalog.regclass, $2)";
         as_superuser(|| Spi::run_with_args(query, &[entry.view().into(), name.into()]))?;
@@ -77,7 +67,7 @@ fn create_source(entry: &Table, name: &str, options: u32) -> spi::Result<()> {
 /// Drops the temporary copies once the statement has run.
 pub fn drop_sources(names: &[String]) {
     for name in names {
-        as_superuser(|| Spi::run(&format!("DROP TABLE pg_temp.{name}"))).map_err(failed).or_raise();
+        as_superuser(|| gate::ddl::run(None, &format!("DROP TABLE pg_temp.{name}")));
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     catalog::{extension_version, real_tables, registry, schema_names, table::Table},
     error::{Error, OrRaise},
-    pg::{catalog, privilege, syscache, tree::Tree},
+    pg::{catalog, gate, privilege, syscache, tree::Tree},
 };
 
 /// The object that a statement is renaming.
@@ -155,7 +155,7 @@ fn move_tier(tier: pg_sys::Oid, schema: &str) {
     let (former, name) = catalog::schema_and_name(tier);
     let statement =
         format!("ALTER TABLE {}.{} SET SCHEMA {}", quote::ident(&former), quote::ident(&name), quote::ident(schema));
-    guard::while_suspended(|| Spi::run(&statement)).map_err(failed).or_raise();
+    guard::while_suspended(|| gate::ddl::run(Some(tier), &statement));
 }
 
 fn failed(error: pgrx::spi::Error) -> Error {

@@ -14,7 +14,9 @@ use crate::{
     delta::stale_snapshot,
     error::{Error, OrRaise},
     pg::{
-        catalog, gate, interrupts, locks, node, privilege, syscache,
+        catalog,
+        gate::{self, Unprivileged},
+        interrupts, locks, node, privilege, syscache,
         tree::{List, Tree},
         xact,
     },
@@ -118,8 +120,8 @@ fn all_pass(table: pg_sys::Oid, query: &str, check: Option<&str>) -> bool {
     Spi::connect(|_| unsafe {
         let estate = pg_sys::CreateExecutorState();
         let context = pg_sys::MakePerTupleExprContext(estate);
-        let check =
-            check.map(|text| pg_sys::ExecPrepareExpr(pg_sys::stringToNode(node::c_string(text)).cast(), estate));
+        let parse = |text| pg_sys::stringToNode(node::c_string(text)).cast();
+        let check = check.map(|text| Unprivileged::require().prepare(parse(text), estate));
         let open = |plan| pg_sys::SPI_cursor_open(null_mut(), plan, null_mut(), null_mut(), false);
         let cursor = privilege::as_bootstrap_superuser(|| gate::with_plan(&[table], query, &[], open));
         let passes = loop {

@@ -9,6 +9,7 @@ use crate::{
     error::Result,
     pg::{
         catalog,
+        gate::Unprivileged,
         handles::{OwnedSlot, Rel, Slot, SlotKind, Snapshot, Tuple},
         internals, locks,
         predicate::Locks,
@@ -40,7 +41,7 @@ impl<'a> Copies<'a> {
         unsafe {
             let target = pg_sys::palloc0(size_of::<pg_sys::ResultRelInfo>()).cast();
             pg_sys::InitResultRelInfo(target, table.as_ptr(), 0, null_mut(), 0);
-            table.folding(|| pg_sys::ExecOpenIndices(target, false));
+            Unprivileged::enter_for(table, |token| token.open_indexes(target));
             skip_abandoned_keys(table, &*target);
             let stored = OwnedSlot::new(table.descriptor(), SlotKind::HeapTuple);
             Self { table, estate: pg_sys::CreateExecutorState(), target, stored, fetched: OwnedSlot::for_table(table) }

@@ -21,6 +21,7 @@ use crate::{
     convert::{self, target::Target},
     pg::{
         catalog,
+        gate::Unprivileged,
         handles::{OpenRel, Rel},
         node,
         tree::Tree,
@@ -228,7 +229,7 @@ impl Tables {
         let partitions = if kind == b'p' {
             // SAFETY: the table is partitioned, and the OIDs are copied while it is open.
             unsafe {
-                let descriptor = &*pg_sys::RelationGetPartitionDesc(opened.get().as_ptr(), true);
+                let descriptor = Unprivileged::require().partitions(opened.get(), true);
                 (0..descriptor.nparts as usize).map(|at| *descriptor.oids.add(at)).collect()
             }
         } else {

@@ -15,7 +15,7 @@ use crate::{
     deparse::table_rows,
     engine::{session, version::Version},
     error::OrRaise,
-    pg::{executor, handles::Snapshot, locks, tree::Tree, xact},
+    pg::{executor, gate, handles::Snapshot, locks, tree::Tree, triggers, xact},
     pushdown::generated,
     rollup,
     scan::verification,
@@ -71,6 +71,9 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
             rollup::cursors::prepare(description);
         }
         if is_writer(description, flags) {
+            if triggers::are_disabled() {
+                gate::check::before_write((*description).sourceText);
+            }
             registry::note_targets((*description).estate);
             executor_start::begin_executor(description);
         } else if (*(*description).dest).mydest == pg_sys::CommandDest::DestIntoRel && new_tables::is_creating() {

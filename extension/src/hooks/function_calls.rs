@@ -1,25 +1,31 @@
-//! The function manager's hooks, which confine the functions of ordinary roles during privileged work, and tell
-//! [`own_code`] about calls.
+//! The function manager's hooks, which tell [`own_code`] about calls.
 
 use pgrx::{
     pg_guard,
     pg_sys::{self, FmgrHookEventType},
 };
 
-use crate::{
-    ddl::confinement,
-    pg::{catalog, own_code, switch},
-};
+use crate::pg::{catalog, own_code, switch};
 
 static mut PREVIOUS_NEED: pg_sys::needs_fmgr_hook_type = None;
 static mut PREVIOUS_EVENT: pg_sys::fmgr_hook_type = None;
 
 /// Runs when a function that is not built in is looked up or inlined.
 unsafe extern "C-unwind" fn needs_events(function: pg_sys::Oid) -> bool {
-    (confinement::is_active() && confinement::must_intercept(function))
-        || ((switch::may_be_privileged() || switch::awaits_evaluation()) && must_track(function))
+    if switch::awaits_evaluation() {
+        before_lookup(function);
+    }
+    ((switch::may_be_privileged() || switch::awaits_evaluation()) && must_track(function))
         // SAFETY: the previous hook does not change after the preload.
         || unsafe { PREVIOUS_NEED.is_some_and(|previous| previous(function)) }
+}
+
+/// PostgreSQL parses the body of an SQL function in order to inline it, and looks up its names as the current user.
+#[pg_guard]
+extern "C-unwind" fn before_lookup(function: pg_sys::Oid) {
+    if catalog::may_be_inlined(function) && !own_code::is_member(function) && switch::is_administrator() {
+        switch::give_up_privileges();
+    }
 }
 
 /// Whether the statements of a function would otherwise be taken for those of privileged code. An SQL function is exempt,
@@ -39,17 +45,12 @@ unsafe extern "C-unwind" fn on_event(
 ) {
     // SAFETY: PostgreSQL passes valid arguments, and reports any failure after the start as FHET_ABORT.
     unsafe {
-        // The order keeps the list of calls balanced if the previous hook or the interception raises an error.
+        // The order keeps the list of calls balanced if the previous hook raises an error.
         if event != FmgrHookEventType::FHET_START {
             own_code::leave();
         }
         if let Some(previous) = PREVIOUS_EVENT {
             previous(event, function, private);
-        }
-        match event {
-            FmgrHookEventType::FHET_START if confinement::is_active() => confinement::intercept(&mut *function),
-            FmgrHookEventType::FHET_ABORT => confinement::cancel_interception(&mut *function),
-            _ => {}
         }
         if event == FmgrHookEventType::FHET_START {
             own_code::enter((*function).fn_oid);

@@ -5,9 +5,9 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables::may_be_open,
-    ddl::{confinement, guard, indexes, real_tables, time_columns, types},
+    ddl::{guard, indexes, real_tables, time_columns, types},
     delta::bulk,
-    pg::switch,
+    pg::{gate, switch},
     rollup,
 };
 
@@ -49,11 +49,14 @@ unsafe extern "C-unwind" fn object_access(
         if let Some(previous) = PREVIOUS {
             previous(access, class, object, sub_object, argument);
         }
-        if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE && switch::awaits_evaluation() {
-            switch::before_evaluation(object);
-        }
-        if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE && confinement::is_active() {
-            confinement::note_execution(object);
+        if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE {
+            if switch::awaits_evaluation() {
+                switch::before_evaluation(object);
+            } else if object.to_u32() >= pg_sys::FirstNormalObjectId && switch::may_be_privileged() {
+                gate::check::before_call(object);
+            }
+        } else if access == pg_sys::ObjectAccessType::OAT_POST_CREATE && switch::awaits_evaluation() {
+            gate::ddl::after_creation(class);
         }
     }
 }

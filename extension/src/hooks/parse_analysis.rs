@@ -7,7 +7,7 @@ use crate::{
     ddl::{dump_catalogs, former_names},
     delta::heap_part,
     legacy::older_views,
-    pg::{gate, tree::Tree},
+    pg::{gate, tree::Tree, triggers},
     pushdown::raw_calls::values,
 };
 
@@ -36,6 +36,8 @@ unsafe extern "C-unwind" fn analyzed(
         }
         if gate::is_analyzing((*pstate).p_sourcetext) {
             gate::after_analysis(query);
+        } else if triggers::are_disabled() && (query.result_relation() != 0 || query.has_modifying_cte()) {
+            gate::check::before_write((*pstate).p_sourcetext);
         }
     }
 }

@@ -10,10 +10,9 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::table::Table,
-    ddl::confinement,
     error::{Error, OrRaise},
     pg::{
-        catalog, partition, privilege,
+        catalog, gate, partition, privilege,
         tree::{List, Tree},
     },
     rollup,
@@ -102,13 +101,13 @@ unsafe extern "C-unwind" fn check(tables: *mut pg_sys::List, accesses: *mut pg_s
     // SAFETY: the executor passes a range table and its permission nodes.
     let (entries, list) =
         unsafe { (List::<pg_sys::RangeTblEntry>::new(tables), List::<pg_sys::RTEPermissionInfo>::new(accesses)) };
+    gate::check::before_execution(entries);
     restore::refuse_missed_untiering(entries, list).or_raise();
     let hint = "pg_read_all_data does not cover the lake's credentials or rows that policies hide, and \
                 pg_write_all_data does not cover the internal tables of ColdFront. Grant the privilege explicitly, \
                 or call coldfront.grant_maintenance() for the role of the archiver and the compactor.";
 
     let denied = (entries.iter().find_map(|entry| bypass_of_policies(entry, list)))
-        .or_else(|| entries.iter().find_map(confinement::denial))
         .or_else(|| list.iter().find_map(rollup::access::denial_of))
         .or_else(|| list.iter().find(|access| is_denied(*access)).map(|access| denial(access, hint)));
     match denied {

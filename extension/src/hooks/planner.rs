@@ -11,7 +11,6 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
-    ddl::confinement,
     deparse::{heap, time_travel},
     pg::{
         compat, gate, planner, switch,
@@ -61,8 +60,7 @@ unsafe extern "C-unwind" fn on_statement(
         if switch::may_be_privileged() {
             gate::check::before_planning(query);
         }
-        let plan = || planner::privileged::note(query, || plan(Statement::new(query, text, options, params)));
-        gate::key_checks::plan(query, text, plan)
+        gate::key_checks::plan(query, || plan(Statement::new(query, text, options, params)))
     }
 }
 
@@ -184,9 +182,6 @@ unsafe extern "C-unwind" fn relation_info(
         stay_last();
         let (root, rel) = (Tree::new(root), Tree::new(rel));
         let entry = root.entry(rel.relid());
-        if confinement::is_active() {
-            confinement::hide_partial_indexes(relation, rel);
-        }
         if rollup::access::has_statistics(relation) {
             rollup::access::filter_statistics(root, relation, rel);
         } else if rollup::registry::may_have_any() {

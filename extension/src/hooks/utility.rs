@@ -5,11 +5,15 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{registry, table_changes},
     ddl::{
-        base_names, copy_cold, dispatch, files, indexes, part_access, privileged_ddl, real_tables, reassign, restore,
-        restore_labels, time_travel_grants, views,
+        base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
+        time_travel_grants, views,
     },
     delta::tokens,
-    pg::tree::Tree,
+    pg::{
+        gate,
+        switch::{self, Switch},
+        tree::Tree,
+    },
     table::{self, first_pass::late_snapshot, indexes::events},
 };
 
@@ -49,6 +53,11 @@ unsafe extern "C-unwind" fn process_utility(
     // SAFETY: the statement is a valid PlannedStmt; arguments are handed on unchanged.
     unsafe {
         let utility = Tree::new((*statement).utilityStmt);
+        let is_step = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND;
+        let is_top_level = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL;
+        if !is_step && (switch::may_be_privileged() || switch::innermost() != Switch::None) {
+            gate::check::before_utility(utility, query_string, is_top_level);
+        }
         if utility
             .downcast::<pg_sys::TransactionStmt>()
             .is_some_and(|end| end.kind() == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED)
@@ -68,16 +77,14 @@ unsafe extern "C-unwind" fn process_utility(
                 table::access::statement::drain_due();
             }
             // A subcommand leaves its changes of real tables to the statement that it is part of.
-            if table_changes::position() > position
-                && context != pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
-            {
+            if table_changes::position() > position && !is_step {
                 real_tables::settle(position);
             }
         };
         let plan = dispatch::before(Tree::new(statement));
         let next = |statement: *mut pg_sys::PlannedStmt| {
             let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
-            privileged_ddl::run(Tree::new((*statement).utilityStmt), || {
+            gate::ddl::around(Tree::new((*statement).utilityStmt), query_string, is_step, || {
                 next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
             });
         };
@@ -99,11 +106,10 @@ unsafe extern "C-unwind" fn process_utility(
                 pg_sys::NodeTag::T_ReassignOwnedStmt => reassign::after(),
                 _ => {}
             }
-            if table::is_loading_dump() && context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL {
+            if table::is_loading_dump() && is_top_level {
                 restore_labels::after(redirected);
             }
-            if events::position() > first_event && context != pg_sys::ProcessUtilityContext::PROCESS_UTILITY_SUBCOMMAND
-            {
+            if events::position() > first_event && !is_step {
                 indexes::after_statement(first_event, is_reindex);
             }
         };

@@ -2,12 +2,14 @@
 //! Iceberg tables with DuckDB's statements.
 
 use coldfront_core::quote;
-use pgrx::{JsonB, pg_extern};
+use pgrx::{JsonB, pg_extern, pg_sys::Oid};
 
 use crate::{
     catalog::extension_version,
     convert::{declared, nested::engine_type},
+    ddl::guard,
     error::OrRaise,
+    pg::gate,
 };
 
 /// Release 0.2.0 declares this function. It listed the columns by which DuckDB's Iceberg extension pruned incorrectly.
@@ -58,6 +60,24 @@ fn _leave_snapshot_with(_statement: &str) -> i64 {
 
 /// The endpoint of 0.5.0 looked for hidden rows with this function.
 #[pg_extern]
-fn _owner_finds_row(_table: pgrx::pg_sys::Oid, _query: &str) -> bool {
+fn _owner_finds_row(_table: Oid, _query: &str) -> bool {
     extension_version::check().map(|()| true).or_raise()
+}
+
+/// The archiver of 0.5.0 began its sessions with this function.
+#[pg_extern]
+fn _confine_session(_role: Oid, _reads_source: bool) {
+    extension_version::check().or_raise();
+}
+
+/// A mesh of 0.5.0 applied a definition with this function. It tries again after the update.
+#[pg_extern]
+fn _query_for_role(_role: Option<Oid>, _query: &str) -> Option<String> {
+    extension_version::check().map(|()| None).or_raise()
+}
+
+/// Releases up to 0.5.0 did not name the table of their DDL.
+#[pg_extern]
+fn _unguarded(statement: &str) {
+    guard::while_suspended(|| gate::ddl::run(None, statement));
 }

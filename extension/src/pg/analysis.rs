@@ -10,6 +10,7 @@ use pgrx::{
 
 use super::{
     catalog, compat, expressions,
+    gate::Unprivileged,
     handles::{OwnedSlot, Rel, SlotKind, Tuple},
     interrupts, memory,
     sample::Sample,
@@ -130,7 +131,7 @@ impl<'a> Analysis<'a> {
             let Some(column) = prepare(index, at as i32, ty) else { return };
             let (is_by_value, length) = ((*(*column).attrtype).typbyval, (*(*column).attrtype).typlen);
             let executor = pg_sys::CreateExecutorState();
-            let state = pg_sys::ExecPrepareExpr(expression.as_ptr().cast(), executor);
+            let state = Unprivileged::require().prepare(expression.as_ptr().cast(), executor);
             let context = pg_sys::MakePerTupleExprContext(executor);
             let slot = OwnedSlot::new(self.table.descriptor(), SlotKind::HeapTuple);
             compute(index, column, (sample.rows_of(self.table), sample.total), |row| {

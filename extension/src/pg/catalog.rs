@@ -10,8 +10,10 @@ use super::{
     syscache,
 };
 
-/// The catalog `pg_cast`, for which the bindings have no constant.
+// The bindings have no constants for `pg_attrdef`, `pg_cast` and `pg_constraint`.
+pub const DEFAULTS: pg_sys::Oid = pg_sys::Oid::from_u32(2604);
 pub const CASTS: pg_sys::Oid = pg_sys::Oid::from_u32(2605);
+pub const CONSTRAINTS: pg_sys::Oid = pg_sys::Oid::from_u32(2606);
 
 /// Copies a C string. A null pointer gives an empty string.
 ///
@@ -200,11 +202,6 @@ pub fn is_nested(relation: pg_sys::Oid, attribute: i16) -> bool {
 /// Returns a type's name in `pg_type`, such as `int4`.
 pub fn internal_type_name(type_oid: pg_sys::Oid) -> String {
     syscache::read(type_oid, |ty: &pg_sys::FormData_pg_type| name(&ty.typname)).unwrap_or_default()
-}
-
-/// Returns the owner of a function, or an invalid OID if the function does not exist.
-pub fn function_owner(function: pg_sys::Oid) -> pg_sys::Oid {
-    syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.proowner).unwrap_or(pg_sys::InvalidOid)
 }
 
 /// Whether a function is user-defined and written in SQL, so that the planner may replace a call by its body.

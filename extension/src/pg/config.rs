@@ -82,16 +82,18 @@ pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
 
 /// Changes settings until [`end_settings`] gets the result, or the transaction aborts.
 pub fn begin_settings<'a>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>) -> i32 {
-    use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_SUSET, GucSource::PGC_S_SESSION};
     // SAFETY: the caller closes the nesting level, or else the abort that follows an error does.
-    unsafe {
-        let level = pg_sys::NewGUCNestLevel();
-        for (name, value) in values {
-            let (name, value) = (name.as_ptr(), value.as_ptr());
-            pg_sys::set_config_option(name, value, PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
-        }
-        level
-    }
+    let level = unsafe { pg_sys::NewGUCNestLevel() };
+    values.into_iter().for_each(|(name, value)| set_in_present_level(name, value));
+    level
+}
+
+/// Changes a setting until the innermost nesting level of settings ends.
+pub fn set_in_present_level(name: &CStr, value: &CStr) {
+    use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_SUSET, GucSource::PGC_S_SESSION};
+    let (name, value) = (name.as_ptr(), value.as_ptr());
+    // SAFETY: both strings are copied.
+    unsafe { pg_sys::set_config_option(name, value, PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false) };
 }
 
 /// Restores the values that settings had before a nesting level.

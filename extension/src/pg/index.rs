@@ -9,6 +9,7 @@ use pgrx::pg_sys;
 
 use super::{
     catalog,
+    gate::Unprivileged,
     handles::{OpenRel, Rel, Snapshot, Tuple},
     inval::Cache,
     syscache,
@@ -67,7 +68,7 @@ pub fn insert(relation: Rel<'_>, columns: &[usize], row: Tuple<'_>) {
         let (index, values, nulls) = (opened.get().as_ptr(), values.as_mut_ptr(), nulls.as_mut_ptr());
         // SAFETY: the index has exactly these columns, whose types have been checked.
         unsafe {
-            let info = pg_sys::BuildIndexInfo(index);
+            let info = Unprivileged::enter_for(relation, |token| token.index_info(opened.get()));
             pg_sys::index_insert(index, values, nulls, &mut row.tid(), relation.as_ptr(), check, false, info);
         }
     }

@@ -312,6 +312,11 @@ pub fn try_exclude_in_database(class: u32) -> bool {
     try_acquire(&tag_in_database(class), pg_sys::RowExclusiveLock, Holder::Transaction)
 }
 
+/// Undoes [`try_exclude_in_database`].
+pub fn admit_in_database(class: u32) {
+    release(&tag_in_database(class), pg_sys::RowExclusiveLock, Holder::Transaction);
+}
+
 /// Releases a lock that [`try_session`] or [`session`] took.
 pub fn release_session(key: i64) -> bool {
     release(&tag(key), pg_sys::ExclusiveLock, Holder::Session)

@@ -34,8 +34,17 @@ pub fn is_running() -> bool {
 
 /// Like [`is_running`], but also looks up the membership. A role that is named coldfront creates its functions in that schema.
 pub fn is_member_running() -> bool {
-    let is_member = |function| is_own(function) && catalog::is_extension_member(pg_sys::ProcedureRelationId, function);
     CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(is_member)
+}
+
+pub fn is_member(function: pg_sys::Oid) -> bool {
+    is_own(function) && catalog::is_extension_member(pg_sys::ProcedureRelationId, function)
+}
+
+/// Whether the running function at this depth is an event trigger.
+pub fn is_event_trigger(depth: usize) -> bool {
+    let result_type = |function| syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.prorettype);
+    CALLS.with_borrow(|calls| calls.get(depth).copied()).and_then(result_type) == Some(pg_sys::EVENT_TRIGGEROID)
 }
 
 pub fn is_own(function: pg_sys::Oid) -> bool {

@@ -4,6 +4,7 @@ use pgrx::pg_sys;
 
 use super::{
     catalog,
+    gate::Unprivileged,
     handles::Rel,
     node,
     tree::{List, Tree},
@@ -17,8 +18,6 @@ unsafe extern "C-unwind" {
     fn get_partition_ancestors(relation: pg_sys::Oid) -> *mut pg_sys::List;
     /// `catalog/pg_inherits.h`; not part of the generated bindings.
     fn find_inheritance_children(parent: pg_sys::Oid, lock: i32) -> *mut pg_sys::List;
-    /// `utils/partcache.h`; not part of the generated bindings.
-    fn RelationGetPartitionQual(partition: pg_sys::Relation) -> *mut pg_sys::List;
 }
 
 /// Returns the table of which a relation is a partition.
@@ -78,6 +77,7 @@ pub enum Constraint<'a> {
 /// Whether the planner can prove a constraint from a partition's bounds, its other NOT NULL constraints, and the CHECK
 /// constraints in `given`. The proof can call the functions in these constraints.
 pub fn implies(partition: Rel<'_>, given: &[String], wanted: Constraint) -> bool {
+    let token = Unprivileged::require();
     // SAFETY: the descriptor is read before any expression is simplified, which could rebuild it. The boundary turns an
     // ERROR into an unwinding panic.
     unsafe {
@@ -104,10 +104,8 @@ pub fn implies(partition: Rel<'_>, given: &[String], wanted: Constraint) -> bool
             }
         }
         let Some(conclusion) = conclusion else { return false };
-        premises
-            .extend(node::members(pg_sys::ffi::pg_guard_ffi_boundary(|| RelationGetPartitionQual(partition.as_ptr()))));
-        let simplify =
-            |one| pg_sys::canonicalize_qual(pg_sys::eval_const_expressions(std::ptr::null_mut(), one).cast(), true);
+        premises.extend(node::members(token.partition_conditions(partition)));
+        let simplify = |one| pg_sys::canonicalize_qual(token.fold(one).cast(), true);
         let conclusions = pg_sys::make_ands_implicit(simplify(conclusion));
         // A constraint also admits the rows for which it is NULL, so a weak implication is wanted.
         pg_sys::predicate_implied_by(conclusions, node::list(premises.into_iter().map(simplify)), true)

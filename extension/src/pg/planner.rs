@@ -1,6 +1,5 @@
 //! Calls PostgreSQL's planner through any previously installed hook, and gives access to its state.
 
-pub mod privileged;
 mod state;
 
 use pgrx::{PgList, pg_guard, pg_sys};
@@ -39,9 +38,7 @@ pub unsafe fn call_next(
 ) -> *mut pg_sys::PlannedStmt {
     // SAFETY: the arguments are valid for the planner, and `NEXT` does not change after the preload.
     unsafe {
-        let planned = privileged::note(super::tree::Tree::new(query), || {
-            NEXT.unwrap_or(standard_planner)(query, text, options, params)
-        });
+        let planned = NEXT.unwrap_or(standard_planner)(query, text, options, params);
         remove_empty_permissions(planned);
         planned
     }

@@ -71,6 +71,7 @@ pub fn connect_worker(database: pg_sys::Datum) {
         None,
     );
     override_database_settings();
+    super::switch::enter_own_session();
 }
 
 /// Like [`connect_worker`], also for a database that accepts no connections.
@@ -79,6 +80,7 @@ pub fn connect_worker_even_if_closed(database: pg_sys::Datum) {
     // SAFETY: only a background worker that has no connection yet calls this.
     unsafe { pg_sys::BackgroundWorkerInitializeConnectionByOid(database, Oid::INVALID, flags) };
     override_database_settings();
+    super::switch::enter_own_session();
 }
 
 fn override_database_settings() {

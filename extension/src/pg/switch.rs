@@ -13,7 +13,7 @@ use super::{config, own_code};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Switch {
     None,
-    /// The extension runs its own SQL with more privileges than its caller has.
+    /// The extension runs its own SQL with more privileges than its caller has, or the session is one of its own.
     Elevated,
     /// PostgreSQL works on a statement of the extension, and must become this role before it evaluates an expression.
     UntilEvaluation(Oid),
@@ -21,18 +21,36 @@ pub enum Switch {
     To(Oid),
 }
 
+/// A switch, and the circumstances in which it was made.
+#[derive(Clone, Copy)]
+struct State {
+    switch: Switch,
+    /// The number of functions that were running.
+    depth: usize,
+    former: Identity,
+}
+
 thread_local! {
-    /// The switch, and the number of functions that were running when it was made.
-    static SWITCH: Cell<(Switch, usize)> = const { Cell::new((Switch::None, 0)) };
+    static STATE: Cell<State> =
+        const { Cell::new(State { switch: Switch::None, depth: 0, former: Identity { user: Oid::INVALID, context: 0 } }) };
+    static IS_OWN_SESSION: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Marks the session as that of a background worker or a program, all of whose statements are the extension's.
+pub fn enter_own_session() {
+    IS_OWN_SESSION.set(true);
 }
 
 pub fn innermost() -> Switch {
-    SWITCH.get().0
+    match STATE.get().switch {
+        Switch::None if IS_OWN_SESSION.get() => Switch::Elevated,
+        switch => switch,
+    }
 }
 
 /// Whether a function that [`own_code`] tracks has been called since the innermost switch, and is still running.
 fn is_in_function() -> bool {
-    own_code::depth() > SWITCH.get().1
+    own_code::depth() > STATE.get().depth
 }
 
 /// A test that needs no lookup, and is false for the statements that a client sends.
@@ -43,10 +61,21 @@ pub fn may_be_privileged() -> bool {
 /// Whether the extension's own code is running with an administrator's privileges. That is a state and not a role: the
 /// statements of a client are never privileged, and neither is the work for an owner who happens to be a superuser.
 pub fn is_privileged() -> bool {
-    match is_in_function() {
-        true => innermost() != Switch::To(current_user()) && is_administrator() && own_code::is_member_running(),
-        false => innermost() == Switch::Elevated && is_administrator(),
+    if is_in_function() {
+        return innermost() != Switch::To(current_user()) && is_administrator() && own_code::is_member_running();
     }
+    // PostgreSQL itself becomes the owner of a table in a restricted operation, as in VACUUM.
+    let has_become_owner = is_restricted() && !STATE.get().former.is_restricted();
+    innermost() == Switch::Elevated && !has_become_owner && is_administrator()
+}
+
+/// Whether an ordinary role is in control in the middle of the extension's work. Only a superuser can have created an event
+/// trigger, so that does not count.
+pub fn is_beneath_own_work() -> bool {
+    innermost() != Switch::None
+        && is_restricted()
+        && !is_administrator()
+        && !own_code::is_event_trigger(STATE.get().depth)
 }
 
 /// Whether the running code may be that of another role than the one that has logged in, as in an index build.
@@ -55,41 +84,50 @@ pub fn is_restricted() -> bool {
     unsafe { pg_sys::InSecurityRestrictedOperation() }
 }
 
-/// Restores the user and the security context when dropped, including during unwinding.
-struct Restore {
+/// A user with its security context.
+#[derive(Clone, Copy)]
+struct Identity {
     user: Oid,
     context: i32,
 }
 
-impl Restore {
+impl Identity {
     fn present() -> Self {
-        let mut restore = Self { user: Oid::INVALID, context: 0 };
+        let mut present = Self { user: Oid::INVALID, context: 0 };
         // SAFETY: the out-pointers are valid.
-        unsafe { pg_sys::GetUserIdAndSecContext(&raw mut restore.user, &raw mut restore.context) };
-        restore
+        unsafe { pg_sys::GetUserIdAndSecContext(&raw mut present.user, &raw mut present.context) };
+        present
+    }
+
+    fn is_restricted(self) -> bool {
+        self.context & pg_sys::SECURITY_RESTRICTED_OPERATION as i32 != 0
+    }
+
+    /// The caller holds a [`Restore`], or is one.
+    fn assume(self) {
+        // SAFETY: the function only sets process-local state, and the context is one that PostgreSQL defines.
+        unsafe { pg_sys::SetUserIdAndSecContext(self.user, self.context) };
     }
 }
 
+/// Restores an identity when dropped, including during unwinding.
+struct Restore(Identity);
+
 impl Drop for Restore {
     fn drop(&mut self) {
-        // SAFETY: both values came from GetUserIdAndSecContext in this process.
-        unsafe { pg_sys::SetUserIdAndSecContext(self.user, self.context) };
+        self.0.assume();
     }
 }
 
 /// Changes the user, and forbids SET ROLE. The caller holds a [`Restore`].
 fn become_user(user: Oid, flags: u32) {
-    let (mut former, mut context) = (Oid::INVALID, 0);
-    // SAFETY: the out-pointers are valid, and the context only gains flags.
-    unsafe {
-        pg_sys::GetUserIdAndSecContext(&raw mut former, &raw mut context);
-        pg_sys::SetUserIdAndSecContext(user, context | (pg_sys::SECURITY_LOCAL_USERID_CHANGE | flags) as i32);
-    }
+    let context = Identity::present().context | (pg_sys::SECURITY_LOCAL_USERID_CHANGE | flags) as i32;
+    Identity { user, context }.assume();
 }
 
 fn with_switch<T>(switch: Switch, f: impl FnOnce() -> T) -> T {
-    let _restore = Restore::present();
-    config::with_local(&SWITCH, (switch, own_code::depth()), f)
+    let restore = Restore(Identity::present());
+    config::with_local(&STATE, State { switch, depth: own_code::depth(), former: restore.0 }, f)
 }
 
 /// Runs `f` as the bootstrap superuser. `f` may only run SQL that this crate ships.
@@ -121,11 +159,6 @@ pub fn as_restricted_owner<T>(owner: Oid, f: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Like [`as_restricted_owner`] in privileged work. The statement of a client stays that client's, as in PostgreSQL itself.
-pub fn unprivileged<T>(owner: Oid, f: impl FnOnce() -> T) -> T {
-    if may_be_privileged() && is_privileged() { as_restricted_owner(owner, f) } else { f() }
-}
-
 fn undoing_settings<T>(f: impl FnOnce() -> T) -> T {
     // SAFETY: the nesting level is closed here, or by the abort that follows an error.
     unsafe {
@@ -141,6 +174,37 @@ fn undoing_settings<T>(f: impl FnOnce() -> T) -> T {
 /// owner may not change, although PostgreSQL may check a literal or fold an expression at any point of it.
 pub fn until_evaluation<T>(owner: Oid, f: impl FnOnce() -> T) -> T {
     with_switch(Switch::UntilEvaluation(owner), || undoing_settings(f))
+}
+
+/// Runs `f`, which is a further step of the statement in [`until_evaluation`], from the same starting point. The owner's code
+/// may have changed the search path in an earlier step.
+pub fn until_next_evaluation<T>(f: impl FnOnce() -> T) -> T {
+    let State { switch: Switch::UntilEvaluation(owner), former, .. } = STATE.get() else { return f() };
+    let _restore = Restore(Identity::present());
+    former.assume();
+    config::with_safe_search_path(|| until_evaluation(owner, f))
+}
+
+/// Returns to the starting point of [`until_evaluation`], and undoes the owner's changes of settings.
+///
+/// # Safety
+/// No expression that has been prepared is evaluated later, and the innermost nesting level of settings is that function's.
+pub unsafe fn take_back_privileges() {
+    if awaits_evaluation() {
+        // SAFETY: the level is closed and opened again under the same number.
+        unsafe {
+            pg_sys::AtEOXact_GUC(false, pg_sys::NewGUCNestLevel() - 1);
+            pg_sys::NewGUCNestLevel();
+        }
+        STATE.get().former.assume();
+    }
+}
+
+/// Chooses the role for the rest of [`until_evaluation`] anew.
+pub fn change_awaited_role(choose: impl FnOnce(Oid) -> Oid) {
+    if let state @ State { switch: Switch::UntilEvaluation(role), .. } = STATE.get() {
+        STATE.set(State { switch: Switch::UntilEvaluation(choose(role)), ..state });
+    }
 }
 
 /// A test that needs no lookup of whether [`before_evaluation`] has work. An event trigger keeps its privileges.

@@ -5,22 +5,39 @@ use std::cell::Cell;
 
 use pgrx::pg_sys;
 
-use super::{config::with_local, handles::Rel, tree::Tree};
+use super::{
+    config::{self, with_local, with_setting},
+    handles::Rel,
+    tree::Tree,
+};
 
 thread_local! {
     static ARE_SUPPRESSED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `f`, whose writes to real tables and their ancestors fire no triggers. That includes the triggers of foreign keys,
-/// so it takes effect only with `session_replication_role = replica`, which needs the same privilege.
+/// Runs `f`, which runs one statement through the gate, so that this fires no triggers. That includes the triggers of
+/// foreign keys, so it takes effect only with `session_replication_role = replica`, which needs the same privilege.
 pub fn suppressed<T>(f: impl FnOnce() -> T) -> T {
     with_local(&ARE_SUPPRESSED, is_replica(), f)
 }
 
-/// Runs `f`, which is a user's code, so that its statements fire triggers and check foreign keys as usual.
-pub fn enforced<T>(f: impl FnOnce() -> T) -> T {
-    let origin = is_replica().then_some((c"session_replication_role", c"origin"));
-    super::config::with_settings(origin, || with_local(&ARE_SUPPRESSED, false, f))
+/// Runs `f`, which plans and executes that statement. The setting has kept its rules from firing, and has no further use.
+pub fn after_rewriting<T>(f: impl FnOnce() -> T) -> T {
+    if are_suppressed() { with_setting(c"session_replication_role", c"origin", f) } else { f() }
+}
+
+/// Ends the effect of `session_replication_role` until the changes of settings in the owner's code are undone.
+pub fn enable() {
+    config::set_in_present_level(c"session_replication_role", c"origin");
+}
+
+pub fn are_suppressed() -> bool {
+    ARE_SUPPRESSED.get()
+}
+
+/// Whether a write could miss an ordinary trigger.
+pub fn are_disabled() -> bool {
+    are_suppressed() || is_replica()
 }
 
 /// Returns which kinds of trigger the running statement may fire on a table. The pointer to the single triggers is valid

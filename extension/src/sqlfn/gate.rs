@@ -10,7 +10,8 @@ use pgrx::{
 
 use super::tier_changes::require_ownership;
 use crate::{
-    error::{Error, OrRaise},
+    ddl::guard,
+    error::Error,
     pg::{call::Call, gate, node, triggers, xact},
 };
 
@@ -82,7 +83,21 @@ fn _export_as_owner(table: Oid, statement: &str) -> i64 {
 }
 
 #[pg_extern]
+fn _ddl(table: Option<Oid>, statements: Option<&str>) {
+    statements.into_iter().for_each(|statements| gate::ddl::run(table, statements));
+}
+
+#[pg_extern]
+fn _unguarded_ddl(table: Option<Oid>, statements: Option<&str>) {
+    guard::while_suspended(|| _ddl(table, statements));
+}
+
+#[pg_extern]
+fn _ddl_for(role: Option<Oid>, statements: &str) {
+    guard::while_suspended(|| gate::ddl::run_for(role.unwrap_or_default(), statements));
+}
+
+#[pg_extern]
 fn _define_as(role: Oid, statement: &str) {
-    let failed = |error| format!("coldfront: could not execute internal statement: {error}");
-    gate::define_as(role, statement).map_err(|error| Error::value(sqlstate::INTERNAL, failed(error))).or_raise();
+    gate::ddl::define_as(role, statement);
 }

@@ -1,6 +1,6 @@
 //! SQL functions that work on the heap part of a real table alone.
 
-use pgrx::{Spi, iter::TableIterator, name, pg_extern, pg_sys};
+use pgrx::{iter::TableIterator, name, pg_extern, pg_sys};
 
 use crate::{
     catalog::{
@@ -11,7 +11,7 @@ use crate::{
     ddl::{guard, real_constraints},
     delta::{self, heap_drain, heap_part},
     error::{Error, OrRaise},
-    pg::{catalog, internals, locks, privilege},
+    pg::{catalog, gate, internals, locks, privilege},
 };
 
 fn lock(table: pg_sys::Oid) {
@@ -21,20 +21,12 @@ fn lock(table: pg_sys::Oid) {
     }
 }
 
-/// Runs a statement while the table shows only its heap part, and does not apply its changes to the lake. A superuser runs it
-/// as the table's owner if `runs_code` is set.
+/// Runs DDL through the gate while the table shows only its heap part, and does not apply its changes to the lake.
 #[pg_extern]
-fn _on_heap_part(table: pg_sys::Oid, statement: &str, runs_code: bool) {
+fn _on_heap_part(table: pg_sys::Oid, statement: &str) {
     lock(table);
     table_changes::note(table, Change::Detached);
-    let run = || guard::while_suspended(|| Spi::run(statement));
-    let outcome = match runs_code && privilege::is_superuser() {
-        true => privilege::as_restricted_owner(catalog::owner(table), run),
-        false => run(),
-    };
-    outcome
-        .map_err(|e| Error::value("XX000", format!("coldfront: could not execute internal statement: {e}")))
-        .or_raise();
+    guard::while_suspended(|| gate::ddl::run(Some(table), statement));
     table_changes::forget(table);
 }
 

@@ -35,7 +35,6 @@ mod table_size;
 mod tables;
 mod tier_changes;
 mod typed_rows;
-mod unguarded;
 mod upkeep;
 mod vectors;
 mod warehouse;

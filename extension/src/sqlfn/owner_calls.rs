@@ -1,22 +1,21 @@
 //! The entry points through which an ordinary role manages and watches its own tables.
 //!
 //! A routine `name` or `_name` that is declared with one of the two symbols here passes its arguments to `_do_name`,
-//! which has the same signature. Unlike SECURITY DEFINER, this knows the caller, and confines the caller's code.
+//! which has the same signature. Unlike SECURITY DEFINER, this knows the caller.
 
 use std::{cell::Cell, ffi::CString};
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    PgMemoryContexts, Spi, pg_extern, pg_guard,
+    PgMemoryContexts, pg_extern, pg_guard,
     pg_sys::{self, Datum, Oid},
 };
 
-use super::tier_changes::require_ownership;
+use super::tier_changes::begin_owner_call;
 use crate::{
     catalog::schema_names,
-    ddl::confinement,
     error::Error,
-    pg::{call::Call, catalog, config, functions, gate, privilege},
+    pg::{call::Call, catalog, config, functions, privilege, switch},
 };
 
 thread_local! {
@@ -37,10 +36,10 @@ pub unsafe extern "C-unwind" fn coldfront_owner_call(call: Call<'_>) -> Datum {
         if catalog::owner(relation) == Oid::INVALID {
             Error::value("42809", "coldfront: the first argument is not an existing relation").raise();
         }
-        require_ownership(relation);
+        begin_owner_call(relation);
     }
     // SAFETY: PostgreSQL has made the call.
-    confinement::to(catalog::owner(relation), || unsafe { forward(call) })
+    unsafe { forward(call) }
 }
 
 #[unsafe(no_mangle)]
@@ -53,7 +52,7 @@ pub extern "C" fn pg_finfo_coldfront_owner_report() -> &'static pg_sys::Pg_finfo
 #[pg_guard]
 pub unsafe extern "C-unwind" fn coldfront_owner_report(call: Call<'_>) -> Datum {
     // SAFETY: PostgreSQL has made the call.
-    confinement::to(privilege::current_user(), || unsafe { forward(call) })
+    unsafe { forward(call) }
 }
 
 /// Calls the implementation, which for an ordinary role runs as a superuser.
@@ -61,6 +60,7 @@ pub unsafe extern "C-unwind" fn coldfront_owner_report(call: Call<'_>) -> Datum 
 /// # Safety
 /// `call` is a valid call of an entry point.
 unsafe fn forward(call: Call<'_>) -> Datum {
+    schema_names::keep();
     let call = call.as_ptr();
     // SAFETY: the implementation has the entry point's signature. The call gets its own FmgrInfo back in any case.
     unsafe {
@@ -114,11 +114,11 @@ fn _keep_schema_names() {
 }
 
 #[pg_extern]
-fn _confine_session(role: Oid, reads_source: bool) {
-    confinement::confine_session(role, reads_source);
+fn _keep_schema_names_for_session() {
+    schema_names::keep_for_session();
 }
 
 #[pg_extern]
-fn _query_for_role(role: Option<Oid>, query: &str) -> pgrx::spi::Result<Option<String>> {
-    confinement::to(role.unwrap_or(gate::UNPRIVILEGED_ROLE), || Spi::get_one(query))
+fn _enter_own_session() {
+    switch::enter_own_session();
 }

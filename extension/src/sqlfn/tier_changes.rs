@@ -4,10 +4,10 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_extern, pg_sys};
 
 use crate::{
-    catalog::{table::Table, tier_tree},
-    ddl::{confinement, guard},
+    catalog::{schema_names, table::Table, tier_tree},
+    ddl::guard,
     error::{Error, OrRaise},
-    pg::{catalog, internals, inval, locks, node, partition, privilege, types, xact},
+    pg::{catalog, gate, internals, inval, locks, node, partition, privilege, types, xact},
     rollup,
 };
 
@@ -55,10 +55,9 @@ fn _is_implied(table: pg_sys::Oid, name: &str, is_check: bool, given: Vec<String
 /// Lets the owner of a table call one of the functions that need a superuser.
 #[pg_extern]
 fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
-    require_ownership(table);
+    begin_owner_call(table);
     let query = format!("SELECT coldfront.{function}($1::pg_catalog.regclass)::pg_catalog.text");
     let run = || privilege::as_bootstrap_superuser(|| Spi::get_one_with_args(&query, &[table.into()]));
-    let run = || confinement::to(catalog::owner(table), run);
     match function {
         "_split_tiers"
         | "_join_tiers"
@@ -82,14 +81,14 @@ fn _for_owner(table: pg_sys::Oid, function: &str) -> Option<String> {
 /// Like [`_for_owner`], for a step of the first pass that has this number.
 #[pg_extern]
 fn _step_for_owner(table: pg_sys::Oid, function: &str, pass: i64) -> Option<String> {
-    require_ownership(table);
+    begin_owner_call(table);
     if !["_first_pass_step", "_finish_first_pass", "_drop_former_files"].contains(&function) {
         deny(function);
     }
     refuse_stale_catalogs(table);
     let query = format!("SELECT coldfront.{function}($1::pg_catalog.regclass, $2)::pg_catalog.text");
     let run = || privilege::as_bootstrap_superuser(|| Spi::get_one_with_args(&query, &[table.into(), pass.into()]));
-    guard::while_suspended(|| confinement::to(catalog::owner(table), run)).map_err(failed).or_raise()
+    guard::while_suspended(run).map_err(failed).or_raise()
 }
 
 fn deny(function: &str) -> ! {
@@ -111,6 +110,13 @@ fn refuse_stale_catalogs(table: pg_sys::Oid) {
         let message = format!("coldfront: {} was altered after this transaction began", catalog::qualified_name(table));
         Error::refused(sqlstate::SERIALIZATION_FAILURE, message, "Retry the transaction.").raise();
     }
+}
+
+/// Makes the checks with which all privileged work for the owner of a table begins.
+pub(super) fn begin_owner_call(table: pg_sys::Oid) {
+    gate::check::before_entry();
+    schema_names::keep();
+    require_ownership(table);
 }
 
 pub(super) fn require_ownership(table: pg_sys::Oid) {

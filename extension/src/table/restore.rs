@@ -51,6 +51,11 @@ pub fn batch(table: pg_sys::Oid, from: Option<Cutoff>) -> Result<(u64, bool)> {
 
 /// Returns the rows that it has copied to the heap part, and whether those are all.
 fn copy(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bool)> {
+    // The expressions of indexes are the owner's code.
+    privilege::as_restricted_owner(catalog::owner(lake.table), || copy_as_owner(table, lake, from))
+}
+
+fn copy_as_owner(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bool)> {
     xact::with_newest_snapshot(|snapshot| {
         // SAFETY: the column is a new node, and has the type of the cutoff.
         let condition = from.map(|from| unsafe {
@@ -58,32 +63,27 @@ fn copy(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(RowSet, bo
         });
         let nested = Nested { is_for_write: true, ..Nested::default() };
         let request = Request { conditions: condition.as_slice(), nested, ..Request::all(table, snapshot) };
-        let (mut scan, owner) = (ColdReader::open((table, lake), &request), catalog::owner(lake.table));
-        // The expressions of indexes are the owner's code.
-        let copies = privilege::as_restricted_owner(owner, || Copies::open(table));
+        let (mut scan, copies) = (ColdReader::open((table, lake), &request), Copies::open(table));
         let (mut rows, mut memory) = (RowSet::default(), RowMemory::new());
         let mut next = scan.next()?;
         let began = Instant::now();
-        privilege::as_restricted_owner(owner, || {
-            while let Some(id) = next.filter(|_| rows.is_empty() || began.elapsed() < BATCH_TIME) {
-                interrupts::serve();
-                // The lake still has the row, so its keys are checked against the heap part alone.
-                // SAFETY: the row belongs to the table, whose storage has heap's format, and an error unwinds.
-                let is_unique = memory.run(|| unsafe {
-                    let copy = copies.store(scan.row());
-                    let is_unique = internals::as_heap(table, || copies.index(copy));
-                    copies.verify(copy, scan.row()).map(|()| is_unique)
-                })?;
-                if !is_unique {
-                    return Err(joint::serialization_failure("A deferrable key of a cold row has a duplicate."));
-                }
-                if !rows.insert(id) {
-                    return Err(unverified::error(&lake.cold.relation, "The scan has returned a cold row twice."));
-                }
-                next = scan.next()?;
+        while let Some(id) = next.filter(|_| rows.is_empty() || began.elapsed() < BATCH_TIME) {
+            interrupts::serve();
+            // The lake still has the row, so its keys are checked against the heap part alone.
+            // SAFETY: the row belongs to the table, whose storage has heap's format, and an error unwinds.
+            let is_unique = memory.run(|| unsafe {
+                let copy = copies.store(scan.row());
+                let is_unique = internals::as_heap(table, || copies.index(copy));
+                copies.verify(copy, scan.row()).map(|()| is_unique)
+            })?;
+            if !is_unique {
+                return Err(joint::serialization_failure("A deferrable key of a cold row has a duplicate."));
             }
-            Ok(())
-        })?;
+            if !rows.insert(id) {
+                return Err(unverified::error(&lake.cold.relation, "The scan has returned a cold row twice."));
+            }
+            next = scan.next()?;
+        }
         copies.close();
         scan.close();
 

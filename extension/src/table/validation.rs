@@ -13,6 +13,7 @@ use crate::{
     error::{Error, Result},
     pg::{
         catalog,
+        gate::Unprivileged,
         handles::{OwnedSlot, Rel, Slot},
         interrupts,
         memory::in_temporary_context,
@@ -53,7 +54,7 @@ pub fn check_foreign_keys(table: pg_sys::Oid) -> Result<()> {
         let is_checked = catalog::with_relation(child, lock, |child| {
             catalog::with_relation(parent, lock, |parent| {
                 // SAFETY: both tables are open. Like ALTER TABLE, this describes the constraint by a trigger.
-                switch::unprivileged(catalog::owner(child.oid()), || unsafe {
+                Unprivileged::enter(catalog::owner(child.oid()), |_| unsafe {
                     let (tgname, tgconstrrelid) = (node::c_string(&name), parent.oid());
                     let mut trigger = pg_sys::Trigger { tgname, tgconstraint, tgconstrrelid, ..Default::default() };
                     if is_by_row {

@@ -15,7 +15,6 @@ use crate::pg::{
 // pgrx has no bindings for these catalogs, whose headers fix the OIDs and the columns.
 const TEXT_SEARCH_DICTIONARIES: u32 = 3600;
 const TEXT_SEARCH_MAPPINGS: u32 = 3603;
-const CONSTRAINTS: u32 = 2606;
 const CONSTRAINTS_BY_TYPE: u32 = 2666;
 const DICTIONARY_OPTIONS: i16 = 6;
 /// `aggtransfn`, `aggfinalfn` and `aggcombinefn`.
@@ -197,7 +196,7 @@ pub fn casts() -> Vec<[Oid; 3]> {
 
 /// Returns the trees of the constraints of a domain and of those on which it is built. A function can catch their errors.
 pub fn domain_constraints(mut ty: Oid) -> Vec<StoredTree> {
-    let (mut trees, by_type) = (Vec::new(), (CONSTRAINTS.into(), CONSTRAINTS_BY_TYPE.into()));
+    let (mut trees, by_type) = (Vec::new(), (catalog::CONSTRAINTS, CONSTRAINTS_BY_TYPE.into()));
     // The positions of the columns differ between releases.
     let column = |name| catalog::column_number(by_type.0, name).expect("pg_constraint has the column");
     while types::kind(ty) == pg_sys::TYPTYPE_DOMAIN {

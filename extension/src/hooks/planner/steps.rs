@@ -137,6 +137,7 @@ impl<'a> Statement<'a> {
     /// Applies OVERRIDING USER VALUE to the identity columns of views.
     pub fn override_identity_values(&mut self) {
         identity::override_user_values(self.query);
+        identity::skip_sequence_privileges(self.query);
     }
 
     /// Plans a copy of a statement that may be short, and compares that plan with the estimated cost of pushdown.

@@ -1,34 +1,63 @@
-//! Enforces that privileged code plans no query that should have gone through the gate. It fails closed in all builds.
+//! Enforces the gate from both sides, in all builds. Privileged code runs no statement that should have gone through it, and
+//! the owner's code beneath it does not use the exemptions of the surrounding work.
+
+use std::ffi::c_char;
 
 use pgrx::{
     PgSqlErrorCode, ereport, pg_guard,
-    pg_sys::{self, Oid},
+    pg_sys::{self, NodeTag as Tag, Oid},
 };
 
+use super::{ddl, own_text};
 use crate::pg::{
-    catalog, process, switch,
-    tree::{Tree, Walk},
+    catalog, functions, own_code, process, switch,
+    tree::{List, Tree, Walk},
+    triggers,
 };
+
+/// An update to an older release runs the functions of that release.
+fn is_enforced() -> bool {
+    switch::may_be_privileged() && !process::is_creating_extension() && switch::is_privileged()
+}
+
+pub(super) fn refuse(what: &str) -> ! {
+    ereport!(
+        ERROR,
+        PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+        format!("coldfront: privileged code must not {what}"),
+        "Run ALTER EXTENSION coldfront UPDATE if an update is pending. Otherwise, report this as a bug."
+    );
+}
+
+fn refuse_for_owner(what: &str) -> ! {
+    ereport!(
+        ERROR,
+        PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
+        format!("coldfront: cannot {what} within the maintenance of a table"),
+        "A function or a trigger of that table has tried this."
+    );
+}
 
 /// Raises an error if privileged code is about to plan a query on anything but the system catalogs and the extension's own
 /// tables and views.
 #[pg_guard]
 pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>) {
-    // An update to an older release runs the scripts of that release.
-    if process::is_creating_extension() || !switch::is_privileged() {
-        return;
+    if is_enforced() {
+        statement.for_each_query(|query| require_trusted(query.rtable()));
     }
-    statement.for_each_query(|query| {
-        if let Some(relation) = query.rtable().iter().map(|entry| entry.relid()).find(|relation| !is_trusted(*relation))
-        {
-            ereport!(
-                ERROR,
-                PgSqlErrorCode::ERRCODE_INSUFFICIENT_PRIVILEGE,
-                format!("coldfront: privileged code must not query {}", catalog::qualified_name(relation)),
-                "Run ALTER EXTENSION coldfront UPDATE if an update is pending. Otherwise, report this as a bug."
-            );
-        }
-    });
+}
+
+/// The same for COPY, and for a plan that was cached outside privileged code.
+pub fn before_execution(tables: List<pg_sys::RangeTblEntry>) {
+    if is_enforced() {
+        require_trusted(tables);
+    }
+}
+
+fn require_trusted(tables: List<pg_sys::RangeTblEntry>) {
+    if let Some(relation) = tables.iter().map(|entry| entry.relid()).find(|relation| !is_trusted(*relation)) {
+        refuse(&format!("query {}", catalog::qualified_name(relation)));
+    }
 }
 
 fn is_trusted(relation: Oid) -> bool {
@@ -40,4 +69,67 @@ fn is_trusted(relation: Oid) -> bool {
     relation.to_u32() < pg_sys::FirstNormalObjectId
         || catalog::is_extension_member(pg_sys::RelationRelationId, relation)
         || is_key_action()
+}
+
+/// Raises an error if privileged code is about to evaluate a function that is neither built in nor the extension's. Only a
+/// user's expression can have one.
+#[pg_guard]
+pub extern "C-unwind" fn before_call(function: Oid) {
+    if !own_code::is_own(function)
+        && is_enforced()
+        && !catalog::is_extension_member(pg_sys::ProcedureRelationId, function)
+    {
+        refuse(&format!("call {}()", functions::name(function)));
+    }
+}
+
+/// Raises an error for privileged DDL outside the gate, and for an owner's DDL beneath it. That would escape the guards, and
+/// could change what the names in the next privileged statement mean.
+#[pg_guard]
+pub extern "C-unwind" fn before_utility(statement: Tree, text: *const c_char, is_top_level: bool) {
+    if ddl::is_running(text) || own_text::is(text) || !ddl::changes_definitions(statement) {
+        return;
+    }
+    // SAFETY: the lookups accept any node, and return a constant string.
+    let command = || unsafe { catalog::text(pg_sys::GetCommandTagName(pg_sys::CreateCommandTag(statement.as_ptr()))) };
+    if is_enforced() && !needs_no_gate(statement, is_top_level) {
+        refuse(&format!("run {} outside the gate", command()));
+    } else if switch::is_beneath_own_work() {
+        refuse_for_owner(&format!("run {}", command()));
+    }
+}
+
+fn needs_no_gate(statement: Tree, is_top_level: bool) -> bool {
+    match statement.tag() {
+        // These name no relation of a user.
+        Tag::T_CreateRoleStmt
+        | Tag::T_AlterRoleStmt
+        | Tag::T_GrantRoleStmt
+        | Tag::T_CreateSubscriptionStmt
+        | Tag::T_AlterSubscriptionStmt => true,
+        // Its query is checked like any other.
+        Tag::T_CreateTableAsStmt => true,
+        // These cannot run in a function, and PostgreSQL itself becomes the owner before it evaluates anything in them.
+        Tag::T_VacuumStmt | Tag::T_ReindexStmt => is_top_level,
+        _ => is_top_level && statement.downcast::<pg_sys::DropStmt>().is_some_and(|drop| drop.concurrent()),
+    }
+}
+
+/// Keeps an owner's code from writing without rules, triggers and foreign keys while the surrounding work does.
+#[pg_guard]
+pub extern "C-unwind" fn before_write(text: *const c_char) {
+    if own_text::is(text) || !switch::is_beneath_own_work() {
+        return;
+    }
+    if triggers::are_suppressed() {
+        refuse_for_owner("change rows");
+    }
+    triggers::enable();
+}
+
+/// Raises an error if an owner's code calls one of the owner's entry points in the middle of another.
+pub fn before_entry() {
+    if switch::is_beneath_own_work() {
+        refuse_for_owner("start further maintenance");
+    }
 }

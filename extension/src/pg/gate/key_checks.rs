@@ -1,9 +1,7 @@
-//! Plans PostgreSQL's validation of a foreign key without the privileges of either side.
+//! Plans the queries that PostgreSQL itself runs within the gate's DDL without the privileges of any of their tables' owners.
 //!
 //! Attaching or detaching a partition makes PostgreSQL join the two tables of each foreign key as the current user. The
 //! extension's statement names only one of them, so the gate cannot know that the other has its own owner and expressions.
-
-use std::ffi::{CStr, c_char};
 
 use pgrx::{
     pg_guard,
@@ -12,22 +10,17 @@ use pgrx::{
 
 use super::roles;
 use crate::pg::{
-    catalog,
-    switch::{self, Switch},
+    catalog, process, switch,
     tree::{Tree, Walk},
 };
-
-/// How the queries of `RI_Initial_Check` and `RI_PartitionRemove_Check` begin. An imitation can only lose privileges.
-const PREFIX: &[u8] = b"SELECT fk.";
 
 /// Runs `plan`, which plans a statement. An error leaves this function by a long jump.
 ///
 /// # Safety
-/// `text` is null or a C string. A long jump out of `plan` or out of this function skips no Rust destructor.
-pub unsafe fn plan<T: Copy>(statement: Tree<pg_sys::Query>, text: *const c_char, plan: impl FnOnce() -> T + Copy) -> T {
-    // SAFETY: the text is not null at that point.
-    let is_key_check = || !text.is_null() && unsafe { CStr::from_ptr(text) }.to_bytes().starts_with(PREFIX);
-    let role = if switch::innermost() != Switch::None && is_key_check() { role_for(statement) } else { Oid::INVALID };
+/// A long jump out of `plan` or out of this function skips no Rust destructor.
+pub unsafe fn plan<T: Copy>(statement: Tree<pg_sys::Query>, plan: impl FnOnce() -> T + Copy) -> T {
+    let may_apply = switch::awaits_evaluation() || process::is_creating_extension();
+    let role = if may_apply { role_for(statement) } else { Oid::INVALID };
     if role == Oid::INVALID {
         return plan();
     }
@@ -35,12 +28,20 @@ pub unsafe fn plan<T: Copy>(statement: Tree<pg_sys::Query>, text: *const c_char,
     unsafe { pgrx::pgrx_extern_c_guard(|| switch::as_restricted_owner(role, || pg_guard_ffi_boundary(plan))) }
 }
 
-/// Returns an invalid OID if the current user is the right one.
+/// Returns an invalid OID if the current user is the right one. An update to an older release runs the functions of that
+/// release, whose queries do not go through the gate.
 #[pg_guard]
 extern "C-unwind" fn role_for(statement: Tree<pg_sys::Query>) -> Oid {
+    if !switch::awaits_evaluation() && !switch::is_privileged() {
+        return Oid::INVALID;
+    }
     let (mut tables, user) = (Vec::new(), switch::current_user());
     statement.for_each_query(|query| tables.extend(query.rteperminfos().iter().map(|access| access.relid())));
     let parts = tables.into_iter().flat_map(|table| catalog::with_descendants(table, pg_sys::NoLock));
-    let role = roles::common_role(parts.map(catalog::owner)).map(|role| roles::within(user, role));
-    role.filter(|role| *role != user).unwrap_or(Oid::INVALID)
+    let Some(role) = roles::common_role(parts.map(catalog::owner)).map(|role| roles::within(user, role)) else {
+        return Oid::INVALID;
+    };
+    // The query can call the cast between the types of the two keys, which an administrator does not trust.
+    switch::change_awaited_role(|awaited| if switch::is_administrator_role(awaited) { role } else { awaited });
+    if role == user { Oid::INVALID } else { role }
 }

@@ -6,9 +6,12 @@
 //! in the statement's tree, and therefore never reaches a statement that the owner's code runs.
 
 pub mod check;
+pub mod ddl;
 pub mod key_checks;
 mod names;
+pub mod own_text;
 mod roles;
+mod token;
 
 use std::{cell::Cell, ffi::c_char, ptr::null_mut};
 
@@ -18,11 +21,12 @@ use pgrx::{
     pg_guard,
     pg_sys::{self, Datum, Oid, SPIPlanPtr},
 };
-pub use roles::{UNPRIVILEGED_ROLE, common_role};
+pub use token::Unprivileged;
 
 use super::{
     catalog, config, node, switch,
     tree::{Tree, Walk},
+    triggers,
 };
 
 /// The statement that is being analyzed.
@@ -122,11 +126,6 @@ pub fn run_with_snapshot<T>(
     })
 }
 
-/// Runs a statement that defines an object as `role`, or with no privileges if the current user lacks those of that role.
-pub fn define_as(role: Oid, text: &str) -> pgrx::spi::Result<()> {
-    switch::as_restricted_owner(roles::within(switch::current_user(), role), || Spi::run(text))
-}
-
 /// Prepares one statement, and passes its plan to `execute`, which runs as the owner.
 ///
 /// # Safety
@@ -149,14 +148,14 @@ pub unsafe fn with_plan<T>(tables: &[Oid], text: &str, types: &[Oid], execute: i
     };
     // SAFETY: the plan is new, and has a source for each statement. Nothing but another user would make PostgreSQL analyze
     // it again, because an unsaved plan gets no invalidations.
-    let role = unsafe {
+    let (role, text) = unsafe {
         let sources = node::members::<pg_sys::CachedPlanSource>(pg_sys::SPI_plan_get_plan_sources(plan));
         let reached: Vec<_> = sources.iter().flat_map(|source| node::oids((**source).relationOids)).collect();
         let role = roles::without_trust(role, &reached);
-        sources.into_iter().for_each(|source| (*source).rewriteRoleId = role);
-        role
+        sources.iter().for_each(|source| (**source).rewriteRoleId = role);
+        (role, sources.first().map_or(text.cast_const(), |source| (**source).query_string))
     };
-    switch::as_restricted_owner(role, || execute(plan))
+    switch::as_restricted_owner(role, || own_text::during(text, || triggers::after_rewriting(|| execute(plan))))
 }
 
 /// A test that needs no lookup of whether a statement that has just been analyzed is the gate's own.

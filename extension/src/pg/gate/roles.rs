@@ -5,13 +5,13 @@ use pgrx::pg_sys::{self, Oid};
 use crate::pg::{catalog, privilege};
 
 /// The predefined role `pg_use_reserved_connections`, which has no privilege on any object beyond those of PUBLIC.
-pub const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
+pub(super) const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
 
 const SCHEMAS_OF_PARTS: [&str; 4] = ["coldfront_archive", "coldfront_base", "coldfront_cold", "coldfront_delta"];
 
 /// Returns a role from which none of the ordinary roles in `owners` could gain a privilege, or `None` if all of them are
 /// administrators. PostgreSQL does not tell from which table of a statement an expression comes.
-pub fn common_role(owners: impl IntoIterator<Item = Oid>) -> Option<Oid> {
+pub(super) fn common_role(owners: impl IntoIterator<Item = Oid>) -> Option<Oid> {
     let mut owners: Vec<_> = owners.into_iter().collect();
     owners.sort_unstable_by_key(|owner| owner.to_u32());
     owners.dedup();

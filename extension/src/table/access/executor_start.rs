@@ -13,6 +13,7 @@ use crate::{
     catalog::real_tables,
     error::OrRaise,
     pg::{
+        gate,
         handles::Rel,
         tree::{Tree, Walk},
         triggers,
@@ -41,13 +42,19 @@ pub unsafe extern "C-unwind" fn begin_executor(description: *mut pg_sys::QueryDe
     // SAFETY: the executor has started.
     let (estate, top) = unsafe { (Tree::new((*description).estate), Tree::optional((*description).planstate)) };
     let may_be_real = |table: Rel<'_>| real_tables::is_real(table) || table.class().relkind as u8 == b'p';
-    if !estate.opened_result_relations().iter().any(|target| may_be_real(target.relation())) {
+    let writes_real_table = estate.opened_result_relations().iter().any(|target| may_be_real(target.relation()));
+    // SAFETY: the description is valid.
+    let is_without_triggers = triggers::are_suppressed() && gate::own_text::is(unsafe { (*description).sourceText });
+    if !writes_real_table && !is_without_triggers {
         return;
     }
     let mut writers = estate.auxiliary_writers().to_vec();
     // The top node is in that list too unless it sets the command tag, which the action of a rule may not.
     writers.extend(top.and_then(Tree::downcast).filter(|top| !writers.contains(top)));
     triggers::remove_suppressed(estate, &writers);
+    if !writes_real_table {
+        return;
+    }
     let size = match writers.iter().all(|writer| has_one_row(writer.plan_state().outer().plan())) {
         _ if writers.iter().any(|writer| returns_system_column(*writer)) => Size::Uncollected,
         true => Size::OneRow,

@@ -12,6 +12,7 @@ use pgrx::{
 
 use crate::pg::{
     catalog, config,
+    gate::Unprivileged,
     handles::{Rel, Snapshot},
     io, memory, node, privilege, subxact,
     tree::{List, Walk},
@@ -62,17 +63,15 @@ impl Expressions {
             if texts == [None, None] {
                 return Some(Self { memory: null_mut(), keys: List::EMPTY, predicate: List::EMPTY });
             }
-            let simplify = || {
+            let simplify = |token: Unprivileged| {
                 let parse = |text: &str| pg_sys::stringToNode(node::c_string(text)).cast();
-                let fold = |text: &Option<String>| {
-                    pg_sys::eval_const_expressions(null_mut(), text.as_deref().map_or(null_mut(), parse))
-                };
+                let fold = |text: &Option<String>| token.fold(text.as_deref().map_or(null_mut(), parse));
                 let [keys, predicate] = texts.each_ref().map(fold);
                 [keys.cast(), pg_sys::make_ands_implicit(pg_sys::canonicalize_qual(predicate.cast(), false))]
             };
             let lists = match texts.iter().flatten().any(|text| has_user_objects(text)) {
-                true => subxact::attempt(|| as_owner(table, simplify))?,
-                false => simplify(),
+                true => subxact::attempt(|| as_owner(table, || simplify(Unprivileged::require())))?,
+                false => Unprivileged::enter_for(index, simplify),
             };
             lists.iter().for_each(|list| pg_sys::fix_opfuncids(list.cast()));
             let memory = memory::child_of(pg_sys::CacheMemoryContext, c"coldfront index expressions");

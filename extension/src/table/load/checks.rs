@@ -11,6 +11,7 @@ use crate::{
     fdw::Nested,
     pg::{
         catalog, functions,
+        gate::Unprivileged,
         handles::Rel,
         interrupts,
         node::{self, Step},
@@ -46,7 +47,7 @@ impl<'a> Checks<'a> {
         for constraint in constraints(table) {
             let violation = constraint.builder().not(constraint);
             // SAFETY: the expression is valid, and is a private copy.
-            let violation = unsafe { Tree::new(pg_sys::expression_planner(violation.as_ptr().cast())) }.node();
+            let violation = unsafe { Tree::new(Unprivileged::require().plan(violation.as_ptr().cast())) }.node();
             match kind(violation) {
                 Kind::Comparison => checks.compared.push(violation),
                 Kind::Computation => checks.computed.push(violation),
@@ -146,7 +147,7 @@ fn search(table: Rel<'_>, lake: &Lake, violation: Tree, conditions: &[Tree]) -> 
             let estate = pg_sys::CreateExecutorState();
             let (context, test) = (
                 pg_sys::MakePerTupleExprContext(estate),
-                pg_sys::ExecPrepareQual(node::list([violation.as_ptr()]), estate),
+                Unprivileged::require().prepare_conditions(node::list([violation.as_ptr()]), estate),
             );
             (*context).ecxt_scantuple = rows.row().as_ptr();
             while rows.next()?.is_some() {

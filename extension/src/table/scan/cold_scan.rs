@@ -12,6 +12,7 @@ use crate::{
     fdw::{self, Nested},
     pg::{
         catalog, compat, config, executor,
+        gate::Unprivileged,
         handles::{Descriptor, Slot, Snapshot},
         memory::Memory,
         node, planner,
@@ -137,7 +138,7 @@ impl ColdScan {
         flags: i32,
     ) -> Self {
         // SAFETY: the query is new and lives in the scan's context. The boundary turns an ERROR into an unwinding panic.
-        unsafe {
+        Unprivileged::enter(catalog::owner(lake.table), |_| unsafe {
             let memory = Memory::new(parent).child(c"coldfront cold scan");
             let count = request.descriptor.count();
             let mut scan = Self {
@@ -175,7 +176,7 @@ impl ColdScan {
                 description
             });
             scan
-        }
+        })
     }
 
     unsafe fn query<'a>(&mut self, lake: &Lake, request: &Request<'a>) -> Tree<'a, pg_sys::Query> {

@@ -13,6 +13,7 @@ use crate::{
     error::{Error, Result},
     pg::{
         catalog, compat,
+        gate::Unprivileged,
         handles::{Rel, Snapshot},
         interrupts, node, privilege,
         tree::{Tree, Walk},
@@ -209,9 +210,10 @@ unsafe fn scan(
     estate: *mut pg_sys::EState,
     snapshot: Snapshot<'_>,
 ) -> Result<()> {
+    let token = Unprivileged::require();
     // SAFETY: the executor's state is valid, and the slot has every column that the index reads.
     unsafe {
-        let (info, method) = (Tree::new(pg_sys::BuildIndexInfo(index.as_ptr())), Method::of(index));
+        let (info, method) = (Tree::new(token.index_info(index)), Method::of(index));
         let columns = index.index_attributes();
         let count = columns.len();
         let conditions = match method {
@@ -227,7 +229,7 @@ unsafe fn scan(
             ..Request::all(table, snapshot)
         };
         let (context, predicate) =
-            (pg_sys::MakePerTupleExprContext(estate), pg_sys::ExecPrepareQual(info.predicate().as_ptr(), estate));
+            (pg_sys::MakePerTupleExprContext(estate), token.prepare_conditions(info.predicate().as_ptr(), estate));
 
         let (mut values, mut nulls) = ([Datum::null(); KEYS_MAX], [false; KEYS_MAX]);
         let mut rows = ColdReader::open((table, lake), &request);

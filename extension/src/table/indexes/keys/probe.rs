@@ -11,6 +11,7 @@ use crate::{
     error::Result,
     fdw::Nested,
     pg::{
+        gate::Unprivileged,
         handles::{OwnedSlot, Slot},
         io,
         memory::in_temporary_context,
@@ -149,7 +150,8 @@ impl Probe<'_> {
             let context = pg_sys::MakePerTupleExprContext(estate);
             (*context).ecxt_scantuple = self.slot.as_ptr();
             let is_equal = pg_sys::ExecQual(
-                pg_sys::ExecPrepareQual(node::list(self.key.conditions().into_iter().map(Tree::as_ptr)), estate),
+                Unprivileged::require()
+                    .prepare_conditions(node::list(self.key.conditions().into_iter().map(Tree::as_ptr)), estate),
                 context,
             );
             pg_sys::FreeExecutorState(estate);

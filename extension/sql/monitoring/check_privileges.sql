@@ -1,0 +1,81 @@
+-- The part of coldfront.check() that finds the privileges that the maintenance of a table lacks, and those that an
+-- earlier release granted too widely.
+
+-- Returns the objects of a table whose expressions PostgreSQL can evaluate while rows move between the tiers.
+CREATE OR REPLACE FUNCTION coldfront._evaluated_objects(p_table oid) RETURNS TABLE (class oid, object oid)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE types (oid) AS (
+        SELECT atttypid FROM pg_attribute WHERE attrelid = p_table AND atttypid >= 16384
+        UNION
+        SELECT inner_type
+          FROM types JOIN pg_type AS t USING (oid),
+               LATERAL (VALUES (t.typbasetype), (t.typelem)
+                        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid) AS i (inner_type))
+    -- The table itself depends on the functions of its partition key.
+    SELECT 'pg_class'::regclass::oid, p_table
+    UNION ALL
+    SELECT 'pg_class'::regclass, indexrelid FROM pg_index WHERE indrelid = p_table
+    UNION ALL
+    SELECT tableoid, oid FROM pg_constraint WHERE conrelid = p_table AND contype = 'c'
+    UNION ALL
+    SELECT k.tableoid, k.oid FROM pg_constraint AS k JOIN types ON types.oid = k.contypid AND types.oid <> 0
+    UNION ALL
+    SELECT tableoid, oid FROM pg_statistic_ext WHERE stxrelid = p_table
+    UNION ALL
+    SELECT d.tableoid, d.oid
+      FROM pg_attrdef AS d JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+     WHERE adrelid = p_table AND attgenerated <> '';
+$$;
+
+-- Lists the functions that maintenance must call as a role that may not execute them. A rollup of an administrator is
+-- computed as the owner of its source.
+CREATE OR REPLACE FUNCTION coldfront._missing_grants() RETURNS TABLE (problem text, remedy text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    WITH managed (relation) AS (
+        SELECT coldfront._view_of(v) FROM coldfront.tiered_views AS v
+        UNION
+        SELECT to_regclass(format('%I.%I', schema_name, table_name)) FROM coldfront.partition_config),
+    parts (relation, part) AS (
+        SELECT relation, relation FROM managed
+        UNION
+        SELECT relation, relid FROM managed, pg_partition_tree(relation)
+        UNION
+        SELECT coldfront._view_of(v), coldfront._base_table(foreign_table) FROM coldfront.tiered_views AS v),
+    needs (relation, role, class, object) AS (
+        SELECT relation, c.relowner, o.*
+          FROM parts JOIN pg_class AS c ON c.oid = part, coldfront._evaluated_objects(part) AS o
+        UNION ALL
+        SELECT v.rollup, CASE WHEN pg_has_role(c.relowner, 'coldfront_admin', 'USAGE') THEN s.relowner
+                              ELSE c.relowner END, r.tableoid, r.oid
+          FROM coldfront.rollup_view AS v
+          JOIN pg_class AS c ON c.oid = v.rollup
+          JOIN pg_class AS s ON s.oid = v.source
+          JOIN pg_rewrite AS r ON r.ev_class = v.rollup)
+    SELECT format('the maintenance of %s runs as role %s, which may not execute %s',
+                  string_agg(DISTINCT relation::text, ', '), role::regrole, f.oid::regprocedure),
+           format('GRANT EXECUTE ON FUNCTION %s TO %s;', f.oid::regprocedure, role::regrole)
+      FROM needs
+      JOIN pg_depend AS d ON (d.classid, d.objid) = (class, object)
+      LEFT JOIN pg_operator AS o ON (o.tableoid, o.oid) = (d.refclassid, d.refobjid)
+      JOIN pg_proc AS f ON f.oid = CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid ELSE o.oprcode END
+     WHERE NOT has_function_privilege(role, f.oid, 'EXECUTE')
+     GROUP BY role, f.oid
+     ORDER BY 1;
+$$;
+
+-- Lists the identity sequences of views that everyone may use.
+CREATE OR REPLACE FUNCTION coldfront._open_identities() RETURNS TABLE (sequence regclass)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s.sequence
+      FROM coldfront.tiered_views AS v, coldfront._sequences_of(coldfront._view_of(v)) AS s
+     WHERE coldfront._is_identity(s.sequence) AND has_sequence_privilege('public', s.sequence, 'USAGE');
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront._check_privileges() RETURNS TABLE (severity text, problem text, remedy text)
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT 'error', problem, remedy FROM coldfront._missing_grants()
+    UNION ALL
+    SELECT 'warning', format('every role can read and advance the identity sequence %s', sequence),
+           format('REVOKE USAGE ON SEQUENCE %s FROM PUBLIC;', sequence)
+      FROM coldfront._open_identities();
+$$;

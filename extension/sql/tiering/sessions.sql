@@ -1,0 +1,30 @@
+-- What the sessions of the programs, and other privileged work, do before they name a table.
+
+-- Marks all further statements of the session as the extension's own, which must use the gate. See table/gate.sql.
+CREATE OR REPLACE FUNCTION coldfront._enter_own_session() RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_enter_own_session_wrapper';
+
+-- These keep ordinary roles from swapping the names of schemas. See extension/src/catalog/schema_names.rs.
+CREATE OR REPLACE FUNCTION coldfront._keep_schema_names() RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._keep_schema_names_for_session() RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_for_session_wrapper';
+
+-- Whether this is a security-restricted operation, in which session_user says nothing about the running code.
+CREATE OR REPLACE FUNCTION coldfront._is_restricted() RETURNS boolean
+    LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_is_restricted_wrapper';
+
+-- Each session of the archiver calls this before it touches a table.
+CREATE OR REPLACE FUNCTION coldfront._work_on(p_schema text, p_table text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._enter_own_session(), coldfront._keep_schema_names_for_session();
+    PERFORM FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+      WHERE (n.nspname, c.relname) = (p_schema::name, p_table::name);
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'coldfront: relation %.% does not exist', quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '42P01';
+    END IF;
+    PERFORM coldfront._refuse_stray_lifecycle(p_schema, p_table);
+END
+$$;
