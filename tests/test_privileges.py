@@ -157,7 +157,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         " && '{duckdb.row,duckdb.value,internal}'::regtype[]::oid[]) ORDER BY 1"
     ).fetchall()
     as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)", "_publication_tables(text[])"]
-    as_caller += ["_expression_at(pg_node_tree,integer,boolean)", "_expression_text(pg_node_tree,oid,integer)"]
+    as_caller += ["_expression_at(pg_node_tree,integer,boolean)", "_expression_text(pg_node_tree,oid,integer)", "_ddl(oid,text)", "_enter_own_session()"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
         "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)", "table_head(regclass)", "served_table_watermark(regclass)",
@@ -311,11 +311,13 @@ def test_what_a_table_runs_keeps_the_rights_of_its_owner(superuser, reader):
         INSERT INTO p_trap.t VALUES (''); ALTER TABLE p_trap.t ADD w p_trap.checked DEFAULT 'x'; DROP TABLE p_trap.t""")
     # A view's definition is copied with more privileges.
     reader.execute("SET coldfront.real_tables = off")
-    refused = "0A000"
-    fails(reader, "CREATE TABLE p_trap.t (v text CHECK (p_trap.who(v))) USING iceberg", refused)
-    fails(reader, "CREATE TABLE p_trap.t (v text, g boolean GENERATED ALWAYS AS (p_trap.who(v)) STORED) USING iceberg", refused)
-    fails(reader, "CREATE TABLE p_trap.t (v text CHECK (v <> (ROW('x')::p_trap.pair).a)) USING iceberg", refused)
-    fails(reader, "CREATE TABLE p_trap.t (v text DEFAULT ('(x)'::p_trap.pair).a) USING iceberg", refused)
+    for columns in [
+        "v text CHECK (p_trap.who(v))",
+        "v text, g boolean GENERATED ALWAYS AS (p_trap.who(v)) STORED",
+        "v text CHECK (v <> (ROW('x')::p_trap.pair).a)",
+        "v text DEFAULT ('(x)'::p_trap.pair).a",
+    ]:
+        reader.execute(f"CREATE TABLE p_trap.t ({columns}) USING iceberg; INSERT INTO p_trap.t VALUES (''); DROP TABLE p_trap.t")
     reader.execute("CREATE TABLE p_trap.t (v text DEFAULT p_trap.who('')) USING iceberg")
     reader.execute("INSERT INTO p_trap.t DEFAULT VALUES")
     reader.execute("CREATE TABLE p_trap.u USING iceberg AS SELECT v, p_trap.who(v) FROM p_trap.t")
