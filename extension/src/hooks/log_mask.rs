@@ -5,39 +5,20 @@
 
 use std::ffi::CStr;
 
+use coldfront_core::credential_text::may_have_credential;
 use pgrx::{pg_guard, pg_sys};
 
-/// Functions whose arguments are credentials, settings that may hold one, and statements that write them directly.
-const SETTERS: [&str; 9] = [
-    "set_storage_secret",
-    "set_catalog_",
-    "coldfront.local_pg_dsn",
-    "coldfront.loopback_dsn",
-    "mesh_join",
-    "into coldfront.storage_secret",
-    "update coldfront.storage_secret",
-    "public server coldfront",
-    // pg_upgrade quotes every name.
-    "\"public\" server \"coldfront\"",
-];
 /// The text that is logged instead of such a statement.
 const REPLACEMENT: &CStr = c"statement or setting with credentials (its text is not logged)";
 
 static mut PREVIOUS: pg_sys::emit_log_hook_type = None;
 
-/// Whether a string may contain credentials.
-fn sets_credentials(text: &CStr) -> bool {
-    let bytes = text.to_bytes();
-    SETTERS
-        .iter()
-        .any(|setter| bytes.windows(setter.len()).any(|window| window.eq_ignore_ascii_case(setter.as_bytes())))
-}
-
 #[pg_guard]
 unsafe extern "C-unwind" fn emit_log(data: *mut pg_sys::ErrorData) {
     // SAFETY: the server passes a valid ErrorData; replaced texts are allocated where it expects them to be freed.
     unsafe {
-        let holds = |text: *const std::ffi::c_char| !text.is_null() && sets_credentials(CStr::from_ptr(text));
+        let holds =
+            |text: *const std::ffi::c_char| !text.is_null() && may_have_credential(CStr::from_ptr(text).to_bytes());
         // The detail of a logged EXECUTE shows what was prepared.
         // A reloaded setting is logged without any statement.
         let texts = [pg_sys::debug_query_string, (*data).detail.cast_const(), (*data).message.cast_const()];
