@@ -22,6 +22,21 @@ struct Entry {
     transaction: *mut pg_sys::ReorderBufferTXN,
 }
 
+/// Whether the last entry of a transaction's list has the layout that this library was compiled for. A minor release could
+/// move its link, for example by a fix of this very fault, and the workaround must then do nothing.
+///
+/// # Safety
+/// The list is not empty. A release can only add members, so a wrong start still lies inside the entry.
+unsafe fn has_known_layout(top: *mut pg_sys::ReorderBufferTXN) -> bool {
+    // SAFETY: the caller vouches for the list.
+    unsafe {
+        let node = pg_sys::dlist_tail_node(&raw mut (*top).tuplecids);
+        let last = node.byte_sub(offset_of!(ReorderBufferChange, node)).cast::<ReorderBufferChange>();
+        let action = (&raw const (*last).action).read();
+        (*last).txn == top && action == pg_sys::ReorderBufferChangeType::REORDER_BUFFER_CHANGE_INTERNAL_TUPLECID
+    }
+}
+
 /// Removes the entries of the subtransactions that the current record aborts, if it aborts any.
 ///
 /// # Safety
@@ -50,7 +65,7 @@ pub unsafe extern "C-unwind" fn forget_aborted_catalog_rows(context: *mut pg_sys
             }
             // The list is in the order of the WAL, and the rollback undoes everything since the subtransaction's first record.
             let list = &raw mut (*top).tuplecids;
-            while !pg_sys::dlist_is_empty(list) {
+            while !pg_sys::dlist_is_empty(list) && has_known_layout(top) {
                 let node = pg_sys::dlist_tail_node(list);
                 let last = node.byte_sub(offset_of!(ReorderBufferChange, node)).cast::<ReorderBufferChange>();
                 if (*last).lsn < (*aborted).first_lsn {
