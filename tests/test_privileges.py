@@ -157,7 +157,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         " && '{duckdb.row,duckdb.value,internal}'::regtype[]::oid[]) ORDER BY 1"
     ).fetchall()
     as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)", "_publication_tables(text[])"]
-    as_caller += ["_expression_at(pg_node_tree,integer,boolean)", "_expression_text(pg_node_tree,oid,integer)", "_ddl(oid,text)", "_enter_own_session()"]
+    as_caller += ["_expression_at(pg_node_tree,integer,boolean)", "_expression_text(pg_node_tree,oid,integer)", "_ddl(oid,text)", "_enter_own_session(text)"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
         "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)", "table_head(regclass)", "served_table_watermark(regclass)",

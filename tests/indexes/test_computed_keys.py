@@ -103,8 +103,10 @@ def test_runs_survive_renames_a_concurrent_reindex_and_a_restart(bare, twins):
     twins.create("id int, name text", NAMES, "CREATE UNIQUE INDEX @_key ON @ (f(id), lower(name))")
     assert twins.served("SELECT * FROM @ WHERE f(id) = -7")
     # Only a user's REINDEX discards the runs.
-    twins.db.execute("ALTER FUNCTION f RENAME TO g; SET application_name = 'coldfront-archiver'")
-    twins.change("ALTER TABLE @ RENAME id TO number", "ALTER INDEX @_key RENAME TO @_other", "REINDEX INDEX CONCURRENTLY @_other")
+    twins.db.execute("ALTER FUNCTION f RENAME TO g")
+    twins.change("ALTER TABLE @ RENAME id TO number", "ALTER INDEX @_key RENAME TO @_other")
+    twins.db.execute("SELECT coldfront._enter_own_session('coldfront-archiver')")
+    twins.change("REINDEX INDEX CONCURRENTLY @_other")
     bare.pg.stop()
     bare.pg.start()
     twins.db = twins.connect()

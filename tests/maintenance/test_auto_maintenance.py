@@ -14,6 +14,7 @@ from stack import wait_until
 pytestmark = pytest.mark.coldfront
 STACK_SETTINGS = {"coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s"}
 ROLE = "coldfront_auto_maintenance"
+DECLARE = "SELECT coldfront._enter_own_session('coldfront-compactor')"
 WAITING = "SELECT usename FROM pg_stat_activity WHERE application_name = 'coldfront-compactor auto' AND wait_event_type = 'Lock'"
 PAUSE = """CREATE OR REPLACE FUNCTION public.pause() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
                AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NEW; END';
@@ -166,7 +167,8 @@ def test_the_age_of_listed_snapshots_does_not_shorten_the_window(bare, db):
 
 
 def test_nothing_is_due_beside_the_operator_or_when_switched_off(bare, db):
-    with bare.connect(application_name="coldfront-compactor"):
+    with bare.connect() as operator:
+        operator.execute(DECLARE)
         name = fragment(db)
         db.execute("UPDATE coldfront.tiered_views SET created_at = created_at - interval '1 hour' WHERE table_name = %s", [name])
         assert value(db, DUE) == 0
@@ -176,7 +178,8 @@ def test_nothing_is_due_beside_the_operator_or_when_switched_off(bare, db):
     assert (value(db, DUE), files(db, name)) == (0, 6)
     db.execute("ALTER SYSTEM RESET coldfront.auto_maintenance")
     db.execute("CREATE ROLE pretender LOGIN")
-    with bare.connect(user="pretender", application_name="coldfront-compactor"):
+    with bare.connect(user="pretender") as pretender, bare.connect(application_name="coldfront-compactor"):
+        pretender.execute(DECLARE)
         reload(db)
         await_compaction(bare, db, name)
 
@@ -190,7 +193,8 @@ def test_a_manual_run_interrupts_the_automatic_one(bare, db):
 
 
 def test_nothing_is_due_on_a_standby(bare, db):
-    with bare.connect(application_name="coldfront-compactor"):
+    with bare.connect() as operator:
+        operator.execute(DECLARE)
         db.execute("UPDATE coldfront.tiered_views SET created_at = created_at - interval '1 hour' WHERE table_name = %s", [fragment(db)])
         standby = bare.pg.base_backup("standby", "-R")
         standby.start()

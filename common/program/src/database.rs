@@ -38,8 +38,11 @@ pub async fn open(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgC
             .map_err(|error| unreachable(options, &error))?;
     match installed {
         Some(version) if version == env!("CARGO_PKG_VERSION") => {
-            // The server then refuses any statement of this program that would run a user's code with its privileges.
-            let enter = sqlx::query("SELECT coldfront._enter_own_session()").execute(&mut connection).await;
+            // The server then knows the program, and refuses any statement of it that would run a user's code.
+            let enter = sqlx::query("SELECT coldfront._enter_own_session($1)")
+                .bind(options.get_application_name())
+                .execute(&mut connection)
+                .await;
             enter.map_err(|error| unreachable(options, &error))?;
             Ok(connection)
         }

@@ -61,7 +61,7 @@ GRANT SELECT ON coldfront.tiering_progress, coldfront.stat_relations, coldfront.
     TO PUBLIC;
 -- pg_dump calls these to include cold rows.
 GRANT EXECUTE ON FUNCTION coldfront._dumped_layout(name), coldfront._row_batches(text) TO pg_read_all_data;
--- Each session of a program calls this, whatever its role. It only adds checks.
+-- Each session of a program calls this, whatever its role. For an ordinary one, it only adds checks.
 GRANT EXECUTE ON FUNCTION coldfront._enter_own_session TO PUBLIC;
 -- The statements of the gate call this.
 GRANT EXECUTE ON FUNCTION coldfront._row_hash TO PUBLIC;

@@ -40,12 +40,9 @@ CREATE OR REPLACE FUNCTION coldfront._is_self_maintained(p_entry coldfront.tiere
                         WHERE (schema_name, table_name) = (p_entry.schema_name, p_entry.table_name) AND NOT enabled);
 $$;
 
--- Any user can choose an application name, so only the sessions of privileged roles count.
 CREATE OR REPLACE FUNCTION coldfront._operator_runs_compactor() RETURNS boolean
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pg_stat_activity
-                    WHERE datname = current_database() AND application_name = 'coldfront-compactor'
-                      AND pg_has_role(usesysid, 'coldfront_admin', 'MEMBER'));
+    SELECT EXISTS (SELECT FROM coldfront._program_sessions('coldfront-compactor'));
 $$;
 
 -- Makes way for the operator's compactor. Returns true if an automatic one was running.

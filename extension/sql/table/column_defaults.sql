@@ -156,7 +156,7 @@ DECLARE
     v_columns text;
 BEGIN
     IF coldfront._is_publishing() OR OLD.catalog_name <> 'ice' OR OLD.iceberg_type = 'VIEW'
-       OR current_setting('application_name') ~ '^coldfront-(archiver|compactor)' THEN
+       OR coldfront._own_program() IS NOT NULL THEN
         RETURN NEW;
     END IF;
     v_ref := coldfront._table_ref(OLD.table_namespace, OLD.table_name);

@@ -57,8 +57,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._note_other_writer() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF NOT coldfront._is_publishing() AND NEW.catalog_name = 'ice'
-       AND current_setting('application_name') !~ '^coldfront-(archiver|compactor)' THEN
+    IF NOT coldfront._is_publishing() AND NEW.catalog_name = 'ice' AND coldfront._own_program() IS NULL THEN
         PERFORM coldfront._distrust_generated_columns(coldfront._table_ref(NEW.table_namespace, NEW.table_name));
     END IF;
     RETURN NEW;

@@ -154,7 +154,7 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._concurrent_duplicates_query(p_index regclass) RETURNS text
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coldfront._duplicates_query(p_index, false)
-     WHERE current_setting('application_name') !~ '^coldfront-archiver' OR coldfront._replaced_index(p_index) IS NULL;
+     WHERE coldfront._own_program() IS DISTINCT FROM 'coldfront-archiver' OR coldfront._replaced_index(p_index) IS NULL;
 $$;
 
 -- Records that the keys of the cold rows, which were computed for an index's former file, stay valid for its new one.

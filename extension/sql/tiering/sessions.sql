@@ -1,8 +1,24 @@
 -- What the sessions of the programs, and other privileged work, do before they name a table.
 
 -- Marks all further statements of the session as the extension's own, which must use the gate. See table/gate.sql.
-CREATE OR REPLACE FUNCTION coldfront._enter_own_session() RETURNS void
+-- A program also passes its name. See extension/src/catalog/programs.rs.
+CREATE OR REPLACE FUNCTION coldfront._enter_own_session(p_program text DEFAULT NULL) RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', '_enter_own_session_wrapper';
+
+-- Returns coldfront-archiver or coldfront-compactor in a session of that program, and NULL in any other.
+CREATE OR REPLACE FUNCTION coldfront._own_program() RETURNS text
+    LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_own_program_wrapper';
+
+CREATE OR REPLACE FUNCTION coldfront._program_lock_class(p_program text) RETURNS oid
+    LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', '_program_lock_class_wrapper';
+
+-- Returns the process IDs of a program's sessions in this database. The name ends in " auto" for automatic maintenance.
+CREATE OR REPLACE FUNCTION coldfront._program_sessions(p_program text) RETURNS SETOF integer
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pid
+      FROM pg_locks JOIN pg_database AS d ON (locktype, database, objid) = ('advisory', 0, d.oid)
+     WHERE d.datname = current_database() AND classid = coldfront._program_lock_class(p_program);
+$$;
 
 -- These keep ordinary roles from swapping the names of schemas. See extension/src/catalog/schema_names.rs.
 CREATE OR REPLACE FUNCTION coldfront._keep_schema_names() RETURNS void

@@ -9,6 +9,7 @@ pub mod lake_row_count;
 pub mod lake_state;
 pub mod lake_summary;
 pub mod own_tables;
+pub mod programs;
 pub mod real_tables;
 pub mod registry;
 pub mod relocation;

@@ -12,7 +12,7 @@ use pgrx::{
 
 use super::{guard, new_tables::is_new};
 use crate::{
-    catalog::{real_tables::is_real_table, table::Table},
+    catalog::{programs, real_tables::is_real_table, table::Table},
     gucs,
     pg::{catalog, config, partition, portal, xact},
     table::{
@@ -62,7 +62,7 @@ pub extern "C-unwind" fn after_statement(position: usize, is_reindex: bool) {
             Event::Created(index) if !is_reindex && upkeep::table_of(index).is_some() => created.push(index),
             Event::DroppedFrom(table) if !is_reindex => SHRUNK.with_borrow_mut(|all| all.push(table)),
             // The archiver rebuilds indexes only to shrink those of the hot rows.
-            Event::Filled(index) if is_reindex && !config::is_archiver() => {
+            Event::Filled(index) if is_reindex && !programs::is_archiver() => {
                 upkeep::table_of(index).inspect(|table| rebuilt.entry(table.to_u32()).or_default().push(index));
             }
             _ => {}

@@ -167,15 +167,6 @@ pub fn number_of_other(name: &CStr) -> Option<i32> {
     setting(name)?.trim().parse().ok()
 }
 
-pub fn is_archiver() -> bool {
-    // SAFETY: the setting is null or a C string.
-    unsafe {
-        pg_sys::application_name
-            .as_ref()
-            .is_some_and(|name| CStr::from_ptr(name).to_bytes().starts_with(b"coldfront-archiver"))
-    }
-}
-
 /// Returns the setting `check_function_bodies`, which the output of pg_dump turns off.
 pub fn checks_function_bodies() -> bool {
     // SAFETY: only the process's single thread accesses this variable.

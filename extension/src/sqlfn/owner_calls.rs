@@ -13,7 +13,7 @@ use pgrx::{
 
 use super::tier_changes::begin_owner_call;
 use crate::{
-    catalog::schema_names,
+    catalog::{programs, schema_names},
     error::Error,
     pg::{call::Call, catalog, config, functions, privilege, switch},
 };
@@ -119,6 +119,17 @@ fn _keep_schema_names_for_session() {
 }
 
 #[pg_extern]
-fn _enter_own_session() {
+fn _enter_own_session(program: Option<&str>) {
     switch::enter_own_session();
+    program.into_iter().for_each(programs::declare);
+}
+
+#[pg_extern]
+fn _own_program() -> Option<&'static str> {
+    programs::declared()
+}
+
+#[pg_extern]
+fn _program_lock_class(program: &str) -> Option<Oid> {
+    programs::lock_class(program).map(Oid::from)
 }

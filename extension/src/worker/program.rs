@@ -141,7 +141,6 @@ fn watch(mut child: Child, is_wanted: impl Fn() -> bool) -> Option<ExitStatus> {
 
 /// A session that waits for a lock would take seconds to notice that its client is gone.
 fn end_sessions(name: &str) -> Result<(), String> {
-    let statement = "SELECT pg_terminate_backend(pid, 2000) FROM pg_stat_activity \
-                     WHERE datname = current_database() AND application_name = $1";
+    let statement = "SELECT pg_terminate_backend(pid, 2000) FROM coldfront._program_sessions($1) AS pid";
     try_transaction(|| Spi::run_with_args(statement, &[format!("coldfront-{name} auto").into()]))
 }

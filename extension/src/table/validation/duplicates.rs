@@ -4,8 +4,9 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
 use crate::{
+    catalog::programs,
     error::{Error, Result},
-    pg::{catalog, config, gate, handles::Rel, locks, privilege, xact},
+    pg::{catalog, gate, handles::Rel, locks, privilege, xact},
     table::lake::Lake,
 };
 
@@ -51,7 +52,7 @@ fn failed(error: pgrx::spi::Error) -> Error {
 pub fn after_last_scan(table: Rel<'_>, index: Rel<'_>) -> Result<()> {
     let (table, index, is_unique, has_lake) =
         (table.oid(), index.oid(), index.index_form().is_unique, Lake::of(table)?.is_some());
-    if has_lake && config::is_archiver() {
+    if has_lake && programs::is_archiver() {
         let query = "SELECT coldfront._continue_index($1::pg_catalog.regclass)";
         privilege::as_bootstrap_superuser(|| Spi::run_with_args(query, &[index.into()])).map_err(failed)?;
     }
