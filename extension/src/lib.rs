@@ -87,6 +87,7 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     catalog::sightings::init();
     table::indexes::observations::init();
     worker::long_pass::init();
+    worker::unused::init();
     engine::client::outage::init();
     scan::statistics::init();
     lake::init();

@@ -7,4 +7,7 @@ SELECT CASE WHEN pg_catalog.inet_server_addr() IS NULL
                        ('default_transaction_read_only', 'off'), ('transaction_read_only', 'off'),
                        ('statement_timeout', '0'), ('idle_session_timeout', '0'),
                        ('idle_in_transaction_session_timeout', '0'), ('lock_timeout', '10s'),
-                       ('session_replication_role', 'origin'), ('row_security', 'off')) AS s (name, value)) AS settings
+                       ('session_replication_role', 'origin'), ('row_security', 'off'),
+                       ('transaction_timeout', '0')) AS s (name, value)
+         -- PostgreSQL 16 lacks the last one.
+         WHERE pg_catalog.current_setting(name, true) IS NOT NULL) AS settings

@@ -17,6 +17,7 @@ use crate::{
     pg::{interrupts, locks},
     rollup, table,
     txn::{commit, drops, subxact},
+    worker::unused,
 };
 
 #[pg_guard]
@@ -97,6 +98,7 @@ fn end(committed: bool) {
     lake::end_transaction();
     schema_names::end_transaction();
     rowid::reset();
+    unused::end_transaction();
 }
 
 #[pg_guard]

@@ -15,6 +15,7 @@ use crate::{
         tree::Tree,
     },
     table::{self, first_pass::late_snapshot, indexes::events},
+    worker::unused,
 };
 
 static mut PREVIOUS: pg_sys::ProcessUtility_hook_type = None;
@@ -65,6 +66,7 @@ unsafe extern "C-unwind" fn process_utility(
             tokens::committed_prepared();
         }
         late_snapshot::note_utility_statement();
+        unused::note_statement(utility);
         let position = table_changes::position();
         let first_event = events::position();
         let is_reindex = utility.tag() == pg_sys::NodeTag::T_ReindexStmt;

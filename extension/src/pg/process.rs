@@ -66,6 +66,7 @@ pub fn fill_randomly(bytes: &mut [u8]) -> bool {
 /// Connects a worker to the database that its argument names. The default settings of a database are meant for its users,
 /// and must neither stop nor steer a superuser's session.
 pub fn connect_worker(database: pg_sys::Datum) {
+    remove_time_limits();
     pgrx::bgworkers::BackgroundWorker::connect_worker_to_spi_by_oid(
         Some(pg_sys::Oid::from(database.value() as u32)),
         None,
@@ -77,10 +78,25 @@ pub fn connect_worker(database: pg_sys::Datum) {
 /// Like [`connect_worker`], also for a database that accepts no connections.
 pub fn connect_worker_even_if_closed(database: pg_sys::Datum) {
     let (database, flags) = (Oid::from(database.value() as u32), pg_sys::BGWORKER_BYPASS_ALLOWCONN);
+    remove_time_limits();
     // SAFETY: only a background worker that has no connection yet calls this.
     unsafe { pg_sys::BackgroundWorkerInitializeConnectionByOid(database, Oid::INVALID, flags) };
     override_database_settings();
     super::switch::enter_own_session();
+}
+
+/// Connects a worker to the shared catalogs alone.
+pub fn connect_worker_to_cluster() {
+    remove_time_limits();
+    pgrx::bgworkers::BackgroundWorker::connect_worker_to_spi(None, None);
+}
+
+/// As in autovacuum, the limit for the users' transactions must not end a worker. It applies to the connection's first one too.
+fn remove_time_limits() {
+    // PostgreSQL 16 has no such setting.
+    if super::config::setting(c"transaction_timeout").is_some() {
+        super::config::override_setting(c"transaction_timeout", c"0");
+    }
 }
 
 fn override_database_settings() {

@@ -1,14 +1,57 @@
 //! Runs a step of a background worker in a transaction whose failure does not end the worker.
 
+use std::{
+    panic::{RefUnwindSafe, UnwindSafe},
+    time::Duration,
+};
+
 use pgrx::{
     PgTryBuilder,
     bgworkers::BackgroundWorker,
     pg_sys::{self, panic::CaughtError},
 };
 
-pub(super) fn attempt<T: Default>(
-    work: impl FnOnce() -> pgrx::spi::Result<T> + std::panic::UnwindSafe + std::panic::RefUnwindSafe,
-) -> T {
+use crate::pg::{interrupts, locks, timeout, yielding};
+
+/// Runs the transactions of a job that gives way.
+#[derive(Clone, Copy)]
+pub struct Steps {
+    timeout_ms: i32,
+}
+
+impl Steps {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout_ms: timeout.as_millis().try_into().unwrap_or(i32::MAX) }
+    }
+
+    /// Runs `work` in a transaction. Returns `None` if the server is stopping, or if the worker is in the way of a statement
+    /// such as ALTER TABLE or DROP DATABASE.
+    pub(super) fn run<T>(
+        self,
+        work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe,
+    ) -> Option<Result<T, String>> {
+        if BackgroundWorker::sigterm_received() {
+            return None;
+        }
+        timeout::limit(self.timeout_ms);
+        let outcome = yielding::run(|| try_transaction(|| (!locks::is_database_locked()).then(work).transpose()));
+        timeout::unlimit();
+        // A cancellation that came too late must not hit the next transaction.
+        interrupts::take_cancel();
+        outcome?.transpose()
+    }
+
+    /// Like [`Self::run`], but logs an error as the failure to do something.
+    pub(super) fn attempt<T>(
+        self,
+        what: &str,
+        work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe,
+    ) -> Option<T> {
+        self.run(work)?.inspect_err(|cause| pgrx::warning!("coldfront: could not {what}: {cause}")).ok()
+    }
+}
+
+pub(super) fn attempt<T: Default>(work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe) -> T {
     try_transaction(work).unwrap_or_else(|cause| {
         pgrx::warning!("coldfront: upkeep of the lake failed: {cause}");
         T::default()
@@ -17,7 +60,7 @@ pub(super) fn attempt<T: Default>(
 
 /// Runs `work` in a transaction. After an error, rolls back and returns the message.
 pub fn try_transaction<T>(
-    work: impl FnOnce() -> pgrx::spi::Result<T> + std::panic::UnwindSafe + std::panic::RefUnwindSafe,
+    work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe,
 ) -> Result<T, String> {
     PgTryBuilder::new(|| Ok(BackgroundWorker::transaction(|| work().unwrap_or_else(|error| pgrx::error!("{error}")))))
         .catch_others(|error| {

@@ -1,27 +1,16 @@
-//! Schedules drains for the write path `wal`: every `coldfront.drain_ms`, and immediately if a delta is large or a
-//! COMMIT is waiting for the lake.
-//!
-//! A launcher starts one worker per database. The worker exits when it is done, because a lasting session would block
-//! DROP DATABASE. If drains fail, workers start at least [`BACKOFF`] apart, with exponential backoff. Databases are
-//! queued when there are not enough free worker slots.
+//! The job that drains the tables of one database on the write path `wal`. [The launcher](super::launcher) schedules it.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use pgrx::{
     PgTryBuilder, Spi,
-    bgworkers::{BackgroundWorker, BackgroundWorkerStatus, DynamicBackgroundWorker, SignalWakeFlags},
-    pg_guard,
+    bgworkers::BackgroundWorker,
     pg_sys::{self, panic::CaughtError},
 };
 
 use super::{
     attempt::{attempt, roll_back, try_transaction},
-    databases, metrics, reload_config,
-    rounds::Rounds,
-    start_worker, status, sweep,
+    reload_config,
     visit::Visit,
 };
 use crate::{
@@ -30,18 +19,12 @@ use crate::{
     engine::transaction,
     error::OrRaise,
     gucs,
-    pg::{catalog, process},
+    pg::catalog,
     table::summary,
 };
 
-/// How often the launcher wakes if periodic drains are disabled.
-const IDLE: Duration = Duration::from_secs(10);
-/// Minimum time between the starts of two workers for urgent drains. It doubles, up to [`BACKOFF_MAX`], while the
-/// database remains urgent.
-const BACKOFF: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(8);
-/// How long a worker stays for the next COMMIT that waits for the lake. It exceeds [`BACKOFF`], so that the backoff
-/// never delays a COMMIT.
+/// How long a worker stays for the next COMMIT that waits for the lake. It exceeds the launcher's first backoff, so that
+/// this never delays a COMMIT.
 const LINGER: Duration = Duration::from_millis(1500);
 /// How long a worker yields to open writers before it retries a drain that a COMMIT is waiting for.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -52,105 +35,6 @@ const SUMMARY_ROUNDS: u32 = 30;
 /// How often a lingering worker checks for waiters.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The most recent worker of a database.
-struct Worker {
-    process: DynamicBackgroundWorker,
-    began: Instant,
-    /// Minimum time from this worker's start to that of the next.
-    pause: Duration,
-}
-
-impl Worker {
-    fn is_running(&self) -> bool {
-        matches!(self.process.pid(), Ok(_) | Err(BackgroundWorkerStatus::NotYetStarted))
-    }
-}
-
-/// Entry point of the launcher.
-#[pg_guard]
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn coldfront_drains_main(_arg: pg_sys::Datum) {
-    BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    BackgroundWorker::connect_worker_to_spi(None, None);
-    shmem::register_launcher();
-    if !crate::worker::upkeep::after_start(BackgroundWorker::transaction(databases)) {
-        return;
-    }
-    let mut workers: HashMap<pg_sys::Oid, Worker> = HashMap::new();
-    let mut last = Instant::now();
-    let mut is_urgent = false;
-    let mut queue: VecDeque<pg_sys::Oid> = VecDeque::new();
-    // True if no worker could be started since the last round began.
-    let mut is_stalled = false;
-    let mut rounds = [
-        Rounds::new("metrics", metrics::are_wanted),
-        Rounds::new("maintenance", gucs::maintenance::is_enabled),
-        Rounds::new("statistics", gucs::maintenance::is_enabled),
-        Rounds::new("verification", gucs::maintenance::is_enabled),
-        Rounds::new("marks", gucs::maintenance::leaves_marks).starting_now(gucs::maintenance::mark_period),
-        Rounds::new("status", status::is_wanted).every(status::period),
-    ];
-    // A sweep belongs to no database.
-    let mut sweeps = Rounds::new("sweep", || true);
-    let due_sweeps = || Vec::from_iter(BackgroundWorker::transaction(sweep::is_due).then_some(pg_sys::InvalidOid));
-    loop {
-        let pauses = rounds.iter_mut().map(|job| job.advance(|| BackgroundWorker::transaction(databases)));
-        let mut pause = pauses.fold(until_next_round(last), Duration::min).min(sweeps.advance(due_sweeps));
-        if is_urgent || !queue.is_empty() {
-            pause = pause.min(BACKOFF / 10);
-        }
-        // The latch is also set when a worker starts or exits.
-        if !BackgroundWorker::wait_latch(Some(pause)) {
-            return;
-        }
-        reload_config();
-        let urgent = shmem::urgent();
-        for (_, worker) in workers.iter_mut().filter(|(database, _)| !urgent.contains(database)) {
-            worker.pause = BACKOFF;
-        }
-        is_urgent = !urgent.is_empty();
-        let is_time = until_next_round(last).is_zero();
-        if is_time {
-            last = Instant::now();
-            shmem::note_round();
-        }
-        let is_due = is_urgent || (is_time && gucs::drain_every().is_some());
-        if !is_due && queue.is_empty() {
-            continue;
-        }
-        let databases = BackgroundWorker::transaction(databases);
-        shmem::retain_databases(&databases);
-        queue.retain(|database| databases.contains(database));
-        if is_time && !queue.is_empty() && is_stalled {
-            pgrx::warning!("coldfront: could not start a drain worker; increase max_worker_processes");
-        }
-        for database in databases {
-            let is_due = match workers.get(&database) {
-                Some(worker) if worker.is_running() => false,
-                Some(worker) if !is_time => urgent.contains(&database) && worker.began.elapsed() >= worker.pause,
-                _ => is_time || urgent.contains(&database),
-            };
-            if is_due && !queue.contains(&database) {
-                queue.push_back(database);
-            }
-        }
-        is_stalled |= is_time;
-        while let Some(&database) = queue.front()
-            && let Some(process) = start_worker("drain", database)
-        {
-            queue.pop_front();
-            is_stalled = false;
-            let pause = workers.get(&database).map_or(BACKOFF, |last| (last.pause * 2).min(BACKOFF_MAX));
-            workers.insert(database, Worker { process, began: Instant::now(), pause });
-        }
-    }
-}
-
-/// Returns the time until the next periodic round.
-fn until_next_round(last: Instant) -> Duration {
-    gucs::drain_every().unwrap_or(IDLE).saturating_sub(last.elapsed())
-}
-
 /// The outcome of draining a database, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
@@ -160,12 +44,8 @@ enum Outcome {
     Failed,
 }
 
-/// Entry point of a worker. Drains one database, and lingers if a COMMIT is or was waiting for the lake.
-#[pg_guard]
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn coldfront_drain_main(database: pg_sys::Datum) {
-    BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    process::connect_worker(database);
+/// Drains one database, and lingers if a COMMIT is or was waiting for the lake.
+pub fn run() {
     super::recovery::run(false);
     crate::worker::upkeep::run(false);
     loop {

@@ -1,14 +1,10 @@
 //! Automatic maintenance. Every `coldfront.maintenance_naptime`, a worker visits each database in turn, refreshes its
 //! rollups, and runs the archiver and the compactor if they are due.
 
-use pgrx::{
-    Spi,
-    bgworkers::{BackgroundWorker, SignalWakeFlags},
-    pg_guard, pg_sys,
-};
+use pgrx::Spi;
 
 use super::{attempt::try_transaction, is_shutting_down, long_pass, metrics, program, rollups};
-use crate::{catalog::relocation::is_installed, gucs::maintenance::is_enabled, pg::process};
+use crate::{catalog::relocation::is_installed, gucs::maintenance::is_enabled};
 
 /// Each program, the query that has a row if it is due, and the statement that records that it could not run.
 const PROGRAMS: [(&str, &str, &str); 2] = [
@@ -16,15 +12,7 @@ const PROGRAMS: [(&str, &str, &str); 2] = [
     ("compactor", "SELECT 1 FROM coldfront._due_maintenance()", "SELECT coldfront._fail_due_maintenance($1)"),
 ];
 
-#[pg_guard]
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn coldfront_maintenance_main(database: pg_sys::Datum) {
-    BackgroundWorker::attach_signal_handlers(
-        SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM | SignalWakeFlags::SIGCHLD,
-    );
-    process::connect_worker(database);
-    crate::pg::config::override_setting(c"synchronous_commit", c"local");
-    crate::pg::config::override_setting(c"lock_timeout", c"2s");
+pub fn run() {
     if let Err(cause) = maintain() {
         pgrx::warning!("coldfront: automatic maintenance failed: {cause}");
     }

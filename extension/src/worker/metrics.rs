@@ -11,20 +11,16 @@ use std::{
 };
 
 use coldfront_core::frame::{self, Kind};
-use pgrx::{
-    JsonB, Spi,
-    bgworkers::{BackgroundWorker, SignalWakeFlags},
-    pg_guard, pg_sys,
-};
+use pgrx::{JsonB, Spi};
 use serde_json::{Value, json};
 
-use super::attempt::try_transaction;
+use super::attempt::{Steps, try_transaction};
 use crate::{
     catalog::relocation::is_installed,
     engine::client::{Connection, Interrupts},
     error::OrRaise,
     gucs,
-    pg::{process, xact},
+    pg::xact,
 };
 
 const HAS_EXTENSION: &str = "SELECT to_jsonb(EXISTS (SELECT FROM pg_extension WHERE extname = 'coldfront'))";
@@ -34,15 +30,8 @@ pub fn are_wanted() -> bool {
     !gucs::engine_metrics_listen().is_empty() || !gucs::supervises("engine")
 }
 
-#[pg_guard]
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn coldfront_metrics_main(database: pg_sys::Datum) {
-    BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    process::connect_worker(database);
-    crate::pg::config::override_setting(c"lock_timeout", c"2s");
-    let read = |query: fn() -> pgrx::spi::Result<Value>| {
-        try_transaction(query).inspect_err(|cause| pgrx::warning!("coldfront: could not collect metrics: {cause}")).ok()
-    };
+pub fn run(steps: Steps) {
+    let read = |query: fn() -> pgrx::spi::Result<Value>| steps.attempt("collect metrics", query);
     let state = read(|| match has_extension()? {
         true => ask(include_str!("../../sql/query/maintenance_metrics.sql")),
         false => Ok(Value::Null),

@@ -12,6 +12,8 @@ mod commands;
 mod drains;
 mod erasures;
 mod index;
+mod jobs;
+mod launcher;
 pub mod long_pass;
 mod maintenance;
 mod marks;
@@ -26,6 +28,7 @@ mod statistics;
 mod status;
 mod supervisor;
 pub mod sweep;
+pub mod unused;
 mod upkeep;
 mod verification;
 mod visit;
@@ -33,7 +36,7 @@ mod visit;
 use std::time::Duration;
 
 use pgrx::{
-    bgworkers::{BackgroundWorker, BackgroundWorkerBuilder, BgWorkerStartTime, DynamicBackgroundWorker},
+    bgworkers::{BackgroundWorker, BackgroundWorkerBuilder, BgWorkerStartTime},
     pg_sys,
 };
 
@@ -84,21 +87,6 @@ fn reload_config() {
         // SAFETY: this runs in the worker's main loop, outside any transaction or signal handler.
         unsafe { pg_sys::ProcessConfigFile(pg_sys::GucContext::PGC_SIGHUP) };
     }
-}
-
-/// Starts `coldfront_<job>_main` for a database, unless no worker slot is free.
-fn start_worker(job: &str, database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
-    let name = format!("coldfront {job}");
-    BackgroundWorkerBuilder::new(&name)
-        .set_library("coldfront")
-        .set_function(&format!("coldfront_{job}_main"))
-        .set_type(&name)
-        .enable_spi_access()
-        .set_start_time(BgWorkerStartTime::ConsistentState)
-        .set_argument(Some(pg_sys::Datum::from(database)))
-        .set_notify_pid(std::process::id().cast_signed())
-        .load_dynamic()
-        .ok()
 }
 
 /// Lists the databases that accept connections and are not templates.

@@ -4,7 +4,7 @@
 //! The launcher of drains starts only after recovery, so a standby has one of its own. It exits with the promotion, and at
 //! once on a primary.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgrx::{
     Spi,
@@ -12,15 +12,17 @@ use pgrx::{
     pg_guard, pg_sys,
 };
 
-use super::{attempt::attempt, databases, reload_config, rounds::Rounds};
+use super::{attempt::Steps, jobs, reload_config, rounds::Rounds, unused};
 use crate::{
     catalog::relocation::is_installed,
-    gucs,
+    gucs::maintenance::naptime,
     pg::{catalog, process, xact},
 };
 
 /// The launcher notices a promotion within this time, and then frees its worker slot.
 const PROMOTION_INTERVAL: Duration = Duration::from_secs(5);
+/// No hook sees the replay of CREATE EXTENSION, so all databases are visited again after this many rounds.
+const ROUNDS_BETWEEN_SEARCHES: u32 = 30;
 
 #[pg_guard]
 #[unsafe(no_mangle)]
@@ -29,29 +31,24 @@ pub extern "C-unwind" fn coldfront_standby_main(_arg: pg_sys::Datum) {
     if !xact::is_on_standby() {
         return;
     }
-    BackgroundWorker::connect_worker_to_spi(None, None);
-    let mut rounds = ["indexes", "verification"].map(|job| Rounds::new(job, gucs::maintenance::is_enabled));
-    while xact::is_on_standby() {
-        let pauses = rounds.iter_mut().map(|job| job.advance(|| BackgroundWorker::transaction(databases)));
-        if !BackgroundWorker::wait_latch(Some(pauses.fold(PROMOTION_INTERVAL, Duration::min))) {
-            return;
-        }
+    process::connect_worker_to_cluster();
+    let (mut rounds, mut forgot_at) = (Rounds::new(&[&jobs::INDEXES, &jobs::VERIFICATION]), Instant::now());
+    while xact::is_on_standby() && BackgroundWorker::wait_latch(Some(rounds.advance().min(PROMOTION_INTERVAL))) {
         reload_config();
+        if forgot_at.elapsed() > naptime() * ROUNDS_BETWEEN_SEARCHES {
+            unused::forget();
+            forgot_at = Instant::now();
+        }
     }
 }
 
-/// The engine does the work in the background, so this worker ends quickly, and hardly ever conflicts with recovery.
-#[pg_guard]
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn coldfront_indexes_main(database: pg_sys::Datum) {
-    BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    process::connect_worker(database);
-    crate::pg::config::override_setting(c"lock_timeout", c"1s");
-    attempt(|| match is_installed() && catalog::installed_function(c"_prepare_all_indexes", &[]).is_some() {
-        // A statement that SPI may let write would need a transaction ID.
-        true => {
-            Spi::connect(|client| client.select("SELECT coldfront._prepare_all_indexes()", None, &[]).map(|_| Some(())))
+/// The engine does the work in the background, so this job ends quickly, and hardly ever conflicts with recovery.
+pub fn prepare_indexes(steps: Steps) {
+    steps.attempt("prepare the indexes of cold rows", || {
+        if !is_installed() || catalog::installed_function(c"_prepare_all_indexes", &[]).is_none() {
+            return Ok(());
         }
-        false => Ok(None),
+        // A statement that SPI may let write would need a transaction ID.
+        Spi::connect(|client| client.select("SELECT coldfront._prepare_all_indexes()", None, &[]).map(drop))
     });
 }

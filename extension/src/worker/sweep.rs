@@ -1,7 +1,10 @@
 //! Removes the directories of the default warehouse that dropped databases and moved tables have left. See "Dropped
 //! databases and former warehouses" in `docs/internals/destructive-steps.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
 
 use coldfront_core::sqlstate;
 use pgrx::{
@@ -11,7 +14,9 @@ use pgrx::{
 
 use super::{
     attempt::{interruptible, try_transaction},
-    census, start_worker,
+    census,
+    jobs::start_worker,
+    rounds::Started,
 };
 use crate::{
     catalog::embedded::{
@@ -19,8 +24,8 @@ use crate::{
         identity::Directory,
     },
     error::{Error, OrRaise, Result},
-    gucs,
-    pg::{catalog, inval, locks, tuples},
+    gucs::{self, maintenance::naptime},
+    pg::{catalog, inval, locks, process, tuples},
 };
 
 /// The key of the lock that admits one sweep at a time.
@@ -99,15 +104,43 @@ pub fn request() -> Result<()> {
     claims::expect_new_table();
     Holder::Moved.create()?;
     // Without a free worker slot, the next round finds the holder.
-    start_worker("sweep", pg_sys::InvalidOid);
+    start();
     Ok(())
+}
+
+/// A sweep belongs to no database.
+fn start() -> Option<Started> {
+    start_worker("sweep", "coldfront_sweep_main", pg_sys::InvalidOid).map(Started::now)
+}
+
+/// The launcher's schedule of sweeps.
+pub(super) struct Sweeps {
+    checked_at: Instant,
+    worker: Option<Started>,
+}
+
+impl Sweeps {
+    pub(super) fn new() -> Self {
+        Self { checked_at: Instant::now(), worker: None }
+    }
+
+    /// Starts a sweep if one is due. Returns how long the caller may sleep.
+    pub(super) fn advance(&mut self) -> Duration {
+        if self.checked_at.elapsed() >= naptime() {
+            self.checked_at = Instant::now();
+            if !self.worker.as_ref().is_some_and(Started::is_running) && BackgroundWorker::transaction(is_due) {
+                self.worker = start();
+            }
+        }
+        naptime().saturating_sub(self.checked_at.elapsed())
+    }
 }
 
 #[pg_guard]
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_sweep_main(_arg: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    BackgroundWorker::connect_worker_to_spi(None, None);
+    process::connect_worker_to_cluster();
     if let Err(cause) = interruptible(|| try_transaction(|| Ok(run(Extent::Due).or_raise()))) {
         pgrx::warning!("{cause}");
     }

@@ -31,7 +31,7 @@ pub fn after_start(databases: Vec<pg_sys::Oid>) -> bool {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_upkeep_main(database: pg_sys::Datum) {
     BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    process::connect_worker(database);
+    super::unused::note_while(|| process::connect_worker(database));
     super::recovery::run(true);
     run(true);
 }

@@ -1,39 +1,20 @@
 //! Lets the engine verify some local files of one database, on a primary or a standby, and updates what is known about
 //! damaged files. See `sql/recovery/damaged_files.sql`.
 
-use pgrx::{
-    bgworkers::{BackgroundWorker, SignalWakeFlags},
-    pg_guard, pg_sys,
-};
 use serde_json::json;
 
-use super::{attempt::interruptible, metrics, status::step};
-use crate::{
-    catalog::embedded,
-    gucs::maintenance::naptime,
-    pg::{config, process},
-};
+use super::{attempt::Steps, metrics};
+use crate::{catalog::embedded, gucs::maintenance::naptime};
 
-#[pg_guard]
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn coldfront_verification_main(database: pg_sys::Datum) {
-    BackgroundWorker::attach_signal_handlers(SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM);
-    process::connect_worker(database);
-    config::override_setting(c"synchronous_commit", c"local");
-    config::override_setting(c"lock_timeout", c"2s");
-    config::override_setting(c"jit", c"off");
-    interruptible(verify_if_due);
-}
-
-fn verify_if_due() {
+pub fn run(steps: Steps) {
     // An engine that is down has an alert of its own.
-    if step(is_due) != Some(Ok(true)) {
+    if steps.run(is_due) != Some(Ok(true)) {
         return;
     }
     let verify = format!("SELECT to_jsonb(coldfront._verify_some({}) IS NULL)", naptime().as_secs());
     // The second statement gets a new snapshot, in which a file that has expired meanwhile is no longer needed.
     for statement in [verify.as_str(), "SELECT to_jsonb(coldfront._update_findings() IS NULL)"] {
-        match step(|| metrics::ask(statement)) {
+        match steps.run(|| metrics::ask(statement)) {
             Some(Ok(_)) => {}
             Some(Err(cause)) => pgrx::warning!("coldfront: could not verify files: {cause}"),
             None => return,

@@ -1,0 +1,93 @@
+//! Remembers the databases that lack the extension, so that no further worker visits them.
+//!
+//! A launcher cannot read the catalogs of a database, so the first worker reports what it has found. All findings lapse
+//! whenever a database could have gained the extension.
+
+use std::{
+    cell::Cell,
+    sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst},
+};
+
+use pgrx::{
+    PGRXSharedMemory, PgAtomic,
+    bgworkers::BackgroundWorker,
+    pg_guard,
+    pg_sys::{self, NodeTag as Tag, Oid},
+};
+
+use crate::pg::{catalog, process, tree::Tree};
+
+/// Any further databases are simply visited.
+const FINDINGS_MAX: usize = 4096;
+
+struct Shared {
+    generation: AtomicU32,
+    /// Each has the generation in which it is valid, and the OID of a database.
+    findings: [AtomicU64; FINDINGS_MAX],
+}
+
+// SAFETY: the struct is plain data without pointers into process-local memory.
+unsafe impl PGRXSharedMemory for Shared {}
+
+// SAFETY: no other shared memory object has this name.
+static SHARED: PgAtomic<Shared> = unsafe { PgAtomic::new(c"coldfront unused databases") };
+
+thread_local! {
+    static MAY_INSTALL: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Requests the shared memory. Runs once, when the library is loaded.
+#[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
+pub fn init() {
+    pgrx::pg_shmem_init!(
+        SHARED = Shared { generation: 1.into(), findings: [const { AtomicU64::new(0) }; FINDINGS_MAX] }
+    );
+}
+
+fn generation_of(finding: u64) -> u32 {
+    (finding >> 32) as u32
+}
+
+/// Runs `connect`, and records it if that database lacks the extension. The generation is read first, so that a finding
+/// which CREATE EXTENSION overtakes is never valid.
+pub(super) fn note_while(connect: impl FnOnce()) {
+    let (shared, generation) = (SHARED.get(), SHARED.get().generation.load(SeqCst));
+    connect();
+    if BackgroundWorker::transaction(|| catalog::extension_oid(c"coldfront")).is_none() {
+        let finding = (u64::from(generation) << 32) | u64::from(process::database().to_u32());
+        let replace = |former| (former == finding || generation_of(former) < generation).then_some(finding);
+        shared.findings.iter().find(|slot| slot.fetch_update(SeqCst, SeqCst, replace).is_ok());
+    }
+}
+
+/// Returns the databases that may have the extension.
+pub(super) fn without_unused(mut databases: Vec<Oid>) -> Vec<Oid> {
+    let (shared, generation) = (SHARED.get(), SHARED.get().generation.load(SeqCst));
+    let findings = shared.findings.iter().map(|slot| slot.load(SeqCst));
+    let unused: std::collections::HashSet<_> =
+        findings.filter(|finding| generation_of(*finding) == generation).map(|finding| finding as u32).collect();
+    databases.retain(|database| !unused.contains(&database.to_u32()));
+    databases
+}
+
+pub(super) fn forget() {
+    SHARED.get().generation.fetch_add(1, SeqCst);
+}
+
+/// Notes a statement that can give a database the extension. A new database can have the OID of a former one.
+pub fn note_statement(statement: Tree) {
+    let is_commit =
+        |end: Tree<pg_sys::TransactionStmt>| end.kind() == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED;
+    if matches!(statement.tag(), Tag::T_CreateExtensionStmt | Tag::T_CreatedbStmt)
+        || statement.downcast().is_some_and(is_commit)
+    {
+        MAY_INSTALL.set(true);
+    }
+}
+
+/// Runs when the outcome of a transaction is visible to others.
+pub fn end_transaction() {
+    if MAY_INSTALL.take() {
+        forget();
+    }
+}
