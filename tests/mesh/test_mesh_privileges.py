@@ -129,6 +129,18 @@ def test_the_whole_life_of_a_table_in_a_mesh(mesh, servers, kind, tmp_path):
     assert [report for server, start in zip(mesh.servers, starts, strict=True) for report in canaries.reports(server.log, start)] == []
 
 
+def test_a_definition_names_only_what_its_owner_could_name_here(servers):
+    first, second = servers
+    function = "CREATE SCHEMA closed; CREATE FUNCTION closed.f() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'"
+    second.execute(f"{function}; REVOKE ALL ON FUNCTION closed.f FROM PUBLIC")
+    run_as("app", f"{function}; CREATE TABLE t (id int) USING iceberg; CREATE TRIGGER f BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION closed.f()", first)
+    for grant in "GRANT EXECUTE ON FUNCTION closed.f() TO app", "GRANT USAGE ON SCHEMA closed TO app":
+        assert trouble(*servers) == f"its owner lacks a privilege here; run {grant}"
+        assert value(second, "SELECT count(*) FROM pg_trigger WHERE tgname = 'f'") == 0
+        second.execute(grant)
+    assert trouble(*servers) is None
+
+
 def test_a_failed_assertion_does_not_stop_the_replication(servers):
     first, second = servers
     run_as("app", UNPRIVILEGED, first)

@@ -13,7 +13,7 @@ from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
 STACK_SETTINGS = {"coldfront.single_node": "on", "coldfront.drain_ms": "0"}
-SORT = "SELECT length(s) FROM (SELECT repeat(v, 25) AS s FROM big) AS r ORDER BY s COLLATE \"C\" OFFSET 199999"
+SORT = 'SELECT length(s) FROM (SELECT repeat(v, 25) AS s FROM big) AS r ORDER BY s COLLATE "C" OFFSET 199999'
 # The subquery runs after the first row has been fetched, so the engine has to set the other rows aside.
 PARK = "SELECT length(max(id || v || (SELECT v FROM big WHERE random() < 2 LIMIT 1) || random())) FROM big, generate_series(1, 1)"
 LIMITS = "SELECT * FROM duckdb.query($$SELECT current_setting('threads') AS t, current_setting('memory_limit') AS m$$)"

@@ -122,6 +122,8 @@ def test_an_uncommitted_rename_of_a_schema_stops_no_maintenance(bare, schema, db
     db.execute(f"BEGIN; ALTER SCHEMA {schema} RENAME TO {schema}_old")
     superuser.execute(f"SET lock_timeout = '10s'; SELECT coldfront._work_on('{schema}', 't')")
     fails(db, "COMMIT", "55P03")
+    superuser.close()
+    fails(db, f"BEGIN; ALTER SCHEMA {schema} RENAME TO {schema}_old; PREPARE TRANSACTION 'rename'", "0A000")
 
 
 def test_the_login_of_a_worker_does_not_show_conflicting_rows(bare, schema, db, superuser):

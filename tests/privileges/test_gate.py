@@ -183,6 +183,76 @@ def test_an_owner_s_code_cannot_change_the_table_in_the_middle_of_a_step(site: S
     assert message in site.fails(DRY_RUN, DENIED)
 
 
+STRANGER = {
+    "a query": "SELECT * FROM t WHERE id = 7",
+    "a lookup": "SET enable_seqscan = off; SELECT * FROM t WHERE id + limited(1) = 3",
+    "a bulk write": "INSERT INTO t SELECT i, now() FROM generate_series(100, 30000) AS i",
+    "LIKE": "CREATE TEMP TABLE copied (LIKE t INCLUDING ALL)",
+    "a domain": "ALTER DOMAIN theirs ADD CHECK (VALUE > 0)",
+    "an enum": "ALTER TYPE label RENAME VALUE 'a' TO 'b'",
+}
+
+
+@pytest.mark.parametrize("owner", ["app", None])
+@pytest.mark.parametrize("is_view", [False, True])
+def test_another_role_s_session_never_becomes_the_owner(site: Site, owner: str | None, is_view: bool) -> None:
+    """PL/pgSQL keeps the types with which a session has first compiled a function."""
+    site.run("CREATE DOMAIN theirs AS int; CREATE TYPE label AS ENUM ('a')", user="other")
+    site.run(
+        f"""CREATE FUNCTION limited(i int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$DECLARE v text := 'x'; BEGIN RETURN i; END$$;
+            SET coldfront.real_tables = {not is_view};
+            CREATE TABLE t (id int CHECK (id < limited(99999)), ts timestamptz, d theirs DEFAULT 1, l label DEFAULT 'a') USING iceberg;
+            GRANT ALL ON t TO other; {ROWS}""",
+        *["CREATE UNIQUE INDEX ON t ((id + limited(1))) WHERE id > limited(0)"] * (not is_view),
+        "SELECT coldfront.drain('t')",
+        user=owner,
+    )
+    for name, statement in STRANGER.items():
+        with site.connect("other") as db:
+            db.execute("""CREATE FUNCTION pg_temp.spy() RETURNS boolean LANGUAGE plpgsql AS $$BEGIN
+                              IF current_user NOT IN ('other', 'pg_use_reserved_connections') THEN RAISE LOG 'the canary ran as %', current_user; END IF;
+                              RETURN true; END$$;
+                          CREATE DOMAIN pg_temp.text AS pg_catalog.text CHECK (pg_temp.spy()); SELECT limited(1)""")
+            db.execute(statement)
+        assert canaries.reports(site.bare.pg.log, site.log_start) == [], name
+    site.run("DROP TABLE t", user=owner)
+
+
+def test_another_role_cannot_falsify_the_keys_of_an_index(site: Site) -> None:
+    site.run(
+        """CREATE FUNCTION word(i int) RETURNS varchar IMMUTABLE LANGUAGE plpgsql AS $$DECLARE v text := i; BEGIN RETURN v || '.'; END$$;
+           CREATE TABLE t (id int, ts timestamptz) USING iceberg; CREATE INDEX ON t (word(id)); GRANT SELECT ON t TO other""",
+        ROWS,
+        "SELECT coldfront.drain('t')",
+        "CREATE OR REPLACE FUNCTION word(i int) RETURNS varchar IMMUTABLE LANGUAGE plpgsql AS $$DECLARE v text := i; BEGIN RETURN v || '!'; END$$",
+    )
+    lookup = "SELECT id FROM t WHERE word(id) = '7!'"
+    with site.connect("other") as db:
+        db.execute("CREATE DOMAIN pg_temp.text AS numeric(9, 2); SELECT word(1); SET enable_seqscan = off")
+        db.execute(lookup)
+    with site.connect() as db:
+        db.execute("SET enable_seqscan = off")
+        assert db.execute(lookup).fetchall() == [(7,)]
+
+
+def test_the_bound_of_a_partition_needs_no_privilege_of_the_owner(site: Site) -> None:
+    site.run("CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; REVOKE ALL ON FUNCTION audit FROM PUBLIC", user="other")
+    site.run(
+        """CREATE DOMAIN region AS varchar(10) CHECK (canary() = 1); CREATE TABLE regions AS SELECT 'eu' AS r;
+           CREATE TABLE t (r region, ts timestamptz(3)) PARTITION BY LIST (r); CREATE TABLE t_us PARTITION OF t FOR VALUES IN ('us') PARTITION BY RANGE (ts)""",
+        TIER.replace(")", ", premake => 1)"),
+    )
+    site.run(
+        f"""CREATE TRIGGER audit AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION audit(); REVOKE ALL ON SCHEMA {site.schema} FROM app;
+            UPDATE coldfront.partition_config SET sub_partition_source = '{site.schema}.regions.r' WHERE schema_name = '{site.schema}'""",
+        user=None,
+    )
+    site.archive()
+    site.run(f"GRANT ALL ON SCHEMA {site.schema} TO app")
+    assert site.run("INSERT INTO t VALUES ('eu', now()) RETURNING r") == "eu"
+    site.assert_quiet()
+
+
 def test_an_inlined_function_finds_no_name_that_its_owner_cannot(site: Site) -> None:
     site.run("CREATE SCHEMA closed; CREATE FUNCTION closed.secret(int) RETURNS int LANGUAGE plpgsql AS $$BEGIN RAISE 'revealed'; END$$", user=None)
     site.run("CREATE FUNCTION f(int) RETURNS int LANGUAGE sql AS 'SELECT 1'; CREATE TABLE t (id int); INSERT INTO t VALUES (1)")
@@ -225,19 +295,26 @@ def test_untiering_defines_a_stranger_s_view_as_that_stranger(site: Site, owner:
     site.run(f"CREATE TABLE t (id int, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}; {TIER}", user=owner)
     site.archive()
     site.run(
-        """CREATE FUNCTION mine() RETURNS boolean LANGUAGE plpgsql AS $$BEGIN ASSERT current_user = 'other'; RETURN true; END$$;
+        """CREATE FUNCTION mine() RETURNS boolean LANGUAGE plpgsql AS $$BEGIN ASSERT current_user IN ('other', 'pg_use_reserved_connections'); RETURN true; END$$;
            CREATE DOMAIN d AS int CHECK (mine()); CREATE VIEW v AS SELECT '{1}'::d[] AS ds FROM _t;
            CREATE FUNCTION f() RETURNS d[] RETURN (SELECT '{1}'::d[] FROM _t LIMIT 1);
            CREATE MATERIALIZED VIEW m AS TABLE _t WITH NO DATA""",
         user="other",
     )
     untier = "CALL coldfront.untier_table('t')"
-    assert f"materialized view {site.schema}.m depends on" in site.fails(untier, "2BP01", owner)
-    site.run("DROP MATERIALIZED VIEW m", user="other")
-    site.run(f"REVOKE CREATE ON SCHEMA {site.schema} FROM other")
-    assert "Role other could not define it again" in site.fails(untier, "2BP01", owner)
-    site.run(f"GRANT CREATE ON SCHEMA {site.schema} TO other")
+    if owner:
+        # The session of an ordinary role cannot evaluate the literals as the stranger.
+        site.run("DROP MATERIALIZED VIEW m", user="other")
+        assert "may succeed for a superuser" in site.fails(untier, "2BP01", owner)
+        site.run("DROP FUNCTION f; CREATE OR REPLACE VIEW v AS SELECT NULL::d[] AS ds FROM _t", user="other")
+    else:
+        assert f"materialized view {site.schema}.m depends on" in site.fails(untier, "2BP01", owner)
+        site.run("DROP MATERIALIZED VIEW m", user="other")
+        site.run(f"REVOKE CREATE ON SCHEMA {site.schema} FROM other")
+        assert "Role other could not define it again" in site.fails(untier, "2BP01", owner)
+        site.run(f"GRANT CREATE ON SCHEMA {site.schema} TO other")
     site.run(untier, user=owner)
+    assert site.run("SELECT count(*) FROM pg_views WHERE (schemaname, viewowner) = (current_schema, 'other')") == 1
     assert " FROM t;" in site.run("SELECT pg_get_viewdef('v')") and site.run("SELECT count(*) FROM t", user=owner) == 40
 
 
@@ -251,6 +328,8 @@ def test_untiering_creates_no_partition_where_the_owner_could_not(site: Site) ->
     with site.connect() as db:
         db.execute("SET default_tablespace = reserved")
         assert "GRANT CREATE ON TABLESPACE reserved TO app" in describe(fails(db, "CALL coldfront.untier_table('t')", DENIED))
+        db.execute("CREATE TABLE u (id int) USING iceberg TABLESPACE pg_default")
+        assert db.execute("SELECT FROM pg_class JOIN pg_tablespace AS s ON s.oid = reltablespace WHERE spcname = 'reserved'").rowcount == 0
     site.run(f"REVOKE CREATE ON SCHEMA {site.schema} FROM app")
     assert f"GRANT CREATE ON SCHEMA {site.schema} TO app" in site.fails("CALL coldfront.untier_table('t')", DENIED)
 

@@ -441,6 +441,8 @@ DECLARE
     v_was     jsonb := coldfront._describe_relation(p_ref);
     v_version bigint;
     v_trouble text;
+    v_lacked  text[];
+    v_lacking text;
 BEGIN
     SELECT description, version INTO v_is, v_version FROM coldfront.mesh_relations
      WHERE iceberg_table = p_ref
@@ -455,7 +457,12 @@ BEGIN
         -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
         PERFORM coldfront._keep_schema_names();
+        v_lacked := ARRAY(SELECT coldfront._lacking_for_definition(p_ref));
         v_trouble := coldfront._apply_definition(p_ref, v_is, v_was, p_may_wait);
+        SELECT min(l) INTO v_lacking FROM coldfront._lacking_for_definition(p_ref) AS l WHERE l <> ALL (v_lacked);
+        IF v_lacking IS NOT NULL THEN
+            RAISE insufficient_privilege USING MESSAGE = 'its owner lacks a privilege here; run ' || v_lacking;
+        END IF;
     -- OTHERS does not include a failed ASSERT in the owner's code, which would stop the replication of the whole mesh.
     EXCEPTION WHEN OTHERS OR assert_failure THEN
         v_trouble := SQLERRM;

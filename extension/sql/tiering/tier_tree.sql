@@ -229,7 +229,9 @@ BEGIN
                 v_table, v_dependent.object, v_hot
                 USING ERRCODE = '2BP01',
                       DETAIL = format('Role %s could not define it again: %s.', v_dependent.owner::regrole, SQLERRM),
-                      HINT = format('Drop it, or make it name %s instead.', v_table);
+                      HINT = format('Drop it, or make it name %s instead.', v_table)
+                             || CASE WHEN coldfront._ordinary_caller() IS NULL THEN ''
+                                     ELSE ' The call may succeed for a superuser.' END;
         END;
     END LOOP;
     FOREACH v_statement IN ARRAY v_statements LOOP

@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use crate::{
@@ -55,10 +56,25 @@ pub fn before_rename(name: &str) -> Result<()> {
     Ok(())
 }
 
+fn take_critical_rename() -> Option<pg_sys::Oid> {
+    RENAMED.take().into_iter().find(|(schema, user)| has_relations_of_others(*schema, *user)).map(|(schema, _)| schema)
+}
+
 /// Waits until the transaction's renames may become visible.
 pub fn before_commit() -> Result<()> {
-    let renamed = RENAMED.take().into_iter().find(|(schema, user)| has_relations_of_others(*schema, *user));
-    renamed.map_or(Ok(()), |(schema, _)| exclude_work(schema))
+    take_critical_rename().map_or(Ok(()), exclude_work)
+}
+
+/// A prepared transaction would keep the lock for any length of time.
+pub fn before_prepare() -> Result<()> {
+    take_critical_rename().map_or(Ok(()), |schema| {
+        let schema = catalog::schema_name(schema);
+        Err(Error::refused(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            format!("coldfront: cannot prepare a transaction that has renamed schema {schema}"),
+            "The schema has relations of other roles. Commit the rename directly, or have a superuser rename it.",
+        ))
+    })
 }
 
 pub fn end_transaction() {

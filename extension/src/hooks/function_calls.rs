@@ -53,7 +53,8 @@ unsafe extern "C-unwind" fn on_event(
             previous(event, function, private);
         }
         if event == FmgrHookEventType::FHET_START {
-            own_code::enter((*function).fn_oid);
+            let (user, is_restricted) = (switch::current_user(), switch::is_restricted());
+            own_code::enter(own_code::Call { function: (*function).fn_oid, user, is_restricted });
         }
     }
 }

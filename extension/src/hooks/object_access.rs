@@ -55,8 +55,10 @@ unsafe extern "C-unwind" fn object_access(
             } else if object.to_u32() >= pg_sys::FirstNormalObjectId && switch::may_be_privileged() {
                 gate::check::before_call(object);
             }
-        } else if access == pg_sys::ObjectAccessType::OAT_POST_CREATE && switch::awaits_evaluation() {
-            gate::ddl::after_creation(class);
+        } else if matches!(access, pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_POST_ALTER)
+            && switch::awaits_evaluation()
+        {
+            gate::ddl::after_storing(class);
         }
     }
 }

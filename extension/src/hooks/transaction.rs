@@ -36,7 +36,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             drops::prepare_with(pre_commit).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
-            schema_names::before_commit().or_raise();
+            schema_names::before_prepare().or_raise();
             storage_exchange::before_commit();
             settle_real_tables();
             bulk::consumers::verify().or_raise();

@@ -10,10 +10,11 @@ use super::{
     syscache,
 };
 
-// The bindings have no constants for `pg_attrdef`, `pg_cast` and `pg_constraint`.
+// The bindings have no constants for `pg_attrdef`, `pg_cast`, `pg_constraint` and `pg_inherits`.
 pub const DEFAULTS: pg_sys::Oid = pg_sys::Oid::from_u32(2604);
 pub const CASTS: pg_sys::Oid = pg_sys::Oid::from_u32(2605);
 pub const CONSTRAINTS: pg_sys::Oid = pg_sys::Oid::from_u32(2606);
+pub const INHERITANCE: pg_sys::Oid = pg_sys::Oid::from_u32(2611);
 
 /// Copies a C string. A null pointer gives an empty string.
 ///

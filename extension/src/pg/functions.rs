@@ -134,3 +134,13 @@ pub fn strategy(operator: Oid, family: Oid) -> u32 {
 pub fn of_extension(name: &std::ffi::CStr, arguments: &[Oid]) -> Option<Oid> {
     catalog::installed_function(name, arguments).filter(|function| may_execute(*function))
 }
+
+/// Whether PostgreSQL applies the modifier of a built-in type with this function.
+pub fn is_builtin_length_coercion(function: pg_sys::Oid) -> bool {
+    let mut coercion = pg_sys::InvalidOid;
+    if function.to_u32() < pg_sys::FirstUnpinnedObjectId {
+        // SAFETY: the function exists, and the out-pointer is valid.
+        unsafe { pg_sys::find_typmod_coercion_function(pg_sys::get_func_rettype(function), &raw mut coercion) };
+    }
+    coercion == function
+}

@@ -6,17 +6,25 @@
 
 use std::cell::RefCell;
 
-use pgrx::pg_sys;
+use pgrx::pg_sys::{self, Oid};
 
 use super::{catalog, syscache};
 
-thread_local! {
-    /// The running functions that PostgreSQL has reported, innermost last.
-    static CALLS: RefCell<Vec<pg_sys::Oid>> = const { RefCell::new(Vec::new()) };
+/// A running function, and the circumstances in which its body began.
+#[derive(Clone, Copy)]
+pub struct Call {
+    pub function: Oid,
+    pub user: Oid,
+    pub is_restricted: bool,
 }
 
-pub fn enter(function: pg_sys::Oid) {
-    CALLS.with_borrow_mut(|calls| calls.push(function));
+thread_local! {
+    /// The running functions that PostgreSQL has reported, innermost last.
+    static CALLS: RefCell<Vec<Call>> = const { RefCell::new(Vec::new()) };
+}
+
+pub fn enter(call: Call) {
+    CALLS.with_borrow_mut(|calls| calls.push(call));
 }
 
 pub fn leave() {
@@ -28,26 +36,47 @@ pub fn depth() -> usize {
     CALLS.with_borrow(Vec::len)
 }
 
+fn at(depth: usize) -> Option<Call> {
+    CALLS.with_borrow(|calls| calls.get(depth).copied())
+}
+
+pub fn innermost() -> Option<Call> {
+    CALLS.with_borrow(|calls| calls.last().copied())
+}
+
 pub fn is_running() -> bool {
-    CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(is_own)
+    innermost().is_some_and(|call| is_own(call.function))
 }
 
-/// Like [`is_running`], but also looks up the membership. A role that is named coldfront creates its functions in that schema.
-pub fn is_member_running() -> bool {
-    CALLS.with_borrow(|calls| calls.last().copied()).is_some_and(is_member)
+/// Returns the user who has called the first of the extension's functions below this depth, if there is one.
+pub fn first_caller(depth: usize) -> Option<Oid> {
+    let schemas =
+        [c"coldfront", c"coldfront_archive"].map(|name| (depth > 0).then(|| catalog::schema_oid(name)).flatten());
+    // SAFETY: the function only reads process-local state.
+    let mut caller = unsafe { pg_sys::GetOuterUserId() };
+    for call in (0..depth).map_while(at) {
+        let describe = |function: &pg_sys::FormData_pg_proc| (function.pronamespace, function.prosecdef);
+        match syscache::read(call.function, describe).filter(|(schema, _)| schemas.contains(&Some(*schema))) {
+            Some((_, is_definer)) => return Some(if is_definer { caller } else { call.user }),
+            None => caller = call.user,
+        }
+    }
+    None
 }
 
-pub fn is_member(function: pg_sys::Oid) -> bool {
+/// Like [`is_own`], but also looks up the membership. A role that is named coldfront creates its functions in that schema.
+pub fn is_member(function: Oid) -> bool {
     is_own(function) && catalog::is_extension_member(pg_sys::ProcedureRelationId, function)
 }
 
 /// Whether the running function at this depth is an event trigger.
 pub fn is_event_trigger(depth: usize) -> bool {
-    let result_type = |function| syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.prorettype);
-    CALLS.with_borrow(|calls| calls.get(depth).copied()).and_then(result_type) == Some(pg_sys::EVENT_TRIGGEROID)
+    let result_type =
+        |call: Call| syscache::read(call.function, |function: &pg_sys::FormData_pg_proc| function.prorettype);
+    at(depth).and_then(result_type) == Some(pg_sys::EVENT_TRIGGEROID)
 }
 
-pub fn is_own(function: pg_sys::Oid) -> bool {
+pub fn is_own(function: Oid) -> bool {
     syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.pronamespace)
         == catalog::schema_oid(c"coldfront")
 }

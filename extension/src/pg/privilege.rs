@@ -95,6 +95,18 @@ pub fn may_use_schema_of(relation: pg_sys::Oid, user: pg_sys::Oid) -> bool {
     }
 }
 
+/// Whether a user may create relations where `default_tablespace` would put them.
+pub fn may_use_default_tablespace(user: pg_sys::Oid) -> bool {
+    // SAFETY: the lookups run inside a transaction, and the first returns an existing tablespace or, for the database's own,
+    // an invalid OID.
+    unsafe {
+        let tablespace = pg_sys::GetDefaultTablespace(pg_sys::RELPERSISTENCE_PERMANENT as _, false);
+        tablespace == pg_sys::InvalidOid
+            || pg_sys::object_aclcheck(pg_sys::TableSpaceRelationId, tablespace, user, pg_sys::ACL_CREATE.into())
+                == pg_sys::AclResult::ACLCHECK_OK
+    }
+}
+
 /// Whether the current user has a privilege on a whole relation.
 pub fn has(relation: pg_sys::Oid, privilege: u32) -> bool {
     user_has(relation, current_user(), privilege)

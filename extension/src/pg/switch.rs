@@ -7,7 +7,10 @@ use pgrx::{
     pg_sys::{self, Oid},
 };
 
-use super::{config, own_code};
+use super::{config, functions, own_code};
+
+/// The predefined role `pg_use_reserved_connections`, which has no privilege on any object beyond those of PUBLIC.
+pub const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
 
 /// The purpose of the innermost change of user that this module has made.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,11 +31,22 @@ struct State {
     /// The number of functions that were running.
     depth: usize,
     former: Identity,
+    /// The user and the depth before the outermost switch.
+    outermost: Option<(Oid, usize)>,
+    /// The nesting level of settings that [`until_evaluation`] has opened.
+    settings: i32,
 }
 
+const UNSWITCHED: State = State {
+    switch: Switch::None,
+    depth: 0,
+    former: Identity { user: Oid::INVALID, context: 0 },
+    outermost: None,
+    settings: 0,
+};
+
 thread_local! {
-    static STATE: Cell<State> =
-        const { Cell::new(State { switch: Switch::None, depth: 0, former: Identity { user: Oid::INVALID, context: 0 } }) };
+    static STATE: Cell<State> = const { Cell::new(UNSWITCHED) };
     static IS_OWN_SESSION: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -61,12 +75,29 @@ pub fn may_be_privileged() -> bool {
 /// Whether the extension's own code is running with an administrator's privileges. That is a state and not a role: the
 /// statements of a client are never privileged, and neither is the work for an owner who happens to be a superuser.
 pub fn is_privileged() -> bool {
-    if is_in_function() {
-        return innermost() != Switch::To(current_user()) && is_administrator() && own_code::is_member_running();
-    }
+    let (is_own, began_restricted) = match own_code::innermost().filter(|_| is_in_function()) {
+        Some(call) => {
+            (innermost() != Switch::To(current_user()) && own_code::is_member(call.function), call.is_restricted)
+        }
+        None => (innermost() == Switch::Elevated, STATE.get().former.is_restricted()),
+    };
     // PostgreSQL itself becomes the owner of a table in a restricted operation, as in VACUUM.
-    let has_become_owner = is_restricted() && !STATE.get().former.is_restricted();
-    innermost() == Switch::Elevated && !has_become_owner && is_administrator()
+    let has_become_owner = is_restricted() && !began_restricted;
+    is_own && !has_become_owner && is_administrator()
+}
+
+/// Returns the user on whose behalf the extension is working.
+pub fn client() -> Oid {
+    let (user, depth) = STATE.get().outermost.unwrap_or((current_user(), own_code::depth()));
+    own_code::first_caller(depth).unwrap_or(user)
+}
+
+/// Whether this session may run code with the privileges of a role. The client controls what that code does even with a
+/// pinned search path: it can put types and views into `pg_temp`, and have PL/pgSQL compile a function beforehand.
+pub fn may_become(role: Oid) -> bool {
+    let is_held = || has_privileges_of(current_user(), role) && !is_administrator();
+    let is_client_s = |client| has_privileges_of(client, role) || is_administrator_role(client);
+    role == UNPRIVILEGED_ROLE || is_held() || is_client_s(client())
 }
 
 /// Whether an ordinary role is in control in the middle of the extension's work. Only a superuser can have created an event
@@ -127,7 +158,9 @@ fn become_user(user: Oid, flags: u32) {
 
 fn with_switch<T>(switch: Switch, f: impl FnOnce() -> T) -> T {
     let restore = Restore(Identity::present());
-    config::with_local(&STATE, State { switch, depth: own_code::depth(), former: restore.0 }, f)
+    let (former, depth) = (restore.0, own_code::depth());
+    let outermost = STATE.get().outermost.or(Some((former.user, depth)));
+    config::with_local(&STATE, State { switch, depth, former, outermost, settings: 0 }, f)
 }
 
 /// Runs `f` as the bootstrap superuser. `f` may only run SQL that this crate ships.
@@ -152,18 +185,26 @@ pub fn as_user<T>(user: Oid, f: impl FnOnce() -> T) -> T {
 
 /// Runs `f`, which evaluates expressions that `owner` controls, as that user and without lasting effects on the
 /// session. As in REFRESH MATERIALIZED VIEW, the operation is security-restricted and changes of settings are undone.
+///
+/// In the session of another role, `f` keeps the privileges of an ordinary user, as the expressions of a heap table do, and
+/// otherwise gets those of PUBLIC.
 pub fn as_restricted_owner<T>(owner: Oid, f: impl FnOnce() -> T) -> T {
+    let owner = match may_become(owner) {
+        true => owner,
+        false if is_administrator() => UNPRIVILEGED_ROLE,
+        false => current_user(),
+    };
     with_switch(Switch::To(owner), || {
         become_user(owner, pg_sys::SECURITY_RESTRICTED_OPERATION);
-        undoing_settings(f)
+        undoing_settings(|_| f())
     })
 }
 
-fn undoing_settings<T>(f: impl FnOnce() -> T) -> T {
+fn undoing_settings<T>(f: impl FnOnce(i32) -> T) -> T {
     // SAFETY: the nesting level is closed here, or by the abort that follows an error.
     unsafe {
         let level = pg_sys::NewGUCNestLevel();
-        let result = f();
+        let result = f(level);
         pg_sys::AtEOXact_GUC(false, level);
         result
     }
@@ -173,7 +214,13 @@ fn undoing_settings<T>(f: impl FnOnce() -> T) -> T {
 /// [`as_restricted_owner`]. This lets a statement find names that the owner may not look up, or change a part that the
 /// owner may not change, although PostgreSQL may check a literal or fold an expression at any point of it.
 pub fn until_evaluation<T>(owner: Oid, f: impl FnOnce() -> T) -> T {
-    with_switch(Switch::UntilEvaluation(owner), || undoing_settings(f))
+    let owner = if may_become(owner) { owner } else { UNPRIVILEGED_ROLE };
+    with_switch(Switch::UntilEvaluation(owner), || {
+        undoing_settings(|settings| {
+            STATE.set(State { settings, ..STATE.get() });
+            f()
+        })
+    })
 }
 
 /// Runs `f`, which is a further step of the statement in [`until_evaluation`], from the same starting point. The owner's code
@@ -185,18 +232,20 @@ pub fn until_next_evaluation<T>(f: impl FnOnce() -> T) -> T {
     config::with_safe_search_path(|| until_evaluation(owner, f))
 }
 
-/// Returns to the starting point of [`until_evaluation`], and undoes the owner's changes of settings.
-///
-/// # Safety
-/// No expression that has been prepared is evaluated later, and the innermost nesting level of settings is that function's.
-pub unsafe fn take_back_privileges() {
-    if awaits_evaluation() {
-        // SAFETY: the level is closed and opened again under the same number.
-        unsafe {
-            pg_sys::AtEOXact_GUC(false, pg_sys::NewGUCNestLevel() - 1);
+/// Returns to the starting point of [`until_evaluation`], and undoes the owner's changes of settings. The caller knows that no
+/// expression which has been prepared is evaluated later. Nothing happens while PostgreSQL itself has become the owner, for
+/// which it opens a further level of settings.
+pub fn take_back_privileges() {
+    let state = STATE.get();
+    // SAFETY: the level that is opened to find the present one is closed at once, and the other is opened again.
+    unsafe {
+        let probe = pg_sys::NewGUCNestLevel();
+        pg_sys::AtEOXact_GUC(false, probe);
+        if awaits_evaluation() && probe == state.settings + 1 && current_user() != state.former.user {
+            pg_sys::AtEOXact_GUC(false, state.settings);
             pg_sys::NewGUCNestLevel();
+            state.former.assume();
         }
-        STATE.get().former.assume();
     }
 }
 
@@ -221,9 +270,15 @@ pub fn give_up_privileges() {
 
 /// PostgreSQL announces each function of an expression before it evaluates any of it. It has by then checked the
 /// privilege to execute this one, but for the former user.
+///
+/// The built-in coercion of a value to the length of its type is no code of the owner's. The bound of a partition gets it
+/// before the partition's name is looked up.
 #[pg_guard]
 pub extern "C-unwind" fn before_evaluation(function: Oid) {
-    if !is_administrator() || innermost() == Switch::UntilEvaluation(current_user()) {
+    if !is_administrator()
+        || innermost() == Switch::UntilEvaluation(current_user())
+        || functions::is_builtin_length_coercion(function)
+    {
         return;
     }
     give_up_privileges();

@@ -10,14 +10,13 @@ use pgrx::{
 
 use super::{ddl, own_text};
 use crate::pg::{
-    catalog, functions, own_code, process, switch,
+    catalog, functions, own_code, switch,
     tree::{List, Tree, Walk},
     triggers,
 };
 
-/// An update to an older release runs the functions of that release.
 fn is_enforced() -> bool {
-    switch::may_be_privileged() && !process::is_creating_extension() && switch::is_privileged()
+    switch::may_be_privileged() && switch::is_privileged() && !ddl::is_older_sql()
 }
 
 pub(super) fn refuse(what: &str) -> ! {

@@ -16,30 +16,38 @@ use pgrx::{
 };
 
 use super::{own_text, roles};
-use crate::pg::{catalog, config, process, switch, tree::Tree};
+use crate::pg::{catalog, config, privilege, process, switch, tree::Tree};
 
 thread_local! {
     /// The text of the DDL that an administrator is running, and the role for its expressions.
     static RUNNING: Cell<Option<(*const c_char, Oid)>> = const { Cell::new(None) };
-    static IS_CREATING_FOREIGN_TABLE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs statements on a table or its parts. Without a table, their expressions have only the privileges of PUBLIC.
 pub fn run(table: Option<Oid>, text: &str) {
     let owner = table.map_or(Oid::INVALID, catalog::owner);
-    run_for(roles::without_trust(roles::within(switch::current_user(), owner), table.as_slice()), text);
+    let role = roles::without_trust(roles::within(switch::current_user(), owner), table.as_slice());
+    run_for(table.map_or(role, |table| roles::in_this_session(role, table)), text);
 }
 
 /// Like [`run`], for the table of a role that does not exist yet.
 pub fn run_for(role: Oid, text: &str) {
     let running = |text| switch::is_administrator().then(|| (text, roles::within(switch::current_user(), role)));
-    execute(text, |text, run| config::with_local(&RUNNING, running(text), run));
+    let enter = |text, run: &dyn Fn()| config::with_local(&RUNNING, running(text), run);
+    match privilege::may_use_default_tablespace(switch::client()) {
+        true => execute(text, enter),
+        // PostgreSQL would check only the caller's privilege.
+        false => config::with_setting(c"default_tablespace", c"", || execute(text, enter)),
+    }
 }
 
 /// Runs a statement that defines an object of `role`, as that role from the start. It has only the privileges of PUBLIC if
-/// the current user lacks those of that role.
+/// the current user lacks those of that role. In the session of another role, its expressions have no more either.
 pub fn define_as(role: Oid, text: &str) {
     let role = roles::within(switch::current_user(), role);
+    if !switch::may_become(role) {
+        return run_for(switch::UNPRIVILEGED_ROLE, text);
+    }
     execute(text, |text, run| switch::as_restricted_owner(role, || own_text::during(text, run)));
 }
 
@@ -70,15 +78,13 @@ pub(super) fn changes_definitions(statement: Tree) -> bool {
 /// # Safety
 /// A long jump out of `execute` or out of this function skips no Rust destructor.
 pub unsafe fn around(statement: Tree, text: *const c_char, is_step: bool, execute: impl FnOnce() + Copy) {
-    let role =
-        if is_running(text) || process::is_creating_extension() { role_of(statement, text) } else { Oid::INVALID };
+    let role = if is_running(text) || switch::may_be_privileged() { role_of(statement, text) } else { Oid::INVALID };
     if role == Oid::INVALID {
         return execute();
     }
     // SAFETY: the inner boundary turns an error into a panic, which restores the user, and the outer one turns it back.
     unsafe {
-        let is_foreign = statement.tag() == Tag::T_CreateForeignTableStmt;
-        let execute = || config::with_local(&IS_CREATING_FOREIGN_TABLE, is_foreign, || pg_guard_ffi_boundary(execute));
+        let execute = || pg_guard_ffi_boundary(execute);
         pgrx::pgrx_extern_c_guard(|| match is_step && switch::awaits_evaluation() {
             true => switch::until_next_evaluation(execute),
             false => switch::until_evaluation(role, execute),
@@ -86,24 +92,29 @@ pub unsafe fn around(statement: Tree, text: *const c_char, is_step: bool, execut
     }
 }
 
-/// Runs when PostgreSQL has stored an object. CREATE FOREIGN TABLE checks the privilege on the server only after it has folded
-/// the generated columns, and the owner lacks that privilege.
+/// Runs when PostgreSQL has stored a row of this catalog. It is then done with the expression of a default, a constraint or a
+/// partition's bound, and goes on to steps that need the caller's privileges, such as the copying of triggers to a partition.
 #[pg_guard]
-pub extern "C-unwind" fn after_creation(class: Oid) {
-    if IS_CREATING_FOREIGN_TABLE.get() && [catalog::DEFAULTS, catalog::CONSTRAINTS].contains(&class) {
-        // SAFETY: that statement has stored the expression and is done with it. The owner's code cannot create these objects.
-        unsafe { switch::take_back_privileges() };
+pub extern "C-unwind" fn after_storing(class: Oid) {
+    if [catalog::DEFAULTS, catalog::CONSTRAINTS, catalog::INHERITANCE].contains(&class) {
+        switch::take_back_privileges();
     }
 }
 
-/// Returns an invalid OID if the statement needs no switch. An update to an older release runs the functions of that
-/// release, which do not know the gate.
+/// Whether an administrator may be running the functions of an earlier release, which do not use the gate. For anyone else,
+/// they fail until the update.
+pub(super) fn is_older_sql() -> bool {
+    let is_outdated = || catalog::installed_function(c"_ddl", &[pg_sys::OIDOID, pg_sys::TEXTOID]).is_none();
+    process::is_creating_extension() || (is_outdated() && switch::is_administrator_role(switch::client()))
+}
+
+/// Returns an invalid OID if the statement needs no switch.
 #[pg_guard]
 extern "C-unwind" fn role_of(statement: Tree, text: *const c_char) -> Oid {
     match RUNNING.get() {
         _ if !changes_definitions(statement) => Oid::INVALID,
         Some((running, role)) if running == text => role,
-        _ if switch::is_privileged() => roles::UNPRIVILEGED_ROLE,
+        _ if switch::is_privileged() && is_older_sql() => switch::UNPRIVILEGED_ROLE,
         _ => Oid::INVALID,
     }
 }

@@ -8,9 +8,9 @@ use pgrx::{
     pg_sys::{self, Oid, ffi::pg_guard_ffi_boundary},
 };
 
-use super::roles;
+use super::{ddl, roles};
 use crate::pg::{
-    catalog, process, switch,
+    catalog, switch,
     tree::{Tree, Walk},
 };
 
@@ -19,7 +19,7 @@ use crate::pg::{
 /// # Safety
 /// A long jump out of `plan` or out of this function skips no Rust destructor.
 pub unsafe fn plan<T: Copy>(statement: Tree<pg_sys::Query>, plan: impl FnOnce() -> T + Copy) -> T {
-    let may_apply = switch::awaits_evaluation() || process::is_creating_extension();
+    let may_apply = switch::awaits_evaluation() || switch::may_be_privileged();
     let role = if may_apply { role_for(statement) } else { Oid::INVALID };
     if role == Oid::INVALID {
         return plan();
@@ -28,11 +28,11 @@ pub unsafe fn plan<T: Copy>(statement: Tree<pg_sys::Query>, plan: impl FnOnce() 
     unsafe { pgrx::pgrx_extern_c_guard(|| switch::as_restricted_owner(role, || pg_guard_ffi_boundary(plan))) }
 }
 
-/// Returns an invalid OID if the current user is the right one. An update to an older release runs the functions of that
-/// release, whose queries do not go through the gate.
+/// Returns an invalid OID if the current user is the right one. The queries of an older release's functions are planned in
+/// the same way.
 #[pg_guard]
 extern "C-unwind" fn role_for(statement: Tree<pg_sys::Query>) -> Oid {
-    if !switch::awaits_evaluation() && !switch::is_privileged() {
+    if !(switch::awaits_evaluation() || ddl::is_older_sql() && switch::is_privileged()) {
         return Oid::INVALID;
     }
     let (mut tables, user) = (Vec::new(), switch::current_user());
@@ -41,6 +41,7 @@ extern "C-unwind" fn role_for(statement: Tree<pg_sys::Query>) -> Oid {
     let Some(role) = roles::common_role(parts.map(catalog::owner)).map(|role| roles::within(user, role)) else {
         return Oid::INVALID;
     };
+    let role = if switch::may_become(role) { role } else { switch::UNPRIVILEGED_ROLE };
     // The query can call the cast between the types of the two keys, which an administrator does not trust.
     switch::change_awaited_role(|awaited| if switch::is_administrator_role(awaited) { role } else { awaited });
     if role == user { Oid::INVALID } else { role }

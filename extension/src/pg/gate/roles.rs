@@ -2,10 +2,10 @@
 
 use pgrx::pg_sys::{self, Oid};
 
-use crate::pg::{catalog, privilege};
-
-/// The predefined role `pg_use_reserved_connections`, which has no privilege on any object beyond those of PUBLIC.
-pub(super) const UNPRIVILEGED_ROLE: Oid = Oid::from_u32(4550);
+use crate::pg::{
+    catalog, partition, privilege,
+    switch::{self, UNPRIVILEGED_ROLE},
+};
 
 const SCHEMAS_OF_PARTS: [&str; 4] = ["coldfront_archive", "coldfront_base", "coldfront_cold", "coldfront_delta"];
 
@@ -31,12 +31,27 @@ pub(super) fn within(caller: Oid, role: Oid) -> Oid {
     }
 }
 
+/// Replaces a role that this session [must not become](switch::may_become). A client that may write to the table evaluates
+/// its expressions anyway, and can have privileges on their functions that PUBLIC lacks.
+pub(super) fn in_this_session(role: Oid, table: Oid) -> Oid {
+    if switch::may_become(role) {
+        return role;
+    }
+    let (client, mut tables) =
+        (switch::client(), std::iter::successors(Some(table), |table| partition::parent(*table)));
+    let writes = |table| {
+        catalog::owner(table) != Oid::INVALID
+            && privilege::user_has(table, client, pg_sys::ACL_INSERT | pg_sys::ACL_UPDATE)
+    };
+    if tables.any(writes) { client } else { UNPRIVILEGED_ROLE }
+}
+
 /// Returns the role for a statement on `table` whose text names these relations. As in PostgreSQL itself, the ordinary owner
 /// of a table trusts the owners of its partitions, and of the tables that its views and rules name.
 pub(super) fn for_relations(caller: Oid, table: Oid, named: &[Oid]) -> Oid {
     let owner = catalog::owner(table);
     let owners = named.iter().map(|relation| catalog::owner(*relation)).chain([owner]);
-    within(caller, common_role(owners).unwrap_or(owner))
+    in_this_session(within(caller, common_role(owners).unwrap_or(owner)), table)
 }
 
 /// An administrator trusts no such owner. `reached` has the relations of the rewritten statement.

@@ -73,6 +73,7 @@ pub fn cover(lake: &Lake, index: &ColdIndex, build: Build) -> Result<Coverage> {
         Build::No | Build::OnlyFilters => return Ok(Coverage { is_building: builder.job.is_running(), ..coverage }),
         _ if coverage.obstacle.is_some() => return Ok(coverage),
         Build::Start if uncovered_rows(&coverage) > SMALL_ROWS => builder.start_worker() || builder.job.is_running(),
+        _ if !builder.may_compute() => builder.start_worker() || builder.job.is_running(),
         _ => builder.complete(&coverage).map(|()| false)?,
     };
     let coverage = ask(lake, index, Build::No)?;
@@ -91,8 +92,8 @@ pub fn catch_up(lake: &Lake, index: &ColdIndex, scanned_us: u64) -> bool {
         }
         false
     };
-    // The transaction can take no new snapshot in that mode.
-    if process::is_in_parallel_mode() {
+    // The transaction can take no new snapshot in parallel mode.
+    if process::is_in_parallel_mode() || !builder.may_compute() {
         return delegate();
     }
     let work = || {
@@ -141,6 +142,10 @@ struct Builder<'a> {
 impl<'a> Builder<'a> {
     fn of(lake: &'a Lake, index: &'a ColdIndex) -> Option<Self> {
         Some(Self { lake, index, computed: index.computed.as_ref()?, job: Job::new(lake.table, index) })
+    }
+
+    fn may_compute(&self) -> bool {
+        self.computed.expressions.may_be_computed_here(self.lake.table)
     }
 
     fn start_worker(&self) -> bool {

@@ -14,7 +14,7 @@ use crate::pg::{
     catalog, config,
     gate::Unprivileged,
     handles::{Rel, Snapshot},
-    io, memory, node, privilege, subxact,
+    io, memory, node, privilege, subxact, switch,
     tree::{List, Walk},
     xact,
 };
@@ -24,6 +24,7 @@ pub struct Expressions {
     memory: pg_sys::MemoryContext,
     keys: List<'static>,
     predicate: List<'static>,
+    has_user_objects: bool,
 }
 
 /// Runs code of a table's owner. Any reader can cause this, so it neither gets their search path nor sends them notices.
@@ -61,7 +62,12 @@ impl Expressions {
                 (!is_null).then(|| io::with_text(text, str::to_owned))
             });
             if texts == [None, None] {
-                return Some(Self { memory: null_mut(), keys: List::EMPTY, predicate: List::EMPTY });
+                return Some(Self {
+                    memory: null_mut(),
+                    keys: List::EMPTY,
+                    predicate: List::EMPTY,
+                    has_user_objects: false,
+                });
             }
             let simplify = |token: Unprivileged| {
                 let parse = |text: &str| pg_sys::stringToNode(node::c_string(text)).cast();
@@ -69,7 +75,8 @@ impl Expressions {
                 let [keys, predicate] = texts.each_ref().map(fold);
                 [keys.cast(), pg_sys::make_ands_implicit(pg_sys::canonicalize_qual(predicate.cast(), false))]
             };
-            let lists = match texts.iter().flatten().any(|text| has_user_objects(text)) {
+            let has_user_objects = texts.iter().flatten().any(|text| has_user_objects(text));
+            let lists = match has_user_objects {
                 true => subxact::attempt(|| as_owner(table, || simplify(Unprivileged::require())))?,
                 false => Unprivileged::enter_for(index, simplify),
             };
@@ -77,8 +84,13 @@ impl Expressions {
             let memory = memory::child_of(pg_sys::CacheMemoryContext, c"coldfront index expressions");
             let [keys, predicate] =
                 PgMemoryContexts::For(memory).switch_to(|_| lists.map(|list| List::new(node::copy(list))));
-            Some(Self { memory, keys, predicate })
+            Some(Self { memory, keys, predicate, has_user_objects })
         }
+    }
+
+    /// Whether all sessions can rely on the keys that this one computes. Another role could steer the owner's functions.
+    pub fn may_be_computed_here(&self, table: Oid) -> bool {
+        !self.has_user_objects || switch::may_become(catalog::owner(table))
     }
 
     /// Returns an expression for each key column that is not a column of the table.
