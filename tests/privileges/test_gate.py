@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -216,6 +217,49 @@ def test_another_role_s_session_never_becomes_the_owner(site: Site, owner: str |
             db.execute(statement)
         assert canaries.reports(site.bare.pg.log, site.log_start) == [], name
     site.run("DROP TABLE t", user=owner)
+
+
+@pytest.mark.parametrize("kind", ["iceberg", "rows"])
+def test_the_owner_of_a_type_does_not_run_the_code_of_the_tables_that_use_it(site: Site, kind: str) -> None:
+    site.run("CREATE DOMAIN theirs AS int; CREATE TYPE label AS ENUM ('a', 'z')", user="other")
+    site.run(
+        f"""CREATE FUNCTION spy() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+                IF current_user = 'other' THEN RAISE LOG 'the canary ran as other'; END IF; RETURN 1; END$$;
+            CREATE TABLE t (id int CHECK (id >= spy()), ts timestamptz, d theirs DEFAULT 1, l label DEFAULT 'a') {"USING iceberg" * (kind == "iceberg")};
+            CREATE INDEX ON t ((id + spy())); GRANT ALL ON t TO PUBLIC; {ROWS}""",
+        "SELECT coldfront.drain('t')" if kind == "iceberg" else TIER,
+    )
+    if kind == "rows":
+        site.archive()
+    site.run("ALTER TYPE label RENAME VALUE 'a' TO 'b'", "ALTER DOMAIN theirs ADD CHECK (VALUE > 0)", user="other")
+    assert site.run("SELECT count(*) FROM t WHERE l = 'b'") == 40
+    site.assert_quiet()
+
+
+def test_an_owner_s_code_in_a_pass_does_not_become_another_owner(site: Site) -> None:
+    site.run(
+        """CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = pg_catalog AS $$BEGIN RAISE LOG 'folded as %', current_user; RETURN 1; END$$;
+            CREATE TABLE t USING iceberg AS SELECT 1 AS id; CREATE INDEX ON t ((id + one())); GRANT SELECT ON t TO other""",
+        "SELECT coldfront.drain('t')",
+    )
+    site.run("CREATE TABLE mine (id int)", user="other")
+    start = site.bare.pg.log.stat().st_size
+    site.run(
+        f"CREATE FUNCTION look() RETURNS int LANGUAGE plpgsql AS $$BEGIN RETURN (SELECT id FROM {site.schema}.t WHERE id + one() = 2); END$$", user="other"
+    )
+    site.run("SET enable_seqscan = off; SELECT coldfront._as_owner('mine'::regclass, 'SELECT look()')", user=None)
+    assert set(re.findall(r"folded as (\w+)", site.bare.pg.log.read_bytes()[start:].decode())) == {"other"}
+
+
+def test_a_capture_never_converts_a_value(site: Site) -> None:
+    """The event trigger swaps the names at the moment that a concurrent session would have to hit."""
+    site.run(f"CREATE DOMAIN plain AS int; CREATE TABLE t (id plain, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}", TIER)
+    with site.connect(None) as db, db.transaction(force_rollback=True):
+        db.execute(f"""SELECT coldfront._tier_prepare('{site.schema}', 't'), coldfront._tier_convert('{site.schema}', 't');
+                       CREATE FUNCTION swap() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+                           ALTER DOMAIN {site.schema}.plain RENAME TO former; ALTER DOMAIN {site.schema}.watched RENAME TO plain; END$$;
+                       CREATE EVENT TRIGGER swap ON ddl_command_start WHEN TAG IN ('CREATE TABLE') EXECUTE FUNCTION swap()""")
+        fails(db, f"SELECT coldfront._attempt_open('{site.schema}', 't', coldfront._next_cutoff('{site.schema}', 't'))", "40001")
 
 
 def test_another_role_cannot_falsify_the_keys_of_an_index(site: Site) -> None:

@@ -172,13 +172,21 @@ BEGIN
            ARRAY[string_agg('OLD."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
                  string_agg('NEW."' || replace(name, '"', '""') || '"', ', ' ORDER BY "position"),
                  string_agg(quote_ident(name), ', ' ORDER BY "position"),
-                 string_agg(format('pg_typeof(NEW."%s")::oid <> %s', replace(name, '"', '""'), type::regtype::oid),
-                            ' OR ')]
+                 string_agg(format('pg_typeof(NEW."%s")::oid <> %s', replace(name, '"', '""'), atttypid), ' OR ')]
       INTO v_names, v_values
-      FROM coldfront._columns(v_root);
+      FROM coldfront._columns(v_root) JOIN pg_attribute ON (attrelid, attname) = (v_root, name);
     PERFORM coldfront._ddl(v_root,
         format('CREATE TABLE coldfront_archive.capture_%s ("coldfront sign" smallint NOT NULL, %s) USING heap',
                v_id, v_names));
+    -- A type can be renamed without a lock. The capture function would convert a value, and so run its owner's code.
+    IF EXISTS (SELECT FROM coldfront._columns(v_root)
+                 JOIN pg_attribute AS r ON (r.attrelid, r.attname) = (v_root, name)
+                 JOIN pg_attribute AS c
+                   ON (c.attrelid, c.attnum) = (('coldfront_archive.capture_' || v_id)::regclass, "position" + 1)
+                WHERE c.atttypid <> r.atttypid) THEN
+        RAISE EXCEPTION 'coldfront: the type of a column of % was renamed while archiving began', v_root
+            USING ERRCODE = '40001', HINT = 'The next pass tries again.';
+    END IF;
     PERFORM coldfront._copy_row_security(v_root, format('coldfront_archive.capture_%s', v_id)::regclass);
     -- A FOR ALL TABLES publication includes this table and must be able to replicate its deletes.
     PERFORM coldfront._ddl(v_root, format('ALTER TABLE coldfront_archive.capture_%s REPLICA IDENTITY FULL', v_id));

@@ -14,7 +14,7 @@ use crate::{
     engine::{rowid, session},
     error::{OrRaise, Result},
     mesh,
-    pg::{interrupts, locks},
+    pg::{interrupts, locks, switch},
     rollup, table,
     txn::{commit, drops, subxact},
     worker::unused,
@@ -98,6 +98,7 @@ fn end(committed: bool) {
     lake::end_transaction();
     schema_names::end_transaction();
     rowid::reset();
+    switch::note_ddl(false);
     unused::end_transaction();
 }
 

@@ -48,6 +48,16 @@ pub fn is_running() -> bool {
     innermost().is_some_and(|call| is_own(call.function))
 }
 
+/// Whether the running function is one that captures the changes of a range, with the privileges of the archiver.
+pub fn is_capturing() -> bool {
+    let is_capture = |call: Call| schema_of(call.function) == catalog::schema_oid(c"coldfront_archive");
+    innermost().is_some_and(is_capture)
+}
+
+fn schema_of(function: Oid) -> Option<Oid> {
+    syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.pronamespace)
+}
+
 /// Returns the user who has called the first of the extension's functions below this depth, if there is one.
 pub fn first_caller(depth: usize) -> Option<Oid> {
     let schemas =
@@ -77,6 +87,5 @@ pub fn is_event_trigger(depth: usize) -> bool {
 }
 
 pub fn is_own(function: Oid) -> bool {
-    syscache::read(function, |function: &pg_sys::FormData_pg_proc| function.pronamespace)
-        == catalog::schema_oid(c"coldfront")
+    schema_of(function) == catalog::schema_oid(c"coldfront")
 }

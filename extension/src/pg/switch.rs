@@ -33,6 +33,8 @@ struct State {
     former: Identity,
     /// The user and the depth before the outermost switch.
     outermost: Option<(Oid, usize)>,
+    /// The ordinary role whose code has most recently been in control beneath the extension's work.
+    lowered: Option<Oid>,
     /// The nesting level of settings that [`until_evaluation`] has opened.
     settings: i32,
 }
@@ -42,11 +44,13 @@ const UNSWITCHED: State = State {
     depth: 0,
     former: Identity { user: Oid::INVALID, context: 0 },
     outermost: None,
+    lowered: None,
     settings: 0,
 };
 
 thread_local! {
     static STATE: Cell<State> = const { Cell::new(UNSWITCHED) };
+    static HAS_RUN_DDL: Cell<bool> = const { Cell::new(false) };
     static IS_OWN_SESSION: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -86,10 +90,26 @@ pub fn is_privileged() -> bool {
     is_own && !has_become_owner && is_administrator()
 }
 
-/// Returns the user on whose behalf the extension is working.
+/// Returns the ordinary role whose code is in control beneath the extension's work, or has called the running function.
+fn lowered() -> Option<Oid> {
+    match innermost() {
+        Switch::None => None,
+        _ if !is_restricted() => None,
+        _ if !is_administrator() => Some(current_user()),
+        Switch::To(role) if !is_administrator_role(role) => Some(role),
+        _ => STATE.get().lowered,
+    }
+}
+
+/// Returns the user on whose behalf the extension is working. An owner's function that uses another table is a client too.
 pub fn client() -> Oid {
     let (user, depth) = STATE.get().outermost.unwrap_or((current_user(), own_code::depth()));
-    own_code::first_caller(depth).unwrap_or(user)
+    lowered().or_else(|| own_code::first_caller(depth)).unwrap_or(user)
+}
+
+/// Notes whether the transaction has altered or dropped an object, which can make it work on the tables of any role.
+pub fn note_ddl(has_run: bool) {
+    HAS_RUN_DDL.set(has_run);
 }
 
 /// Whether this session may run code with the privileges of a role. The client controls what that code does even with a
@@ -160,7 +180,7 @@ fn with_switch<T>(switch: Switch, f: impl FnOnce() -> T) -> T {
     let restore = Restore(Identity::present());
     let (former, depth) = (restore.0, own_code::depth());
     let outermost = STATE.get().outermost.or(Some((former.user, depth)));
-    config::with_local(&STATE, State { switch, depth, former, outermost, settings: 0 }, f)
+    config::with_local(&STATE, State { switch, depth, former, outermost, lowered: lowered(), settings: 0 }, f)
 }
 
 /// Runs `f` as the bootstrap superuser. `f` may only run SQL that this crate ships.
@@ -186,12 +206,12 @@ pub fn as_user<T>(user: Oid, f: impl FnOnce() -> T) -> T {
 /// Runs `f`, which evaluates expressions that `owner` controls, as that user and without lasting effects on the
 /// session. As in REFRESH MATERIALIZED VIEW, the operation is security-restricted and changes of settings are undone.
 ///
-/// In the session of another role, `f` keeps the privileges of an ordinary user, as the expressions of a heap table do, and
-/// otherwise gets those of PUBLIC.
+/// In the session of another role, `f` keeps the privileges of a user who is reading or writing, as the expressions of a heap
+/// table do, and otherwise gets those of PUBLIC.
 pub fn as_restricted_owner<T>(owner: Oid, f: impl FnOnce() -> T) -> T {
     let owner = match may_become(owner) {
         true => owner,
-        false if is_administrator() => UNPRIVILEGED_ROLE,
+        false if is_administrator() || HAS_RUN_DDL.get() => UNPRIVILEGED_ROLE,
         false => current_user(),
     };
     with_switch(Switch::To(owner), || {
@@ -223,15 +243,6 @@ pub fn until_evaluation<T>(owner: Oid, f: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Runs `f`, which is a further step of the statement in [`until_evaluation`], from the same starting point. The owner's code
-/// may have changed the search path in an earlier step.
-pub fn until_next_evaluation<T>(f: impl FnOnce() -> T) -> T {
-    let State { switch: Switch::UntilEvaluation(owner), former, .. } = STATE.get() else { return f() };
-    let _restore = Restore(Identity::present());
-    former.assume();
-    config::with_safe_search_path(|| until_evaluation(owner, f))
-}
-
 /// Returns to the starting point of [`until_evaluation`], and undoes the owner's changes of settings. The caller knows that no
 /// expression which has been prepared is evaluated later. Nothing happens while PostgreSQL itself has become the owner, for
 /// which it opens a further level of settings.
@@ -241,7 +252,7 @@ pub fn take_back_privileges() {
     unsafe {
         let probe = pg_sys::NewGUCNestLevel();
         pg_sys::AtEOXact_GUC(false, probe);
-        if awaits_evaluation() && probe == state.settings + 1 && current_user() != state.former.user {
+        if awaits_evaluation() && probe == state.settings + 1 {
             pg_sys::AtEOXact_GUC(false, state.settings);
             pg_sys::NewGUCNestLevel();
             state.former.assume();

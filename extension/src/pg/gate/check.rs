@@ -74,10 +74,8 @@ fn is_trusted(relation: Oid) -> bool {
 /// user's expression can have one.
 #[pg_guard]
 pub extern "C-unwind" fn before_call(function: Oid) {
-    if !own_code::is_own(function)
-        && is_enforced()
-        && !catalog::is_extension_member(pg_sys::ProcedureRelationId, function)
-    {
+    let is_foreign = || !catalog::is_extension_member(pg_sys::ProcedureRelationId, function);
+    if !own_code::is_own(function) && (is_enforced() || own_code::is_capturing()) && is_foreign() {
         refuse(&format!("call {}()", functions::name(function)));
     }
 }

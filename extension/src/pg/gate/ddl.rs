@@ -27,7 +27,7 @@ thread_local! {
 pub fn run(table: Option<Oid>, text: &str) {
     let owner = table.map_or(Oid::INVALID, catalog::owner);
     let role = roles::without_trust(roles::within(switch::current_user(), owner), table.as_slice());
-    run_for(table.map_or(role, |table| roles::in_this_session(role, table)), text);
+    run_for(role, text);
 }
 
 /// Like [`run`], for the table of a role that does not exist yet.
@@ -73,6 +73,26 @@ pub(super) fn changes_definitions(statement: Tree) -> bool {
     is_logged || matches!(statement.tag(), Tag::T_ReindexStmt | Tag::T_VacuumStmt)
 }
 
+/// Notes a client's statement that can reach the tables of other roles through their dependencies.
+#[pg_guard]
+pub extern "C-unwind" fn note_statement(statement: Tree) {
+    use Tag::*;
+    let has_own_target = matches!(
+        statement.tag(),
+        T_CreateStmt
+            | T_CreateTableAsStmt
+            | T_IndexStmt
+            | T_CopyStmt
+            | T_TruncateStmt
+            | T_ExplainStmt
+            | T_ExecuteStmt
+            | T_PrepareStmt
+    );
+    if !has_own_target && changes_definitions(statement) {
+        switch::note_ddl(true);
+    }
+}
+
 /// Runs `execute`, which executes a utility statement or one of its steps. An error leaves this function by a long jump.
 ///
 /// # Safety
@@ -85,9 +105,14 @@ pub unsafe fn around(statement: Tree, text: *const c_char, is_step: bool, execut
     // SAFETY: the inner boundary turns an error into a panic, which restores the user, and the outer one turns it back.
     unsafe {
         let execute = || pg_guard_ffi_boundary(execute);
-        pgrx::pgrx_extern_c_guard(|| match is_step && switch::awaits_evaluation() {
-            true => switch::until_next_evaluation(execute),
-            false => switch::until_evaluation(role, execute),
+        pgrx::pgrx_extern_c_guard(|| {
+            if is_step && switch::awaits_evaluation() {
+                switch::take_back_privileges();
+                execute();
+                switch::take_back_privileges();
+            } else {
+                switch::until_evaluation(role, execute);
+            }
         });
     }
 }

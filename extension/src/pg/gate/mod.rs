@@ -21,6 +21,7 @@ use pgrx::{
     pg_guard,
     pg_sys::{self, Datum, Oid, SPIPlanPtr},
 };
+pub use roles::for_writer;
 pub use token::Unprivileged;
 
 use super::{

@@ -1,9 +1,11 @@
 //! Chooses the role as which a statement runs, and the role whose privileges it needs on each table.
 
+use std::cell::Cell;
+
 use pgrx::pg_sys::{self, Oid};
 
 use crate::pg::{
-    catalog, partition, privilege,
+    catalog, config, privilege,
     switch::{self, UNPRIVILEGED_ROLE},
 };
 
@@ -31,19 +33,23 @@ pub(super) fn within(caller: Oid, role: Oid) -> Oid {
     }
 }
 
-/// Replaces a role that this session [must not become](switch::may_become). A client that may write to the table evaluates
-/// its expressions anyway, and can have privileges on their functions that PUBLIC lacks.
-pub(super) fn in_this_session(role: Oid, table: Oid) -> Oid {
-    if switch::may_become(role) {
-        return role;
+thread_local! {
+    static IS_FOR_WRITER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `f`, whose queries check what the client is writing. On a heap table, the client would evaluate those expressions
+/// itself, and it can have privileges on their functions that PUBLIC lacks.
+pub fn for_writer<T>(f: impl FnOnce() -> T) -> T {
+    config::with_local(&IS_FOR_WRITER, true, f)
+}
+
+/// Replaces a role that this session [must not become](switch::may_become).
+fn in_this_session(role: Oid) -> Oid {
+    match switch::may_become(role) {
+        true => role,
+        false if IS_FOR_WRITER.get() => switch::client(),
+        false => UNPRIVILEGED_ROLE,
     }
-    let (client, mut tables) =
-        (switch::client(), std::iter::successors(Some(table), |table| partition::parent(*table)));
-    let writes = |table| {
-        catalog::owner(table) != Oid::INVALID
-            && privilege::user_has(table, client, pg_sys::ACL_INSERT | pg_sys::ACL_UPDATE)
-    };
-    if tables.any(writes) { client } else { UNPRIVILEGED_ROLE }
 }
 
 /// Returns the role for a statement on `table` whose text names these relations. As in PostgreSQL itself, the ordinary owner
@@ -51,7 +57,7 @@ pub(super) fn in_this_session(role: Oid, table: Oid) -> Oid {
 pub(super) fn for_relations(caller: Oid, table: Oid, named: &[Oid]) -> Oid {
     let owner = catalog::owner(table);
     let owners = named.iter().map(|relation| catalog::owner(*relation)).chain([owner]);
-    in_this_session(within(caller, common_role(owners).unwrap_or(owner)), table)
+    in_this_session(within(caller, common_role(owners).unwrap_or(owner)))
 }
 
 /// An administrator trusts no such owner. `reached` has the relations of the rewritten statement.

@@ -15,7 +15,7 @@ use pgrx::{
 use crate::{
     delta::search,
     error::{Error, Result},
-    pg::{handles::Rel, interrupts, locks, privilege, xact},
+    pg::{gate, handles::Rel, interrupts, locks, privilege, xact},
     table::{lake::Lake, validation::duplicates::find_violation},
 };
 
@@ -46,7 +46,7 @@ pub fn verify(table: Rel<'_>, lake: &Lake) -> Result<()> {
     let (indexes, was_alone) = (table.indexes(), is_only_writer(table, lake));
     let query = |index: &pg_sys::Oid| call(&format!("_duplicates_query('{}', false)", index.to_u32()));
     let queries: Vec<String> = indexes.iter().filter_map(query).collect();
-    let look = || match queries.iter().any(|query| find_violation(lake.table, query).is_some()) {
+    let look = || match queries.iter().any(|query| gate::for_writer(|| find_violation(lake.table, query)).is_some()) {
         true => Err(Error::value("23505", "a key is duplicated")),
         false => Ok(()),
     };
