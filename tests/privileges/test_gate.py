@@ -262,6 +262,18 @@ def test_a_capture_never_converts_a_value(site: Site) -> None:
         fails(db, f"SELECT coldfront._attempt_open('{site.schema}', 't', coldfront._next_cutoff('{site.schema}', 't'))", "40001")
 
 
+def test_a_writer_checks_a_bulk_load_with_its_own_privileges(site: Site) -> None:
+    site.run(
+        """CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1; REVOKE ALL ON FUNCTION one FROM PUBLIC; GRANT ALL ON FUNCTION one TO other;
+           CREATE TABLE t (id int PRIMARY KEY) USING iceberg; CREATE INDEX ON t ((id + one())); GRANT ALL ON t TO other"""
+    )
+    with site.connect("other") as db:
+        with db.cursor().copy("COPY t FROM STDIN") as copy:
+            copy.write("".join(f"{number}\n" for number in range(200_000)))
+        fails(db, "INSERT INTO t SELECT generate_series(199999, 400000)", "23505")
+    assert site.run("SELECT count(*) FROM t") == 200_000
+
+
 def test_another_role_cannot_falsify_the_keys_of_an_index(site: Site) -> None:
     site.run(
         """CREATE FUNCTION word(i int) RETURNS varchar IMMUTABLE LANGUAGE plpgsql AS $$DECLARE v text := i; BEGIN RETURN v || '.'; END$$;

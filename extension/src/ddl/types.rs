@@ -124,6 +124,8 @@ fn all_pass(table: pg_sys::Oid, query: &str, check: Option<&str>) -> bool {
         let check = check.map(|text| Unprivileged::require().prepare(parse(text), estate));
         let open = |plan| pg_sys::SPI_cursor_open(null_mut(), plan, null_mut(), null_mut(), false);
         let cursor = privilege::as_bootstrap_superuser(|| gate::with_plan(&[table], query, &[], open));
+        // The constraint could otherwise close the cursor, whose name it finds in pg_cursors.
+        pg_sys::PinPortal(cursor);
         let passes = loop {
             pg_sys::SPI_cursor_fetch(cursor, true, FETCH_ROWS);
             let (batch, rows) = (pg_sys::SPI_tuptable, pg_sys::SPI_processed as usize);
@@ -140,6 +142,7 @@ fn all_pass(table: pg_sys::Oid, query: &str, check: Option<&str>) -> bool {
                 break passes;
             }
         };
+        pg_sys::UnpinPortal(cursor);
         pg_sys::SPI_cursor_close(cursor);
         pg_sys::FreeExecutorState(estate);
         passes

@@ -4,10 +4,11 @@ use pgrx::{itemptr::item_pointer_get_both, pg_sys};
 
 use crate::{
     engine::rowid,
-    error::Result,
+    error::{Error, Result},
     pg::{
-        handles::{Descriptor, Slot},
-        io,
+        catalog,
+        handles::{Descriptor, Rel, Slot},
+        io, types,
     },
 };
 
@@ -50,6 +51,31 @@ pub(super) fn column_map(foreign_table: Descriptor<'_>, delta: Descriptor<'_>, o
     let stored = columns(delta);
     let position = |name| stored[own..].iter().find(|(_, other)| *other == name).map(|(at, _)| *at);
     columns(foreign_table).into_iter().filter_map(|(at, name)| Some((at, position(name)?))).collect()
+}
+
+/// Fails unless the values of a heap part can be read as those of its foreign table. ALTER TABLE changes the heap part first,
+/// and runs the owner's functions before the foreign table has followed.
+pub(super) fn require_same_types(foreign_table: Rel<'_>, heap_part: Rel<'_>, columns: &[(usize, usize)]) -> Result<()> {
+    let differs = |(read, stored): &(usize, usize)| {
+        let (read, stored) = (foreign_table.descriptor().attribute(*read), heap_part.descriptor().attribute(*stored));
+        let are_plain = read.attbyval && stored.attbyval && read.attlen == stored.attlen;
+        // SAFETY: both types exist.
+        let is_coercible = |from, to| unsafe { pg_sys::IsBinaryCoercible(types::base(from), types::base(to)) };
+        !(read.atttypid == stored.atttypid
+            || are_plain
+            || is_coercible(read.atttypid, stored.atttypid)
+            || is_coercible(stored.atttypid, read.atttypid))
+    };
+    match columns.iter().any(differs) {
+        false => Ok(()),
+        true => Err(Error::value(
+            "55006",
+            format!(
+                "coldfront: cannot read {} while the type of a column is being changed",
+                catalog::qualified_name(heap_part.oid())
+            ),
+        )),
+    }
 }
 
 /// Returns the attribute number of a column of a delta.

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     engine::rowid,
+    error::OrRaise,
     pg::{
         expressions,
         handles::{Rel, Slot, Snapshot},
@@ -113,6 +114,9 @@ impl Open {
         estate.memory().run(|| unsafe {
             let delta = Rel::new(pg_sys::table_open(delta, pg_sys::AccessShareLock as i32));
             let column_map = column_map(foreign_table.descriptor(), delta.descriptor(), own_columns);
+            if own_columns == 0 {
+                super::layout::require_same_types(foreign_table, delta, &column_map).or_raise();
+            }
             let scan = heap_part::begin_scan(delta, estate.snapshot(), &mut keys(&column_map));
             let slot = Slot::new(pg_sys::table_slot_create(delta.as_ptr(), std::ptr::null_mut()));
             Self { delta, scan, slot, column_map }

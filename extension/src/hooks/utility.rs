@@ -58,7 +58,8 @@ unsafe extern "C-unwind" fn process_utility(
         let is_top_level = context == pg_sys::ProcessUtilityContext::PROCESS_UTILITY_TOPLEVEL;
         if !is_step && (switch::may_be_privileged() || switch::innermost() != Switch::None) {
             gate::check::before_utility(utility, query_string, is_top_level);
-        } else if !is_step && utility.tag() != pg_sys::NodeTag::T_TransactionStmt {
+        }
+        if switch::innermost() == Switch::None && utility.tag() != pg_sys::NodeTag::T_TransactionStmt && !is_step {
             gate::ddl::note_statement(utility);
         }
         if utility
