@@ -24,8 +24,8 @@ EVALUATING = (
     r"\b(?:ExecOpenIndices|BuildIndexInfo|RelationGetPartition(?:Key|Desc|Qual)|RelationGetIndex(?:Expressions|Predicate)|ExecPrepare\w+"
     r"|expression_planner|eval_const_expressions|evaluate_expr|ExecConstraints|ExecPartitionCheck)\("
 )
-# The other files fold the expressions of a statement that the server's hooks have checked.
-MAY_EVALUATE = {"pg/gate/token.rs", "ddl/copy_cold.rs", "pg/tree/expression.rs", "pushdown/raw_calls.rs", "pushdown/table_functions.rs"}
+# The other files evaluate the expressions of a statement that the server's hooks have checked.
+MAY_EVALUATE = {"pg/gate/token.rs", "ddl/copy_cold.rs", "pg/tree/expression.rs", "pushdown/raw_calls.rs", "pushdown/table_functions.rs", "table/create_as.rs"}
 
 
 def count(text: str, suffix: str) -> int:

@@ -7,9 +7,7 @@ use pgrx::{JsonB, pg_extern, pg_sys::Oid};
 use crate::{
     catalog::extension_version,
     convert::{declared, nested::engine_type},
-    ddl::guard,
     error::OrRaise,
-    pg::gate,
 };
 
 /// Release 0.2.0 declares this function. It listed the columns by which DuckDB's Iceberg extension pruned incorrectly.
@@ -74,10 +72,4 @@ fn _confine_session(_role: Oid, _reads_source: bool) {
 #[pg_extern]
 fn _query_for_role(_role: Option<Oid>, _query: &str) -> Option<String> {
     extension_version::check().map(|()| None).or_raise()
-}
-
-/// Releases up to 0.5.0 did not name the table of their DDL.
-#[pg_extern]
-fn _unguarded(statement: &str) {
-    guard::while_suspended(|| gate::ddl::run(None, statement));
 }

@@ -79,6 +79,14 @@ pub fn is_member(function: Oid) -> bool {
     is_own(function) && catalog::is_extension_member(pg_sys::ProcedureRelationId, function)
 }
 
+/// Like [`is_member`], except for `as_of()` and `at_snapshot()`. They return rows of any table to their caller, so their query
+/// is that client's own.
+pub fn is_privileged_member(function: Oid) -> bool {
+    let returns_any_rows =
+        |function: &pg_sys::FormData_pg_proc| function.proretset && function.prorettype == pg_sys::ANYELEMENTOID;
+    is_member(function) && syscache::read(function, returns_any_rows) == Some(false)
+}
+
 /// Whether the running function at this depth is an event trigger.
 pub fn is_event_trigger(depth: usize) -> bool {
     let result_type =

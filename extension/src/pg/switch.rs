@@ -80,9 +80,10 @@ pub fn may_be_privileged() -> bool {
 /// statements of a client are never privileged, and neither is the work for an owner who happens to be a superuser.
 pub fn is_privileged() -> bool {
     let (is_own, began_restricted) = match own_code::innermost().filter(|_| is_in_function()) {
-        Some(call) => {
-            (innermost() != Switch::To(current_user()) && own_code::is_member(call.function), call.is_restricted)
-        }
+        Some(call) => (
+            innermost() != Switch::To(current_user()) && own_code::is_privileged_member(call.function),
+            call.is_restricted,
+        ),
         None => (innermost() == Switch::Elevated, STATE.get().former.is_restricted()),
     };
     // PostgreSQL itself becomes the owner of a table in a restricted operation, as in VACUUM.

@@ -92,6 +92,12 @@ fn _unguarded_ddl(table: Option<Oid>, statements: Option<&str>) {
     guard::while_suspended(|| _ddl(table, statements));
 }
 
+/// Only the functions of releases up to 0.5.0 call this. They did not name the table.
+#[pg_extern]
+fn _unguarded(statements: &str) {
+    _unguarded_ddl(None, Some(statements));
+}
+
 #[pg_extern]
 fn _ddl_for(role: Option<Oid>, statements: &str) {
     guard::while_suspended(|| gate::ddl::run_for(role.unwrap_or_default(), statements));

@@ -14,7 +14,7 @@ use pgrx::{
 
 use super::{
     attempt::{Steps, interruptible},
-    drains, maintenance, marks, metrics, standby, statistics, status, unused, verification,
+    drains, maintenance, marks, metrics, standby_indexes, statistics, status, unused, verification,
 };
 use crate::{
     gucs::maintenance::{is_enabled, leaves_marks, mark_period, naptime},
@@ -58,7 +58,7 @@ pub static MAINTENANCE: Job = job("maintenance", Work::Managed(maintenance::run)
 pub static STATISTICS: Job = job("statistics", Work::Yielding(statistics::run, Duration::from_secs(600)), REPEATABLE);
 pub static VERIFICATION: Job = job("verification", Work::Yielding(verification::run, STEP_TIMEOUT), REPEATABLE);
 pub static INDEXES: Job =
-    job("indexes", Work::Yielding(standby::prepare_indexes, STEP_TIMEOUT), &[(c"lock_timeout", c"1s")]);
+    job("indexes", Work::Yielding(standby_indexes::run, STEP_TIMEOUT), &[(c"lock_timeout", c"1s")]);
 pub static METRICS: Job = Job {
     is_enabled: metrics::are_wanted,
     reports_losses: true,

@@ -24,6 +24,7 @@ mod recovery;
 mod rollups;
 mod rounds;
 mod standby;
+mod standby_indexes;
 mod statistics;
 mod status;
 mod supervisor;

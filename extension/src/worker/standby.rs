@@ -1,4 +1,4 @@
-//! Builds the indexes of cold rows on a standby, before its statements or a promotion need them, and starts the
+//! The launcher of a standby, which starts the [builds of its indexes](super::standby_indexes) and the
 //! [verification](super::verification) of its files.
 //!
 //! The launcher of drains starts only after recovery, so a standby has one of its own. It exits with the promotion, and at
@@ -7,16 +7,14 @@
 use std::time::{Duration, Instant};
 
 use pgrx::{
-    Spi,
     bgworkers::{BackgroundWorker, SignalWakeFlags},
     pg_guard, pg_sys,
 };
 
-use super::{attempt::Steps, jobs, reload_config, rounds::Rounds, unused};
+use super::{jobs, reload_config, rounds::Rounds, unused};
 use crate::{
-    catalog::relocation::is_installed,
     gucs::maintenance::naptime,
-    pg::{catalog, process, xact},
+    pg::{process, xact},
 };
 
 /// The launcher notices a promotion within this time, and then frees its worker slot.
@@ -40,15 +38,4 @@ pub extern "C-unwind" fn coldfront_standby_main(_arg: pg_sys::Datum) {
             forgot_at = Instant::now();
         }
     }
-}
-
-/// The engine does the work in the background, so this job ends quickly, and hardly ever conflicts with recovery.
-pub fn prepare_indexes(steps: Steps) {
-    steps.attempt("prepare the indexes of cold rows", || {
-        if !is_installed() || catalog::installed_function(c"_prepare_all_indexes", &[]).is_none() {
-            return Ok(());
-        }
-        // A statement that SPI may let write would need a transaction ID.
-        Spi::connect(|client| client.select("SELECT coldfront._prepare_all_indexes()", None, &[]).map(drop))
-    });
 }

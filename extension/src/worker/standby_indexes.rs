@@ -1,0 +1,17 @@
+//! Builds the indexes of cold rows on a standby, before its statements or a promotion need them.
+
+use pgrx::Spi;
+
+use super::attempt::Steps;
+use crate::{catalog::relocation::is_installed, pg::catalog};
+
+/// The engine does the work in the background, so this job ends quickly, and hardly ever conflicts with recovery.
+pub fn run(steps: Steps) {
+    steps.attempt("prepare the indexes of cold rows", || {
+        if !is_installed() || catalog::installed_function(c"_prepare_all_indexes", &[]).is_none() {
+            return Ok(());
+        }
+        // A statement that SPI may let write would need a transaction ID.
+        Spi::connect(|client| client.select("SELECT coldfront._prepare_all_indexes()", None, &[]).map(drop))
+    });
+}
