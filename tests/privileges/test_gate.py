@@ -238,7 +238,8 @@ def test_the_owner_of_a_type_does_not_run_the_code_of_the_tables_that_use_it(sit
 
 def test_an_owner_s_code_in_a_pass_does_not_become_another_owner(site: Site) -> None:
     site.run(
-        """CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = pg_catalog AS $$BEGIN RAISE LOG 'folded as %', current_user; RETURN 1; END$$;
+        """CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql SET search_path = pg_catalog
+            AS $$BEGIN RAISE LOG 'folded as %', current_user; RETURN 1; END$$;
             CREATE TABLE t USING iceberg AS SELECT 1 AS id; CREATE INDEX ON t ((id + one())); GRANT SELECT ON t TO other""",
         "SELECT coldfront.drain('t')",
     )
@@ -351,7 +352,8 @@ def test_untiering_defines_a_stranger_s_view_as_that_stranger(site: Site, owner:
     site.run(f"CREATE TABLE t (id int, ts timestamptz) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS}; {TIER}", user=owner)
     site.archive()
     site.run(
-        """CREATE FUNCTION mine() RETURNS boolean LANGUAGE plpgsql AS $$BEGIN ASSERT current_user IN ('other', 'pg_use_reserved_connections'); RETURN true; END$$;
+        """CREATE FUNCTION mine() RETURNS boolean LANGUAGE plpgsql AS $$BEGIN
+               ASSERT current_user IN ('other', 'pg_use_reserved_connections'); RETURN true; END$$;
            CREATE DOMAIN d AS int CHECK (mine()); CREATE VIEW v AS SELECT '{1}'::d[] AS ds FROM _t;
            CREATE FUNCTION f() RETURNS d[] RETURN (SELECT '{1}'::d[] FROM _t LIMIT 1);
            CREATE MATERIALIZED VIEW m AS TABLE _t WITH NO DATA""",
