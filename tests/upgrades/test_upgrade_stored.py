@@ -278,7 +278,7 @@ def test_rollups_indexes_defaults_and_retention_keep_working(kind, release, tmp_
         # A table in a REST catalog gets its default at once.
         assert db.execute(deferred).rowcount == (kind == "embedded")
         if kind == "stack":
-            take_over(db, RELATIONS[release])
+            take_over(db, [*RELATIONS[release], "kept.copying", "kept.skipping"] if release == "0.5.0" else RELATIONS[release])
 
         for relation in ("kept.indexed", "kept.expiring"):
             fails(db, f"INSERT INTO {relation} (id, ts) VALUES (100, '2024-02-01')", "23505")
