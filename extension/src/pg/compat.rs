@@ -185,7 +185,8 @@ pub unsafe fn expand(entry: *mut pg_sys::RangeTblEntry, index: i32) -> (*mut pg_
 
 /// Whether a subtransaction can begin now. Before PostgreSQL 17 it cannot during a parallel query.
 pub fn may_begin_subtransaction() -> bool {
-    cfg!(not(feature = "pg16")) || !super::process::is_in_parallel_mode()
+    // SAFETY: this only reads the transaction state of the current process.
+    cfg!(not(feature = "pg16")) || !unsafe { pg_sys::IsInParallelMode() }
 }
 
 /// Replaces references to the RTE_GROUP entry with the grouping expressions, and removes that entry (PostgreSQL 18).
