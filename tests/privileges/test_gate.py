@@ -481,3 +481,20 @@ def test_an_event_trigger_keeps_its_privileges_during_privileged_ddl(site: Site)
     )
     site.run("CREATE TABLE t (id int) USING iceberg")
     assert site.run("SELECT bool_or(tag = 'create foreign table') FROM audit", user=None)
+
+
+def test_a_pending_trigger_cannot_change_the_settings_of_retention(site: Site) -> None:
+    """With the trigger's search_path, a call of current_setting() in the extension would be a cast to the domain."""
+    site.run("CREATE TABLE t (id int, ts timestamptz, PRIMARY KEY (id, ts))", ROWS, TIER)
+    site.archive()
+    site.run(
+        f"""CREATE TABLE child (id int, ts timestamptz, FOREIGN KEY (id, ts) REFERENCES t ON DELETE CASCADE);
+            CREATE DOMAIN current_setting AS text CHECK (('run as ' || current_user)::int > 0);
+            CREATE TABLE side (id int);
+            CREATE FUNCTION set_path() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN SET search_path = {site.schema}, pg_catalog; RETURN NULL; END';
+            CREATE CONSTRAINT TRIGGER set_path AFTER INSERT ON side INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION set_path()""",
+        "CALL coldfront.tier_table('t', retention_period => now() - '2020-12-10 12:00')",
+    )
+    with site.connect("keeper") as db, db.transaction():
+        db.execute("INSERT INTO side VALUES (1)")
+        assert db.execute("SELECT coldfront._expire_rows(%s, 't')", [site.schema]).fetchone()[0] > 0

@@ -173,8 +173,9 @@ BEGIN
     -- The actions of a rule must not write to other tables without their triggers and foreign keys.
     IF coldfront._is_referenced(v_config.schema_name, v_config.table_name)
        OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class = v_part AND ev_type = '4' AND ev_enabled IN ('A', 'R')) THEN
-        -- A security-restricted operation cannot defer a trigger.
-        SET CONSTRAINTS ALL IMMEDIATE;
+        -- A security-restricted operation cannot defer a trigger. This statement fires those that are pending, which
+        -- are the code of a user.
+        PERFORM coldfront._as_owner(p_table, 'SET CONSTRAINTS ALL IMMEDIATE');
         -- Each row is then deleted singly and queues a trigger, so only the oldest ones are taken.
         IF v_config.time_column IS NOT NULL AND coldfront._expires_in_batches(p_table) THEN
             v_rows := format('%1$s AND %2$I <= coalesce((SELECT %2$I FROM %1$s ORDER BY 1 OFFSET %3$s LIMIT 1), %4$L)',
