@@ -15,7 +15,7 @@ from session import Outcome, Session
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "lib"))
 
-from write_clock import HOT_PERIODS, counting, is_divided, tiering_call  # noqa: E402
+from write_clock import HOT_PERIODS, is_divided, tiering_call  # noqa: E402
 
 # A mode says no to a type or to a name at creation with one of these.
 REFUSALS = {"0A000", "42622"}
@@ -296,7 +296,10 @@ class Xmin(Rows):
 
     def check_division(self, admin: Session, script: Script) -> None:
         for table in script.tables:
-            cold, total = map(int, self.must(admin, counting(f"{self.schema}.{table.name}")).rows[0])
+            # With canaries, the session has the role of the owner, who cannot read the foreign table.
+            name = f"{self.schema}.{table.name}"
+            cold = int(self.must(admin, f'SET LOCAL ROLE NONE; SELECT count(*) FROM coldfront_cold."{name}"').rows[0][0])
+            total = int(self.must(admin, f"SELECT count(*) FROM {name}").rows[0][0])
             if not is_divided(cold, total, HOT_PERIODS[self.name]):
                 raise SetUpError(f"{cold} of the {total} rows of {table.name} are cold")
 
