@@ -12,11 +12,11 @@ use super::{ddl, own_text};
 use crate::pg::{
     catalog, functions, own_code, switch,
     tree::{List, Tree, Walk},
-    triggers,
+    triggers, types,
 };
 
 fn is_enforced() -> bool {
-    switch::may_be_privileged() && switch::is_privileged() && !ddl::is_older_sql()
+    switch::is_privileged() && !ddl::is_older_sql()
 }
 
 pub(super) fn refuse(what: &str) -> ! {
@@ -38,15 +38,38 @@ fn refuse_for_owner(what: &str) -> ! {
 }
 
 /// Raises an error if privileged code is about to plan a query on anything but the system catalogs and the extension's own
-/// tables and views.
+/// tables and views, or with a user's function or domain.
+///
+/// [`before_call`] is too late for those. The planner replaces the call of an SQL function by its body, and the constraints of
+/// a domain may consist of built-in functions alone.
 #[pg_guard]
 pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>) {
-    if is_enforced() {
-        statement.for_each_query(|query| require_trusted(query.rtable()));
+    if !is_enforced() {
+        return;
     }
+    statement.for_each_query(|query| require_trusted(query.rtable()));
+    // The cheap test comes first, because each call of one of the extension's functions gets here.
+    let is_user_s = |function| !own_code::is_own(function) && is_foreign(pg_sys::ProcedureRelationId, function);
+    statement.has_function(|function| is_user_s(function) && refuse_call(function));
+    statement.has_node(|node| match node.downcast::<pg_sys::CoerceToDomain>().map(|cast| cast.resulttype()) {
+        Some(domain) if is_foreign(pg_sys::TypeRelationId, domain) => {
+            refuse(&format!("check a value of the domain {}", types::name(domain)))
+        }
+        _ => false,
+    });
 }
 
-/// The same for COPY, and for a plan that was cached outside privileged code.
+/// Whether an object is neither built in nor the extension's. The schema does not tell, because a role that is named
+/// coldfront creates its objects there by default.
+fn is_foreign(class: Oid, object: Oid) -> bool {
+    object.to_u32() >= pg_sys::FirstNormalObjectId && !catalog::is_extension_member(class, object)
+}
+
+fn refuse_call(function: Oid) -> ! {
+    refuse(&format!("call {}()", functions::name(function)))
+}
+
+/// Checks the tables again for COPY, and for a plan that was cached outside privileged code.
 pub fn before_execution(tables: List<pg_sys::RangeTblEntry>) {
     if is_enforced() {
         require_trusted(tables);
@@ -64,19 +87,18 @@ fn is_trusted(relation: Oid) -> bool {
     // SAFETY: the function only reads process-local state.
     let is_key_action =
         || unsafe { pg_sys::InNoForceRLSOperation() } && catalog::owner(relation) == switch::current_user();
-    // A role that is named coldfront creates its tables in that schema by default.
-    relation.to_u32() < pg_sys::FirstNormalObjectId
-        || catalog::is_extension_member(pg_sys::RelationRelationId, relation)
-        || is_key_action()
+    !is_foreign(pg_sys::RelationRelationId, relation) || is_key_action()
 }
 
 /// Raises an error if privileged code is about to evaluate a function that is neither built in nor the extension's. Only a
 /// user's expression can have one.
 #[pg_guard]
 pub extern "C-unwind" fn before_call(function: Oid) {
-    let is_foreign = || !catalog::is_extension_member(pg_sys::ProcedureRelationId, function);
-    if !own_code::is_own(function) && (is_enforced() || own_code::is_capturing()) && is_foreign() {
-        refuse(&format!("call {}()", functions::name(function)));
+    if !own_code::is_own(function)
+        && (is_enforced() || own_code::is_capturing())
+        && is_foreign(pg_sys::ProcedureRelationId, function)
+    {
+        refuse_call(function);
     }
 }
 

@@ -41,7 +41,7 @@ extern "C-unwind" fn role_for(statement: Tree<pg_sys::Query>) -> Oid {
     let Some(role) = roles::common_role(parts.map(catalog::owner)).map(|role| roles::within(user, role)) else {
         return Oid::INVALID;
     };
-    let role = if switch::may_become(role) { role } else { switch::UNPRIVILEGED_ROLE };
+    let role = roles::in_this_session(role);
     // The query can call the cast between the types of the two keys, which an administrator does not trust.
     switch::change_awaited_role(|awaited| if switch::is_administrator_role(awaited) { role } else { awaited });
     if role == user { Oid::INVALID } else { role }

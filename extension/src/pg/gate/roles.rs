@@ -44,7 +44,7 @@ pub fn for_writer<T>(f: impl FnOnce() -> T) -> T {
 }
 
 /// Replaces a role that this session [must not become](switch::may_become).
-fn in_this_session(role: Oid) -> Oid {
+pub(super) fn in_this_session(role: Oid) -> Oid {
     match switch::may_become(role) {
         true => role,
         false if IS_FOR_WRITER.get() => switch::client(),

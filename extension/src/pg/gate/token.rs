@@ -15,14 +15,10 @@ unsafe extern "C-unwind" {
 #[derive(Clone, Copy)]
 pub struct Unprivileged(());
 
-fn is_privileged() -> bool {
-    switch::may_be_privileged() && switch::is_privileged()
-}
-
 impl Unprivileged {
     /// Raises an error in privileged code.
     pub fn require() -> Self {
-        if is_privileged() {
+        if switch::is_privileged() {
             check::refuse("evaluate the definition of a table");
         }
         Self(())
@@ -30,7 +26,7 @@ impl Unprivileged {
 
     /// Runs `f` as `owner` in privileged code. The statement of a client stays that client's, as in PostgreSQL itself.
     pub fn enter<T>(owner: Oid, f: impl FnOnce(Self) -> T) -> T {
-        if is_privileged() { switch::as_restricted_owner(owner, || f(Self(()))) } else { f(Self(())) }
+        if switch::is_privileged() { switch::as_restricted_owner(owner, || f(Self(()))) } else { f(Self(())) }
     }
 
     /// Like [`Self::enter`], for the owner of a relation.

@@ -1,6 +1,6 @@
 //! Searches and rewrites analyzed trees. PostgreSQL raises an error for any other node, such as a raw statement.
 
-use std::{ffi::c_void, ptr::null_mut};
+use std::ffi::c_void;
 
 use pgrx::{
     pg_guard,
@@ -73,15 +73,22 @@ pub trait Walk<'a>: Copy {
         unsafe { pg_sys::contain_mutable_functions(or_null(self.root())) }
     }
 
-    fn has_user_defined_functions(self) -> bool {
+    /// Whether the tree calls a function that passes a test, also through an operator or a cast.
+    fn has_function(self, mut test: impl FnMut(pg_sys::Oid) -> bool) -> bool {
+        type Test<'f> = &'f mut dyn FnMut(pg_sys::Oid) -> bool;
         #[pg_guard]
-        unsafe extern "C-unwind" fn is_user_defined(function: pg_sys::Oid, _context: *mut c_void) -> bool {
-            function.to_u32() >= pg_sys::FirstNormalObjectId
+        unsafe extern "C-unwind" fn apply(function: pg_sys::Oid, context: *mut c_void) -> bool {
+            // SAFETY: the context is the closure of `has_function`.
+            unsafe { (*context.cast::<Test>())(function) }
         }
-        // SAFETY: the node is valid, and the callback needs no context.
-        self.has_node(|found| unsafe {
-            pg_sys::check_functions_in_node(found.as_ptr(), Some(is_user_defined), null_mut())
-        })
+        let mut test: Test = &mut test;
+        let context = (&raw mut test).cast();
+        // SAFETY: the node is valid, and the context is what `apply` expects.
+        self.has_node(|found| unsafe { pg_sys::check_functions_in_node(found.as_ptr(), Some(apply), context) })
+    }
+
+    fn has_user_defined_functions(self) -> bool {
+        self.has_function(|function| function.to_u32() >= pg_sys::FirstNormalObjectId)
     }
 
     /// Whether an expression refers to a column of its own query level. Subqueries must have been planned.

@@ -60,6 +60,10 @@ accessors! {
         args: List<'a>,
     }
 
+    CoerceToDomain {
+        resulttype: Oid,
+    }
+
     CoerceViaIO {
         arg: Tree<'a>,
         resulttype: Oid,
