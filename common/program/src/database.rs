@@ -22,6 +22,8 @@ const SESSION_SETTINGS: &str = "SET default_transaction_isolation = 'read commit
 /// The hint for missing privileges.
 const PRIVILEGES_HINT: &str = "as a superuser, run SELECT coldfront.grant_maintenance('role') for this program's role; \
                       if the table's owner lacks the privilege, coldfront.check() prints the GRANT";
+/// No GRANT helps with this error, although it has the same SQLSTATE.
+const RESTRICTED_HINT: &str = "a function or a trigger of the table does something that its maintenance does not allow";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 const LOCK_HINT: &str = "another transaction is holding a lock: look for transactions that are idle in pg_stat_activity or listed in \
                       pg_prepared_xacts";
@@ -124,6 +126,7 @@ pub fn describe(error: &sqlx::Error) -> String {
     let mut text = server.message().to_owned();
     if let Some(postgres) = server.try_downcast_ref::<sqlx::postgres::PgDatabaseError>() {
         let default_hint = match postgres.code() {
+            INSUFFICIENT_PRIVILEGE if text.contains("security-restricted operation") => Some(RESTRICTED_HINT),
             INSUFFICIENT_PRIVILEGE => Some(PRIVILEGES_HINT),
             LOCK_NOT_AVAILABLE => Some(LOCK_HINT),
             _ => None,
