@@ -15,7 +15,7 @@ import pytest
 from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
-from probe import describe, fails
+from probe import Running, describe, fails, waits_for
 from stack import PG_HOME
 
 pytestmark = pytest.mark.coldfront
@@ -456,6 +456,8 @@ OUTSIDE = {
     "ALTER TABLE {0}.t SET (fillfactor = 50)": "run ALTER TABLE outside the gate",
     "ANALYZE {0}.t": "run ANALYZE outside the gate",
     "PERFORM public.canary()": "call canary()",
+    "PERFORM {0}.inlined()": "call inlined()",
+    "PERFORM 1::{0}.positive": "check a value of the domain {0}.positive",
 }
 
 
@@ -463,6 +465,7 @@ OUTSIDE = {
 def test_privileged_code_cannot_use_a_user_s_table(site: Site, statement: str) -> None:
     """The table belongs to a superuser, as do those of most tests. A user's function in the same schema is not privileged."""
     with site.connect(None) as db, db.transaction(force_rollback=True):
+        db.execute("CREATE FUNCTION inlined() RETURNS text LANGUAGE sql RETURN current_user; CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
         db.execute(f"""CREATE TABLE t (id int); PREPARE cached AS TABLE {site.schema}.t; CREATE FUNCTION coldfront._outside() RETURNS void LANGUAGE plpgsql
                        SET search_path = pg_catalog, pg_temp AS $$BEGIN {statement.format(site.schema)}; END$$""")
         db.execute("SELECT coldfront._outside(); DROP TABLE IF EXISTS copied; ALTER EXTENSION coldfront ADD FUNCTION coldfront._outside()")
@@ -498,3 +501,83 @@ def test_a_pending_trigger_cannot_change_the_settings_of_retention(site: Site) -
     with site.connect("keeper") as db, db.transaction():
         db.execute("INSERT INTO side VALUES (1)")
         assert db.execute("SELECT coldfront._expire_rows(%s, 't')", [site.schema]).fetchone()[0] > 0
+
+
+def test_a_trigger_that_defers_others_is_not_reported_as_a_missing_grant(site: Site) -> None:
+    site.run("CREATE TABLE t (id int, ts timestamptz, PRIMARY KEY (id, ts))", ROWS, TIER)
+    site.archive()
+    site.run(
+        f"""CREATE TABLE child (id int, ts timestamptz, FOREIGN KEY (id, ts) REFERENCES t ON DELETE CASCADE); INSERT INTO child TABLE t;
+            CREATE TABLE side (id int);
+            CREATE FUNCTION nothing() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+            CREATE CONSTRAINT TRIGGER nothing AFTER INSERT ON side INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION nothing();
+            CREATE FUNCTION defer() RETURNS trigger LANGUAGE plpgsql
+                AS 'BEGIN SET CONSTRAINTS ALL DEFERRED; INSERT INTO {site.schema}.side VALUES (1); RETURN OLD; END';
+            CREATE TRIGGER defer BEFORE DELETE ON child FOR EACH ROW EXECUTE FUNCTION defer()""",
+        "CALL coldfront.tier_table('t', retention_period => now() - '2020-12-10 12:00')",
+    )
+    log = site.archiver.run(f"{site.schema}.t", code=1).stderr
+    assert "a function or a trigger of the table" in log and "GRANT" not in log
+    assert site.run("SELECT count(*) FROM t") == 40
+
+
+def test_an_owner_s_code_in_a_superuser_s_reindex_is_no_superuser_s_client(site: Site) -> None:
+    """The definer stands for any of the extension's that uses the gate."""
+    site.run("CREATE TABLE t (id int)")
+    site.run(
+        f"""CREATE FUNCTION coldfront._definer() RETURNS text LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+                AS $$SELECT coldfront._value_as_owner('{site.schema}.t'::regclass, 'SELECT current_user')$$;
+            ALTER EXTENSION coldfront ADD FUNCTION coldfront._definer()""",
+        user=None,
+    )
+    try:
+        assert site.run("SELECT coldfront._definer()", user=None) == "app"
+        site.run(
+            """CREATE FUNCTION ask(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RAISE LOG 'became %', coldfront._definer(); RETURN id; END$$;
+               CREATE TABLE mine AS SELECT 1 AS id; CREATE INDEX ON mine (ask(id))""",
+            user="other",
+        )
+        site.run("REINDEX TABLE mine", user=None)
+        assert re.findall(r"LOG: +became (\w+)", site.bare.pg.log.read_bytes()[site.log_start :].decode()) == ["pg_use_reserved_connections"] * 2
+    finally:
+        site.run("ALTER EXTENSION coldfront DROP FUNCTION coldfront._definer(); DROP FUNCTION coldfront._definer()", user=None)
+
+
+def test_the_owner_s_code_cannot_undo_set_role(site: Site) -> None:
+    """A superuser's session works as the owner, whose index tries to get back to the login's role."""
+    site.run(
+        """CREATE FUNCTION reset_role() RETURNS int LANGUAGE plpgsql AS $$BEGIN
+               BEGIN PERFORM set_config('role', 'none', true); EXCEPTION WHEN insufficient_privilege THEN NULL; END;
+               RAISE LOG 'continues as %', current_user; RETURN 1; END$$""",
+        f"CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN {site.schema}.reset_role(); END'",
+        "CREATE TABLE t (id int, ts timestamptz, PRIMARY KEY (id, ts))",
+        ROWS,
+        "CREATE INDEX ON t ((id + one()))",
+    )
+    start = site.bare.pg.log.stat().st_size
+    assert "must be owner" in site.fails(f"SET ROLE other; {TIER}", DENIED, user=None)
+    for call in DRY_RUN, TIER, "CALL coldfront.erase_deleted_rows('t')", "CALL coldfront.untier_table('t')":
+        with site.connect(None) as db:
+            db.execute("SET ROLE app")
+            db.execute(call)
+        if call == TIER:
+            site.archive()
+    assert set(re.findall(r"LOG: +continues as (\w+)", site.bare.pg.log.read_bytes()[start:].decode())) == {"app"}
+
+
+@pytest.mark.parametrize("call", [TIER, "CALL coldfront.untier_table('t')"])
+def test_a_call_keeps_its_table_when_another_role_s_takes_the_name(site: Site, call: str) -> None:
+    site.run("CREATE TABLE t (id int, ts timestamptz, PRIMARY KEY (id, ts))", ROWS)
+    if call != TIER:
+        site.run(TIER)
+        site.archive()
+    site.run("CREATE TABLE u (id int, ts timestamptz)", ROWS.replace("INTO t", "INTO u"), user="other")
+    with site.connect(None) as renamer, site.connect() as owner, site.connect(None) as watcher:
+        with renamer.transaction():
+            renamer.execute("ALTER TABLE t RENAME TO moved; ALTER TABLE u RENAME TO t")
+            running = Running(owner, call)
+            waits_for(watcher, running.pid, "Lock")
+        running.works()
+        tiered = watcher.execute("SELECT table_name FROM coldfront.partition_config WHERE schema_name = %s", [site.schema]).fetchall()
+        assert tiered == [("moved",)] * (call == TIER)
+        assert watcher.execute("SELECT (SELECT count(*) FROM t), count(*) FROM moved").fetchone() == (40, 40)

@@ -59,7 +59,11 @@ fn schema_of(function: Oid) -> Option<Oid> {
 }
 
 /// Returns the user who has called the first of the extension's functions below this depth, if there is one.
-pub fn first_caller(depth: usize) -> Option<Oid> {
+///
+/// A `SECURITY DEFINER` function is reported only after the change of user, so its caller is taken from the function around it.
+/// That does not hold in a security-restricted operation, where PostgreSQL may have become a table's owner since, as in a
+/// superuser's REINDEX. The result is then `unknown`.
+pub fn first_caller(depth: usize, unknown: Oid) -> Option<Oid> {
     let schemas =
         [c"coldfront", c"coldfront_archive"].map(|name| (depth > 0).then(|| catalog::schema_oid(name)).flatten());
     // SAFETY: the function only reads process-local state.
@@ -67,7 +71,8 @@ pub fn first_caller(depth: usize) -> Option<Oid> {
     for call in (0..depth).map_while(at) {
         let describe = |function: &pg_sys::FormData_pg_proc| (function.pronamespace, function.prosecdef);
         match syscache::read(call.function, describe).filter(|(schema, _)| schemas.contains(&Some(*schema))) {
-            Some((_, is_definer)) => return Some(if is_definer { caller } else { call.user }),
+            Some((_, false)) => return Some(call.user),
+            Some((_, true)) => return Some(if call.is_restricted { unknown } else { caller }),
             None => caller = call.user,
         }
     }

@@ -105,7 +105,7 @@ fn lowered() -> Option<Oid> {
 /// Returns the user on whose behalf the extension is working. An owner's function that uses another table is a client too.
 pub fn client() -> Oid {
     let (user, depth) = STATE.get().outermost.unwrap_or((current_user(), own_code::depth()));
-    lowered().or_else(|| own_code::first_caller(depth)).unwrap_or(user)
+    lowered().or_else(|| own_code::first_caller(depth, UNPRIVILEGED_ROLE)).unwrap_or(user)
 }
 
 /// Notes whether the transaction has altered or dropped an object, which can make it work on the tables of any role.
