@@ -5,9 +5,9 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use coldfront_program::error::ProgramError;
+use coldfront_program::servers::Servers;
 use coldfront_program::settings;
 use sqlx::ConnectOptions;
-use sqlx::postgres::PgConnectOptions;
 
 use crate::cli::{Cli, Command};
 
@@ -17,7 +17,7 @@ const AUTOMATIC_LOCK_WAIT_S: u64 = 60;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
-    pub connection: PgConnectOptions,
+    pub connection: Servers,
     pub jobs: usize,
     pub export_jobs: usize,
     pub lock_wait: Duration,
@@ -40,7 +40,7 @@ impl Cli {
         Ok(Settings {
             is_automatic,
             // Slow statements are normal here, so the driver should not log them.
-            connection: settings::connection(dsn, name)?.disable_statement_logging(),
+            connection: settings::connection(dsn, name)?.map(ConnectOptions::disable_statement_logging),
             jobs: self.jobs.or(file.jobs).map_or(1, NonZeroUsize::get),
             export_jobs: self.export_jobs.or(file.export_jobs).map_or(EXPORT_JOBS, NonZeroUsize::get),
             lock_wait: Duration::from_secs(lock_wait_s.unwrap_or(LOCK_WAIT_S)),

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use coldfront_core::config::CompactorSchedule;
 use coldfront_program::error::ProgramError;
+use coldfront_program::servers::Servers;
 use coldfront_program::settings;
-use sqlx::postgres::PgConnectOptions;
 
 use crate::cli::{Cli, Command};
 
@@ -17,7 +17,7 @@ const LOCK_WAIT_S: u64 = 600;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
-    pub connection: PgConnectOptions,
+    pub connection: Servers,
     pub jobs: usize,
     /// How long to wait for statements that may still read the files to remove.
     pub reader_wait: Duration,

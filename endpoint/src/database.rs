@@ -4,6 +4,7 @@
 
 use coldfront_core::sqlstate;
 use coldfront_program::database::describe;
+use coldfront_program::servers::Servers;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 use sqlx::{ConnectOptions, Connection};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -21,7 +22,7 @@ const INVALID_CATALOG_NAME: &str = "3D000";
 const NOT_IN_PREREQUISITE_STATE: &str = "55000";
 
 pub struct Server {
-    options: PgConnectOptions,
+    servers: Servers,
     free_sessions: Semaphore,
 }
 
@@ -31,14 +32,20 @@ pub struct Session<'a> {
 }
 
 impl Server {
-    pub fn new(options: PgConnectOptions, sessions: u16) -> Self {
-        Self { options: options.disable_statement_logging(), free_sessions: Semaphore::new(sessions.into()) }
+    pub fn new(servers: Servers, sessions: u16) -> Self {
+        Self {
+            servers: servers.map(ConnectOptions::disable_statement_logging),
+            free_sessions: Semaphore::new(sessions.into()),
+        }
     }
 
     pub async fn log_in(&self, login: &Login) -> Result<Session<'_>, Refusal> {
         let permit = self.free_sessions.acquire().await.expect("the semaphore is never closed");
-        let options = self.options.clone().database(&login.database).username(&login.role).password(&login.password);
-        let connection = PgConnection::connect_with(&options).await.map_err(login_failure)?;
+        let connect = |options: PgConnectOptions| async move {
+            let options = options.database(&login.database).username(&login.role).password(&login.password);
+            PgConnection::connect_with(&options).await
+        };
+        let (connection, _) = self.servers.choose(connect).await.map_err(|failed| login_failure(failed.last.1))?;
         let mut session = Session { connection, _permit: permit };
         match session.prepare(&login.database).await {
             Ok(()) => Ok(session),

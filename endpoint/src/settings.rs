@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use coldfront_core::config::{self, ENDPOINT_APPLICATION_NAME};
 use coldfront_program::error::ProgramError;
+use coldfront_program::servers::Servers;
 use coldfront_program::settings;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use sqlx::postgres::PgConnectOptions;
 use tokio_rustls::TlsAcceptor;
 
 use crate::cli::Cli;
@@ -21,7 +21,7 @@ const SESSIONS: u16 = 8;
 const TOKEN_LIFETIME_S: u32 = 3600;
 
 pub struct Settings {
-    pub connection: PgConnectOptions,
+    pub connection: Servers,
     pub listen: SocketAddr,
     pub tls: Option<TlsAcceptor>,
     pub sessions: u16,

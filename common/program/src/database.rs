@@ -6,6 +6,7 @@ use sqlx::postgres::{PgConnectOptions, PgConnection};
 use sqlx::{AssertSqlSafe, Connection};
 
 use crate::error::ProgramError;
+use crate::servers::{Failures, Servers};
 use crate::{keepalive, pooler};
 
 /// How often the server checks that the client is still connected. A statement of a killed program must not keep locks
@@ -30,8 +31,9 @@ const LOCK_HINT: &str = "another transaction is holding a lock: look for transac
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// Opens a session of a database that has the extension, in this program's version.
-pub async fn open(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgConnection, ProgramError> {
-    let mut connection = connect(options, lock_wait).await?;
+pub async fn open(servers: &Servers, lock_wait: Duration) -> Result<PgConnection, ProgramError> {
+    let (mut connection, options) = servers.choose(connect).await.map_err(all_unreachable)?;
+    prepare(&mut connection, lock_wait).await.map_err(|error| unreachable(options, &error))?;
     pooler::refuse(&mut connection, options).await?;
     let installed: Option<String> =
         sqlx::query_scalar("SELECT extversion FROM pg_catalog.pg_extension WHERE extname = 'coldfront'")
@@ -53,20 +55,26 @@ pub async fn open(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgC
     }
 }
 
-/// Opens a session with the lock timeout `lock_wait`. It ends soon after this program exits, even during a statement.
-async fn connect(options: &PgConnectOptions, lock_wait: Duration) -> Result<PgConnection, ProgramError> {
+async fn connect(options: PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
+    let relayed = keepalive::relay(&options).await?;
+    PgConnection::connect_with(&relayed.unwrap_or(options)).await
+}
+
+/// Gives a session the lock timeout `lock_wait`, and lets it end soon after this program exits, even during a statement.
+async fn prepare(connection: &mut PgConnection, lock_wait: Duration) -> Result<(), sqlx::Error> {
     // Zero would disable the timeout.
     let lock_ms = lock_wait.as_millis().clamp(1, i32::MAX as u128);
-    let begin = async {
-        let relayed = keepalive::relay(options).await?;
-        let mut connection = PgConnection::connect_with(relayed.as_ref().unwrap_or(options)).await?;
-        let check = format!(
-            "SET client_connection_check_interval = '{ALIVE_CHECK}'; SET lock_timeout = '{lock_ms}ms'; {SESSION_SETTINGS}"
-        );
-        sqlx::raw_sql(AssertSqlSafe(check)).execute(&mut connection).await?;
-        Ok(connection)
-    };
-    begin.await.map_err(|error| unreachable(options, &error))
+    let check = format!(
+        "SET client_connection_check_interval = '{ALIVE_CHECK}'; SET lock_timeout = '{lock_ms}ms'; {SESSION_SETTINGS}"
+    );
+    sqlx::raw_sql(AssertSqlSafe(check)).execute(connection).await.map(drop)
+}
+
+fn all_unreachable(failures: Failures) -> ProgramError {
+    let earlier =
+        failures.earlier.iter().map(|(options, error)| format!("{} ({}), nor to ", target(options), describe(error)));
+    let (options, error) = &*failures.last;
+    ProgramError::Connect { to: earlier.chain([target(options)]).collect(), why: describe(error) }
 }
 
 fn unreachable(options: &PgConnectOptions, error: &sqlx::Error) -> ProgramError {

@@ -20,6 +20,11 @@ pub enum ProgramError {
     LogFilter(#[from] FilterError),
     #[error("the DSN is not a connection string, such as postgres://me@localhost/app or host=localhost dbname=app")]
     Dsn,
+    #[error(
+        "this program cannot enforce {name}, which the DSN or {variable} asks for: remove it, and authenticate the \
+         server with sslmode=verify-full"
+    )]
+    Protection { name: &'static str, variable: &'static str },
     #[error("metrics_listen {0}")]
     MetricsListen(AddressError),
     #[error("\"{0}\" is not a table name: write schema.table, with double quotes around parts that need them")]
@@ -56,6 +61,7 @@ impl ProgramError {
             Self::Config(_)
             | Self::LogFilter(_)
             | Self::Dsn
+            | Self::Protection { .. }
             | Self::MetricsListen(_)
             | Self::TableName(_)
             | Self::Usage(_) => EXIT_USAGE,

@@ -4,6 +4,7 @@
 //! It is separate from `coldfront-core` because a PostgreSQL backend must not link any of it.
 
 pub mod database;
+mod dsn;
 pub mod error;
 mod keepalive;
 pub mod monitoring;
@@ -13,6 +14,7 @@ pub mod pause;
 mod pooler;
 pub mod progress;
 pub mod schedule;
+pub mod servers;
 pub mod settings;
 pub mod standby;
 pub mod table;

@@ -10,10 +10,10 @@ use coldfront_lake::embedded::catalog::{FileChange, Pointers};
 use coldfront_lake::embedded::file_name;
 use coldfront_program::database;
 use coldfront_program::error::ProgramError;
+use coldfront_program::servers::Servers;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sqlx::PgConnection;
-use sqlx::postgres::PgConnectOptions;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// How long a commit waits for another one to the same table. A backend holds the row at the end of its COMMIT only.
@@ -23,21 +23,21 @@ const DURABLE: &str =
     "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
 
 /// Returns the lake's catalog, which is either embedded or a REST catalog.
-pub fn open(lake: &Lake, options: &PgConnectOptions) -> Result<Catalog, LakeError> {
-    let session = Box::new(CatalogSession { options: options.clone(), session: Mutex::default() });
+pub fn open(lake: &Lake, servers: &Servers) -> Result<Catalog, LakeError> {
+    let session = Box::new(CatalogSession { servers: servers.clone(), session: Mutex::default() });
     if lake.is_embedded() { Catalog::embedded(lake, session) } else { Ok(Catalog::new(lake)?.with_committer(session)) }
 }
 
 /// Accesses the database in a separate session, so that a catalog commit does not wait for the
 /// end of the transaction that prepared it.
 pub(super) struct CatalogSession {
-    options: PgConnectOptions,
+    servers: Servers,
     session: Mutex<Option<PgConnection>>,
 }
 
 impl CatalogSession {
     pub(super) async fn connect(&self) -> Result<PgConnection, ProgramError> {
-        database::open(&self.options, LOCK_WAIT).await
+        database::open(&self.servers, LOCK_WAIT).await
     }
 
     /// Returns the session, opening it if necessary.
