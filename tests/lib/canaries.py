@@ -17,6 +17,19 @@ FUNCTION = """
 DOMAINS = """
     CREATE DOMAIN watched AS int CHECK (VALUE + public.canary() IS DISTINCT FROM -1);
     CREATE DOMAIN ints AS int[]; CREATE DOMAIN nested AS watched[]"""
+# No statement on a heap table calls these casts, and their author need not own the table.
+CASTS = """
+    CREATE TYPE mood AS ENUM ('fine'); CREATE TYPE pair AS (a int, b int);
+    DO $do$DECLARE v record; BEGIN
+        FOR v IN SELECT row_number() OVER () AS n, * FROM (
+            SELECT own, other FROM unnest('{mood,pair}'::text[]) AS own, unnest('{text,json,jsonb}'::text[]) AS other
+            UNION ALL VALUES ('text', 'mood'), ('text', 'pair')) AS c (source, target)
+        LOOP
+            EXECUTE format('CREATE FUNCTION cast_%s(%s) RETURNS %s IMMUTABLE LANGUAGE plpgsql AS %L', v.n, v.source, v.target,
+                           $$BEGIN RAISE LOG 'the canary ran as % in a cast', current_user; RETURN NULL; END$$);
+            EXECUTE format('CREATE CAST (%s AS %s) WITH FUNCTION cast_%s', v.source, v.target, v.n);
+        END LOOP;
+    END$do$"""
 FOLDED = "cardinality('{\"{1}\"}'::ints[]::nested[])"
 
 

@@ -51,6 +51,7 @@ def bare() -> Iterator[Bare]:
     with Bare(SCRATCH / f"gate-{os.getpid()}", **settings) as made:
         with made.connect() as db:
             db.execute(f"CREATE ROLE app LOGIN; CREATE ROLE other LOGIN; GRANT CREATE ON DATABASE {db.info.dbname} TO app; {canaries.FUNCTION}")
+            db.execute("GRANT CREATE ON SCHEMA public TO other; CREATE ROLE boss LOGIN IN ROLE app")
             db.execute("CREATE ROLE keeper LOGIN IN ROLE app; SELECT coldfront.grant_maintenance('keeper')")
         yield made
 
@@ -98,7 +99,7 @@ class Site:
 def site(bare: Bare, tmp_path: Path) -> Iterator[Site]:
     made = Site(bare, tmp_path)
     yield made
-    made.run(f"DROP SCHEMA {made.schema} CASCADE", "DROP OWNED BY other", user=None)
+    made.run(f"DROP SCHEMA {made.schema} CASCADE", "DROP OWNED BY other CASCADE; GRANT CREATE ON SCHEMA public TO other", user=None)
 
 
 def test_the_canary_reports_a_superuser(site: Site) -> None:
@@ -120,11 +121,13 @@ def test_a_dry_run_on_a_temporary_table_gains_nothing(site: Site) -> None:
     )
 
 
-@pytest.mark.parametrize("kind", [kind for kind in TABLES if kind != "view"])
+@pytest.mark.parametrize("kind", TABLES)
 def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> None:
-    is_tiered, count = kind != "iceberg", "SELECT count(*) FROM t"
+    is_tiered, count = kind not in ("iceberg", "view"), "SELECT count(*) FROM t"
     site.run(f"ALTER SYSTEM SET coldfront.first_pass_min_size = {0 if kind == 'first pass' else -1}", "SELECT pg_reload_conf()", user=None)
     site.create(kind)
+    site.run(f"SET search_path = public; {canaries.CASTS}", user="other")
+    site.run("ALTER TABLE t ADD m mood DEFAULT 'fine', ADD p pair DEFAULT '(1,2)'")
     for user in "app", "keeper", None:
         assert site.run("SELECT count(*) FROM coldfront.advise('30 days', '0') WHERE obstacles IS NULL", user=user) == is_tiered
     if is_tiered:
@@ -133,8 +136,12 @@ def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> Non
         site.archive()
     site.run("UPDATE t SET w = 5 WHERE id = 2", *["SELECT coldfront.drain('t')"] * (kind in ("rows", "first pass", "iceberg")))
     site.run("ALTER TABLE t ADD extra watched DEFAULT 1", "ALTER TABLE t RENAME extra TO more", "ALTER TABLE t DROP more")
-    site.run("ALTER DOMAIN watched ADD CHECK (VALUE >= canary())", "CREATE INDEX ON t ((w + canary()))", "ANALYZE t")
-    site.run("ALTER TABLE t NO FORCE ROW LEVEL SECURITY")
+    site.run("ALTER DOMAIN watched ADD CHECK (VALUE >= canary())", "ANALYZE t")
+    if kind != "view":
+        site.run("CREATE INDEX ON t ((w + canary()))", "ALTER TABLE t NO FORCE ROW LEVEL SECURITY")
+    if not is_tiered:
+        rollback = "SELECT coldfront.rollback_table('t', snapshot_id) FROM coldfront.snapshots('t') WHERE is_current"
+        site.run(*["ALTER TABLE t DISABLE ROW LEVEL SECURITY"] * (kind != "view"), rollback)
     for rollup, user in ("mine", "app"), ("theirs", None):
         site.run(f"CALL coldfront.create_rollup('{rollup}', $$SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS n FROM t GROUP BY 1$$)", user=user)
         site.run(f"CALL coldfront.refresh_rollup('{rollup}')", user=user)
@@ -149,8 +156,10 @@ def test_the_whole_life_of_a_table(site: Site, kind: str, tmp_path: Path) -> Non
     site.run("SELECT count(*) FROM coldfront.check('1 min')", "SELECT count(*) FROM coldfront.status", user=None)
     left = site.run(count)
     site.program("pg_dump", "-Fc", f"--schema={site.schema}", f"--file={tmp_path}/dump")
-    site.run(f"DROP SCHEMA {site.schema} CASCADE")
+    site.run("DROP TABLE t", f"DROP SCHEMA {site.schema} CASCADE")
     site.program("pg_restore", f"{tmp_path}/dump")
+    if kind == "view":
+        site.run("ALTER TABLE t SET ACCESS METHOD iceberg")
     site.run("CALL coldfront.untier_table('t')" if is_tiered else "ALTER TABLE t SET ACCESS METHOD heap")
     assert site.run(count) == left
     site.assert_quiet()
@@ -324,6 +333,8 @@ def test_check_prints_the_grant_that_a_pass_lacks(site: Site) -> None:
     assert "coldfront.check() prints the GRANT" in site.archiver.run(f"{site.schema}.t", code=1).stderr
     remedies = "SELECT string_agg(remedy, ' ') FROM coldfront.check() WHERE part = 'privileges'"
     assert site.run(remedies, user=None) == f"GRANT EXECUTE ON FUNCTION {site.schema}.f() TO app;"
+    site.run("GRANT EXECUTE ON FUNCTION f TO boss", user="other")
+    assert site.run("UPDATE t SET w = 2 WHERE id = 1", "SELECT count(*) FROM t", user="boss") == 40
     site.run(site.run(remedies, user=None), user=None)
     site.archive()
     assert site.run(remedies, user=None) is None and site.run("SELECT lake_rows FROM coldfront.table_size('t')") == 30
@@ -581,3 +592,28 @@ def test_a_call_keeps_its_table_when_another_role_s_takes_the_name(site: Site, c
         tiered = watcher.execute("SELECT table_name FROM coldfront.partition_config WHERE schema_name = %s", [site.schema]).fetchall()
         assert tiered == [("moved",)] * (call == TIER)
         assert watcher.execute("SELECT (SELECT count(*) FROM t), count(*) FROM moved").fetchone() == (40, 40)
+
+
+@pytest.mark.parametrize("kind", ["heap", "rows", "iceberg"])
+def test_the_owner_of_a_source_does_not_become_the_owner_of_a_rollup(site: Site, kind: str) -> None:
+    site.run(f"CREATE TABLE t (id int, ts timestamptz) {'USING iceberg' * (kind == 'iceberg')}", ROWS, *[TIER] * (kind == "rows"))
+    for rollup, unit, source in ("daily", "day", "t"), ("monthly", "month", "daily"):
+        query = f"SELECT date_trunc('{unit}', ts, 'UTC') AS ts, {'count(*)' if source == 't' else 'sum(n)'} AS n FROM {source} GROUP BY 1"
+        site.run(f"CALL coldfront.create_rollup('{rollup}', $${query}$$)", user="boss")
+    site.run(
+        """CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RAISE LOG 'folded as %', current_user; RETURN 1; END$$;
+           CREATE INDEX ON t ((id + one()))"""
+    )
+    for rollup, user in itertools.product(["monthly", "daily"], ["boss", None]):
+        site.run("UPDATE t SET id = id + 100")
+        site.run(f"CALL coldfront.refresh_rollup('{rollup}')", user=user)
+    assert set(re.findall(r"LOG: +folded as (\w+)", site.bare.pg.log.read_bytes()[site.log_start :].decode())) == {"app"}
+    assert site.run("SELECT sum(n) FROM monthly", user="boss") == 40
+
+
+def test_an_owner_s_code_cannot_declare_another_role_s_session_a_program(site: Site) -> None:
+    define = "CREATE OR REPLACE FUNCTION f(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN {} RETURN id; END'"
+    site.run(define.format(""), "CREATE TABLE t AS SELECT 1 AS id; CREATE INDEX ON t (f(id))", define.format("PERFORM coldfront._enter_own_session(NULL);"))
+    with site.connect(None) as db:
+        fails(db, "ANALYZE t", DENIED)
+        db.execute("CREATE TABLE mine (id int); TABLE mine")

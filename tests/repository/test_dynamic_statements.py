@@ -16,8 +16,9 @@ LISTED = Path(__file__).with_name("outside_the_gate.txt")
 PATTERNS = {
     ".sql": r"(?<!GRANT )(?<!REVOKE )(?<!')\bEXECUTE\b(?! (?:FUNCTION|PROCEDURE)\b)",
     # The first argument is neither a literal nor a constant.
-    ".rs": r"(?:\bSpi::(?:run|get_)\w*|\bclient\.(?:select|update|open_cursor)|\blatest_value)(?:::<[^(]*>)?\((?!\s*(?:\"|include_str!|[A-Z_]+[,)]))"
-    r"|\bSPI_(?:execute|prepare)\w*\(",
+    ".rs": r"(?:\bSpi::(?:run|get_)\w*|\b(?:client|c)\.(?:select|update|open_cursor)|\blatest_value|\bsql::(?:run|first_row)\w*)"
+    r"(?:::<[^(]*>)?\((?!\s*(?:\"|include_str!|[A-Z_]+[,)]))"
+    r"|\bcall(?:::<[^(]*>)?\(\s*[\w.()]+,\s*&format!|\bSPI_(?:execute|prepare)\w*\(",
 }
 # PostgreSQL's functions that evaluate parts of a table's definition, or of any expression that they are given.
 EVALUATING = (
@@ -56,6 +57,8 @@ def test_rust_needs_the_gate_s_token_to_evaluate_a_definition():
         (".sql", "CREATE TRIGGER t AFTER INSERT ON t EXECUTE FUNCTION f();", "EXECUTE v_statement;"),
         (".rs", "gate::run(&[table], &query, &[], read)", "Spi::get_one::<i64>(&query)"),
         (".rs", 'Spi::run(\n    "SELECT coldfront.drain($1)")', 'Spi::run(\n    &format!("TABLE {name}"))'),
+        (".rs", 'sql::run_privileged("SELECT 1", &[])', 'sql::run_privileged(&format!("TABLE {name}"), &[])'),
+        (".rs", 'call::<()>(table, "SELECT $1", &[])', 'call::<()>(table, &format!("TABLE {name}"), &[])'),
         (".rs", "client.select(DUE_TABLES, None, &[])", "client.select(query, None, &[])"),
     ],
 )

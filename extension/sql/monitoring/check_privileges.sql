@@ -27,8 +27,8 @@ CREATE OR REPLACE FUNCTION coldfront._evaluated_objects(p_table oid) RETURNS TAB
      WHERE adrelid = p_table AND attgenerated <> '';
 $$;
 
--- Lists the functions that maintenance must call as a role that may not execute them. A rollup of an administrator is
--- computed as the owner of its source.
+-- Lists the functions that maintenance must call as a role that may not execute them. A rollup is computed as the
+-- owner of its source, unless only that role is an administrator.
 CREATE OR REPLACE FUNCTION coldfront._missing_grants() RETURNS TABLE (problem text, remedy text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH managed (relation) AS (
@@ -45,8 +45,8 @@ CREATE OR REPLACE FUNCTION coldfront._missing_grants() RETURNS TABLE (problem te
         SELECT relation, c.relowner, o.*
           FROM parts JOIN pg_class AS c ON c.oid = part, coldfront._evaluated_objects(part) AS o
         UNION ALL
-        SELECT v.rollup, CASE WHEN pg_has_role(c.relowner, 'coldfront_admin', 'USAGE') THEN s.relowner
-                              ELSE c.relowner END, r.tableoid, r.oid
+        SELECT v.rollup, CASE WHEN pg_has_role(s.relowner, 'coldfront_admin', 'USAGE') THEN c.relowner
+                              ELSE s.relowner END, r.tableoid, r.oid
           FROM coldfront.rollup_view AS v
           JOIN pg_class AS c ON c.oid = v.rollup
           JOIN pg_class AS s ON s.oid = v.source

@@ -40,6 +40,7 @@ COMMENT ON FUNCTION coldfront.at_snapshot IS
     '("undefined_object")';
 
 -- Raises an error unless the rows of a snapshot satisfy the table's current definition. It runs as the owner.
+-- Values become text through their output functions, because the owner of a type can define its casts.
 CREATE OR REPLACE FUNCTION coldfront._check_past_rows(p_view regclass, p_cold regclass, p_snapshot bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -63,13 +64,15 @@ BEGIN
                    WHERE bound IS NOT NULL
                   UNION ALL
                   SELECT '23514', format('generated column "%s" would not match its expression', name),
-                         format('%I::text IS DISTINCT FROM (%s)::%s::text',
+                         format($q$format('%%L', %I) <> format('%%L', (%s)::%s)$q$,
                                 name, coldfront._column_expression(p_cold, name), type)
                     FROM coldfront._columns(p_cold)
                    WHERE generated
                   UNION ALL
-                  -- Domains and other user-defined types can change too. Their input functions raise the error.
-                  SELECT NULL, NULL, format('num_nulls(%I::text::%s) < 0', name, type)
+                  -- Domains and other user-defined types can change too. The cast of NULL raises the error itself.
+                  SELECT '23514', format('column "%s" would have a value that its type does not accept', name),
+                         format($q$CASE WHEN num_nulls(%1$I) = 1 THEN num_nulls(NULL::%2$s) < 0
+                                        ELSE NOT pg_input_is_valid(format('%%s', %1$I), %2$L) END$q$, name, type)
                     FROM coldfront._columns(p_cold)
                     JOIN pg_attribute ON (attrelid, attname) = (p_cold, name)
                    WHERE atttypid >= 16384 LOOP

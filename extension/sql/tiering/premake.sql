@@ -177,7 +177,10 @@ BEGIN
             -- A built-in type has no expressions. Any other can contain a domain of the table's owner.
             ARRAY[format('%I.%I', v_source[1], v_source[2])::regclass]
                 || ARRAY(SELECT p_root WHERE v_type::regtype::oid >= 16384),
-            format('SELECT DISTINCT v.%1$I::text FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
+            -- The owner of such a type can also define its cast to text.
+            format('SELECT DISTINCT '
+                   || CASE WHEN v_type::regtype::oid < 16384 THEN 'v.%1$I::text' ELSE 'concat(v.%1$I)' END
+                   || ' FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
                    'WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1',
                    p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken)) AS r (value text)
     LOOP

@@ -7,6 +7,7 @@ use pgrx::{
     pg_sys::{Datum, Oid},
 };
 
+use super::registry;
 use crate::{
     error::{Error, OrRaise},
     pg::{
@@ -32,11 +33,14 @@ pub fn first_row<const N: usize>(statement: &str, arguments: &[DatumWithOid]) ->
     .or_raise()
 }
 
-/// Like [`first_row`], for a statement that reads the source of a rollup, as the rollup's owner. An administrator must not plan
-/// the table of an ordinary role, so that role then runs it.
+/// Like [`first_row`], for a statement that reads a rollup or its source, as the rollup's owner. Planning a source evaluates the
+/// expressions of its owner, so the gate lowers the privileges of any other role.
 pub fn read_source<const N: usize>(view: Oid, statement: &str, arguments: &[DatumWithOid]) -> [Option<Datum>; N] {
-    match privilege::is_administrator() {
-        true => config::with_safe_search_path(|| gate::run(&[view], statement, arguments, |rows| rows.first_values())),
+    let source_of = |view: &Oid| registry::entry(|rollup| rollup.view == *view).map(|rollup| rollup.source);
+    let tables: Vec<_> = std::iter::successors(Some(view), source_of).collect();
+    let is_own = |table: &Oid| catalog::owner(*table) == privilege::current_user();
+    match privilege::is_administrator() || !tables.iter().all(is_own) {
+        true => config::with_safe_search_path(|| gate::run(&tables, statement, arguments, |rows| rows.first_values())),
         false => first_row(statement, arguments),
     }
 }

@@ -120,6 +120,11 @@ fn _keep_schema_names_for_session() {
 
 #[pg_extern]
 fn _enter_own_session(program: Option<&str>) {
+    // The code of a table's owner could otherwise make the session of the role that maintains the table unusable.
+    if switch::is_restricted() {
+        let message = "coldfront: cannot declare a program within a security-restricted operation";
+        Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
+    }
     switch::enter_own_session();
     program.into_iter().for_each(programs::declare);
 }

@@ -90,7 +90,8 @@ impl Rows<'_> {
     }
 }
 
-/// Runs a statement on `tables` with a new snapshot. The first of them decides whose statement it is.
+/// Runs a statement on `tables` with a new snapshot. The first of them decides whose statement it is, and the owners of
+/// the others must not gain a privilege from it, even if the text reaches them only through a view.
 pub fn run<T>(tables: &[Oid], text: &str, arguments: &[DatumWithOid], read: impl FnOnce(Rows<'_>) -> T) -> T {
     let types: Vec<_> = arguments.iter().map(DatumWithOid::oid).collect();
     let values = arguments.iter().map(|argument| argument.datum().map(|value| value.sans_lifetime()));
@@ -133,7 +134,7 @@ pub fn run_with_snapshot<T>(
 /// The caller is connected to SPI.
 pub unsafe fn with_plan<T>(tables: &[Oid], text: &str, types: &[Oid], execute: impl FnOnce(SPIPlanPtr) -> T) -> T {
     let caller = switch::current_user();
-    let (owner, text) = (roles::for_relations(caller, tables[0], &[]), node::c_string(text));
+    let (owner, text) = (roles::for_relations(caller, tables[0], tables), node::c_string(text));
     let prepare = || {
         config::with_local(&ANALYSIS, Some(Analysis { text, tables, caller, role: owner }), || {
             let (count, options) = (types.len() as i32, pg_sys::CURSOR_OPT_PARALLEL_OK as i32);
@@ -170,7 +171,7 @@ pub extern "C-unwind" fn after_analysis(statement: Tree<pg_sys::Query>) {
     let Some(analysis) = ANALYSIS.get() else { return };
     // SAFETY: `with_plan` is running, and has borrowed the tables.
     let tables = unsafe { &*analysis.tables };
-    let mut named = Vec::new();
+    let mut named = tables.to_vec();
     statement.for_each_query(|query| {
         for access in query.rteperminfos() {
             named.push(access.relid());
