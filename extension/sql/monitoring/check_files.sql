@@ -86,8 +86,15 @@ BEGIN
                       schema_name, table_name),
                c_restore_again
           FROM coldfront.tiered_views
+         WHERE to_regclass(coldfront._cold_name(foreign_table)) IS NULL
+        UNION ALL
+        SELECT 'error',
+               format('%I.%I is registered, but its view or its table was dropped alone or not restored. To keep it, '
+                      'restore a complete dump. Otherwise, remove what is left.', schema_name, table_name),
+               format('SELECT coldfront.drop_iceberg_table(%L, %L, false);', schema_name, table_name)
+          FROM coldfront.tiered_views
          WHERE to_regclass(format('%I.%I', schema_name, table_name)) IS NULL
-            OR to_regclass(coldfront._cold_name(foreign_table)) IS NULL;
+           AND to_regclass(coldfront._cold_name(foreign_table)) IS NOT NULL;
 END
 $$;
 

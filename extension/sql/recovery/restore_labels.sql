@@ -25,6 +25,42 @@ BEGIN
 END
 $$;
 
+-- Whether only the parts of a table are left, because a session with the settings of a dump has dropped it alone.
+CREATE OR REPLACE FUNCTION coldfront._is_half_dropped(p_entry coldfront.tiered_views) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT real_table IS NULL AND foreign_table IS NOT NULL
+           AND NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(p_entry) AND relkind = 'v')
+      FROM coldfront._table(p_entry);
+$$;
+
+-- Drops the Iceberg table of such a table, unless another database owns it. p_purge is that of _drop_relation.
+CREATE OR REPLACE FUNCTION coldfront._drop_leftover(p coldfront.tiered_views, p_purge boolean) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_purge boolean := p_purge IS TRUE;
+    v_found record;
+BEGIN
+    PERFORM coldfront._claim_iceberg_lock(p.iceberg_table);
+    IF coldfront._drop_keeps_lake_table(p.iceberg_table, v_purge) THEN
+        RETURN;
+    END IF;
+    SELECT * INTO v_found FROM coldfront._identify(p.iceberg_table);
+    PERFORM coldfront._refuse_protected(p.iceberg_table, p.schema_name, p.table_name)
+      WHERE v_purge AND v_found.uuid IS NOT NULL;
+    IF v_found.uuid IS NOT NULL AND NOT (v_purge AND coldfront._lake_is_embedded()) THEN
+        PERFORM coldfront._keep_table(p, v_found.uuid, v_found.token,
+                                      p_purge IS NULL AND NOT (coldfront._table(p)).is_adopted,
+                                      'A restore has dropped it, which keeps no definition.');
+        UPDATE coldfront.kept_table SET stored_as = iceberg_table WHERE table_uuid = v_found.uuid AND v_purge;
+        PERFORM coldfront._note_purge(v_found.uuid) WHERE v_purge;
+    END IF;
+    DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (p.schema_name, p.table_name);
+    DELETE FROM coldfront.tiered_views WHERE iceberg_table = p.iceberg_table;
+    PERFORM coldfront._drop_delta(p.foreign_table, true), coldfront._forget_drains(p.iceberg_table),
+            coldfront._drop_lake_table(p.iceberg_table, v_purge);
+END
+$$;
+
 -- Removes what is left of a table that --clean has dropped. At that time, it was not known whether the dump would refer
 -- to its Iceberg table. That table now expires like any dropped one, if this database owns it and can reach it.
 CREATE OR REPLACE FUNCTION coldfront._forget_cleaned_table(p_schema name, p_table name) RETURNS void
@@ -32,23 +68,13 @@ CREATE OR REPLACE FUNCTION coldfront._forget_cleaned_table(p_schema name, p_tabl
 DECLARE
     v_entry coldfront.tiered_views;
 BEGIN
-    SELECT v.* INTO v_entry FROM coldfront.tiered_views AS v, coldfront._table(v) AS t
-     WHERE (schema_name, table_name) = (p_schema, p_table) AND t.real_table IS NULL AND t.foreign_table IS NOT NULL
-       AND NOT EXISTS (SELECT FROM pg_class WHERE oid = coldfront._view_of(v) AND relkind = 'v');
+    SELECT v.* INTO v_entry FROM coldfront.tiered_views AS v
+     WHERE (schema_name, table_name) = (p_schema, p_table) AND coldfront._is_half_dropped(v);
     IF NOT FOUND THEN
         RETURN;
     END IF;
     BEGIN
-        PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
-        IF NOT coldfront._drop_keeps_lake_table(v_entry.iceberg_table, false) THEN
-            PERFORM coldfront._keep_table(v_entry, uuid, token, NOT (coldfront._table(v_entry)).is_adopted,
-                                          'A restore has replaced it.')
-               FROM coldfront._identify(v_entry.iceberg_table);
-            DELETE FROM coldfront.partition_config WHERE (schema_name, table_name) = (p_schema, p_table);
-            DELETE FROM coldfront.tiered_views WHERE iceberg_table = v_entry.iceberg_table;
-            PERFORM coldfront._drop_delta(v_entry.foreign_table, true), coldfront._forget_drains(v_entry.iceberg_table),
-                    coldfront._drop_lake_table(v_entry.iceberg_table, false);
-        END IF;
+        PERFORM coldfront._drop_leftover(v_entry, NULL);
     EXCEPTION WHEN OTHERS THEN
         RAISE WARNING 'coldfront: could not drop the former Iceberg table % of %.%: %',
             v_entry.iceberg_table, quote_ident(p_schema), quote_ident(p_table), SQLERRM;

@@ -126,6 +126,20 @@ BEGIN
 END
 $$;
 
+-- The parts of a table that was dropped alone still have its name. They may be another role's, so they stay.
+CREATE OR REPLACE FUNCTION coldfront._refuse_leftover(p_schema text, p_table text) RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM coldfront.tiered_views WHERE (schema_name, table_name) = (p_schema, p_table)) THEN
+        RAISE EXCEPTION 'coldfront: the cold rows of a former table %.% are still registered',
+            quote_ident(p_schema), quote_ident(p_table)
+            USING ERRCODE = '42P07',
+                  HINT = format('As an administrator, run SELECT coldfront.drop_iceberg_table(%L, %L, false).',
+                                p_schema, p_table);
+    END IF;
+END
+$$;
+
 -- Gives an existing table a new Iceberg table.
 CREATE OR REPLACE FUNCTION coldfront._bind_table(p_table regclass, p_partition_by text[], p_sort_by text[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -134,6 +148,7 @@ DECLARE
     v_storage record;
 BEGIN
     PERFORM coldfront._check_new_relation(v_name[1], ''), coldfront._check_real_columns(p_table);
+    PERFORM coldfront._refuse_leftover(v_name[1], v_name[2]);
     v_storage := coldfront._create_storage(
         v_name[1], v_name[2],
         jsonb_agg(jsonb_build_object('name', name, 'type', declared, 'collation', "collation") ORDER BY "position"),

@@ -290,6 +290,12 @@ EXCEPTION WHEN dependent_objects_still_exist THEN
 END
 $$;
 
+-- Whether DROP TABLE removes the files itself. The rest of a dump with --clean could still refer to them.
+CREATE OR REPLACE FUNCTION coldfront._purges_at_once() RETURNS boolean
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._recovery_window() = '0' AND NOT coldfront._runs_dump();
+$$;
+
 -- With p_cascade, objects that depend on the relation are dropped too. DROP TABLE passes NULL for p_purge, which keeps
 -- the files for the recovery window. Those of an adopted table may belong to another program, so they do not expire.
 CREATE OR REPLACE FUNCTION coldfront._drop_relation(p_schema text, p_table text, p_purge boolean, p_cascade boolean)
@@ -313,6 +319,11 @@ BEGIN
                   HINT = 'Registered relations are listed in coldfront.tiered_views. '
                          'Use DROP TABLE for an ordinary table.';
     END IF;
+    IF p_purge IS NOT NULL AND coldfront._is_half_dropped(v_entry) THEN
+        PERFORM coldfront._drop_leftover(v_entry, p_purge);
+        PERFORM coldfront._drop_for_restore(coldfront._foreign_table(v_entry.foreign_table));
+        RETURN;
+    END IF;
     PERFORM coldfront._refuse_adopted(v_entry);
     PERFORM coldfront._warn_of_pending_defaults(v_entry) WHERE NOT p_purge;
     IF coldfront._kind(v_entry) = 'by_partitions' THEN
@@ -334,7 +345,7 @@ BEGIN
     PERFORM coldfront._lock_changes(v_entry.iceberg_table, coldfront._wal_table(v_entry.iceberg_table));
     PERFORM coldfront._claim_iceberg_lock(v_entry.iceberg_table);
     v_expires := p_purge IS NULL AND (coldfront._table(v_entry)).is_adopted IS NOT TRUE;
-    v_purge := coalesce(p_purge, v_expires AND coldfront._recovery_window() = '0');
+    v_purge := coalesce(p_purge, v_expires AND coldfront._purges_at_once());
     v_spared := coldfront._drop_keeps_lake_table(v_entry.iceberg_table, p_purge IS NOT FALSE);
     IF NOT p_purge THEN
         v_obstacle := coldfront._keep_undrained_rows(v_entry) WHERE v_spared OR coldfront._loss_of(v_entry) IS NOT NULL;

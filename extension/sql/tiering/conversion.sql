@@ -204,7 +204,7 @@ DECLARE
     v_table        regclass := coldfront._view_of(p_entry);
     v_name         text := format('%I.%I', p_entry.schema_name, p_entry.table_name);
     v_lock_timeout text := current_setting('lock_timeout');
-    v_purge        boolean := coalesce(p_purge, coldfront._recovery_window() = '0');
+    v_purge        boolean := coalesce(p_purge, coldfront._purges_at_once());
     v_spared       boolean;
     v_loss         text;
     v_kept         text;

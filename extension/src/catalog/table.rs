@@ -69,7 +69,9 @@ impl Table {
         };
         let load = || Self::load(part, former.as_ref());
         let table = match catalog::relation_kind(part) {
-            b'v' | b'p' => load(),
+            b'v' => load(),
+            // Any other entry with this name is that of a table that a restore has dropped alone.
+            b'p' => load().filter(|table| table.has_hot_table()),
             kind if is_real_table(part) || (kind == b'f' && catalog::is_cold_schema(part)) => {
                 // A new pair lasts, so it must not come from stale names.
                 former.is_none().then(inval::accept);

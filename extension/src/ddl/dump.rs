@@ -24,9 +24,12 @@ use crate::{
     delta::heap_part,
     error::{Error, OrRaise},
     gucs::dumps::{self, DumpColdRows},
-    pg::{catalog, config, privilege, tree::Tree},
+    pg::{catalog, config, handles::OpenRel, privilege, tree::Tree},
     rollup,
 };
+
+/// The number of indexes that the delta of a real table has.
+const DELTA_INDEXES: usize = 2;
 
 thread_local! {
     /// The foreign tables whose DROP waits for that of their real tables.
@@ -69,7 +72,7 @@ pub fn handle(plan: &mut Plan) -> bool {
     let only_drops = statement.tag() == NodeTag::T_AlterTableStmt
         && only_drops_parts(statement.expect_kind())
         && !alters_view(statement.expect_kind());
-    if (only_drops && drops_inherited_key(statement.expect_kind())) || (!is_restoring() && drops_own_tier(statement)) {
+    if (only_drops && drops_inherited_key(statement.expect_kind())) || drops_tier_of_whole_table(statement) {
         plan.skip();
         return true;
     }
@@ -208,6 +211,10 @@ fn drop_object(plan: &mut Plan) -> bool {
             if drop.remove_type() == OBJECT_TABLE && catalog::relation_kind(relation) == b'v' {
                 return false;
             }
+            let is_named_table = |table: &Table| table.view() == relation;
+            if Table::find_as(relation, b"rp").is_some_and(|table| is_named_table(&table) && !is_taken_apart(&table)) {
+                return false;
+            }
             // A dump that knows the tiers of a table drops them first, so this one predates them.
             if Table::find_as(relation, b"p").is_some_and(|it| it.view() == relation && it.real_table.is_some()) {
                 return false;
@@ -292,17 +299,27 @@ fn warn_of_partial_clean(statement: Tree<pg_sys::ViewStmt>) {
     }
 }
 
-/// Whether `--clean` drops a tier of the user's table. Only an administrator may take a table apart, so for another role
-/// the tier stays until the DROP of the table itself, which follows.
-fn drops_own_tier(statement: Tree) -> bool {
+/// Whether `--clean` drops a tier of the user's table, which has to stay until the DROP of the table itself follows.
+fn drops_tier_of_whole_table(statement: Tree) -> bool {
     let drop = statement.downcast::<pg_sys::DropStmt>();
     let Some(drop) = drop.filter(|drop| drop.remove_type() == pg_sys::ObjectType::OBJECT_TABLE) else {
         return false;
     };
     let Some([name]) = drop.objects().exactly() else { return false };
     let relation = syntax::resolve(name.to_range_var());
-    matches!(tier_roles::role(relation), Some((_, Role::Hot | Role::Cold)))
+    matches!(tier_roles::role(relation), Some((table, Role::Hot | Role::Cold)) if !is_taken_apart(&table))
         && privilege::owns_relation(relation, privilege::current_user())
+}
+
+/// Whether `--clean` is dropping the parts of a table one by one, and may be about to refer to its Iceberg table again.
+/// Any other table is dropped whole, because the session may only have kept the settings of a dump that it ran earlier.
+///
+/// A dump with the parts begins by dropping the indexes of each delta. pg_restore runs nothing but dumps, and can be told
+/// to replace only the table itself.
+fn is_taken_apart(table: &Table) -> bool {
+    let has_indexes = |delta| OpenRel::briefly(delta, pg_sys::AccessShareLock).get().indexes().len() >= DELTA_INDEXES;
+    let is_complete = || table.real_table.is_some() && !is_spared(table.cold()) && table.delta.is_some_and(has_indexes);
+    is_restoring() && (config::is_named_pg_restore() || !is_complete())
 }
 
 /// Whether an ALTER TABLE only drops constraints and defaults, as those of `--clean` do.

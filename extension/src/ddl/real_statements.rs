@@ -329,7 +329,8 @@ fn refuse_partial_restore(copy: Tree<pg_sys::CopyStmt>) {
                 "coldfront: cannot restore {}, because the dump lacks its cold rows",
                 catalog::qualified_name(table)
             ),
-            "Restore a dump of the whole database, or export the table with COPY TO.",
+            "Restore a dump of the whole database, or export the table with COPY TO. If --clean has just dropped the \
+             table, coldfront.dropped_tables lists it.",
         )
         .raise();
     }

@@ -48,21 +48,19 @@ fn hot_for_whole(range: Tree<RangeVar>) -> Option<Tree<RangeVar>> {
 }
 
 pub fn redirect(plan: &mut Plan) {
-    // A dump names each relation of the tree itself.
-    if table::is_loading_dump() || config::is_binary_upgrade() {
+    let statement = plan.utility();
+    if config::is_binary_upgrade() || (table::is_loading_dump() && may_come_from_dump(statement)) {
         return;
     }
-    let statement = plan.utility();
     refuse_cold_branches(statement);
     match statement.tag() {
         Tag::T_CreateStmt => {
             let create = statement.expect_kind::<pg_sys::CreateStmt>();
             let Some(parent) = create.inh_relations().first() else { return };
-            let Some((entry, _)) = role(syntax::resolve(parent)).filter(|_| create.partbound().is_some()) else {
-                return;
-            };
+            let tiered = role(syntax::resolve(parent)).filter(|_| create.partbound().is_some());
+            let Some(hot) = tiered.and_then(|(entry, _)| entry.hot()) else { return };
             let create = plan.edit::<pg_sys::CreateStmt>();
-            let parents = create.builder().list(entry.hot().map(|hot| name_of(create.builder(), hot)));
+            let parents = create.builder().list([name_of(create.builder(), hot)]);
             // SAFETY: the statement is a private copy, in the memory context of the new names.
             unsafe {
                 let create = &mut *create.as_ptr();
@@ -85,6 +83,37 @@ pub fn redirect(plan: &mut Plan) {
             }
         }
         _ => {}
+    }
+}
+
+/// A dump names each relation of the tree itself, so its statements must not be redirected. It has only certain forms, and
+/// the others come from a session that has merely kept its settings.
+fn may_come_from_dump(statement: Tree) -> bool {
+    let is_tier = |relation| matches!(role(relation), Some((_, Role::Hot | Role::Cold)));
+    let is_built = |relation| role(relation).is_some_and(|(table, _)| table.real_table.is_some());
+    match statement.tag() {
+        // A dump attaches each partition with a later statement. It truncates only tables that have no partitions.
+        Tag::T_CreateStmt | Tag::T_RenameStmt | Tag::T_TruncateStmt => false,
+        Tag::T_AlterTableStmt => {
+            let alter = statement.expect_kind::<pg_sys::AlterTableStmt>();
+            let is_dumped = |command: Tree<pg_sys::AlterTableCmd>| match command.subtype() {
+                At::AT_AttachPartition => {
+                    let (parent, child) =
+                        (syntax::resolve(alter.relation()), syntax::resolve(command.partition().name()));
+                    let table_of = |relation| catalog::table_of_index(relation).unwrap_or(relation);
+                    !is_built(table_of(parent)) || is_tier(table_of(child))
+                }
+                // A valid CHECK constraint is part of the dump's CREATE TABLE.
+                At::AT_AddConstraint => {
+                    let constraint = command.def().and_then(Tree::downcast::<pg_sys::Constraint>);
+                    constraint.is_none_or(|it| it.contype() != pg_sys::ConstrType::CONSTR_CHECK || it.skip_validation())
+                }
+                At::AT_AddColumn | At::AT_DropColumn | At::AT_AlterColumnType | At::AT_DetachPartition => false,
+                _ => true,
+            };
+            alter.cmds().iter().all(is_dumped)
+        }
+        _ => true,
     }
 }
 

@@ -41,6 +41,10 @@ pub fn is_dump_session() -> bool {
         && (is_set_to(c"restrict_nonsystem_relation_kind", c"view, foreign-table") || is_named_pg_dump())
 }
 
+pub fn is_named_pg_restore() -> bool {
+    is_set_to(c"application_name", c"pg_restore")
+}
+
 pub fn is_named_pg_dump() -> bool {
     is_set_to(c"application_name", c"pg_dump")
 }

@@ -1,0 +1,132 @@
+"""A session that has run the output of pg_dump keeps its settings. Its later statements work as in any other session."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+from archive import Archiver
+from bare import Bare
+from conftest import SCRATCH
+from probe import fails
+from stack import PG_HOME, REPO
+
+pytestmark = pytest.mark.coldfront
+
+PREAMBLE = "SELECT pg_catalog.set_config('search_path', '', false); SET check_function_bodies = false; SET xmloption = content; SET row_security = off"
+COLUMNS = "id int, ts timestamptz NOT NULL"
+TABLES = {
+    "iceberg": f"CREATE TABLE t ({COLUMNS}) USING iceberg",
+    "rows": f"CREATE TABLE t ({COLUMNS})",
+    "partitions": f"""CREATE TABLE t ({COLUMNS}) PARTITION BY RANGE (ts);
+                      CREATE TABLE t_old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2020-02-01');
+                      CREATE TABLE t_new PARTITION OF t FOR VALUES FROM ('2020-02-01') TO ('2100-01-01')""",
+}
+
+
+@pytest.fixture(scope="module")
+def bare(request: pytest.FixtureRequest) -> Iterator[Bare]:
+    with Bare(SCRATCH / f"dump-settings-{os.getpid()}", **{"coldfront.auto_maintenance": "off"}) as made:
+        with made.connect() as db:
+            db.execute("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app")
+        yield made
+        made.keep = request.session.testsfailed > 0
+
+
+@pytest.fixture
+def db(bare: Bare) -> Iterator[psycopg.Connection]:
+    with bare.connect() as connection:
+        yield connection
+        connection.execute("DROP TABLE IF EXISTS t")
+
+
+def create(bare: Bare, kind: str, directory: Path) -> None:
+    with bare.connect(user="app") as owner:
+        owner.execute(f"{TABLES[kind]}; INSERT INTO t VALUES (1, '2020-01-02')")
+        if kind == "iceberg":
+            owner.execute("SELECT coldfront.drain('t')")
+        else:
+            owner.execute("CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')")
+            Archiver(bare, directory).run("public.t")
+
+
+def after_a_dump(bare: Bare, user: str, **options: str) -> psycopg.Connection:
+    session = bare.connect(user=user, **options)
+    session.execute(PREAMBLE)
+    return session
+
+
+def errors(db: psycopg.Connection) -> list[tuple[str, str]]:
+    return db.execute("SELECT problem, remedy FROM coldfront.check() WHERE severity = 'error'").fetchall()
+
+
+def kept(db: psycopg.Connection) -> int:
+    return db.execute("SELECT count(*) FROM coldfront.dropped_tables WHERE table_name = 't'").fetchone()[0]
+
+
+@pytest.mark.parametrize("user", ["coldfront", "app"])
+@pytest.mark.parametrize("kind", TABLES)
+def test_a_table_is_dropped_whole(bare: Bare, db: psycopg.Connection, kind: str, user: str, tmp_path: Path) -> None:
+    create(bare, kind, tmp_path)
+    before = kept(db)
+    with after_a_dump(bare, user) as session:
+        session.execute("DROP TABLE public.t")
+    assert errors(db) == [] and kept(db) == before + 1
+    if kind == "iceberg":
+        db.execute("SELECT coldfront.undrop_table('public', 't')")
+        assert db.execute("SELECT id FROM t").fetchall() == [(1,)]
+        db.execute("DROP TABLE t")
+    db.execute(TABLES["iceberg"])
+
+
+@pytest.mark.parametrize("user", ["coldfront", "app"])
+def test_partitions_and_constraints_reach_the_right_tier(bare: Bare, db: psycopg.Connection, user: str, tmp_path: Path) -> None:
+    create(bare, "partitions", tmp_path)
+    with after_a_dump(bare, user) as session:
+        session.execute("CREATE TABLE public.t_2100 PARTITION OF public.t FOR VALUES FROM ('2100-01-01') TO ('2101-01-01')")
+        session.execute("ALTER TABLE public.t DETACH PARTITION public.t_2100")
+        session.execute("ALTER TABLE public.t ATTACH PARTITION public.t_2100 FOR VALUES FROM ('2100-01-01') TO ('2101-01-01')")
+        session.execute("INSERT INTO public.t VALUES (2, '2100-06-01')")
+        fails(session, "ALTER TABLE public._t ADD CHECK (id > 1)", "23514")
+    assert db.execute("SELECT id FROM t ORDER BY id").fetchall() == [(1,), (2,)]
+
+
+@pytest.mark.parametrize("purges", [False, True])
+@pytest.mark.parametrize("kind", ["iceberg", "rows"])
+def test_what_an_interrupted_restore_has_left_can_be_removed(bare: Bare, db: psycopg.Connection, kind: str, purges: bool, tmp_path: Path) -> None:
+    create(bare, kind, tmp_path)
+    before = kept(db)
+    with after_a_dump(bare, "coldfront", application_name="pg_restore") as session:
+        session.execute("DROP TABLE public.t")
+    ((_, remedy),) = errors(db)
+    assert remedy[:-1] in fails(db, TABLES["iceberg"], "42P07").diag.message_hint
+    db.execute(f"{TABLES['partitions']}; DROP TABLE t")
+    db.execute(remedy.replace("false", "true") if purges else remedy)
+    assert errors(db) == [] and kept(db) == before + (not purges)
+    db.execute(TABLES["iceberg"])
+
+
+@pytest.mark.parametrize("cold_rows", ["on", "off"])
+@pytest.mark.parametrize("kind", TABLES)
+def test_a_plain_dump_replaces_the_table(bare: Bare, db: psycopg.Connection, kind: str, cold_rows: str, tmp_path: Path) -> None:
+    """Without a recovery window, an ordinary DROP TABLE would remove the files to which the dump refers."""
+    create(bare, kind, tmp_path)
+    dump = [PG_HOME / "bin/pg_dump", "--clean", f"--dbname={db.info.dsn} options=-ccoldfront.dump_cold_rows={cold_rows}", "-f", tmp_path / "dump"]
+    subprocess.run(dump, check=True)
+    restore = [PG_HOME / "bin/psql", "-Xq", "-vON_ERROR_STOP=1", db.info.dsn, "-c", "SET coldfront.recovery_window = 0", "-f", tmp_path / "dump"]
+    subprocess.run(restore, check=True, stdout=subprocess.DEVNULL)
+    assert db.execute("SELECT id FROM t").fetchall() == [(1,)] and errors(db) == []
+
+
+@pytest.mark.parametrize("user", ["superuser", "owner"])
+@pytest.mark.parametrize("mode", ["real", "tiered", "rows"])
+def test_the_twin_scripts_for_ddl(db: psycopg.Connection, mode: str, user: str) -> None:
+    variables = {"TWIN_DSN": "", "PGHOST": db.info.host, "PGPORT": str(db.info.port), "PGUSER": db.info.user, "PGDATABASE": db.info.dbname}
+    command = [sys.executable, REPO / "tests/twin/after_dump.py", mode, user, PREAMBLE]
+    subprocess.run(command, env=os.environ | variables | {"PG_BIN": str(PG_HOME / "bin")}, check=True)
+    assert errors(db) == []
