@@ -25,6 +25,11 @@ struct ColumnOptions {
     n_distinct_inherited: f64,
 }
 
+super::layouts::check_layout!(ColumnOptions {
+    n_distinct: OFFSET_AttributeOpts_n_distinct,
+    n_distinct_inherited: OFFSET_AttributeOpts_n_distinct_inherited,
+});
+
 // The generated bindings lack these functions.
 unsafe extern "C-unwind" {
     fn get_attribute_options(relation: Oid, attribute: i32) -> *mut ColumnOptions;

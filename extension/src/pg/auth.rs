@@ -17,6 +17,11 @@ struct ClientConnectionInfo {
     auth_method: c_int,
 }
 
+super::layouts::check_layout!(ClientConnectionInfo {
+    authn_id: OFFSET_ClientConnectionInfo_authn_id,
+    auth_method: OFFSET_ClientConnectionInfo_auth_method,
+});
+
 unsafe extern "C-unwind" {
     pub static mut ClientAuthentication_hook: Hook;
     static mut MyClientConnectionInfo: ClientConnectionInfo;

@@ -17,6 +17,12 @@ struct Methods {
     put_message: unsafe extern "C-unwind" fn(c_char, *const u8, usize) -> c_int,
 }
 
+super::layouts::check_layout!(Methods {
+    reset: OFFSET_PQcommMethods_comm_reset,
+    flush: OFFSET_PQcommMethods_flush,
+    put_message: OFFSET_PQcommMethods_putmessage,
+});
+
 unsafe extern "C-unwind" {
     static PqCommMethods: *const Methods;
     fn pq_startmsgread();

@@ -427,6 +427,11 @@ struct PortStart {
     application_name: *const libc::c_char,
 }
 
+super::layouts::check_layout!(PortStart {
+    user_name: OFFSET_Port_user_name,
+    application_name: OFFSET_Port_application_name
+});
+
 #[repr(C)]
 struct SockAddr(libc::sockaddr_storage, libc::socklen_t);
 
@@ -543,6 +548,14 @@ pub struct CopyFromStart {
     /// One for each attribute of the relation. Those of dropped attributes are not initialized.
     pub input_functions: *mut pg_sys::FmgrInfo,
 }
+
+super::layouts::check_layout!(CopyFromStart {
+    relation: OFFSET_CopyFromStateData_rel,
+    relation_name: OFFSET_CopyFromStateData_cur_relname,
+    line: OFFSET_CopyFromStateData_cur_lineno,
+    is_hidden: OFFSET_CopyFromStateData_relname_only,
+    input_functions: OFFSET_CopyFromStateData_in_functions,
+});
 
 /// Whether the executor begins a bitmap scan of a table while it starts, instead of when it needs the first row.
 pub const BEGINS_BITMAP_SCANS_AT_START: bool = cfg!(feature = "pg16");

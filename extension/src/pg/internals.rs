@@ -1,5 +1,5 @@
 //! The uses of PostgreSQL's internals that its interfaces do not promise. Real tables need them, and each must be checked
-//! against every new major version.
+//! against every new major version. That includes the structs that are copied from `.c` files, which no build can check.
 
 use std::cell::RefCell;
 
@@ -187,6 +187,20 @@ pub unsafe fn set_partition_bounds(partition: pg_sys::Oid, bounds: *mut pg_sys::
     }
 }
 
+/// `ReorderBufferTXNByIdEnt` in `reorderbuffer.c`.
+#[repr(C)]
+pub struct TransactionEntry {
+    id: pg_sys::TransactionId,
+    pub transaction: *mut pg_sys::ReorderBufferTXN,
+}
+
+/// The struct that `parse_param.c` defines.
+#[repr(C)]
+pub struct VarParamState {
+    pub types: *mut *mut pg_sys::Oid,
+    pub count: *mut i32,
+}
+
 /// `TidExpr` in `nodeTidscan.c`.
 #[repr(C)]
 struct TidExpression {
@@ -217,10 +231,7 @@ pub fn set_current_row(scan: Tree<pg_sys::TidScanState>, at: Option<pg_sys::Item
 /// # Safety
 /// The state is valid.
 pub unsafe fn copy_position(state: pg_sys::CopyFromState) -> *mut super::compat::CopyFromStart {
-    let start = state.cast::<super::compat::CopyFromStart>();
-    // SAFETY: the layout is part of the major version's ABI, and the relation is open.
-    debug_assert!(unsafe { (*start).relation_name == (*(*(*start).relation).rd_rel).relname.data.as_ptr() });
-    start
+    state.cast()
 }
 
 /// Makes the next invalidation discard the cache entry of a relation. PostgreSQL would rebuild it in place if this transaction

@@ -19,6 +19,7 @@ pub mod internals;
 pub mod interrupts;
 pub mod inval;
 pub mod io;
+pub mod layouts;
 pub mod lock_delays;
 pub mod lock_queue;
 pub mod locks;

@@ -15,12 +15,7 @@ use pgrx::{
     pg_sys::{self, ReorderBufferChange},
 };
 
-/// `ReorderBufferTXNByIdEnt` in `reorderbuffer.c`.
-#[repr(C)]
-struct Entry {
-    id: pg_sys::TransactionId,
-    transaction: *mut pg_sys::ReorderBufferTXN,
-}
+use super::internals::TransactionEntry;
 
 /// Whether the last entry of a transaction's list has the layout that this library was compiled for. A minor release could
 /// move its link, for example by a fix of this very fault, and the workaround must then do nothing.
@@ -58,7 +53,9 @@ pub unsafe extern "C-unwind" fn forget_aborted_catalog_rows(context: *mut pg_sys
         for id in children.chain([record.header.xl_xid]) {
             let (transactions, key) = ((*(*context).reorder).by_txn, (&raw const id).cast());
             let entry = pg_sys::hash_search(transactions, key, pg_sys::HASHACTION::HASH_FIND, null_mut());
-            let Some(aborted) = entry.cast::<Entry>().as_ref().map(|entry| entry.transaction) else { continue };
+            let Some(aborted) = entry.cast::<TransactionEntry>().as_ref().map(|entry| entry.transaction) else {
+                continue;
+            };
             let top = (*aborted).toptxn;
             if top.is_null() {
                 continue;

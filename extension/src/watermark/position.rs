@@ -66,6 +66,10 @@ pub fn history(timeline: u32) -> Vec<(u32, u64)> {
         begin: u64,
         end: u64,
     }
+    crate::pg::layouts::check_layout!(Entry {
+        timeline: OFFSET_TimeLineHistoryEntry_tli,
+        end: OFFSET_TimeLineHistoryEntry_end,
+    });
     unsafe extern "C-unwind" {
         fn readTimeLineHistory(timeline: u32) -> *mut pg_sys::List;
     }

@@ -8,14 +8,7 @@ use pgrx::{
 };
 
 use super::operands::{cast, jsonb_type};
-use crate::pg::{node, tree::Tree};
-
-/// The struct that PostgreSQL's `parse_param.c` defines.
-#[repr(C)]
-struct VarParamState {
-    types: *mut *mut Oid,
-    count: *mut i32,
-}
+use crate::pg::{internals::VarParamState, node, tree::Tree};
 
 /// EXPLAIN (GENERIC_PLAN) infers the types of its parameters in local variables. They are gone after the analysis, although
 /// the parser's state still points to them. No client binds those parameters anyway.
