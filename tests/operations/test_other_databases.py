@@ -142,3 +142,12 @@ def test_transaction_timeout_ends_no_worker(bare: Bare) -> None:
             db.execute("ALTER SYSTEM RESET transaction_timeout")
             db.execute("SELECT pg_reload_conf()")
     assert re.findall(r"coldfront \w+\|.*transaction timeout", log_since(bare, start)) == []
+
+
+def test_statements_on_heap_tables_keep_no_lock_on_the_extension_s_tables() -> None:
+    locked = "SELECT relation::regclass::text FROM pg_locks WHERE pid = pg_backend_pid() AND relation::regclass::text LIKE 'coldfront%'"
+    with Bare(SCRATCH / f"heap-statements-{os.getpid()}") as bare, bare.connect() as db:
+        db.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
+        db.execute("CREATE TABLE h (id int); INSERT INTO h VALUES (1); TABLE h; ALTER TABLE h ADD v text; DROP TABLE h")
+        db.execute("ALTER TABLE IF EXISTS h RENAME id TO key")
+        assert db.execute(locked).fetchall() == []

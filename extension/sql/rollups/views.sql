@@ -81,6 +81,9 @@ CREATE OR REPLACE FUNCTION coldfront._on_rollup_drop() RETURNS event_trigger
 DECLARE
     v_rollup coldfront.rollup_view;
 BEGIN
+    IF NOT coldfront._has_own_rows('coldfront.rollup_view') THEN
+        RETURN;
+    END IF;
     FOR v_rollup IN SELECT r.* FROM pg_event_trigger_dropped_objects() AS d
                       JOIN coldfront.rollup_view AS r ON d.object_type = 'view' AND r.rollup = d.objid LOOP
         PERFORM coldfront._keep_schema_names(), coldfront._unregister_rollup(v_rollup.rollup);
@@ -110,7 +113,7 @@ CREATE OR REPLACE FUNCTION coldfront._on_rollup_change() RETURNS event_trigger
 DECLARE
     v record;
 BEGIN
-    IF NOT EXISTS (SELECT FROM coldfront.rollup_view) THEN
+    IF NOT coldfront._has_own_rows('coldfront.rollup_view') THEN
         RETURN;
     END IF;
     PERFORM coldfront._keep_schema_names()

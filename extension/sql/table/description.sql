@@ -7,6 +7,11 @@ CREATE OR REPLACE FUNCTION coldfront._table(
     OUT write_path text, OUT is_adopted boolean, OUT time_column text, OUT cutoff text)
     LANGUAGE c STABLE STRICT COST 100 AS 'MODULE_PATHNAME', 'coldfront_table';
 
+-- Whether one of the extension's tables has a row. Unlike a query, this keeps no lock, so an event trigger can ask it
+-- without any effect on the DDL of other tables.
+CREATE OR REPLACE FUNCTION coldfront._has_own_rows(p_table regclass) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_has_own_rows_wrapper';
+
 -- Returns decoupled, by_rows, by_partitions, read_only or legacy.
 CREATE OR REPLACE FUNCTION coldfront._kind(p_entry coldfront.tiered_views) RETURNS text
     LANGUAGE sql STABLE AS 'SELECT (coldfront._table(p_entry)).kind';

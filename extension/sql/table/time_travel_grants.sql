@@ -80,7 +80,7 @@ DECLARE
     v_dropped oid[] := ARRAY(SELECT objid FROM pg_event_trigger_dropped_objects()
                               WHERE object_type IN ('table', 'view') AND NOT is_temporary);
 BEGIN
-    IF v_dropped <> '{}' THEN
+    IF v_dropped <> '{}' AND coldfront._has_own_rows('coldfront.time_travel_grant') THEN
         DELETE FROM coldfront.time_travel_grant WHERE relation::oid = ANY (v_dropped);
     END IF;
 END

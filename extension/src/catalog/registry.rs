@@ -123,7 +123,7 @@ fn read(registry: pg_sys::Oid) -> Rc<[Rc<Entry>]> {
     SOURCE.set(Some(registry));
     // SAFETY: the scan returns rows of the registry.
     let entry = |row: Tuple<'_>| unsafe { Entry::read(|number| row.column(number)) };
-    KeyScan::begin(opened.get(), None, None, &[]).collect(entry).into_iter().flatten().collect()
+    KeyScan::latest(opened.get(), None, &[], entry).into_iter().flatten().collect()
 }
 
 /// Discards the copy if `relation` is the registry, or the invalid OID that stands for all relations.

@@ -45,7 +45,9 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
         return renamed;
     }
     let (old, new) = (statement.subname().unwrap_or_default(), statement.newname());
-    registry::exists().then(|| Pending::Column { relation: syntax::resolve(statement.relation()), old, new })
+    // With IF EXISTS, the statement succeeds without a relation.
+    let relation = syntax::resolve(statement.relation());
+    (relation != pg_sys::InvalidOid && registry::exists()).then_some(Pending::Column { relation, old, new })
 }
 
 pub fn before_move(statement: Tree<pg_sys::AlterObjectSchemaStmt>) -> Option<Pending> {

@@ -9,8 +9,8 @@ use std::ptr::null_mut;
 use pgrx::pg_sys::{self, Oid};
 
 use super::{
-    handles::{Field, OwnedSlot, Rel, Slot, Snapshot, Tuple},
-    predicate,
+    handles::{Field, OwnedSlot, RegisteredSnapshot, Rel, Slot, Snapshot, Tuple},
+    predicate, xact,
 };
 
 /// The keys of a search are kept on the stack, because a statement may run one for each row.
@@ -112,6 +112,16 @@ impl<'a> KeyScan<'a> {
         let mut scan = Self::begin(table, index, Some(snapshot), keys);
         scan.filter = filter;
         scan
+    }
+
+    /// Reads the latest version of each matching row. PostgreSQL tracks no reads of system catalogs, and this treats the
+    /// extension's tables in the same way, because hooks read them on behalf of any statement.
+    pub fn latest<T>(table: Rel<'a>, index: Option<Oid>, keys: &[Key], read: impl FnMut(Tuple<'_>) -> T) -> Vec<T> {
+        if !xact::is_serializable() || table.oid().to_u32() < pg_sys::FirstNormalObjectId {
+            return KeyScan::begin(table, index, None, keys).collect(read);
+        }
+        let snapshot = RegisteredSnapshot::for_catalog(table.oid());
+        KeyScan::untracked(table, index, snapshot.get(), keys).collect(read)
     }
 
     pub fn next(&mut self) -> Option<Tuple<'_>> {

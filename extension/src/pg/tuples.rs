@@ -3,7 +3,7 @@
 use pgrx::pg_sys::{self, Datum, Oid};
 
 use super::{
-    handles::{OpenRel, Snapshot, TupleHeader},
+    handles::{OpenRel, Snapshot, Tuple, TupleHeader},
     scans::{Key, KeyScan},
     xact,
 };
@@ -80,9 +80,13 @@ pub fn matching_all<T>(
 ) -> Vec<T> {
     let keys: Vec<_> = values.iter().map(|(column, value)| Key::oid(*column, *value)).collect();
     let (opened, index) = (OpenRel::briefly(table, pg_sys::AccessShareLock), (index != Oid::INVALID).then_some(index));
-    KeyScan::begin(opened.get(), index, snapshot, &keys).collect(|tuple| {
+    let read = |tuple: Tuple<'_>| {
         read(&Row { tuple: tuple.as_ptr(), header: tuple.header(), attribute: &|column| tuple.column(column) })
-    })
+    };
+    match snapshot {
+        None => KeyScan::latest(opened.get(), index, &keys, read),
+        snapshot => KeyScan::begin(opened.get(), index, snapshot, &keys).collect(read),
+    }
 }
 
 /// Reads a row of a system cache.

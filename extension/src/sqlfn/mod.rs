@@ -18,6 +18,7 @@ mod heap_part;
 mod history;
 mod indexes;
 mod locks;
+mod own_tables;
 mod owner_calls;
 mod publication;
 mod repair;
