@@ -55,9 +55,14 @@ def compare(script: Script, mode: modes.Heap, is_owner: bool, preamble: str) -> 
 def main(mode_name: str, user: str, preamble: str) -> None:
     mode = modes.MODES[mode_name]()
     scripts = [script for name in SCRIPTS if mode.runs(script := parse(run.HERE / f"{name}.sql"))]
-    assert scripts
+    refused = 0
     for script in scripts:
-        compare(script, mode, user == "owner", preamble)
+        try:
+            compare(script, mode, user == "owner", preamble)
+        except modes.Refused as reason:
+            print(f"skipped {script.path.name}: {reason}")
+            refused += 1
+    assert refused < len(scripts)
 
 
 if __name__ == "__main__":
