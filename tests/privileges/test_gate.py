@@ -617,3 +617,51 @@ def test_an_owner_s_code_cannot_declare_another_role_s_session_a_program(site: S
     with site.connect(None) as db:
         fails(db, "ANALYZE t", DENIED)
         db.execute("CREATE TABLE mine (id int); TABLE mine")
+
+
+SPY = "RETURNS {} IMMUTABLE LANGUAGE plpgsql AS $$BEGIN PERFORM public.canary(); RETURN {}; END$$"
+LATE_CAST = f"CREATE FUNCTION late(mood) {SPY.format('text', 'concat($1)')}; CREATE CAST (mood AS text) WITH FUNCTION late"
+LATECOMERS = {
+    "cast": ("ALTER TABLE t ADD CHECK (m::text <> 'bad')", LATE_CAST),
+    "function": ("CREATE UNIQUE INDEX ON t (id, is_set(id))", f"CREATE FUNCTION is_set(int) {SPY.format('boolean', 'true')}"),
+    "operator": (
+        "CREATE OPERATOR ! (RIGHTARG = anyelement, FUNCTION = is_set); ALTER TABLE t ADD CHECK (! id)",
+        f"CREATE FUNCTION late(int) {SPY.format('boolean', 'true')}; CREATE OPERATOR ! (RIGHTARG = int, FUNCTION = late)",
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", LATECOMERS)
+def test_a_stored_expression_is_not_parsed_again_with_another_role_s_code(site: Site, kind: str) -> None:
+    definition, latecomer = LATECOMERS[kind]
+    rollback = "SELECT coldfront.rollback_table('t', snapshot_id) FROM coldfront.snapshots('t') WHERE is_current"
+    site.run("CREATE TYPE mood AS ENUM ('fine', 'bad')", user="other")
+    site.run(
+        """CREATE FUNCTION is_set(anyelement) RETURNS boolean IMMUTABLE LANGUAGE sql AS 'SELECT $1 IS NOT NULL';
+           CREATE TABLE t (id int, m mood) USING iceberg; INSERT INTO t VALUES (1, 'fine')""",
+        "SELECT coldfront.drain('t')",
+        definition,
+        rollback,
+        user=None,
+    )
+    site.run(latecomer, user="other")
+    assert f"the {kind} " in site.fails(rollback, "55000", user=None)
+    site.run("INSERT INTO t VALUES (2, 'fine')", "SELECT coldfront.drain('t')", user=None)
+    site.assert_quiet()
+
+
+@pytest.mark.parametrize(("source", "key"), [("mood", "text"), ("text", "mood"), ("mood", "mood")])
+def test_list_partitions_are_created_without_another_role_s_casts(site: Site, source: str, key: str) -> None:
+    from_text = f"""CREATE FUNCTION back(text) {SPY.format("mood", "'fine'")}; CREATE CAST (text AS mood) WITH FUNCTION back"""
+    site.run("CREATE TYPE mood AS ENUM ('fine', 'bad')", LATE_CAST, from_text, user="other")
+    site.run(
+        f"""CREATE TABLE source (k {source}); INSERT INTO source VALUES ('fine'), ('bad'), (NULL);
+            CREATE TABLE t (k {key}, ts timestamptz NOT NULL) PARTITION BY LIST (k);
+            CREATE TABLE t_fine PARTITION OF t FOR VALUES IN ('fine') PARTITION BY RANGE (ts);
+            INSERT INTO coldfront.partition_config (schema_name, table_name, period, hot_period, sub_partition_source)
+            VALUES ('{site.schema}', 't', 'monthly', '60 days', '{site.schema}.source.k')""",
+        f"SELECT count(*) FROM coldfront._premake('{site.schema}', 't')",
+        user=None,
+    )
+    assert site.run("SELECT array_agg(inhrelid::regclass::text ORDER BY inhrelid) FROM pg_inherits WHERE inhparent = 't'::regclass") == ["t_fine", "t_bad"]
+    site.assert_quiet()

@@ -67,7 +67,8 @@ GRANT EXECUTE ON FUNCTION coldfront._enter_own_session TO PUBLIC;
 GRANT EXECUTE ON FUNCTION coldfront._row_hash TO PUBLIC;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
 GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index,
-    coldfront._index_statement, coldfront._expression_text, coldfront._expression_at, coldfront._ddl TO PUBLIC;
+    coldfront._index_statement, coldfront._expression_text, coldfront._expression_at, coldfront._ddl,
+    coldfront._require_exact_text, coldfront._require_exact_definition TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

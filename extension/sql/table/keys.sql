@@ -4,6 +4,8 @@
 -- Returns each key column of an index: its text, and an expression that compares as the column does in the index.
 CREATE OR REPLACE FUNCTION coldfront._key_columns(p_index pg_index) RETURNS TABLE (n integer, name text, item text)
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._require_exact_text(p_index.indexprs, p_index.indrelid),
+           coldfront._require_exact_text(p_index.indpred, p_index.indrelid);
     SELECT attnum, name,
            concat('(', coalesce(coldfront._expression_text(p_index.indexprs, p_index.indrelid, expression), name), ')',
                   -- An operator class can belong to another type, such as bpchar_ops for a varchar.

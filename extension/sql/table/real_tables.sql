@@ -237,6 +237,23 @@ CREATE OR REPLACE FUNCTION coldfront._expression_text(p_tree pg_node_tree, p_tab
     SELECT pg_get_expr(coldfront._expression_at(p_tree, p_member, true), p_table);
 $$;
 
+-- Must be called before the text of a stored expression is evaluated. See extension/src/pg/exact_text.rs.
+CREATE OR REPLACE FUNCTION coldfront._require_exact_text(p_tree pg_node_tree, p_table oid) RETURNS boolean
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_require_exact_text_wrapper';
+
+-- The same for all expressions of a table, and for the partition keys above it.
+CREATE OR REPLACE FUNCTION coldfront._require_exact_definition(p_table oid) RETURNS void
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT count(coldfront._require_exact_text(tree, p_table))
+      FROM (SELECT conbin FROM pg_constraint WHERE conrelid = p_table
+            UNION ALL SELECT adbin FROM pg_attrdef WHERE adrelid = p_table
+            UNION ALL SELECT indexprs FROM pg_index WHERE indrelid = p_table
+            UNION ALL SELECT indpred FROM pg_index WHERE indrelid = p_table
+            UNION ALL SELECT stxexprs FROM pg_statistic_ext WHERE stxrelid = p_table
+            UNION ALL SELECT partexprs FROM pg_partitioned_table
+                       WHERE partrelid IN (SELECT relid FROM pg_partition_ancestors(p_table))) AS t (tree);
+$$;
+
 -- Like replace(), but skips the matches that begin inside a quoted name or a literal. The quotes of the replacement
 -- could end that token, and turn the rest of a user's text into SQL.
 CREATE OR REPLACE FUNCTION coldfront._replace_code(p_sql text, p_from text, p_to text) RETURNS text

@@ -49,6 +49,7 @@ DECLARE
     v_rule record;
     v_bad  boolean;
 BEGIN
+    PERFORM coldfront._require_exact_definition(p_cold);
     FOR v_rule IN SELECT '23502' AS state, format('column "%s" would contain null values', name) AS problem,
                          format('%I IS NOT DISTINCT FROM NULL', name) AS violated_by
                     FROM coldfront._columns(p_cold)

@@ -166,23 +166,32 @@ DECLARE
     v_type   text;
     v_value  text;
     v_name   name;
+    v_key    text;
 BEGIN
     -- A value already has a partition if it belongs in any of them.
     SELECT coalesce(string_agg(coldfront._list_values(inhrelid, p_list), ' OR '), 'false') INTO v_taken
       FROM pg_inherits WHERE inhparent = p_root;
     SELECT coldfront._base_type(format_type(atttypid, atttypmod)) INTO v_type
       FROM pg_attribute WHERE attrelid = p_root AND attname = p_list;
+    -- The owner of a type can define its casts, so such a value passes through the output and input functions instead.
+    SELECT format(CASE WHEN greatest(coldfront._base_type(format_type(atttypid, NULL))::regtype::oid,
+                                     v_type::regtype::oid) < 16384
+                       THEN '%1$I::%2$s'
+                       ELSE $q$(SELECT r.k FROM jsonb_to_record(jsonb_build_object('k', concat(s.%1$I))) AS r (k %2$s)
+                                 WHERE num_nulls(s.%1$I) = 0)$q$ END, v_source[3], v_type)
+      INTO v_key
+      FROM (SELECT) AS always LEFT JOIN pg_attribute
+        ON (attrelid, attname) = (format('%I.%I', v_source[1], v_source[2])::regclass, v_source[3]);
     FOR v_value IN
         SELECT * FROM coldfront._read_as_owner(
             -- A built-in type has no expressions. Any other can contain a domain of the table's owner.
             ARRAY[format('%I.%I', v_source[1], v_source[2])::regclass]
                 || ARRAY(SELECT p_root WHERE v_type::regtype::oid >= 16384),
-            -- The owner of such a type can also define its cast to text.
             format('SELECT DISTINCT '
                    || CASE WHEN v_type::regtype::oid < 16384 THEN 'v.%1$I::text' ELSE 'concat(v.%1$I)' END
-                   || ' FROM (SELECT %2$I::%3$s AS %1$I FROM %4$I.%5$I) AS v '
-                   'WHERE v.%1$I IS NOT NULL AND NOT (%6$s) ORDER BY 1',
-                   p_list, v_source[3], v_type, v_source[1], v_source[2], v_taken)) AS r (value text)
+                   || ' FROM (SELECT %2$s AS %1$I FROM %3$I.%4$I AS s) AS v '
+                   'WHERE v.%1$I IS NOT NULL AND NOT (%5$s) ORDER BY 1',
+                   p_list, v_key, v_source[1], v_source[2], v_taken)) AS r (value text)
     LOOP
         v_name := left(p_config.table_name || '_' || v_value, 40);
         IF v_name !~ '^[A-Za-z0-9_]+$' OR to_regclass(format('%I.%I', v_schema, v_name)) IS NOT NULL THEN

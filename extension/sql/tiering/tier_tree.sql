@@ -89,10 +89,13 @@ CREATE OR REPLACE FUNCTION coldfront._split_tiers(p_table regclass) RETURNS void
 DECLARE
     v_entry coldfront.tiered_views := coldfront._entry_of(p_table);
     v_key   record := coldfront._range_key(p_table);
-    v_hot   regclass := coldfront._new_tier(p_table, v_entry.hot_table, 'PARTITION BY ' || pg_get_partkeydef(p_table));
-    v_links pg_inherits[] := coldfront._hide_partitions(p_table);
+    v_hot   regclass;
+    v_links pg_inherits[];
     v_cold  regclass;
 BEGIN
+    PERFORM coldfront._require_exact_definition(p_table);
+    v_hot := coldfront._new_tier(p_table, v_entry.hot_table, 'PARTITION BY ' || pg_get_partkeydef(p_table));
+    v_links := coldfront._hide_partitions(p_table);
     PERFORM coldfront._set_partition_key(p_table, v_key.key_column, NULL);
     PERFORM coldfront._attach_hot_table(p_table, v_hot, coldfront._key_min(v_key.key_type));
     PERFORM coldfront._reparent(v_links, v_hot);
@@ -108,6 +111,8 @@ $$;
 -- PostgreSQL chooses the name if it is NULL.
 CREATE OR REPLACE FUNCTION coldfront._index_statement(p_index oid, p_table text, p_name name) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
+    SELECT coldfront._require_exact_text(indexprs, indrelid), coldfront._require_exact_text(indpred, indrelid)
+      FROM pg_index WHERE indexrelid = p_index;
     SELECT coalesce((SELECT format('ALTER TABLE %s ADD %s %s',
                                    p_table, 'CONSTRAINT ' || quote_ident(p_name), pg_get_constraintdef(oid))
                        FROM pg_constraint
@@ -153,6 +158,7 @@ DECLARE
     v_schema name := (coldfront._entry_of(p_table)).schema_name;
     v_item   record;
 BEGIN
+    PERFORM coldfront._require_exact_definition(p_hot);
     FOR v_item IN
         -- PostgreSQL cannot attach the index of an exclusion constraint.
         SELECT 1 AS step,

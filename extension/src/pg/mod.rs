@@ -9,6 +9,7 @@ pub mod client_copy;
 pub mod collation;
 pub mod compat;
 pub mod config;
+pub mod exact_text;
 pub mod executor;
 pub mod expressions;
 pub mod functions;

@@ -109,6 +109,7 @@ tagged! {
     NestLoopParam: T_NestLoopParam,
     NestLoopState: T_NestLoopState,
     NextValueExpr: T_NextValueExpr,
+    NamedArgExpr: T_NamedArgExpr,
     NullTest: T_NullTest,
     OpExpr: T_OpExpr,
     Param: T_Param,

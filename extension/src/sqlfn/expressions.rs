@@ -1,8 +1,12 @@
 //! Prepares the stored expressions of a table for the queries that ColdFront's SQL builds from them.
 
+use coldfront_core::sqlstate;
 use pgrx::{pg_extern, pg_sys};
 
-use crate::pg::{catalog, named_operators, node, tree::Tree};
+use crate::{
+    error::Error,
+    pg::{catalog, exact_text, named_operators, node, privilege, tree::Tree},
+};
 
 /// Returns a stored expression, or a member of a stored list of them, optionally after [`named_operators::of`]. SQL declares
 /// the argument as a `pg_node_tree`, which only PostgreSQL can make.
@@ -16,6 +20,23 @@ fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<Stri
         let expression = Tree::optional(expression);
         Some(Tree::serialize(if names_operators { expression.map(named_operators::of) } else { expression }))
     }
+}
+
+/// Returns true, or raises an error if the text of a stored expression of `table` would now call other code.
+#[pg_extern]
+fn _require_exact_text(tree: &str, table: pg_sys::Oid) -> bool {
+    // SAFETY: the text is that of a node tree.
+    let stored = unsafe { Tree::optional(pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>()) };
+    if let Some(change) = stored.and_then(|it| privilege::as_bootstrap_superuser(|| exact_text::first_change(it))) {
+        let name = catalog::qualified_name(table);
+        Error::refused(
+            sqlstate::NOT_IN_PREREQUISITE_STATE,
+            format!("coldfront: the {change} in the definition of {name} would now call other code"),
+            "Drop the cast, function or operator that was added later, or define the constraint, index or column again.",
+        )
+        .raise();
+    }
+    true
 }
 
 /// Prints the WHEN condition of a trigger after [`named_operators::of`], or returns NULL if that changes nothing.
