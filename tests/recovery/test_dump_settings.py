@@ -130,3 +130,17 @@ def test_the_twin_scripts_for_ddl(db: psycopg.Connection, mode: str, user: str) 
     command = [sys.executable, REPO / "tests/twin/after_dump.py", mode, user, PREAMBLE]
     subprocess.run(command, env=os.environ | variables | {"PG_BIN": str(PG_HOME / "bin")}, check=True)
     assert errors(db) == []
+
+
+def test_no_ordinary_role_takes_the_name_of_what_a_restore_has_left(bare: Bare, db: psycopg.Connection) -> None:
+    db.execute(f"CREATE SCHEMA s; GRANT CREATE, USAGE ON SCHEMA s TO app; GRANT CREATE ON DATABASE {db.info.dbname} TO app")
+    db.execute("CREATE TABLE s.t USING iceberg AS SELECT 1 AS id")
+    with after_a_dump(bare, "coldfront", application_name="pg_restore") as session:
+        session.execute("DROP TABLE s.t")
+    with bare.connect(user="app") as other:
+        other.execute("CREATE SCHEMA mine; CREATE VIEW mine.t AS SELECT 0 AS id; CREATE VIEW s.v AS SELECT 0 AS id")
+        for statement in "CREATE VIEW s.t AS SELECT 0 AS id", "CREATE TABLE s.t ()", "ALTER VIEW s.v RENAME TO t", "ALTER VIEW mine.t SET SCHEMA s":
+            fails(other, statement, "42P07")
+        db.execute("DROP SCHEMA s CASCADE")
+        db.execute(fails(other, "ALTER SCHEMA mine RENAME TO s", "42P07").diag.message_hint.partition(" run ")[2].rstrip("."))
+        other.execute("ALTER SCHEMA mine RENAME TO s; DROP SCHEMA s CASCADE")

@@ -27,6 +27,7 @@ pub mod identity;
 pub mod indexes;
 mod late_locks;
 mod layout;
+pub mod leftover_names;
 mod like;
 mod mirror;
 pub mod new_tables;

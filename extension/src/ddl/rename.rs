@@ -6,7 +6,7 @@ use pgrx::{Spi, pg_sys};
 
 use super::{
     dependencies::Object,
-    dropped_names, guard, syntax,
+    dropped_names, guard, leftover_names, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
@@ -21,8 +21,8 @@ pub enum Pending {
     Relation { relation: pg_sys::Oid, entry: Table },
     /// The hot table or the cold partition of a tiered table.
     Tier { relation: pg_sys::Oid, entry: Table, role: Role },
-    /// A table that is not registered, but may have a lifecycle.
-    Unregistered { relation: pg_sys::Oid, schema: String, table: String },
+    /// A relation that is not registered.
+    Unregistered { relation: pg_sys::Oid, schema: String, table: String, may_have_lifecycle: bool },
     /// A column of any relation or composite type. Its partitions and typed tables follow, and may have lifecycles.
     Column { relation: pg_sys::Oid, old: String, new: String },
     /// A schema, which may contain registered relations.
@@ -62,11 +62,12 @@ fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
         return Some(Pending::Tier { relation, entry, role });
     }
     let Some(entry) = Table::find(relation) else {
-        if !dropped_names::may_have_lifecycle(relation) {
+        if relation == pg_sys::InvalidOid || !registry::exists() {
             return None;
         }
+        let may_have_lifecycle = dropped_names::may_have_lifecycle(relation);
         let (schema, table) = catalog::schema_and_name(relation);
-        return Some(Pending::Unregistered { relation, schema, table });
+        return Some(Pending::Unregistered { relation, schema, table, may_have_lifecycle });
     };
     if catalog::relation_kind(relation) == b'f' || real_tables::is_base_table(relation) {
         guard::refuse_columns(&entry);
@@ -89,13 +90,20 @@ pub fn propagate(pending: &Pending) {
             (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))
         }
         Pending::Tier { relation, entry, role } => return record_tier(*relation, entry, *role),
-        Pending::Unregistered { relation, schema, table } => {
+        Pending::Unregistered { relation, schema, table, may_have_lifecycle } => {
             let (new_schema, new_table) = catalog::schema_and_name(*relation);
+            if (&new_schema, &new_table) != (schema, table) {
+                leftover_names::renamed_to(&new_schema, Some(&new_table));
+            }
+            if !may_have_lifecycle {
+                return;
+            }
             let names = vec![schema.clone(), table.clone(), new_schema, new_table];
             (include_str!("../../sql/query/lifecycle_rename.sql"), names, None)
         }
         Pending::Column { relation, old, new } => return record_column(*relation, old, new),
         Pending::Schema { old, new } => {
+            leftover_names::renamed_to(new, None);
             let names = vec![old.clone(), new.clone()];
             (include_str!("../../sql/query/registry_rename_schema.sql"), names, Some(new.clone()))
         }

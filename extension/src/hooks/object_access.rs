@@ -5,7 +5,7 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables::may_be_open,
-    ddl::{guard, indexes, real_tables, time_columns, types},
+    ddl::{guard, indexes, leftover_names, real_tables, time_columns, types},
     delta::bulk,
     pg::{gate, switch},
     rollup,
@@ -41,6 +41,10 @@ unsafe extern "C-unwind" fn object_access(
             && may_be_open()
         {
             indexes::relation_created(object, argument.cast::<pg_sys::ObjectAccessPostCreate>().as_ref());
+        }
+        if access == pg_sys::ObjectAccessType::OAT_POST_CREATE && class == pg_sys::RelationRelationId && sub_object == 0
+        {
+            leftover_names::relation_created(object);
         }
         // CASCADE can drop a column of a table that nothing has opened yet.
         if class == pg_sys::RelationRelationId && (sub_object != 0 || may_be_open()) {
