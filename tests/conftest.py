@@ -80,7 +80,7 @@ def stack(request):
     """SeaweedFS and PostgreSQL of this run alone; its directory, with the logs, is kept when a test failed."""
     for left in SCRATCH.glob("*-*"):  # kept by earlier runs for their logs
         pids = [int(part) for part in left.name.split("-") if part.isdigit()]
-        if pids and not psutil.pid_exists(pids[0]):
+        if pids and not psutil.pid_exists(max(pids)):
             shutil.rmtree(left, ignore_errors=True)
     made = Stack(SCRATCH / f"stack-{os.getpid()}", settings={"fsync": "off"})
     fresh_cluster.init(made.pg)

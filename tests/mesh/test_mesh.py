@@ -278,6 +278,7 @@ def test_serial_columns_number_rows_on_each_server(mesh, db, request):
     db[1].execute("CREATE ROLE numbering")
     may_number = "SELECT to_regclass('m.numbered_id_seq') IS NOT NULL AND has_sequence_privilege('numbering', 'm.numbered_id_seq', 'USAGE')"
     wait_until("the sequence to be granted", lambda: db[1].execute(may_number).fetchone()[0])
+    db[2].execute("CREATE ROLE numbering")
     db[0].execute("ALTER TABLE m.numbered OWNER TO numbering")
     owner = "SELECT pg_get_userbyid(relowner) FROM pg_class WHERE oid = to_regclass('m.numbered_id_seq')"
     wait_until("the sequence to change hands", lambda: db[1].execute(owner).fetchone() == ("numbering",))
