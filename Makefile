@@ -60,6 +60,9 @@ unit: deps ## run the unit tests; ONLY= runs those whose names contain this text
 .PHONY: test-assertions
 test-assertions: install ## run a script under Valgrind, and the integration tests on a PostgreSQL with assertions; PART=valgrind|tests TOPIC=
 	@ops/dev/test-assertions.sh "$(PART)" $(TOPIC)
+.PHONY: test-postgres
+test-postgres: install ## run PostgreSQL's own regression, isolation and test_decoding suites; SUITE= WITH=library|extension
+	@archive=$$(ops/dev/postgres-source.sh) && .local/venv/bin/python tests/postgres/postgres_suites.py $$archive $(if $(SUITE),--suite $(SUITE)) $(if $(WITH),--with $(WITH))
 .PHONY: test-long
 test-long: install ## run all integration tests and twin scripts, including those that take too long for CI; TOPIC= selects a folder
 	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(INTEGRATION_TESTS) $$paths
@@ -69,6 +72,9 @@ endif
 .PHONY: test-recovery
 test-recovery: install ## restore a busy server with pg_basebackup, pgBackRest, pg_dump, pg_upgrade and Patroni; ONLY= SEED=
 	@ops/dev/recovery-tools.sh && .local/venv/bin/python tests/torture/tools/with_real_tools.py $(if $(ONLY),--only $(ONLY)) $(if $(SEED),--seed $(SEED))
+.PHONY: torture-life
+torture-life: install ## simulate years in production with overlapping actions of a DBA, and compare with a plain server; SECONDS= SEED= ACTIONS=
+	@.local/venv/bin/python tests/torture/life/torture_life.py --seconds $(or $(SECONDS),1800) $(if $(SEED),--seed $(SEED)) $(if $(ACTIONS),--actions $(ACTIONS))
 .PHONY: torture-power
 torture-power: install ## cut the power of a primary, its standby and an object store, as root; CUTS= SEED= ONLY=servers|store
 	@.local/venv/bin/python tests/torture/power/torture_power.py --cuts $(or $(CUTS),200) $(if $(ONLY),--only $(ONLY)) $(if $(SEED),--seed $(SEED))

@@ -48,10 +48,8 @@ adapt_source() {
 }
 
 build_server() {
-    [ -n "${PG_SOURCE:-}" ] || fetch_debian_source postgresql-18 unstable ||
-        die "could not fetch the source; set PG_SOURCE to a tar archive of PostgreSQL 18"
     mkdir source
-    tar -xf "${PG_SOURCE:-$(echo postgresql-18_*.orig.tar.*z2)}" -C source --strip-components=1 --no-same-owner
+    tar -xf "$("$ROOT/ops/dev/postgres-source.sh")" -C source --strip-components=1 --no-same-owner
     cd source
     adapt_source
     # A prefix with this name has the layout of the installation, in which the server finds its files relative to itself.

@@ -381,6 +381,10 @@ def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
                 second.execute(f"CREATE FUNCTION coldfront.{function}(regclass) RETURNS boolean RETURN false")
             # It also passes this function an argument that the older one finds by itself.
             second.execute("CREATE FUNCTION coldfront._hide_base_table(regclass, regclass) RETURNS void RETURN coldfront._hide_base_table($1)")
+        else:
+            # The older library runs this query, whereas this one leaves the definition until the update.
+            second.execute("""CREATE OR REPLACE FUNCTION coldfront._query_for_role(p_role oid, p_query text) RETURNS text LANGUAGE plpgsql
+                              AS 'DECLARE v_result text; BEGIN EXECUTE p_query INTO v_result; RETURN v_result; END'""")
         wait_for_new_links(first, second)
         replicate_ddl(first, second, "newer")
         # A serial column needs a rewrite, which this library cannot do with the functions of 0.3.0.
