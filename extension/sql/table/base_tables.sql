@@ -181,6 +181,7 @@ BEGIN
     PERFORM coldfront._ddl(p_table, format('ALTER VIEW %s OWNER TO %s', v_name, v_owner));
     PERFORM coldfront._allow_empty_rows(v_name::regclass, p_table), coldfront._unguarded(p_table,
                                                                                          array_to_string(v_ties, '; '));
+    PERFORM coldfront._require_exact_text(adbin, adrelid) FROM pg_attrdef WHERE adrelid = p_table;
     -- INSERT uses the defaults of the base table, but UPDATE … SET c = DEFAULT needs them on the view.
     PERFORM coldfront._on_heap_part(p_table,
                                     format('ALTER VIEW %s ALTER %I %s',

@@ -324,6 +324,7 @@ $$;
 -- Returns the query that names a violated CHECK constraint of the given columns, or NULL if they have none.
 CREATE OR REPLACE FUNCTION coldfront._check_columns(p_table oid, p_columns smallint[]) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3 AS $$
+    SELECT coldfront._require_exact_text(conbin, conrelid) FROM pg_constraint WHERE conrelid = p_table;
     SELECT string_agg(format('SELECT %L::text FROM ONLY %s WHERE NOT (%s)',
                              conname, p_table::regclass, coldfront._expression_text(conbin, conrelid)),
                       ' UNION ALL ' ORDER BY conname)

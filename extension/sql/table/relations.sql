@@ -92,6 +92,7 @@ $$;
 -- that table's name. Literals and identifiers are matched as whole tokens, so that nothing inside them is replaced.
 CREATE OR REPLACE FUNCTION coldfront._check_definition(p_constraint oid, p_for regclass) RETURNS text
     LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._require_exact_text(conbin, conrelid) FROM pg_constraint WHERE oid = p_constraint;
     SELECT string_agg(CASE WHEN t.token[1] LIKE '%.*' THEN quote_ident(c.relname) || '.*' ELSE t.token[1] END, ''
                       ORDER BY t.n)
       FROM pg_class AS c,

@@ -210,6 +210,11 @@ BEGIN
                                  format('ALTER TABLE %s RENAME TO %I',
                                         v_table, coldfront._aside_name(p_entry.schema_name, p_entry.table_name)));
     PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name));
+    PERFORM coldfront._require_exact_text(coalesce(r.ev_action, f.prosqlbody), coalesce(r.ev_class, v_hot))
+       FROM pg_depend AS d
+       LEFT JOIN pg_rewrite AS r ON (r.tableoid, r.oid) = (d.classid, d.objid)
+       LEFT JOIN pg_proc AS f ON (f.tableoid, f.oid) = (d.classid, d.objid)
+      WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = v_hot;
     v_dependents := (SELECT jsonb_agg(d) FROM coldfront._dependents(v_hot) AS d);
     v_statements := ARRAY(SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,
                                         (SELECT '(' || string_agg(quote_ident(attname), ', ') || ')'
