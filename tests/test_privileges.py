@@ -158,6 +158,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
     ).fetchall()
     as_caller = ["_columns(regclass)", "_hot_index(oid,oid,oid)", "_index_statement(oid,text,name)", "_publication_tables(text[])"]
     as_caller += ["_expression_at(pg_node_tree,integer,boolean)", "_expression_text(pg_node_tree,oid,integer)", "_ddl(oid,text)", "_enter_own_session(text)"]
+    as_caller += ["_require_exact_text(pg_node_tree,oid)"]
     watermarks = [
         "_reach_watermark()", "at_least(text)", "head(regclass)", "head_from_catalog(regclass)", "last_watermark()", "served_watermark(regclass)",
         "watermark_covers(text,text)", "table_watermark(regclass)", "at_least(regclass,bigint)", "table_head(regclass)", "served_table_watermark(regclass)",
@@ -168,7 +169,7 @@ def test_what_public_may_run_is_a_short_list(superuser):
         "grant_time_travel(regclass,text)", "revoke_time_travel(regclass,text)", "_set_time_travel(oid,text,boolean)",
         "erase_deleted_rows(regclass,boolean,interval,boolean)", "archive_now(regclass)",
         "cold_snapshot(regclass,text)", "stored_text(anyelement)", "_endpoint_has_catalog()", "_endpoint_tables(text,text)", "_endpoint_load(text,text)",
-        "table_size(regclass)", "_lock_for_rollback(oid)", "_check_past_rows(regclass,regclass,bigint)", "_column_expression(regclass,name)",
+        "table_size(regclass)", "_lock_for_rollback(oid)", "_column_expression(regclass,name)",
     ]  # fmt: skip
     pure = ["_engine_list(anyarray)", "_engine_literal(anyelement)", "_iceberg_async_active()", "_iceberg_storage_type(text)", "_merge_moments(double precision[])", "_merge_comoments(double precision[])"]
     pure += ["_shown_ctid(tid,oid,internal)", "_checked_ctid(anyelement,oid,internal)", "_untagged_ctid(anyelement,oid,internal)"]  # SQL cannot call them.
@@ -497,7 +498,8 @@ def test_a_dump_restored_into_another_database(pg, superuser, tmp_path):
         superuser.execute(f"DROP MATERIALIZED VIEW {left}")
     where = ["-h", "127.0.0.1", "-p", str(postgres.port), "-U", postgres.user]
     dump = postgres.tool("pg_dump", *where, "-n", "p", "-n", "coldfront", "-n", "coldfront_cold", "-e", "coldfront", postgres.dbname).stdout
-    whole = postgres.tool("pg_dump", *where, postgres.dbname).stdout
+    # The tiered tables of other tests would be dumped with their rows, whose restore needs those credentials too.
+    whole = postgres.tool("pg_dump", *where, f"dbname={postgres.dbname} options=-ccoldfront.dump_cold_rows=off").stdout
     for text in (dump, whole):
         assert pg.weed.secret_key not in text and pg.weed.access_key not in text
         assert "CREATE VIEW p.t" in text and 'CREATE FOREIGN TABLE coldfront_cold."p.t"' in text

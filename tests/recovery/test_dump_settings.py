@@ -139,6 +139,9 @@ def test_no_ordinary_role_takes_the_name_of_what_a_restore_has_left(bare: Bare, 
         session.execute("DROP TABLE s.t")
     with bare.connect(user="app") as other:
         other.execute("CREATE SCHEMA mine; CREATE VIEW mine.t AS SELECT 0 AS id; CREATE VIEW s.v AS SELECT 0 AS id")
+        other.execute("CREATE TYPE s.pair AS (id int); CREATE TABLE s.h (id int CONSTRAINT key UNIQUE)")
+        for statement in "ALTER TYPE s.pair RENAME TO t", "ALTER TABLE s.h RENAME CONSTRAINT key TO t":
+            fails(other, statement, "42P07")
         for statement in "CREATE VIEW s.t AS SELECT 0 AS id", "CREATE TABLE s.t ()", "ALTER VIEW s.v RENAME TO t", "ALTER VIEW mine.t SET SCHEMA s":
             fails(other, statement, "42P07")
         db.execute("DROP SCHEMA s CASCADE")

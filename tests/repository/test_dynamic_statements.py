@@ -17,8 +17,8 @@ PATTERNS = {
     ".sql": r"(?<!GRANT )(?<!REVOKE )(?<!')\bEXECUTE\b(?! (?:FUNCTION|PROCEDURE)\b)",
     # The first argument is neither a literal nor a constant.
     ".rs": r"(?:\bSpi::(?:run|get_)\w*|\b(?:client|c)\.(?:select|update|open_cursor)|\blatest_value|\bsql::(?:run|first_row)\w*)"
-    r"(?:::<[^(]*>)?\((?!\s*(?:\"|include_str!|[A-Z_]+[,)]))"
-    r"|\bcall(?:::<[^(]*>)?\(\s*[\w.()]+,\s*&format!|\bSPI_(?:execute|prepare)\w*\(",
+    r"(?:::<.*?>)?\((?!\s*(?:\"|include_str!|[A-Z_]+[,)]))"
+    r"|\bcall(?:::<.*?>)?\(\s*[\w.()]+,\s*&format!|\bSPI_(?:execute|prepare)\w*\(",
 }
 # PostgreSQL's functions that evaluate parts of a table's definition, or of any expression that they are given.
 EVALUATING = (

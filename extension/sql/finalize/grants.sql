@@ -47,8 +47,7 @@ GRANT EXECUTE ON FUNCTION coldfront.last_watermark(), coldfront.watermark_covers
     coldfront.head(regclass), coldfront.head_from_catalog(regclass), coldfront.served_watermark(regclass) TO PUBLIC;
 -- These check the caller's privileges on the table.
 GRANT EXECUTE ON FUNCTION coldfront.snapshots, coldfront.as_of, coldfront.at_snapshot, coldfront.rollback_table,
-    coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table, coldfront._check_past_rows
-    TO PUBLIC;
+    coldfront._table_states, coldfront._lock_for_rollback, coldfront._rollback_table TO PUBLIC;
 GRANT EXECUTE ON ROUTINE coldfront.grant_time_travel, coldfront.revoke_time_travel, coldfront._set_time_travel,
     coldfront.erase_deleted_rows, coldfront.archive_now TO PUBLIC;
 -- These serve only the owner of a table. See table/owner_calls.sql.
@@ -68,7 +67,7 @@ GRANT EXECUTE ON FUNCTION coldfront._row_hash TO PUBLIC;
 -- These run as the owner of a table that is being created or altered. They confer no additional privileges.
 GRANT EXECUTE ON FUNCTION coldfront._columns(regclass), coldfront._column_expression, coldfront._hot_index,
     coldfront._index_statement, coldfront._expression_text, coldfront._expression_at, coldfront._ddl,
-    coldfront._require_exact_text, coldfront._require_exact_definition TO PUBLIC;
+    coldfront._require_exact_text TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION coldfront.grant_app_access(p_role text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

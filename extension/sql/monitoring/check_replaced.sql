@@ -98,7 +98,8 @@ DECLARE
     v_table record;
 BEGIN
     -- A restore, which does not check function bodies, tiers the table with a later statement.
-    IF current_setting('check_function_bodies') = 'off' OR NOT coldfront._has_own_rows('coldfront.former_lifecycle') THEN
+    IF current_setting('check_function_bodies') = 'off'
+       OR NOT coldfront._has_own_rows('coldfront.former_lifecycle') THEN
         RETURN;
     ELSIF NOT EXISTS (SELECT FROM coldfront.former_lifecycle WHERE NOT has_warned) THEN
         RETURN;

@@ -39,7 +39,7 @@ COMMENT ON FUNCTION coldfront.at_snapshot IS
     'Returns the rows of a listed snapshot, as in "at_snapshot(NULL::orders, id)". Any other ID raises 42704 '
     '("undefined_object")';
 
--- Raises an error unless the rows of a snapshot satisfy the table's current definition. It runs as the owner.
+-- Raises an error unless the rows of a snapshot satisfy the table's current definition.
 -- Values become text through their output functions, because the owner of a type can define its casts.
 CREATE OR REPLACE FUNCTION coldfront._check_past_rows(p_view regclass, p_cold regclass, p_snapshot bigint) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -47,7 +47,6 @@ DECLARE
     v_rows text := format('coldfront.at_snapshot(NULL::%s, $1) AS %I', p_view,
                           (SELECT relname FROM pg_class WHERE oid = p_cold));
     v_rule record;
-    v_bad  boolean;
 BEGIN
     PERFORM coldfront._require_exact_definition(p_cold);
     FOR v_rule IN SELECT '23502' AS state, format('column "%s" would contain null values', name) AS problem,
@@ -77,9 +76,8 @@ BEGIN
                     FROM coldfront._columns(p_cold)
                     JOIN pg_attribute ON (attrelid, attname) = (p_cold, name)
                    WHERE atttypid >= 16384 LOOP
-        EXECUTE format('SELECT EXISTS (SELECT FROM %s WHERE %s)', v_rows, v_rule.violated_by) INTO v_bad
-          USING p_snapshot;
-        IF v_bad THEN
+        IF coldfront._as_owner(p_view, format('SELECT WHERE EXISTS (SELECT FROM %s WHERE %s)',
+                                              v_rows, v_rule.violated_by), p_snapshot) > 0 THEN
             RAISE EXCEPTION 'coldfront: cannot roll back % to snapshot % because %', p_view, p_snapshot, v_rule.problem
                 USING ERRCODE = v_rule.state,
                       HINT = 'Change the table''s definition first, or copy the rows from coldfront.at_snapshot().';

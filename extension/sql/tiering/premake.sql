@@ -142,11 +142,17 @@ $$;
 CREATE OR REPLACE FUNCTION coldfront._list_values(p_partition oid, p_column name) RETURNS text
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH siblings AS (SELECT c.oid,
-                             format('(%1$I IN %2$s OR %1$I IS NULL AND %3$s) IS TRUE',
-                                    p_column, substr(b, length('FOR VALUES IN ')),
-                                    (c.relpartbound::text LIKE '%:constisnull true%')::text) AS condition
+                             -- The search path lacks the operator of a type that is not built in, but the function
+                             -- compares as the type does.
+                             format(CASE WHEN coldfront._base_type(format_type(a.atttypid, NULL))::regtype::oid < 16384
+                                         THEN '(%1$I IN (%2$s) OR %1$I IS NULL AND %3$s) IS TRUE'
+                                         ELSE 'array_position(ARRAY[%2$s]::%4$s[], %1$I::%4$s) IS NOT NULL' END,
+                                    p_column, left(substr(b, length('FOR VALUES IN (') + 1), -1),
+                                    (c.relpartbound::text LIKE '%:constisnull true%')::text,
+                                    coldfront._base_type(format_type(a.atttypid, NULL))) AS condition
                         FROM pg_inherits AS own
                         JOIN pg_inherits AS i USING (inhparent)
+                        JOIN pg_attribute AS a ON (a.attrelid, a.attname) = (inhparent, p_column)
                         JOIN pg_class AS c ON c.oid = i.inhrelid,
                              pg_get_expr(c.relpartbound, c.oid) AS b
                        WHERE own.inhrelid = p_partition AND b <> 'DEFAULT')
@@ -189,7 +195,7 @@ BEGIN
                 || ARRAY(SELECT p_root WHERE v_type::regtype::oid >= 16384),
             format('SELECT DISTINCT '
                    || CASE WHEN v_type::regtype::oid < 16384 THEN 'v.%1$I::text' ELSE 'concat(v.%1$I)' END
-                   || ' FROM (SELECT %2$s AS %1$I FROM %3$I.%4$I AS s) AS v '
+                   || ' FROM (SELECT DISTINCT %2$s AS %1$I FROM %3$I.%4$I AS s) AS v '
                    'WHERE v.%1$I IS NOT NULL AND NOT (%5$s) ORDER BY 1',
                    p_list, v_key, v_source[1], v_source[2], v_taken)) AS r (value text)
     LOOP

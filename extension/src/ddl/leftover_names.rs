@@ -11,12 +11,16 @@ use crate::{
     error::Error,
     pg::{
         catalog,
-        handles::OpenRel,
+        handles::Snapshot,
         inval, privilege,
         switch::{self, Switch},
-        xact,
+        syscache, tuples, xact,
     },
 };
+
+const OID: i16 = pg_sys::Anum_pg_class_oid as i16;
+const NAME: i16 = pg_sys::Anum_pg_class_relname as i16;
+const SCHEMA: i16 = pg_sys::Anum_pg_class_relnamespace as i16;
 
 /// The extension itself gives registered names to relations, and so does an administrator's restore.
 fn applies() -> bool {
@@ -26,20 +30,29 @@ fn applies() -> bool {
         && !privilege::is_administrator()
 }
 
-/// Raises an error if a relation that is being created has a registered name.
+/// Raises an error if a relation that is being created or altered is getting a registered name.
 #[pg_guard]
-pub extern "C-unwind" fn relation_created(relation: pg_sys::Oid) {
-    if applies() && registry::exists() {
-        // Only the relation cache has the new relation so far.
-        let Some(class) = OpenRel::without_lock(relation).map(|opened| opened.get().class()) else { return };
-        refuse(&catalog::schema_name(class.relnamespace), Some(&catalog::name(&class.relname)));
+pub extern "C-unwind" fn relation_stored(relation: pg_sys::Oid) {
+    if !applies() || !registry::exists() {
+        return;
+    }
+    // SAFETY: the column has the type `name`, which ends with a zero byte.
+    let name = |row: &tuples::Row| row.get(NAME).map(|name| unsafe { catalog::text(name.cast_mut_ptr()) });
+    let classes = (pg_sys::RelationRelationId, pg_sys::ClassOidIndexId.into());
+    let stored = tuples::matching(classes, (OID, relation), Some(Snapshot::including_own_changes()), |row| {
+        name(row).map(|name| (row.oid(SCHEMA), name))
+    });
+    // The system cache shows the relation as it was before this command.
+    let former = syscache::class(relation).map(|class| (class.relnamespace, catalog::name(&class.relname)));
+    if let Some((schema, name)) = stored.into_iter().flatten().find(|now| Some(now) != former.as_ref()) {
+        refuse(&catalog::schema_name(schema), Some(&name));
     }
 }
 
-/// Raises an error if a relation that had another name now has a registered one. Without `name`, that is a whole schema.
-pub fn renamed_to(schema: &str, name: Option<&str>) {
+/// Raises an error if a schema that had another name now has one under which tables are registered.
+pub fn schema_renamed(schema: &str) {
     if applies() {
-        refuse(schema, name);
+        refuse(schema, None);
     }
 }
 

@@ -21,8 +21,8 @@ pub enum Pending {
     Relation { relation: pg_sys::Oid, entry: Table },
     /// The hot table or the cold partition of a tiered table.
     Tier { relation: pg_sys::Oid, entry: Table, role: Role },
-    /// A relation that is not registered.
-    Unregistered { relation: pg_sys::Oid, schema: String, table: String, may_have_lifecycle: bool },
+    /// A table that is not registered, but may have a lifecycle.
+    Unregistered { relation: pg_sys::Oid, schema: String, table: String },
     /// A column of any relation or composite type. Its partitions and typed tables follow, and may have lifecycles.
     Column { relation: pg_sys::Oid, old: String, new: String },
     /// A schema, which may contain registered relations.
@@ -62,12 +62,11 @@ fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
         return Some(Pending::Tier { relation, entry, role });
     }
     let Some(entry) = Table::find(relation) else {
-        if relation == pg_sys::InvalidOid || !registry::exists() {
+        if !dropped_names::may_have_lifecycle(relation) {
             return None;
         }
-        let may_have_lifecycle = dropped_names::may_have_lifecycle(relation);
         let (schema, table) = catalog::schema_and_name(relation);
-        return Some(Pending::Unregistered { relation, schema, table, may_have_lifecycle });
+        return Some(Pending::Unregistered { relation, schema, table });
     };
     if catalog::relation_kind(relation) == b'f' || real_tables::is_base_table(relation) {
         guard::refuse_columns(&entry);
@@ -90,20 +89,14 @@ pub fn propagate(pending: &Pending) {
             (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))
         }
         Pending::Tier { relation, entry, role } => return record_tier(*relation, entry, *role),
-        Pending::Unregistered { relation, schema, table, may_have_lifecycle } => {
+        Pending::Unregistered { relation, schema, table } => {
             let (new_schema, new_table) = catalog::schema_and_name(*relation);
-            if (&new_schema, &new_table) != (schema, table) {
-                leftover_names::renamed_to(&new_schema, Some(&new_table));
-            }
-            if !may_have_lifecycle {
-                return;
-            }
             let names = vec![schema.clone(), table.clone(), new_schema, new_table];
             (include_str!("../../sql/query/lifecycle_rename.sql"), names, None)
         }
         Pending::Column { relation, old, new } => return record_column(*relation, old, new),
         Pending::Schema { old, new } => {
-            leftover_names::renamed_to(new, None);
+            leftover_names::schema_renamed(new);
             let names = vec![old.clone(), new.clone()];
             (include_str!("../../sql/query/registry_rename_schema.sql"), names, Some(new.clone()))
         }

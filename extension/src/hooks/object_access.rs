@@ -42,9 +42,11 @@ unsafe extern "C-unwind" fn object_access(
         {
             indexes::relation_created(object, argument.cast::<pg_sys::ObjectAccessPostCreate>().as_ref());
         }
-        if access == pg_sys::ObjectAccessType::OAT_POST_CREATE && class == pg_sys::RelationRelationId && sub_object == 0
+        if matches!(access, pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_POST_ALTER)
+            && class == pg_sys::RelationRelationId
+            && sub_object == 0
         {
-            leftover_names::relation_created(object);
+            leftover_names::relation_stored(object);
         }
         // CASCADE can drop a column of a table that nothing has opened yet.
         if class == pg_sys::RelationRelationId && (sub_object != 0 || may_be_open()) {

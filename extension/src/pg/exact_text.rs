@@ -80,11 +80,12 @@ fn function_for(call: Tree<pg_sys::FuncExpr>) -> Oid {
     let named = call.args().iter().filter_map(Tree::downcast::<pg_sys::NamedArgExpr>);
     let (mut function, mut result, mut returns_set) = (Oid::INVALID, Oid::INVALID, false);
     let (mut variadic_count, mut variadic_type, mut declared) = (0, Oid::INVALID, null_mut());
-    // SAFETY: there is a type for each argument, and each pointer is valid. Without the arguments, nothing is evaluated.
+    // SAFETY: there is a type for each argument, and each pointer is valid. The arguments are only inspected, to
+    // tell whether the call is a cast, which leaves the function invalid.
     unsafe {
         pg_sys::func_get_detail(
             name,
-            null_mut(),
+            call.args().as_ptr(),
             node::list(named.map(|argument| (*argument.as_ptr()).name)),
             types.len() as i32,
             types.as_mut_ptr(),

@@ -69,13 +69,10 @@ fn _rollback_table(
         let failed = |cause| format!("coldfront: could not roll back {relation}: {cause}");
         Spi::run_with_args(query, arguments).map_err(|cause| Error::value(sqlstate::INTERNAL, failed(cause))).or_raise()
     };
-    // Constraints are the owner's code.
-    privilege::as_restricted_owner(catalog::owner(view), || {
+    privilege::as_bootstrap_superuser(|| {
         let constrained = Table::real_table_of(entry.cold()).unwrap_or_else(|| entry.cold());
         let arguments = [view.into(), constrained.into(), state.snapshot_id.into()];
         run(include_str!("../../sql/query/check_past_rows.sql"), &arguments);
-    });
-    privilege::as_bootstrap_superuser(|| {
         run(include_str!("../../sql/query/prepare_rollback.sql"), &[entry.iceberg_table.as_str().into()]);
     });
     rollup::writes::note_table(Some(&table));

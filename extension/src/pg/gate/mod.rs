@@ -11,9 +11,14 @@ pub mod key_checks;
 mod names;
 pub mod own_text;
 mod roles;
+mod strangers;
 mod token;
 
-use std::{cell::Cell, ffi::c_char, ptr::null_mut};
+use std::{
+    cell::{Cell, RefCell},
+    ffi::c_char,
+    ptr::null_mut,
+};
 
 use pgrx::{
     Spi,
@@ -35,6 +40,8 @@ use super::{
 struct Analysis {
     text: *const c_char,
     tables: *const [Oid],
+    /// This gets the functions and domains that the parser has chosen.
+    code: *const RefCell<Vec<strangers::Code>>,
     caller: Oid,
     /// The role for the relations that the text names, once they are known.
     role: Oid,
@@ -135,13 +142,18 @@ pub fn run_with_snapshot<T>(
 pub unsafe fn with_plan<T>(tables: &[Oid], text: &str, types: &[Oid], execute: impl FnOnce(SPIPlanPtr) -> T) -> T {
     let caller = switch::current_user();
     let (owner, text) = (roles::for_relations(caller, tables[0], tables), node::c_string(text));
+    let code = RefCell::default();
     let prepare = || {
-        config::with_local(&ANALYSIS, Some(Analysis { text, tables, caller, role: owner }), || {
-            let (count, options) = (types.len() as i32, pg_sys::CURSOR_OPT_PARALLEL_OK as i32);
-            // SAFETY: SPI copies the types, and raises an error for an invalid statement.
-            let plan = unsafe { pg_sys::SPI_prepare_cursor(text, count, types.as_ptr().cast_mut(), options) };
-            (plan, ANALYSIS.get().map_or(owner, |analysis| analysis.role))
-        })
+        config::with_local(
+            &ANALYSIS,
+            Some(Analysis { text, tables, code: &raw const code, caller, role: owner }),
+            || {
+                let (count, options) = (types.len() as i32, pg_sys::CURSOR_OPT_PARALLEL_OK as i32);
+                // SAFETY: SPI copies the types, and raises an error for an invalid statement.
+                let plan = unsafe { pg_sys::SPI_prepare_cursor(text, count, types.as_ptr().cast_mut(), options) };
+                (plan, ANALYSIS.get().map_or(owner, |analysis| analysis.role))
+            },
+        )
     };
     // SAFETY: the text is a C string.
     let (plan, role) = match unsafe { names::are_visible_to(owner, text) } {
@@ -157,6 +169,7 @@ pub unsafe fn with_plan<T>(tables: &[Oid], text: &str, types: &[Oid], execute: i
         sources.iter().for_each(|source| (**source).rewriteRoleId = role);
         (role, sources.first().map_or(text.cast_const(), |source| (**source).query_string))
     };
+    strangers::refuse(&code.take(), role, tables);
     switch::as_restricted_owner(role, || own_text::during(text, || triggers::after_rewriting(|| execute(plan))))
 }
 
@@ -169,8 +182,9 @@ pub fn is_analyzing(text: *const c_char) -> bool {
 #[pg_guard]
 pub extern "C-unwind" fn after_analysis(statement: Tree<pg_sys::Query>) {
     let Some(analysis) = ANALYSIS.get() else { return };
-    // SAFETY: `with_plan` is running, and has borrowed the tables.
-    let tables = unsafe { &*analysis.tables };
+    // SAFETY: `with_plan` is running, and has borrowed both.
+    let (tables, code) = unsafe { (&*analysis.tables, &*analysis.code) };
+    code.borrow_mut().extend(strangers::code_in(statement));
     let mut named = tables.to_vec();
     statement.for_each_query(|query| {
         for access in query.rteperminfos() {

@@ -1,0 +1,82 @@
+//! Keeps the code of an unrelated role out of the gate's statements.
+//!
+//! The parser chooses casts, operators and overloaded functions among all that exist. A role that owns a column's type, or may
+//! create objects in a schema, can therefore add one that the extension's text then calls. A table's owner has only accepted
+//! what the definitions of its tables use.
+
+use coldfront_core::sqlstate;
+use pgrx::{
+    Spi,
+    pg_sys::{self, Oid},
+};
+
+use crate::{
+    error::{Error, OrRaise},
+    pg::{
+        catalog, functions, switch, syscache,
+        tree::{Tree, Walk},
+        types, xact,
+    },
+};
+
+/// A function or a domain, which has code in its constraints.
+#[derive(Clone, Copy)]
+pub(super) struct Code {
+    class: Oid,
+    object: Oid,
+    owner: Oid,
+}
+
+/// Returns the code in an analyzed statement that is not built in.
+pub(super) fn code_in(statement: Tree<pg_sys::Query>) -> Vec<Code> {
+    let (mut found, is_added) = (Vec::new(), |object: Oid| object.to_u32() >= pg_sys::FirstNormalObjectId);
+    statement.has_function(|object| {
+        let owner = is_added(object).then(|| syscache::read(object, |row: &pg_sys::FormData_pg_proc| row.proowner));
+        found.extend(owner.flatten().map(|owner| Code { class: pg_sys::ProcedureRelationId, object, owner }));
+        false
+    });
+    statement.has_node(|node| {
+        if let Some(object) = node.downcast::<pg_sys::CoerceToDomain>().map(|cast| cast.resulttype()) {
+            let owner = syscache::read(object, |row: &pg_sys::FormData_pg_type| row.typowner);
+            found.extend(owner.map(|owner| Code { class: pg_sys::TypeRelationId, object, owner }));
+        }
+        false
+    });
+    found
+}
+
+/// Raises an error if the owner of any of this code would gain the privileges of `role`, although no definition of the owners of
+/// `tables` uses it. The statement has not been planned yet, so nothing has run.
+pub(super) fn refuse(code: &[Code], role: Oid, tables: &[Oid]) {
+    let gains = |it: &&Code| {
+        role != switch::UNPRIVILEGED_ROLE
+            && !switch::has_privileges_of(it.owner, role)
+            && !switch::is_administrator_role(it.owner)
+    };
+    let Some(stray) = code.iter().filter(gains).find(|it| !is_used(**it, tables)) else { return };
+    let name = match stray.class {
+        pg_sys::ProcedureRelationId => format!("function {}", functions::signature(stray.object)),
+        _ => format!("domain {}", types::name(stray.object)),
+    };
+    let table = catalog::qualified_name(tables[0]);
+    Error::refused(
+        sqlstate::NOT_IN_PREREQUISITE_STATE,
+        format!(
+            "coldfront: the work on {table} would run the {name} of another role, which its definition does not use"
+        ),
+        "Drop it, or the cast or operator that calls it, or give it to the owner of the table.",
+    )
+    .raise();
+}
+
+fn is_used(code: Code, tables: &[Oid]) -> bool {
+    let arguments = [code.class.into(), code.object.into(), tables.to_vec().into()];
+    let query = || Spi::connect(|client| Ok(!client.select(IS_USED, None, &arguments)?.is_empty()));
+    let ask = || switch::as_bootstrap_superuser(query);
+    let failed = |cause: pgrx::spi::Error| {
+        Error::value(sqlstate::INTERNAL, format!("coldfront: could not read dependencies: {cause}"))
+    };
+    if xact::has_active_snapshot() { ask() } else { xact::with_snapshot(ask) }.map_err(failed).or_raise()
+}
+
+const IS_USED: &str = include_str!("../../../sql/query/code_is_used.sql");
