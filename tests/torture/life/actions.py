@@ -1,0 +1,209 @@
+"""What a DBA does to a production site, and what happens to it. Each action may run beside any other."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import journal
+import probe
+import psutil
+import recovery
+from installation import OWNER, Installation
+from life_tables import RETENTION_DAYS, STEP_DAYS_MAX, TABLES, Table
+from stack import Postgres
+
+ROLLUP = "SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS n, sum(amount) AS total FROM {} GROUP BY 1"
+TIERED = [table for table in TABLES if table.tiering]
+# Another action has changed the table first, or is still working on it.
+OVERTAKEN = {"55000", "55006", "42809", "P0002"}
+
+
+@dataclass
+class Backup:
+    server: Postgres
+    offset_s: int
+
+
+@dataclass
+class Scene:
+    """What the actions of one round share, and what they leave to be checked after it."""
+
+    site: Installation
+    backups: list[Backup]
+    acknowledged: list = field(default_factory=list)
+    dumps: list[Path] = field(default_factory=list)
+    copies: list[str] = field(default_factory=list)
+    wants_recovery: bool = False
+
+
+@dataclass(frozen=True)
+class Action:
+    name: str
+    run: Callable[[Scene, random.Random, Table], None]
+    tables: list[Table]
+    # The errors that the manual allows, beyond those after which any transaction is retried.
+    errors: set[str]
+    # It makes the statements of others fail.
+    disrupts: bool
+    weight: int
+
+
+ACTIONS: dict[str, Action] = {}
+
+
+def action(tables: list[Table] = TABLES, errors: set[str] = frozenset(), disrupts: bool = False, weight: int = 2) -> Callable:
+    def register(run: Callable) -> Callable:
+        ACTIONS[run.__name__] = Action(run.__name__, run, tables, set(errors), disrupts, weight)
+        return run
+
+    return register
+
+
+def as_owner(scene: Scene, *statements: str) -> None:
+    with scene.site.as_owner() as db:
+        for statement in statements:
+            db.execute(statement)
+
+
+def in_journal(scene: Scene, table: Table, statement: str) -> None:
+    with scene.site.as_owner() as db:
+        scene.acknowledged.append(journal.commit(db, table, [statement]))
+
+
+def tiering_call(table: Table, days: int, more: str = "") -> str:
+    return f"CALL coldfront.tier_table('{table.name}', {table.tiering}, hot_period => '{days} days'{more})"
+
+
+@action(TIERED, OVERTAKEN, weight=5)
+def tiering(scene: Scene, chance: random.Random, table: Table) -> None:
+    """The table may be tiered already, and then gets a new hot period."""
+    method = f"SET coldfront.first_pass_min_size = {chance.choice([0, -1])}"
+    as_owner(scene, method, tiering_call(table, chance.choice([7, 30, 90, 200])), f"CALL coldfront.archive_now('{table.name}')")
+
+
+@action(TIERED, OVERTAKEN)
+def untiering(scene: Scene, _: random.Random, table: Table) -> None:
+    as_owner(scene, f"CALL coldfront.untier_table('{table.name}')")
+
+
+@action([table for table in TABLES if table.expires], OVERTAKEN)
+def retention(scene: Scene, chance: random.Random, table: Table) -> None:
+    period = f", retention_period => '{RETENTION_DAYS + chance.choice([0, 100])} days'"
+    as_owner(scene, tiering_call(table, 30, period), f"CALL coldfront.archive_now('{table.name}')")
+
+
+@action(errors={"55006"}, weight=4)
+def migration(scene: Scene, chance: random.Random, table: Table) -> None:
+    name, column = table.name, f"c{chance.randrange(3)}"
+    choices = [
+        f"ALTER TABLE {name} ADD COLUMN IF NOT EXISTS {column} int",
+        f"ALTER TABLE {name} ADD COLUMN IF NOT EXISTS {column} int DEFAULT {chance.randrange(100)}",
+        f"ALTER TABLE {name} DROP COLUMN IF EXISTS {column}",
+        f"ALTER TABLE {name} ALTER {column} TYPE bigint",
+    ]
+    if not table.is_view:
+        choices += [f"CREATE INDEX IF NOT EXISTS {name}_note ON {name} (note)", f"DROP INDEX IF EXISTS {name}_note"]
+    in_journal(scene, table, f"{chance.choice(choices)} {journal.ANY_RESULT}")
+
+
+@action()
+def backfill(scene: Scene, chance: random.Random, table: Table) -> None:
+    change = chance.choice([f"c{chance.randrange(3)} = id % 7", "note = left(md5(note), 12)"])
+    in_journal(scene, table, f"UPDATE {table.name} SET {change} {journal.ANY_RESULT}")
+
+
+@action(errors=OVERTAKEN | {"42P07", "42P01"})
+def rollup(scene: Scene, chance: random.Random, table: Table) -> None:
+    name = f"{table.name}_daily"
+    with scene.site.as_owner() as db:
+        if db.execute("SELECT to_regclass(%s)", [name]).fetchone() == (None,):
+            db.execute(f"CALL coldfront.create_rollup('{name}', $${ROLLUP.format(table.name)}$$)")
+        db.execute(f"DROP VIEW {name}" if chance.random() < 0.2 else f"CALL coldfront.refresh_rollup('{name}')")
+
+
+@action(errors=OVERTAKEN)
+def erasure(scene: Scene, _: random.Random, table: Table) -> None:
+    as_owner(scene, f"CALL coldfront.erase_deleted_rows('{table.name}')")
+
+
+@action()
+def compaction(scene: Scene, _chance: random.Random, _table: Table) -> None:
+    recovery.run_program(scene.site.pg, "compactor", "run")
+
+
+@action()
+def dump(scene: Scene, chance: random.Random, _: Table) -> None:
+    server = scene.site.pg
+    path = server.dir / f"dump{next(scene.site.numbers)}"
+    address = f"host=127.0.0.1 port={server.port} user={chance.choice([OWNER, server.user])} dbname={server.dbname}"
+    server.tool("pg_dump", "-Fc", "-f", str(path), address)
+    scene.dumps.append(path)
+
+
+@action()
+def backup(scene: Scene, _chance: random.Random, _table: Table) -> None:
+    offset_s = scene.site.clock.offset_s
+    scene.backups.append(Backup(scene.site.base_backup(), offset_s))
+
+
+@action(weight=1)
+def restore(scene: Scene, _chance: random.Random, _table: Table) -> None:
+    """Closes a segment in the middle of the round. The oldest backup is later recovered to the end of what is archived."""
+    with scene.site.connect() as db:
+        db.execute("SELECT pg_switch_wal()")
+    scene.wants_recovery = True
+
+
+@action(errors={"55006", "55000"}, disrupts=True, weight=1)
+def copy(scene: Scene, _chance: random.Random, _table: Table) -> None:
+    """A template must have no sessions."""
+    source, name = scene.site.pg.dbname, f"copy{next(scene.site.numbers)}"
+    with scene.site.connect(dbname="postgres") as db:
+        db.execute(f"ALTER DATABASE {source} ALLOW_CONNECTIONS false")
+        db.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s", [source])
+        try:
+            db.execute(f"CREATE DATABASE {name} TEMPLATE {source}")
+        finally:
+            db.execute(f"ALTER DATABASE {source} ALLOW_CONNECTIONS true")
+    with scene.site.connect(dbname=name) as db:
+        db.execute("SELECT coldfront.make_independent()")
+    scene.copies.append(name)
+
+
+@action(disrupts=True, weight=1)
+def failover(scene: Scene, _chance: random.Random, _table: Table) -> None:
+    scene.site.fail_over()
+
+
+@action(disrupts=True)
+def kill(scene: Scene, chance: random.Random, _: Table) -> None:
+    server, victim = scene.site.pg, chance.choice(["server", "backend", "programs"])
+    postmaster = server.daemon.process()
+    if victim == "server":
+        server.kill()
+    with suppress(psutil.NoSuchProcess):
+        children = postmaster.children(recursive=True) if postmaster and victim != "server" else []
+        for child in children:
+            if child.name().startswith("coldfront-") if victim == "programs" else f"postgres: {OWNER} " in child.cmdline()[0]:
+                child.kill()
+
+
+@action(disrupts=True, weight=1)
+def outage(scene: Scene, chance: random.Random, _: Table) -> None:
+    """The engine is the only way to the default warehouse."""
+    postmaster = scene.site.pg.daemon.process()
+    with suppress(psutil.NoSuchProcess):
+        if engine := postmaster and probe.engine_of(postmaster):
+            engine.suspend()
+            time.sleep(chance.uniform(1, 5))
+            engine.resume()
+
+
+@action(weight=6)
+def weeks(scene: Scene, chance: random.Random, _: Table) -> None:
+    scene.site.clock.step(chance.randint(1, STEP_DAYS_MAX))

@@ -1,0 +1,146 @@
+"""The servers of a production site: a primary, its standby and a WAL archive, with the shipped settings and a stepped clock."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shutil
+import struct
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+import psycopg
+import recovery
+from bare import Bare
+from stack import Postgres, wait_until
+
+OWNER = "app"
+DAY_S = 86400
+# The clock begins in the past and never passes the real time. The kernel dates files by its own clock, and the compactor would
+# otherwise take the files of a running transaction for old orphans.
+LIFE_DAYS_MAX = 4 * 365
+CRASH = r"PANIC:.*|terminated by signal (?:4|6|7|11)\b.*| XX00\d (?:ERROR|FATAL):.*"
+
+
+class Clock:
+    """The wall clock of the servers whose environment has `variables`."""
+
+    def __init__(self, library: Path, file: Path, offset_s: int) -> None:
+        self.library, self.file, self.offset_s = library, file, offset_s
+        self.variables = {"LD_PRELOAD": str(library), "COLDFRONT_CLOCK_FILE": str(file)}
+        file.write_bytes(struct.pack("q", offset_s))
+
+    def now(self) -> datetime:
+        return datetime.fromtimestamp(int(time.time()) + self.offset_s, UTC)
+
+    def step(self, days: int) -> None:
+        self.offset_s = min(0, self.offset_s + days * DAY_S)
+        # The servers have mapped the file, so it must not be truncated.
+        with self.file.open("r+b") as file:
+            file.write(struct.pack("q", self.offset_s))
+
+
+class Installation(Bare):
+    def __init__(self, directory: Path) -> None:
+        archive = directory / "pg/archive"
+        super().__init__(
+            directory,
+            fsync="off",
+            shared_buffers="32MB",
+            wal_level="replica",
+            hot_standby_feedback="on",
+            log_line_prefix="%m [%p] %b %e ",
+            # The standby archives too, because a killed primary leaves some segments unarchived.
+            archive_mode="always",
+            archive_command=f"test -f {archive}/%f || (gzip -1 <%p >{archive}/%f.$$ && mv {archive}/%f.$$ {archive}/%f)",
+            restore_command=f"test -f {archive}/%f && gunzip <{archive}/%f >%p",
+        )
+        self.archive, self.numbers = archive, itertools.count()
+        library = directory / "stepped_clock.so"
+        subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, Path(__file__).parents[2] / "lib/stepped_clock.c"], check=True)
+        self.clock = Clock(library, directory / "clock", -LIFE_DAYS_MAX * DAY_S)
+        self.pg.variables = self.clock.variables
+        self.port, self.standby = self.pg.port, None
+        self.logs = {self.pg.log: 0}
+
+    def __enter__(self) -> Installation:
+        self.archive.mkdir(parents=True)
+        self.archive.chmod(0o777)
+        super().__enter__()
+        with self.connect() as db:
+            db.execute(f"CREATE ROLE {OWNER} LOGIN; GRANT CREATE ON SCHEMA public TO {OWNER}")
+        return self
+
+    def __exit__(self, *failure: object) -> None:
+        if self.standby:
+            self.standby.kill()
+        super().__exit__(*failure)
+
+    def as_owner(self, **options: object) -> psycopg.Connection:
+        return self.connect(user=OWNER, **options)
+
+    def base_backup(self, *options: str) -> Postgres:
+        copy = recovery.base_backup(self, *options)
+        copy.variables = self.clock.variables
+        return copy
+
+    def repair(self) -> None:
+        """Waits for the primary, and gives it a standby that has caught up."""
+        self.pg.start()
+        self.pg.wait_ready()
+        if self.standby is None:
+            self.standby = self.base_backup("-R")
+            self.logs[self.standby.log] = 0
+        self.standby.start()
+        with self.connect() as db:
+            recovery.wait_for_replay(db, self.standby)
+
+    def fail_over(self) -> None:
+        """The standby takes the address of the primary, as behind a proxy."""
+        former, standby, self.standby = self.pg, self.standby, None
+        former.kill()
+        standby.stop()
+        standby.port = self.port
+        standby.start()
+        recovery.promote(standby)
+        self.pg = standby
+        with self.connect() as db:
+            db.execute("ALTER SYSTEM RESET primary_conninfo")
+        shutil.rmtree(former.data)
+
+    @contextmanager
+    def restored(self, backup: Postgres, offset_s: int, target: str) -> Iterator[Postgres]:
+        """Recovers a copy of a backup with a clock of its own. `target` is empty for the end of the archive."""
+        settings = {**backup.settings, "archive_mode": "off", "recovery_target": target, "recovery_target_action": "promote"}
+        if target:
+            settings["recovery_target_timeline"] = "current"
+        server = Postgres(self.dir / f"pg/restored{next(self.numbers)}", self.run_dir, {}, settings)
+        subprocess.run(["cp", "-a", backup.dir, server.dir], check=True)
+        server.variables = Clock(self.clock.library, server.dir / "clock", offset_s).variables
+        (server.data / "recovery.signal").touch()
+        self.logs[server.log] = 0
+
+        def is_promoted() -> bool:
+            with server.connect() as db:
+                return not db.execute("SELECT pg_is_in_recovery()").fetchone()[0]
+
+        try:
+            server.start(300)
+            wait_until("the end of the recovery", is_promoted, 300, server.log)
+            yield server
+        finally:
+            recovery.discard(server)
+
+    def crashes(self) -> list[str]:
+        """Returns the crashes and internal errors that any server has logged since the last call."""
+        found = []
+        for log, start in list(self.logs.items()):
+            with suppress(FileNotFoundError):
+                text = log.read_bytes()[start:]
+                self.logs[log] += len(text)
+                found += [f"{log}: {line}" for line in re.findall(CRASH, text.decode(errors="replace"))]
+        return found

@@ -1,0 +1,79 @@
+"""The tables of the application, and the statements that it sends."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+# Retention runs at unknown moments, so the application leaves the rows alone that it could reach after one step of the clock.
+USED_DAYS, COMPARED_DAYS, RETENTION_DAYS, STEP_DAYS_MAX = 300, 350, 400, 45
+HISTORY_DAYS, INITIAL_ROWS, ACCOUNTS = 600, 1500, 40
+COLUMNS = "id bigint NOT NULL, ts timestamptz NOT NULL, account int, amount numeric(12,2), note text"
+NAMES = "id, ts, account, amount, note"
+_ids = itertools.count(INITIAL_ROWS + 1)
+
+
+@dataclass(frozen=True)
+class Table:
+    name: str
+    # The arguments of tier_table(), apart from the hot period. An Iceberg table has none.
+    tiering: str | None = None
+    expires: bool = False
+    is_view: bool = False
+
+    def definition(self) -> str:
+        return f"CREATE TABLE {self.name} ({COLUMNS}{'' if self.is_view else ', PRIMARY KEY (id, ts)'})"
+
+    def on_primary(self, now: datetime, years: int) -> list[str]:
+        if self.is_view:
+            return [f"SET LOCAL coldfront.real_tables = off; {self.definition()} USING iceberg"]
+        index = f"CREATE INDEX ON {self.name} (account)"
+        if self.tiering is None:
+            return [f"{self.definition()} USING iceberg", index]
+        if "partitions" not in self.tiering:
+            return [self.definition(), index]
+        starts = [f"{year}-{month:02}-01" for year in range(now.year - 2, now.year + years + 2) for month in (1, 5, 9)]
+        bounds = enumerate(itertools.pairwise(starts))
+        parts = [f"CREATE TABLE {self.name}_{at} PARTITION OF {self.name} FOR VALUES FROM ('{low}') TO ('{high}')" for at, (low, high) in bounds]
+        return [f"{self.definition()} PARTITION BY RANGE (ts)", *parts, index]
+
+    def load(self, now: datetime) -> str:
+        rows = f"i, timestamptz '{now}' - i * interval '{HISTORY_DAYS} days' / {INITIAL_ROWS}, i % {ACCOUNTS}, i / 4.0, 'row ' || i"
+        return f"INSERT INTO {self.name} ({NAMES}) SELECT {rows} FROM generate_series(1, {INITIAL_ROWS}) AS i"
+
+
+TABLES = [
+    Table("direct"),
+    Table("on_path_lake"),
+    Table("behind_view", is_view=True),
+    Table("by_rows", "time_column => 'ts', method => 'rows'", expires=True),
+    Table("by_partitions", "time_column => 'ts', method => 'partitions'", expires=True),
+    Table("by_writes", "time_column => 'xmin'"),
+]
+
+
+def statement(chance: random.Random, table: Table, now: datetime) -> str:
+    """Returns a statement on recent rows, on old ones, or on both."""
+    name, account = table.name, chance.randrange(ACCOUNTS)
+    moment = now - timedelta(days=chance.choice([0, chance.uniform(0, USED_DAYS - 10)]))
+    used = f"ts >= '{now - timedelta(days=USED_DAYS)}'"
+    some = f"account = {account} AND id % 3 = {chance.randrange(3)} AND {used}"
+    oldest = f"SELECT {NAMES} FROM {name} WHERE account = {account} AND {used} ORDER BY ts, id LIMIT 1"
+    new_rows = ", ".join(f"({next(_ids)}, '{moment}', {chance.randrange(ACCOUNTS)}, {chance.randrange(1000)}, 'new')" for _ in range(chance.randint(1, 8)))
+    choices = [
+        f"INSERT INTO {name} ({NAMES}) VALUES {new_rows}",
+        f"INSERT INTO {name} ({NAMES}) VALUES {new_rows} RETURNING id",
+        f"UPDATE {name} SET amount = amount + 1, note = 'changed' WHERE {some} RETURNING id, amount",
+        f"UPDATE {name} SET ts = '{moment}' WHERE {some} AND id % 4 = 0",
+        f"DELETE FROM {name} WHERE {some} AND id % 5 = {chance.randrange(5)} RETURNING id",
+        f"SELECT account, count(*), sum(amount), max(ts) FROM {name} WHERE {used} GROUP BY 1",
+        oldest,
+    ]
+    if not table.is_view:
+        choices += [
+            f"INSERT INTO {name} ({NAMES}) {oldest}",
+            f"INSERT INTO {name} ({NAMES}) {oldest} ON CONFLICT (id, ts) DO UPDATE SET amount = excluded.amount + 2 RETURNING amount",
+        ]
+    return chance.choice(choices)

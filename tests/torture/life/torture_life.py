@@ -1,0 +1,296 @@
+"""Simulates years of a production site, and compares it with a plain server that does not have the library.
+
+An ordinary owner's application writes to every kind of table. In each round, up to three actions of a DBA overlap with it and
+with the server's own maintenance. The primary, the standby, the rollups, each new dump and copy and every retained backup are
+then compared with the plain server. Any error that the manual does not allow is a failure, and so is an error in check().
+
+The seed decides the actions and the statements, but not their timing. A failure prints the seed and the actions, keeps the
+directory of the servers, and exits with 1.
+
+examples:
+  torture_life.py --seconds 3600
+  torture_life.py --seed 7 --rounds 12 --actions tiering,untiering,migration,kill
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import os
+import random
+import re
+import shutil
+import sys
+import threading
+import time
+import traceback
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import timedelta
+from pathlib import Path
+
+import psycopg
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lib"))
+
+import fresh_cluster
+import journal
+import life_tables
+from actions import ACTIONS, ROLLUP, TIERED, Action, Backup, Scene, tiering_call
+from installation import LIFE_DAYS_MAX, Installation
+from life_tables import TABLES, USED_DAYS, Table
+from stack import LOCAL, Postgres, StackError, wait_until
+
+RETRIED = {"40001", "40P01", "55P03"}
+# None stands for a lost connection.
+AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "25006", "55000"}
+BACKUPS_KEPT, WRITERS = 2, 2
+ERRORS = "SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'"
+
+
+class Life:
+    def __init__(self, site: Installation, oracle: journal.Oracle, seed: int, actions: list[Action], report: Report) -> None:
+        self.site, self.oracle, self.chance, self.actions, self.report = site, oracle, random.Random(seed), actions, report
+        self.backups: list[Backup] = []
+
+    def begin(self) -> None:
+        now = self.site.clock.now()
+        with self.site.as_owner() as db, self.site.connect() as admin:
+            db.execute(journal.CREATE)
+            for table in TABLES:
+                for statement in table.on_primary(now, LIFE_DAYS_MAX // 365):
+                    with db.transaction():
+                        db.execute(statement)
+                db.execute("INSERT INTO turn VALUES (%s)", [table.name])
+                journal.commit(db, table, [table.load(now)])
+            admin.execute("SELECT coldfront.set_write_path('public', 'on_path_lake', 'lake')")
+            for table in TIERED:
+                db.execute(tiering_call(table, 30))
+                db.execute(f"CALL coldfront.archive_now('{table.name}')")
+        self.verify(Scene(self.site, self.backups), has_failed_over=False)
+
+    def choose(self) -> list[tuple[Action, Table]]:
+        """Overlapping actions mostly meet on one table. Only one of a round disrupts the others."""
+        chosen, focus = {}, self.chance.choice(TABLES)
+        for it in self.chance.choices(self.actions, [it.weight for it in self.actions], k=3):
+            if it.name not in chosen and not (it.disrupts and any(other.disrupts for other, _ in chosen.values())):
+                chosen[it.name] = (it, focus if focus in it.tables else self.chance.choice(it.tables))
+        return list(chosen.values())
+
+    def play_round(self) -> None:
+        chosen, scene, is_over = self.choose(), Scene(self.site, self.backups), threading.Event()
+        self.report.history.append(f"{self.site.clock.now():%Y-%m-%d}: " + ", ".join(f"{it.name}({table.name})" for it, table in chosen))
+        print(self.report.history[-1], flush=True)
+        allowed = RETRIED | (AFTER_DISRUPTION if any(it.disrupts for it, _ in chosen) else set())
+        with ThreadPoolExecutor(WRITERS + len(chosen)) as pool:
+            writers = [pool.submit(self.write, scene, self.new_chance(), allowed, is_over) for _ in range(WRITERS)]
+            acting = [pool.submit(self.act, scene, self.new_chance(), allowed, it, table) for it, table in chosen]
+            try:
+                spans = [future.result() for future in acting]
+            finally:
+                is_over.set()
+            for writer in writers:
+                writer.result()
+        for (one, start, end), (other, other_start, other_end) in itertools.combinations(sorted(spans), 2):
+            self.report.overlaps[one, other] += start < other_end and other_start < end
+        self.verify(scene, has_failed_over=any(it.name == "failover" for it, _ in chosen))
+
+    def new_chance(self) -> random.Random:
+        return random.Random(self.chance.getrandbits(64))
+
+    @contextmanager
+    def tolerating(self, who: str, allowed: set[str | None]):
+        try:
+            yield
+        except psycopg.Error as error:
+            if error.sqlstate not in allowed:
+                raise
+            self.report.errors[who, error.sqlstate or "disconnected"] += 1
+        except StackError as error:
+            # A program reports the SQLSTATE of the server's error in brackets, but pg_dump has only its message.
+            states = set(re.findall(r"\[([0-9A-Z]{5})\]", str(error)))
+            if None not in allowed and not (states and states <= allowed) and "deadlock detected" not in str(error):
+                raise
+            self.report.errors[who, "failed"] += 1
+
+    def write(self, scene: Scene, chance: random.Random, allowed: set[str | None], is_over: threading.Event) -> None:
+        while not is_over.wait(0.1):
+            with self.tolerating("application", allowed), self.site.as_owner() as db:
+                while not is_over.wait(0.05):
+                    table = chance.choice(TABLES)
+                    statements = [life_tables.statement(chance, table, self.site.clock.now()) for _ in range(chance.randint(1, 3))]
+                    scene.acknowledged.append(journal.commit(db, table, statements))
+
+    def act(self, scene: Scene, chance: random.Random, allowed: set[str | None], it: Action, table: Table) -> tuple[str, float, float]:
+        # An event of an instant comes later, so that it meets the other actions in their middle.
+        time.sleep(chance.uniform(0.3, 0.4) + chance.expovariate(5) * (it.disrupts or it.name in ("weeks", "restore")))
+        start = time.monotonic()
+        with self.tolerating(it.name, allowed | it.errors):
+            it.run(scene, chance, table)
+            self.report.completed[it.name] += 1
+        return it.name, start, time.monotonic()
+
+    def verify(self, scene: Scene, has_failed_over: bool) -> None:
+        site, oracle = self.site, self.oracle
+        self.reopen()
+        with site.as_owner() as db:
+            # Each later backup then has an entry from after the last step of the clock.
+            for table in TABLES:
+                self.patiently(lambda table=table: journal.commit(db, table, []))
+            oracle.follow(db)
+            lost = set(scene.acknowledged) - oracle.states.keys()
+            # The standby is asynchronous.
+            assert not lost or has_failed_over, f"{len(lost)} acknowledged transactions are lost"
+            self.report.transactions += len(scene.acknowledged)
+            site.repair()
+            with site.standby.connect(user=db.info.user) as standby:
+                self.patiently(lambda: oracle.compare(standby, "the standby", site.clock.now()))
+            self.patiently(lambda: oracle.compare(db, "the primary", site.clock.now()))
+            self.patiently(lambda: self.compare_rollups(db))
+        self.assert_healthy(site.pg, site.pg.dbname)
+        self.verify_copies(scene, has_failed_over)
+        assert not (crashes := site.crashes()), "\n".join(crashes)
+
+    def reopen(self) -> None:
+        """A kill may have interrupted the copy of the database."""
+
+        def allow_connections() -> bool:
+            self.site.pg.start()
+            with self.site.connect(dbname="postgres") as db:
+                db.execute(f"ALTER DATABASE {self.site.pg.dbname} ALLOW_CONNECTIONS true")
+            return True
+
+        wait_until("the primary", allow_connections, 120, self.site.pg.log)
+
+    @staticmethod
+    def patiently(work) -> None:
+        """The server's maintenance goes on, and a killed engine may still be starting."""
+        for attempts_left in reversed(range(10)):
+            try:
+                return work()
+            except psycopg.Error as error:
+                if error.sqlstate not in RETRIED | {"58000"} or not attempts_left:
+                    raise
+                time.sleep(1)
+
+    def compare_rollups(self, db: psycopg.Connection) -> None:
+        """The buckets of expired rows may be frozen."""
+        recent = f"WHERE day >= '{self.site.clock.now() - timedelta(days=USED_DAYS)}' ORDER BY day"
+        for table in TABLES:
+            if db.execute("SELECT to_regclass(%s)", [f"{table.name}_daily"]).fetchone() != (None,):
+                expected = self.oracle.db.execute(f"SELECT * FROM ({ROLLUP.format(table.name)}) AS r {recent}", prepare=False).fetchall()
+                found = db.execute(f"SELECT * FROM {table.name}_daily {recent}", prepare=False).fetchall()
+                assert found == expected, f"the rollup of {table.name} differs in {sorted(set(found) ^ set(expected))[:4]}"
+
+    def assert_healthy(self, server: Postgres, database: str) -> None:
+        with server.connect(dbname=database) as db:
+            assert not (errors := db.execute(ERRORS).fetchall()), f"check() reports {errors} in {server.dir}"
+
+    def verify_copy(self, server: Postgres, database: str, what: str) -> None:
+        with server.connect(dbname=database, options="-c search_path=public") as db:
+            self.patiently(lambda: self.oracle.compare_copy(db, what))
+        self.assert_healthy(server, database)
+        self.report.compared[what] += 1
+
+    def verify_copies(self, scene: Scene, has_failed_over: bool) -> None:
+        """A failover can lose commits that a dump or a backup of the same round has."""
+        site, excused = self.site, (journal.UnknownState,) if has_failed_over else ()
+        with site.connect(dbname="postgres") as admin:
+            for name in scene.copies:
+                self.verify_copy(site.pg, name, "a copy")
+            for path in scene.dumps:
+                admin.execute("CREATE DATABASE restored TEMPLATE template0")
+                site.pg.tool("pg_restore", "--jobs=2", "-d", f"host=127.0.0.1 port={site.pg.port} user={site.pg.user} dbname=restored", str(path))
+                try:
+                    self.verify_copy(site.pg, "restored", "a dump")
+                except excused:
+                    pass
+                admin.execute("DROP DATABASE restored WITH (FORCE)")
+                path.unlink()
+            for (name,) in admin.execute("SELECT datname FROM pg_database WHERE datname LIKE 'copy%'").fetchall():
+                admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
+        while len(self.backups) > BACKUPS_KEPT:
+            shutil.rmtree(self.backups.pop(0).server.dir)
+        for backup in list(self.backups):
+            try:
+                with site.restored(backup.server, backup.offset_s, "immediate") as server:
+                    self.verify_copy(server, site.pg.dbname, "a backup")
+            except excused:
+                self.backups.remove(backup)
+        if has_failed_over and self.report.history[-1].count("backup(") and self.backups:
+            # It may end after the point at which the new timeline begins.
+            self.backups.pop()
+        if scene.wants_recovery and self.backups:
+            with site.restored(self.backups[0].server, site.clock.offset_s, "") as server:
+                try:
+                    self.verify_copy(server, site.pg.dbname, "a recovery from the archive")
+                except excused:
+                    pass
+
+
+class Report:
+    def __init__(self) -> None:
+        self.history: list[str] = []
+        self.rounds = self.transactions = self.days = 0
+        self.completed, self.errors, self.overlaps, self.compared = Counter(), Counter(), Counter(), Counter()
+
+    def print(self, actions: list[Action]) -> None:
+        names = sorted(it.name for it in actions)
+        print("\nrounds in which two actions have overlapped, and how often each has completed")
+        print(" " * 12 + "".join(f"{name[:5]:>6}" for name in names) + "  completed")
+        for one in names:
+            counts = "".join(f"{self.overlaps[min(one, other), max(one, other)] or '.':>6}" for other in names)
+            print(f"{one:12}{counts}{self.completed[one]:11}")
+        print("allowed errors:", ", ".join(f"{who} {state}: {count}" for (who, state), count in sorted(self.errors.items())) or "none")
+        print("compared:", ", ".join(f"{what} {count} times" for what, count in sorted(self.compared.items())) or "no copies")
+
+
+def live(seed: int, rounds: int, deadline: float, actions: list[Action], report: Report) -> None:
+    directory = LOCAL / "tests" / f"life-{os.getpid()}-{seed % 1000}"
+    report.history = [f"seed {seed}"]
+    with Installation(directory) as site:
+        plain = Postgres(directory / "pg/plain", site.run_dir, {}, {"shared_preload_libraries": "", "fsync": "off", "shared_buffers": "16MB"})
+        fresh_cluster.init(plain)
+        try:
+            plain.start()
+            with plain.connect(dbname="postgres") as db:
+                life, first_day = Life(site, journal.Oracle(db), seed, actions, report), site.clock.now()
+                life.begin()
+                for _ in itertools.takewhile(lambda _: time.monotonic() < deadline, range(rounds)):
+                    life.play_round()
+                    report.rounds += 1
+                report.days += (site.clock.now() - first_day).days
+        finally:
+            plain.kill()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, help="begin further sites with the next seeds for this long (default: one site)")
+    parser.add_argument("--rounds", type=int, default=100, help="the rounds of one site (default: %(default)s)")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    parser.add_argument("--actions", default=",".join(ACTIONS), help="a selection of: %(default)s")
+    options = parser.parse_args()
+    if unknown := set(options.actions.split(",")) - ACTIONS.keys():
+        parser.error(f"there is no action {', '.join(sorted(unknown))}")
+    os.umask(0o022)  # PostgreSQL's user has to pass through our directories.
+    actions, report = [ACTIONS[name] for name in options.actions.split(",")], Report()
+    deadline, has_failed = time.monotonic() + (options.seconds or float("inf")), False
+    try:
+        for seed in itertools.count(options.seed):
+            live(seed, options.rounds, deadline, actions, report)
+            if not options.seconds or time.monotonic() > deadline:
+                break
+    except Exception:
+        traceback.print_exc()
+        print("\nthe failure followed these actions:", *report.history, sep="\n  ")
+        has_failed = True
+    report.print(actions)
+    summary = f"{report.rounds} rounds, {report.transactions} transactions and {report.days} days"
+    print(f"torture of a life: {summary}, {int(has_failed)} failures, seed {options.seed}")
+    return int(has_failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
