@@ -148,7 +148,11 @@ def test_like_does_not_run_a_cast_in_a_constraint_with_privileges(db):
     db.execute("""CREATE FUNCTION word(label) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
                       ASSERT current_user = 'app', 'runs as ' || current_user; RETURN 'a'; END$$;
                   CREATE CAST (label AS text) WITH FUNCTION word""")
-    db.execute("CREATE TABLE copied (LIKE t INCLUDING CONSTRAINTS) USING heap")
+    like = "CREATE TABLE copied (LIKE t INCLUDING CONSTRAINTS) USING heap"
+    # The copy would use the cast, and so differ from the original.
+    fails(db, like, "55000")
+    db.execute("ALTER TABLE t DROP CONSTRAINT t_note_check; ALTER TABLE t ADD CHECK (note <> 'a'::label::text)")
+    db.execute(like)
     fails(db, "INSERT INTO copied VALUES ('a')", "23514")
 
 
