@@ -4,20 +4,18 @@
 //! create objects in a schema, can therefore add one that the extension's text then calls. A table's owner has only accepted
 //! what the definitions of its tables use.
 
-use coldfront_core::sqlstate;
 use pgrx::{
-    Spi,
+    PgSqlErrorCode, Spi, ereport,
     pg_sys::{self, Oid},
 };
 
-use crate::{
-    error::{Error, OrRaise},
-    pg::{
-        catalog, functions, switch, syscache,
-        tree::{Tree, Walk},
-        types, xact,
-    },
+use crate::pg::{
+    catalog, functions, switch, syscache,
+    tree::{Tree, Walk},
+    types, xact,
 };
+
+const IS_USED: &str = include_str!("../../../sql/query/code_is_used.sql");
 
 /// A function or a domain, which has code in its constraints.
 #[derive(Clone, Copy)]
@@ -59,24 +57,18 @@ pub(super) fn refuse(code: &[Code], role: Oid, tables: &[Oid]) {
         _ => format!("domain {}", types::name(stray.object)),
     };
     let table = catalog::qualified_name(tables[0]);
-    Error::refused(
-        sqlstate::NOT_IN_PREREQUISITE_STATE,
-        format!(
-            "coldfront: the work on {table} would run the {name} of another role, which its definition does not use"
-        ),
-        "Drop it, or the cast or operator that calls it, or give it to the owner of the table.",
-    )
-    .raise();
+    ereport!(
+        ERROR,
+        PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+        format!("coldfront: the work on {table} would run the {name} of another role"),
+        "The table's definition does not use it. Drop it, or the cast or operator that calls it, or change its owner."
+    );
 }
 
 fn is_used(code: Code, tables: &[Oid]) -> bool {
     let arguments = [code.class.into(), code.object.into(), tables.to_vec().into()];
-    let query = || Spi::connect(|client| Ok(!client.select(IS_USED, None, &arguments)?.is_empty()));
+    let query = || Spi::connect(|client| client.select(IS_USED, None, &arguments).map(|rows| !rows.is_empty()));
     let ask = || switch::as_bootstrap_superuser(query);
-    let failed = |cause: pgrx::spi::Error| {
-        Error::value(sqlstate::INTERNAL, format!("coldfront: could not read dependencies: {cause}"))
-    };
-    if xact::has_active_snapshot() { ask() } else { xact::with_snapshot(ask) }.map_err(failed).or_raise()
+    let found = if xact::has_active_snapshot() { ask() } else { xact::with_snapshot(ask) };
+    found.expect("SPI can read the system catalogs")
 }
-
-const IS_USED: &str = include_str!("../../../sql/query/code_is_used.sql");
