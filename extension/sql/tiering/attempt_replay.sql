@@ -35,9 +35,12 @@ DECLARE
 BEGIN
     PERFORM coldfront._begin_attempt_step(p_attempt);
     v := coldfront._attempt(p_attempt);
-    -- This lock prevents further column changes, which the following statements would meet halfway.
-    PERFORM coldfront._ddl(v.root, format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', v.root));
-    v := coldfront._attempt(p_attempt);
+    IF p_verify THEN
+        -- This lock prevents further column changes. The last replay cannot take it, because it runs in a second
+        -- session while the cutover holds an exclusive lock.
+        PERFORM coldfront._ddl(v.root, format('LOCK TABLE ONLY %s IN ACCESS SHARE MODE', v.root));
+        v := coldfront._attempt(p_attempt);
+    END IF;
     PERFORM coldfront._refuse_other_columns(v.a, v.root);
     PERFORM coldfront._require_phase(p_attempt, 'exported');
     v_attempt := v.a;
