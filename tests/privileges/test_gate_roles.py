@@ -7,7 +7,7 @@ import re
 
 import pytest
 from probe import Running, fails, waits_for
-from test_gate import DENIED, DRY_RUN, ROWS, TIER, Site, bare, site
+from test_gate import DENIED, DRY_RUN, PARTITIONS, ROWS, TIER, Site, bare, site
 
 __all__ = ["bare", "site"]
 
@@ -107,6 +107,7 @@ LATECOMERS = {
     "cast": ("ALTER TABLE t ADD CHECK (m::text <> 'bad')", LATE_CAST),
     "function": ("CREATE UNIQUE INDEX ON t (id, is_set(id))", f"CREATE FUNCTION is_set(int) {SPY.format('boolean', 'true')}"),
     "function named like a domain": ("ALTER TABLE t ADD CHECK (is_set(id) IS NOT NULL)", "CREATE DOMAIN is_set AS int CHECK (public.canary() = 1)"),
+    "operator of pg_catalog": ("ALTER TABLE t ADD CHECK (m <> 'bad')", LATE_CAST),
     "operator": (
         "CREATE OPERATOR ! (RIGHTARG = anyelement, FUNCTION = is_set); ALTER TABLE t ADD CHECK (! id)",
         f"CREATE FUNCTION late(int) {SPY.format('boolean', 'true')}; CREATE OPERATOR ! (RIGHTARG = int, FUNCTION = late)",
@@ -131,6 +132,66 @@ def test_a_stored_expression_is_not_parsed_again_with_another_role_s_code(site: 
     assert f"the {kind.split()[0]} " in site.fails(rollback, "55000", user=None)
     site.run("INSERT INTO t VALUES (2, 'fine')", "SELECT coldfront.drain('t')", user=None)
     site.assert_quiet()
+
+
+NAME_CHANGES = {
+    "cast": LATE_CAST,
+    "overload": "CREATE FUNCTION is_set(int) RETURNS boolean RETURN true",
+    "renamed overload": "CREATE FUNCTION spare(int) RETURNS boolean RETURN true; ALTER FUNCTION spare RENAME TO is_set",
+    "domain": "CREATE DOMAIN is_set AS int",
+    "operator": "CREATE OPERATOR ! (RIGHTARG = int, FUNCTION = bool)",
+    "renamed type": "ALTER TYPE mood RENAME TO former",
+    "moved type": "ALTER TYPE mood SET SCHEMA public",
+}
+
+
+@pytest.mark.parametrize("change", NAME_CHANGES)
+def test_no_name_changes_its_meaning_between_the_check_and_the_statement(site: Site, change: str) -> None:
+    site.run("CREATE TYPE mood AS ENUM ('fine', 'bad')", user="other")
+    site.run(
+        """CREATE FUNCTION is_set(anyelement) RETURNS boolean IMMUTABLE LANGUAGE sql AS 'SELECT $1 IS NOT NULL';
+           CREATE OPERATOR ! (RIGHTARG = anyelement, FUNCTION = is_set);
+           CREATE TABLE t (id int CHECK (is_set(id) AND ! id), ms mood[] CHECK (ms[1]::text <> 'bad'))"""
+    )
+    with site.connect(None) as work, work.transaction():
+        work.execute("SELECT coldfront._require_exact_definition('t'::regclass)")
+        assert "while tables are being tiered" in site.fails(NAME_CHANGES[change], "55P03", user="other")
+    site.run(NAME_CHANGES[change], user="other")
+
+
+def test_a_migration_does_not_wait_for_work_that_it_cannot_redirect(site: Site) -> None:
+    overload = "CREATE FUNCTION is_set({}) RETURNS boolean IMMUTABLE LANGUAGE sql AS 'SELECT true'"
+    site.run(overload.format("anyelement"), "CREATE TYPE mood AS ENUM ('fine'); CREATE TABLE t (id int CHECK (is_set(id)), m mood)")
+    with site.connect(None) as work:
+        with work.transaction():
+            work.execute("SELECT coldfront._require_exact_definition('t'::regclass)")
+            site.run(overload.format("text"), LATE_CAST, "ALTER TYPE mood RENAME TO state")
+            site.run("CREATE FUNCTION f() RETURNS int RETURN 1; CREATE TABLE u (); ALTER TABLE u RENAME TO v", user="other")
+        work.execute(f"SELECT coldfront._work_on('{site.schema}', 't')")
+        site.run(overload.format("date"), user="other")
+
+
+@pytest.mark.parametrize(
+    ("query", "latecomer"),
+    [
+        ("SELECT total(id) FROM _t", "CREATE AGGREGATE total(int) (SFUNC = int4pl, STYPE = int)"),
+        ("SELECT total(id) OVER () FROM _t", "CREATE AGGREGATE total(int) (SFUNC = int4pl, STYPE = int)"),
+        ("SELECT id FROM _t JOIN (SELECT 'A'::citext AS name) AS names USING (name)", "SELECT"),
+    ],
+)
+def test_untiering_does_not_change_what_a_view_calls(site: Site, query: str, latecomer: str) -> None:
+    site.run("CREATE EXTENSION citext", user=None)
+    site.run(
+        f"""CREATE TABLE t (id int, ts timestamptz NOT NULL, name citext) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS};
+            CREATE FUNCTION later(anyelement, anyelement) RETURNS anyelement LANGUAGE sql AS 'SELECT $2';
+            CREATE AGGREGATE total(anyelement) (SFUNC = later, STYPE = anyelement)""",
+        TIER,
+    )
+    site.archive()
+    site.run(f"CREATE VIEW v AS {query}")
+    site.run(latecomer, user="other")
+    assert "would now call other functions" in site.fails("CALL coldfront.untier_table('t')", "2BP01")
+    site.run("DROP VIEW v", "CALL coldfront.untier_table('t')")
 
 
 @pytest.mark.parametrize(("source", "key"), [("mood", "text"), ("text", "mood"), ("mood", "mood")])

@@ -16,7 +16,7 @@ from conftest import SCRATCH
 from probe import fails
 from stack import PG_HOME, REPO
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 PREAMBLE = "SELECT pg_catalog.set_config('search_path', '', false); SET check_function_bodies = false; SET xmloption = content; SET row_security = off"
 COLUMNS = "id int, ts timestamptz NOT NULL"
@@ -147,3 +147,16 @@ def test_no_ordinary_role_takes_the_name_of_what_a_restore_has_left(bare: Bare, 
         db.execute("DROP SCHEMA s CASCADE")
         db.execute(fails(other, "ALTER SCHEMA mine RENAME TO s", "42P07").diag.message_hint.partition(" run ")[2].rstrip("."))
         other.execute("ALTER SCHEMA mine RENAME TO s; DROP SCHEMA s CASCADE")
+
+
+@pytest.mark.parametrize("name", ["_t", "_t_cold"])
+def test_tiering_does_not_take_the_name_of_what_a_restore_has_left(bare: Bare, db: psycopg.Connection, name: str, tmp_path: Path) -> None:
+    db.execute(f"CREATE TABLE {name} USING iceberg AS SELECT 1 AS id, now() AS ts")
+    with after_a_dump(bare, "coldfront", application_name="pg_restore") as session:
+        session.execute(f"DROP TABLE public.{name}")
+    with bare.connect(user="app") as owner:
+        owner.execute(f"{TABLES['partitions']}; CALL coldfront.tier_table('t', hot_period => '30 days')")
+    with db.transaction(force_rollback=True):
+        refusal = fails(db, "SELECT coldfront._tier_prepare('public', 't'), coldfront._tier_convert('public', 't')", "42P07")
+    db.execute(refusal.diag.message_hint.partition(" run ")[2].rstrip("."))
+    Archiver(bare, tmp_path).run("public.t")

@@ -69,7 +69,10 @@ pub async fn range(work: &mut Work<'_>, lifecycle: &Lifecycle, upper: &str) -> R
 fn may_repeat(error: &Error) -> bool {
     let Error::Database(error) = error else { return false };
     let is_unverified = error.cause().as_database_error().and_then(|it| it.constraint()) == Some("verification");
-    !is_unverified && matches!(error.sqlstate().as_deref(), Some("XX001" | "40001" | "40P01" | "58000"))
+    let state = error.sqlstate();
+    // A replay holds no lock on the table, so it can meet a changed column before it notices the change.
+    let has_other_columns = matches!(state.as_deref(), Some("42703" | "42804"));
+    has_other_columns || (!is_unverified && matches!(state.as_deref(), Some("XX001" | "40001" | "40P01" | "58000")))
 }
 
 /// Runs all steps before the cutover, and returns the ID of the verified attempt.

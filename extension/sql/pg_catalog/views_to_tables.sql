@@ -98,10 +98,11 @@ BEGIN
             format('COMMENT ON SEQUENCE %s IS NULL', v_item.sequence));
         PERFORM coldfront._serial_to_identity(p_table, v_item."column", v_item.sequence);
     END LOOP;
+    PERFORM coldfront._require_exact_text(tgqual, tgrelid) FROM pg_trigger WHERE tgrelid = p_cold;
     -- The table's name follows the first ON that is not part of a quoted name.
     FOR v_item IN SELECT tgname, tgenabled, definition,
                          length(substring(definition FROM '^(?:"[^"]*"|[^" ]| (?!ON ))* ON ')) AS head
-                    FROM pg_trigger, pg_get_triggerdef(oid) AS definition
+                    FROM pg_trigger, coldfront._trigger_definition(oid) AS definition
                    WHERE tgrelid = p_cold AND NOT tgisinternal LOOP
         PERFORM coldfront._on_heap_part(p_table,
                                         overlay(v_item.definition PLACING p_table::text FROM v_item.head

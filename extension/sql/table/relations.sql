@@ -67,23 +67,34 @@ BEGIN
 END
 $$;
 
+-- Returns the functions, operators and casts of a stored query, in their order.
+CREATE OR REPLACE FUNCTION coldfront._code_of(p_tree pg_node_tree) RETURNS text[]
+    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ARRAY(SELECT m[1]
+                   FROM regexp_matches(p_tree::text,
+                                       ' :((?:funcid|opno|aggfnoid|winfnoid) \d+|opnos [(][^)]*)', 'g') AS m);
+$$;
+
 -- Returns the objects whose queries read a relation, with the statements that re-create the views and SQL functions
 -- among them, so that its name is resolved again. Only the object's owner may run such a statement.
-CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass) RETURNS TABLE (object text, owner oid, statement text)
+CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass)
+    RETURNS TABLE (object text, owner oid, statement text, code text[])
     LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT DISTINCT CASE r.rulename WHEN '_RETURN' THEN pg_describe_object(c.tableoid, c.oid, 0)
                                     ELSE pg_describe_object(r.tableoid, r.oid, 0) END,
                     c.relowner,
                     CASE WHEN c.relkind = 'v' AND r.rulename = '_RETURN'
                          THEN format('CREATE OR REPLACE VIEW %s %s AS %s', c.oid::regclass,
-                                     coldfront._with_clause(c.oid), pg_get_viewdef(c.oid)) END
+                                     coldfront._with_clause(c.oid), pg_get_viewdef(c.oid)) END,
+                    coldfront._code_of(r.ev_action)
       FROM pg_depend d
       JOIN pg_rewrite r ON r.oid = d.objid
       JOIN pg_class c ON c.oid = r.ev_class
      WHERE d.classid = 'pg_rewrite'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = p_rel
        AND c.oid <> p_rel
     UNION
-    SELECT DISTINCT 'function ' || d.objid::regprocedure, f.proowner, pg_get_functiondef(d.objid)
+    SELECT DISTINCT 'function ' || d.objid::regprocedure, f.proowner, pg_get_functiondef(d.objid),
+                    coldfront._code_of(f.prosqlbody)
       FROM pg_depend d JOIN pg_proc AS f ON f.oid = d.objid
      WHERE d.classid = 'pg_proc'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = p_rel;
 $$;

@@ -210,11 +210,6 @@ BEGIN
                                  format('ALTER TABLE %s RENAME TO %I',
                                         v_table, coldfront._aside_name(p_entry.schema_name, p_entry.table_name)));
     PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.table_name));
-    PERFORM coldfront._require_exact_text(coalesce(r.ev_action, f.prosqlbody), coalesce(r.ev_class, v_hot))
-       FROM pg_depend AS d
-       LEFT JOIN pg_rewrite AS r ON (r.tableoid, r.oid) = (d.classid, d.objid)
-       LEFT JOIN pg_proc AS f ON (f.tableoid, f.oid) = (d.classid, d.objid)
-      WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = v_hot;
     v_dependents := (SELECT jsonb_agg(d) FROM coldfront._dependents(v_hot) AS d);
     v_statements := ARRAY(SELECT format('ALTER PUBLICATION %I ADD TABLE %s %s %s', pubname, v_hot,
                                         (SELECT '(' || string_agg(quote_ident(attname), ', ') || ')'
@@ -228,12 +223,19 @@ BEGIN
     PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_hot, p_entry.hot_table));
     PERFORM coldfront._unguarded(v_table, format('ALTER TABLE %s RENAME TO %I', v_table, p_entry.table_name));
     -- Any role can create such an object, so its text is that role's code.
-    FOR v_dependent IN SELECT * FROM jsonb_to_recordset(v_dependents) AS d (object text, owner oid, statement text) LOOP
+    FOR v_dependent IN
+        SELECT * FROM jsonb_to_recordset(v_dependents) AS d (object text, owner oid, statement text, code text[])
+    LOOP
         BEGIN
             IF v_dependent.statement IS NULL THEN
                 RAISE feature_not_supported USING MESSAGE = 'it cannot be replaced';
             END IF;
             PERFORM coldfront._define_as(v_dependent.owner, v_dependent.statement);
+            -- Nothing of it has run yet.
+            IF NOT EXISTS (SELECT FROM coldfront._dependents(v_table)
+                            WHERE (object, code) = (v_dependent.object, v_dependent.code)) THEN
+                RAISE feature_not_supported USING MESSAGE = 'its text would now call other functions or operators';
+            END IF;
         EXCEPTION WHEN syntax_error_or_access_rule_violation OR feature_not_supported OR data_exception
                        OR integrity_constraint_violation OR plpgsql_error THEN
             RAISE EXCEPTION 'coldfront: cannot end tiering of % because % depends on %',

@@ -64,7 +64,7 @@ fn run_worker_if(query: &str) {
     let ask = || Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<bool>());
     let is_due = || privilege::as_bootstrap_superuser(|| is_installed() && matches!(ask(), Ok(Some(true))));
     // A table can be locked outside a statement, but no new snapshot can be taken during a parallel one.
-    let is_due = || if xact::has_active_snapshot() { is_due() } else { xact::with_snapshot(is_due) };
+    let is_due = || xact::with_any_snapshot(is_due);
     if embedded::is_used() && is_due() {
         // After a failover, all writers arrive at once. They take turns, because there are far fewer worker slots.
         let database = process::database();

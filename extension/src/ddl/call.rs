@@ -5,7 +5,7 @@ use pgrx::{FromDatum, IntoDatum, Spi, datum::DatumWithOid, pg_sys};
 
 use super::guard;
 use crate::{
-    catalog::schema_names,
+    catalog::stable_names,
     error::{Error, OrRaise},
     pg::{catalog, privilege},
 };
@@ -24,7 +24,7 @@ pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, ot
             if rows.is_empty() || T::type_oid() == pg_sys::VOIDOID { Ok(None) } else { rows.first().get_one::<T>() }
         })
     };
-    schema_names::keep();
+    stable_names::keep();
     guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(|error| failed(table, &error)).or_raise()
 }
 

@@ -1,4 +1,4 @@
-//! Keeps ordinary roles from taking the name of a table that a restore has dropped alone.
+//! Keeps ordinary roles, and the work that the extension does for them, from taking the name of a table that a restore has dropped alone.
 //!
 //! The registry identifies a table by its name, so the owner of the next relation with that name would get its cold rows.
 
@@ -22,12 +22,24 @@ const OID: i16 = pg_sys::Anum_pg_class_oid as i16;
 const NAME: i16 = pg_sys::Anum_pg_class_relname as i16;
 const SCHEMA: i16 = pg_sys::Anum_pg_class_relnamespace as i16;
 
-/// The extension itself gives registered names to relations, and so does an administrator's restore.
+const WAS_LEFT_OVER: &str = include_str!("../../sql/query/name_was_left_over.sql");
+
+fn is_own_work() -> bool {
+    switch::innermost() != Switch::None || guard::is_suspended()
+}
+
+/// An administrator's restore gives registered names to relations.
 fn applies() -> bool {
-    switch::innermost() == Switch::None
-        && xact::can_use_engine()
-        && !guard::is_suspended()
-        && !privilege::is_administrator()
+    xact::can_use_engine() && (is_own_work() || !privilege::is_administrator())
+}
+
+/// The extension registers a table before it creates its tiers, and moves it aside for a while. Neither state outlasts a
+/// transaction.
+fn was_left_over(schema: &str, name: &str) -> bool {
+    let arguments = [schema.into(), name.into()];
+    privilege::as_bootstrap_superuser(|| {
+        xact::with_snapshot_before(0, |snapshot| xact::finds_row(snapshot, WAS_LEFT_OVER, &arguments))
+    })
 }
 
 /// Raises an error if a relation that is being created or altered is getting a registered name.
@@ -51,7 +63,7 @@ pub extern "C-unwind" fn relation_stored(relation: pg_sys::Oid) {
 
 /// Raises an error if a schema that had another name now has one under which tables are registered.
 pub fn schema_renamed(schema: &str) {
-    if applies() {
+    if applies() && !is_own_work() {
         refuse(schema, None);
     }
 }
@@ -62,6 +74,9 @@ fn refuse(schema: &str, name: Option<&str>) {
     else {
         return;
     };
+    if is_own_work() && !name.is_some_and(|name| was_left_over(schema, name)) {
+        return;
+    }
     let [schema, table] = [&entry.schema, &entry.table].map(|name| quote::literal(name));
     Error::refused(
         sqlstate::DUPLICATE_TABLE,

@@ -7,7 +7,7 @@ use pgrx::{Spi, pg_sys, spi};
 
 use super::{guard, plan::Plan, syntax, views::registered};
 use crate::{
-    catalog::{extension_version, real_tables, schema_names, table::Table},
+    catalog::{extension_version, real_tables, stable_names, table::Table},
     error::{Error, OrRaise},
     pg::{
         gate, locks, privilege,
@@ -25,7 +25,7 @@ pub fn handle(plan: &mut Plan) {
         locks::relation_to_read(entry.view());
         privilege::require(entry.view(), pg_sys::ACL_SELECT);
         let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
-        schema_names::keep();
+        stable_names::keep();
         create_source(&entry, &name).map_err(failed).or_raise();
         let source = like.builder().range_var("pg_temp", &name);
         like.set_relation(source);

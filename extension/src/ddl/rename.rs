@@ -10,7 +10,7 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{extension_version, real_tables, registry, schema_names, table::Table},
+    catalog::{extension_version, real_tables, registry, stable_names, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, gate, privilege, syscache, tree::Tree},
 };
@@ -35,7 +35,7 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
     }
     if statement.rename_type() == pg_sys::ObjectType::OBJECT_SCHEMA {
         let old = statement.subname().filter(|_| registry::exists())?;
-        schema_names::before_rename(&old).or_raise();
+        stable_names::before_rename(&old).or_raise();
         return Some(Pending::Schema { old, new: statement.newname() });
     }
     use pg_sys::ObjectType::{OBJECT_ATTRIBUTE, OBJECT_COLUMN};

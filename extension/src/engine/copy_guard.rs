@@ -84,6 +84,6 @@ fn run(query: &str, arguments: &[DatumWithOid<'_>]) -> Result<()> {
     // A transaction that changes only the lake must not get a transaction ID.
     let ask = || privilege::as_bootstrap_superuser(|| Spi::connect(|c| c.select(query, None, arguments).map(drop)));
     let failed = |cause| format!("coldfront: could not determine the owner of a table: {cause}");
-    let asked = if xact::has_active_snapshot() { ask() } else { xact::with_snapshot(ask) };
+    let asked = xact::with_any_snapshot(ask);
     asked.map_err(|cause| Error::value(sqlstate::INTERNAL, failed(cause)))
 }

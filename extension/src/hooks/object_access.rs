@@ -4,7 +4,7 @@
 use pgrx::pg_sys;
 
 use crate::{
-    catalog::real_tables::may_be_open,
+    catalog::{real_tables::may_be_open, stable_names},
     ddl::{guard, indexes, leftover_names, real_tables, time_columns, types},
     delta::bulk,
     pg::{gate, switch},
@@ -42,11 +42,12 @@ unsafe extern "C-unwind" fn object_access(
         {
             indexes::relation_created(object, argument.cast::<pg_sys::ObjectAccessPostCreate>().as_ref());
         }
-        if matches!(access, pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_POST_ALTER)
-            && class == pg_sys::RelationRelationId
-            && sub_object == 0
-        {
+        let is_stored =
+            matches!(access, pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_POST_ALTER);
+        if is_stored && class == pg_sys::RelationRelationId && sub_object == 0 {
             leftover_names::relation_stored(object);
+        } else if is_stored && stable_names::is_code(class) {
+            stable_names::code_stored(access, class, object);
         }
         // CASCADE can drop a column of a table that nothing has opened yet.
         if class == pg_sys::RelationRelationId && (sub_object != 0 || may_be_open()) {
@@ -61,9 +62,7 @@ unsafe extern "C-unwind" fn object_access(
             } else if object.to_u32() >= pg_sys::FirstNormalObjectId && switch::may_be_privileged() {
                 gate::check::before_call(object);
             }
-        } else if matches!(access, pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_POST_ALTER)
-            && switch::awaits_evaluation()
-        {
+        } else if is_stored && switch::awaits_evaluation() {
             gate::ddl::after_storing(class);
         }
     }

@@ -8,7 +8,7 @@
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    catalog::{lake, schema_names, table_changes},
+    catalog::{lake, stable_names, table_changes},
     ddl::{current_catalogs, dump_catalogs, indexes, real_tables, storage_exchange},
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
@@ -26,7 +26,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
             super::subscriber::prepare_worker();
             dump_catalogs::warn_at_connection();
-            schema_names::before_commit().or_raise();
+            stable_names::before_commit().or_raise();
             storage_exchange::before_commit();
             settle_real_tables();
             indexes::before_commit();
@@ -36,7 +36,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             drops::prepare_with(pre_commit).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
-            schema_names::before_prepare().or_raise();
+            stable_names::before_prepare().or_raise();
             storage_exchange::before_commit();
             settle_real_tables();
             bulk::consumers::verify().or_raise();
@@ -96,7 +96,7 @@ fn end(committed: bool) {
     current_catalogs::end_transaction();
     storage_exchange::end_transaction();
     lake::end_transaction();
-    schema_names::end_transaction();
+    stable_names::end_transaction();
     rowid::reset();
     switch::note_ddl(false);
     unused::end_transaction();

@@ -342,3 +342,15 @@ pub fn has_publication(name: &CStr) -> bool {
     // SAFETY: the name is a C string, and a missing publication gives an invalid OID.
     unsafe { pg_sys::get_publication_oid(name.as_ptr(), true) != pg_sys::InvalidOid }
 }
+
+/// Returns the kind and the name of an object, as PostgreSQL's messages print them.
+pub fn describe(class: pg_sys::Oid, object: pg_sys::Oid) -> String {
+    let address = pg_sys::ObjectAddress { classId: class, objectId: object, objectSubId: 0 };
+    // SAFETY: the function returns a new string, or null for a missing object.
+    unsafe { text(pg_sys::getObjectDescription(&raw const address, true)) }
+}
+
+/// Whether `initdb` has created an object.
+pub fn is_built_in(object: pg_sys::Oid) -> bool {
+    object.to_u32() < pg_sys::FirstNormalObjectId
+}

@@ -2,14 +2,15 @@
 //!
 //! The extension prints some expressions and has them parsed again. Since the original was parsed, another role may have
 //! created a cast for its type, or a function or an operator that fits the arguments better. The parser would choose that,
-//! although PostgreSQL itself keeps running the stored tree.
+//! although PostgreSQL itself keeps running the stored tree. The answer lasts while `stable_names::keep()` is in effect.
 
 use std::ptr::null_mut;
 
 use pgrx::pg_sys::{self, CoercionPathType as Path, Oid};
 
 use super::{
-    catalog, functions, node, syscache,
+    catalog::{self, is_built_in},
+    functions, node, syscache,
     tree::{Kind, List, Tree, Walk},
     types,
 };
@@ -29,10 +30,11 @@ fn change_of(part: Tree) -> Option<String> {
     match part.kind() {
         Kind::CoerceViaIO(cast) => changed_cast(cast.arg(), part, (Path::COERCION_PATH_COERCEVIAIO, Oid::INVALID)),
         Kind::ArrayCoerceExpr(cast) => changed_cast(cast.arg(), part, (Path::COERCION_PATH_ARRAYCOERCE, Oid::INVALID)),
-        Kind::FuncExpr(call) if is_built_in(call.funcid()) => None,
+        Kind::FuncExpr(call) if is_fixed(call.funcid(), &argument_types(call.args())) => None,
         Kind::FuncExpr(call) if call.funcformat() == pg_sys::CoercionForm::COERCE_EXPLICIT_CALL => {
             (function_for(call) != call.funcid()).then(|| format!("function {}", functions::name(call.funcid())))
         }
+        Kind::FuncExpr(call) if call.funcformat() == pg_sys::CoercionForm::COERCE_SQL_SYNTAX => None,
         Kind::FuncExpr(cast) => changed_cast(cast.args().first()?, part, (Path::COERCION_PATH_FUNC, cast.funcid())),
         Kind::OpExpr(call) | Kind::DistinctExpr(call) | Kind::NullIfExpr(call) => {
             changed_operator(call.opno(), &argument_types(call.args()))
@@ -42,13 +44,17 @@ fn change_of(part: Tree) -> Option<String> {
             let element = unsafe { pg_sys::get_base_element_type(call.args().at(1).type_oid()) };
             changed_operator(call.opno(), &[call.args().at(0).type_oid(), element])
         }
+        Kind::RowCompareExpr(rows) => (0..rows.opnos().len()).find_map(|at| {
+            changed_operator(rows.opnos().at(at), &[rows.largs(), rows.rargs()].map(|side| side.at(at).type_oid()))
+        }),
         _ => None,
     }
 }
 
-/// The search path of the extension has only `pg_catalog`, to which no ordinary role can add anything.
-fn is_built_in(object: Oid) -> bool {
-    object.to_u32() < pg_sys::FirstNormalObjectId
+/// The search path of the extension has only `pg_catalog`, to which no ordinary role can add anything. An implicit cast of an
+/// argument can still make the parser prefer another built-in function or operator.
+fn is_fixed(callee: Oid, arguments: &[Oid]) -> bool {
+    is_built_in(callee) && arguments.iter().copied().all(is_built_in)
 }
 
 fn argument_types(arguments: List) -> Vec<Oid> {
@@ -105,7 +111,7 @@ fn function_for(call: Tree<pg_sys::FuncExpr>) -> Oid {
 }
 
 fn changed_operator(operator: Oid, operands: &[Oid]) -> Option<String> {
-    if is_built_in(operator) {
+    if is_fixed(operator, operands) {
         return None;
     }
     let schema = syscache::read(operator, |row: &pg_sys::FormData_pg_operator| row.oprnamespace)?;

@@ -144,3 +144,15 @@ pub fn is_builtin_length_coercion(function: pg_sys::Oid) -> bool {
     }
     coercion == function
 }
+
+/// Returns how many functions have this name, in all schemas.
+pub fn count_named(name: &str) -> usize {
+    let (cache, none) = (pg_sys::SysCacheIdentifier::PROCNAMEARGSNSP as i32, pg_sys::Datum::null());
+    // SAFETY: the first key of that cache is a C string, and the list is read before it is released.
+    unsafe {
+        let list = pg_sys::SearchSysCacheList(cache, 1, super::node::c_string(name).into(), none, none);
+        let count = (*list).n_members as usize;
+        pg_sys::ReleaseCatCacheList(list);
+        count
+    }
+}

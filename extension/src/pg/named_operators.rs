@@ -11,6 +11,7 @@ use std::ptr::null_mut;
 use pgrx::pg_sys::{self};
 
 use super::{
+    catalog::is_built_in,
     functions,
     tree::{Kind, Tree},
     types,
@@ -45,10 +46,6 @@ pub fn of(expression: Tree) -> Tree {
 fn equality(call: Tree<pg_sys::OpExpr>) -> Tree {
     // SAFETY: both kinds of node use the struct of an operator, and their operator returns a boolean.
     unsafe { call.builder().make(pg_sys::OpExpr { opresulttype: pg_sys::BOOLOID, ..*call.as_ptr() }) }.node()
-}
-
-fn is_built_in(operator: pg_sys::Oid) -> bool {
-    operator.to_u32() < pg_sys::FirstNormalObjectId
 }
 
 /// Compares two rows from a column on. The first pair of values that are not equal decides.

@@ -3,7 +3,7 @@
 use std::{cell::Cell, ffi::CStr};
 
 use coldfront_core::commit::Running;
-use pgrx::pg_sys;
+use pgrx::{datum::DatumWithOid, pg_sys};
 
 use super::{
     config::{with_local, with_value},
@@ -198,6 +198,11 @@ pub fn with_snapshot<T>(f: impl FnOnce() -> T) -> T {
     Snapshot::of_transaction(|snapshot| with_active(snapshot, f))
 }
 
+/// Like [`with_snapshot`], unless a statement has a snapshot already.
+pub fn with_any_snapshot<T>(f: impl FnOnce() -> T) -> T {
+    if has_active_snapshot() { f() } else { with_snapshot(f) }
+}
+
 /// Makes the changes of the last command visible to new snapshots.
 pub fn see_last_command() {
     // SAFETY: a transaction that may write is in progress.
@@ -275,6 +280,19 @@ pub fn latest_value(query: &str) -> Option<String> {
         pg_sys::SPI_execute_snapshot(plan, values, nulls, pg_sys::GetLatestSnapshot(), no_check, true, false, 1);
         let rows = &*pg_sys::SPI_tuptable;
         (rows.numvals > 0).then(|| super::catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
+    })
+}
+
+/// Whether a query returns a row with this snapshot. None of its arguments is null.
+pub fn finds_row(snapshot: Snapshot<'_>, query: &'static str, arguments: &[DatumWithOid]) -> bool {
+    let typed = |it: &DatumWithOid| (it.oid(), it.datum().expect("no argument is null").sans_lifetime());
+    let (mut types, mut values): (Vec<_>, Vec<_>) = arguments.iter().map(typed).unzip();
+    // SAFETY: there is a value of the declared type for each parameter.
+    pgrx::Spi::connect(|_| unsafe {
+        let plan = pg_sys::SPI_prepare(super::node::c_string(query), types.len() as i32, types.as_mut_ptr());
+        let (nulls, no_check) = (std::ptr::null(), std::ptr::null_mut());
+        pg_sys::SPI_execute_snapshot(plan, values.as_mut_ptr(), nulls, snapshot.as_ptr(), no_check, true, false, 1);
+        pg_sys::SPI_processed > 0
     })
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     catalog::{
-        own_tables, schema_names,
+        own_tables, stable_names,
         table::{Kind, Table},
     },
     error::{Error, Result},
@@ -34,7 +34,7 @@ pub fn create(name: &str, text: &str) -> Result<()> {
         let message = format!("coldfront: cannot create rollup {name} because {cause}");
         Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint)
     };
-    schema_names::keep();
+    stable_names::keep();
     // SAFETY: the name is a C string, and the parser returns a valid node.
     let (target, schema, is_temporary) = unsafe {
         let target =

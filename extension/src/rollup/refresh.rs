@@ -17,7 +17,7 @@ use super::{
     sql, stale, triggers, writes,
 };
 use crate::{
-    catalog::schema_names,
+    catalog::stable_names,
     error::{Error, Result},
     gucs,
     pg::{catalog, config, inval, locks, privilege, xact},
@@ -106,7 +106,7 @@ fn lock(view: Oid) -> Result<Chain> {
         let hint = "Use READ COMMITTED, or call the procedure outside a transaction block.";
         return refused(sqlstate::ACTIVE_SQL_TRANSACTION, "at isolation level REPEATABLE READ or SERIALIZABLE", hint);
     }
-    schema_names::keep();
+    stable_names::keep();
     locks::relation_in(view, pg_sys::ExclusiveLock);
     for rollup in registry::require(view)?.iter().rev() {
         [rollup.stored, rollup.definition.source].into_iter().for_each(locks::relation_to_read);

@@ -4,6 +4,7 @@ use coldfront_core::sqlstate;
 use pgrx::{pg_extern, pg_sys};
 
 use crate::{
+    catalog::stable_names,
     error::Error,
     pg::{catalog, exact_text, named_operators, node, privilege, tree::Tree},
 };
@@ -25,6 +26,7 @@ fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<Stri
 /// Returns true, or raises an error if the text of a stored expression of `table` would now call other code.
 #[pg_extern]
 fn _require_exact_text(tree: &str, table: pg_sys::Oid) -> bool {
+    stable_names::keep();
     // SAFETY: the text is that of a node tree.
     let stored = unsafe { Tree::optional(pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>()) };
     if let Some(change) = stored.and_then(|it| privilege::as_bootstrap_superuser(|| exact_text::first_change(it))) {

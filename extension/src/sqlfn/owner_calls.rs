@@ -13,7 +13,7 @@ use pgrx::{
 
 use super::tier_changes::begin_owner_call;
 use crate::{
-    catalog::{programs, schema_names},
+    catalog::{programs, stable_names},
     error::Error,
     pg::{call::Call, catalog, config, functions, privilege, switch},
 };
@@ -60,7 +60,7 @@ pub unsafe extern "C-unwind" fn coldfront_owner_report(call: Call<'_>) -> Datum 
 /// # Safety
 /// `call` is a valid call of an entry point.
 unsafe fn forward(call: Call<'_>) -> Datum {
-    schema_names::keep();
+    stable_names::keep();
     let call = call.as_ptr();
     // SAFETY: the implementation has the entry point's signature. The call gets its own FmgrInfo back in any case.
     unsafe {
@@ -109,13 +109,13 @@ fn _is_restricted() -> bool {
 }
 
 #[pg_extern]
-fn _keep_schema_names() {
-    schema_names::keep();
+fn _keep_names() {
+    stable_names::keep();
 }
 
 #[pg_extern]
-fn _keep_schema_names_for_session() {
-    schema_names::keep_for_session();
+fn _keep_names_for_session() {
+    stable_names::keep_for_session();
 }
 
 #[pg_extern]

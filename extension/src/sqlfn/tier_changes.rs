@@ -4,7 +4,7 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_extern, pg_sys};
 
 use crate::{
-    catalog::{schema_names, table::Table, tier_tree},
+    catalog::{stable_names, table::Table, tier_tree},
     ddl::guard,
     error::{Error, OrRaise},
     pg::{catalog, gate, internals, inval, locks, node, partition, privilege, types, xact},
@@ -115,7 +115,7 @@ fn refuse_stale_catalogs(table: pg_sys::Oid) {
 /// Makes the checks with which all privileged work for the owner of a table begins.
 pub(super) fn begin_owner_call(table: pg_sys::Oid) {
     gate::check::before_entry();
-    schema_names::keep();
+    stable_names::keep();
     require_ownership(table);
 }
 

@@ -151,7 +151,7 @@ impl Directory {
         let select =
             || Spi::connect(|client| client.select(query, Some(1), &[root.into()]).map(|rows| !rows.is_empty()));
         let ask = || privilege::as_bootstrap_superuser(select).unwrap_or(true);
-        if xact::has_active_snapshot() { ask() } else { xact::with_snapshot(ask) }
+        xact::with_any_snapshot(ask)
     }
 
     fn message(&self, action: &str, cause: &str) -> String {

@@ -48,8 +48,12 @@ pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>) {
         return;
     }
     statement.for_each_query(|query| require_trusted(query.rtable()));
-    // The cheap test comes first, because each call of one of the extension's functions gets here.
-    let is_user_s = |function| !own_code::is_own(function) && is_foreign(pg_sys::ProcedureRelationId, function);
+    // The cached test comes before the search of `pg_depend`, because each call of one of the extension's functions gets here.
+    let is_user_s = |function| {
+        !catalog::is_built_in(function)
+            && !own_code::is_own(function)
+            && is_foreign(pg_sys::ProcedureRelationId, function)
+    };
     statement.has_function(|function| is_user_s(function) && refuse_call(function));
     statement.has_node(|node| match node.downcast::<pg_sys::CoerceToDomain>().map(|cast| cast.resulttype()) {
         Some(domain) if is_foreign(pg_sys::TypeRelationId, domain) => {
@@ -62,7 +66,7 @@ pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>) {
 /// Whether an object is neither built in nor the extension's. The schema does not tell, because a role that is named
 /// coldfront creates its objects there by default.
 fn is_foreign(class: Oid, object: Oid) -> bool {
-    object.to_u32() >= pg_sys::FirstNormalObjectId && !catalog::is_extension_member(class, object)
+    !catalog::is_built_in(object) && !catalog::is_extension_member(class, object)
 }
 
 fn refuse_call(function: Oid) -> ! {

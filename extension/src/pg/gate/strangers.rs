@@ -69,6 +69,6 @@ fn is_used(code: Code, tables: &[Oid]) -> bool {
     let arguments = [code.class.into(), code.object.into(), tables.to_vec().into()];
     let query = || Spi::connect(|client| client.select(IS_USED, None, &arguments).map(|rows| !rows.is_empty()));
     let ask = || switch::as_bootstrap_superuser(query);
-    let found = if xact::has_active_snapshot() { ask() } else { xact::with_snapshot(ask) };
+    let found = xact::with_any_snapshot(ask);
     found.expect("SPI can read the system catalogs")
 }
