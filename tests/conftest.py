@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import gc
 import itertools
 import os
@@ -18,6 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
 
 import fresh_cluster  # noqa: E402
 import long_cases  # noqa: E402
+import server_kinds  # noqa: E402
 from archive import Archiver  # noqa: E402
 from compact import Compactor  # noqa: E402
 from gate import Gate  # noqa: E402
@@ -25,13 +28,6 @@ from stack import LOCAL, Postgres, Stack  # noqa: E402
 
 os.umask(0o022)  # PostgreSQL's user has to pass through our directories
 SCRATCH = LOCAL / "tests"
-# Tests count files, snapshots and requests, so nothing may compact or inspect their tables unless they ask for it.
-Postgres.DEFAULTS["coldfront.auto_maintenance"] = "off"
-Postgres.DEFAULTS["coldfront.status_interval"] = "0"
-# Most tests of tiering by partitions look into the lake right after a commit. The others select the path "wal" themselves.
-Postgres.DEFAULTS["coldfront.partitioned_write_path"] = "lake"
-# A killed process does not lose the kernel's buffers, so syncs would only make the tests slower.
-Postgres.DEFAULTS["fsync"] = "off"
 # Collections would otherwise traverse the objects of all test modules again and again.
 gc.set_threshold(50_000)
 DAY_S, MIDNIGHT_MARGIN_S = 86400, 120
@@ -42,6 +38,8 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "coldfront: needs the extension to be built and installed")
     config.addinivalue_line("markers", "long: is listed in long_tests.txt")
     config.addinivalue_line("markers", "privileged: needs a privilege of the operating system, which cannot be installed; it may skip in CI")
+    for kind, (purpose, _) in server_kinds.KINDS.items():
+        config.addinivalue_line("markers", f"{kind}: the file {purpose}")
 
 
 @pytest.hookimpl(specname="pytest_collection_modifyitems", tryfirst=True)
@@ -75,19 +73,43 @@ def pytest_runtest_setup():
         time.sleep(left_s + 1)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def server_settings(request):
+    """Every server that a file starts has the shipped settings, apart from the kinds in the file's marks."""
+    Postgres.DEFAULTS = server_kinds.settings(mark.name for mark in request.node.iter_markers())
+    return Postgres.DEFAULTS
+
+
+@contextlib.contextmanager
+def started_stack(session, settings):
+    made, failed = Stack(SCRATCH / f"stack{next(_numbers)}-{os.getpid()}", settings=settings), session.testsfailed
+    fresh_cluster.init(made.pg)
+    with made:
+        yield made
+        made.keep = session.testsfailed > failed
+
+
 @pytest.fixture(scope="session")
-def stack(request):
-    """SeaweedFS and PostgreSQL of this run alone; its directory, with the logs, is kept when a test failed."""
+def quiet_stacks(request):
+    """Returns the stack with the given settings, which it starts when that is first needed."""
     for left in SCRATCH.glob("*-*"):  # kept by earlier runs for their logs
         pids = [int(part) for part in left.name.split("-") if part.isdigit()]
         if pids and not psutil.pid_exists(max(pids)):
             shutil.rmtree(left, ignore_errors=True)
-    made = Stack(SCRATCH / f"stack-{os.getpid()}", settings={"fsync": "off"})
-    fresh_cluster.init(made.pg)
-    with made:
-        yield made
-        if request.session.testsfailed:
-            made.keep = True
+    with contextlib.ExitStack() as running:
+        yield functools.cache(lambda *settings: running.enter_context(started_stack(request.session, dict(settings))))
+
+
+@pytest.fixture(scope="module")
+def stack(request, server_settings, quiet_stacks):
+    """SeaweedFS and PostgreSQL of this run alone; its directory, with the logs, is kept when a test failed.
+
+    Only quiet files share one. Any other server would go on maintaining the tables of earlier files."""
+    if request.node.get_closest_marker("quiet"):
+        yield quiet_stacks(*sorted(server_settings.items()))
+    else:
+        with started_stack(request.session, server_settings) as made:
+            yield made
 
 
 @pytest.fixture
@@ -152,7 +174,7 @@ def db(stack):
         yield connection
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def env(stack):
     return stack.environment()
 

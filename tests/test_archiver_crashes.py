@@ -14,7 +14,7 @@ from archive import Archiver, bound, content, cutoff, fill, left_overs, make, mo
 from probe import kill_engine, wait_for_engine
 from stack import REPO, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 FAILPOINTS = re.findall(r'const [A-Z_]+: &str = "([a-z_]+)"', (REPO / "archiver/src/failpoint.rs").read_text())
 RESTORE = [point for point in FAILPOINTS if point.startswith("restor")]

@@ -14,7 +14,7 @@ from bare import Bare
 from conftest import SCRATCH
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 NAMES = itertools.count(1)
 
 

@@ -24,7 +24,7 @@ from probe import (
 )  # fmt: skip
 from stack import free_port, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 HTTP = f"127.0.0.1:{free_port()}"
 STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "512", "coldfront.engine_metrics_listen": HTTP}
 CANCELLED, TERMINATED = "57014", "57P01"

@@ -17,7 +17,7 @@ from compact import WAITS, Compactor, Serving, Shape, footers, strictly_valid
 from probe import create, fails
 from stack import free_port, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 _names = itertools.count(1)
 
 

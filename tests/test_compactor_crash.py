@@ -13,7 +13,7 @@ from compact import Shape, strictly_valid
 from probe import create
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 _names = itertools.count(1)
 
 

@@ -8,7 +8,7 @@ import lake
 from compact import Compactor, Shape, strictly_valid
 from probe import create
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 COMMIT = b"POST /v1/lake/namespaces"
 
 

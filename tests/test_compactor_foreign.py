@@ -27,7 +27,7 @@ import lake
 from compact import Shape, footers, strictly_valid
 from probe import create, drop
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 _names = itertools.count(1)
 
 

@@ -25,7 +25,7 @@ from stack import wait_until
 
 import lake
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "512"}
 ROWS = int(os.environ.get("ROWS", 600_000))
 LOST = "58000"

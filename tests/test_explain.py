@@ -12,7 +12,7 @@ import pytest
 import lake
 from probe import create, kill_engine, nothing_staged, wait_for_engine, within
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.engine_cache_size_mb": "0"}
 
 READS = [

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from probe import create
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TABLE = "faults.t"
 

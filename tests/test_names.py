@@ -14,7 +14,7 @@ import lake
 from probe import describe, fails, limit
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 ODD = [
     "_leading", "9lives", "Mixed", "with space", " padded ", "a.b.c", ".", "..", 'double"quote', '"', "single'quote", "''", "back\\slash",

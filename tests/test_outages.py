@@ -19,7 +19,7 @@ from probe import (
 )  # fmt: skip
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SPILL_MB = 12
 STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "128", "coldfront.engine_spill_limit_mb": str(SPILL_MB)}
 NUMBERS = itertools.count(1)

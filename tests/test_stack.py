@@ -77,8 +77,8 @@ def test_another_builds_database_is_updated(private_stack, monkeypatch):
 
 
 def test_the_server_is_utf8_and_utc(db):
-    shown = [db.execute(f"SHOW {name}").fetchone()[0] for name in ("server_encoding", "TimeZone", "wal_level")]
-    assert shown == ["UTF8", "UTC", "logical"]
+    shown = [db.execute(f"SHOW {name}").fetchone()[0] for name in ("server_encoding", "TimeZone")]
+    assert shown == ["UTF8", "UTC"]
 
 
 def test_its_own_libraries_are_used(db):

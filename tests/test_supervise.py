@@ -8,7 +8,7 @@ from archive import Archiver, bound, content, cutoff, make
 from probe import is_gone, postmaster, wait_for_engine
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 def archivers(stack) -> list[psutil.Process]:

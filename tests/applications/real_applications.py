@@ -160,10 +160,9 @@ def main() -> int:
     parser.add_argument("--part", nargs="+", choices=parts, default=list(parts))
     options, report = parser.parse_args(), Report()
     os.umask(0o022)
-    Postgres.DEFAULTS.clear()
     for name in options.only:
         failures = report.failures
-        with Bare(LOCAL / "application-runs" / f"{name}-{os.getpid()}", wal_level="replica") as bare:
+        with Bare(LOCAL / "application-runs" / f"{name}-{os.getpid()}") as bare:
             with bare.connect() as admin:
                 admin.execute(f"CREATE ROLE {OWNER} LOGIN")
             for part in options.part:

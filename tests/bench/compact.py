@@ -262,7 +262,7 @@ def main(what: str) -> int:
     parts = {"rewrite": rewrite, "job": job, "query": query, "expire": expire}
     chosen = parts if what == "all" else {what: parts[what]}
     results = []
-    with Stack(LOCAL / "bench" / f"run-{os.getpid()}", settings={"fsync": "off"}) as stack, tempfile.TemporaryDirectory() as scratch:
+    with Stack(LOCAL / "bench" / f"run-{os.getpid()}", settings={"fsync": "off", "coldfront.mark_interval": "0"}) as stack, tempfile.TemporaryDirectory() as scratch:
         compactor = Compactor(stack, Path(scratch))
         for measure in chosen.values():
             results += measure(stack, compactor)

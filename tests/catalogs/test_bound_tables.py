@@ -12,7 +12,7 @@ from probe import create, fails
 from pyiceberg.table import Table
 from stack import Stack
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 OTHER = "other"
 ELSEWHERE = f"SET coldfront.warehouse = '{OTHER}'"

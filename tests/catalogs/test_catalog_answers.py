@@ -25,7 +25,7 @@ from pyiceberg.transforms import IdentityTransform
 from stack import Stack, wait_until
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 JOINT = "INSERT INTO heap DEFAULT VALUES; "
 _numbers = itertools.count()

@@ -10,7 +10,7 @@ import pytest
 from compact import Compactor
 from probe import create, fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0"}
 
 

@@ -13,7 +13,7 @@ from mesh import Mesh
 from probe import create, fails
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"fsync": "off", "coldfront.head_refresh_ms": "10min", "coldfront.drain_ms": "0"}
 STACK_SETTINGS = SETTINGS
 LAST = "SELECT coldfront.last_watermark()"

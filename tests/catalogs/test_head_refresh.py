@@ -15,7 +15,7 @@ from compact import Compactor
 from probe import create, fails, kill_engine
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from probe import create
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.head_refresh_ms": "10min"}
 
 

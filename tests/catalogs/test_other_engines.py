@@ -23,7 +23,7 @@ from test_cloud_services import Lake, cloud, lake, server  # noqa: F401
 from test_table_features import attach
 from warehouse import findings, metadata_file
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 LARGE = "SELECT i AS id, md5(i::text) AS v FROM generate_series(1, 20000) AS i"
 
 

@@ -19,7 +19,7 @@ from probe import Running, fails
 from stack import Stack, wait_until
 from warehouse import findings
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 DROP, KEEP, PURGE = (
     "DROP TABLE {0}",

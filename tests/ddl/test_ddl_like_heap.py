@@ -18,7 +18,7 @@ from compact import Compactor
 from conftest import SCRATCH
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 NUMBERS = itertools.count()
 TABLE = """

@@ -17,7 +17,7 @@ from conftest import SCRATCH
 from probe import fails
 from pyiceberg.catalog.sql import SqlCatalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"coldfront.drain_ms": "0", "coldfront.defer_defaults": "on"}
 
 DEFAULTS = {

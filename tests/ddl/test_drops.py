@@ -16,7 +16,7 @@ from probe import Running, create, fails
 from stack import wait_until
 from warehouse import files, findings, maintain, metadata_file, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 STACK_SETTINGS = {"coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s", "max_prepared_transactions": "1", "coldfront.recovery_window": "0"}
 BACK_TO_THE_HEAP = "BEGIN; CREATE TABLE {0}_heap AS TABLE {0}; DROP TABLE {0}; COMMIT"

@@ -13,7 +13,7 @@ from conftest import SCRATCH
 from ddl_forms import FORMS, SETTINGS, assert_same, create, session, value
 from probe import Running, fails, waits_for
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "20", "coldfront.engine_wait_ms": "60s"}
 FORMS = ["wal", "lake", "view", "by_rows", "by_partitions"]
 COLUMNS = """id int NOT NULL, ts date NOT NULL, gone text, r numeric(3,3), long numeric(18,18), longest numeric(38,38),

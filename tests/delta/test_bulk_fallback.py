@@ -8,7 +8,7 @@ import lake
 import pytest
 from probe import nothing_staged
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0", "max_prepared_transactions": "2"}
 LOAD = "INSERT INTO t SELECT g, 1 FROM generate_series(1, 12000) AS g"
 NUMBERS = itertools.count()

@@ -14,7 +14,7 @@ from compact import Compactor
 from conftest import SCRATCH
 from probe import Running, fails, kill_engine, waits_for
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "200"}
 UPDATE = "UPDATE {t} SET n = n + 1 WHERE id % 2 = 0"
 DELETE_FILES = "DELETE FROM {t} WHERE part < 2"

@@ -16,7 +16,7 @@ from probe import Running, create, drop, fails, kill_engine, wait_for_engine, wa
 from pyiceberg.table import Table
 from stack import Stack, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 # Rows are drained when a test says so.
 STACK_SETTINGS = {"coldfront.drain_ms": "0"}
 NAMES = itertools.count(1)

@@ -10,7 +10,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 MIB = 1024 * 1024
 
 

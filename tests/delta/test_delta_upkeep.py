@@ -13,7 +13,7 @@ from conftest import SCRATCH
 from probe import Running, create, fails, waits_for
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 DAY_MS = 86_400_000
 
 

@@ -12,7 +12,7 @@ from conftest import SCRATCH
 from psycopg.types.json import Jsonb
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMNS = [{"name": "id", "type": "bigint"}, {"name": "note", "type": "text"}]
 

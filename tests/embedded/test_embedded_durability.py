@@ -20,7 +20,7 @@ sys.path.insert(0, str(REPO / "tests/torture/commits"))
 
 from torture_commits import Torture  # noqa: E402
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMN = '[{"name": "n", "type": "bigint"}]'
 COUNTS = "SELECT (SELECT count(*) FROM heap), (SELECT count(*) FROM a), (SELECT count(*) FROM b)"

@@ -23,7 +23,7 @@ from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.table import Table
 from stack import REPO, SeaweedFS, Stack, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 PAGE = REPO / "docs/operations/moving.md"
 TABLES = ["plain", "recent", "events"]

@@ -13,7 +13,7 @@ from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 MONTHS = """
 DO $$ BEGIN

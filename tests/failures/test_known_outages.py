@@ -7,7 +7,7 @@ import pytest
 from probe import Running, create, engines_of, fails, fill, kill_engine, waits_for, within
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0"}
 
 

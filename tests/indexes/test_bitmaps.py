@@ -9,7 +9,7 @@ from conftest import SCRATCH
 from orders import TIERED, Shop
 from recovery import run_program
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 FORMS = [*TIERED, "iceberg"]
 COLUMNS = "id int, ts date NOT NULL, a int, b int, state text, props jsonb, tags text[], amounts numeric[], body text, pairs hstore"
 ROWS = """SELECT i, CASE WHEN i % 10 = 0 THEN date '2090-01-01' ELSE '2020-01-01' END + i / 40, i % 13, i % 17, CASE WHEN i % 900 = 1 THEN 'open' END,

@@ -13,7 +13,7 @@ from probe import Running
 from recovery import base_backup, discard
 from waiting import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

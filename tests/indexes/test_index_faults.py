@@ -13,7 +13,7 @@ from conftest import SCRATCH
 from probe import Running, kill_engine
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 COLUMNS = "id int PRIMARY KEY, k text, n int"
 ROWS = "SELECT i, md5(i::text), i % 3 FROM generate_series({}, {}) AS i"
 QUERIES = [

@@ -13,7 +13,7 @@ from bare import Bare
 from conftest import SCRATCH
 from table_kinds import KINDS, Table, make_cold
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 # A view has no indexes, and the write path does not change how a scan is planned.
 FORMS = ["wal", "lake", "partitioned-wal", "partitions-wal", "rows", "partitioned-rows"]

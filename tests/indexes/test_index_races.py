@@ -20,7 +20,7 @@ from conftest import SCRATCH
 from psycopg import errors
 from stack import Postgres, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {**SETTINGS, "hot_standby_feedback": "on", "deadlock_timeout": "100ms", "shared_buffers": "16MB"}
 KEYS = 24
 # The work that must have been done before a race ends.

@@ -5,7 +5,7 @@ from cold_indexes import SETTINGS, Twins, prewarm, status
 from probe import Running, kill_engine, within
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {**SETTINGS, "coldfront.engine_cache_size_mb": "0"}
 PAGE = "SELECT * FROM @ ORDER BY n LIMIT 3"
 

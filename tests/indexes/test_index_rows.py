@@ -15,7 +15,7 @@ from compact import Compactor
 from conftest import SCRATCH
 from exchange import NAMES
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 # The types and values that `type_matrix` lacks.
 OTHERS = {
     "smallint": ["-32768", "32767"], "real": ["NaN", "1e-45"], "float8": ["NaN", "0.30000000000000004"], "varchar(3)": ["a ", ""],

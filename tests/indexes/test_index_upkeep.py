@@ -12,7 +12,7 @@ from probe import fails, fill, wait_for_engine, within
 from stack import wait_until
 from table_kinds import KINDS, Table, make_cold
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 COLUMNS = "id int, ts date, n int, v text, tags int[], PRIMARY KEY (id, ts)"
 ROWS = f"SELECT i, CASE WHEN i <= 300 THEN date {twin_tables.OLD} ELSE {twin_tables.NEW} END AS ts, -i, i::text, ARRAY[i] FROM generate_series(1, 310) AS i"
 

@@ -14,7 +14,7 @@ from conftest import SCRATCH
 from key_twins import Twins, icu_server
 from waiting import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

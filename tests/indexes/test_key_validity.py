@@ -11,7 +11,7 @@ from pairs import Pair, outcome
 from recovery import run_program, standby_of, wait_for_replay
 from waiting import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 NAMES = "INSERT INTO @ SELECT i, 's' || i FROM generate_series(1, 3000) AS i"
 REBUILDS = {
     "reindex": ["REINDEX TABLE @"],

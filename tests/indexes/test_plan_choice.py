@@ -8,7 +8,7 @@ from conftest import SCRATCH
 from orders import TIERED, Shop
 from recovery import run_program
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 FORMS = [*TIERED, "iceberg"]
 # The devices below 200 have 150 rows each, and the 30,000 others one each.
 ROWS = """SELECT i, CASE WHEN i > 58000 THEN timestamp '2090-01-01' ELSE '2020-01-01' END + i * interval '1 minute',

@@ -17,7 +17,7 @@ from probe import create, fails
 from pyiceberg.transforms import IdentityTransform
 from warehouse import maintain, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 FLIPS = 1000
 
 

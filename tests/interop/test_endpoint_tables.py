@@ -19,7 +19,7 @@ from rest_endpoint import PASSWORD, new_duckdb, running
 from stack import REPO
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 _numbers = itertools.count()
 OLD_ROWS = "SELECT i, now() - CASE WHEN i <= 90 THEN interval '100 days' ELSE '0' END FROM generate_series(1, 100) AS i"
 

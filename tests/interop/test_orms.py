@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from archive import Archiver, make
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 ORMS = Path(__file__).parents[1] / "orms"
 JDBC = Path("/usr/share/java/postgresql.jar")
 

@@ -11,7 +11,7 @@ from compact import Compactor
 from ports import free_port
 from stack import service_account, wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.skipif(not shutil.which("pgbouncer"), reason="run ops/dev/test-tools.sh")]
+pytestmark = [pytest.mark.coldfront, pytest.mark.skipif(not shutil.which("pgbouncer"), reason="run ops/dev/test-tools.sh"), pytest.mark.quiet]
 
 
 @pytest.fixture(params=["transaction", "session"])

@@ -12,7 +12,7 @@ from archive import Archiver, make, tier_by_years
 from exchange import both_catalogs
 from probe import create
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TYPES = """flag boolean, small smallint, f4 real, f8 float8, amount numeric(12,2), exact numeric, padded char(5), doc jsonb, address inet, span interval,
            day date, at time, local timestamp(3), bin bytea, key uuid, tags text[], numbers int[], "it's" text,

@@ -19,7 +19,7 @@ class Mesh:
         self.settings = {
             "fsync": "off", "wal_retrieve_retry_interval": "200ms", "shared_buffers": "64MB", "coldfront.drain_ms": "1s",
             # A slow machine is no dead one; who tests that sets less.
-            "coldfront.peer_alive_window_ms": "60s", "coldfront.engine_wait_ms": "60s", **settings,
+            "wal_level": "logical", "coldfront.peer_alive_window_ms": "60s", "coldfront.engine_wait_ms": "60s", **settings,
         }  # fmt: skip
         self.stack = Stack(directory, settings=self.settings)
         state = self.stack.state

@@ -226,8 +226,7 @@ class Postgres:
     """A PostgreSQL cluster with coldfront preloaded if it is installed."""
 
     # Settings of every cluster that this process starts, unless the cluster has its own.
-    # Tests count requests and files, and expect the orphans of a new server to be removed at once, so marks are off.
-    DEFAULTS: dict[str, str] = {"coldfront.mark_interval": "0"}
+    DEFAULTS: dict[str, str] = {}
 
     def __init__(self, directory: Path, run_dir: Path, state: dict, settings: dict[str, str]):
         self.dir, self.run_dir = directory, run_dir
@@ -296,12 +295,11 @@ class Postgres:
             "logging_collector": "off",
             "max_connections": "100",
             "shared_buffers": "256MB",
-            "wal_level": "logical",
             "max_wal_size": "4GB",
         }
         if self.extension_installed():
-            values.update(self.DEFAULTS, shared_preload_libraries="coldfront")
-        values.update({k: v for k, v in self.settings.items() if self.extension_installed() or not k.startswith("coldfront.")})
+            values.update(shared_preload_libraries="coldfront")
+        values.update({k: v for k, v in (self.DEFAULTS | self.settings).items() if self.extension_installed() or not k.startswith("coldfront.")})
         text = "".join(f"{k} = '{v.replace(chr(39), chr(39) * 2)}'\n" for k, v in values.items())
         (self.data / "stack.conf").write_text(text)
 
@@ -515,9 +513,9 @@ class Stack:
         }
 
 
-def main_stack(**kwargs) -> Stack:
-    """The stack of `make up`."""
-    return Stack(LOCAL / "stack", **kwargs)
+def main_stack(settings: dict[str, str] | None = None) -> Stack:
+    """The stack of `make up`, on which a developer can also try logical replication."""
+    return Stack(LOCAL / "stack", {"wal_level": "logical", **(settings or {})})
 
 
 def write_env(stack: Stack) -> None:

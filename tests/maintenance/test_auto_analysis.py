@@ -13,7 +13,7 @@ from probe import engine_of
 from recovery import standby_of
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 ROUND = "SELECT coldfront._analyze_if_due(relation) FROM coldfront._analysis_candidates(NULL)"
 SETTINGS = {"fsync": "off", "autovacuum": "off", "wal_level": "replica", "coldfront.drain_ms": "0", "coldfront.maintenance_naptime": "1s"}

@@ -11,7 +11,7 @@ from bare import Bare
 from conftest import SCRATCH
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s"}
 ROLE = "coldfront_auto_maintenance"
 DECLARE = "SELECT coldfront._enter_own_session('coldfront-compactor')"

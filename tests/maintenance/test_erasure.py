@@ -25,7 +25,7 @@ from stack import wait_until
 from table_kinds import KINDS, Table, drain, make_cold
 from traces import Traces, lake_files, warehouse_files
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0", "autovacuum": "off", "coldfront.engine_cache_size_mb": "32", "wal_receiver_status_interval": "1"}
 ERASE = "CALL coldfront.erase_deleted_rows('t')"
 NUMBERS = itertools.count(1)

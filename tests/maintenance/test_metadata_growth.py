@@ -15,7 +15,7 @@ from conftest import SCRATCH
 from probe import Running
 from pyiceberg.table import StaticTable
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0"}
 EVERYTHING_NOW = ("--orphan-age-hours", "0", "--i-know")
 

@@ -12,7 +12,7 @@ from conftest import SCRATCH
 from stack import wait_until
 from warehouse import maintain, metadata_file, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"coldfront.auto_maintenance": "on", "coldfront.maintenance_naptime": "1s", "coldfront.drain_ms": "100"}
 ROWS = "SELECT i::bigint AS id, 'row ' || i AS note, random() AS noise, (i / 4.0)::float8 AS price FROM generate_series(1, {}) AS i"
 

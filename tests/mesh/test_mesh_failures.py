@@ -18,7 +18,7 @@ from network import SUBNET, Network, inside
 from probe import Running, fails
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 SERVERS = range(3)
 SHORT_WINDOW = "SET coldfront.peer_alive_window_ms = '2s'"
 

@@ -12,7 +12,7 @@ from conftest import SCRATCH
 from mesh import Mesh
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 NUMBERS = itertools.count()
 UNPRIVILEGED = """CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
                       ASSERT NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user), 'runs as a superuser'; RETURN 1; END$$"""

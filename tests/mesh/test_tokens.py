@@ -24,7 +24,7 @@ sys.path.insert(0, str(REPO / "ops/routing"))
 
 from router import Router  # noqa: E402
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"coldfront.drain_ms": "0", "coldfront.head_refresh_ms": "10min", "coldfront.watermark_timeout_ms": "60s", "max_prepared_transactions": "2"}
 SETTINGS["coldfront.commit_wait"] = "local"
 EPOCH = 10**12

@@ -15,7 +15,7 @@ from gate import Gate
 from probe import Running, create, wait_for_engine, waits_for
 from stack import PG_HOME, Stack, StackError, free_port, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 STACK_SETTINGS = {"max_wal_size": "32MB", "min_wal_size": "32MB"}
 
 

@@ -19,7 +19,7 @@ from conftest import SCRATCH
 from probe import is_gone
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 PR_SET_CHILD_SUBREAPER = 36
 
 

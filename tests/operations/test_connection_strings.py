@@ -14,7 +14,7 @@ from bare import Bare
 from conftest import SCRATCH
 from stack import Postgres, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 USAGE, ENVIRONMENT = 2, 3
 OLD_ROW = "INSERT INTO t VALUES ('2020-01-01')"

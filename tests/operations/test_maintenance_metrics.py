@@ -16,7 +16,7 @@ from conftest import SCRATCH
 from probe import engine_of
 from stack import free_port, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 HTTP = f"127.0.0.1:{free_port()}"
 DAY = 86400
 

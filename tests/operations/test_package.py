@@ -24,7 +24,7 @@ from stack import REPO, Stack, wait_until
 from stored import RELEASES
 from strictyaml import load
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SERVER, SHARE, PROGRAMS = "usr/lib/postgresql/18", "usr/share/postgresql/18", "usr/lib/coldfront"
 UNITS = ["coldfront-engine", "coldfront-archiver", "coldfront-compactor", "coldfront-endpoint"]
 DROP_INS = [f"usr/lib/systemd/system/{server}.service.d/coldfront.conf" for server in ("postgresql@", "patroni")]

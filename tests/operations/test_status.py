@@ -12,7 +12,7 @@ from examples import Block, Terminal
 from probe import engine_of
 from psycopg.rows import namedtuple_row
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMNS = "(id bigint, ts timestamptz, note text, PRIMARY KEY (id, ts))"
 # There are 8,000 rows that are 300 days old, 2,000 of 150 days and 2,000 of today.

@@ -15,7 +15,7 @@ from gate import Gate
 from psycopg.rows import dict_row
 from stack import free_port, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 HTTP = f"127.0.0.1:{free_port()}"
 DUE = "status_due_timestamp_seconds"
 

@@ -14,7 +14,7 @@ from conftest import SCRATCH
 from probe import Running, fails
 from stack import PG_HOME, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.logical]
 NUMBERS = itertools.count()
 TABLE = "CREATE TABLE t AS SELECT id, date '2020-01-01' + id AS day FROM generate_series(1, 10) AS id"
 ROLLUP = "CALL coldfront.create_rollup('r', 'SELECT day, sum(id) AS total FROM t GROUP BY 1')"

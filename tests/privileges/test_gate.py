@@ -18,7 +18,7 @@ from conftest import SCRATCH
 from probe import describe, fails
 from stack import PG_HOME
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 DENIED = "42501"
 TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')"

@@ -13,7 +13,7 @@ from conftest import SCRATCH
 from probe import create, describe, fails
 from pyiceberg.catalog.sql import SqlCatalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 DENIED = "42501"
 NUMBERS = itertools.count()
 TIERED = ["rows", "partitions"]

@@ -15,7 +15,7 @@ from conftest import SCRATCH
 from probe import Running, describe, fails
 from stack import PG_HOME, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 DENIED = "42501"
 NUMBERS = itertools.count()
 METHODS = ["rows", "partitions"]

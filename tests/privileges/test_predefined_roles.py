@@ -10,7 +10,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import create, fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SECRET = "only-for-the-engine"
 DENIED = "42501"
 

@@ -13,7 +13,7 @@ from probe import create, fails, fill
 from scans import counts
 from stack import PG_HOME, free_port
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 METRICS = f"127.0.0.1:{free_port()}"
 STACK_SETTINGS = {"coldfront.engine_memory_limit_mb": "256", "coldfront.engine_cache_size_mb": "24", "coldfront.engine_metrics_listen": METRICS}
 ROWS = 40_000

@@ -24,7 +24,7 @@ from gate import Gate
 from probe import Running, fails, kill_engine
 from stack import BUCKET, PG_HOME, wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "200", "timezone": "America/New_York"}
 METHODS = ("heap", "iceberg")
 TYPES = """i smallint, b bigint, f real, d float8, n numeric(12, 3), any_n numeric, t text, c char(4), y bytea, ok bool, day date,

@@ -10,7 +10,7 @@ import pytest
 from archive import Archiver, make, month
 from probe import create, kill_engine
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 COLD = f"ts < {month(-2)}"
 
 STATEMENTS = {

@@ -9,7 +9,7 @@ import pytest
 from probe import create
 from pyarrow import parquet
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMNS = "id bigint, name text, day date, at timestamptz, moment timestamp, code uuid, raw bytea, kind integer, price numeric(10,2)"
 FILES, ROWS = 12, 20

@@ -9,7 +9,7 @@ from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 FUNCTIONS = """
     CREATE FUNCTION opaque(i integer) RETURNS integer LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN i % 2; END';

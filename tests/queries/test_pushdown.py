@@ -13,7 +13,7 @@ from conftest import SCRATCH
 from ports import free_port
 from probe import is_one_engine_query
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 METRICS = f"127.0.0.1:{free_port()}"
 MODES = ["lake", "wal", "tiered"]

@@ -11,7 +11,7 @@ from forced_plans import nodes
 from probe import fails
 from write_clock import tiering_call
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 ROWS = "SELECT i AS id, timestamptz '2020-01-01 00:00+00' + i * interval '1 day' AS ts FROM generate_series(1, 700) AS i"
 CUTOFF = "Cutoff: ts before 2021-01-01 00:00:00+00"

@@ -12,7 +12,7 @@ from probe import Running
 from recovery import standby_of
 from waiting import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TIERED = ("by_rows", "by_partitions")
 LAYOUTS = ("decoupled", *TIERED)

@@ -13,7 +13,7 @@ from bare import Bare
 from conftest import SCRATCH
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 LAYOUTS = ("decoupled", "by_rows", "by_partitions")
 ROWS = 12_000

@@ -7,7 +7,7 @@ import tpcds
 from archive import Archiver, tier_by_years
 from probe import create, drop, is_one_engine_query
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SCALE = 0.01
 TOGETHER = 5

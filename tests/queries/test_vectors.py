@@ -18,7 +18,7 @@ from probe import Running, fails, waits_for
 from pyarrow import parquet
 from warehouse import files, maintain, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 DIMENSIONS, ROWS = 256, 3200
 # Eight groups, each of which is a little larger than the smallest row group of an index.

@@ -3,7 +3,7 @@
 import pytest
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SIZE = "SELECT coldfront.table_size('v')"
 

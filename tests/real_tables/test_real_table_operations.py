@@ -14,7 +14,7 @@ from conftest import SCRATCH
 from probe import Running, fails, waits_for
 from pyiceberg.catalog.sql import SqlCatalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "200", "max_prepared_transactions": "1"}
 numbers = itertools.count()
 

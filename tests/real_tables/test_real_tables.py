@@ -17,7 +17,7 @@ from probe import Running, fails, waits_for
 from psycopg.pq import TransactionStatus
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.logical]
 
 _, *PARTS = re.split(r"^-- case: (.*)\n", (Path(__file__).parents[1] / "data/real_tables.sql").read_text(), flags=re.M)
 CASES = dict(zip(PARTS[::2], PARTS[1::2], strict=True))

@@ -18,7 +18,7 @@ from probe import create, fails, within
 from stack import Postgres, Stack, wait_until
 from warehouse import clone, files, findings, maintain, metadata_file, started
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s", "shared_buffers": "16MB"}
 # With this interval, only the start and the compactor leave marks.

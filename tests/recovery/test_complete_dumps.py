@@ -20,7 +20,7 @@ from stack import Postgres, Stack, wait_until
 from table_kinds import KINDS, Table, make_cold, settle
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TABLES = [Table("app", name.replace("-", "_"), kind) for name, kind in KINDS.items()]
 COLUMNS = "id int NOT NULL, gone int, ts date NOT NULL, t text DEFAULT 'none' CHECK (t <> 'bad'), n serial"

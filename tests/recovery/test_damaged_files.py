@@ -25,7 +25,7 @@ from stack import Postgres, wait_until
 from stored import change, differences
 from warehouse import files, findings, metadata_file, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 REPAIR = "SELECT coldfront.repair_file(%s, %s)"
 KINDS = ["data", "deletes", "manifest", "list", "metadata"]

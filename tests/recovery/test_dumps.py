@@ -18,7 +18,7 @@ from probe import fails
 from stack import Postgres, Stack, wait_until
 from warehouse import files, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
 OPTION = "--include-foreign-data=coldfront"

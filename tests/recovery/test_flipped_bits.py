@@ -20,7 +20,7 @@ from sample import program
 from stored import change
 from warehouse import files, findings, metadata_file
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 ROWS = 30_000
 COMMITS = 130

@@ -29,7 +29,7 @@ from stored import change, differences
 from warehouse import files, findings, metadata_file, started
 from ways_out import DROP, assert_left, errors, parts, session
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s"}
 WRITABLE = [table for table in LEFT if table != "read_only"]

@@ -21,7 +21,7 @@ from stack import Postgres, Stack, wait_until
 from stored import change, differences
 from warehouse import clone, files, findings, maintain, started
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s", "coldfront.mark_interval": "2s"}
 WRITABLE = [table for table in LEFT if table != "read_only"]

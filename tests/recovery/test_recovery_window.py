@@ -17,7 +17,7 @@ from pyiceberg.catalog import Catalog
 from stack import wait_until
 from warehouse import files, findings, maintain, metadata_file, sql_catalog, started
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 STACK_SETTINGS = {"coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s", "wal_keep_size": "256MB"}
 DEFINITION = """

@@ -16,7 +16,7 @@ from probe import Running, create, fails
 from stack import Postgres, wait_until
 from warehouse import clone, files, findings, maintain, metadata_file, started
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.engine_wait_ms": "60s", "coldfront.mark_interval": "1h"}
 UNACCOUNTED = "cannot account for the commit"

@@ -21,7 +21,7 @@ from sample import program
 from stack import Stack, wait_until
 from warehouse import files, findings, maintain, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 ALL = set(range(1, 301))
 

@@ -17,7 +17,7 @@ from probe import create, fails
 from stack import Stack
 from warehouse import files, maintain, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 RELOCATE = "SELECT coldfront.relocate_warehouse(%s)"
 LOCATIONS = "SELECT metadata_location FROM coldfront_catalog.iceberg_tables ORDER BY 1"

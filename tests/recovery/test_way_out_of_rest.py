@@ -23,7 +23,7 @@ from stack import Stack
 from stored import change, differences
 from ways_out import DROP, KEEP, PURGE, RELEASE, SALVAGE, UNTIER, assert_is_ordinary, assert_left, errors, parts, session, try_routes
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {"autovacuum": "off", "coldfront.drain_ms": "0", "coldfront.mark_interval": "2s"}
 

@@ -14,7 +14,7 @@ from conftest import SCRATCH
 from probe import Running, create, fails, waits_for
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "coldfront.bulk_rows": "10"}
 COLUMNS = "id integer, ts date, v text"

@@ -15,7 +15,7 @@ from conftest import SCRATCH
 from probe import create
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "0", "wal_retrieve_retry_interval": "100ms", "max_worker_processes": "16"}
 EXTENSION = "CREATE EXTENSION coldfront"

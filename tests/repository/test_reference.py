@@ -13,7 +13,7 @@ sys.path.insert(0, str(REPO / "ops/dev"))
 from reference import generators, pages  # noqa: E402
 from reference.product import running_product  # noqa: E402
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from probe import fails
 from rollup_tables import DAILY, SETTINGS, Source, computed_rows, status
 from table_kinds import HEAP, HOT_SINCE
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 
 POLICY = "ALTER TABLE {0} ENABLE ROW LEVEL SECURITY; CREATE POLICY one ON {0} USING (k = 1)"
 REVOKE = "REVOKE SELECT ON {0} FROM keeper, guest; GRANT SELECT (ts, k) ON {0} TO keeper, guest"

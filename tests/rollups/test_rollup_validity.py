@@ -18,7 +18,7 @@ from table_kinds import HEAP, HOT_SINCE
 from waiting import wait_until
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 BY_DAY = "SELECT date_trunc('day', ts, 'UTC') AS day, {} AS figure FROM {{}} GROUP BY 1".format
 RETAIN = f"UPDATE coldfront.partition_config SET retention_period = {HOT_SINCE}".format
 

@@ -15,7 +15,7 @@ from conftest import SCRATCH
 from probe import Running, create, fails, waits_for
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {"fsync": "off", "coldfront.drain_ms": "1h"}
 PATHS = ["wal", "lake"]

@@ -12,7 +12,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 NUMBERS = itertools.count()
 BEGIN = "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT 1"
 COLUMNS = "id int PRIMARY KEY, ts date NOT NULL DEFAULT '2020-03-01', v int DEFAULT 0"

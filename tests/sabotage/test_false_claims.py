@@ -15,7 +15,7 @@ from stack import wait_until
 from stored import differences
 from warehouse import create_twins, files, findings, metadata_file, new_database
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 SETTINGS = {**recovery.SETTINGS, "coldfront.drain_ms": "0", "coldfront.recovery_window": "0", "coldfront.maintenance_naptime": "1s"}
 PURGE = "SELECT coldfront.purge_unused_files()"

@@ -9,7 +9,7 @@ from conftest import SCRATCH
 from first_pass import new_twins, server, session
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 
 COLD = 'coldfront_cold."s.t"'
 # A direct write to the lake, which also keeps the pass's own count right.

@@ -17,7 +17,7 @@ from recovery import run_program
 from stack import wait_until
 from warehouse import metadata_file, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 INCOMPLETE = ["short_manifest_list", "short_manifest"]
 

@@ -13,7 +13,7 @@ from probe import fails
 from sabotaged import assert_equals_twin, both, problems, value
 from stack import PG_HOME, Stack
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMNS = "id int PRIMARY KEY, ts timestamptz, note text"
 # The old rows fill three batches.

@@ -15,7 +15,7 @@ from probe import create, fails
 from stack import Stack, wait_until
 from warehouse import findings, metadata_file, sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 STACK_SETTINGS = SETTINGS
 PURGE = "SELECT coldfront.drop_iceberg_table('public', '{}', true)"

@@ -12,7 +12,7 @@ from probe import Running, fails, waits_for
 from sabotaged import assert_equals_twin, problems, value
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 OWN = "WHERE schema_name = current_schema()"
 EXPIRE = "SELECT coldfront._expire_rows(current_schema(), 't')"

@@ -11,7 +11,7 @@ from conftest import SCRATCH
 from probe import Running, fails, waits_for
 from sabotaged import assert_equals_twin, both, value
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 OWN = "WHERE schema_name = current_schema()"
 LAKE = f"WHERE iceberg_table = (SELECT iceberg_table FROM coldfront.tiered_views {OWN})"

@@ -15,7 +15,7 @@ from probe import Running, fails, waits_for
 from stack import wait_until
 from stored import differences
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days', retention_period => '60 days', method => 'rows')"
 TYPED = "CREATE TYPE pg_temp.shape AS (id int, ts timestamptz); CREATE TABLE t OF pg_temp.shape"

@@ -12,7 +12,7 @@ from conftest import SCRATCH
 from probe import Running, waits_for
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from conftest import SCRATCH
 from probe import Running, fails
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

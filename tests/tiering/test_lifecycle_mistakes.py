@@ -9,7 +9,7 @@ from archive import Archiver, bound, make, partitions
 from bare import Bare
 from conftest import SCRATCH
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 UNIX = "extract(epoch FROM now())"
 MISMATCH = "column k of public.log does not contain"
 RETENTION = ("--retention-period", "1 year")

@@ -13,7 +13,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import Running, fails, waits_for
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days'{})"
 PARTITIONS = """CREATE TABLE t_old PARTITION OF {0} FOR VALUES FROM ('2020-01-01') TO ('2021-01-01');

@@ -7,7 +7,7 @@ import pytest
 from archive import about_to_cut_over, bound, content, left_overs, make, month
 from probe import create, fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 KEYED = "id bigint, ts timestamptz NOT NULL, v text, d double precision, n numeric(12,3), PRIMARY KEY (id, ts)"
 LIFECYCLE = ("--hot-period", "1 month", "--premake", "1")
 

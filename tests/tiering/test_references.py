@@ -11,7 +11,7 @@ import pytest
 from archive import bound, content, make, partitions
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from archive import Archiver
 from probe import fails
 from recovery import run_program
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0"}
 REFRESH = "SELECT coldfront._refresh_summary(coldfront._table_ref('by_rows', 'orders'))"
 

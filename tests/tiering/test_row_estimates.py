@@ -9,7 +9,7 @@ from archive import Archiver
 from bare import Bare
 from conftest import SCRATCH
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMNS = """id int, ts date, device int, site int, visit int, state text, closed_by int, amount numeric(8,2), mail text, tags text[],
              words tsvector, props jsonb"""

@@ -18,7 +18,7 @@ from probe import Running, fails, waits_for
 from stack import wait_until
 from warehouse import sql_catalog
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 
 UNTIER = "CALL coldfront.untier_table('t')"
 LONGER = "CALL coldfront.tier_table('t', hot_period => '200 days')"

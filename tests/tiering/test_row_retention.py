@@ -12,7 +12,7 @@ from conftest import SCRATCH
 from probe import fails
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')"
 RETAIN = "CALL coldfront.tier_table('t', retention_period => '1 year')"

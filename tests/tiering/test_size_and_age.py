@@ -20,7 +20,7 @@ from recovery import iceberg_table, standby_of
 from stack import wait_until
 from wraparound import install_xid_skipping, skip_xids
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 METRICS = f"127.0.0.1:{free_port()}"
 QUERIES = 'statements_total{kind="query"'

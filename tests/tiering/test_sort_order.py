@@ -13,7 +13,7 @@ from conftest import SCRATCH
 from probe import fails
 from warehouse import metadata_file
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 COLUMNS = '(id bigint, ts date, "De,v" int, noise text, tags int[])'
 ORDER = "SELECT coldfront._dumped_layout(foreign_table) -> 'sort_by' FROM coldfront.tiered_views WHERE table_name = %s"
 

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from archive import Archiver, bound, content, make
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 # Rows are drained when a test says so.
 STACK_SETTINGS = {"coldfront.drain_ms": "0"}
 

@@ -8,7 +8,7 @@ from archive import Archiver, bound, month, partitions
 from probe import Running, fails, waits_for
 from stack import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 TABLES = """
 CREATE TABLE {s}.users (id int PRIMARY KEY);

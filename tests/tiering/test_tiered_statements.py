@@ -7,7 +7,7 @@ import pytest
 from archive import bound, make
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ from conftest import SCRATCH
 from pairs import outcome
 from probe import fails
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 # The hour keeps each row on its day when it is rounded or converted to another time zone.
 AGE = "date_trunc('day', now(), 'UTC') + interval '6 hours' - CASE WHEN i <= 80 THEN 200 - i ELSE 100 - i END * interval '1 day'"

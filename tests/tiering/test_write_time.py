@@ -12,7 +12,7 @@ from probe import fails
 from recovery import iceberg_table
 from waiting import wait_until
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 @pytest.fixture(scope="module")

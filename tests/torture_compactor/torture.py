@@ -211,7 +211,7 @@ def main() -> int:
     print(f"seed {args.seed}", flush=True)
     rng, failed = random.Random(args.seed), 0
     directory = LOCAL / "torture_compactor" / str(os.getpid())
-    with Stack(directory, settings={"fsync": "off"}) as stack, tempfile.TemporaryDirectory() as scratch:
+    with Stack(directory, settings={"fsync": "off", "coldfront.mark_interval": "0"}) as stack, tempfile.TemporaryDirectory() as scratch:
         compactor = Compactor(stack, Path(scratch))
         if args.inserts:
             try:

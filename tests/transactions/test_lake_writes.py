@@ -16,7 +16,7 @@ from damage import flipped
 from probe import Running, fails, waits_for
 from pyiceberg.table import StaticTable
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 NUMBERS = itertools.count(1)
 
 

@@ -10,7 +10,7 @@ from bare import Bare
 from conftest import SCRATCH
 from probe import Running, waits_for
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 COLUMNS = "id int, ts timestamptz NOT NULL, v int"
 COLD, HOT = month(-5), month(0)

@@ -10,7 +10,7 @@ from conftest import SCRATCH
 from pairs import FORMS, Pair, outcome
 from probe import Running, fails, waits_for
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
 ROWS = "INSERT INTO @ SELECT i, 'a' || i, 'b' || i, 0 FROM generate_series(1, 300) AS i"
 COLUMNS = "id int, a text, b text, n int"

@@ -18,7 +18,7 @@ from pyiceberg.table.update import AddSnapshotUpdate, SetSnapshotRefUpdate, Upgr
 from pyiceberg.types import LongType, StringType
 from waiting import patience
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 STACK_SETTINGS = {"coldfront.drain_ms": "0", "coldfront.engine_cache_size_mb": "0"}
 
 

@@ -18,7 +18,7 @@ sys.path.insert(0, str(REPO / "ops/dev"))
 
 from interface import live, records  # noqa: E402
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 
 def overloaded(*names: str) -> list[str]:

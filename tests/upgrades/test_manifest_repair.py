@@ -13,7 +13,7 @@ from compact import strictly_valid
 from pyiceberg.table.metadata import TableMetadataUtil
 from pyiceberg.table.update import AddSnapshotUpdate, SetSnapshotRefUpdate
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 FAULTS = {
     "by_none": {"invalid bound of txt", "no partition summaries"},
     "by_identity": {"invalid bound of txt", "invalid summary of txt", "incomplete summary of flag", "incomplete summary of tm"},

@@ -15,7 +15,7 @@ from pyiceberg.types import LongType, NestedField
 from stack import REPO, StackError, wait_until
 from stored import RELEASES
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.logical]
 
 
 @pytest.fixture
