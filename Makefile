@@ -63,6 +63,10 @@ test-assertions: install ## run a script under Valgrind, and the integration tes
 .PHONY: test-postgres
 test-postgres: install ## run PostgreSQL's own regression, isolation and test_decoding suites; SUITE= WITH=library|extension
 	@archive=$$(ops/dev/postgres-source.sh) && .local/venv/bin/python tests/postgres/postgres_suites.py $$archive $(if $(SUITE),--suite $(SUITE)) $(if $(WITH),--with $(WITH))
+.PHONY: test-spock
+test-spock: install ## run a mesh beside Spock; INSTALLATION= is a PostgreSQL 18 that has it, and gets this build
+	@ops/dev/install.sh $(or $(INSTALLATION),$(error name the prefix of a PostgreSQL with Spock in INSTALLATION=))
+	@COLDFRONT_PG_HOME=$(INSTALLATION) COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python -m pytest -q tests/spock/with_spock.py
 .PHONY: test-long
 test-long: install ## run all integration tests and twin scripts, including those that take too long for CI; TOPIC= selects a folder
 	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(INTEGRATION_TESTS) $$paths

@@ -1,6 +1,7 @@
 -- Joining and leaving a mesh. mesh/links.sql has the slots and subscriptions that connect its members.
 
-CREATE OR REPLACE FUNCTION coldfront.ensure_replicated() RETURNS void
+-- Creates the publications that the peers subscribe to.
+CREATE OR REPLACE FUNCTION coldfront._prepare_mesh() RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM coldfront._reject_on_standby();
@@ -41,10 +42,21 @@ BEGIN
     -- This raises an error if a setting is missing.
     PERFORM coldfront._bakery_armed();
     PERFORM coldfront._publish_relation(iceberg_table) FROM coldfront.tiered_views;
+    PERFORM coldfront._leave_replication_sets();
+END
+$$;
+
+CREATE OR REPLACE FUNCTION coldfront.ensure_replicated() RETURNS void
+    LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM coldfront._reject_on_standby();
+    -- This comes first, because other sessions do its work and would wait for the locks of the next step.
+    PERFORM coldfront._join_spock_peers();
+    PERFORM coldfront._prepare_mesh();
 END
 $$;
 COMMENT ON FUNCTION coldfront.ensure_replicated IS
-    'Creates the publications that the peers in a mesh subscribe to. coldfront.mesh_join() calls it';
+    'Creates the publications that the peers in a mesh subscribe to, and joins the servers to which Spock subscribes';
 
 -- Earlier versions had these functions.
 DROP FUNCTION IF EXISTS coldfront._mesh_join_here(integer, text, text, text, bigint), coldfront._check_mesh_sequences();
@@ -146,8 +158,13 @@ BEGIN
         RETURN;
     END IF;
     PERFORM coldfront._lock_link(v_node);
-    PERFORM coldfront._ask_peer(p_name, p_dsn, 'SELECT coldfront.ensure_replicated()', '10 min');
-    PERFORM coldfront._loopback('SELECT coldfront.ensure_replicated()');
+    -- Before release 0.6.0, ensure_replicated() did the work of _prepare_mesh().
+    PERFORM coldfront._ask_peer(
+        p_name, p_dsn,
+        CASE coldfront._ask_peer(p_name, p_dsn, 'SELECT count(to_regproc(''coldfront._prepare_mesh''))')
+            WHEN '1' THEN 'SELECT coldfront._prepare_mesh()' ELSE 'SELECT coldfront.ensure_replicated()' END,
+        '10 min');
+    PERFORM coldfront._loopback('SELECT coldfront._prepare_mesh()');
     -- A new member of an older mesh behaves like the others.
     IF NOT EXISTS (SELECT FROM coldfront._mesh_links()) AND coldfront._ask_peer(
             p_name, p_dsn, 'SELECT count(*) FROM pg_publication WHERE pubname = ''coldfront_durable''') = '0' THEN

@@ -44,6 +44,7 @@ pub mod restore;
 pub mod restore_labels;
 mod rollups;
 pub mod shown_catalogs;
+pub mod spock;
 pub mod storage_exchange;
 mod syntax;
 mod tier_roles;

@@ -1,18 +1,23 @@
-//! Keeps the extension's own tables out of publications of all tables and out of subscriptions, and warns of
-//! publications whose subscribers need a relation that the user did not create.
+//! Keeps the extension's own tables out of publications of all tables and out of subscriptions, and the tables of a mesh
+//! out of subscriptions between its members. It also warns of publications whose subscribers need a relation that the user
+//! did not create.
 
 use coldfront_core::sqlstate;
 use pgrx::{
     PgLogLevel, PgSqlErrorCode, Spi, pg_guard,
     pg_sys::{self, NodeTag as Tag, panic::ErrorReport},
+    spi::SpiHeapTupleData,
 };
 
 use crate::{
     catalog::own_tables::{self, MESH_PUBLICATIONS},
     delta::bulk::consumers,
     error::{Error, OrRaise},
+    mesh,
     pg::{
-        catalog, config, functions, node, privilege, process, replication,
+        catalog, config, functions, node, privilege, process,
+        remote::{Failure, Remote},
+        replication,
         tree::{Tree, Walk},
         xact,
     },
@@ -49,7 +54,7 @@ impl Subject {
     pub fn complete(&self) {
         xact::see_last_command();
         match self {
-            Self::Subscription(name) => unsubscribe_own_tables(name),
+            Self::Subscription(name) => restrict_subscription(name),
             Self::Publication(_) if process::is_creating_extension() => {}
             Self::Publication(name) => warn_of_publication(name),
         }
@@ -70,39 +75,98 @@ fn warn_of_publication(name: &str) {
     });
 }
 
-/// Removes the extension's tables from a subscription that does not belong to a mesh. PostgreSQL then neither copies
-/// them nor applies their changes.
-pub fn unsubscribe_own_tables(name: &str) {
+/// A table that a subscription writes to.
+struct Subscribed {
+    subscription: pg_sys::Oid,
+    table: pg_sys::Oid,
+    is_copying: bool,
+}
+
+impl Subscribed {
+    fn read(row: &SpiHeapTupleData) -> pgrx::spi::Result<Option<Self>> {
+        let found = row.get(1)?.zip(row.get(2)?).zip(row.get(3)?);
+        Ok(found.map(|((subscription, table), is_copying)| Self { subscription, table, is_copying }))
+    }
+}
+
+/// Removes the tables from a subscription to which it must not write. PostgreSQL then neither copies them nor applies
+/// their changes.
+pub fn restrict_subscription(name: &str) {
     if !catalog::has_schema("coldfront_cold") {
         return;
     }
+    let hint = "Publish only your own tables, or update the extension on the publisher.";
+    unsubscribe(name, &own_tables_in(name), "the internal tables of ColdFront", hint);
+    if mesh::is_member() {
+        let hint = "The mesh shares their rows already. Publish only heap tables to another member.";
+        unsubscribe(name, &tables_shared_with_publisher(name), "the tables that its publisher shares in a mesh", hint);
+    }
+}
+
+/// The subscriptions of a mesh have none.
+fn own_tables_in(name: &str) -> Vec<Subscribed> {
     let read = || {
         Spi::connect(|client| {
             let arguments = [name.into(), MESH_PUBLICATIONS.to_vec().into()];
             let rows = client.select(include_str!("../../sql/query/subscribed_tables.sql"), None, &arguments)?;
-            rows.map(|row| Ok(row.get(1)?.zip(row.get(2)?).zip(row.get(3)?))).collect::<pgrx::spi::Result<Vec<_>>>()
+            rows.map(|row| Subscribed::read(&row)).collect::<pgrx::spi::Result<Vec<_>>>()
         })
     };
-    let tables = xact::with_snapshot(|| config::with_safe_search_path(read));
-    let (mut removed, mut slots) = (Vec::new(), Vec::new());
-    for ((subscription, table), is_copying) in tables.map_err(failed).or_raise().into_iter().flatten() {
-        if own_tables::is_own(table) {
-            replication::unsubscribe(subscription, table);
-            removed.push(catalog::qualified_name(table));
-            if is_copying {
-                slots.push(replication::slot_for_copy(subscription, table));
-            }
-        }
+    let tables = xact::with_snapshot(|| config::with_safe_search_path(read)).map_err(failed).or_raise();
+    tables.into_iter().flatten().filter(|subscribed| own_tables::is_own(subscribed.table)).collect()
+}
+
+/// Returns the subscribed tables that are the very Iceberg tables of the publisher, where each row would be stored twice.
+///
+/// A statement asks only about the tables that it has added, because one such as `DISABLE` must work without the publisher.
+fn tables_shared_with_publisher(name: &str) -> Vec<Subscribed> {
+    let read = || {
+        Spi::connect(|client| {
+            let arguments = [name.into(), (!xact::is_subscription_worker()).into()];
+            let rows = client.select(include_str!("../../sql/query/subscribed_shared_tables.sql"), None, &arguments)?;
+            rows.map(|row| {
+                let publisher: Option<(String, bool)> = row.get(5)?.zip(row.get(6)?);
+                Ok(Subscribed::read(&row)?.zip(row.get::<String>(4)?).zip(publisher))
+            })
+            .collect::<pgrx::spi::Result<Vec<_>>>()
+        })
+    };
+    let tables = xact::with_snapshot(|| privilege::as_bootstrap_superuser(read)).map_err(failed).or_raise();
+    let Some((_, (dsn, needs_password))) = tables.iter().flatten().next() else { return Vec::new() };
+    let shared = shared_by(dsn, *needs_password).unwrap_or_else(|failure| {
+        let message =
+            format!("coldfront: could not ask the publisher of subscription \"{name}\" which tables it shares");
+        let hint = "Check that the publisher is reachable.".to_owned();
+        Error::Refused { sqlstate: "08006", message, detail: Some(failure.message), hint: Some(hint) }.raise()
+    });
+    tables.into_iter().flatten().filter(|((_, uuid), _)| shared.contains(uuid)).map(|((table, _), _)| table).collect()
+}
+
+/// Returns the UUIDs of the Iceberg tables that a server shares in a mesh.
+fn shared_by(dsn: &str, needs_password: bool) -> Result<Vec<String>, Failure> {
+    let mut publisher = Remote::connect_for(dsn, needs_password, "coldfront_mesh")?;
+    let publications = publisher.rows("SELECT pubname::pg_catalog.text FROM pg_catalog.pg_publication", 1)?;
+    if !publications.into_iter().flatten().flatten().any(|name| name == MESH_PUBLICATIONS[0]) {
+        return Ok(Vec::new());
     }
-    if removed.is_empty() {
+    let uuids = publisher.rows("SELECT table_uuid::pg_catalog.text FROM coldfront.tiered_views", 1)?;
+    Ok(uuids.into_iter().flatten().flatten().collect())
+}
+
+fn unsubscribe(name: &str, tables: &[Subscribed], what: &str, hint: &str) {
+    if tables.is_empty() {
         return;
     }
-    let message = format!("coldfront: subscription \"{name}\" ignores the internal tables of ColdFront");
+    tables.iter().for_each(|it| replication::unsubscribe(it.subscription, it.table));
+    let removed: Vec<_> = tables.iter().map(|it| catalog::qualified_name(it.table)).collect();
+    let copying = tables.iter().filter(|it| it.is_copying);
+    let slots: Vec<_> = copying.map(|it| replication::slot_for_copy(it.subscription, it.table)).collect();
     let hint = match slots.is_empty() {
-        true => "Publish only your own tables, or update the extension on the publisher.".into(),
+        true => hint.into(),
         false => format!("On the publisher, drop these replication slots if they exist: {}.", slots.join(", ")),
     };
-    ErrorReport::new(PgSqlErrorCode::ERRCODE_WARNING, message, "unsubscribe_own_tables")
+    let message = format!("coldfront: subscription \"{name}\" ignores {what}");
+    ErrorReport::new(PgSqlErrorCode::ERRCODE_WARNING, message, "unsubscribe")
         .set_detail(format!("Its publications include {}.", removed.join(", ")))
         .set_hint(hint)
         .report(PgLogLevel::WARNING);

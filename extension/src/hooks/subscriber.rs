@@ -26,7 +26,7 @@ pub fn prepare_worker() {
     }
     // The subscription may be older than the extension's guard of CREATE SUBSCRIPTION.
     if let Some(name) = replication::own_subscription() {
-        ddl::replication::unsubscribe_own_tables(&name);
+        ddl::replication::restrict_subscription(&name);
     }
     // PostgreSQL applies changes to a database that is read-only by default, but the change of a cold row runs SQL.
     config::override_setting(c"default_transaction_read_only", c"off");

@@ -9,7 +9,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{lake, stable_names, table_changes},
-    ddl::{current_catalogs, dump_catalogs, indexes, real_tables, storage_exchange},
+    ddl::{current_catalogs, dump_catalogs, indexes, real_tables, spock, storage_exchange},
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
     error::{OrRaise, Result},
@@ -27,6 +27,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             super::subscriber::prepare_worker();
             dump_catalogs::warn_at_connection();
             stable_names::before_commit().or_raise();
+            spock::before_commit();
             storage_exchange::before_commit();
             settle_real_tables();
             indexes::before_commit();
@@ -37,6 +38,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
             stable_names::before_prepare().or_raise();
+            spock::before_commit();
             storage_exchange::before_commit();
             settle_real_tables();
             bulk::consumers::verify().or_raise();

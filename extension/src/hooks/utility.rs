@@ -6,7 +6,7 @@ use crate::{
     catalog::{registry, table_changes},
     ddl::{
         base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
-        time_travel_grants, views,
+        spock, time_travel_grants, views,
     },
     delta::tokens,
     pg::{
@@ -86,12 +86,15 @@ unsafe extern "C-unwind" fn process_utility(
                 real_tables::settle(position);
             }
         };
+        let stays_here = if is_step { spock::Reason::None } else { spock::reason(utility) };
         let plan = dispatch::before(Tree::new(statement));
         let next = |statement: *mut pg_sys::PlannedStmt| {
             let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
+            let paused = (stays_here != spock::Reason::None).then(|| spock::pause(stays_here));
             gate::ddl::around(Tree::new((*statement).utilityStmt), query_string, is_step, || {
                 next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
             });
+            paused.into_iter().for_each(|paused| spock::resume(paused));
         };
         if is_load {
             table::access::statement::begin_load(statement as usize, restore::loads_rows());

@@ -238,6 +238,7 @@ pub unsafe fn restore_groups(query: *mut pg_sys::Query) {
 /// `dsn` and `name` are valid C strings, `error` is writable, and the library is loaded.
 pub unsafe fn connect_to_server(
     dsn: *const std::ffi::c_char,
+    needs_password: bool,
     name: *const std::ffi::c_char,
     error: *mut *mut std::ffi::c_char,
 ) -> *mut pg_sys::WalReceiverConn {
@@ -246,10 +247,10 @@ pub unsafe fn connect_to_server(
         let Some(connect) = (*pg_sys::WalReceiverFunctions).walrcv_connect else { return std::ptr::null_mut() };
         pg_sys::ffi::pg_guard_ffi_boundary(|| {
             #[cfg(any(feature = "pg17", feature = "pg18"))]
-            return connect(dsn, false, false, false, name, error);
+            return connect(dsn, false, false, needs_password, name, error);
             // A logical replication connection also accepts ordinary SQL.
             #[cfg(not(any(feature = "pg17", feature = "pg18")))]
-            return connect(dsn, true, false, name, error);
+            return connect(dsn, true, needs_password, name, error);
         })
     }
 }

@@ -94,10 +94,20 @@ pub fn begin_settings<'a>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>
 
 /// Changes a setting until the innermost nesting level of settings ends.
 pub fn set_in_present_level(name: &CStr, value: &CStr) {
-    use pg_sys::{GucAction::GUC_ACTION_SAVE, GucContext::PGC_SUSET, GucSource::PGC_S_SESSION};
-    let (name, value) = (name.as_ptr(), value.as_ptr());
+    set_in_transaction(name, value, pg_sys::GucAction::GUC_ACTION_SAVE);
+}
+
+/// Works like `SET LOCAL`.
+pub fn set_local(name: &CStr, value: &CStr) {
+    set_in_transaction(name, value, pg_sys::GucAction::GUC_ACTION_LOCAL);
+}
+
+fn set_in_transaction(name: &CStr, value: &CStr, action: pg_sys::GucAction::Type) {
+    use pg_sys::{GucContext::PGC_SUSET, GucSource::PGC_S_SESSION};
     // SAFETY: both strings are copied.
-    unsafe { pg_sys::set_config_option(name, value, PGC_SUSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false) };
+    unsafe {
+        pg_sys::set_config_option(name.as_ptr(), value.as_ptr(), PGC_SUSET, PGC_S_SESSION, action, true, 0, false)
+    };
 }
 
 /// Restores the values that settings had before a nesting level.

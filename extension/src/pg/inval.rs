@@ -21,6 +21,11 @@ pub fn take_invalidated() -> BTreeSet<u32> {
     INVALIDATED.take()
 }
 
+/// Like [`take_invalidated`], but does not forget them.
+pub fn invalidated() -> Vec<pg_sys::Oid> {
+    INVALIDATED.with_borrow(|all| all.iter().map(|relation| pg_sys::Oid::from(*relation)).collect())
+}
+
 /// Returns a counter that increases whenever a relation's definition may have changed.
 pub fn changes() -> u64 {
     CHANGES.get()

@@ -26,6 +26,7 @@ tagged! {
     AlterEnumStmt: T_AlterEnumStmt,
     AlterExtensionStmt: T_AlterExtensionStmt,
     AlterObjectSchemaStmt: T_AlterObjectSchemaStmt,
+    AlterPolicyStmt: T_AlterPolicyStmt,
     AlterPublicationStmt: T_AlterPublicationStmt,
     AlterSubscriptionStmt: T_AlterSubscriptionStmt,
     AlterTableCmd: T_AlterTableCmd,

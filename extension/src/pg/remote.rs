@@ -17,9 +17,11 @@ use super::{
 /// The SQLSTATE prefix 57P, packed as `MAKE_SQLSTATE` does.
 const SESSION_ENDED: i32 = (b'5' - b'0') as i32 | ((b'7' - b'0') as i32) << 6 | ((b'P' - b'0') as i32) << 12;
 
-/// The owner of a database can change these settings for all its sessions, and with them where a quoted literal ends.
-const PIN_LITERALS: &str = "SELECT pg_catalog.set_config('standard_conforming_strings', 'on', false), \
-    pg_catalog.set_config('client_encoding', pg_catalog.current_setting('server_encoding'), false)";
+/// The owner of a database can change these settings for all its sessions, and with them where a quoted literal ends. Spock
+/// would pass the session's DDL on to further servers.
+const PIN_SETTINGS: &str = "SELECT pg_catalog.set_config('standard_conforming_strings', 'on', false), \
+    pg_catalog.set_config('client_encoding', pg_catalog.current_setting('server_encoding'), false), \
+    pg_catalog.set_config('spock.enable_ddl_replication', 'off', false)";
 
 /// A session on a server.
 pub struct Remote {
@@ -43,6 +45,12 @@ impl Failure {
 impl Remote {
     /// Connects with a libpq connection string. `name` is the default for `application_name`.
     pub fn connect(dsn: &str, name: &str) -> Result<Self, Failure> {
+        Self::connect_for(dsn, false, name)
+    }
+
+    /// Like [`Self::connect`]. The connection string of an ordinary role needs a password, or else it could use the server's
+    /// own identity.
+    pub fn connect_for(dsn: &str, needs_password: bool, name: &str) -> Result<Self, Failure> {
         let (dsn, name) = (c_string(dsn), c_string(name));
         // SAFETY: the strings and the output pointer are valid. The connection outlives the transaction, so it is
         // allocated in TopMemoryContext.
@@ -52,7 +60,7 @@ impl Remote {
             }
             PgMemoryContexts::TopMemoryContext.switch_to(|_| {
                 let mut error: *mut c_char = null_mut();
-                let connection = compat::connect_to_server(dsn.as_ptr(), name.as_ptr(), &raw mut error);
+                let connection = compat::connect_to_server(dsn.as_ptr(), needs_password, name.as_ptr(), &raw mut error);
                 (connection, catalog::text(error))
             })
         };
@@ -60,7 +68,7 @@ impl Remote {
             return Err(Failure::of(&error));
         }
         let mut remote = Self { connection };
-        remote.run(PIN_LITERALS, 2)?;
+        remote.run(PIN_SETTINGS, 3)?;
         Ok(remote)
     }
 

@@ -67,7 +67,7 @@ pub(super) fn is_running(text: *const c_char) -> bool {
 }
 
 /// Whether a statement can evaluate an expression other than in a query of its own.
-pub(super) fn changes_definitions(statement: Tree) -> bool {
+pub fn changes_definitions(statement: Tree) -> bool {
     // SAFETY: the function accepts any node.
     let is_logged = unsafe { pg_sys::GetCommandLogLevel(statement.as_ptr()) } != pg_sys::LogStmtLevel::LOGSTMT_ALL;
     is_logged || matches!(statement.tag(), Tag::T_ReindexStmt | Tag::T_VacuumStmt)

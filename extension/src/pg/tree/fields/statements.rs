@@ -30,6 +30,10 @@ accessors! {
         relation: Option<Tree<'a, pg_sys::RangeVar>>,
     }
 
+    AlterPolicyStmt {
+        table: Tree<'a, pg_sys::RangeVar>,
+    }
+
     AlterPublicationStmt {
         pubname: String,
         pubobjects: List<'a>,
