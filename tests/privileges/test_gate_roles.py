@@ -172,14 +172,37 @@ def test_a_migration_does_not_wait_for_work_that_it_cannot_redirect(site: Site) 
 
 
 @pytest.mark.parametrize(
-    ("query", "latecomer"),
+    "dependent",
     [
-        ("SELECT total(id) FROM _t", "CREATE AGGREGATE total(int) (SFUNC = int4pl, STYPE = int)"),
-        ("SELECT total(id) OVER () FROM _t", "CREATE AGGREGATE total(int) (SFUNC = int4pl, STYPE = int)"),
-        ("SELECT id FROM _t JOIN (SELECT 'A'::citext AS name) AS names USING (name)", "SELECT"),
+        "CREATE VIEW v AS SELECT id FROM t WHERE '{fine}'::mood[] IS NOT NULL",
+        "CREATE FUNCTION f() RETURNS bigint BEGIN ATOMIC SELECT count(*) FROM t WHERE '{fine}'::mood[] IS NOT NULL; END",
     ],
 )
-def test_untiering_does_not_change_what_a_view_calls(site: Site, query: str, latecomer: str) -> None:
+def test_a_type_in_a_dependent_s_literal_keeps_its_name(site: Site, dependent: str) -> None:
+    site.run("CREATE TYPE mood AS ENUM ('fine')", user="other")
+    site.run("CREATE TABLE t (id int)", dependent, user=None)
+    with site.connect(None) as work:
+        with work.transaction():
+            work.execute("SELECT coldfront._keep_names()")
+            site.fails("ALTER TYPE mood RENAME TO former", "55P03", user="other")
+        with work.transaction():
+            work.execute("TABLE coldfront.status")
+            site.run("ALTER TYPE mood RENAME TO former", user="other")
+
+
+@pytest.mark.parametrize(
+    ("dependent", "latecomer"),
+    [
+        ("CREATE VIEW v AS SELECT total(id) FROM _t", "CREATE AGGREGATE total(int) (SFUNC = int4pl, STYPE = int)"),
+        ("CREATE VIEW v AS SELECT total(id) OVER () FROM _t", "CREATE AGGREGATE total(int) (SFUNC = int4pl, STYPE = int)"),
+        ("CREATE VIEW v AS SELECT id FROM _t JOIN (SELECT 'A'::citext AS name) AS names USING (name)", "SELECT"),
+        (
+            "CREATE FUNCTION v(step int DEFAULT later(1, 2)) RETURNS bigint BEGIN ATOMIC SELECT count(*) + step FROM _t; END",
+            "CREATE FUNCTION later(int, int) RETURNS int RETURN 0",
+        ),
+    ],
+)
+def test_untiering_does_not_change_what_a_dependent_calls(site: Site, dependent: str, latecomer: str) -> None:
     site.run("CREATE EXTENSION citext", user=None)
     site.run(
         f"""CREATE TABLE t (id int, ts timestamptz NOT NULL, name citext) PARTITION BY RANGE (ts); {PARTITIONS}; {ROWS};
@@ -188,10 +211,10 @@ def test_untiering_does_not_change_what_a_view_calls(site: Site, query: str, lat
         TIER,
     )
     site.archive()
-    site.run(f"CREATE VIEW v AS {query}")
+    site.run(dependent, "CREATE VIEW cast_array AS SELECT id FROM _t WHERE id::numeric = ANY (ARRAY[1, 2]) OR name = 'A'")
     site.run(latecomer, user="other")
     assert "would now call other functions" in site.fails("CALL coldfront.untier_table('t')", "2BP01")
-    site.run("DROP VIEW v", "CALL coldfront.untier_table('t')")
+    site.run(f"DROP {dependent.split()[1]} v", "CALL coldfront.untier_table('t')")
 
 
 @pytest.mark.parametrize(("source", "key"), [("mood", "text"), ("text", "mood"), ("mood", "mood")])

@@ -13,13 +13,15 @@ affected (class, object) AS (
     UNION SELECT 'pg_type'::regclass, type FROM pg_cast, unnest(ARRAY[castsource, casttarget]) AS type
            WHERE (tableoid, oid) = ($1, $2)
     UNION SELECT classid, objid FROM affected JOIN pg_depend ON (refclassid, refobjid) = (class, object))
-SELECT FROM affected
-  JOIN pg_class AS c
+SELECT '' FROM affected
+  LEFT JOIN pg_proc AS f ON (f.tableoid, f.oid) = (class, object) AND f.prosqlbody IS NOT NULL
+  LEFT JOIN pg_class AS c
     ON c.oid = CASE class
                    WHEN 'pg_class'::regclass THEN object
                    WHEN 'pg_attrdef'::regclass THEN (SELECT adrelid FROM pg_attrdef WHERE oid = object)
                    WHEN 'pg_constraint'::regclass THEN (SELECT conrelid FROM pg_constraint WHERE oid = object)
                    WHEN 'pg_policy'::regclass THEN (SELECT polrelid FROM pg_policy WHERE oid = object)
+                   WHEN 'pg_rewrite'::regclass THEN (SELECT ev_class FROM pg_rewrite WHERE oid = object)
                    WHEN 'pg_statistic_ext'::regclass THEN (SELECT stxrelid FROM pg_statistic_ext WHERE oid = object)
                    WHEN 'pg_trigger'::regclass THEN (SELECT tgrelid FROM pg_trigger WHERE oid = object) END
- WHERE NOT pg_has_role($4, c.relowner, 'USAGE')
+ WHERE NOT pg_has_role($4, coalesce(c.relowner, f.proowner), 'USAGE')

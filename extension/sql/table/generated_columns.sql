@@ -26,11 +26,11 @@ BEGIN
     FOR v_query IN
         SELECT format('SELECT FROM ONLY %s WHERE ROW(%s)::record *<> ROW(%s)::record LIMIT 1', t,
                       string_agg(quote_ident(attname), ', '),
-                      string_agg(format('CAST(%s AS %s)', pg_get_expr(adbin, adrelid),
+                      string_agg(format('CAST(%s AS %s)', coldfront._expression_text(adbin, adrelid),
                                         format_type(atttypid, atttypmod)), ', '))
           FROM coldfront._leaf_tables(p_table) AS t JOIN pg_attrdef AS d ON adrelid = t
           JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) AND attgenerated = 's'
-         WHERE pg_relation_size(t) > 0
+         WHERE CASE WHEN pg_relation_size(t) > 0 THEN coldfront._require_exact_text(adbin, adrelid) END
            AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid) = (d.tableoid, d.oid)
                                                    AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))
          GROUP BY t

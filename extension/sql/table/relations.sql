@@ -67,12 +67,19 @@ BEGIN
 END
 $$;
 
--- Returns the functions, operators and casts of a stored query, in their order.
-CREATE OR REPLACE FUNCTION coldfront._code_of(p_tree pg_node_tree) RETURNS text[]
-    LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ARRAY(SELECT m[1]
-                   FROM regexp_matches(p_tree::text,
-                                       ' :((?:funcid|opno|aggfnoid|winfnoid) \d+|opnos [(][^)]*)', 'g') AS m);
+-- Returns what the rule of a view or a function calls and casts to, given the text of all its trees. Operators are
+-- counted, because USING and its like cannot name their schema. Casts are not, because that of an array can be printed
+-- as one for each element.
+CREATE OR REPLACE FUNCTION coldfront._code_of(p_class oid, p_object oid, p_trees text) RETURNS text[]
+    LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ARRAY((SELECT m[1] FROM regexp_matches(p_trees, ' :((?:funcid|aggfnoid|winfnoid) \d+)', 'g') AS m
+                  UNION
+                  SELECT concat_ws(' ', refclassid, refobjid) FROM pg_depend
+                   WHERE (classid, objid) = (p_class, p_object)
+                     AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass))
+                 UNION ALL
+                 SELECT m[1] FROM regexp_matches(p_trees, ' :(opno \d+|opnos [(][^)]*)', 'g') AS m
+                 ORDER BY 1);
 $$;
 
 -- Returns the objects whose queries read a relation, with the statements that re-create the views and SQL functions
@@ -86,7 +93,7 @@ CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass)
                     CASE WHEN c.relkind = 'v' AND r.rulename = '_RETURN'
                          THEN format('CREATE OR REPLACE VIEW %s %s AS %s', c.oid::regclass,
                                      coldfront._with_clause(c.oid), pg_get_viewdef(c.oid)) END,
-                    coldfront._code_of(r.ev_action)
+                    coldfront._code_of(r.tableoid, r.oid, r.ev_action::text)
       FROM pg_depend d
       JOIN pg_rewrite r ON r.oid = d.objid
       JOIN pg_class c ON c.oid = r.ev_class
@@ -94,7 +101,7 @@ CREATE OR REPLACE FUNCTION coldfront._dependents(p_rel regclass)
        AND c.oid <> p_rel
     UNION
     SELECT DISTINCT 'function ' || d.objid::regprocedure, f.proowner, pg_get_functiondef(d.objid),
-                    coldfront._code_of(f.prosqlbody)
+                    coldfront._code_of(f.tableoid, f.oid, concat(f.prosqlbody, f.proargdefaults))
       FROM pg_depend d JOIN pg_proc AS f ON f.oid = d.objid
      WHERE d.classid = 'pg_proc'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = p_rel;
 $$;

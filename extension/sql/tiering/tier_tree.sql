@@ -205,6 +205,7 @@ DECLARE
     v_statements text[];
     v_statement  text;
 BEGIN
+    PERFORM coldfront._keep_names();
     -- The definitions are read while the hot table has the table's name.
     PERFORM coldfront._unguarded(v_table,
                                  format('ALTER TABLE %s RENAME TO %I',
@@ -231,7 +232,7 @@ BEGIN
                 RAISE feature_not_supported USING MESSAGE = 'it cannot be replaced';
             END IF;
             PERFORM coldfront._define_as(v_dependent.owner, v_dependent.statement);
-            -- Nothing of it has run yet.
+            -- Only the domains of its literals have run so far, and the names of those cannot have changed.
             IF NOT EXISTS (SELECT FROM coldfront._dependents(v_table)
                             WHERE (object, code) = (v_dependent.object, v_dependent.code)) THEN
                 RAISE feature_not_supported USING MESSAGE = 'its text would now call other functions or operators';
