@@ -25,7 +25,7 @@ SETTINGS = {
     "log_statement": "all",
     # The postmaster then logs each start of a worker.
     "log_min_messages": "debug1",
-    "log_line_prefix": "%p %b|%d|",
+    "log_line_prefix": "%n %p %b|%d|",
 }
 UNDRAINED = "SELECT sum(undrained_rows) FROM coldfront.stat_relations"
 _numbers = itertools.count()
@@ -151,3 +151,33 @@ def test_statements_on_heap_tables_keep_no_lock_on_the_extension_s_tables() -> N
         db.execute("CREATE TABLE h (id int); INSERT INTO h VALUES (1); TABLE h; ALTER TABLE h ADD v text; DROP TABLE h")
         db.execute("ALTER TABLE IF EXISTS h RENAME id TO key")
         assert db.execute(locked).fetchall() == []
+
+
+def test_the_names_of_the_extension_mean_nothing_without_it(bare: Bare) -> None:
+    with bare.connect(dbname=create_database(bare)) as db:
+        db.execute("CREATE EXTENSION coldfront; CREATE TABLE public.t (id int) USING iceberg")
+        db.execute("DROP EXTENSION coldfront CASCADE; DROP SCHEMA IF EXISTS coldfront CASCADE")
+        db.execute("CREATE SCHEMA coldfront; CREATE TABLE coldfront.tiered_views AS SELECT 1 AS id; CREATE ROLE writer IN ROLE pg_write_all_data")
+        db.execute("CREATE TABLE public.h (id int); ALTER TABLE public.h RENAME TO g; DROP TABLE public.g")
+        db.execute("SET ROLE writer; INSERT INTO coldfront.tiered_views VALUES (2); RESET ROLE")
+        assert db.execute("SELECT sum(id) FROM coldfront.tiered_views").fetchone() == (3,)
+
+
+def test_a_round_over_many_databases_leaves_worker_slots_free(bare: Bare) -> None:
+    """Two drains and one other job may be young at a time. The postmaster logs each start and each exit."""
+    template = create_database(bare)
+    with bare.connect(dbname=template) as db:
+        db.execute("CREATE EXTENSION coldfront")
+    databases = [template, *(create_database(bare, f"TEMPLATE {template}") for _ in range(7))]
+    start = bare.pg.log.stat().st_size
+    starts_during(bare, 4 * len(databases))
+    events = re.findall(r'^(\S+) .*(starting|unregistering) background worker (?:process )?"coldfront (\w+)"', log_since(bare, start), re.MULTILINE)
+    bursts, young = [], []
+    for moment, event, _ in events:
+        young = [began for began in young if float(moment) - began < 0.1]
+        young = [*young, float(moment)] if event == "starting" else young[1:]
+        bursts.append(len(young))
+    assert 1 <= max(bursts) <= 3
+    with bare.connect() as db:
+        for name in databases:
+            db.execute(f"DROP DATABASE {name}")

@@ -13,7 +13,7 @@ use coldfront_core::{
 };
 use pgrx::{Spi, pg_extern, pg_sys};
 
-use super::{embedded, extension_version};
+use super::{embedded, installation};
 use crate::{
     error::{Error, Result},
     gucs,
@@ -118,7 +118,7 @@ pub fn for_files() -> Result<Lake> {
 
 fn stored() -> Result<Stored> {
     privilege::as_bootstrap_superuser(|| {
-        extension_version::check()?;
+        installation::check_version()?;
         config::with_all_relation_kinds(read_secrets)
     })
 }

@@ -9,7 +9,7 @@ use coldfront_core::{
 };
 use pgrx::pg_sys;
 
-use super::{extension_version, server_identity, table_uuid};
+use super::{installation, server_identity, table_uuid};
 use crate::{
     error::{Error, Result},
     pg::{
@@ -39,7 +39,7 @@ pub struct Row {
 fn with_lookup<T>(table: &TableRef, column: i16, action: impl FnOnce(&Lookup<'_>) -> T) -> Result<T> {
     let relation = own_relations::oid("coldfront", "lake_state");
     if relation == 0 {
-        extension_version::check()?;
+        installation::check_version()?;
         return Err(Error::value(sqlstate::UNDEFINED_OBJECT, "coldfront: the extension is not installed"));
     }
     let index = own_relations::oid("coldfront", "lake_state_pkey").into();

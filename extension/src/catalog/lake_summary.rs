@@ -131,7 +131,7 @@ fn with_lookup<T>(table: &TableRef, action: impl FnOnce(&Lookup<'_>) -> T) -> Op
     Some(action(&Lookup { relation, index, keys: &[(TABLE, &table.to_string())], column: TABLE }))
 }
 
-pub fn is_installed() -> bool {
+pub fn has_table() -> bool {
     catalog::relation_oid("coldfront", "lake_summary") != 0
 }
 

@@ -3,7 +3,7 @@
 //! Nothing here talks to the engine. Lookups in PostgreSQL's system catalogs are in [`crate::pg::catalog`].
 
 pub mod embedded;
-pub mod extension_version;
+pub mod installation;
 pub mod lake;
 pub mod lake_row_count;
 pub mod lake_state;

@@ -97,7 +97,8 @@ impl Entry {
 
 /// The registry, if this database has one.
 pub fn oid() -> Option<pg_sys::Oid> {
-    Some(catalog::relation_oid("coldfront", "tiered_views")).filter(|oid| *oid != 0).map(pg_sys::Oid::from)
+    let registry = super::installation::is_present().then(|| catalog::relation_oid("coldfront", "tiered_views"));
+    registry.filter(|oid| *oid != 0).map(pg_sys::Oid::from)
 }
 
 pub fn exists() -> bool {

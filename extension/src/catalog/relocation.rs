@@ -15,10 +15,10 @@ use pgrx::{
     pg_sys,
 };
 
-use super::{embedded, extension_version};
+use super::{embedded, installation};
 use crate::{
     error::{Error, Result},
-    pg::{catalog, handles::Snapshot, interrupts, locks, privilege, process, xact},
+    pg::{handles::Snapshot, interrupts, locks, privilege, process, xact},
 };
 
 /// The end of a worker sets the latch, so this interval is only a safeguard.
@@ -62,7 +62,7 @@ fn may_wait() -> bool {
 
 fn run_worker_if(query: &str) {
     let ask = || Spi::connect(|client| client.select(query, Some(1), &[])?.first().get_one::<bool>());
-    let is_due = || privilege::as_bootstrap_superuser(|| is_installed() && matches!(ask(), Ok(Some(true))));
+    let is_due = || privilege::as_bootstrap_superuser(|| installation::is_current() && matches!(ask(), Ok(Some(true))));
     // A table can be locked outside a statement, but no new snapshot can be taken during a parallel one.
     let is_due = || xact::with_any_snapshot(is_due);
     if embedded::is_used() && is_due() {
@@ -134,8 +134,4 @@ fn try_launch(database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
 
 pub fn is_running(worker: &DynamicBackgroundWorker) -> bool {
     matches!(worker.pid(), Ok(_) | Err(BackgroundWorkerStatus::NotYetStarted))
-}
-
-pub fn is_installed() -> bool {
-    catalog::relation_oid("coldfront", "pending_drop") != 0 && extension_version::check().is_ok()
 }

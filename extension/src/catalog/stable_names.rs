@@ -5,7 +5,7 @@
 //! would give away another role's table. DDL also names types, functions and operators, for which a rename, an overload or a
 //! cast has the same effect.
 //!
-//! Such a change gains something only if it concerns a relation of another role, so only then does it wait for privileged
+//! Such a change gains something only if it concerns a definition of another role, so only then does it wait for privileged
 //! work. It excludes that work only while it commits, because nobody else sees it before, and an idle transaction must not
 //! stop the maintenance of all tables.
 
@@ -54,8 +54,13 @@ thread_local! {
 
 /// Prevents those changes until the transaction ends. Names must be looked up after this call.
 pub fn keep() {
-    locks::share_in_database_xact(SCHEMAS_LOCK);
     locks::share_in_database_xact(CODE_LOCK);
+    keep_schemas();
+}
+
+/// Like [`keep`], for work that runs no DDL.
+pub fn keep_schemas() {
+    locks::share_in_database_xact(SCHEMAS_LOCK);
     inval::accept();
 }
 

@@ -8,7 +8,7 @@ use pgrx::{PgSqlErrorCode, pg_sys};
 
 use super::{plan::Plan, syntax, views::registered};
 use crate::{
-    catalog::{extension_version, real_tables, registry, table::Table},
+    catalog::{installation, real_tables, registry, table::Table},
     fdw::analyze::{partitioned, report_failure, tolerating_failures},
     pg::{
         catalog, compat, config, locks, node, partition, privilege, process,
@@ -79,7 +79,7 @@ fn with_cold_rows(table: pg_sys::Oid) -> Vec<pg_sys::Oid> {
 
 /// Like [`with_cold_rows`], for the whole database, including its views.
 fn all_with_cold_rows() -> Vec<pg_sys::Oid> {
-    let is_usable = || !config::is_binary_upgrade() && extension_version::check().is_ok();
+    let is_usable = || !config::is_binary_upgrade() && installation::check_version().is_ok();
     let Some(entries) = registry::entries().filter(|_| is_usable()) else { return Vec::new() };
     let root_of = |table| std::iter::successors(Some(table), |child| partition::parent(*child)).last();
     let mut roots: Vec<_> = entries.iter().filter_map(|entry| root_of(entry.view())).collect();

@@ -10,6 +10,7 @@ use super::{
     views,
 };
 use crate::{
+    catalog::installation,
     engine::session,
     error::OrRaise,
     pg::{config, tree::Tree, xact},
@@ -81,6 +82,12 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
     }
 }
 
+/// A block can create the extension, a label must not be ignored for the lack of it, and a watermark needs none.
+fn applies_without_extension(statement: Tree) -> bool {
+    use pg_sys::NodeTag::{T_CallStmt, T_DoStmt, T_SecLabelStmt, T_TransactionStmt, T_VariableSetStmt};
+    matches!(statement.tag(), T_CallStmt | T_DoStmt | T_SecLabelStmt | T_TransactionStmt | T_VariableSetStmt)
+}
+
 /// Calls the handlers for the statement's node type.
 fn prepare(statement: Tree<pg_sys::PlannedStmt>) -> Plan {
     let mut plan = Plan {
@@ -107,6 +114,9 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>) -> Plan {
         return plan;
     }
     let original = plan.utility();
+    if !applies_without_extension(original) && !installation::is_present() {
+        return plan;
+    }
     rollups::handle(&mut plan);
     plan.replication = replication::before(original);
     if restore_labels::handle(&mut plan) || dump::handle(&mut plan) {

@@ -38,7 +38,7 @@ pub fn may_have_lifecycle(relation: pg_sys::Oid) -> bool {
 /// Deletes the lifecycle of a table that a statement drops, and notes it in case a migration creates the table again.
 pub fn after_statement(relation: pg_sys::Oid) {
     if may_have_lifecycle(relation) {
-        let note = is_installed(c"_note_former_lifecycle").then_some(NOTE_LIFECYCLE);
+        let note = has_function(c"_note_former_lifecycle").then_some(NOTE_LIFECYCLE);
         run(relation, note.into_iter().chain([DELETE_LIFECYCLE]));
     }
 }
@@ -53,14 +53,14 @@ pub fn after_cleanup(relation: pg_sys::Oid) {
     }
     let is_registered = Table::find_as(relation, b"rpv").is_some_and(|table| table.view() == relation);
     if is_registered || may_have_lifecycle(relation) {
-        let retire = (is_registered && is_installed(c"_retire_entry")).then_some(RETIRE_ENTRY);
+        let retire = (is_registered && has_function(c"_retire_entry")).then_some(RETIRE_ENTRY);
         // PostgreSQL cleans up in a read-only transaction too.
         xact::as_writable(|| run(relation, [DELETE_LIFECYCLE].into_iter().chain(retire)));
     }
 }
 
 /// A database that has not been updated lacks some functions.
-fn is_installed(function: &std::ffi::CStr) -> bool {
+fn has_function(function: &std::ffi::CStr) -> bool {
     catalog::installed_function(function, &[pg_sys::TEXTOID; 2]).is_some()
 }
 

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     catalog::{
-        real_tables, registry,
+        installation, real_tables, registry,
         table::{PART_SCHEMAS, Table, has_view_sources},
     },
     delta::heap_part,
@@ -39,7 +39,7 @@ thread_local! {
 /// Returns true if no other handler may see the statement. A dump has its own statements for each part of a relation,
 /// so their effects must not be propagated to the other parts.
 pub fn handle(plan: &mut Plan) -> bool {
-    if !config::has_dump_settings() {
+    if !config::has_dump_settings() || !installation::is_present() {
         return false;
     }
     let statement = plan.utility();

@@ -65,7 +65,7 @@ pub(super) fn includes_foreign_data() -> bool {
 }
 
 /// A database that has not been updated lacks the functions.
-fn is_installed() -> bool {
+fn has_functions() -> bool {
     catalog::installed_function(c"_catalog_in_dump", &[pg_sys::NAMEOID, pg_sys::OIDOID]).is_some()
 }
 
@@ -76,7 +76,7 @@ pub(super) fn shows_heap_tables() -> bool {
         && !includes_foreign_data()
         // pg_upgrade keeps the files of all relations.
         && !config::is_binary_upgrade()
-        && is_installed()
+        && has_functions()
 }
 
 /// Calls a function of the extension whose last argument is the dumping role. It reads only, so it works on a standby.
@@ -205,7 +205,7 @@ pub fn warn_at_connection() {
     }
     // An error would refuse the connection.
     subxact::attempt(|| {
-        if is_installed() {
+        if has_functions() {
             IS_WARNED.set(ask("_warn_of_incomplete_dump($1)", None) == Some(true));
         } else if xact::with_snapshot(|| registry::entry(|_| true)).is_some() {
             pgrx::warning!(

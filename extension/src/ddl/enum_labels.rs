@@ -11,7 +11,7 @@ use pgrx::pg_sys;
 use super::{call::call, new_tables::is_new, types};
 use crate::{
     catalog::{
-        extension_version, registry, table,
+        installation, registry, table,
         table_changes::{self, Change},
     },
     delta::{count_heap_part, stale_snapshot},
@@ -78,7 +78,7 @@ fn lock_tables(enumeration: pg_sys::Oid) -> Vec<Table> {
 fn tables_using(enumeration: pg_sys::Oid) -> Vec<Table> {
     let mut tables = Vec::<Table>::new();
     for types::Column { entry, name, is_nested } in types::current_columns_of(enumeration) {
-        extension_version::check().or_raise();
+        installation::check_version().or_raise();
         // The other servers of a mesh have types of their own, which would keep the old label.
         let Some(oid) = table::Table::real_table_of(entry.cold()).filter(|_| !mesh::is_member()) else {
             Error::refused(

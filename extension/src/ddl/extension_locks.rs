@@ -8,7 +8,7 @@ use pgrx::{Spi, pg_sys};
 
 use super::{guard, syntax};
 use crate::{
-    catalog::{extension_version, registry},
+    catalog::{installation, registry},
     pg::{config, locks, privilege, tree::Tree, xact},
 };
 
@@ -29,7 +29,7 @@ pub(super) fn before_update(statement: Tree<pg_sys::AlterExtensionStmt>) {
     // The only possible option is the new version.
     let version = statement.options().last().map(|option| option.text());
     if statement.extname() == NAME {
-        lock_members(version.as_deref().or(Some(extension_version::NEEDED)));
+        lock_members(version.as_deref().or(Some(installation::NEEDED_VERSION)));
     }
 }
 

@@ -7,7 +7,7 @@ use pgrx::{Spi, pg_sys, spi};
 
 use super::{guard, plan::Plan, syntax, views::registered};
 use crate::{
-    catalog::{extension_version, real_tables, stable_names, table::Table},
+    catalog::{installation, real_tables, stable_names, table::Table},
     error::{Error, OrRaise},
     pg::{
         gate, locks, privilege,
@@ -19,7 +19,7 @@ pub fn handle(plan: &mut Plan) {
     if cold_clauses(plan.utility()).next().is_none() {
         return;
     }
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
     plan.statement = plan.statement.copy();
     for (like, entry) in cold_clauses(plan.utility()) {
         locks::relation_to_read(entry.view());

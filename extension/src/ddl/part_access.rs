@@ -89,7 +89,7 @@ pub extern "C-unwind" fn after(statement: Tree) {
         Tag::T_CreateSeqStmt => remove_default_privileges(statement.expect_kind::<pg_sys::CreateSeqStmt>().sequence()),
         Tag::T_GrantStmt => follow_revoke(statement.expect_kind()),
         // A dump has these statements after all grants.
-        Tag::T_AlterDefaultPrivilegesStmt if restore::is_restoring() && is_installed(c"_confine_parts") => {
+        Tag::T_AlterDefaultPrivilegesStmt if restore::is_restoring() && has_function(c"_confine_parts") => {
             let query = "SELECT coldfront._confine_foreign_tables()";
             xact::with_snapshot(|| call::<()>(pg_sys::InvalidOid, query, &[]));
         }
@@ -144,7 +144,7 @@ fn follow_revoke(revoke: Tree<pg_sys::GrantStmt>) {
 fn registered_in(schema: Oid) -> Vec<Oid> {
     let query = include_str!("../../sql/query/registered_in_schema.sql");
     let list = || xact::with_snapshot(|| call(schema, query, &[]));
-    is_installed(c"_confine_parts").then(list).flatten().unwrap_or_default()
+    has_function(c"_confine_parts").then(list).flatten().unwrap_or_default()
 }
 
 fn may_have_parts(table: Oid) -> bool {
@@ -152,12 +152,12 @@ fn may_have_parts(table: Oid) -> bool {
 }
 
 /// A database that has not been updated lacks the functions. Its update protects all tables.
-fn is_installed(function: &CStr) -> bool {
+fn has_function(function: &CStr) -> bool {
     privilege::as_bootstrap_superuser(|| functions::of_extension(function, &[pg_sys::REGCLASSOID]).is_some())
 }
 
 fn run(function: &CStr, relations: impl IntoIterator<Item = Oid>) {
-    for relation in relations.into_iter().filter(|_| is_installed(function)) {
+    for relation in relations.into_iter().filter(|_| has_function(function)) {
         let query = format!("SELECT coldfront.{}($1::pg_catalog.regclass)", function.to_string_lossy());
         xact::with_snapshot(|| call::<()>(relation, &query, &[]));
     }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     catalog::{
-        extension_version, real_tables,
+        installation, real_tables,
         table::Table,
         table_changes::{self, Change, Options},
     },
@@ -115,7 +115,7 @@ fn convert_view(alter: Tree<pg_sys::AlterTableStmt>) -> bool {
     let is_wanted = command.subtype() == At::AT_SetAccessMethod && command.name().as_deref() == Some("iceberg");
     let view = if is_wanted { syntax::resolve(alter.relation()) } else { return false };
     let Some(entry) = Table::find_as(view, b"v") else { return false };
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
     privilege::require_owner(view);
     if !entry.has_hot_table() && older_views::has_older_members() {
         let message = format!(

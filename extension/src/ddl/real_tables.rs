@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     catalog::{
-        extension_version, real_tables,
+        installation, real_tables,
         table::Table,
         table_changes::{self, Change, Options},
     },
@@ -57,7 +57,7 @@ pub extern "C-unwind" fn object_accessed(
 /// recreates the objects of whichever version a database has.
 fn require_current_sql() {
     if !config::is_binary_upgrade() {
-        xact::with_snapshot(extension_version::check).or_raise();
+        xact::with_snapshot(installation::check_version).or_raise();
     }
 }
 
@@ -180,7 +180,7 @@ fn settle_table(table: pg_sys::Oid) {
 }
 
 fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
     let layout = [options.partition_by.clone().into(), options.sort_by.clone().into()];
     call::<()>(table, "SELECT coldfront._bind_table($1::pg_catalog.regclass, $2, $3)", &layout);
     // The query does not read the columns in place of their expressions, because the table is being changed.

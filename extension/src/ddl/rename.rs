@@ -10,7 +10,7 @@ use super::{
     tier_roles::{self, Role},
 };
 use crate::{
-    catalog::{extension_version, real_tables, registry, stable_names, table::Table},
+    catalog::{installation, real_tables, registry, stable_names, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, gate, privilege, syscache, tree::Tree},
 };
@@ -122,7 +122,7 @@ fn record_column(relation: pg_sys::Oid, old: &str, new: &str) {
     let tables = typed_tables(relation).into_iter().chain([relation]);
     let tables = tables.flat_map(|table| catalog::with_descendants(table, pg_sys::NoLock));
     for table in tables.filter(|table| dropped_names::may_have_lifecycle(*table) && Table::find(*table).is_none()) {
-        if extension_version::check().is_err() {
+        if installation::check_version().is_err() {
             return;
         }
         let (schema, name) = catalog::schema_and_name(table);

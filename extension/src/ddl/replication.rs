@@ -10,7 +10,10 @@ use pgrx::{
 };
 
 use crate::{
-    catalog::own_tables::{self, MESH_PUBLICATIONS},
+    catalog::{
+        own_tables::{self, MESH_PUBLICATIONS},
+        registry,
+    },
     delta::bulk::consumers,
     error::{Error, OrRaise},
     mesh,
@@ -92,7 +95,7 @@ impl Subscribed {
 /// Removes the tables from a subscription to which it must not write. PostgreSQL then neither copies them nor applies
 /// their changes.
 pub fn restrict_subscription(name: &str) {
-    if !catalog::has_schema("coldfront_cold") {
+    if !registry::exists() {
         return;
     }
     let hint = "Publish only your own tables, or update the extension on the publisher.";

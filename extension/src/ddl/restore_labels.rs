@@ -12,7 +12,7 @@ use pgrx::{
 
 use super::{call::call, plan::Plan, restore, syntax};
 use crate::{
-    catalog::{extension_version, real_tables, registry, table::Table},
+    catalog::{installation, real_tables, registry, table::Table},
     error::{Error, OrRaise},
     pg::{catalog, locks, partition, privilege, tree::Tree, xact},
 };
@@ -54,7 +54,7 @@ fn apply(table: pg_sys::Oid, label: String) {
     let ordinary_role = (!privilege::is_administrator()).then(privilege::current_user);
     let arguments = [label.as_str().into(), ordinary_role.into()];
     let is_applied = xact::with_snapshot(|| {
-        extension_version::check().or_raise();
+        installation::check_version().or_raise();
         call(table, "SELECT coldfront._restore_label($1::pg_catalog.regclass, $2::pg_catalog.jsonb, $3)", &arguments)
     });
     if is_applied != Some(true) {
@@ -95,7 +95,7 @@ fn forget_cleaned_table(table: pg_sys::Oid) {
     }
     let (schema, name) = catalog::schema_and_name(table);
     xact::with_snapshot(|| {
-        if registry::entry(|entry| entry.has_name(&schema, &name)).is_some() && extension_version::check().is_ok() {
+        if registry::entry(|entry| entry.has_name(&schema, &name)).is_some() && installation::check_version().is_ok() {
             let query = "SELECT coldfront._forget_cleaned_table($2::pg_catalog.name, $3::pg_catalog.name), $1";
             call::<()>(table, query, &[schema.as_str().into(), name.as_str().into()]);
         }

@@ -19,7 +19,7 @@ use pgrx::{
 
 use super::guard;
 use crate::{
-    catalog::table::PART_SCHEMAS,
+    catalog::{registry, table::PART_SCHEMAS},
     delta::heap_part,
     pg::{
         catalog, config, functions,
@@ -76,7 +76,7 @@ fn sees_stored_values() -> bool {
         || own_code::is_running()
         || heap_part::is_in_dump()
         || config::is_binary_upgrade()
-        || !catalog::has_schema("coldfront_cold")
+        || !registry::exists()
 }
 
 /// Returns the range table entries of a query and its subqueries, each with its index.

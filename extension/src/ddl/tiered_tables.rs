@@ -16,7 +16,7 @@ use super::{
     tier_roles::{Role, refuse_for_part, role},
 };
 use crate::{
-    catalog::{extension_version, table::Table},
+    catalog::{installation, table::Table},
     error::{Error, OrRaise},
     legacy::older_views,
     pg::{
@@ -197,7 +197,7 @@ fn check_generated_values(parent: pg_sys::Oid, partition: pg_sys::Oid) {
         let query = "SELECT coldfront._note_wrong_generated_values($1::pg_catalog.regclass) \
                       WHERE coldfront._has_wrong_generated_values($2::pg_catalog.regclass)";
         xact::with_snapshot(|| {
-            extension_version::check().is_ok().then(|| call::<()>(root, query, &[partition.into()]))
+            installation::check_version().is_ok().then(|| call::<()>(root, query, &[partition.into()]))
         });
     }
 }

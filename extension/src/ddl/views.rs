@@ -14,7 +14,7 @@ use super::{
     view_changes::Pending,
 };
 use crate::{
-    catalog::{extension_version, table::Table},
+    catalog::{installation, table::Table},
     error::{Error, OrRaise},
     legacy::older_views,
     pg::{catalog, locks, privilege, tree::Tree, xact},
@@ -31,7 +31,7 @@ pub(super) fn registered<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Op
 
 /// Locks the relations before the lake, as writers do, so that transactions that have already written can finish.
 fn lock(entry: &Table) -> Option<pg_sys::Oid> {
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
     locks::relation_xact(entry.view());
     let table = older_views::base_table(entry);
     table.into_iter().chain([entry.cold()]).for_each(locks::relation_xact);
@@ -127,7 +127,7 @@ fn before_truncate(plan: &mut Plan) {
             .raise(),
             Some(entry) => {
                 privilege::require(relation, pg_sys::ACL_TRUNCATE);
-                extension_version::check().or_raise();
+                installation::check_version().or_raise();
                 call::<()>(
                     relation,
                     "SELECT coldfront._refuse_adopted(coldfront._entry_of($1::pg_catalog.regclass))",

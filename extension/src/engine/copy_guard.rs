@@ -35,7 +35,7 @@ fn with_token<T>(table: &str, action: impl FnOnce(&Lookup<'_>) -> T) -> T {
 /// Whether this database has got an Iceberg table after the active snapshot was taken.
 pub fn is_newer_than_snapshot(table: &str) -> bool {
     Snapshot::with_active(|snapshot| {
-        let Some(snapshot) = snapshot.filter(|_| is_installed()) else { return false };
+        let Some(snapshot) = snapshot.filter(|_| has_marks()) else { return false };
         with_token(table, |lookup| lookup.newest().is_some() && lookup.seen_by(snapshot).is_none())
     })
 }
@@ -43,7 +43,7 @@ pub fn is_newer_than_snapshot(table: &str) -> bool {
 /// Raises 55000 if the table is in a REST catalog, and belongs to the database of which this one is a copy.
 pub fn require_writer(table: &TableRef) -> Result<()> {
     let has_written = || session::with(|s| s.txn.dirty().iter().any(|dirty| dirty.table == *table));
-    if embedded::is_used() || has_written() || !is_installed() {
+    if embedded::is_used() || has_written() || !has_marks() {
         return Ok(());
     }
     let name = table.to_string();
@@ -62,7 +62,7 @@ pub fn require_writer(table: &TableRef) -> Result<()> {
 /// Checks a statement of raw SQL that has run, because only the engine knows which tables it has changed. The error
 /// rolls the statement back before the catalog learns of it.
 pub fn check_raw_write(sql: &str) -> Result<()> {
-    if !is_installed() {
+    if !has_marks() {
         return Ok(());
     }
     if !embedded::is_used() {
@@ -76,7 +76,7 @@ pub fn check_raw_write(sql: &str) -> Result<()> {
 }
 
 /// An update of the extension writes to tables before it has created the functions.
-fn is_installed() -> bool {
+fn has_marks() -> bool {
     !process::is_creating_extension() && own_relations::oid("coldfront", "server_run") != 0
 }
 

@@ -7,7 +7,7 @@ use crate::{
     catalog::{real_tables::may_be_open, stable_names},
     ddl::{guard, indexes, leftover_names, real_tables, time_columns, types},
     delta::bulk,
-    pg::{gate, switch},
+    pg::{gate, inval, switch},
     rollup,
 };
 
@@ -28,6 +28,9 @@ unsafe extern "C-unwind" fn object_access(
             guard::relation_dropped(object, argument.cast::<pg_sys::ObjectAccessDrop>().as_ref());
             indexes::relation_dropped(object);
             bulk::discard(object);
+        } else if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::ExtensionRelationId {
+            // The extension's own row goes after all of its relations.
+            inval::note_change();
         } else if access == pg_sys::ObjectAccessType::OAT_TRUNCATE {
             rollup::writes::note_truncation(object);
             bulk::discard(object);

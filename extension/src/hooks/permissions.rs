@@ -9,7 +9,7 @@ use coldfront_core::sqlstate;
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    catalog::table::Table,
+    catalog::{installation, table::Table},
     error::{Error, OrRaise},
     pg::{
         catalog, gate, partition, privilege,
@@ -26,7 +26,7 @@ static mut PREVIOUS: pg_sys::ExecutorCheckPerms_hook_type = None;
 /// Whether reading these columns of a relation shows credentials. Column zero is the whole row.
 fn shows_credentials(relation: pg_sys::Oid, columns: &[i16]) -> bool {
     let view = catalog::relation_oid("coldfront", "storage_secret");
-    if view == 0 {
+    if view == 0 || !installation::is_present() {
         return false;
     }
     if relation == pg_sys::UserMappingRelationId {
@@ -89,7 +89,10 @@ fn is_denied(access: Tree<pg_sys::RTEPermissionInfo>) -> bool {
             pg_sys::ACL_SELECT => {
                 shows_credentials(access.relid(), &columns) || is_restricted_delta(access.relid(), user)
             }
-            _ => INTERNAL_SCHEMAS.contains(&catalog::schema_and_name(access.relid()).0.as_str()),
+            _ => {
+                installation::is_present()
+                    && INTERNAL_SCHEMAS.contains(&catalog::schema_and_name(access.relid()).0.as_str())
+            }
         };
         is_protected && !privilege::is_granted(access.relid(), &columns, user, mode)
     })

@@ -91,7 +91,7 @@ fn is_table(entry: Tree<pg_sys::RangeTblEntry>) -> bool {
     entry.rtekind() == pg_sys::RTEKind::RTE_RELATION && entry.relkind() == b'r' && !entry.inh()
 }
 
-fn is_installed(instance: PathsHook) -> bool {
+fn is_outermost(instance: PathsHook) -> bool {
     // SAFETY: a backend has a single thread.
     unsafe { pg_sys::set_rel_pathlist_hook }.is_some_and(|hook| std::ptr::fn_addr_eq(hook, instance))
 }
@@ -102,7 +102,7 @@ fn stay_last() {
     // SAFETY: a backend has a single thread.
     unsafe {
         let next = INSTALLED_PATHS;
-        if next < PATHS.len() && !PATHS.into_iter().any(is_installed) {
+        if next < PATHS.len() && !PATHS.into_iter().any(is_outermost) {
             PREVIOUS_PATHS[next] = pg_sys::set_rel_pathlist_hook;
             (pg_sys::set_rel_pathlist_hook, INSTALLED_PATHS) = (Some(PATHS[next]), next + 1);
         }
@@ -122,7 +122,7 @@ unsafe extern "C-unwind" fn paths<const INSTANCE: usize>(
             previous(root, rel, index, entry);
         }
         // The outermost instance does the work.
-        if INSTANCE + 1 < INSTALLED_PATHS && !is_installed(PATHS[INSTANCE]) {
+        if INSTANCE + 1 < INSTALLED_PATHS && !is_outermost(PATHS[INSTANCE]) {
             return;
         }
         let (root, rel, entry) = (Tree::new(root), Tree::new(rel), Tree::new(entry));

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use pgrx::{Spi, pg_sys};
 
 use crate::{
-    catalog::table::Table,
+    catalog::{registry, table::Table},
     ddl, mesh,
     pg::{catalog, config, inval, replication, xact},
 };
@@ -21,7 +21,7 @@ pub fn prepare_worker() {
         return;
     }
     let changes = Some(inval::changes());
-    if PREPARED_AT.replace(changes) == changes || !catalog::has_schema("coldfront_cold") {
+    if PREPARED_AT.replace(changes) == changes || !registry::exists() {
         return;
     }
     // The subscription may be older than the extension's guard of CREATE SUBSCRIPTION.

@@ -5,7 +5,7 @@ use coldfront_core::quote;
 use pgrx::{JsonB, pg_extern, pg_sys::Oid};
 
 use crate::{
-    catalog::extension_version,
+    catalog::installation,
     convert::{declared, nested::engine_type},
     error::OrRaise,
 };
@@ -36,40 +36,40 @@ fn _partition_clause(terms: Vec<String>, names: Vec<String>, types: Vec<String>)
 /// The installation script of 0.2.0 needs this symbol and the next. Both only ask for the update.
 #[pg_extern]
 fn _is_behind(_table_ref: &str) -> bool {
-    extension_version::check().map(|()| false).or_raise()
+    installation::check_version().map(|()| false).or_raise()
 }
 
 #[pg_extern]
 fn _catch_up(_table_ref: &str) {
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
 }
 
 /// The archiver of releases up to 0.4.0 read the rows of a range with this function.
 #[pg_extern]
 fn _fetch_arrow(_cursor: &str, _max_bytes: i32) -> Option<Vec<u8>> {
-    extension_version::check().map(|()| None).or_raise()
+    installation::check_version().map(|()| None).or_raise()
 }
 
 /// The archiver of 0.5.0 copied the rows of a range with this function, and with its own privileges.
 #[pg_extern]
 fn _leave_snapshot_with(_statement: &str) -> i64 {
-    extension_version::check().map(|()| 0).or_raise()
+    installation::check_version().map(|()| 0).or_raise()
 }
 
 /// The endpoint of 0.5.0 looked for hidden rows with this function.
 #[pg_extern]
 fn _owner_finds_row(_table: Oid, _query: &str) -> bool {
-    extension_version::check().map(|()| true).or_raise()
+    installation::check_version().map(|()| true).or_raise()
 }
 
 /// The archiver of 0.5.0 began its sessions with this function.
 #[pg_extern]
 fn _confine_session(_role: Oid, _reads_source: bool) {
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
 }
 
 /// A mesh of 0.5.0 applied a definition with this function. It tries again after the update.
 #[pg_extern]
 fn _query_for_role(_role: Option<Oid>, _query: &str) -> Option<String> {
-    extension_version::check().map(|()| None).or_raise()
+    installation::check_version().map(|()| None).or_raise()
 }

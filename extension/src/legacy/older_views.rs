@@ -9,7 +9,7 @@ use pgrx::{
 
 use crate::{
     catalog::{
-        extension_version,
+        installation,
         table::{Kind, Table},
     },
     delta,
@@ -68,7 +68,7 @@ pub fn base_table(entry: &Table) -> Option<pg_sys::Oid> {
         Kind::Decoupled | Kind::TieredByRows | Kind::Legacy => !xact::is_on_standby(),
     };
     Table::real_table_of(entry.cold()).or_else(|| {
-        extension_version::check().or_raise();
+        installation::check_version().or_raise();
         is_convertible.then_some(())?;
         delta::adoption::prepare(entry);
         let convert = "SELECT coldfront._for_owner($1, '_add_base_table')";
@@ -120,7 +120,7 @@ fn is_older(table: pg_sys::Oid) -> bool {
 pub fn has_older_members() -> bool {
     let ask = || Spi::get_one("SELECT coldfront._has_older_members()");
     mesh::is_member() && {
-        extension_version::check().or_raise();
+        installation::check_version().or_raise();
         privilege::as_bootstrap_superuser(ask) == Ok(Some(true))
     }
 }

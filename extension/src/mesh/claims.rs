@@ -16,7 +16,7 @@ use super::{
     this_node::is_enabled,
 };
 use crate::{
-    catalog::extension_version,
+    catalog::installation,
     error::{Error, Result},
     gucs,
     pg::{config, interrupts, privilege},
@@ -155,7 +155,7 @@ pub fn assert_definition_applied(table: &TableRef, relation: &str) -> Result<()>
         claims.iter().find(|claim| claim.table == *table).and_then(|claim| claim.apply_error.clone())
     });
     let Some(apply_error) = apply_error else { return Ok(()) };
-    extension_version::check()?;
+    installation::check_version()?;
     let query = "SELECT coldfront._is_definition_stale($1)";
     let is_behind =
         privilege::as_bootstrap_superuser(|| Spi::get_one_with_args::<bool>(query, &[table.to_string().into()]));

@@ -273,26 +273,26 @@ pub fn wait_for(other: pg_sys::TransactionId) {
 
 /// Returns the text that a query finds with the latest snapshot.
 pub fn latest_value(query: &str) -> Option<String> {
-    // SAFETY: the query returns at most one row with a text column, which is copied before SPI frees it.
-    pgrx::Spi::connect(|_| unsafe {
-        let plan = pg_sys::SPI_prepare(super::node::c_string(query), 0, std::ptr::null_mut());
-        let (values, nulls, no_check) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null_mut());
-        pg_sys::SPI_execute_snapshot(plan, values, nulls, pg_sys::GetLatestSnapshot(), no_check, true, false, 1);
-        let rows = &*pg_sys::SPI_tuptable;
-        (rows.numvals > 0).then(|| super::catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
-    })
+    // SAFETY: the snapshot is static, and SPI copies it.
+    value_at(|| unsafe { pg_sys::GetLatestSnapshot() }, query, &[])
 }
 
-/// Whether a query returns a row with this snapshot. None of its arguments is null.
+/// Whether a query, whose first column is text, returns a row with this snapshot. None of its arguments is null.
 pub fn finds_row(snapshot: Snapshot<'_>, query: &'static str, arguments: &[DatumWithOid]) -> bool {
+    value_at(|| snapshot.as_ptr(), query, arguments).is_some()
+}
+
+/// The snapshot is taken after the query has got its locks.
+fn value_at(snapshot: impl FnOnce() -> pg_sys::Snapshot, query: &str, arguments: &[DatumWithOid]) -> Option<String> {
     let typed = |it: &DatumWithOid| (it.oid(), it.datum().expect("no argument is null").sans_lifetime());
     let (mut types, mut values): (Vec<_>, Vec<_>) = arguments.iter().map(typed).unzip();
-    // SAFETY: there is a value of the declared type for each parameter.
+    // SAFETY: there is a value of the declared type for each parameter. The result is copied before SPI frees it.
     pgrx::Spi::connect(|_| unsafe {
         let plan = pg_sys::SPI_prepare(super::node::c_string(query), types.len() as i32, types.as_mut_ptr());
         let (nulls, no_check) = (std::ptr::null(), std::ptr::null_mut());
-        pg_sys::SPI_execute_snapshot(plan, values.as_mut_ptr(), nulls, snapshot.as_ptr(), no_check, true, false, 1);
-        pg_sys::SPI_processed > 0
+        pg_sys::SPI_execute_snapshot(plan, values.as_mut_ptr(), nulls, snapshot(), no_check, true, false, 1);
+        let rows = &*pg_sys::SPI_tuptable;
+        (rows.numvals > 0).then(|| super::catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
     })
 }
 

@@ -1,6 +1,7 @@
 //! Lets background work cancel itself if it blocks another session while it waits, as autovacuum is canceled.
 //!
-//! Otherwise a lake that does not respond would delay an ALTER TABLE, and all statements that queue behind that.
+//! Otherwise a lake that does not respond would delay an ALTER TABLE, and all statements that queue behind that, and
+//! would make DROP DATABASE fail.
 
 use std::{
     cell::Cell,
@@ -27,7 +28,7 @@ pub fn run<T>(work: impl FnOnce() -> T) -> Option<T> {
 pub(super) fn before_wait(timeout_ms: i64) -> i64 {
     let Some(checked_at) = CHECKED_AT.get() else { return timeout_ms };
     if checked_at.elapsed() >= Duration::from_millis(CHECK_INTERVAL_MS as u64) {
-        if super::memory::in_temporary_context(blocks_another_session) {
+        if super::memory::in_temporary_context(blocks_another_session) || super::locks::is_database_locked() {
             CHECKED_AT.set(None);
             // SAFETY: the flags are process-local, and the handler of a cancel request sets them in the same way.
             unsafe { (pg_sys::QueryCancelPending, pg_sys::InterruptPending) = (1, 1) };

@@ -32,7 +32,7 @@ use coldfront_core::frame::FallbackCause;
 use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    catalog::{extension_version, relocation},
+    catalog::{installation, relocation},
     deparse::{heap, statement::Options, table_scan, time_travel},
     gucs,
     pg::{
@@ -198,7 +198,7 @@ extern "C-unwind" fn replace<'a>(
     }
     let original = reads(query, is_heap).then(|| query.copy());
     // Until the extension has been updated, a tiered table is a view whose hot rows only PostgreSQL can read.
-    if original.is_some() && extension_version::check().is_err() {
+    if original.is_some() && installation::check_version().is_err() {
         return None;
     }
     visit(query, pass, Position::Top, false);

@@ -16,6 +16,7 @@ use pgrx::{
 };
 
 use crate::{
+    catalog::registry,
     deparse::{
         statement::value_type,
         table_scan::TableScan,
@@ -42,7 +43,7 @@ fn own_call<'a>(found: Tree<'a>, names: &[&str]) -> Option<Tree<'a, pg_sys::Func
         && function.to_u32() >= pg_sys::FirstNormalObjectId
         && names.contains(&&*functions::name(function))
         && catalog::extension_of(pg_sys::ProcedureRelationId, function) == catalog::extension_oid(c"coldfront")
-        && catalog::has_schema("coldfront_cold"))
+        && registry::exists())
     .then_some(call)
 }
 

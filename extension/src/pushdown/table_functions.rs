@@ -8,7 +8,7 @@ use pgrx::{
 
 use super::{is_cold, may_recheck, reads};
 use crate::{
-    catalog::{real_tables, tier_tree},
+    catalog::{real_tables, registry, tier_tree},
     pg::{
         catalog, functions,
         node::Step,
@@ -51,7 +51,7 @@ pub extern "C-unwind" fn inline<'a>(
     needs: Test,
 ) -> Inlined<'a> {
     let calls = find_calls(statement, false);
-    if calls.is_empty() || !catalog::has_schema("coldfront_cold") {
+    if calls.is_empty() || !registry::exists() {
         return Inlined::NONE;
     }
     let root = params.planner_state(statement.builder());

@@ -13,7 +13,7 @@ use super::{
     snapshot::{self, Access, Choice},
 };
 use crate::{
-    catalog::{embedded, extension_version, lake, table::Table},
+    catalog::{embedded, installation, lake, table::Table},
     convert::KEPT_BUFFER_BYTES,
     delta::{ReadCheck, dependencies},
     engine::{
@@ -60,7 +60,7 @@ pub fn open(scan: &mut impl Scan, access: Access) -> Result<()> {
     let choices = node.tables.iter().map(|table| snapshot::choose(node, table, access)).collect::<Result<Vec<_>>>();
     if !node.may_have_rows() {
         // Hot rows stay readable until the extension has been updated.
-        return choices.map(drop).or_else(|error| extension_version::check().map_or(Ok(()), |()| Err(error)));
+        return choices.map(drop).or_else(|error| installation::check_version().map_or(Ok(()), |()| Err(error)));
     }
     let choices = choices?;
     let sent = send(scan, &choices, access);

@@ -6,7 +6,7 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, datum::TimestampWithTimeZone, pg_extern, pg_sys};
 
 use crate::{
-    catalog::extension_version,
+    catalog::installation,
     error::{Error, OrRaise, Result},
     pg::{call::Call, catalog, privilege},
     txn,
@@ -22,7 +22,7 @@ fn archive_now(table: Option<pg_sys::Oid>, call: Call<'_>) {
     let Some(table) = table.filter(|table| catalog::owner(*table) != pg_sys::Oid::INVALID) else {
         Error::value("42809", "coldfront: the argument of archive_now is not an existing relation").raise()
     };
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
     super::tier_changes::require_ownership(table);
     let name = catalog::qualified_name(table);
     txn::refuse_read_only(&name);

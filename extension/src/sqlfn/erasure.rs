@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::{
     catalog::{
         embedded::{identity, log},
-        extension_version,
+        installation,
     },
     error::{Error, OrRaise, Result},
     pg::{call::Call, catalog, privilege},
@@ -38,7 +38,7 @@ fn erase_deleted_rows(
         Error::value(sqlstate::INVALID_PARAMETER, "coldfront: the arguments of erase_deleted_rows must not be null")
             .raise()
     };
-    extension_version::check().or_raise();
+    installation::check_version().or_raise();
     super::tier_changes::require_ownership(table);
     let name = catalog::qualified_name(table);
     txn::refuse_read_only(&name);

@@ -31,6 +31,7 @@ pub extern "C" fn pg_finfo_coldfront_owner_call() -> &'static pg_sys::Pg_finfo_r
 #[unsafe(no_mangle)]
 #[pg_guard]
 pub unsafe extern "C-unwind" fn coldfront_owner_call(call: Call<'_>) -> Datum {
+    stable_names::keep();
     let relation = call.oid_argument(0).unwrap_or_default();
     if !privilege::is_administrator() {
         if catalog::owner(relation) == Oid::INVALID {
@@ -51,6 +52,7 @@ pub extern "C" fn pg_finfo_coldfront_owner_report() -> &'static pg_sys::Pg_finfo
 #[unsafe(no_mangle)]
 #[pg_guard]
 pub unsafe extern "C-unwind" fn coldfront_owner_report(call: Call<'_>) -> Datum {
+    stable_names::keep_schemas();
     // SAFETY: PostgreSQL has made the call.
     unsafe { forward(call) }
 }
@@ -60,7 +62,6 @@ pub unsafe extern "C-unwind" fn coldfront_owner_report(call: Call<'_>) -> Datum 
 /// # Safety
 /// `call` is a valid call of an entry point.
 unsafe fn forward(call: Call<'_>) -> Datum {
-    stable_names::keep();
     let call = call.as_ptr();
     // SAFETY: the implementation has the entry point's signature. The call gets its own FmgrInfo back in any case.
     unsafe {

@@ -119,7 +119,7 @@ fn store(table: &TableRef, mut summary: Summary) {
 
 /// Runs `commit`, and brings the summaries and row counts of the tables that it changes up to date in the same transaction.
 pub fn commit_with(commit: fn() -> Result<()>) -> Result<()> {
-    if !session::with(|s| s.txn.needs_commit()) || xact::is_on_standby() || !lake_summary::is_installed() {
+    if !session::with(|s| s.txn.needs_commit()) || xact::is_on_standby() || !lake_summary::has_table() {
         return commit();
     }
     session::with(|s| s.refuse_doomed())?;
@@ -179,7 +179,7 @@ pub fn cover_export(table: &TableRef) -> Result<()> {
 }
 
 fn measurable(table: &TableRef) -> Option<Rc<Lake>> {
-    (lake_summary::is_installed() && session::with(|s| s.txn.write_count()) == 0).then(|| cold_tier(table))?
+    (lake_summary::has_table() && session::with(|s| s.txn.write_count()) == 0).then(|| cold_tier(table))?
 }
 
 fn catalog_head(table: &TableRef) -> Result<Head> {

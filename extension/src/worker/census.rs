@@ -20,7 +20,8 @@ use super::attempt::{interruptible, try_transaction};
 use crate::{
     catalog::{
         embedded::claims::{self, Holder, NEW_TABLES_LOCK},
-        relocation::{self, POLL_MS, is_installed, is_running},
+        installation,
+        relocation::{self, POLL_MS, is_running},
     },
     error::{Error, OrRaise, Result},
     pg::{catalog, config, interrupts, locks, process, xact},
@@ -100,7 +101,7 @@ fn has_catalog() -> bool {
 }
 
 fn release_moved_tables() -> Result<()> {
-    if has_catalog() && is_installed() {
+    if has_catalog() && installation::is_current() {
         for directory in directories("SELECT coldfront._settle_moves()")? {
             Holder::Moved.claim(&directory)?;
             Holder::this_database().release(&directory)?;
@@ -116,7 +117,7 @@ fn renew_claims() -> Result<()> {
         let is_settled = locks::try_advisory_xact(NEW_TABLES_LOCK) && !has_catalog();
         return if is_settled { holder.retain(&BTreeSet::new()) } else { Ok(()) };
     }
-    let mut used = match is_installed() {
+    let mut used = match installation::is_current() {
         true => directories("SELECT coldfront._used_directories()")?,
         false => require_short_layout().map(|()| BTreeSet::new())?,
     };

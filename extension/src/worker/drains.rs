@@ -123,7 +123,7 @@ fn refresh_summaries() {
     let mut deltas = shmem::take_summary_requests();
     if gucs::drain_every().is_some_and(|round| shmem::take_summary_round(round * SUMMARY_ROUNDS)) {
         deltas.extend(
-            attempt(|| match lake_summary::is_installed() && !embedded::is_used() {
+            attempt(|| match lake_summary::has_table() && !embedded::is_used() {
                 true => Spi::get_one::<Vec<pg_sys::Oid>>(include_str!("../../sql/query/summarized_deltas.sql")),
                 false => Ok(None),
             })

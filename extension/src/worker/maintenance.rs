@@ -4,7 +4,7 @@
 use pgrx::Spi;
 
 use super::{attempt::try_transaction, is_shutting_down, long_pass, metrics, program, rollups};
-use crate::{catalog::relocation::is_installed, gucs::maintenance::is_enabled};
+use crate::{catalog::installation, gucs::maintenance::is_enabled};
 
 /// Each program, the query that has a row if it is due, and the statement that records that it could not run.
 const PROGRAMS: [(&str, &str, &str); 2] = [
@@ -22,8 +22,7 @@ fn maintain() -> Result<(), String> {
     let ask = |query: &'static str| {
         try_transaction(move || Spi::connect(|client| Ok(!client.select(query, Some(1), &[])?.is_empty())))
     };
-    // Without the extension, a schema of its name could belong to anybody.
-    if !ask("SELECT 1 FROM pg_extension WHERE extname = 'coldfront'")? || !try_transaction(|| Ok(is_installed()))? {
+    if !try_transaction(|| Ok(installation::is_current()))? {
         return Ok(());
     }
     // A crash may have interrupted the previous run.

@@ -5,12 +5,12 @@
 use pgrx::Spi;
 
 use super::attempt::Steps;
-use crate::{catalog::relocation::is_installed, pg::catalog};
+use crate::catalog::installation;
 
 const TASK: &str = "renew the mark of this server";
 
 pub fn run(steps: Steps) {
-    let note = || match is_installed() && catalog::relation_oid("coldfront", "server_run") != 0 {
+    let note = || match installation::is_current() {
         true => Spi::get_one::<bool>("SELECT coldfront._note_run()"),
         false => Ok(None),
     };

@@ -16,14 +16,12 @@ use serde_json::{Value, json};
 
 use super::attempt::{Steps, try_transaction};
 use crate::{
-    catalog::relocation::is_installed,
+    catalog::installation,
     engine::client::{Connection, Interrupts},
     error::OrRaise,
     gucs,
     pg::xact,
 };
-
-const HAS_EXTENSION: &str = "SELECT to_jsonb(EXISTS (SELECT FROM pg_extension WHERE extname = 'coldfront'))";
 
 /// The configuration of an engine that runs as a service is unknown here.
 pub fn are_wanted() -> bool {
@@ -32,7 +30,7 @@ pub fn are_wanted() -> bool {
 
 pub fn run(steps: Steps) {
     let read = |query: fn() -> pgrx::spi::Result<Value>| steps.attempt("collect metrics", query);
-    let state = read(|| match has_extension()? {
+    let state = read(|| match installation::is_current() {
         true => ask(include_str!("../../sql/query/maintenance_metrics.sql")),
         false => Ok(Value::Null),
     });
@@ -41,11 +39,6 @@ pub fn run(steps: Steps) {
         let has_status = !gucs::maintenance::status_interval().is_zero();
         send(&json!({"databases": databases, "state": state, "has_status": has_status}));
     }
-}
-
-/// Whether the extension's SQL may be called. Without the extension, a schema of its name could belong to anybody.
-pub fn has_extension() -> pgrx::spi::Result<bool> {
-    Ok(ask(HAS_EXTENSION)? == Value::Bool(true) && is_installed())
 }
 
 /// Runs a query that returns one `jsonb` value.

@@ -3,12 +3,12 @@
 use pgrx::Spi;
 
 use super::attempt::Steps;
-use crate::{catalog::relocation::is_installed, pg::catalog};
+use crate::catalog::installation;
 
 /// The engine does the work in the background, so this job ends quickly, and hardly ever conflicts with recovery.
 pub fn run(steps: Steps) {
     steps.attempt("prepare the indexes of cold rows", || {
-        if !is_installed() || catalog::installed_function(c"_prepare_all_indexes", &[]).is_none() {
+        if !installation::is_current() {
             return Ok(());
         }
         // A statement that SPI may let write would need a transaction ID.

@@ -5,10 +5,10 @@
 use pgrx::{Spi, pg_sys};
 
 use super::attempt::{Steps, attempt};
-use crate::{catalog::relocation::is_installed, pg::catalog};
+use crate::catalog::installation;
 
 pub fn run(steps: Steps) {
-    let candidates = attempt(|| match is_installed() && catalog::relation_oid("coldfront", "analyzed_state") != 0 {
+    let candidates = attempt(|| match installation::is_current() {
         // Unlike `Spi::get_one`, this assigns no transaction ID, so an idle server writes no WAL.
         true => Spi::connect(|client| {
             let rows = client.select("SELECT relation FROM coldfront._analysis_candidates(NULL)", None, &[])?;

@@ -11,7 +11,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{attempt::Steps, metrics};
-use crate::gucs::maintenance::{naptime, status_interval};
+use crate::{
+    catalog::installation,
+    gucs::maintenance::{naptime, status_interval},
+};
 
 const GAUGES: &str =
     "SELECT jsonb_agg(jsonb_build_array(metric, relation, state, value)) FROM coldfront._status_gauges()";
@@ -28,7 +31,7 @@ pub fn period() -> Duration {
 pub fn run(steps: Steps) {
     let question = json!({"status_interval": status_interval()});
     // An engine that is down has an alert of its own.
-    if steps.run(|| Ok(metrics::has_extension()? && metrics::call_engine(&question))) != Some(Ok(true)) {
+    if steps.run(|| Ok(installation::is_current() && metrics::call_engine(&question))) != Some(Ok(true)) {
         return;
     }
     let Some(gauges) = steps.run(|| metrics::ask(GAUGES)) else { return };

@@ -15,7 +15,10 @@ use pgrx::{
     pg_sys::{self, NodeTag as Tag, Oid},
 };
 
-use crate::pg::{catalog, process, tree::Tree};
+use crate::{
+    catalog::installation,
+    pg::{process, tree::Tree},
+};
 
 /// Any further databases are simply visited.
 const FINDINGS_MAX: usize = 4096;
@@ -53,7 +56,7 @@ fn generation_of(finding: u64) -> u32 {
 pub(super) fn note_while(connect: impl FnOnce()) {
     let (shared, generation) = (SHARED.get(), SHARED.get().generation.load(SeqCst));
     connect();
-    if BackgroundWorker::transaction(|| catalog::extension_oid(c"coldfront")).is_none() {
+    if !BackgroundWorker::transaction(installation::is_present) {
         let finding = (u64::from(generation) << 32) | u64::from(process::database().to_u32());
         let replace = |former| (former == finding || generation_of(former) < generation).then_some(finding);
         shared.findings.iter().find(|slot| slot.fetch_update(SeqCst, SeqCst, replace).is_ok());

@@ -11,7 +11,10 @@ use pgrx::{
 
 use super::attempt::attempt;
 use crate::{
-    catalog::relocation::{self, POLL_MS, is_installed, is_running, launch},
+    catalog::{
+        installation,
+        relocation::{self, POLL_MS, is_running, launch},
+    },
     pg::process,
 };
 
@@ -39,7 +42,7 @@ pub extern "C-unwind" fn coldfront_upkeep_main(database: pg_sys::Datum) {
 /// Runs each task in its own transaction, so that a failure for one table does not affect the others.
 pub fn run(relocates: bool) {
     relocation::skip_wait();
-    let tasks = attempt(|| match is_installed() {
+    let tasks = attempt(|| match installation::is_current() {
         true => Spi::connect(|client| {
             let rows = client.select("SELECT coldfront._upkeep_tasks($1)", None, &[relocates.into()])?;
             rows.filter_map(|row| row.get::<String>(1).transpose()).collect::<Result<Vec<_>, _>>()

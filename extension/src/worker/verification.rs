@@ -4,7 +4,10 @@
 use serde_json::json;
 
 use super::{attempt::Steps, metrics};
-use crate::{catalog::embedded, gucs::maintenance::naptime};
+use crate::{
+    catalog::{embedded, installation},
+    gucs::maintenance::naptime,
+};
 
 pub fn run(steps: Steps) {
     // An engine that is down has an alert of its own.
@@ -23,7 +26,7 @@ pub fn run(steps: Steps) {
 }
 
 fn is_due() -> pgrx::spi::Result<bool> {
-    Ok(metrics::has_extension()?
+    Ok(installation::is_current()
         && metrics::call_engine(&json!({
             "verification_period_s": naptime().as_secs(),
             "table_count": metrics::ask("SELECT to_jsonb(count(*)) FROM coldfront.tiered_views")?,

@@ -5,7 +5,7 @@
 use pgrx::{Spi, bgworkers::BackgroundWorker, pg_sys::Oid};
 
 use crate::{
-    catalog::relocation,
+    catalog::installation,
     delta::{
         shmem,
         written::{self, Content},
@@ -31,8 +31,8 @@ pub struct Visit {
 impl Visit {
     /// Returns `None` unless the database has deltas, which release 0.2.0 introduced.
     pub fn begin() -> Option<Self> {
-        let is_current =
-            BackgroundWorker::transaction(|| catalog::has_schema("coldfront_delta").then(relocation::is_installed))?;
+        let has_deltas = || installation::is_present() && catalog::has_schema("coldfront_delta");
+        let is_current = BackgroundWorker::transaction(|| has_deltas().then(installation::is_current))?;
         if is_current {
             ask::<bool>("SELECT coldfront._merge_relations() IS NULL");
         }

@@ -15,13 +15,13 @@ use coldfront_core::files::Chunk;
 use pgrx::{PgMemoryContexts, pg_sys};
 
 use super::{copy, plan::Plan};
-use crate::{error::OrRaise, gucs, pg::catalog};
+use crate::{catalog::registry, error::OrRaise, gucs};
 use options::Options;
 use transfer::{Transfer, close, name_file};
 
 /// Whether this module handles the files that a statement names. Without the extension, there are no credentials.
 fn is_enabled() -> bool {
-    gucs::tables::copies_files() && catalog::relation_oid("coldfront", "storage_secret") != 0
+    gucs::tables::copies_files() && registry::exists()
 }
 
 /// Takes over a COPY if it needs this module, and returns whether it has.
