@@ -183,7 +183,7 @@ def test_a_type_in_a_dependent_s_literal_keeps_its_name(site: Site, dependent: s
     site.run("CREATE TABLE t (id int)", dependent, user=None)
     with site.connect(None) as work:
         with work.transaction():
-            work.execute("SELECT coldfront._keep_names()")
+            work.execute("SELECT coldfront._keep_schema_names()")
             site.fails("ALTER TYPE mood RENAME TO former", "55P03", user="other")
         with work.transaction():
             work.execute("TABLE coldfront.status")

@@ -456,7 +456,7 @@ BEGIN
     BEGIN
         -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
-        PERFORM coldfront._keep_names();
+        PERFORM coldfront._keep_schema_names();
         v_lacked := ARRAY(SELECT coldfront._lacking_for_definition(p_ref));
         v_trouble := coldfront._apply_definition(p_ref, v_is, v_was, p_may_wait);
         SELECT min(l) INTO v_lacking FROM coldfront._lacking_for_definition(p_ref) AS l WHERE l <> ALL (v_lacked);

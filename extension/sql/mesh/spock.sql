@@ -62,8 +62,8 @@ BEGIN
                      JOIN spock.replication_set AS s USING (set_id)
                      JOIN pg_class AS c ON c.oid = m.set_reloid
                     WHERE c.oid = ANY ($1)$query$,
-                   ARRAY(SELECT coldfront._heap_part(foreign_table)::oid FROM coldfront.tiered_views
-                          WHERE is_iceberg_only))
+                   ARRAY(SELECT coldfront._heap_part(foreign_table)::oid FROM coldfront.tiered_views AS v
+                          WHERE coldfront._kind(v) = 'decoupled'))
                AS r (set_name name, relation oid, is_copied boolean)
     LOOP
         -- The subscribers would copy the rows even if the table left the set.

@@ -6,5 +6,5 @@ SELECT s.oid, r.srrelid, r.srsubstate IN ('d', 'f'), v.table_uuid::text, s.subco
   JOIN pg_roles AS o ON o.oid = s.subowner
   JOIN pg_subscription_rel AS r ON r.srsubid = s.oid,
        coldfront._entry_of(r.srrelid) AS v
- WHERE s.subname = $1::name AND v.is_iceberg_only AND v.table_uuid IS NOT NULL
+ WHERE s.subname = $1::name AND CASE WHEN v.table_uuid IS NOT NULL THEN coldfront._kind(v) = 'decoupled' END
    AND (NOT $2 OR r.xmin = pg_current_xact_id_if_assigned()::xid)

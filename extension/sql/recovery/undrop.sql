@@ -331,7 +331,7 @@ DECLARE
     v_owner       regrole;
     v_restored    oid[];
 BEGIN
-    PERFORM coldfront._keep_names();
+    PERFORM coldfront._keep_schema_names();
     PERFORM coldfront._verify_dependencies(p.definition -> 'dependencies', v_table, current_user);
     -- The user's relation is the last one that gets its owner.
     SELECT owner::regrole INTO v_owner

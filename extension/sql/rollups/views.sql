@@ -86,7 +86,7 @@ BEGIN
     END IF;
     FOR v_rollup IN SELECT r.* FROM pg_event_trigger_dropped_objects() AS d
                       JOIN coldfront.rollup_view AS r ON d.object_type = 'view' AND r.rollup = d.objid LOOP
-        PERFORM coldfront._keep_names(), coldfront._unregister_rollup(v_rollup.rollup);
+        PERFORM coldfront._keep_schema_names(), coldfront._unregister_rollup(v_rollup.rollup);
         IF EXISTS (SELECT FROM pg_class WHERE oid = v_rollup.stored_table) THEN
             PERFORM coldfront._ddl(v_rollup.stored_table, format('DROP TABLE %s', v_rollup.stored_table));
         END IF;
@@ -116,7 +116,7 @@ BEGIN
     IF NOT coldfront._has_own_rows('coldfront.rollup_view') THEN
         RETURN;
     END IF;
-    PERFORM coldfront._keep_names()
+    PERFORM coldfront._keep_schema_names()
        FROM pg_event_trigger_ddl_commands() AS c JOIN coldfront.rollup_view AS r ON r.rollup = c.objid;
     FOR v IN SELECT r.stored_table, s.relname, nullif(w.relowner, s.relowner)::regrole AS owner,
                     (SELECT nspname FROM pg_namespace WHERE oid = nullif(w.relnamespace, s.relnamespace)) AS schema

@@ -244,7 +244,7 @@ CREATE OR REPLACE FUNCTION coldfront._require_exact_text(p_tree pg_node_tree, p_
 -- The same for all expressions of a table, and for the partition keys above it.
 CREATE OR REPLACE FUNCTION coldfront._require_exact_definition(p_table oid) RETURNS void
     LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coldfront._keep_names();
+    SELECT coldfront._keep_schema_names();
     SELECT count(coldfront._require_exact_text(tree, p_table))
       FROM (SELECT conbin FROM pg_constraint WHERE conrelid = p_table
             UNION ALL SELECT adbin FROM pg_attrdef WHERE adrelid = p_table

@@ -21,10 +21,10 @@ CREATE OR REPLACE FUNCTION coldfront._program_sessions(p_program text) RETURNS S
 $$;
 
 -- These keep ordinary roles from changing what names mean. See extension/src/catalog/stable_names.rs.
-CREATE OR REPLACE FUNCTION coldfront._keep_names() RETURNS void
-    LANGUAGE c AS 'MODULE_PATHNAME', '_keep_names_wrapper';
-CREATE OR REPLACE FUNCTION coldfront._keep_names_for_session() RETURNS void
-    LANGUAGE c AS 'MODULE_PATHNAME', '_keep_names_for_session_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._keep_schema_names() RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_wrapper';
+CREATE OR REPLACE FUNCTION coldfront._keep_schema_names_for_session() RETURNS void
+    LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_for_session_wrapper';
 
 -- Whether this is a security-restricted operation, in which session_user says nothing about the running code.
 CREATE OR REPLACE FUNCTION coldfront._is_restricted() RETURNS boolean
@@ -34,7 +34,7 @@ CREATE OR REPLACE FUNCTION coldfront._is_restricted() RETURNS boolean
 CREATE OR REPLACE FUNCTION coldfront._work_on(p_schema text, p_table text) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM coldfront._enter_own_session(), coldfront._keep_names_for_session();
+    PERFORM coldfront._enter_own_session(), coldfront._keep_schema_names_for_session();
     PERFORM FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
       WHERE (n.nspname, c.relname) = (p_schema::name, p_table::name);
     IF NOT FOUND THEN

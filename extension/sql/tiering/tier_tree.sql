@@ -205,7 +205,7 @@ DECLARE
     v_statements text[];
     v_statement  text;
 BEGIN
-    PERFORM coldfront._keep_names();
+    PERFORM coldfront._keep_schema_names();
     -- The definitions are read while the hot table has the table's name.
     PERFORM coldfront._unguarded(v_table,
                                  format('ALTER TABLE %s RENAME TO %I',

@@ -110,12 +110,12 @@ fn _is_restricted() -> bool {
 }
 
 #[pg_extern]
-fn _keep_names() {
+fn _keep_schema_names() {
     stable_names::keep();
 }
 
 #[pg_extern]
-fn _keep_names_for_session() {
+fn _keep_schema_names_for_session() {
     stable_names::keep_for_session();
 }
 
