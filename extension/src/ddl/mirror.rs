@@ -82,7 +82,8 @@ pub(super) fn apply(table: pg_sys::Oid) -> Option<()> {
     // PostgreSQL keeps its rows for some changes that Iceberg cannot follow, such as from `numeric(12,2)` to `numeric`.
     if is_rewritten && !is_obsolete {
         let rewrite = open_files(table, None, &changes)?;
-        for_each_cold_row(table, |row| rewrite.add(row)).or_raise();
+        // SAFETY: the rewrite copies each row into buffers of its own.
+        unsafe { for_each_cold_row(table, |row| rewrite.add(row)) }.or_raise();
         is_obsolete = true;
     }
     let query = "SELECT coldfront._retyped_columns($1::pg_catalog.regclass)::pg_catalog.text[]";

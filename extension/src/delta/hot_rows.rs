@@ -47,7 +47,10 @@ fn block_of(at: ItemPointerData) -> u32 {
 }
 
 /// Passes the rows of a range of blocks to `visit`, until that returns false. The table must have these blocks.
-pub fn scan_blocks(
+///
+/// # Safety
+/// `visit` keeps no pointer to what it allocates in the current memory context, which is reset after each call.
+pub unsafe fn scan_blocks(
     table: Rel<'_>,
     blocks: std::ops::Range<u32>,
     snapshot: Snapshot<'_>,
@@ -58,8 +61,10 @@ pub fn scan_blocks(
     // SAFETY: the scan is not synchronized, and has not read a row yet. A block that does not exist raises an error.
     unsafe { pg_sys::heap_setscanlimits(scan.as_ptr(), blocks.start, blocks.end - blocks.start) };
     let mut memory = RowMemory::new();
+    // SAFETY: the condition on `visit` is the same.
+    let mut visit = |row: Slot<'_>| unsafe { memory.run_unchecked(|| visit(row)) };
     while let Some(row) = scan.next()
-        && memory.run(|| visit(row))?
+        && visit(row)?
     {
         interrupts::serve();
     }
@@ -105,7 +110,8 @@ pub fn find_due(
         let (mut due, size) = (Vec::new(), table.blocks());
         let mut end = first.saturating_add(SEARCH_BLOCKS).min(size);
         if first < end {
-            scan_blocks(table, first..end, snapshot, |row| {
+            let blocks = first..end;
+            let visit = |row: Slot<'_>| {
                 let block = block_of(row.tid());
                 if due.len() >= limit && due.last().is_some_and(|last| block_of(*last) < block) {
                     end = block;
@@ -113,7 +119,9 @@ pub fn find_due(
                 }
                 due.extend(is_due(table, cutoff, row).then_some(row.tid()));
                 Ok(true)
-            })?;
+            };
+            // SAFETY: only TIDs are kept.
+            unsafe { scan_blocks(table, blocks, snapshot, visit) }?;
         }
         Ok((due, (end < size).then_some(end)))
     })
@@ -125,10 +133,12 @@ fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(Slot<'_>)) -> Re
         let size = table.blocks();
         let step = size.div_ceil(count.max(1)).max(1);
         for block in (0..size).step_by(step as usize) {
-            scan_blocks(table, block..block + 1, snapshot, |row| {
+            let visit = |row: Slot<'_>| {
                 visit(row);
                 Ok(true)
-            })?;
+            };
+            // SAFETY: the samples of this module keep only numbers.
+            unsafe { scan_blocks(table, block..block + 1, snapshot, visit) }?;
         }
         Ok(f64::from(size) / f64::from(size.div_ceil(step).max(1)))
     })
@@ -178,7 +188,8 @@ pub(super) unsafe fn drain(
     let (row, size, mut moved) = (slot.get(), table.blocks(), Vec::new());
     let fetch = |at: ItemPointerData| {
         interrupts::serve();
-        block_of(at) < size && internals::fetch_stored(table, at, snapshot, row)
+        // SAFETY: the slot was made for this table.
+        block_of(at) < size && unsafe { internals::fetch_stored(table, at, snapshot, row) }
     };
     let mut take = |at| {
         if !try_lock(table, row) {
@@ -238,7 +249,7 @@ pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
         let (mut end, mut has_room) = (end.min(table.blocks()), true);
         while has_room && end > 0 && began.elapsed() < PACK_TIME {
             end -= 1;
-            scan_blocks(table, end..end + 1, snapshot.get(), |row| {
+            let move_down = |row: Slot<'_>| {
                 // SAFETY: the scan returns rows of the table.
                 let copy = unsafe { copies.store(row) };
                 heap_drain::remove(table, row.tid())?;
@@ -246,7 +257,9 @@ pub fn pack(table: pg_sys::Oid, end: u32) -> Result<Option<u32>> {
                 copies.verify(copy, row)?;
                 has_room = block_of(copy.tid()) + 1 < end;
                 Ok(has_room)
-            })?;
+            };
+            // SAFETY: each copy is used only while its row is visited.
+            unsafe { scan_blocks(table, end..end + 1, snapshot.get(), move_down) }?;
         }
         copies.close();
         Ok((has_room && end > 0).then_some(end))

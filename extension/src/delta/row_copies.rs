@@ -83,7 +83,8 @@ impl<'a> Copies<'a> {
     /// Reads a copy back from the heap, with its TOAST values, and fails unless it has the values of the original.
     pub fn verify(&self, copy: Tuple<'_>, original: Slot<'_>) -> Result<()> {
         let fetched = self.fetched.get();
-        if internals::fetch_stored(self.table, copy.tid(), Snapshot::including_own_changes(), fetched)
+        // SAFETY: the slot was made for this table.
+        if unsafe { internals::fetch_stored(self.table, copy.tid(), Snapshot::including_own_changes(), fetched) }
             && row_identity::of_values(fetched) == row_identity::of_values(original)
         {
             return Ok(());

@@ -198,11 +198,12 @@ unsafe fn compute(
 ) {
     let (mut values, mut nulls): (Vec<_>, Vec<_>) =
         rows.iter().copied().map(value).map(|it| (it.unwrap_or(Datum::null()), it.is_none())).unzip();
+    let (count, values, nulls) = (values.len(), values.as_mut_ptr(), nulls.as_mut_ptr());
     // SAFETY: the arrays outlive the computation, and each boundary turns an ERROR into an unwinding panic.
     memory::in_temporary_context(|| unsafe {
-        let Some(function) = (*column).compute_stats.filter(|_| !values.is_empty()) else { return };
-        ((*column).exprvals, (*column).exprnulls, (*column).rowstride) = (values.as_mut_ptr(), nulls.as_mut_ptr(), 1);
-        pg_guard_ffi_boundary(|| function(column, Some(fetch), values.len() as i32, total));
+        let Some(function) = (*column).compute_stats.filter(|_| count > 0) else { return };
+        ((*column).exprvals, (*column).exprnulls, (*column).rowstride) = (values, nulls, 1);
+        pg_guard_ffi_boundary(|| function(column, Some(fetch), count as i32, total));
         let options = pg_guard_ffi_boundary(|| get_attribute_options(relation.oid(), (*column).tupattnum));
         let is_partitioned = relation.class().relkind as u8 == b'p';
         let declared = options.as_ref().map(|it| if is_partitioned { it.n_distinct_inherited } else { it.n_distinct });

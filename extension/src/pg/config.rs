@@ -86,7 +86,7 @@ pub fn with_safe_search_path<T>(f: impl FnOnce() -> T) -> T {
 
 /// Changes settings until [`end_settings`] gets the result, or the transaction aborts.
 pub fn begin_settings<'a>(values: impl IntoIterator<Item = (&'a CStr, &'a CStr)>) -> i32 {
-    // SAFETY: the caller closes the nesting level, or else the abort that follows an error does.
+    // SAFETY: the function only increments a counter. The end of the transaction closes a level that is still open.
     let level = unsafe { pg_sys::NewGUCNestLevel() };
     values.into_iter().for_each(|(name, value)| set_in_present_level(name, value));
     level

@@ -108,9 +108,17 @@ pub unsafe fn insert_moved(table: Rel<'_>, tuple: pg_sys::HeapTuple) {
     }
 }
 
-/// Fetches a row from the heap storage of a table, whatever its access method is. The slot must have been made for that
-/// table, and a block that does not exist raises an error.
-pub fn fetch_stored(table: Rel<'_>, mut at: pg_sys::ItemPointerData, snapshot: Snapshot<'_>, slot: Slot<'_>) -> bool {
+/// Fetches a row from the heap storage of a table, whatever its access method is. A block that does not exist raises an
+/// error.
+///
+/// # Safety
+/// The slot has the row type with which the row was stored.
+pub unsafe fn fetch_stored(
+    table: Rel<'_>,
+    mut at: pg_sys::ItemPointerData,
+    snapshot: Snapshot<'_>,
+    slot: Slot<'_>,
+) -> bool {
     // The rewrite for ADD COLUMN reads with the former descriptor, which is shorter.
     assert!(
         slot.can_pin_buffers() && slot.descriptor().count() <= table.descriptor().count(),

@@ -1,6 +1,6 @@
 //! Memory contexts.
 
-use std::{ffi::CStr, marker::PhantomData, ptr::NonNull};
+use std::{ffi::CStr, marker::PhantomData, panic::UnwindSafe, ptr::NonNull};
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
@@ -45,8 +45,21 @@ impl Memory<'_> {
 }
 
 /// Runs `f` in a memory context of its own. The executor calls these callbacks in one that lasts for the whole statement.
-pub fn in_temporary_context<T>(f: impl FnOnce() -> T) -> T {
+///
+/// The bounds have nothing to do with threads or panics. They keep what `f` allocates from outliving the context. No pointer,
+/// and therefore no handle, is `Send`, so `f` cannot return one. A closure that is `UnwindSafe` has captured no mutable
+/// reference and no cell, so it cannot store one either. `tests/repository/test_handles.py` covers thread-local variables.
+pub fn in_temporary_context<T: Send>(f: impl FnOnce() -> T + UnwindSafe) -> T {
     RowMemory::new().run(f)
+}
+
+/// Like [`in_temporary_context`], for a closure whose type does not prove that.
+///
+/// # Safety
+/// `f` neither returns nor stores a pointer to what it has allocated in PostgreSQL's memory.
+pub unsafe fn in_unchecked_context<T>(f: impl FnOnce() -> T) -> T {
+    // SAFETY: the condition is the same.
+    unsafe { RowMemory::new().run_unchecked(f) }
 }
 
 /// # Safety
@@ -66,9 +79,16 @@ impl RowMemory {
         Self(unsafe { child_of(pg_sys::CurrentMemoryContext, c"coldfront row") })
     }
 
-    /// Runs `f`, and frees what it has allocated in PostgreSQL's memory.
-    pub fn run<T>(&mut self, f: impl FnOnce() -> T) -> T {
-        // SAFETY: the context is live, and the callers return no pointer into it.
+    /// Runs `f`, and frees what it has allocated in PostgreSQL's memory. [`in_temporary_context`] explains the bounds.
+    pub fn run<T: Send>(&mut self, f: impl FnOnce() -> T + UnwindSafe) -> T {
+        // SAFETY: the bounds leave `f` no place for a pointer.
+        unsafe { self.run_unchecked(f) }
+    }
+
+    /// # Safety
+    /// As for [`in_unchecked_context`].
+    pub unsafe fn run_unchecked<T>(&mut self, f: impl FnOnce() -> T) -> T {
+        // SAFETY: the context is live, and nothing in it is used afterward.
         unsafe {
             let result = PgMemoryContexts::For(self.0).switch_to(|_| f());
             pg_sys::MemoryContextReset(self.0);

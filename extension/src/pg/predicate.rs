@@ -49,37 +49,40 @@ impl<'a> Locks<'a> {
     }
 
     /// The predicate functions only read the OIDs, the kind and the persistence of a relation.
-    fn call(&self, function: impl FnOnce(Relation)) {
-        // SAFETY: each caller passes a single call of a C function. The boundary turns an ERROR into an unwinding panic.
+    ///
+    /// # Safety
+    /// `function` is a single call of a C function.
+    unsafe fn call(&self, function: impl FnOnce(Relation)) {
+        // SAFETY: a long jump out of that call skips no destructor. The boundary turns an ERROR into an unwinding panic.
         unsafe { guarded(|| function(std::ptr::from_ref(&self.0).cast_mut())) }
     }
 
     pub fn read_all(&self, snapshot: Snapshot<'_>) {
         // SAFETY: the arguments are valid.
-        self.call(|relation| unsafe { PredicateLockRelation(relation, snapshot.as_ptr()) });
+        unsafe { self.call(|relation| PredicateLockRelation(relation, snapshot.as_ptr())) };
     }
 
     pub fn read(&self, page: BlockNumber, snapshot: Snapshot<'_>) {
         // SAFETY: the arguments are valid.
-        self.call(|relation| unsafe { PredicateLockPage(relation, page, snapshot.as_ptr()) });
+        unsafe { self.call(|relation| PredicateLockPage(relation, page, snapshot.as_ptr())) };
     }
 
     /// Records a conflict with the transactions that have read a page, or the whole relation.
     pub fn write(&self, page: BlockNumber) {
         // SAFETY: the relation is valid, and the TID is optional.
-        self.call(|relation| unsafe { CheckForSerializableConflictIn(relation, null_mut(), page) });
+        unsafe { self.call(|relation| CheckForSerializableConflictIn(relation, null_mut(), page)) };
     }
 
     /// Gives a lock on the page `to` to all transactions that have one on `from`.
     pub fn copy(&self, from: BlockNumber, to: BlockNumber) {
         // SAFETY: the relation is valid.
-        self.call(|relation| unsafe { PredicateLockPageSplit(relation, from, to) });
+        unsafe { self.call(|relation| PredicateLockPageSplit(relation, from, to)) };
     }
 
     /// Replaces the locks of all transactions with locks on the whole relation.
     pub fn widen(&self) {
         // SAFETY: the relation is valid.
-        self.call(|relation| unsafe { TransferPredicateLocksToHeapRelation(relation) });
+        unsafe { self.call(|relation| TransferPredicateLocksToHeapRelation(relation)) };
     }
 
     /// Records a conflict with every writer that a snapshot does not see.

@@ -44,7 +44,7 @@ pub fn insert(manager: u8, info: u8, pieces: &[&[u8]]) -> pg_sys::XLogRecPtr {
 
 /// Makes the WAL durable up to a position. In recovery, this keeps the server from opening before that position.
 pub fn flush(position: pg_sys::XLogRecPtr) {
-    // SAFETY: callers pass the end of a record that was inserted or read.
+    // SAFETY: the function only compares the position with others, and raises an error for one beyond the end of the WAL.
     unsafe { pg_sys::XLogFlush(position) };
 }
 

@@ -22,7 +22,8 @@ pub fn request(probing: &Probing, node: &ScanNode, bindings: &Bindings) -> Resul
     let number = |value: usize| node.value(value).map(|bigint| bigint.value() as i64);
     let rows = number(probing.count).map(|count| count.saturating_add(probing.offset.and_then(number).unwrap_or(0)));
     let rows = rows.map(|rows| rows.saturating_mul(if probing.has_conditions { CANDIDATES_PER_ROW } else { 1 }));
-    let query = node.value(probing.vector.0).and_then(|value| fill::vector(value, probing.vector.1));
+    // SAFETY: the planner derived the type from that of the expression.
+    let query = node.value(probing.vector.0).and_then(|value| unsafe { fill::vector(value, probing.vector.1) });
     let (Some(rows @ 1..LIMIT_MAX), Some(query)) = (rows, query) else {
         return Ok(None);
     };

@@ -216,7 +216,7 @@ fn copy(constant: Tree<pg_sys::Const>) -> Argument {
     }
 }
 
-fn map(ranges: &Ranges, convert: impl Fn(Range) -> Range) -> Ranges {
+fn map(ranges: &Ranges, convert: impl Fn(Range) -> Range + std::panic::RefUnwindSafe) -> Ranges {
     in_temporary_context(|| ranges.iter().map(|range| if range.0 == NULL { range } else { convert(range) }).collect())
 }
 

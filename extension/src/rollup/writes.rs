@@ -28,7 +28,15 @@ use crate::{
     engine::session,
     error::Result,
     gucs,
-    pg::{catalog, executor::Expression, inval, locks, memory::in_temporary_context, partition, tree::Tree, xact},
+    pg::{
+        catalog,
+        executor::Expression,
+        inval, locks,
+        memory::{in_temporary_context, in_unchecked_context},
+        partition,
+        tree::Tree,
+        xact,
+    },
     txn::publication,
 };
 
@@ -50,7 +58,8 @@ thread_local! {
 pub fn watches(table: Oid) -> Option<Rc<Vec<Watch>>> {
     let changes = inval::changes();
     if WATCHES.with_borrow(|known| known.as_ref().is_none_or(|(at, _)| *at != changes)) {
-        WATCHES.set(Some((changes, in_temporary_context(find_watches))));
+        // SAFETY: a watch has only numbers.
+        WATCHES.set(Some((changes, unsafe { in_unchecked_context(find_watches) })));
     }
     WATCHES.with_borrow(|known| known.as_ref()?.1.get(&table.to_u32()).cloned())
 }

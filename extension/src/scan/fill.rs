@@ -62,11 +62,13 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
                 // SAFETY: the planner built this value as an array of rows with these columns.
                 sql.push_str(&unsafe { local_rows::send(rows, columns) }?);
             }
-            Piece::Value(n, ty) => sql.push_str(&render(node.value(*n), *ty)?),
+            // SAFETY: the planner derived the type from that of the expression.
+            Piece::Value(n, ty) => sql.push_str(&unsafe { render(node.value(*n), *ty) }?),
             Piece::Vector(n, ty) => {
                 // The engine rejects a NULL element, and PostgreSQL then deals with the array.
-                let text =
-                    node.value(*n).map(|array| vector(array, *ty).map_or("[NULL]".into(), |all| vector::format(&all)));
+                // SAFETY: the planner derived the type from that of the expression.
+                let elements = node.value(*n).map(|array| unsafe { vector(array, *ty) });
+                let text = elements.map(|all| all.map_or("[NULL]".into(), |all| vector::format(&all)));
                 sql.push_str(&format!("CAST({} AS FLOAT[])", text.map_or("NULL".into(), |text| quote::literal(&text))));
             }
             Piece::Values(n, ty) => {
@@ -76,7 +78,8 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
                     // A NULL array makes the test unknown, and so does a list of one NULL.
                     None => vec![None],
                 };
-                sql.push_str(&list(&elements, *ty)?);
+                // SAFETY: the elements have that type.
+                sql.push_str(&unsafe { list(&elements, *ty) }?);
             }
             Piece::Limit { count, offset } => {
                 let number = |n: usize| node.value(n).map(|bigint| bigint.value() as i64);
@@ -98,8 +101,11 @@ pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result
 }
 
 /// Returns the elements of the value of a [`Piece::Vector`], if they form a plain list of finite numbers.
-pub fn vector(value: Datum, ty: ColumnType) -> Option<Vec<f32>> {
-    // SAFETY: the planner derived `ty` from the type of the expression, which is `real[]` unless it is a vector.
+///
+/// # Safety
+/// The value has the type `ty` if that is a vector, and `real[]` otherwise.
+pub unsafe fn vector(value: Datum, ty: ColumnType) -> Option<Vec<f32>> {
+    // SAFETY: a vector is converted to `real[]` first.
     let elements = unsafe {
         io::real_elements(match ty {
             ColumnType::Vector { type_oid } => convert::vector_to_reals(value, type_oid).ok()?,
@@ -110,24 +116,31 @@ pub fn vector(value: Datum, ty: ColumnType) -> Option<Vec<f32>> {
 }
 
 /// Renders a list such as `(a, b, NULL)`. An empty list becomes a subquery, because the engine does not accept `()`.
-pub fn list(elements: &[Option<Datum>], ty: ColumnType) -> Result<String> {
+///
+/// # Safety
+/// The elements have the type `ty`.
+pub unsafe fn list(elements: &[Option<Datum>], ty: ColumnType) -> Result<String> {
     if elements.is_empty() {
         return Ok(format!("(SELECT CAST(NULL AS {}) WHERE FALSE)", ty.storage_type()));
     }
     if elements.len() > LIST_MAX
-        // SAFETY: the elements have the type that the planner chose.
+        // SAFETY: the elements have this type.
         && let Some(query) = unsafe { literal::as_rows(ty, elements) }
     {
         return Ok(format!("({query})"));
     }
-    let items = elements.iter().map(|element| render(*element, ty)).collect::<Result<Vec<_>>>()?;
+    // SAFETY: the elements have this type.
+    let items = elements.iter().map(|element| unsafe { render(*element, ty) }).collect::<Result<Vec<_>>>()?;
     Ok(format!("({})", items.join(", ")))
 }
 
 /// Renders a value as a literal.
-pub fn render(value: Option<Datum>, ty: ColumnType) -> Result<String> {
+///
+/// # Safety
+/// The value has the type `ty`.
+pub unsafe fn render(value: Option<Datum>, ty: ColumnType) -> Result<String> {
     let Some(datum) = value else { return Ok(format!("CAST(NULL AS {})", ty.storage_type())) };
-    // SAFETY: the planner derived `ty` from the type of the expression.
+    // SAFETY: the value has this type.
     unsafe { literal::render(ty, datum) }.ok_or_else(|| {
         Error::value(
             sqlstate::FEATURE_NOT_SUPPORTED,

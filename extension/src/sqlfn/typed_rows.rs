@@ -138,7 +138,8 @@ fn literal_type(type_oid: pg_sys::Oid) -> ColumnType {
 #[pg_extern]
 fn _engine_literal(value: Option<AnyElement>, info: Call<'_>) -> String {
     let ty = literal_type(info.argument_type(0));
-    fill::render(value.map(|value| value.datum()), ty).or_raise()
+    // SAFETY: the type is that of the argument.
+    unsafe { fill::render(value.map(|value| value.datum()), ty) }.or_raise()
 }
 
 /// Renders an array as the list of an IN condition.
@@ -147,5 +148,6 @@ fn _engine_list(array: Option<AnyElement>, info: Call<'_>) -> String {
     let element = types::element(types::base(info.argument_type(0)));
     // SAFETY: the argument is declared as an array.
     let values = array.map_or(vec![None], |array| unsafe { io::array_elements(array.datum()) });
-    fill::list(&values, literal_type(element)).or_raise()
+    // SAFETY: the type is that of the elements.
+    unsafe { fill::list(&values, literal_type(element)) }.or_raise()
 }

@@ -10,7 +10,7 @@ use crate::{
     engine::query,
     error::Result,
     fdw,
-    pg::{catalog, handles::Snapshot, interrupts, memory::in_temporary_context, xact},
+    pg::{catalog, handles::Snapshot, interrupts, memory::in_unchecked_context, xact},
     scan::{batch, output::Output},
 };
 
@@ -21,12 +21,16 @@ pub enum Rows {
     Committing,
 }
 
-pub fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
+///
+/// # Safety
+/// `take` keeps no pointer to what it allocates in the current memory context, which is reset after each call.
+pub unsafe fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&RecordBatch) -> Result<()>) -> Result<()> {
     let is_written = lake.own_changes() > 0 || matches!(rows, Rows::Committing);
     let scope = if is_written { Scope::Write } else { Scope::Read(0) };
     let mut take = |batch: &RecordBatch| {
         interrupts::serve();
-        in_temporary_context(|| take(batch)).map(|()| true)
+        // SAFETY: the condition on `take` is the same.
+        unsafe { in_unchecked_context(|| take(batch)) }.map(|()| true)
     };
     let run = |snapshot: Snapshot<'_>| xact::with_active(snapshot, || query::scan_with_deleted(sql, scope, &mut take));
     xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))
@@ -66,7 +70,7 @@ pub fn raise(lake: &Lake, rows: Rows, column: &Output, greatest: &mut Option<Gre
     };
     let top = format!("SELECT {name} FROM {source} WHERE {condition} ORDER BY 1 DESC LIMIT 1");
     let sql = format!("{}, CAST({name} AS VARCHAR) FROM ({top})", fdw::select_list(outputs, false));
-    scan(lake, rows, &sql, |found| {
+    let keep = |found: &RecordBatch| {
         let (converted, literals) = (batch::convert(outputs, false, found)?, found.column(1).as_string::<i32>());
         if let Some(value) = (converted.rows > 0).then(|| converted.value(0, 0)).flatten() {
             let bytes = match ty {
@@ -77,5 +81,7 @@ pub fn raise(lake: &Lake, rows: Rows, column: &Output, greatest: &mut Option<Gre
             *greatest = Some((literals.value(0).to_owned(), bytes));
         }
         Ok(())
-    })
+    };
+    // SAFETY: the value is copied.
+    unsafe { scan(lake, rows, &sql, keep) }
 }

@@ -102,7 +102,10 @@ pub fn before_commit() {
 
 /// Returns the page whose lock stands for a key of a unique B-tree, if its operators have hash functions. Each value comes
 /// with its type, or with the invalid OID if that is the index's own.
-unsafe fn page_of_key(index: Rel<'_>, key: impl Iterator<Item = (pg_sys::Oid, Datum)>) -> Option<pg_sys::BlockNumber> {
+unsafe fn page_of_key(
+    index: Rel<'_>,
+    key: impl Iterator<Item = (pg_sys::Oid, Datum)> + std::panic::UnwindSafe,
+) -> Option<pg_sys::BlockNumber> {
     // SAFETY: the out-pointers are valid, and each value has the type that its hash function expects.
     let hash = |(at, (ty, value)): (usize, (pg_sys::Oid, Datum))| unsafe {
         let column = index.key_column(at);

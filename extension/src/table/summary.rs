@@ -62,10 +62,12 @@ pub(super) fn wanted_columns(lake: &Lake) -> Vec<(i16, pg_sys::Oid)> {
 
 fn count(lake: &Lake, rows: Rows, source: &str) -> Result<i64> {
     let mut count = 0;
-    lake_queries::scan(lake, rows, &format!("SELECT count(*) FROM {source}"), |found| {
+    let add = |found: &arrow_array::RecordBatch| {
         count += found.column(0).as_primitive::<Int64Type>().values().iter().sum::<i64>();
         Ok(())
-    })?;
+    };
+    // SAFETY: only a number is kept.
+    unsafe { lake_queries::scan(lake, rows, &format!("SELECT count(*) FROM {source}"), add) }?;
     Ok(count)
 }
 

@@ -16,13 +16,16 @@ use crate::{
         gate::Unprivileged,
         handles::{OwnedSlot, Rel, Slot},
         interrupts,
-        memory::in_temporary_context,
+        memory::{in_temporary_context, in_unchecked_context},
         node, switch, xact,
     },
 };
 
 /// Visits the cold rows of a locked table, with the columns and types that a running ALTER TABLE has given it.
-pub fn for_each_cold_row(table: pg_sys::Oid, mut visit: impl FnMut(Slot<'_>) -> Result<()>) -> Result<()> {
+///
+/// # Safety
+/// `visit` keeps no pointer to what it allocates in the current memory context, which is reset after each call.
+pub unsafe fn for_each_cold_row(table: pg_sys::Oid, mut visit: impl FnMut(Slot<'_>) -> Result<()>) -> Result<()> {
     catalog::with_relation(table, pg_sys::NoLock, |opened| {
         let lake = Lake::of(opened)?.ok_or_else(|| {
             let message = format!("coldfront: cannot read the cold rows of {}", catalog::qualified_name(table));
@@ -32,7 +35,8 @@ pub fn for_each_cold_row(table: pg_sys::Oid, mut visit: impl FnMut(Slot<'_>) -> 
             let mut rows = ColdReader::open((opened, &lake), &Request::all(opened, snapshot));
             while rows.next()?.is_some() {
                 interrupts::serve();
-                in_temporary_context(|| visit(rows.row()))?;
+                // SAFETY: the condition on `visit` is the same.
+                unsafe { in_unchecked_context(|| visit(rows.row())) }?;
             }
             rows.close();
             Ok(())
@@ -96,7 +100,8 @@ unsafe fn check_each_row(trigger: *mut pg_sys::Trigger, table: Rel<'_>) {
                 ..Default::default()
             };
             let mut call = pg_sys::FunctionCallInfoBaseData { context: (&raw mut event).cast(), ..Default::default() };
-            in_temporary_context(|| pg_sys::RI_FKey_check_ins(&raw mut call));
+            let call = &raw mut call;
+            in_temporary_context(|| _ = pg_sys::RI_FKey_check_ins(call));
         }
         pg_sys::table_endscan(scan);
     });

@@ -45,7 +45,8 @@ impl BulkWrite {
         let (mut numbers, mut memory) = (self.numbers.borrow_mut(), RowMemory::new());
         let mut add = |id, row: Option<Slot<'_>>| {
             interrupts::serve();
-            numbers.extend(memory.run(|| add(id, row)));
+            // SAFETY: the closures of this module only insert rows and count them.
+            numbers.extend(unsafe { memory.run_unchecked(|| add(id, row)) });
             Ok(())
         };
         match self.spool.borrow().is_empty() {

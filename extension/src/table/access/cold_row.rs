@@ -89,7 +89,11 @@ pub struct ColdRow<'a> {
 
 impl ColdRow<'_> {
     /// Runs `f` with the row and the table's stubs.
-    pub fn with<T>(table: Rel<'_>, at: ItemPointerData, f: impl FnOnce(&ColdRow, &Stubs) -> T) -> T {
+    pub fn with<T: Send>(
+        table: Rel<'_>,
+        at: ItemPointerData,
+        f: impl FnOnce(&ColdRow, &Stubs) -> T + std::panic::UnwindSafe,
+    ) -> T {
         in_temporary_context(|| {
             let lake = Lake::of(table).or_raise().ok_or_else(|| old_rows::not_locked(table.oid())).or_raise();
             let id = old_rows::to_change(lake.table, at).or_raise();

@@ -39,7 +39,7 @@ use crate::{
     pg::{
         handles::{OwnedSlot, Rel, Slot, Snapshot},
         internals, interrupts,
-        memory::in_temporary_context,
+        memory::{in_temporary_context, in_unchecked_context},
         scans::HeapScan,
         xact,
     },
@@ -118,7 +118,10 @@ struct Overtaken<'a> {
 }
 
 /// Returns `None` if the transaction has checked the table as a whole, or has no snapshot of its own.
-fn with<T>(table: Rel<'_>, f: impl FnOnce(&mut Overtaken) -> Result<T>) -> Result<Option<T>> {
+fn with<T: Send>(
+    table: Rel<'_>,
+    f: impl FnOnce(&mut Overtaken) -> Result<T> + std::panic::UnwindSafe,
+) -> Result<Option<T>> {
     if !xact::has_transaction_snapshot() || xact::is_serializable() {
         return Ok(None);
     }
@@ -126,7 +129,8 @@ fn with<T>(table: Rel<'_>, f: impl FnOnce(&mut Overtaken) -> Result<T>) -> Resul
     lake.lock_rows()?;
     let known = KNOWN.with_borrow_mut(|all| all.remove(&lake.table)).unwrap_or_default();
     let mut overtaken = Overtaken { table, lake: &lake, known };
-    let result = in_temporary_context(|| f(&mut overtaken))?;
+    // SAFETY: the bounds cover `f`, and what is known about the table has no pointer.
+    let result = unsafe { in_unchecked_context(|| f(&mut overtaken)) }?;
     KNOWN.with_borrow_mut(|all| all.insert(lake.table, overtaken.known));
     Ok(Some(result))
 }
@@ -329,7 +333,8 @@ extern "C-unwind" fn redirect(table: Rel<'_>, at: &mut ItemPointerData) -> bool 
     // The transaction's snapshot keeps the row from being removed.
     let find = |overtaken: &mut Overtaken| {
         let row = OwnedSlot::for_table(table);
-        let is_found = internals::fetch_stored(table, *at, Snapshot::any(), row.get());
+        // SAFETY: the slot was made for this table.
+        let is_found = unsafe { internals::fetch_stored(table, *at, Snapshot::any(), row.get()) };
         if is_found { overtaken.stand_in(row.get()) } else { Ok(None) }
     };
     with(table, find).or_raise().flatten().inspect(|id| *at = tid::of_row(*id)).is_some()

@@ -45,7 +45,8 @@ pub fn note_old(table: Rel<'_>, at: pg_sys::ItemPointerData) {
                 note_slot(&watches, row.get());
             } else {
                 let row = OwnedSlot::for_table(table);
-                if internals::fetch_stored(table, at, Snapshot::any(), row.get()) {
+                // SAFETY: the slot was made for this table.
+                if unsafe { internals::fetch_stored(table, at, Snapshot::any(), row.get()) } {
                     note_slot(&watches, row.get());
                 }
             }

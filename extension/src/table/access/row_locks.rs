@@ -133,10 +133,11 @@ unsafe extern "C-unwind" fn lock_cold(
     wait: LockWaitPolicy::Type,
     failure: &mut TM_FailureData,
 ) -> TM_Result::Type {
-    // SAFETY: the slot has the table's row type, and a transaction is in progress.
+    let failure = std::ptr::from_mut(failure);
+    // SAFETY: the slot has the table's row type, and a transaction is in progress. `failure` gets only numbers.
     unsafe {
         ColdRow::with(table, at, |row, stubs| {
-            let locked = row.lock(stubs, (mode, wait), (snapshot, None), failure);
+            let locked = row.lock(stubs, (mode, wait), (snapshot, None), &mut *failure);
             old_rows::fetch(row.lake.table, row.id, slot).or_raise();
             locked.err().unwrap_or_else(|| {
                 set_xmax(slot, pg_sys::GetCurrentTransactionIdIfAny());
@@ -149,7 +150,7 @@ unsafe extern "C-unwind" fn lock_cold(
 /// Describes what this transaction has made of the successor of a cold row. When heap follows an update, it reports the
 /// last of these changes, by whose command the executor decides between skipping the row and an error.
 #[pg_guard]
-extern "C-unwind" fn own_changes(
+unsafe extern "C-unwind" fn own_changes(
     table: Rel<'_>,
     first: ItemPointerData,
     slot: Slot<'_>,
@@ -157,8 +158,10 @@ extern "C-unwind" fn own_changes(
 ) -> TM_Result::Type {
     // Only this transaction can change these versions, and none of them is removed before it ends.
     let mut at = first;
-    while !internals::fetch_stored(table, at, Snapshot::including_own_changes(), slot) {
-        assert!(internals::fetch_stored(table, at, Snapshot::any(), slot));
+    // SAFETY: the executor has passed a slot of this table.
+    let fetch = |at, snapshot| unsafe { internals::fetch_stored(table, at, snapshot, slot) };
+    while !fetch(at, Snapshot::including_own_changes()) {
+        assert!(fetch(at, Snapshot::any()));
         let next = slot.header().next_version;
         if item_pointer_get_both(next) == item_pointer_get_both(at) {
             return TM_Result::TM_Deleted;

@@ -167,5 +167,6 @@ fn identity_at(table: Rel<'_>, at: ItemPointerData) -> Option<i64> {
 
 fn stored_identity(table: Rel<'_>, at: ItemPointerData, snapshot: Snapshot<'_>) -> Option<row_identity::Identity> {
     let row = OwnedSlot::for_table(table);
-    internals::fetch_stored(table, at, snapshot, row.get()).then(|| row_identity::of(table, row.get()))
+    // SAFETY: the slot was made for this table.
+    unsafe { internals::fetch_stored(table, at, snapshot, row.get()) }.then(|| row_identity::of(table, row.get()))
 }

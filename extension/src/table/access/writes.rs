@@ -147,9 +147,12 @@ unsafe extern "C-unwind" fn update_cold(
     failure: &mut TM_FailureData,
     mode: *mut LockTupleMode::Type,
 ) -> TM_Result::Type {
-    // SAFETY: the arguments are those of the callback. The boundaries turn an ERROR into an unwinding panic.
+    let failure = std::ptr::from_mut(failure);
+    // SAFETY: the arguments are those of the callback, and `failure` gets only numbers. The boundaries turn an ERROR into an
+    // unwinding panic.
     unsafe {
         ColdRow::with(table, at, |row, stubs| {
+            let failure = &mut *failure;
             let identity = row_identity::of(table, new);
             let keeps_key = identity.key == row.identity.key;
             *mode = if keeps_key { LockTupleMode::LockTupleNoKeyExclusive } else { LockTupleMode::LockTupleExclusive };
@@ -253,7 +256,10 @@ extern "C-unwind" fn delete_cold(
     failure: &mut TM_FailureData,
     moves: bool,
 ) -> TM_Result::Type {
+    let failure = std::ptr::from_mut(failure);
     ColdRow::with(table, at, |row, stubs| {
+        // SAFETY: this is the argument, which gets only numbers.
+        let failure = unsafe { &mut *failure };
         let stub = match row.lock(
             stubs,
             (LockTupleMode::LockTupleExclusive, blocking(waits)),

@@ -54,7 +54,7 @@ thread_local! {
 }
 
 /// Runs `f` with the open log of a table, if it has one. For any other table, this takes only a cached test.
-fn with_log(table: Rel<'_>, f: impl FnOnce(Rel<'_>, RowCutoff)) {
+fn with_log(table: Rel<'_>, f: impl FnOnce(Rel<'_>, RowCutoff) + std::panic::UnwindSafe) {
     let Some(cutoff) = Lake::of(table).or_raise().and_then(|lake| lake.first_pass_cutoff()) else { return };
     let open = |log| OpenRel::try_open(log, pg_sys::RowExclusiveLock);
     if let Some(log) = relations::find(CHANGES, table.oid()).and_then(open) {
@@ -83,7 +83,8 @@ pub extern "C-unwind" fn note_removed(table: Rel<'_>, at: ItemPointerData) {
     with_log(table, |log, cutoff| {
         let slot = OwnedSlot::for_table(table);
         let ((block, offset), row) = (item_pointer_get_both(at), slot.get());
-        let is_found = internals::fetch_stored(table, at, Snapshot::any(), row);
+        // SAFETY: the slot was made for this table.
+        let is_found = unsafe { internals::fetch_stored(table, at, Snapshot::any(), row) };
         assert!(is_found, "a row exists until its removal has committed");
         if !target(log, cutoff).may_ever_have_been_above(row) || storable::check(table, row).is_err() {
             return note_block(log, block);

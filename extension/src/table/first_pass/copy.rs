@@ -24,7 +24,7 @@ use crate::{
     pg::{
         handles::{OpenRel, OwnedSlot, Rel, Slot, SlotKind, Snapshot},
         internals,
-        memory::in_temporary_context,
+        memory::{in_temporary_context, in_unchecked_context},
         privilege, xact,
     },
     table::lake::Lake,
@@ -103,7 +103,7 @@ impl Pass<'_> {
         let (mut maps, mut sent) = (Vec::from_iter(blocks.clone().map(|_| BlockMap::default())), 0);
 
         self.with_scratch(|scratch| {
-            hot_rows::scan_blocks(self.table, blocks.clone(), self.snapshot, |row| {
+            let visit = |row: Slot<'_>| {
                 let (block, offset) = item_pointer_get_both(row.tid());
                 let of_block = &mut maps[(block - blocks.start) as usize];
                 if cutoff.is_above(row) && storable::check(self.table, row).is_ok() {
@@ -115,7 +115,9 @@ impl Pass<'_> {
                     of_block.hot.push(unsafe { self.copy_hot(row, scratch) });
                 }
                 Ok(true)
-            })
+            };
+            // SAFETY: the sender copies each row, and the maps have only numbers.
+            unsafe { hot_rows::scan_blocks(self.table, blocks.clone(), self.snapshot, visit) }
         })?;
         in_temporary_context(|| {
             maps.iter().zip(blocks.clone()).for_each(|(map, block)| map.store(self.maps, block));
@@ -152,7 +154,8 @@ impl Pass<'_> {
         };
         if block < size {
             self.with_scratch(|scratch| {
-                hot_rows::scan_blocks(self.table, block..block + 1, self.snapshot, |row| visit(row, scratch))
+                // SAFETY: the map has only numbers.
+                unsafe { hot_rows::scan_blocks(self.table, block..block + 1, self.snapshot, |row| visit(row, scratch)) }
             })?;
         }
         if cold_rows != map.cold_rows() {
@@ -209,7 +212,8 @@ pub fn changed_blocks(table: Oid, blocks_max: usize) -> Result<Step> {
         let (mut step, size) = (Step::default(), pass.table.blocks());
         let entries = capture::take(pass.log, 0..=u32::MAX, blocks_max, pass.snapshot);
         for of_block in entries.chunk_by(|one, other| one.block == other.block) {
-            in_temporary_context(|| pass.repeat(of_block, size, &mut step.removed))?;
+            // SAFETY: the step only gets strings.
+            unsafe { in_unchecked_context(|| pass.repeat(of_block, size, &mut step.removed)) }?;
             step.blocks += 1;
         }
         Ok(step)

@@ -28,7 +28,7 @@ use crate::{
         expressions,
         handles::{OpenRel, OwnedSlot, Rel, SlotKind},
         interrupts,
-        memory::in_temporary_context,
+        memory::in_unchecked_context,
         node, subxact,
     },
     scan::batch,
@@ -74,18 +74,21 @@ pub fn add(
     let select = fdw::select_list(&computed.inputs, true);
     let sql = format!("{select} FROM {} WHERE filename IN ({})", lake.cold.table, names.join(", "));
     let mut counts = HashMap::<String, u64>::new();
-    lake_queries::scan(lake, Rows::WithDeleted, &sql, |rows| {
+    let add = |rows: &RecordBatch| {
         let (names, positions) = (rows.column(computed.inputs.len()), rows.column(computed.inputs.len() + 1));
         let (ids, mut start) = (rowid::of_batch(names, positions)?, 0);
         // Rows with consecutive IDs are in one file.
         for slice in ids.chunk_by(|a, b| a + 1 == *b).flat_map(|ids| ids.chunks(SLICE_ROWS)) {
             check()?;
             *counts.entry(names.as_string::<i32>().value(start).to_owned()).or_default() += slice.len() as u64;
-            in_temporary_context(|| work.add_rows(&rows.slice(start, slice.len()), slice))?;
+            // SAFETY: the computation keeps only counts.
+            unsafe { in_unchecked_context(|| work.add_rows(&rows.slice(start, slice.len()), slice)) }?;
             start += slice.len();
         }
         Ok(())
-    })?;
+    };
+    // SAFETY: only names and counts are kept.
+    unsafe { lake_queries::scan(lake, Rows::WithDeleted, &sql, add) }?;
     work.upload.finish()?;
     // Meanwhile a function may have been replaced, and a commit may have removed a file.
     let current = Indexes::of(lake).and_then(|all| all.find(index.oid, index.variant).cloned());
@@ -103,7 +106,8 @@ impl Computation<'_> {
     fn add_rows(&mut self, rows: &RecordBatch, ids: &[u64]) -> Result<()> {
         interrupts::serve();
         let compute = || Settings::apply(self.computed.basis.settings.as_ref(), || self.entries(rows));
-        let outcome = in_temporary_context(|| subxact::attempt(|| as_owner(self.lake.table, compute)));
+        // SAFETY: the entries are an Arrow batch.
+        let outcome = unsafe { in_unchecked_context(|| subxact::attempt(|| as_owner(self.lake.table, compute))) };
         self.errors += usize::from(outcome.is_none());
         if outcome.is_none() && ids.len() > 1 && self.errors < ERRORS_MAX {
             let (first, second) = ids.split_at(ids.len() / 2);

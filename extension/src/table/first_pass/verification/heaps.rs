@@ -15,7 +15,7 @@ use crate::{
     error::Result,
     pg::{
         handles::{Rel, Slot, Snapshot, TupleHeader},
-        memory::in_temporary_context,
+        memory::in_unchecked_context,
         privilege, wal_reader, xact,
     },
     table::first_pass::step_limit::StepLimit,
@@ -125,10 +125,12 @@ impl Reader<'_> {
         if !existing.is_empty() {
             // The text of a value can come from the owner's code.
             privilege::as_restricted_owner(self.step.table.class().relowner, || {
-                hot_rows::scan_blocks(self.heaps[heap], existing, Snapshot::any(), visit)
+                // SAFETY: the sums and the tally have only numbers.
+                unsafe { hot_rows::scan_blocks(self.heaps[heap], existing, Snapshot::any(), visit) }
             })?;
         }
-        in_temporary_context(|| tally.replace(self.step, heap, first..=last, &sums))?;
+        // SAFETY: a tally has only numbers.
+        unsafe { in_unchecked_context(|| tally.replace(self.step, heap, first..=last, &sums)) }?;
         Ok(sums.iter().map(|sum| sum.rows as u64).sum())
     }
 }

@@ -30,7 +30,7 @@ use crate::{
 const ROWS_MIN: usize = 8;
 
 /// Returns an attribute of a row, unless it is NULL or not known yet.
-type Values<'a> = &'a dyn Fn(usize, i16) -> Option<Datum>;
+type Values<'a> = &'a (dyn Fn(usize, i16) -> Option<Datum> + std::panic::RefUnwindSafe);
 
 /// Prepares for the rows that COPY has buffered.
 ///

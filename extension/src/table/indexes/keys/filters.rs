@@ -41,7 +41,7 @@ fn file<'a>(open: &'a mut Vec<(u64, File)>, filter: &Filter) -> Option<&'a File>
 }
 
 fn release() {
-    // SAFETY: the caller has closed a file that was counted.
+    // SAFETY: the function only decrements a counter.
     unsafe { pg_sys::ReleaseExternalFD() };
 }
 

@@ -21,7 +21,12 @@ use crate::{
     catalog::embedded,
     engine::{indexes, session},
     error::Result,
-    pg::{catalog, handles::Rel, inval, memory::in_temporary_context},
+    pg::{
+        catalog,
+        handles::Rel,
+        inval,
+        memory::{in_temporary_context, in_unchecked_context},
+    },
     table::{
         indexes::{
             coverage,
@@ -95,7 +100,8 @@ impl Known {
         // A function of the index may write to the table during a probe.
         let Ok(mut known) = entry.try_borrow_mut() else { return f(&mut Self::default()) };
         if known.described_at != Some(inval::changes()) || known.index.as_ref().is_some_and(|it| it.is_outdated()) {
-            in_temporary_context(|| known.describe(lake, index));
+            // SAFETY: the description has no pointer to the current memory context.
+            unsafe { in_unchecked_context(|| known.describe(lake, index)) };
         }
         if known.state != state {
             known.enter(lake, state)?;
@@ -146,7 +152,8 @@ impl Known {
             // SAFETY: the values have the types of the key columns.
             let mut encode = || unsafe { index.encode(&mut self.key, values.iter().copied()) };
             if index.parts.iter().any(|part| part.encoding.allocates()) {
-                in_temporary_context(encode)
+                // SAFETY: the key is a vector of bytes.
+                unsafe { in_unchecked_context(encode) }
             } else {
                 encode()
             }

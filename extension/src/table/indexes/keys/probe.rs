@@ -14,7 +14,7 @@ use crate::{
         gate::Unprivileged,
         handles::{OwnedSlot, Slot},
         io,
-        memory::in_temporary_context,
+        memory::in_unchecked_context,
         node,
         tree::Tree,
         xact,
@@ -42,14 +42,14 @@ pub fn refuse_changing_columns(lake: &Lake) -> Result<()> {
 /// The key has a value of the right type for each column.
 pub unsafe fn rows(lake: &Rc<Lake>, key: &Key, state: LakeState, is_for_write: bool) -> Result<Vec<u64>> {
     refuse_changing_columns(lake)?;
-    // SAFETY: the values have the types of the key columns.
+    // SAFETY: the values have the types of the key columns. The search leaves only bytes and numbers in `known`.
     unsafe {
         Known::with(lake, key.index, state, |known| {
             let is_encoded = known.encode(&key.values);
             if is_encoded && known.is_absent() {
                 return Ok(Vec::new());
             }
-            in_temporary_context(|| {
+            let search = || {
                 if known.absent_image.as_ref().is_some_and(|absent| *absent == image(key)) {
                     return Ok(Vec::new());
                 }
@@ -57,7 +57,8 @@ pub unsafe fn rows(lake: &Rc<Lake>, key: &Key, state: LakeState, is_for_write: b
                 let probe = Probe { lake, key, is_for_write, slot: slot.get() };
                 let found = if is_encoded { probe.seek(known)? } else { None };
                 found.map_or_else(|| probe.scan(known), Ok)
-            })
+            };
+            in_unchecked_context(search)
         })
     }
 }

@@ -74,7 +74,8 @@ pub fn cold_rows((node, plan): (TableScan, &Plan), cold: &ColdRows, output: &Out
         let order = Order { keys: &plan.order, first_batch: plan.first_batch };
         // SAFETY: the request has new parameters and the snapshot of the executor.
         let explain = |request: Request| unsafe { ColdScan::explain(&lake, &request, order, out) };
-        with_request((node, plan), (&cold.conditions, false), explain);
+        // SAFETY: the output is appended to a buffer that exists already.
+        unsafe { with_request((node, plan), (&cold.conditions, false), explain) };
     }
 }
 

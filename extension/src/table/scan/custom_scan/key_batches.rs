@@ -14,7 +14,7 @@ use crate::{
         expressions,
         handles::Slot,
         interrupts,
-        memory::{Memory, in_temporary_context},
+        memory::{Memory, in_temporary_context, in_unchecked_context},
         tree::Tree,
     },
     table::{
@@ -154,7 +154,9 @@ impl KeyBatches {
             let list = |key: &Key| unsafe {
                 key.equality.with_any(outer.values(key.outer, usize::MAX).into_iter().flatten().collect())
             };
-            let scan = in_temporary_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>()));
+            // SAFETY: a scan copies its conditions to the memory context of its own plan.
+            let scan =
+                unsafe { in_unchecked_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>())) };
             self.batch = outer.batch();
             self.read(scan, node.slot(), memory, SPILLED_ROWS_MAX.min(outer.remaining() * ROWS_PER_KEY_MAX))?;
         }
@@ -200,7 +202,11 @@ impl KeyBatches {
         Ok(())
     }
 
-    unsafe fn hash(&self, side: usize, value: impl Fn(&Key) -> Option<Datum>) -> Option<u64> {
+    unsafe fn hash(
+        &self,
+        side: usize,
+        value: impl Fn(&Key) -> Option<Datum> + std::panic::RefUnwindSafe,
+    ) -> Option<u64> {
         let add = |seed: u64, key: &Key| {
             // SAFETY: the value has the type of this side of the operator.
             let hash = unsafe { pg_sys::OidFunctionCall1Coll(key.hashes[side], key.equality.collation, value(key)?) };

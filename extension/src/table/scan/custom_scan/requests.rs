@@ -15,7 +15,7 @@ use crate::{
     pg::{
         executor::{Expression, Filter},
         handles::Snapshot,
-        memory::in_temporary_context,
+        memory::in_unchecked_context,
         tree::{Tree, Walk},
         xact,
     },
@@ -41,13 +41,16 @@ fn with_bare_request<T>((node, plan): (TableScan, &Plan), f: impl FnOnce(Request
 }
 
 /// Calls `f` with the description of a scan. The conditions get the current values of their parameters if `has_values`.
-pub fn with_request<T>(
+///
+/// # Safety
+/// As for [`in_unchecked_context`].
+pub unsafe fn with_request<T>(
     (node, plan): (TableScan, &Plan),
     (conditions, has_values): (&[Tree<'static>], bool),
     f: impl FnOnce(Request) -> T,
 ) -> T {
     // SAFETY: only copies are changed. The planner copies the values, because they are marked as constant.
-    in_temporary_context(|| unsafe {
+    let describe = || unsafe {
         let (copies, mut values) = (Vec::from_iter(conditions.iter().map(|condition| condition.copy())), Vec::new());
         for parameter in copies.iter().flat_map(|copy| copy.own_nodes::<pg_sys::Param>()) {
             values.push(parameter.copy());
@@ -63,7 +66,9 @@ pub fn with_request<T>(
             *slot = pg_sys::ParamExternData { value, isnull, pflags, ptype };
         }
         with_bare_request((node, plan), |bare| f(Request { conditions: &copies, parameters, ..bare }))
-    })
+    };
+    // SAFETY: the condition on `f` is the same.
+    unsafe { in_unchecked_context(describe) }
 }
 
 /// A query for the node's cold rows.
@@ -80,12 +85,14 @@ impl Query<'_> {
     /// Starts the query with the current values of the parameters.
     pub fn open(self, (node, plan): (TableScan, &Plan), conditions: &[Tree<'static>]) -> ColdScan {
         let Self { lake, snapshot, nested, order, needs_values } = self;
-        with_request((node, plan), (conditions, true), |request| {
+        let open = |request: Request| {
             let needs = &|attribute| needs_values && (request.needs)(attribute);
             let request = Request { needs, nested, snapshot, ..request };
             // SAFETY: the request has the table's row type and new parameters, and the executor outlives the scan.
             unsafe { ColdScan::sorted(lake, &request, order, node.memory().as_ptr()) }
-        })
+        };
+        // SAFETY: the scan is allocated below the node's memory context.
+        unsafe { with_request((node, plan), (conditions, true), open) }
     }
 }
 
@@ -117,7 +124,7 @@ pub fn matching_rows(
     count: usize,
 ) -> Result<Vec<u64>> {
     let (slot, mut found) = (node.slot(), Vec::new());
-    in_temporary_context(|| {
+    let search = || {
         let mut is_complete = false;
         if let Some(mut rows) = open_index((node, plan), (lake, snapshot), conditions, Nested::default())? {
             // SAFETY: the conditions belong to the node, and the filter is used only within the temporary context.
@@ -142,5 +149,7 @@ pub fn matching_rows(
         slot.clear();
         found.sort_unstable();
         Ok(found)
-    })
+    };
+    // SAFETY: the search closes its scans, clears the slot, and returns only IDs.
+    unsafe { in_unchecked_context(search) }
 }
