@@ -12,7 +12,7 @@ from archive import COLUMNS, Archiver, about_to_cut_over, bound, content, fill, 
 from probe import Running, describe, fails, waits_for
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 REFUSED = "0A000"
 
 

@@ -9,7 +9,7 @@ from conftest import SCRATCH
 from orders import TIERED, time_of
 from probe import Running, waits_for
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 FORMS = [*TIERED, "iceberg"]
 TEXTS = ["", " ", "a", "a ", "A", "ab", "a%", "a_b", "b", "ä", "z", "\x01", "\U0010ffff"]
 TIMES = ["0001-01-01", "1969-12-31 23:59:59.999999", "2000-01-01", "2021-03-28 02:30", "2021-10-31 02:30", "2021-10-31", "9999-12-31"]
