@@ -15,6 +15,7 @@ pytestmark = pytest.mark.coldfront
 
 SETTINGS = {
     "shared_preload_libraries": "spock,coldfront",
+    "output_plugin_libraries": "pgoutput, spock_output",
     "track_commit_timestamp": "on",
     "max_worker_processes": "24",
     "spock.enable_ddl_replication": "on",
@@ -70,7 +71,7 @@ class SpockMesh(Mesh):
         for at in range(len(self.servers)):
             self.run(at, f"INSERT INTO {table} (id) VALUES ({at})")
         self.catch_up()
-        self.everywhere(f"SELECT coldfront.drain('{table}')")
+        self.everywhere(f"SELECT coldfront.drain('{table}') FROM coldfront.stat_relations WHERE table_name = '{table}' AND undrained_rows > 0")
         self.expect(f"SELECT array_agg(id ORDER BY id) FROM {table}", [(list(range(len(self.servers))),)])
 
 
