@@ -19,9 +19,9 @@ use crate::{
 
 /// Runs the handlers. Returns null if the statement needs no special handling.
 #[pg_guard]
-pub extern "C-unwind" fn before(statement: Tree<pg_sys::PlannedStmt>) -> *mut Plan {
+pub extern "C-unwind" fn before(statement: Tree<pg_sys::PlannedStmt>, is_top_level: bool) -> *mut Plan {
     statement.utility_stmt().into_iter().for_each(current_catalogs::note_statement);
-    let plan = prepare(statement);
+    let plan = prepare(statement, is_top_level);
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
         && plan.domain.is_none()
@@ -89,9 +89,10 @@ fn applies_without_extension(statement: Tree) -> bool {
 }
 
 /// Calls the handlers for the statement's node type.
-fn prepare(statement: Tree<pg_sys::PlannedStmt>) -> Plan {
+fn prepare(statement: Tree<pg_sys::PlannedStmt>, is_top_level: bool) -> Plan {
     let mut plan = Plan {
         statement,
+        is_top_level,
         analyze: None,
         like_sources: Vec::new(),
         domain: None,

@@ -58,7 +58,7 @@ pub fn handle(plan: &mut Plan) -> bool {
         plan.skip();
         return true;
     }
-    if heap_part::is_in_dump() && dump_reads::begin(statement) {
+    if plan.is_top_level && heap_part::is_in_dump() && dump_reads::begin(statement) {
         plan.settings = Some(config::allow_all_relation_kinds());
         return false;
     }

@@ -3,13 +3,14 @@
 //! While pg_dump reads a table as its parts, the table shows only its heap part. Any role can imitate pg_dump, so no
 //! other query may see a table like that. A policy such as `id NOT IN (SELECT id FROM blocked)` would otherwise admit the
 //! rows that the cold part of `blocked` excludes. The client's whole message must therefore be one plain read, and the
-//! effect is limited to that message and to that table.
+//! effect is limited to that table and to the time in which that statement runs. A user's function can still run in that
+//! time, as when the planner folds the expression of an index, so its queries are refused.
 
-use std::cell::Cell;
+use std::{cell::Cell, ffi::c_char};
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    Spi,
+    Spi, pg_guard,
     pg_sys::{self, NodeTag, Oid},
 };
 
@@ -18,7 +19,11 @@ use crate::{
     catalog::{real_tables, table::Table},
     delta::heap_part::{self, Parts},
     error::Error,
-    pg::{catalog, portal, privilege, tree::Tree, xact},
+    pg::{
+        catalog, gate, portal, privilege, switch,
+        tree::{List, Tree, Walk},
+        xact,
+    },
 };
 
 /// The cursor from which pg_dump fetches the rows for INSERT statements.
@@ -29,7 +34,7 @@ thread_local! {
     static LAST: Cell<(Oid, bool)> = const { Cell::new((Oid::INVALID, false)) };
 }
 
-/// Decides which rows a statement of pg_dump sees. Returns true if it reads a table that is dumped with all rows.
+/// Decides which rows a top-level statement of pg_dump sees. Returns true if it reads a table that is dumped with all rows.
 pub(super) fn begin(statement: Tree) -> bool {
     if ![NodeTag::T_CopyStmt, NodeTag::T_DeclareCursorStmt, NodeTag::T_FetchStmt].contains(&statement.tag()) {
         return false;
@@ -51,6 +56,48 @@ pub(super) fn begin(statement: Tree) -> bool {
         heap_part::show_parts(Parts::Of(real_table.unwrap_or(relation)));
     }
     is_whole
+}
+
+/// Raises an error if a user's function is about to plan a query while parts are shown. The plan could be cached.
+#[pg_guard]
+pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>, text: *const c_char) {
+    if is_foreign(text) {
+        statement.for_each_query(|query| refuse_tables(query.rtable()));
+        // The planner may replace such a function by a query on any table.
+        if statement.has_function(|function| gate::check::is_foreign(pg_sys::ProcedureRelationId, function)) {
+            refuse_nested("call another function");
+        }
+    }
+}
+
+/// Like [`before_planning`], for a plan that was made earlier.
+#[pg_guard]
+pub extern "C-unwind" fn before_execution(statement: Tree<pg_sys::PlannedStmt>, text: *const c_char) {
+    if is_foreign(text) {
+        refuse_tables(statement.rtable());
+    }
+}
+
+/// Whether a statement is neither that of the dump nor one of the extension's own.
+fn is_foreign(text: *const c_char) -> bool {
+    // SAFETY: the text of a statement is null or a C string.
+    !switch::is_privileged() && !gate::own_text::is(text) && unsafe { catalog::text(text) } != portal::message_text()
+}
+
+fn refuse_tables(tables: List<pg_sys::RangeTblEntry>) {
+    let mut tables = tables.iter().map(|entry| entry.relid());
+    if let Some(table) = tables.find(|table| gate::check::is_foreign(pg_sys::RelationRelationId, *table)) {
+        refuse_nested(&format!("use {}", catalog::qualified_name(table)));
+    }
+}
+
+fn refuse_nested(what: &str) -> ! {
+    Error::refused(
+        sqlstate::FEATURE_NOT_SUPPORTED,
+        format!("coldfront: a function cannot {what} while a table is dumped without its cold rows"),
+        "Set coldfront.dump_cold_rows to on, and do not use --include-foreign-data.",
+    )
+    .raise()
 }
 
 /// pg_dump adds a condition for the configuration table of an extension. Such a query sees all rows, and the restore of

@@ -16,7 +16,7 @@ mod dropped_names;
 mod drops;
 mod dump;
 pub mod dump_catalogs;
-mod dump_reads;
+pub mod dump_reads;
 pub mod dump_start;
 mod enum_labels;
 mod extension_locks;

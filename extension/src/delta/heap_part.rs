@@ -41,17 +41,30 @@ pub fn set_in_dump(is_in_dump: bool) {
     PARTS.set(None);
 }
 
-/// Separates the parts of tables for the client's current message.
+/// Separates the parts of tables until the client's statement ends with [`join_parts`], or fails.
 pub fn show_parts(parts: Parts) {
     PARTS.set(Some((parts, portal::message_time())));
 }
 
+pub fn join_parts() {
+    PARTS.set(None);
+}
+
+fn shown_parts() -> Option<Parts> {
+    PARTS.get().filter(|(_, time)| *time == portal::message_time()).map(|(parts, _)| parts)
+}
+
+/// A test that needs no lookup of whether [`is_dumping`] is true for any table.
+pub fn shows_any_parts() -> bool {
+    shown_parts().is_some()
+}
+
 /// Whether pg_dump is reading one part of a table.
 pub fn is_dumping(table: pg_sys::Oid) -> bool {
-    match PARTS.get().filter(|(_, time)| *time == portal::message_time()) {
+    match shown_parts() {
         None => false,
-        Some((Parts::OfAllTables, _)) => true,
-        Some((Parts::Of(dumped), _)) => dumped == table,
+        Some(Parts::OfAllTables) => true,
+        Some(Parts::Of(dumped)) => dumped == table,
     }
 }
 

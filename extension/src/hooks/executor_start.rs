@@ -10,8 +10,8 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::registry,
-    ddl::{current_catalogs, new_tables, real_tables::settle},
-    delta::{bulk, shmem, stand_ins},
+    ddl::{current_catalogs, dump_reads, new_tables, real_tables::settle},
+    delta::{bulk, heap_part, shmem, stand_ins},
     deparse::table_rows,
     engine::{session, version::Version},
     error::OrRaise,
@@ -36,6 +36,9 @@ unsafe extern "C-unwind" {
 unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i32) {
     // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged.
     unsafe {
+        if heap_part::shows_any_parts() {
+            dump_reads::before_execution(Tree::new((*description).plannedstmt), (*description).sourceText);
+        }
         if watermark::must_wait() {
             reach_watermark(description);
         }

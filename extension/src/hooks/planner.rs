@@ -11,6 +11,8 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::real_tables,
+    ddl::dump_reads,
+    delta::heap_part,
     deparse::{heap, time_travel},
     pg::{
         compat, gate, planner, switch,
@@ -59,6 +61,9 @@ unsafe extern "C-unwind" fn on_statement(
         let (query, params) = (Tree::new(query), Params::new(params));
         if switch::may_be_privileged() {
             gate::check::before_planning(query);
+        }
+        if heap_part::shows_any_parts() {
+            dump_reads::before_planning(query, text);
         }
         gate::key_checks::plan(query, || plan(Statement::new(query, text, options, params)))
     }

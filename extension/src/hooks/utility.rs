@@ -8,7 +8,7 @@ use crate::{
         base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
         spock, time_travel_grants, views,
     },
-    delta::tokens,
+    delta::{heap_part, tokens},
     pg::{
         gate,
         switch::{self, Switch},
@@ -87,7 +87,7 @@ unsafe extern "C-unwind" fn process_utility(
             }
         };
         let stays_here = if is_step { spock::Reason::None } else { spock::reason(utility) };
-        let plan = dispatch::before(Tree::new(statement));
+        let plan = dispatch::before(Tree::new(statement), is_top_level);
         let next = |statement: *mut pg_sys::PlannedStmt| {
             let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
             let paused = (stays_here != spock::Reason::None).then(|| spock::pause(stays_here));
@@ -105,6 +105,9 @@ unsafe extern "C-unwind" fn process_utility(
             part_access::before(redirected);
         }
         let finish = || {
+            if is_top_level {
+                heap_part::join_parts();
+            }
             settle();
             if may_change_access {
                 part_access::after(redirected);

@@ -65,7 +65,7 @@ pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>) {
 
 /// Whether an object is neither built in nor the extension's. The schema does not tell, because a role that is named
 /// coldfront creates its objects there by default.
-fn is_foreign(class: Oid, object: Oid) -> bool {
+pub fn is_foreign(class: Oid, object: Oid) -> bool {
     !catalog::is_built_in(object) && !catalog::is_extension_member(class, object)
 }
 

@@ -1,0 +1,77 @@
+"""A role that imitates pg_dump cannot hide cold rows from any query but the dump's own."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+from probe import fails
+from test_gate import Site, bare, site
+
+__all__ = ["bare", "site"]
+
+pytestmark = pytest.mark.coldfront
+
+IMITATE = "SELECT set_config('search_path', '', false); SET application_name = pg_dump; SET coldfront.dump_cold_rows = off"
+LOOK = "RAISE NOTICE '%', (SELECT array_agg(body) FROM {}.visible)"
+
+
+@pytest.fixture
+def other(site: Site):
+    site.run(
+        "CREATE TABLE blocked (id int PRIMARY KEY) USING iceberg; INSERT INTO blocked VALUES (2)",
+        "SELECT coldfront.drain('blocked')",
+        """CREATE TABLE docs (id int, body text); INSERT INTO docs VALUES (1, 'open'), (2, 'secret');
+           CREATE VIEW visible WITH (security_barrier) AS SELECT * FROM docs WHERE id NOT IN (SELECT id FROM blocked);
+           GRANT SELECT ON visible TO other; GRANT SELECT, INSERT ON blocked TO other""",
+    )
+    with site.connect("other") as db:
+        db.notices = []
+        db.add_notice_handler(lambda notice: db.notices.append(notice.message_primary))
+        yield db
+
+
+def during_bind(db: psycopg.Connection, message: str, work: str) -> str:
+    """The constraint of a parameter's domain runs while the message is the current one. Returns the SQLSTATE."""
+    db.execute(f"""CREATE FUNCTION pg_temp.f() RETURNS boolean LANGUAGE plpgsql AS $$BEGIN
+                       BEGIN SET TRANSACTION READ ONLY; EXECUTE 'DECLARE c CURSOR FOR SELECT 1'; RAISE no_data_found; EXCEPTION WHEN no_data_found THEN END;
+                       {work}; RETURN true; END$$;
+                   CREATE DOMAIN pg_temp.d AS int CHECK (pg_temp.f())""")
+    (domain,) = db.execute("SELECT 'pg_temp.d'::regtype::oid").fetchone()
+    db.execute(IMITATE)
+    db.execute("BEGIN")
+    result = db.pgconn.exec_params(message.encode(), [b"1"], [domain])
+    db.execute("COMMIT")
+    return (result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) or b"").decode()
+
+
+def test_a_function_that_runs_before_the_statement_sees_all_rows(site: Site, other) -> None:
+    during_bind(other, "COPY coldfront.dumped_rows TO STDOUT", LOOK.format(site.schema))
+    assert other.notices == ["{open}"]
+
+
+def test_a_function_that_runs_before_the_statement_obeys_the_keys(site: Site, other) -> None:
+    blocked = f"{site.schema}.blocked"
+    assert during_bind(other, f"DECLARE _pg_dump_cursor CURSOR FOR SELECT FROM {blocked}", f"INSERT INTO {blocked} VALUES (2)") == "23505"
+
+
+def test_a_trigger_that_fires_after_the_statement_sees_all_rows(site: Site, other) -> None:
+    other.execute(f"""CREATE TEMP TABLE k (i int);
+                      CREATE FUNCTION pg_temp.f() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN {LOOK.format(site.schema)}; RETURN NULL; END$$;
+                      CREATE CONSTRAINT TRIGGER g AFTER INSERT ON k INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pg_temp.f()""")
+    other.execute(IMITATE)
+    with other.pipeline():
+        other.execute("INSERT INTO pg_temp.k VALUES (1)")
+        other.execute("SET TRANSACTION READ ONLY")
+        other.execute(f"DECLARE _pg_dump_cursor CURSOR WITH HOLD FOR SELECT FROM {site.schema}.blocked")
+    assert other.notices == ["{open}"]
+
+
+def test_a_function_that_runs_within_the_statement_cannot_query(site: Site, other) -> None:
+    define = "CREATE OR REPLACE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN {}; RETURN 1; END$$"
+    site.run(define.format("NULL"), "CREATE INDEX ON blocked ((id + one()))", define.format(LOOK.format(site.schema)))
+    other.execute(IMITATE)
+    other.execute("BEGIN")
+    other.execute("SET TRANSACTION READ ONLY")
+    assert "without its cold rows" in str(fails(other, f"DECLARE _pg_dump_cursor CURSOR FOR SELECT id FROM {site.schema}.blocked", "0A000"))
+    other.execute("ROLLBACK")
+    assert "{open,secret}" not in other.notices
