@@ -211,7 +211,7 @@ def test_untiering_does_not_change_what_a_dependent_calls(site: Site, dependent:
         TIER,
     )
     site.archive()
-    site.run(dependent, "CREATE VIEW cast_array AS SELECT id FROM _t WHERE id::numeric = ANY (ARRAY[1, 2]) OR name = 'A'")
+    site.run(dependent, "CREATE VIEW cast_array AS SELECT id FROM _t WHERE id::numeric = ANY (ARRAY[1, 2]) OR name = 'A' OR (NULL::_t).id = 1")
     site.run(latecomer, user="other")
     assert "would now call other functions" in site.fails("CALL coldfront.untier_table('t')", "2BP01")
     site.run(f"DROP {dependent.split()[1]} v", "CALL coldfront.untier_table('t')")

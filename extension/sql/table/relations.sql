@@ -76,7 +76,11 @@ CREATE OR REPLACE FUNCTION coldfront._code_of(p_class oid, p_object oid, p_trees
                   UNION
                   SELECT concat_ws(' ', refclassid, refobjid) FROM pg_depend
                    WHERE (classid, objid) = (p_class, p_object)
-                     AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass))
+                     AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass)
+                     -- The row type of a tier becomes that of its table.
+                     AND refobjid NOT IN (SELECT unnest(ARRAY[reltype, typarray])
+                                            FROM pg_class AS c JOIN pg_type AS t ON t.oid = reltype
+                                           WHERE relkind = 'p'))
                  UNION ALL
                  SELECT m[1] FROM regexp_matches(p_trees, ' :(opno \d+|opnos [(][^)]*)', 'g') AS m
                  ORDER BY 1);

@@ -232,7 +232,7 @@ BEGIN
                 RAISE feature_not_supported USING MESSAGE = 'it cannot be replaced';
             END IF;
             PERFORM coldfront._define_as(v_dependent.owner, v_dependent.statement);
-            -- Only the domains of its literals have run so far, and the names of those cannot have changed.
+            -- The parser has only checked its literals, whose types are the same as before.
             IF NOT EXISTS (SELECT FROM coldfront._dependents(v_table)
                             WHERE (object, code) = (v_dependent.object, v_dependent.code)) THEN
                 RAISE feature_not_supported USING MESSAGE = 'its text would now call other functions or operators';
