@@ -63,7 +63,8 @@ BEGIN
             SELECT * INTO partitions, row_count
               FROM coldfront._try_restore(v_entry, v_config, v_begin,
                                           CASE WHEN v_try <= 3 THEN 'EXCLUSIVE' ELSE 'ACCESS EXCLUSIVE' END);
-            EXIT;
+            EXIT WHEN row_count IS NOT NULL;
+            PERFORM coldfront.drain(coldfront._view_of(v_entry));
         EXCEPTION WHEN deadlock_detected THEN
             IF v_try = 60 OR coldfront._blocks_user_of(coldfront._view_of(v_entry)) THEN
                 RAISE;
@@ -72,13 +73,16 @@ BEGIN
             PERFORM pg_sleep(least(0.1 * v_try, 1) * (0.5 + random()));
         END;
     END LOOP;
+    PERFORM coldfront._refuse_undrained(v_entry.foreign_table, coldfront._view_of(v_entry)::text)
+      WHERE row_count IS NULL;
     -- This must be recorded by the top-level transaction, not by the subtransaction above.
     PERFORM coldfront._note_cutover(v_entry.iceberg_table, pg_current_xact_id()::text::bigint);
 END
 $$;
 
 -- One attempt of _restore. Rolling back the enclosing block releases all its locks. That includes the write lock, which
--- it takes in shared mode to keep the cold rows from changing.
+-- it takes in shared mode to keep the cold rows from changing. If a writer has changed cold rows since the last drain,
+-- it returns NULL, and its lock keeps further writers out.
 CREATE OR REPLACE FUNCTION coldfront._try_restore(p_entry coldfront.tiered_views, p_config coldfront.partition_config,
                                                   p_begin timestamptz, p_lock text, OUT partitions text[],
                                                   OUT row_count bigint)
@@ -104,8 +108,10 @@ DECLARE
     v_sources text[] := '{}';
 BEGIN
     PERFORM coldfront._lock_briefly(v_name, p_lock);
+    IF coldfront._has_changes(coldfront._delta(p_entry.foreign_table)) THEN
+        RETURN;
+    END IF;
     PERFORM coldfront._share_lock(hashtextextended('coldfront_iceberg:' || p_entry.iceberg_table, 0));
-    PERFORM coldfront._refuse_undrained(p_entry.foreign_table, v_name);
     v_cutoff := coldfront._cutoff_of(p_entry.schema_name, p_entry.table_name);
     EXECUTE format('SELECT $1::%1$s < $2::%1$s AS below', v_key.key_type) INTO v_part USING v_lower, v_cutoff;
     IF NOT v_part.below THEN
