@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import re
 import signal
@@ -17,8 +18,9 @@ from stack import REPO, Postgres, Stack, free_port, wait_until
 pytestmark = pytest.mark.coldfront
 
 JOBS = set(re.findall(r'\bjob\("(\w+)"', (REPO / "extension/src/worker/jobs.rs").read_text()))
-SETTINGS = server_kinds.BUSY | {"max_worker_processes": "20", "log_min_messages": "debug1", "coldfront.engine_wait_ms": "10min"}
+SETTINGS = server_kinds.BUSY | {"max_worker_processes": "20", "log_min_messages": "debug1"}
 WORKERS = "SELECT backend_type FROM pg_stat_activity WHERE datname = 'busy' AND backend_type LIKE 'coldfront %' AND backend_start < now() - interval '1s'"
+_numbers = itertools.count()
 
 
 def started(server: Postgres, start: int) -> set[str]:
@@ -46,8 +48,11 @@ def busy(stack: Stack) -> Iterator[Stack]:
         admin.execute("CREATE DATABASE busy")
         stack.install_extension(dbname="busy")
         with stack.connect(dbname="busy") as db:
-            db.execute("CREATE TABLE public.t USING iceberg AS SELECT generate_series(1, 1000) AS id; SELECT coldfront.drain('public.t')")
-            db.execute("INSERT INTO public.t VALUES (0)")
+            # The lake keeps the tables of a dropped database.
+            name = f"public.t{next(_numbers)}"
+            db.execute(f"CREATE TABLE {name} USING iceberg AS SELECT generate_series(1, 1000) AS id")
+            db.execute(f"SELECT coldfront.drain('{name}')")
+            db.execute(f"ALTER TABLE {name} RENAME TO t; INSERT INTO public.t VALUES (0)")
             signal_engine(stack.pg, signal.SIGSTOP)
             db.execute("INSERT INTO public.t SELECT generate_series(1, 1000)")
         wait_until("a waiting drain", lambda: ("coldfront drain",) in admin.execute(WORKERS).fetchall())

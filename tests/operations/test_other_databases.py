@@ -156,6 +156,7 @@ def test_statements_on_heap_tables_keep_no_lock_on_the_extension_s_tables() -> N
 def test_the_names_of_the_extension_mean_nothing_without_it(bare: Bare) -> None:
     with bare.connect(dbname=create_database(bare)) as db:
         db.execute("CREATE EXTENSION coldfront; CREATE TABLE public.t (id int) USING iceberg")
+        db.execute("DROP TABLE public.t")
         db.execute("DROP EXTENSION coldfront CASCADE; DROP SCHEMA IF EXISTS coldfront CASCADE")
         db.execute("CREATE SCHEMA coldfront; CREATE TABLE coldfront.tiered_views AS SELECT 1 AS id; CREATE ROLE writer IN ROLE pg_write_all_data")
         db.execute("CREATE TABLE public.h (id int); ALTER TABLE public.h RENAME TO g; DROP TABLE public.g")

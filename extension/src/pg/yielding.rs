@@ -12,13 +12,23 @@ use pgrx::pg_sys;
 
 const CHECK_INTERVAL_MS: i64 = 200;
 
+/// To whom work gives way, besides a command that needs the database for itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum To {
+    AnySession,
+    /// Only a statement that wants a whole table, as DDL does. Writers expect to wait for a drain.
+    ExclusiveLocks,
+}
+
 thread_local! {
     /// The time of the last check, while [`run`] is in effect and has not given way.
     static CHECKED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+    static GIVES_WAY_TO: Cell<To> = const { Cell::new(To::AnySession) };
 }
 
 /// Runs `work`, which catches its own errors. Returns `None` if it has been canceled in favor of another session.
-pub fn run<T>(work: impl FnOnce() -> T) -> Option<T> {
+pub fn run<T>(to: To, work: impl FnOnce() -> T) -> Option<T> {
+    GIVES_WAY_TO.set(to);
     CHECKED_AT.set(Some(Instant::now()));
     let result = work();
     CHECKED_AT.take().map(|_| result)
@@ -28,7 +38,7 @@ pub fn run<T>(work: impl FnOnce() -> T) -> Option<T> {
 pub(super) fn before_wait(timeout_ms: i64) -> i64 {
     let Some(checked_at) = CHECKED_AT.get() else { return timeout_ms };
     if checked_at.elapsed() >= Duration::from_millis(CHECK_INTERVAL_MS as u64) {
-        if super::memory::in_temporary_context(blocks_another_session) || super::locks::is_database_locked() {
+        if super::memory::in_temporary_context(blocks_another_session) {
             CHECKED_AT.set(None);
             // SAFETY: the flags are process-local, and the handler of a cancel request sets them in the same way.
             unsafe { (pg_sys::QueryCancelPending, pg_sys::InterruptPending) = (1, 1) };
@@ -52,7 +62,21 @@ fn blocks_another_session() -> bool {
             let mut held = (1..=pg_sys::AccessExclusiveLock as i32).filter(|mode| own.holdMask & (1 << mode) != 0);
             object(own) == object(wanted) && held.any(|mode| pg_sys::DoLockModesConflict(mode, wanted.waitLockMode))
         };
-        let mut requests = locks.iter().filter(|lock| lock.waitLockMode != pg_sys::NoLock as i32);
-        requests.any(|wanted| locks.iter().any(|own| own.pid == pg_sys::MyProcPid && blocks(own, wanted)))
+        // DROP DATABASE and its like hold this lock while they wait for the sessions to end.
+        let claims_database = |lock: &pg_sys::LockInstanceData| {
+            let (kind, _, class, object, _) = object(lock);
+            (u32::from(kind), class.into(), object.into())
+                == (pg_sys::LockTagType::LOCKTAG_OBJECT, pg_sys::DatabaseRelationId, pg_sys::MyDatabaseId)
+                && lock.holdMask & (1 << pg_sys::ShareLock | 1 << pg_sys::AccessExclusiveLock) != 0
+        };
+        let mut requests = locks.iter().filter(|lock| match GIVES_WAY_TO.get() {
+            To::AnySession => lock.waitLockMode != pg_sys::NoLock as i32,
+            To::ExclusiveLocks => {
+                lock.waitLockMode == pg_sys::AccessExclusiveLock as i32
+                    && u32::from(lock.locktag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION
+            }
+        });
+        locks.iter().any(claims_database)
+            || requests.any(|wanted| locks.iter().any(|own| own.pid == pg_sys::MyProcPid && blocks(own, wanted)))
     }
 }

@@ -34,7 +34,9 @@ impl Steps {
             return None;
         }
         timeout::limit(self.timeout_ms);
-        let outcome = yielding::run(|| try_transaction(|| (!locks::is_database_locked()).then(work).transpose()));
+        let outcome = yielding::run(yielding::To::AnySession, || {
+            try_transaction(|| (!locks::is_database_locked()).then(work).transpose())
+        });
         timeout::unlimit();
         // A cancellation that came too late must not hit the next transaction.
         interrupts::take_cancel();

@@ -1,6 +1,9 @@
 //! The job that drains the tables of one database on the write path `wal`. [The launcher](super::launcher) schedules it.
 
-use std::time::{Duration, Instant};
+use std::{
+    panic::UnwindSafe,
+    time::{Duration, Instant},
+};
 
 use pgrx::{
     PgTryBuilder, Spi,
@@ -19,7 +22,7 @@ use crate::{
     engine::transaction,
     error::OrRaise,
     gucs,
-    pg::catalog,
+    pg::{catalog, interrupts, locks, yielding},
     table::summary,
 };
 
@@ -53,6 +56,9 @@ pub fn run() {
         let had_waiters = shmem::has_waiters();
         let visit = Visit::begin();
         let outcome = visit.as_ref().map_or(Outcome::Done, drain_all);
+        if BackgroundWorker::transaction(locks::is_database_locked) {
+            return;
+        }
         BackgroundWorker::transaction(delta::forget_empty);
         visit.inspect(report_metrics);
         refresh_summaries();
@@ -90,7 +96,6 @@ fn drain_all(visit: &Visit) -> Outcome {
             return Outcome::Failed;
         }
         let Some(relation) = BackgroundWorker::transaction(|| visit.inspect(delta)) else { continue };
-        let name = relation.clone();
         if shmem::can_wait(delta) || (gucs::drain_every().is_none() && !shmem::urgent_here().contains(&delta)) {
             continue;
         }
@@ -100,21 +105,34 @@ fn drain_all(visit: &Visit) -> Outcome {
         }
         // Requests made after this point are served by the next drain.
         let begun = shmem::begin(delta);
-        let outcome = PgTryBuilder::new(|| {
-            BackgroundWorker::transaction(|| drain(&relation));
-            Outcome::Done
-        })
-        .catch_others(|error| {
-            roll_back();
-            report(&name, &begun, &error)
-        })
-        .execute();
+        let outcome = match giving_way(|| BackgroundWorker::transaction(|| drain(&relation))) {
+            Some(Ok(())) => Outcome::Done,
+            Some(Err(error)) => report(&relation, &begun, &error),
+            None => Outcome::InUse,
+        };
         // A table that cannot be drained remains the oldest, and must not use up the turns of the others.
         shmem::count_small_drains(usize::from(is_small && outcome == Outcome::Done));
         worst = worst.max(outcome);
     }
     visit.end();
     worst
+}
+
+/// Runs work that may wait for the engine. Returns `None` if it was canceled because DDL or DROP DATABASE waited for it.
+fn giving_way<T>(work: impl FnOnce() -> T + UnwindSafe) -> Option<Result<T, Box<CaughtError>>> {
+    let outcome = yielding::run(yielding::To::ExclusiveLocks, || {
+        PgTryBuilder::new(|| Ok(work()))
+            .catch_others(|error| {
+                roll_back();
+                Err(Box::new(error))
+            })
+            .execute()
+    });
+    // A cancellation that came too late must not hit the next transaction.
+    if outcome.is_none() {
+        interrupts::take_cancel();
+    }
+    outcome
 }
 
 /// Refreshes the summaries that statements have asked for. A standby cannot ask, so now and then all summaries are refreshed
@@ -134,13 +152,14 @@ fn refresh_summaries() {
     deltas.sort_by_key(|delta| delta.to_u32());
     deltas.dedup();
     let refresh = |delta: pg_sys::Oid| {
-        try_transaction(|| {
+        let refresh = || {
             let table = (catalog::relation_kind(delta) != 0).then(|| delta::heap_part::of_delta(delta)).flatten();
             table.and_then(Table::find).map_or(Ok(()), |table| summary::refresh(&table.iceberg())).or_raise();
             Ok(())
-        })
+        };
+        giving_way(|| try_transaction(refresh))?.ok()
     };
-    for cause in deltas.into_iter().filter_map(|delta: pg_sys::Oid| refresh(delta).err()) {
+    for cause in deltas.into_iter().filter_map(|delta: pg_sys::Oid| refresh(delta)?.err()) {
         pgrx::debug1!("coldfront: could not refresh the summary of a cold tier: {cause}");
     }
 }
@@ -152,13 +171,7 @@ fn report_metrics(visit: &Visit) {
         None => Ok(false),
     };
     let send_metrics = || if visit.is_sweep || send(Some(&visit.deltas))? { send(None).map(drop) } else { Ok(()) };
-    let sent = PgTryBuilder::new(send_metrics)
-        .catch_others(|_| {
-            roll_back();
-            Ok(())
-        })
-        .execute();
-    if let Err(error) = sent {
+    if let Some(Ok(Err(error))) = giving_way(send_metrics) {
         pgrx::debug1!("coldfront: could not report delta metrics: {error:?}");
     }
 }
