@@ -7,8 +7,11 @@ SUITES = $(filter tpch tpch-tiered tpcds clickbench,$(WHAT))
 BENCHES = $(filter growth bulk files space logged remote compact archive turns vectors keys indexes rollups idle scale,$(WHAT))
 BENCH = .local/venv/bin/python tests/bench/$(if $(filter everyday application plans searches,$(WHAT)),$(WHAT).py $(OPTIONS),$(if $(SUITES),queries.py $(SUITES),$(if $(BENCHES),$(BENCHES).py all,bench.py $(or $(WHAT),all))))
 INTEGRATION_TESTS = ops/dev/test-tools.sh && COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python tests/lib/run.py
-# Only the command line selects a topic, so that a variable in the environment cannot shorten a full run.
+# Only the command line selects a topic or a version, so that a variable in the environment cannot shorten a full run.
 TOPIC =
+VERSION =
+OTHER_VERSION = $(filter-out 18,$(VERSION))
+ON_VERSION = $(if $(OTHER_VERSION),COLDFRONT_PG_HOME=$$(ops/dev/other-version.sh $(VERSION)) && export COLDFRONT_PG_HOME &&)
 # The options of the benchmarks everyday, application, plans and searches; OPTIONS=--help lists them.
 OPTIONS =
 export PROFILE COLDFRONT_CACHE MODE DIR
@@ -48,11 +51,11 @@ psql: ## connect to the stack's database
 	@ops/dev/stack.sh psql
 demo: ## tier a real data set on a temporary server; PSQL=1 then opens psql; PICTURE=docs/images/demo.svg draws the output
 	@ops/dev/deps.sh --demo && ops/dev/build.sh && ops/dev/install.sh && ops/demo/demo.sh
-test: $(if $(TOPIC),install,deps) ## run everything that CI runs; TOPIC= runs only the integration tests of a folder in tests/
-ifeq ($(TOPIC),)
+test: $(if $(TOPIC)$(OTHER_VERSION),install,deps) ## run everything that CI runs; TOPIC= runs only the integration tests of a folder in tests/; VERSION=17|16 runs them and the twin scripts on that PostgreSQL
+ifeq ($(TOPIC)$(OTHER_VERSION),)
 	@ops/dev/test.sh
 else
-	@paths=$$(ops/dev/topic.sh $(TOPIC)) && $(INTEGRATION_TESTS) -m "not long" $$paths
+	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(ON_VERSION) $(INTEGRATION_TESTS) -m "not long" $$paths $(if $(TOPIC),,&& CATALOG=embedded ops/dev/twin.sh --once)
 endif
 .PHONY: unit
 unit: deps ## run the unit tests; ONLY= runs those whose names contain this text
@@ -67,11 +70,15 @@ test-postgres: install ## run PostgreSQL's own regression, isolation and test_de
 test-spock: install ## run a mesh beside Spock; INSTALLATION= is a PostgreSQL 18 that has it, and gets this build
 	@ops/dev/install.sh $(or $(INSTALLATION),$(error name the prefix of a PostgreSQL with Spock in INSTALLATION=))
 	@COLDFRONT_PG_HOME=$(INSTALLATION) COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python -m pytest -q tests/spock/with_spock.py
+.PHONY: test-upgrade
+test-upgrade: install ## take every kind of table from PostgreSQL 16 and 17 to 18 with pg_upgrade
+	@for version in 16 17; do ops/dev/other-version.sh $$version >/dev/null || exit; done
+	@COLDFRONT_REQUIRE_EXTENSION=1 .local/venv/bin/python -m pytest -q tests/upgrades/with_older_servers.py
 .PHONY: test-long
 test-long: install ## run all integration tests and twin scripts, including those that take too long for CI; TOPIC= selects a folder
 	@paths=$(if $(TOPIC),$$(ops/dev/topic.sh $(TOPIC)),tests) && $(INTEGRATION_TESTS) $$paths
 ifeq ($(TOPIC),)
-	@$(MAKE) --no-print-directory twin twin-canaries
+	@$(MAKE) --no-print-directory twin twin-canaries twin-background
 endif
 .PHONY: test-recovery
 test-recovery: install ## restore a busy server with pg_basebackup, pgBackRest, pg_dump, pg_upgrade and Patroni; ONLY= SEED=
@@ -90,6 +97,9 @@ twin: up ## compare the results of SQL scripts with a heap table; DIR= MODE=deco
 .PHONY: twin-canaries
 twin-canaries: install ## run the twin scripts as an ordinary owner, and fail if its expressions get more privileges; MODE=
 	@for mode in $(or $(MODE),all real xmin zero); do CATALOG=embedded MODE=$$mode ops/dev/twin.sh --canaries || exit; done
+.PHONY: twin-background
+twin-background: install ## run the twin scripts while drains, passes and maintenance run at short intervals; MODE=
+	@for mode in $(or $(MODE),all real); do CATALOG=embedded MODE=$$mode ops/dev/twin.sh --background || exit; done
 torture: install ## kill processes while partitions move to Iceberg; ROUNDS= SEED=
 	@.local/venv/bin/python tests/torture/torture.py --rounds $(or $(ROUNDS),200) $(if $(SEED),--seed $(SEED))
 torture-compactor: install ## kill the compactor during concurrent writes; ROUNDS= SEED= INSERTS=
@@ -120,9 +130,9 @@ torture-mesh: install ## kill, fail over, rebuild and disconnect three servers t
 	@.local/venv/bin/python tests/torture/mesh/torture.py --rounds $(or $(ROUNDS),50) $(if $(SEED),--seed $(SEED)) $(if $(WRITE_PATH),--path $(WRITE_PATH))
 crowd: install ## check that none of many writers on three servers starves; SECONDS=
 	@.local/venv/bin/python tests/torture/mesh/crowd.py --seconds $(or $(SECONDS),600)
-fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= ROLLUPS= SESSIONS= SEARCHES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows|xmin|zero KIND= KEY= CATALOG=rest|embedded
+fuzz: install ## compare random statements and queries on cold tables with a heap table; STATEMENTS= QUERIES= ROUTES= ROLLUPS= SESSIONS= SEARCHES= SOURCE=generator|sqlsmith SEED= MODE=tiered|decoupled|wal|rows|xmin|zero KIND= KEY= CATALOG=rest|embedded BACKGROUND=1
 	@command -v sqlsmith >/dev/null || (source ops/dev/env.sh && source ops/dev/packages.sh && install_packages sqlsmith) || true
-	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KIND),--kind $(KIND)) $(if $(KEY),--key $(KEY)) $(if $(CATALOG),--catalog $(CATALOG))
+	@.local/venv/bin/python tests/fuzz/fuzz.py $(if $(STATEMENTS),--statements $(STATEMENTS)) $(if $(QUERIES),--queries $(QUERIES)) $(if $(ROUTES),--routes $(ROUTES)) $(if $(ROLLUPS),--rollups $(ROLLUPS)) $(if $(SESSIONS),--sessions $(SESSIONS)) $(if $(SEARCHES),--searches $(SEARCHES)) $(if $(SOURCE),--source $(SOURCE)) $(if $(SEED),--seed $(SEED)) $(if $(MODE),--mode $(MODE)) $(if $(KIND),--kind $(KIND)) $(if $(KEY),--key $(KEY)) $(if $(BACKGROUND),--background) $(if $(CATALOG),--catalog $(CATALOG))
 bench: ## compare performance with heap tables, postgres_fdw and a plain server; WHAT=writes|bulk|files|space|logged|remote|scan|point|catalogs|compact|archive|turns|growth|tpch|tpch-tiered|tpcds|clickbench|everyday|application|vectors|keys|indexes|rollups|idle|scale|plans|searches OPTIONS=
 	@PROFILE=release $(MAKE) install && .local/venv/bin/python tests/bench/stamp.py && $(if $(filter vectors,$(WHAT)),ops/dev/vector-tools.sh &&) $(BENCH)
 ifeq ($(WHAT)$(BENCH_QUERIES),application)
@@ -148,7 +158,7 @@ test-applications: install ## use, upgrade, purge and restore real applications 
 model: deps ## model-check the write lock and commit protocols (takes minutes)
 	@source ops/dev/env.sh && use_compiler_wrapper && cargo test --locked --release --workspace --test model --test commit_model -- --ignored --nocapture
 .PHONY: smoke
-smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test and the tests of real tables
+smoke: install ## build for PostgreSQL VERSION=17 or 16, and run a smoke test
 	@ops/dev/smoke.sh $(VERSION)
 .PHONY: reference
 reference: install ## generate the reference pages of the manual from the code

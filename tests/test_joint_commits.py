@@ -13,7 +13,7 @@ from archive import Archiver, about_to_cut_over, bound, make
 from probe import Running, create, waits_for
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 # A commit that waits for a standby which does not exist has committed in the lake, and is visible to nobody yet.
 STACK_SETTINGS = {"synchronous_standby_names": "nobody", "synchronous_commit": "local"}
 NAMES = itertools.count(1)

@@ -13,7 +13,7 @@ from bare import Bare
 from compact import Compactor
 from conftest import SCRATCH
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 MONTHS = """
 DO $$ BEGIN

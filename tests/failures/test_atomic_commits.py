@@ -26,7 +26,7 @@ from recovery import PENDING_TAG, cold_rows, drain, iceberg_rows, iceberg_table,
 from stack import Stack, wait_until
 from warehouse import started
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 COLUMNS = "id bigint NOT NULL, ts timestamptz NOT NULL, v int"
 HOT, COLD = month(0), month(-4)

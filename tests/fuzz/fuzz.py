@@ -29,12 +29,13 @@ import psycopg
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
+import server_kinds  # noqa: E402
 from archive import bound  # noqa: E402
 from bare import Bare  # noqa: E402
 from index_methods import INSTALL_METHODS, create_indexes  # noqa: E402
 from leave import leave  # noqa: E402
 from recovery import followed_by_failover  # noqa: E402
-from stack import LOCAL, Stack  # noqa: E402
+from stack import LOCAL, Postgres, Stack  # noqa: E402
 from wraparound import EPOCH, end_of_epoch, next_xid, skip_to, use_xids_until  # noqa: E402
 from write_clock import HOT_PERIODS  # noqa: E402
 
@@ -181,7 +182,8 @@ class Fuzz:
     # --- what happens between statements
 
     def begin(self) -> None:
-        level = self.dice.choice(["READ COMMITTED", "REPEATABLE READ"])
+        # A background drain can make a transaction with one snapshot fail, which a heap does not.
+        level = self.dice.choice(["READ COMMITTED", "READ COMMITTED" if Postgres.OVERRIDES else "REPEATABLE READ"])
         self.open, self.savepoints = True, [dict(self.grammar.extra)]
         self.both(f"BEGIN ISOLATION LEVEL {level}")
 
@@ -281,10 +283,13 @@ def main() -> int:
     parser.add_argument("--mode", choices=list(MODES), help="all of them if left out")
     parser.add_argument("--key", choices=KEYS, help="type of the partition column; if left out, all for a tiered table")
     parser.add_argument("--catalog", choices=["rest", "embedded"], help="if left out, rest for the statements and both for the rollups; queries always use the embedded lake")
+    parser.add_argument("--background", action="store_true", help="let drains, passes, maintenance and marks run beside the statements at short intervals")
     parser.add_argument("--verbose", action="store_true")
     queries.add_arguments(parser)
     rounds.add_arguments(parser)
     arguments = parser.parse_args()
+    if arguments.background:
+        Postgres.OVERRIDES = server_kinds.BUSY
     wanted = arguments.statements, arguments.queries, arguments.routes, arguments.rollups, arguments.sessions, arguments.searches
     has_default_counts = all(count is None for count in wanted) and not arguments.replay
     if has_default_counts:

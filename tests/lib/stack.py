@@ -227,9 +227,12 @@ class Postgres:
 
     # Settings of every cluster that this process starts, unless the cluster has its own.
     DEFAULTS: dict[str, str] = {}
+    # These even replace the cluster's own.
+    OVERRIDES: dict[str, str] = {}
 
     def __init__(self, directory: Path, run_dir: Path, state: dict, settings: dict[str, str]):
         self.dir, self.run_dir = directory, run_dir
+        self.home = PG_HOME
         self.data = directory / "data"
         state.setdefault("pg_port", free_port())
         self.port: int = state["pg_port"]
@@ -255,7 +258,7 @@ class Postgres:
 
         The libraries have no run path, so without this dblink and friends pick up the system's libpq."""
         env = {k: v for k, v in os.environ.items() if not k.startswith("PG")}
-        env.update(LD_LIBRARY_PATH=str(PG_HOME / "lib"), LC_ALL="C.UTF-8", TZ="UTC", **self.variables)
+        env.update(LD_LIBRARY_PATH=str(self.home / "lib"), LC_ALL="C.UTF-8", TZ="UTC", **self.variables)
         if self.account is None:
             return {"env": env}
         env.update(HOME=str(self.dir), USER=SERVICE_USER, LOGNAME=SERVICE_USER)
@@ -264,7 +267,7 @@ class Postgres:
     def tool(self, name: str, *argv: str, check: bool = True, **kwargs) -> subprocess.CompletedProcess:
         """Run one of PostgreSQL's programs as the server's user."""
         done = subprocess.run(
-            [str(PG_HOME / "bin" / name), *argv], capture_output=True, text=True, cwd="/", **self.run_as(), **kwargs
+            [str(self.home / "bin" / name), *argv], capture_output=True, text=True, cwd="/", **self.run_as(), **kwargs
         )
         if check and done.returncode != 0:
             raise StackError(f"{name} {' '.join(argv)} failed ({done.returncode}): {done.stdout}{done.stderr}")
@@ -299,7 +302,7 @@ class Postgres:
         }
         if self.extension_installed():
             values.update(shared_preload_libraries="coldfront")
-        values.update({k: v for k, v in (self.DEFAULTS | self.settings).items() if self.extension_installed() or not k.startswith("coldfront.")})
+        values.update({k: v for k, v in (self.DEFAULTS | self.settings | self.OVERRIDES).items() if self.extension_installed() or not k.startswith("coldfront.")})
         text = "".join(f"{k} = '{v.replace(chr(39), chr(39) * 2)}'\n" for k, v in values.items())
         (self.data / "stack.conf").write_text(text)
 
@@ -313,7 +316,7 @@ class Postgres:
             return
         self.init()
         self.configure()
-        self.daemon.spawn([PG_HOME / "bin/postgres", "-D", self.data], self.log, cwd="/", **self.run_as())
+        self.daemon.spawn([self.home / "bin/postgres", "-D", self.data], self.log, cwd="/", **self.run_as())
         self.wait_ready(timeout_s)
 
     def wait_ready(self, timeout_s: float = 60.0) -> None:

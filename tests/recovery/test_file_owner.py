@@ -16,7 +16,7 @@ from probe import create, fails
 from stack import PG_HOME, Postgres, wait_until
 from warehouse import files, findings, maintain, metadata_file, started
 
-pytestmark = pytest.mark.coldfront
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
 
 FOREIGN = "belongs to another database"
 

@@ -220,6 +220,12 @@ class Tiered(Decoupled):
             name = f"{self.schema}.{table.name}"
             self.archiver("register", "--table", name, "--period", "monthly", "--hot-period", f"{hot_days} days")
             self.archiver("run", "--table", name)
+            self.hand_over(admin)
+
+    def hand_over(self, admin: Session) -> None:
+        """Lets the server's own passes run beside the script."""
+        if os.environ.get("TWIN_BACKGROUND"):
+            self.must(admin, f"UPDATE coldfront.partition_config SET is_automatic = true WHERE schema_name = {literal(self.schema)}")
 
     @staticmethod
     def archiver(*arguments: str) -> None:
@@ -265,6 +271,7 @@ class Rows(Tiered):
             if made.error:
                 raise SetUpError(f"tier_table: {made.describe()}")
             self.archiver("run", "--table", name)
+            self.hand_over(admin)
 
     def drop(self, admin: Session, script: Script) -> None:
         self.must(admin, "SET coldfront.recovery_window = 0")

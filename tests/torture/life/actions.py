@@ -195,7 +195,14 @@ def kill(scene: Scene, chance: random.Random, _: Table) -> None:
 
 @action(disrupts=True, weight=1)
 def outage(scene: Scene, chance: random.Random, _: Table) -> None:
-    """The engine is the only way to the default warehouse."""
+    """The warehouse refuses all access, as a lost mount does, or the engine hangs, which is the only way to it."""
+    if chance.random() < 0.5:
+        warehouse = scene.site.warehouse
+        mode = warehouse.stat().st_mode
+        warehouse.chmod(0)
+        time.sleep(chance.uniform(1, 5))
+        warehouse.chmod(mode)
+        return
     postmaster = scene.site.pg.daemon.process()
     with suppress(psutil.NoSuchProcess):
         if engine := postmaster and probe.engine_of(postmaster):

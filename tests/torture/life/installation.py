@@ -51,7 +51,6 @@ class Installation(Bare):
             directory,
             fsync="off",
             shared_buffers="32MB",
-            wal_level="replica",
             hot_standby_feedback="on",
             log_line_prefix="%m [%p] %b %e ",
             # The standby archives too, because a killed primary leaves some segments unarchived.

@@ -44,7 +44,7 @@ from stack import LOCAL, Postgres, StackError, wait_until
 
 RETRIED = {"40001", "40P01", "55P03"}
 # None stands for a lost connection.
-AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "25006", "55000"}
+AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
 BACKUPS_KEPT, WRITERS = 2, 2
 ERRORS = "SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'"
 
