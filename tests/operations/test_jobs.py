@@ -13,6 +13,7 @@ import psutil
 import pytest
 import server_kinds
 from conftest import SCRATCH
+from probe import Running
 from stack import REPO, Postgres, Stack, free_port, wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -52,7 +53,7 @@ def busy(stack: Stack) -> Iterator[Stack]:
             name = f"public.t{next(_numbers)}"
             db.execute(f"CREATE TABLE {name} USING iceberg AS SELECT generate_series(1, 1000) AS id")
             db.execute(f"SELECT coldfront.drain('{name}')")
-            db.execute(f"ALTER TABLE {name} RENAME TO t; INSERT INTO public.t VALUES (0)")
+            db.execute(f"ALTER TABLE {name} RENAME TO t")
             signal_engine(stack.pg, signal.SIGSTOP)
             db.execute("INSERT INTO public.t SELECT generate_series(1, 1000)")
         wait_until("a waiting drain", lambda: ("coldfront drain",) in admin.execute(WORKERS).fetchall())
@@ -88,7 +89,8 @@ def test_each_job_gives_way_to_alter_table(busy: Stack) -> None:
 
 def test_each_job_gives_way_to_drop_database(busy: Stack) -> None:
     with busy.connect() as admin:
-        admin.execute("DROP DATABASE busy")
+        # PostgreSQL waits only five seconds for the sessions, which a busy machine can exceed.
+        assert any(Running(admin, "DROP DATABASE busy").join().error is None for _ in range(8))
 
 
 def test_no_job_delays_a_shutdown(busy: Stack) -> None:

@@ -18,6 +18,7 @@ pub enum To {
     AnySession,
     /// Only a statement that wants a whole table, as DDL does. Writers expect to wait for a drain.
     ExclusiveLocks,
+    NoOtherSession,
 }
 
 thread_local! {
@@ -71,6 +72,7 @@ fn blocks_another_session() -> bool {
         };
         let mut requests = locks.iter().filter(|lock| match GIVES_WAY_TO.get() {
             To::AnySession => lock.waitLockMode != pg_sys::NoLock as i32,
+            To::NoOtherSession => false,
             To::ExclusiveLocks => {
                 lock.waitLockMode == pg_sys::AccessExclusiveLock as i32
                     && u32::from(lock.locktag.locktag_type) == pg_sys::LockTagType::LOCKTAG_RELATION

@@ -53,8 +53,13 @@ impl Steps {
     }
 }
 
+/// Runs a step of upkeep, which gives way only to a command that needs the database for itself.
 pub(super) fn attempt<T: Default>(work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe) -> T {
-    try_transaction(work).unwrap_or_else(|cause| {
+    let Some(outcome) = yielding::run(yielding::To::NoOtherSession, || try_transaction(work)) else {
+        interrupts::take_cancel();
+        return T::default();
+    };
+    outcome.unwrap_or_else(|cause| {
         pgrx::warning!("coldfront: upkeep of the lake failed: {cause}");
         T::default()
     })

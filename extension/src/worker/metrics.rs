@@ -14,7 +14,7 @@ use coldfront_core::frame::{self, Kind};
 use pgrx::{JsonB, Spi};
 use serde_json::{Value, json};
 
-use super::attempt::{Steps, try_transaction};
+use super::attempt::Steps;
 use crate::{
     catalog::installation,
     engine::client::{Connection, Interrupts},
@@ -22,6 +22,8 @@ use crate::{
     gucs,
     pg::xact,
 };
+
+const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The configuration of an engine that runs as a service is unknown here.
 pub fn are_wanted() -> bool {
@@ -75,7 +77,7 @@ pub fn count_failure(program: &str) {
 fn send(report: &Value) {
     // An engine that is down has an alert of its own.
     if are_wanted()
-        && let Err(cause) = try_transaction(|| Ok(call_engine(report)))
+        && let Some(Err(cause)) = Steps::new(SEND_TIMEOUT).run(|| Ok(call_engine(report)))
     {
         pgrx::debug1!("coldfront: could not report metrics: {cause}");
     }
