@@ -11,6 +11,7 @@ use pgrx::{
 
 use crate::{
     catalog::{
+        installation,
         own_tables::{self, MESH_PUBLICATIONS},
         registry,
     },
@@ -100,7 +101,8 @@ pub fn restrict_subscription(name: &str) {
     }
     let hint = "Publish only your own tables, or update the extension on the publisher.";
     unsubscribe(name, &own_tables_in(name), "the internal tables of ColdFront", hint);
-    if mesh::is_member() {
+    // The links of a mesh must keep working until the extension has been updated.
+    if mesh::is_member() && installation::is_current() {
         let hint = "The mesh shares their rows already. Publish only heap tables to another member.";
         unsubscribe(name, &tables_shared_with_publisher(name), "the tables that its publisher shares in a mesh", hint);
     }
