@@ -202,10 +202,11 @@ def test_an_imitated_dump_does_not_hide_cold_rows_from_a_policy(db, other, schem
         [f"COPY {documents} TO STDOUT"],
         [f"COPY {blocked} TO STDOUT", f"TABLE {documents}"],
         [f"{declare} id FROM {blocked}", f"{fetch}; TABLE {documents}"],
+        [f"{declare} id FROM {blocked}; TABLE {documents}"],
         [f"{declare} d.id FROM {documents} AS d, {blocked}", fetch],
     ):
         assert read(*messages) == {2}, messages
-    for message in f"COPY (SELECT {schema}.lowest() FROM {blocked}) TO STDOUT", f"{declare} id FROM {blocked}; TABLE {documents}":
+    for message in f"COPY (SELECT {schema}.lowest() FROM {blocked}) TO STDOUT", f"{declare} {schema}.lowest() FROM {blocked}":
         with pytest.raises(psycopg.errors.FeatureNotSupported, match="does more than read"):
             read(message)
 

@@ -75,3 +75,42 @@ def test_a_function_that_runs_within_the_statement_cannot_query(site: Site, othe
     assert "without its cold rows" in str(fails(other, f"DECLARE _pg_dump_cursor CURSOR FOR SELECT id FROM {site.schema}.blocked", "0A000"))
     other.execute("ROLLBACK")
     assert "{open,secret}" not in other.notices
+
+
+def test_the_text_of_a_message_does_not_decide_what_it_reads(site: Site, other) -> None:
+    """With the second setting, the message would be one plain read."""
+    other.execute(IMITATE)
+    other.execute("BEGIN")
+    other.execute("SET TRANSACTION READ ONLY")
+    message = rf"""DECLARE _pg_dump_cursor CURSOR FOR SELECT 'a\'; SET standard_conforming_strings = off;
+                   DECLARE c CURSOR FOR SELECT body FROM {site.schema}.visible; FETCH ALL c; --' FROM coldfront.dumped_rows"""
+    cursor = other.execute(message)
+    while cursor.nextset():
+        pass
+    assert cursor.fetchall() == [("open",)]
+    other.execute("ROLLBACK")
+
+
+def test_a_cursor_that_takes_the_name_of_the_dump_s_sees_all_rows(site: Site, other) -> None:
+    other.execute(IMITATE)
+    other.execute("BEGIN")
+    other.execute("SET TRANSACTION READ ONLY")
+    other.execute(f"DECLARE _pg_dump_cursor CURSOR FOR SELECT id FROM {site.schema}.blocked")
+    assert other.execute("FETCH ALL _pg_dump_cursor").fetchall() == []
+    other.execute(f"""DO $$DECLARE c refcursor := '_pg_dump_cursor'; BEGIN CLOSE c; OPEN c FOR SELECT count(*) FROM {site.schema}.blocked; END$$""")
+    assert other.execute("FETCH ALL _pg_dump_cursor").fetchall() == [(1,)]
+    other.execute("ROLLBACK")
+
+
+def test_an_imitated_restore_hides_no_rows_from_a_trigger(site: Site, tmp_path) -> None:
+    site.run("CREATE TABLE t (id int) USING iceberg; GRANT INSERT ON t TO other")
+    site.program("pg_dump", "-Fc", f"--table={site.schema}.t", f"--file={tmp_path}/dump")
+    site.run("DROP TABLE t")
+    site.program("pg_restore", f"{tmp_path}/dump")
+    site.run(f"""CREATE FUNCTION quota() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS $$BEGIN
+                     ASSERT (SELECT count(*) FROM {site.schema}.t) <= 3; RETURN NULL; END$$;
+                 CREATE TRIGGER quota AFTER INSERT ON t EXECUTE FUNCTION quota()""")
+    with site.connect("other") as db:
+        db.execute("SELECT set_config('search_path', '', false); SET check_function_bodies = off")
+        with pytest.raises(psycopg.errors.AssertFailure), db.cursor().copy(f"COPY {site.schema}.t FROM STDIN") as copy:
+            copy.write("1\n" * 10)

@@ -1,5 +1,7 @@
 //! Dispatches a utility statement to the handlers that run before and after it.
 
+use std::ffi::c_char;
+
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use super::{
@@ -19,9 +21,13 @@ use crate::{
 
 /// Runs the handlers. Returns null if the statement needs no special handling.
 #[pg_guard]
-pub extern "C-unwind" fn before(statement: Tree<pg_sys::PlannedStmt>, is_top_level: bool) -> *mut Plan {
+pub extern "C-unwind" fn before(
+    statement: Tree<pg_sys::PlannedStmt>,
+    text: *const c_char,
+    is_top_level: bool,
+) -> *mut Plan {
     statement.utility_stmt().into_iter().for_each(current_catalogs::note_statement);
-    let plan = prepare(statement, is_top_level);
+    let plan = prepare(statement, is_top_level.then_some(text));
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
         && plan.domain.is_none()
@@ -89,10 +95,10 @@ fn applies_without_extension(statement: Tree) -> bool {
 }
 
 /// Calls the handlers for the statement's node type.
-fn prepare(statement: Tree<pg_sys::PlannedStmt>, is_top_level: bool) -> Plan {
+fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_char>) -> Plan {
     let mut plan = Plan {
         statement,
-        is_top_level,
+        client_text,
         analyze: None,
         like_sources: Vec::new(),
         domain: None,

@@ -2,9 +2,11 @@
 //!
 //! While pg_dump reads a table as its parts, the table shows only its heap part. Any role can imitate pg_dump, so no
 //! other query may see a table like that. A policy such as `id NOT IN (SELECT id FROM blocked)` would otherwise admit the
-//! rows that the cold part of `blocked` excludes. The client's whole message must therefore be one plain read, and the
-//! effect is limited to that table and to the time in which that statement runs. A user's function can still run in that
-//! time, as when the planner folds the expression of an index, so its queries are refused.
+//! rows that the cold part of `blocked` excludes. The statement must therefore be a plain read that the client has sent
+//! itself, and the effect is limited to that table and to the time in which the statement runs. A user's function can still
+//! run in that time, as when the planner folds the expression of an index, so its queries are refused.
+//!
+//! Nothing here is decided from the text of a message, whose meaning depends on settings that the client can change.
 
 use std::{cell::Cell, ffi::c_char};
 
@@ -20,7 +22,7 @@ use crate::{
     delta::heap_part::{self, Parts},
     error::Error,
     pg::{
-        catalog, gate, portal, privilege, switch,
+        catalog, config, gate, portal, privilege, switch,
         tree::{List, Tree, Walk},
         xact,
     },
@@ -32,14 +34,41 @@ const CURSOR: &str = "_pg_dump_cursor";
 thread_local! {
     /// The last relation, and whether the dump has all its rows. This saves a query for each FETCH.
     static LAST: Cell<(Oid, bool)> = const { Cell::new((Oid::INVALID, false)) };
+    /// The relation that the running statement reads. Planning changes the statement, so this cannot be asked afterward.
+    static READING: Cell<Option<Oid>> = const { Cell::new(None) };
+    /// The relation that the cursor reads, for as long as the portal of that plain read exists.
+    static DECLARED: Cell<Option<Oid>> = const { Cell::new(None) };
+    static PROGRESS: Cell<Progress> = const { Cell::new(Progress::Started) };
+}
+
+/// Tells the dump's own query from those that a function runs while it is planned or executed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// The next query that is planned is part of the dump.
+    Announced,
+    /// The query has this address as its text.
+    Unplanned(*const c_char),
+    /// The next plan that starts is that of the query.
+    Planned,
+    Started,
+}
+
+/// Ends [`DECLARED`] together with the memory context of the portal.
+struct Declaration;
+
+impl Drop for Declaration {
+    fn drop(&mut self) {
+        DECLARED.set(None);
+    }
 }
 
 /// Decides which rows a top-level statement of pg_dump sees. Returns true if it reads a table that is dumped with all rows.
-pub(super) fn begin(statement: Tree) -> bool {
+pub(super) fn begin(statement: Tree, text: *const c_char) -> bool {
     if ![NodeTag::T_CopyStmt, NodeTag::T_DeclareCursorStmt, NodeTag::T_FetchStmt].contains(&statement.tag()) {
         return false;
     }
-    let Some(relation) = read_relation(statement) else {
+    READING.set(read_relation(statement));
+    let Some(relation) = READING.get() else {
         refuse_filtered_part(statement);
         return false;
     };
@@ -48,6 +77,7 @@ pub(super) fn begin(statement: Tree) -> bool {
         _ => dump_catalogs::has_all_rows(relation),
     };
     LAST.set((relation, is_whole));
+    PROGRESS.set(if statement.tag() == NodeTag::T_FetchStmt { Progress::Started } else { Progress::Unplanned(text) });
     if relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") {
         heap_part::show_parts(Parts::OfAllTables);
     } else if !is_whole {
@@ -58,10 +88,29 @@ pub(super) fn begin(statement: Tree) -> bool {
     is_whole
 }
 
+/// Runs `open`, which opens a cursor on a part for the dump. Its query evaluates nothing before it is planned.
+pub fn with_own_cursor<T>(open: impl FnOnce() -> T) -> T {
+    config::with_local(&PROGRESS, Progress::Announced, open)
+}
+
+/// Ends the effect of [`begin`] after a top-level statement has succeeded.
+#[pg_guard]
+pub extern "C-unwind" fn end(statement: Tree) {
+    heap_part::join_parts();
+    if let Some(relation) = READING.take()
+        && statement.is::<pg_sys::DeclareCursorStmt>()
+        && portal::keep_with_cursor(CURSOR, Declaration)
+    {
+        DECLARED.set(Some(relation));
+    }
+}
+
 /// Raises an error if a user's function is about to plan a query while parts are shown. The plan could be cached.
 #[pg_guard]
 pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>, text: *const c_char) {
-    if is_foreign(text) {
+    if PROGRESS.get() == Progress::Announced {
+        PROGRESS.set(Progress::Unplanned(text));
+    } else if PROGRESS.get() != Progress::Unplanned(text) && !is_own(text) {
         statement.for_each_query(|query| refuse_tables(query.rtable()));
         // The planner may replace such a function by a query on any table.
         if statement.has_function(|function| gate::check::is_foreign(pg_sys::ProcedureRelationId, function)) {
@@ -70,18 +119,25 @@ pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>, text: *
     }
 }
 
+pub fn after_planning(text: *const c_char) {
+    if PROGRESS.get() == Progress::Unplanned(text) {
+        PROGRESS.set(Progress::Planned);
+    }
+}
+
 /// Like [`before_planning`], for a plan that was made earlier.
 #[pg_guard]
 pub extern "C-unwind" fn before_execution(statement: Tree<pg_sys::PlannedStmt>, text: *const c_char) {
-    if is_foreign(text) {
+    if PROGRESS.get() == Progress::Planned {
+        PROGRESS.set(Progress::Started);
+    } else if !is_own(text) {
         refuse_tables(statement.rtable());
     }
 }
 
-/// Whether a statement is neither that of the dump nor one of the extension's own.
-fn is_foreign(text: *const c_char) -> bool {
-    // SAFETY: the text of a statement is null or a C string.
-    !switch::is_privileged() && !gate::own_text::is(text) && unsafe { catalog::text(text) } != portal::message_text()
+/// Whether a statement is one of the extension's own.
+fn is_own(text: *const c_char) -> bool {
+    switch::is_privileged() || gate::own_text::is(text)
 }
 
 fn refuse_tables(tables: List<pg_sys::RangeTblEntry>) {
@@ -144,20 +200,28 @@ pub(super) fn cursor_relations(statement: Tree) -> Vec<Oid> {
     query.into_iter().flat_map(|query| query.rtable().iter()).map(|entry| entry.relid()).collect()
 }
 
-/// Returns the relation that the client's message reads, if it does nothing else.
-fn read_relation(beside: Tree) -> Option<Oid> {
-    let only_statement = |text: String| syntax::parse(beside, &text).exactly().map(|[statement]| statement.stmt());
-    let mut statement = only_statement(portal::message_text())?;
+/// Returns the relation that a statement reads, if it does nothing else.
+fn read_relation(statement: Tree) -> Option<Oid> {
     if let Some(fetch) = statement.downcast::<pg_sys::FetchStmt>() {
-        statement = only_statement(portal::cursor_text(&fetch.portalname())?)?;
+        return DECLARED.get().filter(|_| fetch.portalname() == CURSOR);
     }
-    let name = if let Some(copy) = statement.downcast::<pg_sys::CopyStmt>().filter(|copy| !copy.is_from()) {
-        copy.relation().or_else(|| plain_source(copy.query()?))?
-    } else {
-        let cursor = statement.downcast::<pg_sys::DeclareCursorStmt>();
-        plain_source(cursor.filter(|cursor| cursor.portalname() == CURSOR)?.query())?
-    };
+    if let Some(cursor) = statement.downcast::<pg_sys::DeclareCursorStmt>() {
+        return analyzed_source(cursor.query().downcast().filter(|_| cursor.portalname() == CURSOR)?);
+    }
+    let copy = statement.downcast::<pg_sys::CopyStmt>().filter(|copy| !copy.is_from())?;
+    let name = copy.relation().or_else(|| plain_source(copy.query()?))?;
     Some(syntax::resolve(name)).filter(|relation| *relation != Oid::INVALID)
+}
+
+/// Like [`plain_source`], for a query that has been analyzed.
+fn analyzed_source(query: Tree<pg_sys::Query>) -> Option<Oid> {
+    use NodeTag::{T_Const, T_FromExpr, T_List, T_Query, T_RangeTblEntry, T_RangeTblRef, T_TargetEntry, T_Var};
+    let plain = [T_Const, T_FromExpr, T_List, T_Query, T_RangeTblEntry, T_RangeTblRef, T_TargetEntry, T_Var];
+    let [entry] = query.rtable().exactly()?;
+    let is_plain = entry.rtekind() == pg_sys::RTEKind::RTE_RELATION
+        && query.cte_list().is_empty()
+        && !query.has_node(|node| !plain.contains(&node.tag()));
+    is_plain.then(|| entry.relid())
 }
 
 /// Returns the only relation of a raw query that consists of columns and constants.

@@ -12,8 +12,8 @@ use crate::{
 pub struct Plan<'a> {
     /// The statement to run, which may be a modified copy.
     pub statement: Tree<'a, pg_sys::PlannedStmt>,
-    /// The client has sent the statement itself.
-    pub is_top_level: bool,
+    /// The text of the statement, if the client has sent it itself.
+    pub client_text: Option<*const std::ffi::c_char>,
     /// An ANALYZE of foreign tables to run afterwards.
     pub analyze: Option<Tree<'a, pg_sys::VacuumStmt>>,
     /// Temporary tables that LIKE reads, to be dropped afterwards.

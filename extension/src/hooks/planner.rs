@@ -65,7 +65,9 @@ unsafe extern "C-unwind" fn on_statement(
         if heap_part::shows_any_parts() {
             dump_reads::before_planning(query, text);
         }
-        gate::key_checks::plan(query, || plan(Statement::new(query, text, options, params)))
+        let planned = gate::key_checks::plan(query, || plan(Statement::new(query, text, options, params)));
+        dump_reads::after_planning(text);
+        planned
     }
 }
 

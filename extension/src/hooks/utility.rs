@@ -5,8 +5,8 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{registry, table_changes},
     ddl::{
-        base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
-        spock, time_travel_grants, views,
+        base_names, copy_cold, dispatch, dump_reads, files, indexes, part_access, real_tables, reassign, restore,
+        restore_labels, spock, time_travel_grants, views,
     },
     delta::{heap_part, tokens},
     pg::{
@@ -87,7 +87,7 @@ unsafe extern "C-unwind" fn process_utility(
             }
         };
         let stays_here = if is_step { spock::Reason::None } else { spock::reason(utility) };
-        let plan = dispatch::before(Tree::new(statement), is_top_level);
+        let plan = dispatch::before(Tree::new(statement), query_string, is_top_level);
         let next = |statement: *mut pg_sys::PlannedStmt| {
             let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
             let paused = (stays_here != spock::Reason::None).then(|| spock::pause(stays_here));
@@ -104,9 +104,10 @@ unsafe extern "C-unwind" fn process_utility(
         if may_change_access {
             part_access::before(redirected);
         }
+        let is_part_of_dump = is_top_level && heap_part::is_in_dump();
         let finish = || {
-            if is_top_level {
-                heap_part::join_parts();
+            if is_part_of_dump {
+                dump_reads::end(utility);
             }
             settle();
             if may_change_access {

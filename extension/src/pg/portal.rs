@@ -2,7 +2,7 @@
 
 use pgrx::pg_sys;
 
-use super::{catalog, node};
+use super::node;
 
 /// The portal of the innermost statement or cursor that is running.
 pub struct ActivePortal {
@@ -41,19 +41,16 @@ pub fn callers() -> usize {
     }
 }
 
-/// Returns the SQL that has opened a cursor, with any other statements of the same message.
-pub fn cursor_text(name: &str) -> Option<String> {
-    // SAFETY: the lookup returns null or a valid portal, whose text is null or a C string.
-    unsafe { pg_sys::GetPortalByName(node::c_string(name)).as_ref().map(|portal| catalog::text(portal.sourceText)) }
+/// Keeps a value until a cursor is closed, and drops it then. Returns false if there is no such cursor.
+pub fn keep_with_cursor<T>(name: &str, value: T) -> bool {
+    // SAFETY: the lookup returns null or a valid portal, whose memory context lives as long as it does.
+    unsafe {
+        let portal = pg_sys::GetPortalByName(node::c_string(name)).as_ref();
+        portal.map(|portal| super::memory::Memory::new(portal.portalContext).keep(value)).is_some()
+    }
 }
 
-/// Returns the SQL of the client's current message, which can have several statements.
-pub fn message_text() -> String {
-    // SAFETY: the variable is null or a C string.
-    unsafe { catalog::text(pg_sys::debug_query_string) }
-}
-
-/// Returns the time at which that message arrived.
+/// Returns the time at which the client's current message arrived.
 pub fn message_time() -> pg_sys::TimestampTz {
     // SAFETY: the function only reads a variable of this process.
     unsafe { pg_sys::GetCurrentStatementStartTimestamp() }

@@ -21,7 +21,10 @@ const FETCH_ROWS: i64 = 100;
 fn _row_batches(foreign_table: String) -> SetOfIterator<'static, Vec<String>> {
     let query = format!("SELECT ROW(t.*)::pg_catalog.text FROM coldfront_cold.{} AS t", quote::ident(&foreign_table));
     let open = || Spi::connect(|client| client.open_cursor(&query, &[]).detach_into_name());
-    let (mut cursor, mut fetched) = (Some(config::with_all_relation_kinds(open)), VecDeque::<String>::new());
+    let (mut cursor, mut fetched) = (
+        Some(config::with_all_relation_kinds(|| crate::ddl::dump_reads::with_own_cursor(open))),
+        VecDeque::<String>::new(),
+    );
     SetOfIterator::new(std::iter::from_fn(move || {
         let (name, mut batch, mut bytes) = (cursor.take()?, Vec::new(), 0);
         while bytes < BATCH_BYTES {

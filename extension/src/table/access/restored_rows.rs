@@ -95,6 +95,12 @@ fn labeled_hot_rows(lake: &Lake) -> Result<Option<i64>> {
 
 /// Takes the locks of a writer. Returns `None` if the rows belong in the heap part, or another session could need them there.
 fn target(table: Rel<'_>, lake: &Rc<Lake>) -> Result<Option<Target>> {
+    // The rows stay out of sight until the statement ends, so a trigger that limits a writer would miss them. Any role can
+    // imitate a restore.
+    let is_owner = privilege::owns_relation(table.oid(), privilege::current_user()) || privilege::is_administrator();
+    if !is_owner {
+        return Ok(None);
+    }
     let Some(hot_rows) = labeled_hot_rows(lake)? else { return Ok(None) };
     // With an ID, PostgreSQL's commit record decides the outcome for both tiers, and new slots wait for it.
     xact::current_id();
