@@ -24,7 +24,7 @@ from test_azure import ACCOUNT, azure  # noqa: F401
 from test_azure import KEY as AZURE_KEY
 from tls import tls_endpoint
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 # About 20 MB that do not compress, so that the file is uploaded in several parts.
 LARGE = "SELECT i, (SELECT string_agg(encode(sha512((i * 100 + j)::text::bytea), 'base64'), '') FROM generate_series(1, 60) j) FROM generate_series(1, 5000) i"
 

@@ -20,7 +20,7 @@ from ports import free_port
 from stack import REPO, wait_until
 from stored import RELEASES
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
 
 README, GUIDES = REPO / "README.md", REPO / "docs/guides"
 ARCHIVER = REPO / "docs/operations/archiver.md"

@@ -9,7 +9,7 @@ from archive import make
 from bare import Bare
 from conftest import SCRATCH
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical, pytest.mark.lake_path]
 
 ROWS = 3000
 REFUSE = "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'fired'; END$$"
