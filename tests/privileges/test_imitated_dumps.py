@@ -114,3 +114,17 @@ def test_an_imitated_restore_hides_no_rows_from_a_trigger(site: Site, tmp_path) 
         db.execute("SELECT set_config('search_path', '', false); SET check_function_bodies = off")
         with pytest.raises(psycopg.errors.AssertFailure), db.cursor().copy(f"COPY {site.schema}.t FROM STDIN") as copy:
             copy.write("1\n" * 10)
+
+
+def test_a_failed_read_leaves_nothing_for_a_later_cursor(site: Site, other) -> None:
+    other.execute(IMITATE)
+    other.execute("BEGIN")
+    other.execute("SET TRANSACTION READ ONLY")
+    other.execute("SAVEPOINT attempt")
+    fails(other, "COPY coldfront.dumped_rows (nothing) TO STDOUT", "42703")
+    other.execute("ROLLBACK TO attempt")
+    other.execute(f"SET search_path = {site.schema}")
+    other.execute("DECLARE _pg_dump_cursor CURSOR FOR SELECT id FROM blocked WHERE ctid IS NOT NULL")
+    other.execute("SELECT set_config('search_path', '', false)")
+    assert other.execute("FETCH ALL _pg_dump_cursor").fetchall() == [(2,)]
+    other.execute("ROLLBACK")

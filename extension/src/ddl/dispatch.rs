@@ -5,7 +5,7 @@ use std::ffi::c_char;
 use pgrx::{PgMemoryContexts, pg_guard, pg_sys};
 
 use super::{
-    analyze, copy, current_catalogs, dump, extension_locks, files, former_names, guard, late_locks, like,
+    analyze, copy, current_catalogs, dump, dump_reads, extension_locks, files, former_names, guard, late_locks, like,
     owner::NewOwner,
     plan::{Drops, Plan},
     real_statements, rename, replication, restore_labels, rollups, tiered_tables, triggers, types, using_iceberg,
@@ -31,6 +31,7 @@ pub extern "C-unwind" fn before(
     let does_nothing = plan.statement == statement
         && plan.analyze.is_none()
         && plan.domain.is_none()
+        && plan.dump_cursor.is_none()
         && plan.owner.is_none()
         && plan.view.is_none()
         && plan.to_hide.is_none()
@@ -64,6 +65,7 @@ pub unsafe extern "C-unwind" fn after(plan: *mut Plan) {
         if let Some(domain) = &(*plan).domain {
             domain.validate();
         }
+        (*plan).dump_cursor.into_iter().for_each(dump_reads::cursor_declared);
         like::drop_sources(&(*plan).like_sources);
         if let Some(owner) = &(*plan).owner {
             owner.propagate();
@@ -99,6 +101,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
     let mut plan = Plan {
         statement,
         client_text,
+        dump_cursor: None,
         analyze: None,
         like_sources: Vec::new(),
         domain: None,

@@ -58,7 +58,7 @@ pub fn handle(plan: &mut Plan) -> bool {
         plan.skip();
         return true;
     }
-    if heap_part::is_in_dump() && plan.client_text.is_some_and(|text| dump_reads::begin(statement, text)) {
+    if heap_part::is_in_dump() && dump_reads::begin(plan) {
         plan.settings = Some(config::allow_all_relation_kinds());
         return false;
     }

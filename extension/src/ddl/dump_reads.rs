@@ -16,7 +16,7 @@ use pgrx::{
     pg_sys::{self, NodeTag, Oid},
 };
 
-use super::{dump_catalogs, syntax};
+use super::{dump_catalogs, plan::Plan, syntax};
 use crate::{
     catalog::{real_tables, table::Table},
     delta::heap_part::{self, Parts},
@@ -34,8 +34,6 @@ const CURSOR: &str = "_pg_dump_cursor";
 thread_local! {
     /// The last relation, and whether the dump has all its rows. This saves a query for each FETCH.
     static LAST: Cell<(Oid, bool)> = const { Cell::new((Oid::INVALID, false)) };
-    /// The relation that the running statement reads. Planning changes the statement, so this cannot be asked afterward.
-    static READING: Cell<Option<Oid>> = const { Cell::new(None) };
     /// The relation that the cursor reads, for as long as the portal of that plain read exists.
     static DECLARED: Cell<Option<Oid>> = const { Cell::new(None) };
     static PROGRESS: Cell<Progress> = const { Cell::new(Progress::Started) };
@@ -63,12 +61,12 @@ impl Drop for Declaration {
 }
 
 /// Decides which rows a top-level statement of pg_dump sees. Returns true if it reads a table that is dumped with all rows.
-pub(super) fn begin(statement: Tree, text: *const c_char) -> bool {
+pub(super) fn begin(plan: &mut Plan) -> bool {
+    let (statement, Some(text)) = (plan.utility(), plan.client_text) else { return false };
     if ![NodeTag::T_CopyStmt, NodeTag::T_DeclareCursorStmt, NodeTag::T_FetchStmt].contains(&statement.tag()) {
         return false;
     }
-    READING.set(read_relation(statement));
-    let Some(relation) = READING.get() else {
+    let Some(relation) = read_relation(statement) else {
         refuse_filtered_part(statement);
         return false;
     };
@@ -77,6 +75,7 @@ pub(super) fn begin(statement: Tree, text: *const c_char) -> bool {
         _ => dump_catalogs::has_all_rows(relation),
     };
     LAST.set((relation, is_whole));
+    plan.dump_cursor = statement.is::<pg_sys::DeclareCursorStmt>().then_some(relation);
     PROGRESS.set(if statement.tag() == NodeTag::T_FetchStmt { Progress::Started } else { Progress::Unplanned(text) });
     if relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") {
         heap_part::show_parts(Parts::OfAllTables);
@@ -93,14 +92,9 @@ pub fn with_own_cursor<T>(open: impl FnOnce() -> T) -> T {
     config::with_local(&PROGRESS, Progress::Announced, open)
 }
 
-/// Ends the effect of [`begin`] after a top-level statement has succeeded.
-#[pg_guard]
-pub extern "C-unwind" fn end(statement: Tree) {
-    heap_part::join_parts();
-    if let Some(relation) = READING.take()
-        && statement.is::<pg_sys::DeclareCursorStmt>()
-        && portal::keep_with_cursor(CURSOR, Declaration)
-    {
+/// Runs after the statement for which [`begin`] has set `dump_cursor` has declared that cursor.
+pub(super) fn cursor_declared(relation: Oid) {
+    if portal::keep_with_cursor(CURSOR, Declaration) {
         DECLARED.set(Some(relation));
     }
 }

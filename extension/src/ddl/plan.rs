@@ -14,6 +14,8 @@ pub struct Plan<'a> {
     pub statement: Tree<'a, pg_sys::PlannedStmt>,
     /// The text of the statement, if the client has sent it itself.
     pub client_text: Option<*const std::ffi::c_char>,
+    /// The statement declares the cursor with which pg_dump reads this relation.
+    pub dump_cursor: Option<pg_sys::Oid>,
     /// An ANALYZE of foreign tables to run afterwards.
     pub analyze: Option<Tree<'a, pg_sys::VacuumStmt>>,
     /// Temporary tables that LIKE reads, to be dropped afterwards.

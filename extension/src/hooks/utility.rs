@@ -5,8 +5,8 @@ use pgrx::pg_sys;
 use crate::{
     catalog::{registry, table_changes},
     ddl::{
-        base_names, copy_cold, dispatch, dump_reads, files, indexes, part_access, real_tables, reassign, restore,
-        restore_labels, spock, time_travel_grants, views,
+        base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
+        spock, time_travel_grants, views,
     },
     delta::{heap_part, tokens},
     pg::{
@@ -104,10 +104,9 @@ unsafe extern "C-unwind" fn process_utility(
         if may_change_access {
             part_access::before(redirected);
         }
-        let is_part_of_dump = is_top_level && heap_part::is_in_dump();
         let finish = || {
-            if is_part_of_dump {
-                dump_reads::end(utility);
+            if is_top_level {
+                heap_part::join_parts();
             }
             settle();
             if may_change_access {
