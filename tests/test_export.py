@@ -15,7 +15,7 @@ from pyarrow.fs import S3FileSystem
 from pyiceberg.table import Table
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 ALL_TYPES = (
     "id bigint NOT NULL, ts timestamptz NOT NULL, b bool, i2 smallint, i4 int, f4 real, f8 double precision, n numeric(20,4), w numeric(38,10),"

@@ -13,7 +13,12 @@ from conftest import SCRATCH
 from probe import create, fails
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.privileged, pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root"), pytest.mark.quiet]
+pytestmark = [
+    pytest.mark.coldfront,
+    pytest.mark.privileged,
+    pytest.mark.quiet,
+    pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root"),
+]
 REPORTS = "SELECT count(*) FROM coldfront.check() WHERE problem LIKE 'the disk of the warehouse%'"
 MIB = 1 << 20
 
