@@ -259,3 +259,18 @@ def test_list_partitions_compare_their_keys_as_the_type_does(site: Site) -> None
     assert site.run("SELECT lake_rows FROM coldfront.table_size('t')", user=None) == 3
     site.run("CALL coldfront.untier_table('t')", user=None)
     assert site.run("SELECT ARRAY[count(*), (SELECT count(*) FROM pg_inherits WHERE inhparent = 't'::regclass)] FROM t_eu", user=None) == [3, 2]
+
+
+def test_a_rename_of_another_table_leaves_the_lifecycle_alone(site: Site) -> None:
+    """The event trigger creates the other table between the two lookups of the name, as a concurrent session could."""
+    site.run(
+        """CREATE TABLE t (id int, ts timestamptz NOT NULL, born timestamptz NOT NULL) PARTITION BY RANGE (id);
+           CREATE TABLE t0 PARTITION OF t DEFAULT""",
+        TIER.replace(")", ", retention_period => '60 days', method => 'rows')"),
+    )
+    with site.connect(None) as db, db.transaction(force_rollback=True):
+        db.execute(f"""CREATE FUNCTION decoy() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN CREATE TABLE public.t (ts timestamptz); END';
+                       CREATE EVENT TRIGGER decoy ON ddl_command_start WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION decoy();
+                       SET LOCAL ROLE other; SET LOCAL search_path = public, {site.schema}""")
+        db.execute("ALTER TABLE t RENAME ts TO born")
+        assert db.execute("SELECT time_column FROM coldfront.partition_config WHERE schema_name = %s", [site.schema]).fetchall() == [("ts",)]

@@ -128,3 +128,13 @@ def test_a_failed_read_leaves_nothing_for_a_later_cursor(site: Site, other) -> N
     other.execute("SELECT set_config('search_path', '', false)")
     assert other.execute("FETCH ALL _pg_dump_cursor").fetchall() == [(2,)]
     other.execute("ROLLBACK")
+
+
+def test_a_policy_that_is_newer_than_the_snapshot_is_examined(site: Site, other) -> None:
+    other.execute(IMITATE)
+    other.execute("BEGIN")
+    other.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+    other.execute("SELECT 1")
+    site.run("CREATE VIEW b AS TABLE blocked; ALTER TABLE blocked ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON blocked USING (id NOT IN (TABLE b))")
+    assert "its policy" in str(fails(other, f"DECLARE _pg_dump_cursor CURSOR FOR SELECT id FROM {site.schema}.blocked", "0A000"))
+    other.execute("ROLLBACK")

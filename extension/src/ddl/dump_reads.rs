@@ -12,7 +12,7 @@ use std::{cell::Cell, ffi::c_char};
 
 use coldfront_core::sqlstate;
 use pgrx::{
-    Spi, pg_guard,
+    pg_guard,
     pg_sys::{self, NodeTag, Oid},
 };
 
@@ -22,7 +22,7 @@ use crate::{
     delta::heap_part::{self, Parts},
     error::Error,
     pg::{
-        catalog, config, gate, portal, privilege, switch,
+        catalog, config, gate, locks, portal, privilege, switch,
         tree::{List, Tree, Walk},
         xact,
     },
@@ -44,8 +44,8 @@ thread_local! {
 enum Progress {
     /// The next query that is planned is part of the dump.
     Announced,
-    /// The query has this address as its text.
-    Unplanned(*const c_char),
+    /// The query has this address as its text, and must read this relation.
+    Unplanned(*const c_char, Option<Oid>),
     /// The next plan that starts is that of the query.
     Planned,
     Started,
@@ -76,8 +76,16 @@ pub(super) fn begin(plan: &mut Plan) -> bool {
     };
     LAST.set((relation, is_whole));
     plan.dump_cursor = statement.is::<pg_sys::DeclareCursorStmt>().then_some(relation);
-    PROGRESS.set(if statement.tag() == NodeTag::T_FetchStmt { Progress::Started } else { Progress::Unplanned(text) });
-    if relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows") {
+    let is_dumped_rows = relation.to_u32() == catalog::relation_oid("coldfront", "dumped_rows");
+    // A query can take the place of one of the extension's own tables.
+    PROGRESS.set(match statement.tag() {
+        NodeTag::T_FetchStmt => Progress::Started,
+        _ => Progress::Unplanned(
+            text,
+            Some(relation).filter(|_| gate::check::is_foreign(pg_sys::RelationRelationId, relation)),
+        ),
+    });
+    if is_dumped_rows {
         heap_part::show_parts(Parts::OfAllTables);
     } else if !is_whole {
         refuse_reading_policy(relation);
@@ -103,8 +111,17 @@ pub(super) fn cursor_declared(relation: Oid) {
 #[pg_guard]
 pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>, text: *const c_char) {
     if PROGRESS.get() == Progress::Announced {
-        PROGRESS.set(Progress::Unplanned(text));
-    } else if PROGRESS.get() != Progress::Unplanned(text) && !is_own(text) {
+        PROGRESS.set(Progress::Unplanned(text, None));
+    } else if let Progress::Unplanned(own, expected) = PROGRESS.get()
+        && own == text
+    {
+        // PostgreSQL has resolved the name of a COPY again, and a schema may have been renamed meanwhile.
+        if let Some((expected, found)) = expected.zip(statement.rtable().first())
+            && found.relid() != expected
+        {
+            refuse(expected, "its name has changed");
+        }
+    } else if !is_own(text) {
         statement.for_each_query(|query| refuse_tables(query.rtable()));
         // The planner may replace such a function by a query on any table.
         if statement.has_function(|function| gate::check::is_foreign(pg_sys::ProcedureRelationId, function)) {
@@ -114,7 +131,7 @@ pub extern "C-unwind" fn before_planning(statement: Tree<pg_sys::Query>, text: *
 }
 
 pub fn after_planning(text: *const c_char) {
-    if PROGRESS.get() == Progress::Unplanned(text) {
+    if matches!(PROGRESS.get(), Progress::Unplanned(own, _) if own == text) {
         PROGRESS.set(Progress::Planned);
     }
 }
@@ -167,12 +184,14 @@ fn refuse_filtered_part(statement: Tree) {
 
 /// Through a view or a function, a policy could read its own table, and would see only the heap part.
 fn refuse_reading_policy(table: Oid) {
+    if !real_tables::is_real_table(table) {
+        return;
+    }
+    // PostgreSQL applies the policies that the table has once it is locked, whatever the transaction's snapshot is.
+    locks::relation_to_read(table);
     let query = include_str!("../../sql/query/policy_may_read_tables.sql");
-    let ask = || Spi::connect(|client| client.select(query, None, &[table.into()])?.first().get_one::<bool>());
-    if real_tables::is_real_table(table)
-        && privilege::has_row_security(table, privilege::current_user())
-        && xact::with_snapshot(|| privilege::as_bootstrap_superuser(ask)) != Ok(Some(false))
-    {
+    let ask = || xact::with_newest_snapshot(|snapshot| xact::finds_row(snapshot, query, &[table.into()]));
+    if privilege::has_row_security(table, privilege::current_user()) && privilege::as_bootstrap_superuser(ask) {
         refuse(table, "its policy could need the cold rows");
     }
 }

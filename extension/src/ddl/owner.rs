@@ -14,7 +14,7 @@ pub struct NewOwner {
 impl NewOwner {
     pub fn of(statement: Tree<pg_sys::AlterTableStmt>) -> Option<Self> {
         statement.cmds().iter().find(|command| command.subtype() == pg_sys::AlterTableType::AT_ChangeOwner)?;
-        let relation = syntax::resolve(statement.relation());
+        let relation = syntax::resolve_owned(statement.relation());
         Table::find_as(relation, b"vfp").map(|entry| Self { entry, relation })
     }
 

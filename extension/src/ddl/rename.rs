@@ -46,7 +46,7 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
     }
     let (old, new) = (statement.subname().unwrap_or_default(), statement.newname());
     // With IF EXISTS, the statement succeeds without a relation.
-    let relation = syntax::resolve(statement.relation());
+    let relation = syntax::resolve_owned(statement.relation());
     (relation != pg_sys::InvalidOid && registry::exists()).then_some(Pending::Column { relation, old, new })
 }
 
@@ -57,7 +57,7 @@ pub fn before_move(statement: Tree<pg_sys::AlterObjectSchemaStmt>) -> Option<Pen
 /// Looks up the relation being renamed. Renaming a foreign table, a base table or their columns is rejected, because
 /// those names link the registry to the lake.
 fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
-    let relation = syntax::resolve(range);
+    let relation = syntax::resolve_owned(range);
     if let Some((entry, role @ (Role::Hot | Role::Cold))) = tier_roles::role(relation) {
         return Some(Pending::Tier { relation, entry, role });
     }

@@ -5,13 +5,22 @@ use std::ptr::null_mut;
 use pgrx::pg_sys::{self, Oid, RVROption::RVR_MISSING_OK, RangeVar};
 
 use crate::pg::{
-    node,
+    node, privilege, syscache,
     tree::{List, Tree, or_null},
 };
 
 /// Resolves a name without locking the relation. Returns `InvalidOid` if there is no name or no such relation.
 pub fn resolve<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Oid {
     range.into().map_or(pg_sys::InvalidOid, |range| look_up(range, pg_sys::NoLock, RVR_MISSING_OK))
+}
+
+/// Like [`resolve`], but also returns `InvalidOid` unless the current user owns the relation. PostgreSQL resolves the name again,
+/// and may then find another relation. Its success therefore proves no right to this one.
+pub fn resolve_owned<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Oid {
+    let relation = resolve(range);
+    let is_owned = syscache::class(relation)
+        .is_some_and(|class| privilege::has_privileges_of(privilege::current_user(), class.relowner));
+    if is_owned { relation } else { pg_sys::InvalidOid }
 }
 
 /// Like [`resolve`], but takes a ROW EXCLUSIVE lock, waiting if necessary.
