@@ -17,7 +17,7 @@ from archive import COLUMNS, Archiver, about_to_cut_over, bound, content, cutoff
 from probe import fails
 from stack import PG_HOME, free_port, wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 
 def register(archiver: Archiver, name: str, *more: str, code: int = 0):

@@ -19,7 +19,7 @@ from signing_catalog import TOKEN, SigningCatalog
 from stack import free_port, wait_until
 from test_cloud_services import LARGE, Lake, cloud, lake, server  # noqa: F401
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 SLOW_DOWN = store_error(503, "SlowDown")
 
 

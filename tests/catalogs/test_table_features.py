@@ -21,7 +21,7 @@ from pyiceberg.table import StaticTable
 from test_cloud_services import Lake, cloud, lake, server  # noqa: F401
 from warehouse import findings, metadata_file
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 NESTED = {"type": "struct", "fields": [{"id": 4, "name": "member", "required": False, "type": "geography"}]}
 
 

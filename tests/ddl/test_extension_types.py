@@ -7,7 +7,7 @@ import pytest
 from archive import COLUMNS, make, month
 from probe import fails
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 TYPES = {
     "citext": ("citext", ["'Ab'", "'aB'", "NULL"]), "hstore": ("hstore", ["'a=>1, b=>NULL'", "''"]), "ltree": ("ltree", ["'a.b.c'"]),

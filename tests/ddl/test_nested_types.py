@@ -14,7 +14,7 @@ from probe import fails
 from pyiceberg.schema import Schema
 from pyiceberg.types import IntegerType, ListType, NestedField
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 TYPES = """
 CREATE TYPE mood AS ENUM ('ok', 'so so');
 CREATE TYPE place AS (gone int, city text, "Zip, code" int, seen timestamptz, area numeric(6,2));

@@ -13,7 +13,7 @@ from archive import Archiver
 from probe import Running, engine_of, fails, postmaster, waits_for
 from test_deferred_defaults import Twins
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 bare, t = test_deferred_defaults.bare, test_deferred_defaults.t
 
 FORMS = ["wal", "lake", "rows", "partitions"]

@@ -12,7 +12,7 @@ from conftest import SCRATCH
 from psycopg.types.json import Jsonb
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 COLUMNS = [{"name": "id", "type": "bigint"}, {"name": "note", "type": "text"}]
 

@@ -18,7 +18,7 @@ from probe import create, fails
 from pyiceberg.catalog.sql import SqlCatalog
 from stack import Stack, wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 STATE = "SELECT count(*), sum(id), count(v) FROM cold"
 

@@ -19,7 +19,7 @@ from mesh import Mesh
 from probe import Running, create, fails
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 SERVERS = range(3)
 
 

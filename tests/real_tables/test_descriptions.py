@@ -3,7 +3,7 @@
 import pytest
 from probe import fails
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 SIZE = "SELECT coldfront.table_size('v')"
 

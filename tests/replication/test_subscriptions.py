@@ -11,7 +11,7 @@ from bare import Bare
 from conftest import SCRATCH
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical, pytest.mark.lake_path]
 
 COLUMNS = "id int, ts timestamptz, v text"
 # Without a key, PostgreSQL searches one of the table's indexes, or else the whole table.

@@ -20,7 +20,7 @@ from rollup_tables import COLUMNS, DAILY, MONTHLY, SETTINGS, Source, computed_ro
 from table_kinds import HEAP, HOT_SINCE
 from waiting import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical, pytest.mark.lake_path]
 
 STACK_SETTINGS = SETTINGS
 ROW = {"id": -1, "ts": datetime(2020, 11, 11, 11, tzinfo=UTC), "k": 1, "v": 1}

@@ -11,7 +11,7 @@ from probe import Running, fails, waits_for
 from rollup_tables import COLUMNS, DAILY, ROWS, SETTINGS, Source, computed_rows, create, status
 from table_kinds import HEAP, HOT_SINCE, KINDS, Table, make_cold, settle
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from probe import fails, kill_engine
 from sabotaged import assert_equals_twin, both, problems, value
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 OWN = "WHERE schema_name = current_schema()"
 ATTEMPT = f"SELECT attempt_id FROM coldfront.archive_attempt {OWN}"

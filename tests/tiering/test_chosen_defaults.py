@@ -11,7 +11,7 @@ from conftest import SCRATCH
 from probe import Running, fails
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 
 @pytest.fixture(scope="module")

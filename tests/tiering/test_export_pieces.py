@@ -14,7 +14,7 @@ from conftest import SCRATCH
 from probe import Running, fails, kill_engine, waits_for
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 PARTS = 4
 ATTEMPT = "SELECT attempt_id FROM coldfront.archive_attempt WHERE schema_name = current_schema()"

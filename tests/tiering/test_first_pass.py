@@ -18,7 +18,7 @@ from probe import Running, fails, waits_for
 from recovery import iceberg_table, standby_of, wait_for_replay
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical, pytest.mark.lake_path]
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from recovery import run_program, standby_of
 from stack import wait_until
 from warehouse import sql_catalog
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 FORMS = [*TIERED, "iceberg"]
 NEWEST = "SELECT id FROM orders ORDER BY ts DESC, id DESC LIMIT 20"
 POLICY = "SET LOCAL ROLE NONE; ALTER TABLE orders ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON orders USING (customer < 5); SET LOCAL ROLE shop"

@@ -15,7 +15,7 @@ from probe import Running, fails, waits_for
 from stack import wait_until
 from warehouse import started
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.logical, pytest.mark.lake_path]
 
 TIER = "CALL coldfront.tier_table('t', time_column => 'ts', hot_period => '30 days')"
 ROWS = "SELECT t::text FROM t ORDER BY id"

@@ -8,7 +8,7 @@ from archive import Archiver, bound, month, partitions
 from probe import Running, fails, waits_for
 from stack import wait_until
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 TABLES = """
 CREATE TABLE {s}.users (id int PRIMARY KEY);

@@ -8,7 +8,7 @@ import test_lake_writes
 from archive import make
 from probe import Running, fails, waits_for
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 server, t = test_lake_writes.server, test_lake_writes.t
 both_paths = pytest.mark.parametrize("path", ["lake", "wal"])
 # These tests exercise code that does not depend on the catalog.

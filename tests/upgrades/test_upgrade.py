@@ -15,7 +15,7 @@ from pyiceberg.types import LongType, NestedField
 from stack import REPO, StackError, wait_until
 from stored import RELEASES
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.logical]
+pytestmark = [pytest.mark.coldfront, pytest.mark.logical, pytest.mark.lake_path]
 
 
 @pytest.fixture

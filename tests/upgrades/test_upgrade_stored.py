@@ -23,7 +23,7 @@ from rollup_tables import computed_rows
 from stack import wait_until
 from stored import change, differences
 
-pytestmark = [pytest.mark.coldfront, pytest.mark.quiet]
+pytestmark = [pytest.mark.coldfront, pytest.mark.quiet, pytest.mark.lake_path]
 
 TIERED = ["kept.events", "kept.unfinished"]
 RELATIONS = {"0.1.0": ["kept.every_type", *TIERED], "0.2.0": ["kept.direct", "kept.undrained", *TIERED]}
