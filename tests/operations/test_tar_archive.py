@@ -47,6 +47,7 @@ def server(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> B
     bare = Bare(SCRATCH / f"{request.node.name}-{os.getpid()}", fsync="off", **MAINTENANCE)
     home = bare.dir / "postgresql"
     moved_postgres.install(home)
+    bare.pg.home = home
     monkeypatch.setattr(stack, "PG_HOME", home)
     monkeypatch.setattr(bare.pg, "extension_installed", lambda: True)
     monkeypatch.setenv("PATH", str(home / "bin"), prepend=os.pathsep)
