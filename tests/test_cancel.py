@@ -75,9 +75,16 @@ def db(pg, gates, watcher):
     assert contents(watcher) == before
     nothing_staged(pg, left)
     wait_until("the journal to be empty", lambda: not list((pg.pg.data / "coldfront/journal").iterdir()), limit(10))
-    locks = "SELECT count(*) = 0 FROM pg_locks WHERE locktype = 'advisory'"
-    wait_until("write locks to be free", lambda: watcher.execute(locks).fetchone()[0], limit(5))
+    wait_until("write locks to be free", lambda: has_no_locks(watcher), limit(5))
     assert wait_for_engine(pg).pid == engine, "the engine was restarted"
+
+
+def has_no_locks(db: psycopg.Connection) -> bool:
+    """Raises an error that names the holders, which `wait_until` shows if its time runs out."""
+    holders = db.execute("""SELECT l.classid, l.objid, l.mode, l.granted, a.backend_type, a.wait_event, a.query
+                            FROM pg_locks AS l LEFT JOIN pg_stat_activity AS a USING (pid) WHERE l.locktype = 'advisory'""").fetchall()
+    assert holders == []
+    return True
 
 
 def contents(db: psycopg.Connection) -> list[tuple]:
@@ -306,10 +313,13 @@ def sessions() -> int:
 
 @pytest.mark.parametrize("sql", [COMPUTES, READS, FROM_HEAP, IN_ENGINE, UPDATES])
 def test_terminate(pg, watcher, db, sql):
-    known = sessions()
+    known, objects = sessions(), lake.objects("", pg.environment())
     session = pg.connect()
     running = Running(session, sql)
-    waits_for(watcher, running.pid, ("Extension", "Timeout"))
+    if sql == FROM_HEAP:
+        staged(pg, objects)  # The engine is faster than this backend, which therefore hardly ever waits.
+    else:
+        waits_for(watcher, running.pid, ("Extension", "Timeout"))
     told = time.monotonic()
     watcher.execute("SELECT pg_terminate_backend(%s)", [running.pid])
     running.fails(TERMINATED)
