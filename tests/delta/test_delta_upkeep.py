@@ -102,6 +102,20 @@ def test_drop_table_waits_as_long_as_lock_timeout_allows(bare, db, first):
     assert db.execute("SELECT to_regclass('busy')").fetchone() == (None,)
 
 
+def test_the_function_that_drops_a_table_outwaits_only_automatic_maintenance(bare, db):
+    db.execute("CREATE TABLE maintained (id int) USING iceberg")
+    drop = "SELECT coldfront.drop_iceberg_table('public', 'maintained', false)"
+    with bare.connect() as other, bare.connect() as watcher:
+        with other.transaction():
+            other.execute("TABLE maintained")
+            fails(db, drop, "55P03")
+            other.execute("SELECT coldfront._enter_own_session('coldfront-compactor auto')")
+            dropping = Running(db, drop)
+            waits_for(watcher, dropping.pid, "Lock")
+            other.execute("SELECT pg_sleep(0.5)")
+        dropping.works()
+
+
 def test_deleted_rows_are_found_under_a_linguistic_collation(bare, db):
     """File names contain partition values, which the database's collation orders differently from their bytes."""
     db.execute("CREATE DATABASE icu TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'")

@@ -254,11 +254,13 @@ CREATE OR REPLACE FUNCTION coldfront._is_locked_by_client(p_relations oid[]) RET
     SELECT EXISTS (SELECT FROM pg_locks AS l JOIN pg_database AS d ON d.oid = l.database
                      LEFT JOIN pg_stat_activity AS a USING (pid)
                     WHERE d.datname = current_database() AND relation = ANY (p_relations) AND granted
-                      AND (pid IS NULL OR (pid <> pg_backend_pid() AND backend_type !~ '^(coldfront|autovacuum) ')));
+                      AND (pid IS NULL OR (pid <> pg_backend_pid() AND backend_type !~ '^(coldfront|autovacuum) '
+                                           AND pid NOT IN (SELECT coldfront._automatic_sessions()))));
 $$;
 
 -- A session that waits for an exclusive lock stalls every reader and writer, so this waits for them for only 100 ms.
--- It outwaits drains and autovacuum, which the caller cannot avoid. Autovacuum yields after deadlock_timeout.
+-- It outwaits drains, automatic maintenance and autovacuum, which the caller cannot avoid. Autovacuum yields after
+-- deadlock_timeout.
 CREATE OR REPLACE FUNCTION coldfront._lock_to_drop(VARIADIC p_relations oid[]) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '100ms' AS $$
 BEGIN

@@ -20,6 +20,11 @@ CREATE OR REPLACE FUNCTION coldfront._program_sessions(p_program text) RETURNS S
      WHERE d.datname = current_database() AND classid = coldfront._program_lock_class(p_program);
 $$;
 
+CREATE OR REPLACE FUNCTION coldfront._automatic_sessions() RETURNS SETOF integer
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coldfront._program_sessions(unnest('{coldfront-archiver auto, coldfront-compactor auto}'::text[]));
+$$;
+
 -- These keep ordinary roles from changing what names mean. See extension/src/catalog/stable_names.rs.
 CREATE OR REPLACE FUNCTION coldfront._keep_schema_names() RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_wrapper';
