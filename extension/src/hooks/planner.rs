@@ -7,10 +7,10 @@
 
 mod steps;
 
-use pgrx::pg_sys;
+use pgrx::{pg_guard, pg_sys};
 
 use crate::{
-    catalog::real_tables,
+    catalog::{installation, real_tables},
     ddl::dump_reads,
     delta::heap_part,
     deparse::{heap, time_travel},
@@ -55,13 +55,16 @@ unsafe extern "C-unwind" fn on_statement(
     options: i32,
     params: pg_sys::ParamListInfo,
 ) -> *mut pg_sys::PlannedStmt {
-    stay_last();
     // SAFETY: these are the planner's arguments, and no value here has a destructor that a long jump could skip.
     unsafe {
         let (query, params) = (Tree::new(query), Params::new(params));
         if switch::may_be_privileged() {
             gate::check::before_planning(query);
         }
+        if !has_extension() {
+            return planner::call_next(query.as_ptr(), text, options, params.as_ptr());
+        }
+        stay_last();
         if heap_part::shows_any_parts() {
             dump_reads::before_planning(query, text);
         }
@@ -69,6 +72,11 @@ unsafe extern "C-unwind" fn on_statement(
         dump_reads::after_planning(text);
         planned
     }
+}
+
+#[pg_guard]
+extern "C-unwind" fn has_extension() -> bool {
+    installation::is_present()
 }
 
 /// Plans a statement. `docs/internals/planner.md` explains each step, and why they have this order.
