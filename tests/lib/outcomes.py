@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import psycopg
 import pytest
+import versions
 from waiting import WaitExpired
 
 HARNESS = Path(__file__).resolve().parent
@@ -38,7 +39,7 @@ def is_timeout(error: BaseException) -> bool:
 
 
 def fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:
-    if report.skipped and not hasattr(report, "wasxfail"):
+    if report.skipped and not hasattr(report, "wasxfail") and versions.REASON not in report.longrepr[2]:
         report.outcome = "failed"
         report.longrepr = f"This run does not allow skips; ops/dev/test-tools.sh installs the test dependencies. {report.longrepr[2]}"
 

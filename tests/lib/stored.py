@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import psycopg
+import versions
 from bare import Bare
 from mesh import Mesh
 from stack import LOCAL, REPO, Daemon, Stack, StackError, service_account
@@ -68,6 +69,7 @@ def fixed_directory(version: str) -> Iterator[Path]:
 
 
 def _unpack(kind: str, version: str, directory: Path) -> Path:
+    versions.require(18, "a stored cluster of that version")
     with tarfile.open(archive(kind, version)) as packed:
         packed.extractall(directory, filter="tar")  # This filter keeps the modes that PostgreSQL requires.
     # The engine removes the files of an index whose time of modification shows 30 days without use.
