@@ -186,10 +186,14 @@ def kill(scene: Scene, chance: random.Random, _: Table) -> None:
     postmaster = server.daemon.process()
     if victim == "server":
         server.kill()
+        return
+    children = []
     with suppress(psutil.NoSuchProcess):
-        children = postmaster.children(recursive=True) if postmaster and victim != "server" else []
-        for child in children:
-            if child.name().startswith("coldfront-") if victim == "programs" else f"postgres: {OWNER} " in child.cmdline()[0]:
+        children = postmaster.children(recursive=True) if postmaster else []
+    for child in children:
+        # A process that is ending has no command line.
+        with suppress(psutil.NoSuchProcess):
+            if child.name().startswith("coldfront-") if victim == "programs" else f"postgres: {OWNER} " in " ".join(child.cmdline()):
                 child.kill()
 
 
