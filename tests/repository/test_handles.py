@@ -20,3 +20,7 @@ def test_the_bounds_are_not_asserted_away():
     assert [path for path, text in SOURCES.items() if re.search(r"in_temporary_context\(\s*AssertUnwindSafe", text)] == []
     memory = next(text for path, text in SOURCES.items() if path.match("pg/memory.rs"))
     assert "pub fn in_temporary_context<T: Send>(f: impl FnOnce() -> T + UnwindSafe)" in memory
+
+
+def test_no_type_claims_to_be_send():
+    assert [path for path, text in SOURCES.items() if re.search(r"unsafe impl\b[^{]*\bSend for", text)] == []
