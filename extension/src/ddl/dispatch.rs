@@ -8,8 +8,8 @@ use super::{
     analyze, copy, current_catalogs, dump, dump_reads, extension_locks, files, former_names, guard, late_locks, like,
     owner::NewOwner,
     plan::{Drops, Plan},
-    real_statements, rename, replication, restore_labels, rollups, tiered_tables, triggers, types, using_iceberg,
-    views,
+    real_statements, rename, replication, restore_labels, rights, rollups, tiered_tables, triggers, types,
+    using_iceberg, views,
 };
 use crate::{
     catalog::installation,
@@ -127,6 +127,7 @@ fn prepare(statement: Tree<pg_sys::PlannedStmt>, client_text: Option<*const c_ch
     if !applies_without_extension(original) && !installation::is_present() {
         return plan;
     }
+    rights::refuse_early(original);
     rollups::handle(&mut plan);
     plan.replication = replication::before(original);
     if restore_labels::handle(&mut plan) || dump::handle(&mut plan) {

@@ -163,15 +163,6 @@ fn is_expected_definition(query: Tree, entry: &Table) -> bool {
 /// Rejects triggers, policies and rules on a hot table, which would not apply to archived rows.
 pub fn refuse_attached<'a>(what: &str, range: impl Into<Option<Tree<'a, pg_sys::RangeVar>>>) {
     let relation = syntax::resolve(range);
-    // The extension writes and truncates a delta as a superuser.
-    if catalog::relation_kind(relation) == b'r'
-        && catalog::schema_and_name(relation).0 == "coldfront_delta"
-        && !privilege::is_superuser()
-    {
-        let message =
-            format!("coldfront: must be superuser to create a {what} on {}", catalog::qualified_name(relation));
-        Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
-    }
     if let Some((entry, Role::Hot)) = tier_roles::role(relation) {
         Error::refused(
             sqlstate::FEATURE_NOT_SUPPORTED,

@@ -42,6 +42,7 @@ mod rename;
 pub mod replication;
 pub mod restore;
 pub mod restore_labels;
+pub mod rights;
 mod rollups;
 pub mod shown_catalogs;
 pub mod spock;

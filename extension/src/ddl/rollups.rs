@@ -1,26 +1,19 @@
-//! The utility statements that concern rollups: those that could show [hidden](crate::rollup::access) stored rows, and those
-//! that the triggers of a rollup would obstruct.
+//! Adapts the utility statements that the triggers of a rollup would obstruct, or that would show the statistics of
+//! [hidden](crate::rollup::access) stored rows.
 
-use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag, RangeVar};
+use pgrx::pg_sys::{self, AlterTableType as At, NodeTag as Tag};
 
 use super::{plan::Plan, syntax};
 use crate::{
-    pg::{
-        catalog, locks, privilege,
-        tree::{List, Tree},
-        xact,
-    },
+    pg::{catalog, locks, privilege, tree::Tree, xact},
     rollup::{access, registry, triggers},
-    table,
 };
 
 pub fn handle(plan: &mut Plan) {
     if !registry::may_have_any() {
         return;
     }
-    let statement = plan.utility();
-    refuse_hidden(statement);
-    match statement.tag() {
+    match plan.utility().tag() {
         Tag::T_AlterTableStmt => spare_triggers(plan),
         Tag::T_CopyStmt => copy_statistics_as_query(plan),
         _ => {}
@@ -71,9 +64,15 @@ fn release_column(table: pg_sys::Oid, column: &std::ffi::CStr) {
 /// COPY of a table bypasses the planner, which hides the statistics of stored rows.
 fn copy_statistics_as_query(plan: &mut Plan) {
     let copy = plan.utility().expect_kind::<pg_sys::CopyStmt>();
-    let table = syntax::resolve(copy.relation());
-    if copy.is_from() || !access::has_statistics(table) || privilege::is_superuser() {
+    let has_name =
+        |name: &Tree<pg_sys::RangeVar>| ["pg_statistic", "pg_statistic_ext_data"].contains(&&*name.relname());
+    let Some(name) = copy.relation().filter(has_name).filter(|_| !copy.is_from() && !privilege::is_superuser()) else {
         return;
+    };
+    let table = syntax::require(name, pg_sys::AccessShareLock);
+    if !access::has_statistics(table) {
+        // PostgreSQL could find the catalog behind this namesake when it resolves the name again.
+        return super::copy::select_from_relation(plan.edit());
     }
     let names: Vec<_> = copy.attlist().iter().map(|name| coldfront_core::quote::ident(&name.sval())).collect();
     let columns = if names.is_empty() { "*".to_owned() } else { names.join(", ") };
@@ -81,54 +80,4 @@ fn copy_statistics_as_query(plan: &mut Plan) {
         plan.edit(),
         &format!("SELECT {columns} FROM pg_catalog.{}", catalog::schema_and_name(table).1),
     );
-}
-
-/// Refuses DDL on stored rows to an owner from whom they are hidden. An index, a constraint, a parent table or a publication
-/// would show them.
-fn refuse_hidden(statement: Tree) {
-    // SAFETY: the session has logged in, and the lookup accepts any OID.
-    let is_superuser_login = || unsafe { pg_sys::superuser_arg(pg_sys::GetAuthenticatedUserId()) };
-    for name in subjects(statement) {
-        let mut relation = syntax::resolve(name);
-        // The rule of the view says which columns of the source the rows come from.
-        if matches!(statement.tag(), Tag::T_ViewStmt | Tag::T_RuleStmt) {
-            relation = registry::entry(|rollup| rollup.view == relation).map_or(relation, |rollup| rollup.stored);
-        }
-        // A restore can create indexes as their owner, and grants privileges last.
-        if let Some(error) = access::denial(relation, privilege::current_user())
-            && !(table::is_loading_dump() && is_superuser_login() && !privilege::is_restricted())
-        {
-            error.raise();
-        }
-    }
-}
-
-/// Returns the relations whose rows a statement, or a part of one, can examine or pass on.
-fn subjects<'a>(part: Tree<'a>) -> Vec<Tree<'a, RangeVar>> {
-    let each = |list: List<'a>| list.iter().flat_map(subjects).collect();
-    match part.tag() {
-        Tag::T_RangeVar => vec![part.expect_kind()],
-        Tag::T_AlterTableStmt => {
-            let alter = part.expect_kind::<pg_sys::AlterTableStmt>();
-            let definitions = alter.cmds().iter().filter_map(|command| command.def());
-            alter.relation().into_iter().chain(definitions.flat_map(subjects)).collect()
-        }
-        Tag::T_PartitionCmd => vec![part.expect_kind::<pg_sys::PartitionCmd>().name()],
-        Tag::T_IndexStmt => Vec::from_iter(part.expect_kind::<pg_sys::IndexStmt>().relation()),
-        Tag::T_CreateStatsStmt => each(part.expect_kind::<pg_sys::CreateStatsStmt>().relations()),
-        Tag::T_CreateTrigStmt => Vec::from_iter(part.expect_kind::<pg_sys::CreateTrigStmt>().relation()),
-        Tag::T_CreatePolicyStmt => vec![part.expect_kind::<pg_sys::CreatePolicyStmt>().table()],
-        Tag::T_RuleStmt => vec![part.expect_kind::<pg_sys::RuleStmt>().relation()],
-        Tag::T_ViewStmt => {
-            let view = part.expect_kind::<pg_sys::ViewStmt>();
-            view.replace().then_some(view.view()).into_iter().collect()
-        }
-        Tag::T_CreatePublicationStmt => each(part.expect_kind::<pg_sys::CreatePublicationStmt>().pubobjects()),
-        Tag::T_AlterPublicationStmt => each(part.expect_kind::<pg_sys::AlterPublicationStmt>().pubobjects()),
-        Tag::T_PublicationObjSpec => {
-            part.expect_kind::<pg_sys::PublicationObjSpec>().pubtable().map(subjects).unwrap_or_default()
-        }
-        Tag::T_PublicationTable => vec![part.expect_kind::<pg_sys::PublicationTable>().relation()],
-        _ => Vec::new(),
-    }
 }

@@ -15,7 +15,7 @@ use super::{
     real_statements, syntax,
 };
 use crate::{
-    catalog::{installation, table::Table},
+    catalog::{installation, stable_names, table::Table},
     error::{Error, OrRaise},
     gucs,
     legacy::older_views::{self, has_older_members},
@@ -164,6 +164,7 @@ pub fn before_drop(plan: &mut Plan) {
 pub fn drop(drops: &Drops) {
     for entry in &drops.entries {
         installation::check_version().or_raise();
+        stable_names::keep();
         privilege::require_owner(catalog::relation_oid(&entry.schema, &entry.table).into());
         let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), drops.cascade.into()];
         let drop = || Spi::run_with_args("SELECT coldfront._drop_relation($1, $2, NULL, $3)", &arguments);

@@ -100,7 +100,7 @@ fn expose(plan: &mut Plan, range: Option<Tree<RangeVar>>) {
 /// Puts a real table behind a view, once the lake has followed its changes.
 #[pg_guard]
 pub extern "C-unwind" fn hide(to_hide: &TableToHide) {
-    let table = syntax::resolve(to_hide.name);
+    let table = syntax::resolve_owned(to_hide.name);
     if Table::find_as(table, b"r").is_none() {
         let message =
             format!("coldfront: cannot change the access method of the view {}", catalog::qualified_name(table));

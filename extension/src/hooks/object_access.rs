@@ -5,9 +5,9 @@ use pgrx::pg_sys;
 
 use crate::{
     catalog::{real_tables::may_be_open, stable_names},
-    ddl::{guard, indexes, leftover_names, real_tables, time_columns, types},
+    ddl::{guard, indexes, leftover_names, real_tables, rights, time_columns, types},
     delta::bulk,
-    pg::{gate, inval, switch},
+    pg::{catalog, gate, inval, switch},
     rollup,
 };
 
@@ -47,6 +47,9 @@ unsafe extern "C-unwind" fn object_access(
         }
         let is_stored =
             matches!(access, pg_sys::ObjectAccessType::OAT_POST_CREATE | pg_sys::ObjectAccessType::OAT_POST_ALTER);
+        if is_stored && rights::is_checking() {
+            rights::object_stored(access, class, object, sub_object);
+        }
         if is_stored && class == pg_sys::RelationRelationId && sub_object == 0 {
             leftover_names::relation_stored(object);
         } else if is_stored && stable_names::is_code(class) {
@@ -62,7 +65,7 @@ unsafe extern "C-unwind" fn object_access(
         if access == pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE {
             if switch::awaits_evaluation() {
                 switch::before_evaluation(object);
-            } else if object.to_u32() >= pg_sys::FirstNormalObjectId && switch::may_be_privileged() {
+            } else if !catalog::is_built_in(object) && switch::may_be_privileged() {
                 gate::check::before_call(object);
             }
         } else if is_stored && switch::awaits_evaluation() {

@@ -9,7 +9,7 @@ use pgrx::{pg_guard, pg_sys};
 
 use crate::{
     catalog::{lake, stable_names, table_changes},
-    ddl::{current_catalogs, dump_catalogs, indexes, real_tables, spock, storage_exchange},
+    ddl::{current_catalogs, dump_catalogs, indexes, real_tables, rights, spock, storage_exchange},
     delta::{self, bulk, commit_wait},
     engine::{rowid, session},
     error::{OrRaise, Result},
@@ -91,6 +91,10 @@ fn end(committed: bool) {
         s.end_transaction(committed);
     });
     subxact::reset();
+    // A procedure or a concurrent index build goes on after a commit.
+    if !committed {
+        rights::forget_from(0);
+    }
     bulk::forget_from(0);
     table::end_transaction();
     indexes::end_transaction(committed);
@@ -116,6 +120,7 @@ unsafe extern "C-unwind" fn on_subxact_event(
         pg_sys::SubXactEvent::SUBXACT_EVENT_COMMIT_SUB => subxact::ended(id, false),
         pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => {
             bulk::forget_from(id);
+            rights::forget_from(id);
             table::abort_subtransaction(id);
             subxact::ended(id, true);
         }

@@ -6,7 +6,7 @@ use crate::{
     catalog::{registry, table_changes},
     ddl::{
         base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
-        spock, time_travel_grants, views,
+        rights, spock, time_travel_grants, views,
     },
     delta::{heap_part, tokens},
     pg::{
@@ -91,9 +91,11 @@ unsafe extern "C-unwind" fn process_utility(
         let next = |statement: *mut pg_sys::PlannedStmt| {
             let next = PREVIOUS.unwrap_or(raw::standard_ProcessUtility);
             let paused = (stays_here != spock::Reason::None).then(|| spock::pause(stays_here));
+            let depth = rights::begin(Tree::new((*statement).utilityStmt));
             gate::ddl::around(Tree::new((*statement).utilityStmt), query_string, is_step, || {
                 next(statement, query_string, read_only_tree, context, params, query_env, destination, completion);
             });
+            rights::end(depth);
             paused.into_iter().for_each(|paused| spock::resume(paused));
         };
         if is_load {

@@ -13,7 +13,7 @@ use pgrx::{
 use crate::pg::{
     catalog, config,
     gate::Unprivileged,
-    handles::{Rel, Snapshot},
+    handles::Rel,
     io, memory, node, privilege, subxact, switch,
     tree::{List, Walk},
     xact,
@@ -29,7 +29,7 @@ pub struct Expressions {
 
 /// Runs code of a table's owner. Any reader can cause this, so it neither gets their search path nor sends them notices.
 pub fn as_owner<T>(table: Oid, f: impl FnOnce() -> T) -> T {
-    let run = || if Snapshot::with_active(|active| active.is_some()) { f() } else { xact::with_snapshot(f) };
+    let run = || xact::with_any_snapshot(f);
     let quietly = || config::with_setting(c"client_min_messages", c"error", run);
     privilege::as_restricted_owner(catalog::owner(table), || config::with_safe_search_path(quietly))
 }
