@@ -39,6 +39,7 @@ class Scene:
     dumps: list[Path] = field(default_factory=list)
     copies: list[str] = field(default_factory=list)
     wants_recovery: bool = False
+    is_disrupted: bool = False
 
 
 @dataclass(frozen=True)
@@ -133,7 +134,7 @@ def erasure(scene: Scene, _: random.Random, table: Table) -> None:
 
 @action()
 def compaction(scene: Scene, _chance: random.Random, _table: Table) -> None:
-    recovery.run_program(scene.site.pg, "compactor", "run")
+    recovery.run_program(scene.site.pg, "compactor", "run", "--all")
 
 
 @action()

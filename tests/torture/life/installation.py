@@ -23,7 +23,8 @@ DAY_S = 86400
 # The clock begins in the past and never passes the real time. The kernel dates files by its own clock, and the compactor would
 # otherwise take the files of a running transaction for old orphans.
 LIFE_DAYS_MAX = 4 * 365
-CRASH = r"PANIC:.*|terminated by signal (?:4|6|7|11)\b.*| XX00\d (?:ERROR|FATAL):.*"
+# PostgreSQL gives no SQLSTATE to an archive or restore command that a crash of the server has ended.
+CRASH = r"PANIC:.*|terminated by signal (?:4|6|7|11)\b.*| XX00\d (?:ERROR|FATAL):(?!.*terminated by signal 3: Quit).*"
 
 
 class Clock:
@@ -52,6 +53,9 @@ class Installation(Bare):
             fsync="off",
             shared_buffers="32MB",
             hot_standby_feedback="on",
+            # A step of the clock would look like weeks of silence.
+            wal_sender_timeout="0",
+            wal_receiver_timeout="0",
             log_line_prefix="%m [%p] %b %e ",
             # The standby archives too, because a killed primary leaves some segments unarchived.
             archive_mode="always",

@@ -45,7 +45,7 @@ from stack import LOCAL, Postgres, StackError, wait_until
 RETRIED = {"40001", "40P01", "55P03"}
 # None stands for a lost connection.
 AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
-BACKUPS_KEPT, WRITERS = 2, 2
+BACKUPS_KEPT, WRITERS, ATTEMPTS_MAX = 2, 2, 8
 ERRORS = "SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'"
 
 
@@ -82,7 +82,8 @@ class Life:
         chosen, scene, is_over = self.choose(), Scene(self.site, self.backups), threading.Event()
         self.report.history.append(f"{self.site.clock.now():%Y-%m-%d}: " + ", ".join(f"{it.name}({table.name})" for it, table in chosen))
         print(self.report.history[-1], flush=True)
-        allowed = RETRIED | (AFTER_DISRUPTION if any(it.disrupts for it, _ in chosen) else set())
+        scene.is_disrupted = any(it.disrupts for it, _ in chosen)
+        allowed = RETRIED | (AFTER_DISRUPTION if scene.is_disrupted else set())
         with ThreadPoolExecutor(WRITERS + len(chosen)) as pool:
             writers = [pool.submit(self.write, scene, self.new_chance(), allowed, is_over) for _ in range(WRITERS)]
             acting = [pool.submit(self.act, scene, self.new_chance(), allowed, it, table) for it, table in chosen]
@@ -106,13 +107,13 @@ class Life:
         except psycopg.Error as error:
             if error.sqlstate not in allowed:
                 raise
-            self.report.errors[who, error.sqlstate or "disconnected"] += 1
+            self.report.allow(who, error.sqlstate or "disconnected", error)
         except StackError as error:
             # A program reports the SQLSTATE of the server's error in brackets, but pg_dump has only its message.
             states = set(re.findall(r"\[([0-9A-Z]{5})\]", str(error)))
             if None not in allowed and not (states and states <= allowed) and "deadlock detected" not in str(error):
                 raise
-            self.report.errors[who, "failed"] += 1
+            self.report.allow(who, "failed", error)
 
     def write(self, scene: Scene, chance: random.Random, allowed: set[str | None], is_over: threading.Event) -> None:
         while not is_over.wait(0.1):
@@ -126,6 +127,7 @@ class Life:
         # An event of an instant comes later, so that it meets the other actions in their middle.
         time.sleep(chance.uniform(0.3, 0.4) + chance.expovariate(5) * (it.disrupts or it.name in ("weeks", "restore")))
         start = time.monotonic()
+        self.report.begun[it.name] += 1
         with self.tolerating(it.name, allowed | it.errors):
             it.run(scene, chance, table)
             self.report.completed[it.name] += 1
@@ -148,6 +150,9 @@ class Life:
                 self.patiently(lambda: oracle.compare(standby, "the standby", site.clock.now()))
             self.patiently(lambda: oracle.compare(db, "the primary", site.clock.now()))
             self.patiently(lambda: self.compare_rollups(db))
+        if scene.is_disrupted:
+            # check() rightly reports the work that has failed, until the server has repeated it.
+            wait_until("the server to recover by itself", lambda: self.assert_healthy(site.pg, site.pg.dbname) or True, 180)
         self.assert_healthy(site.pg, site.pg.dbname)
         self.verify_copies(scene, has_failed_over)
         assert not (crashes := site.crashes()), "\n".join(crashes)
@@ -233,7 +238,16 @@ class Report:
     def __init__(self) -> None:
         self.history: list[str] = []
         self.rounds = self.transactions = self.days = 0
-        self.completed, self.errors, self.overlaps, self.compared = Counter(), Counter(), Counter(), Counter()
+        self.begun, self.completed, self.overlaps, self.compared = Counter(), Counter(), Counter(), Counter()
+        self.errors, self.messages = Counter(), {}
+
+    def allow(self, who: str, state: str, error: Exception) -> None:
+        self.errors[who, state] += 1
+        self.messages[who, state] = str(error).strip().splitlines()[0][:150]
+
+    def idle_actions(self) -> list[str]:
+        """An action that always ends in an allowed error tests nothing."""
+        return [name for name, count in self.begun.items() if count >= ATTEMPTS_MAX and not self.completed[name]]
 
     def print(self, actions: list[Action]) -> None:
         names = sorted(it.name for it in actions)
@@ -242,7 +256,9 @@ class Report:
         for one in names:
             counts = "".join(f"{self.overlaps[min(one, other), max(one, other)] or '.':>6}" for other in names)
             print(f"{one:12}{counts}{self.completed[one]:11}")
-        print("allowed errors:", ", ".join(f"{who} {state}: {count}" for (who, state), count in sorted(self.errors.items())) or "none")
+        print("\nallowed errors, each with its last message")
+        for (who, state), count in sorted(self.errors.items()):
+            print(f"{who:12}{state:13}{count:5}  {self.messages[who, state]}")
         print("compared:", ", ".join(f"{what} {count} times" for what, count in sorted(self.compared.items())) or "no copies")
 
 
@@ -282,6 +298,7 @@ def main() -> int:
             live(seed, options.rounds, deadline, actions, report)
             if not options.seconds or time.monotonic() > deadline:
                 break
+        assert not (idle := report.idle_actions()), f"these actions have never completed: {idle}"
     except Exception:
         traceback.print_exc()
         print("\nthe failure followed these actions:", *report.history, sep="\n  ")
