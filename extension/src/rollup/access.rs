@@ -16,16 +16,20 @@ use crate::{
     catalog::table::Table,
     delta::heap_part,
     error::Error,
-    pg::{catalog, functions, inval, node, partition, privilege, tree::Tree},
+    pg::{catalog, functions, inval, node, partition, privilege, syscache, tree::Tree, tuples},
 };
 
 /// `pg_statistic_ext_data`, for which pgrx has no binding.
 const EXTENDED_STATISTICS: u32 = 3429;
 
-/// Returns the rollup whose rows are in a relation: its stored table, a partition or a part of that, or an index.
-fn rollup_in(relation: Oid) -> Option<Entry> {
+/// The index of `pg_inherits` on the child.
+const PARENTS: (Oid, Oid) = (catalog::INHERITANCE, Oid::from_u32(2680));
+
+/// Returns the rollups whose rows are in a relation: a stored table, a partition or a part of that, an index, or a table
+/// from which a stored table inherits. PostgreSQL checks no privileges on the children of a table.
+fn rollups_in(relation: Oid) -> Vec<Entry> {
     thread_local! {
-        static KNOWN: inval::Cache<u32, Option<Entry>> = const { inval::Cache::new() };
+        static KNOWN: inval::Cache<u32, Vec<Entry>> = const { inval::Cache::new() };
     }
     let whole = |part: &Oid| match catalog::relation_kind(*part) {
         b'i' | b'I' => Some(catalog::table_of_index(*part).unwrap_or(Oid::INVALID)),
@@ -36,10 +40,21 @@ fn rollup_in(relation: Oid) -> Option<Entry> {
         _ => partition::parent(*part),
     };
     if relation.to_u32() < pg_sys::FirstNormalObjectId || registry::entry(|_| true).is_none() {
-        return None;
+        return Vec::new();
     }
-    let find = || std::iter::successors(Some(relation), whole).find_map(|at| registry::entry(|it| it.stored == at));
-    KNOWN.with(|known| known.get(relation.to_u32(), || Some(find())))?
+    let find = || {
+        let own = std::iter::successors(Some(relation), whole).find_map(|at| registry::entry(|it| it.stored == at));
+        let is_parent = syscache::class(relation).is_some_and(|class| class.relhassubclass);
+        let others = if is_parent { registry::entries() } else { Vec::new() };
+        Some(own.into_iter().chain(others.into_iter().filter(|it| inherits(it.stored, relation))).collect())
+    };
+    KNOWN.with(|known| known.get(relation.to_u32(), find)).unwrap_or_default()
+}
+
+fn inherits(table: Oid, ancestor: Oid) -> bool {
+    // The first two columns are the child and its parent.
+    let parents = tuples::matching(PARENTS, (1, table), None, |row| row.oid(2));
+    parents.into_iter().any(|parent| parent == ancestor || inherits(parent, ancestor))
 }
 
 fn below(rollup: &Entry) -> Option<Entry> {
@@ -78,7 +93,7 @@ fn may_compute(rollup: &Entry, user: Oid) -> bool {
 
 /// Returns the error for a relation with stored rows that are hidden from a role.
 pub fn denial(relation: Oid, user: Oid) -> Option<Error> {
-    let rollup = rollup_in(relation).filter(|rollup| !may_compute(rollup, user))?;
+    let rollup = rollups_in(relation).into_iter().find(|rollup| !may_compute(rollup, user))?;
     let [name, view, source] = [relation, rollup.view, rollup.source].map(catalog::qualified_name);
     Some(Error::refused(
         sqlstate::INSUFFICIENT_PRIVILEGE,

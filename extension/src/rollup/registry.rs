@@ -86,6 +86,11 @@ pub fn entry(test: impl Fn(&Entry) -> bool) -> Option<Entry> {
     ENTRIES.with_borrow(|all| all.iter().copied().find(test))
 }
 
+pub fn entries() -> Vec<Entry> {
+    update();
+    ENTRIES.with_borrow(Clone::clone)
+}
+
 pub fn all() -> Rc<[Rc<Rollup>]> {
     update();
     KNOWN.with_borrow(Rc::clone)
