@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from probe import Running, fails, waits_for
 from test_gate import DENIED, Site, bare, site
@@ -109,3 +111,49 @@ def test_a_namesake_of_the_statistics_does_not_lead_copy_to_them(hidden: Site) -
             assert stored in copy(watcher, "COPY pg_statistic (starelid) TO STDOUT")
     finally:
         hidden.run("REVOKE pg_read_all_data FROM other", user=None)
+
+
+@pytest.mark.parametrize("link", ["ALTER TABLE _r_stored INHERIT parent", "ALTER TABLE whole ATTACH PARTITION _r_stored DEFAULT"])
+def test_a_parent_does_not_show_stored_rows(hidden: Site, link: str) -> None:
+    parent = re.search("parent|whole", link)[0]
+    hidden.run("ALTER TABLE parent ADD n bigint", link, f"ANALYZE {parent}", user=None)
+    assert "which stores rollup" in hidden.fails(f"TABLE {parent}", DENIED, user="other")
+    statistics = f"SELECT count(*) FROM pg_stats WHERE (schemaname, tablename) = ('{hidden.schema}', '{parent}')"
+    assert hidden.run(statistics, user="other") == 0 < hidden.run(statistics, user=None)
+
+
+KINDS = {
+    "real": ["CREATE TABLE {0} (ts timestamptz NOT NULL, v text) USING iceberg", "{1}", "SELECT coldfront.drain('{0}')"],
+    "view": ["SET coldfront.real_tables = off; CREATE TABLE {0} (ts timestamptz NOT NULL, v text) USING iceberg", "{1}"],
+}
+WAITING = ["ALTER TABLE t OWNER TO other", "ALTER TABLE t RENAME TO u", "ALTER TABLE t ADD extra int", "TRUNCATE t", "DROP TABLE t"]
+
+
+@pytest.mark.parametrize("statement", WAITING)
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_waiting_statement_leaves_alone_the_table_that_takes_its_name(site: Site, kind: str, statement: str) -> None:
+    shared, own = site.schema, f"own_{site.schema}"
+
+    def create(user: str) -> None:
+        site.run(*(step.format("t", f"INSERT INTO t VALUES ('2020-01-01', '{user}')") for step in KINDS[kind]), user=user)
+
+    site.run(f"CREATE SCHEMA {own} AUTHORIZATION other", user=None)
+    create("other")
+    with site.connect("other") as mover, site.connect("other") as blocker, site.connect("other") as db, site.connect(None) as watcher:
+        for session in (mover, blocker, db):
+            session.execute(f"SET search_path = {own}, {shared}")
+        with blocker.transaction():
+            with mover.transaction():
+                mover.execute(f"ALTER TABLE t SET SCHEMA {own}")
+                blocking = Running(blocker, "LOCK t IN ACCESS SHARE MODE")
+                waits_for(watcher, blocking.pid, "Lock")
+                running = Running(db, statement)
+                waits_for(watcher, running.pid, "Lock")
+            blocking.works()
+            create("app")
+        running.works()
+        columns = watcher.execute(f"TABLE {shared}.t").description
+        assert [column.name for column in columns] == ["ts", "v"]
+    assert site.run("SELECT v FROM t") == "app"
+    site.fails(f"TABLE {shared}.t", DENIED, user="other")
+    site.run(f"DROP TABLE IF EXISTS t, {own}.t, {own}.u", f"DROP SCHEMA {own}", user=None)

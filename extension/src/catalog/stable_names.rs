@@ -70,8 +70,9 @@ pub fn keep_for_session() {
     inval::accept();
 }
 
-/// Notes that the current user is about to rename a schema, and fails early if the commit would.
-pub fn before_rename(name: &str) -> Result<()> {
+/// Notes that the current user has given a schema this name, and fails early if the commit would.
+pub fn schema_renamed(name: &str) -> Result<()> {
+    xact::see_last_command();
     let schema = CString::new(name).ok().and_then(|name| catalog::schema_oid(&name));
     let Some(object) = schema.filter(|_| !privilege::is_administrator()) else { return Ok(()) };
     let change = Change { class: pg_sys::NamespaceRelationId, object, user: privilege::current_user(), former: None };

@@ -37,7 +37,7 @@ pub extern "C-unwind" fn before(
         && plan.to_hide.is_none()
         && plan.renamed.is_none()
         && plan.replication.is_none()
-        && plan.drops.entries.is_empty()
+        && plan.drops.views.is_empty()
         && !plan.is_block
         && !plan.sets_watermark
         && !plan.has_snapshot

@@ -10,11 +10,13 @@
 use coldfront_core::{partition, sqlstate};
 use pgrx::{Spi, pg_sys};
 
+use super::held;
 use crate::{
     error::{Error, OrRaise},
     pg::{
         privilege,
         tree::{List, Tree},
+        xact,
     },
 };
 
@@ -65,10 +67,13 @@ impl Layout {
     }
 
     /// Changes the Iceberg table. The caller has checked that the user owns the relation.
-    pub fn apply(&self, schema: &str, table: &str) {
+    pub fn apply(&self, relation: pg_sys::Oid) {
         if self.partition_by.is_none() && self.sort_by.is_none() {
             return;
         }
+        xact::see_last_command();
+        let entry = held::table(relation, pg_sys::AccessShareLock).expect("the table is registered");
+        let (schema, table) = (entry.schema.as_str(), entry.table.as_str());
         let arguments = [schema.into(), table.into(), self.partition_by.clone().into(), self.sort_by.clone().into()];
         privilege::as_bootstrap_superuser(|| {
             Spi::run_with_args("SELECT coldfront._set_layout($1, $2, $3, $4)", &arguments)

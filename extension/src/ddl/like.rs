@@ -5,12 +5,12 @@
 use coldfront_core::{quote, sqlstate};
 use pgrx::{Spi, pg_sys, spi};
 
-use super::{guard, plan::Plan, syntax, views::registered};
+use super::{guard, held, plan::Plan, syntax, views::registered};
 use crate::{
     catalog::{installation, real_tables, stable_names, table::Table},
     error::{Error, OrRaise},
     pg::{
-        gate, locks, privilege,
+        gate, privilege,
         tree::{List, Tree},
     },
 };
@@ -21,9 +21,10 @@ pub fn handle(plan: &mut Plan) {
     }
     installation::check_version().or_raise();
     plan.statement = plan.statement.copy();
-    for (like, entry) in cold_clauses(plan.utility()) {
-        locks::relation_to_read(entry.view());
-        privilege::require(entry.view(), pg_sys::ACL_SELECT);
+    for (like, found) in cold_clauses(plan.utility()) {
+        let relation = found.view();
+        let Some(entry) = held::table(relation, pg_sys::AccessShareLock) else { continue };
+        privilege::require(relation, pg_sys::ACL_SELECT);
         let name = format!("coldfront_like_{}_{}", entry.view().to_u32(), plan.like_sources.len());
         stable_names::keep();
         create_source(&entry, &name).map_err(failed).or_raise();

@@ -152,8 +152,8 @@ fn redefine(table: pg_sys::Oid, changes: &[Change], is_obsolete: bool) -> Option
     }
     for change in changes {
         if let Change::Options(Options { partition_by, sort_by, .. }) = change.clone() {
-            let entry = Table::find_as(table, b"r")?;
-            Layout { partition_by, sort_by }.apply(&entry.schema, &entry.table);
+            Table::find_as(table, b"r")?;
+            Layout { partition_by, sort_by }.apply(table);
         }
     }
     Some(has_no_delta)

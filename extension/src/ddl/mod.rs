@@ -23,6 +23,7 @@ mod extension_locks;
 pub mod files;
 pub mod former_names;
 pub mod guard;
+mod held;
 pub mod identity;
 pub mod indexes;
 mod late_locks;

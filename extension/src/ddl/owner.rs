@@ -2,12 +2,11 @@
 
 use pgrx::pg_sys;
 
-use super::{call::call, syntax};
+use super::{call::call, held, syntax};
 use crate::{catalog::table::Table, pg::tree::Tree};
 
 /// A part of a registered relation that is getting a new owner.
 pub struct NewOwner {
-    entry: Table,
     relation: pg_sys::Oid,
 }
 
@@ -15,12 +14,13 @@ impl NewOwner {
     pub fn of(statement: Tree<pg_sys::AlterTableStmt>) -> Option<Self> {
         statement.cmds().iter().find(|command| command.subtype() == pg_sys::AlterTableType::AT_ChangeOwner)?;
         let relation = syntax::resolve_owned(statement.relation());
-        Table::find_as(relation, b"vfp").map(|entry| Self { entry, relation })
+        Table::find_as(relation, b"vfp").map(|_| Self { relation })
     }
 
     /// Gives the other parts the same owner.
     pub fn propagate(&self) {
-        let names = [self.entry.schema.as_str().into(), self.entry.table.as_str().into()];
+        let Some(entry) = held::table(self.relation, pg_sys::AccessExclusiveLock) else { return };
+        let names = [entry.schema.as_str().into(), entry.table.as_str().into()];
         call::<()>(self.relation, "SELECT coldfront._mirror_owner($2, $3, $1::pg_catalog.regclass)", &names);
     }
 }

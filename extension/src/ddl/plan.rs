@@ -3,10 +3,7 @@
 use pgrx::pg_sys;
 
 use super::{copy_cold::Target, files::transfer::Transfer, owner::NewOwner, rename, replication, types, view_changes};
-use crate::{
-    catalog::table::Table,
-    pg::{node_tags::Tagged, tree::Tree},
-};
+use crate::pg::{node_tags::Tagged, tree::Tree};
 
 /// The actions that the handlers have chosen for a statement.
 pub struct Plan<'a> {
@@ -62,7 +59,7 @@ pub struct TableToHide<'a> {
 /// Relations that a statement drops.
 #[derive(Default)]
 pub struct Drops {
-    pub entries: Vec<Table>,
+    pub views: Vec<pg_sys::Oid>,
     /// Whether to drop dependent objects too.
     pub(super) cascade: bool,
 }

@@ -176,11 +176,11 @@ fn before_alter(plan: &mut Plan) {
     layout.take_from_alter(alter);
     // The former terms must not stand in the way of the statement's changes of columns.
     if commands.iter().any(|command| [At::AT_AlterColumnType, At::AT_DropColumn].contains(&command.subtype()))
-        && let Some(entry) = Table::find_as(table, b"r")
+        && Table::find_as(table, b"r").is_some()
     {
         let [partition_by, sort_by] =
             [&layout.partition_by, &layout.sort_by].map(|new| new.as_ref().map(|_| Vec::new()));
-        Layout { partition_by, sort_by }.apply(&entry.schema, &entry.table);
+        Layout { partition_by, sort_by }.apply(table);
     }
     for command in commands {
         match command.subtype() {

@@ -187,8 +187,7 @@ fn bind(table: pg_sys::Oid, options: &Options) -> Option<()> {
     let query = "SELECT coldfront._note_wrong_generated_values($1::pg_catalog.regclass) \
                   WHERE coldfront._has_wrong_generated_values($1::pg_catalog.regclass)";
     call::<()>(table, query, &[]);
-    let (schema, name) = catalog::schema_and_name(table);
-    Layout { partition_by: None, sort_by: options.sort_by.clone() }.apply(&schema, &name);
+    Layout { partition_by: None, sort_by: options.sort_by.clone() }.apply(table);
     // SET ACCESS METHOD keeps the indexes, which have checked all rows.
     for index in real_constraints::indexes(table) {
         call::<String>(index, CHECK_INDEX, &[]);

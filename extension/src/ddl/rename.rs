@@ -6,7 +6,7 @@ use pgrx::{Spi, pg_sys};
 
 use super::{
     dependencies::Object,
-    dropped_names, guard, leftover_names, syntax,
+    dropped_names, guard, held, leftover_names, syntax,
     tier_roles::{self, Role},
 };
 use crate::{
@@ -15,14 +15,27 @@ use crate::{
     pg::{catalog, gate, privilege, syscache, tree::Tree},
 };
 
+/// The name of a locked relation before the statement. Its schema may be renamed meanwhile.
+#[derive(PartialEq)]
+pub struct FormerName {
+    schema: pg_sys::Oid,
+    name: String,
+}
+
+impl FormerName {
+    fn of(relation: pg_sys::Oid) -> Self {
+        Self { schema: catalog::schema_of(relation), name: catalog::schema_and_name(relation).1 }
+    }
+}
+
 /// The object that a statement is renaming.
 pub enum Pending {
-    /// A registered relation, with its registry entry from before the rename.
-    Relation { relation: pg_sys::Oid, entry: Table },
-    /// The hot table or the cold partition of a tiered table.
-    Tier { relation: pg_sys::Oid, entry: Table, role: Role },
+    /// A registered relation, with the tiers that must stay in its schema.
+    Relation { relation: pg_sys::Oid, former: FormerName, tiers: Vec<pg_sys::Oid> },
+    /// The hot table or the cold partition of the tiered table `whole`.
+    Tier { relation: pg_sys::Oid, whole: pg_sys::Oid, role: Role },
     /// A table that is not registered, but may have a lifecycle.
-    Unregistered { relation: pg_sys::Oid, schema: String, table: String },
+    Unregistered { relation: pg_sys::Oid, former: FormerName },
     /// A column of any relation or composite type. Its partitions and typed tables follow, and may have lifecycles.
     Column { relation: pg_sys::Oid, old: String, new: String },
     /// A schema, which may contain registered relations.
@@ -35,7 +48,6 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
     }
     if statement.rename_type() == pg_sys::ObjectType::OBJECT_SCHEMA {
         let old = statement.subname().filter(|_| registry::exists())?;
-        stable_names::before_rename(&old).or_raise();
         return Some(Pending::Schema { old, new: statement.newname() });
     }
     use pg_sys::ObjectType::{OBJECT_ATTRIBUTE, OBJECT_COLUMN};
@@ -58,44 +70,50 @@ pub fn before_move(statement: Tree<pg_sys::AlterObjectSchemaStmt>) -> Option<Pen
 /// those names link the registry to the lake.
 fn pending(range: Option<Tree<pg_sys::RangeVar>>) -> Option<Pending> {
     let relation = syntax::resolve_owned(range);
-    if let Some((entry, role @ (Role::Hot | Role::Cold))) = tier_roles::role(relation) {
-        return Some(Pending::Tier { relation, entry, role });
+    if Table::find(relation).is_none() && !dropped_names::may_have_lifecycle(relation) {
+        return None;
     }
-    let Some(entry) = Table::find(relation) else {
-        if !dropped_names::may_have_lifecycle(relation) {
-            return None;
-        }
-        let (schema, table) = catalog::schema_and_name(relation);
-        return Some(Pending::Unregistered { relation, schema, table });
-    };
+    let entry = held::table(relation, pg_sys::AccessExclusiveLock);
+    if let Some((entry, role @ (Role::Hot | Role::Cold))) = tier_roles::role(relation) {
+        return Some(Pending::Tier { relation, whole: entry.view(), role });
+    }
+    let former = FormerName::of(relation);
+    let Some(entry) = entry else { return Some(Pending::Unregistered { relation, former }) };
     if catalog::relation_kind(relation) == b'f' || real_tables::is_base_table(relation) {
         guard::refuse_columns(&entry);
     }
-    Some(Pending::Relation { relation, entry })
+    let tiers = entry.hot().map(|hot| [hot].into_iter().chain(entry.real_table).collect()).unwrap_or_default();
+    Some(Pending::Relation { relation, former, tiers })
+}
+
+/// Returns the former schema and name of a relation, and its present ones. Nothing else can have the former name yet.
+fn old_and_new_names(relation: pg_sys::Oid, former: &FormerName) -> Vec<String> {
+    let (schema, name) = catalog::schema_and_name(relation);
+    vec![catalog::schema_name(former.schema), former.name.clone(), schema, name]
 }
 
 /// Writes the new name into the registry.
 pub fn propagate(pending: &Pending) {
     let (statement, names, schema) = match pending {
-        Pending::Relation { relation, entry } => {
-            let (schema, name) = catalog::schema_and_name(*relation);
-            if (schema.as_str(), name.as_str()) == (entry.schema.as_str(), entry.table.as_str()) {
-                return;
+        Pending::Relation { relation, former, .. } | Pending::Unregistered { relation, former }
+            if FormerName::of(*relation) == *former =>
+        {
+            return;
+        }
+        Pending::Relation { relation, former, tiers } => {
+            if catalog::schema_of(*relation) != former.schema {
+                tiers.iter().for_each(|tier| move_tier(*tier, &catalog::schema_and_name(*relation).0));
             }
-            if let Some(hot) = entry.hot().filter(|_| schema != entry.schema) {
-                [hot].into_iter().chain(entry.real_table).for_each(|tier| move_tier(tier, &schema));
-            }
-            let names = vec![entry.schema.clone(), entry.table.clone(), schema.clone(), name];
+            let (names, schema) = (old_and_new_names(*relation, former), catalog::schema_and_name(*relation).0);
             (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))
         }
-        Pending::Tier { relation, entry, role } => return record_tier(*relation, entry, *role),
-        Pending::Unregistered { relation, schema, table } => {
-            let (new_schema, new_table) = catalog::schema_and_name(*relation);
-            let names = vec![schema.clone(), table.clone(), new_schema, new_table];
-            (include_str!("../../sql/query/lifecycle_rename.sql"), names, None)
+        Pending::Tier { relation, whole, role } => return record_tier(*relation, *whole, *role),
+        Pending::Unregistered { relation, former } => {
+            (include_str!("../../sql/query/lifecycle_rename.sql"), old_and_new_names(*relation, former), None)
         }
         Pending::Column { relation, old, new } => return record_column(*relation, old, new),
         Pending::Schema { old, new } => {
+            stable_names::schema_renamed(new).or_raise();
             leftover_names::schema_renamed(new);
             let names = vec![old.clone(), new.clone()];
             (include_str!("../../sql/query/registry_rename_schema.sql"), names, Some(new.clone()))
@@ -125,6 +143,7 @@ fn record_column(relation: pg_sys::Oid, old: &str, new: &str) {
         if installation::check_version().is_err() {
             return;
         }
+        held::lock(table, pg_sys::AccessShareLock);
         let (schema, name) = catalog::schema_and_name(table);
         let names = [schema.as_str(), name.as_str(), old, new].map(Into::into);
         let run = || Spi::run_with_args(include_str!("../../sql/query/lifecycle_rename_column.sql"), &names);
@@ -141,10 +160,11 @@ fn typed_tables(composite: pg_sys::Oid) -> Vec<pg_sys::Oid> {
 }
 
 /// Records the new name of a hot table. Both tiers must stay in the schema of their table.
-fn record_tier(relation: pg_sys::Oid, entry: &Table, role: Role) {
+fn record_tier(relation: pg_sys::Oid, whole: pg_sys::Oid, role: Role) {
+    let Some(entry) = held::table(whole, pg_sys::AccessShareLock) else { return };
     let (schema, name) = catalog::schema_and_name(relation);
     if schema != entry.schema {
-        tier_roles::refuse_for_part("move only", relation, entry);
+        tier_roles::refuse_for_part("move only", relation, &entry);
     }
     if role == Role::Cold {
         return;
@@ -155,6 +175,7 @@ fn record_tier(relation: pg_sys::Oid, entry: &Table, role: Role) {
 }
 
 fn move_tier(tier: pg_sys::Oid, schema: &str) {
+    held::lock(tier, pg_sys::AccessExclusiveLock);
     let (former, name) = catalog::schema_and_name(tier);
     let statement =
         format!("ALTER TABLE {}.{} SET SCHEMA {}", quote::ident(&former), quote::ident(&name), quote::ident(schema));

@@ -8,7 +8,7 @@ use coldfront_core::sqlstate;
 use pgrx::{Spi, pg_sys};
 
 use super::{
-    analyze,
+    analyze, held,
     layout::Layout,
     new_tables,
     plan::{Drops, Plan, TableToHide},
@@ -135,7 +135,7 @@ pub fn before_drop(plan: &mut Plan) {
     if original.remove_type() != pg_sys::ObjectType::OBJECT_TABLE {
         return;
     }
-    let (mut entries, mut others) = (Vec::new(), Vec::new());
+    let (mut views, mut others) = (Vec::new(), Vec::new());
     for name in original.objects() {
         let relation = syntax::resolve(name.to_range_var());
         let entry = Table::find_as(relation, b"v");
@@ -143,11 +143,12 @@ pub fn before_drop(plan: &mut Plan) {
             older_views::refuse_tiered(entry);
         }
         match entry {
-            Some(entry) => entries.push(entry),
+            Some(_) if views.contains(&relation) => {}
+            Some(_) => views.push(relation),
             None => others.push(name.copy()),
         }
     }
-    if entries.is_empty() {
+    if views.is_empty() {
         return;
     }
     plan.is_done = others.is_empty();
@@ -156,16 +157,21 @@ pub fn before_drop(plan: &mut Plan) {
         // SAFETY: the statement is a private copy, and keeps some of its names.
         unsafe { (*rest.as_ptr()).objects = rest.builder().list(others).as_ptr() };
     }
-    plan.drops = Drops { entries, cascade };
+    plan.drops = Drops { views, cascade };
 }
 
 /// Drops decoupled tables and their Iceberg tables. The user must own each table or its schema. The guards stay
 /// enabled, because CASCADE could reach another registered relation.
 pub fn drop(drops: &Drops) {
-    for entry in &drops.entries {
+    for &view in &drops.views {
         installation::check_version().or_raise();
+        privilege::require_owner(view);
+        let name = catalog::qualified_name(view);
+        let Some(entry) = held::table(view, pg_sys::AccessExclusiveLock) else {
+            let message = format!("coldfront: another session has dropped or converted {name}");
+            Error::refused("40001", message, "Retry the transaction.").raise()
+        };
         stable_names::keep();
-        privilege::require_owner(catalog::relation_oid(&entry.schema, &entry.table).into());
         let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), drops.cascade.into()];
         let drop = || Spi::run_with_args("SELECT coldfront._drop_relation($1, $2, NULL, $3)", &arguments);
         privilege::as_bootstrap_superuser(drop)

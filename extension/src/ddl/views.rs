@@ -9,6 +9,7 @@ use pgrx::{
 
 use super::{
     call::call,
+    held,
     plan::{Plan, TableToHide},
     syntax,
     view_changes::Pending,
@@ -30,22 +31,22 @@ pub(super) fn registered<'a>(range: impl Into<Option<Tree<'a, RangeVar>>>) -> Op
 }
 
 /// Locks the relations before the lake, as writers do, so that transactions that have already written can finish.
-fn lock(entry: &Table) -> Option<pg_sys::Oid> {
+/// Returns `None` if the view has been dropped or converted meanwhile, and otherwise its base table, if it has one.
+fn lock(view: pg_sys::Oid) -> Option<Option<pg_sys::Oid>> {
     installation::check_version().or_raise();
-    locks::relation_xact(entry.view());
-    let table = older_views::base_table(entry);
+    let entry = held::table(view, pg_sys::AccessExclusiveLock)?;
+    let table = older_views::base_table(&entry);
     table.into_iter().chain([entry.cold()]).for_each(locks::relation_xact);
     // A table of the same name in another database shares the next two locks, so their order matters too.
     locks::rows_xact(&entry.iceberg_table, true);
     txn::lock_to_change(&entry.iceberg(), &entry.relation()).or_raise();
-    table
+    Some(table)
 }
 
 /// Locks the view that a statement names. If the user is not its owner, it is left for PostgreSQL to reject.
-fn lock_owned(range: Option<Tree<RangeVar>>) -> Option<Table> {
-    let entry = registered(range)?;
-    privilege::owns_relation(entry.view(), privilege::current_user()).then(|| lock(&entry))?;
-    Some(entry)
+fn lock_owned(range: Option<Tree<RangeVar>>) -> Option<pg_sys::Oid> {
+    let view = syntax::resolve_owned(range);
+    Table::find_as(view, b"v").and_then(|_| lock(view)).map(|_| view)
 }
 
 pub fn handle(plan: &mut Plan) {
@@ -60,7 +61,7 @@ pub fn handle(plan: &mut Plan) {
         Tag::T_RenameStmt => match statement.expect_kind::<pg_sys::RenameStmt>() {
             rename if rename.rename_type() == ObjectType::OBJECT_TABCONSTRAINT => expose(plan, rename.relation()),
             rename if rename.rename_type() == ObjectType::OBJECT_COLUMN => {
-                plan.view = lock_owned(rename.relation()).map(|entry| Pending::Names(entry.view()));
+                plan.view = lock_owned(rename.relation()).map(Pending::Names);
             }
             _ => {}
         },
@@ -89,10 +90,10 @@ fn needs_table(command: Tree<pg_sys::AlterTableCmd>) -> bool {
 
 /// Gives the base table the name of its view until the statement has run.
 fn expose(plan: &mut Plan, range: Option<Tree<RangeVar>>) {
-    if let Some(entry) = lock_owned(range) {
-        let view = entry.view();
+    if let Some(view) = lock_owned(range) {
+        let (schema, name) = catalog::schema_and_name(view);
         call::<pg_sys::Oid>(view, "SELECT coldfront._expose_base_table($1::pg_catalog.regclass)", &[]);
-        let name = plan.statement.builder().range_var(&entry.schema, &entry.table);
+        let name = plan.statement.builder().range_var(&schema, &name);
         plan.to_hide = Some(TableToHide { name, view: Some(view) });
     }
 }
@@ -125,7 +126,7 @@ fn before_truncate(plan: &mut Plan) {
                 "Truncate the table itself.",
             )
             .raise(),
-            Some(entry) => {
+            Some(_) => {
                 privilege::require(relation, pg_sys::ACL_TRUNCATE);
                 installation::check_version().or_raise();
                 call::<()>(
@@ -133,7 +134,10 @@ fn before_truncate(plan: &mut Plan) {
                     "SELECT coldfront._refuse_adopted(coldfront._entry_of($1::pg_catalog.regclass))",
                     &[],
                 );
-                views.extend(lock(&entry).map(|table| (relation, table)));
+                match lock(relation) {
+                    Some(table) => views.extend(table.map(|table| (relation, table))),
+                    None => others.push(range.copy()),
+                }
             }
         }
     }
