@@ -16,7 +16,7 @@ from pathlib import Path
 import psycopg
 import recovery
 from bare import Bare
-from stack import Postgres, wait_until
+from stack import PG_HOME, Postgres, wait_until
 
 OWNER = "app"
 DAY_S = 86400
@@ -67,6 +67,11 @@ class Installation(Bare):
         subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, Path(__file__).parents[2] / "lib/stepped_clock.c"], check=True)
         self.clock = Clock(library, directory / "clock", -LIFE_DAYS_MAX * DAY_S)
         self.pg.variables = self.clock.variables
+        # The server starts the engine without LD_PRELOAD, and snapshots with the real time would never expire.
+        engine = directory / "engine"
+        engine.write_text(f'#!/bin/sh\nLD_PRELOAD={library} exec {PG_HOME}/bin/coldfront-engine "$@"\n')
+        engine.chmod(0o755)
+        self.pg.settings["coldfront.engine_path"] = str(engine)
         self.port, self.standby = self.pg.port, None
         self.logs = {self.pg.log: 0}
 

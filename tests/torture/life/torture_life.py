@@ -243,7 +243,7 @@ class Report:
 
     def allow(self, who: str, state: str, error: Exception) -> None:
         self.errors[who, state] += 1
-        self.messages[who, state] = str(error).strip().splitlines()[0][:150]
+        self.messages[who, state] = str(error).strip().splitlines()[0][:200]
 
     def idle_actions(self) -> list[str]:
         """An action that always ends in an allowed error tests nothing."""
