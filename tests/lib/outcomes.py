@@ -65,6 +65,8 @@ def pytest_runtest_call(item):
 def pytest_runtest_makereport(item, call):
     report = yield
     report.timed_out = call.excinfo is not None and is_timeout(call.excinfo.value)
+    if call.excinfo is not None and versions.lacks_icu(call.excinfo.value):
+        report.outcome, report.longrepr = "skipped", (str(item.path), 0, f"{versions.REASON} with ICU")
     if not item.get_closest_marker("privileged"):
         fail_if_skipped(report)
     return report
