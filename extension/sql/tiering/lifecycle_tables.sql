@@ -66,7 +66,7 @@ DECLARE
     v_config coldfront.partition_config;
 BEGIN
     PERFORM coldfront._share_relation(v_table) WHERE p_locks;
-    PERFORM coldfront._refuse_stray_lifecycle(p_schema, p_table);
+    PERFORM coldfront._hold_name(v_table), coldfront._refuse_stray_lifecycle(p_schema, p_table);
     SELECT * INTO v_config FROM coldfront._lifecycle_of(v_table) WHERE (schema_name, table_name) = (p_schema, p_table);
     IF NOT FOUND THEN
         RAISE EXCEPTION 'coldfront: %.% has no lifecycle', quote_ident(p_schema), quote_ident(p_table)

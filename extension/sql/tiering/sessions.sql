@@ -31,6 +31,10 @@ CREATE OR REPLACE FUNCTION coldfront._keep_schema_names() RETURNS void
 CREATE OR REPLACE FUNCTION coldfront._keep_schema_names_for_session() RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_for_session_wrapper';
 
+-- Fails the transaction if another role's relation takes the name of this one. See extension/src/pg/held_names.rs.
+CREATE OR REPLACE FUNCTION coldfront._hold_name(p_relation oid) RETURNS void
+    LANGUAGE c STRICT AS 'MODULE_PATHNAME', '_hold_name_wrapper';
+
 -- Whether this is a security-restricted operation, in which session_user says nothing about the running code.
 CREATE OR REPLACE FUNCTION coldfront._is_restricted() RETURNS boolean
     LANGUAGE c STABLE AS 'MODULE_PATHNAME', '_is_restricted_wrapper';

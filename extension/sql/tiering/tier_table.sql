@@ -167,6 +167,7 @@ DECLARE
     v_class  record;
     v_config coldfront.partition_config;
 BEGIN
+    PERFORM coldfront._hold_name(p_table);
     SELECT n.nspname, c.relname, c.relowner, c.relkind INTO v_class
       FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
      WHERE c.oid = p_table;

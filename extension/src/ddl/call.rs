@@ -7,7 +7,7 @@ use super::guard;
 use crate::{
     catalog::stable_names,
     error::{Error, OrRaise},
-    pg::{catalog, privilege},
+    pg::{catalog, held_names, privilege},
 };
 
 /// Runs a query of the extension, whose first parameter is the table, with the privileges that the lake requires.
@@ -25,6 +25,7 @@ pub(super) fn call<T: FromDatum + IntoDatum>(table: pg_sys::Oid, query: &str, ot
         })
     };
     stable_names::keep();
+    held_names::hold(table);
     guard::while_suspended(|| privilege::as_bootstrap_superuser(run)).map_err(|error| failed(table, &error)).or_raise()
 }
 

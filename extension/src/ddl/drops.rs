@@ -10,7 +10,7 @@ use pgrx::pg_sys::{self, DropBehavior::DROP_CASCADE, NodeTag as Tag, ObjectType 
 use super::{
     call::call,
     dependencies::{self, Object},
-    syntax,
+    held, syntax,
 };
 use crate::{
     catalog::{
@@ -172,6 +172,7 @@ fn drop_columns_of_views(objects: &[Object]) -> bool {
     let columns = objects.iter().filter(|object| object.column != 0 && !objects.contains(&Object::relation(object.id)));
     let columns: Vec<_> = columns
         .filter_map(|object| Some((view_of(object.id)?, object)))
+        .inspect(|(view, _)| held::lock(*view, pg_sys::AccessExclusiveLock))
         .map(|(view, object)| (view, catalog::schema_and_name(view), catalog::column_name(object.id, object.column)))
         .collect();
     for (table, (schema, view), column) in &columns {

@@ -9,7 +9,7 @@ use pgrx::pg_sys::{self, Oid};
 
 use crate::{
     catalog::{stable_names, table::Table},
-    pg::{locks, xact},
+    pg::{held_names, locks, xact},
 };
 
 /// Locks a relation, so that it keeps its name, and keeps schemas with other roles' relations from taking that of its schema.
@@ -17,6 +17,7 @@ pub fn lock(relation: Oid, mode: u32) {
     // A standby grants no strong lock, and the statement is going to fail for a better reason.
     locks::relation_in(relation, if xact::is_on_standby() { pg_sys::AccessShareLock } else { mode });
     stable_names::keep_schemas();
+    held_names::hold(relation);
 }
 
 /// Like [`lock`], and describes the table to which the relation belongs then.

@@ -49,6 +49,7 @@ pub mod shown_catalogs;
 pub mod spock;
 pub mod storage_exchange;
 mod syntax;
+pub mod targets;
 mod tier_roles;
 mod tiered_tables;
 pub mod time_columns;

@@ -133,6 +133,9 @@ pub extern "C-unwind" fn object_stored(access: Access::Type, class: Oid, object:
     } else if [pg_sys::RelationRelationId, catalog::DEFAULTS, catalog::INHERITANCE].contains(&class) {
         // PostgreSQL reports these by the OID of the relation, or of the child.
         refuse_hidden(object, false, user);
+        if class == catalog::INHERITANCE {
+            refuse_parent(object, user);
+        }
     } else if class == pg_sys::PublicationRelationId {
         // CREATE PUBLICATION does not report its tables one by one.
         published_by(object).into_iter().for_each(|table| refuse_hidden(table, false, user));
@@ -143,6 +146,18 @@ pub extern "C-unwind" fn object_stored(access: Access::Type, class: Oid, object:
         if [TRIGGER, POLICY, RULE].iter().any(|runs_code| kind.is(runs_code)) {
             refuse_on_delta(kind.noun, relation, user);
         }
+    }
+}
+
+/// The owner of a parent could probe the stored rows with the bounds of new partitions, after they have been hidden from it.
+fn refuse_parent(table: Oid, user: Oid) {
+    let has_parent =
+        || !tuples::matching(catalog::PARENTS, (1, table), Some(Snapshot::including_own_changes()), |_| ()).is_empty();
+    if !privilege::is_superuser_role(user) && registry::entry(|rollup| rollup.stored == table).is_some() && has_parent()
+    {
+        let name = catalog::qualified_name(table);
+        let message = format!("coldfront: must be superuser to give a parent to {name}, which stores a rollup");
+        Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
     }
 }
 
@@ -190,6 +205,10 @@ fn subjects<'a>(part: Tree<'a>) -> Vec<Tree<'a, RangeVar>> {
             let alter = part.expect_kind::<pg_sys::AlterTableStmt>();
             let definitions = alter.cmds().iter().filter_map(|command| command.def());
             alter.relation().into_iter().chain(definitions.flat_map(subjects)).collect()
+        }
+        Tag::T_CreateStmt => {
+            let create = part.expect_kind::<pg_sys::CreateStmt>();
+            create.partbound().map(|_| create.inh_relations().to_vec()).unwrap_or_default()
         }
         Tag::T_PartitionCmd => vec![part.expect_kind::<pg_sys::PartitionCmd>().name()],
         Tag::T_IndexStmt => Vec::from_iter(part.expect_kind::<pg_sys::IndexStmt>().relation()),

@@ -10,10 +10,10 @@ use std::{ffi::CStr, sync::LazyLock};
 use coldfront_core::sqlstate;
 use pgrx::{
     Spi, pg_guard,
-    pg_sys::{self, NodeTag as Tag, ObjectType as Kind, Oid},
+    pg_sys::{self, NodeTag as Tag, Oid},
 };
 
-use super::{new_tables, syntax};
+use super::{new_tables, targets};
 use crate::{
     catalog::table::{Kind as TableKind, Table},
     error::Error,
@@ -86,7 +86,7 @@ pub extern "C-unwind" fn reason(statement: Tree) -> Reason {
     if matches!(statement.tag(), Tag::T_CreateStmt | Tag::T_CreateTableAsStmt | Tag::T_ExplainStmt) {
         return Reason::NewTable;
     }
-    let (shared, others): (Vec<_>, Vec<_>) = targets(statement).into_iter().partition(|table| is_shared(*table));
+    let (shared, others): (Vec<_>, Vec<_>) = targets::of(statement).into_iter().partition(|table| is_shared(*table));
     if is_on(REPLICATES_DDL) {
         refuse_what_both_would_carry(statement, &shared, &others);
     }
@@ -117,47 +117,6 @@ fn refuse_what_both_would_carry(statement: Tree, shared: &[Oid], others: &[Oid])
         return;
     };
     Error::refused(sqlstate::FEATURE_NOT_SUPPORTED, message, hint).raise();
-}
-
-/// Returns the existing relations that a statement is about.
-fn targets(statement: Tree) -> Vec<Oid> {
-    let names = match statement.tag() {
-        Tag::T_AlterTableStmt => Vec::from_iter(statement.expect_kind::<pg_sys::AlterTableStmt>().relation()),
-        Tag::T_IndexStmt => Vec::from_iter(statement.expect_kind::<pg_sys::IndexStmt>().relation()),
-        Tag::T_RenameStmt => Vec::from_iter(statement.expect_kind::<pg_sys::RenameStmt>().relation()),
-        Tag::T_CreateTrigStmt => Vec::from_iter(statement.expect_kind::<pg_sys::CreateTrigStmt>().relation()),
-        Tag::T_AlterObjectSchemaStmt => {
-            Vec::from_iter(statement.expect_kind::<pg_sys::AlterObjectSchemaStmt>().relation())
-        }
-        Tag::T_CreatePolicyStmt => vec![statement.expect_kind::<pg_sys::CreatePolicyStmt>().table()],
-        Tag::T_AlterPolicyStmt => vec![statement.expect_kind::<pg_sys::AlterPolicyStmt>().table()],
-        Tag::T_GrantStmt => {
-            statement.expect_kind::<pg_sys::GrantStmt>().objects().iter().filter_map(Tree::downcast).collect()
-        }
-        Tag::T_DropStmt => {
-            let drop = statement.expect_kind::<pg_sys::DropStmt>();
-            drop.objects().iter().filter_map(|name| relation_in(name, drop.remove_type())).collect()
-        }
-        Tag::T_CommentStmt => {
-            let comment = statement.expect_kind::<pg_sys::CommentStmt>();
-            Vec::from_iter(relation_in(comment.object(), comment.objtype()))
-        }
-        _ => Vec::new(),
-    };
-    names.into_iter().map(syntax::resolve).filter(|relation| *relation != Oid::INVALID).collect()
-}
-
-/// Returns the relation in the name of a relation, or in that of one of its members.
-fn relation_in(name: Tree<'_>, kind: Kind::Type) -> Option<Tree<'_, pg_sys::RangeVar>> {
-    match kind {
-        Kind::OBJECT_TABLE | Kind::OBJECT_VIEW | Kind::OBJECT_INDEX => Some(name.to_range_var()),
-        Kind::OBJECT_COLUMN | Kind::OBJECT_TABCONSTRAINT | Kind::OBJECT_TRIGGER | Kind::OBJECT_POLICY => {
-            let parts: Vec<_> = name.as_list()?.iter().collect();
-            let relation = parts.split_last().map(|(_, relation)| relation).filter(|parts| !parts.is_empty())?;
-            Some(name.builder().list(relation.iter().copied()).node()?.to_range_var())
-        }
-        _ => None,
-    }
 }
 
 /// Turns the settings off if the statement must stay here. An error restores them, like any local setting.

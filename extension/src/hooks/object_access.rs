@@ -7,7 +7,7 @@ use crate::{
     catalog::{real_tables::may_be_open, stable_names},
     ddl::{guard, indexes, leftover_names, real_tables, rights, time_columns, types},
     delta::bulk,
-    pg::{catalog, gate, inval, switch},
+    pg::{catalog, gate, held_names, inval, switch},
     rollup,
 };
 
@@ -24,6 +24,13 @@ unsafe extern "C-unwind" fn object_access(
     // SAFETY: PostgreSQL passes valid arguments to the hook, and they are passed on unchanged. The last one is null,
     // or the struct that belongs to the kind of access.
     unsafe {
+        let is_change = !matches!(
+            access,
+            pg_sys::ObjectAccessType::OAT_NAMESPACE_SEARCH | pg_sys::ObjectAccessType::OAT_FUNCTION_EXECUTE
+        );
+        if is_change && held_names::holds_any() {
+            held_names::verify();
+        }
         if access == pg_sys::ObjectAccessType::OAT_DROP && class == pg_sys::RelationRelationId && sub_object == 0 {
             guard::relation_dropped(object, argument.cast::<pg_sys::ObjectAccessDrop>().as_ref());
             indexes::relation_dropped(object);

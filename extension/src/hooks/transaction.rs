@@ -14,7 +14,7 @@ use crate::{
     engine::{rowid, session},
     error::{OrRaise, Result},
     mesh,
-    pg::{interrupts, locks, switch},
+    pg::{held_names, interrupts, locks, switch},
     rollup, table,
     txn::{commit, drops, subxact},
     worker::unused,
@@ -26,6 +26,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
             super::subscriber::prepare_worker();
             dump_catalogs::warn_at_connection();
+            held_names::verify_latest();
             stable_names::before_commit().or_raise();
             spock::before_commit();
             storage_exchange::before_commit();
@@ -37,6 +38,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
             drops::prepare_with(pre_commit).or_raise()
         }
         pg_sys::XactEvent::XACT_EVENT_PRE_PREPARE => {
+            held_names::verify_latest();
             stable_names::before_prepare().or_raise();
             spock::before_commit();
             storage_exchange::before_commit();
@@ -103,6 +105,7 @@ fn end(committed: bool) {
     storage_exchange::end_transaction();
     lake::end_transaction();
     stable_names::end_transaction();
+    held_names::end_transaction(committed);
     rowid::reset();
     switch::note_ddl(false);
     unused::end_transaction();

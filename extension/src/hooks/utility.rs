@@ -6,7 +6,7 @@ use crate::{
     catalog::{registry, table_changes},
     ddl::{
         base_names, copy_cold, dispatch, files, indexes, part_access, real_tables, reassign, restore, restore_labels,
-        rights, spock, time_travel_grants, views,
+        rights, spock, targets, time_travel_grants, views,
     },
     delta::{heap_part, tokens},
     pg::{
@@ -67,6 +67,9 @@ unsafe extern "C-unwind" fn process_utility(
             .is_some_and(|end| end.kind() == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED)
         {
             tokens::committed_prepared();
+        }
+        if !is_step && gate::ddl::is_running(query_string) {
+            targets::hold_names(utility);
         }
         late_snapshot::note_utility_statement();
         unused::note_statement(utility);

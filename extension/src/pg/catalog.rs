@@ -15,6 +15,8 @@ pub const DEFAULTS: pg_sys::Oid = pg_sys::Oid::from_u32(2604);
 pub const CASTS: pg_sys::Oid = pg_sys::Oid::from_u32(2605);
 pub const CONSTRAINTS: pg_sys::Oid = pg_sys::Oid::from_u32(2606);
 pub const INHERITANCE: pg_sys::Oid = pg_sys::Oid::from_u32(2611);
+/// `pg_inherits`, and its index on the child.
+pub const PARENTS: (pg_sys::Oid, pg_sys::Oid) = (INHERITANCE, pg_sys::Oid::from_u32(2680));
 
 /// Copies a C string. A null pointer gives an empty string.
 ///

@@ -15,6 +15,7 @@ pub mod expressions;
 pub mod functions;
 pub mod gate;
 pub mod handles;
+pub mod held_names;
 pub mod index;
 pub mod internals;
 pub mod interrupts;

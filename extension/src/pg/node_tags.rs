@@ -28,6 +28,7 @@ tagged! {
     AlterObjectSchemaStmt: T_AlterObjectSchemaStmt,
     AlterPolicyStmt: T_AlterPolicyStmt,
     AlterPublicationStmt: T_AlterPublicationStmt,
+    AlterSeqStmt: T_AlterSeqStmt,
     AlterSubscriptionStmt: T_AlterSubscriptionStmt,
     AlterTableCmd: T_AlterTableCmd,
     AlterTableStmt: T_AlterTableStmt,

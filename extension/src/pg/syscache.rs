@@ -20,6 +20,11 @@ unsafe impl Form for pg_sys::FormData_pg_index {
     const CACHE: SysCacheIdentifier::Type = SysCacheIdentifier::INDEXRELID;
 }
 
+// SAFETY: this is the cache of `pg_namespace` by OID.
+unsafe impl Form for pg_sys::FormData_pg_namespace {
+    const CACHE: SysCacheIdentifier::Type = SysCacheIdentifier::NAMESPACEOID;
+}
+
 // SAFETY: this is the cache of `pg_operator` by OID.
 unsafe impl Form for pg_sys::FormData_pg_operator {
     const CACHE: SysCacheIdentifier::Type = SysCacheIdentifier::OPEROID;

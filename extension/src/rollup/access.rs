@@ -22,9 +22,6 @@ use crate::{
 /// `pg_statistic_ext_data`, for which pgrx has no binding.
 const EXTENDED_STATISTICS: u32 = 3429;
 
-/// The index of `pg_inherits` on the child.
-const PARENTS: (Oid, Oid) = (catalog::INHERITANCE, Oid::from_u32(2680));
-
 /// Returns the rollups whose rows are in a relation: a stored table, a partition or a part of that, an index, or a table
 /// from which a stored table inherits. PostgreSQL checks no privileges on the children of a table.
 fn rollups_in(relation: Oid) -> Vec<Entry> {
@@ -53,7 +50,7 @@ fn rollups_in(relation: Oid) -> Vec<Entry> {
 
 fn inherits(table: Oid, ancestor: Oid) -> bool {
     // The first two columns are the child and its parent.
-    let parents = tuples::matching(PARENTS, (1, table), None, |row| row.oid(2));
+    let parents = tuples::matching(catalog::PARENTS, (1, table), None, |row| row.oid(2));
     parents.into_iter().any(|parent| parent == ancestor || inherits(parent, ancestor))
 }
 

@@ -15,7 +15,7 @@ use super::tier_changes::begin_owner_call;
 use crate::{
     catalog::{programs, stable_names},
     error::Error,
-    pg::{call::Call, catalog, config, functions, privilege, switch},
+    pg::{call::Call, catalog, config, functions, held_names, privilege, switch},
 };
 
 thread_local! {
@@ -39,8 +39,11 @@ pub unsafe extern "C-unwind" fn coldfront_owner_call(call: Call<'_>) -> Datum {
         }
         begin_owner_call(relation);
     }
+    held_names::hold_for_queries(relation);
     // SAFETY: PostgreSQL has made the call.
-    unsafe { forward(call) }
+    let result = held_names::across_commits(|| unsafe { forward(call) });
+    held_names::verify_latest();
+    result
 }
 
 #[unsafe(no_mangle)]
@@ -107,6 +110,11 @@ fn _ordinary_caller() -> Option<Oid> {
 #[pg_extern]
 fn _is_restricted() -> bool {
     privilege::is_restricted()
+}
+
+#[pg_extern]
+fn _hold_name(relation: Oid) {
+    held_names::hold_for_queries(relation);
 }
 
 #[pg_extern]

@@ -7,7 +7,7 @@ use crate::{
     catalog::{stable_names, table::Table, tier_tree},
     ddl::guard,
     error::{Error, OrRaise},
-    pg::{catalog, gate, internals, inval, locks, node, partition, privilege, types, xact},
+    pg::{catalog, gate, held_names, internals, inval, locks, node, partition, privilege, types, xact},
     rollup,
 };
 
@@ -117,6 +117,7 @@ pub(super) fn begin_owner_call(table: pg_sys::Oid) {
     gate::check::before_entry();
     stable_names::keep();
     require_ownership(table);
+    held_names::hold_for_queries(table);
 }
 
 pub(super) fn require_ownership(table: pg_sys::Oid) {

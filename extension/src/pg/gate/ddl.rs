@@ -16,7 +16,7 @@ use pgrx::{
 };
 
 use super::{own_text, roles};
-use crate::pg::{catalog, config, privilege, process, switch, tree::Tree};
+use crate::pg::{catalog, config, held_names, privilege, process, switch, tree::Tree};
 
 thread_local! {
     /// The text of the DDL that an administrator is running, and the role for its expressions.
@@ -25,6 +25,7 @@ thread_local! {
 
 /// Runs statements on a table or its parts. Without a table, their expressions have only the privileges of PUBLIC.
 pub fn run(table: Option<Oid>, text: &str) {
+    table.into_iter().for_each(held_names::hold);
     let owner = table.map_or(Oid::INVALID, catalog::owner);
     let role = roles::without_trust(roles::within(switch::current_user(), owner), table.as_slice());
     run_for(role, text);
@@ -53,6 +54,7 @@ pub fn define_as(role: Oid, text: &str) {
 
 /// Passes the text as the hooks will see it, and a closure that runs it, to `enter`.
 fn execute(text: &str, enter: impl FnOnce(*const c_char, &dyn Fn())) {
+    held_names::verify();
     let text = CString::new(text).expect("PostgreSQL's strings have no NUL");
     Spi::connect_mut(|_| {
         // SAFETY: SPI is connected, and uses the text without copying it.
@@ -62,7 +64,7 @@ fn execute(text: &str, enter: impl FnOnce(*const c_char, &dyn Fn())) {
 }
 
 /// Whether a utility statement with this text is part of the DDL in the gate. No other code can have its address.
-pub(super) fn is_running(text: *const c_char) -> bool {
+pub fn is_running(text: *const c_char) -> bool {
     RUNNING.get().is_some_and(|(running, _)| running == text)
 }
 

@@ -30,7 +30,7 @@ pub use roles::for_writer;
 pub use token::Unprivileged;
 
 use super::{
-    catalog, config, node, switch,
+    catalog, config, held_names, node, switch,
     tree::{Tree, Walk},
     triggers,
 };
@@ -140,6 +140,7 @@ pub fn run_with_snapshot<T>(
 /// # Safety
 /// The caller is connected to SPI.
 pub unsafe fn with_plan<T>(tables: &[Oid], text: &str, types: &[Oid], execute: impl FnOnce(SPIPlanPtr) -> T) -> T {
+    held_names::hold(tables[0]);
     let caller = switch::current_user();
     let (owner, text) = (roles::for_relations(caller, tables[0], tables), node::c_string(text));
     let code = RefCell::default();
@@ -169,6 +170,7 @@ pub unsafe fn with_plan<T>(tables: &[Oid], text: &str, types: &[Oid], execute: i
         sources.iter().for_each(|source| (**source).rewriteRoleId = role);
         (role, sources.first().map_or(text.cast_const(), |source| (**source).query_string))
     };
+    held_names::verify();
     strangers::refuse(&code.take(), role, tables);
     switch::as_restricted_owner(role, || own_text::during(text, || triggers::after_rewriting(|| execute(plan))))
 }

@@ -104,6 +104,10 @@ accessors! {
         pubobjects: List<'a>,
     }
 
+    AlterSeqStmt {
+        sequence: Tree<'a, pg_sys::RangeVar>,
+    }
+
     CreateSeqStmt {
         sequence: Tree<'a, pg_sys::RangeVar>,
     }
