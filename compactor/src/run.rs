@@ -144,7 +144,10 @@ impl Session<'_> {
         let job = Job::begin(&mut self.connection).await?;
         (work.job, work.recounts) = (Some(job), args.recount);
         let before = work.requests();
-        let outcome = perform(&mut self.connection, &mut work, task, args).await;
+        let mut outcome = perform(&mut self.connection, &mut work, task, args).await;
+        if outcome.is_err() && db::is_gone(&mut self.connection, relation).await {
+            outcome = Ok(Outcome::nothing("skipped because the table has been dropped or untiered"));
+        }
         let requests = work.requests() - before;
         if let (Some(seen), false) = (work.measured.take(), dry_run) {
             state::record(&mut self.connection, &work, seen, args).await?;
