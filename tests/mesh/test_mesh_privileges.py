@@ -256,3 +256,17 @@ def test_a_link_keeps_its_tables_while_its_owner_is_no_superuser(servers):
         second.execute("ALTER SUBSCRIPTION coldfront_1 OWNER TO CURRENT_USER")
     run_as("app", "CREATE TABLE t (a int) USING iceberg", first)
     assert trouble(*servers) is None
+
+
+def test_a_definition_leaves_alone_the_view_that_has_taken_its_name(mesh, servers, tmp_path):
+    first, second = servers
+    partition = "CREATE TABLE old PARTITION OF t FOR VALUES FROM ('2020-01-01') TO ('2021-01-01')"
+    run_as("app", f"CREATE TABLE t (ts timestamptz) PARTITION BY RANGE (ts); {partition}; INSERT INTO t VALUES ('2020-06-01')", first)
+    first.execute("CALL coldfront.tier_table('t', hot_period => '30 days')")
+    Archiver(mesh.stack, tmp_path).run(f"{value(first, 'SELECT current_schema')}.t")
+    assert trouble(*servers) is None
+    run_as("app", "ALTER VIEW t RENAME TO moved", second)
+    run_as("other", "CREATE VIEW t AS SELECT now() AS ts", second)
+    run_as("app", "GRANT SELECT ON t TO third", first)
+    assert trouble(*servers) is not None
+    assert second.execute("SELECT relowner::regrole::text, relacl FROM pg_class WHERE oid = 't'::regclass").fetchone() == ("other", None)

@@ -433,6 +433,19 @@ BEGIN
 END
 $$;
 
+-- Makes sure that the name in a local definition means the relation of this Iceberg table, and no other role's later on.
+CREATE OR REPLACE FUNCTION coldfront._hold_described_name(p_ref text, p_was jsonb) RETURNS void
+    LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    v_relation regclass := to_regclass(format('%I.%I', p_was ->> 'schema', p_was ->> 'table'));
+BEGIN
+    PERFORM coldfront._hold_name(v_relation);
+    IF v_relation IS NOT NULL AND (coldfront._entry_of(v_relation)).iceberg_table IS DISTINCT FROM p_ref THEN
+        RAISE EXCEPTION 'it has just been renamed on this server';
+    END IF;
+END
+$$;
+
 -- Applies the latest replicated definition of a relation. If that fails, _merge_relations retries it later.
 CREATE OR REPLACE FUNCTION coldfront._merge_relation(p_ref text, p_may_wait boolean) RETURNS void
     LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -451,12 +464,15 @@ BEGIN
         -- The local relation is only a read-only view of a tiered table, so compare with the last applied definition.
         SELECT description INTO v_was FROM coldfront.mesh_relations
          WHERE iceberg_table = p_ref AND version < v_version AND trouble IS NULL ORDER BY version DESC LIMIT 1;
+        -- Its owner may have renamed the view, and another role's may have the published name.
+        SELECT v_was || jsonb_build_object('schema', schema_name, 'table', table_name) INTO v_was
+          FROM coldfront.tiered_views WHERE iceberg_table = p_ref;
     END IF;
     DELETE FROM coldfront.mesh_relations WHERE iceberg_table = p_ref AND version < v_version;
     BEGIN
         -- Readers of the relation must not delay the claims that follow in the replication stream.
         PERFORM set_config('lock_timeout', CASE WHEN p_may_wait THEN '5s' ELSE '100ms' END, true);
-        PERFORM coldfront._keep_schema_names();
+        PERFORM coldfront._keep_schema_names(), coldfront._hold_described_name(p_ref, v_was);
         v_lacked := ARRAY(SELECT coldfront._lacking_for_definition(p_ref));
         v_trouble := coldfront._apply_definition(p_ref, v_is, v_was, p_may_wait);
         SELECT min(l) INTO v_lacking FROM coldfront._lacking_for_definition(p_ref) AS l WHERE l <> ALL (v_lacked);
