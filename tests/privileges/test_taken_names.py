@@ -109,3 +109,24 @@ def test_an_owner_cannot_give_a_stored_table_a_parent(site: Site) -> None:
     assert "must be superuser" in site.fails(attach, DENIED, user="other")
     site.run(attach, "ALTER TABLE source OWNER TO app", user=None)
     assert "which stores rollup" in site.fails("CREATE TABLE probe PARTITION OF whole FOR VALUES FROM (1) TO (2)", DENIED, user="other")
+
+
+def test_a_schema_that_the_transaction_has_renamed_is_verified_too(site: Site) -> None:
+    schema, role = site.schema, f"heir_{site.schema}"
+    site.run(f"CREATE ROLE {role} ROLE other; GRANT ALL ON SCHEMA {schema} TO {role}", user=None)
+    site.run(f"ALTER SCHEMA {schema} OWNER TO other; GRANT ALL ON SCHEMA {schema} TO app", user=None)
+    site.run(f"GRANT CREATE ON DATABASE {site.bare.pg.dbname} TO other", user=None)
+    site.run(*ROLLUP, "CREATE VIEW pin AS SELECT FROM t", user="other")
+    with stalled(site, f"ALTER SCHEMA {schema} RENAME TO new_{schema}; ALTER VIEW new_{schema}.r OWNER TO {role}"):
+        site.run(VICTIM.format("t"))
+    site.fails("TABLE t", DENIED, user="other")
+
+
+def test_hidden_rows_are_neither_sampled_nor_read_in_place_of_a_partition(site: Site) -> None:
+    site.run(*ROLLUP, TABLE.format("mine"), user="other")
+    site.run("ALTER TABLE source OWNER TO app", user=None)
+    dry_run = "CALL coldfront.tier_table('t', time_column => 'h', hot_period => '30 days', dry_run => true)"
+    assert "which stores rollup" in site.fails(dry_run, DENIED, user="other")
+    read = f"SELECT coldfront._value_as_owner('{{}}'::regclass, 'SELECT count(*) FROM {site.schema}.t')"
+    assert "which stores rollup" in site.fails(read.format("mine"), DENIED, user=None)
+    assert site.run(read.format("t"), user=None) == "0"

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     catalog::{installation, real_tables, registry, stable_names, table::Table},
     error::{Error, OrRaise},
-    pg::{catalog, gate, privilege, syscache, tree::Tree},
+    pg::{catalog, gate, held_names, privilege, syscache, tree::Tree},
 };
 
 /// The name of a locked relation before the statement. Its schema may be renamed meanwhile.
@@ -48,6 +48,7 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
     }
     if statement.rename_type() == pg_sys::ObjectType::OBJECT_SCHEMA {
         let old = statement.subname().filter(|_| registry::exists())?;
+        held_names::release();
         return Some(Pending::Schema { old, new: statement.newname() });
     }
     use pg_sys::ObjectType::{OBJECT_ATTRIBUTE, OBJECT_COLUMN};

@@ -9,6 +9,7 @@ use crate::{
     legacy::older_views,
     pg::{gate, tree::Tree, triggers},
     pushdown::raw_calls::values,
+    rollup,
 };
 
 static mut PREVIOUS: pg_sys::post_parse_analyze_hook_type = None;
@@ -35,7 +36,7 @@ unsafe extern "C-unwind" fn analyzed(
             older_views::refuse_tiered_target(query);
         }
         if gate::is_analyzing((*pstate).p_sourcetext) {
-            gate::after_analysis(query);
+            gate::after_analysis(query, rollup::access::is_withheld_from_work);
         } else if triggers::are_disabled() && (query.result_relation() != 0 || query.has_modifying_cte()) {
             gate::check::before_write((*pstate).p_sourcetext);
         }

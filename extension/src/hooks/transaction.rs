@@ -124,6 +124,7 @@ unsafe extern "C-unwind" fn on_subxact_event(
         pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => {
             bulk::forget_from(id);
             rights::forget_from(id);
+            held_names::forget_from(id);
             table::abort_subtransaction(id);
             subxact::ended(id, true);
         }

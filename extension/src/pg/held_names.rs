@@ -10,13 +10,17 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::{CStr, CString},
+    sync::Once,
 };
 
 use pgrx::{
     PgSqlErrorCode, ereport, pg_guard,
-    pg_sys::{self, Oid},
+    pg_sys::{
+        self, Datum, Oid,
+        SysCacheIdentifier::{NAMESPACENAME, RELNAMENSP},
+    },
 };
 
 use super::{catalog, config, handles::Snapshot, inval, syscache, tuples, xact};
@@ -24,19 +28,56 @@ use super::{catalog, config, handles::Snapshot, inval, syscache, tuples, xact};
 /// The name of a schema, and that of a relation, in the database's encoding.
 type Name = (CString, CString);
 
+#[derive(Clone)]
+struct Held {
+    name: Name,
+    relation: Oid,
+    owner: Oid,
+    subtransaction: u32,
+}
+
 thread_local! {
-    /// The owner of each relation when it was noted, by the relation's OID and its name at that time.
-    static HELD: RefCell<BTreeMap<(u32, Name), Oid>> = const { RefCell::new(BTreeMap::new()) };
-    /// The number of invalidations that this process had received when it last verified the names.
-    static VERIFIED_AT: Cell<u64> = const { Cell::new(0) };
+    /// The names by their hash in the system cache. A transaction can hold thousands, so only those that an invalidation
+    /// has named are verified.
+    static HELD: RefCell<BTreeMap<u32, Vec<Held>>> = const { RefCell::new(BTreeMap::new()) };
+    /// The hashes that have been invalidated. Zero stands for all, as in PostgreSQL.
+    static INVALIDATED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
     static OUTLASTS_COMMITS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Notes the name of a relation until the transaction ends.
+/// Notes the name of a relation until the transaction ends, or the current subtransaction is rolled back.
 pub fn hold(relation: Oid) {
-    if let Some((name, owner)) = current_name(relation) {
-        HELD.with_borrow_mut(|held| _ = held.entry((relation.to_u32(), name)).or_insert(owner));
+    watch_names();
+    let Some((name, owner)) = current_name(relation) else { return };
+    let hash = hash_of(&name);
+    HELD.with_borrow_mut(|all| {
+        let same = all.entry(hash).or_default();
+        if !same.iter().any(|held| held.relation == relation && held.name == name) {
+            same.push(Held { name, relation, owner, subtransaction: xact::current_subxact() });
+        }
+    });
+}
+
+fn watch_names() {
+    static WATCHED: Once = Once::new();
+    extern "C-unwind" fn invalidated(_argument: Datum, cache: i32, hash: u32) {
+        let hash = if cache == RELNAMENSP as i32 { hash } else { 0 };
+        if holds_any() {
+            INVALIDATED.with_borrow_mut(|hashes| hashes.insert(hash));
+        }
     }
+    WATCHED.call_once(|| {
+        for cache in [RELNAMENSP, NAMESPACENAME] {
+            // SAFETY: the callback is a static function that cannot fail.
+            unsafe { pg_sys::CacheRegisterSyscacheCallback(cache as i32, Some(invalidated), Datum::null()) };
+        }
+    });
+}
+
+fn hash_of((schema, name): &Name) -> u32 {
+    let (schema, none) = (catalog::schema_oid(schema).unwrap_or(Oid::INVALID), Datum::null());
+    // SAFETY: the keys of this cache are a C string and an OID.
+    unsafe { pg_sys::GetSysCacheHashValue(RELNAMENSP as i32, name.as_ptr().into(), schema.into(), none, none) }
 }
 
 /// Like [`hold`], for work that reads the name with a query. An older snapshot must not show it another one.
@@ -58,7 +99,24 @@ pub fn across_commits<T>(run: impl FnOnce() -> T) -> T {
 pub fn end_transaction(committed: bool) {
     if !(committed && OUTLASTS_COMMITS.get()) {
         HELD.take();
+        INVALIDATED.take();
     }
+}
+
+/// Forgets the names of work that has been rolled back.
+pub fn forget_from(subtransaction: u32) {
+    HELD.with_borrow_mut(|all| {
+        all.retain(|_, same| {
+            same.retain(|held| held.subtransaction < subtransaction);
+            !same.is_empty()
+        });
+    });
+}
+
+/// Verifies the names a last time before the client renames a schema, which gives them other meanings on purpose.
+pub fn release() {
+    verify_latest();
+    end_transaction(false);
 }
 
 pub fn holds_any() -> bool {
@@ -76,21 +134,34 @@ pub fn verify_latest() {
 /// Raises an error if a name now means a relation of another role. This transaction may have given it to one itself.
 #[pg_guard]
 pub extern "C-unwind" fn verify() {
-    // SAFETY: only the backend's single thread accesses the counter.
-    let received = unsafe { pg_sys::SharedInvalidMessageCounter };
-    if received == VERIFIED_AT.get() {
+    let hashes = INVALIDATED.take();
+    if hashes.is_empty() {
         return;
     }
-    for ((relation, name), owner) in HELD.with_borrow(Clone::clone) {
-        let (relation, holder) = (Oid::from(relation), holder_of(&name));
-        if ![relation, Oid::INVALID].contains(&holder)
-            && ![owner, catalog::owner(relation)].contains(&catalog::owner(holder))
-            && !is_own_work(holder, &name)
-        {
-            fail(&format!("a relation of another role has taken the name {}", describe(&name)));
-        }
+    let concerned: Vec<Held> = HELD.with_borrow(|all| match hashes.contains(&0) {
+        true => all.values().flatten().cloned().collect(),
+        false => hashes.iter().filter_map(|hash| all.get(hash)).flatten().cloned().collect(),
+    });
+    if let Some(held) = concerned.iter().find(|held| held.is_taken()) {
+        // The caller may catch the error, and go on.
+        INVALIDATED.with_borrow_mut(|hashes| hashes.insert(0));
+        fail(&format!("a relation of another role has taken the name {}", describe(&held.name)));
     }
-    VERIFIED_AT.set(received);
+    if hashes.contains(&0) {
+        // The hash includes the OID of the schema, and another schema may have its name now.
+        let mut all = BTreeMap::<u32, Vec<Held>>::new();
+        concerned.into_iter().for_each(|held| all.entry(hash_of(&held.name)).or_default().push(held));
+        HELD.set(all);
+    }
+}
+
+impl Held {
+    fn is_taken(&self) -> bool {
+        let holder = holder_of(&self.name);
+        ![self.relation, Oid::INVALID].contains(&holder)
+            && ![self.owner, catalog::owner(self.relation)].contains(&catalog::owner(holder))
+            && !is_own_work(holder)
+    }
 }
 
 fn holder_of((schema, name): &Name) -> Oid {
@@ -99,9 +170,14 @@ fn holder_of((schema, name): &Name) -> Oid {
         .map_or(Oid::INVALID, |schema| unsafe { pg_sys::get_relname_relid(name.as_ptr(), schema) })
 }
 
-/// Whether a relation has got a name from this transaction.
-fn is_own_work(relation: Oid, name: &Name) -> bool {
-    xact::with_snapshot_before(0, |snapshot| name_in(snapshot, relation)).as_ref() != Some(name)
+/// Whether this transaction has created, renamed or moved a relation.
+fn is_own_work(relation: Oid) -> bool {
+    // One snapshot would not show both versions, and another transaction can rename the relation between two. The row that
+    // this transaction has written stays the latest, however.
+    let (classes, own) = ((CLASSES.0, CLASSES.1.into()), Snapshot::including_own_changes());
+    let place = |snapshot: Snapshot<'_>| row_in(snapshot, CLASSES, relation);
+    tuples::matching(classes, (1, relation), Some(own), |row| row.version().is_uncommitted()).contains(&true)
+        && xact::with_snapshot_before(0, place) != place(own)
 }
 
 /// Also returns the owner.
@@ -113,16 +189,21 @@ fn current_name(relation: Oid) -> Option<(Name, Oid)> {
     Some(((schema, name), class.relowner))
 }
 
+/// Each catalog with its index on the OID.
+const CLASSES: (Oid, u32) = (pg_sys::RelationRelationId, pg_sys::ClassOidIndexId);
+const SCHEMAS: (Oid, u32) = (pg_sys::NamespaceRelationId, pg_sys::NamespaceOidIndexId);
+
+/// Returns the second and the third column, which in `pg_class` are the name and the schema.
+fn row_in(snapshot: Snapshot<'_>, (catalog, index): (Oid, u32), object: Oid) -> Option<(CString, Oid)> {
+    // SAFETY: the column has the type `name`, which ends with a zero byte.
+    let name = |row: &tuples::Row| row.get(2).map(|name| unsafe { CStr::from_ptr(name.cast_mut_ptr()) }.to_owned());
+    tuples::matching((catalog, index.into()), (1, object), Some(snapshot), |row| Some((name(row)?, row.oid(3))))
+        .pop()?
+}
+
 fn name_in(snapshot: Snapshot<'_>, relation: Oid) -> Option<Name> {
-    // Both catalogs begin with the OID and the name. The third column of `pg_class` is the schema.
-    let read = |catalog: Oid, index: u32, object: Oid| {
-        // SAFETY: the column has the type `name`, which ends with a zero byte.
-        let name = |row: &tuples::Row| row.get(2).map(|name| unsafe { CStr::from_ptr(name.cast_mut_ptr()) }.to_owned());
-        tuples::matching((catalog, index.into()), (1, object), Some(snapshot), |row| Some((name(row)?, row.oid(3))))
-            .pop()?
-    };
-    let (name, schema) = read(pg_sys::RelationRelationId, pg_sys::ClassOidIndexId, relation)?;
-    Some((read(pg_sys::NamespaceRelationId, pg_sys::NamespaceOidIndexId, schema)?.0, name))
+    let (name, schema) = row_in(snapshot, CLASSES, relation)?;
+    Some((row_in(snapshot, SCHEMAS, schema)?.0, name))
 }
 
 fn describe((schema, name): &Name) -> String {

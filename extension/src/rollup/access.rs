@@ -99,6 +99,19 @@ pub fn denial(relation: Oid, user: Oid) -> Option<Error> {
     ))
 }
 
+/// Whether a relation has stored rows that are hidden from its owner, and that work on these tables has no reason to read.
+/// The owner can give that relation the name of one of their partitions.
+pub fn is_withheld_from_work(relation: Oid, tables: &[Oid]) -> bool {
+    let is_concerned = |rollup: &Entry, table: Oid| {
+        let reads = |coarser| std::iter::successors(Some(coarser), below).any(|it: Entry| it.view == rollup.view);
+        table == rollup.source || rollups_in(table).into_iter().chain(registry::entry(|it| it.view == table)).any(reads)
+    };
+    registry::may_have_any()
+        && rollups_in(relation).iter().any(|rollup| {
+            !may_compute(rollup, catalog::owner(relation)) && !tables.iter().any(|table| is_concerned(rollup, *table))
+        })
+}
+
 /// Like [`denial`], for a relation of a statement. A restore inserts before it has granted any privilege.
 pub fn denial_of(access: Tree<pg_sys::RTEPermissionInfo>) -> Option<Error> {
     (registry::may_have_any() && access.required_perms() & !pg_sys::AclMode::from(pg_sys::ACL_INSERT) != 0)

@@ -117,6 +117,10 @@ pub(super) fn begin_owner_call(table: pg_sys::Oid) {
     gate::check::before_entry();
     stable_names::keep();
     require_ownership(table);
+    // Even a dry run tells how many rows are older than a given time.
+    if let Some(error) = rollup::access::denial(table, privilege::current_user()) {
+        error.raise();
+    }
     held_names::hold_for_queries(table);
 }
 

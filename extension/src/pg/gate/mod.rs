@@ -181,8 +181,10 @@ pub fn is_analyzing(text: *const c_char) -> bool {
 }
 
 /// Exempts the tables of the gate's own statement. They are locked now, so their owners cannot change any more.
+/// `is_withheld` tells whether a relation has rows that even its owner must not get from a statement on these tables.
 #[pg_guard]
-pub extern "C-unwind" fn after_analysis(statement: Tree<pg_sys::Query>) {
+#[allow(improper_ctypes_definitions)] // Only Rust calls it, and the ABI serves the guard.
+pub extern "C-unwind" fn after_analysis(statement: Tree<pg_sys::Query>, is_withheld: fn(Oid, &[Oid]) -> bool) {
     let Some(analysis) = ANALYSIS.get() else { return };
     // SAFETY: `with_plan` is running, and has borrowed both.
     let (tables, code) = unsafe { (&*analysis.tables, &*analysis.code) };
@@ -191,7 +193,9 @@ pub extern "C-unwind" fn after_analysis(statement: Tree<pg_sys::Query>) {
     statement.for_each_query(|query| {
         for access in query.rteperminfos() {
             named.push(access.relid());
-            if let Some(user) = roles::checked_user(access.relid(), tables, analysis.caller) {
+            if let Some(user) = roles::checked_user(access.relid(), tables, analysis.caller)
+                && !is_withheld(access.relid(), tables)
+            {
                 access.set_check_as_user(user);
             }
         }
