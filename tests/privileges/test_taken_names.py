@@ -127,6 +127,8 @@ def test_hidden_rows_are_neither_sampled_nor_read_in_place_of_a_partition(site: 
     site.run("ALTER TABLE source OWNER TO app", user=None)
     dry_run = "CALL coldfront.tier_table('t', time_column => 'h', hot_period => '30 days', dry_run => true)"
     assert "which stores rollup" in site.fails(dry_run, DENIED, user="other")
+    for statement in "CALL coldfront.archive_now('t')", "CALL coldfront.erase_deleted_rows('t')", "SECURITY LABEL FOR coldfront ON TABLE t IS '{}'":
+        assert "which stores rollup" in site.fails(statement, DENIED, user="other")
     read = f"SELECT coldfront._value_as_owner('{{}}'::regclass, 'SELECT count(*) FROM {site.schema}.t')"
     assert "which stores rollup" in site.fails(read.format("mine"), DENIED, user=None)
     assert site.run(read.format("t"), user=None) == "0"

@@ -48,7 +48,7 @@ pub fn before_rename(statement: Tree<pg_sys::RenameStmt>) -> Option<Pending> {
     }
     if statement.rename_type() == pg_sys::ObjectType::OBJECT_SCHEMA {
         let old = statement.subname().filter(|_| registry::exists())?;
-        held_names::release();
+        held_names::verify_latest();
         return Some(Pending::Schema { old, new: statement.newname() });
     }
     use pg_sys::ObjectType::{OBJECT_ATTRIBUTE, OBJECT_COLUMN};
@@ -114,6 +114,7 @@ pub fn propagate(pending: &Pending) {
         }
         Pending::Column { relation, old, new } => return record_column(*relation, old, new),
         Pending::Schema { old, new } => {
+            held_names::release_schema(new);
             stable_names::schema_renamed(new).or_raise();
             leftover_names::schema_renamed(new);
             let names = vec![old.clone(), new.clone()];

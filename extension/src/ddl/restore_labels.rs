@@ -10,7 +10,7 @@ use pgrx::{
     pg_sys::{self},
 };
 
-use super::{call::call, plan::Plan, restore, syntax};
+use super::{call::call, plan::Plan, restore, rights, syntax};
 use crate::{
     catalog::{installation, real_tables, registry, table::Table},
     error::{Error, OrRaise},
@@ -42,6 +42,7 @@ fn apply(table: pg_sys::Oid, label: String) {
         let message = format!("must be owner of table {}", catalog::schema_and_name(table).1);
         Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
     }
+    rights::refuse_hidden(table, false, privilege::current_user());
     if !registry::exists() {
         Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,

@@ -180,7 +180,7 @@ fn refuse_on_delta(noun: &str, relation: Oid, user: Oid) {
 
 /// Refuses DDL on stored rows to an owner from whom they are hidden. An index, a constraint, a parent table or a publication
 /// would show them.
-fn refuse_hidden(relation: Oid, is_rule: bool, user: Oid) {
+pub(super) fn refuse_hidden(relation: Oid, is_rule: bool, user: Oid) {
     if !registry::may_have_any() {
         return;
     }

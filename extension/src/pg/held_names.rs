@@ -42,6 +42,7 @@ thread_local! {
     static HELD: RefCell<BTreeMap<u32, Vec<Held>>> = const { RefCell::new(BTreeMap::new()) };
     /// The hashes that have been invalidated. Zero stands for all, as in PostgreSQL.
     static INVALIDATED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
+    static IS_VERIFYING: Cell<bool> = const { Cell::new(false) };
     static OUTLASTS_COMMITS: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -101,6 +102,8 @@ pub fn end_transaction(committed: bool) {
         HELD.take();
         INVALIDATED.take();
     }
+    // The next transaction numbers its subtransactions anew.
+    HELD.with_borrow_mut(|all| all.values_mut().flatten().for_each(|held| held.subtransaction = 0));
 }
 
 /// Forgets the names of work that has been rolled back.
@@ -113,10 +116,11 @@ pub fn forget_from(subtransaction: u32) {
     });
 }
 
-/// Verifies the names a last time before the client renames a schema, which gives them other meanings on purpose.
-pub fn release() {
-    verify_latest();
-    end_transaction(false);
+/// Forgets the names in a schema that the client has just given its name, and so another meaning on purpose.
+pub fn release_schema(schema: &str) {
+    HELD.with_borrow_mut(|all| {
+        all.values_mut().for_each(|same| same.retain(|held| held.name.0.to_bytes() != schema.as_bytes()));
+    });
 }
 
 pub fn holds_any() -> bool {
@@ -134,20 +138,21 @@ pub fn verify_latest() {
 /// Raises an error if a name now means a relation of another role. This transaction may have given it to one itself.
 #[pg_guard]
 pub extern "C-unwind" fn verify() {
-    let hashes = INVALIDATED.take();
-    if hashes.is_empty() {
+    if INVALIDATED.with_borrow(BTreeSet::is_empty) && !IS_VERIFYING.get() {
         return;
     }
-    let concerned: Vec<Held> = HELD.with_borrow(|all| match hashes.contains(&0) {
+    // The caller may catch an error and go on, so all names count as invalidated until this has succeeded.
+    let (hashes, was_interrupted) = (INVALIDATED.take(), IS_VERIFYING.replace(true));
+    let are_all_concerned = was_interrupted || hashes.contains(&0);
+    let concerned: Vec<Held> = HELD.with_borrow(|all| match are_all_concerned {
         true => all.values().flatten().cloned().collect(),
         false => hashes.iter().filter_map(|hash| all.get(hash)).flatten().cloned().collect(),
     });
     if let Some(held) = concerned.iter().find(|held| held.is_taken()) {
-        // The caller may catch the error, and go on.
-        INVALIDATED.with_borrow_mut(|hashes| hashes.insert(0));
         fail(&format!("a relation of another role has taken the name {}", describe(&held.name)));
     }
-    if hashes.contains(&0) {
+    IS_VERIFYING.set(false);
+    if are_all_concerned {
         // The hash includes the OID of the schema, and another schema may have its name now.
         let mut all = BTreeMap::<u32, Vec<Held>>::new();
         concerned.into_iter().for_each(|held| all.entry(hash_of(&held.name)).or_default().push(held));

@@ -23,7 +23,7 @@ fn archive_now(table: Option<pg_sys::Oid>, call: Call<'_>) {
         Error::value("42809", "coldfront: the argument of archive_now is not an existing relation").raise()
     };
     installation::check_version().or_raise();
-    super::tier_changes::require_ownership(table);
+    super::tier_changes::admit(table);
     let name = catalog::qualified_name(table);
     txn::refuse_read_only(&name);
     on_request::with_commits(call, &format!("archive {name}"), || archive(table, &name));

@@ -39,7 +39,7 @@ fn erase_deleted_rows(
             .raise()
     };
     installation::check_version().or_raise();
-    super::tier_changes::require_ownership(table);
+    super::tier_changes::admit(table);
     let name = catalog::qualified_name(table);
     txn::refuse_read_only(&name);
     let flags = [(dry_run, "--dry-run"), (no_other_writers, "--no-other-writers")];

@@ -99,6 +99,7 @@ fn lock(view: pg_sys::Oid) -> Result<Table> {
     if !privilege::owns_relation(view, privilege::current_user()) {
         return Err(Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, format!("coldfront: must be owner of {relation}")));
     }
+    super::tier_changes::admit(view);
     txn::refuse_read_only(&relation);
     let refused = |when, hint| {
         Err(Error::refused(

@@ -116,9 +116,16 @@ fn refuse_stale_catalogs(table: pg_sys::Oid) {
 pub(super) fn begin_owner_call(table: pg_sys::Oid) {
     gate::check::before_entry();
     stable_names::keep();
+    admit(table);
+}
+
+/// Checks that the user may have work done on a table. Even a dry run tells how many rows are older than a given time, so
+/// those of a rollup must not be hidden from it.
+pub(super) fn admit(table: pg_sys::Oid) {
     require_ownership(table);
-    // Even a dry run tells how many rows are older than a given time.
-    if let Some(error) = rollup::access::denial(table, privilege::current_user()) {
+    if !privilege::is_administrator()
+        && let Some(error) = rollup::access::denial(table, privilege::current_user())
+    {
         error.raise();
     }
     held_names::hold_for_queries(table);
