@@ -15,6 +15,7 @@ from bare import Bare
 from ports import free_port
 from recovery import run_program
 
+COLLATION = "en-US-x-icu" if versions.has_icu() else "C.utf8"
 TIERED = ["by_rows", "by_partitions"]
 COLD, ROWS = 9000, 10000
 OLD, NEW = "timestamptz '2020-01-01'", "timestamptz '2090-01-01'"
@@ -33,9 +34,8 @@ def create(site, schema: str, form: str | None = None) -> None:
     with site.connect() as db:
         db.execute("DO 'BEGIN CREATE ROLE shop; EXCEPTION WHEN duplicate_object THEN END'")
         db.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}")
-        collation = "en-US-x-icu" if versions.has_icu() else "C.utf8"
-    db.execute(f"""CREATE TABLE orders (id bigserial, ts timestamptz NOT NULL, customer int, invoice int, token uuid,
-                                            note text COLLATE "{collation}", PRIMARY KEY ({key})) {clause}""")
+        db.execute(f"""CREATE TABLE orders (id bigserial, ts timestamptz NOT NULL, customer int, invoice int, token uuid,
+                                            note text COLLATE "{COLLATION}", PRIMARY KEY ({key})) {clause}""")
         if is_partitioned:
             db.execute("CREATE TABLE old PARTITION OF orders FOR VALUES FROM ('2020-01-01') TO ('2021-01-01')")
             db.execute("CREATE TABLE new PARTITION OF orders FOR VALUES FROM ('2021-01-01') TO ('2100-01-01')")
