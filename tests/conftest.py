@@ -21,6 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
 import fresh_cluster  # noqa: E402
 import long_cases  # noqa: E402
 import server_kinds  # noqa: E402
+import versions  # noqa: E402
 from archive import Archiver  # noqa: E402
 from compact import Compactor  # noqa: E402
 from gate import Gate  # noqa: E402
@@ -48,6 +49,7 @@ def pytest_mark_long_cases(items):
     named = {f"{item.path.name}::{item.name}": item for item in items}
     for name in long_cases.select(named, long_cases.rules(long_cases.RULES_FILE.read_text())):
         named[name].add_marker(pytest.mark.long)
+    versions.mark_skips(named)
 
 
 def pytest_collection_modifyitems(config, items):

@@ -7,6 +7,10 @@
 #include "fmgr.h"
 #include "storage/lwlock.h"
 
+#if PG_VERSION_NUM < 170000
+#define TransamVariables ShmemVariableCache
+#endif
+
 PG_MODULE_MAGIC;
 PG_FUNCTION_INFO_V1(set_next_xid);
 

@@ -118,7 +118,11 @@ count_rows(PG_FUNCTION_ARGS)
 
 	if (strcmp(method, "index") == 0)
 	{
+#if PG_VERSION_NUM >= 180000
 		IndexScanDesc scan = index_beginscan(table, index, snapshot, NULL, 0, 0);
+#else
+		IndexScanDesc scan = index_beginscan(table, index, snapshot, 0, 0);
+#endif
 
 		index_rescan(scan, NULL, 0, NULL, 0);
 		while (index_getnext_slot(scan, ForwardScanDirection, slot))
@@ -137,7 +141,11 @@ count_rows(PG_FUNCTION_ARGS)
 			scan = table_beginscan_parallel(table, shared);
 		}
 		else if (strcmp(method, "bitmap") == 0)
+#if PG_VERSION_NUM / 10000 == 17
+			scan = table_beginscan_bm(table, snapshot, 0, NULL, true);
+#else
 			scan = table_beginscan_bm(table, snapshot, 0, NULL);
+#endif
 		else if (strcmp(method, "sample") == 0)
 			scan = table_beginscan_sampling(table, snapshot, 0, NULL, true, false, true);
 		else

@@ -9,6 +9,7 @@ from pathlib import Path
 import fresh_cluster
 import psutil
 import psycopg
+import versions
 from stack import Postgres, Stack, wait_until
 
 
@@ -37,6 +38,7 @@ class Mesh:
             }
 
     def start(self) -> Mesh:
+        versions.require(17, "a mesh")
         for server in self.servers:
             fresh_cluster.init(server)
         self.stack.start()

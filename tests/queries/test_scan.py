@@ -94,9 +94,10 @@ def add_file(table, rows, **statistics):
     ("SELECT * FROM {} WHERE score > 1430", DAYS),
     ("SELECT name, count(*) FROM {} WHERE name = '日本語0100の名前' GROUP BY 1", 1),
     ("SELECT sum(price) FROM {} JOIN wanted USING (id)", 2),
-    ("SELECT * FROM {} ORDER BY at DESC LIMIT 10", 3),
-    ("SELECT * FROM {} ORDER BY id, at LIMIT 10 OFFSET 5", 3),
-    ("SELECT * FROM {} WHERE at < '1970-01-03 01:00+00' ORDER BY at DESC LIMIT 10", 4),
+    # The scan may begin further files before the first rows have given a top-N query its bound.
+    ("SELECT * FROM {} ORDER BY at DESC LIMIT 10", 6),
+    ("SELECT * FROM {} ORDER BY id, at LIMIT 10 OFFSET 5", 6),
+    ("SELECT * FROM {} WHERE at < '1970-01-03 01:00+00' ORDER BY at DESC LIMIT 10", 7),
     ("SELECT count(*), count(note), min(at), max(at), max(id) FROM {}", 0),
     ("SELECT count(*), min(id) FROM {} WHERE at >= '1970-01-03 00:00+00'", 0),
     ("SELECT count(*), min(id) FROM {} WHERE at >= '1970-01-18 01:00+00'", 1),

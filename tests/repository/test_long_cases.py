@@ -1,4 +1,4 @@
-"""The rules of long_tests.txt name existing tests, and keep cases that differ."""
+"""The rules of long_tests.txt and newer_features.txt name existing tests, and the former keep cases that differ."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import itertools
 import re
 
 import long_cases
+import versions
 from stack import REPO
 
 FORMS, CATALOGS = ("view", "real", "rows"), ("rest", "embedded")
@@ -28,3 +29,9 @@ def test_no_rule_outlives_its_test():
     sources = {path.name: path.read_text() for path in (REPO / "tests").rglob("test_*.py")}
     named = re.findall(r"^(test_\w+\.py)::(\w+)\\b", long_cases.RULES_FILE.read_text(), re.MULTILINE)
     assert named and [(file, test) for file, test in named if f"def {test}(" not in sources.get(file, "")] == []
+
+
+def test_no_newer_feature_outlives_its_test():
+    sources = {path.name: path.read_text() for path in (REPO / "tests").rglob("test_*.py")}
+    named = [re.match(r"(test_\w+\.py)::(\w*)", pattern).groups() for _, _, pattern in versions.features()]
+    assert named and [(file, test) for file, test in named if f"def {test}" not in sources.get(file, "")] == []

@@ -181,9 +181,10 @@ CREATE OR REPLACE FUNCTION coldfront._check_settings() RETURNS TABLE (severity t
     HAVING count(*) > 0
     UNION ALL
     SELECT 'error', format('Iceberg tables require database encoding UTF8, not %s', getdatabaseencoding()),
-           format('CREATE DATABASE %I ENCODING ''UTF8'' LOCALE_PROVIDER builtin BUILTIN_LOCALE ''C.UTF-8'' '
-                  'TEMPLATE template0;',
-                  current_database() || '_utf8')
+           format('CREATE DATABASE %I ENCODING ''UTF8'' %s ''C.UTF-8'' TEMPLATE template0;',
+                  current_database() || '_utf8',
+                  CASE WHEN current_setting('server_version_num')::integer < 170000 THEN 'LOCALE'
+                       ELSE 'LOCALE_PROVIDER builtin BUILTIN_LOCALE' END)
      WHERE getdatabaseencoding() <> 'UTF8';
 $$;
 
