@@ -432,7 +432,7 @@ def test_the_domain_of_a_list_key_is_checked_as_the_owner(bare, schema, db, supe
     assert db.execute("INSERT INTO t VALUES ('c', now())").rowcount == 1
 
 
-def test_untiering_follows_a_table_that_is_renamed_while_it_waits(bare, schema, db, superuser):
+def test_untiering_spares_the_table_that_takes_its_name_while_it_waits(bare, schema, db, superuser):
     create(db, "partitions")
     db.execute(TIER)
     with superuser.transaction():
@@ -442,7 +442,9 @@ def test_untiering_follows_a_table_that_is_renamed_while_it_waits(bare, schema, 
         superuser.execute(f"ALTER SCHEMA {schema} RENAME TO {schema}_new; CREATE SCHEMA {schema} AUTHORIZATION app")
         create(superuser, "partitions")
         superuser.execute(TIER)
-    assert untiering.join().error is None
+    # Another role's table has taken the name.
+    untiering.fails("40001")
+    db.execute(f"CALL coldfront.untier_table('{schema}_new.t')")
     assert superuser.execute("SELECT schema_name FROM coldfront.partition_config").fetchall() == [(schema,)]
     db.execute(f"DROP SCHEMA {schema}_new CASCADE")
 

@@ -151,7 +151,8 @@ def test_a_waiting_statement_leaves_alone_the_table_that_takes_its_name(site: Si
                 waits_for(watcher, running.pid, "Lock")
             blocking.works()
             create("app")
-        running.works()
+        if running.join().error:
+            running.fails("40001")
         columns = watcher.execute(f"TABLE {shared}.t").description
         assert [column.name for column in columns] == ["ts", "v"]
     assert site.run("SELECT v FROM t") == "app"

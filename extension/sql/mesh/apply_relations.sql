@@ -433,7 +433,7 @@ BEGIN
 END
 $$;
 
--- Makes sure that the name in a local definition means the relation of this Iceberg table, and no other role's later on.
+-- Makes sure that the name in a local definition means the relation of this Iceberg table, and then holds that name.
 CREATE OR REPLACE FUNCTION coldfront._hold_described_name(p_ref text, p_was jsonb) RETURNS void
     LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

@@ -19,7 +19,7 @@ use pgrx::{
     PgSqlErrorCode, ereport, pg_guard,
     pg_sys::{
         self, Datum, Oid,
-        SysCacheIdentifier::{NAMESPACENAME, RELNAMENSP},
+        SysCacheIdentifier::{NAMESPACENAME, RELNAMENSP, RELOID},
     },
 };
 
@@ -34,6 +34,9 @@ struct Held {
     relation: Oid,
     owner: Oid,
     subtransaction: u32,
+    /// The schema, if this transaction had written the relation's row. Nobody else can rename the relation then, and its name
+    /// may be a borrowed one, as that of a base table is while its view is altered.
+    own_in: Option<Oid>,
 }
 
 thread_local! {
@@ -50,11 +53,11 @@ thread_local! {
 pub fn hold(relation: Oid) {
     watch_names();
     let Some((name, owner)) = current_name(relation) else { return };
-    let hash = hash_of(&name);
+    let (hash, own_in) = (hash_of(&name), has_own_row(relation).then(|| catalog::schema_of(relation)));
     HELD.with_borrow_mut(|all| {
         let same = all.entry(hash).or_default();
         if !same.iter().any(|held| held.relation == relation && held.name == name) {
-            same.push(Held { name, relation, owner, subtransaction: xact::current_subxact() });
+            same.push(Held { name, relation, owner, subtransaction: xact::current_subxact(), own_in });
         }
     });
 }
@@ -102,8 +105,10 @@ pub fn end_transaction(committed: bool) {
         HELD.take();
         INVALIDATED.take();
     }
-    // The next transaction numbers its subtransactions anew.
-    HELD.with_borrow_mut(|all| all.values_mut().flatten().for_each(|held| held.subtransaction = 0));
+    // The next transaction numbers its subtransactions anew, and has written no row.
+    HELD.with_borrow_mut(|all| {
+        all.values_mut().flatten().for_each(|held| (held.subtransaction, held.own_in) = (0, None))
+    });
 }
 
 /// Forgets the names of work that has been rolled back.
@@ -165,6 +170,7 @@ impl Held {
         let holder = holder_of(&self.name);
         ![self.relation, Oid::INVALID].contains(&holder)
             && ![self.owner, catalog::owner(self.relation)].contains(&catalog::owner(holder))
+            && self.own_in != Some(catalog::schema_of(holder))
             && !is_own_work(holder)
     }
 }
@@ -175,14 +181,16 @@ fn holder_of((schema, name): &Name) -> Oid {
         .map_or(Oid::INVALID, |schema| unsafe { pg_sys::get_relname_relid(name.as_ptr(), schema) })
 }
 
+fn has_own_row(relation: Oid) -> bool {
+    // SAFETY: the cache has one key, which is an OID.
+    unsafe { tuples::cached(RELOID, [relation.into()], |row| row.version().is_uncommitted()) }.unwrap_or(false)
+}
+
 /// Whether this transaction has created, renamed or moved a relation.
 fn is_own_work(relation: Oid) -> bool {
-    // One snapshot would not show both versions, and another transaction can rename the relation between two. The row that
-    // this transaction has written stays the latest, however.
-    let (classes, own) = ((CLASSES.0, CLASSES.1.into()), Snapshot::including_own_changes());
+    // Another transaction could rename the relation between the two reads, unless this one has written its row.
     let place = |snapshot: Snapshot<'_>| row_in(snapshot, CLASSES, relation);
-    tuples::matching(classes, (1, relation), Some(own), |row| row.version().is_uncommitted()).contains(&true)
-        && xact::with_snapshot_before(0, place) != place(own)
+    has_own_row(relation) && xact::with_snapshot_before(0, place) != place(Snapshot::including_own_changes())
 }
 
 /// Also returns the owner.
