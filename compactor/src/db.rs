@@ -113,12 +113,6 @@ pub async fn is_registered(connection: &mut PgConnection, relation: &Relation, u
     Ok(ask.fetch_one(connection).await.during(format!("looking for {relation} in the registry"))?)
 }
 
-/// Whether a table has been dropped or untiered since it was listed. If the server does not answer, it has not.
-pub async fn is_gone(connection: &mut PgConnection, relation: &Relation) -> bool {
-    let ask = sqlx::query_scalar("SELECT NOT EXISTS (SELECT FROM coldfront.tiered_views WHERE iceberg_table = $1)");
-    ask.bind(&relation.reference).fetch_one(connection).await.unwrap_or(false)
-}
-
 /// Waits until a running commit to the table has been published. The key is that of the extension's `locks::commits_xact`.
 pub async fn await_commit(connection: &mut PgConnection, relation: &Relation) -> Result<()> {
     let wait = sqlx::query("SELECT coldfront._share_lock(hashtextextended('coldfront_commit:' || $1, 0))");

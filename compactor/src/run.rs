@@ -145,7 +145,7 @@ impl Session<'_> {
         (work.job, work.recounts) = (Some(job), args.recount);
         let before = work.requests();
         let mut outcome = perform(&mut self.connection, &mut work, task, args).await;
-        if outcome.is_err() && db::is_gone(&mut self.connection, relation).await {
+        if outcome.is_err() && matches!(db::is_registered(&mut self.connection, relation, None).await, Ok(false)) {
             outcome = Ok(Outcome::nothing("skipped because the table has been dropped or untiered"));
         }
         let requests = work.requests() - before;
