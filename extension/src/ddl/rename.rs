@@ -102,11 +102,11 @@ pub fn propagate(pending: &Pending) {
             return;
         }
         Pending::Relation { relation, former, tiers } => {
+            let (schema, _) = catalog::schema_and_name(*relation);
             if catalog::schema_of(*relation) != former.schema {
-                tiers.iter().for_each(|tier| move_tier(*tier, &catalog::schema_and_name(*relation).0));
+                tiers.iter().for_each(|tier| move_tier(*tier, &schema));
             }
-            let (names, schema) = (old_and_new_names(*relation, former), catalog::schema_and_name(*relation).0);
-            (include_str!("../../sql/query/registry_rename.sql"), names, Some(schema))
+            (include_str!("../../sql/query/registry_rename.sql"), old_and_new_names(*relation, former), Some(schema))
         }
         Pending::Tier { relation, whole, role } => return record_tier(*relation, *whole, *role),
         Pending::Unregistered { relation, former } => {

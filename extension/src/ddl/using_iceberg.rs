@@ -169,7 +169,7 @@ pub fn drop(drops: &Drops) {
         let name = catalog::qualified_name(view);
         let Some(entry) = held::table(view, pg_sys::AccessExclusiveLock) else {
             let message = format!("coldfront: another session has dropped or converted {name}");
-            Error::refused("40001", message, "Retry the transaction.").raise()
+            Error::refused(sqlstate::SERIALIZATION_FAILURE, message, "Retry the transaction.").raise()
         };
         stable_names::keep();
         let arguments = [entry.schema.as_str().into(), entry.table.as_str().into(), drops.cascade.into()];

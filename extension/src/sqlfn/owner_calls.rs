@@ -33,13 +33,14 @@ pub extern "C" fn pg_finfo_coldfront_owner_call() -> &'static pg_sys::Pg_finfo_r
 pub unsafe extern "C-unwind" fn coldfront_owner_call(call: Call<'_>) -> Datum {
     stable_names::keep();
     let relation = call.oid_argument(0).unwrap_or_default();
-    if !privilege::is_administrator() {
+    if privilege::is_administrator() {
+        held_names::hold_for_queries(relation);
+    } else {
         if catalog::owner(relation) == Oid::INVALID {
             Error::value("42809", "coldfront: the first argument is not an existing relation").raise();
         }
         begin_owner_call(relation);
     }
-    held_names::hold_for_queries(relation);
     // SAFETY: PostgreSQL has made the call.
     let result = held_names::across_commits(|| unsafe { forward(call) });
     held_names::verify_latest();
