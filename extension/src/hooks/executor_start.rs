@@ -54,7 +54,9 @@ unsafe extern "C-unwind" fn start(description: *mut pg_sys::QueryDesc, flags: i3
         let unconnected = custom_scan::unconnected();
         loop {
             let before = lock_counts();
-            PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags);
+            verification::before_check((*description).snapshot, || {
+                PREVIOUS.unwrap_or(standard_ExecutorStart)(description, flags)
+            });
             if is_writer(description, flags) {
                 executor_start::lock_targets(Tree::new((*description).planstate));
             }

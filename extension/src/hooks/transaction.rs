@@ -15,7 +15,9 @@ use crate::{
     error::{OrRaise, Result},
     mesh,
     pg::{held_names, interrupts, locks, switch},
-    rollup, table,
+    rollup,
+    scan::verification,
+    table,
     txn::{commit, drops, subxact},
     worker::unused,
 };
@@ -98,6 +100,7 @@ fn end(committed: bool) {
         rights::forget_from(0);
     }
     bulk::forget_from(0);
+    verification::forget_from(0);
     table::end_transaction();
     indexes::end_transaction(committed);
     rollup::writes::end_transaction();
@@ -123,6 +126,7 @@ unsafe extern "C-unwind" fn on_subxact_event(
         pg_sys::SubXactEvent::SUBXACT_EVENT_COMMIT_SUB => subxact::ended(id, false),
         pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB => {
             bulk::forget_from(id);
+            verification::forget_from(id);
             rights::forget_from(id);
             held_names::forget_from(id);
             table::abort_subtransaction(id);

@@ -97,9 +97,8 @@ impl Fallback {
                 let executor =
                     pg_sys::CreateQueryDesc(plan, text, snapshot, std::ptr::null_mut(), none, params, environment, 0);
                 // The hooks have run for the statement, and must not give this part of it another snapshot.
-                shared::nest(estate as usize, || {
-                    pg_sys::standard_ExecutorStart(executor, pg_sys::EXEC_FLAG_SKIP_TRIGGERS as i32)
-                });
+                let start = || pg_sys::standard_ExecutorStart(executor, pg_sys::EXEC_FLAG_SKIP_TRIGGERS as i32);
+                shared::nest(estate as usize, || verification::before_check((*executor).snapshot, start));
                 verification::check_plan(executor);
                 executor
             })

@@ -18,9 +18,10 @@ use crate::{
     deparse::table_rows,
     error::Error,
     pg::{
-        catalog,
+        catalog, compat,
         handles::{Rel, Snapshot},
         tree::{Set, Tree},
+        xact,
     },
 };
 
@@ -29,6 +30,8 @@ pub const TABLE_SCAN: &CStr = c"Iceberg Table";
 
 thread_local! {
     static PERMITS: RefCell<Vec<(pg_sys::Oid, pg_sys::Snapshot)>> = const { RefCell::new(Vec::new()) };
+    /// The snapshots of the executors that are starting and will be checked, each with its subtransaction.
+    static STARTING: RefCell<Vec<(pg_sys::Snapshot, u32)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Lets an executor scan the indexes of a table. Its memory context owns the value.
@@ -40,6 +43,25 @@ impl Drop for Permit {
             all.iter().rposition(|permit| *permit == (self.0, self.1)).map(|at| all.swap_remove(at))
         });
     }
+}
+
+/// Starts an executor with this snapshot, which the caller then passes to [`check_plan`].
+///
+/// PostgreSQL 16 begins bitmap scans during the start, when they have no permit yet. They return no row before the check.
+/// An error may jump out of `start`, so the rollback cleans up instead of a destructor.
+pub fn before_check(snapshot: pg_sys::Snapshot, start: impl FnOnce() + Copy) {
+    if !compat::BEGINS_BITMAP_SCANS_AT_START {
+        return start();
+    }
+    let depth = STARTING.with_borrow(Vec::len);
+    STARTING.with_borrow_mut(|all| all.push((snapshot, xact::current_subxact())));
+    start();
+    STARTING.with_borrow_mut(|all| all.truncate(depth));
+}
+
+/// Forgets the starts that an error has interrupted.
+pub fn forget_from(subtransaction: u32) {
+    STARTING.with_borrow_mut(|all| all.retain(|(_, started_in)| *started_in < subtransaction));
 }
 
 /// Checks an executor that has started. If a scan could miss or repeat rows, this raises 0A000.
@@ -169,6 +191,12 @@ pub fn permit(estate: Tree<pg_sys::EState>, table: pg_sys::Oid) {
 /// Whether a checked executor with this snapshot reads the heap part of a table by its indexes.
 pub fn is_permitted(table: pg_sys::Oid, snapshot: Snapshot<'_>) -> bool {
     PERMITS.with_borrow(|all| all.contains(&(table, snapshot.as_ptr())))
+}
+
+/// Like [`is_permitted`], for a bitmap scan, which may begin before its executor has been checked.
+pub fn is_bitmap_permitted(table: pg_sys::Oid, snapshot: Snapshot<'_>) -> bool {
+    is_permitted(table, snapshot)
+        || STARTING.with_borrow(|all| all.last().is_some_and(|(starting, _)| *starting == snapshot.as_ptr()))
 }
 
 /// Like [`is_permitted`], for a parallel scan, which has its own copy of the snapshot.

@@ -19,7 +19,6 @@ use crate::{
     error::{Error, OrRaise},
     fdw::Nested,
     pg::{
-        compat,
         handles::{Rel, Slot, Snapshot},
         internals, interrupts,
     },
@@ -174,9 +173,9 @@ pub unsafe extern "C-unwind" fn begin(
     // SAFETY: the arguments are those of the callback.
     let begin = || unsafe { pg_sys::heap_beginscan(table.as_ptr(), pointer, key_count, keys, parallel, flags) };
     let is_by_blocks = flags & (SO_TYPE_SAMPLESCAN | SO_TYPE_TIDRANGESCAN) != 0;
-    let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0 && !compat::BEGINS_BITMAP_SCANS_AT_START;
+    let is_by_bitmap = flags & SO_TYPE_BITMAPSCAN != 0;
     if is_by_blocks
-        || (is_by_bitmap && !snapshot.is_some_and(|snapshot| verification::is_permitted(table.oid(), snapshot)))
+        || (is_by_bitmap && !snapshot.is_some_and(|snapshot| verification::is_bitmap_permitted(table.oid(), snapshot)))
     {
         verification::refuse(table.oid());
     }
