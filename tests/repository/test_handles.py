@@ -19,6 +19,7 @@ def test_no_thread_local_variable_is_declared_with_a_handle():
 def test_the_bounds_are_not_asserted_away():
     assert [path for path, text in SOURCES.items() if re.search(r"in_temporary_context\(\s*AssertUnwindSafe", text)] == []
     memory = next(text for path, text in SOURCES.items() if path.match("pg/memory.rs"))
+    # The build proves that no handle meets these bounds.
     assert "pub fn in_temporary_context<T: Send>(f: impl FnOnce() -> T + UnwindSafe)" in memory
 
 

@@ -3,6 +3,12 @@
 use std::{ffi::CStr, marker::PhantomData, panic::UnwindSafe, ptr::NonNull};
 
 use pgrx::{PgMemoryContexts, pg_sys};
+use static_assertions::assert_not_impl_any;
+
+use super::{
+    handles::{Field, Slot, Tuple},
+    tree::{List, Tree},
+};
 
 /// A live memory context. It is a borrowed handle in the sense of [`super::handles`].
 #[derive(Clone, Copy)]
@@ -52,6 +58,15 @@ impl Memory<'_> {
 pub fn in_temporary_context<T: Send>(f: impl FnOnce() -> T + UnwindSafe) -> T {
     RowMemory::new().run(f)
 }
+
+// The build fails if a closure could return one of these, or store it in a variable of its caller.
+assert_not_impl_any!(Tree<'static>: Send);
+assert_not_impl_any!(List<'static>: Send);
+assert_not_impl_any!(Tuple<'static>: Send);
+assert_not_impl_any!(Slot<'static>: Send);
+assert_not_impl_any!(Field: Send);
+assert_not_impl_any!(&'static mut Option<Tree<'static>>: UnwindSafe);
+assert_not_impl_any!(&'static std::cell::Cell<Option<Tree<'static>>>: UnwindSafe);
 
 /// Like [`in_temporary_context`], for a closure whose type does not prove that.
 ///
