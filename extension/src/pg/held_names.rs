@@ -45,6 +45,8 @@ thread_local! {
     static HELD: RefCell<BTreeMap<u32, Vec<Held>>> = const { RefCell::new(BTreeMap::new()) };
     /// The hashes that have been invalidated. Zero stands for all, as in PostgreSQL.
     static INVALIDATED: RefCell<BTreeSet<u32>> = const { RefCell::new(BTreeSet::new()) };
+    /// No held name belongs to a later subtransaction, so a retry loop need not walk all names at each rollback.
+    static LATEST_SUBTRANSACTION: Cell<u32> = const { Cell::new(0) };
     static IS_VERIFYING: Cell<bool> = const { Cell::new(false) };
     static OUTLASTS_COMMITS: Cell<bool> = const { Cell::new(false) };
 }
@@ -57,7 +59,9 @@ pub fn hold(relation: Oid) {
     HELD.with_borrow_mut(|all| {
         let same = all.entry(hash).or_default();
         if !same.iter().any(|held| held.relation == relation && held.name == name) {
-            same.push(Held { name, relation, owner, subtransaction: xact::current_subxact(), own_in });
+            let subtransaction = xact::current_subxact();
+            same.push(Held { name, relation, owner, subtransaction, own_in });
+            LATEST_SUBTRANSACTION.set(LATEST_SUBTRANSACTION.get().max(subtransaction));
         }
     });
 }
@@ -106,6 +110,7 @@ pub fn end_transaction(committed: bool) {
         INVALIDATED.take();
     }
     // The next transaction numbers its subtransactions anew, and has written no row.
+    LATEST_SUBTRANSACTION.set(0);
     HELD.with_borrow_mut(|all| {
         all.values_mut().flatten().for_each(|held| (held.subtransaction, held.own_in) = (0, None))
     });
@@ -113,6 +118,9 @@ pub fn end_transaction(committed: bool) {
 
 /// Forgets the names of work that has been rolled back.
 pub fn forget_from(subtransaction: u32) {
+    if LATEST_SUBTRANSACTION.get() < subtransaction {
+        return;
+    }
     HELD.with_borrow_mut(|all| {
         all.retain(|_, same| {
             same.retain(|held| held.subtransaction < subtransaction);
