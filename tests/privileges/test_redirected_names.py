@@ -122,6 +122,20 @@ def test_a_parent_does_not_show_stored_rows(hidden: Site, link: str) -> None:
     assert hidden.run(statistics, user="other") == 0 < hidden.run(statistics, user=None)
 
 
+def test_only_a_maintenance_role_works_on_hidden_rows(hidden: Site) -> None:
+    stored = f"{hidden.schema}._r_stored"
+    hidden.run("ALTER TABLE source OWNER TO other; GRANT other TO keeper", user=None)
+    try:
+        hidden.run("CALL coldfront.tier_table('_r_stored', time_column => 'h', hot_period => '30 days')", user="other")
+        hidden.run("ALTER TABLE source OWNER TO boss; ALTER TABLE source ENABLE ROW LEVEL SECURITY", user=None)
+        assert "which stores rollup" in hidden.fails("CALL coldfront.untier_table('_r_stored')", DENIED, user="other")
+        with hidden.connect("keeper") as db:
+            hidden.archiver.run(stored, COLDFRONT_ARCHIVER_DSN=f"postgres://keeper@127.0.0.1:{db.info.port}/{db.info.dbname}")
+        assert hidden.run(f"SELECT cold_rows FROM coldfront.status WHERE relation = '{stored}'::regclass", user=None) == 1
+    finally:
+        hidden.run("REVOKE other FROM keeper", user=None)
+
+
 KINDS = {
     "real": ["CREATE TABLE {0} (ts timestamptz NOT NULL, v text) USING iceberg", "{1}", "SELECT coldfront.drain('{0}')"],
     "view": ["SET coldfront.real_tables = off; CREATE TABLE {0} (ts timestamptz NOT NULL, v text) USING iceberg", "{1}"],
