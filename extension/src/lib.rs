@@ -86,7 +86,9 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     catalog::lake_summary::init();
     catalog::sightings::init();
     table::indexes::observations::init();
+    worker::login::init();
     worker::long_pass::init();
+    worker::succession::init();
     worker::unused::init();
     engine::client::outage::init();
     scan::statistics::init();

@@ -12,7 +12,7 @@ use pgrx::{PgLogLevel, PgSqlErrorCode, pg_guard, pg_sys};
 use crate::{
     pg::{auth, compat},
     sqlfn::endpoint,
-    worker::program::ROLE,
+    worker::login::ROLE,
 };
 
 static mut PREVIOUS: auth::Hook = None;

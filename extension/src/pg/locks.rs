@@ -288,6 +288,11 @@ pub fn share_session(key: i64) {
     acquire(&tag(key), pg_sys::ShareLock, Holder::Session);
 }
 
+/// Releases a lock that [`share_session`] took.
+pub fn release_shared_session(key: i64) {
+    release(&tag(key), pg_sys::ShareLock, Holder::Session);
+}
+
 /// Returns the tag of a lock whose key consists of a class and the OID of the database.
 fn tag_in_database(class: u32) -> pg_sys::LOCKTAG {
     tag((i64::from(class) << 32) | i64::from(process::database().to_u32()))

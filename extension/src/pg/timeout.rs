@@ -1,13 +1,18 @@
-//! Applies the server's statement timer to a part of a statement.
+//! Applies the server's timers to a part of a statement, or to a step of a worker.
 
-use std::{cell::Cell, ffi::c_int};
+use std::{cell::Cell, ffi::c_int, sync::OnceLock};
 
 use pgrx::pg_sys;
 
 /// `STATEMENT_TIMEOUT` of `utils/timeout.h`.
 const STATEMENT_TIMEOUT: c_int = 3;
+/// `RegisterTimeout()` chooses a free ID if it gets one that is at least `USER_TIMEOUT`, whose value depends on the version.
+const ANY_USER_TIMEOUT: c_int = 1_000;
+/// How long canceled work may take to end.
+const GRACE_MS: i32 = 10_000;
 
 unsafe extern "C-unwind" {
+    fn RegisterTimeout(id: c_int, handler: extern "C" fn()) -> c_int;
     fn enable_timeout_after(id: c_int, delay_ms: c_int);
     fn enable_timeout_at(id: c_int, at: pg_sys::TimestampTz);
     fn disable_timeout(id: c_int, keep_indicator: bool);
@@ -43,6 +48,26 @@ pub fn unlimit() {
             None => disable_timeout(STATEMENT_TIMEOUT, false),
         }
     }
+}
+
+/// Runs a step of a worker with a [`limit`], and terminates the worker if the step outlasts that. A user's function can catch
+/// a cancellation, but not a termination. The step must catch its own errors, and SIGTERM must have the handler of a backend.
+pub fn enforce<T>(ms: i32, step: impl FnOnce() -> T) -> T {
+    static TIMER: OnceLock<c_int> = OnceLock::new();
+    extern "C" fn terminate() {
+        // SAFETY: a signal handler may call this function.
+        unsafe { libc::raise(libc::SIGTERM) };
+    }
+    // SAFETY: the worker is connected, so its timers are initialized. An error here would be FATAL, and would not return.
+    let timer = *TIMER.get_or_init(|| unsafe { RegisterTimeout(ANY_USER_TIMEOUT, terminate) });
+    limit(ms);
+    // SAFETY: the timer is registered.
+    unsafe { enable_timeout_after(timer, ms.saturating_add(GRACE_MS)) };
+    let outcome = step();
+    // SAFETY: the timer is registered.
+    unsafe { disable_timeout(timer, false) };
+    unlimit();
+    outcome
 }
 
 /// Whether the current statement has exceeded `statement_timeout`. PostgreSQL stops the timer before it commits, but

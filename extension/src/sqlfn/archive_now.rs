@@ -13,8 +13,6 @@ use crate::{
     worker::on_request,
 };
 
-/// How long the call waits while another program of the server uses the role with which they log in.
-const LOGIN_WAIT: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[pg_extern]
@@ -37,7 +35,7 @@ fn archive(table: pg_sys::Oid, name: &str) -> Result<()> {
             Spi::get_two_with_args::<String, TimestampWithTimeZone>(admit, &[table.into(), ordinary_caller.into()])
         })?;
         let arguments = ["run".to_owned(), format!("--table={}", current_name.unwrap_or_default())];
-        let (status, _) = on_request::program("archiver", &arguments, LOGIN_WAIT)?;
+        let (status, _) = on_request::program("archiver", &arguments)?;
         let has_passed = on_request::as_superuser(|| {
             Spi::get_one_with_args::<bool>("SELECT coldfront._has_passed($1, $2)", &[table.into(), began.into()])
         })?;

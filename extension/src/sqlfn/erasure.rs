@@ -1,7 +1,5 @@
 //! The procedure that erases the deleted rows of a table. It checks the caller, and the compactor does the work.
 
-use std::time::Duration;
-
 use coldfront_core::{frame::Failure, sqlstate};
 use pgrx::{Spi, datum::Interval, pg_extern, pg_sys};
 use serde::Deserialize;
@@ -56,7 +54,7 @@ fn erase<'a>(table: pg_sys::Oid, name: &str, max_wait: Interval, flags: impl Ite
     let fixed = format!("--lock-wait-s {wait_s} --reader-wait-s {wait_s} erase --json --table {}", table.to_u32());
     let mut arguments: Vec<_> = fixed.split(' ').map(str::to_owned).collect();
     arguments.extend(flags.map(str::to_owned));
-    let (status, output) = on_request::program("compactor", &arguments, Duration::from_secs(wait_s))?;
+    let (status, output) = on_request::program("compactor", &arguments)?;
     let report: Report = serde_json::from_str(&output).map_err(|_| {
         let message =
             format!("coldfront: the erasure of {name} is incomplete, because the compactor ended with {status}");

@@ -38,6 +38,7 @@ fn _set_time_travel(view: pg_sys::Oid, role: &str, is_granted: bool) {
     locks::relation_to_read(view);
     let relation = time_travel::registered(view).or_raise().relation();
     super::tier_changes::require_ownership(view);
+    txn::refuse_read_only(&relation);
     if is_granted {
         time_travel::decoupled(view).or_raise();
     }

@@ -33,11 +33,8 @@ impl Steps {
         if BackgroundWorker::sigterm_received() {
             return None;
         }
-        timeout::limit(self.timeout_ms);
-        let outcome = yielding::run(yielding::To::AnySession, || {
-            try_transaction(|| (!locks::is_database_locked()).then(work).transpose())
-        });
-        timeout::unlimit();
+        let step = || try_transaction(|| (!locks::is_database_locked()).then(work).transpose());
+        let outcome = timeout::enforce(self.timeout_ms, || yielding::run(yielding::To::AnySession, step));
         // A cancellation that came too late must not hit the next transaction.
         interrupts::take_cancel();
         outcome?.transpose()

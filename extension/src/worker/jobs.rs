@@ -14,7 +14,7 @@ use pgrx::{
 
 use super::{
     attempt::{Steps, interruptible},
-    drains, maintenance, marks, metrics, standby_indexes, statistics, status, unused, verification,
+    drains, maintenance, marks, metrics, standby_indexes, statistics, status, succession, unused, verification,
 };
 use crate::{
     gucs::maintenance::{is_enabled, leaves_marks, mark_period, naptime},
@@ -76,9 +76,14 @@ pub static MARKS: Job = Job {
     ..job("marks", Work::Yielding(marks::run, STEP_TIMEOUT), &[(c"lock_timeout", c"10s")])
 };
 
-static ALL: [&Job; 8] = [&DRAIN, &MAINTENANCE, &STATISTICS, &VERIFICATION, &INDEXES, &METRICS, &STATUS, &MARKS];
+pub const JOB_COUNT: usize = 8;
+static ALL: [&Job; JOB_COUNT] = [&DRAIN, &MAINTENANCE, &STATISTICS, &VERIFICATION, &INDEXES, &METRICS, &STATUS, &MARKS];
 
 impl Job {
+    pub fn number(&self) -> usize {
+        ALL.iter().position(|job| job.name == self.name).expect("every job is listed")
+    }
+
     /// Returns `None` if no worker slot is free.
     pub fn start(&self, database: pg_sys::Oid) -> Option<DynamicBackgroundWorker> {
         start_worker(self.name, "coldfront_job_main", database)
@@ -105,6 +110,7 @@ pub fn start_worker(job: &str, function: &str, database: pg_sys::Oid) -> Option<
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_job_main(database: pg_sys::Datum) {
     let job = ALL.iter().find(|job| job.name == BackgroundWorker::get_extra()).expect("the launcher has named a job");
+    succession::inherit(job, (database.value() as u32).into());
     BackgroundWorker::attach_signal_handlers(
         SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM | SignalWakeFlags::SIGCHLD,
     );

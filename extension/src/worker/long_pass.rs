@@ -5,11 +5,11 @@
 //! ended, and their archivers skip the table, which is locked. One worker at a time may do so.
 
 use std::{
-    sync::atomic::{AtomicI32, AtomicU8, Ordering::SeqCst},
+    sync::atomic::{AtomicI32, Ordering::SeqCst},
     time::Duration,
 };
 
-use pgrx::{PGRXSharedMemory, PgAtomic, pg_guard, pg_sys};
+use pgrx::{PgAtomic, pg_guard, pg_sys};
 
 use crate::{gucs::maintenance::naptime, pg::locks};
 
@@ -18,50 +18,30 @@ const TIME_MAX: Duration = Duration::from_secs(90);
 const ROUNDS_MAX: u32 = 30;
 /// The key of the lock that the worker holds from then on.
 const LOCK: i64 = i64::from_be_bytes(*b"cf_aside");
-const PASSWORD_MAX_BYTES: usize = 128;
 
-struct Shared {
-    pid: AtomicI32,
-    /// The password of its program, padded with zeros. The others must use the same, because the role has only one.
-    password: [AtomicU8; PASSWORD_MAX_BYTES],
-}
-
-// SAFETY: the struct is plain data without pointers into process-local memory.
-unsafe impl PGRXSharedMemory for Shared {}
-
+/// The process ID of that worker.
 // SAFETY: no other shared memory object has this name.
-static SHARED: PgAtomic<Shared> = unsafe { PgAtomic::new(c"coldfront long pass") };
+static ASIDE: PgAtomic<AtomicI32> = unsafe { PgAtomic::new(c"coldfront long pass") };
 
 /// Requests the shared memory. Runs once, when the library is loaded.
 #[allow(unexpected_cfgs, reason = "the macro tests for PostgreSQL versions that this crate does not support")]
 pub fn init() {
-    pgrx::pg_shmem_init!(SHARED = Shared { pid: 0.into(), password: std::array::from_fn(|_| 0.into()) });
-}
-
-fn publish(pid: i32, password: &str) {
-    let (shared, bytes) = (SHARED.get(), password.bytes().chain(std::iter::repeat(0)));
-    shared.password.iter().zip(bytes).for_each(|(cell, byte)| cell.store(byte, SeqCst));
-    shared.pid.store(pid, SeqCst);
+    pgrx::pg_shmem_init!(ASIDE);
 }
 
 pub fn has_stepped_aside(pid: i32) -> bool {
-    SHARED.get().pid.load(SeqCst) == pid
+    ASIDE.get().load(SeqCst) == pid
 }
 
-/// Steps aside if the archiver of this worker has run for too long. The password is empty if it needs none.
-pub fn step_aside_if_late(elapsed: Duration, password: &str) {
+/// Steps aside if the archiver of this worker has run for too long.
+pub fn step_aside_if_late(elapsed: Duration) {
     unsafe extern "C-unwind" fn withdraw(_code: i32, _argument: pg_sys::Datum) {
-        publish(0, "");
+        ASIDE.get().store(0, SeqCst);
     }
     let pid = std::process::id().cast_signed();
     if elapsed > TIME_MAX.min(naptime() * ROUNDS_MAX) && !has_stepped_aside(pid) && locks::try_session(LOCK) {
         // SAFETY: the callback cannot fail, and runs before the process releases its locks.
         unsafe { pg_sys::before_shmem_exit(Some(withdraw), pg_sys::Datum::null()) };
-        publish(pid, password);
+        ASIDE.get().store(pid, SeqCst);
     }
-}
-
-pub fn shared_password() -> Option<String> {
-    let bytes = SHARED.get().password.iter().map(|cell| cell.load(SeqCst)).take_while(|byte| *byte != 0);
-    String::from_utf8(bytes.collect()).ok().filter(|password| !password.is_empty())
 }

@@ -3,7 +3,7 @@
 
 use pgrx::Spi;
 
-use super::{attempt::try_transaction, is_shutting_down, long_pass, metrics, program, rollups};
+use super::{attempt::try_transaction, is_shutting_down, login, long_pass, metrics, program, rollups};
 use crate::{catalog::installation, gucs::maintenance::is_enabled};
 
 /// Each program, the query that has a row if it is due, and the statement that records that it could not run.
@@ -26,7 +26,7 @@ fn maintain() -> Result<(), String> {
         return Ok(());
     }
     // A crash may have interrupted the previous run.
-    program::lock_role()?;
+    try_transaction(login::close_if_abandoned)?;
     let refreshed = rollups::refresh_all();
     if refreshed == Ok(false) {
         return Ok(());

@@ -13,12 +13,14 @@ use coldfront_core::sqlstate;
 use pgrx::pg_sys;
 
 use super::{
-    children, commands, metrics,
-    program::{self, EXIT_UNREACHABLE, ROLE, RoleLock},
+    children, commands,
+    login::{self, Login, ROLE},
+    metrics,
+    program::{self, EXIT_UNREACHABLE},
 };
 use crate::{
     error::{Error, OrRaise, Result},
-    pg::{auth, call::Call, interrupts, privilege, xact},
+    pg::{call::Call, interrupts, privilege, xact},
 };
 
 const POLL_MS: i64 = 50;
@@ -47,13 +49,13 @@ pub fn with_commits(call: Call<'_>, action: &str, work: impl FnOnce() -> Result<
 }
 
 /// Runs `coldfront-<name>` within [`with_commits`], and returns its exit status and its standard output.
-pub fn program(name: &str, arguments: &[String], max_wait: Duration) -> Result<(ExitStatus, String)> {
+pub fn program(name: &str, arguments: &[String]) -> Result<(ExitStatus, String)> {
     let mut unreachable = None;
     for [database, host, role] in as_superuser(program::logins)? {
         let mut command = commands::own(name, &database, &host, &role);
         command.args(arguments);
         let ended = match role == ROLE {
-            true => run_with_password(&mut command, max_wait)?,
+            true => run_with_password(&mut command)?,
             false => run(&mut command)?,
         };
         if ended.0.code() != Some(EXIT_UNREACHABLE) {
@@ -80,26 +82,11 @@ fn commit() {
     unsafe { pg_sys::SPI_commit() };
 }
 
-fn run_with_password(command: &mut Command, max_wait: Duration) -> Result<(ExitStatus, String)> {
-    let began = Instant::now();
-    let _held = loop {
-        match RoleLock::try_take() {
-            Some(held) => break held,
-            None if began.elapsed() < max_wait => pause()?,
-            None => {
-                let message = format!("coldfront: another program of the server is logged in as {ROLE}");
-                return Err(Error::refused(
-                    "55P03",
-                    message,
-                    "Repeat the call later, or raise its max_wait if it has one.",
-                ));
-            }
-        }
-    };
-    let (password, verifier) = auth::new_password();
-    as_superuser(|| program::store_login(Some(&verifier)))?;
-    let ended = run(command.env("PGPASSWORD", password));
-    interrupts::held(|| as_superuser(|| program::store_login(None)))?;
+fn run_with_password(command: &mut Command) -> Result<(ExitStatus, String)> {
+    let login = as_superuser(Login::open)?;
+    let ended = run(command.env("PGPASSWORD", login.password()));
+    drop(login);
+    interrupts::held(|| as_superuser(login::close))?;
     ended
 }
 

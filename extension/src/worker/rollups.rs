@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use coldfront_core::{ranges::HIGHEST, rollup::Status};
 use pgrx::{JsonB, Spi, bgworkers::BackgroundWorker, pg_sys::Oid};
 
-use super::attempt::{interruptible, try_transaction};
+use super::{
+    attempt::{interruptible, try_transaction},
+    succession,
+};
 use crate::{
     error::OrRaise,
     gucs,
@@ -28,7 +31,9 @@ fn refresh_each() -> Result<bool, String> {
         Ok(registry::table().map(|_| chains.iter().map(|chain| registry::last(chain).view).collect::<Vec<Oid>>()))
     })?;
     let Some(views) = views else { return Ok(true) };
-    for view in views.iter().copied() {
+    let (fatal, remaining) = succession::resume(&views);
+    fatal.map_or(Ok(()), |view| record(view, Some(succession::CAUSE.to_owned())))?;
+    for &view in remaining {
         let (began, mut next) = (Instant::now(), Ok(Some(HIGHEST)));
         while let Ok(Some(highest)) = next
             && began.elapsed() < TURN
@@ -36,16 +41,10 @@ fn refresh_each() -> Result<bool, String> {
             if BackgroundWorker::sigterm_received() {
                 return Ok(false);
             }
-            timeout::limit(gucs::maintenance::rollup_timeout_ms());
-            next = try_transaction(|| Ok(refresh::step(view, highest).or_raise()));
-            timeout::unlimit();
+            let step = || try_transaction(|| Ok(refresh::step(view, highest).or_raise()));
+            next = succession::during(view, || timeout::enforce(gucs::maintenance::rollup_timeout_ms(), step));
         }
-        let error = next.err().inspect(|cause| pgrx::warning!("coldfront: could not refresh a rollup: {cause}"));
-        try_transaction(|| {
-            let arguments = [view.into(), error.as_deref().into()];
-            // Unlike `Spi::run`, this assigns no transaction ID if nothing changes.
-            Spi::connect(|client| client.select("SELECT coldfront._note_refresh($1, $2)", None, &arguments).map(drop))
-        })?;
+        record(view, next.err())?;
     }
     let forget = "SELECT coldfront._forget_dropped_rollups()";
     let has_dropped = try_transaction(|| Spi::connect(|client| client.select(forget, None, &[])?.first().get_one()))?;
@@ -53,6 +52,15 @@ fn refresh_each() -> Result<bool, String> {
         try_transaction(report)?;
     }
     Ok(true)
+}
+
+fn record(view: Oid, error: Option<String>) -> Result<(), String> {
+    error.iter().for_each(|cause| pgrx::warning!("coldfront: could not refresh a rollup: {cause}"));
+    try_transaction(|| {
+        let arguments = [view.into(), error.as_deref().into()];
+        // Unlike `Spi::run`, this assigns no transaction ID if nothing changes.
+        Spi::connect(|client| client.select("SELECT coldfront._note_refresh($1, $2)", None, &arguments).map(drop))
+    })
 }
 
 fn report() -> pgrx::spi::Result<()> {

@@ -7,7 +7,7 @@ use pgrx::{
     pg_sys::Oid,
 };
 
-use super::{databases, jobs::Job, long_pass, unused};
+use super::{databases, jobs::Job, long_pass, succession, unused};
 use crate::catalog::relocation::is_running;
 
 /// Most workers find nothing to do, and end within this time. Only few of those may run at once, so that parallel queries
@@ -50,6 +50,9 @@ impl Round {
     fn rest(&mut self) -> Duration {
         let period = (self.job.period)();
         self.worker.take_if(|worker| worker.process.pid().is_ok_and(long_pass::has_stepped_aside));
+        if self.worker.take_if(|worker| !worker.is_running()).is_some() {
+            self.remaining.extend(succession::unfinished_database(self.job));
+        }
         if !(self.job.is_enabled)() || self.worker.as_ref().is_some_and(Started::is_running) {
             period
         } else {

@@ -4,7 +4,10 @@
 
 use pgrx::{Spi, pg_sys};
 
-use super::attempt::{Steps, attempt};
+use super::{
+    attempt::{Steps, attempt},
+    succession,
+};
 use crate::catalog::installation;
 
 pub fn run(steps: Steps) {
@@ -16,15 +19,18 @@ pub fn run(steps: Steps) {
         }),
         false => Ok(Vec::new()),
     });
-    candidates.into_iter().for_each(|relation| analyze(steps, relation));
+    let (fatal, remaining) = succession::resume(&candidates);
+    fatal.into_iter().for_each(|relation| postpone(relation, succession::CAUSE));
+    for &relation in remaining {
+        let analyze = || Spi::run_with_args("SELECT coldfront._analyze_if_due($1)", &[relation.into()]);
+        if let Some(Err(cause)) = succession::during(relation, || steps.run(analyze)) {
+            postpone(relation, &cause);
+        }
+    }
 }
 
-fn analyze(steps: Steps, relation: pg_sys::Oid) {
-    if let Some(Err(cause)) =
-        steps.run(|| Spi::run_with_args("SELECT coldfront._analyze_if_due($1)", &[relation.into()]))
-    {
-        let name =
-            attempt(|| Spi::get_one_with_args::<String>("SELECT coldfront._postpone_analysis($1)", &[relation.into()]));
-        pgrx::log!("coldfront: could not analyze {}: {cause}", name.unwrap_or_default());
-    }
+fn postpone(relation: pg_sys::Oid, cause: &str) {
+    let name =
+        attempt(|| Spi::get_one_with_args::<String>("SELECT coldfront._postpone_analysis($1)", &[relation.into()]));
+    pgrx::log!("coldfront: could not analyze {}: {cause}", name.unwrap_or_default());
 }
