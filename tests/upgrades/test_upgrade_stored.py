@@ -381,6 +381,9 @@ def test_a_mesh_exchanges_definitions_with_the_sql_of_an_older_release(release):
                 second.execute(f"CREATE FUNCTION coldfront.{function}(regclass) RETURNS boolean RETURN false")
             # It also passes this function an argument that the older one finds by itself.
             second.execute("CREATE FUNCTION coldfront._hide_base_table(regclass, regclass) RETURNS void RETURN coldfront._hide_base_table($1)")
+            if release == "0.3.0":
+                # The apply worker of this library looks for subscribed Iceberg tables, unless the version is an older one.
+                second.execute("CREATE FUNCTION coldfront._kind(coldfront.tiered_views) RETURNS text RETURN 'decoupled'")
         else:
             # The older library runs this query, whereas this one leaves the definition until the update.
             second.execute("""CREATE OR REPLACE FUNCTION coldfront._query_for_role(p_role oid, p_query text) RETURNS text LANGUAGE plpgsql
