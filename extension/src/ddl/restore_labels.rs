@@ -42,7 +42,7 @@ fn apply(table: pg_sys::Oid, label: String) {
         let message = format!("must be owner of table {}", catalog::schema_and_name(table).1);
         Error::value(sqlstate::INSUFFICIENT_PRIVILEGE, message).raise();
     }
-    rights::refuse_hidden(table, false, privilege::current_user());
+    rights::refuse_hidden(table, false, rights::User::current());
     if !registry::exists() {
         Error::refused(
             sqlstate::NOT_IN_PREREQUISITE_STATE,

@@ -33,8 +33,25 @@ use crate::{
 #[derive(Clone, Copy)]
 struct Statement {
     subtransaction: u32,
-    /// The role whose rights count, unless the statement needs no check. PostgreSQL becomes a table's owner for some steps.
-    user: Option<Oid>,
+    /// This is `None` if the statement needs no check.
+    user: Option<User>,
+}
+
+/// The user as of the start of a statement. For some steps, PostgreSQL becomes a table's owner in a restricted operation.
+#[derive(Clone, Copy)]
+pub(super) struct User {
+    role: Oid,
+    /// A superuser's restore can create indexes as their owner, and grants privileges last.
+    is_restored: bool,
+}
+
+impl User {
+    pub(super) fn current() -> Self {
+        // SAFETY: the session has logged in, and the lookup accepts any OID.
+        let is_superuser_login = || unsafe { pg_sys::superuser_arg(pg_sys::GetAuthenticatedUserId()) };
+        let is_restored = table::is_loading_dump() && is_superuser_login() && !privilege::is_restricted();
+        Self { role: privilege::current_user(), is_restored }
+    }
 }
 
 thread_local! {
@@ -87,7 +104,7 @@ pub fn refuse_early(statement: Tree) {
     }
     let is_rule = matches!(statement.tag(), Tag::T_ViewStmt | Tag::T_RuleStmt);
     for name in subjects(statement) {
-        refuse_hidden(syntax::resolve(name), is_rule, privilege::current_user());
+        refuse_hidden(syntax::resolve(name), is_rule, User::current());
     }
 }
 
@@ -98,7 +115,7 @@ pub extern "C-unwind" fn begin(statement: Tree) -> usize {
         && !guard::is_suspended()
         && !subjects(statement).is_empty()
         && installation::is_present();
-    let user = is_checked.then(privilege::current_user);
+    let user = is_checked.then(User::current);
     RUNNING.with_borrow_mut(|running| {
         running.push(Statement { subtransaction: xact::current_subxact(), user });
         running.len() - 1
@@ -120,7 +137,7 @@ pub fn is_checking() -> bool {
     user().is_some()
 }
 
-fn user() -> Option<Oid> {
+fn user() -> Option<User> {
     RUNNING.with_borrow(|running| running.last()?.user)
 }
 
@@ -134,7 +151,7 @@ pub extern "C-unwind" fn object_stored(access: Access::Type, class: Oid, object:
         // PostgreSQL reports these by the OID of the relation, or of the child.
         refuse_hidden(object, false, user);
         if class == catalog::INHERITANCE {
-            refuse_parent(object, user);
+            refuse_parent(object, user.role);
         }
     } else if class == pg_sys::PublicationRelationId {
         // CREATE PUBLICATION does not report its tables one by one.
@@ -144,7 +161,7 @@ pub extern "C-unwind" fn object_stored(access: Access::Type, class: Oid, object:
     {
         refuse_hidden(relation, kind.is(&RULE), user);
         if [TRIGGER, POLICY, RULE].iter().any(|runs_code| kind.is(runs_code)) {
-            refuse_on_delta(kind.noun, relation, user);
+            refuse_on_delta(kind.noun, relation, user.role);
         }
     }
 }
@@ -180,18 +197,13 @@ fn refuse_on_delta(noun: &str, relation: Oid, user: Oid) {
 
 /// Refuses DDL on stored rows to an owner from whom they are hidden. An index, a constraint, a parent table or a publication
 /// would show them.
-pub(super) fn refuse_hidden(relation: Oid, is_rule: bool, user: Oid) {
-    if !registry::may_have_any() {
+pub(super) fn refuse_hidden(relation: Oid, is_rule: bool, user: User) {
+    if user.is_restored || !registry::may_have_any() {
         return;
     }
     // The rule of the view says which columns of the source the rows come from.
     let of_view = is_rule.then(|| registry::entry(|rollup| rollup.view == relation)).flatten();
-    // SAFETY: the session has logged in, and the lookup accepts any OID.
-    let is_superuser_login = || unsafe { pg_sys::superuser_arg(pg_sys::GetAuthenticatedUserId()) };
-    // A restore can create indexes as their owner, and grants privileges last.
-    if let Some(error) = access::denial(of_view.map_or(relation, |rollup| rollup.stored), user)
-        && !(table::is_loading_dump() && is_superuser_login() && !privilege::is_restricted())
-    {
+    if let Some(error) = access::denial(of_view.map_or(relation, |rollup| rollup.stored), user.role) {
         error.raise();
     }
 }
