@@ -3,12 +3,6 @@
 use std::{ffi::CStr, marker::PhantomData, panic::UnwindSafe, ptr::NonNull};
 
 use pgrx::{PgMemoryContexts, pg_sys};
-use static_assertions::assert_not_impl_any;
-
-use super::{
-    handles::{Field, Slot, Tuple},
-    tree::{List, Tree},
-};
 
 /// A live memory context. It is a borrowed handle in the sense of [`super::handles`].
 #[derive(Clone, Copy)]
@@ -54,19 +48,11 @@ impl Memory<'_> {
 ///
 /// The bounds have nothing to do with threads or panics. They keep what `f` allocates from outliving the context. No pointer,
 /// and therefore no handle, is `Send`, so `f` cannot return one. A closure that is `UnwindSafe` has captured no mutable
-/// reference and no cell, so it cannot store one either. `tests/repository/test_handles.py` covers thread-local variables.
+/// reference and no cell, so it cannot store one either. [`super::handle_bounds`] proves both, and
+/// `tests/repository/test_handles.py` covers thread-local variables.
 pub fn in_temporary_context<T: Send>(f: impl FnOnce() -> T + UnwindSafe) -> T {
     RowMemory::new().run(f)
 }
-
-// The build fails if a closure could return one of these, or store it in a variable of its caller.
-assert_not_impl_any!(Tree<'static>: Send);
-assert_not_impl_any!(List<'static>: Send);
-assert_not_impl_any!(Tuple<'static>: Send);
-assert_not_impl_any!(Slot<'static>: Send);
-assert_not_impl_any!(Field: Send);
-assert_not_impl_any!(&'static mut Option<Tree<'static>>: UnwindSafe);
-assert_not_impl_any!(&'static std::cell::Cell<Option<Tree<'static>>>: UnwindSafe);
 
 /// Like [`in_temporary_context`], for a closure whose type does not prove that.
 ///

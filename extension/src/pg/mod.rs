@@ -14,6 +14,7 @@ pub mod executor;
 pub mod expressions;
 pub mod functions;
 pub mod gate;
+mod handle_bounds;
 pub mod handles;
 pub mod held_names;
 pub mod index;

@@ -76,8 +76,8 @@ pub static MARKS: Job = Job {
     ..job("marks", Work::Yielding(marks::run, STEP_TIMEOUT), &[(c"lock_timeout", c"10s")])
 };
 
-pub const JOB_COUNT: usize = 8;
-static ALL: [&Job; JOB_COUNT] = [&DRAIN, &MAINTENANCE, &STATISTICS, &VERIFICATION, &INDEXES, &METRICS, &STATUS, &MARKS];
+static ALL: [&Job; succession::JOB_COUNT] =
+    [&DRAIN, &MAINTENANCE, &STATISTICS, &VERIFICATION, &INDEXES, &METRICS, &STATUS, &MARKS];
 
 impl Job {
     pub fn number(&self) -> usize {
@@ -110,7 +110,7 @@ pub fn start_worker(job: &str, function: &str, database: pg_sys::Oid) -> Option<
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn coldfront_job_main(database: pg_sys::Datum) {
     let job = ALL.iter().find(|job| job.name == BackgroundWorker::get_extra()).expect("the launcher has named a job");
-    succession::inherit(job, (database.value() as u32).into());
+    succession::inherit(job.number(), (database.value() as u32).into());
     BackgroundWorker::attach_signal_handlers(
         SignalWakeFlags::SIGHUP | SignalWakeFlags::SIGTERM | SignalWakeFlags::SIGCHLD,
     );

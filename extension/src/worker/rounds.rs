@@ -51,7 +51,7 @@ impl Round {
         let period = (self.job.period)();
         self.worker.take_if(|worker| worker.process.pid().is_ok_and(long_pass::has_stepped_aside));
         if self.worker.take_if(|worker| !worker.is_running()).is_some() {
-            self.remaining.extend(succession::unfinished_database(self.job));
+            self.remaining.extend(succession::unfinished_database(self.job.number()));
         }
         if !(self.job.is_enabled)() || self.worker.as_ref().is_some_and(Started::is_running) {
             period

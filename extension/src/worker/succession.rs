@@ -12,9 +12,10 @@ use std::{
 
 use pgrx::{PGRXSharedMemory, PgAtomic, pg_guard, pg_sys, pg_sys::Oid};
 
-use super::jobs::{JOB_COUNT, Job};
 use crate::pg::process;
 
+/// The jobs are numbered from zero.
+pub const JOB_COUNT: usize = 8;
 /// The failure that a successor records.
 pub const CAUSE: &str = "the worker was terminated during this work; see the server log";
 
@@ -45,14 +46,14 @@ fn decode(note: u64) -> Option<(Oid, Oid)> {
 }
 
 /// Returns the database that needs a successor, after the worker of a job has ended.
-pub(super) fn unfinished_database(job: &Job) -> Option<Oid> {
-    decode(NOTES.get().0[job.number()].load(SeqCst)).map(|(database, _)| database)
+pub(super) fn unfinished_database(job: usize) -> Option<Oid> {
+    decode(NOTES.get().0[job].load(SeqCst)).map(|(database, _)| database)
 }
 
 /// Takes over the note of the predecessor. A worker does this before anything can fail, so that no note is followed twice.
-pub(super) fn inherit(job: &Job, database: Oid) {
-    let note = decode(NOTES.get().0[job.number()].swap(0, SeqCst));
-    OWN_JOB.set(job.number());
+pub(super) fn inherit(job: usize, database: Oid) {
+    let note = decode(NOTES.get().0[job].swap(0, SeqCst));
+    OWN_JOB.set(job);
     FATAL_OBJECT.set(note.filter(|(noted, _)| *noted == database).map(|(_, object)| object));
 }
 
