@@ -10,8 +10,10 @@ import signal
 from collections.abc import Iterator
 
 import psutil
+import psycopg
 import pytest
 import server_kinds
+from bare import Bare
 from conftest import SCRATCH
 from probe import Running
 from stack import REPO, Postgres, Stack, free_port, wait_until
@@ -20,7 +22,27 @@ pytestmark = pytest.mark.coldfront
 
 JOBS = set(re.findall(r'\bjob\("(\w+)"', (REPO / "extension/src/worker/jobs.rs").read_text()))
 SETTINGS = server_kinds.BUSY | {"max_worker_processes": "20", "log_min_messages": "debug1"}
-WORKERS = "SELECT backend_type FROM pg_stat_activity WHERE datname = 'busy' AND backend_type LIKE 'coldfront %' AND backend_start < now() - interval '1s'"
+# A standby would otherwise end whatever is in the way of its replay.
+STANDBY = {"coldfront.engine_metrics_listen": "", "max_standby_streaming_delay": "-1"}
+READ = "PERFORM coldfront._as_owner('public.read'::regclass, 'SELECT sum(id) FROM public.read')"
+# For each job, a function that it calls, and what that does instead after a pause. The drain and the archiver then do
+# their real work. The steps of the other jobs are too short to be caught, so they read a table instead.
+STAND_INS = {
+    "drain": ("_upkeep_tasks", "RETURN"),
+    "maintenance": ("_forget_dropped_rollups", "RETURN false"),
+    "statistics": ("_analyze_if_due", READ),
+    "verification": ("_verify_some", READ),
+    "indexes": ("_prepare_all_indexes", READ),
+    "metrics": ("_archiver_gauges", READ),
+    "status": ("_status_gauges", READ),
+    "marks": ("_note_run", READ),
+}
+TABLES = ["written", "read", "archived"]
+WORKERS = """SELECT CASE backend_type WHEN 'client backend' THEN 'maintenance' ELSE substr(backend_type, 11) END FROM pg_stat_activity AS a
+              WHERE datname = 'coldfront' AND (backend_type LIKE 'coldfront %' OR application_name = 'coldfront-archiver auto')"""
+PAUSED = WORKERS + " AND wait_event = 'advisory'"
+IN_THE_WAY = WORKERS + f""" AND wait_event_type = 'Extension'
+    AND EXISTS (SELECT FROM pg_locks JOIN pg_class AS c ON c.oid = relation WHERE pid = a.pid AND relname = ANY (ARRAY{TABLES}))"""
 _numbers = itertools.count()
 
 
@@ -41,27 +63,62 @@ def stack() -> Iterator[Stack]:
         yield made
 
 
+def replace_function(db: psycopg.Connection, name: str, statement: str) -> None:
+    query = "SELECT pg_get_function_arguments(%(f)s::regproc), pg_get_function_result(%(f)s::regproc)"
+    arguments, result = db.execute(query, {"f": f"coldfront.{name}"}).fetchone()
+    db.execute(f"""CREATE OR REPLACE FUNCTION coldfront.{name}({arguments}) RETURNS {result} LANGUAGE plpgsql SET lock_timeout = 0
+                       AS $$BEGIN PERFORM pg_advisory_xact_lock_shared(1); {statement}; END$$""")
+
+
+def give_work(db: psycopg.Connection) -> None:
+    for stand_in in STAND_INS.values():
+        replace_function(db, *stand_in)
+    for table in "written", "read":
+        db.execute(f"CREATE TABLE public.{table} USING iceberg AS SELECT generate_series(1, 1000) AS id")
+        db.execute(f"SELECT coldfront.drain('public.{table}')")
+    db.execute("INSERT INTO public.written TABLE public.read")
+    db.execute("CREATE TABLE public.archived (ts timestamptz NOT NULL); INSERT INTO public.archived VALUES ('2020-01-01')")
+    db.execute("CALL coldfront.tier_table('public.archived', 'ts', '30 days')")
+
+
+def await_each_job(what: str, query: str, sessions: list[psycopg.Connection]) -> None:
+    def is_complete() -> bool:
+        if missing := JOBS - {job for db in sessions for (job,) in db.execute(query)}:
+            raise LookupError(missing)
+        return True
+
+    wait_until(f"each job to {what}", is_complete, 10)
+
+
 @pytest.fixture
-def busy(stack: Stack) -> Iterator[Stack]:
-    """The database `busy` has work for each job, and its workers wait for the engine."""
-    stack.start()
-    with stack.connect() as admin:
-        admin.execute("CREATE DATABASE busy")
-        stack.install_extension(dbname="busy")
-        with stack.connect(dbname="busy") as db:
-            # The lake keeps the tables of a dropped database.
-            name = f"public.t{next(_numbers)}"
-            db.execute(f"CREATE TABLE {name} USING iceberg AS SELECT generate_series(1, 1000) AS id")
-            db.execute(f"SELECT coldfront.drain('{name}')")
-            db.execute(f"ALTER TABLE {name} RENAME TO t")
-            signal_engine(stack.pg, signal.SIGSTOP)
-            db.execute("INSERT INTO public.t SELECT generate_series(1, 1000)")
-        wait_until("a waiting drain", lambda: ("coldfront drain",) in admin.execute(WORKERS).fetchall())
-    yield stack
-    stack.start()
-    signal_engine(stack.pg, signal.SIGCONT)
-    with stack.connect() as admin:
-        admin.execute("DROP DATABASE IF EXISTS busy WITH (FORCE)")
+def busy() -> Iterator[tuple[Postgres, Postgres]]:
+    """A primary and its standby, on which a worker of each job has locked a table and waits for the engine."""
+    assert set(STAND_INS) == JOBS
+    settings = SETTINGS | {"coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}"}
+    with Bare(SCRATCH / f"jobs-busy{next(_numbers)}-{os.getpid()}", **settings) as bare, bare.connect() as db:
+        db.execute("SELECT pg_advisory_lock(1)")
+        give_work(db)
+        standby = bare.pg.base_backup("standby", "-R", "--no-sync", **STANDBY)
+        standby.start()
+        try:
+            with standby.connect() as replica:
+                replica.execute("SELECT pg_advisory_lock(1)")
+                await_each_job("pause", PAUSED, [db, replica])
+                for server, session in (bare.pg, db), (standby, replica):
+                    wait_until("the engine", lambda session=session: session.execute("SELECT sum(id) FROM public.read"))
+                    signal_engine(server, signal.SIGSTOP)
+                    session.execute("SELECT pg_advisory_unlock(1)")
+                await_each_job("wait for the engine", IN_THE_WAY, [db, replica])
+            db.close()
+            yield bare.pg, standby
+        finally:
+            standby.kill()
+
+
+def await_replay(primary: psycopg.Connection, standby: Postgres) -> None:
+    (position,) = primary.execute("SELECT pg_current_wal_lsn()").fetchone()
+    with standby.connect(dbname="postgres") as db:
+        wait_until("the replay", lambda: db.execute("SELECT pg_last_wal_replay_lsn() >= %s", [position]).fetchone()[0], 30, standby.log)
 
 
 def test_each_job_runs_despite_transaction_timeout(stack: Stack) -> None:
@@ -82,17 +139,24 @@ def test_each_job_runs_despite_transaction_timeout(stack: Stack) -> None:
     assert len(JOBS) >= 8 and "transaction timeout" not in stack.pg.log.read_bytes()[start:].decode() + standby.log.read_text()
 
 
-def test_each_job_gives_way_to_alter_table(busy: Stack) -> None:
-    with busy.connect(dbname="busy") as db:
-        db.execute("SET lock_timeout = '30s'; ALTER TABLE public.t ENABLE ROW LEVEL SECURITY")
+def test_each_job_gives_way_to_alter_table(busy: tuple[Postgres, Postgres]) -> None:
+    """This leaves out the table of the archiver, which keeps its lock while it waits for the engine."""
+    primary, standby = busy
+    with primary.connect() as db:
+        for table in "written", "read":
+            db.execute(f"SET lock_timeout = '30s'; ALTER TABLE public.{table} ENABLE ROW LEVEL SECURITY")
+        await_replay(db, standby)
 
 
-def test_each_job_gives_way_to_drop_database(busy: Stack) -> None:
-    with busy.connect() as admin:
+def test_each_job_gives_way_to_drop_database(busy: tuple[Postgres, Postgres]) -> None:
+    primary, standby = busy
+    with primary.connect(dbname="postgres") as admin:
         # PostgreSQL waits only five seconds for the sessions, which a busy machine can exceed.
-        assert any(Running(admin, "DROP DATABASE busy").join().error is None for _ in range(8))
+        assert any(Running(admin, f"DROP DATABASE {primary.dbname}").join().error is None for _ in range(8)), admin.execute(WORKERS).fetchall()
+        await_replay(admin, standby)
 
 
-def test_no_job_delays_a_shutdown(busy: Stack) -> None:
-    busy.pg.daemon.signal(signal.SIGINT)
-    assert "database system is shut down" in busy.pg.log.read_text()
+def test_no_job_delays_a_shutdown(busy: tuple[Postgres, Postgres]) -> None:
+    for server in reversed(busy):
+        server.daemon.signal(signal.SIGINT)
+        assert "database system is shut down" in server.log.read_text()
