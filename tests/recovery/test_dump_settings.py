@@ -129,7 +129,7 @@ def test_the_twin_scripts_for_ddl(db: psycopg.Connection, mode: str, user: str) 
     variables = {"TWIN_DSN": "", "PGHOST": db.info.host, "PGPORT": str(db.info.port), "PGUSER": db.info.user, "PGDATABASE": db.info.dbname}
     command = [sys.executable, REPO / "tests/twin/after_dump.py", mode, user, PREAMBLE]
     subprocess.run(command, env=os.environ | variables | {"PG_BIN": str(PG_HOME / "bin")}, check=True)
-    assert errors(db) == []
+    assert db.execute("SELECT * FROM coldfront.check()").fetchall() == []
 
 
 def test_no_ordinary_role_takes_the_name_of_what_a_restore_has_left(bare: Bare, db: psycopg.Connection) -> None:
