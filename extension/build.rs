@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .header("layouts.h")
         .clang_arg(format!("-I{}", config.includedir_server()?.display()))
         .clang_args(config.cppflags()?.to_string_lossy().split_whitespace())
-        .allowlist_var("OFFSET_.*")
+        .allowlist_var("(OFFSET|BYTES|VALUE)_.*")
         .parse_callbacks(Box::new(bindgen::CargoCallbacks::new()))
         .generate()?
         .write_to_file(PathBuf::from(env::var("OUT_DIR")?).join("layouts.rs"))?;

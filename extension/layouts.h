@@ -6,12 +6,17 @@
 #undef USE_OPENSSL
 #undef ENABLE_GSS
 
+#include "access/gin_private.h"
 #include "access/timeline.h"
+#include "catalog/pg_publication.h"
+#include "catalog/pg_subscription.h"
 #include "commands/copyfrom_internal.h"
 #include "libpq/libpq.h"
 #include "utils/attoptcache.h"
+#include "utils/timeout.h"
 
 #define OFFSET(type, member) static const size_t OFFSET_##type##_##member = offsetof(type, member)
+#define SIZE(type) static const size_t BYTES_##type = sizeof(type)
 
 OFFSET(AttributeOpts, n_distinct);
 OFFSET(AttributeOpts, n_distinct_inherited);
@@ -27,5 +32,15 @@ OFFSET(Port, application_name);
 OFFSET(PQcommMethods, comm_reset);
 OFFSET(PQcommMethods, flush);
 OFFSET(PQcommMethods, putmessage);
+OFFSET(PublicationActions, pubinsert);
+OFFSET(PublicationActions, pubupdate);
+OFFSET(PublicationActions, pubdelete);
+OFFSET(PublicationDesc, pubactions);
+OFFSET(Subscription, oid);
 OFFSET(TimeLineHistoryEntry, tli);
 OFFSET(TimeLineHistoryEntry, end);
+
+SIZE(GinState);
+SIZE(PublicationDesc);
+
+static const int VALUE_STATEMENT_TIMEOUT = STATEMENT_TIMEOUT;

@@ -93,5 +93,6 @@ pub unsafe extern "C-unwind" fn _PG_init() {
     engine::client::outage::init();
     scan::statistics::init();
     lake::init();
-    hooks::install();
+    // SAFETY: PostgreSQL initializes a library once, and the check above has shown that it is being preloaded.
+    unsafe { hooks::install() };
 }

@@ -25,7 +25,7 @@ pub fn newest(table: &str) -> Option<i64> {
 pub fn write(table: &str, rows: Option<i64>) {
     xact::with_snapshot(|| {
         if newest(table) != rows && registry::entry(|entry| entry.iceberg_table == table).is_some() {
-            let values = rows.map(|rows| [Field::object(table), Field::number(rows)]);
+            let values = rows.map(|rows| [Field::Text(table), Field::number(rows)]);
             with_lookup(table, |lookup| lookup.replace(values));
         }
     });

@@ -116,14 +116,16 @@ pub fn view(table: &TableRef, snapshot: Option<Snapshot<'_>>) -> Result<Option<V
 
 /// Replaces or deletes a table's row. The caller holds the lock on the table's commits.
 pub fn write(table: &TableRef, row: Option<Row>) -> Result<()> {
-    let values = row.map(|Row { rows_changed_by, committed_at, state }| {
+    let (name, pointer) =
+        (table.to_string(), row.as_ref().and_then(|row| serde_json::to_string(&row.state.pointer).ok()));
+    let values = row.as_ref().map(|Row { rows_changed_by, committed_at, state }| {
         [
-            Field::object(table.to_string()),
-            Field::number(rows_changed_by),
-            Field::object(serde_json::to_string(&state.pointer).ok()),
-            Field::object(state.metadata),
-            Field::object(state.request),
-            Field::number(committed_at),
+            Field::Text(&name),
+            Field::number(*rows_changed_by),
+            Field::text_or_null(pointer.as_deref()),
+            Field::text_or_null(state.metadata.as_deref()),
+            Field::text_or_null(state.request.as_deref()),
+            Field::number(*committed_at),
         ]
     });
     with_lookup(table, TABLE, |lookup| xact::with_snapshot(|| lookup.replace(values)))?;

@@ -198,13 +198,14 @@ fn parse_columns(table: &TableRef, json: &str) -> Option<Vec<Column>> {
 
 /// Replaces or deletes a table's summary. The caller holds the lock on the table's commits.
 pub fn write(table: &TableRef, summary: Option<&Summary>) {
-    let values = summary.map(|Summary { rows, covers, since, columns, head }| {
+    let (name, columns) = (table.to_string(), summary.and_then(|it| serde_json::to_string(&it.columns).ok()));
+    let values = summary.map(|Summary { rows, covers, since, head, .. }| {
         [
-            Field::object(table.to_string()),
+            Field::Text(&name),
             Field::number(*rows),
-            Field::object(covers.as_str()),
+            Field::Text(covers.as_str()),
             Field::number(*since),
-            Field::object(serde_json::to_string(columns).ok()),
+            Field::text_or_null(columns.as_deref()),
             Field::number(head.sequence),
             Field::number(head.snapshot),
         ]

@@ -317,7 +317,10 @@ impl Arena {
 }
 
 /// Computes `sum / count` as PostgreSQL's `avg` does. The result is NULL if the count is zero.
-pub fn averages(sums: Column, counts: &Column) -> Column {
+///
+/// # Safety
+/// The columns have the types `numeric` and `bigint`.
+pub unsafe fn averages(sums: Column, counts: &Column) -> Column {
     let mut out = sums.like();
     for (i, sum) in sums.datums.iter().enumerate() {
         let count = counts.datums[i];

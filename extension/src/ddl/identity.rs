@@ -143,7 +143,7 @@ pub fn with_unchecked_defaults<T>(table: Rel<'_>, begin: impl FnOnce() -> T) -> 
 }
 
 /// Returns the default of an identity column, and the expression that PostgreSQL would have in its place.
-fn default_of<'a>(table: Rel<'_>, column: i16) -> Option<(Tree<'a>, Tree<'a>)> {
+fn default_of(table: Rel<'_>, column: i16) -> Option<(Tree<'_>, Tree<'_>)> {
     // SAFETY: the table has this column, and the new node has the type of its default.
     unsafe {
         let default = Tree::optional(pg_sys::build_column_default(table.as_ptr(), column.into()))?;

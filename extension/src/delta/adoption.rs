@@ -57,7 +57,8 @@ pub fn adopt(table: pg_sys::Oid, stubs: pg_sys::Oid, former_delta: pg_sys::Oid) 
     Stubs::with(stubs, lock, |stubs| {
         xact::with_newest_snapshot(|snapshot| {
             heap_part::for_each(former, snapshot, |source| {
-                memory.run(|| adopt_row(stubs, source));
+                // SAFETY: only the stubs keep anything of this work.
+                unsafe { memory.run(|| adopt_row(stubs, source)) };
                 Ok(())
             })
         })

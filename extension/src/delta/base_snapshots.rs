@@ -40,7 +40,7 @@ pub fn add(table: &TableRef, delta: pg_sys::Oid, base: Option<i64>) {
         let has_unknown = known.is_empty() && search::has(delta, layout::is_change) && current().is_empty();
         let base = base.filter(|_| !has_unknown && known.len() < BASES_MAX);
         if known.iter().all(|(other, _)| *other != base) {
-            relation.insert_row(&[Field::object(table.to_string()), base.map_or(Field::NULL, Field::number)]);
+            relation.insert_row(&[Field::Text(&table.to_string()), base.map_or(Field::Null, Field::number)]);
         }
     });
 }

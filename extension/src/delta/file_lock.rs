@@ -54,7 +54,9 @@ impl<'a> FileLock<'a> {
         loop {
             self.acquire_unchecked();
             // A bulk write may move its rows to the delta before it commits, so its locks are checked first.
-            let Some(writer) = in_temporary_context(|| self.bulk_holder().or_else(|| self.delta_writer())) else {
+            // SAFETY: the result is a transaction ID.
+            let writer = unsafe { in_temporary_context(|| self.bulk_holder().or_else(|| self.delta_writer())) };
+            let Some(writer) = writer else {
                 return true;
             };
             self.release();

@@ -62,7 +62,7 @@ pub unsafe fn scan_blocks(
     unsafe { pg_sys::heap_setscanlimits(scan.as_ptr(), blocks.start, blocks.end - blocks.start) };
     let mut memory = RowMemory::new();
     // SAFETY: the condition on `visit` is the same.
-    let mut visit = |row: Slot<'_>| unsafe { memory.run_unchecked(|| visit(row)) };
+    let mut visit = |row: Slot<'_>| unsafe { memory.run(|| visit(row)) };
     while let Some(row) = scan.next()
         && visit(row)?
     {
@@ -128,7 +128,10 @@ pub fn find_due(
 }
 
 /// Passes the rows of about `count` evenly spaced blocks to `visit`. Returns for how many rows each of them stands.
-fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(Slot<'_>)) -> Result<f64> {
+///
+/// # Safety
+/// As for [`scan_blocks`].
+unsafe fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(Slot<'_>)) -> Result<f64> {
     read_in_statement(table, |table, snapshot| {
         let size = table.blocks();
         let step = size.div_ceil(count.max(1)).max(1);
@@ -137,7 +140,7 @@ fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(Slot<'_>)) -> Re
                 visit(row);
                 Ok(true)
             };
-            // SAFETY: the samples of this module keep only numbers.
+            // SAFETY: the condition on `visit` is the same.
             unsafe { scan_blocks(table, block..block + 1, snapshot, visit) }?;
         }
         Ok(f64::from(size) / f64::from(size.div_ceil(step).max(1)))
@@ -148,14 +151,16 @@ fn sample(table: pg_sys::Oid, count: u32, mut visit: impl FnMut(Slot<'_>)) -> Re
 pub fn due_share(table: pg_sys::Oid, cutoff: &RowCutoff) -> Result<f64> {
     const SAMPLE_BLOCKS: u32 = 300;
     let (mut due, mut all) = (0_u32, 0_u32);
-    sample(table, SAMPLE_BLOCKS, |row| (due, all) = (due + u32::from(cutoff.is_above(row)), all + 1))?;
+    // SAFETY: only counts are kept.
+    unsafe { sample(table, SAMPLE_BLOCKS, |row| (due, all) = (due + u32::from(cutoff.is_above(row)), all + 1)) }?;
     Ok(f64::from(due) / f64::from(all.max(1)))
 }
 
 /// Returns the positions of a [`sample`] in the order of writing, and for how many rows each of them stands.
 pub fn sample_writes(table: pg_sys::Oid, blocks: u32) -> Result<(Vec<Position>, f64)> {
     let mut positions = Vec::new();
-    let weight = sample(table, blocks, |row| positions.extend(row_cutoff::position_of(row)))?;
+    // SAFETY: the positions are numbers.
+    let weight = unsafe { sample(table, blocks, |row| positions.extend(row_cutoff::position_of(row))) }?;
     Ok((positions, weight))
 }
 

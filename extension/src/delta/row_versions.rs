@@ -226,7 +226,7 @@ fn runs(store: Rel<'_>, table: pg_sys::Oid, last: i64, snapshot: Snapshot<'_>, l
 
 fn insert(store: Rel<'_>, table: pg_sys::Oid, moves: Moves, bytes: &[u8]) {
     let fields =
-        [Field::number(table), Field::number(moves.number), Field::number(moves.first_mover), Field::object(bytes)];
+        [Field::number(table), Field::number(moves.number), Field::number(moves.first_mover), Field::Bytes(bytes)];
     let tuple = store.insert_tuple(&fields, xact::writing_command(), pg_sys::HEAP_INSERT_NO_LOGICAL);
     index::insert(store, &INDEX_COLUMNS, tuple);
 }

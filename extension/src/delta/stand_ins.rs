@@ -77,13 +77,15 @@ pub fn include(id: u64) -> bool {
 pub fn hide(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
     #[pg_guard]
     extern "C-unwind" fn is_replaced(row: Slot<'_>, snapshot: Snapshot<'_>) -> bool {
-        in_temporary_context(|| {
+        let look_up = || {
             let Some((delta, id)) = pair_of(row.table(), row.tid()) else { return false };
             catalog::with_relation(delta, pg_sys::AccessShareLock, |delta| {
                 let index = index::valid_unique(delta, &INDEX_COLUMNS);
                 rowid::resolve(id, |file, position| tombstones::is_replaced(delta, index, snapshot, file, position))
             })
-        })
+        };
+        // SAFETY: the answer is a boolean.
+        unsafe { in_temporary_context(look_up) }
     }
     exist() && snapshot.is_mvcc() && is_replaced(row, snapshot)
 }

@@ -224,7 +224,8 @@ impl Stubs<'_> {
         lock.acquire_unchecked();
         let holder = lock.bulk_holder();
         if holder.is_none() && self.newest(id).is_none() {
-            let fields = Location::new(&file, position).stub(key_hash);
+            let location = Location::new(&file, position);
+            let fields = location.stub(key_hash);
             // A rollback of this transaction's drain would bring back an earlier stub. Nobody else can lock rows now.
             let has_drained =
                 session::with(|s| s.txn.drains().iter().any(|drain| drain.relation == self.0.oid().to_u32()));
@@ -280,7 +281,7 @@ impl Stubs<'_> {
     /// Records that this session writes on the current timeline. See `_take_earlier_rows()`.
     pub fn mark_timeline(&self) {
         let mut fields = [0, 0, timeline_bits(), 0, xact::current_id()].map(Field::number);
-        fields[FILE] = Field::NULL;
+        fields[FILE] = Field::Null;
         internals::insert_frozen(self.0, &fields);
     }
 
@@ -332,7 +333,8 @@ impl Stubs<'_> {
             return;
         }
         let mut scan = self.scan(identity, Snapshot::any());
-        while let Some((tuple, slot)) = scan.next_with_slot() {
+        // SAFETY: the slot is only read.
+        while let Some((tuple, slot)) = unsafe { scan.next_with_slot() } {
             if !tombstones::is_tombstone(tuple) {
                 predicate::miss_change(self.0, slot, snapshot);
             }
@@ -379,16 +381,15 @@ impl Stubs<'_> {
     }
 }
 
-/// The values of a stub's file and position, in the current memory context.
-#[derive(Clone, Copy)]
+/// A stub's file and position.
 pub(super) struct Location {
-    file: Field,
-    position: Field,
+    file: String,
+    position: i64,
 }
 
 impl Location {
     pub(super) fn new(file: &str, position: i64) -> Self {
-        Self { file: Field::object(file), position: Field::number(position) }
+        Self { file: file.to_owned(), position }
     }
 
     fn of(id: u64) -> Self {
@@ -396,14 +397,20 @@ impl Location {
     }
 
     /// Returns the columns of a stub that only carries locks.
-    fn stub(self, key_hash: i64) -> [Field; COLUMNS] {
-        [Field::number(0_i64), self.file, self.position, Field::number(key_hash), Field::NULL]
+    fn stub(&self, key_hash: i64) -> [Field<'_>; COLUMNS] {
+        [
+            Field::number(0_i64),
+            Field::Text(&self.file),
+            Field::number(self.position),
+            Field::number(key_hash),
+            Field::Null,
+        ]
     }
 
-    fn tombstone(self, number: i64, successor: Option<Successor>) -> [Field; COLUMNS] {
+    fn tombstone(&self, number: i64, successor: Option<Successor>) -> [Field<'_>; COLUMNS] {
         let mut fields = self.stub(successor.map_or(0, |(_, hash)| hash));
         fields[NUMBER] = Field::number(number);
-        fields[SUCCESSOR] = successor.map_or(Field::NULL, |(at, _)| Field::number(rowid::from_item_pointer(at)));
+        fields[SUCCESSOR] = successor.map_or(Field::Null, |(at, _)| Field::number(rowid::from_item_pointer(at)));
         fields
     }
 }

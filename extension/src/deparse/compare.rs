@@ -5,6 +5,7 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{
+    expression::Contents,
     expression::{Expr, NotShippable, Origin, Shippable, TOO_LONG, has_wrong_bounds, not_shippable},
     literal::{self, LIST_MAX},
     number,
@@ -105,7 +106,7 @@ fn date_and_timestamp(function: pg_sys::Oid, left: Expr, right: Expr) -> Shippab
         }
     };
     let (date, timestamp) = if is_date_first { (left, right) } else { (right, left) };
-    if let Origin::Constant(_, value) = timestamp.origin {
+    if let Origin::Constant(_, Contents::Word(value)) = timestamp.origin {
         let micros = value.value() as i64;
         let (days, rest) = (micros.div_euclid(DAY_MICROS), micros.rem_euclid(DAY_MICROS));
         let symbol = match (symbol, rest) {
@@ -185,10 +186,10 @@ fn numbers_in(left: Expr, word: &str, array: Tree) -> Shippable<Expr> {
     }
     let mut all = vec![left];
     for element in elements {
-        let Some((text, value)) = element.output().zip(element.datum()) else {
+        let Some(text) = element.output() else {
             return not_shippable("an array of numerics that contains NULL");
         };
-        all.push(number::constant(&text, value)?);
+        all.push(number::constant(&text)?);
     }
     if all.len() == 1 {
         return not_shippable("an empty array of numerics");

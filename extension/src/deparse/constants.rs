@@ -4,8 +4,10 @@ use coldfront_core::types::ColumnType;
 use pgrx::pg_sys;
 
 use super::{
+    array,
+    expression::Contents,
     expression::{Expr, Origin, Shippable, not_shippable},
-    literal, number,
+    lists, literal, number,
     statement::{Statement, value_type},
     template::{Piece, Template},
 };
@@ -46,7 +48,7 @@ impl<'a> Statement<'a> {
     pub fn known(&mut self, expression: Known<'a>) -> Shippable<Expr> {
         let value = self.known_to_compare(expression)?;
         match value.origin {
-            Origin::Constant(text, datum) if !literal::is_exact(value.ty, datum) => {
+            Origin::Constant(text, contents) if !literal::is_exact(value.ty, contents.word()) => {
                 return not_shippable(format!("the value {text} outside a comparison"));
             }
             Origin::Value(n) => self.exact_values.push((n, value.ty)),
@@ -119,7 +121,7 @@ impl<'a> Statement<'a> {
         let type_oid = constant.consttype();
         if type_oid == pg_sys::NUMERICOID {
             return match constant.output() {
-                Some(text) => number::constant(&text, constant.constvalue()),
+                Some(text) => number::constant(&text),
                 None => Ok(null(ColumnType::Numeric { precision: 1, scale: 0 })),
             };
         }
@@ -132,9 +134,25 @@ impl<'a> Statement<'a> {
             return not_shippable(format!("a constant of type {}", types::name(type_oid)));
         };
         // SAFETY: the value has the type of the constant.
-        let origin = Origin::Constant(unsafe { io::output_stored(datum, type_oid) }, datum);
+        let origin = unsafe { Origin::Constant(io::output_stored(datum, type_oid), contents(ty, datum)) };
         Ok(Expr { origin, ..Expr::computed(Template::text(&sql), ty).needing_cast() })
     }
+}
+
+/// # Safety
+/// The value has this type.
+unsafe fn contents(ty: ColumnType, value: pg_sys::Datum) -> Contents {
+    if ty == ColumnType::Interval {
+        // SAFETY: the value is an interval.
+        let (months, days, micros) = unsafe { io::interval_parts(value) };
+        return Contents::Interval(months, days, micros);
+    }
+    // SAFETY: only an array has an element type, and its elements have that type.
+    let literals = |element_type| unsafe {
+        let elements = Some(io::array_elements(value)).filter(|all| (1..=lists::SEARCHES_MAX).contains(&all.len()))?;
+        elements.into_iter().map(|element| literal::render(element_type, element?)).collect()
+    };
+    array::element_type(ty).and_then(literals).map_or(Contents::Word(value), Contents::Elements)
 }
 
 fn null(ty: ColumnType) -> Expr {

@@ -6,12 +6,13 @@ use pgrx::pg_sys;
 
 use super::{
     compare, constants,
+    expression::Contents,
     expression::{Expr, Origin, Shippable, not_shippable},
     statement::Statement,
     template::{Piece, Template},
     to_char::to_char,
 };
-use crate::pg::{io, tree::Tree, zone};
+use crate::pg::{tree::Tree, zone};
 
 /// The time zone of a conversion.
 #[derive(Clone)]
@@ -257,9 +258,7 @@ struct Interval {
 impl Interval {
     fn constant(interval: &Expr) -> Shippable<Self> {
         match interval.origin {
-            Origin::Constant(_, value) => {
-                // SAFETY: the operator's signature guarantees an interval, and a constant origin is never NULL.
-                let (months, days, micros) = unsafe { io::interval_parts(value) };
+            Origin::Constant(_, Contents::Interval(months, days, micros)) => {
                 // Infinite intervals are represented by the extreme field values.
                 match micros.unsigned_abs() < i64::MAX as u64 / 4 {
                     true => Ok(Self { months: months.into(), days: days.into(), micros }),

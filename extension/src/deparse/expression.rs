@@ -21,6 +21,24 @@ pub fn not_shippable<T>(why: impl Into<String>) -> Shippable<T> {
     Err(NotShippable(why.into()))
 }
 
+/// What the deparser needs of a constant besides its text. An expression can outlive the memory of the constant itself.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Contents {
+    /// The datum, which is only meaningful for a type that is passed by value.
+    Word(Datum),
+    /// The months, days and microseconds.
+    Interval(i32, i32, i64),
+    /// The literals of a short array without NULL.
+    Elements(Vec<String>),
+}
+
+impl Contents {
+    /// Returns the value of an integer, a date or a timestamp.
+    pub fn word(&self) -> Datum {
+        if let Self::Word(word) = self { *word } else { Datum::null() }
+    }
+}
+
 /// Where a value comes from.
 #[derive(Debug, Clone)]
 pub enum Origin {
@@ -30,8 +48,8 @@ pub enum Origin {
     Shifted,
     Computed,
     Null,
-    /// A non-null constant, with its text form and its datum.
-    Constant(String, Datum),
+    /// A non-null constant, with its text form.
+    Constant(String, Contents),
     /// The n-th run-time value.
     Value(usize),
     /// An interval without months, or a number of seconds, that is computed from this number of microseconds.

@@ -5,6 +5,7 @@ use pgrx::pg_sys;
 
 use super::{
     datetime,
+    expression::Contents,
     expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable},
     function_table::{Call, Entries},
     number, quotient,
@@ -96,7 +97,7 @@ impl<'a> Statement<'a> {
     fn integer_division(&mut self, left: &Expr, operator: &str, right: &Expr, ty: ColumnType) -> Shippable<Expr> {
         let (left, divisor) = (left.clone().with_storage_type().sql, right.clone().with_storage_type().sql);
         let divisor = match right.origin {
-            Origin::Constant(_, by) if !matches!(by.value() as i32, 0 | -1) => divisor,
+            Origin::Constant(_, Contents::Word(by)) if !matches!(by.value() as i32, 0 | -1) => divisor,
             // The engine would return NULL for a division by zero.
             _ => {
                 self.fallible("integer division by 0, -1 or a non-constant value")?;
@@ -182,7 +183,7 @@ impl<'a> Statement<'a> {
             }
             pg_sys::F_ROUND_NUMERIC_INT4 => number::rounded(&arguments[0], &arguments[1]),
             pg_sys::F_ROUND_NUMERIC => {
-                let none = Origin::Constant("0".into(), pg_sys::Datum::from(0));
+                let none = Origin::Constant("0".into(), Contents::Word(0.into()));
                 number::rounded(&arguments[0], &Expr { origin: none, ..arguments[0].clone() })
             }
             pg_sys::F_TRUNC_NUMERIC => number::to_whole("trunc", &arguments[0]),
@@ -220,7 +221,9 @@ impl<'a> Statement<'a> {
         let ty = match (function.to_u32(), arguments.get(1).map(|argument| &argument.origin)) {
             (pg_sys::F_FLOAT8_NUMERIC, _) => ColumnType::Float8,
             (pg_sys::F_ROUND_NUMERIC, _) => rounded(0)?,
-            (pg_sys::F_ROUND_NUMERIC_INT4, Some(Origin::Constant(_, scale))) => rounded(scale.value() as i32)?,
+            (pg_sys::F_ROUND_NUMERIC_INT4, Some(Origin::Constant(_, Contents::Word(scale)))) => {
+                rounded(scale.value() as i32)?
+            }
             (pg_sys::F_NUMERIC_NUMERIC_INT4, _) => typmod_type(arguments).ok()?,
             _ => return None,
         };
@@ -235,7 +238,7 @@ impl<'a> Statement<'a> {
 /// Returns the result type of a cast from `numeric` to `numeric(precision, scale)`.
 fn typmod_type(arguments: &[Expr]) -> Shippable<ColumnType> {
     let typmod = match arguments[1].origin {
-        Origin::Constant(_, value) => value.value() as i32,
+        Origin::Constant(_, Contents::Word(value)) => value.value() as i32,
         _ => -1,
     };
     ColumnType::from_postgres(pg_sys::NUMERICOID.to_u32(), typmod).or_else(|why| not_shippable(why.to_string()))
@@ -295,7 +298,7 @@ fn is_shift(operator: &str, column: &Expr, constant: &Expr) -> bool {
     let is_small = |value: pg_sys::Datum| (value.value() as i32).unsigned_abs() < 1 << 30;
     let adds =
         matches!(operator, "+" | "-") && matches!((&column.origin, column.ty), (Origin::Column, ColumnType::Int2));
-    adds && matches!(constant.origin, Origin::Constant(_, value) if is_small(value))
+    adds && matches!(constant.origin, Origin::Constant(_, Contents::Word(value)) if is_small(value))
 }
 
 /// Casts an integer to `bigint`.

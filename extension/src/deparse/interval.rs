@@ -7,12 +7,12 @@ use pgrx::pg_sys;
 
 use super::{
     datetime,
+    expression::Contents,
     expression::{Expr, Origin, Shippable, not_shippable},
     function_table::plain,
     statement::Statement,
     template::Template,
 };
-use crate::pg::io;
 
 /// Returns the `months`, `days` or `micros` field of an interval, or its length in microseconds. The length is the
 /// `span` by which intervals are compared, or the `epoch`.
@@ -34,9 +34,7 @@ pub fn part(interval: &Expr, name: &str) -> Template {
 
 /// Returns the length of a constant interval without months, if that is positive.
 pub fn constant_micros(interval: &Expr, may_have_days: bool) -> Option<i64> {
-    let Origin::Constant(_, value) = interval.origin else { return None };
-    // SAFETY: the constant is an interval, and a constant origin is never NULL.
-    let (months, days, micros) = (interval.ty == ColumnType::Interval).then(|| unsafe { io::interval_parts(value) })?;
+    let Origin::Constant(_, Contents::Interval(months, days, micros)) = interval.origin else { return None };
     let length = i64::from(days).checked_mul(DAY_MICROS)?.checked_add(micros)?;
     (months == 0 && (may_have_days || days == 0) && length > 0).then_some(length)
 }

@@ -7,15 +7,15 @@ use coldfront_core::types::ColumnType;
 
 use super::{
     array,
+    expression::Contents,
     expression::{Expr, Origin},
     function_table::plain,
-    literal,
     template::{Piece, Template},
 };
-use crate::{convert::nested, pg::io};
+use crate::convert::nested;
 
 /// Each element of a constant array needs a search of its own.
-const SEARCHES_MAX: usize = 16;
+pub const SEARCHES_MAX: usize = 16;
 
 /// An array column of an Iceberg table.
 pub struct List {
@@ -48,17 +48,12 @@ impl List {
 
     /// Searches for each element of a short constant array, and connects the results with AND or OR.
     fn contains_each(&self, constant: &Expr, connective: &str) -> Option<Template> {
-        let Origin::Constant(_, datum) = constant.origin else { return None };
+        let Origin::Constant(_, Contents::Elements(elements)) = &constant.origin else { return None };
         (array::element_type(constant.ty)? == self.element).then_some(())?;
-        // SAFETY: the constant is an array.
-        let elements = unsafe { io::array_elements(datum) };
-        (1..=SEARCHES_MAX).contains(&elements.len()).then_some(())?;
         let mut sql = Template::default();
-        for (i, element) in elements.into_iter().enumerate() {
-            // SAFETY: the elements have the same type as those of the list.
-            let value = unsafe { literal::render(self.element, element?) }?;
+        for (i, value) in elements.iter().enumerate() {
             sql.push(if i == 0 { "" } else { connective });
-            sql.append(self.contains(&Template::text(&value)));
+            sql.append(self.contains(&Template::text(value)));
         }
         Some(sql)
     }

@@ -11,6 +11,7 @@ use coldfront_core::{
 };
 
 use super::{
+    expression::Contents,
     expression::{Decimals, Expr, NUMERIC_TEXT, Origin, Shippable, TOO_LONG, not_shippable},
     template::{Template, When},
 };
@@ -45,7 +46,7 @@ fn numeric(precision: u8, scale: u8) -> ColumnType {
 }
 
 /// Deparses a `numeric` constant from its text form.
-pub fn constant(text: &str, value: pgrx::pg_sys::Datum) -> Shippable<Expr> {
+pub fn constant(text: &str) -> Shippable<Expr> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let is_plain = !whole.is_empty() && whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit());
@@ -58,7 +59,7 @@ pub fn constant(text: &str, value: pgrx::pg_sys::Datum) -> Shippable<Expr> {
     Ok(Expr {
         sql: Template::text(&sql),
         ty: numeric(precision, scale),
-        origin: Origin::Constant(text.to_owned(), value),
+        origin: Origin::Constant(text.to_owned(), Contents::Word(0.into())),
         needs_cast: false,
         decimals: Decimals::Fixed,
     })
@@ -239,7 +240,7 @@ pub fn total(number: &Expr) -> ColumnType {
 pub fn rounded(number: &Expr, decimals: &Expr) -> Shippable<Expr> {
     let number = number.clone().with_storage_type();
     let (precision, scale) = digits(&number);
-    let Origin::Constant(_, value) = decimals.origin else {
+    let Origin::Constant(_, Contents::Word(value)) = decimals.origin else {
         return not_shippable("round with a scale that is not constant");
     };
     match u8::try_from(value.value() as i32) {

@@ -2,7 +2,7 @@
 //! keys that sort in numeric order.
 
 use coldfront_core::types::ColumnType;
-use pgrx::pg_sys::{self, Datum};
+use pgrx::pg_sys;
 
 use super::{
     expression::{Decimals, Expr, Origin, Shippable, not_shippable},
@@ -161,7 +161,7 @@ pub fn by_constant(dividend: Expr, divisor: &Expr) -> Shippable<Expr> {
             true => Decimals::ByRow(quotient_scale(&dividend, precision, scale.unsigned_abs(), by)),
             false => Decimals::Unknown,
         };
-        let quotient = number::product(dividend, number::constant(&reciprocal, Datum::null())?)?;
+        let quotient = number::product(dividend, number::constant(&reciprocal)?)?;
         return Ok(Expr { decimals, ..quotient });
     }
     if 10_u64.saturating_pow(scale.unsigned_abs().into()).saturating_mul(by.into()) > DIVISOR_MAX.into() {

@@ -14,7 +14,7 @@ use crate::{
 
 /// Returns a query on a relation with an empty select list. It needs no privileges, so its permission entry lasts only
 /// until [`crate::pg::planner::call_next`] has planned it.
-pub fn empty_query<'a>(relation: pg_sys::Oid) -> Tree<'a, pg_sys::Query> {
+pub fn empty_query(_build: Builder<'_>, relation: pg_sys::Oid) -> Tree<'_, pg_sys::Query> {
     let lock = pg_sys::AccessShareLock as i32;
     // SAFETY: the relation is open while its entry is built, and stays locked. All nodes are new.
     unsafe {
@@ -31,14 +31,14 @@ pub fn empty_query<'a>(relation: pg_sys::Oid) -> Tree<'a, pg_sys::Query> {
 }
 
 /// Returns a reference to a column of the foreign table in [`empty_query`], if it exists.
-pub fn column<'a>(foreign_table: pg_sys::Oid, name: &str) -> Option<Tree<'a, pg_sys::Var>> {
+pub fn column<'a>(build: Builder<'a>, foreign_table: pg_sys::Oid, name: &str) -> Option<Tree<'a, pg_sys::Var>> {
     let number = catalog::column_number(foreign_table, &std::ffi::CString::new(name).ok()?)?;
-    Some(Builder::current().column(1, foreign_table, number))
+    Some(build.column(1, foreign_table, number))
 }
 
 /// Returns the output that takes the place of a dropped column.
-pub fn dropped_column<'a>() -> Tree<'a> {
-    Builder::current().null(pg_sys::INT4OID, -1, pg_sys::InvalidOid)
+pub fn dropped_column(build: Builder<'_>) -> Tree<'_> {
+    build.null(pg_sys::INT4OID, -1, pg_sys::InvalidOid)
 }
 
 /// Appends an item to a select list.
@@ -49,13 +49,13 @@ pub fn select<'a>(query: Tree<'a, pg_sys::Query>, expression: Tree<'a>, name: &s
 }
 
 /// Returns a query with one output for each attribute of a table, or `None` if the foreign table lacks a column.
-pub fn query<'a>(table: Rel<'_>, foreign_table: pg_sys::Oid) -> Option<Tree<'a, pg_sys::Query>> {
-    let query = empty_query(foreign_table);
+pub fn query<'a>(build: Builder<'a>, table: Rel<'_>, foreign_table: pg_sys::Oid) -> Option<Tree<'a, pg_sys::Query>> {
+    let query = empty_query(build, foreign_table);
     for attribute in table.descriptor().attributes() {
         let name = catalog::name(&attribute.attname);
         let expression = match attribute.attisdropped {
-            true => dropped_column(),
-            false => column(foreign_table, &name).filter(|var| var.vartype() == attribute.atttypid)?.node(),
+            true => dropped_column(build),
+            false => column(build, foreign_table, &name).filter(|var| var.vartype() == attribute.atttypid)?.node(),
         };
         select(query, expression, &name);
     }
@@ -68,11 +68,11 @@ pub fn bypass_base_table(query: Tree<pg_sys::Query>, foreign_table: pg_sys::Oid)
     let [entry] = query.rtable().exactly()?;
     (query.where_clause().is_none() && query.having_qual().is_none() && real_tables::is_base_table(entry.relid()))
         .then_some(())?;
-    let cold = empty_query(foreign_table);
+    let cold = empty_query(query.builder(), foreign_table);
     let counterpart = |target: Tree<pg_sys::TargetEntry>| {
         let var = target.expr().downcast::<pg_sys::Var>()?;
         (var.varlevelsup() == 0 && var.varattno() > 0).then_some(())?;
-        column(foreign_table, &catalog::column_name(entry.relid(), var.varattno()))
+        column(query.builder(), foreign_table, &catalog::column_name(entry.relid(), var.varattno()))
             .filter(|cold| cold.vartype() == var.vartype())
     };
     let columns = query.target_list().iter().map(counterpart).collect::<Option<Vec<_>>>()?;

@@ -104,7 +104,7 @@ impl<'a> Statement<'a> {
     pub fn only_cutoff(&self, at: usize) -> Option<Tree<'a>> {
         self.levels[at].sources.iter().zip(1..).find_map(|(source, index)| match source {
             Some(Source::Tiers(tiers)) if tiers.has_cold && !tiers.is_all_cold() && self.tables.len() == 1 => {
-                tiers.table.condition(&tiers.table.cold, index)
+                tiers.table.condition(self.root.builder(), &tiers.table.cold, index)
             }
             _ => None,
         })

@@ -20,7 +20,7 @@ use crate::{
         config, functions,
         handles::Rel,
         locks, node, privilege, syscache,
-        tree::{Step, Tree, Walk},
+        tree::{Builder, Step, Tree, Walk},
     },
 };
 
@@ -125,7 +125,7 @@ fn replace(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>, index
     locks::relation_to_read(view);
     let cold = decoupled(view).or_raise().cold();
     let rows = catalog::with_relation(view, pg_sys::NoLock, |opened| match real_tables::is_real(opened) {
-        true => real_rows(opened, cold).or_raise(),
+        true => real_rows(query.builder(), opened, cold).or_raise(),
         false => query.builder().view_query(opened),
     });
     let point = call.args().at(1).as_ptr();
@@ -158,8 +158,8 @@ fn replace(query: Tree<pg_sys::Query>, entry: Tree<pg_sys::RangeTblEntry>, index
     }
 }
 
-fn real_rows<'a>(table: Rel<'_>, cold: pg_sys::Oid) -> Result<Tree<'a, pg_sys::Query>> {
-    let (id, rows) = (table.oid(), table_rows::query(table, cold));
+fn real_rows<'a>(build: Builder<'a>, table: Rel<'_>, cold: pg_sys::Oid) -> Result<Tree<'a, pg_sys::Query>> {
+    let (id, rows) = (table.oid(), table_rows::query(build, table, cold));
     // The plan may be cached for other users, so it must not depend on whom the policies restrict.
     rows.filter(|_| !table.class().relrowsecurity).ok_or_else(|| {
         let message = format!(

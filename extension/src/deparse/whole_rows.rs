@@ -50,7 +50,7 @@ pub fn spell_out(query: Tree<pg_sys::Query>) {
             let outputs = node::members::<pg_sys::TargetEntry>((*entry.subquery).targetList).into_iter();
             // In the union of two tiers, the output for a dropped column has no name.
             let field = |output: *mut pg_sys::TargetEntry| match (*output).resname.as_ref() {
-                Some(0) => table_rows::dropped_column().as_ptr(),
+                Some(0) => table_rows::dropped_column(Tree::new(var).builder()).as_ptr(),
                 _ => pg_sys::makeVarFromTargetEntry(1, output).cast(),
             };
             let fields = outputs.filter(|output| !(**output).resjunk).map(field);

@@ -79,7 +79,8 @@ impl Scan for ForeignScan {
         })?;
         overlays[0].exclude(&self.whole_files.rows)?;
         let bindings = Bindings { versions, overlays: &overlays, ..Bindings::default() };
-        let fill = |template| fill(template, node, &bindings);
+        // SAFETY: all templates below belong to the plan for which the node was made.
+        let fill = |template| unsafe { fill(template, node, &bindings) };
         let for_cache = plan.rescan.as_ref().filter(|_| matches!(self.cache, RescanCache::Filling));
         let sql = fill(for_cache.map_or(&plan.sql, |rescan| &rescan.sql))?;
         if self.whole_files.is_asking {

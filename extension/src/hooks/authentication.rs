@@ -62,8 +62,10 @@ extern "C-unwind" fn reject() {
     );
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = auth::ClientAuthentication_hook;
         auth::ClientAuthentication_hook = Some(authenticated);

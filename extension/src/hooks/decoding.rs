@@ -153,8 +153,10 @@ extern "C-unwind" fn is_hidden(table: pg_sys::Oid) -> bool {
     is_hidden
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = [
             internals::replace_decoder(MANAGERS[0] as usize, decode::<0>),

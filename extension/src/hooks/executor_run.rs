@@ -38,8 +38,10 @@ unsafe extern "C-unwind" fn finish(description: *mut pg_sys::QueryDesc) {
     }
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS_RUN = pg_sys::ExecutorRun_hook;
         pg_sys::ExecutorRun_hook = Some(compat::executor_run_hook::<Run>);

@@ -152,8 +152,10 @@ unsafe extern "C-unwind" fn undo_if_stale(description: *mut pg_sys::QueryDesc, b
     }
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = pg_sys::ExecutorStart_hook;
         pg_sys::ExecutorStart_hook = Some(start);

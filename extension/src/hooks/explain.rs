@@ -69,7 +69,9 @@ fn table_of_hot_partition(relation: pg_sys::Oid) -> Option<Table> {
     ancestors.skip(1).find_map(Table::of).filter(Table::has_hot_table)
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe { PREVIOUS = install_explain_node_hook(explain_node) }
 }

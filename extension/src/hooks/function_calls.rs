@@ -59,8 +59,10 @@ unsafe extern "C-unwind" fn on_event(
     }
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         (PREVIOUS_NEED, PREVIOUS_EVENT) = (pg_sys::needs_fmgr_hook, pg_sys::fmgr_hook);
         pg_sys::needs_fmgr_hook = Some(needs_events);

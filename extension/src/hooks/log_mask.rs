@@ -39,7 +39,9 @@ unsafe extern "C-unwind" fn emit_log(data: *mut pg_sys::ErrorData) {
 }
 
 /// Installs the hook. Runs once, at load.
-pub fn install() {
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
     // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         PREVIOUS = pg_sys::emit_log_hook;

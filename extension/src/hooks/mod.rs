@@ -21,20 +21,26 @@ mod subscriber;
 mod transaction;
 mod utility;
 
-/// Installs all hooks. Runs once, while libraries are preloaded.
-pub fn install() {
-    authentication::install();
-    parse_analysis::install();
-    planner::install();
-    permissions::install();
-    executor_start::install();
-    executor_run::install();
-    executor_end::install();
-    explain::install();
-    function_calls::install();
-    utility::install();
-    object_access::install();
-    transaction::install();
-    decoding::install();
-    log_mask::install();
+/// Installs all hooks.
+///
+/// # Safety
+/// This runs once, while libraries are preloaded. A second call would make each hook its own predecessor.
+pub unsafe fn install() {
+    // SAFETY: the condition is the same.
+    unsafe {
+        authentication::install();
+        parse_analysis::install();
+        planner::install();
+        permissions::install();
+        executor_start::install();
+        executor_run::install();
+        executor_end::install();
+        explain::install();
+        function_calls::install();
+        utility::install();
+        object_access::install();
+        transaction::install();
+        decoding::install();
+        log_mask::install();
+    }
 }

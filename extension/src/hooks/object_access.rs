@@ -81,8 +81,10 @@ unsafe extern "C-unwind" fn object_access(
     }
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = pg_sys::object_access_hook;
         pg_sys::object_access_hook = Some(object_access);

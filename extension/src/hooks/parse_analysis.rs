@@ -43,8 +43,10 @@ unsafe extern "C-unwind" fn analyzed(
     }
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = pg_sys::post_parse_analyze_hook;
         pg_sys::post_parse_analyze_hook = Some(analyzed);

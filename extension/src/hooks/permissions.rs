@@ -123,9 +123,10 @@ unsafe extern "C-unwind" fn check(tables: *mut pg_sys::List, accesses: *mut pg_s
     }
 }
 
-/// Installs the hook.
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = pg_sys::ExecutorCheckPerms_hook;
         pg_sys::ExecutorCheckPerms_hook = Some(check);

@@ -242,8 +242,10 @@ unsafe extern "C-unwind" fn index_statistics(
     }
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         for methods in [
             custom_path::scan_methods(),

@@ -148,7 +148,9 @@ unsafe extern "C-unwind" fn on_release(
     }
 }
 
-pub fn install() {
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
     // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
     unsafe {
         pg_sys::RegisterXactCallback(Some(on_xact_event), std::ptr::null_mut());

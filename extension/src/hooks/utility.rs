@@ -158,8 +158,10 @@ unsafe extern "C-unwind" fn process_utility(
     }
 }
 
-pub fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+/// # Safety
+/// As for [`super::install`].
+pub unsafe fn install() {
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = pg_sys::ProcessUtility_hook;
         pg_sys::ProcessUtility_hook = Some(process_utility);

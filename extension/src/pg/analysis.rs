@@ -119,7 +119,8 @@ impl<'a> Analysis<'a> {
                 let keys = index.key_attributes();
                 let positions = (0..keys.len()).filter(|at| keys[*at] == 0);
                 for (at, expression) in positions.zip(index.index_expressions()) {
-                    memory::in_temporary_context(|| self.store_expression(index, at, expression, sample));
+                    // SAFETY: the statistics are stored in the catalog before their memory is freed.
+                    unsafe { memory::in_temporary_context(|| self.store_expression(index, at, expression, sample)) };
                 }
             });
         }
@@ -199,21 +200,25 @@ unsafe fn compute(
     let (mut values, mut nulls): (Vec<_>, Vec<_>) =
         rows.iter().copied().map(value).map(|it| (it.unwrap_or(Datum::null()), it.is_none())).unzip();
     let (count, values, nulls) = (values.len(), values.as_mut_ptr(), nulls.as_mut_ptr());
-    // SAFETY: the arrays outlive the computation, and each boundary turns an ERROR into an unwinding panic.
-    memory::in_temporary_context(|| unsafe {
-        let Some(function) = (*column).compute_stats.filter(|_| count > 0) else { return };
-        ((*column).exprvals, (*column).exprnulls, (*column).rowstride) = (values, nulls, 1);
-        pg_guard_ffi_boundary(|| function(column, Some(fetch), count as i32, total));
-        let options = pg_guard_ffi_boundary(|| get_attribute_options(relation.oid(), (*column).tupattnum));
-        let is_partitioned = relation.class().relkind as u8 == b'p';
-        let declared = options.as_ref().map(|it| if is_partitioned { it.n_distinct_inherited } else { it.n_distinct });
-        if let Some(declared) = declared.filter(|declared| *declared != 0.0) {
-            (*column).stadistinct = declared as f32;
-        }
-        if (*column).stats_valid {
-            store(relation.oid(), &*column);
-        }
-    });
+    // SAFETY: the arrays outlive the computation, and each boundary turns an ERROR into an unwinding panic. The results are
+    // copied to the column's own memory context.
+    unsafe {
+        memory::in_temporary_context(|| {
+            let Some(function) = (*column).compute_stats.filter(|_| count > 0) else { return };
+            ((*column).exprvals, (*column).exprnulls, (*column).rowstride) = (values, nulls, 1);
+            pg_guard_ffi_boundary(|| function(column, Some(fetch), count as i32, total));
+            let options = pg_guard_ffi_boundary(|| get_attribute_options(relation.oid(), (*column).tupattnum));
+            let is_partitioned = relation.class().relkind as u8 == b'p';
+            let declared =
+                options.as_ref().map(|it| if is_partitioned { it.n_distinct_inherited } else { it.n_distinct });
+            if let Some(declared) = declared.filter(|declared| *declared != 0.0) {
+                (*column).stadistinct = declared as f32;
+            }
+            if (*column).stats_valid {
+                store(relation.oid(), &*column);
+            }
+        })
+    };
 }
 
 /// Returns the fields of a row of `pg_statistic`.

@@ -31,8 +31,12 @@ unsafe extern "C-unwind" {
 
 /// A table of the callbacks of a custom scan, which can be a static variable.
 pub struct Methods<T>(pub T);
-// SAFETY: the tables are immutable and point only to functions and static strings.
-unsafe impl<T> Sync for Methods<T> {}
+// SAFETY: the table is immutable, and safe code cannot follow its pointers.
+unsafe impl Sync for Methods<pg_sys::CustomPathMethods> {}
+// SAFETY: the table is immutable, and safe code cannot follow its pointers.
+unsafe impl Sync for Methods<pg_sys::CustomScanMethods> {}
+// SAFETY: the table is immutable, and safe code cannot follow its pointers.
+unsafe impl Sync for Methods<pg_sys::CustomExecMethods> {}
 
 type Visitor<'a, 'f> = &'f mut dyn FnMut(Tree<'a, PlanState>) -> bool;
 

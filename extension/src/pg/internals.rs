@@ -70,7 +70,7 @@ pub fn insert_frozen<'a>(table: Rel<'a>, fields: &[Field]) -> Tuple<'a> {
 /// and logical decoding skips the record. It also lacks the old key, so that pgoutput sends no DELETE even on a standby
 /// without this library. Returns false if the row was changed concurrently.
 pub fn delete_moved(table: Rel<'_>, mut at: pg_sys::ItemPointerData) -> bool {
-    let (class, at) = (|| table.read(|entry| entry.rd_rel), &raw mut at);
+    let (class, tid, at) = (|| table.read(|entry| entry.rd_rel), at, &raw mut at);
     // SAFETY: the cached row of pg_class is private to this process, and is restored on every path.
     unsafe {
         let identity = std::mem::replace(&mut (*class()).relreplident, pg_sys::REPLICA_IDENTITY_NOTHING as _);
@@ -78,7 +78,8 @@ pub fn delete_moved(table: Rel<'_>, mut at: pg_sys::ItemPointerData) -> bool {
         let (command, mut failure) = (pg_sys::GetCurrentCommandId(true), pg_sys::TM_FailureData::default());
         let delete =
             || pg_sys::heap_delete(table.as_ptr(), at, command, std::ptr::null_mut(), true, &raw mut failure, true);
-        let is_deleted = super::replication::without_decoding(delete) == pg_sys::TM_Result::TM_Ok;
+        let is_deleted =
+            table.with_stored_row(tid, || super::replication::without_decoding(delete)) == pg_sys::TM_Result::TM_Ok;
         statistics::count(table, Counter::Deleted, -i64::from(is_deleted));
         is_deleted
     }
@@ -195,21 +196,21 @@ pub unsafe fn set_partition_bounds(partition: pg_sys::Oid, bounds: *mut pg_sys::
     }
 }
 
-/// `ReorderBufferTXNByIdEnt` in `reorderbuffer.c`.
+/// `ReorderBufferTXNByIdEnt` in `reorderbuffer.c`. `test_logical_decoding.py` depends on its layout.
 #[repr(C)]
 pub struct TransactionEntry {
     id: pg_sys::TransactionId,
     pub transaction: *mut pg_sys::ReorderBufferTXN,
 }
 
-/// The struct that `parse_param.c` defines.
+/// The struct that `parse_param.c` defines. `test_engine_values.py` depends on its layout.
 #[repr(C)]
 pub struct VarParamState {
     pub types: *mut *mut pg_sys::Oid,
     pub count: *mut i32,
 }
 
-/// `TidExpr` in `nodeTidscan.c`.
+/// `TidExpr` in `nodeTidscan.c`. `test_row_identity.py` depends on its layout.
 #[repr(C)]
 struct TidExpression {
     state: *mut pg_sys::ExprState,
@@ -256,7 +257,7 @@ pub unsafe fn forget_creation(relation: Rel<'_>) {
     }
 }
 
-/// `CopyMultiInsertBuffer` in `copyfrom.c`.
+/// `CopyMultiInsertBuffer` in `copyfrom.c`. `test_copy_files.py` depends on its layout.
 #[repr(C)]
 struct CopyBuffer {
     slots: [*mut pg_sys::TupleTableSlot; 1000],

@@ -1,6 +1,12 @@
 //! Memory contexts.
+//!
+//! Two rules keep safe code from using freed memory. Whatever resets or deletes a context is unsafe. And no safe function
+//! invents a lifetime: a new node or tuple gets that of an existing handle, whose creator has vouched for the current context.
+//!
+//! pgrx does not follow the first rule, because the end of `Spi::connect` or of a transaction frees a context. A closure that
+//! is passed to those must return plain Rust values.
 
-use std::{ffi::CStr, marker::PhantomData, panic::UnwindSafe, ptr::NonNull};
+use std::{ffi::CStr, marker::PhantomData, ptr::NonNull};
 
 use pgrx::{PgMemoryContexts, pg_sys};
 
@@ -10,7 +16,7 @@ pub struct Memory<'a>(NonNull<pg_sys::MemoryContextData>, PhantomData<&'a ()>);
 
 impl Memory<'_> {
     /// # Safety
-    /// The context is not deleted while the handle is in use.
+    /// The context is not deleted while the handle, or anything that was allocated through it, is in use.
     pub unsafe fn new(context: pg_sys::MemoryContext) -> Self {
         Self(NonNull::new(context).expect("a memory context is not null"), PhantomData)
     }
@@ -32,7 +38,7 @@ impl Memory<'_> {
     }
 
     /// Keeps a value until the context is reset or deleted, and drops it then.
-    pub fn keep<T>(self, value: T) -> *mut T {
+    pub fn keep<T: 'static>(self, value: T) -> *mut T {
         PgMemoryContexts::For(self.as_ptr()).leak_and_drop_on_delete(value)
     }
 
@@ -46,21 +52,12 @@ impl Memory<'_> {
 
 /// Runs `f` in a memory context of its own. The executor calls these callbacks in one that lasts for the whole statement.
 ///
-/// The bounds have nothing to do with threads or panics. They keep what `f` allocates from outliving the context. No pointer,
-/// and therefore no handle, is `Send`, so `f` cannot return one. A closure that is `UnwindSafe` has captured no mutable
-/// reference and no cell, so it cannot store one either. [`super::handle_bounds`] proves both, and
-/// `tests/repository/test_handles.py` covers thread-local variables.
-pub fn in_temporary_context<T: Send>(f: impl FnOnce() -> T + UnwindSafe) -> T {
-    RowMemory::new().run(f)
-}
-
-/// Like [`in_temporary_context`], for a closure whose type does not prove that.
-///
 /// # Safety
-/// `f` neither returns nor stores a pointer to what it has allocated in PostgreSQL's memory.
-pub unsafe fn in_unchecked_context<T>(f: impl FnOnce() -> T) -> T {
+/// `f` neither returns nor stores a pointer to what it has allocated in PostgreSQL's memory. The compiler cannot check that,
+/// because a new node or tuple has the lifetime of the handle through which it was made.
+pub unsafe fn in_temporary_context<T>(f: impl FnOnce() -> T) -> T {
     // SAFETY: the condition is the same.
-    unsafe { RowMemory::new().run_unchecked(f) }
+    unsafe { RowMemory::new().run(f) }
 }
 
 /// # Safety
@@ -80,15 +77,11 @@ impl RowMemory {
         Self(unsafe { child_of(pg_sys::CurrentMemoryContext, c"coldfront row") })
     }
 
-    /// Runs `f`, and frees what it has allocated in PostgreSQL's memory. [`in_temporary_context`] explains the bounds.
-    pub fn run<T: Send>(&mut self, f: impl FnOnce() -> T + UnwindSafe) -> T {
-        // SAFETY: the bounds leave `f` no place for a pointer.
-        unsafe { self.run_unchecked(f) }
-    }
-
+    /// Runs `f`, and frees what it has allocated in PostgreSQL's memory.
+    ///
     /// # Safety
-    /// As for [`in_unchecked_context`].
-    pub unsafe fn run_unchecked<T>(&mut self, f: impl FnOnce() -> T) -> T {
+    /// As for [`in_temporary_context`].
+    pub unsafe fn run<T>(&mut self, f: impl FnOnce() -> T) -> T {
         // SAFETY: the context is live, and nothing in it is used afterward.
         unsafe {
             let result = PgMemoryContexts::For(self.0).switch_to(|_| f());

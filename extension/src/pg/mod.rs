@@ -1,4 +1,7 @@
 //! Small wrappers around PostgreSQL's C interface. Each states the invariant that makes it sound.
+//!
+//! Like pgrx, they assume the process's main thread and, where they read catalogs or take locks, a running transaction.
+//! [`memory`] has the rules for memory contexts, and [`handles`] those for relations, slots and snapshots.
 
 pub mod analysis;
 pub mod auth;
@@ -14,7 +17,6 @@ pub mod executor;
 pub mod expressions;
 pub mod functions;
 pub mod gate;
-mod handle_bounds;
 pub mod handles;
 pub mod held_names;
 pub mod index;

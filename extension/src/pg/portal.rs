@@ -11,16 +11,17 @@ pub struct ActivePortal {
     pub has_name: bool,
 }
 
-/// Unlike [`active`], this may be called at the end of a transaction. A backend that is terminated during a statement
-/// frees its portal without resetting the pointer, and then commits the removal of its temporary tables.
+/// Whether a statement or a cursor is running, or was when the backend was terminated.
 pub fn has_active() -> bool {
     // SAFETY: the pointer is only compared.
     !unsafe { pg_sys::ActivePortal }.is_null()
 }
 
 pub fn active() -> Option<ActivePortal> {
-    // SAFETY: during a statement, the active portal is null or valid, and its name is a C string.
+    // SAFETY: the active portal is null or valid, and its name is a C string. Only a backend that is terminated during a
+    // statement frees its portal without resetting the pointer, and then commits the removal of its temporary tables.
     unsafe {
+        (!pg_sys::proc_exit_inprogress).then_some(())?;
         let portal = pg_sys::ActivePortal.as_ref()?;
         Some(ActivePortal { command: portal.commandTag, has_name: *portal.name != 0 })
     }
@@ -42,7 +43,7 @@ pub fn callers() -> usize {
 }
 
 /// Keeps a value until a cursor is closed, and drops it then. Returns false if there is no such cursor.
-pub fn keep_with_cursor<T>(name: &str, value: T) -> bool {
+pub fn keep_with_cursor<T: 'static>(name: &str, value: T) -> bool {
     // SAFETY: the lookup returns null or a valid portal, whose memory context lives as long as it does.
     unsafe {
         let portal = pg_sys::GetPortalByName(node::c_string(name)).as_ref();

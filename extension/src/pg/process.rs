@@ -78,8 +78,11 @@ pub fn connect_worker(database: pg_sys::Datum) {
 /// Like [`connect_worker`], also for a database that accepts no connections.
 pub fn connect_worker_even_if_closed(database: pg_sys::Datum) {
     let (database, flags) = (Oid::from(database.value() as u32), pg_sys::BGWORKER_BYPASS_ALLOWCONN);
+    // SAFETY: the variables are only read.
+    let is_unconnected_worker = unsafe { !pg_sys::MyBgworkerEntry.is_null() && pg_sys::MyDatabaseId == Oid::INVALID };
+    assert!(is_unconnected_worker, "only a background worker connects, and only once");
     remove_time_limits();
-    // SAFETY: only a background worker that has no connection yet calls this.
+    // SAFETY: the check has passed.
     unsafe { pg_sys::BackgroundWorkerInitializeConnectionByOid(database, Oid::INVALID, flags) };
     override_database_settings();
     super::switch::enter_own_session();

@@ -4,7 +4,7 @@ use std::ffi::CString;
 
 use pgrx::pg_sys;
 
-use super::{catalog, config, handles::Rel, node, wal};
+use super::{catalog, config, handles::Rel, layouts::offsets, node, wal};
 
 /// The origin that PostgreSQL reserves for changes that must not be replicated.
 pub const NOT_DECODED: pg_sys::RepOriginId = pg_sys::RepOriginId::MAX;
@@ -66,6 +66,7 @@ pub fn own_subscription() -> Option<String> {
         /// `replication/worker_internal.h`; the structure begins with the subscription's OID.
         static MySubscription: *const pg_sys::Oid;
     }
+    const _: () = assert!(offsets::OFFSET_Subscription_oid == 0);
     // SAFETY: the pointer is null or valid, and the lookup runs inside a transaction.
     unsafe { MySubscription.as_ref().map(|id| catalog::text(pg_sys::get_subscription_name(*id, true))) }
 }
@@ -137,14 +138,21 @@ pub struct PublishedActions {
 
 /// Returns what the publications of a table and of its ancestors send.
 pub fn published_actions(table: Rel<'_>) -> PublishedActions {
+    /// `PublicationDesc` consists of flags.
+    type Description = [u8; offsets::BYTES_PublicationDesc];
     unsafe extern "C-unwind" {
-        /// `utils/relcache.h`; the description begins with one flag for each action, and has fewer than 32 flags.
-        fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut [bool; 32]);
+        /// `utils/relcache.h`; not part of the generated bindings.
+        fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut Description);
     }
-    let mut description = [false; 32];
+    let mut description = [0; offsets::BYTES_PublicationDesc];
     // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
     unsafe {
         pg_sys::ffi::pg_guard_ffi_boundary(|| RelationBuildPublicationDesc(table.as_ptr(), &raw mut description))
     };
-    PublishedActions { inserts_or_updates: description[0] || description[1], deletes: description[2] }
+    let has = |action: usize| description[offsets::OFFSET_PublicationDesc_pubactions + action] != 0;
+    PublishedActions {
+        inserts_or_updates: has(offsets::OFFSET_PublicationActions_pubinsert)
+            || has(offsets::OFFSET_PublicationActions_pubupdate),
+        deletes: has(offsets::OFFSET_PublicationActions_pubdelete),
+    }
 }

@@ -106,7 +106,8 @@ impl Lookup<'_> {
         }
         let keys: Vec<_> = self.keys.iter().map(|(column, value)| Key::text(*column, value)).collect();
         let mut scan = KeyScan::begin(table.get(), Some(self.index), Some(snapshot), &keys);
-        let (tuple, slot) = scan.next_with_slot()?;
+        // SAFETY: the slot is only read.
+        let (tuple, slot) = unsafe { scan.next_with_slot() }?;
         if let Some((_, buffer)) = slot.in_buffer() {
             LAST_TIDS.with_borrow_mut(|all| all.insert((self.relation.to_u32(), hash), (tuple.tid(), buffer)));
         }

@@ -18,14 +18,14 @@ const KEYS_MAX: usize = 6;
 
 /// A condition on a column of the scanned table.
 #[derive(Clone, Copy)]
-pub struct Key {
+pub struct Key<'a> {
     column: i16,
     strategy: u32,
     function: u32,
-    value: Field,
+    value: Field<'a>,
 }
 
-impl Key {
+impl<'a> Key<'a> {
     pub fn oid(column: i16, value: Oid) -> Self {
         Self { column, strategy: pg_sys::BTEqualStrategyNumber, function: pg_sys::F_OIDEQ, value: Field::number(value) }
     }
@@ -51,13 +51,8 @@ impl Key {
         Self { strategy: pg_sys::BTLessEqualStrategyNumber, function: pg_sys::F_INT8LE, ..Self::bigint(column, value) }
     }
 
-    pub fn text(column: i16, value: &str) -> Self {
-        Self {
-            column,
-            strategy: pg_sys::BTEqualStrategyNumber,
-            function: pg_sys::F_TEXTEQ,
-            value: Field::object(value),
-        }
+    pub fn text(column: i16, value: &'a str) -> Self {
+        Self { column, strategy: pg_sys::BTEqualStrategyNumber, function: pg_sys::F_TEXTEQ, value: Field::Text(value) }
     }
 
     pub fn for_table(self, table: Rel<'_>) -> pg_sys::ScanKeyData {
@@ -125,11 +120,15 @@ impl<'a> KeyScan<'a> {
     }
 
     pub fn next(&mut self) -> Option<Tuple<'_>> {
-        self.next_with_slot().map(|(tuple, _)| tuple)
+        // SAFETY: the slot is not used.
+        unsafe { self.next_with_slot() }.map(|(tuple, _)| tuple)
     }
 
     /// Like [`Self::next`], and also returns the slot that pins the tuple's buffer.
-    pub fn next_with_slot(&mut self) -> Option<(Tuple<'_>, Slot<'_>)> {
+    ///
+    /// # Safety
+    /// The slot is not changed while the tuple is used.
+    pub unsafe fn next_with_slot(&mut self) -> Option<(Tuple<'_>, Slot<'_>)> {
         loop {
             // SAFETY: the tuple belongs to the table, and the scan's slot pins it until the next call.
             let (tuple, slot) = unsafe {

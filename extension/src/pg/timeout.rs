@@ -4,8 +4,7 @@ use std::{cell::Cell, ffi::c_int, sync::OnceLock};
 
 use pgrx::pg_sys;
 
-/// `STATEMENT_TIMEOUT` of `utils/timeout.h`.
-const STATEMENT_TIMEOUT: c_int = 3;
+const STATEMENT_TIMEOUT: c_int = super::layouts::offsets::VALUE_STATEMENT_TIMEOUT;
 /// `RegisterTimeout()` chooses a free ID if it gets one that is at least `USER_TIMEOUT`, whose value depends on the version.
 const ANY_USER_TIMEOUT: c_int = 1_000;
 /// How long canceled work may take to end.

@@ -4,6 +4,7 @@ use pgrx::pg_sys::{self, Datum, Oid};
 
 use super::{
     handles::{OpenRel, Snapshot, Tuple, TupleHeader},
+    io,
     scans::{Key, KeyScan},
     xact,
 };
@@ -41,6 +42,16 @@ impl Row<'_> {
 
     pub fn number(&self, column: i16) -> Option<i64> {
         self.get(column).map(|value| value.value() as i64)
+    }
+
+    /// Returns the bytes of a value of variable length as text.
+    pub fn text(&self, column: i16) -> Option<String> {
+        // SAFETY: the tuple is valid, and the value is followed only if its type has a variable length.
+        unsafe {
+            let ty = pg_sys::get_atttype((*self.tuple).t_tableOid, column);
+            assert!(pg_sys::get_typlen(ty) == -1, "column {column} has a fixed length");
+            Some(io::with_varlena(self.get(column)?, |bytes| String::from_utf8_lossy(bytes).into()))
+        }
     }
 
     pub fn oid(&self, column: i16) -> Oid {

@@ -72,7 +72,7 @@ pub unsafe fn current_record<'a>(reader: *mut pg_sys::XLogReaderState) -> Record
     }
 }
 
-/// Registers a resource manager. This must run while libraries are preloaded.
+/// Registers a resource manager. PostgreSQL raises an error unless libraries are being preloaded.
 pub fn register(id: u8, name: &'static CStr, callbacks: pg_sys::RmgrData) {
     let manager = pg_sys::RmgrData { rm_name: name.as_ptr(), ..callbacks };
     // SAFETY: PostgreSQL copies the struct, and the name is static.

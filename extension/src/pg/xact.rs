@@ -273,32 +273,32 @@ pub fn wait_for(other: pg_sys::TransactionId) {
 
 /// Returns the text that a query finds with the latest snapshot.
 pub fn latest_value(query: &str) -> Option<String> {
-    // SAFETY: the snapshot is static, and SPI copies it.
-    value_at(|| unsafe { pg_sys::GetLatestSnapshot() }, query, &[])
+    value_at(None, query, &[])
 }
 
 /// Whether a query, whose first column is text, returns a row with this snapshot. None of its arguments is null.
 pub fn finds_row(snapshot: Snapshot<'_>, query: &'static str, arguments: &[DatumWithOid]) -> bool {
-    value_at(|| snapshot.as_ptr(), query, arguments).is_some()
+    value_at(Some(snapshot), query, arguments).is_some()
 }
 
-/// The snapshot is taken after the query has got its locks.
-fn value_at(snapshot: impl FnOnce() -> pg_sys::Snapshot, query: &str, arguments: &[DatumWithOid]) -> Option<String> {
+/// Without a snapshot, the latest one is taken after the query has got its locks.
+fn value_at(snapshot: Option<Snapshot<'_>>, query: &str, arguments: &[DatumWithOid]) -> Option<String> {
     let typed = |it: &DatumWithOid| (it.oid(), it.datum().expect("no argument is null").sans_lifetime());
     let (mut types, mut values): (Vec<_>, Vec<_>) = arguments.iter().map(typed).unzip();
     // SAFETY: there is a value of the declared type for each parameter. The result is copied before SPI frees it.
     pgrx::Spi::connect(|_| unsafe {
         let plan = pg_sys::SPI_prepare(super::node::c_string(query), types.len() as i32, types.as_mut_ptr());
         let (nulls, no_check) = (std::ptr::null(), std::ptr::null_mut());
-        pg_sys::SPI_execute_snapshot(plan, values.as_mut_ptr(), nulls, snapshot(), no_check, true, false, 1);
-        let rows = &*pg_sys::SPI_tuptable;
+        let snapshot = snapshot.map_or_else(|| pg_sys::GetLatestSnapshot(), Snapshot::as_ptr);
+        pg_sys::SPI_execute_snapshot(plan, values.as_mut_ptr(), nulls, snapshot, no_check, true, false, 1);
+        let rows = pg_sys::SPI_tuptable.as_ref().expect("a query returns rows");
         (rows.numvals > 0).then(|| super::catalog::text(pg_sys::SPI_getvalue(*rows.vals, rows.tupdesc, 1)))
     })
 }
 
 /// Lowers the isolation level from REPEATABLE READ to READ COMMITTED, and lets `run` use the transaction's snapshot for one
 /// last statement. Returns `None` at any other level.
-pub fn leave_snapshot_with<T>(run: impl FnOnce(pg_sys::Snapshot) -> T) -> Option<T> {
+pub fn leave_snapshot_with<T>(run: impl FnOnce(Snapshot<'_>) -> T) -> Option<T> {
     // SAFETY: the snapshot is registered while it is used. The snapshot manager keeps its own copy until the transaction
     // ends, and decides by the current level whether a statement gets a new snapshot. Only SERIALIZABLE has further
     // state, and PostgreSQL sets the level anew for each transaction.
@@ -308,7 +308,7 @@ pub fn leave_snapshot_with<T>(run: impl FnOnce(pg_sys::Snapshot) -> T) -> Option
         }
         let snapshot = pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot());
         pg_sys::XactIsoLevel = pg_sys::XACT_READ_COMMITTED as i32;
-        let result = run(snapshot);
+        let result = run(Snapshot::new(snapshot));
         pg_sys::UnregisterSnapshot(snapshot);
         Some(result)
     }

@@ -39,7 +39,8 @@ pub fn run<T>(to: To, work: impl FnOnce() -> T) -> Option<T> {
 pub(super) fn before_wait(timeout_ms: i64) -> i64 {
     let Some(checked_at) = CHECKED_AT.get() else { return timeout_ms };
     if checked_at.elapsed() >= Duration::from_millis(CHECK_INTERVAL_MS as u64) {
-        if super::memory::in_temporary_context(blocks_another_session) {
+        // SAFETY: the answer is a boolean.
+        if unsafe { super::memory::in_temporary_context(blocks_another_session) } {
             CHECKED_AT.set(None);
             // SAFETY: the flags are process-local, and the handler of a cancel request sets them in the same way.
             unsafe { (pg_sys::QueryCancelPending, pg_sys::InterruptPending) = (1, 1) };

@@ -63,14 +63,17 @@ impl Scan for PushdownScan {
             heaps: &self.heaps,
             is_wide: self.is_wide,
         };
-        let sql = fill(&self.plan.sql, &self.node, &bindings)?;
+        // SAFETY: the node was made for this plan.
+        let sql = unsafe { fill(&self.plan.sql, &self.node, &bindings) }?;
         let delivery = match (self.has_begun, self.plan.is_read_fully) {
             (false, _) => Delivery::Ahead,
             (true, true) => Delivery::Buffered,
             (true, false) => Delivery::Streamed,
         };
         let is_spooled = self.plan.is_fallible;
-        let search = self.plan.probing.as_ref().map(|probing| search::request(probing, &self.node, &bindings));
+        // SAFETY: the node was made for this plan.
+        let search =
+            self.plan.probing.as_ref().map(|probing| unsafe { search::request(probing, &self.node, &bindings) });
         let search = search.transpose()?.flatten();
         Ok(Request { sql, search, delivery, is_spooled, outputs: self.plan.outputs.clone(), ..Request::default() })
     }
@@ -136,7 +139,7 @@ impl PushdownScan {
             open::open(self, Access::Isolated)?;
         }
         if self.has_begun {
-            self.node.stream.fetch()?;
+            self.node.stream.begin()?;
         }
         Ok(())
     }

@@ -17,7 +17,10 @@ use crate::{
 const CANDIDATES_PER_ROW: i64 = 8;
 
 /// Returns `None` if the search is exact.
-pub fn request(probing: &Probing, node: &ScanNode, bindings: &Bindings) -> Result<Option<Search>> {
+///
+/// # Safety
+/// `probing` belongs to the plan of this node.
+pub unsafe fn request(probing: &Probing, node: &ScanNode, bindings: &Bindings) -> Result<Option<Search>> {
     let Some(probes) = vectors::probes(probing.foreign_table.into(), &probing.column) else { return Ok(None) };
     let number = |value: usize| node.value(value).map(|bigint| bigint.value() as i64);
     let rows = number(probing.count).map(|count| count.saturating_add(probing.offset.and_then(number).unwrap_or(0)));
@@ -27,12 +30,14 @@ pub fn request(probing: &Probing, node: &ScanNode, bindings: &Bindings) -> Resul
     let (Some(rows @ 1..LIMIT_MAX), Some(query)) = (rows, query) else {
         return Ok(None);
     };
+    // SAFETY: the template belongs to the plan.
+    let candidates = unsafe { fill::fill(&probing.candidates, node, bindings) }?;
     Ok(Some(Search {
         table: probing.table.clone(),
         column: probing.column.clone(),
         metric: probing.metric,
         vector: vector::format(&query),
         probes,
-        enough: format!("{} LIMIT 1 OFFSET {}", fill::fill(&probing.candidates, node, bindings)?, rows - 1),
+        enough: format!("{candidates} LIMIT 1 OFFSET {}", rows - 1),
     }))
 }

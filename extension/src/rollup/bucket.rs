@@ -216,8 +216,13 @@ fn copy(constant: Tree<pg_sys::Const>) -> Argument {
     }
 }
 
-fn map(ranges: &Ranges, convert: impl Fn(Range) -> Range + std::panic::RefUnwindSafe) -> Ranges {
-    in_temporary_context(|| ranges.iter().map(|range| if range.0 == NULL { range } else { convert(range) }).collect())
+fn map(ranges: &Ranges, convert: impl Fn(Range) -> Range) -> Ranges {
+    // SAFETY: a range has only numbers.
+    unsafe {
+        in_temporary_context(|| {
+            ranges.iter().map(|range| if range.0 == NULL { range } else { convert(range) }).collect()
+        })
+    }
 }
 
 impl Step {

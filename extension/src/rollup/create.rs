@@ -19,7 +19,7 @@ use crate::{
         catalog, config, functions,
         node::{self, Step},
         partition, privilege, syscache,
-        tree::{Tree, Walk},
+        tree::{Builder, Tree, Walk},
         zone,
     },
     validity::{Basis, Facts},
@@ -45,7 +45,7 @@ pub fn create(name: &str, text: &str) -> Result<()> {
     if is_temporary {
         return Err(refuse(("it would be temporary".into(), "Name an ordinary schema.")));
     }
-    let query = parse(text).map_err(refuse)?;
+    let query = parse(target.builder(), text).map_err(refuse)?;
     // A query without an obstacle has one relation.
     let access = query.rteperminfos().at(0);
     // A rollup slows the writers of its source, and holds back its retention.
@@ -62,7 +62,7 @@ pub fn create(name: &str, text: &str) -> Result<()> {
     Ok(())
 }
 
-fn parse<'a>(text: &str) -> Checked<Tree<'a, Query>> {
+fn parse<'a>(_build: Builder<'a>, text: &str) -> Checked<Tree<'a, Query>> {
     let text = node::c_string(text);
     let no_select = || ("its query is not a single SELECT".to_owned(), "Pass one SELECT with GROUP BY.");
     // SAFETY: the parser returns a list of raw statements.

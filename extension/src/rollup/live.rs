@@ -89,6 +89,7 @@ pub unsafe fn compute(
             Ok::<_, Error>(())
         };
         stale::computing(view, live, || {
+            // The statement that computes a range has ended before its memory is freed.
             times.iter().try_for_each(|range| in_temporary_context(|| compute_range(range)))
         })?;
         // A scan leaves this check to whoever has chosen its version.

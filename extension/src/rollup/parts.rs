@@ -22,7 +22,7 @@ use crate::{
         embedded, real_tables,
         table::{Kind, Table},
     },
-    pg::{catalog, inval, io, memory::in_unchecked_context, partition, syscache, tuples},
+    pg::{catalog, inval, io, memory::in_temporary_context, partition, syscache, tuples},
     validity::Basis,
 };
 
@@ -110,11 +110,11 @@ pub fn of(chain: &[Rc<Rollup>]) -> Rc<[Part]> {
     }
     // SAFETY: a basis has no pointer.
     let bases: Rc<[_]> =
-        unsafe { in_unchecked_context(|| chain.iter().map(|rollup| rollup.definition.basis()).collect()) };
+        unsafe { in_temporary_context(|| chain.iter().map(|rollup| rollup.definition.basis()).collect()) };
     let (mut parts, definitions) = (Vec::new(), definition_versions(chain, &bases));
     for input in (0..=chain.len()).filter_map(|level| Input::of(chain, level)).map(Rc::new) {
         // SAFETY: a part has only names and numbers.
-        let describe = |leaf| unsafe { in_unchecked_context(|| describe(leaf, &input, definitions.as_deref())) };
+        let describe = |leaf| unsafe { in_temporary_context(|| describe(leaf, &input, definitions.as_deref())) };
         parts.extend(input.leaves().into_iter().map(describe));
     }
     let parts = Rc::<[Part]>::from(parts);

@@ -20,7 +20,7 @@ fn stored_tables() -> Vec<Oid> {
         return Vec::new();
     };
     let oids = |(table, index): (u32, u32)| (table.into(), index.into());
-    in_temporary_context(|| {
+    let find = || {
         let keys = [(4, pg_sys::ProcedureRelationId), (5, function)];
         let users = tuples::matching_all(oids(DEPENDENCIES), &keys, None, |row| (row.oid(1), row.oid(2)));
         let stored_table = |rule: &tuples::Row| {
@@ -37,7 +37,9 @@ fn stored_tables() -> Vec<Oid> {
         };
         let rules = users.into_iter().filter(|(class, _)| class.to_u32() == RULES.0);
         rules.flat_map(|(_, rule)| tuples::matching(oids(RULES), (1, rule), None, stored_table)).flatten().collect()
-    })
+    };
+    // SAFETY: the result has only OIDs.
+    unsafe { in_temporary_context(find) }
 }
 
 /// Whether a table stores a rollup, or is a partition of one that does, and no publication names it.

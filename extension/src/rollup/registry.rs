@@ -71,13 +71,15 @@ pub fn table() -> Option<Oid> {
 fn update() {
     let changes = inval::changes();
     if READ_AT.get().is_none_or(|(at, _)| at != changes) {
-        in_temporary_context(|| {
+        let load = || {
             let entry = |row: &tuples::Row| Entry { view: row.oid(1), stored: row.oid(2), source: row.oid(3) };
             let entries = table().map(|table| tuples::all(table, entry)).unwrap_or_default();
             KNOWN.set(read(&entries).into());
             READ_AT.set(Some((changes, !entries.is_empty())));
             ENTRIES.set(entries);
-        });
+        };
+        // SAFETY: the entries have only OIDs, and the definitions keep their trees as text.
+        unsafe { in_temporary_context(load) };
     }
 }
 

@@ -28,15 +28,7 @@ use crate::{
     engine::session,
     error::Result,
     gucs,
-    pg::{
-        catalog,
-        executor::Expression,
-        inval, locks,
-        memory::{in_temporary_context, in_unchecked_context},
-        partition,
-        tree::Tree,
-        xact,
-    },
+    pg::{catalog, executor::Expression, inval, locks, memory::in_temporary_context, partition, tree::Tree, xact},
     txn::publication,
 };
 
@@ -59,7 +51,7 @@ pub fn watches(table: Oid) -> Option<Rc<Vec<Watch>>> {
     let changes = inval::changes();
     if WATCHES.with_borrow(|known| known.as_ref().is_none_or(|(at, _)| *at != changes)) {
         // SAFETY: a watch has only numbers.
-        WATCHES.set(Some((changes, unsafe { in_unchecked_context(find_watches) })));
+        WATCHES.set(Some((changes, unsafe { in_temporary_context(find_watches) })));
     }
     WATCHES.with_borrow(|known| known.as_ref()?.1.get(&table.to_u32()).cloned())
 }
@@ -101,7 +93,7 @@ pub fn wants_rows(table: Oid, count: u64) -> bool {
 /// # Safety
 /// The conditions belong to the running scan.
 pub unsafe fn note_matches(scan: Tree<pg_sys::ScanState>, conditions: &[Tree]) {
-    in_temporary_context(|| {
+    let note = || {
         for watch in watches(scan.relation().expect("the scan has a table").oid()).unwrap_or_default().iter() {
             let mut times = Ranges::of(EVERYTHING);
             let comparisons = conditions.iter().filter_map(|clause| Comparison::of(*clause));
@@ -112,7 +104,9 @@ pub unsafe fn note_matches(scan: Tree<pg_sys::ScanState>, conditions: &[Tree]) {
             }
             times.iter().for_each(|range| pending::note(watch.target, range));
         }
-    });
+    };
+    // SAFETY: the ranges that are noted have only numbers.
+    unsafe { in_temporary_context(note) };
 }
 
 /// TRUNCATE gives a part a new version, unless the same transaction has created its file.

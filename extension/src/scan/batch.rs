@@ -90,7 +90,8 @@ pub fn convert(outputs: &[Output], with_row_ids: bool, batch: &RecordBatch) -> R
             Output::Average { attribute, scale, name } => {
                 let sums = read::column(missing()?, ColumnType::Numeric { precision: 38, scale: *scale }, -1, name)?;
                 let counts = read::column(missing()?, ColumnType::Int8, -1, name)?;
-                columns.push((*attribute as usize - 1, read::averages(sums, &counts)));
+                // SAFETY: the columns have just been read with these types.
+                columns.push((*attribute as usize - 1, unsafe { read::averages(sums, &counts) }));
             }
         }
     }

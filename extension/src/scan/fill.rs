@@ -39,7 +39,10 @@ impl Bindings<'_> {
 }
 
 /// Renders a template of the node's plan with the current values of its expressions.
-pub fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result<String> {
+///
+/// # Safety
+/// The template belongs to the plan of this node, so that its types are those of the node's values.
+pub unsafe fn fill(template: &Template, node: &ScanNode, bindings: &Bindings) -> Result<String> {
     let mut sql = String::new();
     for piece in &template.0 {
         match piece {

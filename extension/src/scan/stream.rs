@@ -170,13 +170,25 @@ impl Stream {
     }
 
     /// Replaces the current batch with the next one. Returns false at the end.
-    pub fn fetch(&mut self) -> Result<bool> {
+    ///
+    /// # Safety
+    /// No row of the current batch is used afterward.
+    unsafe fn fetch(&mut self) -> Result<bool> {
         self.batch = None;
         let Some(record) = self.receive()? else { return Ok(false) };
-        // SAFETY: the executor has consumed all rows of the previous batch.
+        // SAFETY: the context has only the rows of the previous batch.
         unsafe { self.context.reset() };
         self.batch = Some(self.convert(&record)?);
         Ok(true)
+    }
+
+    /// Fetches a batch unless there is a current one.
+    pub fn begin(&mut self) -> Result<()> {
+        if self.batch.is_none() {
+            // SAFETY: there is no current batch.
+            unsafe { self.fetch() }?;
+        }
+        Ok(())
     }
 
     /// Stores the next row that has no tombstone. Returns false at the end.
@@ -198,7 +210,8 @@ impl Stream {
                     return Ok(true);
                 }
             }
-            if !self.fetch()? {
+            // SAFETY: the slot has been cleared of the batch's last row.
+            if !unsafe { self.fetch() }? {
                 return Ok(false);
             }
         }
@@ -208,9 +221,7 @@ impl Stream {
     /// exceed the memory limit of a hash table, with `row_overhead` bytes added for each row, they are discarded.
     pub fn collect(&mut self, row_overhead: usize) -> Result<Option<Vec<Batch>>> {
         let (mut batches, mut bytes, mut rows) = (Vec::new(), 0, 0);
-        if self.batch.is_none() {
-            self.fetch()?;
-        }
+        self.begin()?;
         while let Some(batch) = self.batch.take() {
             bytes += batch.bytes() + batch.rows * row_overhead;
             rows += batch.rows;

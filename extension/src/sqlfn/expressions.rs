@@ -9,10 +9,12 @@ use crate::{
     pg::{catalog, exact_text, named_operators, node, privilege, tree::Tree},
 };
 
-/// Returns a stored expression, or a member of a stored list of them, optionally after [`named_operators::of`]. SQL declares
-/// the argument as a `pg_node_tree`, which only PostgreSQL can make.
+/// Returns a stored expression, or a member of a stored list of them, optionally after [`named_operators::of`].
+///
+/// # Safety
+/// `tree` is a stored tree, as the type `pg_node_tree` guarantees to SQL.
 #[pg_extern]
-fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<String> {
+unsafe fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<String> {
     // SAFETY: the text is that of a node tree, and only a list is read as one.
     unsafe {
         let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();
@@ -24,8 +26,11 @@ fn _expression_at(tree: &str, member: i32, names_operators: bool) -> Option<Stri
 }
 
 /// Returns true, or raises an error if the text of a stored expression of `table` would now call other code.
+///
+/// # Safety
+/// `tree` is a stored tree, as the type `pg_node_tree` guarantees to SQL.
 #[pg_extern]
-fn _require_exact_text(tree: &str, table: pg_sys::Oid) -> bool {
+unsafe fn _require_exact_text(tree: &str, table: pg_sys::Oid) -> bool {
     stable_names::keep();
     // SAFETY: the text is that of a node tree.
     let stored = unsafe { Tree::optional(pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>()) };
@@ -43,8 +48,11 @@ fn _require_exact_text(tree: &str, table: pg_sys::Oid) -> bool {
 
 /// Prints the WHEN condition of a trigger after [`named_operators::of`], or returns NULL if that changes nothing.
 /// `pg_get_expr` cannot do this, because the condition refers to two rows.
+///
+/// # Safety
+/// `tree` is a stored tree, as the type `pg_node_tree` guarantees to SQL.
 #[pg_extern]
-fn _trigger_condition(tree: &str, table: pg_sys::Oid) -> Option<String> {
+unsafe fn _trigger_condition(tree: &str, table: pg_sys::Oid) -> Option<String> {
     // SAFETY: the text is that of an expression, whose range table entries 1 and 2 are the old and the new row.
     unsafe {
         let stored = pg_sys::stringToNode(node::c_string(tree)).cast::<pg_sys::Node>();

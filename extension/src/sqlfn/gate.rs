@@ -12,7 +12,7 @@ use super::tier_changes::require_ownership;
 use crate::{
     ddl::guard,
     error::Error,
-    pg::{call::Call, gate, node, triggers, xact},
+    pg::{call::Call, gate, handles::Snapshot, node, triggers, xact},
 };
 
 #[pg_extern]
@@ -75,7 +75,8 @@ pub unsafe extern "C-unwind" fn coldfront_read_as_owner(call: Call<'_>) -> Datum
 #[pg_extern]
 fn _export_as_owner(table: Oid, statement: &str) -> i64 {
     require_ownership(table);
-    let run = |snapshot| gate::run_with_snapshot(table, statement, Some(snapshot), |rows| rows.count() as i64);
+    let run =
+        |snapshot: Snapshot<'_>| gate::run_with_snapshot(table, statement, Some(snapshot), |rows| rows.count() as i64);
     xact::leave_snapshot_with(run).unwrap_or_else(|| {
         let message = "coldfront: an export must run in a REPEATABLE READ transaction";
         Error::value(sqlstate::ACTIVE_SQL_TRANSACTION, message).raise()

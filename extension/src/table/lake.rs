@@ -45,9 +45,6 @@ pub struct Lake {
     pub summary_reviewed: Cell<i64>,
 }
 
-/// Its cells hold only numbers, so the work in a temporary memory context may use it.
-impl std::panic::RefUnwindSafe for Lake {}
-
 thread_local! {
     /// The tables that are drained when no statement is running any more.
     pub(super) static DUE: RefCell<Vec<Rc<Lake>>> = const { RefCell::new(Vec::new()) };

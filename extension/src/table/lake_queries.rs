@@ -10,7 +10,7 @@ use crate::{
     engine::query,
     error::Result,
     fdw,
-    pg::{catalog, handles::Snapshot, interrupts, memory::in_unchecked_context, xact},
+    pg::{catalog, handles::Snapshot, interrupts, memory::in_temporary_context, xact},
     scan::{batch, output::Output},
 };
 
@@ -30,7 +30,7 @@ pub unsafe fn scan(lake: &Lake, rows: Rows, sql: &str, mut take: impl FnMut(&Rec
     let mut take = |batch: &RecordBatch| {
         interrupts::serve();
         // SAFETY: the condition on `take` is the same.
-        unsafe { in_unchecked_context(|| take(batch)) }.map(|()| true)
+        unsafe { in_temporary_context(|| take(batch)) }.map(|()| true)
     };
     let run = |snapshot: Snapshot<'_>| xact::with_active(snapshot, || query::scan_with_deleted(sql, scope, &mut take));
     xact::ignoring_isolation(|| xact::with_newest_snapshot(run)).map_err(|error| error.on_relation(&lake.cold.relation))

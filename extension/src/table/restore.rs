@@ -71,12 +71,13 @@ fn copy_as_owner(table: Rel<'_>, lake: &Lake, from: Option<Cutoff>) -> Result<(R
             interrupts::serve();
             // The lake still has the row, so its keys are checked against the heap part alone.
             // SAFETY: the row belongs to the table, whose storage has heap's format, and an error unwinds.
-            let is_unique = memory.run(|| unsafe {
+            let copy = || unsafe {
                 let copy = copies.store(scan.row());
                 let is_unique = internals::as_heap(table, || copies.index(copy));
                 copies.verify(copy, scan.row()).map(|()| is_unique)
-            })?;
-            if !is_unique {
+            };
+            // SAFETY: only the table and its indexes keep anything of the copy.
+            if !unsafe { memory.run(copy) }? {
                 return Err(joint::serialization_failure("A deferrable key of a cold row has a duplicate."));
             }
             if !rows.insert(id) {

@@ -46,7 +46,8 @@ pub extern "C-unwind" fn read(table: Rel<'_>, row: Option<Slot<'_>>, snapshot: S
         && let Some(lake) = note_use(table)
     {
         let identity = || row.map(|row| row_identity::of(table, row).hash);
-        in_temporary_context(|| dependencies::read(lake.foreign_table, lake.delta, snapshot, identity));
+        // SAFETY: the predicate locks are in shared memory.
+        unsafe { in_temporary_context(|| dependencies::read(lake.foreign_table, lake.delta, snapshot, identity)) };
     }
 }
 
@@ -102,10 +103,7 @@ pub fn before_commit() {
 
 /// Returns the page whose lock stands for a key of a unique B-tree, if its operators have hash functions. Each value comes
 /// with its type, or with the invalid OID if that is the index's own.
-unsafe fn page_of_key(
-    index: Rel<'_>,
-    key: impl Iterator<Item = (pg_sys::Oid, Datum)> + std::panic::UnwindSafe,
-) -> Option<pg_sys::BlockNumber> {
+unsafe fn page_of_key(index: Rel<'_>, key: impl Iterator<Item = (pg_sys::Oid, Datum)>) -> Option<pg_sys::BlockNumber> {
     // SAFETY: the out-pointers are valid, and each value has the type that its hash function expects.
     let hash = |(at, (ty, value)): (usize, (pg_sys::Oid, Datum))| unsafe {
         let column = index.key_column(at);
@@ -123,7 +121,8 @@ unsafe fn page_of_key(
         let hash = pg_sys::OidFunctionCall1Coll(function, column.collation, value);
         Some((hash.value() as u32).to_le_bytes())
     };
-    let hashes: Vec<_> = in_temporary_context(|| key.enumerate().map(hash).collect::<Option<_>>())?;
+    // SAFETY: the hashes are numbers.
+    let hashes: Vec<_> = unsafe { in_temporary_context(|| key.enumerate().map(hash).collect::<Option<_>>()) }?;
     Some(predicate::page_of(io::hash(hashes.as_flattened())))
 }
 

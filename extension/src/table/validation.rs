@@ -16,7 +16,7 @@ use crate::{
         gate::Unprivileged,
         handles::{OwnedSlot, Rel, Slot},
         interrupts,
-        memory::{in_temporary_context, in_unchecked_context},
+        memory::in_temporary_context,
         node, switch, xact,
     },
 };
@@ -36,7 +36,7 @@ pub unsafe fn for_each_cold_row(table: pg_sys::Oid, mut visit: impl FnMut(Slot<'
             while rows.next()?.is_some() {
                 interrupts::serve();
                 // SAFETY: the condition on `visit` is the same.
-                unsafe { in_unchecked_context(|| visit(rows.row())) }?;
+                unsafe { in_temporary_context(|| visit(rows.row())) }?;
             }
             rows.close();
             Ok(())

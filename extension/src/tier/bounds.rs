@@ -57,7 +57,7 @@ impl<'a> Bound<'a> {
     /// Whether this is the condition that restricts the cold tier of a tiered table.
     pub fn is_cutoff_of(&self, cold: &Side) -> bool {
         let is_same = |cutoff: Tree<pg_sys::Const>| self.key.varattno() == cold.key && self.cutoff.equals(cutoff);
-        self.below && cold.cutoff().is_some_and(is_same)
+        self.below && cold.cutoff(self.key.builder()).is_some_and(is_same)
     }
 
     /// Returns a row-independent condition that must hold for any row of this tier to satisfy `clause`, if one can be

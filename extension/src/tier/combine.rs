@@ -41,22 +41,30 @@ fn result_type(function: u32, arguments: &[Tree]) -> Oid {
     syscache::read(function.into(), |row: &pg_sys::FormData_pg_proc| row.prorettype).expect("the function exists")
 }
 
-/// Builds a call of a function that uses no collation. Panics if an argument has the wrong type.
+/// Builds a call of a function that uses no collation. Panics without an argument, or if one has the wrong type.
 pub(super) fn apply<'a>(function: u32, arguments: &[Tree<'a>]) -> Tree<'a> {
     let result = result_type(function, arguments);
     // SAFETY: the arguments and the result have the types that the function declares.
-    unsafe { Builder::current().call(function, result, arguments) }
+    unsafe { arguments[0].builder().call(function, result, arguments) }
 }
 
 /// Like [`apply`] for an aggregate.
 pub(super) fn aggregate<'a>(function: u32, arguments: &[Tree<'a>], filter: Option<Tree<'a>>) -> Tree<'a, Aggref> {
-    let fields = aggregate_fields(function.into(), result_type(function, arguments), arguments, filter);
-    // SAFETY: the arguments and the result have the types that the aggregate declares.
-    unsafe { Builder::current().make(fields) }
+    aggregate_with(arguments[0].builder(), function, arguments, filter)
 }
 
-fn aggregate_fields(function: Oid, result: Oid, arguments: &[Tree], filter: Option<Tree>) -> Aggref {
-    let build = Builder::current();
+fn aggregate_with<'a>(
+    build: Builder<'a>,
+    function: u32,
+    arguments: &[Tree<'a>],
+    filter: Option<Tree<'a>>,
+) -> Tree<'a, Aggref> {
+    let fields = aggregate_fields(build, function.into(), result_type(function, arguments), arguments, filter);
+    // SAFETY: the arguments and the result have the types that the aggregate declares.
+    unsafe { build.make(fields) }
+}
+
+fn aggregate_fields(build: Builder, function: Oid, result: Oid, arguments: &[Tree], filter: Option<Tree>) -> Aggref {
     Aggref {
         aggfnoid: function,
         aggtype: result,
@@ -73,8 +81,8 @@ fn aggregate_fields(function: Oid, result: Oid, arguments: &[Tree], filter: Opti
 }
 
 /// `count(*)`
-pub fn count_rows<'a>() -> Tree<'a> {
-    aggregate(pg_sys::F_COUNT_, &[], None).node()
+pub fn count_rows(build: Builder<'_>) -> Tree<'_> {
+    aggregate_with(build, pg_sys::F_COUNT_, &[], None).node()
 }
 
 /// Sums a value of any type that has an average, or `money`. Panics for any other type.
@@ -126,8 +134,7 @@ pub(super) fn is_not_null(value: Tree) -> Tree {
 }
 
 /// Builds an array. Panics unless the elements are of type `double precision`.
-pub(super) fn float_array<'a>(elements: impl IntoIterator<Item = Tree<'a>>) -> Tree<'a> {
-    let build = Builder::current();
+pub(super) fn float_array<'a>(build: Builder<'a>, elements: impl IntoIterator<Item = Tree<'a>>) -> Tree<'a> {
     let elements = build.list(elements);
     assert!(elements.iter().all(|element| element.type_oid() == FLOAT8OID), "the elements are of type float8");
     let array = pg_sys::ArrayExpr {
@@ -164,7 +171,7 @@ pub fn average<'a>(result: Oid, sum: Tree<'a>, count: Tree<'a>) -> Tree<'a> {
         // The final function of `avg` does not report underflow, as division does. It ignores the third element.
         _ => {
             let count = cast(count, result);
-            apply(pg_sys::F_FLOAT8_AVG, &[float_array([count, or_zero(sum), count.copy()])])
+            apply(pg_sys::F_FLOAT8_AVG, &[float_array(count.builder(), [count, or_zero(sum), count.copy()])])
         }
     }
 }
@@ -178,7 +185,7 @@ pub fn total<'a>(kind: Kind, call: Tree<'a, Aggref>, column: Tree<'a>, filter: O
                 self::kind(call.aggfnoid()) == Some(kind) && column.type_oid() == call.aggtype(),
                 "the column holds an extreme"
             );
-            let mut again = aggregate_fields(call.aggfnoid(), call.aggtype(), &[column], filter);
+            let mut again = aggregate_fields(call.builder(), call.aggfnoid(), call.aggtype(), &[column], filter);
             (again.aggcollid, again.inputcollid) = (call.aggcollid(), call.inputcollid());
             // SAFETY: an aggregate of this kind accepts the type of its own result.
             unsafe { call.builder().make(again) }.node()

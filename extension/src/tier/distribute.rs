@@ -206,7 +206,7 @@ fn read_only_tier(query: Tree<Query>, tier: usize) -> Option<Tree<RangeTblEntry>
     if tier == 1 {
         // Beside the user's conditions, the cutoff shows when the lake is not needed at all.
         let tiered = Tiered::of(entry.relid())?;
-        let cutoff = tiered.condition(&tiered.cold, index);
+        let cutoff = tiered.condition(reader.builder(), &tiered.cold, index);
         reader.set_where_clause(quals::both(cutoff, reader.where_clause()));
         side.set_where_clause(None);
     }

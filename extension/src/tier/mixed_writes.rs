@@ -28,8 +28,10 @@ pub fn refuse(query: Tree<pg_sys::Query>, values: &Values) -> Result<()> {
     };
     let where_clause = query.where_clause().map(|clause| values.fold(clause));
     let [hot, cold] = [&tiered.hot, &tiered.cold].map(|side| {
-        let needed =
-            tiered.condition(side, varno).and_then(Bound::of_clause).and_then(|bound| bound.needs(where_clause?));
+        let needed = tiered
+            .condition(query.builder(), side, varno)
+            .and_then(Bound::of_clause)
+            .and_then(|bound| bound.needs(where_clause?));
         needed.is_none_or(|needed| !bounds::is_not_true(values.fold_now(needed)))
     });
     let new_key = query.target_list().iter().find(|assigned| !assigned.resjunk() && assigned.resno() == tiered.key);

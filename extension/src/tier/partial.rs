@@ -225,7 +225,9 @@ impl<'i, 'a> Phases<'i, 'a> {
                 match kind {
                     // Duplicates do not matter to these.
                     None | Some(Kind::Extreme) => Some(upper.node()),
-                    Some(kind) => combine::weighted(kind, upper, self.column(combine::count_rows(), Role::Partial)),
+                    Some(kind) => {
+                        combine::weighted(kind, upper, self.column(combine::count_rows(upper.builder()), Role::Partial))
+                    }
                 }
             }),
         };

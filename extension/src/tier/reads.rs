@@ -150,7 +150,7 @@ fn matching_tiers(query: Tree<pg_sys::Query>, varno: i32, tiered: &tiered_table:
     let where_clause = query.where_clause().and_then(|clause| values.try_fold(clause));
     let may_have_rows = |side| {
         tiered
-            .condition(side, varno)
+            .condition(query.builder(), side, varno)
             .and_then(Bound::of_clause)
             .and_then(|bound| bound.needs(where_clause?))
             .is_none_or(|needed| !bounds::is_not_true(values.fold(needed)))

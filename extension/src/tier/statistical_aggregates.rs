@@ -93,14 +93,14 @@ impl<'a> Moments<'a> {
             true => or_zero(apply(pg_sys::F_FLOAT8MUL, &[*column, count()])),
             false => or_zero(cast(*column, FLOAT8OID)),
         };
-        let state = float_array(parts.iter().zip(self.elements).map(part));
+        let state = float_array(parts[0].builder(), parts.iter().zip(self.elements).map(part));
         let merged = aggregate(self.merge.to_u32(), &[state], None).node();
         let corrected = |(element, position): (&Element, i32)| {
             let is_constant = |at: &usize| is_constant(&extremes[2 * at..][..2]);
             let value = subscript(merged.copy(), position);
             element.spread_of.iter().map(is_constant).fold(value, |value, is_constant| zero_if(is_constant, value))
         };
-        apply(self.finish.to_u32(), &[float_array(self.elements.iter().zip(1..).map(corrected))])
+        apply(self.finish.to_u32(), &[float_array(merged.builder(), self.elements.iter().zip(1..).map(corrected))])
     }
 }
 

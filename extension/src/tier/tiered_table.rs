@@ -31,15 +31,20 @@ pub struct Side {
     pub attributes: Vec<i16>,
     /// The attribute number of the time column, or zero if there is none.
     pub key: i16,
-    /// `key >= C` or `key < C`, with the range table index that the tier's own query uses, if there is a time column. It
-    /// lies in the memory context in which [`Tiered::of`] was called, so the description must not outlive that.
-    pub condition: Option<Tree<'static, pg_sys::OpExpr>>,
+    is_cold: bool,
+    cutoff: Option<Cutoff>,
 }
 
 impl Side {
+    /// Builds `key >= C` or `key < C`, with the range table index that the tier's own query uses, if there is a time column.
+    pub fn condition<'a>(&self, build: Builder<'a>) -> Option<Tree<'a, pg_sys::OpExpr>> {
+        // SAFETY: the column is the key.
+        Some(unsafe { self.cutoff?.condition(build.column(1, self.relation, self.key).node(), self.is_cold) })
+    }
+
     /// Returns the cutoff constant, unless it is NULL.
-    pub fn cutoff(&self) -> Option<Tree<'_, pg_sys::Const>> {
-        let value = self.condition?.args().get(1)?;
+    pub fn cutoff<'a>(&self, build: Builder<'a>) -> Option<Tree<'a, pg_sys::Const>> {
+        let value = self.condition(build)?.args().get(1)?;
         value.downcast::<pg_sys::Const>().filter(|value| !value.constisnull())
     }
 }
@@ -70,18 +75,10 @@ impl Tiered {
             Kind::Decoupled | Kind::ReadOnly | Kind::Legacy => None,
         };
         let known = described.derived(|| Self::look_up(table, hot, cold, bound()?));
-        let mut tiered = Self::clone(known.as_deref().filter(|known| known.table == table)?);
-        (!table_changes::is_changing(tiered.cold_partition)).then_some(())?;
-        let Some(cutoff) = tiered.cutoff else { return Some(tiered) };
-        for (side, is_cold) in [(&mut tiered.hot, false), (&mut tiered.cold, true)] {
-            let key = Builder::current().column(1, side.relation, side.key);
-            // SAFETY: the column is the key.
-            side.condition = Some(unsafe { cutoff.condition(key.node(), is_cold) });
-        }
-        Some(tiered)
+        let tiered = known.as_deref().filter(|known| known.table == table)?;
+        (!table_changes::is_changing(tiered.cold_partition)).then(|| tiered.clone())
     }
 
-    /// Omits the conditions, because the result outlives the memory context.
     fn look_up(
         table: pg_sys::Oid,
         hot: pg_sys::Oid,
@@ -96,7 +93,7 @@ impl Tiered {
             };
             opened.descriptor().attributes().map(column).collect()
         });
-        let side = |relation| {
+        let side = |relation, is_cold| {
             let attribute = |column: &Option<(CString, pg_sys::Oid)>| match column {
                 Some((name, ty)) => catalog::column_number(relation, name)
                     .filter(|number| catalog::column_type(relation, *number) == *ty),
@@ -104,18 +101,18 @@ impl Tiered {
             };
             let attributes: Vec<_> = columns.iter().map(attribute).collect::<Option<_>>()?;
             let key = usize::try_from(key - 1).map_or(0, |at| attributes[at]);
-            Some(Side { relation, key, attributes, condition: None })
+            Some(Side { relation, key, attributes, is_cold, cutoff })
         };
-        let (hot, cold) = (side(hot)?, side(Table::foreign_table_of(real)?)?);
+        let (hot, cold) = (side(hot, false)?, side(Table::foreign_table_of(real)?, true)?);
         let is_all_hot = cutoff.is_some_and(|cutoff| cutoff.is_minimum()) || Table::of(real)?.hides_lake();
         Some(Self { table, key, hot, cold, cold_partition: real, cutoff, is_all_hot })
     }
 
     /// Returns the cutoff condition of a tier on the table itself, which has the range table index `varno`. There is none
     /// without a time column.
-    pub fn condition<'a>(&self, side: &Side, varno: i32) -> Option<Tree<'a>> {
+    pub fn condition<'a>(&self, build: Builder<'a>, side: &Side, varno: i32) -> Option<Tree<'a>> {
         self.cutoff?;
-        let key = Builder::current().column(varno, self.table, self.key);
+        let key = build.column(varno, self.table, self.key);
         // SAFETY: the key has the same type in the table and in its tiers.
         Some(unsafe { condition_on(side, key.node()) })
     }
@@ -182,8 +179,8 @@ fn relations_of_view(view: Rel<'_>) -> Vec<pg_sys::Oid> {
 /// # Safety
 /// The expression has the type of the key, or the result is never evaluated.
 pub unsafe fn condition_on<'a>(side: &Side, key: Tree<'a>) -> Tree<'a> {
-    let out = side.condition.expect("the table has a time column").copy();
-    // SAFETY: only the copy changes, and its first operand keeps its type if it is evaluated.
+    let out = side.condition(key.builder()).expect("the table has a time column");
+    // SAFETY: the condition is new, and its first operand keeps its type if it is evaluated.
     unsafe { (*out.as_ptr()).args = node::list([node::with_base_type(key.as_ptr()), out.args().at(1).as_ptr()]) };
     out.node()
 }

@@ -116,9 +116,9 @@ fn note(table: &TableRef, ordinal: i64, settled_by: i64) -> Result<()> {
         store.delete_row(at);
     }
     store.insert_row(&[
-        Field::object(table.to_string()),
+        Field::Text(&table.to_string()),
         Field::number(ordinal),
-        Field::NULL,
+        Field::Null,
         Field::number(settled_by),
     ]);
     store.invalidate();

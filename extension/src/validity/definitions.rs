@@ -22,9 +22,7 @@ const AGGREGATE_FUNCTIONS: [i16; 3] = [4, 5, 6];
 const AGGREGATE_INITIAL_VALUE: i16 = 21;
 
 fn text(row: &Row, column: impl TryInto<i16>) -> String {
-    let value = column.try_into().ok().and_then(|column| row.get(column));
-    // SAFETY: each column that is read in this way has a variable length.
-    value.map(|value| unsafe { io::with_varlena(value, |it| String::from_utf8_lossy(it).into()) }).unwrap_or_default()
+    column.try_into().ok().and_then(|column| row.text(column)).unwrap_or_default()
 }
 
 /// The text of a `pg_node_tree` in a system catalog, which is empty for NULL.

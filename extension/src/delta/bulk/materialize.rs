@@ -28,8 +28,8 @@ impl BulkWrite {
         }
         let (table, mut written) = (OpenRel::table(self.heap_part, pg_sys::RowExclusiveLock), Amount::default());
         Stubs::with(self.delta, pg_sys::RowExclusiveLock, |stubs| {
-            // SAFETY: the spool has the row type of the heap part.
-            self.add_each(|id, row| unsafe { self.add_to_real_table(table.get(), stubs, (id, row), &mut written) })
+            // SAFETY: the spool has the row type of the heap part. The rows are only inserted and counted.
+            unsafe { self.add_each(|id, row| self.add_to_real_table(table.get(), stubs, (id, row), &mut written)) }
         })?;
         session::with(|s| s.txn.add_delta_write(self.delta, written));
         drop(table);
@@ -41,12 +41,15 @@ impl BulkWrite {
     }
 
     /// Passes each change to `add`, and records the numbers that it returns.
-    fn add_each(&self, mut add: impl FnMut(u64, Option<Slot<'_>>) -> Option<u64>) -> Result<()> {
+    ///
+    /// # Safety
+    /// `add` meets the condition of [`RowMemory::run`].
+    unsafe fn add_each(&self, mut add: impl FnMut(u64, Option<Slot<'_>>) -> Option<u64>) -> Result<()> {
         let (mut numbers, mut memory) = (self.numbers.borrow_mut(), RowMemory::new());
         let mut add = |id, row: Option<Slot<'_>>| {
             interrupts::serve();
-            // SAFETY: the closures of this module only insert rows and count them.
-            numbers.extend(unsafe { memory.run_unchecked(|| add(id, row)) });
+            // SAFETY: the condition on `add` is the same.
+            numbers.extend(unsafe { memory.run(|| add(id, row)) });
             Ok(())
         };
         match self.spool.borrow().is_empty() {

@@ -112,13 +112,15 @@ impl RowLocks {
 
     fn insert(&self, key: i64, bitmap: &[u8]) -> pg_sys::ItemPointerData {
         catalog::with_relation(self.relation, pg_sys::NoLock, |relation| {
-            in_temporary_context(|| {
+            let insert = || {
                 // Only a later command can delete a tuple. No snapshot depends on the real command IDs.
-                let tuple = relation.insert_tuple(&[Field::number(key), Field::object(bitmap)], 0, 0);
+                let tuple = relation.insert_tuple(&[Field::number(key), Field::Bytes(bitmap)], 0, 0);
                 index::insert(relation, &[0], tuple);
                 relation.try_delete_tuple(tuple.tid(), 1, true);
                 tuple.tid()
-            })
+            };
+            // SAFETY: the result is a TID.
+            unsafe { in_temporary_context(insert) }
         })
     }
 }

@@ -75,7 +75,7 @@ pub fn draw(foreign_table: Rel<'_>, size: &TableStats, wanted: usize) -> Result<
             locations.extend(numbers(arrived.num_columns() - 2).zip(numbers(arrived.num_columns() - 1)));
             Ok(true)
         };
-        query::scan_sample(&sql, scope, rows_to_read, &mut |arrived| memory::in_unchecked_context(|| keep(arrived)))?;
+        query::scan_sample(&sql, scope, rows_to_read, &mut |arrived| memory::in_temporary_context(|| keep(arrived)))?;
         let order = file_order::sort(&locations, &ordering_columns(foreign_table, &rows));
         let total = size.rows.max(rows.len() as u64) as f64;
         Ok(Sample::new(foreign_table, order.into_iter().map(|at| rows[at].as_ptr()).collect(), total))

@@ -25,7 +25,8 @@ pub fn analyze(table: Oid, columns: &[String]) -> Result<()> {
     };
     catalog::with_relation(table, pg_sys::ShareUpdateExclusiveLock, |opened| {
         privilege::as_restricted_owner(catalog::owner(table), || {
-            compat::with_search_path_of_index_builds(|| memory::in_temporary_context(|| analyze(opened)))
+            // SAFETY: the statistics are stored in the catalog before their memory is freed.
+            compat::with_search_path_of_index_builds(|| unsafe { memory::in_temporary_context(|| analyze(opened)) })
         })
     })
 }

@@ -118,14 +118,14 @@ pub fn run<T>(tables: &[Oid], text: &str, arguments: &[DatumWithOid], read: impl
 pub fn run_with_snapshot<T>(
     table: Oid,
     text: &str,
-    snapshot: Option<pg_sys::Snapshot>,
+    snapshot: Option<super::handles::Snapshot<'_>>,
     read: impl FnOnce(Rows<'_>) -> T,
 ) -> T {
     // SAFETY: the statement has no parameters, and the rows are read while the connection exists.
     Spi::connect(|_| unsafe {
         with_plan(&[table], text, &[], |plan| {
             let (is_read_only, snapshot) =
-                (snapshot.is_none(), snapshot.unwrap_or_else(|| pg_sys::GetLatestSnapshot()));
+                (snapshot.is_none(), snapshot.map_or_else(|| pg_sys::GetLatestSnapshot(), |given| given.as_ptr()));
             let (values, nulls, no_check) = (null_mut(), std::ptr::null(), null_mut());
             let status =
                 pg_sys::SPI_execute_snapshot(plan, values, nulls, snapshot, no_check, is_read_only, !is_read_only, 0);

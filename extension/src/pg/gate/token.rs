@@ -55,6 +55,7 @@ impl Unprivileged {
     }
 
     pub fn index_info(self, index: Rel<'_>) -> *mut pg_sys::IndexInfo {
+        assert!(!index.read(|entry| entry.rd_index).is_null(), "the relation is an index");
         // SAFETY: the index is open.
         unsafe { pg_sys::BuildIndexInfo(index.as_ptr()) }
     }

@@ -17,7 +17,7 @@
 //! An owner releases its object when it is dropped, except while an error unwinds the stack. PostgreSQL's state may then
 //! be half changed, and a second error would abort the process. The abort of the transaction releases the object instead.
 //! For the same reason, an owner belongs in a local variable. In the state of a plan node, it would be dropped after that
-//! abort, and would release the object twice.
+//! abort, and would release the object twice. Nor may it leave the subtransaction in which it was made.
 
 mod descriptor;
 mod index;

@@ -128,7 +128,10 @@ impl<'a> Slot<'a> {
     }
 
     /// Runs `f` on a row that a scan has found, while its page is locked against changes.
-    pub fn with_locked_page<T>(self, f: impl FnOnce(pg_sys::HeapTuple, pg_sys::Buffer) -> T) -> T {
+    ///
+    /// # Safety
+    /// `f` does not change the slot.
+    pub unsafe fn with_locked_page<T>(self, f: impl FnOnce(pg_sys::HeapTuple, pg_sys::Buffer) -> T) -> T {
         let (tuple, buffer) = self.in_buffer().expect("the row is in a buffer");
         // SAFETY: the slot pins the buffer. After an error, PostgreSQL releases the lock.
         unsafe {
@@ -142,9 +145,11 @@ impl<'a> Slot<'a> {
     /// Whether a snapshot sees a row that a scan has found.
     pub fn is_visible_to(self, snapshot: Snapshot<'_>) -> bool {
         // SAFETY: the tuple is in this buffer, which is locked.
-        self.with_locked_page(|tuple, buffer| unsafe {
-            pg_sys::HeapTupleSatisfiesVisibility(tuple, snapshot.as_ptr(), buffer)
-        })
+        unsafe {
+            self.with_locked_page(|tuple, buffer| {
+                pg_sys::HeapTupleSatisfiesVisibility(tuple, snapshot.as_ptr(), buffer)
+            })
+        }
     }
 
     pub fn clear(self) {

@@ -9,33 +9,35 @@ use pgrx::{
 
 use super::{descriptor::Descriptor, relation::Rel, snapshot::Snapshot};
 
-/// A value or NULL for a new tuple or a scan key. Text and bytes are copied into the current memory context.
+/// A value or NULL for a new tuple or a scan key.
 #[derive(Clone, Copy)]
-pub struct Field {
-    datum: Option<Datum>,
-    /// The type of the value to which the datum points, or `None` if it is passed by value.
-    referenced_type: Option<Oid>,
+pub enum Field<'a> {
+    Null,
+    /// A value of any type that is passed by value, such as an integer, an OID or a timestamp.
+    Number(Datum),
+    Text(&'a str),
+    Bytes(&'a [u8]),
 }
 
-impl Field {
-    pub const NULL: Self = Self { datum: None, referenced_type: None };
-
-    /// Creates a field for any type that is passed by value, such as an integer, an OID or a timestamp.
+impl<'a> Field<'a> {
     pub fn number(value: impl Into<Datum>) -> Self {
-        Self { datum: Some(value.into()), referenced_type: None }
+        Self::Number(value.into())
     }
 
-    /// Creates a field for a type that is passed by reference, such as `text`, `bytea`, `tid` or an array.
-    pub fn object<T: IntoDatum>(value: T) -> Self {
-        Self { datum: value.into_datum(), referenced_type: Some(T::type_oid()) }
+    pub fn text_or_null(value: Option<&'a str>) -> Self {
+        value.map_or(Self::Null, Self::Text)
     }
 
-    /// Returns the datum, or raises an error if the column would misread it.
+    /// Returns a datum in the current memory context, or raises an error if the column would misread it.
     pub fn for_column(self, column: &FormData_pg_attribute) -> Option<Datum> {
-        let has_type = |ty| ty == column.atttypid || (ty, column.atttypid) == (pg_sys::TEXTOID, pg_sys::VARCHAROID);
-        let fits = self.referenced_type.map_or(column.attbyval, has_type);
-        assert!(fits || self.datum.is_none(), "a value does not have the type of column {}", column.attnum);
-        self.datum
+        let (fits, datum) = match self {
+            Self::Null => return None,
+            Self::Number(value) => (column.attbyval, Some(value)),
+            Self::Text(text) => ([pg_sys::TEXTOID, pg_sys::VARCHAROID].contains(&column.atttypid), text.into_datum()),
+            Self::Bytes(bytes) => (column.atttypid == pg_sys::BYTEAOID, bytes.into_datum()),
+        };
+        assert!(fits, "a value does not have the type of column {}", column.attnum);
+        datum
     }
 }
 
@@ -181,13 +183,13 @@ impl Rel<'_> {
     pub fn update_row(self, mut tid: ItemPointerData, fields: &[Field]) {
         let row = Tuple::form(self.descriptor(), fields);
         // SAFETY: the table is open, and the tuple has its row type.
-        unsafe { pg_sys::CatalogTupleUpdate(self.as_ptr(), &raw mut tid, row.as_ptr()) };
+        self.with_stored_row(tid, || unsafe { pg_sys::CatalogTupleUpdate(self.as_ptr(), &raw mut tid, row.as_ptr()) });
     }
 
     /// Deletes a row that a scan has found, or raises an error if it has been changed since.
     pub fn delete_row(self, mut tid: ItemPointerData) {
         // SAFETY: the table is open.
-        unsafe { pg_sys::CatalogTupleDelete(self.as_ptr(), &raw mut tid) };
+        self.with_stored_row(tid, || unsafe { pg_sys::CatalogTupleDelete(self.as_ptr(), &raw mut tid) });
     }
 }
 
@@ -205,9 +207,9 @@ impl<'a> Rel<'a> {
     pub fn try_delete_tuple(self, mut tid: ItemPointerData, command: u32, waits: bool) {
         let mut failure = pg_sys::TM_FailureData::default();
         // SAFETY: the table is open, and the snapshot for a cross-check is optional.
-        unsafe {
+        self.with_stored_row(tid, || unsafe {
             pg_sys::heap_delete(self.as_ptr(), &raw mut tid, command, null_mut(), waits, &raw mut failure, false)
-        };
+        });
     }
 
     /// Locks a row that a scan has found, and that a snapshot keeps from being removed.
@@ -222,7 +224,7 @@ impl<'a> Rel<'a> {
         let mut tuple = pg_sys::HeapTupleData { t_self: tid, ..Default::default() };
         let (mut buffer, mut failure) = (0, pg_sys::TM_FailureData::default());
         // SAFETY: the table is open, and the call returns a pinned buffer.
-        unsafe {
+        self.with_stored_row(tid, || unsafe {
             let result = pg_sys::heap_lock_tuple(
                 self.as_ptr(),
                 &raw mut tuple,
@@ -235,7 +237,30 @@ impl<'a> Rel<'a> {
             );
             pg_sys::ReleaseBuffer(buffer);
             result
-        }
+        })
+    }
+
+    /// Runs `f` while the page of a row is pinned, which keeps the row from being pruned. Raises an error if there is no row
+    /// at this TID, because heap's functions that change one would follow any line pointer.
+    pub fn with_stored_row<T>(self, tid: ItemPointerData, f: impl FnOnce() -> T) -> T {
+        let (block, offset) = pgrx::itemptr::item_pointer_get_both(tid);
+        // This number would extend the relation.
+        assert!(block != pg_sys::InvalidBlockNumber, "a TID names a block");
+        // SAFETY: the table is open, and the page is locked while it is read. A block that does not exist raises an error.
+        let (buffer, exists) = unsafe {
+            let buffer = pg_sys::ReadBuffer(self.as_ptr(), block);
+            pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_SHARE as i32);
+            let page = pg_sys::BufferGetPage(buffer);
+            let exists = (1..=pg_sys::PageGetMaxOffsetNumber(page)).contains(&offset)
+                && (*pg_sys::PageGetItemId(page, offset)).lp_flags() == pg_sys::LP_NORMAL;
+            pg_sys::LockBuffer(buffer, pg_sys::BUFFER_LOCK_UNLOCK as i32);
+            (buffer, exists)
+        };
+        assert!(exists, "relation {} has no row at ({block},{offset})", self.oid().to_u32());
+        let result = f();
+        // SAFETY: the buffer was pinned above. After an error, PostgreSQL releases it.
+        unsafe { pg_sys::ReleaseBuffer(buffer) };
+        result
     }
 
     /// Reads the row at a TID, if a snapshot sees it. A block that does not exist raises an error.

@@ -21,9 +21,11 @@ impl<'a, T> Tree<'a, T> {
 }
 
 impl<'a> Builder<'a> {
-    /// Builds nodes for a tree that has no handle yet. As with any allocation, code that resets the current memory
-    /// context must not let them escape.
-    pub fn current() -> Self {
+    /// Builds nodes where no tree has a handle yet.
+    ///
+    /// # Safety
+    /// The memory context that is current when a node is built is not reset while the node is used.
+    pub unsafe fn current() -> Self {
         Self(PhantomData)
     }
 

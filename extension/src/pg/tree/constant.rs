@@ -31,7 +31,7 @@ impl Tree<'_, pg_sys::Const> {
     }
 
     /// Returns the elements of an array. Any other type gives `None`.
-    fn element_values(self) -> Option<Vec<Option<Datum>>> {
+    pub fn element_values(self) -> Option<Vec<Option<Datum>>> {
         let array = self.datum().filter(|_| types::element(types::base(self.consttype())) != pg_sys::InvalidOid)?;
         // SAFETY: the value is an array.
         Some(unsafe { io::array_elements(array) })

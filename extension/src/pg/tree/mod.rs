@@ -32,8 +32,8 @@
 //! no memory access depends, such as a cost, or for a child whose Rust type says all that its parent expects. Any other
 //! change is made through [`Tree::as_ptr`] in an unsafe block, because the compiler cannot check SQL types.
 //!
-//! It cannot check memory contexts either. A new node is allocated in the current one, so do not return it from
-//! `in_temporary_context`, or attach it there to a parent that lives longer.
+//! A new node is allocated in the current memory context, and gets the lifetime of an existing handle. A function that has
+//! none therefore takes a [`Builder`]. [`super::memory`] explains why that is sound.
 
 mod build;
 mod constant;

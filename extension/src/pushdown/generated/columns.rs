@@ -9,7 +9,7 @@ use crate::{
         catalog,
         handles::{OpenRel, Rel, Snapshot},
         process,
-        tree::{Tree, Walk},
+        tree::{Builder, Tree, Walk},
         xact,
     },
     tier::Tiered,
@@ -44,7 +44,7 @@ pub fn of(query: Tree<Query>, index: i32) -> Vec<Generated> {
                         table: entry.relid(),
                         attribute,
                         position: attribute,
-                        expression: expression(table, attribute)?,
+                        expression: expression(entry.builder(), table, attribute)?,
                     })
                 };
                 if has_any { (1..=descriptor.count() as i16).filter_map(column).collect() } else { Vec::new() }
@@ -79,7 +79,7 @@ fn passed_on<'a>(query: Tree<'a, Query>) -> Vec<Generated<'a>> {
 }
 
 /// Returns a copy of a column's expression, if the column has exactly its type and value.
-fn expression<'a>(table: Rel<'_>, attribute: i16) -> Option<Tree<'a>> {
+fn expression<'a>(_build: Builder<'a>, table: Rel<'_>, attribute: i16) -> Option<Tree<'a>> {
     let column = *table.descriptor().column(attribute);
     (column.attgenerated as u8 == b's' && !column.attisdropped && column.atthasdef).then_some(())?;
     // SAFETY: the table has the attribute. A generated column has an expression, of which this is a copy.
@@ -126,13 +126,15 @@ impl Generated<'_> {
         let in_part = |attribute| {
             catalog::column_number(part, &std::ffi::CString::new(catalog::column_name(self.table, attribute)).ok()?)
         };
-        let wanted = catalog::with_relation(self.table, pg_sys::NoLock, |table| expression(table, self.attribute))?;
+        let wanted = catalog::with_relation(self.table, pg_sys::NoLock, |table| {
+            expression(self.expression.builder(), table, self.attribute)
+        })?;
         for var in wanted.own_nodes::<Var>() {
             // SAFETY: the expression is a private copy, which is only compared.
             unsafe { (*var.as_ptr()).varattno = in_part(var.varattno())? };
         }
         let (own, indexes) = catalog::with_relation(part, pg_sys::NoLock, |table| {
-            Some((expression(table, in_part(self.attribute)?)?, table.indexes()))
+            Some((expression(wanted.builder(), table, in_part(self.attribute)?)?, table.indexes()))
         })?;
         let folded = own.folded(None);
         let needs_expression = |index| {

@@ -32,7 +32,8 @@ pub fn is_visible(lake: &Lake, id: u64, snapshot: Snapshot<'_>) -> bool {
         snapshot.report_deleter(none);
         // A bulk write may turn its locks into tombstones before it commits, so they are checked first.
         let holder = || rowid::resolve(id, |file, position| lock_bitmaps::holder(lake.delta, file, position));
-        if let Some(holder) = in_temporary_context(holder) {
+        // SAFETY: the result is a transaction ID.
+        if let Some(holder) = unsafe { in_temporary_context(holder) } {
             snapshot.report_deleter(holder);
             return true;
         }
@@ -40,8 +41,10 @@ pub fn is_visible(lake: &Lake, id: u64, snapshot: Snapshot<'_>) -> bool {
     if bulk::replaced_by(id).is_some_and(|command| is_dirty || command < snapshot.command()) {
         return false;
     }
-    let stub =
-        in_temporary_context(|| Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, snapshot)));
+    // SAFETY: a stub has only numbers.
+    let stub = unsafe {
+        in_temporary_context(|| Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, snapshot)))
+    };
     let is_removed = stub.is_some_and(|stub| stub.tombstone.is_some());
     if is_dirty {
         let writer = match stub {
@@ -65,7 +68,7 @@ pub fn set_xmax(slot: Slot<'_>, xmax: pg_sys::TransactionId) {
 /// Returns the transaction or multixact that has last locked, updated or deleted a cold row, unless a drain has followed.
 /// The snapshot must see the row.
 pub fn xmax(lake: &Lake, id: u64, snapshot: Snapshot<'_>) -> pg_sys::TransactionId {
-    in_temporary_context(|| {
+    let find = || {
         let stub = Stubs::with(lake.delta, pg_sys::AccessShareLock, |stubs| stubs.find(id, snapshot));
         stub.map(|stub| stub.xmax).unwrap_or_else(|| {
             // A bulk write creates no stubs.
@@ -74,7 +77,9 @@ pub fn xmax(lake: &Lake, id: u64, snapshot: Snapshot<'_>) -> pg_sys::Transaction
                 dirty.xmax()
             })
         })
-    })
+    };
+    // SAFETY: the result is a transaction ID.
+    unsafe { in_temporary_context(find) }
 }
 
 /// A cold row that the executor has read for a write.
@@ -89,18 +94,19 @@ pub struct ColdRow<'a> {
 
 impl ColdRow<'_> {
     /// Runs `f` with the row and the table's stubs.
-    pub fn with<T: Send>(
-        table: Rel<'_>,
-        at: ItemPointerData,
-        f: impl FnOnce(&ColdRow, &Stubs) -> T + std::panic::UnwindSafe,
-    ) -> T {
-        in_temporary_context(|| {
+    ///
+    /// # Safety
+    /// `f` meets the condition of [`in_temporary_context`].
+    pub unsafe fn with<T>(table: Rel<'_>, at: ItemPointerData, f: impl FnOnce(&ColdRow, &Stubs) -> T) -> T {
+        let run = || {
             let lake = Lake::of(table).or_raise().ok_or_else(|| old_rows::not_locked(table.oid())).or_raise();
             let id = old_rows::to_change(lake.table, at).or_raise();
             let slot = old_rows::load(table, id).or_raise();
             let row = ColdRow { identity: row_identity::of(table, slot.get()), table, lake, id, at, slot: slot.get() };
             Stubs::with(row.lake.delta, pg_sys::RowExclusiveLock, |stubs| f(&row, stubs))
-        })
+        };
+        // SAFETY: the condition on `f` is the same.
+        unsafe { in_temporary_context(run) }
     }
 
     /// Locks the row, or describes the obstacle as heap would. `crosscheck` is a second snapshot that must see the row.

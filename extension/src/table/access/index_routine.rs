@@ -309,34 +309,36 @@ unsafe extern "C-unwind" fn may_have_missed_restore(scan: IndexScanDesc) -> bool
 
 #[pg_guard]
 unsafe extern "C-unwind" fn next_cold(scan: IndexScanDesc) -> bool {
-    // SAFETY: the scan has the fetch state of a real table.
-    in_temporary_context(|| unsafe {
-        let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
-        let mut found = None;
-        if !std::mem::replace(&mut (*fetch).has_left_index, true)
-            && let Some(lake) = Lake::of(Rel::new((*scan).heapRelation)).or_raise()
-        {
-            let key = searched_key(scan);
-            let is_exclusion = key.index.index_form().is_exclusion;
-            if !is_exclusion && key.is_beyond(&lake).or_raise() {
-                return false;
+    // SAFETY: the scan has the fetch state of a real table, which keeps only the IDs of rows.
+    unsafe {
+        in_temporary_context(|| {
+            let fetch = (*scan).xs_heapfetch.cast::<Fetch>();
+            let mut found = None;
+            if !std::mem::replace(&mut (*fetch).has_left_index, true)
+                && let Some(lake) = Lake::of(Rel::new((*scan).heapRelation)).or_raise()
+            {
+                let key = searched_key(scan);
+                let is_exclusion = key.index.index_form().is_exclusion;
+                if !is_exclusion && key.is_beyond(&lake).or_raise() {
+                    return false;
+                }
+                lake.lock_rows().or_raise();
+                if is_unique(&key) && !is_exclusion {
+                    let rows = LakeState::of(&lake).and_then(|state| probe::rows(&lake, &key, state, true)).or_raise();
+                    found = rows.into_iter().find(|id| is_visible(&lake, *id, Snapshot::new((*scan).xs_snapshot)));
+                } else {
+                    let context = pg_sys::GetMemoryChunkContext(fetch.cast());
+                    let wanted = if is_exclusion { searched_rows(scan, &lake) } else { key.conditions() };
+                    let search = RowSearch::open((key.table, &lake), &wanted, context);
+                    (*fetch).search = PgMemoryContexts::For(context).leak_and_drop_on_delete(Some(search));
+                }
             }
-            lake.lock_rows().or_raise();
-            if is_unique(&key) && !is_exclusion {
-                let rows = LakeState::of(&lake).and_then(|state| probe::rows(&lake, &key, state, true)).or_raise();
-                found = rows.into_iter().find(|id| is_visible(&lake, *id, Snapshot::new((*scan).xs_snapshot)));
-            } else {
-                let context = pg_sys::GetMemoryChunkContext(fetch.cast());
-                let wanted = if is_exclusion { searched_rows(scan, &lake) } else { key.conditions() };
-                let search = RowSearch::open((key.table, &lake), &wanted, context);
-                (*fetch).search = PgMemoryContexts::For(context).leak_and_drop_on_delete(Some(search));
+            if let Some(Some(search)) = (*fetch).search.as_mut() {
+                found = search.next().or_raise();
             }
-        }
-        if let Some(Some(search)) = (*fetch).search.as_mut() {
-            found = search.next().or_raise();
-        }
-        found.inspect(|id| ((*scan).xs_heaptid, (*scan).xs_recheck) = (tid::of_row(*id), false)).is_some()
-    })
+            found.inspect(|id| ((*scan).xs_heaptid, (*scan).xs_recheck) = (tid::of_row(*id), false)).is_some()
+        })
+    }
 }
 
 /// Returns the leading key columns that a search fixes. A subscription has no value for an expression, and compares the

@@ -84,7 +84,8 @@ pub(super) unsafe extern "C-unwind" fn before_write(table: Rel<'_>, rows: &[Slot
     // SAFETY: the slot is an element of the batch if there is one.
     let blame = |slot: &Slot<'_>| unsafe { internals::blame_copied_row(table, batch, slot) };
     let check = |slot: &Slot<'_>| storable::check(table, *slot).inspect_err(|_| blame(slot)).or_raise();
-    let bytes = if is_hot_tier { 0 } else { in_temporary_context(|| rows.iter().map(check).sum()) };
+    // SAFETY: the result is a number.
+    let bytes = if is_hot_tier { 0 } else { unsafe { in_temporary_context(|| rows.iter().map(check).sum()) } };
     if let Some(lake) = lake {
         lake.lock_to_insert(table, statement::is_running()).or_raise();
         lake.count(if lake.drains_new_rows() { rows.len() as u64 } else { 0 }, bytes);

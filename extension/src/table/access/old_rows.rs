@@ -120,7 +120,7 @@ pub unsafe fn key_of(
 /// Records that a remembered row is the only cold row with each of its keys. After its deletion, a foreign key looks for
 /// another.
 pub fn remember_keys(table: Rel<'_>, id: u64, own_changes: u32) -> Result<()> {
-    in_temporary_context(|| {
+    let remember = || {
         let row = load(table, id)?;
         for oid in table.indexes() {
             let opened = OpenRel::open(oid, pg_sys::AccessShareLock);
@@ -132,7 +132,9 @@ pub fn remember_keys(table: Rel<'_>, id: u64, own_changes: u32) -> Result<()> {
             }
         }
         Ok(())
-    })
+    };
+    // SAFETY: a remembered key is a copy in Rust's memory.
+    unsafe { in_temporary_context(remember) }
 }
 
 /// Records the row that a lookup has found.

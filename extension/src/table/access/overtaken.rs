@@ -39,7 +39,7 @@ use crate::{
     pg::{
         handles::{OwnedSlot, Rel, Slot, Snapshot},
         internals, interrupts,
-        memory::{in_temporary_context, in_unchecked_context},
+        memory::in_temporary_context,
         scans::HeapScan,
         xact,
     },
@@ -114,30 +114,29 @@ pub fn forget() {
 struct Overtaken<'a> {
     table: Rel<'a>,
     lake: &'a Lake,
+    /// The snapshot of the transaction.
+    first: Snapshot<'a>,
     known: Known,
 }
 
 /// Returns `None` if the transaction has checked the table as a whole, or has no snapshot of its own.
-fn with<T: Send>(
-    table: Rel<'_>,
-    f: impl FnOnce(&mut Overtaken) -> Result<T> + std::panic::UnwindSafe,
-) -> Result<Option<T>> {
+///
+/// # Safety
+/// `f` meets the condition of [`in_temporary_context`].
+unsafe fn with<T>(table: Rel<'_>, f: impl FnOnce(&mut Overtaken) -> Result<T>) -> Result<Option<T>> {
     if !xact::has_transaction_snapshot() || xact::is_serializable() {
         return Ok(None);
     }
     let Some(lake) = Lake::of(table)?.filter(|lake| !lake.is_on_path_lake) else { return Ok(None) };
     lake.lock_rows()?;
     let known = KNOWN.with_borrow_mut(|all| all.remove(&lake.table)).unwrap_or_default();
-    let mut overtaken = Overtaken { table, lake: &lake, known };
-    // SAFETY: the bounds cover `f`, and what is known about the table has no pointer.
-    let result = unsafe { in_unchecked_context(|| f(&mut overtaken)) }?;
-    KNOWN.with_borrow_mut(|all| all.insert(lake.table, overtaken.known));
-    Ok(Some(result))
-}
-
-fn transaction_snapshot() -> Snapshot<'static> {
-    // SAFETY: the transaction has a snapshot, which stays valid until it ends.
-    unsafe { Snapshot::new(pg_sys::GetTransactionSnapshot()) }
+    Snapshot::of_transaction(|first| {
+        let mut overtaken = Overtaken { table, lake: &lake, first, known };
+        // SAFETY: the condition on `f` is the same, and what is known about the table has no pointer.
+        let result = unsafe { in_temporary_context(|| f(&mut overtaken)) }?;
+        KNOWN.with_borrow_mut(|all| all.insert(lake.table, overtaken.known));
+        Ok(Some(result))
+    })
 }
 
 impl<'a> Overtaken<'a> {
@@ -146,7 +145,7 @@ impl<'a> Overtaken<'a> {
         let needs_values = !files.is_empty();
         let request = Request {
             needs: &|_| needs_values,
-            ignores_isolation: snapshot != transaction_snapshot(),
+            ignores_isolation: snapshot != self.first,
             nested: Nested { with_deleted: true, files, file_choice, ..Nested::default() },
             ..Request::all(self.table, snapshot)
         };
@@ -159,7 +158,7 @@ impl<'a> Overtaken<'a> {
     }
 
     fn list_then(&self, choice: Option<FileChoice>) -> Result<RowSet> {
-        self.scan(transaction_snapshot(), Vec::new(), choice).whole_files()
+        self.scan(self.first, Vec::new(), choice).whole_files()
     }
 
     fn list_now(&self, choice: Option<FileChoice>) -> Result<RowSet> {
@@ -207,7 +206,7 @@ impl<'a> Overtaken<'a> {
     }
 
     fn changes(&mut self) -> &HashMap<i64, bool> {
-        let read = |stubs: &Stubs| stubs.changes_since(transaction_snapshot());
+        let read = |stubs: &Stubs| stubs.changes_since(self.first);
         self.known.changes.get_or_insert_with(|| Stubs::with(self.lake.delta, pg_sys::AccessShareLock, read))
     }
 
@@ -225,12 +224,14 @@ impl<'a> Overtaken<'a> {
             let mut scan = self.scan(snapshot, files, None);
             // An UPDATE that changes no value is a conflict too. Applications run it for just that purpose. The versions of
             // the moved rows reveal it, or else the stubs, unless a bulk write has bypassed those.
-            let has_gaps = row_versions::have_gaps(self.lake.table, transaction_snapshot(), snapshot);
+            let has_gaps = row_versions::have_gaps(self.lake.table, self.first, snapshot);
             for _ in 0..NEW_ROWS_MAX {
                 let Some(id) = scan.next()? else { break };
                 let slot = scan.row();
-                let (values, identity) =
-                    in_temporary_context(|| (row_identity::of_values(slot), row_identity::of(self.table, slot)));
+                // SAFETY: hashes and keys are in Rust's memory.
+                let (values, identity) = unsafe {
+                    in_temporary_context(|| (row_identity::of_values(slot), row_identity::of(self.table, slot)))
+                };
                 if !(has_gaps && self.changes().contains_key(&identity.hash)) {
                     rows.by_values.entry(values).or_default().push(id);
                 }
@@ -238,11 +239,11 @@ impl<'a> Overtaken<'a> {
             }
 
             scan.close();
-            if has_gaps && row_versions::has_bulk_changes(self.lake.delta, transaction_snapshot(), snapshot) {
+            if has_gaps && row_versions::has_bulk_changes(self.lake.delta, self.first, snapshot) {
                 rows.by_values.clear();
             }
             for (values, writer) in xact::with_active(snapshot, || row_versions::entries(self.lake.table)) {
-                if transaction_snapshot().misses(writer.into()) {
+                if self.first.misses(writer.into()) {
                     rows.by_values.get_mut(&values).and_then(Vec::pop);
                 }
             }
@@ -253,12 +254,15 @@ impl<'a> Overtaken<'a> {
 
     fn originals(&mut self) -> &HashMap<u64, Vec<ItemPointerData>> {
         self.known.originals.get_or_insert_with(|| {
-            let (mut scan, mut found) =
-                (HeapScan::begin(self.table, transaction_snapshot()), HashMap::<_, Vec<_>>::new());
+            let (mut scan, mut found) = (HeapScan::begin(self.table, self.first), HashMap::<_, Vec<_>>::new());
             while let Some(row) = scan.next() {
                 interrupts::serve();
                 if is_moved(row.header().next_version) {
-                    found.entry(in_temporary_context(|| row_identity::of_values(row))).or_default().push(row.tid());
+                    // SAFETY: the hash is a number.
+                    found
+                        .entry(unsafe { in_temporary_context(|| row_identity::of_values(row)) })
+                        .or_default()
+                        .push(row.tid());
                 }
             }
             found
@@ -304,14 +308,16 @@ pub fn is_moved(successor: ItemPointerData) -> bool {
 
 /// Whether some cold rows that the transaction's snapshot sees may be gone, so that each row has to be checked.
 pub fn has_lost_rows(table: Rel<'_>) -> Result<bool> {
-    Ok(with(table, |overtaken| overtaken.has_lost_rows())? == Some(true))
+    // SAFETY: the answer is a boolean.
+    Ok(unsafe { with(table, |overtaken| overtaken.has_lost_rows()) }? == Some(true))
 }
 
 /// Fails with 40001 unless a cold row that is about to be changed or locked still has the same file and position.
 #[pg_guard]
 pub extern "C-unwind" fn require_unmoved(table: Rel<'_>, at: ItemPointerData) {
     let Some(id) = tid::row(at) else { return };
-    if with(table, |overtaken| overtaken.is_unmoved(id)).or_raise() == Some(false) {
+    // SAFETY: the answer is a boolean.
+    if unsafe { with(table, |overtaken| overtaken.is_unmoved(id)) }.or_raise() == Some(false) {
         joint::serialization_failure("A row that this statement needs was changed or compacted.").raise();
     }
 }
@@ -337,13 +343,15 @@ extern "C-unwind" fn redirect(table: Rel<'_>, at: &mut ItemPointerData) -> bool 
         let is_found = unsafe { internals::fetch_stored(table, *at, Snapshot::any(), row.get()) };
         if is_found { overtaken.stand_in(row.get()) } else { Ok(None) }
     };
-    with(table, find).or_raise().flatten().inspect(|id| *at = tid::of_row(*id)).is_some()
+    // SAFETY: the result is the ID of a row.
+    unsafe { with(table, find) }.or_raise().flatten().inspect(|id| *at = tid::of_row(*id)).is_some()
 }
 
 /// Whether a transaction's snapshot sees a cold row that was found in the newest state. Tombstones are not considered.
 /// The slot must have all columns of the row.
 pub fn is_seen((table, lake): (Rel<'_>, &Lake), (id, row): (u64, Slot<'_>), snapshot: Snapshot<'_>) -> Result<bool> {
-    Ok(lake.is_seen_by(snapshot)? || with(table, |overtaken| overtaken.has_seen(id, row))? == Some(true))
+    // SAFETY: the answer is a boolean.
+    Ok(lake.is_seen_by(snapshot)? || unsafe { with(table, |overtaken| overtaken.has_seen(id, row)) }? == Some(true))
 }
 
 /// Takes a FOR KEY SHARE lock on the drained version of a row whose update has kept its key, which is no conflict. The slot
@@ -371,11 +379,12 @@ pub unsafe extern "C-unwind" fn lock_kept_key(
         let Some(id) = overtaken.new_rows()?.by_key.get(&identity.hash).copied() else { return Ok(false) };
         Ok(Stubs::with(overtaken.lake.delta, pg_sys::RowExclusiveLock, |stubs| {
             let lock = match stubs.lock(id, identity.hash, LockTupleMode::LockTupleKeyShare, wait) {
-                Lock::Changed(_) => stubs.lock_kept_key((id, &identity), transaction_snapshot(), wait),
+                Lock::Changed(_) => stubs.lock_kept_key((id, &identity), overtaken.first, wait),
                 other => Some(other),
             };
             matches!(lock, Some(Lock::Held(_)))
         }))
     };
-    with(table, lock).or_raise() == Some(true)
+    // SAFETY: the answer is a boolean.
+    unsafe { with(table, lock) }.or_raise() == Some(true)
 }

@@ -60,7 +60,8 @@ impl RestoredRows {
         let mut taken = 0;
         for at in 0..slots.len() {
             // A hot tier keeps the rows that the lake cannot store, as it does in an archive pass.
-            let is_storable = || in_temporary_context(|| storable::check(table, slots[at]).is_ok());
+            // SAFETY: the answer is a boolean.
+            let is_storable = || unsafe { in_temporary_context(|| storable::check(table, slots[at]).is_ok()) };
             *hot_rows = hot_rows.saturating_sub(1);
             let is_due = |cutoff: RowCutoff| cutoff.time().map_or(*hot_rows < 0, |time| time.is_above(slots[at]));
             if !lake.keeps_hot_rows || (!lake.is_hidden && lake.row_cutoff.is_some_and(is_due) && is_storable()) {

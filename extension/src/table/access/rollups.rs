@@ -39,7 +39,7 @@ pub fn note_old(table: Rel<'_>, at: pg_sys::ItemPointerData) {
     #[pg_guard]
     extern "C-unwind" fn note(table: Rel<'_>, at: pg_sys::ItemPointerData) {
         let Some(watches) = writes::watches(table.oid()) else { return };
-        in_temporary_context(|| {
+        let note_row = || {
             if tid::is_cold(at) {
                 let row = old_rows::to_change(table.oid(), at).and_then(|id| old_rows::load(table, id)).or_raise();
                 note_slot(&watches, row.get());
@@ -50,7 +50,9 @@ pub fn note_old(table: Rel<'_>, at: pg_sys::ItemPointerData) {
                     note_slot(&watches, row.get());
                 }
             }
-        });
+        };
+        // SAFETY: the ranges that are noted have only numbers.
+        unsafe { in_temporary_context(note_row) };
     }
     if registry::may_have_any() {
         note(table, at);

@@ -22,6 +22,7 @@ use super::{
     tombstone_updates::{end_key_locks, prepare_change},
 };
 use crate::{
+    delta::stubs::Stubs,
     error::{Error, OrRaise},
     pg::{
         catalog,
@@ -136,14 +137,16 @@ unsafe extern "C-unwind" fn lock_cold(
     let failure = std::ptr::from_mut(failure);
     // SAFETY: the slot has the table's row type, and a transaction is in progress. `failure` gets only numbers.
     unsafe {
-        ColdRow::with(table, at, |row, stubs| {
+        let lock = |row: &ColdRow, stubs: &Stubs| {
             let locked = row.lock(stubs, (mode, wait), (snapshot, None), &mut *failure);
             old_rows::fetch(row.lake.table, row.id, slot).or_raise();
             locked.err().unwrap_or_else(|| {
                 set_xmax(slot, pg_sys::GetCurrentTransactionIdIfAny());
                 TM_Result::TM_Ok
             })
-        })
+        };
+        // The result is a number, and a slot copies its row to its own memory.
+        ColdRow::with(table, at, lock)
     }
 }
 

@@ -92,7 +92,7 @@ pub extern "C-unwind" fn prepare_change(
     if !returns_to_lake && new.is_some_and(|new| row_identity::is_kept(table, at, new)) {
         return without_tombstone;
     }
-    in_temporary_context(|| {
+    let describe = || {
         let old = stored_identity(table, at, Snapshot::any());
         let new = new.map(|new| row_identity::of(table, new));
         let affects_tombstone = |old: &row_identity::Identity| {
@@ -119,7 +119,9 @@ pub extern "C-unwind" fn prepare_change(
         let is_blocked = !others.is_empty() && wait != LockWaitPolicy::LockWaitBlock;
         others.into_iter().filter(|_| !is_blocked).for_each(xact::wait_for);
         HeapChange { is_blocked, ends_key_locks: !tombstones.is_empty(), ..heap_change }
-    })
+    };
+    // SAFETY: a change has only numbers.
+    unsafe { in_temporary_context(describe) }
 }
 
 /// Runs once the row is changed or locked. It keeps further key locks out, and waits for those that were taken meanwhile.
@@ -128,7 +130,8 @@ pub extern "C-unwind" fn prepare_change(
 pub extern "C-unwind" fn end_key_locks(table: Rel<'_>, change: HeapChange, wait: LockWaitPolicy::Type) -> bool {
     let exclude = |stubs: &Stubs| change.tombstones(stubs).into_iter().all(|stub| stubs.exclude_key_locks(stub, wait));
     let lake = change.ends_key_locks.then(|| Lake::of(table).or_raise()).flatten();
-    lake.is_none_or(|lake| in_temporary_context(|| Stubs::with(lake.delta, pg_sys::RowShareLock, exclude)))
+    // SAFETY: the answer is a boolean.
+    lake.is_none_or(|lake| unsafe { in_temporary_context(|| Stubs::with(lake.delta, pg_sys::RowShareLock, exclude)) })
 }
 
 /// Runs after a row of the heap part has been updated or deleted. If the row replaces a cold row, the tombstone of that one
@@ -141,7 +144,7 @@ pub extern "C-unwind" fn update_tombstone(
     moves: bool,
     command: u32,
 ) {
-    in_temporary_context(|| {
+    let update = || {
         let Some(lake) = Lake::of(table).or_raise() else { return };
         end_key_locks(table, change, LockWaitPolicy::LockWaitBlock);
         let successor = new.map(|new| (new.tid(), row_identity::of(table, new).hash));
@@ -154,7 +157,9 @@ pub extern "C-unwind" fn update_tombstone(
         Stubs::with(lake.delta, pg_sys::RowExclusiveLock, |stubs| {
             stubs.update_successor(change.hash, rank, successor, command)
         });
-    });
+    };
+    // SAFETY: only the delta keeps anything of this work.
+    unsafe { in_temporary_context(update) };
 }
 
 /// Returns the identity of the current row at a TID in the heap part, which need not exist.

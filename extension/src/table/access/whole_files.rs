@@ -46,7 +46,8 @@ pub fn delete(table: Rel<'_>, lake: &Rc<Lake>, all: &mut RowSet, estate: Tree<pg
     lake.count(0, 0);
     for id in rows.into_ids() {
         interrupts::serve();
-        if collect(collector.as_deref(), id)? || in_temporary_context(|| remove(lake, id, command)) {
+        // SAFETY: the answer is a boolean.
+        if collect(collector.as_deref(), id)? || unsafe { in_temporary_context(|| remove(lake, id, command)) } {
             deleted.insert(id);
         } else if is_visible(lake, id, estate.snapshot()) {
             left.insert(id);

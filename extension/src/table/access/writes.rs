@@ -29,7 +29,7 @@ use super::{
     tombstone_updates::{moved, prepare_change, update_tombstone},
 };
 use crate::{
-    delta::row_identity,
+    delta::{row_identity, stubs::Stubs},
     error::OrRaise,
     pg::{
         handles::{Rel, Slot, Snapshot},
@@ -151,7 +151,7 @@ unsafe extern "C-unwind" fn update_cold(
     // SAFETY: the arguments are those of the callback, and `failure` gets only numbers. The boundaries turn an ERROR into an
     // unwinding panic.
     unsafe {
-        ColdRow::with(table, at, |row, stubs| {
+        let update = |row: &ColdRow, stubs: &Stubs| {
             let failure = &mut *failure;
             let identity = row_identity::of(table, new);
             let keeps_key = identity.key == row.identity.key;
@@ -180,7 +180,9 @@ unsafe extern "C-unwind" fn update_cold(
             }
             row.remove(stubs, stub, Some((new.tid(), identity.hash)), command);
             TM_Result::TM_Ok
-        })
+        };
+        // The outcome has only numbers, and a slot copies its row to its own memory.
+        ColdRow::with(table, at, update)
     }
 }
 
@@ -257,7 +259,7 @@ extern "C-unwind" fn delete_cold(
     moves: bool,
 ) -> TM_Result::Type {
     let failure = std::ptr::from_mut(failure);
-    ColdRow::with(table, at, |row, stubs| {
+    let delete = |row: &ColdRow, stubs: &Stubs| {
         // SAFETY: this is the argument, which gets only numbers.
         let failure = unsafe { &mut *failure };
         let stub = match row.lock(
@@ -281,5 +283,7 @@ extern "C-unwind" fn delete_cold(
             old_rows::remember_keys(table, row.id, row.lake.own_changes()).or_raise();
         }
         TM_Result::TM_Ok
-    })
+    };
+    // SAFETY: the outcome has only numbers.
+    unsafe { ColdRow::with(table, at, delete) }
 }

@@ -57,7 +57,7 @@ impl BlockMap {
     /// Adds the record of a block that has none.
     pub fn store(&self, table: Rel<'_>, block: u32) {
         if self.cold_rows() > 0 || !self.hot.is_empty() {
-            relations::insert(table, &[Field::number(i64::from(block)), Field::object(encode(self))]);
+            relations::insert(table, &[Field::number(i64::from(block)), Field::Bytes(&encode(self))]);
         }
     }
 }

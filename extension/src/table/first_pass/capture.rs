@@ -54,11 +54,14 @@ thread_local! {
 }
 
 /// Runs `f` with the open log of a table, if it has one. For any other table, this takes only a cached test.
-fn with_log(table: Rel<'_>, f: impl FnOnce(Rel<'_>, RowCutoff) + std::panic::UnwindSafe) {
+/// # Safety
+/// `f` meets the condition of [`in_temporary_context`].
+unsafe fn with_log(table: Rel<'_>, f: impl FnOnce(Rel<'_>, RowCutoff)) {
     let Some(cutoff) = Lake::of(table).or_raise().and_then(|lake| lake.first_pass_cutoff()) else { return };
     let open = |log| OpenRel::try_open(log, pg_sys::RowExclusiveLock);
     if let Some(log) = relations::find(CHANGES, table.oid()).and_then(open) {
-        in_temporary_context(|| f(log.get(), cutoff));
+        // SAFETY: the condition on `f` is the same.
+        unsafe { in_temporary_context(|| f(log.get(), cutoff)) };
     }
 }
 
@@ -74,13 +77,16 @@ fn note_block(log: Rel<'_>, block: u32) {
 #[pg_guard]
 #[allow(improper_ctypes_definitions, reason = "only Rust calls it")]
 pub extern "C-unwind" fn note_new(table: Rel<'_>, slots: &[Slot<'_>]) {
-    with_log(table, |log, _| slots.iter().for_each(|slot| note_block(log, item_pointer_get_both(slot.tid()).0)));
+    // SAFETY: only the log keeps anything of this work.
+    unsafe {
+        with_log(table, |log, _| slots.iter().for_each(|slot| note_block(log, item_pointer_get_both(slot.tid()).0)))
+    };
 }
 
 /// Notes a row of the heap part that this transaction has just updated or deleted.
 #[pg_guard]
 pub extern "C-unwind" fn note_removed(table: Rel<'_>, at: ItemPointerData) {
-    with_log(table, |log, cutoff| {
+    let note = |log: Rel<'_>, cutoff: RowCutoff| {
         let slot = OwnedSlot::for_table(table);
         let ((block, offset), row) = (item_pointer_get_both(at), slot.get());
         // SAFETY: the slot was made for this table.
@@ -95,8 +101,10 @@ pub extern "C-unwind" fn note_removed(table: Rel<'_>, at: ItemPointerData) {
         // SAFETY: a server that has written a row is not in recovery.
         let position = unsafe { pg_sys::GetXLogInsertRecPtr() }.cast_signed();
         let [block, offset, position] = [block.into(), offset.into(), position].map(Field::number);
-        relations::insert(log, &[block, offset, position, Field::object(described)]);
-    });
+        relations::insert(log, &[block, offset, position, Field::Text(&described)]);
+    };
+    // SAFETY: only the log keeps anything of this work.
+    unsafe { with_log(table, note) };
 }
 
 /// Returns the cutoff that the table will get. It is the comment of the log, which the writers can read whatever their

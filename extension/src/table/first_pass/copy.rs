@@ -24,7 +24,7 @@ use crate::{
     pg::{
         handles::{OpenRel, OwnedSlot, Rel, Slot, SlotKind, Snapshot},
         internals,
-        memory::{in_temporary_context, in_unchecked_context},
+        memory::in_temporary_context,
         privilege, xact,
     },
     table::lake::Lake,
@@ -119,11 +119,13 @@ impl Pass<'_> {
             // SAFETY: the sender copies each row, and the maps have only numbers.
             unsafe { hot_rows::scan_blocks(self.table, blocks.clone(), self.snapshot, visit) }
         })?;
-        in_temporary_context(|| {
+        let record = || {
             maps.iter().zip(blocks.clone()).for_each(|(map, block)| map.store(self.maps, block));
             // The copies include these changes.
             capture::take(self.log, blocks.start..=blocks.end - 1, usize::MAX, self.snapshot);
-        });
+        };
+        // SAFETY: only the tables keep anything of this work.
+        unsafe { in_temporary_context(record) };
         Ok(sent)
     }
 
@@ -213,7 +215,7 @@ pub fn changed_blocks(table: Oid, blocks_max: usize) -> Result<Step> {
         let entries = capture::take(pass.log, 0..=u32::MAX, blocks_max, pass.snapshot);
         for of_block in entries.chunk_by(|one, other| one.block == other.block) {
             // SAFETY: the step only gets strings.
-            unsafe { in_unchecked_context(|| pass.repeat(of_block, size, &mut step.removed)) }?;
+            unsafe { in_temporary_context(|| pass.repeat(of_block, size, &mut step.removed)) }?;
             step.blocks += 1;
         }
         Ok(step)

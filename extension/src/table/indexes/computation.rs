@@ -28,7 +28,7 @@ use crate::{
         expressions,
         handles::{OpenRel, OwnedSlot, Rel, SlotKind},
         interrupts,
-        memory::in_unchecked_context,
+        memory::in_temporary_context,
         node, subxact,
     },
     scan::batch,
@@ -82,7 +82,7 @@ pub fn add(
             check()?;
             *counts.entry(names.as_string::<i32>().value(start).to_owned()).or_default() += slice.len() as u64;
             // SAFETY: the computation keeps only counts.
-            unsafe { in_unchecked_context(|| work.add_rows(&rows.slice(start, slice.len()), slice)) }?;
+            unsafe { in_temporary_context(|| work.add_rows(&rows.slice(start, slice.len()), slice)) }?;
             start += slice.len();
         }
         Ok(())
@@ -107,7 +107,7 @@ impl Computation<'_> {
         interrupts::serve();
         let compute = || Settings::apply(self.computed.basis.settings.as_ref(), || self.entries(rows));
         // SAFETY: the entries are an Arrow batch.
-        let outcome = unsafe { in_unchecked_context(|| subxact::attempt(|| as_owner(self.lake.table, compute))) };
+        let outcome = unsafe { in_temporary_context(|| subxact::attempt(|| as_owner(self.lake.table, compute))) };
         self.errors += usize::from(outcome.is_none());
         if outcome.is_none() && ids.len() > 1 && self.errors < ERRORS_MAX {
             let (first, second) = ids.split_at(ids.len() / 2);

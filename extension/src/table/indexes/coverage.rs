@@ -25,7 +25,7 @@ use crate::{
     delta::bulk::View,
     engine::indexes,
     error::{OrRaise, Result},
-    pg::{catalog, config, handles::Snapshot, locks, memory::in_unchecked_context, process, subxact, xact},
+    pg::{catalog, config, handles::Snapshot, locks, memory::in_temporary_context, process, subxact, xact},
     table::lake::Lake,
 };
 
@@ -112,7 +112,7 @@ pub fn catch_up(lake: &Lake, index: &ColdIndex, scanned_us: u64) -> bool {
         }
     };
     // SAFETY: the work changes only the times in `computed`.
-    let outcome = unsafe { in_unchecked_context(|| subxact::attempt(work)) };
+    let outcome = unsafe { in_temporary_context(|| subxact::attempt(work)) };
     computed.failed_at.set(outcome.is_none().then(Instant::now));
     outcome.unwrap_or_else(delegate)
 }

@@ -18,7 +18,7 @@ use crate::{
     catalog::{table::Table, table_changes},
     convert::column_types,
     fdw,
-    pg::{catalog, handles::Rel, inval, memory::in_unchecked_context, tree::Tree, types},
+    pg::{catalog, handles::Rel, inval, memory::in_temporary_context, tree::Tree, types},
     scan::output::Output,
     table::{lake::Lake, scan::comparisons},
     validity::{Basis, Facts},
@@ -185,7 +185,7 @@ impl Indexes {
         let mut indexes = Self { columns, all: Vec::new() };
         for oid in table.indexes() {
             // SAFETY: the expressions of an index are copied to a memory context of their own.
-            let describe = |index: Rel<'_>| unsafe { in_unchecked_context(|| indexes.describe(index)) };
+            let describe = |index: Rel<'_>| unsafe { in_temporary_context(|| indexes.describe(index)) };
             let variants = catalog::with_relation(oid, pg_sys::AccessShareLock, describe);
             indexes.all.extend(variants.into_iter().flatten().map(Rc::new));
         }

@@ -370,7 +370,8 @@ unsafe extern "C-unwind" fn plan(
         && path.rows() > FEW_ROWS
         && lake.as_ref().is_some_and(|lake| {
             lake.keeps_hot_rows
-                && Verdict::of(root, ColdBounds::of_cutoff(lake).needs(relid, &conditions)) == Verdict::Excluded
+                && Verdict::of(root, ColdBounds::of_cutoff(lake).needs(root.builder(), relid, &conditions))
+                    == Verdict::Excluded
         });
     let named = rel.top_parent().unwrap_or(rel);
     short_plan::record(PlannedScan {

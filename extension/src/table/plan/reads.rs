@@ -24,7 +24,7 @@ use crate::{
     pg::{
         handles::{OpenRel, Rel},
         privilege,
-        tree::{List, Params, Step, Tree, Walk},
+        tree::{Builder, List, Params, Step, Tree, Walk},
     },
     table::{
         lake::Lake,
@@ -72,7 +72,7 @@ pub extern "C-unwind" fn expand(
     let (mut has_decoupled, mut has_index) = (false, false);
     let mut union = |tiered: &Tiered| {
         has_kept |= keeps_tiers;
-        (!keeps_tiers).then(|| tier_expansion::union(tiered))
+        (!keeps_tiers).then(|| tier_expansion::union(statement.builder(), tiered))
     };
     statement.walk(|found, _| {
         let Some(query) = found.downcast::<pg_sys::Query>() else { return Step::Into };
@@ -117,7 +117,7 @@ pub extern "C-unwind" fn expand(
                         .filter(|lake| {
                             query == statement || table_rows::bypass_base_table(query, lake.foreign_table).is_none()
                         })
-                        .and_then(|lake| cold_rows(table, &lake)),
+                        .and_then(|lake| cold_rows(query.builder(), table, &lake)),
                 }
             } else if let Some(tiered) = (entry.relkind() == b'p').then(|| Tiered::of(entry.relid())).flatten() {
                 tiered.refuse_missed_restore().or_raise();
@@ -147,8 +147,8 @@ pub extern "C-unwind" fn expand(
 }
 
 /// Returns the query on the foreign table of an open real table.
-fn cold_rows<'a>(table: Rel<'_>, lake: &Lake) -> Option<Tree<'a, pg_sys::Query>> {
-    let rows = table_rows::query(table, lake.foreign_table)?;
+fn cold_rows<'a>(build: Builder<'a>, table: Rel<'_>, lake: &Lake) -> Option<Tree<'a, pg_sys::Query>> {
+    let rows = table_rows::query(build, table, lake.foreign_table)?;
     // The planner shows statistics to all operators only if this role may read them. The user may, in a plain read.
     rows.rteperminfos().at(0).set_check_as_user(table.class().relowner);
     if let Some(cutoff) = lake.cutoff {

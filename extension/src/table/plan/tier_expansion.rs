@@ -11,14 +11,17 @@ use pgrx::pg_sys::{self};
 
 use crate::{
     deparse::table_rows,
-    pg::{catalog, tree::Tree},
+    pg::{
+        catalog,
+        tree::{Builder, Tree},
+    },
     tier::{self, Side, Tiered},
 };
 
 /// Builds `SELECT … FROM hot UNION ALL SELECT … FROM cold WHERE key < C`, with one output for each attribute of the table.
-pub fn union<'a>(tiered: &Tiered) -> Tree<'a, pg_sys::Query> {
-    let (hot, cold) = (tier_query(tiered, &tiered.hot), tier_query(tiered, &tiered.cold));
-    cold.set_where_clause(tiered.cold.condition.map(|condition| condition.copy().node()));
+pub fn union<'a>(build: Builder<'a>, tiered: &Tiered) -> Tree<'a, pg_sys::Query> {
+    let (hot, cold) = (tier_query(build, tiered, &tiered.hot), tier_query(build, tiered, &tiered.cold));
+    cold.set_where_clause(tiered.cold.condition(build).map(Tree::node));
     // SAFETY: both queries have the same outputs, and each new entry gets a name for each of them again.
     unsafe {
         let query = tier::union_all([hot, cold]);
@@ -30,8 +33,8 @@ pub fn union<'a>(tiered: &Tiered) -> Tree<'a, pg_sys::Query> {
     }
 }
 
-fn tier_query<'a>(tiered: &Tiered, side: &Side) -> Tree<'a, pg_sys::Query> {
-    let query = table_rows::empty_query(side.relation);
+fn tier_query<'a>(build: Builder<'a>, tiered: &Tiered, side: &Side) -> Tree<'a, pg_sys::Query> {
+    let query = table_rows::empty_query(build, side.relation);
     let (entry, permissions) = (query.entry(1), query.rteperminfos().at(0));
     let is_partitioned = entry.relkind() == b'p';
     // SAFETY: the query is new, and only a partitioned table is read with its children.
@@ -44,10 +47,10 @@ fn tier_query<'a>(tiered: &Tiered, side: &Side) -> Tree<'a, pg_sys::Query> {
     for attribute in side.attributes.iter().copied() {
         match usize::try_from(attribute - 1) {
             Ok(at) => {
-                let column = query.builder().column(1, side.relation, attribute);
+                let column = build.column(1, side.relation, attribute);
                 table_rows::select(query, column.node(), &entry.column_names().at(at).sval());
             }
-            Err(_) => table_rows::select(query, table_rows::dropped_column(), ""),
+            Err(_) => table_rows::select(query, table_rows::dropped_column(build), ""),
         }
     }
     query

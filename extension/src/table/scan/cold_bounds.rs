@@ -130,15 +130,15 @@ impl ColdBounds {
     }
 
     /// Returns an expression without columns that must be true for any cold row to satisfy the conditions on `relid`.
-    pub fn needs<'a>(&self, relid: pg_sys::Index, conditions: &[Tree<'a>]) -> Option<Tree<'a>> {
+    pub fn needs<'a>(&self, build: Builder<'a>, relid: pg_sys::Index, conditions: &[Tree<'a>]) -> Option<Tree<'a>> {
         if self.has_no_rows() {
-            return Some(Builder::current().boolean(false));
+            return Some(build.boolean(false));
         }
         let all = as_list(conditions)?;
         let used = Set::of_attributes([(Some(all), relid)]);
         let tested = self.columns().filter(|bound| used.has_attribute(bound.above.key.into()));
         let mut needed = tested.filter_map(|bound| side_needs(bound.above, relid, true, all)).peekable();
-        needed.peek().is_some().then(|| all.builder().and(needed))
+        needed.peek().is_some().then(|| build.and(needed))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
         handles::{Descriptor, Slot, Snapshot},
         memory::Memory,
         node, planner,
-        tree::{Tree, Walk},
+        tree::{Builder, Tree, Walk},
         types, xact,
     },
     scan::explain::Explain,
@@ -154,7 +154,7 @@ impl ColdScan {
                 is_complete: (1..=count as i16).all(request.needs),
                 batches: None,
             };
-            let query = memory.run(|| scan.query(lake, request));
+            let query = memory.run(|| scan.query(Builder::current(), lake, request));
             let values = memory.run(|| match sorting {
                 Sorting::InBatches(order) => scan.sort(query, request, order),
                 Sorting::ByTime => {
@@ -179,14 +179,13 @@ impl ColdScan {
         })
     }
 
-    unsafe fn query<'a>(&mut self, lake: &Lake, request: &Request<'a>) -> Tree<'a, pg_sys::Query> {
-        let (query, changes) = (table_rows::empty_query(lake.foreign_table), table_changes::of(lake.table));
-        let build = query.builder();
+    unsafe fn query<'a>(&mut self, build: Builder<'a>, lake: &Lake, request: &Request<'a>) -> Tree<'a, pg_sys::Query> {
+        let (query, changes) = (table_rows::empty_query(build, lake.foreign_table), table_changes::of(lake.table));
         let column = |number: i16| {
             assert!(number > 0, "conditions on system columns and whole rows stay in PostgreSQL");
             let attribute = request.descriptor.column(number);
             let name = table_changes::name_in_lake(&changes, number, catalog::name(&attribute.attname));
-            table_rows::column(lake.foreign_table, &name.filter(|_| !attribute.attisdropped)?)
+            table_rows::column(build, lake.foreign_table, &name.filter(|_| !attribute.attisdropped)?)
         };
         let row_id = pg_sys::SelfItemPointerAttributeNumber as i16;
         table_rows::select(query, build.var(1, row_id, (pg_sys::TIDOID, -1, pg_sys::InvalidOid)).node(), "");

@@ -251,7 +251,8 @@ fn is_in_file(lake: &Lake, at: ItemPointerData, snapshot: Snapshot<'_>) -> Resul
         let files = match TRANSACTION.with_borrow_mut(|own| own.files.get(lake.table).map(look_up)) {
             Some((true, _)) => return Ok(has_returned || !id.is_some_and(tid::is_contested)),
             Some((false, true)) => return Ok(false),
-            found => in_temporary_context(|| list_files(lake, snapshot, found.is_some()))?,
+            // SAFETY: the list is in Rust's memory.
+            found => unsafe { in_temporary_context(|| list_files(lake, snapshot, found.is_some())) }?,
         };
         TRANSACTION.with_borrow_mut(|own| own.files.set(lake.table, files));
     }

@@ -30,7 +30,7 @@ use crate::{
         expressions,
         handles::{OwnedSlot, Rel, Slot, Snapshot},
         internals,
-        memory::in_unchecked_context,
+        memory::in_temporary_context,
         node::Step,
         tree::{Tree, Walk},
         xact,
@@ -202,7 +202,7 @@ fn hold_row((table, lake): (Rel<'_>, &Lake), at: ItemPointerData, cursor: &Curso
             Some(id) if is_verified(id) => true,
             Some(id) => {
                 // SAFETY: the view is only read, and the result has only numbers.
-                let rows = unsafe { in_unchecked_context(|| read_again((table, lake), cursor, view)) }?;
+                let rows = unsafe { in_temporary_context(|| read_again((table, lake), cursor, view)) }?;
                 VERIFIED.with_borrow_mut(|all| {
                     let known = all.entry(lake.table).or_default();
                     if std::mem::replace(&mut known.0, lake.own_changes()) != known.0 {

@@ -29,8 +29,8 @@ const BTREE_ROW_MAX_BYTES: usize = (PAGE_BYTES - 56) / 3 / 8 * 8 - 8;
 const GIST_ROW_MAX_BYTES: usize = PAGE_BYTES - 44;
 /// Values of this total size fit in a row of any index, with all headers and padding.
 const VALUES_SAFE_BYTES: i32 = pg_sys::BLCKSZ as i32 / 4;
-/// Room for a `GinState`, which takes about 10 kB.
-const GIN_STATE_BYTES: usize = 32 << 10;
+/// Room for a `GinState`, also if a later minor release has added to it.
+const GIN_STATE_BYTES: usize = 2 * crate::pg::layouts::offsets::BYTES_GinState;
 const KEYS_MAX: usize = pg_sys::INDEX_MAX_KEYS as usize;
 
 /// `access/gin_private.h` and `access/gist_private.h` are not part of the generated bindings.

@@ -85,8 +85,8 @@ fn read(
             if bound.is_some_and(|bound| !bound.is_above(scan.row())) {
                 return Err(inconsistent(step.table.oid(), "its cutoff would hide a cold row"));
             }
-            // SAFETY: the scan returns rows of the table.
-            let hash = memory.run(|| unsafe { hasher.of(scan.row()) });
+            // SAFETY: the scan returns rows of the table, and the hash is a number.
+            let hash = unsafe { memory.run(|| hasher.of(scan.row())) };
             *sums.entry(row_set::split(id).0).or_default() += Sum::of_row(hash);
         }
         Ok(false)

@@ -15,7 +15,7 @@ use crate::{
     error::Result,
     pg::{
         handles::{Rel, Slot, Snapshot, TupleHeader},
-        memory::in_unchecked_context,
+        memory::in_temporary_context,
         privilege, wal_reader, xact,
     },
     table::first_pass::step_limit::StepLimit,
@@ -130,7 +130,7 @@ impl Reader<'_> {
             })?;
         }
         // SAFETY: a tally has only numbers.
-        unsafe { in_unchecked_context(|| tally.replace(self.step, heap, first..=last, &sums)) }?;
+        unsafe { in_temporary_context(|| tally.replace(self.step, heap, first..=last, &sums)) }?;
         Ok(sums.iter().map(|sum| sum.rows as u64).sum())
     }
 }
@@ -138,18 +138,20 @@ impl Reader<'_> {
 /// Returns whether a snapshot sees a row version, and another transaction that may still change that.
 fn examine(row: Slot<'_>, snapshot: Snapshot<'_>) -> (bool, Option<TransactionId>) {
     // SAFETY: the tuple is in this buffer, which is locked.
-    let (is_visible, writers) = row.with_locked_page(|tuple, buffer| unsafe {
-        let is_visible = pg_sys::HeapTupleSatisfiesVisibility(tuple, snapshot.as_ptr(), buffer);
-        let header = TupleHeader::read(tuple);
-        let is_removed = !header.has(pg_sys::HEAP_XMAX_INVALID) && !header.has(pg_sys::HEAP_XMAX_LOCK_ONLY);
-        let remover = || match header.has(pg_sys::HEAP_XMAX_IS_MULTI) {
-            true => pg_sys::HeapTupleGetUpdateXid((*tuple).t_data),
-            false => header.xmax,
-        };
-        // This bit is set for a frozen row too.
-        let inserter = (!header.has(pg_sys::HEAP_XMIN_INVALID)).then_some(header.xmin);
-        (is_visible, [inserter, is_removed.then(remover)])
-    });
+    let (is_visible, writers) = unsafe {
+        row.with_locked_page(|tuple, buffer| {
+            let is_visible = pg_sys::HeapTupleSatisfiesVisibility(tuple, snapshot.as_ptr(), buffer);
+            let header = TupleHeader::read(tuple);
+            let is_removed = !header.has(pg_sys::HEAP_XMAX_INVALID) && !header.has(pg_sys::HEAP_XMAX_LOCK_ONLY);
+            let remover = || match header.has(pg_sys::HEAP_XMAX_IS_MULTI) {
+                true => pg_sys::HeapTupleGetUpdateXid((*tuple).t_data),
+                false => header.xmax,
+            };
+            // This bit is set for a frozen row too.
+            let inserter = (!header.has(pg_sys::HEAP_XMIN_INVALID)).then_some(header.xmin);
+            (is_visible, [inserter, is_removed.then(remover)])
+        })
+    };
     let is_running =
         |id: &TransactionId| pg_sys::TransactionIdIsNormal(*id) && snapshot.misses(*id) && !xact::is_own(*id);
     (is_visible, writers.into_iter().flatten().find(is_running))

@@ -121,5 +121,5 @@ fn take<T: DeserializeOwned>(step: Step<'_>, keys: RangeInclusive<i64>) -> Resul
 }
 
 fn store(step: Step<'_>, key: i64, value: &impl Serialize) {
-    relations::insert(step.sums, &[Field::number(key), Field::object(encode(value))]);
+    relations::insert(step.sums, &[Field::number(key), Field::Bytes(&encode(value))]);
 }

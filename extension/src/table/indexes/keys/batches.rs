@@ -30,7 +30,7 @@ use crate::{
 const ROWS_MIN: usize = 8;
 
 /// Returns an attribute of a row, unless it is NULL or not known yet.
-type Values<'a> = &'a (dyn Fn(usize, i16) -> Option<Datum> + std::panic::RefUnwindSafe);
+type Values<'a> = &'a dyn Fn(usize, i16) -> Option<Datum>;
 
 /// Prepares for the rows that COPY has buffered.
 ///
@@ -83,7 +83,7 @@ unsafe fn look_up(table: Rel<'_>, rows: usize, values: Values) -> Result<()> {
     if rows < ROWS_MIN {
         return Ok(());
     }
-    in_temporary_context(|| {
+    let look_up = || {
         let Some(lake) = Lake::of(table)?.filter(|lake| !table_changes::is_changing(lake.table)) else { return Ok(()) };
         // The executor takes the same lock on the indexes.
         table.indexes().into_iter().try_for_each(|oid| {
@@ -100,7 +100,9 @@ unsafe fn look_up(table: Rel<'_>, rows: usize, values: Values) -> Result<()> {
                 if is_checked { unsafe { look_up_in(&lake, key, rows.min(ABSENT_MAX), values) } } else { Ok(()) }
             })
         })
-    })
+    };
+    // SAFETY: what is learned about the keys is kept in Rust's memory.
+    unsafe { in_temporary_context(look_up) }
 }
 
 /// If the first key is beyond all cold keys, the others probably are too, and the batch is skipped.

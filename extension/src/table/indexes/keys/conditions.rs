@@ -10,7 +10,7 @@ use crate::{
     pg::{
         functions,
         handles::Rel,
-        tree::{Builder, Tree, Walk},
+        tree::{Tree, Walk},
         types,
     },
     table::scan::comparisons::may_ignore_collation,
@@ -29,7 +29,7 @@ pub fn operands(index: Rel<'_>) -> Vec<Tree<'_>> {
     let mut expressions = index.index_expressions().iter();
     let operand = |number: &i16| match number {
         0 => expressions.next().expect("the index has the expression"),
-        _ => Builder::current().column(1, index.index_form().table, *number).node(),
+        _ => index.builder().column(1, index.index_form().table, *number).node(),
     };
     index.key_attributes().iter().map(operand).collect()
 }
@@ -125,7 +125,7 @@ pub unsafe fn of<'a>(index: Rel<'a>, comparisons: impl Iterator<Item = Compariso
     }
     let harmless: Vec<_> = predicate.iter().copied().filter(|test| !may_raise(*test)).collect();
     if harmless.len() < predicate.len() || !guarded.is_empty() {
-        let all = |tests: Vec<Tree<'a>>| Builder::current().and(tests).copy();
+        let all = |tests: Vec<Tree<'a>>| index.builder().and(tests).copy();
         conditions.push(tier::and_then(all(predicate), all(guarded)));
     }
     conditions.extend(harmless);

@@ -21,12 +21,7 @@ use crate::{
     catalog::embedded,
     engine::{indexes, session},
     error::Result,
-    pg::{
-        catalog,
-        handles::Rel,
-        inval,
-        memory::{in_temporary_context, in_unchecked_context},
-    },
+    pg::{catalog, handles::Rel, inval, memory::in_temporary_context},
     table::{
         indexes::{
             coverage,
@@ -90,7 +85,8 @@ fn cover(lake: &Lake, index: &Definition) -> Result<Option<Coverage>> {
         }
         indexes::request(&Request::Cover { target, build: Build::OnlyFilters })
     };
-    in_temporary_context(|| coverage::newest_target(lake, index)?.map(ask).transpose())
+    // SAFETY: the engine's answer is in Rust's memory.
+    unsafe { in_temporary_context(|| coverage::newest_target(lake, index)?.map(ask).transpose()) }
         .map_err(|error| error.on_relation(&lake.cold.relation))
 }
 
@@ -101,7 +97,7 @@ impl Known {
         let Ok(mut known) = entry.try_borrow_mut() else { return f(&mut Self::default()) };
         if known.described_at != Some(inval::changes()) || known.index.as_ref().is_some_and(|it| it.is_outdated()) {
             // SAFETY: the description has no pointer to the current memory context.
-            unsafe { in_unchecked_context(|| known.describe(lake, index)) };
+            unsafe { in_temporary_context(|| known.describe(lake, index)) };
         }
         if known.state != state {
             known.enter(lake, state)?;
@@ -153,7 +149,7 @@ impl Known {
             let mut encode = || unsafe { index.encode(&mut self.key, values.iter().copied()) };
             if index.parts.iter().any(|part| part.encoding.allocates()) {
                 // SAFETY: the key is a vector of bytes.
-                unsafe { in_unchecked_context(encode) }
+                unsafe { in_temporary_context(encode) }
             } else {
                 encode()
             }

@@ -14,7 +14,7 @@ use crate::{
         gate::Unprivileged,
         handles::{OwnedSlot, Slot},
         io,
-        memory::in_unchecked_context,
+        memory::in_temporary_context,
         node,
         tree::Tree,
         xact,
@@ -58,7 +58,7 @@ pub unsafe fn rows(lake: &Rc<Lake>, key: &Key, state: LakeState, is_for_write: b
                 let found = if is_encoded { probe.seek(known)? } else { None };
                 found.map_or_else(|| probe.scan(known), Ok)
             };
-            in_unchecked_context(search)
+            in_temporary_context(search)
         })
     }
 }

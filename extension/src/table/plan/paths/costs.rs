@@ -100,7 +100,7 @@ impl<'a> Costs<'a> {
     ) -> Self {
         // The scan reports an error itself.
         let bounds = lake.and_then(|lake| ColdBounds::newest(lake).ok()).unwrap_or_default();
-        let verdict = Verdict::of(root, bounds.needs(rel.relid(), conditions));
+        let verdict = Verdict::of(root, bounds.needs(rel.builder(), rel.relid(), conditions));
         let is_cold_top_n = root.query().limit_count().is_some()
             && Verdict::of(root, bounds.hot_rows_need(rel.relid(), conditions)) == Verdict::Excluded;
         Self { root, rel, lake, prices: OnceCell::new(), bounds, verdict, is_cold_top_n }

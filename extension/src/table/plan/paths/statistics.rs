@@ -12,10 +12,7 @@ use pgrx::pg_sys::{self, PlannerInfo, RelOptInfo};
 use crate::{
     catalog::table::Table,
     fdw::estimate,
-    pg::{
-        io,
-        tree::{Kind, Tree, Walk},
-    },
+    pg::tree::{Kind, Tree, Walk},
     table::{indexes::search::Test, scan::comparisons},
 };
 use scope::{Rows, Scope};
@@ -88,8 +85,7 @@ pub fn are_known(root: Tree<PlannerInfo>, relid: pg_sys::Index, condition: Tree)
 pub fn values_of(test: &Test) -> f64 {
     let Test::IsAmong(array) = test else { return 1.0 };
     match array.value.kind() {
-        // SAFETY: the operand of such a test is an array.
-        Kind::Const(list) if !list.constisnull() => unsafe { io::array_elements(list.constvalue()) }.len() as f64,
+        Kind::Const(list) => list.element_values().map_or(UNKNOWN_ARRAY_LENGTH, |values| values.len() as f64),
         Kind::ArrayExpr(list) => list.elements().len() as f64,
         _ => UNKNOWN_ARRAY_LENGTH,
     }

@@ -64,7 +64,12 @@ impl Gate {
     pub fn new(node: TableScan, conditions: &[Tree<'static>], bounds: ColdBounds) -> Self {
         // SAFETY: the test has neither columns nor subplans, and lives as long as the executor.
         let compile = |test| unsafe { Expression::new(test, node.plan_state(), node.context()) };
-        Self { test: node.memory().run(|| bounds.needs(node.relid(), conditions).map(compile)), bounds }
+        Self {
+            test: node
+                .memory()
+                .run(|| bounds.needs(node.plan_state().builder(), node.relid(), conditions).map(compile)),
+            bounds,
+        }
     }
 
     /// Whether a row within the bounds may satisfy the conditions, with the current values of their parameters.

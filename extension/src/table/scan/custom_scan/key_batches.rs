@@ -14,7 +14,7 @@ use crate::{
         expressions,
         handles::Slot,
         interrupts,
-        memory::{Memory, in_temporary_context, in_unchecked_context},
+        memory::{Memory, in_temporary_context},
         tree::Tree,
     },
     table::{
@@ -95,19 +95,23 @@ impl KeyBatches {
         (!keys.is_empty()).then_some(Self { join, keys, batch, memory, rows, spool, has_overflowed, has_only_keys })
     }
 
-    fn outer<'a>(&self) -> &'a OuterRows {
-        // SAFETY: the join is running its inner side, and no method keeps the result.
+    /// # Safety
+    /// The result is not used after the join has gone on to its outer side.
+    unsafe fn outer<'a>(&self) -> &'a OuterRows {
+        // SAFETY: the join is running its inner side, as `new` requires.
         unsafe { OuterRows::of(self.join) }
     }
 
     /// Returns the number of later outer rows that one query could serve in place of an index.
     pub fn remaining_keys(&self) -> usize {
-        if self.has_only_keys && !self.has_overflowed { self.outer().remaining() } else { 0 }
+        // SAFETY: the rows are only used within this call.
+        if self.has_only_keys && !self.has_overflowed { unsafe { self.outer() }.remaining() } else { 0 }
     }
 
     /// Whether a query has already fetched the rows for the current outer row.
     pub fn has_current_rows(&self) -> bool {
-        self.batch.is_some() && !self.has_overflowed && self.batch == self.outer().batch()
+        // SAFETY: the rows are only used within this call.
+        self.batch.is_some() && !self.has_overflowed && self.batch == unsafe { self.outer() }.batch()
     }
 
     /// Stores a row of the current batch in a slot, and returns its ID.
@@ -130,7 +134,8 @@ impl KeyBatches {
 
     /// Returns the values that an expression will have in at most `count` outer rows from the current one on, if they are known.
     pub fn upcoming(&self, expression: Tree<'static>, count: usize) -> Option<Vec<Option<Datum>>> {
-        let ((_, attribute), outer) = (supplied(self.join, expression)?, self.outer());
+        // SAFETY: the rows are only used within this call.
+        let ((_, attribute), outer) = (supplied(self.join, expression)?, unsafe { self.outer() });
         outer.batch().map(|_| outer.values(attribute, count))
     }
 
@@ -142,7 +147,8 @@ impl KeyBatches {
         conditions: &[Tree<'static>],
         open: impl FnOnce(&[Tree<'static>]) -> ColdScan,
     ) -> Result<Option<Vec<Row>>> {
-        let outer = self.outer();
+        // SAFETY: the rows are only used within this call.
+        let outer = unsafe { self.outer() };
         if outer.batch().is_some() && !self.has_overflowed && self.batch != outer.batch() {
             if let Some(previous) = self.memory.take() {
                 // SAFETY: the rows of the previous batch are about to be replaced.
@@ -156,7 +162,7 @@ impl KeyBatches {
             };
             // SAFETY: a scan copies its conditions to the memory context of its own plan.
             let scan =
-                unsafe { in_unchecked_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>())) };
+                unsafe { in_temporary_context(|| open(&fixed.chain(self.keys.iter().map(list)).collect::<Vec<_>>())) };
             self.batch = outer.batch();
             self.read(scan, node.slot(), memory, SPILLED_ROWS_MAX.min(outer.remaining() * ROWS_PER_KEY_MAX))?;
         }
@@ -202,16 +208,13 @@ impl KeyBatches {
         Ok(())
     }
 
-    unsafe fn hash(
-        &self,
-        side: usize,
-        value: impl Fn(&Key) -> Option<Datum> + std::panic::RefUnwindSafe,
-    ) -> Option<u64> {
+    unsafe fn hash(&self, side: usize, value: impl Fn(&Key) -> Option<Datum>) -> Option<u64> {
         let add = |seed: u64, key: &Key| {
             // SAFETY: the value has the type of this side of the operator.
             let hash = unsafe { pg_sys::OidFunctionCall1Coll(key.hashes[side], key.equality.collation, value(key)?) };
             Some(seed.rotate_left(21) ^ u64::from(hash.value() as u32))
         };
-        in_temporary_context(|| self.keys.iter().try_fold(0, add))
+        // SAFETY: the hash is a number.
+        unsafe { in_temporary_context(|| self.keys.iter().try_fold(0, add)) }
     }
 }

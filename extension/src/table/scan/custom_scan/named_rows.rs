@@ -19,14 +19,16 @@ use crate::{
 /// Returns the IDs of the only cold rows that can satisfy the node's conditions, if those are known.
 pub fn among(scan: TableScan) -> Option<Vec<u64>> {
     let (value, is_array) = scan.plan_state().plan().qual().iter().find_map(compared_value)?;
-    // SAFETY: the value has no columns and no subplans, and its type is tid or an array of that.
-    let tids: Vec<ItemPointerData> = in_temporary_context(|| unsafe {
-        let Some(value) = Expression::detached(value, scan.plan_state()).value() else { return Vec::new() };
-        match is_array {
-            true => Vec::<Option<_>>::from_datum(value, false).into_iter().flatten().flatten().collect(),
-            false => ItemPointerData::from_datum(value, false).into_iter().collect(),
-        }
-    });
+    // SAFETY: the value has no columns and no subplans, and its type is tid or an array of that. The TIDs are copied.
+    let tids: Vec<ItemPointerData> = unsafe {
+        in_temporary_context(|| {
+            let Some(value) = Expression::detached(value, scan.plan_state()).value() else { return Vec::new() };
+            match is_array {
+                true => Vec::<Option<_>>::from_datum(value, false).into_iter().flatten().flatten().collect(),
+                false => ItemPointerData::from_datum(value, false).into_iter().collect(),
+            }
+        })
+    };
     // Only a whole scan finds a row of a file that this transaction has not seen yet.
     tids.into_iter().filter(|at| tid::is_cold(*at)).map(tid::row).collect()
 }

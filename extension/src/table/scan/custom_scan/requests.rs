@@ -15,7 +15,7 @@ use crate::{
     pg::{
         executor::{Expression, Filter},
         handles::Snapshot,
-        memory::in_unchecked_context,
+        memory::in_temporary_context,
         tree::{Tree, Walk},
         xact,
     },
@@ -43,7 +43,7 @@ fn with_bare_request<T>((node, plan): (TableScan, &Plan), f: impl FnOnce(Request
 /// Calls `f` with the description of a scan. The conditions get the current values of their parameters if `has_values`.
 ///
 /// # Safety
-/// As for [`in_unchecked_context`].
+/// As for [`in_temporary_context`].
 pub unsafe fn with_request<T>(
     (node, plan): (TableScan, &Plan),
     (conditions, has_values): (&[Tree<'static>], bool),
@@ -68,7 +68,7 @@ pub unsafe fn with_request<T>(
         with_bare_request((node, plan), |bare| f(Request { conditions: &copies, parameters, ..bare }))
     };
     // SAFETY: the condition on `f` is the same.
-    unsafe { in_unchecked_context(describe) }
+    unsafe { in_temporary_context(describe) }
 }
 
 /// A query for the node's cold rows.
@@ -151,5 +151,5 @@ pub fn matching_rows(
         Ok(found)
     };
     // SAFETY: the search closes its scans, clears the slot, and returns only IDs.
-    unsafe { in_unchecked_context(search) }
+    unsafe { in_temporary_context(search) }
 }

@@ -17,7 +17,7 @@ use crate::{
     fdw::estimate,
     pg::{
         catalog, node,
-        tree::{List, Step, Tree, Walk},
+        tree::{Builder, List, Step, Tree, Walk},
     },
     tier::{self, Tiered},
 };
@@ -26,14 +26,14 @@ use crate::{
 const GROUP_COUNTS: u8 = b'd';
 
 /// Returns the planner's description of a table as the only relation of a query, or `None` if it has nothing to copy.
-fn describe<'a>(table: Oid) -> Option<Tree<'a, RelOptInfo>> {
+fn describe(build: Builder<'_>, table: Oid) -> Option<Tree<'_, RelOptInfo>> {
     let has_any = catalog::with_relation(table, pg_sys::AccessShareLock, |opened| {
         let has_expression =
             |index| catalog::with_relation(index, pg_sys::AccessShareLock, |it| !it.index_expressions().is_empty());
         opened.has_extended_statistics() || opened.indexes().into_iter().any(has_expression)
     });
     (has_any && !table_changes::is_changing(table) && !supply::is_hidden_rollup(table)).then_some(())?;
-    let query = table_rows::empty_query(table);
+    let query = table_rows::empty_query(build, table);
     // The number of cold rows is of no interest here, and might need the engine.
     table_rows::restrict_to_hot_rows(query.entry(1));
     let root = node::planner_state(std::ptr::null_mut());
@@ -96,7 +96,7 @@ pub unsafe extern "C-unwind" fn lend_to_foreign_table(foreign_table: Oid, rel: T
     // The queries that the extension runs itself name no role, and have no use for better estimates.
     let is_wanted = rel.userid() != Oid::INVALID && catalog::is_cold_schema(foreign_table);
     let Some(real) = is_wanted.then(|| Table::real_table_of(foreign_table)).flatten() else { return };
-    let Some(table) = describe(real) else { return };
+    let Some(table) = describe(rel.builder(), real) else { return };
     let number_of = |number: i16| {
         let name = (number > 0).then(|| catalog::column_name(real, number))?;
         catalog::column_number(foreign_table, &CString::new(name).ok()?)
@@ -142,7 +142,7 @@ pub unsafe extern "C-unwind" fn prepare_for_joins(rel: Tree<RelOptInfo>, entry: 
         let heaps = catalog::with_descendants(tiered.hot.relation, pg_sys::NoLock).into_iter();
         let hot_rows: f64 = heaps.filter(|it| catalog::relation_kind(*it) == b'r').map(catalog::analyzed_rows).sum();
         rel.set_tuples(rel.tuples().max(hot_rows + tier::aggregation::cold_rows(&tiered)));
-        if let Some(table) = describe(tiered.table) {
+        if let Some(table) = describe(rel.builder(), tiered.table) {
             copy_extended(table, rel, |it| Some(it).filter(|it| supply::column_of_union(entry, *it) == Some(*it)));
         }
     }
