@@ -67,11 +67,21 @@ build_server() {
     done
     mkdir -p "$built.new"
     cp src/backend/postgres src/pl/plpgsql/src/plpgsql.so src/tools/valgrind.supp "$built.new"
+    build_other_layout
     mv -T "$built.new" "$built"
 }
 
+# Imitates a minor release that has moved the link of the reorder buffer's entries, which extension/src/pg/reorder_buffer.rs
+# follows. With this distance, code that did not notice would free a wrong address.
+build_other_layout() {
+    edit src/include/replication/reorderbuffer.h '/}\s*tuplecid;/i uint64 added[2];'
+    rm src/backend/replication/logical/*.o
+    make -j"$(nproc)" -C src/backend
+    cp src/backend/postgres "$built.new/postgres-other-layout"
+}
+
 # The server is built again only if its recipe changes.
-built=$CACHE/sdk/assertions-$({ declare -f adapt_source build_server && echo "$PG_VERSION ${PG_SOURCE:-}"; } | sha256sum | cut -c1-12)
+built=$CACHE/sdk/assertions-$({ declare -f adapt_source build_server build_other_layout && echo "$PG_VERSION ${PG_SOURCE:-}"; } | sha256sum | cut -c1-12)
 wanted=()
 for program in bison flex pkg-config valgrind; do
     command -v $program >/dev/null || wanted+=("$program")
@@ -92,7 +102,7 @@ fi
 rm -rf "$home"
 PYTHONPATH=$ROOT/tests/lib "$LOCAL/venv/bin/python" -c \
     'import sys, pathlib, moved_postgres; moved_postgres.install(pathlib.Path(sys.argv[1]).resolve())' "$home"
-install -m 755 "$built/postgres" "$home/bin/postgres"
+install -m 755 "$built/postgres" "$built/postgres-other-layout" "$home/bin/"
 install -m 755 "$built/plpgsql.so" "$home/lib/plpgsql.so"
 ln -s "$PG_HOME/include" "$home/include"
 ln -s zoneinfo "$home/share/timezone"

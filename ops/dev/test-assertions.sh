@@ -11,7 +11,7 @@ case $part in
 '' | valgrind | tests) ;;
 *) echo "test-assertions: PART must be valgrind or tests" >&2 && exit 2 ;;
 esac
-paths=tests
+paths="tests tests/assertions/with_other_layout.py"
 [ -z "${2:-}" ] || paths=$(ops/dev/topic.sh "$2")
 
 ops/dev/test-tools.sh

@@ -8,7 +8,7 @@
 //! Without the extension, this needs DDL under a savepoint. The extension rolls catalog changes back on its own, however, as
 //! in each rewrite of a table (`engine/rewrite.rs`).
 
-use std::{mem::offset_of, ptr::null_mut};
+use std::{mem::offset_of, ptr::null_mut, sync::Once};
 
 use pgrx::{
     pg_guard,
@@ -30,6 +30,16 @@ unsafe fn has_known_layout(top: *mut pg_sys::ReorderBufferTXN) -> bool {
         let action = (&raw const (*last).action).read();
         (*last).txn == top && action == pg_sys::ReorderBufferChangeType::REORDER_BUFFER_CHANGE_INTERNAL_TUPLECID
     }
+}
+
+fn report_unknown_layout() {
+    static REPORTED: Once = Once::new();
+    REPORTED.call_once(|| {
+        pgrx::log!(
+            "coldfront: the reorder buffer of this PostgreSQL release has an unknown layout, so its entries for rolled-back \
+             subtransactions are left alone; install a ColdFront that was built for this release"
+        )
+    });
 }
 
 /// Removes the entries of the subtransactions that the current record aborts, if it aborts any.
@@ -56,13 +66,19 @@ pub unsafe extern "C-unwind" fn forget_aborted_catalog_rows(context: *mut pg_sys
             let Some(aborted) = entry.cast::<TransactionEntry>().as_ref().map(|entry| entry.transaction) else {
                 continue;
             };
+            if (*aborted).xid != id {
+                return report_unknown_layout();
+            }
             let top = (*aborted).toptxn;
             if top.is_null() {
                 continue;
             }
             // The list is in the order of the WAL, and the rollback undoes everything since the subtransaction's first record.
             let list = &raw mut (*top).tuplecids;
-            while !pg_sys::dlist_is_empty(list) && has_known_layout(top) {
+            while !pg_sys::dlist_is_empty(list) {
+                if !has_known_layout(top) {
+                    return report_unknown_layout();
+                }
                 let node = pg_sys::dlist_tail_node(list);
                 let last = node.byte_sub(offset_of!(ReorderBufferChange, node)).cast::<ReorderBufferChange>();
                 if (*last).lsn < (*aborted).first_lsn {
