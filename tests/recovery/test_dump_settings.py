@@ -160,3 +160,21 @@ def test_tiering_does_not_take_the_name_of_what_a_restore_has_left(bare: Bare, d
         refusal = fails(db, "SELECT coldfront._tier_prepare('public', 't'), coldfront._tier_convert('public', 't')", "42P07")
     db.execute(refusal.diag.message_hint.partition(" run ")[2].rstrip("."))
     Archiver(bare, tmp_path).run("public.t")
+
+
+def test_the_rules_of_the_hot_tier_cover_the_cold_rows(bare: Bare, db: psycopg.Connection, tmp_path: Path) -> None:
+    create(bare, "partitions", tmp_path)
+    db.execute("INSERT INTO t VALUES (NULL, '2020-01-03')")
+    with after_a_dump(bare, "app") as session:
+        fails(session, "ALTER TABLE public._t ALTER id SET NOT NULL", "23502")
+        session.execute("ALTER TABLE public._t ADD CONSTRAINT large CHECK (id > 3) NOT VALID")
+        fails(session, "ALTER TABLE public._t VALIDATE CONSTRAINT large", "23514")
+    db.execute("ALTER TABLE t DROP CONSTRAINT large")
+
+
+def test_a_change_of_the_configuration_is_checked(bare: Bare, db: psycopg.Connection, tmp_path: Path) -> None:
+    create(bare, "partitions", tmp_path)
+    db.execute("INSERT INTO coldfront.maintenance_config (schema_name, table_name) VALUES ('public', 't') ON CONFLICT DO NOTHING")
+    with after_a_dump(bare, "coldfront") as session:
+        fails(session, "UPDATE coldfront.partition_config SET retention_period = '1 day' WHERE table_name = 't'", "22023")
+        fails(session, "UPDATE coldfront.maintenance_config SET compact_schedule = 'often' WHERE table_name = 't'", "22023")

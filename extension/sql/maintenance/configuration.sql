@@ -39,10 +39,13 @@ BEGIN
     RETURN NEW;
 END
 $$;
-CREATE OR REPLACE TRIGGER check_maintenance BEFORE INSERT OR UPDATE OF sort_by, compact_schedule, manifests_schedule,
-    expire_schedule, orphans_schedule, metadata_schedule ON coldfront.maintenance_config FOR EACH ROW
+-- A restore loads the configuration before the tables are complete.
+CREATE OR REPLACE TRIGGER check_maintenance BEFORE INSERT ON coldfront.maintenance_config FOR EACH ROW
     WHEN (pg_catalog.current_setting('check_function_bodies') = 'on'
           OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
+    EXECUTE FUNCTION coldfront._check_maintenance();
+CREATE OR REPLACE TRIGGER check_maintenance_change BEFORE UPDATE OF sort_by, compact_schedule, manifests_schedule,
+    expire_schedule, orphans_schedule, metadata_schedule ON coldfront.maintenance_config FOR EACH ROW
     EXECUTE FUNCTION coldfront._check_maintenance();
 
 -- Returns the snapshots that must not expire, because an unfinished archive attempt refers to them.

@@ -186,10 +186,13 @@ END
 $$;
 -- A restore loads the configuration before the tables are complete, so the check is skipped. A restore is recognized by
 -- the settings at the start of every dump.
-CREATE OR REPLACE TRIGGER check_config BEFORE INSERT OR UPDATE OF period, hot_period, retention_period, premake,
-    part_mode, id_scheme, id_epoch, sub_partition_source, expiration ON coldfront.partition_config FOR EACH ROW
+CREATE OR REPLACE TRIGGER check_config BEFORE INSERT ON coldfront.partition_config FOR EACH ROW
     WHEN (pg_catalog.current_setting('check_function_bodies') = 'on'
           OR pg_catalog.current_setting('search_path') NOT IN ('', '""'))
+    EXECUTE FUNCTION coldfront._check_config();
+-- A dump has no UPDATE, so a session that has kept its settings is checked like any other.
+CREATE OR REPLACE TRIGGER check_config_change BEFORE UPDATE OF period, hot_period, retention_period, premake,
+    part_mode, id_scheme, id_epoch, sub_partition_source, expiration ON coldfront.partition_config FOR EACH ROW
     EXECUTE FUNCTION coldfront._check_config();
 
 -- The background worker runs the archiver as a superuser, so only the owner of a table may direct it.

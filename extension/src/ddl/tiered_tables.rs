@@ -96,6 +96,8 @@ fn may_come_from_dump(statement: Tree) -> bool {
         Tag::T_CreateStmt | Tag::T_RenameStmt | Tag::T_TruncateStmt => false,
         Tag::T_AlterTableStmt => {
             let alter = statement.expect_kind::<pg_sys::AlterTableStmt>();
+            let is_recursive = alter.relation().is_some_and(|range| range.inh());
+            let is_hot = matches!(role(syntax::resolve(alter.relation())), Some((_, Role::Hot)));
             let is_dumped = |command: Tree<pg_sys::AlterTableCmd>| match command.subtype() {
                 At::AT_AttachPartition => {
                     let (parent, child) =
@@ -103,12 +105,20 @@ fn may_come_from_dump(statement: Tree) -> bool {
                     let table_of = |relation| catalog::table_of_index(relation).unwrap_or(relation);
                     !is_built(table_of(parent)) || is_tier(table_of(child))
                 }
+                // The hot tier gets its rules from the whole table, so a dump names it only with ONLY.
+                subtype if is_recursive && is_hot && is_about_rows(subtype) => {
+                    [At::AT_AddIdentity, At::AT_EnableRowSecurity].contains(&subtype)
+                }
                 // A valid CHECK constraint is part of the dump's CREATE TABLE.
                 At::AT_AddConstraint => {
                     let constraint = command.def().and_then(Tree::downcast::<pg_sys::Constraint>);
                     constraint.is_none_or(|it| it.contype() != pg_sys::ConstrType::CONSTR_CHECK || it.skip_validation())
                 }
-                At::AT_AddColumn | At::AT_DropColumn | At::AT_AlterColumnType | At::AT_DetachPartition => false,
+                At::AT_AddColumn
+                | At::AT_DropColumn
+                | At::AT_AlterColumnType
+                | At::AT_DetachPartition
+                | At::AT_ValidateConstraint => false,
                 _ => true,
             };
             alter.cmds().iter().all(is_dumped)
