@@ -42,15 +42,15 @@ struct Statement {
 pub(super) struct User {
     role: Oid,
     /// A superuser's restore can create indexes as their owner, and grants privileges last.
-    is_restored: bool,
+    is_restoring: bool,
 }
 
 impl User {
     pub(super) fn current() -> Self {
         // SAFETY: the session has logged in, and the lookup accepts any OID.
         let is_superuser_login = || unsafe { pg_sys::superuser_arg(pg_sys::GetAuthenticatedUserId()) };
-        let is_restored = table::is_loading_dump() && is_superuser_login() && !privilege::is_restricted();
-        Self { role: privilege::current_user(), is_restored }
+        let is_restoring = table::is_loading_dump() && is_superuser_login() && !privilege::is_restricted();
+        Self { role: privilege::current_user(), is_restoring }
     }
 }
 
@@ -198,7 +198,7 @@ fn refuse_on_delta(noun: &str, relation: Oid, user: Oid) {
 /// Refuses DDL on stored rows to an owner from whom they are hidden. An index, a constraint, a parent table or a publication
 /// would show them.
 pub(super) fn refuse_hidden(relation: Oid, is_rule: bool, user: User) {
-    if user.is_restored || !registry::may_have_any() {
+    if user.is_restoring || !registry::may_have_any() {
         return;
     }
     // The rule of the view says which columns of the source the rows come from.

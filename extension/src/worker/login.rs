@@ -51,6 +51,12 @@ impl Login {
         let bytes = PASSWORD.get().0.iter().map(|cell| cell.load(SeqCst));
         bytes.take_while(|byte| *byte != 0).map(char::from).collect()
     }
+
+    /// Ends the role's right to log in, unless another process still uses it.
+    pub(super) fn close(self) -> pgrx::spi::Result<()> {
+        drop(self);
+        close()
+    }
 }
 
 impl Drop for Login {
@@ -60,7 +66,7 @@ impl Drop for Login {
 }
 
 /// Removes the role's password and its right to log in, unless a process has a [`Login`].
-pub(super) fn close() -> pgrx::spi::Result<()> {
+fn close() -> pgrx::spi::Result<()> {
     locks::exclusive(CHANGE_LOCK);
     if is_unused() { store("", None) } else { Ok(()) }
 }

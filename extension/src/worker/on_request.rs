@@ -14,7 +14,7 @@ use pgrx::pg_sys;
 
 use super::{
     children, commands,
-    login::{self, Login, ROLE},
+    login::{Login, ROLE},
     metrics,
     program::{self, EXIT_UNREACHABLE},
 };
@@ -85,8 +85,7 @@ fn commit() {
 fn run_with_password(command: &mut Command) -> Result<(ExitStatus, String)> {
     let login = as_superuser(Login::open)?;
     let ended = run(command.env("PGPASSWORD", login.password()));
-    drop(login);
-    interrupts::held(|| as_superuser(login::close))?;
+    interrupts::held(|| as_superuser(|| login.close()))?;
     ended
 }
 

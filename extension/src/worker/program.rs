@@ -13,7 +13,7 @@ use pgrx::{Spi, bgworkers::BackgroundWorker, pg_sys};
 use super::{
     attempt::try_transaction,
     children, commands, is_shutting_down,
-    login::{self, Login, ROLE},
+    login::{Login, ROLE},
     long_pass, metrics, reload_config,
 };
 use crate::pg::locks;
@@ -43,8 +43,7 @@ pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
             end_sessions(name)?;
         }
         if let Some(login) = login {
-            drop(login);
-            try_transaction(login::close)?;
+            try_transaction(|| login.close())?;
         }
         if let (Some(output), Ok(Some(_))) = (output, &ended) {
             metrics::forward(name, output);

@@ -53,7 +53,7 @@ impl Round {
         if self.worker.take_if(|worker| !worker.is_running()).is_some() {
             self.remaining.extend(succession::unfinished_database(self.job.number()));
         }
-        if !(self.job.is_enabled)() || self.worker.as_ref().is_some_and(Started::is_running) {
+        if !(self.job.is_enabled)() || self.worker.is_some() {
             period
         } else {
             self.began
