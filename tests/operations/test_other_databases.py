@@ -83,6 +83,17 @@ def test_a_database_without_the_extension_is_visited_once(bare: Bare) -> None:
     assert transactions(bare, databases) == before
 
 
+def test_two_phase_commits_bring_no_worker_back(bare: Bare) -> None:
+    busy, idle = create_database(bare), create_database(bare)
+    await_first_visits(bare, [busy, idle])
+    before = transactions(bare, [idle])
+    with bare.connect(dbname=busy) as db:
+        db.execute("BEGIN; CREATE TABLE h (id int); PREPARE TRANSACTION 'ordinary'")
+        db.execute("COMMIT PREPARED 'ordinary'")
+    starts_during(bare, 6)
+    assert transactions(bare, [idle]) == before
+
+
 @pytest.mark.parametrize("way", ["CREATE EXTENSION", "COMMIT PREPARED", "a template"])
 def test_work_starts_in_a_database_that_gains_the_extension(bare: Bare, way: str) -> None:
     name = create_database(bare)
@@ -103,7 +114,7 @@ def test_work_starts_in_a_database_that_gains_the_extension(bare: Bare, way: str
         db.execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
-def test_the_log_omits_only_the_statements_with_credentials(bare: Bare) -> None:
+def test_the_log_omits_only_the_credentials(bare: Bare) -> None:
     name = create_database(bare)
     start = bare.pg.log.stat().st_size
     with bare.connect(dbname=name) as db:
@@ -111,9 +122,27 @@ def test_the_log_omits_only_the_statements_with_credentials(bare: Bare) -> None:
         fails(db, "DELETE FROM asset_catalog_items WHERE nothing", "42703")
         fails(db, "SELECT coldfront.set_catalog_token('hidden one')", "3F000")
         fails(db, "SELCT set_storage_secret('hidden two'", "42601")
+        fails(db, "SELECT set_storage_secret('key' 'hidden three')", "42601")
+        fails(db, "SELECT set_storage_secret('key', 'hidden four)", "42601")
+        fails(db, "DO $$BEGIN PERFORM set_catalog_token('hidden five'); END$$", "42883")
+        db.execute("CREATE FUNCTION set_catalog_token(text) RETURNS int RETURN 1")
+        db.execute("SELECT set_catalog_token(%s)", ["hidden six"])
+        db.execute("PREPARE again AS SELECT set_catalog_token('hidden seven')")
+        db.execute("EXECUTE again")
     logged = log_since(bare, start)
     assert "statement: CREATE TABLE asset_catalog_items" in logged and "STATEMENT:  DELETE FROM asset_catalog_items" in logged
-    assert "hidden" not in logged
+    assert [line for line in logged.splitlines() if "hidden" in line] == []
+
+
+def test_the_name_of_a_credential_keeps_no_statement_out_of_the_log(bare: Bare) -> None:
+    start = bare.pg.log.stat().st_size
+    with bare.connect() as db:
+        db.execute("CREATE TABLE jobs (note text)")
+        db.execute("/* mesh_join */ DELETE FROM jobs WHERE note = 'mine'")
+        fails(db, "UPDATE jobs SET nothing = 'set_catalog_token'", "42703")
+    logged = log_since(bare, start)
+    assert "statement: <masked> DELETE FROM jobs WHERE note = 'mine'" in logged
+    assert "Statement: UPDATE jobs SET nothing = <masked>" in logged
 
 
 def test_every_function_that_takes_a_credential_is_kept_out_of_the_log(bare: Bare) -> None:

@@ -1,36 +1,70 @@
-//! The `emit_log` hook, which keeps statements that set credentials out of the server log.
+//! The `emit_log` hook, which keeps credentials out of the server log.
 //!
 //! A statement can be logged through `log_min_error_statement`, through `log_statement`, and with its parameters
-//! through `log_min_duration_statement`. Error messages themselves are still logged.
+//! through `log_min_duration_statement`. It is then logged without its possible credentials. Error messages are still logged.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, CString, c_char};
 
 use coldfront_core::credential_text::may_have_credential;
-use pgrx::{pg_guard, pg_sys};
+use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
 
-/// The text that is logged instead of such a statement.
-const REPLACEMENT: &CStr = c"statement or setting with credentials (its text is not logged)";
+use super::credential_mask::mask;
+
+/// The text that is logged instead of a message that is not SQL, such as the new value of a setting.
+const REPLACEMENT: &[u8] = b"setting with credentials (its text is not logged)";
 
 static mut PREVIOUS: pg_sys::emit_log_hook_type = None;
 
+/// # Safety
+/// The message is being emitted.
+unsafe fn mask_credentials(data: &mut pg_sys::ErrorData) {
+    // SAFETY: each of these texts is null or a C string, and is not freed before the message has been emitted.
+    let [statement, message, detail, logged_detail] = unsafe {
+        [pg_sys::debug_query_string, data.message, data.detail, data.detail_log]
+            .map(|text| if text.is_null() { &b""[..] } else { CStr::from_ptr(text).to_bytes() })
+    };
+    // The detail of a logged EXECUTE shows what was prepared. A reloaded setting is logged without any statement.
+    if ![statement, message, detail].into_iter().any(may_have_credential) {
+        return;
+    }
+    let memory = data.assoc_context;
+    let store = |text: &[u8]| -> *mut c_char {
+        // SAFETY: the server frees the texts of a message in this context.
+        unsafe { pg_sys::MemoryContextStrdup(memory, CString::new(text).unwrap_or_default().as_ptr()) }
+    };
+    // These messages have their statement in the text, and the values of its parameters in the detail.
+    let logs_the_statement = data.hide_stmt && data.elevel == pg_sys::LOG as i32;
+    (data.hide_stmt, data.hide_ctx, data.detail_log) = (true, true, std::ptr::null_mut());
+    if logs_the_statement {
+        let kept = if may_have_credential(detail) { [message, b"; ", detail].concat() } else { message.to_vec() };
+        (data.message, data.detail) = (store(&mask(&kept)), std::ptr::null_mut());
+    } else if data.elevel <= pg_sys::LOG as i32 {
+        if [message, detail].into_iter().any(may_have_credential) {
+            (data.message, data.detail) = (store(REPLACEMENT), std::ptr::null_mut());
+        }
+    } else if data.elevel >= pg_sys::PGERROR as i32 && !statement.is_empty() {
+        // The line STATEMENT can only be omitted, so the statement becomes a detail that the client does not get.
+        let former = if logged_detail.is_empty() { detail } else { logged_detail };
+        let separator = if former.is_empty() { &b""[..] } else { b"\n" };
+        data.detail_log = store(&[former, separator, b"Statement: ", &mask(statement)].concat());
+        // The lexer quotes the token at which it has failed. The client still gets the position.
+        if data.sqlerrcode == PgSqlErrorCode::ERRCODE_SYNTAX_ERROR as i32
+            && (data.cursorpos > 0 || data.internalpos > 0)
+            && let Some(quote) = message.iter().position(|byte| *byte == b'"')
+        {
+            data.message = store(&[&message[..quote], b"<masked>"].concat());
+        }
+        // The line QUERY shows the statement of a function in which the error has occurred.
+        (data.internalquery, data.internalpos) = (std::ptr::null_mut(), 0);
+    }
+}
+
 #[pg_guard]
 unsafe extern "C-unwind" fn emit_log(data: *mut pg_sys::ErrorData) {
-    // SAFETY: the server passes a valid ErrorData; replaced texts are allocated where it expects them to be freed.
+    // SAFETY: the server passes a valid message, which nothing else uses during this call.
     unsafe {
-        let holds =
-            |text: *const std::ffi::c_char| !text.is_null() && may_have_credential(CStr::from_ptr(text).to_bytes());
-        // The detail of a logged EXECUTE shows what was prepared.
-        // A reloaded setting is logged without any statement.
-        let texts = [pg_sys::debug_query_string, (*data).detail.cast_const(), (*data).message.cast_const()];
-        if (*data).output_to_server && texts.into_iter().any(holds) {
-            (*data).hide_stmt = true;
-            (*data).hide_ctx = true;
-            (*data).detail_log = std::ptr::null_mut();
-            let logs_the_statement = (*data).elevel <= pg_sys::LOG as i32;
-            if logs_the_statement && (holds((*data).message) || holds((*data).detail)) {
-                (*data).message = pg_sys::MemoryContextStrdup((*data).assoc_context, REPLACEMENT.as_ptr());
-                (*data).detail = std::ptr::null_mut();
-            }
+        if (*data).output_to_server {
+            mask_credentials(&mut *data);
         }
         if let Some(previous) = PREVIOUS {
             pg_sys::ffi::pg_guard_ffi_boundary(|| previous(data));
@@ -38,11 +72,10 @@ unsafe extern "C-unwind" fn emit_log(data: *mut pg_sys::ErrorData) {
     }
 }
 
-/// Installs the hook. Runs once, at load.
 /// # Safety
 /// As for [`super::install`].
 pub unsafe fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         PREVIOUS = pg_sys::emit_log_hook;
         pg_sys::emit_log_hook = Some(emit_log);

@@ -28,6 +28,7 @@ unsafe extern "C-unwind" fn on_xact_event(event: pg_sys::XactEvent::Type, _arg: 
         pg_sys::XactEvent::XACT_EVENT_PRE_COMMIT => {
             super::subscriber::prepare_worker();
             dump_catalogs::warn_at_connection();
+            unused::before_commit();
             held_names::verify_latest();
             stable_names::before_commit().or_raise();
             spock::before_commit();
@@ -111,7 +112,7 @@ fn end(committed: bool) {
     held_names::end_transaction(committed);
     rowid::reset();
     switch::note_ddl(false);
-    unused::end_transaction();
+    unused::end_transaction(committed);
 }
 
 #[pg_guard]
@@ -151,7 +152,7 @@ unsafe extern "C-unwind" fn on_release(
 /// # Safety
 /// As for [`super::install`].
 pub unsafe fn install() {
-    // SAFETY: this runs once in the single-threaded postmaster, while libraries are preloaded.
+    // SAFETY: libraries are being preloaded, so no hook is running.
     unsafe {
         pg_sys::RegisterXactCallback(Some(on_xact_event), std::ptr::null_mut());
         pg_sys::RegisterSubXactCallback(Some(on_subxact_event), std::ptr::null_mut());

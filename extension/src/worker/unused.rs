@@ -17,7 +17,7 @@ use pgrx::{
 
 use crate::{
     catalog::installation,
-    pg::{process, tree::Tree},
+    pg::{inval, process, tree::Tree},
 };
 
 /// Any further databases are simply visited.
@@ -37,6 +37,8 @@ static SHARED: PgAtomic<Shared> = unsafe { PgAtomic::new(c"coldfront unused data
 
 thread_local! {
     static MAY_INSTALL: Cell<bool> = const { Cell::new(false) };
+    /// This transaction commits a prepared one, in a database that has lacked the extension so far.
+    static COMMITS_PREPARED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Requests the shared memory. Runs once, when the library is loaded.
@@ -81,16 +83,31 @@ pub(super) fn forget() {
 pub fn note_statement(statement: Tree) {
     let is_commit =
         |end: Tree<pg_sys::TransactionStmt>| end.kind() == pg_sys::TransactionStmtKind::TRANS_STMT_COMMIT_PREPARED;
-    if matches!(statement.tag(), Tag::T_CreateExtensionStmt | Tag::T_CreatedbStmt)
-        || statement.downcast().is_some_and(is_commit)
-    {
+    if matches!(statement.tag(), Tag::T_CreateExtensionStmt | Tag::T_CreatedbStmt) {
+        MAY_INSTALL.set(true);
+    } else if statement.downcast().is_some_and(is_commit) {
+        COMMITS_PREPARED.set(!has_extension());
+    }
+}
+
+/// Asks whether COMMIT PREPARED has installed the extension. Some applications commit every transaction in that way.
+pub fn before_commit() {
+    if COMMITS_PREPARED.get() && has_extension() {
         MAY_INSTALL.set(true);
     }
 }
 
+#[pg_guard]
+extern "C-unwind" fn has_extension() -> bool {
+    inval::accept();
+    installation::is_present()
+}
+
 /// Runs when the outcome of a transaction is visible to others.
-pub fn end_transaction() {
-    if MAY_INSTALL.take() {
+pub fn end_transaction(committed: bool) {
+    // An error after COMMIT PREPARED does not undo it.
+    let is_unknown = COMMITS_PREPARED.take() && !committed;
+    if MAY_INSTALL.take() || is_unknown {
         forget();
     }
 }
