@@ -37,7 +37,21 @@ STAND_INS = {
     "status": ("_status_gauges", READ),
     "marks": ("_note_run", READ),
 }
-TABLES = ["written", "read", "archived"]
+TABLES = ["written", "read", "maintained"]
+# The job "maintenance" first refreshes the rollups, and then runs the archiver.
+MAINTENANCE = {
+    "a pass": [
+        "CREATE TABLE public.maintained (ts timestamptz NOT NULL); INSERT INTO public.maintained VALUES ('2020-01-01')",
+        "CALL coldfront.tier_table('public.maintained', 'ts', '30 days')",
+    ],
+    "a refresh": [
+        """CREATE FUNCTION public.pause() RETURNS boolean IMMUTABLE LANGUAGE plpgsql SET lock_timeout = 0
+               AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN true; END'""",
+        "CREATE TABLE public.maintained USING iceberg AS SELECT timestamptz '2020-01-01' AS ts",
+        "SELECT coldfront.drain('public.maintained')",
+        "CALL coldfront.create_rollup('public.r', $$SELECT date_trunc('hour', ts, 'UTC'), count(*) FROM public.maintained WHERE public.pause() GROUP BY 1$$)",
+    ],
+}
 WORKERS = """SELECT CASE backend_type WHEN 'client backend' THEN 'maintenance' ELSE substr(backend_type, 11) END FROM pg_stat_activity AS a
               WHERE datname = 'coldfront' AND (backend_type LIKE 'coldfront %' OR application_name = 'coldfront-archiver auto')"""
 PAUSED = WORKERS + " AND wait_event = 'advisory'"
@@ -70,15 +84,16 @@ def replace_function(db: psycopg.Connection, name: str, statement: str) -> None:
                        AS $$BEGIN PERFORM pg_advisory_xact_lock_shared(1); {statement}; END$$""")
 
 
-def give_work(db: psycopg.Connection) -> None:
-    for stand_in in STAND_INS.values():
-        replace_function(db, *stand_in)
+def give_work(db: psycopg.Connection, maintenance: str) -> None:
+    for job, stand_in in STAND_INS.items():
+        if (job, maintenance) != ("maintenance", "a refresh"):
+            replace_function(db, *stand_in)
     for table in "written", "read":
         db.execute(f"CREATE TABLE public.{table} USING iceberg AS SELECT generate_series(1, 1000) AS id")
         db.execute(f"SELECT coldfront.drain('public.{table}')")
     db.execute("INSERT INTO public.written TABLE public.read")
-    db.execute("CREATE TABLE public.archived (ts timestamptz NOT NULL); INSERT INTO public.archived VALUES ('2020-01-01')")
-    db.execute("CALL coldfront.tier_table('public.archived', 'ts', '30 days')")
+    for statement in MAINTENANCE[maintenance]:
+        db.execute(statement)
 
 
 def await_each_job(what: str, query: str, sessions: list[psycopg.Connection]) -> None:
@@ -87,17 +102,17 @@ def await_each_job(what: str, query: str, sessions: list[psycopg.Connection]) ->
             raise LookupError(missing)
         return True
 
-    wait_until(f"each job to {what}", is_complete, 10)
+    wait_until(f"each job to {what}", is_complete)
 
 
-@pytest.fixture
-def busy() -> Iterator[tuple[Postgres, Postgres]]:
+@pytest.fixture(params=MAINTENANCE)
+def busy(request: pytest.FixtureRequest) -> Iterator[tuple[Postgres, Postgres]]:
     """A primary and its standby, on which a worker of each job has locked a table and waits for the engine."""
     assert set(STAND_INS) == JOBS
     settings = SETTINGS | {"coldfront.engine_metrics_listen": f"127.0.0.1:{free_port()}"}
     with Bare(SCRATCH / f"jobs-busy{next(_numbers)}-{os.getpid()}", **settings) as bare, bare.connect() as db:
         db.execute("SELECT pg_advisory_lock(1)")
-        give_work(db)
+        give_work(db, request.param)
         standby = bare.pg.base_backup("standby", "-R", "--no-sync", **STANDBY)
         standby.start()
         try:
@@ -140,10 +155,9 @@ def test_each_job_runs_despite_transaction_timeout(stack: Stack) -> None:
 
 
 def test_each_job_gives_way_to_alter_table(busy: tuple[Postgres, Postgres]) -> None:
-    """This leaves out the table of the archiver, which keeps its lock while it waits for the engine."""
     primary, standby = busy
     with primary.connect() as db:
-        for table in "written", "read":
+        for table in TABLES:
             db.execute(f"SET lock_timeout = '30s'; ALTER TABLE public.{table} ENABLE ROW LEVEL SECURITY")
         await_replay(db, standby)
 
@@ -156,6 +170,7 @@ def test_each_job_gives_way_to_drop_database(busy: tuple[Postgres, Postgres]) ->
         await_replay(admin, standby)
 
 
+@pytest.mark.parametrize("busy", ["a pass"], indirect=True)
 def test_no_job_delays_a_shutdown(busy: tuple[Postgres, Postgres]) -> None:
     for server in reversed(busy):
         server.daemon.signal(signal.SIGINT)

@@ -25,6 +25,18 @@ CREATE OR REPLACE FUNCTION coldfront._automatic_sessions() RETURNS SETOF integer
     SELECT coldfront._program_sessions(unnest('{coldfront-archiver auto, coldfront-compactor auto}'::text[]));
 $$;
 
+-- Whether another session has waited five seconds for a table that a program uses, for example while the lake does not
+-- respond. All later statements on that table are queued behind it.
+CREATE OR REPLACE FUNCTION coldfront._delays_ddl(p_program text) RETURNS boolean
+    LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH waiting AS MATERIALIZED (SELECT pid FROM pg_locks
+                                   WHERE (locktype, mode) = ('relation', 'AccessExclusiveLock')
+                                     AND waitstart < clock_timestamp() - interval '5 s')
+    SELECT EXISTS (SELECT FROM waiting, coldfront._program_sessions(p_program) AS program
+                    WHERE program = ANY (pg_blocking_pids(waiting.pid))
+                      AND waiting.pid NOT IN (SELECT coldfront._program_sessions(p_program)));
+$$;
+
 -- These keep ordinary roles from changing what names mean. See extension/src/catalog/stable_names.rs.
 CREATE OR REPLACE FUNCTION coldfront._keep_schema_names() RETURNS void
     LANGUAGE c AS 'MODULE_PATHNAME', '_keep_schema_names_wrapper';

@@ -50,12 +50,22 @@ impl Steps {
     }
 }
 
+/// Like [`try_transaction`], but returns `None` if the work has been canceled in favor of another session.
+pub(super) fn try_unless_in_the_way<T>(
+    to: yielding::To,
+    work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe,
+) -> Option<Result<T, String>> {
+    let outcome = yielding::run(to, || try_transaction(work));
+    if outcome.is_none() {
+        // A cancellation that came too late must not hit the next transaction.
+        interrupts::take_cancel();
+    }
+    outcome
+}
+
 /// Runs a step of upkeep, which gives way only to a command that needs the database for itself.
 pub(super) fn attempt<T: Default>(work: impl FnOnce() -> pgrx::spi::Result<T> + UnwindSafe + RefUnwindSafe) -> T {
-    let Some(outcome) = yielding::run(yielding::To::NoOtherSession, || try_transaction(work)) else {
-        interrupts::take_cancel();
-        return T::default();
-    };
+    let Some(outcome) = try_unless_in_the_way(yielding::To::NoOtherSession, work) else { return T::default() };
     outcome.unwrap_or_else(|cause| {
         pgrx::warning!("coldfront: upkeep of the lake failed: {cause}");
         T::default()

@@ -23,7 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The exit code of a program that could not connect.
 pub(super) const EXIT_UNREACHABLE: i32 = 3;
 
-/// Runs the program to its end, or stops it once `is_wanted` returns false or someone needs the database exclusively.
+/// Runs the program to its end, or stops it once `is_wanted` returns false, it delays DDL, or someone needs the database
+/// exclusively.
 pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
     for [database, host, role] in try_transaction(logins)? {
         let mut command = commands::auto(name, &database, &host, &role);
@@ -35,7 +36,7 @@ pub fn run(name: &str, is_wanted: fn() -> bool) -> Result<(), String> {
             if name == "archiver" {
                 long_pass::step_aside_if_late(began.elapsed());
             }
-            is_wanted()
+            is_wanted() && !delays_ddl(name)
         };
         let output = metrics::capture(&mut command);
         let ended = children::spawn(&mut command).map(|child| watch(child, goes_on));
@@ -98,6 +99,14 @@ fn watch(mut child: Child, is_wanted: impl Fn() -> bool) -> Option<ExitStatus> {
         pgrx::warning!("coldfront: could not stop process {}: {error}", child.id());
     }
     None
+}
+
+fn delays_ddl(name: &str) -> bool {
+    let program = format!("coldfront-{name} auto");
+    let ask = |client: &pgrx::spi::SpiClient| {
+        client.select("SELECT coldfront._delays_ddl($1)", None, &[program.as_str().into()])?.first().get_one()
+    };
+    try_transaction(|| Spi::connect(ask)) == Ok(Some(true))
 }
 
 /// A session that waits for a lock would take seconds to notice that its client is gone.

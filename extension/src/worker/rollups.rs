@@ -6,20 +6,20 @@ use coldfront_core::{ranges::HIGHEST, rollup::Status};
 use pgrx::{JsonB, Spi, bgworkers::BackgroundWorker, pg_sys::Oid};
 
 use super::{
-    attempt::{interruptible, try_transaction},
+    attempt::{interruptible, try_transaction, try_unless_in_the_way},
     succession,
 };
 use crate::{
     error::OrRaise,
     gucs,
-    pg::timeout,
+    pg::{locks, timeout, yielding::To::ExclusiveLocks},
     rollup::{refresh, registry, status},
 };
 
 /// After this time, a rollup waits for the next round, so that other work has its turn.
 const TURN: Duration = Duration::from_secs(60);
 
-/// Returns false if the worker has been told to stop.
+/// Returns false if the worker has been told to stop, or is in the way of DROP DATABASE.
 pub fn refresh_all() -> Result<bool, String> {
     interruptible(refresh_each)
 }
@@ -41,15 +41,20 @@ fn refresh_each() -> Result<bool, String> {
             if BackgroundWorker::sigterm_received() {
                 return Ok(false);
             }
-            let step = || try_transaction(|| Ok(refresh::step(view, highest).or_raise()));
+            // A rollup whose step has given way to DDL goes on in the next round.
+            let work = || Ok(refresh::step(view, highest).or_raise());
+            let step = || try_unless_in_the_way(ExclusiveLocks, work).unwrap_or(Ok(None));
             next = succession::during(view, || timeout::enforce(gucs::maintenance::rollup_timeout_ms(), step));
+        }
+        if try_transaction(|| Ok(locks::is_database_locked()))? {
+            return Ok(false);
         }
         record(view, next.err())?;
     }
     let forget = "SELECT coldfront._forget_dropped_rollups()";
     let has_dropped = try_transaction(|| Spi::connect(|client| client.select(forget, None, &[])?.first().get_one()))?;
     if has_dropped == Some(true) || !views.is_empty() {
-        try_transaction(report)?;
+        try_unless_in_the_way(ExclusiveLocks, report).transpose()?;
     }
     Ok(true)
 }
