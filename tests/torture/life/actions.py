@@ -19,8 +19,9 @@ from stack import Postgres
 
 ROLLUP = "SELECT date_trunc('day', ts, 'UTC') AS day, count(*) AS n, sum(amount) AS total FROM {} GROUP BY 1"
 TIERED = [table for table in TABLES if table.tiering]
-# Another action has changed the table first, or is still working on it.
-OVERTAKEN = {"55000", "55006", "42809", "P0002"}
+# An earlier or an overlapping action has untiered the table, or has tiered it again.
+OVERTAKEN = "is not a tiered table|is not tiered$|is neither an Iceberg table nor|the tiering of .* is disabled|was enabled again"
+ERRORS = "SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'"
 
 
 @dataclass
@@ -47,8 +48,9 @@ class Action:
     name: str
     run: Callable[[Scene, random.Random, Table], None]
     tables: list[Table]
-    # The errors that the manual allows, beyond those after which any transaction is retried.
-    errors: set[str]
+    # The messages that the manual allows, beyond the errors after which any transaction is retried. Most of ColdFront's
+    # refusals have the same SQLSTATE as a failed pass, so that would say too little.
+    errors: str | None
     # It makes the statements of others fail.
     disrupts: bool
     weight: int
@@ -57,9 +59,9 @@ class Action:
 ACTIONS: dict[str, Action] = {}
 
 
-def action(tables: list[Table] = TABLES, errors: set[str] = frozenset(), disrupts: bool = False, weight: int = 2) -> Callable:
+def action(tables: list[Table] = TABLES, errors: str | None = None, disrupts: bool = False, weight: int = 2) -> Callable:
     def register(run: Callable) -> Callable:
-        ACTIONS[run.__name__] = Action(run.__name__, run, tables, set(errors), disrupts, weight)
+        ACTIONS[run.__name__] = Action(run.__name__, run, tables, errors, disrupts, weight)
         return run
 
     return register
@@ -98,7 +100,7 @@ def retention(scene: Scene, chance: random.Random, table: Table) -> None:
     as_owner(scene, tiering_call(table, 30, period), f"CALL coldfront.archive_now('{table.name}')")
 
 
-@action(errors={"55006"}, weight=4)
+@action(weight=4)
 def migration(scene: Scene, chance: random.Random, table: Table) -> None:
     name, column = table.name, f"c{chance.randrange(3)}"
     choices = [
@@ -118,7 +120,7 @@ def backfill(scene: Scene, chance: random.Random, table: Table) -> None:
     in_journal(scene, table, f"UPDATE {table.name} SET {change} {journal.ANY_RESULT}")
 
 
-@action(errors=OVERTAKEN | {"42P07", "42P01"})
+@action()
 def rollup(scene: Scene, chance: random.Random, table: Table) -> None:
     name = f"{table.name}_daily"
     with scene.site.as_owner() as db:
@@ -127,7 +129,7 @@ def rollup(scene: Scene, chance: random.Random, table: Table) -> None:
         db.execute(f"DROP VIEW {name}" if chance.random() < 0.2 else f"CALL coldfront.refresh_rollup('{name}')")
 
 
-@action(errors=OVERTAKEN)
+@action(errors=f"{OVERTAKEN}|while a range of it is being archived|another program may be about to commit")
 def erasure(scene: Scene, _: random.Random, table: Table) -> None:
     as_owner(scene, f"CALL coldfront.erase_deleted_rows('{table.name}')")
 
@@ -160,7 +162,7 @@ def restore(scene: Scene, _chance: random.Random, _table: Table) -> None:
     scene.wants_recovery = True
 
 
-@action(errors={"55006", "55000"}, disrupts=True, weight=1)
+@action(errors="is being accessed by other users", disrupts=True, weight=1)
 def copy(scene: Scene, _chance: random.Random, _table: Table) -> None:
     """A template must have no sessions."""
     source, name = scene.site.pg.dbname, f"copy{next(scene.site.numbers)}"
@@ -205,8 +207,12 @@ def outage(scene: Scene, chance: random.Random, _: Table) -> None:
         warehouse = scene.site.warehouse
         mode = warehouse.stat().st_mode
         warehouse.chmod(0)
-        time.sleep(chance.uniform(1, 5))
-        warehouse.chmod(mode)
+        try:
+            time.sleep(chance.uniform(1, 5))
+            with scene.site.connect() as db:
+                assert db.execute(ERRORS).fetchall(), "check() reports no error while the warehouse is inaccessible"
+        finally:
+            warehouse.chmod(mode)
         return
     postmaster = scene.site.pg.daemon.process()
     with suppress(psutil.NoSuchProcess):

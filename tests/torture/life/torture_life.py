@@ -37,7 +37,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "lib"))
 import fresh_cluster
 import journal
 import life_tables
-from actions import ACTIONS, ROLLUP, TIERED, Action, Backup, Scene, tiering_call
+from actions import ACTIONS, ERRORS, ROLLUP, TIERED, Action, Backup, Scene, tiering_call
 from installation import LIFE_DAYS_MAX, Installation
 from life_tables import TABLES, USED_DAYS, Table
 from stack import LOCAL, Postgres, StackError, wait_until
@@ -46,7 +46,8 @@ RETRIED = {"40001", "40P01", "55P03"}
 # None stands for a lost connection.
 AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
 BACKUPS_KEPT, WRITERS, ATTEMPTS_MAX = 2, 2, 8
-ERRORS = "SELECT problem FROM coldfront.check('1 min') WHERE severity = 'error'"
+# The parts in which the messages of one cause differ.
+VARYING = rf"\S*({'|'.join(table.name for table in TABLES)})\S*|\S*[\d/]\S*"
 
 
 class Life:
@@ -101,11 +102,11 @@ class Life:
         return random.Random(self.chance.getrandbits(64))
 
     @contextmanager
-    def tolerating(self, who: str, allowed: set[str | None]):
+    def tolerating(self, who: str, allowed: set[str | None], messages: str | None = None):
         try:
             yield
         except psycopg.Error as error:
-            if error.sqlstate not in allowed:
+            if error.sqlstate not in allowed and not (messages and re.search(messages, error.diag.message_primary or "")):
                 raise
             self.report.allow(who, error.sqlstate or "disconnected", error)
         except StackError as error:
@@ -128,7 +129,7 @@ class Life:
         time.sleep(chance.uniform(0.3, 0.4) + chance.expovariate(5) * (it.disrupts or it.name in ("weeks", "restore")))
         start = time.monotonic()
         self.report.begun[it.name] += 1
-        with self.tolerating(it.name, allowed | it.errors):
+        with self.tolerating(it.name, allowed, it.errors):
             it.run(scene, chance, table)
             self.report.completed[it.name] += 1
         return it.name, start, time.monotonic()
@@ -239,11 +240,10 @@ class Report:
         self.history: list[str] = []
         self.rounds = self.transactions = self.days = 0
         self.begun, self.completed, self.overlaps, self.compared = Counter(), Counter(), Counter(), Counter()
-        self.errors, self.messages = Counter(), {}
+        self.errors = Counter()
 
     def allow(self, who: str, state: str, error: Exception) -> None:
-        self.errors[who, state] += 1
-        self.messages[who, state] = str(error).strip().splitlines()[0][:200]
+        self.errors[who, state, re.sub(VARYING, "…", str(error).strip().splitlines()[0])[:200]] += 1
 
     def idle_actions(self) -> list[str]:
         """An action that always ends in an allowed error tests nothing."""
@@ -256,9 +256,9 @@ class Report:
         for one in names:
             counts = "".join(f"{self.overlaps[min(one, other), max(one, other)] or '.':>6}" for other in names)
             print(f"{one:12}{counts}{self.completed[one]:11}")
-        print("\nallowed errors, each with its last message")
-        for (who, state), count in sorted(self.errors.items()):
-            print(f"{who:12}{state:13}{count:5}  {self.messages[who, state]}")
+        print("\nallowed errors")
+        for (who, state, message), count in sorted(self.errors.items()):
+            print(f"{who:12}{state:13}{count:5}  {message}")
         print("compared:", ", ".join(f"{what} {count} times" for what, count in sorted(self.compared.items())) or "no copies")
 
 
