@@ -86,7 +86,9 @@ class Life:
         scene.is_disrupted = any(it.disrupts for it, _ in chosen)
         allowed = RETRIED | (AFTER_DISRUPTION if scene.is_disrupted else set())
         with ThreadPoolExecutor(WRITERS + len(chosen)) as pool:
-            writers = [pool.submit(self.write, scene, self.new_chance(), allowed, is_over) for _ in range(WRITERS)]
+            # One writer keeps to the tables on which the DBA is working.
+            targets = [TABLES, [table for _, table in chosen]]
+            writers = [pool.submit(self.write, scene, self.new_chance(), allowed, tables, is_over) for tables in targets]
             acting = [pool.submit(self.act, scene, self.new_chance(), allowed, it, table) for it, table in chosen]
             try:
                 spans = [future.result() for future in acting]
@@ -116,11 +118,11 @@ class Life:
                 raise
             self.report.allow(who, "failed", error)
 
-    def write(self, scene: Scene, chance: random.Random, allowed: set[str | None], is_over: threading.Event) -> None:
+    def write(self, scene: Scene, chance: random.Random, allowed: set[str | None], tables: list[Table], is_over: threading.Event) -> None:
         while not is_over.wait(0.1):
             with self.tolerating("application", allowed), self.site.as_owner() as db:
                 while not is_over.wait(0.05):
-                    table = chance.choice(TABLES)
+                    table = chance.choice(tables)
                     statements = [life_tables.statement(chance, table, self.site.clock.now()) for _ in range(chance.randint(1, 3))]
                     scene.acknowledged.append(journal.commit(db, table, statements))
 
