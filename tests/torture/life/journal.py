@@ -20,7 +20,7 @@ CREATE = """
 # The statement fails in the same way on a heap table: a key exists, or a migration has removed a column.
 PREDICTABLE = {"23505", "42703"}
 ROWS = "SELECT ts, to_jsonb(t)::text FROM {} AS t"
-DIGEST = "SELECT count(*), sum(hashtextextended(to_jsonb(t)::text, 0)) FROM {} AS t WHERE ts >= %s::timestamptz"
+DIGEST = "SELECT count(*), sum(hash_record_extended(t, 0)) FROM {} AS t WHERE ts >= %s::timestamptz"
 ANY_RESULT = "/* any result */"
 
 
