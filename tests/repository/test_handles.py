@@ -14,7 +14,8 @@ SIGNATURE = re.compile(r"""(unsafe )?(?:extern "C-unwind" )?fn (\w+)<('\w+)[^(]*
 
 def invented_lifetimes(text: str) -> list[str]:
     """Returns the safe functions whose result has a lifetime that no argument has."""
-    return [name for is_unsafe, name, lifetime, arguments, result in SIGNATURE.findall(text) if not is_unsafe and lifetime in result and lifetime not in arguments]
+    found = SIGNATURE.findall(text)
+    return [name for is_unsafe, name, lifetime, arguments, result in found if not is_unsafe and lifetime in result and lifetime not in arguments]
 
 
 def test_no_safe_function_invents_a_lifetime():

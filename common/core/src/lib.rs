@@ -13,6 +13,7 @@ pub mod config;
 pub mod conninfo;
 pub mod core_files;
 pub mod cpu_yield;
+pub mod credential_mask;
 pub mod credential_text;
 pub mod engine_socket;
 pub mod epoch;

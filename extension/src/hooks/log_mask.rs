@@ -5,10 +5,8 @@
 
 use std::ffi::{CStr, CString, c_char};
 
-use coldfront_core::credential_text::may_have_credential;
+use coldfront_core::{credential_mask::mask, credential_text::may_have_credential};
 use pgrx::{PgSqlErrorCode, pg_guard, pg_sys};
-
-use super::credential_mask::mask;
 
 /// The text that is logged instead of a message that is not SQL, such as the new value of a setting.
 const REPLACEMENT: &[u8] = b"setting with credentials (its text is not logged)";

@@ -6,7 +6,6 @@
 //! them by a long jump, so they must not hold a value with a destructor. They do their work in guarded functions.
 
 mod authentication;
-mod credential_mask;
 mod decoding;
 mod executor_end;
 mod executor_run;

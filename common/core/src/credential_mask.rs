@@ -3,7 +3,7 @@
 //! Omitting the whole text would let any user hide any statement behind a comment. The text may fail to parse, so whatever is
 //! in doubt is removed.
 
-use coldfront_core::credential_text::may_have_credential;
+use crate::credential_text::may_have_credential;
 
 const MASK: &[u8] = b"<masked>";
 
