@@ -43,6 +43,7 @@ from life_tables import TABLES, USED_DAYS, Table
 from stack import LOCAL, Postgres, StackError, wait_until
 
 RETRIED = {"40001", "40P01", "55P03"}
+RETRIED_MESSAGES = "could not serialize access|deadlock detected"
 # None stands for a lost connection.
 AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
 BACKUPS_KEPT, WRITERS, ATTEMPTS_MAX = 2, 2, 8
@@ -114,7 +115,7 @@ class Life:
         except StackError as error:
             # A program reports the SQLSTATE of the server's error in brackets, but pg_dump has only its message.
             states = set(re.findall(r"\[([0-9A-Z]{5})\]", str(error)))
-            if None not in allowed and not (states and states <= allowed) and "deadlock detected" not in str(error):
+            if None not in allowed and not (states and states <= allowed) and not re.search(RETRIED_MESSAGES, str(error)):
                 raise
             self.report.allow(who, "failed", error)
 
