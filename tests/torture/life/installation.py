@@ -27,6 +27,12 @@ LIFE_DAYS_MAX = 4 * 365
 CRASH = r"PANIC:.*|terminated by signal (?:4|6|7|11)\b.*| XX00\d (?:ERROR|FATAL):(?!.*terminated by signal 3: Quit).*"
 
 
+def allow_connections(server: Postgres) -> None:
+    """A kill, a backup or the end of the archive may have come in the middle of a copy of the database."""
+    with server.connect(dbname="postgres") as db:
+        db.execute(f"ALTER DATABASE {server.dbname} ALLOW_CONNECTIONS true")
+
+
 class Clock:
     """The wall clock of the servers whose environment has `variables`."""
 
@@ -133,12 +139,13 @@ class Installation(Bare):
         self.logs[server.log] = 0
 
         def is_promoted() -> bool:
-            with server.connect() as db:
+            with server.connect(dbname="postgres") as db:
                 return not db.execute("SELECT pg_is_in_recovery()").fetchone()[0]
 
         try:
             server.start(300)
             wait_until("the end of the recovery", is_promoted, 300, server.log)
+            allow_connections(server)
             yield server
         finally:
             recovery.discard(server)

@@ -38,7 +38,7 @@ import fresh_cluster
 import journal
 import life_tables
 from actions import ACTIONS, ERRORS, ROLLUP, TIERED, Action, Backup, Scene, tiering_call
-from installation import LIFE_DAYS_MAX, Installation
+from installation import LIFE_DAYS_MAX, Installation, allow_connections
 from life_tables import TABLES, USED_DAYS, Table
 from stack import LOCAL, Postgres, StackError, wait_until
 
@@ -162,15 +162,12 @@ class Life:
         assert not (crashes := site.crashes()), "\n".join(crashes)
 
     def reopen(self) -> None:
-        """A kill may have interrupted the copy of the database."""
-
-        def allow_connections() -> bool:
+        def is_open() -> bool:
             self.site.pg.start()
-            with self.site.connect(dbname="postgres") as db:
-                db.execute(f"ALTER DATABASE {self.site.pg.dbname} ALLOW_CONNECTIONS true")
+            allow_connections(self.site.pg)
             return True
 
-        wait_until("the primary", allow_connections, 120, self.site.pg.log)
+        wait_until("the primary", is_open, 120, self.site.pg.log)
 
     @staticmethod
     def patiently(work) -> None:
