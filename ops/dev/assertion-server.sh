@@ -75,7 +75,9 @@ build_server() {
 # follows. With this distance, code that did not notice would free a wrong address.
 build_other_layout() {
     edit src/include/replication/reorderbuffer.h '/}\s*tuplecid;/i uint64 added[2];'
-    rm src/backend/replication/logical/*.o
+    make -C src/backend/replication/logical clean
+    rm src/backend/postgres
+    make -j"$(nproc)" -C src/backend/replication/logical
     make -j"$(nproc)" -C src/backend
     cp src/backend/postgres "$built.new/postgres-other-layout"
 }

@@ -11,7 +11,7 @@ case $part in
 '' | valgrind | tests) ;;
 *) echo "test-assertions: PART must be valgrind or tests" >&2 && exit 2 ;;
 esac
-paths="tests tests/assertions/with_other_layout.py"
+paths=tests
 [ -z "${2:-}" ] || paths=$(ops/dev/topic.sh "$2")
 
 ops/dev/test-tools.sh
@@ -25,6 +25,8 @@ status=0
 [ "$part" = tests ] || "$LOCAL/venv/bin/python" tests/assertions/under_valgrind.py || status=1
 # shellcheck disable=SC2086
 [ "$part" = valgrind ] || "$LOCAL/venv/bin/python" tests/lib/run.py -m "not long" $paths || status=1
+# pytest would not collect this file if its directory were an argument too.
+[ "$part" = valgrind ] || "$LOCAL/venv/bin/python" -m pytest -q tests/assertions/with_other_layout.py || status=1
 
 failed=$(grep -c '^failed Assert' "$COLDFRONT_ASSERTIONS_LOG") || true
 if [ "$failed" != 0 ]; then

@@ -21,6 +21,8 @@ SCRIPT = Path(__file__).with_name("hooks.sql")
 MARKER = "VALGRIND-ERROR"
 START_S = 300
 SETTINGS = {"fsync": "off", "autovacuum": "off", "coldfront.auto_maintenance": "off", "shared_buffers": "32MB", "io_method": "sync"}
+# A background drain would overtake a transaction with a snapshot, which takes many seconds here.
+SETTINGS["coldfront.drain_ms"] = "0"
 
 
 def restart_under_valgrind(server: Postgres) -> None:
