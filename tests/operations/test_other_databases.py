@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from bare import Bare
 from conftest import SCRATCH
-from probe import fails
+from probe import Running, fails
 from stack import wait_until
 
 pytestmark = pytest.mark.coldfront
@@ -132,6 +132,19 @@ def test_the_log_omits_only_the_credentials(bare: Bare) -> None:
     logged = log_since(bare, start)
     assert "statement: CREATE TABLE asset_catalog_items" in logged and "STATEMENT:  DELETE FROM asset_catalog_items" in logged
     assert [line for line in logged.splitlines() if "hidden" in line] == []
+
+
+def test_a_deadlock_logs_no_credential(bare: Bare) -> None:
+    start = bare.pg.log.stat().st_size
+    with bare.connect() as victim, bare.connect() as other:
+        victim.execute("SET deadlock_timeout = '10ms'; SELECT pg_advisory_lock(1)")
+        other.execute("SET deadlock_timeout = '1h'; SELECT pg_advisory_lock(2)")
+        waiting = Running(other, "SELECT pg_advisory_lock(1)")
+        wait_until("the wait", lambda: victim.execute("SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted").rowcount)
+        fails(victim, "SELECT pg_advisory_lock(2), 'set_catalog_token', 'hidden'", "40P01")
+        victim.execute("SELECT pg_advisory_unlock(1)")
+        waiting.join()
+    assert "deadlock detected" in log_since(bare, start) and "hidden" not in log_since(bare, start)
 
 
 def test_the_name_of_a_credential_keeps_no_statement_out_of_the_log(bare: Bare) -> None:

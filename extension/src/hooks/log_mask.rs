@@ -17,8 +17,8 @@ static mut PREVIOUS: pg_sys::emit_log_hook_type = None;
 /// The message is being emitted.
 unsafe fn mask_credentials(data: &mut pg_sys::ErrorData) {
     // SAFETY: each of these texts is null or a C string, and is not freed before the message has been emitted.
-    let [statement, message, detail, logged_detail] = unsafe {
-        [pg_sys::debug_query_string, data.message, data.detail, data.detail_log]
+    let [statement, message, detail] = unsafe {
+        [pg_sys::debug_query_string, data.message, data.detail]
             .map(|text| if text.is_null() { &b""[..] } else { CStr::from_ptr(text).to_bytes() })
     };
     // The detail of a logged EXECUTE shows what was prepared. A reloaded setting is logged without any statement.
@@ -42,9 +42,9 @@ unsafe fn mask_credentials(data: &mut pg_sys::ErrorData) {
         }
     } else if data.elevel >= pg_sys::PGERROR as i32 && !statement.is_empty() {
         // The line STATEMENT can only be omitted, so the statement becomes a detail that the client does not get.
-        let former = if logged_detail.is_empty() { detail } else { logged_detail };
-        let separator = if former.is_empty() { &b""[..] } else { b"\n" };
-        data.detail_log = store(&[former, separator, b"Statement: ", &mask(statement)].concat());
+        // The former detail for the log is not kept, because that of a deadlock quotes the statement.
+        let separator = if detail.is_empty() { &b""[..] } else { b"\n" };
+        data.detail_log = store(&[detail, separator, b"Statement: ", &mask(statement)].concat());
         // The lexer quotes the token at which it has failed. The client still gets the position.
         if data.sqlerrcode == PgSqlErrorCode::ERRCODE_SYNTAX_ERROR as i32
             && (data.cursorpos > 0 || data.internalpos > 0)
