@@ -138,13 +138,14 @@ pub struct PublishedActions {
 
 /// Returns what the publications of a table and of its ancestors send.
 pub fn published_actions(table: Rel<'_>) -> PublishedActions {
-    /// `PublicationDesc` consists of flags.
-    type Description = [u8; offsets::BYTES_PublicationDesc];
+    /// Room for the flags of `PublicationDesc`, also if a later minor release has added some.
+    const BYTES: usize = 32;
+    const _: () = assert!(offsets::BYTES_PublicationDesc <= BYTES);
     unsafe extern "C-unwind" {
         /// `utils/relcache.h`; not part of the generated bindings.
-        fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut Description);
+        fn RelationBuildPublicationDesc(table: pg_sys::Relation, description: *mut [u8; BYTES]);
     }
-    let mut description = [0; offsets::BYTES_PublicationDesc];
+    let mut description = [0; BYTES];
     // SAFETY: the table is open, and the boundary turns an ERROR into an unwinding panic.
     unsafe {
         pg_sys::ffi::pg_guard_ffi_boundary(|| RelationBuildPublicationDesc(table.as_ptr(), &raw mut description))
