@@ -46,7 +46,7 @@ RETRIED = {"40001", "40P01", "55P03"}
 RETRIED_MESSAGES = "could not serialize access|deadlock detected"
 # None stands for a lost connection.
 AFTER_DISRUPTION = {None, "08006", "08007", "57014", "57P01", "57P02", "57P03", "58000", "58030", "25006", "55000"}
-BACKUPS_KEPT, WRITERS, ATTEMPTS_MAX = 2, 2, 8
+BACKUPS_KEPT, ATTEMPTS_MAX = 2, 8
 # The parts in which the messages of one cause differ.
 VARYING = rf"\S*({'|'.join(table.name for table in TABLES)})\S*|\S*[\d/]\S*"
 
@@ -86,9 +86,9 @@ class Life:
         print(self.report.history[-1], flush=True)
         scene.is_disrupted = any(it.disrupts for it, _ in chosen)
         allowed = RETRIED | (AFTER_DISRUPTION if scene.is_disrupted else set())
-        with ThreadPoolExecutor(WRITERS + len(chosen)) as pool:
-            # One writer keeps to the tables on which the DBA is working.
-            targets = [TABLES, [table for _, table in chosen]]
+        # One writer keeps to the tables on which the DBA is working.
+        targets = [TABLES, [table for _, table in chosen]]
+        with ThreadPoolExecutor(len(targets) + len(chosen)) as pool:
             writers = [pool.submit(self.write, scene, self.new_chance(), allowed, tables, is_over) for tables in targets]
             acting = [pool.submit(self.act, scene, self.new_chance(), allowed, it, table) for it, table in chosen]
             try:
